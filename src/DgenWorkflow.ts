@@ -32,7 +32,7 @@ import { InvalidOption } from "./internal/base/diagnostics/invalidOption.ts"
 import type { OperationRefused } from "./internal/base/diagnostics/operationRefused.ts"
 import * as Options from "./internal/base/encoding/options.ts"
 import { findUnknownOption } from "./internal/base/encoding/unknownOptions.ts"
-import { testClockCrypto } from "./internal/base/runtime/webCrypto.ts"
+import { inlineCrypto } from "./internal/base/runtime/webCrypto.ts"
 import { currentTraceContext } from "./internal/base/telemetry/traceContext.ts"
 import { ATTEMPT_RULES, genericModel } from "./internal/jobs/definition/model.ts"
 import * as JobLimits from "./internal/jobs/storage/limits.ts"
@@ -126,7 +126,11 @@ const RULES = {
  *
  * If the store is fenced for a migration, closed or corrupt, or the tenant was removed, `execute` and the other operations
  * fail with that `BackendError`. Effect's signatures cannot declare it, so test for it with `BackendError.isBackendError`
- * in a handler of all errors. It says nothing about the execution, which may still succeed.
+ * in a handler of all errors. It says nothing about the execution, which may still succeed. In an overloaded process they can also
+ * fail with the reason `TooManyRequests`, and then have had no effect.
+ *
+ * Unless the application has set Effect's `WebCrypto`, the layer provides one that computes the SHA-256 digest of up to 4 KiB
+ * on the current thread. The id of an execution then needs no turn in Node's thread pool.
  *
  * **Example** (Running a workflow)
  *
@@ -167,7 +171,7 @@ export const layer = (options?: LayerOptions): Layer.Layer<WorkflowEngine, Backe
         onSuccess: (settings) => makeEngine(tenant, settings)
       }))
   ).pipe(
-    Layer.provideMerge(Layer.effectContext(testClockCrypto)),
+    Layer.provideMerge(Layer.effectContext(inlineCrypto)),
     Layer.merge(Layer.succeed(CurrentStartTx, startTx as StartTx))
   )
 

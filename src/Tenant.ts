@@ -38,10 +38,12 @@ import { KeyWatcher } from "./internal/store/tenant/keyWatcher.ts"
 import { copyKey, userPrefix } from "./internal/store/tenant/layout.ts"
 import { CurrentLocalHosts } from "./internal/store/tenant/localHosts.ts"
 import { CurrentLogTrimmer, LogTrimmer } from "./internal/store/tenant/logTrimmer.ts"
+import { recordOverload } from "./internal/store/tenant/overloadReport.ts"
 import { checkPath } from "./internal/store/tenant/path.ts"
 import { CurrentPendingReplies, PendingReplies } from "./internal/store/tenant/pendingReplies.ts"
 import { CurrentProcessHeartbeat, ProcessHeartbeat } from "./internal/store/tenant/processHeartbeat.ts"
 import { CommitMarkers, Probe } from "./internal/store/tenant/processTables.ts"
+import { Readiness } from "./internal/store/tenant/readiness.ts"
 import * as ShortRun from "./internal/store/tenant/runUntilIdle.ts"
 import { CurrentTenant, type Tenant, type TenantRuntime } from "./internal/store/tenant/service.ts"
 import { CurrentTenantStarter, makeTenantStarter } from "./internal/store/tenant/tasks.ts"
@@ -50,6 +52,7 @@ import { dieIfInHandler } from "./internal/store/transaction/handlerGuard.ts"
 import { Recovery } from "./internal/store/transaction/recovery.ts"
 import { runTransaction, transactIn } from "./internal/store/transaction/retryLoop.ts"
 import { awaitStoreDuringShutdown } from "./internal/store/transaction/storeWaits.ts"
+import { WaitingRequests } from "./internal/store/transaction/waitingRequests.ts"
 import type { Transaction } from "./Transaction.ts"
 
 export { Tenant } from "./internal/store/tenant/service.ts"
@@ -90,6 +93,7 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
   const keyspace = { backend, prefix, userPrefix: userPrefix(prefix), services: Context.empty() }
   const context = yield* Effect.context<never>()
   const heartbeat = yield* closedWithScope(new ProcessHeartbeat(keyspace, instance, captureContext(context)))
+  const readiness = yield* Readiness.acquire(backend, heartbeat.context)
   const commitMarkers = backend.commitCanBeUnknown
     ? new CommitMarkerPool(CommitMarkers.in(prefix, [instance]).prefix, heartbeat)
     : undefined
@@ -100,7 +104,7 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
     epoch,
     stop: Effect.suspend(() => Scope.close(scope, Exit.void))
   })
-  const base = { ...keyspace, commitMarkers, recovery }
+  const base = { ...keyspace, commitMarkers, readiness, recovery }
   const logTrimmer = yield* closedWithScope(new LogTrimmer(base, context))
   const activityRecorder = yield* closedWithScope(new ActivityRecorder(base, captureContext(context)))
   let enqueues: Effect.Effect<void> = Effect.void
@@ -117,7 +121,8 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
     Context.add(CurrentProcessHeartbeat, heartbeat),
     Context.add(CurrentPendingReplies, pendingReplies)
   )
-  const target = { ...base, services, writes: { count: 0 } }
+  const waitingRequests = new WaitingRequests(context, (caller) => recordOverload(tenant, null, caller))
+  const target = { ...base, services, waitingRequests, writes: { count: 0 } }
   const enqueueBatcher = yield* Scope.provide(EnqueueBatcher.make(target), scope)
   enqueues = enqueueBatcher.awaitTransactions
   const keyWatcher = yield* Scope.provide(KeyWatcher.make(target), scope)
@@ -188,6 +193,8 @@ export const layer = (path: ReadonlyArray<string>): Layer.Layer<Tenant, BackendE
  * take up to 5 seconds. No attempt starts more than 30 seconds after the first; `transact` then fails with the error of
  * the last attempt. An effect that makes thousands of reads and writes and runs out of time gives up sooner, so import data
  * in batches. Time spent waiting for other transactions of this process that call the same servers does not count.
+ * In an overloaded process, a transaction waits for its turn, and newer ones can overtake it. If too many wait, it fails with the
+ * reason `TooManyRequests`, and has had no effect.
  * Unlike in a handler, a promise in the effect is not refused, and starts again in every attempt.
  *
  * **Example** (Incrementing a value)
@@ -222,13 +229,17 @@ export const transact = <A, E>(
       return failInvalidArgument(`Tenant.transact: a transaction must be an Effect, not ${formatValue(effect)}`)
     }
     return dieIfInHandler(fiber, "Tenant.transact") ??
-      transactIn(fiber, tenant, effect, { runsUserCode: true, hasFixedSize: true })
+      transactIn(fiber, tenant, effect, { runsUserCode: true, hasFixedSize: true, isRequest: true })
   })
 
 /**
  * Checks that the store answers a read, for a readiness probe. Unlike a transaction, it waits behind no other work, so an
  * overloaded process stays ready. It fails with `BackendError` if the store has been unavailable for 30 seconds, so give it
  * the timeout of your probe.
+ *
+ * It also fails, at once and with the reason `Unavailable`, while the queries of the backend layer keep timing out or losing
+ * their connection although its heartbeats succeed. Errors of the application, conflicts, overload and refusals by the store
+ * do not count. It passes again, without traffic, ten seconds after the last lost query.
  *
  * **Example** (A readiness check)
  *
@@ -248,6 +259,7 @@ export const transact = <A, E>(
  */
 export const ping: Effect.Effect<void, BackendError, Tenant> = Effect.withFiber(({ context }) => {
   const tenant = Context.getUnsafe(context, CurrentTenant)
+  if (tenant.readiness.error !== undefined) return Effect.fail(tenant.readiness.error)
   const key = Probe.in(tenant.prefix, [tenant.instance]).prefix
   // A read needs no commit marker, whose creation would wait for the commits of others.
   const target = { ...tenant, commitMarkers: undefined }

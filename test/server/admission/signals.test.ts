@@ -4,10 +4,11 @@ import { assert, it } from "@effect/vitest"
 import { Effect, Fiber, Latch, Layer, Metric, Schema, type Scope } from "effect"
 import { Admin, DgenProxy, DgenProxyServer, DgenServer, Tenant, Transaction } from "effect-dgen"
 import { DgenPromise } from "effect-dgen/promise"
-import { HttpClient, HttpRouter } from "effect/http"
+import { HttpClient, HttpRouter, HttpServer } from "effect/http"
 import { HttpApi, HttpApiBuilder } from "effect/http-api"
 import { RpcTest } from "effect/rpc"
-import { parseRejectionRow } from "../../../src/internal/server/admission/rejections.ts"
+import { execFileSync } from "node:child_process"
+import { parseOverloadRow } from "../../../src/internal/store/tenant/overloadReport.ts"
 import { memoryWithCommitHook } from "../../support/driver.ts"
 import { itVirtual } from "../../support/itVirtual.ts"
 import { until } from "../../support/until.ts"
@@ -99,8 +100,8 @@ itVirtual(
 
 it("the rejections of a process that has crashed stop being a problem", () => {
   const row = ["overloaded", "Shop", 0, 10_000]
-  assert.deepStrictEqual(parseRejectionRow(row, 25_000), { definition: "Shop", startedMillis: 0 })
-  assert.isUndefined(parseRejectionRow(row, 40_000))
+  assert.deepStrictEqual(parseOverloadRow(row, 25_000), { definition: "Shop", startedMillis: 0 })
+  assert.isUndefined(parseOverloadRow(row, 40_000))
 })
 
 itVirtual(
@@ -160,5 +161,27 @@ it.live(
     assert.deepInclude(error, expected)
     assert.strictEqual(DgenPromise.httpStatus(error), 503)
     assert.lengthOf(logs.lines, 1)
+  }))
+)
+
+it.live(
+  "a call is not sent if its client has left before a busy process accepted the connection",
+  withFixture(Effect.fnUntraced(function*() {
+    const server = yield* Layer.build(HttpLive)
+    const { address } = yield* Effect.provide(HttpServer.HttpServer, server)
+    const request = "POST /buy/public HTTP/1.1\r\nHost: shop\r\nContent-Length: 0\r\n\r\n"
+    const send = `const socket = net.connect(process.argv[1], "127.0.0.1").end(process.argv[2], () => socket.destroy())`
+    const { cast, queueLength } = yield* client
+    const countSent = Effect.gen(function*() {
+      const before = yield* queueLength
+      // This process accepts nothing until the child has ended.
+      execFileSync(process.execPath, ["-e", send, String((address as { port: number }).port), request])
+      yield* Effect.provide(HttpClient.get("/unknown"), server)
+      // The cast is written after the call, if there is one.
+      yield* cast("Block")
+      return (yield* queueLength) - before - 1
+    })
+    // A pause of the process hides that the connection is new.
+    assert.strictEqual(yield* Effect.repeat(countSent, { until: (count) => count === 0, times: 20 }), 0)
   }))
 )

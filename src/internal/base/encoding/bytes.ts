@@ -10,8 +10,9 @@ import type { KeyRange } from "../../../Tuple.ts"
  * The native functions behind `Buffer#toString`. They accept any `Uint8Array`, which avoids allocating a `Buffer` per
  * key.
  */
-const { hexSlice, latin1Slice, latin1Write } = Buffer.prototype as unknown as {
+const { hexSlice, hexWrite, latin1Slice, latin1Write } = Buffer.prototype as unknown as {
   hexSlice(this: Uint8Array, start: number, end: number): string
+  hexWrite(this: Uint8Array, text: string, start: number, length: number): number
   latin1Slice(this: Uint8Array, start: number, end: number): string
   latin1Write(this: Uint8Array, text: string, start: number, length: number): number
 }
@@ -58,10 +59,12 @@ export const intern = (key: Uint8Array, latin1 = prefixToLatin1(key, key.length)
 export const toLatin1 = (key: Uint8Array): string => InternedKey.toLatin1(key)
 
 /** Returns the first `length` bytes as a latin1 string. */
-export const prefixToLatin1 = (bytes: Uint8Array, length: number): string => {
-  if (bytes.length > MAX_ON_HEAP_BYTES) return latin1Slice.call(bytes, 0, length)
+export const prefixToLatin1 = (bytes: Uint8Array, length: number): string => sliceToLatin1(bytes, 0, length)
+
+export const sliceToLatin1 = (bytes: Uint8Array, begin: number, end: number): string => {
+  if (bytes.length > MAX_ON_HEAP_BYTES) return latin1Slice.call(bytes, begin, end)
   scratch.set(bytes)
-  return latin1Slice.call(scratch, 0, length)
+  return latin1Slice.call(scratch, begin, end)
 }
 
 /** Returns the first `length` bytes, by default all, as a hexadecimal string. */
@@ -72,7 +75,13 @@ export const toHex = (bytes: Uint8Array, length = bytes.length): string => {
 }
 
 /** Decodes a valid hexadecimal string. */
-export const fromHex = (hex: string): Uint8Array => new Uint8Array(Buffer.from(hex, "hex"))
+export const fromHex = (hex: string): Uint8Array => {
+  const length = hex.length >>> 1
+  if (length <= MAX_ON_HEAP_BYTES) return copyPrefix(scratch, hexWrite.call(scratch, hex, 0, length))
+  const bytes = new Uint8Array(length)
+  hexWrite.call(bytes, hex, 0, length)
+  return bytes
+}
 
 /** Returns a slice that may share memory with `bytes`, so the caller must modify neither. Short arrays are copied. */
 export const readonlySlice = (bytes: Uint8Array, begin: number, end = bytes.length): Uint8Array => {
@@ -143,9 +152,14 @@ export const viewAt = (bytes: Uint8Array, offset: number, length = 8): DataView 
   return scratchView
 }
 
+export const writeFloat64 = (bytes: Uint8Array, offset: number, value: number): void => {
+  scratchView.setFloat64(0, value)
+  for (let i = 0; i < 8; i++) bytes[offset + i] = scratchView.getUint8(i)
+}
+
 export const encodeFloat64 = (value: number): Uint8Array => {
   const bytes = new Uint8Array(8)
-  new DataView(bytes.buffer).setFloat64(0, value)
+  writeFloat64(bytes, 0, value)
   return bytes
 }
 
@@ -188,20 +202,34 @@ export const fromCompact = (compact: CompactValue): Uint8Array => {
   return bytes
 }
 
+/** A view keeps its whole pool alive, so a pool is small. */
+const POOL_BYTES = 8_192
+
+let pool = new ArrayBuffer(0)
+let poolOffset = 0
+
 /**
- * Allocates an array that the caller must fill completely. Long arrays are uninitialized views of Node's buffer pool,
- * so they must not be retained or passed to application code.
+ * Allocates an array that the caller must fill completely. Long arrays are uninitialized views of a pool, because a
+ * buffer of their own is slow to allocate and to free. They must not be retained or passed to application code.
  */
 export const allocUnsafe = (length: number): Uint8Array => {
   if (length <= MAX_ON_HEAP_BYTES) return new Uint8Array(length)
-  const { buffer, byteOffset } = Buffer.allocUnsafe(length)
-  return new Uint8Array(buffer, byteOffset, length)
+  if (length > POOL_BYTES / 2) return new Uint8Array(Buffer.allocUnsafeSlow(length).buffer, 0, length)
+  if (poolOffset + length > pool.byteLength) {
+    pool = Buffer.allocUnsafeSlow(POOL_BYTES).buffer
+    poolOffset = 0
+  }
+  poolOffset += length
+  return new Uint8Array(pool, poolOffset - length, length)
 }
 
+/** Up to this length, copying in a loop is faster than calling the native function. */
+const MAX_LOOP_COPY_BYTES = 256
+
 /** Copies the first `length` bytes of a buffer. The result may be pooled memory (see `allocUnsafe`). */
-export const copyPrefix = (buffer: Buffer, length: number): Uint8Array => {
+export const copyPrefix = (buffer: Uint8Array, length: number): Uint8Array => {
   const copy = allocUnsafe(length)
-  if (length > MAX_ON_HEAP_BYTES) buffer.copy(copy, 0, 0, length)
+  if (length > MAX_LOOP_COPY_BYTES) copy.set(new Uint8Array(buffer.buffer, buffer.byteOffset, length))
   else for (let i = 0; i < length; i++) copy[i] = buffer[i]!
   return copy
 }

@@ -26,6 +26,7 @@ import * as Schema from "effect/Schema"
 import type * as SchemaAST from "effect/SchemaAST"
 import { tryOr } from "../diagnostics/formatValue.ts"
 import { isBytes, isDate, isMap, isPlainObject, isSet } from "../runtime/realms.ts"
+import { sortShort } from "../runtime/sortShort.ts"
 import * as Bytes from "./bytes.ts"
 import { type Codec, getStrictCodec } from "./codec.ts"
 
@@ -59,6 +60,13 @@ export class Container {
 const ordered = (type: string, members: Iterable<unknown>): Container => new Container(type, members, "ordered")
 const unordered = (type: string, members: Iterable<unknown>): Container => new Container(type, members, "unordered")
 
+/** Several times as fast as `Reflect.ownKeys`, which has the same result. */
+const ownKeys = (value: object): ReadonlyArray<PropertyKey> => {
+  const names = Object.getOwnPropertyNames(value)
+  const symbols = Object.getOwnPropertySymbols(value)
+  return symbols.length === 0 ? names : [...names, ...symbols]
+}
+
 const ownProperties = (value: object, keys: ReadonlyArray<PropertyKey>) =>
   keys.filter((key) => Object.hasOwn(value, key)).map((key) => [key, Reflect.get(value, key)])
 
@@ -71,7 +79,7 @@ const durationToString = ({ value }: Duration.Duration): string => {
 export const toContainer = (value: object): Container | undefined => {
   if (value instanceof Container) return value
   // Effect's guards test for marker properties, which a JSON value can imitate, so plain objects are checked first.
-  if (isPlainObject(value)) return unordered("Object", ownProperties(value, Reflect.ownKeys(value)))
+  if (isPlainObject(value)) return unordered("Object", ownProperties(value, ownKeys(value)))
   const type: { readonly name?: string } | undefined = Object.getPrototypeOf(value).constructor
   if (Schema.isSchema(type) && "fields" in type && "identifier" in type) {
     const keys = Reflect.ownKeys(type.fields as object)
@@ -105,20 +113,33 @@ const toEffectContainer = (value: object): Container | undefined => {
   return undefined
 }
 
+const NEEDS_NO_ESCAPES = /^[ !#-[\]-~]*$/
+
+/** `JSON.stringify` escapes lone surrogates. UTF-8 would replace all of them with the same character. */
+const quote = (text: string): string => NEEDS_NO_ESCAPES.test(text) ? `"${text}"` : JSON.stringify(text)
+
+const compareStrings = (a: string, b: string): number => a < b ? -1 : Number(a > b)
+
 const serialize = (value: unknown, encodeInstance: InstanceEncoder, depth: number): string => {
-  // `JSON.stringify` escapes lone surrogates. UTF-8 would replace all of them with the same character.
-  if (typeof value === "string") return JSON.stringify(value)
+  if (typeof value === "string") return quote(value)
   if (typeof value === "bigint") return `${value}n`
   if (typeof value === "symbol") return `Symbol(${JSON.stringify(value.description)})`
   if (value === null || (typeof value !== "object" && typeof value !== "function")) return String(value)
   if (depth > MAX_DEPTH) throw new RangeError("the value is cyclic or nested too deeply")
+  if (isPlainObject(value)) {
+    // Most objects are plain, so this spares them the container and the pairs that would give the same string.
+    const pairs = ownKeys(value).map((key) =>
+      `(${serialize(key, encodeInstance, depth)},${serialize(Reflect.get(value, key), encodeInstance, depth + 2)})`
+    )
+    return `Object(${sortShort(pairs, compareStrings).join()})`
+  }
   const container = toContainer(value)
   const serialized: Array<string> = []
   for (const member of container?.members ?? encodeInstance(value)) {
     serialized.push(serialize(member, encodeInstance, depth + 1))
   }
   if (container !== undefined) {
-    if (container.order === "unordered") serialized.sort()
+    if (container.order === "unordered") sortShort(serialized, compareStrings)
     return `${container.type}(${serialized.join()})`
   }
   if (serialized.length === 0) throw new TypeError("the value contains a class instance that has no encoding")
@@ -128,6 +149,19 @@ const serialize = (value: unknown, encodeInstance: InstanceEncoder, depth: numbe
 /** Returns the canonical string of a value. Throws if it is cyclic, or contains an instance without an encoding. */
 export const toCanonicalString = (value: unknown, encodeInstance: InstanceEncoder = () => []): string =>
   serialize(value, encodeInstance, 0)
+
+/** Returns whether a value is a copy of a JSON value, and so has its canonical string. It is cheaper than making that. */
+export const isCopyOfJson = (value: unknown, json: unknown): boolean => {
+  if (typeof json !== "object" || json === null) return value === json
+  if (Array.isArray(json)) {
+    if (!Array.isArray(value) || Object.getPrototypeOf(value) !== Array.prototype) return false
+    return value.length === json.length && json.every((item, index) => isCopyOfJson(value[index], item))
+  }
+  if (!isPlainObject(json) || !isPlainObject(value)) return false
+  const names = Object.keys(json)
+  if (ownKeys(value).length !== names.length) return false
+  return names.every((name) => Object.hasOwn(value, name) && isCopyOfJson(value[name], json[name]))
+}
 
 const childNodes = (ast: SchemaAST.AST): ReadonlyArray<SchemaAST.AST> => {
   switch (ast._tag) {

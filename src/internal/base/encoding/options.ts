@@ -57,7 +57,8 @@ export const parse = <Table extends Rules>(
     Result.fail({ option, problem: `must be ${expected}, not ${formatArgument(value)}` })
   if (!Predicate.isObject(options)) return invalid("options", "an object", options)
   const parsed: Record<string, unknown> = {}
-  for (const [name, { decode, expected }] of Object.entries(rules)) {
+  for (const name in rules) {
+    const { decode, expected } = rules[name]!
     const option = toOptionName(name)
     const result = decode(options[option])
     if (Result.isFailure(result)) return invalid(option, expected, options[option])

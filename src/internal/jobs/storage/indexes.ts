@@ -43,7 +43,7 @@ import { checkId, type JobScope, sameConcurrencyKey } from "../definition/model.
 import { isPlaceholder, isSameOrder, stampEntry } from "./commitOrder.ts"
 import { deferredWrites } from "./deferredWrites.ts"
 import { countScheduled, WaitingJobCount } from "./delayCounts.ts"
-import { hasOwnLease, leaseRecords, Leases, ownLease } from "./leaseRecords.ts"
+import { hasOwnLease, leaseRecords, ownLease } from "./leaseRecords.ts"
 import * as ReadyKeys from "./readyKeys.ts"
 import { chunkKeys, decodeRow, JobRows, sizeOf, type StoredJobRow, writeRow } from "./row.ts"
 
@@ -70,7 +70,7 @@ export const prefetchRows = ({ keys, tx }: JobScope, ids: () => ReadonlyArray<Tu
 
 /** Returns the keys that a lease owner's operation reads. Without a token, the job is taken to have its own lease record. */
 export const leasedKeys = (keys: JobKeys, id: Tuple.Element, token?: Uint8Array): ReadonlyArray<Uint8Array> =>
-  token === undefined || hasOwnLease(token) ? [keys.job(id), Leases.of(keys).pack(ownLease(id))] : [keys.job(id)]
+  token === undefined || hasOwnLease(token) ? [keys.job(id), keys.ownLease(id)] : [keys.job(id)]
 
 /** Maximum size of the data that `prefetchData` reads, in bytes. */
 const MAX_PREFETCHED_BYTES = 1_000_000

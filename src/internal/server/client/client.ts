@@ -6,21 +6,26 @@
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
+import * as Stream from "effect/Stream"
 import type { BackendError } from "../../../BackendError.ts"
 import { newIdentity } from "../../base/encoding/identity.ts"
 import * as Queue from "../../queue/queue.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { forbidInHandler } from "../../store/transaction/handlerGuard.ts"
 import { runTransaction, transact } from "../../store/transaction/retryLoop.ts"
+import { AS_REQUEST } from "../../store/transaction/transactionState.ts"
 import { withAdmission } from "../admission/admission.ts"
 import type { Ticket } from "../admission/ticket.ts"
 import type { CastError } from "../definition/api.ts"
 import type * as Erased from "../definition/erased.ts"
 import type { InvalidTuid } from "../definition/errors.ts"
 import type { CallMethod, CastInput, Definition } from "../definition/model.ts"
+import { emit } from "../events/emit.ts"
+import { streamEvents } from "../events/read.ts"
 import { ServerKeys } from "../storage/layout.ts"
 import { readCurrentState, readHeader, withServerIdentity } from "../storage/state.ts"
 import { encodeTuid } from "../storage/tuid.ts"
+import { cancelTimerTx, castLater, listTimers } from "../timers/client.ts"
 import { readResult } from "./awaitResult.ts"
 import type { CancelSignal } from "./cancellation.ts"
 import { changes } from "./changes.ts"
@@ -41,13 +46,13 @@ export interface HandleRunner extends CallRunner {
 export const makeCallMethod =
   (target: ClientTarget, operation: CallOperation, handle?: HandleRunner): CallMethod =>
   (tag, payload, timeoutMillis, terms) => {
-    const validated = Effect.fromResult(checkMessage(target, ["call"], operation, tag, payload, terms))
-    const reply = Effect.flatMapEager(validated, (checked) => {
-      const send = (ticket: Ticket | undefined, remainingMillis: number) =>
-        sendCall(target, operation, { checked, timeoutMillis, remainingMillis, ticket }, handle)
-      if (operation === "priorityCall") return send(undefined, timeoutMillis)
-      return withAdmission(target, checked.message, timeoutMillis, send, handle?.onStop)
-    })
+    const checked = checkMessage(target, ["call"], operation, tag, payload, terms)
+    if (Result.isFailure(checked)) return inSendSpan(Effect.fail(checked.failure), target, "call", tag)
+    const send = (ticket: Ticket | undefined, remainingMillis: number) =>
+      sendCall(target, operation, { checked: checked.success, timeoutMillis, remainingMillis, ticket }, handle)
+    const reply = operation === "priorityCall"
+      ? send(undefined, timeoutMillis)
+      : withAdmission(target, checked.success.message, timeoutMillis, send, handle?.onStop)
     return inSendSpan(reply, target, "call", tag)
   }
 
@@ -84,7 +89,7 @@ export const makeServerKeys = (
 
 /** Returns whether the server exists. */
 export const exists = ({ keys, tenant }: ClientTarget): Effect.Effect<boolean, BackendError> =>
-  runTransaction(tenant, (tx) => Effect.map(tx.get(keys.header), (header) => header !== undefined))
+  runTransaction(tenant, (tx) => Effect.map(tx.get(keys.header), (header) => header !== undefined), AS_REQUEST)
 
 const isLocked = (keys: ServerKeys) => Effect.map(readHeader(keys), (header) => header?.lock !== undefined)
 
@@ -92,7 +97,7 @@ const isLocked = (keys: ServerKeys) => Effect.map(readHeader(keys), (header) => 
 export const make = (
   target: ClientTarget,
   handle?: HandleRunner
-): Omit<Erased.WithRawCalls<Erased.Client>, "castLater" | "cancelTimer" | "timers" | "emit" | "events"> => {
+): Erased.WithRawCalls<Erased.Client> => {
   const { definition, keys, tenant } = target
   return {
     call: makeCallMethod(target, "call", handle),
@@ -102,12 +107,19 @@ export const make = (
       Effect.flatMap(
         // The check accepts `undefined`, because a message need not have a key. It rejects `null`.
         Effect.fromResult(checkSendOptions(definition.name, { idempotencyKey: key ?? null }, 0)),
-        (terms) => runTransaction(tenant, (tx) => readResult(target, tx, terms.key!))
+        (terms) => runTransaction(tenant, (tx) => readResult(target, tx, terms.key!), AS_REQUEST)
       ),
-    // These effects are built lazily, because most handles never use them.
-    queueLength: Effect.suspend(() => runTransaction(tenant, (tx) => Queue.length(tx, keys))),
-    locked: Effect.suspend(() => withServerIdentity(target, transact(tenant, isLocked(keys)))),
-    state: Effect.suspend(() => withServerIdentity(target, transact(tenant, readCurrentState(definition, keys)))),
-    changes: changes(target)
+    castLater: (tag: string, ...args: ReadonlyArray<unknown>) => castLater(target, tag, args),
+    cancelTimer: (id: unknown) => transact(tenant, cancelTimerTx(definition, keys.tuid, id), AS_REQUEST),
+    emit: (event: unknown) => emit(target, event),
+    events: (options?: unknown) => streamEvents(target, options),
+    // Applications make a client for each request, so these effects are built only when they run.
+    timers: Effect.suspend(() => listTimers(target)),
+    queueLength: Effect.suspend(() => runTransaction(tenant, (tx) => Queue.length(tx, keys), AS_REQUEST)),
+    locked: Effect.suspend(() => withServerIdentity(target, transact(tenant, isLocked(keys), AS_REQUEST))),
+    state: Effect.suspend(() =>
+      withServerIdentity(target, transact(tenant, readCurrentState(definition, keys), AS_REQUEST))
+    ),
+    changes: Stream.suspend(() => changes(target))
   }
 }

@@ -3,6 +3,7 @@
  * error that names the field and the problem.
  */
 import * as Clock from "effect/Clock"
+import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import type * as Fiber from "effect/Fiber"
 import * as Predicate from "effect/Predicate"
@@ -13,8 +14,9 @@ import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
-import { getCodec } from "../../base/encoding/codec.ts"
+import { getCodec, tryPackValue } from "../../base/encoding/codec.ts"
 import { canonicalPayload, IDENTITY_LENGTH } from "../../base/encoding/identity.ts"
+import { decodeMsgpack } from "../../base/encoding/msgpack.ts"
 import { currentTraceContext } from "../../base/telemetry/traceContext.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { push } from "../../queue/inbox.ts"
@@ -96,10 +98,10 @@ export const checkMessage = (
       ? Result.succeed({ message, data: null, key, expiresMillis })
       : Result.fail(invalidPayload(server, tag, { field: "", problem: "this message takes no payload" }))
   }
-  return Result.mapBoth(getCodec(message.payload).encode(payload), {
-    onFailure: (problem) => invalidPayload(server, tag, problem),
-    onSuccess: (data) => ({ message, data, key, expiresMillis })
-  })
+  const encoded = getCodec(message.payload).encode(payload)
+  return Result.isFailure(encoded)
+    ? Result.fail(invalidPayload(server, tag, encoded.failure))
+    : Result.succeed({ message, data: encoded.success, key, expiresMillis })
 }
 
 /** Returns the identity of a message that a transaction sends. A timer's due time is not part of it. */
@@ -154,16 +156,22 @@ export const roundTripPayload = (
 ): Result.Result<
   { readonly data: unknown; readonly payload: unknown; readonly message: Message },
   PayloadTooLarge | InvalidPayload
-> =>
-  Result.flatMap(encodeMessage(server, ANY_ID, checked, caller, { trace: undefined, millis: 0 }), (bytes) => {
-    const message = server.definition.messages.get(checked.message.tag) ?? checked.message
-    const { payload: schema, tag } = message
-    const data = Result.getOrThrow(Envelopes.decode(bytes)).payload
-    return Result.mapBoth(schema === undefined ? Result.succeed(undefined) : getCodec(schema).decode(data), {
-      onFailure: (problem) => invalidPayload(server, tag, problem),
-      onSuccess: (payload) => ({ data, payload, message })
-    })
-  })
+> => {
+  // An envelope holds the payload in an array, which counts towards the limit of its depth.
+  const packed = tryPackValue([checked.data ?? null])
+  // Only a payload that is invalid or near the limit needs the envelope, for its error.
+  if (Result.isFailure(packed) || packed.success.length > MAX_MESSAGE_BYTES / 2) {
+    const envelope = encodeMessage(server, ANY_ID, checked, caller, { trace: undefined, millis: 0 })
+    if (Result.isFailure(envelope)) return Result.fail(envelope.failure)
+  }
+  const message = server.definition.messages.get(checked.message.tag) ?? checked.message
+  const [data] = decodeMsgpack(Result.getOrThrow(packed), []) as [unknown]
+  if (message.payload === undefined) return Result.succeed({ data, payload: undefined, message })
+  const decoded = getCodec(message.payload).decode(data)
+  return Result.isFailure(decoded)
+    ? Result.fail(invalidPayload(server, message.tag, decoded.failure))
+    : Result.succeed({ data, payload: decoded.success, message })
+}
 
 /**
  * Fails with `QueueFull` if `count` more messages would exceed `maxQueueLength` (`occupancy.ts`). The length is read
@@ -224,7 +232,8 @@ export const enqueueCasts = (
   return server.tenant.enqueueBatcher.enqueue(
     items.reduce((bytes, item) => bytes + item.bytes.length, 0),
     (tx) => pushCasts(tx, server, admitted),
-    needsPrecheck(server) ? { keys: precheckKeys(server, items), run } : undefined
+    needsPrecheck(server) ? { keys: precheckKeys(server, items), run } : undefined,
+    server.keys.prefixString
   )
 }
 
@@ -266,10 +275,11 @@ export const getSendMetadata = (fiber: Fiber.Fiber<unknown, unknown>): SendMetad
   millis: fiber.getRef(Clock.Clock).currentTimeMillisUnsafe()
 })
 
-/** The trace context of the running fiber, and the time of its transaction. */
-export const transactionSendMetadata: Effect.Effect<SendMetadata, never, Transaction> = withAttempt((tx, context) =>
-  Effect.succeed({ trace: traceToStore(tx, currentTraceContext(context)), millis: tx.timeMillis })
-)
+/** Returns the trace context of a fiber's `context`, and the time of its transaction. */
+export const metadataInTransaction = (tx: Attempt, context: Context.Context<never>): SendMetadata => ({
+  trace: traceToStore(tx, currentTraceContext(context)),
+  millis: tx.timeMillis
+})
 
 /** The trace context and the current time of the running fiber. */
 export const currentSendMetadata: Effect.Effect<SendMetadata> = Effect.withFiber((fiber) =>
@@ -326,8 +336,8 @@ export const encodeCasts = (
 export const castAllTx = Effect.fnUntraced(
   function*(definition: Definition, tuid: Tuple.Tuple, operation: string, messages: ReadonlyArray<CastInput>) {
     const tx = yield* CurrentAttempt
-    const server = { definition, keys: new ServerKeys(tx.prefix, tuid, definition) }
-    const metadata = yield* transactionSendMetadata
+    const server = { definition, keys: keysInTransaction(tx, definition, tuid) }
+    const metadata = metadataInTransaction(tx, yield* Effect.context<never>())
     const identify = (cast: CheckedMessage) => identifyMessage(tx, server, cast)
     const casts = yield* Effect.fromResult(encodeCasts(server, operation, messages, metadata, identify))
     pushCasts(tx, server, yield* admitCasts(tx, server, casts))
@@ -377,15 +387,16 @@ export const keysInTransaction = (tx: Attempt, definition: Definition, tuid: Tup
 export const areCurrentKeys = (tx: Attempt, keys: ServerKeys): boolean =>
   tx.getLocal<CurrentServer>(CURRENT_SERVER)?.keys.prefixString === keys.prefixString
 
-/** Returns the tuid of the server whose handler is running. Dies outside a handler of `definition`. */
-export const currentServerTuid = (
+/** Calls `use` with the tuid of the server whose handler is running. Dies outside a handler of `definition`. */
+export const withCurrentTuid = <A, E>(
   definition: Definition,
-  operation: string
-): Effect.Effect<Tuple.Tuple, never, Transaction> =>
+  operation: string,
+  use: (tuid: Tuple.Tuple) => Effect.Effect<A, E, Transaction>
+): Effect.Effect<A, E, Transaction> =>
   withAttempt((tx) => {
     const current = tx.getLocal<CurrentServer>(CURRENT_SERVER)
     return current?.definition.name === definition.name
-      ? Effect.succeed(current.keys.tuid)
+      ? use(current.keys.tuid)
       : Effect.die(
         new TypeError(`${definition.name}.${operation} can only be used inside a handler of ${definition.name}`)
       )

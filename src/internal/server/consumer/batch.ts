@@ -11,7 +11,7 @@
  * 5. A batch also ends before an undecodable message (`undecodable.ts`). While that message waits for a compatible
  *    version of the application, it blocks the queue.
  * 6. A batch that fires timers takes no message. Further timers can become due during every commit, so waiting messages
- *    go first in the next batch, and in every retry.
+ *    go first in the next batch.
  */
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
@@ -27,16 +27,11 @@ import type { Attempt } from "../../store/transaction/attempt.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
 import { exemptFromComparison } from "../../store/transaction/strictMode.ts"
 import { dropIfExpired } from "../client/expiredMessages.ts"
-import { prefetchWaitingMarkers } from "../client/replyDelivery.ts"
+import { firstWaitingMarkers } from "../client/replyDelivery.ts"
 import { type QueueSample, recordGauges, resetGauges } from "../dispatch/gauges.ts"
-import {
-  decodeHeaderOrUnreadable,
-  isEnded,
-  prefetchState,
-  type ServerInstance,
-  UnreadableState
-} from "../dispatch/instance.ts"
+import { isEnded, type ServerInstance, UnreadableState } from "../dispatch/instance.ts"
 import { type DecodeFailure, HandlerCrash, type IncomingMessage } from "../dispatch/invoke.ts"
+import { decodeHeaderOrUnreadable, likelyStateReads } from "../dispatch/record.ts"
 import { prefetchHistory } from "../history/storage.ts"
 import { clearQueuedKey } from "../idempotency/queuedKeys.ts"
 import { applyMessages } from "../pipeline/apply.ts"
@@ -47,7 +42,6 @@ import { deadLetterItem } from "../recovery/attempts.ts"
 import type { ServerHeader } from "../storage/header.ts"
 import { acceptTimerMessage } from "../timers/validity.ts"
 import type { BatchResult, ConsumerState } from "./consumerState.ts"
-import { turnGuestsAway } from "./guest.ts"
 import { awaitOrBreakLock } from "./lockWait.ts"
 import { tryClearReadyMarker } from "./readyMarker.ts"
 import { checkTimers, millisUntilNextCheck, shouldCheckTimers } from "./timerCheck.ts"
@@ -69,9 +63,8 @@ const runBatch = Effect.fnUntracedEager(function*(
   consumer: ConsumerState
 ): Effect.fn.Return<BatchResult, HandlerCrash | UnreadableState, Transaction> {
   server.waitingTurn = undefined
-  // Messages go first after a batch that fired timers, and in every retry, so that timers cannot starve them.
-  const isTimerCheckDue = !consumer.hasFiredTimers && tx.attemptNumber === 1 &&
-    shouldCheckTimers(consumer, tx.timeMillis)
+  // Messages go first after a batch that fired timers, so that timers cannot starve them.
+  const isTimerCheckDue = !consumer.hasFiredTimers && shouldCheckTimers(consumer, tx.timeMillis)
   const [headerBytes, head, length] = yield* readHeaderAndQueue(server, tx, consumer, isTimerCheckDue)
   if (headerBytes === undefined && !server.isHosted) return { _tag: "Killed" }
   if (isEnded(server)) return leaveToNextConsumer(tx)
@@ -85,7 +78,6 @@ const runBatch = Effect.fnUntracedEager(function*(
   recordQueueHead(server, head)
   server.hasBacklog = isLocked || !isEmpty
 
-  if (isEmpty) turnGuestsAway(tx, server)
   let hasFiredTimers = false
   if (isTimerCheckDue || !isBusy) hasFiredTimers = yield* checkTimers(server, tx, consumer, header, isBusy)
   if (hasFiredTimers !== consumer.hasFiredTimers) {
@@ -106,19 +98,23 @@ const runBatch = Effect.fnUntracedEager(function*(
 })
 
 /** Reads the header, the head of the queue and its length. Prefetches, in the same round trip, what later steps read. */
-const readHeaderAndQueue = (server: ServerInstance, tx: Attempt, consumer: ConsumerState, isTimerCheckDue: boolean) =>
-  allReads([
-    tx.get(server.keys.header),
-    Queue.peekBatch(tx, server.keys, consumer.batchLimit),
-    server.occupancy === undefined ? Effect.succeed(0) : Queue.length(tx, server.keys),
+const readHeaderAndQueue = (server: ServerInstance, tx: Attempt, consumer: ConsumerState, isTimerCheckDue: boolean) => {
+  const { isHosted, keys } = server
+  const likelyReads = () => [
+    keys.backoff,
+    firstWaitingMarkers(keys, consumer.batchLimit),
     // A host runs a server only when it has work. The consumer of a started server also reads an empty queue.
-    server.isHosted ? prefetchState(server, tx) : Effect.void,
+    ...isHosted ? likelyStateReads(server, tx) : [],
+    ...isHosted && (isTimerCheckDue || consumer.mayClearMarker) ? [keys.agenda] : []
+  ]
+  return allReads([
+    tx.get(keys.header),
+    Queue.peekBatch(tx, keys, consumer.batchLimit),
+    server.occupancy === undefined ? Effect.succeed(0) : Queue.length(tx, keys),
     prefetchHistory(tx, server),
-    prefetchWaitingMarkers(tx, server.keys, consumer.batchLimit),
-    server.isHosted && (isTimerCheckDue || consumer.mayClearMarker)
-      ? tx.prefetch(() => [server.keys.agenda])
-      : Effect.void
+    tx.prefetch(likelyReads)
   ])
+}
 
 /** Ends the batch of a server that stopped during the reads. */
 const leaveToNextConsumer = (tx: Attempt): BatchResult => {

@@ -3,24 +3,22 @@
  *
  * 1. The calls run only if the queue is empty and the server is not locked. Otherwise they are all enqueued, in order.
  *    The queue is checked with a snapshot read, so a concurrently enqueued message is ordered after them.
- * 2. A host enqueues its calls after `MAX_HOST_CONFLICTS` in a row. Guests then find a queue, so they cannot starve it.
  */
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
 import type { BackendError } from "../../../BackendError.ts"
+import type { Read } from "../../backend/shared/reads.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
-import { allReads } from "../../base/runtime/eager.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { isConflict } from "../../store/transaction/failures.ts"
-import { NOT_IN_TURN } from "../../store/transaction/sharedCommit.ts"
-import { isEnded, prefetchState, type ServerInstance } from "../dispatch/instance.ts"
+import { isEnded, type ServerInstance } from "../dispatch/instance.ts"
+import { likelyStateReads } from "../dispatch/record.ts"
 import { recordRetry } from "../metrics.ts"
 import type { FinishedBatch } from "../pipeline/model.ts"
-import { Blocked, decodeHeader, type Diagnosis, DirectBatcher, type Precheck } from "./directBatch.ts"
+import { Blocked, type Diagnosis, DirectBatcher } from "./directBatch.ts"
+import type { ServerStatus } from "./directReads.ts"
 import { enqueueUnlessKilled, rejectAfterStop, type Sender } from "./directResult.ts"
-import { MAX_HOST_CONFLICTS } from "./guest.ts"
-import { readHeaderAndQueueHead } from "./inlinePrecheck.ts"
 import { cancelOnEnd } from "./shutdown.ts"
 
 /** Number of concurrent calls of one process from which they wait for the queue to drain. */
@@ -31,9 +29,7 @@ const MAX_CHECKS = 512
 const MAX_CHECKS_PER_HEAD = 16
 
 class InlineCalls extends DirectBatcher {
-  protected readonly keepsQueueOrder = true
-  /** Number of conflicts of the waiting calls in a row. */
-  #conflicts = 0
+  readonly keepsQueueOrder = true
   /** Number of calls that were enqueued instead and have no reply yet. */
   #queuedCalls = 0
   /** The checks of the queue, while the calls wait for it to drain. */
@@ -69,21 +65,25 @@ class InlineCalls extends DirectBatcher {
     }
     const batch = this.nextBatch()
     // A lone call that conflicts is enqueued. Several calls are retried, because the queue of a started server would
-    // handle them one by one. So is a call that a transaction may have asked to back off (`reservation.ts`).
+    // handle them one by one. So is a call that takes turns with transactional calls (`reservation.ts`).
     const isRetried = this.senders.size > 1 || server.definition.hasTransactionalCalls
     if (!isRetried) return this.transact(batch, { runsUserCode: true, workClass: "call", maxAttempts: 1 })
     const onRetry = (error: BackendError) => this.#recordAttempt(batch, error)
-    return this.transact(batch, { runsUserCode: true, workClass: "call", onRetry, contention: server.contention })
+    return this.transact(batch, { runsUserCode: true, workClass: "call", onRetry })
   }
 
-  protected precheck(tx: Attempt, prefetch: () => Effect.Effect<unknown>): Precheck {
-    const { server } = this
-    if (server.definition.allowsGuests && this.#conflicts >= MAX_HOST_CONFLICTS) return Effect.succeed(new Blocked())
-    return checkIdle(server, tx, prefetch)
+  stateReads(tx: Attempt): ReadonlyArray<Read> {
+    return likelyStateReads(this.server, tx)
+  }
+
+  protected findObstacle(_tx: Attempt, { header, queueHead }: ServerStatus): Effect.Effect<Blocked | undefined> {
+    if (header?.lock !== undefined) return Effect.succeed(new Blocked())
+    if (queueHead !== undefined) return Effect.succeed(new Blocked(Bytes.toLatin1(queueHead)))
+    this.server.occupancy?.recordStored(0)
+    return Effect.undefined
   }
 
   protected onCommitted(result: FinishedBatch | Blocked): void {
-    this.#conflicts = 0
     if (result instanceof Blocked) return this.#onBlocked(result)
     // If the batch has acquired the lock, the next calls would be blocked.
     this.server.hasBacklog = result.acquired !== undefined
@@ -96,13 +96,11 @@ class InlineCalls extends DirectBatcher {
     this.#recordAttempt(batch, diagnosis.error)
     const runsAgain = isConflict(diagnosis.error) && this.senders.size > 1
     if (runsAgain) return
-    this.#conflicts = 0
     this.settle(batch, (sender) => enqueueUnlessKilled(this.server, sender))
   }
 
   #recordAttempt(batch: ReadonlyArray<Sender>, error: BackendError): void {
     recordRetry(this.server, error)
-    if (isConflict(error) && error !== NOT_IN_TURN) this.#conflicts++
     for (const sender of batch) sender.wasAttempted = true
   }
 
@@ -135,18 +133,5 @@ class InlineCalls extends DirectBatcher {
     return this.#drain === undefined ? run : Effect.andThen(Effect.yieldNow, run)
   }
 }
-
-const checkIdle = Effect.fnUntracedEager(function*(
-  server: ServerInstance,
-  tx: Attempt,
-  prefetch: () => Effect.Effect<unknown>
-) {
-  const [[bytes, [head]]] = yield* allReads([readHeaderAndQueueHead(server, tx), prefetchState(server, tx), prefetch()])
-  const header = yield* decodeHeader(server, bytes)
-  if (header?.lock !== undefined) return new Blocked()
-  if (head !== undefined) return new Blocked(Bytes.toLatin1(head.keys[0]!))
-  server.occupancy?.recordStored(0)
-  return header
-})
 
 export const inlineCallsOf = memoize((server: ServerInstance): DirectBatcher => new InlineCalls(server))

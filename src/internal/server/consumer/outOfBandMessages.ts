@@ -10,20 +10,20 @@ import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import { memoize } from "effect/Function"
-import { allReads } from "../../base/runtime/eager.ts"
+import type { Read } from "../../backend/shared/reads.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { CurrentExecution } from "../client/reentrancy.ts"
-import { prefetchState, type ServerInstance } from "../dispatch/instance.ts"
+import type { ServerInstance } from "../dispatch/instance.ts"
 import type { Limit } from "../dispatch/limit.ts"
+import { likelyStateReads } from "../dispatch/record.ts"
 import { recordRetry } from "../metrics.ts"
-import { decodeHeader, type Diagnosis, DirectBatcher, type Precheck } from "./directBatch.ts"
+import { type Diagnosis, DirectBatcher } from "./directBatch.ts"
 import type { DirectFailure, MessageProgress, Sender } from "./directResult.ts"
-import { turnGuestsAway } from "./guest.ts"
 import { cancelOnEnd } from "./shutdown.ts"
 
 class OutOfBandMessages extends DirectBatcher {
-  protected readonly keepsQueueOrder = false
+  readonly keepsQueueOrder = false
 
   skipsAttempt(): boolean {
     return false
@@ -44,16 +44,16 @@ class OutOfBandMessages extends DirectBatcher {
       runsUserCode: true,
       // These messages do not wait behind the calls of an overloaded process.
       workClass: "interactive",
-      onRetry: (error) => recordRetry(server, error),
-      contention: server.contention
+      onRetry: (error) => recordRetry(server, error)
     })
   }
 
-  protected precheck(tx: Attempt, prefetch: () => Effect.Effect<unknown>): Precheck {
-    const { server } = this
-    turnGuestsAway(tx, server)
-    const reads = allReads([tx.get(server.keys.header), prefetchState(server, tx), prefetch()])
-    return Effect.flatMapEager(reads, ([bytes]) => decodeHeader(server, bytes))
+  stateReads(tx: Attempt): ReadonlyArray<Read> {
+    return likelyStateReads(this.server, tx)
+  }
+
+  protected findObstacle(): Effect.Effect<undefined> {
+    return Effect.undefined
   }
 
   protected onCommitted(): void {}

@@ -102,10 +102,17 @@ export interface IncomingMessage {
 const NO_CALLER: Caller = { instance: new Uint8Array(INSTANCE_ID_BYTES), id: 0, millis: 0 }
 
 /** Builds the `from` that the handler of a call receives. */
-const makeFrom = ({ definition, keys }: ServerInstance, { caller, id: messageId, key, message }: IncomingMessage) => {
+const makeFrom = (
+  { definition, keys }: ServerInstance,
+  { caller, id: messageId, key, message }: IncomingMessage
+): From => {
   const { id, instance: process, millis: sentAtMillis } = caller ?? NO_CALLER
-  const from: From = { server: definition.name, tag: message.tag, tuid: keys.tuid, process, id, sentAtMillis }
-  return key === undefined ? from : { ...from, idempotencyKey: key, messageId }
+  const { name: server } = definition
+  const { tuid } = keys
+  const { tag } = message
+  return key === undefined
+    ? { server, tag, tuid, process, id, sentAtMillis }
+    : { server, tag, tuid, process, id, sentAtMillis, idempotencyKey: key, messageId }
 }
 
 /** Builds the context argument of a handler. */
@@ -232,22 +239,29 @@ const runInstrumented = <A, E>(
   handlerEffect: Effect.Effect<A, E, Transaction>,
   onSpan: (span: Tracer.AnySpan) => void
 ): Effect.Effect<A, E> => {
-  const timed = (): Effect.Effect<A, E> => {
-    const startMillis = preciseMonotonicMillis(runner.clock)
-    const recordDuration = (): undefined => {
-      runner.handlerMillis = preciseMonotonicMillis(runner.clock) - startMillis
-      record(server, server.metrics.handlerMillis, runner.handlerMillis)
-    }
-    const run = runner.run(input.message.tag, handlerEffect)
-    if (!isResolved(run)) return Effect.onExitPrimitive(run, recordDuration)
-    recordDuration()
-    return run
-  }
-  if (!runner.isTraced) return timed()
-  return traced(Effect.suspend(timed), "DgenServer.handler", () => ({
+  if (!runner.isTraced) return runTimed(server, runner, input, handlerEffect)
+  return traced(Effect.suspend(() => runTimed(server, runner, input, handlerEffect)), "DgenServer.handler", () => ({
     ...parentOption(input.trace && Tracer.externalSpan(input.trace)),
     attributes: { ...serverIdentity(server), tag: input.message.tag, messageId: input.id, attempt: input.attempt }
   }), onSpan)
+}
+
+const runTimed = <A, E>(
+  server: ServerInstance,
+  runner: PureRunner,
+  input: IncomingMessage,
+  handlerEffect: Effect.Effect<A, E, Transaction>
+): Effect.Effect<A, E> => {
+  const startMillis = preciseMonotonicMillis(runner.clock)
+  const run = runner.run(input.message.tag, handlerEffect)
+  if (!isResolved(run)) return Effect.onExitPrimitive(run, () => recordDuration(server, runner, startMillis))
+  recordDuration(server, runner, startMillis)
+  return run
+}
+
+const recordDuration = (server: ServerInstance, runner: PureRunner, startMillis: number): undefined => {
+  runner.handlerMillis = preciseMonotonicMillis(runner.clock) - startMillis
+  record(server, server.metrics.handlerMillis, runner.handlerMillis)
 }
 
 /** Returns a result that leaves the state unchanged and has no reply or actions. */
@@ -266,19 +280,16 @@ export const toHandlerResult = (outcome: Outcome, state: unknown): HandlerResult
   return isTerminate(outcome.state) ? { ...result, state, terminates: true } : result
 }
 
-const convertOutcome = (outcome: Outcome): HandlerResult => {
-  const result = unchangedResult(outcome.state)
-  switch (outcome._tag) {
-    case "Reply":
-      return { ...result, reply: Exit.succeed(outcome.value), actions: outcome.actions, outcome: "reply" }
-    case "NoReply":
-      return { ...result, actions: outcome.actions, outcome: "noReply" }
-    case "Stop":
-      return { ...result, actions: outcome.actions, stopReason: outcome.reason, outcome: "stop" }
-    case "Lock":
-      return { ...result, locks: true, outcome: "lock" }
-  }
-}
+const OUTCOME_LABELS = { Reply: "reply", NoReply: "noReply", Stop: "stop", Lock: "lock" } as const
+
+const convertOutcome = (outcome: Outcome): HandlerResult => ({
+  state: outcome.state,
+  reply: outcome._tag === "Reply" ? Exit.succeed(outcome.value) : undefined,
+  actions: outcome._tag === "Lock" ? [] : outcome.actions,
+  stopReason: outcome._tag === "Stop" ? outcome.reason : undefined,
+  locks: outcome._tag === "Lock",
+  outcome: OUTCOME_LABELS[outcome._tag]
+})
 
 /** Validates a handler's outcome, which untyped code can get wrong. Returns a description of the problem, if any. */
 const validateOutcome = (server: ServerInstance, message: Message, outcome: Outcome): string | undefined => {

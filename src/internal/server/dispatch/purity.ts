@@ -239,8 +239,8 @@ export class PureRunner {
   }
 
   /**
-   * Runs one handler to completion. Evaluation starts synchronously, because most handlers return their outcome
-   * directly and need no fiber.
+   * Runs one handler to completion. Evaluation starts synchronously, so the caller must run the result at once. Most
+   * handlers never wait, and their result is then an `Exit`.
    */
   run<A, E>(tag: string, handler: Effect.Effect<A, E, Transaction>): Effect.Effect<A, E> {
     let remaining: typeof handler
@@ -250,39 +250,45 @@ export class PureRunner {
       return Exit.die(defect)
     }
     if (Exit.isExit(remaining)) return remaining as Exit.Exit<A, E>
-    return Effect.withFiber((outer) => {
-      this.tag = tag
-      // Only a handler that returns an effect can use the transaction, so only such a handler needs a savepoint.
-      this.#rollback = this.#tx.savepoint()
-      this.scheduler.root = undefined
-      const run = new HandlerRun()
-      this.#run = run
-      const fiber = Effect.runForkWith(this.#makeContext(run, this.isTraced ? outer.context : this.#outer))(remaining)
-      this.scheduler.root = fiber
-      return run.poll(fiber) ?? this.#await(run, fiber)
-    })
+    // The handler's span is in the context of the current fiber.
+    if (this.isTraced) return Effect.withFiber(({ context }) => this.#fork(tag, remaining, context))
+    return this.#fork(tag, remaining, this.#outer)
+  }
+
+  #fork<A, E>(
+    tag: string,
+    handler: Effect.Effect<A, E, Transaction>,
+    spanContext: Context.Context<never>
+  ): Effect.Effect<A, E> {
+    this.tag = tag
+    // Only a handler that returns an effect can use the transaction, so only such a handler needs a savepoint.
+    this.#rollback = this.#tx.savepoint()
+    this.scheduler.root = undefined
+    const run = new HandlerRun()
+    this.#run = run
+    const fiber = Effect.runForkWith(this.#makeContext(run, spanContext))(handler)
+    this.scheduler.root = fiber
+    return run.poll(fiber) ?? this.#await(run, fiber)
   }
 
   /** Builds the handler's context from a single map. Adding services one at a time would copy the map each time. */
   #makeContext(run: HandlerRun, spanContext: Context.Context<never>): Context.Context<Transaction> {
     const outer = this.#outer
     const source = identitiesOf(this.#tx)
-    const identity = serverIdentity(this.server)
+    const annotations = { ...Context.get(outer, References.CurrentLogAnnotations), ...serverIdentity(this.server) }
     const refuse = (operation?: string) => this.#refuse(run, this.#impureError(operation))
-    const services = new Map<string, unknown>([
-      ...telemetrySettings(outer),
-      [CurrentAttempt.key, this.#tx],
-      [CurrentRunner.key, this],
-      [StrictMode.key, this.isStrict],
-      [HandlerGuard.key, refuse],
-      [Supervisor.Supervisor.key, run],
-      [Clock.Clock.key, new FrozenClock(this.#tx.timeMillis)],
-      [Random.Random.key, seededRandom(() => JSON.stringify([source.cause, source.run, this.#attempt]))],
-      [Scheduler.Scheduler.key, this.scheduler],
-      [Logger.CurrentLoggers.key, new Set([this.logs.loggerFor(outer)])],
-      [References.CurrentLogAnnotations.key, { ...Context.get(outer, References.CurrentLogAnnotations), ...identity }],
-      [Tracer.Tracer.key, withAsyncGuard(guardedTracer(Context.get(outer, Tracer.Tracer)), refuse)]
-    ])
+    const services = telemetrySettings(outer)
+      .set(CurrentAttempt.key, this.#tx)
+      .set(CurrentRunner.key, this)
+      .set(StrictMode.key, this.isStrict)
+      .set(HandlerGuard.key, refuse)
+      .set(Supervisor.Supervisor.key, run)
+      .set(Clock.Clock.key, new FrozenClock(this.#tx.timeMillis))
+      .set(Random.Random.key, seededRandom(() => JSON.stringify([source.cause, source.run, this.#attempt])))
+      .set(Scheduler.Scheduler.key, this.scheduler)
+      .set(Logger.CurrentLoggers.key, new Set([this.logs.loggerFor(outer)]))
+      .set(References.CurrentLogAnnotations.key, annotations)
+      .set(Tracer.Tracer.key, withAsyncGuard(guardedTracer(Context.get(outer, Tracer.Tracer)), refuse))
     const span = Context.getOrUndefined(spanContext, Tracer.ParentSpan)
     if (span !== undefined) services.set(Tracer.ParentSpan.key, span)
     return Context.makeUnsafe(services)

@@ -88,14 +88,18 @@ export const encodeRows = (
   { contents, version }: EncodedEvent
 ): { readonly event: Uint8Array; readonly order: Uint8Array } => {
   const isInline = contents.length <= MAX_INLINE_BYTES
-  const event = new Uint8Array(HEADER_BYTES + (isInline ? contents.length : 0))
+  const event = Bytes.allocUnsafe(HEADER_BYTES + (isInline ? contents.length : 0))
   Bytes.writeUint32(event, 0, hash(attemptId))
   Bytes.writeUint32(event, 4, hash(attemptId, 1))
-  event.set(Bytes.encodeFloat64(timeMillis), NONCE_BYTES)
+  Bytes.writeFloat64(event, NONCE_BYTES, timeMillis)
   Bytes.writeUint32(event, VERSION_OFFSET, version)
   Bytes.writeUint32(event, SIZE_OFFSET, contents.length)
   if (isInline) event.set(contents, HEADER_BYTES)
-  return { event, order: Bytes.concat(event.subarray(0, HEADER_BYTES), log.packedTuid) }
+  // The order row has the same header, and then the packed tuid, with which the prefix of the log ends.
+  const tuidOffset = log.shared.logs.length - HEADER_BYTES
+  const order = Bytes.allocUnsafe(log.prefix.length - tuidOffset)
+  for (let i = 0; i < order.length; i++) order[i] = i < HEADER_BYTES ? event[i]! : log.prefix[tuidOffset + i]!
+  return { event, order }
 }
 
 /** Returns the time of an event row or an order row, or `undefined` if the row is damaged. */

@@ -7,7 +7,7 @@
  *    `maxResident` are idle, or when the process's cache budget evicts it. An activation with an action, a call or a lock in
  *    progress is never passivated, but an eviction drops its state.
  * 2. An instance that has stopped is replaced when it is next needed. Shutdown still waits for its in-flight work.
- * 3. An idle activation keeps only what an inline call needs, so its size does not depend on its past work.
+ * 3. An idle activation keeps only what every inline call needs, so its size does not depend on its past work.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
@@ -21,15 +21,8 @@ import type { CallRunner } from "../client/route.ts"
 import { sendOnRoute } from "../consumer/handle.ts"
 import { shutDown } from "../consumer/shutdown.ts"
 import { resetGauges } from "../dispatch/gauges.ts"
-import {
-  dropCache,
-  type HostServices,
-  isEnded,
-  make,
-  recordCacheUse,
-  type ServerInstance,
-  stop
-} from "../dispatch/instance.ts"
+import { type HostServices, isEnded, make, type ServerInstance, stop } from "../dispatch/instance.ts"
+import { dropCache, recordCacheUse } from "../dispatch/record.ts"
 import { StateEntry } from "../dispatch/stateEntry.ts"
 import { ServerKeys } from "../storage/layout.ts"
 import { Activation, type HostConfig, isInUse, makeResident, type ResidentServer } from "./activation.ts"

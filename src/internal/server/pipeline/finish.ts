@@ -10,15 +10,13 @@ import * as Effect from "effect/Effect"
 import { StateError } from "../../../StateCodec.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import { formatValue, isInstanceOf } from "../../base/diagnostics/formatValue.ts"
-import { singleKeyRange } from "../../base/encoding/bytes.ts"
 import { monotonicMillis } from "../../base/runtime/clock.ts"
 import { asLocked } from "../../queue/envelope.ts"
 import { markReady } from "../../queue/readyIndex.ts"
 import { TRANSACTION_ID_BYTES } from "../../store/transaction/attempt.ts"
-import { hasWaitList } from "../../store/transaction/reservation.ts"
-import { pauseIfRequested } from "../agenda/pause.ts"
-import { type HeaderChange, save, stop, stopKilled, UnreadableState } from "../dispatch/instance.ts"
+import { stop, stopKilled, UnreadableState } from "../dispatch/instance.ts"
 import { HandlerCrash } from "../dispatch/invoke.ts"
+import { type HeaderChange, saveRecord } from "../dispatch/record.ts"
 import { clearHistory } from "../history/storage.ts"
 import { deleteIndexRows } from "../indexes/storage.ts"
 import { terminate } from "../lifecycle/terminate.ts"
@@ -48,7 +46,9 @@ const writeResult = Effect.fnUntracedEager(function*(
   const { indexes } = batch.indexWriter ?? loaded.header
   const change = headerChange(batch, lock)
   const mustCreate = needsStoredServer(batch, lock)
-  yield* enqueueDurableActions(server, tx, applied.flatMap(({ actions }) => actions.durable))
+  if (server.definition.hasDurableActions) {
+    yield* enqueueDurableActions(server, tx, applied.flatMap(({ actions }) => actions.durable))
+  }
   // The state is written after the messages' other writes, so that a migration is not blamed for those.
   if (tx.failure !== undefined) return yield* Effect.die(tx.failure)
   batch.progress.isInStateTransfer = loaded.stored instanceof OutdatedState
@@ -56,7 +56,7 @@ const writeResult = Effect.fnUntracedEager(function*(
   const saved = handled?.terminates === true
     ? yield* terminate(server, tx, loaded, last.state)
     : yield* Effect.mapErrorEager(
-      timeEncoding(batch, delivery.input, () => save(server, tx, loaded, last.state, change, mustCreate)),
+      timeEncoding(batch, delivery.input, () => saveRecord(server, tx, loaded, last.state, change, mustCreate)),
       (error) => toSaveFailure(batch, error)
     )
   last.state = saved.state
@@ -64,15 +64,14 @@ const writeResult = Effect.fnUntracedEager(function*(
   else if (loaded.header.historyLength !== undefined) clearHistory(tx, server.keys)
   const { data, input } = delivery
   const acquired = lock &&
-    { lock, input, data, span: handled!.span, state: saved.state, version: saved.version, expiryMillis: 0 }
+    { lock, input, data, span: handled!.span, state: saved.state, version: saved.header.version, expiryMillis: 0 }
   const onCommit = () => afterCommit(batch, acquired)
   if (source.kind === "transaction") {
     // A `callTx` can be rolled back, which removes only the hooks at the end.
     tx.onCommit.push(onCommit)
   } else {
     tx.onCommit.unshift(onCommit)
-    takeTurns(batch)
-    yield* pauseIfRequested(tx, batch.runner.clock)
+    tx.contendFor(server.keys, "write")
   }
   return { applied, acquired, saved }
 })
@@ -115,14 +114,6 @@ const isCausedByLoadedState = ({ loaded: { state, stored }, server }: Batch, err
   if (error.reason !== "Rejected" || stored === undefined) return false
   const mayBeUnstorable = stored instanceof OutdatedState ? stored.draft === undefined : error.field !== ""
   return mayBeUnstorable && server.codec.preview(server.keys.state, undefined, state) === undefined
-}
-
-/** Makes a batch take turns with the transactions that call its server, or the servers that its handlers called. */
-const takeTurns = ({ server: { definition, keys }, tx }: Batch): void => {
-  if (!definition.hasTransactionalCalls) return
-  if (tx.attemptNumber === 1 && tx.contendedObjects === undefined && !hasWaitList(tx, keys.prefixString)) {
-    tx.addReadConflict(singleKeyRange(keys.backoff))
-  } else tx.contendFor(keys.prefixString, keys.backoff, "write")
 }
 
 /** Runs before the hooks that deliver replies, so that a caller that resumes sees the logs, the metrics and a stop. */

@@ -26,6 +26,7 @@ import * as Value from "../../store/table/value.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { clearUnusedAgenda } from "../agenda/access.ts"
 import { Agendas } from "../agenda/row.ts"
+import { type EventLogKeys, getEventLogKeys } from "../events/layout.ts"
 import { clearQueuedMessage } from "../idempotency/queuedKeys.ts"
 import { makeQueueTimers } from "../timers/validity.ts"
 import * as Header from "./header.ts"
@@ -112,9 +113,6 @@ export const Backoff = Table.make(DefinitionSpace, "backoff", {
   isHot: true
 })
 
-/** The number of a server's tables that an inline call uses: the header and the state. */
-const INLINE_CALL_TABLES = 2
-
 const internedRange = (prefix: Uint8Array): Tuple.KeyRange => {
   const { begin, end } = Tuple.range([], prefix)
   return { begin: Bytes.intern(begin), end: Bytes.intern(end) }
@@ -125,6 +123,9 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
   wasSplit = false
   #allItems: Tuple.KeyRange | undefined
   #backoff: Uint8Array | undefined
+  #eventLog: EventLogKeys | undefined
+  #header: Uint8Array | undefined
+  #state: Uint8Array | undefined
   #prefixString: string | undefined
   #tuidText: string | undefined
 
@@ -134,11 +135,13 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
   }
 
   get header(): Uint8Array {
-    return Headers.prefixOf(this)
+    this.#header ??= Headers.packPrefix(this)
+    return this.#header
   }
 
   get state(): Uint8Array {
-    return States.prefixOf(this)
+    this.#state ??= States.packPrefix(this)
+    return this.#state
   }
 
   get pop(): Uint8Array {
@@ -175,6 +178,7 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
    * consumer that would delete them later.
    */
   afterConsume(tx: Attempt): Effect.Effect<void> {
+    tx.contendFor(this, "write")
     return Effect.flatMap(
       tx.get(this.header),
       (header) =>
@@ -194,14 +198,19 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
     return this.#tuidText
   }
 
-  /** Forgets the cached keys if they are more than an inline call uses, because each takes about 250 bytes. */
+  get eventLog(): EventLogKeys {
+    this.#eventLog ??= getEventLogKeys(this.tenantPrefix, this.definition.name, this.tuid)
+    return this.#eventLog
+  }
+
+  /** Forgets the cached keys if they are more than every turn uses, because each takes about 250 bytes. */
   trim(): void {
-    let count = 0
-    for (const prefix of this.tablePrefixes ?? []) if (prefix !== undefined) count++
-    if (count <= INLINE_CALL_TABLES) return
+    this.#eventLog = undefined
+    if (this.tablePrefixes === undefined) return
+    this.#header = undefined
+    this.#state = undefined
     this.tablePrefixes = undefined
     this.cachedRef = undefined
-    this.#backoff = undefined
   }
 
   waitingKey(millis: number, caller: Uint8Array, id: number): Uint8Array {

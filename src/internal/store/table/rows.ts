@@ -9,6 +9,7 @@ import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Counters from "../../base/encoding/counters.ts"
 import * as Cursor from "../../base/encoding/cursor.ts"
 import type { Page } from "../../base/encoding/page.ts"
+import { packTransient } from "../../base/encoding/transientKeys.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import type { Attempt, ReadMode } from "../transaction/attempt.ts"
 import * as Chunks from "../transaction/chunks.ts"
@@ -122,8 +123,11 @@ export class Rows<K extends Tuple.Tuple, V> {
     return before === undefined ? Ranges.endOf(prefix) : this.pack(before)
   }
 
+  /** Like `pack`, for a whole key that does not outlive its transaction. */
   #keyOf(key: K): Uint8Array {
-    return this.pack(key as Tuple.Tuple as Key.Prefix<K>)
+    if (key.length === 0 || this.table.columns.at(-1)!.isRaw) return this.pack(key as Tuple.Tuple as Key.Prefix<K>)
+    const packed = packTransient(key, this.prefix)
+    return this.table.isHot ? Bytes.intern(packed) : packed
   }
 
   // --- decoding ---

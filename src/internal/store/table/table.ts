@@ -21,6 +21,7 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Cursor from "../../base/encoding/cursor.ts"
 import type { Page } from "../../base/encoding/page.ts"
+import { packTransient } from "../../base/encoding/transientKeys.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 import * as Key from "./key.ts"
@@ -91,9 +92,16 @@ export class Space<Id, P extends Tuple.Tuple, K extends Tuple.Tuple> {
 
   /** Returns the constant and the variable elements of a prefix. `path` may lack the last elements of this space. */
   elements(path: Tuple.Tuple): Tuple.Tuple {
+    const elements: Array<Tuple.Element> = []
+    this.#appendElements(elements, path, path.length)
+    return elements
+  }
+
+  #appendElements(elements: Array<Tuple.Element>, path: Tuple.Tuple, end: number): void {
     const depth = this.parent?.depth ?? 0
-    const inherited = this.parent?.elements(path.slice(0, depth)) ?? []
-    return [...inherited, ...this.name, ...path.slice(depth)]
+    if (this.parent !== undefined) this.parent.#appendElements(elements, path, Math.min(depth, end))
+    for (const element of this.name) elements.push(element)
+    for (let i = depth; i < end; i++) elements.push(path[i]!)
   }
 
   /** The number of key columns, including those of the ancestors. */
@@ -168,11 +176,6 @@ export interface Declaration<C extends Key.Columns, V> {
   readonly isHot?: true
 }
 
-/** An instance's cache grows by this many tables. Most servers use only the tables that are declared first. */
-const CACHE_STEP = 12
-
-const NO_PREFIXES: Array<Uint8Array | undefined> = []
-
 export type AnyTable = Table<AnySpace, any, any>
 
 export class Table<S extends AnySpace, K extends Tuple.Tuple, V> implements Shape<V> {
@@ -207,18 +210,21 @@ export class Table<S extends AnySpace, K extends Tuple.Tuple, V> implements Shap
 
   /** Returns the cached prefix. In a table without key columns, it is the key of the only row. */
   prefixOf(instance: Instance<S>): Uint8Array {
-    let prefixes = instance.tablePrefixes ?? NO_PREFIXES
-    if (this.#position >= prefixes.length) {
-      const length = Math.ceil((this.#position + 1) / CACHE_STEP) * CACHE_STEP
-      prefixes = prefixes.concat(Array<undefined>(length - prefixes.length))
-      instance.tablePrefixes = prefixes
-    }
-    prefixes[this.#position] ??= this.#pack(instance.prefix)
+    instance.tablePrefixes ??= Array<undefined>(this.space.tableCount)
+    const prefixes = instance.tablePrefixes
+    prefixes[this.#position] ??= this.packPrefix(instance)
     return prefixes[this.#position]!
   }
 
-  #pack(spacePrefix: Uint8Array): Uint8Array {
-    const prefix = Tuple.pack(this.name, spacePrefix)
+  /** Returns the key of one row, without caching a prefix. It must not outlive its transaction, nor have a raw column. */
+  keyIn(instance: Instance<S>, key: K): Uint8Array {
+    const packed = packTransient([...this.name, ...key], instance.prefix)
+    return this.isHot ? Bytes.intern(packed) : packed
+  }
+
+  /** Like `prefixOf`, without the cache. */
+  packPrefix(instance: Instance<S>): Uint8Array {
+    const prefix = Tuple.pack(this.name, instance.prefix)
     return this.isHot && this.columns.length === 0 ? Bytes.intern(prefix) : prefix
   }
 }

@@ -6,11 +6,13 @@ import * as Context from "effect/Context"
 import type * as Scope from "effect/Scope"
 import type { Recovery } from "../transaction/recovery.ts"
 import type { TransactionTarget } from "../transaction/transactionState.ts"
+import type { WaitingRequests } from "../transaction/waitingRequests.ts"
 import type { CleanupQueue } from "./cleanupQueue.ts"
 import type { EnqueueBatcher } from "./enqueueBatcher.ts"
 import type { KeyWatcher } from "./keyWatcher.ts"
 import type { PendingReplies } from "./pendingReplies.ts"
 import type { ProcessHeartbeat } from "./processHeartbeat.ts"
+import type { Readiness } from "./readiness.ts"
 
 /**
  * The tenant in which transactions, servers and jobs run. Provide it with `Tenant.layer`; it cannot be implemented by hand.
@@ -38,7 +40,9 @@ export interface TenantRuntime extends TransactionTarget {
   /** Watches the keys to which this layer has subscriptions. */
   readonly keyWatcher: KeyWatcher
   readonly heartbeat: ProcessHeartbeat
+  readonly readiness: Readiness
   readonly recovery: Recovery
+  readonly waitingRequests: WaitingRequests
   readonly writes: { count: number }
   /** The scope in which the tenant's background fibers run. It closes with the layer, or when `recovery` stops it. */
   readonly scope: Scope.Scope

@@ -27,23 +27,24 @@ import {
   KEY_PREFIX_ALLOWANCE_BYTES,
   type KeyRange,
   type KeyValue,
-  type Mutation,
   TRANSACTION_LIMIT_BYTES,
   VALUE_LIMIT_BYTES,
   type WatchRequest
 } from "../../../Backend.ts"
 import * as BackendError from "../../../BackendError.ts"
+import type { Read } from "../../backend/shared/reads.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { addBytes } from "../../base/encoding/counters.ts"
 import type { IdentitySource } from "../../base/encoding/identity.ts"
 import type { CountingScheduler } from "../../base/runtime/countingScheduler.ts"
 import { isResolved } from "../../base/runtime/eager.ts"
+import { isBytes } from "../../base/runtime/realms.ts"
 import type { WorkClass } from "../../base/runtime/workClass.ts"
 import { AttemptCommitRequest } from "./commitRequest.ts"
 import { rejection, SPLIT_ADVICE } from "./failures.ts"
 import { Overlay } from "./overlay.ts"
-import { type Read, ReadCache } from "./readCache.ts"
-import { covers, nearestBound, toUnreadableRange, unreadableError, type UnreadableRange } from "./unreadableRanges.ts"
+import { ReadCache } from "./readCache.ts"
+import { nearestBound, StampedKeys, unreadableError } from "./unreadableRanges.ts"
 
 /** Maximum number of user versions in one transaction. The user version of a versionstamp has two bytes. */
 const MAX_USER_VERSIONS = 65_535
@@ -79,8 +80,14 @@ export interface Keyspace {
 
 /** Something that many transactions may change at the same time, such as a server (`reservation.ts`). */
 export interface ContendedObject {
-  /** Holds the request that the object's writers pause. */
-  readonly backoffKey: Uint8Array
+  /** Identifies the object within its tenant layer. */
+  readonly prefixString: string
+  /** The key that holds the request that the object's writers pause. */
+  readonly backoff: Uint8Array
+}
+
+export interface ObjectUse {
+  readonly object: ContendedObject
   readonly isWritten: boolean
 }
 
@@ -120,7 +127,9 @@ export class Attempt {
   scheduler: CountingScheduler | undefined
   /** Gives identities to the work that the running handler, or else the transaction, creates (`identities.ts`). */
   identities: IdentitySource | undefined
-  contendedObjects: Map<string, ContendedObject> | undefined
+  contendedObjects: Map<string, ObjectUse> | undefined
+  /** Whether the attempt has run a handler for a caller. Such attempts take turns even before their first conflict. */
+  hasTransactionalCalls = false
   /** Whether the attempt may use speculative reads, and whether it has used one (`speculation.ts`). */
   maySpeculate = false
   hasSpeculated = false
@@ -159,10 +168,7 @@ export class Attempt {
    */
   readonly onResult: Array<() => void> = []
   readonly #overlay = new Overlay()
-  readonly #versionstampedKeys: Array<Mutation> = []
-  readonly #unreadableRanges: Array<UnreadableRange> = []
-  /** The bytes before the versionstamps of those ranges, by length. They spare most reads a scan of the ranges. */
-  #stampedPrefixes: Map<number, Set<string>> | undefined
+  #stampedKeys: StampedKeys | undefined
   readonly #readKeys = new Map<string, Uint8Array>()
   #readRanges: Map<string, KeyRange> | undefined
   readonly watches: Array<WatchRequest> = []
@@ -256,11 +262,13 @@ export class Attempt {
   }
 
   /** Records that the attempt uses a contended object, so that its transaction takes turns with the object's others. */
-  contendFor(id: string, backoffKey: Uint8Array, access: "read" | "write"): void {
+  contendFor(object: ContendedObject, access: "read" | "write"): void {
     const isWritten = access === "write"
     this.contendedObjects ??= new Map()
-    const objects = this.contendedObjects
-    if (isWritten || !objects.has(id)) objects.set(id, { backoffKey, isWritten })
+    const known = this.contendedObjects.get(object.prefixString)
+    if (known === undefined || (isWritten && !known.isWritten)) {
+      this.contendedObjects.set(object.prefixString, { object, isWritten })
+    }
   }
 
   /**
@@ -269,7 +277,7 @@ export class Attempt {
    */
   savepoint(): () => void {
     const overlaySavepoint = this.#overlay.savepoint()
-    const versionstampedCount = this.#versionstampedKeys.length
+    const stampedCount = this.#stampedKeys?.mutations.length ?? 0
     const preCommittedHookCount = this.onPreCommitted.length
     const commitHookCount = this.onCommit.length
     const watchCount = this.watches.length
@@ -279,8 +287,7 @@ export class Attempt {
       // A participant that was registered after the savepoint returns to its initial state.
       this.#participantResets.forEach((reset, index) => (rollbacks[index] ?? reset)())
       this.#overlay.rollbackTo(overlaySavepoint)
-      this.#versionstampedKeys.length = versionstampedCount
-      this.#unreadableRanges.length = versionstampedCount
+      this.#stampedKeys?.truncate(stampedCount)
       this.onPreCommitted.length = preCommittedHookCount
       this.onCommit.length = commitHookCount
       this.writeCount = writeCount
@@ -297,7 +304,7 @@ export class Attempt {
       if (entry.op === "clear") return Effect.undefined
       return this.#abortUnreadable()
     }
-    if (this.#isUnreadable(keyString)) return this.#abortUnreadable()
+    if (this.#stampedKeys?.covers(keyString) === true) return this.#abortUnreadable()
     if (entry === undefined && this.#overlay.isCleared(keyString)) return Effect.undefined
     if (!this.#checkKey(key)) return this.#die()
     if (mode !== "snapshot") this.#addReadKey(keyString, key)
@@ -334,9 +341,11 @@ export class Attempt {
   prefetch(reads: () => ReadonlyArray<Read>): Effect.Effect<void> {
     if (!this.keyspace.backend.isRemote) return Effect.void
     if (this.isAborted()) return this.#die()
-    const paged = reads().map((read) => "limit" in read ? { ...read, limit: this.pageSize(read.limit) } : read)
-    const areKeysValid = paged.every((read) => "limit" in read || this.#checkKey(read))
-    if (!areKeysValid) return this.#die()
+    const all = reads()
+    for (const read of all) if (isBytes(read) && !this.#checkKey(read)) return this.#die()
+    const paged = this.history?.timeouts
+      ? all.map((read) => isBytes(read) ? read : { ...read, limit: this.pageSize(read.limit) })
+      : all
     return Effect.mapEager(this.#read(() => this.reads.fetchAll(paged)), constVoid)
   }
 
@@ -357,7 +366,7 @@ export class Attempt {
     if (limit <= 0 || low >= high) return Effect.succeed([])
     const snapshot = options.snapshot ?? false
     const overlapsWrites = this.#overlay.touches(low, high) ||
-      this.#unreadableRanges.some((range) => range.begin < high && low < range.end)
+      this.#stampedKeys?.ranges.some((range) => range.begin < high && low < range.end) === true
     if (!overlapsWrites) {
       const read = this.#read(() => this.reads.getRange({ begin, end, limit, reverse }, low, high))
       return Effect.mapEager(read, (rows) => {
@@ -399,14 +408,8 @@ export class Attempt {
 
   setVersionstampedKey(key: Uint8Array, position: number, value: Uint8Array): void {
     if (!this.#checkWrite(key, value)) return
-    const keyString = Bytes.toLatin1(key)
-    const before = keyString.slice(0, position)
-    this.#stampedPrefixes ??= new Map()
-    const prefixes = this.#stampedPrefixes.get(position) ?? new Set<string>()
-    prefixes.add(before)
-    this.#stampedPrefixes.set(position, prefixes)
-    this.#unreadableRanges.push(toUnreadableRange(keyString, before))
-    this.#versionstampedKeys.push({ op: "versionstampedKey", key, position, value })
+    this.#stampedKeys ??= new StampedKeys()
+    this.#stampedKeys.add({ op: "versionstampedKey", key, position, value })
     this.#addSize(writeSize(this, key, value))
   }
 
@@ -474,12 +477,12 @@ export class Attempt {
   }
 
   get hasWrites(): boolean {
-    return !this.#overlay.isEmpty || this.#versionstampedKeys.length > 0
+    return !this.#overlay.isEmpty || (this.#stampedKeys?.mutations.length ?? 0) > 0
   }
 
   toCommitRequest(): CommitRequest {
     const mutations = this.#overlay.mutations()
-    for (const mutation of this.#versionstampedKeys) mutations.push(mutation)
+    for (const mutation of this.#stampedKeys?.mutations ?? []) mutations.push(mutation)
     const readConflicts = this.#readRanges === undefined ? [] : [...this.#readRanges.values()]
     this.#readKeys.forEach((key, keyString) => readConflicts.push(new Bytes.SingleKeyRange(key, keyString)))
     return new AttemptCommitRequest(mutations, readConflicts, this.watches, this.isAwaited, this.mayHaveSubscribers)
@@ -537,17 +540,6 @@ export class Attempt {
   #endRead(): void {
     this.pendingReads--
     this.readListeners?.forEach((listener) => listener())
-  }
-
-  /** Returns whether a versionstamped key of this attempt can resolve to the key. */
-  #isUnreadable(keyString: string): boolean {
-    if (this.#stampedPrefixes === undefined) return false
-    for (const [length, prefixes] of this.#stampedPrefixes) {
-      if (prefixes.has(keyString.slice(0, length))) {
-        return this.#unreadableRanges.some((range) => covers(range, keyString))
-      }
-    }
-    return false
   }
 
   #abortUnreadable(): Effect.Effect<never> {
@@ -645,7 +637,7 @@ export class Attempt {
 
   /** Returns the key up to which a range can be read without reaching a versionstamped write. */
   #readableBound(low: string, high: string, reverse: boolean): Effect.Effect<string> {
-    const overlapping = this.#unreadableRanges.filter(({ begin, end }) => begin < high && end > low)
+    const overlapping = this.#stampedKeys?.ranges.filter(({ begin, end }) => begin < high && end > low) ?? []
     if (overlapping.length === 0) return Effect.succeed(reverse ? low : high)
     return Effect.map(
       this.#trackRead(this.reads.version),

@@ -6,8 +6,8 @@
  * 1. The cache holds what the store returned. The attempt applies its own writes and adds the read conflicts.
  * 2. A range read shows all rows up to its last row, or up to the end of the range if it has fewer rows than its limit.
  *    `#spans` holds those parts. None contains another, so they are in the order of both of their ends.
- * 3. Identical reads in flight share one fiber. It belongs to none of the readers, because a reader can be interrupted
- *    or paused (`exclusiveSection.ts`) while another one waits.
+ * 3. Identical reads in flight share one fiber, as do the reads of one `fetchAll`. It belongs to none of the readers,
+ *    because a reader can be interrupted or paused (`exclusiveSection.ts`) while another one waits.
  * 4. The cache is emptied when it exceeds `MAX_BYTES`. After the time limit of a transaction it answers nothing, so that
  *    the store ends a body that keeps reading the same key.
  */
@@ -16,12 +16,13 @@ import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Effectable from "effect/Effectable"
 import * as Fiber from "effect/Fiber"
-import { type DriverTransaction, type KeyRange, type KeyValue, TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
+import { type DriverTransaction, type KeyValue, TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
+import type { GroupReader, RangeRead, Read, ReadResult } from "../../backend/shared/reads.ts"
 import { fromLatin1, toLatin1 } from "../../base/encoding/bytes.ts"
 import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { countBefore } from "../../base/runtime/binarySearch.ts"
-import { evaluateEager, isResolved } from "../../base/runtime/eager.ts"
+import { allReads, evaluateEager, isResolved } from "../../base/runtime/eager.ts"
 
 const MAX_BYTES = 16_000_000
 
@@ -30,14 +31,6 @@ const OVERHEAD_BYTES = 200
 
 /** A read with a larger result is left out of `log`, because repeating it in vain would cost more than a round trip. */
 const MAX_LOGGED_BYTES = 100_000
-
-export interface RangeRead extends KeyRange {
-  readonly limit: number
-  readonly reverse: boolean
-}
-
-/** The read of a key or of a range. */
-export type Read = Uint8Array | RangeRead
 
 type Rows = ReadonlyArray<KeyValue>
 
@@ -48,29 +41,47 @@ interface Span {
   readonly rows: Rows
 }
 
-/** A read in flight. Its fiber starts when the first reader runs it. */
+/** One or several reads in flight. Their fiber starts when the first reader runs them. */
 class Flight<A> extends Effectable.Class<A, BackendError> {
+  /** It is set before the flight can run. */
+  read: Effect.Effect<A, BackendError> | undefined
   fiber: Fiber.Fiber<A, BackendError> | undefined
   readonly #cache: ReadCache
-  readonly #read: Effect.Effect<A, BackendError>
 
-  constructor(cache: ReadCache, read: Effect.Effect<A, BackendError>) {
+  constructor(cache: ReadCache) {
     super()
     this.#cache = cache
-    this.#read = read
-  }
-
-  start(context: Context.Context<never>): Fiber.Fiber<A, BackendError> {
-    this.fiber ??= runForkClean(this.#cache.context ?? context)(this.#read)
-    return this.fiber
   }
 
   asEffect(): Effect.Effect<A, BackendError> {
-    return Effect.withFiber(({ context }) => Fiber.join(this.start(context)))
+    return Effect.withFiber(({ context }) => {
+      this.fiber ??= runForkClean(this.#cache.context ?? context)(this.read!)
+      return Fiber.join(this.fiber)
+    })
   }
 }
 
-const isFlight = (read: unknown): read is Flight<unknown> => read instanceof Flight
+/** A read in flight, and the position of its result if the flight has several. */
+interface PendingRead {
+  readonly flight: Flight<any>
+  readonly index: number | undefined
+}
+
+const resultOf = ({ flight, index }: PendingRead): Effect.Effect<any, BackendError> =>
+  index === undefined ? flight : Effect.map(flight, (results) => results[index])
+
+/** The id of a key's read is the key as a latin1 string. Other ids begin with a character that no such string has. */
+const VERSION_ID = "\u0100"
+
+const idOf = (read: Read): string =>
+  "limit" in read
+    ? `${VERSION_ID}${read.reverse} ${read.limit} ${read.begin.length} ${toLatin1(read.begin)}${toLatin1(read.end)}`
+    : toLatin1(read)
+
+const request = (driver: DriverTransaction, read: Read): Effect.Effect<ReadResult, BackendError> =>
+  "limit" in read
+    ? driver.getRange(read.begin, read.end, { limit: read.limit, reverse: read.reverse })
+    : driver.get(read)
 
 const rowsBefore = ({ rows }: Span, key: string): number => countBefore(rows, (row) => toLatin1(row.key) < key)
 
@@ -83,22 +94,22 @@ export class ReadCache {
   hasOverflowed = false
   /** The size of all results so far. */
   fetchedBytes = 0
-  readonly #driver: DriverTransaction
+  readonly #driver: DriverTransaction & Partial<GroupReader>
   readonly #startMillis: number
   readonly #values = new Map<string, Uint8Array | undefined>()
   #spans: Array<Span> = []
   #bytes = 0
   #version: bigint | undefined
-  #inFlight: Map<string, Flight<any>> | undefined
+  #inFlight: Map<string, PendingRead> | undefined
 
-  constructor(driver: DriverTransaction, startMillis: number) {
+  constructor(driver: DriverTransaction & Partial<GroupReader>, startMillis: number) {
     this.#driver = driver
     this.#startMillis = startMillis
   }
 
   get version(): Effect.Effect<bigint, BackendError> {
     if (this.#version !== undefined) return Effect.succeed(this.#version)
-    return this.#fetch("", () => this.#driver.readVersion, (version) => {
+    return this.#fetch(VERSION_ID, () => this.#driver.readVersion, (version) => {
       this.#version = version
     })
   }
@@ -110,21 +121,16 @@ export class ReadCache {
       const row = span.rows[rowsBefore(span, text)]
       return Effect.succeed(row !== undefined && toLatin1(row.key) === text ? row.value : undefined)
     }
-    return this.#fetch(`k${text}`, () => this.#driver.get(key), (value) => {
-      this.#admit(key, OVERHEAD_BYTES + key.length + (value?.length ?? 0))
-      this.#values.set(text, value)
-    })
+    return this.#fetch(text, () => this.#driver.get(key), (value) => this.#keep(key, text, value))
   }
 
   /** Takes the first rows from the cache, and reads only the remainder of the range. */
   getRange(read: RangeRead, low = toLatin1(read.begin), high = toLatin1(read.end)): Effect.Effect<Rows, BackendError> {
-    const { begin, end, limit, reverse } = read
+    const { limit, reverse } = read
     const span = reverse ? this.#spanBelow(high) : this.#spanAt(low)
     if (span === undefined) {
-      const fetch = () => this.#driver.getRange(begin, end, { limit, reverse })
-      return this.#fetch(`${reverse} ${limit} ${low.length} ${low}${high}`, fetch, (rows) => {
-        this.#addSpan(read, low, high, rows)
-      })
+      const fetch = () => this.#driver.getRange(read.begin, read.end, { limit, reverse })
+      return this.#fetch(idOf(read), fetch, (rows) => this.#addSpan(read, rows))
     }
     const from = rowsBefore(span, low)
     const to = rowsBefore(span, high)
@@ -138,24 +144,40 @@ export class ReadCache {
     return Effect.mapEager(more, (more) => rows.concat(more))
   }
 
-  /** Fills the cache with several reads at once. Each flight has its own fiber, so waiting for them needs no further ones. */
+  /** Fills the cache with several reads at once. Those of which it knows nothing yet share one flight. */
   fetchAll(reads: ReadonlyArray<Read>): Effect.Effect<unknown, BackendError> {
-    const results = reads.map((read): Effect.Effect<unknown, BackendError> =>
-      "limit" in read ? this.getRange(read) : this.get(read)
-    )
-    const pending = results.filter((result) => !isResolved(result))
-    if (pending.length <= 1) return pending[0] ?? Effect.void
-    // The remainder of a range that is partly cached starts only when it runs.
-    if (!pending.every(isFlight)) return Effect.all(pending, { concurrency: "unbounded", discard: true })
-    return Effect.withFiber(({ context }) => {
-      const fibers = pending.map((flight) => flight.start(context))
-      // The last read usually ends last, so this fiber is suspended only once.
-      return Effect.forEach(fibers.reverse(), Fiber.join, { discard: true })
-    })
+    this.#inFlight ??= new Map()
+    const flight = new Flight<ReadonlyArray<ReadResult>>(this)
+    const ids: Array<string> = []
+    const unknown: Array<Read> = []
+    const results: Array<Effect.Effect<unknown, BackendError>> = []
+    for (const read of reads) {
+      const id = idOf(read)
+      const shared = this.#inFlight.get(id)
+      if (shared?.flight === flight) continue
+      if (shared !== undefined || this.#hasPartOf(read)) {
+        results.push("limit" in read ? this.getRange(read) : this.get(read))
+        continue
+      }
+      this.#inFlight.set(id, { flight, index: unknown.length })
+      ids.push(id)
+      unknown.push(read)
+    }
+    if (unknown.length === 0) return allReads(results)
+    const group = this.#fetchTogether(flight, ids, unknown)
+    return results.length === 0 ? group : allReads([...results, group])
   }
 
   close(): void {
-    this.#inFlight?.forEach(({ fiber }) => fiber?.interruptUnsafe())
+    this.#inFlight?.forEach(({ flight }) => flight.fiber?.interruptUnsafe())
+  }
+
+  #hasPartOf(read: Read): boolean {
+    if (!("limit" in read)) {
+      const text = toLatin1(read)
+      return (this.#values.has(text) && this.#isUsable) || this.#spanAt(text) !== undefined
+    }
+    return (read.reverse ? this.#spanBelow(toLatin1(read.end)) : this.#spanAt(toLatin1(read.begin))) !== undefined
   }
 
   /** False after the time limit of a transaction, so that the store ends a body that keeps reading the same key. */
@@ -181,7 +203,9 @@ export class ReadCache {
   }
 
   /** Caches the part of a range that a read has covered. No span in `#spans` may contain another. */
-  #addSpan(read: RangeRead, low: string, high: string, rows: Rows): void {
+  #addSpan(read: RangeRead, rows: Rows): void {
+    let low = toLatin1(read.begin)
+    let high = toLatin1(read.end)
     const bytes = rows.reduce((sum, { key, value }) => sum + OVERHEAD_BYTES + key.length + value.length, 0)
     if (bytes > MAX_BYTES) {
       this.fetchedBytes += bytes
@@ -216,6 +240,13 @@ export class ReadCache {
     if (bytes <= MAX_LOGGED_BYTES) this.log.push(read)
   }
 
+  #keep(read: Read, id: string, result: ReadResult): void {
+    if ("limit" in read) return this.#addSpan(read, result as Rows)
+    const value = result as Uint8Array | undefined
+    this.#admit(read, OVERHEAD_BYTES + read.length + (value?.length ?? 0))
+    this.#values.set(id, value)
+  }
+
   /** Reads from the store, or waits for the identical read in flight. */
   #fetch<A>(
     id: string,
@@ -223,21 +254,33 @@ export class ReadCache {
     keep: (result: A) => void
   ): Effect.Effect<A, BackendError> {
     const shared = this.#inFlight?.get(id)
-    if (shared !== undefined) return shared
+    if (shared !== undefined) return resultOf(shared)
     const read = evaluateEager(request())
     if (isResolved(read)) {
       keep(read.value)
       return read
     }
     this.#inFlight ??= new Map()
-    const inFlight = this.#inFlight
-    const run = Effect.map(read, (result) => {
-      inFlight.delete(id)
+    const flight = new Flight<A>(this)
+    flight.read = Effect.map(read, (result) => {
+      this.#inFlight!.delete(id)
       keep(result)
       return result
     })
-    const flight = new Flight(this, run)
-    inFlight.set(id, flight)
+    this.#inFlight.set(id, { flight, index: undefined })
     return flight
+  }
+
+  #fetchTogether(flight: Flight<ReadonlyArray<ReadResult>>, ids: ReadonlyArray<string>, reads: ReadonlyArray<Read>) {
+    const driver = this.#driver
+    const results = driver.readAll?.(reads) ?? allReads(reads.map((read) => evaluateEager(request(driver, read))))
+    flight.read = Effect.mapEager(results, (values) => {
+      ids.forEach((id, index) => {
+        this.#inFlight!.delete(id)
+        this.#keep(reads[index]!, id, values[index])
+      })
+      return values
+    })
+    return isResolved(flight.read) ? flight.read : flight
   }
 }

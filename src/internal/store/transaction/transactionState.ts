@@ -6,16 +6,16 @@ import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { readSequenceNumber, writeSequenceId } from "../../base/encoding/sequenceId.ts"
 import { memoizeAcrossCopies } from "../../base/runtime/acrossCopies.ts"
-import { CurrentWorkClass, type WorkClass } from "../../base/runtime/workClass.ts"
+import { CurrentWorkClass, isNewRequest, type WorkClass } from "../../base/runtime/workClass.ts"
 import { type AttemptHistory, type Keyspace, TRANSACTION_ID_BYTES } from "./attempt.ts"
 import type { AttemptOutcome, BodyResult } from "./attemptOutcome.ts"
 import type { CommitMarker, CommitMarkerPool } from "./commitMarkers.ts"
-import type { Contention } from "./contention.ts"
 import type { Reservation } from "./reservation.ts"
 import type { Transaction } from "./service.ts"
 import type { Member } from "./sharedCommit.ts"
 import type { StoreSlot } from "./storeLoad.ts"
 import { StrictMode } from "./strictMode.ts"
+import type { WaitingRequests } from "./waitingRequests.ts"
 
 /** The part of a tenant layer's `Recovery` that transactions wait for. */
 export interface RecoveryGate {
@@ -35,6 +35,10 @@ export interface TransactionTarget extends Keyspace {
   readonly commitMarkers: CommitMarkerPool | undefined
   /** Absent for the transactions that need not wait for a recovery. */
   readonly recovery?: RecoveryGate | undefined
+  /** Absent for a target on which the application makes no requests. */
+  readonly waitingRequests?: WaitingRequests | undefined
+  /** Learns of each attempt that the store has failed. */
+  readonly readiness?: { recordError(error: BackendError): void } | undefined
   /** Counts the attempts that have written, except those of polls. */
   readonly writes?: { count: number } | undefined
 }
@@ -49,10 +53,10 @@ export interface TransactionOptions<A> {
   readonly maxAttempts?: number
   /** Whether the body does the same in each attempt, so that one that is too large for the time limit never fits. */
   readonly hasFixedSize?: boolean
-  /** Chooses the delays after conflicts, in place of the default backoff. */
-  readonly contention?: Contention | undefined
   /** Default: the class of the calling fiber. */
   readonly workClass?: WorkClass
+  /** Whether an operation of the application begins with this transaction. From a new request, it has the class `request`. */
+  readonly isRequest?: boolean
   /** Called if the transaction must wait for its slot on the store. */
   readonly onWait?: (slot: StoreSlot) => void
   /** Whether the body can run the application's code, which strict mode then checks (`strictMode.ts`). */
@@ -60,6 +64,9 @@ export interface TransactionOptions<A> {
   /** Whether a poll runs the transaction. Its writes then do not keep polls running (`base/runtime/polling.ts`). */
   readonly isPoll?: boolean
 }
+
+/** The options of the first transaction of an operation that the application calls. */
+export const AS_REQUEST = { isRequest: true } as const
 
 /** The next transaction number of each backend instance, keyed by its unique `processId`. */
 export const transactionCounter = memoizeAcrossCopies("transactionCounter", (_processId: Uint8Array) => ({ next: 0 }))
@@ -132,7 +139,9 @@ export class TransactionState<A, E> implements AttemptHistory {
     this.options = options
     this.clock = fiber.getRef(Clock.Clock)
     this.isStrict = options.runsUserCode === true && fiber.getRef(StrictMode)
-    this.workClass = options.workClass ?? fiber.getRef(CurrentWorkClass)
+    this.workClass = options.isRequest === true && isNewRequest(fiber)
+      ? "request"
+      : options.workClass ?? fiber.getRef(CurrentWorkClass)
   }
 
   get attemptId(): Uint8Array {
