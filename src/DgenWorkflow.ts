@@ -32,7 +32,7 @@ import { InvalidOption } from "./internal/base/diagnostics/invalidOption.ts"
 import type { OperationRefused } from "./internal/base/diagnostics/operationRefused.ts"
 import * as Options from "./internal/base/encoding/options.ts"
 import { findUnknownOption } from "./internal/base/encoding/unknownOptions.ts"
-import { inlineCrypto } from "./internal/base/runtime/webCrypto.ts"
+import { testClockCrypto } from "./internal/base/runtime/webCrypto.ts"
 import { currentTraceContext } from "./internal/base/telemetry/traceContext.ts"
 import { ATTEMPT_RULES, genericModel } from "./internal/jobs/definition/model.ts"
 import * as JobLimits from "./internal/jobs/storage/limits.ts"
@@ -129,9 +129,6 @@ const RULES = {
  * in a handler of all errors. It says nothing about the execution, which may still succeed. In an overloaded process they can also
  * fail with the reason `TooManyRequests`, and then have had no effect.
  *
- * Unless the application has set Effect's `WebCrypto`, the layer provides one that computes the SHA-256 digest of up to 4 KiB
- * on the current thread. The id of an execution then needs no turn in Node's thread pool.
- *
  * **Example** (Running a workflow)
  *
  * ```ts import.meta.vitest
@@ -171,7 +168,7 @@ export const layer = (options?: LayerOptions): Layer.Layer<WorkflowEngine, Backe
         onSuccess: (settings) => makeEngine(tenant, settings)
       }))
   ).pipe(
-    Layer.provideMerge(Layer.effectContext(inlineCrypto)),
+    Layer.provideMerge(Layer.effectContext(testClockCrypto)),
     Layer.merge(Layer.succeed(CurrentStartTx, startTx as StartTx))
   )
 

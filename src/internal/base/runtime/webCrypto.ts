@@ -1,6 +1,6 @@
 /**
- * Web Crypto that hashes on the current thread. Effect hashes the id of a workflow execution with `subtle.digest`, which
- * runs in Node's thread pool in real time. Each start would wait for that pool, and virtual time would move on without it.
+ * Web Crypto for simulated processes and `TestClock`. Effect hashes the ids of workflow executions with `subtle.digest`,
+ * which runs on another thread in real time. Virtual time would move on without it, and a run would not be deterministic.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
@@ -36,23 +36,11 @@ export const makeWebCrypto = (schedule: (task: () => void) => void): Crypto => {
   return { ...copyOf(globalThis.crypto), subtle: { ...copyOf(globalThis.crypto.subtle), digest } }
 }
 
-/** The longest input whose digest costs less than handing it to another thread. */
-const MAX_INLINE_BYTES = 4_096
-
-/** Hashes short inputs such as ids at once, and leaves the others to the thread pool. */
-const makeShortInputCrypto = (): Crypto => {
-  const inline = makeWebCrypto((task) => task())
-  const digest: Crypto["subtle"]["digest"] = (algorithm, data) => {
-    const isShort = algorithm === "SHA-256" && ArrayBuffer.isView(data) && data.byteLength <= MAX_INLINE_BYTES
-    return (isShort ? inline : globalThis.crypto).subtle.digest(algorithm, data)
-  }
-  return { ...inline, subtle: { ...inline.subtle, digest } }
-}
-
-/** Replaces the default Web Crypto. Under a `TestClock`, all digests complete before the time can move. */
-export const inlineCrypto: Effect.Effect<Context.Context<never>> = Effect.withFiber((fiber) => {
-  if (fiber.getRef(WebCrypto) !== globalThis.crypto) return Effect.succeed(Context.empty())
-  const isTestClock = getTestTime(fiber.getRef(Clock.Clock)) !== undefined
-  const crypto = isTestClock ? makeWebCrypto((task) => task()) : makeShortInputCrypto()
-  return Effect.succeed(Context.add(Context.empty(), WebCrypto, crypto))
-})
+/** Under a `TestClock`, replaces the default Web Crypto with one whose digests complete before the time can move. */
+export const testClockCrypto: Effect.Effect<Context.Context<never>> = Effect.withFiber((fiber) =>
+  Effect.succeed(
+    getTestTime(fiber.getRef(Clock.Clock)) !== undefined && fiber.getRef(WebCrypto) === globalThis.crypto
+      ? Context.add(Context.empty(), WebCrypto, makeWebCrypto((task) => task()))
+      : Context.empty()
+  )
+)
