@@ -28,7 +28,7 @@ const counted = (driver: Backend.DriverTransaction): Backend.DriverTransaction =
       return commit(request, onPreCommit)
     }
   }
-  return Object.assign(driver, methods, { readAll: undefined })
+  return Object.assign(driver, methods)
 }
 
 const counting = Layer.effect(

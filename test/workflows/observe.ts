@@ -32,7 +32,7 @@ export const aroundCommits = (hook: (commit: Commit, writes: number) => Commit, 
               ? commit(request, accepted)
               : Effect.suspend(() => hook(Effect.suspend(() => commit(request, accepted)), request.mutations.length))
         }
-        return Object.assign(driver, methods, { readAll: undefined })
+        return Object.assign(driver, methods)
       })
     }))
 

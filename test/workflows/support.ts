@@ -135,7 +135,6 @@ export const startProcess = Effect.fnUntraced(function*<E>(
   const intercept = (driver: Backend.DriverTransaction): Backend.DriverTransaction => {
     const [getRange, commit] = [driver.getRange.bind(driver), driver.commit.bind(driver)]
     return Object.assign(driver, {
-      readAll: undefined,
       commit: (...args: Parameters<typeof commit>) =>
         late === undefined
           ? commit(...args)

@@ -3,9 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Latch } from "effect"
 import { TestClock } from "effect/testing"
 import type { DriverTransaction, KeyValue } from "../../../src/Backend.ts"
-import type { BackendError } from "../../../src/BackendError.ts"
 import { SeededRandom } from "../../../src/internal/backend/memory/simulation/random.ts"
-import type { GroupReader, ReadResult } from "../../../src/internal/backend/shared/reads.ts"
 import { ReadCache } from "../../../src/internal/store/transaction/readCache.ts"
 import { seed } from "../../support/seed.ts"
 
@@ -31,7 +29,7 @@ const makeCache = (rows: ReadonlyArray<KeyValue>, gate: Effect.Effect<void> = Ef
     commit: () => Effect.die("not used"),
     close: () => {}
   }
-  return { cache: new ReadCache(driver, 0), driver, requests, select }
+  return { cache: new ReadCache(driver, 0), requests, select }
 }
 
 const rowsOf = (numbers: ReadonlyArray<number>, bytes = 1) =>
@@ -54,25 +52,14 @@ describe("the read cache", () => {
       assert.deepStrictEqual(requests, ["1", "2", "4 to 9", "version"])
     }))
 
-  it.effect("the unknown reads of a prefetch are one operation of the driver, whose results other readers share", () =>
+  it.effect("a prefetch reads each unknown key once, and other readers share its results", () =>
     Effect.gen(function*() {
-      const { driver, requests } = makeCache(rowsOf([1, 2, 5]))
-      const groups: Array<number> = []
-      const readAll: GroupReader["readAll"] = (reads) => {
-        groups.push(reads.length)
-        return Effect.forEach(
-          reads,
-          (read): Effect.Effect<ReadResult, BackendError> =>
-            "limit" in read ? driver.getRange(read.begin, read.end, read) : driver.get(read)
-        )
-      }
-      const cache = new ReadCache({ ...driver, readAll }, 0)
+      const { cache, requests } = makeCache(rowsOf([1, 2, 5]))
       yield* cache.get(key(1))
       const prefetch = cache.fetchAll([key(1), key(2), key(2), key(3), range(4, 9)])
       const readers = [cache.get(key(2)), cache.get(key(3)), cache.getRange(range(4, 9))]
       const [, ...results] = yield* Effect.all([prefetch, ...readers], { concurrency: "unbounded" })
       assert.deepStrictEqual(results, [key(2), undefined, rowsOf([5])])
-      assert.deepStrictEqual(groups, [3])
       assert.deepStrictEqual(requests, ["1", "2", "3", "4 to 9"])
     }))
 

@@ -25,7 +25,6 @@ import { suspendEager } from "../../base/runtime/eager.ts"
 import { sameValue } from "../embedded/pendingCommit.ts"
 import type { DriverLog } from "../shared/driverLog.ts"
 import { closedError, removedError } from "../shared/errors.ts"
-import type { GroupReader, Read, ReadResult } from "../shared/reads.ts"
 import { findSpeculativeRead, isAssumedEmpty, type SpeculativeRead } from "../shared/speculation.ts"
 import type { CommitInput } from "./commitGroup.ts"
 import type { DurabilityWaits } from "./durability.ts"
@@ -66,7 +65,7 @@ export interface PostgresContext {
   isClosed: boolean
 }
 
-export class PostgresTransaction implements DriverTransaction, GroupReader, SpeculativeReads {
+export class PostgresTransaction implements DriverTransaction, SpeculativeReads {
   /** The incarnation in which the attempt began. It cannot read or commit in any other. */
   readonly incarnation: string
   readonly #context: PostgresContext
@@ -151,7 +150,9 @@ export class PostgresTransaction implements DriverTransaction, GroupReader, Spec
   }
 
   get(key: Uint8Array): Effect.Effect<Uint8Array | undefined, BackendError> {
-    return Effect.mapEager(this.#readOrAssume([key]), ([value]) => value as Uint8Array | undefined)
+    const speculativeRead = findSpeculativeRead(this.#speculativeReads, key)
+    if (speculativeRead !== undefined) return Effect.succeed(speculativeRead.value)
+    return Effect.map(this.#read(key, undefined), (rows) => rows[0]?.value)
   }
 
   getRange(
@@ -159,23 +160,8 @@ export class PostgresTransaction implements DriverTransaction, GroupReader, Spec
     end: Uint8Array,
     { limit, reverse }: { readonly limit: number; readonly reverse: boolean }
   ): Effect.Effect<ReadonlyArray<KeyValue>, BackendError> {
-    return Effect.mapEager(
-      this.#readOrAssume([{ begin, end, limit, reverse }]),
-      ([rows]) => rows as ReadonlyArray<KeyValue>
-    )
-  }
-
-  readAll(reads: ReadonlyArray<Read>): Effect.Effect<ReadonlyArray<ReadResult>, BackendError> {
-    return this.#readOrAssume(reads)
-  }
-
-  /** The first real read validates the speculative ones, so these are used only if they answer all reads. */
-  #readOrAssume(reads: ReadonlyArray<Read>): Effect.Effect<ReadonlyArray<ReadResult>, BackendError> {
-    const assumed = this.#speculativeReads
-    const isAssumed = (read: Read) =>
-      "limit" in read ? isAssumedEmpty(assumed, read) : findSpeculativeRead(assumed, read) !== undefined
-    if (assumed === undefined || !reads.every(isAssumed)) return this.#read(reads)
-    return Effect.succeed(reads.map((read) => "limit" in read ? [] : findSpeculativeRead(assumed, read)!.value))
+    if (isAssumedEmpty(this.#speculativeReads, { begin, end })) return Effect.succeed([])
+    return this.#read(undefined, { begin, end }, limit, reverse)
   }
 
   commit(request: CommitRequest): Effect.Effect<Uint8Array, BackendError> {
@@ -231,35 +217,27 @@ export class PostgresTransaction implements DriverTransaction, GroupReader, Spec
 
   /** Sends a read without keys, after which the version is known and the speculative reads are validated. */
   #awaitSnapshot(): Effect.Effect<unknown, BackendError> {
-    return this.#read([undefined])
+    return this.#read(undefined, undefined)
   }
 
-  #read(reads: ReadonlyArray<Read | undefined>): Effect.Effect<ReadonlyArray<ReadResult>, BackendError> {
+  #read(
+    key: Uint8Array | undefined,
+    range: KeyRange | undefined,
+    limit = Infinity,
+    reverse = false
+  ): Effect.Effect<ReadonlyArray<KeyValue>, BackendError> {
     return Effect.callback((resume) => {
       const onFailure = (error: BackendError) => resume(Effect.fail(error))
       const failure = this.#failure()
       if (failure !== undefined) return onFailure(failure)
       if (this.#ended) return onFailure(closedError())
-      const first = reads[0]!
-      this.#partition ??= partitionOf("limit" in first ? first.begin : first)
+      this.#partition ??= partitionOf(key ?? range!.begin)
       this.#snapshot ??= this.#join(this.#partition)
-      const results = Array<ReadResult>(reads.length)
-      let count = 0
-      // The reads of a snapshot complete in order.
       const onSuccess = (rows: ReadonlyArray<KeyValue>, isUnconfirmed: boolean) => {
         this.#hasUnconfirmedReads ||= isUnconfirmed
-        const read = reads[count]
-        results[count++] = read !== undefined && "limit" in read ? rows : rows[0]?.value
-        if (count < reads.length) return
-        resume(this.#speculationFailed ? Effect.fail(conflictError()) : Effect.succeed(results))
+        resume(this.#speculationFailed ? Effect.fail(conflictError()) : Effect.succeed(rows))
       }
-      for (const read of reads) {
-        this.#snapshot.read(
-          read !== undefined && "limit" in read
-            ? { key: undefined, range: read, limit: read.limit, reverse: read.reverse, onSuccess, onFailure }
-            : { key: read, range: undefined, limit: Infinity, reverse: false, onSuccess, onFailure }
-        )
-      }
+      this.#snapshot.read({ key, range, limit, reverse, onSuccess, onFailure })
     })
   }
 

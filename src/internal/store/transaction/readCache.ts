@@ -18,7 +18,7 @@ import * as Effectable from "effect/Effectable"
 import * as Fiber from "effect/Fiber"
 import { type DriverTransaction, type KeyValue, TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
-import type { GroupReader, RangeRead, Read, ReadResult } from "../../backend/shared/reads.ts"
+import type { RangeRead, Read, ReadResult } from "../../backend/shared/reads.ts"
 import { fromLatin1, toLatin1 } from "../../base/encoding/bytes.ts"
 import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { countBefore } from "../../base/runtime/binarySearch.ts"
@@ -94,7 +94,7 @@ export class ReadCache {
   hasOverflowed = false
   /** The size of all results so far. */
   fetchedBytes = 0
-  readonly #driver: DriverTransaction & Partial<GroupReader>
+  readonly #driver: DriverTransaction
   readonly #startMillis: number
   readonly #values = new Map<string, Uint8Array | undefined>()
   #spans: Array<Span> = []
@@ -102,7 +102,7 @@ export class ReadCache {
   #version: bigint | undefined
   #inFlight: Map<string, PendingRead> | undefined
 
-  constructor(driver: DriverTransaction & Partial<GroupReader>, startMillis: number) {
+  constructor(driver: DriverTransaction, startMillis: number) {
     this.#driver = driver
     this.#startMillis = startMillis
   }
@@ -272,8 +272,7 @@ export class ReadCache {
   }
 
   #fetchTogether(flight: Flight<ReadonlyArray<ReadResult>>, ids: ReadonlyArray<string>, reads: ReadonlyArray<Read>) {
-    const driver = this.#driver
-    const results = driver.readAll?.(reads) ?? allReads(reads.map((read) => evaluateEager(request(driver, read))))
+    const results = allReads(reads.map((read) => evaluateEager(request(this.#driver, read))))
     flight.read = Effect.mapEager(results, (values) => {
       ids.forEach((id, index) => {
         this.#inFlight!.delete(id)
