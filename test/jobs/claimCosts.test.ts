@@ -33,7 +33,9 @@ for (
         Effect.all([addJobs(work, "large", backlog), acceptNow(work), addJobs(work, "small")])
       )
     const [few, many] = [yield* behind(50), yield* behind(2_000)]
-    assert.deepStrictEqual([many.commits, many.reads, many.writes], [few.commits, few.reads, few.writes])
+    assert.deepStrictEqual([many.commits, many.writes], [few.commits, few.writes])
+    // The process's maintenance may or may not read a watch key again before it stops.
+    assert.isAtMost(many.reads, few.reads + 1)
     assert.isAtMost(many.commits, 2)
   })
 }

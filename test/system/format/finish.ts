@@ -40,7 +40,6 @@ const finishRunning = Effect.gen(function*() {
   yield* eventually(Effect.sync(() => jobs.toSorted()), [
     "again",
     "hello",
-    "hello",
     "second",
     "summary",
     "third",

@@ -7,6 +7,7 @@ import { hashKey } from "../../../src/internal/backend/postgres/writeSummary.ts"
 import { toCanonicalString } from "../../../src/internal/base/encoding/canonical.ts"
 import { packValue } from "../../../src/internal/base/encoding/codec.ts"
 import { canonicalPayload, IdentitySource } from "../../../src/internal/base/encoding/identity.ts"
+import { encodeHistory } from "../../../src/internal/jobs/definition/failureHistory.ts"
 import { JobRows } from "../../../src/internal/jobs/storage/row.ts"
 import { newRow } from "../../../src/internal/jobs/storage/stateMachine.ts"
 import * as Envelope from "../../../src/internal/queue/envelope.ts"
@@ -107,6 +108,7 @@ const VECTORS: Record<string, ReadonlyArray<unknown>> = {
     undecodableSince: 5,
     earlierEnds: 6
   })],
+  "failures of a job": [encodeHistory([{ attempt: 1, millis: 2, error: "a" }, { attempt: 3, millis: 7, error: "a" }])],
   "statuses of an execution": [STATUSES],
   "long name in a history": [fitToKey("n".repeat(1_001))]
 }
