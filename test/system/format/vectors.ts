@@ -19,6 +19,7 @@ import { History } from "../../../src/internal/server/history/storage.ts"
 import { place } from "../../../src/internal/server/host/placement.ts"
 import { WaitingActions } from "../../../src/internal/server/outbox/layout.ts"
 import { pack } from "../../../src/internal/server/state/packs.ts"
+import { Heartbeats } from "../../../src/internal/store/tenant/processTables.ts"
 import { fitToKey, STATUSES } from "../../../src/internal/workflows/layout.ts"
 import { toKey } from "../../../src/internal/workflows/providerKeys.ts"
 import { escape } from "./dump.ts"
@@ -109,6 +110,9 @@ const VECTORS: Record<string, ReadonlyArray<unknown>> = {
     earlierEnds: 6
   })],
   "failures of a job": [encodeHistory([{ attempt: 1, millis: 2, error: "a" }, { attempt: 3, millis: 7, error: "a" }])],
+  "unready heartbeat": [
+    Heartbeats.value.encode({ sequence: 1, renewedMillis: 2, unready: { hostname: "host", pid: 3, sinceMillis: 4 } })
+  ],
   "statuses of an execution": [STATUSES],
   "long name in a history": [fitToKey("n".repeat(1_001))]
 }
