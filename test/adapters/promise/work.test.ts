@@ -253,3 +253,13 @@ it("work refuses invalid arguments, and does not take an effect for a finished j
   await mails.awaitEnd(1)
   expect((await mails.list()).items).toMatchObject([{ state: "dead", error: expect.stringContaining("layerWorker") }])
 })
+
+it("an operation without options refuses them, so a pause for one key does not pause the whole type", async () => {
+  const { mails } = await setUp()
+  await mails.add(1, "hello")
+  const options = { concurrencyKey: "acme" } as never
+  for (const refused of [() => mails.pause(options), () => mails.counts(options), () => mails.remove(1, options)]) {
+    await expect(refused()).rejects.toMatchObject({ _tag: "InvalidOption", option: "concurrencyKey" })
+  }
+  expect([await mails.isPaused(), await mails.getState(1)]).toEqual([false, "pending"])
+})

@@ -21,6 +21,7 @@ import {
   isUnreadableSecretError,
   UNREADABLE_SECRET
 } from "../../base/encoding/unreadableSecret.ts"
+import { getModel, requireOptions } from "../../jobs/definition/model.ts"
 import { describeMismatch } from "../../server/client/payloadErrors.ts"
 import type * as Erased from "../../server/definition/erased.ts"
 import { type HasServerTypes, ProtocolTypeId } from "../../server/definition/protocol.ts"
@@ -115,13 +116,19 @@ const makeWork = (runner: Runner, type: Jobs.JobType<any>): JobsClient<any>["wor
 export const makeJobsClient = (runner: Runner, type: any): JobsClient<any> => {
   const { iterate, run } = runner
   check(Predicate.isFunction(type?.layerWorker), "jobs", "the result of Jobs.make", type)
-  const reads = { getData: 1, getState: 1, list: 0, counts: 0, getLimits: 1, isPaused: 0 }
-  const writes = { add: 2, addAll: 1, remove: 1, resubmit: 1, requeue: 1, setLimits: 1, pause: 0, resume: 0 }
+  const transact = (invoke: (client: any) => any) => Tenant.transact(Effect.suspend(() => invoke(type)))
+  // The job type would not see an option of these operations, and so could not refuse it.
+  const reads = { getData: 1, getState: 1, counts: 0, getLimits: 1, isPaused: 0 }
+  const writes = { remove: 1, requeue: 1, setLimits: 1, pause: 0, resume: 0 }
   return {
     work: makeWork(runner, type),
+    ...convert({ ...reads, ...writes }, (invoke, options): Promise<any> => {
+      const checked = requireOptions(getModel(type)!, ["signal"], options as object | undefined)
+      return run(Effect.andThen(checked, transact(invoke)), options)
+    }),
     ...convert(
-      { ...reads, ...writes },
-      (invoke, options): Promise<any> => run(Tenant.transact(Effect.suspend(() => invoke(type))), options)
+      { list: 0, add: 2, addAll: 1, resubmit: 1 },
+      (invoke, options): Promise<any> => run(transact(invoke), options)
     ),
     ...convert({ awaitEnd: 1 }, (invoke, options): Promise<any> => run(Effect.suspend(() => invoke(type)), options)),
     ...convert(
