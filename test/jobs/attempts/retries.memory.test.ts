@@ -100,18 +100,18 @@ jobsSuite("retries", ({ timed }) => {
   }
 
   timed(
-    "RetryAfter uses an attempt, leaves an invalid delay to the schedule, and does not outlast the schedule",
+    "RetryAfter uses an attempt, leaves a delay that is not positive and finite to the schedule, and does not outlast the schedule",
     0,
     Effect.gen(function*() {
-      const delays = [-5, Number.NaN, Infinity, 3_000, 3_000]
+      const delays = [-5, Number(new Headers().get("retry-after")), Number.NaN, Infinity, 3_000, 3_000]
       const script = delays.map((delay) => ({ error: new Jobs.RetryAfter({ delay }) }))
-      const limits = [{ retry: Schedule.spaced(100), maxAttempts: 5 }, {
-        retry: Schedule.upTo(Schedule.spaced(100), { times: 4 })
+      const limits = [{ retry: Schedule.spaced(100), maxAttempts: 6 }, {
+        retry: Schedule.upTo(Schedule.spaced(100), { times: 5 })
       }]
       for (const [i, options] of limits.entries()) {
         const { handler, starts } = scripted(script)
         assert.strictEqual((yield* runFor(worker(`work${i}`, { ...options, handler }), 10_000)).state, "dead")
-        assert.deepStrictEqual(starts.map((millis) => millis - starts[0]!), [0, 0, 100, 200, 3_200])
+        assert.deepStrictEqual(starts.map((millis) => millis - starts[0]!), [0, 100, 200, 300, 400, 3_400])
       }
     })
   )

@@ -64,8 +64,8 @@ export class PermanentFailure
  * A handler uses it like `PermanentFailure`. A workflow's activity waits, and starts again within the same attempt.
  *
  * The attempt counts like any other failure of a job, so `maxAttempts` and the end of the `retry` schedule still make the job dead. A
- * delay of zero or less means at once. One that is not a finite duration, such as `NaN`, a `Date` or the text `"120"`, leaves the
- * delay to the schedule. Read a header with `Number.parseInt`, because `Number` turns a missing one, `null`, into zero.
+ * delay that is not a positive, finite duration, such as the 0 or `NaN` of a missing header, a `Date` or the text `"120"`, leaves the
+ * delay to the schedule.
  *
  * **Example** (Obeying a Retry-After header)
  *
@@ -101,17 +101,18 @@ export class RetryAfter extends Schema.TaggedError<RetryAfter>("effect-dgen/Jobs
 
   override get message(): string {
     const millis = requestedDelayMillis(this)
+    const advice = "Give a positive duration, such as { seconds: 30 }"
     const delay = millis === undefined
-      ? `the invalid delay ${formatArgument(this.delay)}, which is ignored. Give a duration, such as { seconds: 30 }`
+      ? `the invalid delay ${formatArgument(this.delay)}, which is ignored. ${advice}`
       : `${millis} ms`
     return withCause(`the handler asks for a retry after ${delay}`, this.cause)
   }
 }
 
-/** Returns `undefined` if the delay is not a finite duration. */
+/** Returns `undefined` unless the delay is positive and finite. A missing header must not cause retries without any pause. */
 export const requestedDelayMillis = ({ delay }: RetryAfter): number | undefined => {
   const millis = durationToMillis(delay)
-  return Number.isFinite(millis) ? Math.max(0, Math.ceil(millis)) : undefined
+  return Number.isFinite(millis) && millis > 0 ? Math.ceil(millis) : undefined
 }
 
 /** Returns the outermost `PermanentFailure` or `RetryAfter` in an error or a `Cause`. */
