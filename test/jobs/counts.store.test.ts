@@ -85,6 +85,22 @@ jobsSuite("counts", ({ live, timed }) => {
     })
   )
 
+  timed(
+    "a job that is debounced for a month leaves no counters of its earlier times",
+    START,
+    Effect.gen(function*() {
+      yield* Layer.build(Work.layerWorker(() => Effect.void))
+      yield* transact(Work.add("neighbour", null, { delay: "30 days" }))
+      for (let i = 0; i < 20; i++) {
+        yield* transact(Work.add("debounced", null, { delay: "30 days", ifExists: "resubmit" }))
+        yield* pass(1_000)
+      }
+      yield* pass("1 minute")
+      assert.deepStrictEqual((yield* buckets).filter(({ key }) => key![1] < 2).map(({ value }) => value), [1, 1, 1, 1])
+      assert.deepStrictEqual(yield* dueAndDelayed, [0, 2])
+    })
+  )
+
   live(
     "a worker's process deletes the counters of times that have passed",
     Effect.gen(function*() {

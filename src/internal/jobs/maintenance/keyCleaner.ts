@@ -1,7 +1,7 @@
 /**
  * Deletes the rows that concurrency keys no longer need: running counts that are zero, rate logs whose window has passed, and
  * pauses that have ended. Every job can have a different key, so they would otherwise accumulate. It also deletes the past
- * counts of delayed jobs. A type's maintenance loop runs the cleaner (`rescuer.ts`).
+ * and the emptied counts of delayed jobs. A type's maintenance loop runs the cleaner (`rescuer.ts`).
  *
  * A deletion conflicts with a claim of its key. The cleaner then leaves that batch to its next pass, in which the busy keys are
  * a smaller part of what it finds.
@@ -15,7 +15,7 @@ import { isConflict } from "../../store/transaction/failures.ts"
 import { runTransaction } from "../../store/transaction/retryLoop.ts"
 import { RunningCounts } from "../definition/layout.ts"
 import type { JobScope, JobTypeModel } from "../definition/model.ts"
-import { DelayCounts } from "../storage/delayCounts.ts"
+import { clearEmptied, DelayCounts } from "../storage/delayCounts.ts"
 import { KeyLimits, writeKeyLimits } from "../storage/limits.ts"
 import { KeyExpiries, KeyLogs } from "../storage/rateLimits.ts"
 import type { JobTypeRuntime } from "./typeRuntime.ts"
@@ -65,9 +65,10 @@ const clearZeroCounts: Batch = ({ keys, tx }, begin, onPage) =>
   })
 
 const clearPastDelayCounts: Batch = (jobScope, begin, onPage) =>
-  Effect.map(readPastDelayCounts(jobScope, BATCH_ROWS, begin), (rows) => {
+  Effect.flatMap(readPastDelayCounts(jobScope, BATCH_ROWS, begin), (rows) => {
     onPage(rows)
     for (const { rawKey } of rows) jobScope.tx.clear(rawKey)
+    return clearEmptied(jobScope, rows)
   })
 
 const clearExpired: Batch = Effect.fnUntraced(function*(jobScope, begin, onPage) {

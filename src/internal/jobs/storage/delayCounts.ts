@@ -8,8 +8,11 @@
  *    have not begun, and the claim of a due job writes nothing here.
  * 3. The buckets are only added to, without a read, so they cause no conflicts. The cleaner deletes them when the bucket that
  *    contains them has ended (`maintenance/keyCleaner.ts`).
+ * 4. A job that leaves before it is due leaves a note of its time, which sorts among the past buckets. The cleaner then deletes
+ *    the narrow buckets of that time if they are empty. Each debounce would otherwise leave rows for as long as its delay.
  */
 import * as Effect from "effect/Effect"
+import * as Bytes from "../../base/encoding/bytes.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import * as Key from "../../store/table/key.ts"
 import * as Table from "../../store/table/table.ts"
@@ -22,10 +25,17 @@ const FANOUT = 256
 /** The widths of the buckets in milliseconds, by level: from 1 ms to 35 years. */
 const WIDTHS = [0, 1, 2, 3, 4, 5].map((level) => FANOUT ** level)
 
+/** The levels whose empty buckets are deleted early. The others have one row a minute, and a deletion would conflict often. */
+const NARROW_LEVELS = [0, 1]
+
+/** The first element of the key of a note. */
+const NOTE = 0
+
 export const DelayCounts = Table.make(JobType, "delayed", {
   key: [Key.integer("end of the containing bucket"), Key.integer("level"), Key.integer("bucket")],
   value: Value.counter,
-  about: "The number of pending jobs that are due in a span of time. A span of level n lasts 256^n ms."
+  about: "The number of pending jobs that are due in a span of time. A span of level n lasts 256^n ms. " +
+    "A row whose end is 0 names a span that may have become empty."
 })
 
 export const WaitingJobCount = Table.make(JobType, "waiting-count", {
@@ -46,8 +56,26 @@ export const countScheduled = ({ keys, tx }: JobScope, dueMillis: number, change
   for (const [level, width] of WIDTHS.entries()) {
     if (Math.floor(dueMillis / width) <= Math.floor(tx.timeMillis / width)) return
     DelayCounts.of(keys).add(tx, bucketAt(dueMillis, level), change)
+    if (level === 0 && change < 0) DelayCounts.of(keys).add(tx, [NOTE, 0, Math.floor(dueMillis)], 1)
   }
 }
+
+/** Deletes the empty buckets that the notes among some past rows name. */
+export const clearEmptied = Effect.fnUntraced(function*(
+  { keys, tx }: JobScope,
+  rows: ReadonlyArray<{ readonly key: readonly [number, number, number] | undefined }>
+) {
+  const counts = DelayCounts.of(keys)
+  const buckets = rows.flatMap(({ key }) =>
+    key?.[0] === NOTE ? NARROW_LEVELS.map((level) => bucketAt(key[2], level)) : []
+  )
+  yield* tx.prefetch(() => buckets.map((bucket) => counts.pack(bucket)))
+  for (const bucket of buckets) {
+    if ((yield* counts.get(tx, bucket, "snapshot")) !== 0) continue
+    tx.addReadConflict(Bytes.singleKeyRange(counts.pack(bucket)))
+    counts.clear(tx, bucket)
+  }
+})
 
 /** Returns the number of jobs that are scheduled for later or wait for parents, with snapshot reads. */
 export const countDelayed = ({ keys, tx }: JobScope): Effect.Effect<number> => {
