@@ -16,13 +16,13 @@
 import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
 import * as Tuple from "../../../Tuple.ts"
-import type { RangeRead } from "../../backend/shared/reads.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import * as Key from "../../store/table/key.ts"
 import * as Table from "../../store/table/table.ts"
 import * as Value from "../../store/table/value.ts"
+import type { RangeRead } from "../../store/transaction/reads.ts"
 import { LANES } from "../definition/lanes.ts"
 import {
   CONCURRENCY_KEY,

@@ -9,10 +9,10 @@
  * 3. Nor does a definition with transactional calls. Those calls change the state, so the assumption would often be wrong.
  */
 import * as Effect from "effect/Effect"
-import type { Read } from "../../backend/shared/reads.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
+import type { Read } from "../../store/transaction/reads.ts"
 import { MIN_HIT_STREAK, speculate } from "../../store/transaction/speculation.ts"
 import { ServerKilled } from "../definition/errors.ts"
 import type { ServerInstance, UnreadableState } from "../dispatch/instance.ts"

@@ -9,8 +9,8 @@
  *    header's read is speculative.
  */
 import * as Effect from "effect/Effect"
-import type { Read } from "../../backend/shared/reads.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
+import type { Read } from "../../store/transaction/reads.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 import { LARGE_STATE_BYTES } from "../dispatch/largeStates.ts"
 import { storedStateReads } from "../dispatch/record.ts"

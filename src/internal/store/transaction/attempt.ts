@@ -32,7 +32,6 @@ import {
   type WatchRequest
 } from "../../../Backend.ts"
 import * as BackendError from "../../../BackendError.ts"
-import type { Read } from "../../backend/shared/reads.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { addBytes } from "../../base/encoding/counters.ts"
 import type { IdentitySource } from "../../base/encoding/identity.ts"
@@ -44,6 +43,7 @@ import { AttemptCommitRequest } from "./commitRequest.ts"
 import { rejection, SPLIT_ADVICE } from "./failures.ts"
 import { Overlay } from "./overlay.ts"
 import { ReadCache } from "./readCache.ts"
+import type { Read } from "./reads.ts"
 import { nearestBound, StampedKeys, unreadableError } from "./unreadableRanges.ts"
 
 /** Maximum number of user versions in one transaction. The user version of a versionstamp has two bytes. */

@@ -22,11 +22,11 @@ import * as Metric from "effect/Metric"
 import * as Struct from "effect/Struct"
 import * as Tracer from "effect/Tracer"
 import type { DriverTransaction } from "../../../Backend.ts"
-import type { RangeRead } from "../../backend/shared/reads.ts"
 import { allReads, isResolved } from "../../base/runtime/eager.ts"
 import { defaultTracer } from "../../base/runtime/effectInternals.ts"
 import { Attempt } from "./attempt.ts"
 import type { ReadCache } from "./readCache.ts"
+import type { RangeRead } from "./reads.ts"
 import { provideAttempt, type Transaction } from "./service.ts"
 
 const MAX_LOOK_AHEADS = 8

@@ -18,11 +18,11 @@ import * as Effectable from "effect/Effectable"
 import * as Fiber from "effect/Fiber"
 import { type DriverTransaction, type KeyValue, TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
-import type { RangeRead, Read, ReadResult } from "../../backend/shared/reads.ts"
 import { fromLatin1, toLatin1 } from "../../base/encoding/bytes.ts"
 import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { countBefore } from "../../base/runtime/binarySearch.ts"
 import { allReads, evaluateEager, isResolved } from "../../base/runtime/eager.ts"
+import type { RangeRead, Read, ReadResult } from "./reads.ts"
 
 const MAX_BYTES = 16_000_000
 
