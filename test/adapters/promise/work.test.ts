@@ -1,11 +1,12 @@
 /** Tests the workers of `effect-dgen/promise`, whose handlers are async functions. */
-import { Duration, Effect, Layer, Logger, ManagedRuntime, Schedule, Schema } from "effect"
+import { Context, Duration, Effect, Layer, Logger, ManagedRuntime, Schedule, Schema } from "effect"
 import { Backend, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { DgenPromise } from "effect-dgen/promise"
 import { AsyncLocalStorage } from "node:async_hooks"
 import { once } from "node:events"
 import { setTimeout } from "node:timers/promises"
 import { expect, it, onTestFinished } from "vitest"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 
 const Mails = Jobs.make("mails", { data: Schema.String, maxAttempts: 1 })
 const Receipts = Jobs.make("receipts", { data: Schema.String })
@@ -55,6 +56,25 @@ it("the retry schedule receives a thrown error itself, and the job stores its me
   const [job] = (await mails.list()).items
   expect(job).toMatchObject({ state: "dead", attempts: 2 })
   expect(job!.error).toMatch(/^RangeError: mailbox is full\n.*work\.test\.ts[^]*status 552/)
+})
+
+it("the requests of a handler are not rejected while new requests are", async () => {
+  const { dgen, mails } = await setUp()
+  const { waitingRequests } = await dgen.run(CurrentTenant)
+  for (let bytes = 2 ** 40; bytes >= 1;) {
+    const endWait = waitingRequests.begin(Context.empty(), bytes)
+    if (endWait === undefined) bytes /= 2
+    else onTestFinished(() => endWait("started"))
+  }
+  const pause = Effect.sleep(1)
+  const countRejected = async () => {
+    const results = await Promise.allSettled(Array.from({ length: 2_000 }, () => dgen.transact(pause)))
+    return results.filter(({ status }) => status === "rejected").length
+  }
+  await mails.work(async () => `${await countRejected()} ${await countRejected()}`)
+  await mails.add(1, "hello")
+  expect(await mails.awaitEnd(1)).toMatchObject({ state: "finished", data: "0 0" })
+  expect(await countRejected()).toBeGreaterThan(0)
 })
 
 type App = Layer.Layer<Tenant.Tenant, unknown>

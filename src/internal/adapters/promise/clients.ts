@@ -27,7 +27,7 @@ import type * as Erased from "../../server/definition/erased.ts"
 import { type HasServerTypes, ProtocolTypeId } from "../../server/definition/protocol.ts"
 import { CurrentStartTx } from "../../workflows/startTypes.ts"
 import { parseToken } from "../../workflows/tokens.ts"
-import type { Runner } from "./runner.ts"
+import { inHandler, type Runner } from "./runner.ts"
 import { declaredStatus, withStatus } from "./statuses.ts"
 import type { HandlerContext, JobsClient, ServerClient, WorkflowClient } from "./types.ts"
 
@@ -98,7 +98,7 @@ const toPromiseContext = ({ run }: Runner, context: Jobs.HandlerContext<unknown>
 const makeWork = (runner: Runner, type: Jobs.JobType<any>): JobsClient<any>["work"] => async (handler, options) => {
   check(Predicate.isFunction(handler), "jobs().work", "an async function", handler)
   const handle = async (job: Jobs.Job<unknown>, context: Jobs.HandlerContext<unknown>) => {
-    const result = handler(job, toPromiseContext(runner, context))
+    const result = inHandler.run(true, handler, job, toPromiseContext(runner, context))
     // An effect that nobody runs would finish the job without its work.
     check(!Effect.isEffect(result), "jobs().work", "an async function. Use layerWorker for effects", handler)
     return result

@@ -11,7 +11,7 @@
 // This module turns effects of any type into promises.
 // @effect-diagnostics asyncFunction:off anyUnknownInErrorContext:off
 import * as Cause from "effect/Cause"
-import type * as Context from "effect/Context"
+import * as Context from "effect/Context"
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
@@ -24,9 +24,12 @@ import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
 import * as Scope from "effect/Scope"
 import * as Stream from "effect/Stream"
+import { AsyncLocalStorage } from "node:async_hooks"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
+import { sharedValue } from "../../base/runtime/acrossCopies.ts"
 import { runForkClean } from "../../base/runtime/asyncContext.ts"
+import { IsAcceptedWork } from "../../base/runtime/workClass.ts"
 
 /**
  * An operation ended without a result, because the runtime was disposed or the awaited workflow execution was interrupted.
@@ -60,6 +63,9 @@ export const signalOf = (options: unknown = {}): AbortSignal | undefined => {
   return signal
 }
 
+/** Set in a job's async handler. It has no fiber, so nothing else tells its operations from new requests. */
+export const inHandler = sharedValue("promise/inHandler", () => new AsyncLocalStorage<true>())
+
 export type Runner = ReturnType<typeof makeRunner>
 
 export const makeRunner = (runtime: ManagedRuntime.ManagedRuntime<any, unknown>, context: Context.Context<any>) => {
@@ -68,6 +74,8 @@ export const makeRunner = (runtime: ManagedRuntime.ManagedRuntime<any, unknown>,
   const startedLayers = Scope.forkUnsafe(runtime.scope, "parallel")
   const isDisposed = () => operations.state._tag === "Closed"
   const runInOperations = Fiber.runIn(operations)
+  const handlerContext = Context.add(context, IsAcceptedWork, true)
+  const callerContext = () => inHandler.getStore() ? handlerContext : context
 
   /** Returns the signal of an operation that may proceed, and throws otherwise. */
   const checkSignal = (options: unknown): AbortSignal | undefined => {
@@ -78,7 +86,7 @@ export const makeRunner = (runtime: ManagedRuntime.ManagedRuntime<any, unknown>,
 
   const run = async <A>(effect: Effect.Effect<A, any, any>, options?: unknown): Promise<A> => {
     const signal = checkSignal(options)
-    const exit = await Effect.runPromiseExitWith(context)(effect, { signal, onFiberStart: runInOperations })
+    const exit = await Effect.runPromiseExitWith(callerContext())(effect, { signal, onFiberStart: runInOperations })
     if (Exit.isSuccess(exit)) return exit.value
     if (!Cause.hasInterruptsOnly(exit.cause)) throw Cause.squash(exit.cause)
     throw signal?.aborted ? signal.reason : new Interrupted({ disposed: isDisposed() })
@@ -103,7 +111,7 @@ export const makeRunner = (runtime: ManagedRuntime.ManagedRuntime<any, unknown>,
 
   const iterate = <A>(stream: Stream.Stream<A, any, any>, options?: unknown): AsyncIterable<A> => ({
     [Symbol.asyncIterator]() {
-      const iterator = Stream.toAsyncIterableWith(stream, context)[Symbol.asyncIterator]()
+      const iterator = Stream.toAsyncIterableWith(stream, callerContext())[Symbol.asyncIterator]()
       const ended = Latch.makeUnsafe()
       // This fiber closes the iterator, so an abort releases the stream even if no read is pending.
       const closeAtEnd = Effect.ensuring(ended.await, Effect.promise(() => iterator.return!()))
