@@ -23,6 +23,7 @@ import { NameNotFound } from "./internal/base/diagnostics/nameNotFound.ts"
 import type { Page } from "./internal/base/encoding/page.ts"
 import { allReads } from "./internal/base/runtime/eager.ts"
 import { isBytes } from "./internal/base/runtime/realms.ts"
+import { IsAcceptedWork } from "./internal/base/runtime/workClass.ts"
 import * as DeadLetters from "./internal/queue/deadLetters.ts"
 import { discardDeadLetter, discardDeadLetters, discardQueue, releaseTimer } from "./internal/queue/discard.ts"
 import * as Envelopes from "./internal/queue/envelope.ts"
@@ -364,6 +365,10 @@ export const requeue = (
     (tx, keys) => Effect.flatMap(DeadLetters.requeue(tx, keys, id), (isFound) => requireFound(isFound, id))
   )
 
+/** Runs one of an operation's transactions. None may be rejected, because that error says that nothing has changed. */
+const runStep = <A>(queue: DgenQueue, body: (tx: Attempt, keys: QueueKeys) => Effect.Effect<A>) =>
+  Effect.provideService(transact(withQueue(queue, body)), IsAcceptedWork, true)
+
 /**
  * Moves every dead letter that exists when the operation starts to the end of the queue, and returns their number. A
  * message that is dead-lettered again in the meantime is not requeued a second time.
@@ -376,8 +381,8 @@ export const requeue = (
  */
 export const requeueAll: (queue: DgenQueue) => Effect.Effect<number, BackendError, Tenant> = Effect.fnUntraced(
   function*(queue) {
-    const startVersion = yield* transact(withQueue(queue, (tx) => tx.readVersion))
-    const requeueBatch = transact(withQueue(queue, (tx, keys) => DeadLetters.requeueBatch(tx, keys, startVersion)))
+    const startVersion = yield* runStep(queue, (tx) => tx.readVersion)
+    const requeueBatch = runStep(queue, (tx, keys) => DeadLetters.requeueBatch(tx, keys, startVersion))
     let total = 0
     while (true) {
       const count = yield* requeueBatch
@@ -416,4 +421,4 @@ export const removeDeadLetter = (
  * @category dead letters
  */
 export const removeAllDeadLetters = (queue: DgenQueue): Effect.Effect<number, BackendError, Tenant> =>
-  discardDeadLetters((body) => transact(withQueue(queue, body)))
+  discardDeadLetters((body) => runStep(queue, body))

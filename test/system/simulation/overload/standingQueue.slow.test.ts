@@ -1,11 +1,11 @@
 /** Tests the order of requests in a standing queue, its bound, and the work to which neither applies. */
 import { assert } from "@effect/vitest"
 import { Array, Context, Deferred, Effect, Exit, Fiber, Layer, Logger, Schema } from "effect"
-import { BackendError, DgenServer, DgenWorkflow, Tenant, Transaction } from "effect-dgen"
+import { BackendError, DgenQueue, DgenServer, DgenWorkflow, Tenant, Transaction } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
 import { burst, type Counts, offer, type Request } from "../traffic.ts"
-import { assertAllAnswered, assertServes, client, type Fleet, inJob, runIn, tenant, test } from "./fleet.ts"
+import { assertAllAnswered, assertServes, client, type Fleet, Hosted, inJob, runIn, tenant, test } from "./fleet.ts"
 
 const write = (id: number) => Tenant.transact(Transaction.set(["other", id], new Uint8Array(1_000)))
 
@@ -123,6 +123,16 @@ for (const [kind, request] of Object.entries(REQUESTS)) {
       assert.isAbove(order.indexOf(599), order.indexOf(400))
     })
   }
+}
+
+for (const operation of ["requeueAll", "removeAllDeadLetters"] as const) {
+  test(`${operation}, which may need several transactions, is not rejected`, "gate", function*(fleet) {
+    yield* fleet.start("1x")
+    yield* fleet.run(exhaustBudget)
+    const both = Effect.all([burst(300, write), DgenQueue[operation](Hosted.queue({ tuid: [0] }))], { concurrency: 2 })
+    const [counts] = yield* fleet.run(both)
+    assert.hasAllKeys(counts, ["answered", "BackendError"])
+  })
 }
 
 test("calls and the casts of a job overtake a standing queue of casts", "gate", function*(fleet) {
