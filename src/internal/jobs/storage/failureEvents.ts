@@ -73,5 +73,7 @@ export const reportDroppedResult = (
   Effect.map(Effect.context<never>(), (context) => {
     const remedy = "Make the handler return the job's data or nothing"
     const log = logError(`${formatJob(type, id, row)} has finished without its result. ${remedy}`, error)
-    tx.onCommit.push(() => void runForkClean(context)(Effect.annotateLogs(log, annotationsOf(type, id, row))))
+    tx.onCommit.push(() => {
+      runForkClean(context)(Effect.annotateLogs(log, annotationsOf(type, id, row)))
+    })
   })
