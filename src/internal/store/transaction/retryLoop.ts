@@ -5,7 +5,7 @@
  * Owner: the calling fiber.
  *
  * 1. A transaction takes a slot on the store (`storeLoad.ts`) and then a commit marker (`commitMarkers.ts`). It keeps
- *    both across its attempts, and releases them on every exit path.
+ *    both across its attempts, unless it gives way and exchanges the slot, and releases them on every exit path.
  * 2. Each attempt first waits for its turn on the CPU (`base/runtime/scheduler.ts`).
  */
 import * as Cause from "effect/Cause"
@@ -20,7 +20,7 @@ import { isStackDeep } from "../../base/runtime/stackDepth.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import { CurrentWorkSource } from "../../base/runtime/workClass.ts"
 import type { Attempt } from "./attempt.ts"
-import { isStoreFailure } from "./failures.ts"
+import { isConflict, isStoreFailure } from "./failures.ts"
 import { dieIfInHandler } from "./handlerGuard.ts"
 import type { RunSeparately } from "./reservation.ts"
 import { decideRetry, RETRY_BUDGET_MILLIS } from "./retryPolicy.ts"
@@ -34,7 +34,10 @@ import {
   TransactionState,
   type TransactionTarget
 } from "./transactionState.ts"
-import type { EndWait } from "./waitingRequests.ts"
+import type { EndWait, WaitingRequests } from "./waitingRequests.ts"
+
+/** Number of attempts after which a request that conflicts without turns gives way to those that wait. */
+const ATTEMPTS_BEFORE_GIVING_WAY = 3
 
 /** Runs `body` as one transaction. Dies if it is called from a handler or another pure callback (`handlerGuard.ts`). */
 export const transact = <A, E>(
@@ -154,6 +157,7 @@ const retryLoop = Effect.fnUntraced(function*<A, E>(
       case "GiveUp":
         return yield* decision.error
       case "RetryAfter":
+        if (isConflict(outcome.error) && mustGiveWay(state)) yield* giveWay(state.slot!, state.target.waitingRequests)
         yield* decision.delay
         break
       case "RetryInTurn":
@@ -161,6 +165,22 @@ const retryLoop = Effect.fnUntraced(function*<A, E>(
     }
   }
 })
+
+/** A commit with an unknown result must be resolved first, because the wait for a slot can fail with another error. */
+const mustGiveWay = <A, E>({ attempts, slot, unknownCommitError }: TransactionState<A, E>): boolean =>
+  attempts >= ATTEMPTS_BEFORE_GIVING_WAY && unknownCommitError === undefined && slot?.blocksRequests === true
+
+/** The request counts as waiting again. Without room for that, it keeps its slot, because a retry is never rejected. */
+const giveWay = (slot: StoreSlot, waitingRequests: WaitingRequests | undefined) =>
+  withFinalizer((setFinalizer, { context }): Effect.Effect<void, BackendError> => {
+    const endWait = waitingRequests?.begin(context)
+    if (endWait === undefined) return Effect.void
+    setFinalizer((exit) => {
+      endWait(Exit.isSuccess(exit) ? "started" : "abandoned")
+    })
+    slot.giveWay(context)
+    return slot.await(context, RETRY_BUDGET_MILLIS)
+  })
 
 const awaitCpu = <A, E>({ clock, member, workClass }: TransactionState<A, E>): Effect.Effect<void> => {
   // A shared commit goes before the waiters, because its risk of a conflict grows with its duration.

@@ -11,6 +11,8 @@
  * 3. A transaction loses its slot if others wait while its body waits for something other than the store.
  * 4. The time of a transaction during which the store has failed changes no limit.
  * 5. Only new requests are served newest first, and not during an outage, in which the oldest must get their error.
+ * 6. The exception to 2 is a _contender_: a request that keeps conflicting on the application's keys while other requests wait.
+ *    It exchanges its slot for one of the retries. Nobody waits for its turn, so that cannot deadlock.
  */
 import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -39,6 +41,9 @@ const POLICIES: Record<SharedClass, LimitPolicy> = {
 
 /** Interval at which the running bodies are examined while transactions wait for a slot. */
 const BODY_CHECK_MILLIS = 20
+
+/** The contenders of a tenant have their own share of the retries' limit, so its failed work does not wait behind them. */
+const contendersOf = memoize((_tenant: object): object => ({}))
 
 export class StoreLoad {
   readonly scheduler: WorkScheduler
@@ -99,6 +104,7 @@ export class StoreSlot {
   #permit: PoolPermit
   #attemptStartMillis = 0
   #hasCaller = false
+  #isContender = false
   #node: ListNode<StoreSlot> | undefined
   #resume: (() => void) | undefined
 
@@ -149,13 +155,28 @@ export class StoreSlot {
     if (this.workClass === "call" && !this.#hasCaller) this.#moveTo("background")
   }
 
+  /** Whether a new request with the application's body holds the slot, while other requests wait for one. */
+  get blocksRequests(): boolean {
+    const isHeldByBody = this.#node !== undefined && this.#permit.status === "held"
+    return isHeldByBody && this.workClass === "request" && this.load.pools.request.hasWaiters
+  }
+
+  /** Gives up the slot, and requests one of the retries. Only a few contenders then run at a time, so more of their attempts commit. */
+  giveWay(context: Context.Context<never>): void {
+    this.release()
+    this.#isContender = true
+    this.#permit = this.#request("retry")
+    this.watchBody(context)
+  }
+
   beginAttempt(): void {
     this.#attemptStartMillis = this.load.scheduler.now()
   }
 
   /** Adapts the limit of the slot's class to the time of the attempt, which includes its waits for the CPU. */
   endAttempt(error: BackendError | undefined): void {
-    const millis = this.load.scheduler.now() - this.#attemptStartMillis
+    // The attempts of a contender count together, because more concurrency would only cause more of them.
+    const millis = this.load.scheduler.now() - (this.#isContender ? this.#permit.sinceMillis : this.#attemptStartMillis)
     this.runningBody = undefined
     if (error === undefined) this.load.outage = undefined
     else this.load.recordError(error)
@@ -184,6 +205,7 @@ export class StoreSlot {
 
   #request(workClass: SharedClass): PoolPermit {
     this.load.scheduler.countTransactions(workClass, 1)
-    return this.load.pools[workClass].request(this.#tenant, workClass, 1, () => this.#resume?.())
+    const owner = this.#isContender ? contendersOf(this.#tenant) : this.#tenant
+    return this.load.pools[workClass].request(owner, workClass, 1, () => this.#resume?.())
   }
 }

@@ -1,7 +1,7 @@
 /** Tests that transactions, reads and casts are answered under more load than the store can serve. */
 import { assert, describe } from "@effect/vitest"
-import { Array, Effect, Layer, Random, Schema, type Scope, Stream } from "effect"
-import { Admin, DgenServer, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
+import { Array, Effect, Fiber, Layer, Random, Schema, type Scope, Stream } from "effect"
+import { Admin, DgenServer, DgenWorkflow, Jobs, Tenant, Transaction } from "effect-dgen"
 import { Workflow } from "effect/workflow"
 import { byTier } from "../../../support/tier.ts"
 import { burst, measureCapacity, offer, type Request } from "../traffic.ts"
@@ -103,3 +103,12 @@ for (const kind of ["job adds", "casts to many servers"]) {
     assertAllAnswered(yield* runIn(context, burst(byTier({ quick: 2_000, full: 50_000 }), KINDS[kind]![1] as Request)))
   })
 }
+
+test("a burst of transactions on one key completes, and keeps no other request out", "gate", function*(fleet) {
+  const { context } = yield* fleet.spawn(Layer.empty)
+  const rewrite = (key: number) =>
+    Tenant.transact(Effect.andThen(Transaction.get(["key", key]), Transaction.set(["key", key], new Uint8Array(1_000))))
+  const contenders = yield* Effect.forkChild(runIn(context, burst(300, () => rewrite(0))))
+  yield* assertServes(4, 5, (index) => runIn(context, Effect.timeout(rewrite(1 + index), "3 seconds")))
+  assertAllAnswered(yield* Fiber.join(contenders))
+})
