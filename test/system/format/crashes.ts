@@ -243,7 +243,7 @@ const tools = Effect.gen(function*() {
 /** Whether the library writes these rows depends on races, so the scenario writes them through their tables. */
 const hints = inProcess(transact(Effect.map(CurrentAttempt, (tx) => {
   const keys = new ServerKeys(tx.prefix, ["main"], { name: "Board", hosted: true })
-  tx.set(keys.backoff, Backoff.value.encode(5))
+  tx.set(keys.backoff, Backoff.value.encode({ ticket: 1n, millis: 5, id: "crashed" }))
   ReconcilerCursor.in(tx.prefix, []).set(tx, [], keys.prefix)
   CleanerCursor.in(tx.prefix, ["parts"]).set(tx, ["dead"], { position: Uint8Array.of(0x14), passStartMillis: 1 })
 })))

@@ -2,34 +2,41 @@
  * The request for a pause (decision 49). A host commits to a server again and again, and may be idle in between. A transaction
  * of another process writes the same server. It may be so slow that the host commits during each of its attempts. It may also
  * conflict on keys of its own for ever, or crash. The store may begin with a request that an earlier crash has left.
+ * The host may make requests of its own. Their tickets are younger, because the host's transactions end.
  *
  * Time is reduced to one assumption: a pause outlasts the first attempt after its request.
  *
  * Safety: the host does not spoil an attempt for which it has found a request, or whose request came during its own attempt.
  *
- * Not modelled: the wait lists within a process, shared commits, several hosts or objects, and the number of conflicts before
- * a request.
+ * Not modelled: the wait lists within a process, shared commits, several hosts or objects, the number of conflicts before
+ * a request, and a blind request that replaces an older one.
  *
  * WITHOUT_REQUEST violates slowEnds: the host commits during every attempt.
  * WITHOUT_READ violates slowEnds: a host that is idle when a request arrives never notices it.
+ * WITHOUT_TICKET violates slowEnds: the key holds a request of the host whenever the slow transaction looks at it.
+ * WITHOUT_BLIND violates slowEnds: the host changes the key during every request.
  * WITHOUT_KEY_CONFLICT violates assertion: an attempt that began before the request commits during the pause.
  * WITHOUT_ONE_PAUSE violates hostGoesOn: a request that a crash has left stops the server.
  * WITHOUT_KEEPING violates hostGoesOn: a transaction that cannot commit renews its request during every attempt of the host.
  */
 
 /* The store, and whether a commit has changed what the running attempt of each process has read. */
-bool request, isHostStale, isSlowStale
+bool request, hostRequest, isHostStale, isSlowStale, isRequestStale
 
 /* Whether the slow transaction has requested a pause for an attempt that has not ended. */
 bool isProtected
 bool hasSlowEnded, isHopeless, hasHostCommitted
 
-/* `store/transaction/reservation.ts` (readRequestedPause, admit, awaitTurn) */
+/* `store/transaction/pauseRequest.ts` (readRequests, admit, pause) */
 proctype host() {
   bool hasFound, hasPaused
   do
   :: atomic {
        hasHostCommitted = false; isHostStale = false
+       if
+       :: !request -> hostRequest = true; isRequestStale = true; isSlowStale = true
+       :: skip
+       fi
 #ifndef WITHOUT_READ
        hasFound = request
 #endif
@@ -49,6 +56,7 @@ proctype host() {
              assert(hasPaused || !isProtected)
 #endif
              isSlowStale = true; hasHostCommitted = true
+             isRequestStale = isRequestStale || hostRequest; hostRequest = false
              request = request && !hasPaused; hasPaused = false
           fi
         }
@@ -58,11 +66,20 @@ proctype host() {
 
 #ifdef WITHOUT_KEEPING
 #define MAY_REQUEST true
+#elif defined(WITHOUT_TICKET)
+#define MAY_REQUEST (!request && !hostRequest)
 #else
 #define MAY_REQUEST !request
 #endif
 
-/* `store/transaction/reservation.ts` (#findOrRequestPause) */
+inline writeRequest() {
+  request = true; hostRequest = false; isProtected = true
+#ifndef WITHOUT_KEY_CONFLICT
+  isHostStale = true
+#endif
+}
+
+/* `store/transaction/pauseRequest.ts` (#findOrRequest) */
 proctype slow() {
   do
   :: isSlowStale = false
@@ -75,16 +92,17 @@ proctype slow() {
        fi
      }
 #ifndef WITHOUT_REQUEST
-     atomic {
-       if
-       :: MAY_REQUEST ->
-          request = true; isProtected = true
-#ifndef WITHOUT_KEY_CONFLICT
-          isHostStale = true
+     if
+     :: atomic { MAY_REQUEST -> isRequestStale = false }
+        if
+        :: atomic { !isRequestStale -> writeRequest() }
+        :: isRequestStale
+#ifndef WITHOUT_BLIND
+           atomic { writeRequest() }
 #endif
-       :: else
-       fi
-     }
+        fi
+     :: else
+     fi
 #endif
   od
   hasSlowEnded = true

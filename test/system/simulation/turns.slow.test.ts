@@ -1,4 +1,4 @@
-/** Tests that a busy server and another process that keeps writing its rows do not starve each other (rule T7). */
+/** Tests that a busy server and other processes that keep writing its rows do not starve each other (rule T7). */
 import { assert, it } from "@effect/vitest"
 import { Array, Cause, Effect, Exit, Layer, Logger, Schema, Stream, Struct } from "effect"
 import { Admin, DgenServer, Tenant, Transaction } from "effect-dgen"
@@ -74,8 +74,8 @@ const CASES = byTier({
 
 const OPERATIONS = byTier({ quick: 150, full: 300 })
 
-/** Kills cannot share a commit, so the slower process could not make 20 a second even on an idle server. */
-const strideOf = (speed: string, name: string) => speed === "a slower process" && name === "kills it" ? 10 : 1
+/** Kills cannot share a commit, and each takes over 100 ms here, so a process can make only a few a second. */
+const strideOf = (name: string) => name === "kills it" ? 10 : 1
 
 /** Starts 20 operations a second, or every `stride`-th of them, without waiting for earlier ones. Returns the failures. */
 const offer = <R>(operation: Effect.Effect<unknown, unknown, R>, stride = 1) =>
@@ -91,21 +91,49 @@ const inProcess = <A, E, R>(commitMillis: number, program: Effect.Effect<A, E, R
     return yield* inTenant(yield* interceptedTenant({ before: () => Effect.sleep(commitMillis) }))(program)
   }).pipe(Effect.provide(Tenant.layer(["turns"])))
 
-for (const [speed, name] of CASES) {
-  it.live(`20 calls a second and the writes succeed while ${speed} ${name}`, () =>
-    Simulation.run(
-      { seed, faults: { latencyMillis: SPEEDS[speed].latency } },
-      Effect.fnUntraced(function*(world) {
-        const hosting = Effect.tap(offer(touch), Effect.sleep("6 seconds"))
-        const asHost = Effect.provide(hosting, Layer.fresh(Session.layerHost(behaviour)))
-        const writing = offer(WRITERS[name]!, strideOf(speed, name))
-        const asWriter = Effect.provide(writing, Layer.fresh(Session.layerInline(behaviour)))
-        const host = yield* world.spawn("host", inProcess(SPEEDS[speed].host, asHost))
-        const writer = yield* world.spawn("writer", inProcess(SPEEDS[speed].writer, asWriter))
-        const failures = { calls: yield* Effect.flatten(host.exit), writes: yield* Effect.flatten(writer.exit) }
-        assert.deepStrictEqual(failures, { calls: [], writes: [] })
-        const check = yield* world.spawn("check", inProcess(0, Stream.runCollect(Admin.tenants.check())))
-        assert.deepStrictEqual(yield* Effect.flatten(check.exit), [])
+/** A process that writes the server: the additional time that its commits take, its key in `WRITERS`, and its stride. */
+type Writer = readonly [commitMillis: number, name: string, stride?: number]
+
+const assertAllSucceed = (latencyMillis: number, hostMillis: number, writers: ReadonlyArray<Writer>) =>
+  Simulation.run(
+    { seed, faults: { latencyMillis } },
+    Effect.fnUntraced(function*(world) {
+      const hosting = Effect.tap(offer(touch), Effect.sleep("6 seconds"))
+      const asHost = Effect.provide(hosting, Layer.fresh(Session.layerHost(behaviour)))
+      const host = yield* world.spawn("host", inProcess(hostMillis, asHost))
+      const others = yield* Effect.forEach(writers, ([commitMillis, name, stride], index) => {
+        const asWriter = Effect.provide(offer(WRITERS[name]!, stride), Layer.fresh(Session.layerInline(behaviour)))
+        return world.spawn(`writer ${index}`, inProcess(commitMillis, asWriter))
       })
-    ).pipe(Effect.provide(Logger.layer([]))))
+      const calls = yield* Effect.flatten(host.exit)
+      const writes = yield* Effect.forEach(others, ({ exit }) => Effect.flatten(exit))
+      assert.deepStrictEqual({ calls, writes: writes.flat() }, { calls: [], writes: [] })
+      const check = yield* world.spawn("check", inProcess(0, Stream.runCollect(Admin.tenants.check())))
+      assert.deepStrictEqual(yield* Effect.flatten(check.exit), [])
+    })
+  ).pipe(Effect.provide(Logger.layer([])))
+
+for (const [speed, name] of CASES) {
+  const { host, latency, writer } = SPEEDS[speed]
+  it.live(`20 calls a second and the writes succeed while ${speed} ${name}`, () =>
+    assertAllSucceed(latency, host, [[writer, name, strideOf(name)]]))
+}
+
+const RESET = "resets its timer"
+const CALL = "calls it in a transaction"
+
+const CROWDS: Record<string, { latency: number; writers: ReadonlyArray<Writer> }> = {
+  "two slow writers": { latency: 1, writers: [[200, RESET], [200, CALL]] },
+  "writers of three speeds": { latency: 10, writers: [[0, RESET], [100, CALL], [200, RESET]] },
+  ...byTier({
+    quick: {},
+    full: {
+      "three writers on a distant store": { latency: 40, writers: Array.replicate([0, RESET] as const, 3) },
+      "six writers": { latency: 10, writers: Array.replicate([0, RESET] as const, 6) }
+    }
+  })
+}
+
+for (const [crowd, { latency, writers }] of Object.entries(CROWDS)) {
+  it.live(`a host and ${crowd} each complete 20 operations a second`, () => assertAllSucceed(latency, 0, writers))
 }

@@ -24,6 +24,7 @@ import * as Key from "../../store/table/key.ts"
 import * as Table from "../../store/table/table.ts"
 import * as Value from "../../store/table/value.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
+import * as PauseRequests from "../../store/transaction/pauseRequest.ts"
 import { clearUnusedAgenda } from "../agenda/access.ts"
 import { Agendas } from "../agenda/row.ts"
 import { type EventLogKeys, getEventLogKeys } from "../events/layout.ts"
@@ -108,8 +109,8 @@ const BACKOFF_SLOTS = 4_096
 
 export const Backoff = Table.make(DefinitionSpace, "backoff", {
   key: [Key.number("slot")],
-  value: Value.counter,
-  about: "The milliseconds for which a starving transaction asks the other writers of a server to pause.",
+  value: Value.custom(PauseRequests.encode, PauseRequests.decode),
+  about: "A starving transaction's request that the other writers of a server pause: its ticket, milliseconds and id.",
   isHot: true
 })
 

@@ -17,9 +17,8 @@
  *    stays alone, because its own keys are the likely cause.
  * 5. After a conflict, the object's next transaction keeps its position until it is durable. Where commits are visible
  *    earlier, the store would otherwise reject all the transactions behind it again.
- * 6. A transaction that keeps conflicting requests a pause, by writing its length to the backoff keys of its objects in a
- *    separate commit. Every writer of an object reads that key with a conflict, and is deferred if it finds a new request.
- *    It then pauses in its turn. A transaction that has written or obeyed a request clears it in its commit.
+ * 6. A transaction that keeps conflicting asks the other processes to pause (`pauseRequest.ts`). An attempt that finds such a
+ *    request is deferred, and its transaction pauses in its turn.
  * 7. A turn that lasts longer than `MAX_TURN_MILLIS` ends, so a transaction that waits for something else blocks no other.
  * 8. A transaction that has waited shares its turn with those that wait for nothing else (`sharedCommit.ts`). They keep
  *    their positions, and take no turn of their own until that commit ends.
@@ -29,18 +28,14 @@
 import type * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
-import * as Counters from "../../base/encoding/counters.ts"
 import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { monotonicMillis } from "../../base/runtime/clock.ts"
-import { allReads } from "../../base/runtime/eager.ts"
 import { isManualClock, yieldToScheduler } from "../../base/runtime/scheduler.ts"
 import type { Attempt, Keyspace, ObjectUse } from "./attempt.ts"
+import { type FoundRequests, type Pause, Requester, type RunSeparately } from "./pauseRequest.ts"
 import { type Candidate, type Member, runSharedCommit } from "./sharedCommit.ts"
 
 const MAX_TURN_MILLIS = 1_000
-
-/** The calls that wait during a pause have five seconds by default. */
-const MAX_PAUSE_MILLIS = 3_000
 
 /** Maximum size of a shared commit. Each consecutive conflict halves it, because one member's keys may be the cause. */
 const MAX_MEMBERS = 256
@@ -71,9 +66,6 @@ const MAX_CONFLICTS_IN_FRONT = 3 * STARVATION_CONFLICTS
 /** Time after a conflict in which turns look for a requested pause, and busy objects use the common list. */
 const RECENT_MILLIS = 5_000
 
-/** Runs one attempt of a separate transaction. Returns `undefined` if it fails. */
-export type RunSeparately = <A>(body: (tx: Attempt) => Effect.Effect<A>) => Effect.Effect<A | undefined>
-
 interface WaitList {
   /** The waiting and running transactions in arrival order, and whether each writes the object. */
   readonly entries: Map<Reservation, boolean>
@@ -84,6 +76,7 @@ interface WaitList {
   resumeMillis: number
   /** The wall-clock time before which first attempts are repeated. */
   busyMillis: number
+  pause: Pause | undefined
   /** Number of open reservations that have used the list. */
   users: number
 }
@@ -95,26 +88,10 @@ const getShared = memoize((_services: Keyspace["services"]) => ({
   admissions: 0
 }))
 
-const NO_PAUSE = Effect.succeed(0)
-
-const toPauseMillis = (value: Uint8Array | undefined): number =>
-  value === undefined ? 0 : Math.max(0, Math.min(MAX_PAUSE_MILLIS, Counters.decode(value)))
-
-const longestPause = (values: ReadonlyArray<Uint8Array | undefined>): number =>
-  values.reduce((longest, value) => Math.max(longest, toPauseMillis(value)), 0)
-
-/** Reads the backoff keys of the objects that an attempt writes. Its body should prefetch them, to save a round trip. */
-export const readRequestedPause = (tx: Attempt): Effect.Effect<number> => {
-  if (tx.contendedObjects === undefined || !tx.hasWrites || tx.failure !== undefined) return NO_PAUSE
-  const reads: Array<Effect.Effect<Uint8Array | undefined>> = []
-  for (const { isWritten, object } of tx.contendedObjects.values()) if (isWritten) reads.push(tx.get(object.backoff))
-  return reads.length === 1 ? Effect.mapEager(reads[0]!, toPauseMillis) : Effect.mapEager(allReads(reads), longestPause)
-}
-
 /** Returns whether an attempt has a reason to expect contention. Most have none, and are spared the wait lists. */
-export const needsReservation = (tx: Attempt, pauseMillis: number): boolean => {
+export const needsReservation = (tx: Attempt, requests: FoundRequests): boolean => {
   if (tx.contendedObjects === undefined) return false
-  if (pauseMillis > 0 || tx.attemptNumber > 1 || tx.hasTransactionalCalls) return true
+  if (requests !== undefined || tx.attemptNumber > 1 || tx.hasTransactionalCalls) return true
   const { lists } = getShared(tx.keyspace.services)
   return lists.size > 0 && [...tx.contendedObjects.keys()].some((id) => lists.has(id))
 }
@@ -124,6 +101,7 @@ export class Reservation implements Candidate {
   mustRunAlone = false
   readonly #shared: ReturnType<typeof getShared>
   readonly #clock: Clock.Clock
+  readonly #requester: Requester
   /** The objects of all attempts so far. */
   readonly #objects = new Map<string, ObjectUse & { readonly list: WaitList }>()
   #hasJoined = false
@@ -133,8 +111,6 @@ export class Reservation implements Candidate {
   #admission: number | undefined
   #conflicts = 0
   #attemptMillis = 0
-  /** The length of the latest pause that this transaction has requested or made. */
-  #pauseMillis = 0
   #wake: (() => void) | undefined
   #isCandidate = false
   /** The driver of the next attempt, if that is part of a shared commit. */
@@ -144,13 +120,14 @@ export class Reservation implements Candidate {
     this.latest = tx
     this.#shared = getShared(tx.keyspace.services)
     this.#clock = clock
+    this.#requester = new Requester(clock)
   }
 
   /**
    * Returns whether an attempt that writes may commit now. Otherwise it must be repeated in the transaction's turn.
-   * `pauseMillis` is the result of `readRequestedPause`.
+   * `requests` is the result of `readRequests`.
    */
-  admit(tx: Attempt, pauseMillis: number, isMember: boolean): boolean {
+  admit(tx: Attempt, requests: FoundRequests, isMember: boolean): boolean {
     this.latest = tx
     // A member keeps its position, and joining further lists from there could deadlock.
     const hasNewObjects = isMember ? false : this.#addObjects(tx.contendedObjects!)
@@ -161,12 +138,11 @@ export class Reservation implements Candidate {
     this.#join()
     const all = [...this.#objects.values()]
     const contended = all.filter(({ list }) => list.conflicts > 0)
-    if (pauseMillis > this.#pauseMillis) {
+    if (!this.#requester.admit(tx, this.#objects, requests)) {
       // The request counts as a conflict, so that the next turn pauses. A member's turn has already begun.
       const nowMillis = monotonicMillis(this.#clock)
       for (const { list } of all) list.resumeMillis = Math.max(list.resumeMillis, nowMillis)
-      if (isManualClock(this.#clock)) this.#pauseMillis = pauseMillis
-      else if (!isMember) return false
+      if (!isMember) return false
     }
     if (!isMember) {
       const isEarly = hasNewObjects &&
@@ -175,9 +151,6 @@ export class Reservation implements Candidate {
       // The commits of an in-process store are visible at once, so turns matter there only after a conflict.
       const needsTurn = tx.keyspace.backend.isRemote || contended.length > 0
       if (needsTurn && !hasTurn) return false
-    }
-    if (this.#pauseMillis > 0) {
-      for (const { object } of all) tx.clear(object.backoff)
     }
     this.#shared.admissions++
     this.#admission = this.#shared.admissions
@@ -219,6 +192,7 @@ export class Reservation implements Candidate {
     }
     if (this.#member === undefined && this.#conflicts >= MAX_CONFLICTS_IN_FRONT) {
       this.mustRunAlone = true
+      this.#requester.dropTicket()
       this.leave()
     }
     return this.#delayMillis()
@@ -237,8 +211,8 @@ export class Reservation implements Candidate {
         const delayMillis = this.#delayMillis()
         yield* delayMillis === 0 ? Effect.yieldNow : Effect.sleep(delayMillis)
         if ([...this.#objects.values()].some(({ list }) => this.#hadConflict(list))) {
-          const pauseMillis = yield* runSeparately((tx) => this.#findOrRequestPause(tx))
-          if (pauseMillis !== 0) yield* Effect.sleep(pauseMillis ?? this.#pauseMillis)
+          const uses = [...this.#objects].flatMap(([id, use]) => id === COMMON ? [] : [use])
+          yield* this.#requester.pause(runSeparately, uses, () => this.#isStarving() ? this.#attemptMillis : 0)
         }
         // The first attempts that wait for a time slice can then join.
         yield* yieldToScheduler
@@ -324,6 +298,7 @@ export class Reservation implements Candidate {
       admissionsAtConflict: 0,
       resumeMillis: -Infinity,
       busyMillis: 0,
+      pause: undefined,
       users: 0
     }
     list.users++
@@ -351,33 +326,10 @@ export class Reservation implements Candidate {
   }
 
   #delayMillis(): number {
+    // The tickets order the starving transactions, so a random delay helps them only if pauses do not.
+    if (this.#isStarving() && this.#conflicts < MAX_CONFLICTS_IN_FRONT) return 0
     const resumeMillis = Math.max(...Array.from(this.#objects.values(), ({ list }) => list.resumeMillis))
     return isManualClock(this.#clock) ? 0 : Math.max(0, resumeMillis - monotonicMillis(this.#clock))
-  }
-
-  /**
-   * Returns how long to wait: the pause that another transaction has requested. If there is none, a starving one
-   * requests its own.
-   */
-  #findOrRequestPause(tx: Attempt): Effect.Effect<number> {
-    const keys = Array.from(this.#objects.values(), ({ object }) => object.backoff)
-    return Effect.map(allReads(keys.map((key) => tx.get(key))), (values) => {
-      const requested = longestPause(values)
-      // The same length is this transaction's own request, or one for which it has paused already.
-      if (requested > 0 && requested !== this.#pauseMillis) {
-        this.#pauseMillis = requested
-        return requested
-      }
-      if (!this.#isStarving()) return 0
-      const neededMillis = Math.min(MAX_PAUSE_MILLIS, Math.ceil(this.#attemptMillis))
-      // Renewing a request would make the writers that have obeyed it conflict, although none of them has committed since.
-      const missing = keys.filter((_, index) => toPauseMillis(values[index]) < neededMillis)
-      if (missing.length === 0) return 0
-      this.#pauseMillis = Math.min(MAX_PAUSE_MILLIS, Math.max(requested, 2 * neededMillis))
-      for (const key of missing) tx.set(key, Counters.encode(this.#pauseMillis))
-      // A process that read the key just before this commit makes one more attempt, which must end before this one begins.
-      return this.#pauseMillis / 8
-    })
   }
 
   /** Returns the first transaction, other than `members`, that must end its turn before this one's begins. */

@@ -27,7 +27,8 @@ import {
   finishFailedBody,
   recoverOrRun
 } from "./attemptOutcome.ts"
-import { needsReservation, readRequestedPause, Reservation } from "./reservation.ts"
+import { type FoundRequests, readRequests } from "./pauseRequest.ts"
+import { needsReservation, Reservation } from "./reservation.ts"
 import { provideAttempt, type Transaction } from "./service.ts"
 import { NOT_IN_TURN } from "./sharedCommit.ts"
 import { completeWrite, type Restore } from "./storeWaits.ts"
@@ -120,10 +121,10 @@ const runBodyAndCommit = <A, E>(state: TransactionState<A, E>, tx: Attempt, rest
     return Cause.hasInterrupts(cause) ? Effect.flatMap(restore(Effect.void), finish) : finish()
   }
   const onSuccess = (value: A) => {
-    const pause = readRequestedPause(tx)
-    const commit = (pauseMillis: number) => awaitCommit(state, commitInTurn(state, tx, value, pauseMillis), restore)
-    if (isResolved(pause)) return commit(pause.value)
-    return Effect.matchCauseEffect(restore(pause), { onSuccess: commit, onFailure })
+    const found = readRequests(tx)
+    const commit = (requests: FoundRequests) => awaitCommit(state, commitInTurn(state, tx, value, requests), restore)
+    if (isResolved(found)) return commit(found.value)
+    return Effect.matchCauseEffect(restore(found), { onSuccess: commit, onFailure })
   }
   return Effect.matchCauseEffect(restore(body), { onSuccess, onFailure })
 }
@@ -133,14 +134,14 @@ const commitInTurn = <A, E>(
   state: TransactionState<A, E>,
   tx: Attempt,
   value: A,
-  pauseMillis: number
+  requests: FoundRequests
 ): Outcome<A, E> => {
   if (!tx.hasWrites) return commitAttempt(tx, value, state)
   const { writes } = state.target
   if (writes !== undefined && state.options.isPoll !== true) writes.count++
-  if (tx.failure === undefined && needsReservation(tx, pauseMillis)) {
+  if (tx.failure === undefined && needsReservation(tx, requests)) {
     state.reservation ??= new Reservation(tx, state.clock)
-    const isInTurn = state.reservation.admit(tx, pauseMillis, state.member !== undefined)
+    const isInTurn = state.reservation.admit(tx, requests, state.member !== undefined)
     if (!isInTurn) return failedBeforeCommit(NOT_IN_TURN)
   }
   return commitAttempt(tx, value, state)
