@@ -21,6 +21,7 @@ const regressionSeeds = [
   ["call-timeouts", 9],
   ["call-timeouts", 16],
   ["call-timeouts", 19],
+  ["generated", 18],
   ["journal-no-crashes", 2],
   ["poison-no-crashes", 3211]
 ] as const
