@@ -36,7 +36,9 @@ const readKeys = withAttempt((tx) => Effect.succeed(getJobKeys(tx.prefix, TYPE))
 const findLeftovers = transact(withAttempt((tx) => {
   const { prefix } = getJobKeys(tx.prefix, TYPE)
   const mayRemain = ([name, ...rest]: ReadonlyArray<unknown>) =>
-    PERMANENT.has(name as string) || (PERMANENT_WITHOUT_KEY.has(name as string) && rest.length === 0)
+    PERMANENT.has(name as string) || (PERMANENT_WITHOUT_KEY.has(name as string) && rest.length === 0) ||
+    // A count of delayed jobs stays until its span has ended, and the cleaner has run.
+    (name === "delayed" && (rest[0] as number) > tx.timeMillis - RECOVERY_MILLIS)
   return Effect.map(
     tx.getRange(prefix, Ranges.endOf(prefix)),
     (rows) =>
