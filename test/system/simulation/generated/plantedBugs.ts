@@ -128,7 +128,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
     file: "store/transaction/identities.ts",
     text: "identitiesOf(tx).next(creation)",
     replacement: `new IdentitySource(tx.transactionId, identitiesOf(tx).next(creation)).next(creation)`,
-    seeds: [166, 94],
+    seeds: [19],
     features: ["durable actions", "timers"],
     problem: /was charged 2 times/
   },
