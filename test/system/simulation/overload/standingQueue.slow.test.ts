@@ -125,11 +125,13 @@ for (const [kind, request] of Object.entries(REQUESTS)) {
   }
 }
 
-for (const operation of ["requeueAll", "removeAllDeadLetters"] as const) {
-  test(`${operation}, which may need several transactions, is not rejected`, "gate", function*(fleet) {
+const { removeAllDeadLetters, requeueAll } = DgenQueue
+
+for (const [name, operation] of Object.entries({ requeueAll, removeAllDeadLetters })) {
+  test(`${name}, which may need several transactions, is not rejected`, "gate", function*(fleet) {
     yield* fleet.start("1x")
     yield* fleet.run(exhaustBudget)
-    const both = Effect.all([burst(300, write), DgenQueue[operation](Hosted.queue({ tuid: [0] }))], { concurrency: 2 })
+    const both = Effect.all([burst(300, write), operation(Hosted.queue({ tuid: [0] }))], { concurrency: 2 })
     const [counts] = yield* fleet.run(both)
     assert.hasAllKeys(counts, ["answered", "BackendError"])
   })
