@@ -49,9 +49,10 @@ export const allReads = <const Reads extends ReadonlyArray<Effect.Effect<unknown
   reads: Reads
 ): Effect.Effect<ReadResults<Reads>, Effect.Error<Reads[number]>> => {
   const values = Array<unknown>(reads.length) as ReadResults<Reads> & Array<unknown>
-  let pending: Array<Effect.Effect<unknown, any>> | undefined
-  for (let index = 0; index < reads.length; index++) {
-    const read = reads[index]!
+  const all = reads as ReadonlyArray<Effect.Effect<unknown, Effect.Error<Reads[number]>>>
+  let pending: Array<(typeof all)[number]> | undefined
+  for (let index = 0; index < all.length; index++) {
+    const read = all[index]!
     if (isResolved(read)) {
       values[index] = read.value
       continue

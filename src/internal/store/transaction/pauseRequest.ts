@@ -50,7 +50,7 @@ export const decode = (bytes: Uint8Array | undefined): PauseRequest | undefined 
 /** The requests that an attempt has found, by the id of their object, or `undefined` if there are none. */
 export type FoundRequests = ReadonlyMap<string, PauseRequest> | undefined
 
-const NONE: Effect.Effect<FoundRequests> = Effect.succeed(undefined)
+const NONE: Effect.Effect<FoundRequests> = Effect.undefined
 
 /** Reads the backoff keys of the objects that an attempt writes. Its body should prefetch them, to save a round trip. */
 export const readRequests = (tx: Attempt): Effect.Effect<FoundRequests> => {
