@@ -113,26 +113,15 @@ const toEffectContainer = (value: object): Container | undefined => {
   return undefined
 }
 
-const NEEDS_NO_ESCAPES = /^[ !#-[\]-~]*$/
-
-/** `JSON.stringify` escapes lone surrogates. UTF-8 would replace all of them with the same character. */
-const quote = (text: string): string => NEEDS_NO_ESCAPES.test(text) ? `"${text}"` : JSON.stringify(text)
-
 const compareStrings = (a: string, b: string): number => a < b ? -1 : Number(a > b)
 
 const serialize = (value: unknown, encodeInstance: InstanceEncoder, depth: number): string => {
-  if (typeof value === "string") return quote(value)
+  // `JSON.stringify` escapes lone surrogates. UTF-8 would replace all of them with the same character.
+  if (typeof value === "string") return JSON.stringify(value)
   if (typeof value === "bigint") return `${value}n`
   if (typeof value === "symbol") return `Symbol(${JSON.stringify(value.description)})`
   if (value === null || (typeof value !== "object" && typeof value !== "function")) return String(value)
   if (depth > MAX_DEPTH) throw new RangeError("the value is cyclic or nested too deeply")
-  if (isPlainObject(value)) {
-    // Most objects are plain, so this spares them the container and the pairs that would give the same string.
-    const pairs = ownKeys(value).map((key) =>
-      `(${serialize(key, encodeInstance, depth)},${serialize(Reflect.get(value, key), encodeInstance, depth + 2)})`
-    )
-    return `Object(${sortShort(pairs, compareStrings).join()})`
-  }
   const container = toContainer(value)
   const serialized: Array<string> = []
   for (const member of container?.members ?? encodeInstance(value)) {
