@@ -63,9 +63,21 @@ const resolveReference = (node) => {
   return publicNames.get(symbol) ?? symbol.name
 }
 
+/** Returns the type of the constant that the compiler declares for a class that extends a call, such as an error. */
+const findBaseType = (node) => {
+  if (!ts.isExpressionWithTypeArguments(node) || !ts.isClassDeclaration(node.parent.parent)) return undefined
+  const declaration = checker.getSymbolAtLocation(node.expression)?.valueDeclaration
+  return declaration?.name.text === `${node.parent.parent.name.text}_base` ? declaration.type : undefined
+}
+
 /** Replaces references to library symbols, so that the report does not depend on import aliases or paths. */
 const rewriteReferences = (context) => {
   const visit = (node) => {
+    // The base type has the fields of the class, so the report shows it there.
+    const base = findBaseType(node)
+    if (base !== undefined) {
+      return ts.factory.createExpressionWithTypeArguments(ts.factory.createIdentifier("Base"), [visit(base)])
+    }
     if (ts.isImportTypeNode(node) && node.qualifier !== undefined) {
       const name = resolveReference(node.qualifier)
       if (name !== undefined) {

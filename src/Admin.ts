@@ -89,7 +89,7 @@ export type { HistoryOutcome } from "./internal/server/history/storage.ts"
 export type { DurableAction, DurableCounts, DurableListOptions, DurableState } from "./internal/server/outbox/admin.ts"
 export type { Activity, ActivityBucket, ActivityOptions } from "./internal/tools/admin/activity.ts"
 export type { AuditRow } from "./internal/tools/admin/audit.ts"
-export type { CheckProgress, Finding } from "./internal/tools/admin/check/finding.ts"
+export type { CheckProgress, Finding, FindingKind } from "./internal/tools/admin/check/finding.ts"
 export type { DurableActionRow } from "./internal/tools/admin/durableActions.ts"
 export type { LookupError } from "./internal/tools/admin/errors.ts"
 export type { EventPageOptions, EventRow } from "./internal/tools/admin/events.ts"
@@ -716,8 +716,15 @@ type DefinitionWithDurableActions<Actions> =
   & HasServerTypes<any, any, Actions>
   & ([DurableTag<Actions>] extends [never] ? "declare an action with DgenServer.durable" : unknown)
 
-/** The union of a definition's durable actions, discriminated by `tag`. */
-type DeclaredDurableAction<Actions> = {
+/**
+ * A row of `durableActions.list` for a definition: the union of its durable actions, discriminated by `tag`. `Actions`
+ * is `DgenServer.Actions` of the definition.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export type DeclaredDurableAction<Actions> = {
   [Tag in DurableTag<Actions>]: OutboxAdmin.DurableAction<Tag, ActionPayload<Actions[Tag]>>
 }[DurableTag<Actions>]
 

@@ -26,46 +26,15 @@ import type * as Scope from "effect/Scope"
 import type { IncomingMessage, ServerResponse } from "node:http"
 import { captureContext, withCapturedContext } from "./internal/base/telemetry/userContext.ts"
 import { makeOperator } from "./internal/tools/admin/auditedMutation.ts"
-import { denyOnFailure } from "./internal/tools/dashboard/api/authorization.ts"
-import type * as Authorization from "./internal/tools/dashboard/api/authorization.ts"
-import type * as ApiTypes from "./internal/tools/dashboard/api/types.ts"
+import { type Access, type AccessPolicy, denyOnFailure } from "./internal/tools/dashboard/api/authorization.ts"
 import { makeMiddleware, nodeRequestOf } from "./internal/tools/dashboard/middleware.ts"
 import * as Routes from "./internal/tools/dashboard/routes.ts"
 import * as Source from "./internal/tools/dashboard/source.ts"
 import type { Runtime } from "./promise/DgenPromise.ts"
 import type { Tenant } from "./Tenant.ts"
 
-/**
- * The operation of a request: a query or a mutation. `page` loads the HTML page itself.
- *
- * @stability unstable
- * @since 0.1.0
- * @category models
- */
-export type Operation = ApiTypes.Operation
-
-/**
- * The input of `authorize`: the tenant's path, the operation, whether it is a write (`isWrite`), its subject, and the
- * HTTP request with its headers and cookies.
- *
- * The subject identifies the objects that the operation reads or changes. Its fields are `definition` and `tuid` (a
- * server), `tag` (the message to cast), `message`, `deadLetter`, `projection`, `index`, `job`,
- * `schedule` and `workflow`. Only the fields that the operation uses are set.
- *
- * A field that is `undefined` does not narrow the operation: `servers` without a `definition` lists all servers,
- * and `job` without an `id` means all jobs of a type.
- *
- * A query that finds objects, such as `search`, also calls `authorize` for the query that would open each of them, and
- * omits those that are denied.
- *
- * The subject is known only once the request has been read and parsed. Before the dashboard reports a malformed
- * request, or reads more than 64 KiB of a body, it therefore calls `authorize` for the `page` operation.
- *
- * @stability unstable
- * @since 0.1.0
- * @category models
- */
-export interface Access extends Authorization.Access {}
+export type { Access } from "./internal/tools/dashboard/api/authorization.ts"
+export type { Operation } from "./internal/tools/dashboard/api/types.ts"
 
 /**
  * Options for mounting the dashboard.
@@ -151,7 +120,7 @@ export const layer = <E = never, R = never>(
         Effect.scoped(denyOnFailure(option, Effect.suspend(run))),
         Context.add(context, HttpServerRequest, request) as Context.Context<Exclude<R, Scope.Scope>>
       )
-    const policy: Authorization.AccessPolicy = {
+    const policy: AccessPolicy = {
       hosts: hosts === undefined ? undefined : new Set(hosts.map((host) => host.toLowerCase())),
       readOnly: readOnly || source.isReadOnly,
       authorize: (access) =>

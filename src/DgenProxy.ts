@@ -73,10 +73,12 @@ export type { EventsEndpoint, EventsError, EventsRpc } from "./internal/adapters
 export type {
   Connection,
   EventsUpdate,
+  FollowError,
   FollowOptions,
+  FollowStart,
   ViewUpdate
 } from "./internal/adapters/proxy/definition/follow.ts"
-export type { FromRequest } from "./internal/adapters/proxy/definition/fromRequest.ts"
+export type { FromRequest, Request } from "./internal/adapters/proxy/definition/fromRequest.ts"
 export type {
   ReadError,
   SubscriptionError,
@@ -422,7 +424,7 @@ const requireDistinct = ({ invalid }: ResolvedGroup, problem: string, values: Re
  */
 export const follow: {
   <Element extends Follow.LogElement, E, R, E2 = never, R2 = never>(
-    events: (start: Follow.Start) => Follow.Subscription<Element, E, R, E2, R2>,
+    events: (start: Follow.FollowStart) => Follow.Subscription<Element, E, R, E2, R2>,
     options?: Follow.FollowOptions
   ): Stream.Stream<Follow.EventsUpdate<Follow.EventOf<Element>>, Follow.FollowError<E | E2>, R | R2>
   <A, E, R, E2 = never, R2 = never>(

@@ -59,6 +59,24 @@ export type {
   TimerInfo
 } from "./internal/server/definition/api.ts"
 export type {
+  ActionHandlers,
+  ActionPayload,
+  Actions,
+  Any,
+  CallTag,
+  CastTag,
+  ClientOf,
+  Error,
+  Handlers,
+  LockedHandlers,
+  Messages,
+  Outcome,
+  Payload,
+  State,
+  Success,
+  Tuid
+} from "./internal/server/definition/derivedTypes.ts"
+export type {
   Durable,
   DurableContext,
   DurableOptions,
@@ -94,6 +112,7 @@ export type {
 export { IndexNotReady, UniqueViolation } from "./internal/server/definition/indexes.ts"
 export type { Index, IndexOptions } from "./internal/server/definition/indexes.ts"
 export { MessageExpired, MessageRemoved } from "./internal/server/definition/messageErrors.ts"
+export type { MessageKind } from "./internal/server/definition/model.ts"
 export type {
   Address,
   HostedAddress,
@@ -142,7 +161,7 @@ export type {
   TransactionalCall
 } from "./internal/server/definition/protocol.ts"
 export type { PurgeOptions } from "./internal/server/definition/purge.ts"
-export type { FindOptions, IndexEntry, ListOptions } from "./internal/server/definition/queries.ts"
+export type { FindOptions, Found, IndexEntry, Listed, ListOptions } from "./internal/server/definition/queries.ts"
 export type {
   ActionsOf,
   DeadLettersOf,
@@ -167,94 +186,6 @@ export { call, cast, info } from "./Protocol.ts"
  * @category models
  */
 export type From<C = any> = ProtocolTypes.From<C>
-
-/**
- * The state type of a server definition.
- *
- * **Example** (Types of a definition)
- *
- * ```ts import.meta.vitest
- * import { Schema } from "effect"
- * import { DgenServer } from "effect-dgen"
- *
- * class Counter extends DgenServer.Service<Counter>()("Counter", {
- *   state: Schema.Struct({ count: Schema.Int }),
- *   messages: { Add: DgenServer.call({ payload: { by: Schema.Int }, success: Schema.Int }) }
- * }) {}
- *
- * const plus = (
- *   state: DgenServer.State<typeof Counter>,
- *   { by }: DgenServer.Payload<typeof Counter, "Add">
- * ): DgenServer.Success<typeof Counter, "Add"> => state.count + by
- *
- * plus({ count: 1 }, { by: 2 })
- * // => 3
- * ```
- *
- * @since 0.1.0
- * @category types
- */
-export type State<C extends ProtocolTypes.HasServerTypes> = ProtocolTypes.ServerTypesOf<C>["state"]
-
-/**
- * The type of a definition's tuids: the type of its `tuid` schema, or `Tuple.Tuple` if it declares none.
- *
- * @since 0.1.0
- * @category types
- */
-export type Tuid<C extends ProtocolTypes.HasServerTypes> = ProtocolTypes.ServerTypesOf<C>["tuid"]
-
-/**
- * The payload type of the message `Tag`, or `void` if the message has no payload.
- *
- * @since 0.1.0
- * @category types
- */
-export type Payload<
-  C extends ProtocolTypes.HasServerTypes,
-  Tag extends keyof ProtocolTypes.ServerTypesOf<C>["messages"]
-> = ProtocolTypes.PayloadOf<
-  ProtocolTypes.ServerTypesOf<C>["messages"][Tag]
->
-
-/**
- * The success type of the call `Tag`.
- *
- * @since 0.1.0
- * @category types
- */
-export type Success<
-  C extends ProtocolTypes.HasServerTypes,
-  Tag extends ProtocolTypes.CallTag<ProtocolTypes.ServerTypesOf<C>["messages"]>
-> = ProtocolTypes.SuccessOf<
-  ProtocolTypes.ServerTypesOf<C>["messages"][Tag]
->
-
-/**
- * The declared error type of the call `Tag`, or `never` if the call declares none.
- *
- * @since 0.1.0
- * @category types
- */
-export type Error<
-  C extends ProtocolTypes.HasServerTypes,
-  Tag extends ProtocolTypes.CallTag<ProtocolTypes.ServerTypesOf<C>["messages"]>
-> = ProtocolTypes.ErrorOf<
-  ProtocolTypes.ServerTypesOf<C>["messages"][Tag]
->
-
-/**
- * The payload type of the action `Tag`, or `void` if the action has no payload.
- *
- * @since 0.1.0
- * @category types
- */
-export type ActionPayload<
-  C extends ProtocolTypes.HasServerTypes,
-  Tag extends keyof ProtocolTypes.ServerTypesOf<C>["actions"]
-> = ProtocolTypes.ActionPayload<
-  ProtocolTypes.ServerTypesOf<C>["actions"][Tag]
->
 
 /**
  * The schema of `From`. Use it to store callers in the state for a deferred reply.

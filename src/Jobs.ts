@@ -36,7 +36,8 @@ import type {
   ParentNotFound,
   UndecodableData
 } from "./internal/jobs/definition/errors.ts"
-import type { State } from "./internal/jobs/definition/layout.ts"
+import type { State as JobState } from "./internal/jobs/definition/layout.ts"
+import type { RateLimit } from "./internal/jobs/definition/model.ts"
 import * as Model from "./internal/jobs/definition/model.ts"
 import { addAll, type NewJob } from "./internal/jobs/operations/addAll.ts"
 import * as Bulk from "./internal/jobs/operations/bulk.ts"
@@ -75,6 +76,8 @@ export {
   ParentNotFound,
   UndecodableData
 } from "./internal/jobs/definition/errors.ts"
+export type { State as JobState } from "./internal/jobs/definition/layout.ts"
+export type { RateLimit } from "./internal/jobs/definition/model.ts"
 export { PermanentFailure, RetryAfter } from "./internal/jobs/definition/retryErrors.ts"
 export type { NewJob } from "./internal/jobs/operations/addAll.ts"
 export type { BulkOptions } from "./internal/jobs/operations/bulk.ts"
@@ -90,27 +93,7 @@ export type { BatchResult } from "./internal/jobs/worker/batchWorker.ts"
 export type { HandlerContext } from "./internal/jobs/worker/context.ts"
 export type { BatchContext, BatchWorkerOptions, WorkerOptions } from "./internal/jobs/worker/layer.ts"
 
-/**
- * The state of a job. A `dead` job is not retried, usually because it has used all its attempts. It stays dead until it
- * is requeued, resubmitted or removed.
- *
- * @since 0.1.0
- * @category models
- */
-export type JobState = State
-
 export type { LeaseError } from "./internal/jobs/operations/operations.ts"
-
-/**
- * Allows at most `limit` attempts (a positive integer) to start in any `window` (1 ms to one year).
- *
- * @since 0.1.0
- * @category models
- */
-export interface RateLimit {
-  readonly limit: number
-  readonly window: Duration.Input
-}
 
 /**
  * The options of a job type.

@@ -13,6 +13,8 @@ import { make, makeStore } from "./internal/backend/memory/memory.ts"
 import { type Faults, withFaults } from "./internal/backend/memory/simulation/faults.ts"
 import { SeededRandom } from "./internal/backend/memory/simulation/random.ts"
 
+export type { Faults } from "./internal/backend/memory/simulation/faults.ts"
+
 /**
  * Provides an empty in-memory store. Each build of the layer creates a separate store, which is discarded when the
  * layer's scope closes. The layer has no requirements and cannot fail.

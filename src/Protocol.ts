@@ -17,6 +17,7 @@ export type {
   Call,
   Cast,
   Info,
+  Messages,
   PayloadInput,
   PayloadSchema,
   Protocol,

@@ -36,6 +36,7 @@ import type { Transaction } from "../Transaction.ts"
 export { Interrupted } from "../internal/adapters/promise/runner.ts"
 export type {
   Abortable,
+  DeferredAddress,
   HandlerContext,
   JobsClient,
   ServerClient,

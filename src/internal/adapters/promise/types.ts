@@ -160,7 +160,12 @@ export type JobsClient<A> =
     readonly list: WithOptions<JobType<A>["list"], []>
   }
 
-/** An execution's deferred is identified by the token that the workflow made, or by the id of the execution. */
+/**
+ * Identifies an execution's deferred, by the token that the workflow made or by the id of the execution.
+ *
+ * @since 0.1.0
+ * @category models
+ */
 export type DeferredAddress = { readonly token: string } | { readonly executionId: string }
 
 /**

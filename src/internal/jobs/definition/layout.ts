@@ -16,6 +16,13 @@ export const STAMP_BYTES = 12
 /** The job states. A row stores its state as an index into this array. */
 export const STATES = ["pending", "running", "finished", "dead"] as const
 
+/**
+ * The state of a job. A `dead` job is not retried, usually because it has used all its attempts. It stays dead until it
+ * is requeued, resubmitted or removed.
+ *
+ * @since 0.1.0
+ * @category models
+ */
 export type State = (typeof STATES)[number]
 
 /** A lane and a priority. Within a level, the queues of a type share the slots. */

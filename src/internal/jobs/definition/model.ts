@@ -120,11 +120,17 @@ export interface JobTypeOptions {
   readonly maxRunning?: number | undefined
   readonly maxRunningPerConcurrencyKey?: number | undefined
   readonly aging?: Duration.Input | undefined
-  readonly rateLimit?: RateInput | undefined
-  readonly rateLimitPerConcurrencyKey?: RateInput | undefined
+  readonly rateLimit?: RateLimit | undefined
+  readonly rateLimitPerConcurrencyKey?: RateLimit | undefined
 }
 
-export interface RateInput {
+/**
+ * Allows at most `limit` attempts (a positive integer) to start in any `window` (1 ms to one year).
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface RateLimit {
   readonly limit: number
   readonly window: Duration.Input
 }

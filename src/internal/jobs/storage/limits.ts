@@ -18,7 +18,7 @@ import {
   OPTION_PLACES,
   parseOptions,
   RATE,
-  type RateInput,
+  type RateLimit,
   toDateTime,
   validateElement
 } from "../definition/model.ts"
@@ -40,7 +40,7 @@ export interface LimitChanges {
   /** The most jobs that run at a time: a positive integer, or `Infinity` for no limit. */
   readonly maxRunning?: number | null | undefined
   /** The most attempts that start in any window of that length. */
-  readonly rateLimit?: RateInput | null | undefined
+  readonly rateLimit?: RateLimit | null | undefined
   /** The time before which no job of the key starts. It needs a `concurrencyKey`. */
   readonly pausedUntil?: DateTime.DateTime.Input | null | undefined
 }

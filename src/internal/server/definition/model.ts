@@ -17,6 +17,12 @@ import type { ActionRequest, Lock, NoReply, Reply, Stop, Update } from "./outcom
 /** A codec that requires no services. */
 export type AnyCodec = Schema.Codec<any, any, never, never>
 
+/**
+ * How a message is declared: with `call`, `cast` or `info`.
+ *
+ * @since 0.1.0
+ * @category models
+ */
 export type MessageKind = "call" | "cast" | "info"
 
 /** A message of a definition. */

@@ -140,6 +140,13 @@ export interface AnyMessage {
   readonly [MessageTypeId]: "call" | "cast" | "info"
 }
 
+/**
+ * The `messages` option: definitions of messages by their tags. Use it as the constraint of a function that builds
+ * protocols.
+ *
+ * @since 0.1.0
+ * @category models
+ */
 export type Messages = { readonly [tag: string]: AnyMessage }
 
 export const ProtocolTypeId = "~effect-dgen/Protocol"

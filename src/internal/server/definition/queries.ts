@@ -63,12 +63,24 @@ export interface FindOptions<States extends boolean = false> extends PageOptions
   readonly reverse?: boolean | undefined
 }
 
-type Listed<Tuid, State, States> = States extends true ?
+/**
+ * An item of `list`: a tuid or, with `states: true`, the tuid with its state or with the error of reading it.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export type Listed<Tuid, State, States> = States extends true ?
     | { readonly tuid: Tuid; readonly state: State; readonly error?: undefined }
     | { readonly tuid: Tuid; readonly state: undefined; readonly error: StateError }
   : Tuid
 
-type Found<Tuid, State, States> = States extends true ? Listed<Tuid, State, true> & { readonly key: Tuple.Tuple }
+/**
+ * An item of `find`: an `IndexEntry` and, with `states: true`, its server's state or the error of reading it.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export type Found<Tuid, State, States> = States extends true ? Listed<Tuid, State, true> & { readonly key: Tuple.Tuple }
   : IndexEntry<Tuid>
 
 /** The methods of a service class that read its list of servers, its indexes and its states. */

@@ -99,7 +99,11 @@ export class TooManySubscriptions
 }
 
 /** Annotates an error schema with an HTTP status and an OpenAPI description. */
-const withStatus = <S extends Schema.Top>(status: number, schema: S, description?: string): S["Rebuild"] =>
+const withStatus = <S extends Schema.Top>(
+  status: number,
+  schema: S,
+  description?: string
+): Schema.Codec<S["Type"], unknown, S["DecodingServices"], S["EncodingServices"]> =>
   schema.annotate({ httpApiStatus: status, ...(description === undefined ? {} : { description }) } as never)
 
 const payloadTooLarge = withStatus(413, Errors.PayloadTooLarge, "The request body or the message is too large.")

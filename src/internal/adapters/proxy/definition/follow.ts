@@ -79,8 +79,14 @@ export interface FollowOptions {
   readonly idleTimeout?: Duration.Input | undefined
 }
 
-/** The fields that `follow` adds to the request for an event log. */
-export type Start = Pick<FollowOptions, "cursor" | "from"> & { readonly cursors: true }
+/**
+ * The fields that `follow` passes to its function, which adds them to the request for an event log.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export type FollowStart = Pick<FollowOptions, "cursor" | "from"> & { readonly cursors: true }
 
 /** An RPC client returns a stream, and an HTTP client an effect of one. */
 export type Subscription<A, E, R, E2 = E, R2 = R> =
@@ -98,6 +104,13 @@ export type EventOf<Element> = Element extends { readonly cursor: string; readon
 
 const TEMPORARY = ["StoreUnavailable", "InternalError", "TooManySubscriptions", "TimeoutError", "Retry"] as const
 
+/**
+ * The errors of `follow` for a subscription that fails with `E`: those after which it does not reconnect.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category errors
+ */
 export type FollowError<E> =
   | Exclude<E, { readonly _tag: typeof TEMPORARY[number] | "CursorExpired" }>
   | Schema.SchemaError
@@ -201,7 +214,7 @@ const eventsOf = (element: LogElement): ReadonlyArray<unknown> => {
 }
 
 const followEvents = (
-  subscribe: (start: Start) => Subscription<LogElement, unknown, unknown>,
+  subscribe: (start: FollowStart) => Subscription<LogElement, unknown, unknown>,
   options: FollowOptions
 ) => {
   let { cursor } = options

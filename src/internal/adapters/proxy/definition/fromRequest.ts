@@ -12,7 +12,13 @@ import * as Struct from "effect/Struct"
 import { formatValue } from "../../../base/diagnostics/formatValue.ts"
 import type { PayloadOf } from "../../../server/definition/protocol.ts"
 
-/** The request that is passed to the options `idempotencyKey` and `fromRequest`. */
+/**
+ * The request that is passed to the options `idempotencyKey` and `fromRequest`.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
 export interface Request<out Address = unknown> {
   /** The message's tag. */
   readonly tag: string

@@ -11,6 +11,7 @@
  * - `unknown`: a key is not one that the library writes.
  * - `skipped`: no damage was found, but the subject was too large or too busy to be checked completely.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */

@@ -25,7 +25,27 @@ export interface Subject extends Target {
   readonly isWrite: boolean
 }
 
-/** A request with its subject. */
+/**
+ * The input of `authorize`: the tenant's path, the operation, whether it is a write (`isWrite`), its subject, and the
+ * HTTP request with its headers and cookies.
+ *
+ * The subject identifies the objects that the operation reads or changes. Its fields are `definition` and `tuid` (a
+ * server), `tag` (the message to cast), `message`, `deadLetter`, `projection`, `index`, `job`,
+ * `schedule` and `workflow`. Only the fields that the operation uses are set.
+ *
+ * A field that is `undefined` does not narrow the operation: `servers` without a `definition` lists all servers,
+ * and `job` without an `id` means all jobs of a type.
+ *
+ * A query that finds objects, such as `search`, also calls `authorize` for the query that would open each of them, and
+ * omits those that are denied.
+ *
+ * The subject is known only once the request has been read and parsed. Before the dashboard reports a malformed
+ * request, or reads more than 64 KiB of a body, it therefore calls `authorize` for the `page` operation.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
 export interface Access extends Subject {
   /** The path of the tenant. */
   readonly tenant: ReadonlyArray<string>

@@ -18,7 +18,33 @@ export type QueryOperation =
 /** The operations that change the store. */
 export type MutationOperation = Extract<DeclaredOperation, { readonly kind: "mutation" }>["name"]
 
-export type Operation = QueryOperation | MutationOperation
+// The names are written out, so that the declarations of the operations are not public. A type test compares the two.
+/**
+ * The operation of a request: a query or a mutation, named like its function in `Admin`. `page` loads the HTML page
+ * itself.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export type Operation =
+  | "page"
+  | "overview"
+  | `audit.${"erase" | "list" | "setRetention"}`
+  | `deadLetters.${"list" | "remove" | "removeAll" | "requeue" | "requeueAll"}`
+  | `durableActions.${"counts" | "list" | "remove" | "removeAll" | "requeue" | "requeueAll"}`
+  | `indexes.${"drop" | "list" | "problems"}`
+  | `jobs.${"get" | "getLimits" | "keys" | "list" | "pause" | "remove" | "removeAll"}`
+  | `jobs.${"requeue" | "requeueAll" | "resume" | "setLimits" | "types"}`
+  | `messages.${"deadLetter" | "remove" | "retry"}`
+  | "processes.list"
+  | `projections.${"get" | "list" | "remove" | "reset" | "retry" | "skip"}`
+  | `schedules.${"list" | "pause" | "remove" | "reset" | "resume" | "run"}`
+  | `servers.${"cancelTimer" | "cast" | "durableActions" | "events" | "get" | "history" | "idempotencyKeys"}`
+  | `servers.${"kill" | "list" | "purge" | "queue" | "state" | "timers" | "unlock"}`
+  | `tenants.${"problems" | "search"}`
+  | `workflows.${"get" | "getLimits" | "interrupt" | "keys" | "list" | "remove" | "resume"}`
+  | `workflows.${"retry" | "retryAll" | "setLimits" | "startedBy" | "steps" | "types"}`
 
 /** A result of `Admin` as the page receives it: times have become numbers. */
 export type Json<A> = A extends DateTime.Utc ? number : A extends object ? { readonly [K in keyof A]: Json<A[K]> } : A
