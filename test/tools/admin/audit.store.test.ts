@@ -166,6 +166,21 @@ storeSuite((store, backend) => {
     assert.deepStrictEqual((yield* records).map(({ input }) => Object.keys(input)), [["type"]])
   })
 
+  test("a denial does not record a server whose id is erased before it commits", function*() {
+    yield* cast("Add", "", ["user-ada"])
+    const erase = Effect.andThen(Admin.servers.kill("Cart", ["user-ada"]), Admin.audit.erase("user-ada"))
+    yield* denyDuring(erase, "servers.kill", { definition: "Cart", tuid: "user-ada" })
+    assert.deepStrictEqual((yield* records).map(({ input }) => input), [{ definition: "Cart" }])
+  })
+
+  test("a denial does not retry because another server is purged", function*() {
+    yield* Effect.all([cast("Add", "", ["ada"]), cast("Add", "", ["adam"])])
+    // A retry would find its own server missing, and leave the tuid out.
+    const purge = Effect.andThen(Admin.servers.kill("Cart", ["adam"]), Cart.purge({ prefix: ["ada"] }))
+    yield* denyDuring(purge, "servers.kill", { definition: "Cart", tuid: "adam" })
+    assert.deepStrictEqual((yield* records).map(({ input }) => input), [{ definition: "Cart", tuid: `["adam"]` }])
+  })
+
   test("a denial does not retry because its job changes", function*() {
     yield* denyDuring(transact(Letters.remove("welcome")), "jobs.remove", { type: "letters", id: "welcome" })
     assert.deepStrictEqual((yield* records).map(({ input }) => Object.keys(input)), [["type", "id"]])

@@ -4,6 +4,8 @@
  *
  * 1. Records have consecutive numbers, in the order of their commits. Only the oldest are ever deleted.
  * 2. A record that names a server has an entry in `AuditedServers`, so a purge reads no other record.
+ * 3. An append may have seen an object that is erased before the append commits. It therefore has a read conflict on a _fence_,
+ *    which the erasure clears. A purge clears only the fences of its servers, so frequent purges starve no other append.
  */
 import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
@@ -84,21 +86,23 @@ const nextNumber = Effect.fnUntraced(function*(tx: Attempt) {
   return number
 })
 
-/** Makes all appends in progress retry, by writing the empty key that they have read. */
-export const restartAppends = Effect.fnUntraced(function*(tx: Attempt) {
-  const number = yield* nextNumber(tx)
-  tx.clear(AuditRecords.in(tx.prefix, []).pack([number]))
-})
+/**
+ * Returns the fence of a packed server, or of the records that name none. A fence never has a value. A conflict on the
+ * server's own rows would make an append retry after each of its messages.
+ */
+const fenceKey = (tx: Attempt, server: Uint8Array = new Uint8Array(0)): Uint8Array =>
+  Bytes.concat(Tuple.pack(["audit", "fence"], Table.Library.prefix(tx.prefix, [])), server)
+
+/** Makes the appends in progress retry: those whose fence is in a range, and by default all. */
+export const restartAppends = (tx: Attempt, { begin, end }: Tuple.KeyRange = Ranges.subtree(fenceKey(tx))): void =>
+  tx.clearRange(begin, end)
 
 /** Adds a record, and returns its number. */
 export const appendRecord = Effect.fnUntraced(function*(tx: Attempt, record: AuditRecord) {
   const number = yield* nextNumber(tx)
   AuditRecords.in(tx.prefix, []).set(tx, [number], record)
-  if (record.server === undefined) return number
-  const key = indexKey(tx, record.server, number)
-  // This read conflicts with a purge. A read of the server's own rows would also conflict with each of its messages.
-  yield* tx.get(key)
-  tx.set(key, Value.empty.encode(null))
+  if (record.server !== undefined) tx.set(indexKey(tx, record.server, number), Value.empty.encode(null))
+  tx.addReadConflict(Bytes.singleKeyRange(fenceKey(tx, record.server)))
   return number
 })
 
@@ -131,8 +135,7 @@ export const eraseAuditedServers = Effect.fnUntraced(function*(tx: Attempt, name
   yield* allReads(numbers.map((number) => updateRecord(tx, number, (record) => keepInput(record, ["definition"]))))
   for (const entry of entries) index.remove(tx, entry)
   const hasMore = entries.length === limit
-  // The range is empty now. This write makes a concurrent append retry, which may still have seen its server.
-  if (!hasMore) tx.clearRange(begin, end)
+  if (!hasMore) restartAppends(tx, Ranges.nestedSubtree(prefix, fenceKey(tx, Tuple.pack([name]))))
   return hasMore
 })
 

@@ -157,7 +157,8 @@ const erase = ({ id }: { readonly id: string }) => {
   })
   const erased = collect<number, never>((_, cursor) => runTransaction((tx) => erasePage(tx, cursor)), {})
   // A denial that has still seen the id's object could otherwise commit after the scan.
-  return runTransaction(Trail.restartAppends).pipe(Effect.andThen(erased), Effect.map(({ items }) => items.length))
+  const restart = runTransaction((tx) => Effect.sync(() => Trail.restartAppends(tx)))
+  return restart.pipe(Effect.andThen(erased), Effect.map(({ items }) => items.length))
 }
 
 const formatInput = ({ input, isRedacted }: AuditRow): string => {
