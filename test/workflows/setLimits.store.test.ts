@@ -85,6 +85,36 @@ workflowSuite("limits at run time", (test) => {
   )
 
   test(
+    "an execution and its key give the same reason for their wait before any claim has visited the key",
+    Effect.gen(function*() {
+      yield* Effect.andThen(setLimits({ concurrencyKey: 0, pausedUntil: FAR }), enqueue([1]))
+      const [row] = yield* keysOf("Flow")
+      assert.deepStrictEqual([row!.reason?.kind, (yield* detailOf(1)).queued?.kind], ["paused", "paused"])
+    })
+  )
+
+  test(
+    "a waiting execution does not show a key that was stored before the payload was redacted",
+    Effect.gen(function*() {
+      const email = "ada@example.com"
+      const Older = Workflow.make("Secret", { payload: { email: Schema.String }, idempotencyKey: () => "older" })
+        .annotate(DgenWorkflow.Limits, { concurrencyKey: (payload: { email: string }) => payload.email })
+      yield* transact(DgenWorkflow.setLimits(Older, { concurrencyKey: email, pausedUntil: FAR }))
+      yield* transact(DgenWorkflow.startTx(Older, { email }))
+      const Newer = Workflow.make("Secret", {
+        payload: { email: Schema.Redacted(Schema.String) },
+        idempotencyKey: () => "newer"
+      })
+      yield* startProcess(Newer.toLayer(() => Effect.void))
+      yield* until(keysOf("Secret"), ([row]) => row?.concurrencyKey?.text === "<redacted>")
+      const read = transact(Admin.workflows.get("Secret", yield* Older.executionId({ email })))
+      const detail = yield* until(read, ({ queued }) => queued?.kind === "paused")
+      assert.include(detail.queued!.message, "concurrency key <redacted>")
+      assert.notInclude(JSON.stringify(detail), email)
+    })
+  )
+
+  test(
     "queued executions share the slots among their keys",
     Effect.gen(function*() {
       const [log, release] = [[] as Array<string>, Latch.makeUnsafe()]

@@ -3,15 +3,25 @@ import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
 import { allReads } from "../../base/runtime/eager.ts"
+import type { Lane } from "../../jobs/definition/lanes.ts"
 import { isRateLimited, type JobScope, type Rate } from "../../jobs/definition/model.ts"
 import { countRunning } from "../../jobs/storage/counts.ts"
 import { toStoredLimits } from "../../jobs/storage/limits.ts"
 import { RateLog } from "../../jobs/storage/rateLimits.ts"
-import { Holds, NEVER } from "../../jobs/storage/readyKeys.ts"
+import { Holds, NEVER, type Obstacle } from "../../jobs/storage/readyKeys.ts"
 import { StoredSettings } from "../../jobs/storage/settings.ts"
 import { isDigest } from "../../workflows/limits.ts"
 import { workflowOf } from "./jobTypes.ts"
-import { countJobs, cursorAfter, FIRST_KEY, type JobCounts, type Queue, readQueue, readQueues } from "./keyScan.ts"
+import {
+  countJobs,
+  cursorAfter,
+  FIRST_KEY,
+  type JobCounts,
+  type KeyState,
+  type Queue,
+  readQueue,
+  readQueues
+} from "./keyScan.ts"
 import { type LimitsRow, toLimitsRow } from "./limits.ts"
 import { readRegistry } from "./liveness.ts"
 import type { ListOptions } from "./pagination.ts"
@@ -136,42 +146,62 @@ const readType = Effect.fnUntraced(function*(jobScope: JobScope) {
     hasNoWorker: running === 0 && registry.lacks(["worker", model.type]),
     isFull: running >= (settings?.maxRunning ?? Infinity),
     rateEndMillis: yield* readRateEnd(jobScope, settings?.rateLimit),
-    model: { ...model, isResumable: workflow !== undefined },
     showsKeys
   }
 })
 
 type TypeState = Effect.Success<ReturnType<typeof readType>>
 
-/** A hold is written only when a claim visits the key, so the key's own limits are also checked directly. */
-const readReason = Effect.fnUntraced(function*(jobScope: JobScope, type: TypeState, queue: Queue, counts: JobCounts) {
+/**
+ * Returns the pause or the limit of a key that keeps its jobs in some lanes from starting. A hold is written only when a claim
+ * visits the key, so the key's own limits are also checked directly.
+ */
+export const readObstacle = Effect.fnUntraced(function*(
+  jobScope: JobScope,
+  { concurrencyKey: key, limits, running }: KeyState,
+  lanes: Iterable<Lane>
+): Effect.fn.Return<Obstacle | undefined> {
   const { keys, tx } = jobScope
-  const { concurrencyKey: key, limits, running } = queue
+  if (key === undefined) return undefined
+  const { maxRunning = Infinity, pausedUntilMillis = -Infinity, rateLimit } = limits ?? {}
+  if (pausedUntilMillis > tx.timeMillis) return { reason: "paused", untilMillis: pausedUntilMillis }
+  const isRated = isAnyRateLimited(jobScope, lanes)
+  const [hold, rateEndMillis] = yield* allReads([
+    Holds.of(keys).get(tx, [key], "snapshot"),
+    readRateEnd(jobScope, isRated ? rateLimit : undefined, key)
+  ])
+  if (rateEndMillis !== undefined) return { reason: "rateLimit", untilMillis: rateEndMillis }
+  if (hold !== undefined && hold.untilMillis > tx.timeMillis && (isRated || hold.reason !== "rateLimit")) return hold
+  return running >= maxRunning ? { reason: "maxRunning", untilMillis: NEVER } : undefined
+})
+
+const isAnyRateLimited = ({ model }: JobScope, lanes: Iterable<Lane>): boolean =>
+  [...lanes].some((lane) => isRateLimited({ ...model, isResumable: workflowOf(model.type) !== undefined }, lane))
+
+const readReason = Effect.fnUntraced(function*(jobScope: JobScope, type: TypeState, queue: Queue, counts: JobCounts) {
   if (counts.firstDueMillis === undefined) return undefined
   if (counts.waiting.count === 0) return toReason("delay", counts.firstDueMillis)
   if (type.isPaused) return toReason("typePaused")
-  if ((limits?.pausedUntilMillis ?? -Infinity) > tx.timeMillis) return toReason("paused", limits!.pausedUntilMillis)
-  const hasStarts = [...counts.dueLanes].some((lane) => isRateLimited(type.model, lane))
-  const [hold, rateEndMillis] = yield* allReads([
-    key === undefined ? Effect.undefined : Holds.of(keys).get(tx, [key], "snapshot"),
-    readRateEnd(jobScope, hasStarts ? limits?.rateLimit : undefined, key)
-  ])
-  if (rateEndMillis !== undefined) return toReason("rateLimit", rateEndMillis)
-  if (hold !== undefined && hold.untilMillis > tx.timeMillis) return toReason(hold.reason, hold.untilMillis)
-  if (running >= (limits?.maxRunning ?? Infinity)) return toReason("maxRunning")
+  const obstacle = yield* readObstacle(jobScope, queue, counts.dueLanes)
+  if (obstacle !== undefined) return toReason(obstacle.reason, obstacle.untilMillis)
   if (type.hasNoWorker) return toReason("noWorker")
-  if (hasStarts && type.rateEndMillis !== undefined) return toReason("typeRateLimit", type.rateEndMillis)
+  if (type.rateEndMillis !== undefined && isAnyRateLimited(jobScope, counts.dueLanes)) {
+    return toReason("typeRateLimit", type.rateEndMillis)
+  }
   return toReason(type.isFull ? "typeMaxRunning" : "slot")
 })
 
 const REDACTED: ElementRow = { text: "<redacted>", json: "<redacted>" }
 
+/** Hides a key that a workflow has stored before its payload was redacted. `showsKeys` is the result of `mayShowKeys`. */
+export const displayKey = (key: Tuple.Element, showsKeys: boolean): ElementRow =>
+  showsKeys || isDigest(key) ? toElementRow(key) : REDACTED
+
 const readRow = (jobScope: JobScope, type: TypeState, queue: Queue, counts: JobCounts): Effect.Effect<KeyRow> =>
   Effect.map(readReason(jobScope, type, queue, counts), (reason) => {
     const { concurrencyKey: key, limits, running } = queue
-    const show = (key: Tuple.Element) => type.showsKeys || isDigest(key) ? toElementRow(key) : REDACTED
     return {
-      concurrencyKey: key === undefined ? undefined : show(key),
+      concurrencyKey: key === undefined ? undefined : displayKey(key, type.showsKeys),
       waiting: counts.waiting,
       delayed: counts.delayed,
       running,

@@ -22,20 +22,24 @@ import { elementToMapKey, type JobScope } from "../../jobs/definition/model.ts"
 import { countRunningUnkeyed } from "../../jobs/storage/counts.ts"
 import { KeyLimits, type OwnLimits } from "../../jobs/storage/limits.ts"
 import * as Table from "../../store/table/table.ts"
-import { type Count, MAX_COUNT } from "./stats.ts"
+import { MAX_COUNT, toCount } from "./stats.ts"
 
 const BATCH_ROWS = MAX_COUNT + 1
 
 /** The cursor at which the keys begin. It is the least packed element. */
 export const FIRST_KEY = "00"
 
-/** What the scan has read of one key, or of the jobs without a key. */
-export interface Queue {
+/** The running count and the own limits of one key, or of the jobs without a key. */
+export interface KeyState {
   readonly concurrencyKey: Tuple.Element | undefined
-  readonly immediate: Array<Position>
-  readonly scheduled: Array<Position>
   running: number
   limits: OwnLimits | undefined
+}
+
+/** A key with the pending jobs that the scan has read. */
+export interface Queue extends KeyState {
+  readonly immediate: Array<Position>
+  readonly scheduled: Array<Position>
 }
 
 const packKey = (key: Tuple.Element | undefined): Uint8Array => Tuple.pack([key ?? null])
@@ -44,21 +48,32 @@ const packKey = (key: Tuple.Element | undefined): Uint8Array => Tuple.pack([key 
 export const cursorAfter = ({ concurrencyKey }: Queue): string =>
   concurrencyKey === undefined ? FIRST_KEY : Bytes.toHex(Ranges.endOf(packKey(concurrencyKey)))
 
+export const readKeyState = Effect.fnUntraced(
+  function*(jobScope: JobScope, concurrencyKey: Tuple.Element | undefined): Effect.fn.Return<KeyState> {
+    const { keys, tx } = jobScope
+    if (concurrencyKey === undefined) {
+      return { concurrencyKey, running: yield* countRunningUnkeyed(jobScope), limits: undefined }
+    }
+    const [running = 0, limits] = yield* allReads([
+      RunningCounts.of(keys).get(tx, [concurrencyKey], "snapshot"),
+      KeyLimits.of(keys).get(tx, [concurrencyKey], "snapshot")
+    ])
+    return { concurrencyKey, running, limits }
+  }
+)
+
 /** Reads one queue. */
 export const readQueue = Effect.fnUntraced(function*(jobScope: JobScope, concurrencyKey: Tuple.Element | undefined) {
   const { keys, tx } = jobScope
   const options = { within: queueColumns(concurrencyKey), limit: BATCH_ROWS, snapshot: true }
   const toPositions = (rows: ReadonlyArray<Table.Row<Tuple.Tuple, null>>) =>
     rows.flatMap(({ key }) => key === undefined ? [] : [toPosition(key)])
-  const [immediate, scheduled, running = 0, limits] = yield* allReads([
+  const [immediate, scheduled, state] = yield* allReads([
     Effect.map(Immediate.of(keys).range(tx, options), toPositions),
     Effect.map(Scheduled.of(keys).range(tx, options), toPositions),
-    concurrencyKey === undefined
-      ? countRunningUnkeyed(jobScope)
-      : RunningCounts.of(keys).get(tx, [concurrencyKey], "snapshot"),
-    concurrencyKey === undefined ? Effect.undefined : KeyLimits.of(keys).get(tx, [concurrencyKey], "snapshot")
+    readKeyState(jobScope, concurrencyKey)
   ])
-  const queue: Queue = { concurrencyKey, immediate, scheduled, running, limits }
+  const queue: Queue = { ...state, immediate, scheduled }
   return queue
 })
 
@@ -110,11 +125,6 @@ export const readQueues = Effect.fnUntraced(function*(jobScope: JobScope, cursor
     Tuple.compareBytes(index === 0 ? packKey(concurrencyKey) : end, horizon) <= 0
   )
   return { queues, cursor: Bytes.toHex(queues.at(-1)?.end ?? Bytes.keyAfter(horizon)) }
-})
-
-const toCount = (count: number, isCut: boolean): Count => ({
-  count: Math.min(count, MAX_COUNT),
-  isAtLeast: isCut || count > MAX_COUNT
 })
 
 /** Counts the jobs of a queue that are due, and the others. */

@@ -89,8 +89,11 @@ export interface Stats {
   readonly cursor: string | undefined
 }
 
-/** Converts a number of rows that were read with a limit of `MAX_COUNT + 1`. */
-export const toCount = (rows: number): Count => ({ count: Math.min(MAX_COUNT, rows), isAtLeast: rows > MAX_COUNT })
+/** Converts a number of rows that were read with a limit of `MAX_COUNT + 1`. `isCut` says that other rows may hide more. */
+export const toCount = (rows: number, isCut = false): Count => ({
+  count: Math.min(MAX_COUNT, rows),
+  isAtLeast: isCut || rows > MAX_COUNT
+})
 
 export const countKeys = (tx: Attempt, prefix: Uint8Array): Effect.Effect<Count> => {
   const { begin, end } = Tuple.range([], prefix)

@@ -7,14 +7,13 @@ import { child, UNKNOWN } from "../../base/encoding/redactionMask.ts"
 import { unpackOrEmpty } from "../../base/encoding/unpackOrEmpty.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { decodeTarget } from "../../jobs/definition/continuation.ts"
-import { isSameLevel } from "../../jobs/definition/layout.ts"
 import { getJobKeys, type JobScope, toDateTime } from "../../jobs/definition/model.ts"
 import { countRunning } from "../../jobs/storage/counts.ts"
 import { readJobManifest } from "../../jobs/storage/manifest.ts"
 import { TypeLog } from "../../jobs/storage/rateLimits.ts"
-import { type Hold, Holds } from "../../jobs/storage/readyKeys.ts"
+import type { Obstacle } from "../../jobs/storage/readyKeys.ts"
 import { decodeRow, type StoredJobRow } from "../../jobs/storage/row.ts"
-import * as Settings from "../../jobs/storage/settings.ts"
+import { StoredSettings } from "../../jobs/storage/settings.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { CurrentAttempt } from "../../store/transaction/service.ts"
 import { readActivities } from "../../workflows/activityReports.ts"
@@ -23,6 +22,8 @@ import { type Address, fitToKey, isFinished, Parents, type State } from "../../w
 import { toQueueJob } from "../../workflows/removal.ts"
 import type { InvalidOption, NameNotFound } from "./errors.ts"
 import { toTaggedServer } from "./jobs.ts"
+import { displayKey, readObstacle } from "./keyList.ts"
+import { readKeyState } from "./keyScan.ts"
 import { readRegistry } from "./liveness.ts"
 import type { Subject } from "./problem.ts"
 import { formatElement, toTuidRow, type Tuid } from "./tupleSyntax.ts"
@@ -130,17 +131,15 @@ const readQueueProblem = (tx: Attempt, { kind, name }: StepRow): Effect.Effect<E
   })
 }
 
-/** Returns the hold of a job's concurrency key, if it keeps the job from starting. */
-const readHold = ({ keys, tx }: JobScope, job: StoredJobRow | undefined): Effect.Effect<Hold | undefined> =>
-  job?.state !== "pending" || job.concurrencyKey === undefined ? Effect.undefined : Effect.map(
-    Holds.of(keys).get(tx, [job.concurrencyKey], "snapshot"),
-    (hold) =>
-      hold?.levels.some((level) => isSameLevel(level, job)) && hold.untilMillis > tx.timeMillis ? hold : undefined
-  )
+const readJobObstacle = (jobScope: JobScope, job: StoredJobRow | undefined): Effect.Effect<Obstacle | undefined> =>
+  job?.state !== "pending" || job.concurrencyKey === undefined
+    ? Effect.undefined
+    : Effect.flatMap(readKeyState(jobScope, job.concurrencyKey), (key) => readObstacle(jobScope, key, [job.lane]))
 
 const describeQueued = (
   job: StoredJobRow | undefined,
-  hold: Hold | undefined,
+  obstacle: Obstacle | undefined,
+  showsKey: boolean,
   nowMillis: number
 ): ExecutionDetail["queued"] => {
   if (job?.state !== "pending") return undefined
@@ -148,28 +147,29 @@ const describeQueued = (
     const message = `Delayed until ${toDateTime(job.scheduledAt).toJSON()}.`
     return job.lane === "new" ? { kind: "delay", message } : undefined
   }
-  if (hold === undefined) {
+  if (obstacle === undefined) {
     const message = `Waiting for a slot${job.lane !== "new" ? "" : ", or for the workflow's rate limit"}.`
     return { kind: "slot", message }
   }
-  const key = `its concurrency key ${formatElement(job.concurrencyKey ?? null)}`
-  if (hold.reason === "maxRunning") return { kind: "slot", message: `Waiting for a slot of ${key}.` }
-  const cause = hold.reason === "paused" ? "the end of the pause" : "the rate limit"
+  const key = `its concurrency key ${displayKey(job.concurrencyKey ?? null, showsKey).text}`
+  if (obstacle.reason === "maxRunning") return { kind: "slot", message: `Waiting for a slot of ${key}.` }
+  const cause = obstacle.reason === "paused" ? "the end of the pause" : "the rate limit"
   return {
-    kind: hold.reason,
-    message: `Waiting until ${toDateTime(hold.untilMillis).toJSON()} for ${cause} of ${key}.`
+    kind: obstacle.reason,
+    message: `Waiting until ${toDateTime(obstacle.untilMillis).toJSON()} for ${cause} of ${key}.`
   }
 }
 
 const readProgress = Effect.fnUntraced(function*(
   { address, tx }: Reader,
   state: State,
-  waits: ReadonlyArray<StepRow>
+  waits: ReadonlyArray<StepRow>,
+  showsKey: boolean
 ): Effect.fn.Return<Pick<ExecutionDetail, "problem" | "queued" | "isLeased" | "canResume">> {
   const jobScope = jobScopeOf(tx, address)
-  const [bytes, { isPaused }, running, hasRateLimit, registry, queueProblems] = yield* allReads([
+  const [bytes, settings, running, hasRateLimit, registry, queueProblems] = yield* allReads([
     tx.get(jobScope.keys.job(address.id), "snapshot"),
-    Settings.read(jobScope),
+    StoredSettings.of(jobScope.keys).get(tx, [], "snapshot"),
     countRunning(jobScope),
     TypeLog.of(jobScope.keys).has(tx, [], "snapshot"),
     readRegistry(tx),
@@ -177,8 +177,8 @@ const readProgress = Effect.fnUntraced(function*(
   ])
   const job = bytes && decodeRow(bytes)
   const isLeased = job?.state === "running"
-  const hold = yield* readHold(jobScope, job)
-  const queued = isFinished(state) ? undefined : describeQueued(job, hold, tx.timeMillis)
+  const obstacle = yield* readJobObstacle(jobScope, job)
+  const queued = isFinished(state) ? undefined : describeQueued(job, obstacle, showsKey, tx.timeMillis)
   const isQueued = queued !== undefined && queued.kind !== "delay"
   const isDamaged = job === undefined && bytes !== undefined
   const hasRun = isLeased || isQueued
@@ -208,11 +208,11 @@ const readProgress = Effect.fnUntraced(function*(
     return report("noJob", "The execution has no job that could run it. Resume the execution.")
   }
   const overdueMillis = job?.state === "pending" ? tx.timeMillis - job.scheduledAt : -Infinity
-  if (overdueMillis >= 0 && isPaused) {
+  if (overdueMillis >= 0 && settings?.isPaused === true) {
     return report("paused", `The job type ${formatElement(jobScope.model.type)} is paused. Resume the job type.`)
   }
   if (overdueMillis >= 0 && lacksWorker) return noWorker
-  const mayWaitForLimit = running > 0 || hasRateLimit || hold !== undefined
+  const mayWaitForLimit = running > 0 || hasRateLimit || obstacle !== undefined
   if (overdueMillis >= UNCLAIMED_MILLIS && !mayWaitForLimit) {
     return report("noWorker", "No process has claimed the execution. The workflow's processes may have crashed.")
   }
@@ -265,7 +265,10 @@ export const getExecution = Effect.fnUntraced(function*(
   ])
   const [definition, tuid] = state.starter === undefined ? [] : unpackOrEmpty(state.starter)
   const recipient = decodeTarget(state.onEnd)
-  const progress = yield* readProgress(reader, state, waits)
+  const [progress, steps] = yield* Effect.all(
+    [readProgress(reader, state, waits, showsKey), readSteps(reader, limit, cursor)],
+    { concurrency: 2 }
+  )
   return {
     ...List.toExecutionRow(address, state, showsKey),
     startedBy: Array.isArray(tuid)
@@ -282,6 +285,6 @@ export const getExecution = Effect.fnUntraced(function*(
       : [],
     waits,
     parents,
-    steps: yield* readSteps(reader, limit, cursor)
+    steps
   }
 })
