@@ -137,7 +137,7 @@ export const parseNames = (text: string): ReadonlyArray<string> =>
   )
 
 /** Parses text in a syntax. Packing and unpacking normalizes equivalent spellings, such as `0.5` and `double(0.5)`. */
-export const parseText = (syntax: Syntax, text: string): Result.Result<unknown, string> => {
+const parseText = (syntax: Syntax, text: string): Result.Result<unknown, string> => {
   switch (syntax) {
     case "text":
       return Result.succeed(text)

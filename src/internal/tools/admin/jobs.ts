@@ -18,7 +18,6 @@ import { requeueAction } from "../../server/outbox/admin.ts"
 import { parseActionJobType } from "../../server/outbox/storage.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { CurrentAttempt, withAttempt } from "../../store/transaction/service.ts"
-import { JOB_TYPE_PREFIX } from "../../workflows/executions.ts"
 import type { InvalidOption } from "./errors.ts"
 import { firstLine, formatAgo } from "./format.ts"
 import * as Input from "./input.ts"
@@ -29,7 +28,8 @@ import {
   type OfType,
   onType,
   withExistingType,
-  withTypeOfJob
+  withTypeOfJob,
+  workflowOf
 } from "./jobTypes.ts"
 import { jobKeyOperations } from "./keyOperations.ts"
 import { requireJobType } from "./lookup.ts"
@@ -159,16 +159,14 @@ const requeueJob = onJob(Effect.fnUntraced(function*(jobScope: JobScope, { id, t
     )
   }
   // Without a time, a pending job would keep its own. The engine alone decides when an execution's job is due.
-  const isDelayed = row.state === "pending" && row.scheduledAt > tx.timeMillis && !isWorkflowType(type)
+  const isDelayed = row.state === "pending" && row.scheduledAt > tx.timeMillis && workflowOf(type) === undefined
   return yield* Operations.resubmit(model, id, isDelayed ? { scheduledAt: tx.timeMillis } : {})
   // These errors cannot occur, because no data is passed.
 }, Effect.catchTag(["InvalidData", "JobTooLarge"], Effect.die)))
 
-const isWorkflowType = (type: Tuple.Element): boolean => Array.isArray(type) && type[0] === JOB_TYPE_PREFIX
-
 /** An execution without its job would never run again or expire. `Admin.workflows.resume` replaces a damaged job. */
 const rejectWorkflowType = (type: Tuple.Element): Effect.Effect<void, InvalidOption> =>
-  isWorkflowType(type) ? Pagination.refusedByTarget("type", WORKFLOW_JOB_PROBLEM) : Effect.void
+  workflowOf(type) !== undefined ? Pagination.refusedByTarget("type", WORKFLOW_JOB_PROBLEM) : Effect.void
 
 const WORKFLOW_JOB_PROBLEM = "refers to a job type that belongs to a workflow, whose executions need their jobs. " +
   "Interrupt or remove an execution with `effect-dgen workflows interrupt` or Admin.workflows"

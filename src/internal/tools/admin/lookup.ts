@@ -124,7 +124,7 @@ export const failNotAmong = (kind: NameNotFound["kind"], name: Tuple.Element, na
 export const requireJobType = (tx: Attempt, type: Tuple.Element): Effect.Effect<void, NameNotFound> =>
   requireName(tx, "job type", type, JobType.prefix(tx.prefix, []))
 
-/** Fails unless the definition exists: one of its servers was started, hosted or sent a message, or has events. */
+/** Fails unless the definition exists: one of its servers was started, hosted or sent a message, or it has events or a projection. */
 export const requireDefinition = (tx: Attempt, name: string): Effect.Effect<void, NameNotFound> =>
   requireName(tx, "definition", name, definitionsPrefix(tx.prefix), serversPrefix(tx.prefix), eventsPrefix(tx.prefix))
 

@@ -23,13 +23,12 @@ import {
   Projections,
   readTrimmedPosition
 } from "../../server/projections/rows.ts"
-import { serversPrefix } from "../../server/storage/layout.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { CurrentAttempt } from "../../store/transaction/service.ts"
 import { type InvalidOption, NameNotFound } from "./errors.ts"
 import { firstLine, formatDuration } from "./format.ts"
 import * as Input from "./input.ts"
-import { definitionsPrefix, requireName, suggestNames } from "./lookup.ts"
+import { requireDefinition, suggestNames } from "./lookup.ts"
 import * as Operation from "./operation.ts"
 import type * as Pagination from "./pagination.ts"
 import { DENIED_ERROR, serverSubject } from "./problem.ts"
@@ -166,10 +165,6 @@ const redact = Effect.fnUntraced(function*(row: ProjectionRow, mayRead: Operatio
   if (yield* Operation.mayReadEach(mayRead, subjects)) return row
   return { ...row, lastError: { ...lastError, message: DENIED_ERROR, event: undefined } }
 })
-
-/** A process that only runs a projection writes nothing under the prefixes of definitions and servers. */
-const requireDefinition = (tx: Attempt, name: string): Effect.Effect<void, NameNotFound> =>
-  requireName(tx, "definition", name, eventsPrefix(tx.prefix), definitionsPrefix(tx.prefix), serversPrefix(tx.prefix))
 
 const readPage = Effect.fnUntraced(function*(
   { definition: only, limit, ...options }: ProjectionListOptions & { readonly limit: number }

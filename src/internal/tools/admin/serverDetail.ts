@@ -27,9 +27,8 @@ import type { TimerRecurrence } from "../../server/timers/storage.ts"
 import * as Chunks from "../../store/transaction/chunks.ts"
 import type { LookupError } from "./errors.ts"
 import type * as Input from "./input.ts"
-import { readManifest } from "./lookup.ts"
 import { findServer, readServerSummary, type ServerRow } from "./serverList.ts"
-import { type ReadContext, readWholeState } from "./serverState.ts"
+import { makeReadContext, type ReadContext, readWholeState } from "./serverState.ts"
 import { formatElement } from "./tupleSyntax.ts"
 import { toDisplayValue, toOptionalDateTime, type Value } from "./values.ts"
 
@@ -207,12 +206,6 @@ export const toDefinitionInfo = (name: string, { hosted, messages }: ServerManif
   name,
   hosted,
   messages: messages.map(({ hasPayload, kind, locks, tag }) => ({ tag: sanitizeText(tag), kind, locks, hasPayload }))
-})
-
-/** Returns the context that all queries on one server share. */
-const makeReadContext = Effect.fnUntraced(function*(input: Input.Server & ReadOptions) {
-  const { keys, tx } = yield* findServer(input)
-  return { tx, keys, manifest: yield* readManifest(tx, input.definition), values: input.values === true }
 })
 
 export const payloadMask = (manifest: ServerManifest | undefined, tag: string) =>

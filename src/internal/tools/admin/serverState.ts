@@ -100,6 +100,11 @@ export interface ReadContext {
   readonly values: boolean
 }
 
+export const makeReadContext = Effect.fnUntraced(function*(input: Input.Server & Pick<StateOptions, "values">) {
+  const { keys, tx } = yield* findServer(input)
+  return { tx, keys, manifest: yield* readManifest(tx, input.definition), values: input.values === true }
+})
+
 interface Part {
   readonly data: unknown
   readonly mask: Mask
@@ -215,14 +220,13 @@ export const getState = Effect.fnUntraced(
     const { cursor = "0", limit, path: segments } = options
     if (!/^\d{1,9}$/.test(cursor)) return yield* Pagination.invalidCursor(cursor)
     const path = segments.map(String)
-    const { keys, tx } = yield* findServer(options)
-    const headerBytes = yield* tx.get(keys.header, "snapshot")
+    const source = yield* makeReadContext(options)
+    const headerBytes = yield* source.tx.get(source.keys.header, "snapshot")
     const header = Header.tryDecode(headerBytes)
     if (header === undefined) {
       const problem = headerBytes === undefined ? "the server has no state" : "the server's header is damaged"
       return { path, ...toValuePage({ _tag: "Unreadable", problem, bytes: 0 }) }
     }
-    const source = { tx, keys, manifest: yield* readManifest(tx, options.definition), values: options.values === true }
     const root = yield* readJson(source, header, MAX_READ_BYTES)
     if (Result.isFailure(root)) return { path, ...toValuePage(root.failure) }
     return { path, ...toPage(yield* findPart(root.success, path), Number(cursor), limit) }

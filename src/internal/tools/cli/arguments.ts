@@ -1,7 +1,7 @@
 /** Arguments and flags that several commands share, and their parsers. */
 import * as Flag from "effect/cli/Flag"
 import * as Option from "effect/Option"
-import { parseNames } from "../admin/input.ts"
+import * as Input from "../admin/input.ts"
 import { STORE_VARIABLE, TENANT_VARIABLE } from "./stores.ts"
 
 /** Declares an optional string flag. */
@@ -19,7 +19,7 @@ export const optionalNames = (name: string, description: string) =>
     Flag.withMetavar("NAMES"),
     Flag.withDescription(description),
     Flag.atLeast(0),
-    Flag.map((values) => values.length === 0 ? undefined : values.flatMap(parseNames))
+    Flag.map((values) => values.length === 0 ? undefined : values.flatMap(Input.parseNames))
   )
 
 export const optionalInt = (name: string, description: string) =>
@@ -41,7 +41,7 @@ export const store = optionalString(
 
 export const json = flag("json", "Print one JSON object per line")
 
-export const values = flag("values", "Show values that have no redaction mask (they may contain secrets)")
+export const values = flag("values", Input.values.description)
 
 export const yes = flag("yes", "Do not ask for confirmation")
 

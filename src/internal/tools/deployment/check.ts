@@ -9,8 +9,7 @@ import type * as Table from "../../store/table/table.ts"
 import type { Tenant } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { type Transaction, withAttempt } from "../../store/transaction/service.ts"
-import { adaptively, streamRows } from "../admin/pages.ts"
-import { readAdaptively } from "../admin/scan.ts"
+import { adaptively, readAdaptively, streamRows } from "../admin/scan.ts"
 import { type Counts, type Finding, Groups, type Problem, type Report } from "./report.ts"
 
 export type Checking<A = void> = Effect.Effect<A, BackendError, Tenant>

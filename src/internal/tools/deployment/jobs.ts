@@ -21,7 +21,7 @@ import { Outboxes, WaitingActions } from "../../server/outbox/layout.ts"
 import { actionJobType, parseActionJobType } from "../../server/outbox/storage.ts"
 import * as Table from "../../store/table/table.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
-import { JOB_TYPE_PREFIX } from "../../workflows/executions.ts"
+import { workflowOf } from "../admin/jobTypes.ts"
 import { type Check, type Checking, forEachName, missingCode } from "./check.ts"
 import { checkRecipient } from "./continuations.ts"
 import { describeIgnored, toIgnoredProblems } from "./ignoredFields.ts"
@@ -140,7 +140,7 @@ const scanJobs = <Name>(
   )
 
 const checkType = Effect.fnUntraced(function*(check: Check, type: Tuple.Element) {
-  if (Array.isArray(type) && type[0] === JOB_TYPE_PREFIX) return
+  if (workflowOf(type) !== undefined) return
   yield* scanJobs(check, type, readJobs)
   const schedules = new Set(RegisteredSchedules.get(check.dryRun, type))
   yield* check.scanRows(

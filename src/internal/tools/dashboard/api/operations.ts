@@ -3,12 +3,13 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import type { Tenant } from "../../../../Tenant.ts"
+import type { Page } from "../../../base/encoding/page.ts"
 import { logWarning } from "../../../base/telemetry/logging.ts"
 import { type Operator, recordDenial, runMutation } from "../../admin/auditedMutation.ts"
 import * as Input from "../../admin/input.ts"
 import * as Operation from "../../admin/operation.ts"
 import { OPERATIONS } from "../../admin/operations.ts"
-import { collect, filterPages, type PageSource } from "../../admin/pages.ts"
+import { collect, filterPages } from "../../admin/scan.ts"
 import { DENIED, type RequestError } from "./authorization.ts"
 import { badRequest, type Endpoint, NO_TARGET, type Plan, type RunContext } from "./endpoint.ts"
 import { mayOpen } from "./subjects.ts"
@@ -16,12 +17,16 @@ import { mayOpen } from "./subjects.ts"
 /** The bounds of the scan for one page. If it reaches one, the page is shorter than its limit and has a cursor. */
 const SCAN_BOUNDS = { scanLimit: 1_000, timeLimitMillis: 2_000 }
 
-/** Reads a page from a source of the rows that the viewer may see. Its cursors are encrypted. */
-export const readVisiblePage = Effect.fnUntraced(function*<Row, E>(
-  source: PageSource<Row, E>,
+/** Reads a page of those rows of a list that the viewer may see. Its cursors are encrypted. */
+export const readVisiblePage = Effect.fnUntraced(function*<I, P extends Page<unknown>, E>(
+  list: Operation.List<string, I, P, E>,
+  input: NoInfer<I>,
   { cursor: text, limit }: { readonly limit: number; readonly cursor: string | undefined },
-  { cursors }: RunContext
+  context: RunContext
 ) {
+  const { cursors } = context
+  const mayRead: Operation.MayRead = (subject) => mayOpen(context, subject)
+  const source = filterPages(Operation.pages(list, input, mayRead), Operation.disclose(list, input, mayRead))
   const start = text && cursors.decrypt(text)
   if (start === undefined && text !== undefined) {
     return yield* badRequest("The cursor is invalid, or the dashboard has been restarted. Open the first page.")
@@ -41,8 +46,7 @@ const read = Effect.fnUntraced(function*(operation: Operation.Query | Operation.
     const [visible] = yield* Operation.disclose(operation, input, mayRead)([result])
     return visible ?? (yield* DENIED)
   }
-  const source = filterPages(Operation.pages(operation, input, mayRead), Operation.disclose(operation, input, mayRead))
-  const { cursor, items } = yield* readVisiblePage(source, input, context)
+  const { cursor, items } = yield* readVisiblePage(operation, input, input, context)
   return { items, cursor }
 })
 

@@ -7,8 +7,7 @@ import { transact } from "../../../../Tenant.ts"
 import type { Page } from "../../../base/encoding/page.ts"
 import { serverActions } from "../../admin/durableActions.ts"
 import type * as Input from "../../admin/input.ts"
-import { disclose, type MayRead, pages } from "../../admin/operation.ts"
-import { filterPages } from "../../admin/pages.ts"
+import type { MayRead } from "../../admin/operation.ts"
 import { redactServerDetail } from "../../admin/serverOperations.ts"
 import { type Endpoint, type Params, parseAddress, query, type RunContext } from "../api/endpoint.ts"
 import { readVisiblePage } from "../api/operations.ts"
@@ -60,11 +59,7 @@ const readPage = Effect.fnUntraced(function*({ definition, tuid }: Input.Server,
   const input = { ...display, definition, tuid }
   const { cursor, items } = yield* ifShown(
     "actions",
-    readVisiblePage(
-      filterPages(pages(serverActions, input), disclose(serverActions, input, mayRead)),
-      page("actions", MAX_MESSAGES),
-      context
-    )
+    readVisiblePage(serverActions, input, page("actions", MAX_MESSAGES), context)
   )
   const now = yield* Clock.currentTimeMillis
   return { ...lists, now, shows, server: yield* redactServerDetail(server, mayRead), actions: { cursor, items } }

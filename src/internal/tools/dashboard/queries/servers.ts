@@ -5,8 +5,6 @@ import * as Result from "effect/Result"
 import * as Admin from "../../../../Admin.ts"
 import type * as Tuple from "../../../../Tuple.ts"
 import * as Input from "../../admin/input.ts"
-import * as Operation from "../../admin/operation.ts"
-import { filterPages } from "../../admin/pages.ts"
 import { serverOperations } from "../../admin/serverOperations.ts"
 import { type Endpoint, type Params, query, type RunContext } from "../api/endpoint.ts"
 import { readVisiblePage } from "../api/operations.ts"
@@ -33,11 +31,7 @@ const readPage = Effect.fnUntraced(function*({ cursor, definition, prefix, stuck
   const definitions = yield* Effect.filter(names, (definition) => mayOpen(context, { _tag: "Definition", definition }))
   const { list } = serverOperations
   const input = yield* Input.decodeCall(list, [{ definition, prefix: parsePrefix(prefix), stuck: stuck === "1" }])
-  const source = filterPages(
-    Operation.pages(list, input as never),
-    Operation.disclose(list, input as never, (subject) => mayOpen(context, subject))
-  )
-  const page = yield* readVisiblePage(source, { limit: MAX_SERVERS, cursor }, context)
+  const page = yield* readVisiblePage(list, input as never, { limit: MAX_SERVERS, cursor }, context)
   return { ...page, now: yield* Clock.currentTimeMillis, definitions }
 })
 
