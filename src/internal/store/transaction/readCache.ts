@@ -121,17 +121,14 @@ export class ReadCache {
       const row = span.rows[rowsBefore(span, text)]
       return Effect.succeed(row !== undefined && toLatin1(row.key) === text ? row.value : undefined)
     }
-    return this.#fetch(text, () => this.#driver.get(key), (value) => this.#keep(key, text, value))
+    return this.#fetchOne(key, text) as Effect.Effect<Uint8Array | undefined, BackendError>
   }
 
   /** Takes the first rows from the cache, and reads only the remainder of the range. */
   getRange(read: RangeRead, low = toLatin1(read.begin), high = toLatin1(read.end)): Effect.Effect<Rows, BackendError> {
     const { limit, reverse } = read
     const span = reverse ? this.#spanBelow(high) : this.#spanAt(low)
-    if (span === undefined) {
-      const fetch = () => this.#driver.getRange(read.begin, read.end, { limit, reverse })
-      return this.#fetch(idOf(read), fetch, (rows) => this.#addSpan(read, rows))
-    }
+    if (span === undefined) return this.#fetchOne(read, idOf(read)) as Effect.Effect<Rows, BackendError>
     const from = rowsBefore(span, low)
     const to = rowsBefore(span, high)
     const rows = reverse
@@ -247,15 +244,19 @@ export class ReadCache {
     this.#values.set(id, value)
   }
 
+  #fetchOne(read: Read, id: string): Effect.Effect<ReadResult, BackendError> {
+    return this.#fetch(id, () => request(this.#driver, read), (result) => this.#keep(read, id, result))
+  }
+
   /** Reads from the store, or waits for the identical read in flight. */
   #fetch<A>(
     id: string,
-    request: () => Effect.Effect<A, BackendError>,
+    send: () => Effect.Effect<A, BackendError>,
     keep: (result: A) => void
   ): Effect.Effect<A, BackendError> {
     const shared = this.#inFlight?.get(id)
     if (shared !== undefined) return resultOf(shared)
-    const read = evaluateEager(request())
+    const read = evaluateEager(send())
     if (isResolved(read)) {
       keep(read.value)
       return read
