@@ -114,7 +114,7 @@ proctype client(byte me) {
     mayNeedPoll = mayNeedPoll || h.life == CRASHED
     if
     :: enqueue(CLIENT)
-    :: FAULT; hasLateCommit = true /* `store/transaction/attempt.ts` (onUnknownResult) */
+    :: FAULT; hasLateCommit = true /* `store/transaction/attemptHooks.ts` (onUnknownResult) */
 #ifdef WITHOUT_UNKNOWN_DELIVERY
       goto done
 #endif

@@ -25,9 +25,9 @@ import { withoutAsyncGuard } from "../../base/runtime/asyncGuard.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { telemetrySettings } from "../../base/telemetry/settings.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
-import { Aborted, type Attempt } from "../../store/transaction/attempt.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
 import { exclusiveSection } from "../../store/transaction/exclusiveSection.ts"
-import { SPLIT_ADVICE } from "../../store/transaction/failures.ts"
+import { abortBody, SPLIT_ADVICE } from "../../store/transaction/failures.ts"
 import { CurrentAttempt, withAttempt } from "../../store/transaction/service.ts"
 import {
   type CheckedMessage,
@@ -69,7 +69,7 @@ const MAX_CALLEES = 5_000
 const refuseCallees = (tx: Attempt, { name }: Behaviour["definition"]): Effect.Effect<never> => {
   const message = `${name}: a transaction can use callTx on at most ${MAX_CALLEES} servers. ${SPLIT_ADVICE}`
   tx.fail(new TransactionTooLarge({ message }))
-  return Effect.die(new Aborted(tx.failure!))
+  return abortBody(tx)
 }
 
 /** Implements `behaviour.callTx` for a valid tuid. */

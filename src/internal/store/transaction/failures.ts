@@ -2,6 +2,7 @@
  * Tells the failures that a transaction causes from those of the store. Only the former may count against the message
  * or job that the transaction handles.
  */
+import * as Effect from "effect/Effect"
 import { BackendError, InvalidArgument, isBackendError, type Reason } from "../../../BackendError.ts"
 import { backendError } from "../../backend/shared/errors.ts"
 import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
@@ -29,6 +30,20 @@ export const rejection = (reason: Reason): BackendError => {
   if (reason._tag === "InvalidArgument") rejections.add(error)
   return error
 }
+
+/** The defect that unwinds a body whose attempt can no longer commit. It never escapes the retry loop. */
+class Aborted extends Error {
+  override readonly name = "TransactionAborted"
+  readonly error: BackendError
+  constructor(error: BackendError) {
+    super(error.message)
+    this.error = error
+  }
+}
+
+/** Unwinds the body of an attempt that has recorded a failure. */
+export const abortBody = (tx: { readonly failure: BackendError | undefined }): Effect.Effect<never> =>
+  Effect.die(new Aborted(tx.failure!))
 
 /** Converts the error of a commit for a transaction that only waited for it, and whose own result is therefore known. */
 export const toWaiterError = (error: BackendError): BackendError =>
