@@ -47,19 +47,27 @@ const measure = Effect.fnUntraced(function*<E, R>(operation: (n: number) => Effe
     yield* idle
     samples.push({ ...counts })
   }
-  const median = (kind: keyof typeof counts) => samples.map((sample) => sample[kind]).sort((a, b) => a - b)[4]
+  const median = (kind: keyof typeof counts) => samples.map((sample) => sample[kind]).sort((a, b) => a - b)[4]!
   return { reads: median("reads"), writes: median("writes") }
 })
+
+/** An improvement passes. A count of 0 does not, because it means that the operation has bypassed the counting driver. */
+const assertWithin = (measured: typeof counts, limits: typeof counts, subject: string): void => {
+  for (const kind of ["reads", "writes"] as const) {
+    assert.isAbove(measured[kind], 0, `${subject}: ${kind}`)
+    assert.isAtMost(measured[kind], limits[kind], `${subject}: ${kind}`)
+  }
+}
 
 describe("keys of jobs and workflows on PostgreSQL", () => {
   for (const [concurrency, result] of [[1, undefined], [10, "x".repeat(900)]] as const) {
     timed(
-      `a job takes 11 reads and 17 writes from its addition to its end, at a concurrency of ${concurrency}`,
+      `a job takes at most 11 reads and 17 writes from its addition to its end, at a concurrency of ${concurrency}`,
       1_000_000,
       Effect.gen(function*() {
         const Mail = Jobs.make("mail", { data: Schema.String })
         yield* openLayer(Mail.layerWorker(() => Effect.succeed(result), { concurrency }))
-        assert.deepStrictEqual(yield* measure((n) => Tenant.transact(Mail.add(n, "hello"))), { reads: 11, writes: 17 })
+        assertWithin(yield* measure((n) => Tenant.transact(Mail.add(n, "hello"))), { reads: 11, writes: 17 }, "job")
       })
     )
   }
@@ -69,10 +77,10 @@ describe("keys of jobs and workflows on PostgreSQL", () => {
     const activities = Array.from({ length: steps }, (_, index) => step([], `step ${index}`))
     const worker = Flow.toLayer(() => Effect.as(Effect.forEach(activities, (each) => each), "x".repeat(20_000)))
     timed(
-      `an execution with ${steps} steps takes ${reads} reads and ${writes} writes`,
+      `an execution with ${steps} steps takes at most ${reads} reads and ${writes} writes`,
       1_000_000,
       measure((n) => Flow.execute({ n })).pipe(
-        Effect.map((measured) => assert.deepStrictEqual(measured, { reads, writes })),
+        Effect.map((measured) => assertWithin(measured, { reads, writes }, "execution")),
         Effect.provide(Layer.provideMerge(worker, DgenWorkflow.layer())),
         withLocalDigest
       )
@@ -120,10 +128,7 @@ describe("keys of calls on PostgreSQL", () => {
         ["queued", yield* elsewhere(measureCalls("c")), 9, 23],
         ["not cached", yield* elsewhere(Effect.provide(measureCalls("d"), Cart.layerInline(cart))), 6, 9]
       ] as const
-      for (const [route, measured, reads, writes] of routes) {
-        assert.isAtMost(measured.reads!, reads, route)
-        assert.isAtMost(measured.writes!, writes, route)
-      }
+      for (const [route, measured, reads, writes] of routes) assertWithin(measured, { reads, writes }, route)
     })
   )
 })
