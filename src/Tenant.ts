@@ -25,6 +25,7 @@ import { backendError } from "./internal/backend/shared/errors.ts"
 import { formatValue } from "./internal/base/diagnostics/formatValue.ts"
 import { InvalidOption } from "./internal/base/diagnostics/invalidOption.ts"
 import * as Options from "./internal/base/encoding/options.ts"
+import { KeyedTasks } from "./internal/base/runtime/coalescer.ts"
 import { forbidInDryRun } from "./internal/base/runtime/dryRun.ts"
 import { findEffectProblem } from "./internal/base/runtime/effectCheck.ts"
 import { summarizeRepeats } from "./internal/base/telemetry/repeats.ts"
@@ -36,6 +37,7 @@ import { reportTenantDelay } from "./internal/store/tenant/delayGauge.ts"
 import { EnqueueBatcher } from "./internal/store/tenant/enqueueBatcher.ts"
 import { KeyWatcher } from "./internal/store/tenant/keyWatcher.ts"
 import { copyKey, userPrefix } from "./internal/store/tenant/layout.ts"
+import { CurrentTenantStarter, makeTenantStarter } from "./internal/store/tenant/lifetime.ts"
 import { CurrentLocalHosts } from "./internal/store/tenant/localHosts.ts"
 import { CurrentLogTrimmer, LogTrimmer } from "./internal/store/tenant/logTrimmer.ts"
 import { recordOverload } from "./internal/store/tenant/overloadReport.ts"
@@ -46,7 +48,6 @@ import { CommitMarkers, Probe } from "./internal/store/tenant/processTables.ts"
 import { Readiness } from "./internal/store/tenant/readiness.ts"
 import * as ShortRun from "./internal/store/tenant/runUntilIdle.ts"
 import { CurrentTenant, type Tenant, type TenantRuntime } from "./internal/store/tenant/service.ts"
-import { CurrentTenantStarter, makeTenantStarter } from "./internal/store/tenant/tasks.ts"
 import { CommitMarkerPool } from "./internal/store/transaction/commitMarkers.ts"
 import { dieIfInHandler } from "./internal/store/transaction/handlerGuard.ts"
 import { Recovery } from "./internal/store/transaction/recovery.ts"
@@ -92,8 +93,9 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
   const instance = makeInstanceId(backend)
   const keyspace = { backend, prefix, userPrefix: userPrefix(prefix), services: Context.empty() }
   const context = yield* Effect.context<never>()
-  const heartbeat = yield* closedWithScope(new ProcessHeartbeat(keyspace, instance, captureContext(context)))
-  const readiness = yield* Readiness.acquire(backend, heartbeat.context)
+  const captured = captureContext(context)
+  const heartbeat = yield* closedWithScope(new ProcessHeartbeat(keyspace, instance, captured))
+  const readiness = yield* Readiness.acquire(backend, captured)
   const commitMarkers = backend.commitCanBeUnknown
     ? new CommitMarkerPool(CommitMarkers.in(prefix, [instance]).prefix, heartbeat)
     : undefined
@@ -105,8 +107,8 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
     stop: Effect.suspend(() => Scope.close(scope, Exit.void))
   })
   const base = { ...keyspace, commitMarkers, readiness, recovery }
-  const logTrimmer = yield* closedWithScope(new LogTrimmer(base, context))
-  const activityRecorder = yield* closedWithScope(new ActivityRecorder(base, captureContext(context)))
+  const logTrimmer = yield* closedWithScope(new LogTrimmer(base, context, yield* Scope.fork(yield* Scope.Scope)))
+  const activityRecorder = yield* closedWithScope(new ActivityRecorder(base, captured))
   let enqueues: Effect.Effect<void> = Effect.void
   // An enqueue that outlasts its call queues the deletion of the waiting marker, so it must end before the cleanup does.
   yield* Effect.addFinalizer(() => awaitStoreDuringShutdown(backend, enqueues))
@@ -117,7 +119,7 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
     Context.add(CurrentLocalHosts, new Map()),
     Context.add(CurrentActivityRecorder, activityRecorder),
     Context.add(CurrentLogTrimmer, logTrimmer),
-    Context.add(CurrentTenantStarter, makeTenantStarter(() => tenant, captureContext(context))),
+    Context.add(CurrentTenantStarter, makeTenantStarter(() => tenant)),
     Context.add(CurrentProcessHeartbeat, heartbeat),
     Context.add(CurrentPendingReplies, pendingReplies)
   )
@@ -125,7 +127,7 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
   const target = { ...base, services, waitingRequests, writes: { count: 0 } }
   const enqueueBatcher = yield* Scope.provide(EnqueueBatcher.make(target), scope)
   enqueues = enqueueBatcher.awaitTransactions
-  const keyWatcher = yield* Scope.provide(KeyWatcher.make(target), scope)
+  const keyWatcher = yield* Scope.provide(KeyWatcher.make(target, captured), scope)
   const tenant: TenantRuntime = CurrentTenant.of({
     ...target,
     path: [...path],
@@ -135,7 +137,9 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
     cleanupQueue,
     keyWatcher,
     heartbeat,
-    scope
+    scope,
+    context: captured,
+    tasks: new KeyedTasks(scope)
   })
   yield* Scope.provide(reportTenantDelay(tenant), scope)
   return tenant

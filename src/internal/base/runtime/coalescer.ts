@@ -129,3 +129,37 @@ export class Coalescer<A> {
     })
   }
 }
+
+/**
+ * Background tasks of which at most one runs for each key. Each key has a coalescer while it has work, so a task that is
+ * requested while it runs is run once more, however many requests there were. A task retries its own failures.
+ */
+export class KeyedTasks {
+  readonly #scope: Scope.Scope
+  readonly #coalescers = new Map<string | object, Coalescer<Effect.Effect<unknown>>>()
+
+  constructor(scope: Scope.Scope) {
+    this.#scope = scope
+  }
+
+  /** Starts `task` immediately, or after the task with this key that is running, and then in that task's context. */
+  requestUnsafe(key: string | object, task: Effect.Effect<unknown>, context: Context.Context<never>): void {
+    const coalescer = this.#coalescers.get(key) ?? new Coalescer<Effect.Effect<unknown>>({
+      component: "tasks",
+      name: "a background task",
+      context,
+      scope: this.#scope,
+      batchSize: 1,
+      keyOf: () => key,
+      run: ([latest]) => latest!,
+      onIdle: () => this.#coalescers.delete(key)
+    })
+    this.#coalescers.set(key, coalescer)
+    coalescer.add(task)
+  }
+
+  /** Like `requestUnsafe`, in the current context. */
+  request(key: string | object, task: Effect.Effect<unknown>): Effect.Effect<void> {
+    return Effect.map(Effect.context<never>(), (context) => this.requestUnsafe(key, task, context))
+  }
+}

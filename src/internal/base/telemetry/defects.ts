@@ -29,6 +29,7 @@ export type InternalErrorSource =
   | "projections"
   | "replies"
   | "subscriptions"
+  | "tasks"
 
 /** Updates a metric. Exceptions from the metric registry or its attributes are ignored. */
 export const recordMetric = <A>(metric: Metric.Metric<A, unknown>, value: A): Effect.Effect<void> =>

@@ -38,7 +38,6 @@ import { ChangeTimer, monotonicTimeMillis, sleepUntil } from "../../base/runtime
 import { allReads } from "../../base/runtime/eager.ts"
 import { MAX_COUNTED_INTERVALS } from "../../base/runtime/silence.ts"
 import { NOW } from "../../store/tenant/idleChecks.ts"
-import { requestTask } from "../../store/tenant/tasks.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { runTransaction, transactReportingFailures } from "../../store/transaction/retryLoop.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
@@ -328,5 +327,5 @@ export const startMaintenance = (runtime: JobTypeRuntime): Effect.Effect<void> =
   const loop = Effect.repeat(step, { while: (isNeeded) => isNeeded || runtime.isUsed })
   const run = Effect.scoped(Effect.andThen(retainTypeRuntime(tenant, runtime.activeModel), loop))
   // A runtime without users may be disposed once the loop has ended, so an earlier request does not repeat the loop.
-  return requestTask(tenant, runtime, Effect.suspend(() => runtime.isUsed ? run : Effect.void))
+  return tenant.tasks.request(runtime, Effect.suspend(() => runtime.isUsed ? run : Effect.void))
 }

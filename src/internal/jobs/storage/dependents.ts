@@ -24,7 +24,6 @@ import { hash } from "node:crypto"
 import type * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
-import { requestTaskUnsafe } from "../../store/tenant/tasks.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { ParentNotFound } from "../definition/errors.ts"
 import type { DependentsId } from "../definition/layout.ts"
@@ -405,7 +404,7 @@ export const startResolver = (tenant: TenantRuntime, type: Tuple.Element, contex
   const options = loopOptions(type, "resolving dependents")
   const pass = runBatches(tenant, options, { after: undefined, skip: 0 }, resolveNextBatch(type))
   // The caller can be a commit hook, in which no transaction may start.
-  requestTaskUnsafe(tenant, `resolver ${elementToMapKey(type)}`, Effect.andThen(Effect.yieldNow, pass), context)
+  tenant.tasks.requestUnsafe(`resolver ${elementToMapKey(type)}`, Effect.andThen(Effect.yieldNow, pass), context)
 }
 
 /** The resolver continues with the first outcome record after the key `after`, and skips `skip` of its dependents. */

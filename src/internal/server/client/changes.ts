@@ -38,7 +38,7 @@ const stateSource = ({ definition, keys, tenant }: ClientTarget): Feed.Source<un
     if (bytes === undefined) return Effect.succeed(MISSING)
     const snapshot = Effect.flatMap(decodeHeader(bytes), (header) => {
       if (header.version === previous?.version) return Effect.succeed(previous)
-      tx.onCommit.push(() => recordMetricSync(metricsOf(definition).loads, 1, tenant.keyWatcher.context))
+      tx.onCommit.push(() => recordMetricSync(metricsOf(definition).loads, 1, tenant.context))
       const read = readState(definition, keys, header, "feed")
       return Effect.map(read, ({ state }) => ({ version: header.version, value: state }))
     })
@@ -49,7 +49,7 @@ const stateSource = ({ definition, keys, tenant }: ClientTarget): Feed.Source<un
 /** Counts a subscription until the scope closes. */
 const countSubscription = ({ definition, tenant }: ClientTarget) => {
   const count = (change: number) =>
-    Effect.sync(() => metricsOf(definition).subscriptions.modifyUnsafe(change, tenant.keyWatcher.context))
+    Effect.sync(() => metricsOf(definition).subscriptions.modifyUnsafe(change, tenant.context))
   return Effect.acquireRelease(count(1), () => count(-1))
 }
 

@@ -38,7 +38,7 @@ const classifierOf = memoize((tenant: TenantRuntime) =>
   new Coalescer<ServerInstance>({
     component: "replies",
     name: "finding the servers for which callers wait",
-    context: tenant.keyWatcher.context,
+    context: tenant.context,
     scope: tenant.scope,
     batchSize: SERVERS_PER_READ,
     isDelayed: true,

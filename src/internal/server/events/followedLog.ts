@@ -189,7 +189,7 @@ class FollowedLog {
   #countFollowers(change: number): void {
     this.#followers += change
     const { followers } = getEventMetrics(this.#log.shared.name)
-    tryOr(() => followers.modifyUnsafe(change, this.#tenant.keyWatcher.context), undefined)
+    tryOr(() => followers.modifyUnsafe(change, this.#tenant.context), undefined)
   }
 
   /** Whether a cached page is recent enough to miss no earlier commit and to contain no erased event. */
@@ -235,7 +235,7 @@ class FollowedLog {
       if (page.period?.incarnation !== undefined) keyWatcher.observe(this.#proxied!.header)
       return page
     })
-    Fiber.runIn(runForkClean(this.#tenant.keyWatcher.context)(run), this.#scope).addObserver((exit) => {
+    Fiber.runIn(runForkClean(this.#tenant.context)(run), this.#scope).addObserver((exit) => {
       if (this.#followers > 0) this.#cache(positionKey(after), read)
       Deferred.doneUnsafe(read.result, exit)
     })

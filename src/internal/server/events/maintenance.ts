@@ -19,7 +19,6 @@ import { withTenantScope } from "../../store/tenant/lifetime.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { acquireShared } from "../../store/tenant/sharedResources.ts"
 import { makeBatchRunner, type RunBatch, startSweeper } from "../../store/tenant/sweeper.ts"
-import { requestTaskUnsafe } from "../../store/tenant/tasks.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { runTransaction } from "../../store/transaction/retryLoop.ts"
 import type { WatchLoop } from "../../store/transaction/watchLoop.ts"
@@ -104,9 +103,8 @@ export const cleanKilledEvents = (tenant: TenantRuntime, name: string): Effect.E
 
 /** Runs `cleanKilledEvents` in the background. */
 export const requestEventCleanup = (tenant: TenantRuntime, name: string): void =>
-  requestTaskUnsafe(
-    tenant,
+  tenant.tasks.requestUnsafe(
     `event cleanup ${name}`,
     retryUntilSuccess(cleanerOptions(name), cleanKilledEvents(tenant, name)),
-    tenant.keyWatcher.context
+    tenant.context
   )

@@ -135,7 +135,7 @@ export class Membership implements HeartbeatUser {
   join(name: string, host: OwnHost): Effect.Effect<void> {
     return Effect.gen({ self: this }, function*() {
       this.#hosts.set(name, host)
-      const { context } = this.#tenant.heartbeat
+      const { context } = this.#tenant
       this.#heartbeat.attach(this, context)
       // If this transaction fails, the loop retries it.
       yield* this.refresh

@@ -30,7 +30,6 @@ import * as Value from "../../store/table/value.ts"
 import { CurrentLocalHosts } from "../../store/tenant/localHosts.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { runSweeper } from "../../store/tenant/sweeper.ts"
-import { requestTask } from "../../store/tenant/tasks.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { runTransaction, transact } from "../../store/transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../store/transaction/service.ts"
@@ -55,7 +54,7 @@ const ALARMS_PER_PAGE = 10
  * Starts the tenant layer's reconciler unless it is already running. Passes are skipped while the layer has no hosts.
  */
 export const startReconciler = (tenant: TenantRuntime): Effect.Effect<void> =>
-  requestTask(tenant, "reconciler", reconcileLoop(tenant))
+  tenant.tasks.request("reconciler", reconcileLoop(tenant))
 
 /** The state of the alarm scans, by definition name. */
 interface AlarmScans {

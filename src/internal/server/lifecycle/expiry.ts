@@ -18,7 +18,6 @@ import { getIndexKeys } from "../../queue/readyIndex.ts"
 import { ServerSpace } from "../../queue/spaces.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { runSweeper } from "../../store/tenant/sweeper.ts"
-import { requestTask } from "../../store/tenant/tasks.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { ensureAlarmDueBy, openAgenda } from "../agenda/access.ts"
 import { nextMarkerExpiry, sweepExpired } from "../client/markerExpiry.ts"
@@ -67,7 +66,7 @@ export const startExpiry = (tenant: TenantRuntime, definition: DefinitionInfo): 
     wakeKey: Alarms.in(tenant.prefix, [name]).prefix,
     pass: (batch) => batch((tx, limit) => processDueAlarms(tx, name, limit))
   })
-  return requestTask(tenant, `expiry ${name}`, Effect.all([alarms, scan], { concurrency: "unbounded" }))
+  return tenant.tasks.request(`expiry ${name}`, Effect.all([alarms, scan], { concurrency: "unbounded" }))
 }
 
 /** Checks up to `limit` servers from `cursor`, and returns the next cursor unless it has reached the last server. */

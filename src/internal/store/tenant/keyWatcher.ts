@@ -28,7 +28,6 @@ import { allReads } from "../../base/runtime/eager.ts"
 import { arePollsPaused, setTimeoutAfterWrite } from "../../base/runtime/polling.ts"
 import { EXACT_RESOLUTION, setSharedTimeout } from "../../base/runtime/sharedTimers.ts"
 import { recordMetricSync } from "../../base/telemetry/metrics.ts"
-import { captureContext } from "../../base/telemetry/userContext.ts"
 import type { Attempt, Keyspace } from "../transaction/attempt.ts"
 import { transact } from "../transaction/retryLoop.ts"
 import { withAttempt } from "../transaction/service.ts"
@@ -97,11 +96,10 @@ const toText = (value: Uint8Array | undefined): string | undefined => value && B
 const callListeners = ({ listeners }: Entry): void => Array.from(listeners).forEach((listener) => listener())
 
 export class KeyWatcher {
-  /** The context of the tenant layer, for work that subscribers share. */
-  readonly context: Context.Context<never>
   /** Set when the tenant layer has closed. All listeners are then called for the last time. */
   closedError: BackendError | undefined
   readonly #target: TransactionTarget
+  readonly #context: Context.Context<never>
   readonly #scope: Scope.Scope
   readonly #entries = new Map<string, Entry>()
   /** The entries to arm. Those that have fired go first, so that polling many keys does not delay a change. */
@@ -112,14 +110,17 @@ export class KeyWatcher {
   private constructor(target: TransactionTarget, scope: Scope.Scope, context: Context.Context<never>) {
     this.#target = target
     this.#scope = scope
-    this.context = context
+    this.#context = context
     this.#toArm = this.makeCoalescer("watching the keys of subscriptions", BATCH_SIZE, (batch) => this.#arm(batch))
   }
 
-  static make(target: TransactionTarget): Effect.Effect<KeyWatcher, never, Scope.Scope> {
+  static make(
+    target: TransactionTarget,
+    context: Context.Context<never>
+  ): Effect.Effect<KeyWatcher, never, Scope.Scope> {
     return Effect.gen(function*() {
       const scope = yield* Scope.Scope
-      const watcher = new KeyWatcher(target, scope, captureContext(yield* Effect.context<never>()))
+      const watcher = new KeyWatcher(target, scope, context)
       const stopListening = target.backend.timeline.listen(() => watcher.#entries.forEach((e) => watcher.#fire(e)))
       yield* Effect.addFinalizer(() =>
         Effect.sync(() => {
@@ -136,7 +137,7 @@ export class KeyWatcher {
    * a later task, so a driver that fires a watch is not called back in the middle of its work.
    */
   makeCoalescer<A>(name: string, batchSize: number, run: CoalescerOptions<A>["run"]): Coalescer<A> {
-    const owner = { component: "subscriptions", context: this.context, scope: this.#scope } as const
+    const owner = { component: "subscriptions", context: this.#context, scope: this.#scope } as const
     return new Coalescer({ ...owner, name, batchSize, isDelayed: true, run })
   }
 
@@ -209,7 +210,7 @@ export class KeyWatcher {
   #pollLater(group: PollGroup, entry: Entry): void {
     group.entries.add(entry)
     if (group.cancelTimer !== undefined) return
-    const { context } = this
+    const context = this.#context
     const clock = Context.get(context, Clock.Clock)
     const poll = () => {
       recordMetricSync(fallbacks, 1, context)

@@ -5,6 +5,7 @@
  */
 import * as Effect from "effect/Effect"
 import * as Scope from "effect/Scope"
+import { optionalReference } from "../../base/runtime/optionalReference.ts"
 import type { TenantRuntime } from "./service.ts"
 
 /** Creates a scope that closes when either the current scope or the tenant layer closes. */
@@ -21,6 +22,27 @@ export const withTenantScope = <A, E, R>(
   effect: Effect.Effect<A, E, R>
 ): Effect.Effect<A, E, R | Scope.Scope> =>
   Effect.flatMap(forkTenantScope(tenant), (scope) => Scope.provide(effect, scope))
+
+/** Starts a background component once per `key`, in the scope and with the services of the tenant layer. */
+export type TenantStarter = (
+  key: object,
+  start: (tenant: TenantRuntime) => Effect.Effect<void, never, Scope.Scope>
+) => void
+
+/** The starter of the current transaction's tenant layer, for a transaction effect that needs background work. */
+export const CurrentTenantStarter = optionalReference<TenantStarter>("tenant/Starter")
+
+export const makeTenantStarter = (getTenant: () => TenantRuntime): TenantStarter => {
+  const started = new WeakSet<object>()
+  return (key, start) => {
+    if (started.has(key)) return
+    started.add(key)
+    const tenant = getTenant()
+    // The caller is in the middle of a transaction, so the component must not begin synchronously.
+    const task = Effect.andThen(Effect.yieldNow, Scope.provide(start(tenant), tenant.scope))
+    tenant.tasks.requestUnsafe(key, task, tenant.context)
+  }
+}
 
 /**
  * Returns whether the tenant layer has stopped or its store is permanently closed. A `Closed` error of an operation is

@@ -5,12 +5,12 @@
  *
  * 1. A log is trimmed after every `APPENDS_PER_TRIM` appends of this layer, in a transaction for which no sender waits.
  *    It is also trimmed when the layer closes, because a short-lived process may never reach that number.
- * 2. At most one trim of a log runs at a time. A failed trim is left to the next one.
+ * 2. A coalescer runs the trims, so at most one trim of a log runs at a time. A failed trim is left to the next one.
  */
 import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
-import * as Fiber from "effect/Fiber"
-import { runForkClean } from "../../base/runtime/asyncContext.ts"
+import type * as Scope from "effect/Scope"
+import { Coalescer } from "../../base/runtime/coalescer.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
 import { logDebug } from "../../base/telemetry/logging.ts"
 import type { Attempt } from "../transaction/attempt.ts"
@@ -23,9 +23,9 @@ const APPENDS_PER_TRIM = 1_000
 type Trim = (tx: Attempt, prefix: Uint8Array) => Effect.Effect<void>
 
 interface Log {
-  readonly trim: Effect.Effect<void>
+  readonly prefix: Uint8Array
+  readonly trim: Trim
   appends: number
-  fiber: Fiber.Fiber<void> | undefined
 }
 
 /** The log trimmer of the current transaction's tenant layer. */
@@ -33,40 +33,44 @@ export const CurrentLogTrimmer = optionalReference<LogTrimmer>("tenant/LogTrimme
 
 export class LogTrimmer {
   readonly #target: TransactionTarget
-  readonly #context: Context.Context<never>
+  readonly #due: Coalescer<Log>
   /** The logs by prefix, which is compared by identity. */
   readonly #logs = new Map<Uint8Array, Log>()
 
-  constructor(target: TransactionTarget, context: Context.Context<never>) {
+  /** `scope` must close after `close`. It ends the trims for which `close` has stopped waiting. */
+  constructor(target: TransactionTarget, context: Context.Context<never>, scope: Scope.Scope) {
     // A trim is idempotent and needs no commit marker.
     this.#target = { ...target, commitMarkers: undefined }
-    this.#context = context
+    this.#due = new Coalescer({
+      component: "hosts",
+      name: "trimming logs",
+      context,
+      scope,
+      batchSize: Infinity,
+      // The sender is about to commit, so a trim must not begin synchronously.
+      isDelayed: true,
+      run: (logs) => Effect.forEach(logs, (log) => this.#trim(log), { concurrency: "unbounded", discard: true })
+    })
   }
 
   /** Counts an append to the log at `prefix`, whether or not its transaction commits. */
   recordAppend(prefix: Uint8Array, trim: Trim): void {
-    let log = this.#logs.get(prefix)
-    if (log === undefined) {
-      const run = Effect.catchCause(
-        runTransaction(this.#target, (tx) => trim(tx, prefix)),
-        (cause) => logDebug("failed to trim a log", cause)
-      )
-      log = { trim: run, appends: 0, fiber: undefined }
-      this.#logs.set(prefix, log)
-    }
+    const log = this.#logs.get(prefix) ?? { prefix, trim, appends: 0 }
+    this.#logs.set(prefix, log)
     log.appends++
-    if (log.appends < APPENDS_PER_TRIM) return
-    const isTrimming = log.fiber !== undefined && log.fiber.pollUnsafe() === undefined
-    if (isTrimming) return
-    log.appends = 0
-    // The caller is about to commit, so the trim must not begin synchronously.
-    log.fiber = runForkClean(this.#context)(Effect.andThen(Effect.yieldNow, log.trim))
+    if (log.appends % APPENDS_PER_TRIM === 0) this.#due.add(log)
   }
 
-  close(): Effect.Effect<unknown> {
+  close(): Effect.Effect<void> {
     if (this.#logs.size === 0) return Effect.void
-    const finish = ({ fiber, trim }: Log) => fiber === undefined ? trim : Effect.andThen(Fiber.interrupt(fiber), trim)
-    const trims = Effect.forEach(this.#logs.values(), finish, { concurrency: "unbounded", discard: true })
-    return awaitStoreDuringShutdown(this.#target.backend, trims)
+    for (const log of this.#logs.values()) this.#due.add(log)
+    return awaitStoreDuringShutdown(this.#target.backend, this.#due.idle)
+  }
+
+  #trim({ prefix, trim }: Log): Effect.Effect<void> {
+    return Effect.catchCause(
+      runTransaction(this.#target, (tx) => trim(tx, prefix)),
+      (cause) => logDebug("failed to trim a log", cause)
+    )
   }
 }

@@ -57,12 +57,11 @@ const latestOf = memoizeAcrossCopies("latestOverloads", (_tenant: TenantRuntime)
 /** Records a call that was rejected, or another request that was not served in time. `caller` is the context of its fiber. */
 export const recordOverload = (tenant: TenantRuntime, name: Subject, caller: Context.Context<never>): void => {
   const latest = latestOf(tenant)
-  const tenantContext = tenant.heartbeat.context
   const isReported = latest.has(name)
-  latest.set(name, monotonicMillis(Context.get(tenantContext, Clock.Clock)))
+  latest.set(name, monotonicMillis(Context.get(tenant.context, Clock.Clock)))
   episodeOf(tenant.backend)[name === null ? "requests" : "calls"]++
   if (isReported) return
-  const context = Context.merge(Context.makeUnsafe<never>(telemetrySettings(caller)), tenantContext)
+  const context = Context.merge(Context.makeUnsafe<never>(telemetrySettings(caller)), tenant.context)
   Fiber.runIn(runForkClean(context)(report(tenant, name)), tenant.scope)
 }
 

@@ -134,12 +134,11 @@ export const CurrentProcessHeartbeat = optionalReference<ProcessHeartbeat>("tena
 export class ProcessHeartbeat {
   /** The key of the record. */
   readonly key: Uint8Array
-  /** The context in which the tenant layer was built. */
-  readonly context: Context.Context<never>
   readonly shared: Heartbeat.BackendHeartbeat
   /** Whether the layer may have roles in the store. */
   hasRoles = false
   readonly #target: Keyspace & { readonly commitMarkers: undefined }
+  readonly #context: Context.Context<never>
   readonly #instance: Uint8Array
   readonly #startedMillis: number
   #isClosed = false
@@ -153,7 +152,7 @@ export class ProcessHeartbeat {
   #sweepFiber: Fiber.Fiber<void> | undefined
 
   constructor(target: Keyspace, instance: Uint8Array, context: Context.Context<never>) {
-    this.context = context
+    this.#context = context
     this.shared = Heartbeat.BackendHeartbeat.of(target.backend, context)
     // The sweep and the deregistration are idempotent, so they need no commit marker. A marker would also leave a key
     // under the prefix that the deregistration deletes.
@@ -199,7 +198,7 @@ export class ProcessHeartbeat {
     this.#sweptMillis = timeMillis
     const sweep = runTransaction(this.#target, (tx) => Effect.andThen(this.#sweep(tx), sweepRoles(tx)))
     // A failure is only logged, because a later renewal starts a new sweep.
-    this.#sweepFiber = runForkClean(this.context)(
+    this.#sweepFiber = runForkClean(this.#context)(
       Effect.catchCause(sweep, (cause) => logDebug("failed to delete the keys of expired processes", cause))
     )
   }
@@ -215,7 +214,7 @@ export class ProcessHeartbeat {
   /** A commit can write its marker after the layer has closed, so the last release deletes the layer's keys again. */
   onMarkerReleased(): void {
     this.#markersInUse--
-    if (this.#markersInUse === 0 && this.#isClosed) runForkClean(this.context)(this.close())
+    if (this.#markersInUse === 0 && this.#isClosed) runForkClean(this.#context)(this.close())
   }
 
   #sweep(tx: Attempt): Effect.Effect<void> {

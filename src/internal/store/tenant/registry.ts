@@ -28,7 +28,6 @@ import { registryPrefix } from "./layout.ts"
 import { sweepRoles } from "./processHeartbeat.ts"
 import { Roles } from "./processTables.ts"
 import type { TenantRuntime } from "./service.ts"
-import { requestTaskUnsafe } from "./tasks.ts"
 
 /** Lets the components of a layer that closes end their roles without a renewal. */
 const ROLE_END_DELAY_MILLIS = 1_000
@@ -110,9 +109,9 @@ class Registration implements HeartbeatUser {
   }
 
   #start(): Effect.Effect<unknown> {
-    const { backend, heartbeat, recovery, scope } = this.#tenant
+    const { backend, context, heartbeat, recovery, scope } = this.#tenant
     heartbeat.hasRoles = true
-    heartbeat.shared.attach(this, heartbeat.context)
+    heartbeat.shared.attach(this, context)
     pollingTenants(backend).count++
     const detach = Effect.suspend(() => {
       pollingTenants(backend).count--
@@ -137,7 +136,7 @@ class Registration implements HeartbeatUser {
         return logDebug("failed to renew the process record", error)
       }
     })
-    requestTaskUnsafe(this.#tenant, this, Effect.delay(renew, ROLE_END_DELAY_MILLIS), target.heartbeat.context)
+    target.tasks.requestUnsafe(this, Effect.delay(renew, ROLE_END_DELAY_MILLIS), target.context)
   }
 
   /**

@@ -4,6 +4,7 @@
  */
 import * as Context from "effect/Context"
 import type * as Scope from "effect/Scope"
+import type { KeyedTasks } from "../../base/runtime/coalescer.ts"
 import type { Recovery } from "../transaction/recovery.ts"
 import type { TransactionTarget } from "../transaction/transactionState.ts"
 import type { WaitingRequests } from "../transaction/waitingRequests.ts"
@@ -46,6 +47,10 @@ export interface TenantRuntime extends TransactionTarget {
   readonly writes: { count: number }
   /** The scope in which the tenant's background fibers run. It closes with the layer, or when `recovery` stops it. */
   readonly scope: Scope.Scope
+  /** The context in which the layer was built, for work that belongs to no single caller. */
+  readonly context: Context.Context<never>
+  /** Runs background tasks in `scope`. */
+  readonly tasks: KeyedTasks
 }
 
 /** The key of the `Tenant` service for use inside the library. */
