@@ -1,5 +1,6 @@
 /**
  * Tells the subscribers in a process that a key may have changed (`docs/decisions/0045-live-state.md`).
+ * `transaction/sharedWatch.ts` explains why the waits of a job type do not use it.
  *
  * Owner: the tenant layer. One coalescer arms all watches, until the layer closes.
  *

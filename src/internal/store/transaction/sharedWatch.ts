@@ -1,6 +1,10 @@
 /**
  * Shares one store watch among all fibers of a process that wait for the same key.
  *
+ * It serves the few signals of a job type, through a `WatchLoop`. `tenant/keyWatcher.ts` serves any number of stored keys, and
+ * cannot take its place. A subscriber does not say what it has read, so it is called only after the round trip that renews
+ * the watch, and every change costs a transaction. Its key must also have a value, and may get only a bucket or a poll.
+ *
  * Owner: the runtime of a job type, which has one `SharedWatch` per key and tenant layer. The polling fiber runs in the
  * runtime's scope and is active only while there are listeners.
  *
