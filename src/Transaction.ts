@@ -19,6 +19,7 @@ import * as Result from "effect/Result"
 import { Corrupt, InvalidArgument } from "./BackendError.ts"
 import { encode } from "./internal/base/encoding/counters.ts"
 import type { Attempt } from "./internal/store/transaction/attempt.ts"
+import { abortBody } from "./internal/store/transaction/failures.ts"
 import { CurrentAttempt, type Transaction } from "./internal/store/transaction/service.ts"
 import {
   checkReadOptions,
@@ -61,14 +62,8 @@ const withKey = <A>(
 ): Effect.Effect<A, never, Transaction> =>
   Effect.flatMap(CurrentAttempt, (tx) => {
     const packed = packKey(tx, operation, key)
-    return packed === undefined ? abortAttempt(tx) : use(tx, packed)
+    return packed === undefined ? abortBody(tx) : use(tx, packed)
   })
-
-/**
- * Stops a transaction attempt that has already failed, by dying with its failure. The retry loop reports `tx.failure`
- * even if the transaction body catches this defect.
- */
-const abortAttempt = (tx: Attempt): Effect.Effect<never> => Effect.die(tx.failure)
 
 const withKeyAndValue = (
   operation: string,
@@ -79,7 +74,7 @@ const withKeyAndValue = (
   withKey(operation, key, (tx, packed) => {
     const bytes = checkValue(tx, operation, value)
     if (bytes !== undefined) use(tx, packed, bytes)
-    return tx.failure === undefined ? Effect.void : abortAttempt(tx)
+    return tx.failure === undefined ? Effect.void : abortBody(tx)
   })
 
 /**
@@ -116,7 +111,7 @@ export const get = (
 ): Effect.Effect<Uint8Array | undefined, never, Transaction> =>
   withKey("Transaction.get", key, (tx, packed) => {
     const checked = checkReadOptions(tx, "Transaction.get", options)
-    if (checked === undefined) return abortAttempt(tx)
+    if (checked === undefined) return abortBody(tx)
     const read = tx.get(packed, checked.snapshot ? "snapshot" : "conflict")
     return Effect.map(read, (value) => value === undefined ? undefined : copy(value))
   })
@@ -166,7 +161,7 @@ export const getRange = (
   Effect.flatMap(CurrentAttempt, (tx) => {
     const bounds = packRange(tx, "Transaction.getRange", range)
     const checked = checkReadOptions(tx, "Transaction.getRange", options)
-    if (bounds === undefined || checked === undefined) return abortAttempt(tx)
+    if (bounds === undefined || checked === undefined) return abortBody(tx)
     return Effect.flatMap(tx.getRange(bounds.begin, bounds.end, checked), (rows) => decodeRows(tx, rows))
   })
 
@@ -181,7 +176,7 @@ const decodeRows = (
     if (Result.isFailure(key)) {
       const { message } = key.failure
       tx.fail(new Corrupt({ message: `Transaction.getRange: a stored key is not a valid tuple: ${message}` }))
-      return abortAttempt(tx)
+      return abortBody(tx)
     }
     decoded.push({ key: key.success, value: copy(row.value) })
   }
@@ -209,7 +204,7 @@ export const set = (key: Tuple.Tuple, value: Uint8Array): Effect.Effect<void, ne
 export const clear = (key: Tuple.Tuple): Effect.Effect<void, never, Transaction> =>
   withKey("Transaction.clear", key, (tx, packed) => {
     tx.clear(packed)
-    return tx.failure === undefined ? Effect.void : abortAttempt(tx)
+    return tx.failure === undefined ? Effect.void : abortBody(tx)
   })
 
 /**
@@ -240,9 +235,9 @@ export const clear = (key: Tuple.Tuple): Effect.Effect<void, never, Transaction>
 export const clearRange = (range: Range): Effect.Effect<void, never, Transaction> =>
   Effect.flatMap(CurrentAttempt, (tx) => {
     const bounds = packRange(tx, "Transaction.clearRange", range)
-    if (bounds === undefined) return abortAttempt(tx)
+    if (bounds === undefined) return abortBody(tx)
     tx.clearRange(bounds.begin, bounds.end)
-    return tx.failure === undefined ? Effect.void : abortAttempt(tx)
+    return tx.failure === undefined ? Effect.void : abortBody(tx)
   })
 
 /**
@@ -277,10 +272,10 @@ export const add = (key: Tuple.Tuple, amount: number | bigint): Effect.Effect<vo
   withKey("Transaction.add", key, (tx, packed) => {
     if (typeof amount !== "bigint" && !Number.isSafeInteger(amount)) {
       tx.fail(new InvalidArgument({ message: "Transaction.add: the amount must be a safe integer or a bigint" }))
-      return abortAttempt(tx)
+      return abortBody(tx)
     }
     tx.add(packed, encode(amount))
-    return tx.failure === undefined ? Effect.void : abortAttempt(tx)
+    return tx.failure === undefined ? Effect.void : abortBody(tx)
   })
 
 /**
@@ -319,11 +314,11 @@ export const setVersionstampedKey = (
 ): Effect.Effect<void, never, Transaction> =>
   Effect.flatMap(CurrentAttempt, (tx) => {
     const bytes = checkValue(tx, "Transaction.setVersionstampedKey", value)
-    if (bytes === undefined) return abortAttempt(tx)
+    if (bytes === undefined) return abortBody(tx)
     const packed = packVersionstamped(tx, "Transaction.setVersionstampedKey", key, tx.keyspace.userPrefix)
-    if (packed === undefined) return abortAttempt(tx)
+    if (packed === undefined) return abortBody(tx)
     tx.setVersionstampedKey(packed.bytes, packed.position, bytes)
-    return tx.failure === undefined ? Effect.void : abortAttempt(tx)
+    return tx.failure === undefined ? Effect.void : abortBody(tx)
   })
 
 /**
@@ -342,9 +337,9 @@ export const setVersionstampedValue = (
 ): Effect.Effect<void, never, Transaction> =>
   withKey("Transaction.setVersionstampedValue", key, (tx, packed) => {
     const stamped = packVersionstamped(tx, "Transaction.setVersionstampedValue", value)
-    if (stamped === undefined) return abortAttempt(tx)
+    if (stamped === undefined) return abortBody(tx)
     tx.setVersionstampedValue(packed, stamped.bytes, stamped.position)
-    return tx.failure === undefined ? Effect.void : abortAttempt(tx)
+    return tx.failure === undefined ? Effect.void : abortBody(tx)
   })
 
 /**
@@ -376,7 +371,7 @@ export const setVersionstampedValue = (
 export const watch = (key: Tuple.Tuple): Effect.Effect<Watch, never, Transaction> =>
   withKey("Transaction.watch", key, (tx, packed) => {
     const keyWatch = watchKey(tx, packed)
-    return tx.failure === undefined ? Effect.succeed(keyWatch) : abortAttempt(tx)
+    return tx.failure === undefined ? Effect.succeed(keyWatch) : abortBody(tx)
   })
 
 /**
@@ -387,5 +382,5 @@ export const watch = (key: Tuple.Tuple): Effect.Effect<Watch, never, Transaction
  */
 export const currentTimeMillis: Effect.Effect<number, never, Transaction> = Effect.flatMap(
   CurrentAttempt,
-  (tx) => tx.isAborted() ? abortAttempt(tx) : Effect.succeed(tx.timeMillis)
+  (tx) => tx.isAborted() ? abortBody(tx) : Effect.succeed(tx.timeMillis)
 )

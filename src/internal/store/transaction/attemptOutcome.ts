@@ -60,7 +60,7 @@ export const recoverOrRun = <A, E>(
   { options, results }: CommitState<A>
 ): Effect.Effect<AttemptOutcome<A, E>> =>
   Effect.flatMap(
-    Effect.exit(restore(marker.readAppliedAttempt(tx, tx.attemptId))),
+    Effect.exit(restore(marker.readAppliedAttempt(tx))),
     (appliedAttempt): Effect.Effect<AttemptOutcome<A, E>> => {
       if (tx.failure !== undefined) return failedBeforeCommit(tx.failure)
       if (Exit.isFailure(appliedAttempt)) return Effect.failCause(appliedAttempt.cause)

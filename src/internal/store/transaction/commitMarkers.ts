@@ -84,7 +84,8 @@ export class CommitMarker {
    * Returns the number of the earlier attempt that was applied, or 0 if none was. The body may run again only if the
    * result is 0.
    */
-  readAppliedAttempt(tx: Attempt, attemptId: Uint8Array): Effect.Effect<number, never> {
+  readAppliedAttempt(tx: Attempt): Effect.Effect<number, never> {
+    const { attemptId } = tx
     return Effect.map(tx.get(this.key), (value) => {
       if (value === undefined && this.hasUnknownCommit) {
         const problem = "during the commit, this process's registration expired or the store lost it"

@@ -31,19 +31,9 @@ export const rejection = (reason: Reason): BackendError => {
   return error
 }
 
-/** The defect that unwinds a body whose attempt can no longer commit. It never escapes the retry loop. */
-class Aborted extends Error {
-  override readonly name = "TransactionAborted"
-  readonly error: BackendError
-  constructor(error: BackendError) {
-    super(error.message)
-    this.error = error
-  }
-}
-
-/** Unwinds the body of an attempt that has recorded a failure. */
+/** Unwinds the body of an attempt that has recorded a failure. The retry loop uses that failure, and not the defect. */
 export const abortBody = (tx: { readonly failure: BackendError | undefined }): Effect.Effect<never> =>
-  Effect.die(new Aborted(tx.failure!))
+  Effect.die(tx.failure)
 
 /** Converts the error of a commit for a transaction that only waited for it, and whose own result is therefore known. */
 export const toWaiterError = (error: BackendError): BackendError =>

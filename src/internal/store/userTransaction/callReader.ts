@@ -19,8 +19,9 @@ import type { PendingCommits } from "../../backend/postgres/pendingCommits.ts"
 import type { ReadWriteSet } from "../../backend/postgres/writeSet.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { Attempt, type Keyspace } from "../transaction/attempt.ts"
+import type { RangeRead } from "../transaction/reads.ts"
 import { overlappingWrites } from "./overlappingWrites.ts"
-import type { EncodedMutation, RangeRead, ReadDigest, ReadResults, UserCall } from "./userCall.ts"
+import type { EncodedMutation, ReadDigest, ReadResults, UserCall } from "./userCall.ts"
 
 type Reads = Pick<DriverTransaction, "readVersion" | "get" | "getRange">
 

@@ -12,6 +12,7 @@ import type { ReadWriteSet } from "../../backend/postgres/writeSet.ts"
 import { summarize } from "../../backend/postgres/writeSummary.ts"
 import { backendError } from "../../backend/shared/errors.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import type { RangeRead } from "../transaction/reads.ts"
 import { invalidArgument, misconfiguration, queryJson, type UserClient } from "./clientAdapter.ts"
 
 /** Describes the transaction that is open on the application's client. */
@@ -30,12 +31,6 @@ export interface UserTransactionInfo {
   readonly bytes: number
   /** The partition of the latest call that staged anything, in hexadecimal. */
   readonly previousPartition: string | null
-}
-
-/** A read with limit 0 only returns the digest of its range. */
-export interface RangeRead extends KeyRange {
-  readonly limit: number
-  readonly reverse: boolean
 }
 
 export type EncodedMutation = readonly [op: Mutation["op"], key: string, value: string | null, stamp: number]
@@ -107,6 +102,7 @@ export class UserCall {
     return this.#run("begin_call", [partitionToHex(partition)])
   }
 
+  /** A read with limit 0 only returns the digest of its range. */
   read(partition: Partition, reads: ReadonlyArray<RangeRead>): Effect.Effect<ReadResults, BackendError> {
     return this.#run("read_for_call", [
       ...this.#partitionArguments(partition),
