@@ -249,6 +249,48 @@ storeSuite((name, backend) => {
     )
 
     virtual(
+      "takers that end together share the commit of their outcomes",
+      Effect.gen(function*() {
+        let commits = 0
+        const counted = yield* interceptedTenant({ before: () => Effect.sync(() => void commits++) })
+        const { hold, queue } = yield* inTenant(counted)(open())
+        const held = yield* Effect.replicateEffect(Effect.andThen(queue.offer("mail"), hold), 20)
+        commits = 0
+        yield* Effect.forEach(held, ({ end }) => end(Exit.void), { concurrency: "unbounded" })
+        assert.isAtMost(commits, 2)
+        assert.strictEqual((yield* counts).finished, 20)
+      })
+    )
+
+    live(
+      "a handler that outlives its layer keeps its element, and completes it",
+      Effect.gen(function*() {
+        const scope = yield* Scope.fork(yield* Effect.scope)
+        const { hold, queue } = yield* Scope.provide(open(), scope)
+        const held = yield* Effect.andThen(queue.offer("mail"), hold)
+        yield* Scope.close(scope, Exit.void)
+        assert.strictEqual((yield* counts).running, 1)
+        yield* held.end(Exit.void)
+        assert.strictEqual((yield* counts).finished, 1)
+      })
+    )
+
+    virtual(
+      "a take stops waiting for the store after two minutes, or when its layer has closed",
+      Effect.gen(function*() {
+        const { context, latch } = yield* pausableTenant
+        const scope = yield* Scope.fork(yield* Effect.scope)
+        const { hold, queue } = yield* Scope.provide(inTenant(context)(open()), scope)
+        const [first, second] = yield* Effect.replicateEffect(Effect.andThen(queue.offer("mail"), hold), 2)
+        yield* latch.close
+        yield* Effect.timeout(first!.end(Exit.void), "140 seconds")
+        const close = Effect.delay(Scope.close(scope, Exit.void), "1 second")
+        yield* Effect.timeout(Effect.all([second!.end(Exit.void), close], { concurrency: 2 }), "20 seconds")
+        yield* latch.open
+      })
+    )
+
+    virtual(
       "an element whose process stops during the last attempt has failed",
       Effect.gen(function*() {
         const { context, latch } = yield* pausableTenant

@@ -1,5 +1,8 @@
 /**
- * Claims the jobs of a persisted queue for the fibers that wait in `take` (the takers), and renews their leases.
+ * Gives the jobs of a persisted queue to the fibers that wait in `take` (the takers), using the loop of a job worker.
+ *
+ * It is no worker itself, because it cannot interrupt a taker. A worker gives a job up when its lease is overdue or its layer
+ * closes. Here, that would deliver the element again while its taker is still running.
  *
  * Owner: the queue store, which retains a consumer while it has takers and for a short time afterwards.
  *
@@ -11,146 +14,122 @@
  * 4. A closing consumer waits for its claim and its settlements, but only for a limited time if the store does not respond.
  */
 import * as Cause from "effect/Cause"
+import * as Clock from "effect/Clock"
 import * as Deferred from "effect/Deferred"
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Latch from "effect/Latch"
 import { isDeadLetterCause, PersistedQueueError } from "effect/persistence/PersistedQueue"
-import * as Schedule from "effect/Schedule"
 import type * as Scope from "effect/Scope"
-import type { BackendError } from "../../../BackendError.ts"
 import type { Tenant } from "../../../Tenant.ts"
-import type { Transaction } from "../../../Transaction.ts"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { formatCause } from "../../base/diagnostics/formatError.ts"
-import { forkScopedClean } from "../../base/runtime/asyncContext.ts"
-import { backgroundLoop, cappedBackoff } from "../../base/runtime/backgroundLoop.ts"
-import { monotonicTimeMillis } from "../../base/runtime/clock.ts"
 import { WaitGroup } from "../../base/runtime/waitGroup.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
-import { awaitClaimable, claimJobs, type ClaimResult, transactClaim } from "../../jobs/claim/claim.ts"
-import type { InvalidData } from "../../jobs/definition/errors.ts"
-import { type JobTypeModel, MAX_TIME_MILLIS, withJobScope } from "../../jobs/definition/model.ts"
+import { type JobTypeModel, withJobScope } from "../../jobs/definition/model.ts"
 import { findRetryError, requestedDelayMillis } from "../../jobs/definition/retryErrors.ts"
-import { startMaintenance } from "../../jobs/maintenance/rescuer.ts"
 import { acquireTypeRuntime, type JobTypeRuntime } from "../../jobs/maintenance/typeRuntime.ts"
-import * as Operations from "../../jobs/operations/operations.ts"
-import { loadLeased } from "../../jobs/storage/indexes.ts"
-import { failAttempt } from "../../jobs/storage/stateMachine.ts"
-import { checkWorker, dueOfWorker } from "../../jobs/worker/idleCheck.ts"
-import { type LeasedJob, LeaseManager, makeLeasedJob } from "../../jobs/worker/leases.ts"
-import { addIdleCheck, NOW } from "../../store/tenant/idleChecks.ts"
+import { ClaimLoop, MAX_CLAIMS_PER_ITERATION } from "../../jobs/worker/claimLoop.ts"
+import { completeJobs, type HandlerOutcome } from "../../jobs/worker/completer.ts"
+import type { LeasedJob } from "../../jobs/worker/leases.ts"
 import { withTenantScope } from "../../store/tenant/lifetime.ts"
-import { isConflict, isStoreFailure } from "../../store/transaction/failures.ts"
 import { transact } from "../../store/transaction/retryLoop.ts"
 import { awaitStoreDuringShutdown, completeWrite } from "../../store/transaction/storeWaits.ts"
 
-/** Maximum number of jobs that one transaction claims. */
-const MAX_CLAIMS = 100
-
-/** The retries of a settlement during an outage. When they end, the job's lease expires. */
-const SETTLE_RETRY = Schedule.upTo(cappedBackoff("100 millis", "5 seconds"), { duration: "2 minutes" })
+/** Time for which a taker waits for its outcome to be recorded during an outage. The loop keeps trying afterwards. */
+const SETTLE_TIMEOUT_MILLIS = 120_000
 
 type RetryDelay = (attempts: number) => Effect.Effect<Duration.Duration>
 
-/** A transaction effect that ends a job attempt. */
-type Settlement = Effect.Effect<unknown, Operations.LeaseError | InvalidData, Transaction>
-
-interface Taken {
-  readonly leased: LeasedJob
-  readonly addedAt: number
-}
-
 interface Taker {
-  readonly result: Deferred.Deferred<Taken, PersistedQueueError>
+  readonly result: Deferred.Deferred<LeasedJob, PersistedQueueError>
   /** Set before `result` completes, so that an interrupted taker knows whether it has a job. */
   leased: LeasedJob | undefined
 }
 
-/** Fails an attempt. Without a delay, the job is dead. */
-const fail = (model: JobTypeModel, { job, token }: LeasedJob, error: string, delay?: Duration.Duration): Settlement =>
-  withJobScope(model, (jobScope) => {
-    const { timeMillis } = jobScope.tx
-    const retryAt = delay && Math.min(MAX_TIME_MILLIS, Math.ceil(timeMillis + Math.max(0, Duration.toMillis(delay))))
-    return Effect.flatMap(
-      loadLeased(jobScope, job.id, token),
-      (row) => failAttempt(jobScope, job.id, row, { error, retryAt })
-    )
-  })
+const RELEASE: HandlerOutcome = { _tag: "Release" }
 
-/** Returns the settlement for the exit of a taker's scope. */
-const settlementFor = (
+/** Fails an attempt. Without a delay, the job is dead. */
+const fail = (message: string, delayMillis?: number): HandlerOutcome => ({ _tag: "FailDecided", message, delayMillis })
+
+/** Returns the outcome for the exit of a taker's scope. */
+const outcomeOf = (
   model: JobTypeModel,
-  leased: LeasedJob,
+  { job }: LeasedJob,
   exit: Exit.Exit<unknown, unknown>,
   retryDelay: RetryDelay
-): Effect.Effect<Settlement> => {
-  if (Exit.isSuccess(exit)) return Effect.succeed(Operations.finish(model, leased.job))
+): Effect.Effect<HandlerOutcome> => {
+  if (Exit.isSuccess(exit)) return Effect.succeed({ _tag: "Finish", data: undefined })
   if (isDeadLetterCause(exit.cause)) {
-    return Effect.succeed(fail(model, leased, "the element cannot be decoded with the schema of its queue"))
+    return Effect.succeed(fail("the element cannot be decoded with the schema of its queue"))
   }
-  if (Cause.hasInterruptsOnly(exit.cause)) return Effect.succeed(Operations.release(model, leased.job))
+  if (Cause.hasInterruptsOnly(exit.cause)) return Effect.succeed(RELEASE)
   const error = formatCause(exit.cause)
   const request = findRetryError(exit.cause)
-  if (leased.job.attempt >= model.maxAttempts || request?._tag === "PermanentFailure") {
-    return Effect.succeed(fail(model, leased, error))
-  }
+  if (job.attempt >= model.maxAttempts || request?._tag === "PermanentFailure") return Effect.succeed(fail(error))
   const requested = request && requestedDelayMillis(request)
-  if (requested !== undefined) return Effect.succeed(fail(model, leased, error, Duration.millis(requested)))
-  return Effect.matchCause(Effect.suspend(() => retryDelay(leased.job.attempt)), {
-    onSuccess: (delay) => fail(model, leased, error, delay),
-    onFailure: (cause) => fail(model, leased, `the retry schedule failed: ${formatCause(cause)}\n${error}`)
+  if (requested !== undefined) return Effect.succeed(fail(error, requested))
+  return Effect.matchCause(Effect.suspend(() => retryDelay(job.attempt)), {
+    onSuccess: (delay) => fail(error, Duration.toMillis(delay)),
+    onFailure: (cause) => fail(`the retry schedule failed: ${formatCause(cause)}\n${error}`)
   })
 }
 
 export class QueueConsumer {
   readonly #runtime: JobTypeRuntime
   readonly #model: JobTypeModel
-  readonly #leases: LeaseManager
+  readonly #loop: ClaimLoop
   readonly #takers = new Set<Taker>()
-  readonly #hasTakers = Latch.makeUnsafe(false)
-  /** The claims and settlements in progress, for which a closing consumer waits. */
-  readonly #writes = new WaitGroup()
-  /** The latest claim, if it found no further jobs. */
-  #lastScan: Pick<ClaimResult, "nextDueAt" | "observed" | "watch"> | undefined
+  /** The settlements in progress, for which a closing consumer waits. */
+  readonly #settlements = new WaitGroup()
+  /** Opens when a closing consumer has stopped waiting, after which the loop writes nothing. */
+  readonly #stopped = Latch.makeUnsafe(false)
   #isClosed = false
 
-  private constructor(runtime: JobTypeRuntime, model: JobTypeModel) {
+  private constructor(runtime: JobTypeRuntime, model: JobTypeModel, clock: Clock.Clock) {
     this.#runtime = runtime
     this.#model = model
-    this.#leases = new LeaseManager(runtime, model, {
-      onLost: (leased) => this.#leases.delete(leased),
-      onHeartbeat: () => {}
+    this.#loop = new ClaimLoop({
+      runtime,
+      model,
+      clock,
+      wantsJobs: () => this.#takers.size > 0,
+      makeRequest: () => {
+        const limit = Math.min(MAX_CLAIMS_PER_ITERATION, this.#takers.size)
+        return limit === 0 ? "full" : { limit, maxScheduledTime: undefined }
+      },
+      onClaimed: (jobs) => jobs.forEach((leased) => this.#deliver(leased)),
+      onLost: (leased) => this.#loop.remove(leased)
     })
   }
 
   /** Starts a consumer that runs until the scope or the tenant layer closes. */
   static start(model: JobTypeModel): Effect.Effect<QueueConsumer, never, Tenant | Scope.Scope> {
-    return Effect.flatMap(acquireTypeRuntime(model), (runtime) => {
-      const consumer = new QueueConsumer(runtime, model)
+    return Effect.flatMap(Effect.zip(acquireTypeRuntime(model), Clock.Clock), ([runtime, clock]) => {
+      const consumer = new QueueConsumer(runtime, model, clock)
       return Effect.as(withTenantScope(runtime.tenant, Effect.gen(() => consumer.#start())), consumer)
     })
   }
 
   /** Waits for a job, and settles it when the scope closes. */
-  take(retryDelay: RetryDelay): Effect.Effect<Taken, PersistedQueueError, Scope.Scope> {
+  take(retryDelay: RetryDelay): Effect.Effect<LeasedJob, PersistedQueueError, Scope.Scope> {
     return Effect.uninterruptibleMask((restore) => {
       if (this.#isClosed) return Effect.fail(this.#closedError)
       const settle = (leased: LeasedJob, exit: Exit.Exit<unknown, unknown>) =>
         completeWrite(
           this.#runtime.tenant.backend,
-          this.#settle(leased, settlementFor(this.#model, leased, exit, retryDelay)),
+          this.#settle(leased, outcomeOf(this.#model, leased, exit, retryDelay)),
           restore
         )
       const taker: Taker = { result: Deferred.makeUnsafe(), leased: undefined }
       this.#takers.add(taker)
-      this.#hasTakers.openUnsafe()
+      if (this.#takers.size === 1 && !this.#loop.isDrained) this.#loop.wake()
       const wait = Effect.onInterrupt(restore(Deferred.await(taker.result)), () => {
-        this.#removeTaker(taker)
+        this.#takers.delete(taker)
         return taker.leased === undefined ? Effect.void : settle(taker.leased, Exit.interrupt())
       })
-      return Effect.tap(wait, ({ leased }) => Effect.addFinalizer((exit) => settle(leased, exit)))
+      return Effect.tap(wait, (leased) => Effect.addFinalizer((exit) => settle(leased, exit)))
     })
   }
 
@@ -158,30 +137,17 @@ export class QueueConsumer {
 
   *#start(): Effect.fn.Return<void, never, Scope.Scope> {
     const runtime = this.#runtime
-    const check = checkWorker(runtime, () => ({ leased: this.#leases.jobs, lastScan: this.#lastScan }))
-    const claim = this.#writes.track(Effect.gen(() => this.#claim()))
-    // The wait for further jobs is not tracked, so it does not delay a shutdown.
-    const claimThenWait = Effect.flatMap(claim, (awaitNextJob) => awaitNextJob)
-    const step = Effect.andThen(this.#hasTakers.await, claimThenWait)
     runtime.setDefaultModel(this.#model)
-    yield* runtime.registerWorker(this.#model)
-    yield* startMaintenance(runtime)
-    const idleCheck = Effect.suspend(() => this.#takers.size + this.#leases.size === 0 ? Effect.succeed([]) : check)
-    const dueMillis = () => {
-      if (this.#takers.size === 0) return Infinity
-      return this.#lastScan?.nextDueAt ?? NOW
-    }
-    yield* addIdleCheck(runtime.tenant, idleCheck, dueOfWorker(runtime, idleCheck, dueMillis))
-    yield* forkScopedClean(this.#leases.heartbeatLoop)
-    yield* forkScopedClean(backgroundLoop(this.#leases.retryOptions("claiming jobs"), step))
+    yield* this.#loop.start()
     // Finalizers run in reverse order, so the loops are still running during this one.
     yield* Effect.addFinalizer(() => {
       this.#isClosed = true
       for (const taker of this.#takers) {
-        this.#removeTaker(taker)
+        this.#takers.delete(taker)
         Deferred.doneUnsafe(taker.result, Exit.fail(this.#closedError))
       }
-      return awaitStoreDuringShutdown(runtime.tenant.backend, this.#writes.idle)
+      const idle = Effect.andThen(this.#loop.awaitIteration, this.#settlements.idle)
+      return Effect.andThen(awaitStoreDuringShutdown(runtime.tenant.backend, idle), this.#stopped.open)
     })
   }
 
@@ -191,58 +157,54 @@ export class QueueConsumer {
     return new PersistedQueueError({ message: `${formatElement(this.#model.type)}: take failed: ${problem}`, cause })
   }
 
-  #removeTaker(taker: Taker): void {
-    this.#takers.delete(taker)
-    if (this.#takers.size === 0) this.#hasTakers.closeUnsafe()
-  }
-
-  /** Claims jobs and gives them to the takers. Returns the effect to wait for before the next claim. */
-  *#claim(): Effect.fn.Return<Effect.Effect<void>, BackendError> {
-    const runtime = this.#runtime
-    const model = this.#model
-    const request = { limit: Math.min(MAX_CLAIMS, this.#takers.size), maxScheduledTime: undefined }
-    if (request.limit === 0) return Effect.void
-    this.#lastScan = undefined
-    const startMillis = yield* monotonicTimeMillis
-    const result = yield* transactClaim(runtime, (tx, attempt) => claimJobs(runtime, model, tx, request, attempt))
-    this.#leases.setTimeout(result.leaseTimeoutMillis, yield* monotonicTimeMillis)
-    const settlements: Array<Effect.Effect<void>> = []
-    for (const claimed of result.jobs) {
-      const { job, row } = claimed
-      const leased = makeLeasedJob(claimed, startMillis, startMillis)
-      const [taker] = this.#takers
-      this.#leases.add(leased)
-      if (taker === undefined) {
-        settlements.push(this.#settle(leased, Effect.succeed(Operations.release(model, job))))
-      } else if (job.attempt > model.maxAttempts) {
-        const error = `the element has already used the ${model.maxAttempts} attempts of its queue`
-        settlements.push(this.#settle(leased, Effect.succeed(fail(model, leased, error))))
-      } else {
-        this.#removeTaker(taker)
-        taker.leased = leased
-        Deferred.doneUnsafe(taker.result, Exit.succeed({ leased, addedAt: row.addedAt }))
-      }
+  /** Gives a claimed job to the taker that has waited longest. */
+  #deliver(leased: LeasedJob): void {
+    const { maxAttempts } = this.#model
+    const [taker] = this.#takers
+    this.#loop.leases.add(leased)
+    if (taker === undefined) return this.#settleUntaken(leased, RELEASE)
+    if (leased.job.attempt > maxAttempts) {
+      return this.#settleUntaken(leased, fail(`the element has already used the ${maxAttempts} attempts of its queue`))
     }
-    yield* Effect.all(settlements, { concurrency: "unbounded", discard: true })
-    if (result.hasMore) return Effect.void
-    this.#lastScan = { nextDueAt: result.nextDueAt, observed: result.observed, watch: result.watch }
-    return awaitClaimable(result)
+    this.#takers.delete(taker)
+    taker.leased = leased
+    Deferred.doneUnsafe(taker.result, Exit.succeed(leased))
   }
 
-  /** Commits a settlement and ends the renewal of the lease. The fencing token makes a repeated commit harmless. */
-  #settle(leased: LeasedJob, settlement: Effect.Effect<Settlement>): Effect.Effect<void> {
+  #settleUntaken(leased: LeasedJob, outcome: HandlerOutcome): void {
+    this.#settlements.enter()
+    this.#loop.complete({ leased, outcome, onSettled: () => this.#settlements.leave() })
+  }
+
+  /** Waits until a taker's outcome is durable, or logs that it is not. */
+  #settle(leased: LeasedJob, decide: Effect.Effect<HandlerOutcome>): Effect.Effect<void> {
     const { id, type } = leased.job
-    const commit = Effect.flatMap(settlement, (body) =>
-      Effect.retry(transact(this.#runtime.tenant, body), {
-        schedule: SETTLE_RETRY,
-        while: (error) => !this.#isClosed && (isStoreFailure(error) || isConflict(error))
-      }))
-    const logged = Effect.catch(commit, (error) =>
-      logWarning(
+    return this.#settlements.track(Effect.gen({ self: this }, function*() {
+      const outcome = yield* decide
+      if (yield* this.#isClosed ? this.#recordAlone(leased, outcome) : this.#record(leased, outcome)) return
+      yield* logWarning(
         `jobs of type ${formatElement(type)}: the outcome of job ${formatElement(id)} was not recorded, ` +
-          "so its element may be delivered again",
-        error
-      ))
-    return this.#writes.track(Effect.ensuring(Effect.asVoid(logged), Effect.sync(() => this.#leases.delete(leased))))
+          "because its lease was lost or the store has failed. Its element may be delivered again"
+      )
+    }))
+  }
+
+  /** Returns whether the loop has recorded an outcome. */
+  #record(leased: LeasedJob, outcome: HandlerOutcome): Effect.Effect<boolean> {
+    return Effect.raceFirst(
+      Effect.callback<boolean>((resume) =>
+        this.#loop.complete({ leased, outcome, onSettled: (wasRecorded) => resume(Effect.succeed(wasRecorded)) })
+      ),
+      Effect.as(Effect.timeoutOption(this.#stopped.await, SETTLE_TIMEOUT_MILLIS), false)
+    )
+  }
+
+  /** Like `#record`, for a taker that outlives the loop. Its lease is valid until it expires. */
+  #recordAlone(leased: LeasedJob, outcome: HandlerOutcome): Effect.Effect<boolean> {
+    const complete = withJobScope(this.#model, (jobScope) => completeJobs(jobScope, [{ leased, outcome }]))
+    return Effect.match(transact(this.#runtime.tenant, complete), {
+      onSuccess: (skipped) => skipped.length === 0,
+      onFailure: () => false
+    })
   }
 }

@@ -175,7 +175,7 @@ export const makeQueueStore: Effect.Effect<Store, never, Tenant | Scope.Scope> =
       const model = modelOf(template, name)
       if (yield* RegisteredWorkers.addIfDryRun(tenant, model.type, model)) return yield* Effect.never
       const consumer = yield* RcMap.get(consumers, { name, maxAttempts })
-      const { addedAt, leased: { job } } = yield* consumer.take(retryDelay)
+      const { addedAt, job } = yield* consumer.take(retryDelay)
       const { element, id } = job.data as typeof Data.Type
       if (name.startsWith(DURABLE_QUEUE_PREFIX)) {
         takenElements.set(yield* Effect.fiber, { tenant, name: `${name}/${id}`, addedAt })

@@ -11,7 +11,7 @@ import { BatchSize } from "../../base/runtime/batchSize.ts"
 import { isConflict, isStoreFailure, isUnstorable } from "../../store/transaction/failures.ts"
 import { lookAheadOnMiss } from "../../store/transaction/lookAhead.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
-import { encodeData, type JobScope, type JobTypeModel } from "../definition/model.ts"
+import { encodeData, type JobScope, type JobTypeModel, MAX_TIME_MILLIS } from "../definition/model.ts"
 import { findRetryError, PermanentFailure } from "../definition/retryErrors.ts"
 import { isPermanentFailure, MAX_BATCH_BYTES, MAX_BATCH_JOBS } from "../storage/batchLimits.ts"
 import { reportDroppedResult } from "../storage/failureEvents.ts"
@@ -20,13 +20,15 @@ import { wasCompletedLocally } from "../storage/job.ts"
 import { countOnCommit } from "../storage/metrics.ts"
 import { Holds } from "../storage/readyKeys.ts"
 import type { StoredJobRow } from "../storage/row.ts"
-import { failWithRetry, finish, release } from "../storage/stateMachine.ts"
+import { failAttempt, failWithRetry, finish, release } from "../storage/stateMachine.ts"
 import { estimateIdBytes, type LeasedJob } from "./leases.ts"
 
 export type HandlerOutcome =
   /** `error` says why the handler's result is dropped, if it is. */
   | { readonly _tag: "Finish"; readonly data: Uint8Array | undefined; readonly error?: string }
   | { readonly _tag: "Fail"; readonly failure: unknown; readonly message: string }
+  /** A failure whose retry is not left to the type's schedule. Without a delay, the job is dead. */
+  | { readonly _tag: "FailDecided"; readonly message: string; readonly delayMillis: number | undefined }
   | { readonly _tag: "Release" }
 
 /** The result of a handler that has durably ended its own lease, so that the worker has nothing to write or check. */
@@ -35,13 +37,15 @@ export const COMPLETED = Symbol.for("effect-dgen/jobs/completed")
 export interface Completion {
   readonly leased: LeasedJob
   readonly outcome: HandlerOutcome
+  /** Called when the outcome is durable, or when it will never be recorded. */
+  readonly onSettled?: (wasRecorded: boolean) => void
 }
 
 /** Estimates the number of bytes that completing a job writes: its id, its error, and its final or rewritten data. */
 const estimateCompletionBytes = ({ leased, outcome }: Completion): number => {
   // Final data keeps the unknown fields of the stored data, which is therefore read, and can be written again.
   const dataBytes = outcome._tag === "Finish" && outcome.data ? outcome.data.length + leased.dataBytes : 0
-  const messageLength = outcome._tag === "Fail" ? outcome.message.length : 0
+  const messageLength = "message" in outcome ? outcome.message.length : 0
   return estimateIdBytes(leased) + Math.max(leased.rewriteBytes, dataBytes) + messageLength
 }
 
@@ -146,10 +150,10 @@ export class CompletionQueue {
   }
 
   /**
-   * Takes a batch back. If a single job is at fault, returns that job instead, whose lease is then left to expire. A result that
+   * Takes a batch back. If a single job is at fault, returns its completion instead, and its lease is left to expire. A result that
    * the store refuses is dropped, because the expiry would repeat the handler.
    */
-  recordFailure(batch: ReadonlyArray<Completion>, cause: Cause.Cause<BackendError>): LeasedJob | undefined {
+  recordFailure(batch: ReadonlyArray<Completion>, cause: Cause.Cause<BackendError>): Completion | undefined {
     const isAtFault = this.hasFailed && batch.length === 1 && isPermanentFailure(cause)
     const isRefused = isAtFault && hasResult(batch[0]!) && isUnstorable(Cause.squash(cause))
     if (isRefused) this.#waiting.unshift({ ...batch[0]!, outcome: withoutResult(this.#model, Cause.squash(cause)) })
@@ -157,7 +161,7 @@ export class CompletionQueue {
     if (isStoreFailure(Cause.squash(cause))) this.#waiting = this.#waiting.map(releaseIfStoreFailed)
     if (batch.length > 0) this.#batchSize.shrink(batch.length)
     this.hasFailed = true
-    return isAtFault && !isRefused ? batch[0]!.leased : undefined
+    return isAtFault && !isRefused ? batch[0] : undefined
   }
 }
 
@@ -168,7 +172,11 @@ const completeJob = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, o
     return error === undefined ? finished : Effect.andThen(reportDroppedResult(jobScope, id, row, error), finished)
   }
   if (outcome._tag === "Release") return release(jobScope, id, row)
-  return failWithRetry(jobScope, id, row, outcome.failure, outcome.message)
+  if (outcome._tag === "Fail") return failWithRetry(jobScope, id, row, outcome.failure, outcome.message)
+  const retryAt = outcome.delayMillis === undefined
+    ? undefined
+    : Math.min(MAX_TIME_MILLIS, Math.ceil(jobScope.tx.timeMillis + Math.max(0, outcome.delayMillis)))
+  return failAttempt(jobScope, id, row, { error: outcome.message, retryAt })
 }
 
 /** Returns the keys that the completion of a job usually reads. */
@@ -179,15 +187,16 @@ export const keysOfCompletion = ({ keys }: JobScope, { leased }: Completion): Re
 }
 
 /**
- * Writes the outcome of each completion. Jobs whose lease was lost are skipped. If the end of a job reads further keys,
+ * Writes the outcome of each completion. It skips and returns those whose lease was lost. If the end of a job reads further keys,
  * such as the next action of an outbox, a look-ahead fetches those of all jobs. It leaves out failed jobs,
  * whose retry schedule is application code.
  */
 export const completeJobs = Effect.fnUntraced(function*(
   jobScope: JobScope,
   completions: ReadonlyArray<Completion>
-): Effect.fn.Return<void> {
+): Effect.fn.Return<ReadonlyArray<Completion>> {
   yield* jobScope.tx.prefetch(() => completions.flatMap((completion) => keysOfCompletion(jobScope, completion)))
+  const skipped: Array<Completion> = []
   let finished = 0
   let started = 0
   lookAheadOnMiss(jobScope.tx, jobScope.model, () => {
@@ -199,7 +208,10 @@ export const completeJobs = Effect.fnUntraced(function*(
   for (const completion of completions) {
     started++
     const row = yield* tryLoad(jobScope, completion.leased.job.id)
-    if (!isLeasedWith(row, completion.leased.token)) continue
+    if (!isLeasedWith(row, completion.leased.token)) {
+      skipped.push(completion)
+      continue
+    }
     // The handler completed the job itself, yet the job is still leased. The store has therefore lost that commit, with
     // the handler's other writes in it, and the job must run again.
     const outcome: HandlerOutcome = wasCompletedLocally(completion.leased.token)
@@ -209,4 +221,5 @@ export const completeJobs = Effect.fnUntraced(function*(
     if (outcome._tag === "Finish") finished++
   }
   yield* countOnCommit(jobScope.tx, jobScope.model.type, "finished", finished)
+  return skipped
 })

@@ -26,7 +26,6 @@ import type { InvalidOption } from "../definition/errors.ts"
 import { invalidOption, type JobTypeModel, parseOptions, requireHandler } from "../definition/model.ts"
 import { RegisteredWorkers } from "../definition/registries.ts"
 import { PermanentFailure } from "../definition/retryErrors.ts"
-import { startMaintenance } from "../maintenance/rescuer.ts"
 import { acquireTypeRuntime, type JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { getEarlierEnds, type Job } from "../storage/job.ts"
 import { writeJobManifest } from "../storage/manifest.ts"
@@ -174,8 +173,6 @@ export const startWorker = Effect.fnUntraced(function*<E, R>(
   const worker = new Worker({ runtime, model: workerModel, run, capacity, services })
   const runOne = makeRun(worker.stopping)
   runtime.setDefaultModel(model)
-  yield* runtime.registerWorker(workerModel)
-  yield* startMaintenance(runtime)
   yield* worker.start(config.graceMillis)
   return worker
 }, (effect, runtime) => withTenantScope(runtime.tenant, effect))

@@ -1,7 +1,7 @@
 /**
  * Renews the leases of a worker's jobs, and detects leases that have expired or been revoked.
  *
- * Owner: one manager per worker. Its loops live in the layer's scope. The worker adds and removes jobs, and is called
+ * Owner: one manager per claim loop. Its loops live in the claimant's scope. The claimant adds and removes jobs, and is called
  * back when a lease is lost.
  *
  * 1. A lease's age is measured in monotonic time from the start of the transaction that claimed the job or last renewed
@@ -71,6 +71,7 @@ export interface LeasedJob {
   readonly concurrencyKey: Tuple.Element | undefined
   /** Whether the job has got its slot by turn (`claim/selection.ts`). */
   readonly isByTurn: boolean
+  readonly addedAt: number
   /** The span in which the job was added. */
   readonly trace: TraceContext | undefined
   /** The monotonic time at which the worker received the job. */
@@ -111,6 +112,7 @@ export const makeLeasedJob = (
   lane: row.lane,
   concurrencyKey: row.concurrencyKey,
   isByTurn,
+  addedAt: row.addedAt,
   trace: row.trace,
   claimedAtMillis,
   startedAtMillis: undefined,
@@ -130,7 +132,7 @@ export interface LeaseCallbacks {
   /** Interrupts the handler of a job whose lease is lost. It is never called after the handler has ended. */
   readonly onLost: (leased: LeasedJob, reason: LeaseLoss) => void
   /** Called before each heartbeat. */
-  readonly onHeartbeat: () => void
+  readonly onHeartbeat?: () => void
 }
 
 /** The wake-up state of a loop. The latch opens when a lease older than `oldestMillis` is added. */
@@ -422,7 +424,7 @@ export class LeaseManager {
   /** Renews all leases, retrying after failures. */
   get #heartbeat(): Effect.Effect<void> {
     const renewAll = Effect.gen(() => this.#verifyLeases("renew"))
-    this.#callbacks.onHeartbeat()
+    this.#callbacks.onHeartbeat?.()
     const retryUntilRenewed = retryUntilSuccess(this.retryOptions("renewing leases"), renewAll)
     // Time out, so that a stuck heartbeat does not prevent the renewal of jobs that were claimed since.
     return Effect.asVoid(Effect.timeoutOption(retryUntilRenewed, this.#timeoutMillis))

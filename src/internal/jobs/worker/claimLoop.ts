@@ -1,0 +1,295 @@
+/**
+ * The loop that leases the jobs of a type. One transaction writes the outcomes of the jobs that have ended and claims further jobs,
+ * and then the loop waits for a reason to do that again. Its claimant, a worker or the consumer of a persisted queue, runs the jobs.
+ *
+ * - `claim/` chooses the jobs.
+ * - `claimBackoff.ts` delays a loop that loses its jobs to other processes.
+ * - `leases.ts` renews the leases, and reports those that are lost.
+ * - `completer.ts` collects the outcomes, and writes them.
+ *
+ * Owner: the claimant, in whose scope the loop and its heartbeats live.
+ *
+ * 1. A job has a renewed lease from its claim until its completion commits, or until the claimant removes it.
+ * 2. One transaction runs at a time. A failure of the store is logged and retried, and does not reach the claimant.
+ * 3. `isDrained` holds only while the latest scan has left no due job behind. A new job that the claimant has no room for ends it.
+ */
+import type * as Clock from "effect/Clock"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import * as Latch from "effect/Latch"
+import * as Random from "effect/Random"
+import type * as Scope from "effect/Scope"
+import type { BackendError } from "../../../BackendError.ts"
+import { forkScopedClean } from "../../base/runtime/asyncContext.ts"
+import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
+import { monotonicTimeMillis, preciseMonotonicMillis } from "../../base/runtime/clock.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import { WaitGroup } from "../../base/runtime/waitGroup.ts"
+import { addIdleCheck, NOW } from "../../store/tenant/idleChecks.ts"
+import {
+  awaitClaimable,
+  claimJobs,
+  type ClaimResult,
+  prefetchClaim,
+  type ScanEnd,
+  transactClaim
+} from "../claim/claim.ts"
+import { awaitsDeclinedUntil } from "../claim/declinedJobs.ts"
+import type { ClaimAttempt, ClaimRequest } from "../claim/scan.ts"
+import { elementToMapKey, type JobTypeModel } from "../definition/model.ts"
+import { startMaintenance } from "../maintenance/rescuer.ts"
+import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
+import { ClaimBackoff } from "./claimBackoff.ts"
+import { completeJobs, type Completion, CompletionQueue } from "./completer.ts"
+import { closeRecord, type HeldRecord, keysOfRecord } from "./heldRecords.ts"
+import { checkWorker, dueOfWorker } from "./idleCheck.ts"
+import { type LeaseCallbacks, type LeasedJob, LeaseManager, makeLeasedJob } from "./leases.ts"
+import type { PoisonIsolator } from "./poisonIsolation.ts"
+
+/** Maximum number of jobs that one iteration claims. */
+export const MAX_CLAIMS_PER_ITERATION = 500
+
+/** How often a lost claim is repeated at once, and the most jobs per queue of a claim that is. Larger ones would overlap again. */
+const MAX_IMMEDIATE_RETRIES = 4
+const MAX_RETRIED_JOBS_PER_QUEUE = 64
+
+/** Why an iteration claims no jobs. */
+export type Obstacle = "stopping" | "retryingCompletions" | "full" | "shortOfCpu" | "backingOff"
+
+/** How an iteration has ended. After `"busy"` the next one starts at once. With `"drained"`, it has claimed all that it may. */
+export type Status = "busy" | "drained" | Obstacle
+
+/** An iteration whose transaction has committed in `millis`. */
+export interface CommittedIteration {
+  readonly completed: number
+  readonly requested: number
+  readonly claim: ClaimResult | undefined
+  readonly millis: number
+}
+
+/** The view that a loop has of the component that runs its jobs. */
+export interface Claimant extends LeaseCallbacks {
+  readonly runtime: JobTypeRuntime
+  readonly model: JobTypeModel
+  readonly clock: Clock.Clock
+  readonly isolator?: PoisonIsolator
+  /** Whether anybody waits for jobs. Otherwise, pending jobs are not unfinished work of this process. */
+  readonly wantsJobs: () => boolean
+  /** Returns what an iteration that completes `completing` jobs should claim. */
+  readonly makeRequest: (completing: number) => ClaimRequest | Obstacle
+  /** Takes over the claimed jobs, and adds them to `leases`. */
+  readonly onClaimed: (jobs: ReadonlyArray<LeasedJob>, isPaused: boolean) => void
+  readonly beforeIteration?: () => void
+  readonly onCommit?: (iteration: CommittedIteration) => void
+  /** Returns further events that end the wait after an iteration. */
+  readonly wakeEvents?: (status: Status) => ReadonlyArray<Effect.Effect<void>>
+}
+
+/**
+ * Returns whether a claim that has conflicted tries again at once. With a backlog, other jobs are waiting for it. If it has
+ * changed markers, it may have lost only to a producer or to the end of a run, and the retry removes none.
+ */
+const isWorthRetrying = (claim: ClaimResult, lost: ClaimAttempt): boolean => {
+  if (lost.conflicts === 0 && (lost.removals > 0 || lost.hasHeld)) return true
+  const queues = new Set(
+    claim.jobs.map(({ row }) => row.concurrencyKey === undefined ? "" : elementToMapKey(row.concurrencyKey))
+  )
+  return claim.hasMore && claim.jobs.length <= MAX_RETRIED_JOBS_PER_QUEUE * queues.size &&
+    lost.conflicts < MAX_IMMEDIATE_RETRIES
+}
+
+export class ClaimLoop {
+  readonly leases: LeaseManager
+  readonly backoff: ClaimBackoff
+  readonly #claimant: Claimant
+  readonly #completions: CompletionQueue
+  /** Opens when the loop has local work, such as an outcome to write or a free slot. */
+  readonly #wakeup = Latch.makeUnsafe(false)
+  readonly #iteration = new WaitGroup()
+  /** Set from a scan that has claimed all that it may until the next transaction. */
+  #lastScan: ScanEnd | undefined
+  #isDrained = false
+
+  constructor(claimant: Claimant) {
+    const { model, runtime } = claimant
+    this.#claimant = claimant
+    this.#completions = new CompletionQueue(model)
+    this.leases = new LeaseManager(runtime, model, claimant)
+    this.backoff = new ClaimBackoff(runtime.tenant)
+  }
+
+  /** Runs the loop, its heartbeats and the maintenance of the type until the scope closes. */
+  *start(): Effect.fn.Return<void, never, Scope.Scope> {
+    const { model, runtime } = this.#claimant
+    const step = Effect.gen({ self: this }, function*() {
+      this.#wakeup.closeUnsafe()
+      const status = yield* this.#iteration.track(Effect.gen(() => this.#iterate()))
+      if (status !== "busy") yield* this.#awaitWork(status)
+    })
+    yield* runtime.registerWorker(model)
+    yield* startMaintenance(runtime)
+    yield* this.#addIdleCheck()
+    yield* forkScopedClean(backgroundLoop(this.leases.retryOptions("completing or claiming jobs"), step))
+    yield* forkScopedClean(this.leases.heartbeatLoop)
+  }
+
+  /** Whether no due job waits in the queue. The loop then notices the next one by itself. */
+  get isDrained(): boolean {
+    return this.#isDrained
+  }
+
+  /** Completes when no iteration is in progress. A claimant waits for that before it closes, or it could miss a claimed job. */
+  get awaitIteration(): Effect.Effect<void> {
+    return this.#iteration.idle
+  }
+
+  wake(): void {
+    this.#wakeup.openUnsafe()
+  }
+
+  /** Writes a job's outcome in the next iteration, and then removes the job. */
+  complete(completion: Completion): void {
+    this.#completions.add(completion)
+    this.wake()
+  }
+
+  /** Stops renewing a job's lease. */
+  remove(leased: LeasedJob): void {
+    this.leases.delete(leased)
+    this.#claimant.isolator?.onJobRemoved(leased.job)
+  }
+
+  // --- internal ---
+
+  get #now(): number {
+    return preciseMonotonicMillis(this.#claimant.clock)
+  }
+
+  get #isHoldingBack(): boolean {
+    return this.#claimant.isolator?.isHoldingBack === true
+  }
+
+  /** Waits for the first event after which another iteration could do something. */
+  #awaitWork(status: Status): Effect.Effect<void> {
+    const events = [this.#wakeup.await]
+    if (status === "backingOff") events.push(this.backoff.wait)
+    if (status === "drained") events.push(awaitClaimable(this.#lastScan!))
+    return Effect.raceAllFirst(events.concat(this.#claimant.wakeEvents?.(status) ?? []))
+  }
+
+  /** Completes and claims jobs in one transaction, and gives the claimed jobs to the claimant. */
+  *#iterate(): Effect.fn.Return<Status, BackendError> {
+    const { isolator } = this.#claimant
+    this.#claimant.beforeIteration?.()
+    const completions = this.#completions.take()
+    const plan = this.#plan(completions.length)
+    if (typeof plan === "string") {
+      // Jobs may now wait in the queue. During a backoff they do not, because other processes claim them.
+      if (plan !== "backingOff") this.#isDrained = false
+      if (completions.length === 0) return plan
+    }
+
+    const request = typeof plan === "string" ? undefined : plan
+    const spent = this.leases.findSpent(completions.map(({ leased }) => leased))
+    this.#lastScan = undefined
+    const exit = yield* Effect.exit(this.#transact(completions, spent, request))
+    this.#isDrained = false
+    if (Exit.isFailure(exit)) {
+      const dropped = this.#completions.recordFailure(completions, exit.cause)
+      if (dropped !== undefined) this.#settle(dropped, false)
+      if (isolator) yield* isolator.endScan([])
+      return yield* Effect.failCause(exit.cause)
+    }
+
+    const { claim, skipped, startMillis } = exit.value
+    const millis = this.#now - startMillis
+    this.#adapt({ completed: completions.length, requested: request?.limit ?? 0, claim, millis })
+    for (const completion of completions) this.#settle(completion, !skipped.includes(completion))
+    this.leases.forget(spent)
+    if (isolator) yield* isolator.endScan(claim?.jobs.map(({ job }) => job) ?? [])
+    if (claim === undefined) return "busy"
+
+    const now = this.#now
+    this.leases.setTimeout(claim.leaseTimeoutMillis, now)
+    this.#claimant.onClaimed(claim.jobs.map((claimed) => makeLeasedJob(claimed, startMillis, now)), claim.isPaused)
+    // The isolator may have held a job back because of those that have now been completed.
+    const mayAdmitMore = completions.length > 0 && this.#isHoldingBack
+    if (claim.hasMore || mayAdmitMore || !this.#completions.isEmpty) return "busy"
+    this.#lastScan = { nextDueAt: claim.nextDueAt, observed: claim.observed, watch: claim.watch }
+    return "drained"
+  }
+
+  /** Returns what an iteration that completes `completing` jobs claims, or what keeps it from claiming. */
+  #plan(completing: number): ClaimRequest | Obstacle {
+    // Without a claim, another failure can be attributed to the completions.
+    if (this.#completions.hasFailed && completing > 0) return "retryingCompletions"
+    const request = this.#claimant.makeRequest(completing)
+    return typeof request !== "string" && this.backoff.remainingMillis(this.#now) > 0 ? "backingOff" : request
+  }
+
+  /** Runs the transaction of an iteration. A claim that is not worth retrying is left out, and the worker backs off. */
+  #transact(
+    completions: ReadonlyArray<Completion>,
+    spent: ReadonlyArray<HeldRecord<LeasedJob>>,
+    request: ClaimRequest | undefined
+  ) {
+    const { model, runtime } = this.#claimant
+    let startMillis = 0
+    let claim: ClaimResult | undefined
+    return transactClaim(runtime, (tx, attempt, lost) =>
+      Effect.gen({ self: this }, function*() {
+        if (lost !== undefined && claim !== undefined && claim.jobs.length > 0 && !isWorthRetrying(claim, lost)) {
+          request = undefined
+          this.backoff.recordLoss(this.#now - startMillis, yield* Random.nextBetween(1.5, 2.5))
+        }
+        claim = undefined
+        startMillis = yield* monotonicTimeMillis
+        const jobScope = { model, tx, keys: runtime.keys }
+        const [, , skipped] = yield* allReads([
+          tx.prefetch(() => spent.flatMap((record) => keysOfRecord(jobScope, record))),
+          request === undefined ? Effect.void : prefetchClaim(jobScope, runtime, request),
+          completeJobs(jobScope, completions)
+        ])
+        for (const { name } of spent) yield* closeRecord(jobScope, name)
+        if (request === undefined) return { claim, skipped, startMillis }
+        this.#claimant.isolator?.beginScan()
+        claim = yield* claimJobs(runtime, model, tx, request, attempt)
+        return { claim, skipped, startMillis }
+      }))
+  }
+
+  /** Adjusts the batch size and the backoff. */
+  #adapt(iteration: CommittedIteration): void {
+    const { claim, millis, requested } = iteration
+    this.#completions.recordCommit()
+    this.#claimant.onCommit?.(iteration)
+    if (claim === undefined) return
+    if (claim.remoteClaims !== undefined) this.backoff.recordRemoteClaims(claim.remoteClaims, millis)
+    this.backoff.recordScan(claim.jobs.length)
+    const wasScanComplete = requested > 0 && !claim.hasMore
+    this.#isDrained = wasScanComplete && !claim.isPaused && !this.#isHoldingBack
+  }
+
+  #settle({ leased, onSettled }: Completion, wasRecorded: boolean): void {
+    this.remove(leased)
+    onSettled?.(wasRecorded)
+  }
+
+  /** Reports the unfinished and upcoming work to tests and to `Tenant.runUntilIdle`. */
+  #addIdleCheck(): Effect.Effect<void, never, Scope.Scope> {
+    const { clock, model, runtime, wantsJobs } = this.#claimant
+    const lastScan = () => this.#isHoldingBack ? undefined : this.#lastScan
+    const check = checkWorker(runtime, () => ({ leased: this.leases.jobs, lastScan: lastScan() }))
+    const idleCheck = Effect.suspend(() => wantsJobs() || this.leases.size > 0 ? check : Effect.succeed([]))
+    const dueCheck = dueOfWorker(runtime, idleCheck, () => {
+      if (!wantsJobs()) return Infinity
+      const millis = lastScan()?.nextDueAt ?? NOW
+      return millis > awaitsDeclinedUntil(model) ? millis : NOW
+    })
+    return addIdleCheck(runtime.tenant, idleCheck, (run) => {
+      // The timers of a process that was frozen can have stood still.
+      if ((lastScan()?.nextDueAt ?? Infinity) <= clock.currentTimeMillisUnsafe()) this.wake()
+      return dueCheck(run)
+    })
+  }
+}
