@@ -305,16 +305,16 @@ export const requireOptions = <O extends object>(
 export const requireHandler = (model: JobTypeModel, handler: unknown): Effect.Effect<void, InvalidOption> =>
   typeof handler === "function" ? Effect.void : invalidOption(model, "handler", "must be a function")
 
+const orInvalidOption = <A>({ type }: JobTypeModel, parsed: Result.Result<A, Options.OptionProblem>) =>
+  Effect.fromResult(Result.mapError(parsed, (problem) => new InvalidOption({ type, ...problem })))
+
 /** Validates the options of an operation, which has no others than those of `rules`, and applies their defaults. */
-export const parseOptions = <Rules extends Options.Rules>(
-  { type }: JobTypeModel,
-  rules: Rules,
-  options: unknown
-): Effect.Effect<Options.Parsed<Rules>, InvalidOption> =>
-  Effect.fromResult(
-    Result.mapError(Options.parseExact(rules, options, OPTION_PLACES), (problem) =>
-      new InvalidOption({ type, ...problem }))
-  )
+export const parseOptions = <Rules extends Options.Rules>(model: JobTypeModel, rules: Rules, options: unknown) =>
+  orInvalidOption(model, Options.parseExact(rules, options, OPTION_PLACES))
+
+/** Like `parseOptions`, for options whose names have been checked. Those without a rule are ignored. */
+export const applyRules = <Rules extends Options.Rules>(model: JobTypeModel, rules: Rules, options: unknown) =>
+  orInvalidOption(model, Options.parse(rules, options))
 
 /** The `timeout` option of a waiting operation. */
 export const WAIT_RULES = { timeoutMillis: Options.optional(Options.duration, Infinity) }

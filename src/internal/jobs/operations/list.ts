@@ -15,12 +15,12 @@ import type * as Table from "../../store/table/table.ts"
 import type { UndecodableData } from "../definition/errors.ts"
 import { type State, STATES, Transitions } from "../definition/layout.ts"
 import {
+  applyRules,
   decodeData,
   invalidOption,
   jobOperation,
   type JobScope,
   type JobTypeModel,
-  parseOptions,
   requireOptions,
   toDateTime,
   withJobScope
@@ -221,8 +221,7 @@ export interface StoredJob {
 /** Reads a page of undecoded jobs. `scanned` is the number of index entries read, including stale ones. */
 export const readPage = jobOperation(Effect.fnUntraced(function*(jobScope, input?: BoundedListOptions) {
   const { keys, model, tx } = jobScope
-  const given = { cursor: input?.cursor, limit: input?.limit, state: input?.state }
-  const options = { ...yield* parseOptions(model, LIST_RULES, given), upTo: input?.upTo }
+  const options = { ...yield* applyRules(model, LIST_RULES, input), upTo: input?.upTo }
   const { state } = options
   const limit = tx.pageSize(options.limit)
   const entries = yield* readIndexEntries(jobScope, options, limit)
@@ -253,7 +252,7 @@ export const readPage = jobOperation(Effect.fnUntraced(function*(jobScope, input
 export const removeOldestDead = jobOperation(Effect.fnUntraced(function*(jobScope, options: ListOptions = {}) {
   const invalid = validateFilterOptions(options, ["limit"])
   if (invalid !== undefined) return yield* invalidOption(jobScope.model, invalid.option, invalid.problem)
-  yield* parseOptions(jobScope.model, LIST_RULES, options)
+  yield* applyRules(jobScope.model, LIST_RULES, options)
   let count = 0
   const budget = new BatchBudget(jobScope.tx)
   for (const { id, key } of yield* readEnded(jobScope, "dead", { limit: options.limit ?? PAGE_LIMIT })) {

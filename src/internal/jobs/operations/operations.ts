@@ -31,6 +31,7 @@ import {
 } from "../definition/errors.ts"
 import {
   ADD_OPTIONS,
+  applyRules,
   checkId,
   decodeData,
   encodeData,
@@ -39,7 +40,6 @@ import {
   type JobScope,
   type JobTypeModel,
   MAX_TIME_MILLIS,
-  parseOptions,
   PRIORITY,
   requireOptions,
   sameConcurrencyKey,
@@ -54,6 +54,7 @@ import { resolveContinuation, sendRemoval } from "../storage/continuations.ts"
 import { addDependentJob, loadParentRows } from "../storage/dependents.ts"
 import * as Indexes from "../storage/indexes.ts"
 import { getFencingToken, type Job, makeJob, trackLocalCompletion } from "../storage/job.ts"
+import { checkKey } from "../storage/limits.ts"
 import { declareSecrets } from "../storage/manifest.ts"
 import { countOnCommit } from "../storage/metrics.ts"
 import { hasEnded } from "../storage/parents.ts"
@@ -143,13 +144,9 @@ const ADD_RULES = {
 }
 
 const checkBasicOptions = Effect.fnUntraced(function*(model: JobTypeModel, options: AddOptions) {
-  const { ifExists, priority } = yield* parseOptions(model, ADD_RULES, {
-    ifExists: options.ifExists,
-    priority: options.priority
-  })
+  const { ifExists, priority } = yield* applyRules(model, ADD_RULES, options)
   const { concurrencyKey } = options
-  const problem = concurrencyKey === undefined ? undefined : validateElement(concurrencyKey)
-  if (problem !== undefined) return yield* invalidOption(model, "concurrencyKey", `is invalid: ${problem}`)
+  if (concurrencyKey !== undefined) yield* checkKey(model, concurrencyKey)
   return { ifExists, priority: withoutNegativeZero(priority), concurrencyKey }
 })
 

@@ -9,7 +9,7 @@ import type { Attempt } from "../../store/transaction/attempt.ts"
 import { UndoLog } from "../../store/transaction/undoLog.ts"
 import { sendSignal, signalKey } from "../../store/transaction/watch.ts"
 
-export class DeferredWrites {
+class DeferredWrites {
   /** The number of calls of `addPendingEntry`. A claim learns from it that it has itself queued a job. */
   addedEntries = 0
   readonly #tx: Attempt

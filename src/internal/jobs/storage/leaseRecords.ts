@@ -116,7 +116,7 @@ interface Buffered {
 }
 
 /** A record that exists must be loaded before it is changed, because its heartbeat key is derived from it. */
-export class LeaseRecords {
+class LeaseRecords {
   readonly #tx: Attempt
   readonly #records = new Map<string, Buffered>()
   readonly #undoLog: UndoLog

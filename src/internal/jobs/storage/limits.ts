@@ -11,12 +11,12 @@ import * as Table from "../../store/table/table.ts"
 import * as Value from "../../store/table/value.ts"
 import { CONCURRENCY_KEY, JobType } from "../definition/layout.ts"
 import {
+  applyRules,
   invalidOption,
   jobOperation,
   type JobScope,
   type JobTypeModel,
   OPTION_PLACES,
-  parseOptions,
   RATE,
   type RateLimit,
   toDateTime,
@@ -83,11 +83,18 @@ const RULES = {
   pausedUntilMillis: clearable(Options.time)
 }
 
-const OPTION_NAMES = ["concurrencyKey", "maxRunning", "rateLimit", "pausedUntil"]
+const OPTION_NAMES = ["concurrencyKey", ...Options.namesOf(RULES)]
 
-const checkKey = (model: JobTypeModel, concurrencyKey: Tuple.Element) => {
-  const problem = validateElement(concurrencyKey)
-  return problem === undefined ? Effect.void : invalidOption(model, "concurrencyKey", `is invalid: ${problem}`)
+/** Returns the problem with a `concurrencyKey` that is present among some options. */
+export const validateKey = (key: unknown): string | undefined => {
+  if (key === undefined) return "is undefined. Leave the property out to mean the whole type"
+  const problem = validateElement(key as Tuple.Element)
+  return problem && `is invalid: ${problem}`
+}
+
+export const checkKey = (model: JobTypeModel, key: unknown) => {
+  const problem = validateKey(key)
+  return problem === undefined ? Effect.void : invalidOption(model, "concurrencyKey", problem)
 }
 
 /** A misspelt option, or a key that is `undefined` by mistake, would otherwise change the limits of all customers. */
@@ -95,16 +102,11 @@ const parseChanges = Effect.fnUntraced(function*(model: JobTypeModel, input: Lim
   const unknown = validateFilterOptions(input, OPTION_NAMES, OPTION_PLACES)
   if (unknown !== undefined) return yield* invalidOption(model, unknown.option, unknown.problem)
   if ("concurrencyKey" in input) {
-    const advice = "Leave the property out to change the limits of the whole type"
-    if (input.concurrencyKey === undefined) {
-      return yield* invalidOption(model, "concurrencyKey", `is undefined. ${advice}`)
-    }
     yield* checkKey(model, input.concurrencyKey)
   } else if (input.pausedUntil !== undefined) {
     return yield* invalidOption(model, "pausedUntil", "needs a concurrencyKey. To stop the whole type, use pause")
   }
-  const { concurrencyKey: _, ...limits } = input
-  const changes = Object.entries(yield* parseOptions(model, RULES, limits)).filter(([, value]) => value !== undefined)
+  const changes = Object.entries(yield* applyRules(model, RULES, input)).filter(([, value]) => value !== undefined)
   return Object.fromEntries(changes.map(([name, value]) => [name, value ?? undefined])) as Partial<OwnLimits>
 })
 

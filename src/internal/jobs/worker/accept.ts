@@ -15,7 +15,7 @@ import { transact } from "../../store/transaction/retryLoop.ts"
 import { awaitInterruptedWrite, withinWait } from "../../store/transaction/storeWaits.ts"
 import { awaitClaimable, claimJobs, type ClaimResult, transactClaim } from "../claim/claim.ts"
 import type { InvalidOption } from "../definition/errors.ts"
-import { type JobTypeModel, parseOptions, requireOptions, WAIT_RULES } from "../definition/model.ts"
+import { applyRules, type JobTypeModel, requireOptions, WAIT_RULES } from "../definition/model.ts"
 import { RegisteredWorkers } from "../definition/registries.ts"
 import { startMaintenance } from "../maintenance/rescuer.ts"
 import { acquireTypeRuntime, type JobTypeRuntime } from "../maintenance/typeRuntime.ts"
@@ -90,7 +90,7 @@ export const accept = (
     const runtime = yield* acquireTypeRuntime(model)
     const options = yield* requireOptions(model, ["maxScheduledTime", "timeout"], input)
     const maxScheduledTime = yield* parseTimeOption(model, "maxScheduledTime", options.maxScheduledTime)
-    const { timeoutMillis } = yield* parseOptions(model, WAIT_RULES, { timeout: options.timeout })
+    const { timeoutMillis } = yield* applyRules(model, WAIT_RULES, options)
     if (yield* RegisteredWorkers.addIfDryRun(runtime.tenant, model.type, model)) {
       return yield* Effect.delay(Effect.succeedNone, timeoutMillis)
     }

@@ -180,7 +180,7 @@ const completeJob = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, o
 }
 
 /** Returns the keys that the completion of a job usually reads. */
-export const keysOfCompletion = ({ keys }: JobScope, { leased }: Completion): ReadonlyArray<Uint8Array> => {
+const keysOfCompletion = ({ keys }: JobScope, { leased }: Completion): ReadonlyArray<Uint8Array> => {
   const { concurrencyKey, job, token } = leased
   const jobKeys = leasedKeys(keys, job.id, token)
   return concurrencyKey === undefined ? jobKeys : [...jobKeys, Holds.of(keys).pack([concurrencyKey])]

@@ -3,7 +3,7 @@ import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Options from "../../base/encoding/options.ts"
-import { genericJobScope, type JobScope, validateElement } from "../../jobs/definition/model.ts"
+import { genericJobScope, type JobScope } from "../../jobs/definition/model.ts"
 import * as Limits from "../../jobs/storage/limits.ts"
 import { CurrentAttempt } from "../../store/transaction/service.ts"
 import { jobTypeOf } from "../../workflows/executions.ts"
@@ -69,15 +69,7 @@ const readLimits = ({ model }: JobScope, key: Tuple.Element | undefined) =>
   Effect.map(Limits.getLimits(model, key), toLimitsRow)
 
 const concurrencyKey = (description: string) =>
-  Input.fromValidator<Tuple.Element>(
-    (key) => {
-      if (key === undefined) return "is undefined. Leave the property out to mean the whole type"
-      const problem = validateElement(key as Tuple.Element)
-      return problem && `is invalid: ${problem}`
-    },
-    "element",
-    `${description}, such as acme, 7 or ["eu",7]`
-  )
+  Input.fromValidator<Tuple.Element>(Limits.validateKey, "element", `${description}, such as acme, 7 or ["eu",7]`)
 
 const KEYS = {
   options: {
