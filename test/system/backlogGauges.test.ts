@@ -117,6 +117,17 @@ test(
 )
 
 test(
+  "the jobs of a held key age from the end of the hold, although the worker is too busy to end it",
+  Effect.fnUntraced(function*() {
+    const Mail = Jobs.make("mail", { data: Schema.Int, rateLimitPerConcurrencyKey: { limit: 1, window: "5 seconds" } })
+    yield* Tenant.transact(Effect.forEach([1, 2], (id) => Mail.add(id, id, { concurrencyKey: "held" })))
+    yield* Layer.build(Mail.layerWorker(({ id }) => id === 3 ? Effect.never : Effect.void, { shutdownGrace: 0 }))
+    yield* Effect.all([Effect.sleep("1 second"), Tenant.transact(Mail.add(3, 3)), Effect.sleep("24 seconds")])
+    assert.closeTo(yield* gauge("jobs_oldest_age_millis"), 20_000, 2_000)
+  })
+)
+
+test(
   "the lag of a projection grows while its batch hangs, although that of another tenant is idle",
   Effect.fnUntraced(function*() {
     class Chat extends DgenServer.Service<Chat>()("Chat", {

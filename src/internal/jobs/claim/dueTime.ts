@@ -1,10 +1,13 @@
-/** Samples how long the due jobs of a type have waited. */
+/**
+ * Samples how long the due jobs of a type have waited, for the gauges and the admin tools. PostgreSQL's views answer without a
+ * process of the application, so they take their own sample in SQL (`backend/postgres/views.ts`).
+ */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import * as Table from "../../store/table/table.ts"
 import type { JobScope } from "../definition/model.ts"
-import { hasKeys, ReadyMarkers, WakeEntries } from "../storage/readyKeys.ts"
+import { hasKeys, HoldEnds, ReadyMarkers, WakeEntries } from "../storage/readyKeys.ts"
 import { readLevels } from "./queueCursor.ts"
 
 /** The number of concurrency keys that a sample reads from each end of the markers, where the extreme priorities are. */
@@ -13,17 +16,41 @@ const SAMPLED_KEYS = 8
 const readDueTimes = (jobScope: JobScope, concurrencyKey: Tuple.Element | undefined) =>
   Effect.map(readLevels(jobScope, concurrencyKey), (levels) => levels.map(({ first }) => first.scheduledAt))
 
+/** The bounds of the sample of holds: the versions of the definition's limits, and the holds under each. */
+const SAMPLED_VERSIONS = 4
+const SAMPLED_HOLDS = 8
+
+/**
+ * Returns since when a key has been able to run although it is still held, or `Infinity`. Only a claim ends a hold whose time
+ * has come, so such a backlog has no marker while the type is paused or has no worker.
+ */
+const earliestEndedHold = Effect.fnUntraced(function*(jobScope: JobScope) {
+  const { keys, tx } = jobScope
+  const times: Array<number> = []
+  let after: readonly [number] | undefined
+  for (let versions = 0; versions < SAMPLED_VERSIONS; versions++) {
+    const rows = (yield* HoldEnds.of(keys).range(tx, { after, limit: SAMPLED_HOLDS, snapshot: true })).filter(Table.isIntact)
+    for (const { key: [, endMillis, key] } of rows.filter(({ key }) => key[1] <= tx.timeMillis)) {
+      times.push(...(yield* readDueTimes(jobScope, key)).map((millis) => Math.max(endMillis, millis)))
+    }
+    if (rows.length < SAMPLED_HOLDS) break
+    after = [rows.at(-1)!.key[0]]
+  }
+  return Math.min(...times)
+})
+
 const sampleKeys = Effect.fnUntraced(function*(jobScope: JobScope) {
   const { keys, tx } = jobScope
   if (!(yield* hasKeys(jobScope))) return []
   const markers = ReadyMarkers.of(keys)
-  const [[wake], ...sampled] = yield* allReads([
+  const [endedHold, [wake], ...sampled] = yield* allReads([
+    earliestEndedHold(jobScope),
     WakeEntries.of(keys).range(tx, { limit: 1, snapshot: true }),
     markers.range(tx, { limit: SAMPLED_KEYS, snapshot: true }),
     markers.range(tx, { limit: SAMPLED_KEYS, reverse: true, snapshot: true })
   ])
   const times = yield* allReads(sampled.flat().filter(Table.isIntact).map(({ key }) => readDueTimes(jobScope, key[3])))
-  return [wake?.key?.[0] ?? Infinity, ...times.flat()]
+  return [endedHold, wake?.key?.[0] ?? Infinity, ...times.flat()]
 })
 
 /**

@@ -9,15 +9,12 @@ import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
 import * as Cursor from "../../base/encoding/cursor.ts"
 import type { Page } from "../../base/encoding/page.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
-import { allReads } from "../../base/runtime/eager.ts"
 import { earliestDueTime } from "../../jobs/claim/dueTime.ts"
-import { readLevels } from "../../jobs/claim/queueCursor.ts"
 import { JobNotFound } from "../../jobs/definition/errors.ts"
 import { JobType } from "../../jobs/definition/layout.ts"
 import {
   genericModel,
   getJobKeys,
-  type JobScope,
   type JobTypeModel,
   MAX_TYPE_BYTES,
   toDateTime,
@@ -27,7 +24,6 @@ import * as Listing from "../../jobs/operations/list.ts"
 import { Schedules } from "../../jobs/schedules/row.ts"
 import { getLimits } from "../../jobs/storage/limits.ts"
 import { readJobManifest } from "../../jobs/storage/manifest.ts"
-import { HoldEnds } from "../../jobs/storage/readyKeys.ts"
 import { JobRows } from "../../jobs/storage/row.ts"
 import * as Settings from "../../jobs/storage/settings.ts"
 import { readTypes } from "../../jobs/storage/typeFamilies.ts"
@@ -159,45 +155,21 @@ const withSuggestions = Effect.fnUntraced(function*<E>(tx: Attempt, type: Tuple.
   return new NameNotFound({ kind, type, missing, suggestions }) as E
 })
 
-/** The bounds of the sample of holds: the versions of the definition's limits, and the holds under each. */
-const SAMPLED_VERSIONS = 4
-const SAMPLED_HOLDS = 8
-
-/**
- * Returns since when a key has been able to run although it is still held, or `Infinity`. Only a claim ends a hold whose time
- * has come, so such a backlog has no marker while the type is paused or has no worker.
- */
-const earliestEndedHold = Effect.fnUntraced(function*(jobScope: JobScope) {
-  const { keys, tx } = jobScope
-  const times: Array<number> = []
-  let after: readonly [number] | undefined
-  for (let versions = 0; versions < SAMPLED_VERSIONS; versions++) {
-    const rows = (yield* HoldEnds.of(keys).range(tx, { after, limit: SAMPLED_HOLDS, snapshot: true })).filter(isIntact)
-    for (const { key: [, endMillis, key] } of rows.filter(({ key }) => key[1] <= tx.timeMillis)) {
-      times.push(...(yield* readLevels(jobScope, key)).map(({ first }) => Math.max(endMillis, first.scheduledAt)))
-    }
-    if (rows.length < SAMPLED_HOLDS) break
-    after = [rows.at(-1)!.key[0]]
-  }
-  return Math.min(...times)
-})
-
 /** Reads the counts and settings of one job type. */
 export const readJobTypeRow = Effect.fnUntraced(function*(
   tx: Attempt,
   type: Tuple.Element
 ): Effect.fn.Return<JobTypeRow, never, Transaction> {
   const model = makeAdminModel(type)
-  const [counts, runs, isPaused, limits, schedules, mask, dueTimes] = yield* Effect.all([
+  const [counts, runs, isPaused, limits, schedules, mask, oldestDueAt] = yield* Effect.all([
     Listing.counts(model),
     Listing.runs(model),
     Settings.isPaused(model),
     Effect.map(Effect.orDie(getLimits(model)), toLimitsRow),
     Schedules.in(tx.prefix, [type]).range(tx, { limit: MAX_SCHEDULES_PER_PAGE, snapshot: true }),
     readJobManifest(tx, type),
-    withJobScope(model, (jobScope) => allReads([earliestDueTime(jobScope), earliestEndedHold(jobScope)]))
+    withJobScope(model, earliestDueTime)
   ], { concurrency: "unbounded" })
-  const oldestDueAt = Math.min(...dueTimes)
   const owner = parseActionJobType(type)
   const waiting = owner === undefined
     ? 0
