@@ -25,6 +25,7 @@ import { allKeys, harness } from "../../jobs/support.ts"
 import { inTenant, interceptedTenant, otherTenantLayer } from "../../server/support.ts"
 import { idle } from "../../support/idle.ts"
 import { interruptAtEveryStep } from "../../support/interrupting.ts"
+import { itVirtual } from "../../support/itVirtual.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { hasRemoteWatches, virtualOnly } from "../../support/suiteTime.ts"
 import { until } from "../../support/until.ts"
@@ -275,19 +276,24 @@ storeSuite((name, backend) => {
       })
     )
 
-    virtual(
+    virtualOnly(itVirtual)(
       "a take stops waiting for the store after two minutes, or when its layer has closed",
-      Effect.gen(function*() {
-        const { context, latch } = yield* pausableTenant
-        const scope = yield* Scope.fork(yield* Effect.scope)
-        const { hold, queue } = yield* Scope.provide(inTenant(context)(open()), scope)
-        const [first, second] = yield* Effect.replicateEffect(Effect.andThen(queue.offer("mail"), hold), 2)
-        yield* latch.close
-        yield* Effect.timeout(first!.end(Exit.void), "140 seconds")
-        const close = Effect.delay(Scope.close(scope, Exit.void), "1 second")
-        yield* Effect.timeout(Effect.all([second!.end(Exit.void), close], { concurrency: 2 }), "20 seconds")
-        yield* latch.open
-      })
+      Effect.fnUntraced(
+        function*() {
+          const { context, latch } = yield* pausableTenant
+          const scope = yield* Scope.fork(yield* Effect.scope)
+          const { hold, queue } = yield* Scope.provide(inTenant(context)(open()), scope)
+          const [first, second] = yield* Effect.replicateEffect(Effect.andThen(queue.offer("mail"), hold), 2)
+          yield* latch.close
+          yield* Effect.timeout(first!.end(Exit.void), "140 seconds")
+          const close = Effect.delay(Scope.close(scope, Exit.void), "1 second")
+          yield* Effect.timeout(Effect.all([second!.end(Exit.void), close], { concurrency: 2 }), "20 seconds")
+          yield* latch.open
+        },
+        Effect.scoped,
+        Effect.provide(Layer.merge(Layer.provideMerge(Tenant.layer(["outage"]), backend), Logger.layer([])))
+      ),
+      "5 minutes"
     )
 
     virtual(

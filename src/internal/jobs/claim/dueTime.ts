@@ -29,7 +29,9 @@ const earliestEndedHold = Effect.fnUntraced(function*(jobScope: JobScope) {
   const times: Array<number> = []
   let after: readonly [number] | undefined
   for (let versions = 0; versions < SAMPLED_VERSIONS; versions++) {
-    const rows = (yield* HoldEnds.of(keys).range(tx, { after, limit: SAMPLED_HOLDS, snapshot: true })).filter(Table.isIntact)
+    const rows = (yield* HoldEnds.of(keys).range(tx, { after, limit: SAMPLED_HOLDS, snapshot: true })).filter(
+      Table.isIntact
+    )
     for (const { key: [, endMillis, key] } of rows.filter(({ key }) => key[1] <= tx.timeMillis)) {
       times.push(...(yield* readDueTimes(jobScope, key)).map((millis) => Math.max(endMillis, millis)))
     }

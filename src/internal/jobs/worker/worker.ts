@@ -27,7 +27,13 @@ import { reportDelay } from "../../store/tenant/delayGauge.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { awaitDuringShutdown, awaitStoreDuringShutdown } from "../../store/transaction/storeWaits.ts"
 import type { ClaimedJob, ClaimRequest } from "../claim/scan.ts"
-import { ClaimLoop, type CommittedIteration, MAX_CLAIMS_PER_ITERATION, type Obstacle, type Status } from "./claimLoop.ts"
+import {
+  ClaimLoop,
+  type CommittedIteration,
+  MAX_CLAIMS_PER_ITERATION,
+  type Obstacle,
+  type Status
+} from "./claimLoop.ts"
 import type { HandlerOutcome } from "./completer.ts"
 import { HandlerPool, type WorkerSetup } from "./handlerPool.ts"
 import { type LeasedJob, type LeaseManager, makeLeasedJob } from "./leases.ts"
