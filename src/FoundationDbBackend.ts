@@ -15,10 +15,10 @@
  * @since 0.1.0
  */
 import * as Config from "effect/Config"
-import * as Duration from "effect/Duration"
+import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"
-import * as Option from "effect/Option"
+import * as Result from "effect/Result"
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { isMainThread } from "node:worker_threads"
@@ -28,8 +28,9 @@ import { importFoundationDb } from "./internal/backend/foundationdb/fdbModule.ts
 import { make } from "./internal/backend/foundationdb/layer.ts"
 import type { FoundationDbSettings } from "./internal/backend/foundationdb/session.ts"
 import { backendError } from "./internal/backend/shared/errors.ts"
-import { findOptionsProblem } from "./internal/backend/shared/options.ts"
+import { findOptionsProblem, timeoutRule } from "./internal/backend/shared/options.ts"
 import { mayContainCredentials } from "./internal/base/diagnostics/credentials.ts"
+import { integer, namesOf, optional, parse } from "./internal/base/encoding/options.ts"
 import { withCleanContext } from "./internal/base/runtime/asyncContext.ts"
 import { forbidInDryRun } from "./internal/base/runtime/dryRun.ts"
 
@@ -50,8 +51,11 @@ const DEFAULT_MAX_WATCHES = 100_000
 
 const MAX_CLIENT_WATCHES = 1_000_000
 
-/** The client stores timeouts as 32-bit integers. */
-const MAX_CLIENT_TIMEOUT_MILLIS = 2 ** 31 - 1
+const RULES = {
+  connectTimeoutMillis: optional(timeoutRule, DEFAULT_CONNECT_TIMEOUT_MILLIS),
+  transactionTimeoutMillis: optional(timeoutRule, DEFAULT_TRANSACTION_TIMEOUT_MILLIS),
+  maxWatches: optional(integer(1, MAX_CLIENT_WATCHES), DEFAULT_MAX_WATCHES)
+}
 
 /**
  * The options of the FoundationDB backend.
@@ -83,17 +87,9 @@ const requireMainThread = Effect.suspend(() =>
   )
 )
 
-const parseTimeout = (name: string, input: Duration.Input | undefined, fallback: number) => {
-  if (input === undefined) return Effect.succeed(fallback)
-  const millis = Option.map(Duration.fromInput(input), Duration.toMillis)
-  return Option.isSome(millis) && millis.value >= 1 && millis.value <= MAX_CLIENT_TIMEOUT_MILLIS
-    ? Effect.succeed(Math.round(millis.value))
-    : failInvalidArgument(`${name} must be a duration of 1 ms to ${MAX_CLIENT_TIMEOUT_MILLIS} ms, not ${String(input)}`)
-}
-
 const parseOptions = Effect.fnUntraced(
   function*(options: Options): Effect.fn.Return<FoundationDbSettings, BackendError> {
-    const problem = findOptionsProblem(options, ["clusterFile", "connectTimeout", "transactionTimeout", "maxWatches"])
+    const problem = findOptionsProblem(options, ["clusterFile", ...namesOf(RULES)])
     if (problem !== undefined) return yield* failInvalidArgument(problem)
     const clusterFile: unknown = options.clusterFile
     if (clusterFile !== undefined && (typeof clusterFile !== "string" || clusterFile === "")) {
@@ -108,26 +104,13 @@ const parseOptions = Effect.fnUntraced(
           "/etc/foundationdb/fdb.cluster"
       )
     }
-    const maxWatches = options.maxWatches ?? DEFAULT_MAX_WATCHES
-    if (!Number.isInteger(maxWatches) || maxWatches < 1 || maxWatches > MAX_CLIENT_WATCHES) {
-      return yield* failInvalidArgument(
-        `maxWatches must be an integer from 1 to ${MAX_CLIENT_WATCHES}, not ${String(maxWatches)}`
-      )
+    const parsed = parse(RULES, options)
+    if (Result.isFailure(parsed)) {
+      return yield* failInvalidArgument(`${parsed.failure.option} ${parsed.failure.problem}`)
     }
-    return {
-      clusterFile,
-      connectTimeoutMillis: yield* parseTimeout(
-        "connectTimeout",
-        options.connectTimeout,
-        DEFAULT_CONNECT_TIMEOUT_MILLIS
-      ),
-      transactionTimeoutMillis: yield* parseTimeout(
-        "transactionTimeout",
-        options.transactionTimeout,
-        DEFAULT_TRANSACTION_TIMEOUT_MILLIS
-      ),
-      maxWatches
-    }
+    // The client accepts only whole milliseconds.
+    const transactionTimeoutMillis = Math.round(parsed.success.transactionTimeoutMillis)
+    return { ...parsed.success, clusterFile, transactionTimeoutMillis }
   }
 )
 

@@ -189,6 +189,7 @@ describe("FoundationDbBackend.layer", () => {
           ["connectTimeout", 0],
           ["connectTimeout", "soon"],
           ["connectTimeout", "Infinity"],
+          ["connectTimeout", { milliseconds: 5, second: 30 }],
           ["transactionTimeout", -1],
           ["maxWatches", 0],
           ["maxWatches", 1.5],

@@ -1,11 +1,11 @@
 /** Validates the options of `PostgresBackend`, and converts them to the settings of a backend layer. */
-import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
-import * as Option from "effect/Option"
 import * as Redacted from "effect/Redacted"
+import * as Result from "effect/Result"
 import { mayContainCredentials } from "../../base/diagnostics/credentials.ts"
+import { boolean, integer, optional, parse } from "../../base/encoding/options.ts"
 import { isUnreadableSecret, UNREADABLE_SECRET } from "../../base/encoding/unreadableSecret.ts"
-import { findOptionsProblem } from "../shared/options.ts"
+import { findOptionsProblem, timeoutRule } from "../shared/options.ts"
 import { rejectOption } from "./errors.ts"
 import {
   environmentParameter,
@@ -42,6 +42,14 @@ const MAX_CONNECTIONS = 1_000
 
 /** Maximum length of a PostgreSQL identifier, in bytes. */
 const MAX_IDENTIFIER_BYTES = 63
+
+/** The options that cannot hold a secret, so that an error may show their values. */
+const RULES = {
+  maxConnections: optional(integer(MIN_CONNECTIONS, MAX_CONNECTIONS), DEFAULT_MAX_CONNECTIONS),
+  connectTimeoutMillis: optional(timeoutRule),
+  migrate: optional(boolean, true),
+  readOnly: optional(boolean, false)
+}
 
 const OPTION_NAMES = [
   "url",
@@ -90,9 +98,6 @@ const textOption = (name: string, value: unknown, expected = "a string"): string
   return rejectOption(`${name} must be ${expected}`)
 }
 
-const booleanOption = (name: string, value: unknown): boolean =>
-  typeof value === "boolean" ? value : rejectOption(`${name} must be a boolean`)
-
 /** Returns what the URL and the options beside it set. */
 const toSource = <R>(options: Options): TargetSource<R> => {
   const { password, port, ssl, url } = options
@@ -132,24 +137,14 @@ const toListenTarget = <R>(source: TargetSource<R>, listen: unknown, schema: str
   return resolveTarget(override({ ...source, parameters: inherited }, { parameters }))
 }
 
-/** Returns `connect_timeout` in milliseconds. A text that is no number gives 0, which the caller rejects. */
+/** Returns `connect_timeout` in milliseconds. */
 const parameterTimeoutMillis = (parameters: ConnectionParameters): number => {
   const text = parameters.connect_timeout ?? environmentParameter("connect_timeout")
   // In libpq, 0 seconds means no limit. Here every wait has a limit, so 0 selects the default.
   if (text === undefined || text === "0") return DEFAULT_CONNECT_TIMEOUT_MILLIS
-  const seconds = Number(text)
-  return Number.isNaN(seconds) ? 0 : 1_000 * seconds
-}
-
-const toConnectTimeoutMillis = (option: unknown, parameters: ConnectionParameters): number => {
-  const input = option ?? parameterTimeoutMillis(parameters)
-  const millis = Option.map(Duration.fromInput(input as Duration.Input), Duration.toMillis)
-  // The delay of a timer must fit in a signed 32-bit integer.
-  if (Option.isSome(millis) && millis.value >= 1 && millis.value < 2 ** 31) return millis.value
-  return rejectOption(
-    option === undefined
-      ? "connect_timeout (or PGCONNECT_TIMEOUT) must be a number of seconds"
-      : `connectTimeout must be a duration of 1 ms or more, not ${String(option)}`
+  return Result.getOrElse(
+    timeoutRule.decode(1_000 * Number(text)),
+    () => rejectOption("connect_timeout (or PGCONNECT_TIMEOUT) must be a number of seconds")
   )
 }
 
@@ -159,20 +154,17 @@ export const toSettings = <R>(options: Options): PostgresSettings<R> => {
   const source = toSource<R>(options)
   const schema = (options.schema ?? source.parameters.dgen_schema ?? DEFAULT_SCHEMA) as string
   rejectIfProblem(validateSchemaName(schema))
-  const maxConnections = (options.maxConnections ?? DEFAULT_MAX_CONNECTIONS) as number
-  if (!Number.isInteger(maxConnections) || maxConnections < MIN_CONNECTIONS || maxConnections > MAX_CONNECTIONS) {
-    rejectOption(
-      `maxConnections must be an integer from ${MIN_CONNECTIONS} to ${MAX_CONNECTIONS}, not ${String(maxConnections)}`
-    )
-  }
-  const readOnly = booleanOption("readOnly", options.readOnly ?? false)
+  const { connectTimeoutMillis, maxConnections, migrate, readOnly } = Result.getOrElse(
+    parse(RULES, options),
+    ({ option, problem }) => rejectOption(`${option} ${problem}`)
+  )
   return {
     connection: resolveTarget(source),
     listen: options.listen === undefined ? undefined : toListenTarget(source, options.listen, schema),
     schema,
     maxConnections,
-    connectTimeoutMillis: toConnectTimeoutMillis(options.connectTimeout, source.parameters),
-    migrate: booleanOption("migrate", options.migrate ?? true) && !readOnly,
+    connectTimeoutMillis: connectTimeoutMillis ?? parameterTimeoutMillis(source.parameters),
+    migrate: migrate && !readOnly,
     readOnly
   }
 }

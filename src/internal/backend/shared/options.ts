@@ -1,8 +1,14 @@
-/** Rejects the options of a backend layer that would otherwise be ignored, such as a misspelled one. */
+/** What the backend layers add to the validation of options in `base/encoding/options.ts`. */
 import * as Predicate from "effect/Predicate"
 import * as Record from "effect/Record"
 import * as Redacted from "effect/Redacted"
+import { MillisBetween, rule } from "../../base/encoding/options.ts"
 import { findUnknownOption } from "../../base/encoding/unknownOptions.ts"
+
+/** Node's timers and FoundationDB's client store a timeout as a signed 32-bit integer. */
+const MAX_TIMEOUT_MILLIS = 2 ** 31 - 1
+
+export const timeoutRule = rule(MillisBetween(1, MAX_TIMEOUT_MILLIS), `a duration of 1 ms to ${MAX_TIMEOUT_MILLIS} ms`)
 
 /**
  * Returns the problem with `options`, unless it is an object that sets only `names`. No value is shown, because it may
