@@ -29,7 +29,7 @@ import * as fs from "node:fs"
 import * as path from "node:path"
 import { Backend } from "./Backend.ts"
 import { type BackendError, isBackendError } from "./BackendError.ts"
-import * as Directory from "./internal/backend/shared/directory.ts"
+import { makeBackend } from "./internal/backend/embedded/backend.ts"
 import { backendError } from "./internal/backend/shared/errors.ts"
 import { findOptionsProblem } from "./internal/backend/shared/options.ts"
 import { SqliteFile } from "./internal/backend/sqlite/database.ts"
@@ -180,23 +180,8 @@ export const layer = (options: Options): Layer.Layer<Backend, BackendError> =>
         return yield* backendError("InvalidArgument", message)
       }
       const database = yield* acquire(filename)
-      const { signals, store } = database.store
-      const session = yield* Effect.acquireRelease(
-        Effect.sync(() => store.open()),
-        (session) => Effect.sync(() => session.close())
-      )
-      return Backend.of({
-        name: "sqlite",
-        processId: globalThis.crypto.getRandomValues(new Uint8Array(16)),
-        commitCanBeUnknown: false,
-        isRemote: false,
-        begin: session.begin,
-        directory: Directory.make(session.begin),
-        directoryVersion: store.directoryVersion,
-        notifier: signals,
-        timeline: store.timeline,
-        advanceVersion: (version) => Effect.sync(() => store.advance(Number(version)))
-      })
+      const { notifier, store } = database.store
+      return yield* makeBackend(store, { name: "sqlite", notifier, timeline: store.timeline })
     })
   )
 

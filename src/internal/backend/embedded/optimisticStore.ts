@@ -30,6 +30,7 @@ import { trackStackDepth } from "../../base/runtime/stackDepth.ts"
 import { firstKeyOf } from "../shared/directory.ts"
 import { backendError, closedError } from "../shared/errors.ts"
 import { StoreTimeline } from "../shared/timeline.ts"
+import { sameValue } from "../shared/values.ts"
 import { ActiveTransaction } from "./activeTransaction.ts"
 import { ALL_KEYS, type ChangeSet, toChangeSet } from "./changeSet.ts"
 import { ConflictLog, toStringRange } from "./conflictLog.ts"
@@ -44,7 +45,6 @@ import {
   type ResolvedMutations,
   type ResolvedWrites,
   resolveMutations,
-  sameValue,
   type StringRange,
   toVersionstamp
 } from "./pendingCommit.ts"

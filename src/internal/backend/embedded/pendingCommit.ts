@@ -4,9 +4,9 @@
  */
 import type { CommitRequest } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
-import { equalsBytes } from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { addBytes } from "../../base/encoding/counters.ts"
+import { sameValue, VERSIONSTAMP_BYTES } from "../shared/values.ts"
 import { compareKeys, type Direction } from "./sortedMap.ts"
 
 /** A value, or `undefined` if the key is absent. */
@@ -51,15 +51,11 @@ export interface PendingCommit {
 
 /** Encodes a version as a 10-byte versionstamp. */
 export const toVersionstamp = (version: number): Uint8Array => {
-  const stamp = new Uint8Array(10)
+  const stamp = new Uint8Array(VERSIONSTAMP_BYTES)
   Bytes.writeUint32(stamp, 0, Math.floor(version / 2 ** 32))
   Bytes.writeUint32(stamp, 4, version)
   return stamp
 }
-
-/** Returns whether two values have equal bytes or are both absent. */
-export const sameValue = (a: OptionalValue, b: OptionalValue): boolean =>
-  a === b || (a !== undefined && b !== undefined && equalsBytes(a, b))
 
 /** Returns the key of a mutation as a string. Mutations built by this library already carry that string. */
 const mutationKey = (mutation: { readonly key: Uint8Array; readonly text?: string }): string =>

@@ -9,6 +9,7 @@
  * 3. Versionstamps, additions and range clears are resolved again. A key whose pending value differs afterwards is
  *    _revised_, and counts as changed for the commits that follow.
  */
+import { sameValue } from "../shared/values.ts"
 import { AFTER_ALL_KEYS, type ChangeSet, intersects } from "./changeSet.ts"
 import {
   overlaps,
@@ -16,7 +17,6 @@ import {
   type ReadHistory,
   type ResolvedWrites,
   resolveMutations,
-  sameValue,
   type StringRange,
   validateReads
 } from "./pendingCommit.ts"

@@ -15,9 +15,9 @@
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
-import { sameValue } from "../embedded/pendingCommit.ts"
 import { backendError } from "../shared/errors.ts"
 import { StoreTimeline } from "../shared/timeline.ts"
+import { sameValue } from "../shared/values.ts"
 import { DATABASE_LOCKED } from "./errors.ts"
 
 const CHECK_INTERVAL_MILLIS = 1_000

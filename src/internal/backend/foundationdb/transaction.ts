@@ -35,7 +35,6 @@ import type {
 } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
-import { sameValue } from "../embedded/pendingCommit.ts"
 import { firstKeyOf } from "../shared/directory.ts"
 import {
   findSpeculativeRead,
@@ -44,14 +43,13 @@ import {
   type SpeculativeRead
 } from "../shared/speculation.ts"
 import { lateCommitError } from "../shared/timeline.ts"
+import { sameValue, VERSIONSTAMP_BYTES } from "../shared/values.ts"
 import { toBackendError } from "./errors.ts"
 import { allAfterSettled, type FdbModule, type FdbRows, type FdbTransaction } from "./fdbModule.ts"
 import { type FoundationDbSession, toVersion } from "./session.ts"
 
 /** Largest row limit that the client accepts. A transaction cannot read more rows than this within its time limit. */
 const MAX_ROW_LIMIT = 2 ** 31 - 1
-
-const VERSIONSTAMP_BYTES = 10
 
 type Direction = "forward" | "reverse"
 

@@ -4,11 +4,11 @@
  */
 import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"
-import { Backend } from "../../../Backend.ts"
+import type { Backend } from "../../../Backend.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { makeBackend } from "../embedded/backend.ts"
 import { OptimisticStore } from "../embedded/optimisticStore.ts"
 import { SortedMap } from "../embedded/sortedMap.ts"
-import * as Directory from "../shared/directory.ts"
 import { LocalNotifier } from "../shared/localNotifier.ts"
 import { StoreTimeline } from "../shared/timeline.ts"
 
@@ -41,19 +41,6 @@ export const makeStore = (rows = new SortedMap<Bytes.CompactValue>()): Optimisti
 
 /** Creates a backend for `store` that stays open until the scope closes. */
 export const make = (store: OptimisticStore): Effect.Effect<Backend["Service"], never, Scope.Scope> =>
-  Effect.map(
-    Effect.acquireRelease(Effect.sync(() => store.open()), (session) => Effect.sync(() => session.close())),
-    (session) =>
-      Backend.of({
-        name: "memory",
-        processId: globalThis.crypto.getRandomValues(new Uint8Array(16)),
-        commitCanBeUnknown: false,
-        isRemote: false,
-        begin: session.begin,
-        directory: Directory.make(session.begin),
-        directoryVersion: store.directoryVersion,
-        notifier: new LocalNotifier(),
-        timeline: new StoreTimeline(),
-        advanceVersion: (version) => Effect.sync(() => store.advance(Number(version)))
-      })
+  Effect.suspend(() =>
+    makeBackend(store, { name: "memory", notifier: new LocalNotifier(), timeline: new StoreTimeline() })
   )

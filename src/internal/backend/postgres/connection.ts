@@ -22,7 +22,7 @@ import type { PgCallback, PgClient, PgNotification, PgProtocol, PgSubmittable } 
 export const QUERY_TIMEOUT_SECONDS = 20
 
 /** Time in milliseconds for which the server may take to confirm that a connection is closed. */
-const CLOSE_TIMEOUT_MILLIS = 750
+const SOCKET_CLOSE_TIMEOUT_MILLIS = 750
 
 export interface Statement {
   readonly text: string
@@ -237,7 +237,7 @@ export class Connection {
       return true
     }
     const isConfirmed = await new Promise<boolean>((resolve) => {
-      const timer = setTimeout(() => resolve(false), CLOSE_TIMEOUT_MILLIS)
+      const timer = setTimeout(() => resolve(false), SOCKET_CLOSE_TIMEOUT_MILLIS)
       void this.#socketClosed.then(() => {
         clearTimeout(timer)
         resolve(true)

@@ -11,6 +11,7 @@
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { PREFIX_BYTES, USED_PREFIXES } from "../shared/directory.ts"
 import type { Statement } from "./connection.ts"
+import { bytesSql } from "./decodeFunctions.ts"
 import { REMOVED_CODE } from "./errors.ts"
 import { array, bytea } from "./parameters.ts"
 
@@ -37,7 +38,7 @@ export const deleteLogsStatement = (s: string, prefixes: ReadonlyArray<Uint8Arra
   return { text, values: [array("bytea", partitions), bytea(Bytes.toLatin1(USED_PREFIXES))] }
 }
 
-const usedKey = (partition: string): string => `(decode('${Bytes.toHex(USED_PREFIXES)}', 'hex') || ${partition})`
+const usedKey = (partition: string): string => `(${bytesSql(USED_PREFIXES)} || ${partition})`
 
 /** If the newest conflict log row `g` is a commit that cleared no range, it is no removal, so its directory exists. */
 export const PROVES_DIRECTORY = "g.version > 0 AND g.begins IS NULL"

@@ -22,10 +22,10 @@ import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { suspendEager } from "../../base/runtime/eager.ts"
-import { sameValue } from "../embedded/pendingCommit.ts"
 import type { DriverLog } from "../shared/driverLog.ts"
 import { closedError, removedError } from "../shared/errors.ts"
 import { findSpeculativeRead, isAssumedEmpty, type SpeculativeRead } from "../shared/speculation.ts"
+import { sameValue, VERSIONSTAMP_BYTES } from "../shared/values.ts"
 import type { CommitInput } from "./commitGroup.ts"
 import type { DurabilityWaits } from "./durability.ts"
 import {
@@ -45,7 +45,7 @@ import type { Pool } from "./pool.ts"
 import type { Snapshot, SnapshotManager } from "./snapshots.ts"
 import type { VersionCache } from "./versionCache.ts"
 import type { WatchRegistry } from "./watches.ts"
-import { type ReadWriteSet, toReadWriteSet, VERSIONSTAMP_BYTES } from "./writeSet.ts"
+import { type ReadWriteSet, toReadWriteSet } from "./writeSet.ts"
 import type { SummaryCodec } from "./writeSummary.ts"
 
 /** The state that all transactions of a backend layer share. */
@@ -65,7 +65,7 @@ export interface PostgresContext {
   isClosed: boolean
 }
 
-export class PostgresTransaction implements DriverTransaction, SpeculativeReads {
+class PostgresTransaction implements DriverTransaction, SpeculativeReads {
   /** The incarnation in which the attempt began. It cannot read or commit in any other. */
   readonly incarnation: string
   readonly #context: PostgresContext

@@ -8,6 +8,7 @@
  */
 import * as Tuple from "../../../Tuple.ts"
 import { Code } from "../../base/encoding/tuple/element.ts"
+import { pathKey } from "../shared/directory.ts"
 import { bytesSql, decodeStatements, FF, ZERO } from "./decodeFunctions.ts"
 import { entries } from "./hotValues.ts"
 import * as Literals from "./literals.ts"
@@ -47,7 +48,7 @@ const makeBuilders = (s: string) => {
         substr(w.key, length(${prefix}) + 1, w.next - length(${prefix})) AS packed
       FROM w WHERE w.element IS NOT NULL AND substr(w.key, 1, length(${prefix})) = ${prefix} OFFSET 0)`
   }
-  const paths = bytesSql(Tuple.pack(["path"], Uint8Array.of(0xfe)))
+  const paths = bytesSql(pathKey([]))
   /** The tenants `t`, named as for `--tenant`. `prefix` is that of the library's keys. */
   const tenants = `(SELECT CASE WHEN p.path ~ '/|"[[]' OR strpos(p.path, chr(92)) > 0 THEN p.path
           ELSE replace(left(substr(p.path, 3), -2), '","', '/') END AS tenant, p.path, ${key("p.value", 1)} AS prefix

@@ -5,6 +5,7 @@
 import type { CommitRequest, KeyRange, Mutation } from "../../../Backend.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { addBytes } from "../../base/encoding/counters.ts"
+import { VERSIONSTAMP_BYTES } from "../shared/values.ts"
 import { invalidArgumentError, multipleDirectoriesError } from "./errors.ts"
 import { type Partition, partitionOf, partitionOfRange } from "./partitions.ts"
 
@@ -24,8 +25,6 @@ export interface ReadWriteSet {
   /** Total length of the keys and values. */
   readonly bytes: number
 }
-
-export const VERSIONSTAMP_BYTES = 10
 
 const MAX_VERSIONSTAMP = "\xff".repeat(VERSIONSTAMP_BYTES)
 

@@ -43,7 +43,7 @@ const RETRY_BUDGET_MILLIS = 30_000
  */
 const UNAVAILABLE_RETRY_DELAY_MILLIS = 100
 
-const pathKey = (path: ReadonlyArray<string>): Uint8Array => Tuple.pack(["path", ...path], ROOT)
+export const pathKey = (path: ReadonlyArray<string>): Uint8Array => Tuple.pack(["path", ...path], ROOT)
 
 export const USED_PREFIXES = Tuple.pack(["used"], ROOT)
 

@@ -136,7 +136,7 @@ export class ReadCache {
     if (this.#emptyRanges.size >= MAX_RANGES) this.#emptyRanges.clear()
     const preceding = this.#emptyRanges.floor(begin)
     if (preceding !== undefined && preceding[1] > begin) this.#emptyRanges.delete(preceding[0])
-    for (const [other] of this.#emptyRanges.range(begin, end)) this.#emptyRanges.delete(other)
+    this.#emptyRanges.deleteRange(begin, end)
     this.#emptyRanges.set(begin, end)
     this.#countInsertion()
   }

@@ -30,8 +30,10 @@
  *     error (see `storeIdentity.ts`). The version of the next commit is at least the current time in microseconds, so
  *     the versions of lost commits are not used again.
  */
+import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import { type BackendError, isBackendError } from "../../../BackendError.ts"
+import { systemClock } from "../../base/runtime/effectInternals.ts"
 import { ALL_KEYS, toChangeSet } from "../embedded/changeSet.ts"
 import { OptimisticStore } from "../embedded/optimisticStore.ts"
 import {
@@ -70,15 +72,11 @@ const IDENTITY_CHECK_MILLIS = 250
 const FULL_RECHECK_MILLIS = 30_000
 
 /** Sleeps on a system timer instead of the `Clock`, because other processes run in real time. */
-export const sleepRealTime = (millis: number): Effect.Effect<void> =>
-  Effect.callback((resume) => {
-    const timer = setTimeout(() => resume(Effect.void), millis)
-    return Effect.sync(() => clearTimeout(timer))
-  })
+export const sleepRealTime = (millis: number): Effect.Effect<void> => systemClock.sleep(Duration.millis(millis))
 
 export class SqliteStore {
   readonly store: OptimisticStore
-  readonly signals = new LocalNotifier()
+  readonly notifier = new LocalNotifier()
   readonly #file: SqliteFile
   readonly #cache = new ReadCache()
   readonly #changeDetector: ChangeDetector

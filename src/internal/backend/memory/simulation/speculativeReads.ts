@@ -8,13 +8,13 @@ import * as Effect from "effect/Effect"
 import type { DriverTransaction, KeyRange, SpeculativeReads } from "../../../../Backend.ts"
 import type { BackendError } from "../../../../BackendError.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
-import { sameValue } from "../../embedded/pendingCommit.ts"
 import {
   findSpeculativeRead,
   isAssumedEmpty,
   speculationConflictError,
   type SpeculativeRead
 } from "../../shared/speculation.ts"
+import { sameValue } from "../../shared/values.ts"
 
 export class SimulatedSpeculation implements SpeculativeReads {
   readonly #driver: DriverTransaction
