@@ -46,7 +46,6 @@ const makeProcess = (virtual: Clock.Clock) => {
     clock,
     nowMillis: now,
     computeMillis: now,
-    isSaturated: () => false,
     schedule,
     scheduleAfterPause: schedule
   })

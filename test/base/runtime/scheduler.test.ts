@@ -14,7 +14,6 @@ class EventLoop {
     clock: systemClock,
     nowMillis: () => this.millis,
     computeMillis: () => this.millis,
-    isSaturated: () => false,
     schedule: (task) => this.#tasks.push(task),
     scheduleAfterPause: (task) => this.#tasks.push(task)
   })

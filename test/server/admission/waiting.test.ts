@@ -32,7 +32,6 @@ const test = (
         clock,
         nowMillis: now,
         computeMillis: now,
-        isSaturated: () => false,
         schedule,
         scheduleAfterPause: schedule
       })

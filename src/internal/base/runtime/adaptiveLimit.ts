@@ -13,8 +13,6 @@ export interface LimitPolicy {
   readonly max: number
   /** Work is fast if its slowness (see `adapt`) is at most this. */
   readonly fastFraction: number
-  /** Returns whether the resource is known to be fully used, which keeps the limit at twice its initial value. */
-  readonly isSaturated?: (() => boolean) | undefined
 }
 
 /** Time from which work is slow. A transaction and a default call both have five seconds, and a call may wait for half. */
@@ -60,15 +58,10 @@ export class AdaptiveLimit {
       this.value = Math.max(min, Math.min(this.value, concurrency * TARGET_FRACTION / slowness))
     } else if (this.value < initial) {
       if (slowness < TARGET_FRACTION) this.value++
-    } else if (slowness > fastFraction || this.#exceedsSaturatedLimit()) {
+    } else if (slowness > fastFraction) {
       this.value = Math.max(initial, this.value - 0.5)
     } else if (demand === "waiting") {
       this.value = Math.min(max, this.value + 1)
     }
-  }
-
-  #exceedsSaturatedLimit(): boolean {
-    const { initial, isSaturated } = this.#policy
-    return this.value > 2 * initial && isSaturated?.() === true
   }
 }

@@ -21,7 +21,6 @@ import { sharedValue } from "./acrossCopies.ts"
 import { scheduleAfterAccepts } from "./connections.ts"
 import { systemClock } from "./effectInternals.ts"
 import { FairQueue } from "./fairQueue.ts"
-import { isEventLoopSaturated } from "./utilization.ts"
 import { CurrentWorkClass, isForeground, type SharedClass, type WorkClass } from "./workClass.ts"
 
 /**
@@ -45,8 +44,6 @@ interface EventLoop {
   readonly nowMillis: () => number
   /** Returns a time in milliseconds that advances while the process computes. */
   readonly computeMillis: () => number
-  /** Returns whether the process has no computing time to spare. */
-  readonly isSaturated: () => boolean
   /** Runs a task in the next iteration. */
   readonly schedule: (task: () => void) => void
   /** Runs a task soon, but lets the event loop wait for I/O first. */
@@ -63,7 +60,6 @@ export class WorkScheduler {
   readonly clock: Clock.Clock
   /** Returns monotonic time in milliseconds. */
   readonly now: () => number
-  readonly isSaturated: () => boolean
   readonly #eventLoop: EventLoop
   readonly #waiters = new FairQueue<Waiter>()
   #sliceStartMillis: number | undefined
@@ -80,7 +76,6 @@ export class WorkScheduler {
     this.#eventLoop = eventLoop
     this.clock = eventLoop.clock
     this.now = eventLoop.nowMillis
-    this.isSaturated = eventLoop.isSaturated
   }
 
   /** Returns the time for which the oldest waiter of a class has waited, or 0. */
@@ -159,7 +154,6 @@ const processScheduler = sharedValue("processScheduler", () =>
     clock: systemClock,
     nowMillis: () => performance.now(),
     computeMillis: () => performance.now(),
-    isSaturated: isEventLoopSaturated,
     schedule: scheduleAfterAccepts,
     // @effect-diagnostics-next-line globalTimers:off
     scheduleAfterPause: (task) => setTimeout(task, 1)

@@ -158,8 +158,7 @@ const makeRegistry = () =>
       const scheduler = getScheduler(clock)
       const now = scheduler?.now ?? (() => clock.currentTimeMillisUnsafe())
       const store = scheduler && getStoreLoad(scheduler, backend)
-      const pool = new PermitPool({ ...CALL_POLICY, isSaturated: scheduler?.isSaturated }, now)
-      const process: ProcessLoad = { pool, now, store }
+      const process: ProcessLoad = { pool: new PermitPool(CALL_POLICY, now), now, store }
       return memoize((tenant: TenantRuntime) => memoize((_definition: Definition) => new Admission(process, tenant)))
     })
   )

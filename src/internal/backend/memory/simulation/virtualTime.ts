@@ -62,7 +62,6 @@ export class ProcessRuntime {
         computeMillis += random.next() * MAX_COMPUTE_MILLIS
         return computeMillis
       },
-      isSaturated: () => false,
       schedule: this.schedule,
       scheduleAfterPause: this.schedule
     })
