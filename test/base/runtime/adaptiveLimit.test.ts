@@ -9,12 +9,12 @@ const seed = Schema.Int.check(Schema.isBetween({ minimum: 1, maximum: 1_000_000 
 /** Returns a limit after a random history, and the values that it has had. */
 const generate = (seed: number) => {
   const random = new SeededRandom(seed)
-  const min = Math.floor(random.between(1, 16))
-  const initial = min + Math.floor(random.between(1, 64))
-  const policy = { min, initial, max: initial * Math.floor(random.between(2, 9)), fastFraction: random.between(0.1, 0.4) }
+  const min = random.between(1, 16)
+  const initial = min + random.between(1, 64)
+  const policy = { min, initial, max: initial * random.between(2, 9), fastFraction: random.between(1, 4) / 10 }
   const limit = new AdaptiveLimit(policy)
   const values = Array.from({ length: 300 }, () => {
-    const slowness = random.between(0, random.chance(0.01) ? 50 : 1.2 * policy.fastFraction)
+    const slowness = random.next() * (random.chance(0.01) ? 50 : 1.2 * policy.fastFraction)
     limit.adapt(slowness, random.between(1, policy.max), random.chance(0.9) ? "waiting" : "met")
     return limit.value
   })
@@ -51,7 +51,7 @@ it.prop("work that is neither fast nor slow returns a limit to its initial value
 
 it.prop("slow work lowers a limit at once to where it would be in time, and never raises it", { seed }, ({ seed }) => {
   const { limit, policy, random } = generate(seed)
-  const [before, slowness, concurrency] = [limit.value, random.between(1.01, 10), random.between(1, policy.max)]
+  const [before, slowness, concurrency] = [limit.value, 1.01 + 9 * random.next(), random.between(1, policy.max)]
   limit.adapt(slowness, concurrency, "waiting")
   const lowered = limit.value
   assert.isAtMost(lowered, Math.min(before, Math.max(policy.min, concurrency / slowness)))
