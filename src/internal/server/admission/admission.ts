@@ -11,8 +11,7 @@
  *    is shorter while most callers leave before their timeout (`patience.ts`).
  * 3. A call that waits for something other than a busy host keeps no call to another server out (`queuedCalls.ts`).
  * 4. Calls from actions and locked handlers have limits of their own, so they do not wait behind the calls that wait for them.
- * 5. Bulk calls, such as those of an import, have a limit of their own in each definition. They count in full against it, so their
- *    work in the store stays small enough for ordinary calls to be in time.
+ * 5. Calls with a long timeout, such as those of an import, do not keep out calls with a shorter one (`applicant.ts`).
  */
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
@@ -28,7 +27,7 @@ import { PermitPool } from "../../base/runtime/permitPool.ts"
 import { getScheduler } from "../../base/runtime/scheduler.ts"
 import { setSharedTimeout } from "../../base/runtime/sharedTimers.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
-import { CurrentWorkClass, CurrentWorkSource, type SharedClass, SHARES } from "../../base/runtime/workClass.ts"
+import { CurrentWorkClass, CurrentWorkSource } from "../../base/runtime/workClass.ts"
 import { reportInternalError } from "../../base/telemetry/defects.ts"
 import { captureContext } from "../../base/telemetry/userContext.ts"
 import { admissionQueuesOf } from "../../store/tenant/delayGauge.ts"
@@ -42,10 +41,11 @@ import type { ClientTarget } from "../client/target.ts"
 import { Overloaded } from "../definition/errors.ts"
 import type { Definition, Message } from "../definition/model.ts"
 import { type AddressedServer, serverIdentity, type ServerKeys } from "../storage/layout.ts"
+import { Applicant } from "./applicant.ts"
 import { CALL_POLICY, HostLoad } from "./hostLoad.ts"
 import { Patience } from "./patience.ts"
 import { releaseAbandoned, reviewWhileContended } from "./queuedCalls.ts"
-import { type LineGroup, ServerLine, type WaitingCall } from "./serverLine.ts"
+import { type LineGroup, ServerLine } from "./serverLine.ts"
 import type { ProcessLoad, Ticket } from "./ticket.ts"
 
 /** The part of its timeout for which a call may wait. */
@@ -53,9 +53,6 @@ const MAX_WAIT_FRACTION = 0.5
 
 /** A wait may end early by this part of its length, so that the waiting calls share timers. */
 const TIMER_RESOLUTION_FRACTION = 0.004
-
-/** Calls with a longer timeout wait as background work, so that a large burst of them does not keep ordinary calls out. */
-const PATIENT_MILLIS = 30_000
 
 class Admission implements LineGroup {
   readonly process: ProcessLoad
@@ -103,14 +100,8 @@ class Admission implements LineGroup {
     if (this.waitingCount === 0) admissionQueuesOf(this.tenant).delete(this)
   }
 
-  /** Returns the time for which the caller of a call with this timeout is expected to stay. */
-  patienceOf(timeoutMillis: number): number {
-    return timeoutMillis > PATIENT_MILLIS ? timeoutMillis : Math.min(timeoutMillis, this.patience.millis)
-  }
-
-  hostOf(message: Message, timeoutMillis: number): HostLoad {
-    if (message.locks) return this.#lockingHost
-    return timeoutMillis > PATIENT_MILLIS ? this.bulkHost : this.#host
+  hostOf(call: Applicant): HostLoad {
+    return call.locks ? this.#lockingHost : this.#host
   }
 
   lineOf(keys: ServerKeys): ServerLine {
@@ -173,31 +164,6 @@ const getAdmission = (fiber: Fiber.Fiber<unknown, unknown>, { definition, tenant
   return admissionsOfStore(tenant)(definition)
 }
 
-/** A call that asks for admission. */
-class Applicant implements WaitingCall {
-  readonly host: HostLoad
-  readonly workClass: SharedClass
-  readonly source: object
-  readonly urgency: number
-  readonly timeoutMillis: number
-  ticket: Ticket | undefined
-  wake: (() => void) | undefined
-
-  constructor(host: HostLoad, workClass: SharedClass, source: object, timeoutMillis: number) {
-    const isPatient = timeoutMillis > PATIENT_MILLIS
-    this.host = host
-    this.workClass = workClass === "interactive" && isPatient ? "background" : workClass
-    this.source = source
-    this.urgency = isPatient ? 0 : SHARES[this.workClass]
-    this.timeoutMillis = timeoutMillis
-  }
-
-  admit(ticket: Ticket): void {
-    this.ticket = ticket
-    this.wake?.()
-  }
-}
-
 /** Runs `send` once the call is admitted, with its ticket and the rest of its timeout. `onStop` ends its wait. */
 export const withAdmission = <A, E>(
   target: ClientTarget,
@@ -210,10 +176,10 @@ export const withAdmission = <A, E>(
     const admission = getAdmission(fiber, target)
     const line = admission.lineOf(target.keys)
     const call = new Applicant(
-      admission.hostOf(message, timeoutMillis),
-      fiber.getRef(CurrentWorkClass),
       fiber.getRef(CurrentWorkSource) ?? target.tenant,
-      admission.patienceOf(timeoutMillis)
+      fiber.getRef(CurrentWorkClass),
+      admission.patience.expectedMillis(timeoutMillis),
+      message.locks
     )
     const node = line.join(call)
     setFinalizer(() => {

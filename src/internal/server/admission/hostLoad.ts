@@ -29,7 +29,7 @@ const noProgress = (): Progress => ({ answeredMillis: -Infinity, sentMillis: -In
 
 export class HostLoad {
   readonly pool: PermitPool
-  /** Whether these are the calls that only their long timeout has let in. */
+  /** Whether these are bulk calls (`applicant.ts`). */
   readonly isBulk: boolean
   readonly #now: () => number
   readonly #overall = noProgress()

@@ -18,6 +18,9 @@ const MEMORY_MILLIS = 5_000
 /** Clients that abort at once must not shorten the wait of all other callers to nothing. */
 const MIN_PATIENCE_MILLIS = 500
 
+/** A call with a longer timeout is likely to be part of an import, which must not fail because other callers leave. */
+const MAX_SHORTENED_MILLIS = 30_000
+
 export class Patience {
   readonly #now: () => number
   #millis = Infinity
@@ -30,10 +33,11 @@ export class Patience {
     this.#now = now
   }
 
-  /** The time after which callers are expected to leave. */
-  get millis(): number {
+  /** Returns the time for which the caller of a call with this timeout is expected to stay. */
+  expectedMillis(timeoutMillis: number): number {
+    if (timeoutMillis > MAX_SHORTENED_MILLIS) return timeoutMillis
     if (this.#millis < Infinity && this.#now() - this.#neededMillis > MEMORY_MILLIS) this.#millis = Infinity
-    return this.#millis
+    return Math.min(timeoutMillis, this.#millis)
   }
 
   onRejected(): void {

@@ -7,22 +7,19 @@
  * 2. The line keeps its place if its first call gives up. A busy server would otherwise never reach the front.
  * 3. When it is the line's turn, all calls that the server's own limit allows are sent, because they can share a batch.
  *    Bulk calls are sent `BULK_CALLS_PER_TURN` at a time.
- * 4. The line waits in the class of its most urgent call, which would otherwise wait for the backlog of a lower class.
+ * 4. The line waits in the tier and the class of its most urgent call, which would otherwise wait for the backlog of others.
  */
 import { AdaptiveLimit, type LimitPolicy } from "../../base/runtime/adaptiveLimit.ts"
 import { LinkedList, type ListNode } from "../../base/runtime/linkedList.ts"
 import type { PoolPermit } from "../../base/runtime/permitPool.ts"
-import type { SharedClass } from "../../base/runtime/workClass.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { ServerKeys } from "../storage/layout.ts"
+import type { Applicant } from "./applicant.ts"
 import { CALL_POLICY, type HostLoad } from "./hostLoad.ts"
 import { type Permits, type ProcessLoad, Ticket, type TicketIssuer } from "./ticket.ts"
 
 /** The maximum lets one full batch wait while another runs. */
 const SERVER_POLICY: LimitPolicy = { ...CALL_POLICY, min: 2, max: 2_048 }
-
-/** The limit of a server applies to calls with the default timeout, and grows in proportion for longer ones. */
-const TIMEOUT_MILLIS_PER_LIMIT = 5_000
 
 /** From this many concurrent calls to one server, a further call takes no part of a shared limit. */
 const FIRST_WEIGHTLESS_POSITION = 64
@@ -41,17 +38,6 @@ const weightAt = (position: number): number => {
 /** Enough to make a batch cheap, and few compared with the limit that they can exceed. */
 const BULK_CALLS_PER_TURN = 32
 
-export interface WaitingCall {
-  readonly host: HostLoad
-  readonly workClass: SharedClass
-  /** The tenant layer or the worker whose share of the permits the call uses. */
-  readonly source: object
-  /** Ranks the calls of a line. The highest is the most urgent. */
-  readonly urgency: number
-  readonly timeoutMillis: number
-  admit(ticket: Ticket): void
-}
-
 /** What the lines of one definition share. */
 export interface LineGroup {
   readonly process: ProcessLoad
@@ -63,13 +49,15 @@ export interface LineGroup {
   readonly isReviewing: boolean
   readonly bulkHost: HostLoad
   readonly hosts: ReadonlyArray<HostLoad>
+  /** Returns the load that a call is part of, unless it is a bulk call. */
+  hostOf(call: Applicant): HostLoad
 }
 
 interface PermitRequest {
   readonly host: HostLoad
   readonly urgency: number
   readonly hostPermit: PoolPermit
-  processPermit?: PoolPermit
+  processPermit: PoolPermit | undefined
 }
 
 export class ServerLine implements TicketIssuer {
@@ -77,11 +65,11 @@ export class ServerLine implements TicketIssuer {
   readonly queued = new LinkedList<Ticket>()
   readonly #group: LineGroup
   readonly #limit = new AdaptiveLimit(SERVER_POLICY)
-  readonly #waiting = new LinkedList<WaitingCall>()
+  readonly #waiting = new LinkedList<Applicant>()
   /** The permits that the line has requested for its first call. */
   #request: PermitRequest | undefined
   /** The latest of the most urgent calls, until it stops waiting. */
-  #mostUrgent: WaitingCall | undefined
+  #mostUrgent: Applicant | undefined
   #isAdvancing = false
 
   constructor(group: LineGroup, keys: ServerKeys) {
@@ -106,7 +94,7 @@ export class ServerLine implements TicketIssuer {
   }
 
   /** Adds a call, which may be admitted before this method returns. */
-  join(call: WaitingCall): ListNode<WaitingCall> {
+  join(call: Applicant): ListNode<Applicant> {
     const node = this.#waiting.append(call)
     if (call.urgency >= (this.#mostUrgent?.urgency ?? 0)) this.#mostUrgent = call
     this.#advance()
@@ -114,7 +102,7 @@ export class ServerLine implements TicketIssuer {
   }
 
   /** Removes a call, unless it has been admitted. */
-  leave(node: ListNode<WaitingCall>): void {
+  leave(node: ListNode<Applicant>): void {
     if (this.#mostUrgent === node.value) this.#mostUrgent = undefined
     const wasWaiting = this.#waiting.remove(node)
     if (wasWaiting) this.#advance()
@@ -170,9 +158,10 @@ export class ServerLine implements TicketIssuer {
     }
   }
 
-  /** A call that exceeds the server's limit, as its timeout allows it to, is a bulk call. */
-  #hostOf(call: WaitingCall): HostLoad {
-    return this.#limit.hasRoom ? call.host : this.#group.bulkHost
+  /** A call that exceeds the server's limit, as its timeout allows it to, is always a bulk call. */
+  #hostOf(call: Applicant): HostLoad {
+    const isBulk = !this.#limit.hasRoom || call.isBulkAt(this.#limit.used + 1)
+    return isBulk ? this.#group.bulkHost : this.#group.hostOf(call)
   }
 
   /** Returns whether the line has requested permits that the next call cannot use, or with too little urgency. */
@@ -182,35 +171,34 @@ export class ServerLine implements TicketIssuer {
   }
 
   /** Returns the first waiting call, if the server's limit allows it. A longer timeout allows more calls ahead. */
-  #nextCall(): WaitingCall | undefined {
+  #nextCall(): Applicant | undefined {
     const call = this.#waiting.first
     if (call === undefined) return undefined
-    const scale = Math.max(1, call.timeoutMillis / TIMEOUT_MILLIS_PER_LIMIT)
-    return this.#limit.used < Math.min(SERVER_POLICY.max, this.#limit.value * scale) ? call : undefined
+    return this.#limit.used < Math.min(SERVER_POLICY.max, this.#limit.value * call.scale) ? call : undefined
   }
 
   /** Returns both permits once they are held. That of the process comes last, so that none is held during a wait. */
-  #requestPermits(call: WaitingCall, host: HostLoad): Permits | undefined {
-    const { source, urgency, workClass } = this.#mostUrgent ?? call
+  #requestPermits(call: Applicant, host: HostLoad): Permits | undefined {
+    const { share, urgency, workClass } = this.#mostUrgent ?? call
     const weight = weightAt(this.#limit.used + 1)
     this.#request ??= {
       host,
       urgency,
-      hostPermit: host.pool.request(source, workClass, host.isBulk ? 1 : weight, this.#advance)
+      hostPermit: host.pool.request(share, workClass, host.isBulk ? 1 : weight, this.#advance),
+      processPermit: undefined
     }
     const request = this.#request
     if (request.hostPermit.status !== "held") return undefined
-    request.processPermit ??= this.process.pool.request(source, workClass, weight, this.#advance)
-    const { processPermit } = request
-    if (processPermit.status !== "held") return undefined
+    request.processPermit ??= this.process.pool.request(share, workClass, weight, this.#advance)
+    if (request.processPermit.status !== "held") return undefined
     this.#request = undefined
-    return { host, hostPermit: request.hostPermit, processPermit }
+    return request as Permits
   }
 
-  #takePermits({ source, workClass }: WaitingCall, host: HostLoad): Permits {
+  #takePermits({ share, workClass }: Applicant, host: HostLoad): Permits {
     const weight = weightAt(this.#limit.used + 1)
-    const hostPermit = host.pool.overdraw(source, workClass, host.isBulk ? 1 : weight)
-    return { host, hostPermit, processPermit: this.process.pool.overdraw(source, workClass, weight) }
+    const hostPermit = host.pool.overdraw(share, workClass, host.isBulk ? 1 : weight)
+    return { host, hostPermit, processPermit: this.process.pool.overdraw(share, workClass, weight) }
   }
 
   #withdrawRequest(): void {

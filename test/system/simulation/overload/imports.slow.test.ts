@@ -29,6 +29,25 @@ for (const servers of [1, 5, 50, 5_000]) {
   })
 }
 
+for (const seconds of [10, 20, 30]) {
+  for (const servers of [5, 50, 5_000]) {
+    for (const shape of ["1x", "2x", "1+1"] as const) {
+      const title = `${shape}: an import to ${servers} servers with a timeout of ${seconds} seconds fails no other call`
+      test(title, gateIf(seconds === 20 && servers === 50 && shape === "2x"), function*(fleet) {
+        yield* fleet.start(shape)
+        yield* importBeside(fleet, servers, `${seconds} seconds`)
+      })
+    }
+  }
+}
+
+test("a call with a long timeout overtakes an import with a longer one", "gate", function*(fleet) {
+  fleet.store.keysPerSecond = 1_000
+  yield* fleet.start("1x")
+  yield* Effect.forkChild(burst(1_500, (id) => fleet.addTo(client(id), { timeout: "30 seconds" })))
+  yield* assertServes(4, 1, (id) => fleet.addTo(client(SIZE + id), { timeout: "10 seconds" }))
+})
+
 test("a burst with a timeout of 30 seconds fails no call to another server", "gate", function*(fleet) {
   yield* fleet.start("1x")
   yield* importBeside(fleet, 3, "30 seconds")
