@@ -12,6 +12,8 @@
  * 3. A call that waits for something other than a busy host keeps no call to another server out (`queuedCalls.ts`).
  * 4. Calls from actions and locked handlers have limits of their own, so they do not wait behind the calls that wait for them.
  * 5. Calls with a long timeout, such as those of an import, do not keep out calls with a shorter one (`applicant.ts`).
+ * 6. The limit of the process is separate from the store's slots (`store/transaction/storeLoad.ts`). An admitted call can wait for
+ *    its server's current turn, and that turn for a slot, so one pool for both can deadlock.
  */
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"

@@ -1,6 +1,9 @@
 /**
  * A limit on the application code that a host runs outside transactions: `maxLocked` or `maxActions`.
  *
+ * A `PermitPool` hands a permit to its waiter. This limit only wakes the waiter, because a server learns in its next transaction
+ * whether it still needs a permit. Before that it waits for a turn or moves to another host, and must keep no other server out.
+ *
  * Owner: the host.
  *
  * 1. A transaction takes a permit before it commits a lock, because many transactions run concurrently. The permit is

@@ -2,6 +2,8 @@
  * The right to run a transaction that may change one server's state. The consumer, the direct messages and the release
  * of a lock take turns, so the transactions of one process do not conflict with each other.
  *
+ * This is a mutex. A `PermitPool` would add its classes and shares, over 1 kB, to every server in memory.
+ *
  * Owner: a server instance. This is an optimization; the store validates every commit.
  *
  * 1. The permit passes to the fiber that has waited longest. Effect's `Semaphore` lets the releasing fiber take it again

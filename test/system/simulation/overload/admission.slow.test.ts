@@ -13,6 +13,7 @@ import {
   Hosted,
   PATIENT,
   runIn,
+  Started,
   tenant,
   test
 } from "./fleet.ts"
@@ -94,6 +95,24 @@ test("the calls of many tenants together are limited, so those that are sent are
 test("a caller sends no more calls than the hosts in another process can answer", "gate", function*(fleet) {
   yield* fleet.start("1+1", new LimitedStore(Infinity))
   assert.hasAllKeys(yield* burst(1_500, fleet.add()), ["answered", "Overloaded"])
+})
+
+test("inline calls do not hold the slots for which their servers' turns wait", "nightly", function*(fleet) {
+  fleet.store.keysPerSecond = 20_000
+  yield* fleet.start("1x")
+  const { context: frontend } = yield* fleet.spawn(Layer.empty, new LimitedStore(Infinity))
+  // With more tenants than permits, nobody has a share of their own.
+  const open = Effect.forEach(Array.range(0, 149), (id) => Layer.build(Tenant.layer([`tenant ${id}`])))
+  const [local, remote] = [yield* fleet.run(open), yield* runIn(frontend, open)]
+  const start = (id: number) => Effect.provide(Started.start(fleet.started, { tuid: [id] }), local[id % 150]!)
+  const handles = yield* fleet.run(Effect.forEach(Array.range(0, 599), start))
+  yield* Effect.sleep("2 seconds")
+  fleet.store.keysPerSecond = 3_000
+  const options = { timeout: "30 seconds" } as const
+  const add = (id: number) => Effect.flatMap(Started.client({ tuid: [id] }), ({ call }) => call("Add", -1, options))
+  yield* Effect.forkChild(runIn(frontend, burst(600, (id) => Effect.provide(add(id), remote[id % 150]!))))
+  yield* Effect.sleep(500)
+  assertAllAnswered(yield* fleet.run(burst(600, (id) => handles[599 - id]!.call("Add", -1, options))))
 })
 
 it.effect("under a manual clock, no call waits for time", () =>
