@@ -310,7 +310,7 @@ export interface LimitChanges extends Omit<JobLimits.LimitChanges, "concurrencyK
 export const setLimits = (workflow: Workflow.Any, changes: LimitChanges): Effect.Effect<void, never, Transaction> =>
   Effect.gen(function*() {
     const stored = Predicate.hasProperty(changes, "concurrencyKey")
-      ? { ...changes, concurrencyKey: yield* FlowControl.toStoredKey(workflow, changes.concurrencyKey) }
+      ? { ...changes, concurrencyKey: yield* FlowControl.toStoredConcurrencyKey(workflow, changes.concurrencyKey) }
       : changes as JobLimits.LimitChanges
     yield* Effect.mapError(
       JobLimits.setLimits(genericModel(Executions.jobTypeOf(workflow._tag)), stored),
@@ -331,7 +331,7 @@ export const getLimits = (
   concurrencyKey?: Tuple.Element | Redacted.Redacted<Tuple.Element>
 ): Effect.Effect<StoredLimits, never, Transaction> =>
   Effect.orDie(Effect.flatMap(
-    concurrencyKey === undefined ? Effect.undefined : FlowControl.toStoredKey(workflow, concurrencyKey),
+    concurrencyKey === undefined ? Effect.undefined : FlowControl.toStoredConcurrencyKey(workflow, concurrencyKey),
     (key) => JobLimits.getLimits(genericModel(Executions.jobTypeOf(workflow._tag)), key)
   ))
 

@@ -2,7 +2,7 @@
  * Stores the activities in progress, for tools. The commit of a step cannot name the next activity, because the
  * function sees a result only after that commit.
  *
- * Owner: the runner's scope.
+ * Owner: the worker's scope.
  *
  * 1. An activity that ends within `REPORT_MILLIS` is not reported, and so costs nothing. The reports of all runs of a worker
  *    share one commit in that time, and no run waits for it.

@@ -40,8 +40,8 @@ import { acceptsResult, takenElements } from "./queueElements.ts"
 import type { RegisteredWorkflow } from "./replayCheck.ts"
 import { CurrentFrame, withFrame } from "./run.ts"
 import { RunCache } from "./runCache.ts"
-import { type Settings, startRunner } from "./runner.ts"
-import type { FreshRuns } from "./starts.ts"
+import { type Settings, startWorkflowWorker } from "./runner.ts"
+import type { EagerStarter } from "./starts.ts"
 import { checkDeferredName } from "./tokens.ts"
 import * as Values from "./values.ts"
 import type { Execute } from "./workflowFunction.ts"
@@ -121,14 +121,14 @@ const claimWorkflow = (tenant: TenantRuntime, workflow: Workflow.Any, run: unkno
   return claimName(tenant, ["workflow", workflow._tag.toWellFormed()], Effect.die(error), [workflow, run])
 }
 
-const addRunner = ({ runners }: Engine, name: string, starts: FreshRuns): Effect.Effect<void, never, Scope.Scope> =>
+const addRegistered = ({ registered }: Engine, name: string, starter: EagerStarter): Effect.Effect<void, never, Scope.Scope> =>
   Effect.acquireRelease(
     Effect.sync(() => {
-      runners.set(name, starts)
+      registered.set(name, starter)
     }),
     () =>
       Effect.sync(() => {
-        if (runners.get(name) === starts) runners.delete(name)
+        if (registered.get(name) === starter) registered.delete(name)
       })
   )
 
@@ -136,11 +136,11 @@ const addRunner = ({ runners }: Engine, name: string, starts: FreshRuns): Effect
 export const RegisteredWorkflows = new Registry<RegisteredWorkflow>("workflow")
 
 export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, settings: Settings) {
-  const engine: Engine = { tenant, closed: yield* Latch.make(), stopped: yield* Latch.make(), runners: new Map() }
+  const engine: Engine = { tenant, closed: yield* Latch.make(), stopped: yield* Latch.make(), registered: new Map() }
   yield* withTenantScope(tenant, Effect.addFinalizer(() => engine.stopped.open))
   yield* Effect.addFinalizer(() => engine.closed.open)
   if ((yield* CurrentDryRun) === undefined) {
-    yield* startCleaner(tenant, settings.retentionMillis, (workflow) => engine.runners.has(workflow))
+    yield* startCleaner(tenant, settings.retentionMillis, (workflow) => engine.registered.has(workflow))
   }
   const callers = new Callers()
   const cache = new RunCache(settings.maxCachedRuns)
@@ -157,7 +157,7 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
         Effect.provideService(run(payload, id), WorkflowEngine.WorkflowEngine, service)
       const context = yield* Effect.context<never>()
       if (yield* RegisteredWorkflows.addIfDryRun(tenant, workflow._tag, { workflow, execute, context })) return
-      yield* addRunner(engine, workflow._tag, yield* startRunner(tenant, settings, cache, callers, workflow, execute))
+      yield* addRegistered(engine, workflow._tag, yield* startWorkflowWorker(tenant, settings, cache, callers, workflow, execute))
     }),
     // The result depends on `discard`, which the compiler cannot follow.
     execute: (workflow, options) =>

@@ -37,7 +37,7 @@ import {
 } from "./operations.ts"
 import { type Frame, withFrame } from "./run.ts"
 import { chooseSalt, describeStart } from "./salt.ts"
-import type { FreshRun, Status } from "./starts.ts"
+import type { EagerRun, Status } from "./starts.ts"
 import * as Values from "./values.ts"
 
 type Outcome = Workflow.Result<unknown, unknown>
@@ -101,7 +101,7 @@ export const isSettled = (state: State): boolean => state.status !== "running"
 
 /** The status of an execution after a start, and its run if it was started eagerly (`starts.ts`). */
 interface Started extends Status {
-  readonly fresh?: FreshRun
+  readonly eager?: EagerRun
   readonly watch?: Watch
 }
 
@@ -110,14 +110,14 @@ interface Started extends Status {
  * usually the result. A backend that limits its watches needs the shared watches of subscriptions.
  */
 const watchStarted = (tx: Attempt, address: Address, started: Started): Started => {
-  const isQueued = started.fresh === undefined && started.state?.status === "running"
+  const isQueued = started.eager === undefined && started.state?.status === "running"
   if (!isQueued || tx.keyspace.backend.maxWatches !== undefined) return started
   return { ...started, watch: watchKey(tx, keyOf(tx, address, "state")) }
 }
 
 /** Like `awaitStatus`, after a start. The store is not read if this process runs the execution to its end. */
 const awaitStarted = (engine: Engine, address: Address, started: Started, isDone: IsDone): Effect.Effect<Status> => {
-  const { fresh, watch, ...status } = started
+  const { eager, watch, ...status } = started
   if (status.state === undefined || isDone(status.state)) return Effect.succeed(status)
   if (watch !== undefined) {
     const wakeUps = [Effect.ignore(watch.changed), engine.stopped.await, Effect.sleep(POLL_INTERVAL_MILLIS)]
@@ -128,8 +128,8 @@ const awaitStarted = (engine: Engine, address: Address, started: Started, isDone
     )
   }
   const read = () =>
-    fresh?.finished === undefined ? awaitStatus(engine, address, isDone) : Effect.succeed(fresh.finished)
-  return fresh === undefined ? read() : Effect.flatMap(fresh.ended.await, read)
+    eager?.finished === undefined ? awaitStatus(engine, address, isDone) : Effect.succeed(eager.finished)
+  return eager === undefined ? read() : Effect.flatMap(eager.ended.await, read)
 }
 
 /** Starts an execution unless it exists. */
@@ -140,7 +140,7 @@ interface Start {
 }
 
 const prepareStart = Effect.fnUntraced(function*(
-  { runners, tenant }: Engine,
+  { registered, tenant }: Engine,
   workflow: Workflow.Any,
   address: Address,
   payload: unknown
@@ -151,11 +151,11 @@ const prepareStart = Effect.fnUntraced(function*(
   const run: Start["run"] = Effect.fnUntraced(function*(tx, salt, role) {
     const isChild = role === "child"
     // A process with a worker has written the manifest when that worker started.
-    if (!runners.has(address.workflow)) yield* Executions.declareWorkflowSecrets(tx, workflow)
-    const local = runners.get(address.workflow)
+    if (!registered.has(address.workflow)) yield* Executions.declareWorkflowSecrets(tx, workflow)
+    const local = registered.get(address.workflow)
     const stored = { ...encoded, salt, ...isChild && { isChild } }
-    const fresh = local && (yield* local.start(tx, address, stored, trace, queueing))
-    if (fresh !== undefined) return { state: fresh.rows.state, fresh }
+    const eager = local && (yield* local.start(tx, address, stored, trace, queueing))
+    if (eager !== undefined) return { state: eager.rows.state, eager }
     const { state } = yield* Executions.start(tx, address, stored, trace, queueing)
     return isSettled(state) && !isChild ? yield* readStatus(tx, address) : { state }
   })

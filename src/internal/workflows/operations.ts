@@ -11,7 +11,7 @@ import { isStoreFailure } from "../store/transaction/failures.ts"
 import type { Address, Path } from "./layout.ts"
 import { persist } from "./lease.ts"
 import { type Frame, withFrame } from "./run.ts"
-import type { FreshRuns } from "./starts.ts"
+import type { EagerStarter } from "./starts.ts"
 import * as Values from "./values.ts"
 import type { Instance } from "./workflowFunction.ts"
 
@@ -24,7 +24,7 @@ export interface Engine {
   /** Opens when the tenant layer stops, which fires no watch, or after `closed`. */
   readonly stopped: Latch.Latch
   /** The workflows that are registered with this engine, by name. */
-  readonly runners: Map<string, FreshRuns>
+  readonly registered: Map<string, EagerStarter>
 }
 
 export const addressOf = ({ executionId, workflow }: Instance): Address => ({

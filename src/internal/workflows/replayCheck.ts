@@ -23,7 +23,7 @@ import { Run, START } from "./run.ts"
 import { computeExecutionId } from "./values.ts"
 import { type Execute, startFunction } from "./workflowFunction.ts"
 
-/** What `startRunner` would get: the workflow, its function, and the context of the fiber that registers it. */
+/** What `startWorkflowWorker` would get: the workflow, its function, and the context of the fiber that registers it. */
 export interface RegisteredWorkflow<E = unknown> {
   readonly workflow: Workflow.Any
   readonly execute: Execute<E>

@@ -1,7 +1,7 @@
 /**
  * The suspended runs that an engine keeps in memory.
  *
- * Owner: the engine. Each runner drops its runs when its scope closes.
+ * Owner: the engine. Each worker drops its runs when its scope closes.
  *
  * 1. A run that leaves the cache is either returned to the caller or dropped. The earliest suspended one leaves first.
  * 2. A run may be outdated. Its `token` is in the state row only until another run begins (`history.ts`).

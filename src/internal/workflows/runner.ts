@@ -59,7 +59,7 @@ import { recordMetric } from "./metrics.ts"
 import { finishRetry } from "./retry.ts"
 import { type Idle, Run, type RunOwner } from "./run.ts"
 import type { RunCache } from "./runCache.ts"
-import { type FreshRun, FreshRuns, predictEnd } from "./starts.ts"
+import { type EagerRun, EagerStarter, predictEnd } from "./starts.ts"
 import * as Values from "./values.ts"
 import { type Execute, startFunction } from "./workflowFunction.ts"
 
@@ -82,7 +82,7 @@ export interface Settings {
   readonly maxLostRuns: number
 }
 
-interface Runner<E> extends RunOwner {
+interface WorkflowWorker<E> extends RunOwner {
   readonly model: Jobs.JobTypeModel
   readonly maxLostRuns: number
   readonly registeredAt: number
@@ -116,7 +116,7 @@ const discardDefects = ({ history, loop, patches }: Run): void => {
 }
 
 const commitResult = Effect.fnUntraced(
-  function*<E>({ callers }: Runner<E>, run: Run, exit: Values.AnyExit, fresh?: FreshRun) {
+  function*<E>({ callers }: WorkflowWorker<E>, run: Run, exit: Values.AnyExit, eager?: EagerRun) {
     const { address, history, lease, owner: { workflow } } = run
     const result = yield* encodeResult(run, exit)
     // After a compensation, the recorded steps may have been undone, so only an operator's retry may run the execution again.
@@ -124,8 +124,8 @@ const commitResult = Effect.fnUntraced(
       Exit.hasDies(Values.fromStoredExit(result)) && !hasCompensated(run)
     if (canRunAgain) discardDefects(run)
     run.stageMarks()
-    // A run that is not fresh can follow a lost one, and a call that is still open can be reported during the commit.
-    const mayHaveReport = fresh === undefined || run.hasReported || run.calls.open.size > 0
+    // A run that is not eager can follow a lost one, and a call that is still open can be reported during the commit.
+    const mayHaveReport = eager === undefined || run.hasReported || run.calls.open.size > 0
     // A continuation is a second copy of the result, and two large copies leave no room for a large step.
     if (lease.state?.onEnd !== undefined && packValue(result).length > MAX_COMMIT_BYTES) {
       yield* history.flush(lease)
@@ -133,7 +133,7 @@ const commitResult = Effect.fnUntraced(
     const [state, isAwaited] = yield* history.commit(lease, {
       inbox: "unread",
       read: (tx) => {
-        predictEnd(tx, address, fresh)
+        predictEnd(tx, address, eager)
         return allReads([Executions.readParents(tx, address), Executions.prefetchJob(tx, address)])
       },
       write: Effect.fnUntraced(function*(tx, [page], { state }) {
@@ -141,11 +141,11 @@ const commitResult = Effect.fnUntraced(
         const isAwaited = result._tag === "Failure" && (yield* callers.isAwaited(tx, address, page.parents))
         const finished = yield* Executions.finish(tx, address, state!, page, result, canRunAgain)
         trackLocalCompletion(tx, lease.token)
-        if (fresh !== undefined && page.parents.length === 0) allowLateNotification(tx)
+        if (eager !== undefined && page.parents.length === 0) allowLateNotification(tx)
         return [finished, isAwaited] as const
       })
     })
-    if (fresh !== undefined) fresh.finished = { state, result }
+    if (eager !== undefined) eager.finished = { state, result }
     if (run.mayLackCompensations) yield* logWarning(`${formatAddress(address)}: ${GIVEN_UP}`)
     if (state.status !== "failed" || isAwaited) return
     // A success fails if it cannot be stored.
@@ -155,7 +155,7 @@ const commitResult = Effect.fnUntraced(
 )
 
 /** Returns `false` if the run must continue, because a signal or an interrupt has arrived. */
-const commitSuspension = Effect.fnUntraced(function*<E>({ cache, tenant }: Runner<E>, run: Run, idle: Idle) {
+const commitSuspension = Effect.fnUntraced(function*<E>({ cache, tenant }: WorkflowWorker<E>, run: Run, idle: Idle) {
   const { address, history, lease, loop } = run
   const { suspended, wakeAt } = idle
   const isCached = suspended === undefined && cache.capacity > 0 && !run.owner.isStopping()
@@ -284,11 +284,11 @@ const assignKey = Effect.fnUntraced(
 )
 
 /** Continues the cached run or starts another. Returns `undefined` if the execution has finished, or its job has ended. */
-const acquireRun = Effect.fnUntraced(function*<E>(runner: Runner<E>, lease: Lease, address: Address, fresh?: FreshRun) {
-  const cached = runner.cache.take(address)
+const acquireRun = Effect.fnUntraced(function*<E>(worker: WorkflowWorker<E>, lease: Lease, address: Address, eager?: EagerRun) {
+  const cached = worker.cache.take(address)
   if (cached !== undefined) {
     cached.run.onWake = undefined
-    if (fresh === undefined && cached.epoch === lease.epoch && cached.run.owner === runner) {
+    if (eager === undefined && cached.epoch === lease.epoch && cached.run.owner === worker) {
       const isCurrent = yield* Effect.onError(
         cached.run.history.continueFrom(lease, cached.token),
         () => cached.run.close
@@ -297,83 +297,83 @@ const acquireRun = Effect.fnUntraced(function*<E>(runner: Runner<E>, lease: Leas
     }
     yield* cached.run.close
   }
-  let history = new History(runner.tenant, address)
-  if (fresh !== undefined) {
-    history.remember(["payload"], fresh.payload)
-    history.readAt = fresh.payload.at
+  let history = new History(worker.tenant, address)
+  if (eager !== undefined) {
+    history.remember(["payload"], eager.payload)
+    history.readAt = eager.payload.at
   }
-  let state = fresh === undefined ? yield* history.load(lease) : fresh.rows.state
+  let state = eager === undefined ? yield* history.load(lease) : eager.rows.state
   if (state?.cut !== undefined) {
     yield* finishRetry(lease, address, state)
-    history = new History(runner.tenant, address)
+    history = new History(worker.tenant, address)
     state = yield* history.load(lease)
   }
   if (state === undefined) {
     yield* wakeAllParents(lease, address)
     return undefined
   }
-  if (lease.lostRuns >= runner.maxLostRuns) {
-    const reports = yield* persist(runner.tenant, address, (tx) => readActivities(tx, address))
+  if (lease.lostRuns >= worker.maxLostRuns) {
+    const reports = yield* persist(worker.tenant, address, (tx) => readActivities(tx, address))
     const names = reports.map(([, name]) => `"${name}"`).join(" or ")
     const message = `${formatAddress(address)}: ${lease.lostRuns} runs in a row were lost without completing an ` +
       `activity. The ${names ? `activity ${sanitizeText(names, 500)}` : "next activity"} may crash its process`
     yield* commitStop(lease, address, { kind: "lostRuns", message }, reports)
     return undefined
   }
-  if (fresh === undefined && (yield* assignKey(runner.workflow, lease, address, history, state))) return undefined
+  if (eager === undefined && (yield* assignKey(worker.workflow, lease, address, history, state))) return undefined
   if (history.entries.size > 1 || history.marks.length > 0) yield* recordMetric(undefined, address.workflow, "replays")
-  const run = new Run(runner, address, history, yield* Effect.context<never>())
-  run.isEager = fresh !== undefined
+  const run = new Run(worker, address, history, yield* Effect.context<never>())
+  run.isEager = eager !== undefined
   run.isGivenUp = isGivenUp(state)
-  startFunction(run, runner.execute, recordOffers(run.services.context, state))
+  startFunction(run, worker.execute, recordOffers(run.services.context, state))
   return run
 })
 
 /** Advances a run until it has committed its result or its suspension, or cannot go on in this process. */
-const drive = Effect.fnUntraced(function*<E>(runner: Runner<E>, run: Run, lease: Lease, fresh?: FreshRun) {
+const drive = Effect.fnUntraced(function*<E>(worker: WorkflowWorker<E>, run: Run, lease: Lease, eager?: EagerRun) {
   for (;;) {
     const outcome = yield* advance(run, lease)
-    if (outcome._tag === "Complete") yield* commitResult(runner, run, outcome.exit, fresh)
+    if (outcome._tag === "Complete") yield* commitResult(worker, run, outcome.exit, eager)
     if (outcome._tag !== "Idle") return outcome
-    const isSuspended = yield* commitSuspension(runner, run, outcome)
+    const isSuspended = yield* commitSuspension(worker, run, outcome)
     if (isSuspended) return outcome
   }
 })
 
-/** Returns `COMPLETED` if the run has ended its job, and `undefined` if the worker must finish it. */
-const runJob = Effect.fnUntraced(function*<E>(runner: Runner<E>, job: Job<unknown>, lease: Lease, fresh?: FreshRun) {
-  const address = { workflow: runner.workflow._tag, id: String(job.id) }
-  const run = yield* acquireRun(runner, lease, address, fresh)
+/** Returns `COMPLETED` if the run has ended its job, and `undefined` if the job worker must finish it. */
+const runJob = Effect.fnUntraced(function*<E>(worker: WorkflowWorker<E>, job: Job<unknown>, lease: Lease, eager?: EagerRun) {
+  const address = { workflow: worker.workflow._tag, id: String(job.id) }
+  const run = yield* acquireRun(worker, lease, address, eager)
   if (run === undefined) return lease.state === undefined || isFinished(lease.state) ? undefined : COMPLETED
-  runner.active.add(run)
+  worker.active.add(run)
   const leave = () => {
-    runner.active.delete(run)
-    return runner.cache.has(run) ? Effect.void : run.close
+    worker.active.delete(run)
+    return worker.cache.has(run) ? Effect.void : run.close
   }
-  const outcome = yield* Effect.onExit(drive(runner, run, lease, fresh), leave)
+  const outcome = yield* Effect.onExit(drive(worker, run, lease, eager), leave)
   if (outcome._tag === "Complete" || outcome._tag === "Idle") return COMPLETED
-  const newestTry = outcome._tag === "Mismatch" ? yield* recordMismatch(lease, address, runner.registeredAt) : 0
+  const newestTry = outcome._tag === "Mismatch" ? yield* recordMismatch(lease, address, worker.registeredAt) : 0
   // Another process, whose code may fit the history, continues a released job at once.
-  if (outcome._tag === "Shutdown" || declineJob(runner.model, job.id, run.now)) {
-    yield* Effect.ignore(transact(runner.tenant, release(runner.model, job)))
+  if (outcome._tag === "Shutdown" || declineJob(worker.model, job.id, run.now)) {
+    yield* Effect.ignore(transact(worker.tenant, release(worker.model, job)))
     return yield* Effect.interrupt
   }
   const message = `${formatAddress(address)}: ${outcome.message}`
   // One retry gives the other versions a further chance before the execution is stopped.
   if (job.attempt < 2) return yield* Effect.die(new Error(message))
-  const until = yield* persist(runner.tenant, address, (tx) => readEndOfStop(tx, runner.model, newestTry))
+  const until = yield* persist(worker.tenant, address, (tx) => readEndOfStop(tx, worker.model, newestTry))
   yield* commitStop(lease, address, { kind: "mismatch", message }, [], until)
   return COMPLETED
 })
 
-const handleJob = <E>(runner: Runner<E>, job: Job<unknown>, fresh: FreshRun | undefined) =>
+const handleJob = <E>(worker: WorkflowWorker<E>, job: Job<unknown>, eager: EagerRun | undefined) =>
   Effect.suspend(() => {
-    const current = fresh?.epoch === runner.tenant.backend.timeline.epoch ? fresh : undefined
-    const address = { workflow: runner.workflow._tag, id: String(job.id) }
-    const lease = new Lease(runner.tenant, address, getFencingToken(job)!, current?.rows)
+    const current = eager?.epoch === worker.tenant.backend.timeline.epoch ? eager : undefined
+    const address = { workflow: worker.workflow._tag, id: String(job.id) }
+    const lease = new Lease(worker.tenant, address, getFencingToken(job)!, current?.rows)
     // A job that is still leased is retried with a backoff.
     const halt = () => Effect.fail(new Halt({ type: job.type, id: job.id }))
-    return Effect.catchCauseIf(runJob(runner, job, lease, current), Cause.hasInterruptsOnly, halt)
+    return Effect.catchCauseIf(runJob(worker, job, lease, current), Cause.hasInterruptsOnly, halt)
   })
 
 /** Wakes the executions that other code has stopped, one page per transaction. */
@@ -381,7 +381,7 @@ const retryStopped = (tenant: TenantRuntime, workflow: string): Effect.Effect<vo
   forEachPage((from) => persist(tenant, { workflow, id: "*" }, (tx) => Executions.retryMismatched(tx, workflow, from)))
 
 /** Runs the executions of a workflow until the scope closes. */
-export const startRunner = Effect.fnUntraced(function*<E>(
+export const startWorkflowWorker = Effect.fnUntraced(function*<E>(
   tenant: TenantRuntime,
   settings: Settings,
   cache: RunCache,
@@ -403,9 +403,9 @@ export const startRunner = Effect.fnUntraced(function*<E>(
     mask: Values.maskOfWorkflow(workflow)
   }
   let isStopping = false
-  const freshRuns = new FreshRuns(model)
+  const eagerStarter = new EagerStarter(model)
   const active = new Set<Run>()
-  const runner: Runner<E> = {
+  const worker: WorkflowWorker<E> = {
     tenant,
     workflow,
     model,
@@ -418,26 +418,26 @@ export const startRunner = Effect.fnUntraced(function*<E>(
     reportActivity: yield* startReports(tenant, active),
     isReadOnly: false,
     isStopping: () => isStopping,
-    hasSpareSlot: () => freshRuns.worker?.hasSpareSlot === true
+    hasSpareSlot: () => eagerStarter.jobWorker?.hasSpareSlot === true
   }
   // Finalizers run in reverse order: the runs learn of the shutdown, the worker drains, and the cache is emptied.
-  yield* Effect.addFinalizer(() => cache.dropAll(runner))
-  freshRuns.worker = yield* startWorker<unknown, never>(
+  yield* Effect.addFinalizer(() => cache.dropAll(worker))
+  eagerStarter.jobWorker = yield* startWorker<unknown, never>(
     yield* Effect.provideService(acquireTypeRuntime(model), CurrentTenant, tenant),
     model,
     { model, concurrency, graceMillis: shutdownGraceMillis },
     { jobs: () => concurrency, isBatched: false, startsEagerly: true },
-    () => (job) => handleJob(runner, job, freshRuns.get(job))
+    () => (job) => handleJob(worker, job, eagerStarter.get(job))
   )
   const stop = Effect.sync(() => {
     isStopping = true
-    runner.active.forEach((run) => run.onChange())
+    worker.active.forEach((run) => run.onChange())
   })
-  yield* forkScopedClean(Effect.interruptible(Effect.andThen(freshRuns.worker.stopping, stop)))
+  yield* forkScopedClean(Effect.interruptible(Effect.andThen(eagerStarter.jobWorker.stopping, stop)))
   yield* Effect.addFinalizer(() => stop)
   // A short run must not end before the stopped executions have been woken.
   const keepDue = addIdleCheck(tenant, Effect.succeed([]), () => Effect.succeed(NOW))
   const retry = Effect.scoped(Effect.andThen(keepDue, retryStopped(tenant, workflow._tag)))
   yield* forkScopedClean(Effect.interruptible(retry))
-  return freshRuns
+  return eagerStarter
 })

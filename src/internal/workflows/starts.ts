@@ -2,10 +2,10 @@
  * Spares the first run of an execution the queue and all reads. If the starting process runs the workflow, and its worker
  * has a free slot, no backlog and no shared limit, the starting transaction also leases the job (`jobs/worker/eagerStart.ts`).
  *
- * Owner: the runner owns its `FreshRuns`. A `FreshRun` lives as long as its job value and its caller.
+ * Owner: the worker owns its `EagerStarter`. An `EagerRun` lives as long as its job value and its caller.
  *
- * 1. The history of a fresh run is just its payload. Only an execution with neither a state row nor a job starts eagerly.
- * 2. `FreshRun.ended` always opens after a commit, whatever becomes of the run. A caller that gets no status reads the store.
+ * 1. The history of an eager run is just its payload. Only an execution with neither a state row nor a job starts eagerly.
+ * 2. `EagerRun.ended` always opens after a commit, whatever becomes of the run. A caller that gets no status reads the store.
  * 3. A short run usually ends with its first heartbeat and without a parent. Its last transaction predicts both.
  */
 import type * as Effect from "effect/Effect"
@@ -38,7 +38,7 @@ export interface Status {
 const SHORT_RUN_MILLIS = 1_000
 
 /** What the first run of an execution and the transaction that has leased its job tell each other. */
-export interface FreshRun {
+export interface EagerRun {
   readonly epoch: number
   readonly rows: LeasedRows
   readonly payload: Entry
@@ -50,17 +50,17 @@ export interface FreshRun {
 }
 
 /** Predicts the remaining reads of the transaction that ends a run. */
-export const predictEnd = (tx: Attempt, address: Address, fresh: FreshRun | undefined): void => {
-  if (fresh?.lease === undefined || tx.timeMillis - fresh.payload.at > SHORT_RUN_MILLIS) return
-  speculate(tx, Bytes.singleKeyRange(Executions.jobScopeOf(tx, address).keys.ownLease(address.id)), fresh.lease)
+export const predictEnd = (tx: Attempt, address: Address, eager: EagerRun | undefined): void => {
+  if (eager?.lease === undefined || tx.timeMillis - eager.payload.at > SHORT_RUN_MILLIS) return
+  speculate(tx, Bytes.singleKeyRange(Executions.jobScopeOf(tx, address).keys.ownLease(address.id)), eager.lease)
   expectEmpty(tx, keyOf(tx, address, "parent"))
 }
 
-export class FreshRuns {
-  /** Set once the worker has started. */
-  worker: Worker<unknown> | undefined
+export class EagerStarter {
+  /** Set once the job worker has started. */
+  jobWorker: Worker<unknown> | undefined
   readonly #model: JobTypeModel
-  readonly #runs = new WeakMap<Job<unknown>, FreshRun>()
+  readonly #runs = new WeakMap<Job<unknown>, EagerRun>()
   /** Number of consecutive starts that found none of the keys that they read. */
   #hitStreak = 0
 
@@ -68,7 +68,7 @@ export class FreshRuns {
     this.#model = model
   }
 
-  get(job: Job<unknown>): FreshRun | undefined {
+  get(job: Job<unknown>): EagerRun | undefined {
     return this.#runs.get(job)
   }
 
@@ -79,9 +79,9 @@ export class FreshRuns {
     payload: StoredPayload,
     trace: TraceContext | undefined,
     queueing: Queueing
-  ): Effect.fn.Return<FreshRun | undefined> {
-    const { worker } = this
-    if (worker?.canStartEagerly !== true) return undefined
+  ): Effect.fn.Return<EagerRun | undefined> {
+    const { jobWorker } = this
+    if (jobWorker?.canStartEagerly !== true) return undefined
     const jobScope = { ...Executions.jobScopeOf(tx, address), model: this.#model }
     const rowKeys = [jobScope.keys.job(address.id), keyOf(tx, address, "state")] as const
     const keys = [...rowKeys, StoredSettings.prefixOf(jobScope.keys)]
@@ -92,14 +92,14 @@ export class FreshRuns {
     if (exists) return undefined
     const ended = Latch.makeUnsafe(false)
     const row = Executions.newJobRow(tx, trace, queueing)
-    const job = yield* startEagerly(worker, jobScope, address.id, row, () => ended.openUnsafe())
+    const job = yield* startEagerly(jobWorker, jobScope, address.id, row, () => ended.openUnsafe())
     if (job === undefined) return undefined
     // The start is delivered at once, so its time needs no mark.
     const entry = { at: tx.timeMillis, startedAt: tx.timeMillis, ...payload }
     const state = yield* Executions.create(tx, address, entry, trace, queueing)
     const rows = { jobRow: (yield* tx.get(rowKeys[0]))!, state }
     allowLateNotification(tx)
-    const run: FreshRun = { epoch: tx.epoch, rows, payload: entry, ended }
+    const run: EagerRun = { epoch: tx.epoch, rows, payload: entry, ended }
     this.#runs.set(job, run)
     if (!payload.isChild) {
       tx.onCommit.push(() => {
