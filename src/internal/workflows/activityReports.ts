@@ -17,12 +17,10 @@ import * as Latch from "effect/Latch"
 import { forkScopedClean } from "../base/runtime/asyncContext.ts"
 import { backgroundLoop, whenRequested } from "../base/runtime/backgroundLoop.ts"
 import { allReads } from "../base/runtime/eager.ts"
-import { isLeasedWith } from "../jobs/storage/indexes.ts"
-import { decodeRow } from "../jobs/storage/row.ts"
 import type { TenantRuntime } from "../store/tenant/service.ts"
 import type { Attempt } from "../store/transaction/attempt.ts"
 import { runTransaction } from "../store/transaction/retryLoop.ts"
-import { jobScopeOf, writeWaits } from "./executions.ts"
+import { writeWaits } from "./executions.ts"
 import { type Address, fromEventKey, Steps, Waits } from "./layout.ts"
 import type { Lease } from "./lease.ts"
 import type { Run, RunOwner } from "./run.ts"
@@ -64,11 +62,11 @@ export const startReports = Effect.fnUntraced(function*(tenant: TenantRuntime, a
     return JSON.stringify(shown ?? []) !== JSON.stringify(collect(run))
   }
   const writeOne = Effect.fnUntraced(function*(tx: Attempt, run: Run) {
-    const job = yield* tx.get(jobScopeOf(tx, run.address).keys.job(run.address.id))
     const { lease } = run
+    const isHeld = yield* lease.isHeldIn(tx)
     const reports = collect(run)
     run.hasReported = true
-    if (isLeasedWith(job && decodeRow(job), lease.token)) writeWaits(tx, run.address, reports)
+    if (isHeld) writeWaits(tx, run.address, reports)
     tx.onCommit.push(() => stored.set(lease, reports))
   })
   const write = (runs: ReadonlyArray<Run>) =>

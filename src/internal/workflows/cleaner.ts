@@ -22,7 +22,7 @@ import { startSweeper } from "../store/tenant/sweeper.ts"
 import type { Attempt } from "../store/transaction/attempt.ts"
 import { runTransaction } from "../store/transaction/retryLoop.ts"
 import { clearRows, JOB_TYPE_PREFIX, jobTypeOf, readParents, readParentState } from "./executions.ts"
-import { type Address, isFinished, isUnfinished, keyOf, readState, type State } from "./layout.ts"
+import { type Address, isUnfinished, keyOf, readState, type State } from "./layout.ts"
 
 /** The shortest and the longest time between two passes. A short retention reduces both, down to `FLOOR_MILLIS`. */
 const MIN_PAUSE_MILLIS = 60_000
@@ -42,7 +42,7 @@ const expire = Effect.fnUntraced(function*(
   address: Address
 ): Effect.fn.Return<"remove" | "keep" | "again"> {
   const [state, { next, parents }] = yield* allReads([readState(tx, address), readParents(tx, address)])
-  if (state !== undefined && !isFinished(state)) return "keep"
+  if (isUnfinished(state)) return "keep"
   const states = yield* allReads(parents.map((parent) => readParentState(tx, parent, address)))
   const ended = parents.filter((_, index) => !needsResult(states[index], state))
   if (next !== undefined || ended.length < parents.length) {

@@ -31,7 +31,7 @@ import * as Layout from "./layout.ts"
 import type { Lease } from "./lease.ts"
 import { CUT } from "./marks.ts"
 import * as Replay from "./replay.ts"
-import { type Idle, INTERRUPT, LINGER_MILLIS, type Run } from "./run.ts"
+import { type Idle, LINGER_MILLIS, type Run } from "./run.ts"
 
 /** Age after which a run reads the state row again before it starts an activity, in milliseconds. */
 const MAX_STATE_AGE_MILLIS = 100
@@ -109,7 +109,7 @@ class Driver {
 
   /** Returns the function's wait for an interrupt, if one has been requested. */
   #findInterrupt(): Wait | undefined {
-    return this.#lease.state?.interrupt === "none" ? undefined : this.#run.loop.waits.get(INTERRUPT)
+    return this.#lease.state?.interrupt === "none" ? undefined : this.#run.loop.waits.get(Layout.INTERRUPT)
   }
 
   /** Whether an interrupt need not wait for code that fits: an operator gives the execution up, or it has no steps. */

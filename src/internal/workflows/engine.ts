@@ -121,7 +121,11 @@ const claimWorkflow = (tenant: TenantRuntime, workflow: Workflow.Any, run: unkno
   return claimName(tenant, ["workflow", workflow._tag.toWellFormed()], Effect.die(error), [workflow, run])
 }
 
-const addRegistered = ({ registered }: Engine, name: string, starter: EagerStarter): Effect.Effect<void, never, Scope.Scope> =>
+const addRegistered = (
+  { registered }: Engine,
+  name: string,
+  starter: EagerStarter
+): Effect.Effect<void, never, Scope.Scope> =>
   Effect.acquireRelease(
     Effect.sync(() => {
       registered.set(name, starter)
@@ -157,7 +161,11 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
         Effect.provideService(run(payload, id), WorkflowEngine.WorkflowEngine, service)
       const context = yield* Effect.context<never>()
       if (yield* RegisteredWorkflows.addIfDryRun(tenant, workflow._tag, { workflow, execute, context })) return
-      yield* addRegistered(engine, workflow._tag, yield* startWorkflowWorker(tenant, settings, cache, callers, workflow, execute))
+      yield* addRegistered(
+        engine,
+        workflow._tag,
+        yield* startWorkflowWorker(tenant, settings, cache, callers, workflow, execute)
+      )
     }),
     // The result depends on `discard`, which the compiler cannot follow.
     execute: (workflow, options) =>

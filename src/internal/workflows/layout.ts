@@ -26,6 +26,9 @@ export interface Address {
   readonly id: string
 }
 
+/** Identifies an execution in a map. Salts are derived from it, so it must not change. */
+export const toAddressKey = ({ id, workflow }: Address): string => JSON.stringify([workflow, id])
+
 export const formatAddress = ({ id, workflow }: Address): string =>
   `workflow ${formatElement(workflow)}, execution ${formatElement(id)}`
 
@@ -112,6 +115,10 @@ export type Path =
 export const toEventKey = (path: Tuple.Tuple): string => JSON.stringify(path.map(fitToKey))
 
 export const fromEventKey = (key: string): Path => JSON.parse(key) as Path
+
+/** The keys of the events that start and interrupt the function. */
+export const START = toEventKey(["payload"])
+export const INTERRUPT = toEventKey(["interrupt"])
 
 /** The key of the note that the function has failed, and that its compensations begin. */
 export const COMPENSATION = toEventKey(["compensation"])

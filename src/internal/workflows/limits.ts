@@ -117,7 +117,10 @@ const packKeyOf = (workflow: Workflow.Any, key: unknown): Uint8Array =>
     : packKey(key as Tuple.Element, hasSecret(workflow.payloadSchema))
 
 /** Returns a key of the application as the workflow's jobs have it. The error does not quote the key, which may be a secret. */
-export const toStoredConcurrencyKey = (workflow: Workflow.Any, key: unknown): Effect.Effect<Tuple.Element, InvalidOption> =>
+export const toStoredConcurrencyKey = (
+  workflow: Workflow.Any,
+  key: unknown
+): Effect.Effect<Tuple.Element, InvalidOption> =>
   Effect.try({
     try: () => Tuple.unpack(packKeyOf(workflow, key))[0]!,
     catch: () =>

@@ -6,6 +6,7 @@
  */
 import { hash } from "node:crypto"
 import type * as Tuple from "../../Tuple.ts"
+import { QUEUE_ELEMENT_PATTERN } from "../base/runtime/effectInternals.ts"
 
 /** Maximum number of UTF-16 code units of a name that a store key contains. */
 const MAX_NAME_LENGTH = 256
@@ -21,3 +22,12 @@ export const nameToElement = (name: string): string | Uint8Array =>
 
 /** Returns the job type of a persisted queue. */
 export const queueJobType = (name: string): Tuple.Element => [QUEUE_TYPE_PREFIX, nameToElement(name)]
+
+/** Effect's name for the deferred of a `DurableQueue` element, and that of its offer: the queue's name and the element's id. */
+const QUEUE_ELEMENT = new RegExp(`^(?:offer/)?${QUEUE_ELEMENT_PATTERN}(?:#[0-9]+)?$`, "s")
+
+/** Returns the job of the `DurableQueue` element to which the name of an entry belongs, if there is one. */
+export const toQueueJob = (name: string) => {
+  const [, queue, id] = QUEUE_ELEMENT.exec(name) ?? []
+  return queue === undefined ? undefined : { type: queueJobType(queue), id: nameToElement(id!) }
+}

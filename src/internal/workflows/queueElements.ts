@@ -12,7 +12,7 @@ import { load } from "../jobs/storage/indexes.ts"
 import type { TenantRuntime } from "../store/tenant/service.ts"
 import type { Attempt } from "../store/transaction/attempt.ts"
 import { type Address, offerOf, readEntry, readState } from "./layout.ts"
-import { toQueueJob } from "./removal.ts"
+import { toQueueJob } from "./persistedQueueJobs.ts"
 import type { StoredExit } from "./values.ts"
 
 interface TakenElement {

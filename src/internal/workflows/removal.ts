@@ -10,13 +10,13 @@ import * as Tuple from "../../Tuple.ts"
 import { OperationRefused } from "../base/diagnostics/operationRefused.ts"
 import * as Ranges from "../base/encoding/tuple/ranges.ts"
 import { allReads } from "../base/runtime/eager.ts"
-import { DURABLE_QUEUE_PREFIX, QUEUE_ELEMENT_PATTERN } from "../base/runtime/effectInternals.ts"
+import { DURABLE_QUEUE_PREFIX } from "../base/runtime/effectInternals.ts"
 import { genericJobScope } from "../jobs/definition/model.ts"
 import { eraseJob } from "../jobs/storage/removal.ts"
 import type { Attempt } from "../store/transaction/attempt.ts"
 import * as Executions from "./executions.ts"
 import * as Layout from "./layout.ts"
-import { nameToElement, queueJobType } from "./persistedQueueJobs.ts"
+import { toQueueJob } from "./persistedQueueJobs.ts"
 
 /** Creates the error for an execution that has not finished, or whose result a parent still needs. */
 export const removalRefused = ({ id, workflow }: Layout.Address, reason: "unfinished" | "parent"): OperationRefused => {
@@ -26,15 +26,6 @@ export const removalRefused = ({ id, workflow }: Layout.Address, reason: "unfini
   const message = `${Layout.formatAddress({ workflow, id })} cannot be removed: ${problem}, ` +
     "or use `workflows remove` with --force"
   return new OperationRefused({ reason, message, workflow, id })
-}
-
-/** Effect's name for the deferred of a `DurableQueue` element, and that of its offer: the queue's name and the element's id. */
-const QUEUE_ELEMENT = new RegExp(`^(?:offer/)?${QUEUE_ELEMENT_PATTERN}(?:#[0-9]+)?$`, "s")
-
-/** Returns the job of the `DurableQueue` element to which the name of an entry belongs, if there is one. */
-export const toQueueJob = (name: string) => {
-  const [, queue, id] = QUEUE_ELEMENT.exec(name) ?? []
-  return queue === undefined ? undefined : { type: queueJobType(queue), id: nameToElement(id!) }
 }
 
 /** Returns up to `limit` stored parents of an execution, and whether each waits for its exit or has a copy of it. */
@@ -80,14 +71,14 @@ export const removeWithChildren = Effect.fnUntraced(function*(tx: Attempt, root:
     return false
   }
   // Like a queue, the map is iterated while it grows.
-  const removed = new Map([[Layout.formatAddress(root), { address: root, state }]])
+  const removed = new Map([[Layout.toAddressKey(root), { address: root, state }]])
   const writes: Array<Effect.Effect<void>> = []
   const addChild = Effect.fnUntraced(function*(parent: Layout.Address, address: Layout.Address) {
     const link = Layout.keyOf(tx, address, "parent", [parent.workflow, parent.id])
     const [state, { hasMore, parents }] = yield* allReads([Layout.readState(tx, address), readParentLinks(tx, address)])
     const isOwned = !hasMore && parents.length > 0 &&
-      parents.every(({ address }) => removed.has(Layout.formatAddress(address)))
-    if (state?.isChild && isOwned) removed.set(Layout.formatAddress(address), { address, state })
+      parents.every(({ address }) => removed.has(Layout.toAddressKey(address)))
+    if (state?.isChild && isOwned) removed.set(Layout.toAddressKey(address), { address, state })
     else writes.push(Effect.sync(() => tx.clear(link)))
   })
   for (const { address, state } of removed.values()) {

@@ -14,12 +14,12 @@ import type * as Workflow from "effect/workflow/Workflow"
 import type { BackendError } from "../../BackendError.ts"
 import { tryOr } from "../base/diagnostics/formatValue.ts"
 import type { TenantRuntime } from "../store/tenant/service.ts"
-import { transact } from "../store/transaction/retryLoop.ts"
-import { withAttempt } from "../store/transaction/service.ts"
-import { recordOffers } from "./activities.ts"
+import { runTransaction } from "../store/transaction/retryLoop.ts"
 import { History } from "./history.ts"
+import { START } from "./layout.ts"
+import { recordOffers } from "./queueOffers.ts"
 import * as Replay from "./replay.ts"
-import { Run, START } from "./run.ts"
+import { Run } from "./run.ts"
 import { computeExecutionId } from "./values.ts"
 import { type Execute, startFunction } from "./workflowFunction.ts"
 
@@ -83,7 +83,7 @@ export const checkReplay = Effect.fnUntraced(function*<E>(
   id: string
 ): Effect.fn.Return<ReplayProblem | undefined, BackendError> {
   const address = { workflow: workflow._tag, id }
-  const history = yield* transact(tenant, withAttempt((tx) => new History(tenant, address).peek(tx)))
+  const history = yield* runTransaction(tenant, (tx) => new History(tenant, address).peek(tx))
   if (history === undefined) return undefined
   const owner = {
     tenant,

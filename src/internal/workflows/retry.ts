@@ -23,7 +23,7 @@ import * as Executions from "./executions.ts"
 import * as Layout from "./layout.ts"
 import type { Lease } from "./lease.ts"
 import { CUT, keyOfId, type Mark } from "./marks.ts"
-import { toQueueJob } from "./removal.ts"
+import { toQueueJob } from "./persistedQueueJobs.ts"
 import { toStepName } from "./stepNames.ts"
 import type { StoredExit } from "./values.ts"
 
@@ -62,7 +62,7 @@ const decodeHistory = Effect.fnUntraced(
         continue
       }
       // The start of an eager run has the first position, but no stored mark.
-      const offset = entries.get(Layout.toEventKey(["payload"]))?.startedAt === undefined ? 0 : 1
+      const offset = entries.get(Layout.START)?.startedAt === undefined ? 0 : 1
       for (const mark of entry.value as ReadonlyArray<Mark>) {
         stored.push({ mark, key: keyOfId(mark[0]), index: stored.length + offset, turn: path[1] })
       }
@@ -342,7 +342,7 @@ export const writeKeys = (
   { entries }: Recorded,
   keys: ReadonlyArray<Layout.KeyState>
 ): void => {
-  const payload = entries.get(Layout.toEventKey(["payload"]))
+  const payload = entries.get(Layout.START)
   if (payload === undefined || Equal.equals(payload.keys ?? [], keys)) return
   const key = Layout.keyOf(tx, address, "history", ["payload"])
   Chunks.clear(tx, key)

@@ -6,7 +6,6 @@
  */
 import * as Layout from "./layout.ts"
 import { hasSucceeded, isDiscardedBy, isWork, nameOf, type Recorded, withinOf } from "./retry.ts"
-import { START } from "./run.ts"
 
 /**
  * A name that an execution has passed to `DgenWorkflow.idempotencyKey`, and what a retry does with its key.
@@ -105,7 +104,7 @@ const indexReceivers = ({ events }: Recorded, candidates: ReadonlyArray<Event>) 
     const place = `${step} ${after}`
     if (firstAfter.has(place)) return firstAfter.get(place)
     // The start of an eager run has no mark. Any other event that the function lacks was discarded by an earlier retry.
-    return step !== undefined || after === START ? firstInScope.get(step) : undefined
+    return step !== undefined || after === Layout.START ? firstInScope.get(step) : undefined
   }
 }
 
@@ -129,7 +128,7 @@ const indexSuccesses = (history: Recorded) => {
   return (use: Use): boolean => {
     if (use.role !== "finalizer") return hasSucceeded(history.entries.get(use.step!))
     // An earlier retry has discarded the use, and has stored whether it was successful.
-    const isDiscarded = use.after !== null && use.after !== START && !recorded.has(use.after)
+    const isDiscarded = use.after !== null && use.after !== Layout.START && !recorded.has(use.after)
     if (isDiscarded || !compensating.has(use.step)) return false
     const receiver = findReceiver(use)
     return receiver === undefined || succeeded.has(nameOf(receiver.key)!)
@@ -144,7 +143,7 @@ export interface KeyPlan {
 
 /** `undone` has names as they are stored. */
 export const planKeys = (history: Recorded, cut: number | undefined, undone: ReadonlySet<string>): KeyPlan => {
-  const stored = new Map(history.entries.get(START)?.keys?.map((state) => [state[0], state]))
+  const stored = new Map(history.entries.get(Layout.START)?.keys?.map((state) => [state[0], state]))
   const findKeptUser = indexKeptUsers(history, cut)
   const isSuccessful = indexSuccesses(history)
   let keptUse: KeyPlan["keptUse"]

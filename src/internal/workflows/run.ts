@@ -27,9 +27,6 @@ import type { Mark } from "./marks.ts"
 import { Patches } from "./patches.ts"
 import { CurrentKeyScope, KeyScope } from "./providerKeys.ts"
 
-export const START = Layout.toEventKey(["payload"])
-export const INTERRUPT = Layout.toEventKey(["interrupt"])
-
 /** A run keeps its lease for a timer that is due within this time, and waits this long for a cancelled call to end. */
 export const LINGER_MILLIS = 1_000
 
@@ -118,7 +115,7 @@ export class Run {
     this.#clock = Context.get(context, Clock.Clock)
     this.#dispatcher = Context.get(context, Scheduler.Scheduler).makeDispatcher()
     const { startedAt } = history.get(["payload"]) ?? {}
-    const start: ReadonlyArray<Mark> = startedAt === undefined ? [] : [[`${START}0`, startedAt]]
+    const start: ReadonlyArray<Mark> = startedAt === undefined ? [] : [[`${Layout.START}0`, startedAt]]
     this.loop = new EventLoop([...start, ...history.marks.splice(0)], this.onChange, this.#dispatcher)
     this.keys = new KeyScope(this)
     const real = context.pipe(Context.add(CurrentFrame, { run: this }), Context.add(CurrentKeyScope, this.keys))
@@ -141,7 +138,7 @@ export class Run {
 
   /** Whether the function has ended or has been interrupted, so that only finalizers run. */
   get isFinalizing(): boolean {
-    return !this.loop.waits.has(INTERRUPT)
+    return !this.loop.waits.has(Layout.INTERRUPT)
   }
 
   /** Wakes the driver. It may be called inside Effect's runtime. */

@@ -10,7 +10,7 @@
  */
 import * as Effect from "effect/Effect"
 import { CacheEntry } from "../base/runtime/cacheBudget.ts"
-import type { Address } from "./layout.ts"
+import { type Address, toAddressKey } from "./layout.ts"
 import type { Run, RunOwner } from "./run.ts"
 
 interface CachedRun {
@@ -28,8 +28,6 @@ const EVENT_BYTES = 300
 const estimateBytes = ({ history }: Run): number =>
   RUN_BYTES + EVENT_BYTES * history.entries.size + 2 * history.heapBytes
 
-const toKey = ({ id, workflow }: Address): string => JSON.stringify([workflow, id])
-
 export class RunCache {
   readonly capacity: number
   readonly #runs = new Map<string, CachedRun & { readonly entry: CacheEntry<Address> }>()
@@ -41,7 +39,7 @@ export class RunCache {
   add(cached: CachedRun): void {
     this.take(cached.run.address)?.run.drop()
     const entry = new CacheEntry(cached.run.address, (address) => this.take(address)?.run.dropLater())
-    this.#runs.set(toKey(cached.run.address), { ...cached, entry })
+    this.#runs.set(toAddressKey(cached.run.address), { ...cached, entry })
     entry.use(estimateBytes(cached.run))
     if (this.#runs.size <= this.capacity) return
     const [earliest] = this.#runs.values()
@@ -49,12 +47,12 @@ export class RunCache {
   }
 
   has(run: Run): boolean {
-    return this.#runs.get(toKey(run.address))?.run === run
+    return this.#runs.get(toAddressKey(run.address))?.run === run
   }
 
   take(address: Address): CachedRun | undefined {
-    const cached = this.#runs.get(toKey(address))
-    this.#runs.delete(toKey(address))
+    const cached = this.#runs.get(toAddressKey(address))
+    this.#runs.delete(toAddressKey(address))
     cached?.entry.remove()
     return cached
   }

@@ -7,7 +7,7 @@ import type { TenantRuntime } from "../store/tenant/service.ts"
 import type { Attempt } from "../store/transaction/attempt.ts"
 import { identitiesOf, SideEffectIdentities } from "../store/transaction/identities.ts"
 import type { Call } from "./calls.ts"
-import type { Address } from "./layout.ts"
+import { type Address, toAddressKey } from "./layout.ts"
 import { CurrentFrame } from "./run.ts"
 
 /** Describes the start of an execution. `encoded` is the stored form of `payload`. */
@@ -17,7 +17,7 @@ export const describeStart = (
   payload: unknown,
   encoded: unknown
 ): Creation => ({
-  subject: ["execution", JSON.stringify([address.workflow, address.id])],
+  subject: ["execution", toAddressKey(address)],
   payload: () => canonicalPayload(workflow.payloadSchema, encoded, () => payload)
 })
 

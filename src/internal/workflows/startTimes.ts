@@ -5,7 +5,7 @@
  */
 import { memoizeAcrossCopies } from "../base/runtime/acrossCopies.ts"
 import type { Attempt } from "../store/transaction/attempt.ts"
-import { type Address, formatAddress } from "./layout.ts"
+import { type Address, toAddressKey } from "./layout.ts"
 
 /** A fraction of a millisecond that a floating-point time can still represent. */
 const STEP_MILLIS = 2 ** -10
@@ -22,12 +22,12 @@ export const retireStartTime = ({ keyspace, timeMillis }: Attempt, address: Addr
   if (retired.atMillis !== Math.floor(timeMillis)) retired.startTimes.clear()
   retired.atMillis = Math.floor(timeMillis)
   // Another tenant can have an execution with this address and a later start time.
-  const name = formatAddress(address)
+  const name = toAddressKey(address)
   retired.startTimes.set(name, Math.max(startedAt, retired.startTimes.get(name) ?? startedAt))
 }
 
 export const nextStartTime = ({ keyspace, timeMillis }: Attempt, address: Address): number => {
   const { atMillis, startTimes } = retiredBy(keyspace.backend.processId)
-  const previous = atMillis === Math.floor(timeMillis) ? startTimes.get(formatAddress(address)) : undefined
+  const previous = atMillis === Math.floor(timeMillis) ? startTimes.get(toAddressKey(address)) : undefined
   return previous === undefined ? timeMillis : previous + STEP_MILLIS
 }

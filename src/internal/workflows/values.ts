@@ -73,7 +73,7 @@ const inField = ({ field, problem }: { readonly field: string; readonly problem:
   field === "" ? problem : `${problem} at ${field}`
 
 /** Returns a copy of `json` as a later read returns it. Fails if the store cannot hold it. */
-export const checkStorable = <A>(subject: Subject, json: A): Effect.Effect<A, Error> => {
+const checkStorable = <A>(subject: Subject, json: A): Effect.Effect<A, Error> => {
   const packed = tryPackValue(json)
   if (Result.isFailure(packed)) {
     const toError = packed.failure.isTooDeep === true ? unstorable : invalid

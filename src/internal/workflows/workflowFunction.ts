@@ -19,9 +19,9 @@ import { WorkflowInstance } from "effect/workflow/WorkflowEngine"
 import { runForkClean } from "../base/runtime/asyncContext.ts"
 import { suspendUserEffect } from "../base/telemetry/defects.ts"
 import { noteCompensations } from "./compensations.ts"
-import { formatAddress, problemOf } from "./layout.ts"
+import { formatAddress, INTERRUPT, problemOf, START } from "./layout.ts"
 import { END, endingOf, mayEnd } from "./replay.ts"
-import { INTERRUPT, type Run, START } from "./run.ts"
+import type { Run } from "./run.ts"
 import * as Values from "./values.ts"
 
 export type Instance = WorkflowInstance["Service"]

@@ -136,7 +136,7 @@ end:
     fi
   }
 attempt:
-  /* The reads of `workflows/history.ts` (commit, continueFrom, load), which `workflows/lease.ts` (persist) repeats. */
+  /* The reads of `workflows/history.ts` (commit, continueFrom, load), which `workflows/persist.ts` (persist) repeats. */
   atomic {
     if
     :: faults < FAULTS -> faults++; goto abandon
@@ -178,7 +178,7 @@ attempt:
       :: !(c.found & STEP) -> c.writes = staged | CHARGED; c.found = c.found | CHARGED
       :: !(c.found & STEP) -> c.kind = DECLINE; c.writes = 0; c.news = 0; c.found = DECLINED; c.sawInterrupt = sawInterrupt
       fi
-    :: kind == SUSPEND -> /* `workflows/runner.ts` (commitSuspension) */
+    :: kind == SUSPEND -> /* `workflows/runEnd.ts` (commitSuspension) */
       if
 #ifndef WITHOUT_INBOX_READ
       :: c.news -> c.kind = FLUSH
