@@ -28,11 +28,11 @@ import { isSilent } from "./functionContext.ts"
 import { type Entry, formatAddress, type Path, problemOf, toEventKey } from "./layout.ts"
 import { OPTION_PLACES } from "./limits.ts"
 import type { Patches } from "./patches.ts"
+import { backoffMillis } from "./persist.ts"
 import { CurrentKeyScope, KeyScope } from "./providerKeys.ts"
 import { CurrentFrame, type Frame, type Run, withFrame } from "./run.ts"
 import * as Values from "./values.ts"
 import { makeInstance, releaseInstance } from "./workflowFunction.ts"
-import { backoffMillis } from "./persist.ts"
 
 /** Decodes a stored exit. One that no longer decodes stops a run, and is a defect of any other caller. */
 export const decodeStored = (
@@ -165,10 +165,8 @@ export const executeActivity = Effect.fnUntraced(function*(
       const stored = Values.withMask(activity, Values.toStoredExit(result.exit, Values.encodeDefect))
       return Values.orDefectExit(Values.fitExit(subject, activity, stored))
     }
-    const provided = Effect.provideContext(
-      result,
-      Context.add(Context.make(WorkflowInstance, own), CurrentKeyScope, keys)
-    )
+    // `provideContext` would copy the whole context.
+    const provided = Effect.provideService(Effect.provideService(result, WorkflowInstance, own), CurrentKeyScope, keys)
     return Effect.uninterruptibleMask((restore) => Effect.flatMap(restore(provided), store))
   })
   const reported = run.owner.reportActivity(run, isSilent(context) ? Effect.withSpan(body, name) : body)
@@ -256,4 +254,3 @@ export const transactionalActivity = <Success extends Schema.Constraint, Error e
   const body = transactionalBody(name, schemas, execute, commit) as Effect.Effect<Success["Type"], Error["Type"], R2>
   return Activity.make({ name, success, error, execute: body })
 }
-

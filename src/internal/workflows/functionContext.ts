@@ -84,15 +84,15 @@ export class FunctionContext {
 
   /** Returns the context of one of the function's fibers with the real services, except for those that it has replaced. */
   leave(context: Context.Context<never>, fibers?: Supervisor.Supervisor): Context.Context<never> {
-    const services = new Map(context.mapUnsafe)
+    const services = new Map<string, unknown>()
     for (const reference of this.#replaced) {
-      if (services.get(reference.key) !== this.context.mapUnsafe.get(reference.key)) continue
+      if (Context.get(context, reference) !== this.context.mapUnsafe.get(reference.key)) continue
       services.set(reference.key, Context.get(this.#real, reference))
     }
     const outer = Context.get(this.#real, Supervisor.Supervisor)
     services.set(Supervisor.Supervisor.key, outer && fibers ? Supervisor.combine(outer, fibers) : outer ?? fibers)
     if (isSilent(context)) services.set(Tracer.ParentSpan.key, Option.getOrUndefined(this.span))
-    return Context.makeUnsafe(services)
+    return Context.merge(context, Context.makeUnsafe(services))
   }
 
   /** Logs from the function, except during a replay. It uses the real loggers, so that all executions share one count of repeats. */
