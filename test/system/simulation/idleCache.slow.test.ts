@@ -13,7 +13,11 @@ class Cell extends DgenServer.Service<Cell>()("Cell", {
   // The annotation keeps the state out of the header, so that each load shows as a range read.
   state: StateCodec.term(Schema.Int),
   hosted: true,
-  messages: { Add: DgenServer.cast(), Work: DgenServer.cast() },
+  messages: {
+    Add: DgenServer.cast(),
+    Work: DgenServer.cast(),
+    AddTx: DgenServer.call({ success: Schema.Int, transactional: true })
+  },
   actions: { Wait: Schema.Duration }
 }) {}
 
@@ -21,6 +25,7 @@ const behaviour = Cell.behaviour({
   init: Effect.succeed(0),
   handlers: {
     Add: (_, state) => DgenServer.noReply(state + 1),
+    AddTx: (_, state) => DgenServer.reply(state + 1, state + 1),
     Work: (_, state) => DgenServer.noReply(state + 1, [Cell.action("Wait", Duration.minutes(10))])
   }
 })
@@ -47,7 +52,11 @@ const makeTuid = (cell: number) => ["cell", cell]
 /**
  * Sends one message per minute to the given cells. Returns how often the first cell's state was read from the store.
  */
-const stateReads = (options: DgenServer.HostOptions, cells: ReadonlyArray<number>, first: "Add" | "Work" = "Add") =>
+const stateReads = (
+  options: DgenServer.HostOptions,
+  cells: ReadonlyArray<number>,
+  tags: ReadonlyArray<"Add" | "AddTx" | "Work"> = []
+) =>
   run({ seed: 1 }, () =>
     Effect.gen(function*() {
       const reads: Array<string> = []
@@ -61,7 +70,9 @@ const stateReads = (options: DgenServer.HostOptions, cells: ReadonlyArray<number
         }
         for (const [i, cell] of cells.entries()) {
           const client = yield* Cell.client({ tuid: makeTuid(cell) })
-          yield* client.cast(i === 0 ? first : "Add")
+          const tag = tags[i] ?? "Add"
+          if (tag === "AddTx") yield* Tenant.transact(behaviour.callTx("AddTx", undefined, { tuid: makeTuid(cell) }))
+          else yield* client.cast(tag)
           yield* Effect.sleep("1 minute")
         }
         return count(cells[0]!)
@@ -78,12 +89,18 @@ it.live("a state stays cached while its server is used within idleTimeToLive", (
 it.live("a state is read again after its server was idle for longer than idleTimeToLive", () =>
   Effect.map(stateReads({ idleTimeToLive: "30 seconds" }, [1, 1, 1, 1]), (reads) => assert.strictEqual(reads, 3)))
 
+it.live("a host and callTx each use the state that the other has cached", () =>
+  Effect.map(
+    stateReads({ idleTimeToLive: "1 hour" }, [1, 1, 1, 1], ["AddTx", "Add", "AddTx", "Add"]),
+    (reads) => assert.strictEqual(reads, 0)
+  ))
+
 it.live("a cached state is evicted when there are more than maxResident servers", () =>
   Effect.map(stateReads({ maxResident: 2 }, [1, 2, 3, 1, 2, 3, 1]), (reads) => assert.strictEqual(reads, 2)))
 
 it.live("a state stays cached while an action of its server runs", () =>
   Effect.map(
-    stateReads({ idleTimeToLive: "1 second", maxResident: 1 }, [1, 2, 3, 1], "Work"),
+    stateReads({ idleTimeToLive: "1 second", maxResident: 1 }, [1, 2, 3, 1], ["Work"]),
     (reads) => assert.strictEqual(reads, 0)
   ))
 

@@ -90,7 +90,7 @@ const isHit = (
   queueHead: Uint8Array | undefined
 ): boolean => {
   if (header === undefined || header.lock !== undefined || queueHead !== undefined) return false
-  return tx.maySpeculate && header.version === cache?.header.version
+  return tx.maySpeculate && header.version === cache.record?.header.version
 }
 
 const canSpeculate = ({ definition }: ServerInstance, tx: Attempt, batch: ReadonlyArray<Delivery>): boolean => {
@@ -99,8 +99,8 @@ const canSpeculate = ({ definition }: ServerInstance, tx: Attempt, batch: Readon
 }
 
 const assumeUnchanged = ({ cache, hitStreak, keys }: ServerInstance, tx: Attempt): void => {
-  if (hitStreak < MIN_HIT_STREAK || cache === undefined) return
-  speculate(tx, Bytes.singleKeyRange(keys.header), Header.encode(cache.header))
+  if (hitStreak < MIN_HIT_STREAK || cache.record === undefined) return
+  speculate(tx, Bytes.singleKeyRange(keys.header), Header.encode(cache.record.header))
   speculate(tx, keys.allItems, undefined)
   speculate(tx, Bytes.singleKeyRange(keys.backoff), undefined)
 }

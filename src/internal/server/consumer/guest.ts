@@ -27,12 +27,12 @@ import { ReadHint } from "../storage/readHint.ts"
 /** The servers whose state was large when this process last saw it. */
 const largeServers = new WeakSet<ServerInstance>()
 
-/** Records the size of a state, and returns whether it is too large for a guest, which then drops it from its cache. */
+/** Records the size of a state, and returns whether it is too large for a guest, which then drops it unless `callTx` can use it. */
 export const recordStateSize = (server: ServerInstance, size = 0): boolean => {
   largeServers.delete(server)
   if (size < LARGE_STATE_BYTES) return false
   largeServers.add(server)
-  server.cache = undefined
+  if (!server.definition.hasTransactionalCalls) server.cache.drop()
   return true
 }
 
@@ -41,7 +41,7 @@ const newServers = new ReadHint()
 
 /** Returns the key of the manifest if `admitGuest` is likely to read it. */
 const likelyManifestKeys = ({ cache, definition }: ServerInstance, tx: Attempt): ReadonlyArray<Uint8Array> => {
-  const mayBeNew = cache === undefined && newServers.isLikely(tx, definition)
+  const mayBeNew = cache.record === undefined && newServers.isLikely(tx, definition)
   return mayBeNew && !isKnownPublished(tx, definition)
     ? [manifestKey(tx.prefix, definition.name)]
     : undeclaredManifestKeys(tx, definition)
@@ -63,7 +63,7 @@ const mayRunState = (server: ServerInstance, tx: Attempt, header: ServerHeader |
 /** Returns whether a guest may run a state. If so, it declares the secrets of what it will store. */
 export const admitGuest = (server: ServerInstance, tx: Attempt, header: ServerHeader | undefined) => {
   const { definition } = server
-  if (server.cache === undefined) newServers.record(tx, definition, header === undefined ? "needed" : "unneeded")
+  if (server.cache.record === undefined) newServers.record(tx, definition, header === undefined ? "needed" : "unneeded")
   return Effect.flatMapEager(mayRunState(server, tx, header), (mayRun) => {
     if (!mayRun) return Effect.succeed(false)
     return Effect.mapEager(declareSecrets(tx, definition), () => true)

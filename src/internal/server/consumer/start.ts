@@ -33,8 +33,7 @@ import { invalidOption } from "../definition/parse.ts"
 import { RegisteredBehaviours, RegisteredOutboxes } from "../definition/registries.ts"
 import { isEnded, make, type ServerInstance } from "../dispatch/instance.ts"
 import { PureRunner } from "../dispatch/purity.ts"
-import { dropCache } from "../dispatch/record.ts"
-import { StateEntry } from "../dispatch/stateEntry.ts"
+import { StateCache } from "../dispatch/stateCache.ts"
 import { startEventMaintenance } from "../events/maintenance.ts"
 import { IndexWriter } from "../indexes/writer.ts"
 import { startExpiry } from "../lifecycle/expiry.ts"
@@ -194,7 +193,6 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
   const keys: ServerKeys = yield* commitStart(behaviour, options, tenant, defaultKeys)
   const scope = yield* Scope.fork(yield* Scope.Scope)
   const server = make({ definition, behaviour, effects, options, tenant, keys, context })
-  server.cacheEntry = new StateEntry(server, dropCache)
   const sampler = yield* Scope.provide(acquireQueueSampler(tenant), scope)
   const shutdown = shutDown(server, "the server's scope closed")
   const worker = options.consume
@@ -204,6 +202,7 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
   const stopWith = (releaseWorker: Effect.Effect<void>) =>
     Scope.addFinalizer(scope, Effect.all([shutdown, releaseWorker], { concurrency: "unbounded", discard: true }))
   yield* Effect.uninterruptible(Effect.flatMap(worker, stopWith))
+  if (!isEnded(server)) StateCache.of(tenant).hold(server.cache)
   yield* Scope.provide(tenant.recovery.addStep(restoreServer(server, options)), scope)
   yield* Scope.provide(addIdleCheck(tenant, checkStartedServer(server), dueOfStartedServer(server)), scope)
   if (definition.lockingTags.length > 0 && options.lockTimeoutMillis === Infinity) {

@@ -4,7 +4,7 @@
  * Owner: `consumer/start.ts` or a host creates the instance, and it stops when their scope closes. The consumer fiber,
  * inline calls and out-of-band messages share it.
  *
- * 1. `cache` holds the server's record as the latest turn left it. Only `record.ts` decides whether it is current.
+ * 1. `cache` holds the server's record as the latest commit left it. Only `record.ts` decides whether it is current.
  * 2. Transactions that run handlers hold `permit`, so they run one at a time in this process (`permit.ts`).
  * 3. `ended` completes once. After that, no message is dequeued and no call of this handle keeps waiting.
  *    `graceExpired` completes when the shutdown grace period is over, and application code that is still running is
@@ -30,12 +30,12 @@ import type { Behaviour, Options, SideEffectHandlers } from "../definition/model
 import { getServerMetrics, type ServerMetrics } from "../metrics.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import { recordLoadFailure } from "../storage/loadFailure.ts"
-import { decodeError, type ServerRecord } from "../storage/state.ts"
+import { decodeError } from "../storage/state.ts"
 import { decodeTuid } from "../storage/tuid.ts"
 import { resetGauges } from "./gauges.ts"
 import type { Limit } from "./limit.ts"
 import { Permit } from "./permit.ts"
-import type { StateEntry } from "./stateEntry.ts"
+import { StateEntry } from "./stateCache.ts"
 
 /** The state shared by the parts of a running server. */
 export interface ServerInstance extends ClientTarget, ShutdownSignal {
@@ -69,11 +69,8 @@ export interface ServerInstance extends ClientTarget, ShutdownSignal {
   readonly graceExpired: Deferred.Deferred<void>
   /** Whether the shutdown grace period has begun. */
   isClosing: boolean
-  cache: ServerRecord | undefined
-  /** Accounts for `cache`. A callee has none, because its state moves to `transactional/stateCache.ts`. */
-  cacheEntry: StateEntry<any> | undefined
-  /** True if another process had changed the state when it was last loaded. */
-  isCacheContended: boolean
+  /** A callee's entry stays private, because its call can be undone (`transactional/attemptStates.ts`). */
+  readonly cache: StateEntry
   /** The number of direct batches in a row that found the cached record current, and the server idle. */
   hitStreak: number
   /** False once a load has looked for the server's recorded load failure. Only the servers of a host do that. */
@@ -155,9 +152,7 @@ export const make = (
   ended: Deferred.makeUnsafe<StopInfo>(),
   graceExpired: Deferred.makeUnsafe<void>(),
   isClosing: false,
-  cache: undefined,
-  cacheEntry: undefined,
-  isCacheContended: false,
+  cache: new StateEntry(parts.definition, parts.keys),
   hitStreak: 0,
   mayHaveLoadFailure: true,
   slowEncoding: undefined,
@@ -169,7 +164,7 @@ export const make = (
 
 const end = (server: ServerInstance, info: StopInfo): void => {
   if (!signalShutdown(server, info)) return
-  server.cacheEntry?.remove()
+  server.cache.close()
   server.occupancy?.release(server)
   resetGauges(server)
   server.wakeIdle?.()
@@ -195,7 +190,7 @@ export const stopUnreadable = (server: ServerInstance, failure: UnreadableState)
 /** Records that a host cannot load a state, and makes the next load delete that record. */
 export const reportUnreadable = (server: ServerInstance, failure: UnreadableState): Effect.Effect<void> => {
   server.mayHaveLoadFailure = true
-  server.cache = undefined
+  server.cache.drop()
   return recordUnreadable(server, failure)
 }
 

@@ -1,7 +1,7 @@
 /**
  * Loads and saves the record of a server: its header and its state. A turn loads the record once, and saves it once.
  *
- * Owner: the turn, which holds the server's permit. Between turns, the instance caches the record.
+ * Owner: the turn, which holds the server's permit. Between turns, the record is in the state cache (`stateCache.ts`).
  *
  * 1. The cached state is used only if the stored header still has its version. A version is unique to the transaction
  *    attempt that wrote it, so a state whose commit failed never matches.
@@ -30,10 +30,9 @@ import {
   splitStates
 } from "../storage/state.ts"
 import { hasStateRows, writeHeader, writeState } from "../storage/stateWrite.ts"
-import { isEnded, type ServerInstance, UnreadableState } from "./instance.ts"
+import { type ServerInstance, UnreadableState } from "./instance.ts"
 import { LARGE_STATE_BYTES, reportLargeState } from "./largeStates.ts"
 import type { PureRunner } from "./purity.ts"
-import { ENTRY_BYTES } from "./stateEntry.ts"
 
 // --- Loading ---
 
@@ -50,16 +49,18 @@ const mustCheckLoadFailure = ({ host, mayHaveLoadFailure }: ServerInstance): boo
 
 /** Returns what to read together with the header, in order to load the state. It is nothing if the cache is probably current. */
 export const likelyStateReads = (server: ServerInstance, tx: Attempt): ReadonlyArray<Read> =>
-  server.cache !== undefined && !server.isCacheContended ? [] : storedStateReads(server, tx)
+  server.options.cache && server.cache.record !== undefined && !server.cache.isContended
+    ? []
+    : storedStateReads(server, tx)
 
 /**
  * Returns the reads of a split state's first rows, and of a load failure that may be recorded. A server that is not cached
  * may be new, and then needs the catalog of indexes. On a sharded store, that key is read only once the server has proved new.
  */
 export const storedStateReads = (server: ServerInstance, tx: Attempt): ReadonlyArray<Read> => {
-  const { cache, definition, keys } = server
-  const isSplit = cache === undefined ? isLikelySplit(tx, definition) : cache.header.packedState === undefined
-  const readsCatalog = cache === undefined && tx.keyspace.backend.isSharded !== true
+  const { cache: { record: cached }, definition, keys } = server
+  const isSplit = cached === undefined ? isLikelySplit(tx, definition) : cached.header.packedState === undefined
+  const readsCatalog = cached === undefined && tx.keyspace.backend.isSharded !== true
   return [
     ...isSplit ? [firstStateRows(keys)] : [],
     ...readsCatalog ? [Catalogs.prefixOf(keys.ref.indexes)] : [],
@@ -72,15 +73,15 @@ export const loadRecord = (
   server: ServerInstance,
   header: Header.ServerHeader
 ): Effect.Effect<LoadedRecord, UnreadableState, Transaction> => {
-  const { cache, options } = server
-  const isCached = options.cache && cache?.header.version === header.version
-  server.isCacheContended = !isCached && cache !== undefined
+  const { cache: { record: cached }, options } = server
+  const isCached = options.cache && cached?.header.version === header.version
+  server.cache.isContended = !isCached && cached !== undefined
   const isLarge = (header.stateSize ?? 0) >= LARGE_STATE_BYTES
   const load = isCached
-    ? Effect.succeed({ header, state: cache.state, stored: cache.stored })
+    ? Effect.succeed({ header, state: cached.state, stored: cached.stored })
     : readAndCache(server, header, isLarge)
-  // A large state can have been cached by an attempt that did not commit.
-  if (isCached && !isLarge) return load
+  // A large state can have been cached by an attempt that did not commit, and `callTx` deletes no load failure.
+  if (isCached && !isLarge && !server.definition.hasTransactionalCalls) return load
   if (!mustCheckLoadFailure(server)) return load
   return withAttempt((tx) => {
     tx.onCommit.push(() => {
@@ -101,7 +102,7 @@ const readAndCache = (
     Effect.mapBoth(readState(server.definition, server.keys, header, "write"), {
       onSuccess: ({ state, stored }) => {
         const record = { header, state, stored }
-        if (isLarge && server.options.cache && !tx.hasSpeculated) setCache(server, record)
+        if (isLarge && server.options.cache && !tx.hasSpeculated) server.cache.set(record)
         return record
       },
       onFailure: (error) => new UnreadableState(error, header.version)
@@ -202,27 +203,11 @@ export const saveRecord = (
  * fail in the same way. No message is at fault if the result of a migration cannot be stored, so the server stops.
  */
 const onWriteError = (server: ServerInstance, error: StateError) => {
-  if (error.reason === "SchemaMismatch") server.cache = undefined
+  if (error.reason === "SchemaMismatch") server.cache.drop()
   return error.reason === "MigrationFailed" || error.operation === "decode" ? new UnreadableState(error) : error
 }
 
 // --- The cache ---
-
-/** Counts the cached state, and the activation of a hosted server, in the process's budget. That can evict them. */
-export const recordCacheUse = (server: ServerInstance): void => {
-  if (!isEnded(server)) {
-    server.cacheEntry?.useState(server.cache, server.isHosted ? ENTRY_BYTES : 0)
-  }
-}
-
-const setCache = (server: ServerInstance, record: ServerRecord): void => {
-  server.cache = record
-  recordCacheUse(server)
-}
-
-export const dropCache = (server: ServerInstance): void => {
-  server.cache = undefined
-}
 
 const cacheOnPreCommit = (
   server: ServerInstance,
@@ -234,6 +219,6 @@ const cacheOnPreCommit = (
   // Only a speculative read needs the bytes of the pack (`consumer/directReads.ts`).
   const packedState = header.packedState && (server.hitStreak > 0 ? toRetained(header.packedState) : NO_ROWS)
   const record = { header: { ...header, packedState }, state, stored }
-  if (server.options.cache && stored !== undefined) tx.onPreCommitted.push(() => setCache(server, record))
+  if (server.options.cache && stored !== undefined) tx.onPreCommitted.push(() => server.cache.set(record))
   return record
 }

@@ -3,7 +3,7 @@
  *
  * Owner: the host, or a `layerInline`, which has no host services and passivates only by number.
  *
- * 1. An idle activation only caches the server's state. It is passivated after `idleTimeToLive`, when more than
+ * 1. An idle activation only holds an entry of the state cache. It is passivated after `idleTimeToLive`, when more than
  *    `maxResident` are idle, or when the process's cache budget evicts it. An activation with an action, a call or a lock in
  *    progress is never passivated, but an eviction drops its state.
  * 2. An instance that has stopped is replaced when it is next needed. Shutdown still waits for its in-flight work.
@@ -22,8 +22,7 @@ import { sendOnRoute } from "../consumer/handle.ts"
 import { shutDown } from "../consumer/shutdown.ts"
 import { resetGauges } from "../dispatch/gauges.ts"
 import { type HostServices, isEnded, make, type ServerInstance, stop } from "../dispatch/instance.ts"
-import { dropCache, recordCacheUse } from "../dispatch/record.ts"
-import { StateEntry } from "../dispatch/stateEntry.ts"
+import { StateCache } from "../dispatch/stateCache.ts"
 import { ServerKeys } from "../storage/layout.ts"
 import { Activation, type HostConfig, isInUse, makeResident, type ResidentServer } from "./activation.ts"
 
@@ -120,16 +119,16 @@ export class ActivationTable {
     const { behaviour: { definition }, tenant } = this.#config
     const keys = new ServerKeys(tenant.prefix, activation.tuid, definition)
     const server = make({ ...this.#config, definition, keys, host: this.#hostServices, isHosted: true })
-    server.cacheEntry = new StateEntry(activation, this.#evict)
+    StateCache.of(tenant).hold(server.cache, this.#onEvicted)
     activation.resident = undefined
     activation.server = server
     return server
   }
 
   /** Passivates an idle activation. One that is in use must stay, and only loses its cached state. */
-  readonly #evict = (activation: Activation): void => {
-    if (activation.status === "idle" && !isInUse(activation)) this.#passivate(activation)
-    else dropCache(activation.server!)
+  readonly #onEvicted = ({ ref }: ServerKeys): void => {
+    const activation = this.get(ref.packed)
+    if (activation?.status === "idle" && !isInUse(activation)) this.#passivate(activation)
   }
 
   /** Marks an activation idle and keeps its state cached. */
@@ -146,7 +145,7 @@ export class ActivationTable {
     this.#idle.delete(activation.id)
     this.#idle.set(activation.id, activation)
     this.#hasIdle.openUnsafe()
-    recordCacheUse(server)
+    server.cache.recordUse()
     // Iteration steps over the map's deleted entries, so it starts only if there is something to passivate.
     if (this.#idle.size <= this.#config.options.maxResident) return
     for (const oldest of this.#idle.values()) {

@@ -61,8 +61,6 @@ export const terminate = Effect.fnUntraced(function*(
     if (hasRecords) tx.onCommit.push(() => notifyExpiry(server.tenant, name))
   }
   notifyDeleted(server, tx)
-  tx.onPreCommitted.push(() => {
-    server.cache = undefined
-  })
+  tx.onPreCommitted.push(() => server.cache.drop())
   return { header: initialHeader(server.definition), state, stored: undefined }
 })

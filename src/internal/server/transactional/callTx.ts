@@ -55,7 +55,7 @@ import { type Batch, BatchProgress, type Delivery } from "../pipeline/model.ts"
 import { serverIdentity, ServerKeys } from "../storage/layout.ts"
 import { declareSecrets, undeclaredManifestKeys } from "../storage/manifest.ts"
 import { withServerIdentity } from "../storage/state.ts"
-import { AttemptStates } from "./stateCache.ts"
+import { AttemptStates } from "./attemptStates.ts"
 
 /** The pipeline reads only these options of a callee, which never locks, stops or runs an action. */
 const CALLEE_OPTIONS = { cache: true, isAdaptive: true } as Options
@@ -132,7 +132,7 @@ const runCall = (
     options: CALLEE_OPTIONS,
     isCallee: true
   })
-  useCachedState(server, states)
+  server.cache.copy(states.get(definition, keys))
   const progress = new BatchProgress()
   let undone: Batch | undefined
   const section = withAttempt(() => {
@@ -204,12 +204,6 @@ const leaveSandbox = (tx: Attempt, caller: PureRunner, sandbox: Context.Context<
     Context.pick(CurrentRunner, Tracer.ParentSpan)(sandbox as Context.Context<Tracer.ParentSpan>)
   )
 
-const useCachedState = (server: ServerInstance, states: AttemptStates): void => {
-  const cached = states.get(server.definition, server.keys)
-  server.cache = cached?.saved
-  server.isCacheContended = cached?.isContended === true
-}
-
 /** A reply that undoes its call. */
 class ErrorReply {
   readonly _tag = "ErrorReply"
@@ -230,7 +224,7 @@ const handleCall = Effect.fnUntraced(function*(
   const { definition, keys } = server
   const states = AttemptStates.of(tx)
   // A concurrent call may have changed the state since the prefetch.
-  useCachedState(server, states)
+  server.cache.copy(states.get(definition, keys))
   tx.hasTransactionalCalls = true
   tx.contendFor(keys, "read")
   const headerBytes = yield* tx.get(keys.header)
@@ -248,7 +242,7 @@ const handleCall = Effect.fnUntraced(function*(
   const reply = Replies.decode(server, message, batch.applied[0]!.reply!)
   if (Exit.isFailure(reply)) return yield* Effect.fail(new ErrorReply(Cause.squash(reply.cause), batch))
   const { saved } = yield* finishTransaction(batch)
-  if (saved.stored !== undefined) states.set({ definition, keys, saved, isContended: server.isCacheContended })
+  if (saved.stored !== undefined) states.set({ definition, keys, record: saved, isContended: server.cache.isContended })
   if (saved.header.version !== batch.loaded.header.version) yield* declareSecrets(tx, definition)
   return reply.value
 })
