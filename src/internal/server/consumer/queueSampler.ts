@@ -1,17 +1,18 @@
 /**
- * Measures the queues of started servers whose consumers are busy or blocked, for example by an action, a lock or a crash.
+ * Chooses the queues of started servers to sample: those whose consumers are busy or blocked, by an action, a lock or a crash.
+ *
+ * Each server has its own reading, because its batches also update it, and because two consumers of one queue must count once.
+ * A host cannot do that for servers that it has not loaded, and estimates one total instead (`host/backlogSampler.ts`).
  *
  * Owner: the consumers of a tenant layer.
  */
 import * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
-import { forkScopedClean } from "../../base/runtime/asyncContext.ts"
-import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
-import { sampleBacklog } from "../../store/tenant/sampler.ts"
+import { startSampler } from "../../store/tenant/sampler.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { acquireShared } from "../../store/tenant/sharedResources.ts"
 import { runTransaction } from "../../store/transaction/retryLoop.ts"
-import { measureQueues, READS_PER_QUEUE, resetGauges, SAMPLED_QUEUES, setGauges } from "../dispatch/gauges.ts"
+import { measureQueues, resetGauges, SAMPLED_QUEUES, setGauges } from "../dispatch/gauges.ts"
 import { isEnded, type ServerInstance } from "../dispatch/instance.ts"
 
 /** A consumer reports the start of each turn, and that it has found its queue empty or has ended. */
@@ -26,7 +27,7 @@ const makeSampler = Effect.fnUntraced(function*(tenant: TenantRuntime) {
   const request = yield* Latch.make()
   const sample = Effect.gen(function*() {
     const servers = [...busy].slice(0, SAMPLED_QUEUES)
-    const samples = yield* runTransaction(tenant, (tx) => measureQueues(tx, servers.map(({ keys }) => keys)))
+    const { reads, samples } = yield* runTransaction(tenant, (tx) => measureQueues(tx, servers.map(({ keys }) => keys)))
     servers.forEach((server, index) => {
       const isStillBusy = busy.delete(server)
       if (!isStillBusy || isEnded(server)) return
@@ -35,10 +36,10 @@ const makeSampler = Effect.fnUntraced(function*(tenant: TenantRuntime) {
       const isAgeUnknown = queueLength > 0 && oldestMillis === 0
       setGauges(server, isAgeUnknown ? { queueLength } : { queueLength, oldestMillis })
     })
-    return READS_PER_QUEUE * servers.length
+    return reads
   })
-  const step = sampleBacklog(tenant, { request, sample, mayHaveBacklog: () => busy.size > 0 })
-  yield* forkScopedClean(backgroundLoop({ component: "consumer", name: "sampling the queues" }, step))
+  const mayHaveBacklog = () => busy.size > 0
+  yield* startSampler(tenant, { component: "consumer", name: "sampling the queues", request, sample, mayHaveBacklog })
   return {
     add: (server) => {
       busy.add(server)

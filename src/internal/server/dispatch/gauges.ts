@@ -67,7 +67,7 @@ export const SAMPLED_QUEUES = 256
 const SAMPLED_HEADS = 32
 
 /** A length is computed from two counters and the header. */
-export const READS_PER_QUEUE = 3
+const READS_PER_QUEUE = 3
 
 /** Returns the age of the first message. It reads one row, so a message of several chunks has the age 0. */
 const readHeadAge = (tx: Attempt, { allItems }: ServerKeys): Effect.Effect<number> =>
@@ -77,10 +77,14 @@ const readHeadAge = (tx: Attempt, { allItems }: ServerKeys): Effect.Effect<numbe
     return sentMillis ? Math.max(0, tx.timeMillis - sentMillis) : 0
   })
 
-/** Measures queues with snapshot reads. Only the first ones that have messages get an age. */
+/** Measures queues with snapshot reads, which it counts. Only the first ones that have messages get an age. */
 export const measureQueues = Effect.fnUntraced(function*(tx: Attempt, queues: ReadonlyArray<ServerKeys>) {
   const lengths = yield* allReads(queues.map((keys) => Queue.length(tx, keys)))
   const aged = new Set(queues.filter((_, index) => lengths[index]! > 0).slice(0, SAMPLED_HEADS))
   const ages = yield* allReads(queues.map((keys) => aged.has(keys) ? readHeadAge(tx, keys) : Effect.succeed(0)))
-  return lengths.map((length, index): QueueSample => ({ queueLength: Math.max(0, length), oldestMillis: ages[index]! }))
+  const samples = lengths.map((length, index): QueueSample => ({
+    queueLength: Math.max(0, length),
+    oldestMillis: ages[index]!
+  }))
+  return { samples, reads: READS_PER_QUEUE * queues.length }
 })

@@ -1,6 +1,7 @@
 /**
  * Measures the queues of the ready servers that are placed on a host, whether or not the host has loaded them. A counter for
- * the whole definition would cost every message two writes.
+ * the whole definition would cost every message two writes. Started servers have no ready index, and are all in memory, so they
+ * need no estimate (`consumer/queueSampler.ts`).
  *
  * Owner: the host's scope.
  *
@@ -13,21 +14,12 @@ import * as Effect from "effect/Effect"
 import { sumAll } from "effect/Number"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
-import { forkScopedClean } from "../../base/runtime/asyncContext.ts"
-import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
 import { getIndexKeys, hash, ReadyMarkers } from "../../queue/readyIndex.ts"
 import * as Table from "../../store/table/table.ts"
-import { sampleBacklog } from "../../store/tenant/sampler.ts"
+import { startSampler } from "../../store/tenant/sampler.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { runTransaction } from "../../store/transaction/retryLoop.ts"
-import {
-  measureQueues,
-  type QueueSample,
-  READS_PER_QUEUE,
-  resetGauges,
-  SAMPLED_QUEUES,
-  setGauges
-} from "../dispatch/gauges.ts"
+import { measureQueues, type QueueSample, resetGauges, SAMPLED_QUEUES, setGauges } from "../dispatch/gauges.ts"
 import { ServerKeys } from "../storage/layout.ts"
 import { isHostedTuid } from "../storage/tuid.ts"
 import type { Host } from "./host.ts"
@@ -91,13 +83,14 @@ const advance = Effect.fnUntraced(function*(tx: Attempt, host: Host, pass: Pass,
   const first = (pass.number * REMEMBERED_QUEUES) % Math.max(1, drawn.length)
   const chosen = [...known, ...drawn.slice(first), ...drawn.slice(0, first)]
 
-  const samples = yield* measureQueues(tx, chosen.map(({ tuid }) => new ServerKeys(tx.prefix, tuid, host.definition)))
+  const queues = chosen.map(({ tuid }) => new ServerKeys(tx.prefix, tuid, host.definition))
+  const { reads, samples } = yield* measureQueues(tx, queues)
   const lengths = samples.map(({ queueLength }) => queueLength)
   const pageLength = sumAll(lengths.slice(0, known.length)) + extrapolate(lengths.slice(known.length), others.length)
   const outliers = keepOutliers([...pass.outliers, ...chosen.map(({ id }, index) => ({ id, ...samples[index]! }))])
   const total = { queueLength: pass.total.queueLength + pageLength, oldestMillis: outliers[0]?.oldestMillis ?? 0 }
   const advanced: Pass = { number: pass.number, begin: next, total, outliers }
-  return { advanced, reads: rowCount / ROWS_PER_READ + READS_PER_QUEUE * chosen.length }
+  return { advanced, reads: rowCount / ROWS_PER_READ + reads }
 })
 
 export const startBacklogSampler = Effect.fnUntraced(function*(host: Host) {
@@ -119,10 +112,8 @@ export const startBacklogSampler = Effect.fnUntraced(function*(host: Host) {
     }
   )
   const mayHaveBacklog = () => activations.hasWork || previous.total.queueLength > 0 || pass.begin !== undefined
-  const step = sampleBacklog(tenant, { request: activations.workChanged, sample, mayHaveBacklog })
   const reset = Effect.sync(() => resetGauges(source))
   yield* Effect.acquireRelease(reset, () => reset)
-  yield* forkScopedClean(
-    backgroundLoop({ component: "hosts", name: `${definition.name}: sampling the queues` }, step)
-  )
+  const name = `${definition.name}: sampling the queues`
+  yield* startSampler(tenant, { component: "hosts", name, request: activations.workChanged, sample, mayHaveBacklog })
 })

@@ -1,7 +1,7 @@
 /**
  * Decides when a backlog in the store is measured for the gauges. A backlog can grow and age while its consumer is blocked.
  *
- * Owner: the fiber that runs the step.
+ * Owner: the scope in which the sampler starts.
  *
  * 1. Without a backlog or a request, there is no timer and no read. A backlog without requests is sampled less and less often.
  * 2. The samplers of a backend take turns, and each pauses in proportion to its reads. Their total cost is therefore bounded,
@@ -12,6 +12,8 @@ import type * as Latch from "effect/Latch"
 import * as Semaphore from "effect/Semaphore"
 import type { BackendError } from "../../../BackendError.ts"
 import { memoizeAcrossCopies } from "../../base/runtime/acrossCopies.ts"
+import { forkScopedClean } from "../../base/runtime/asyncContext.ts"
+import { backgroundLoop, type RetryOptions } from "../../base/runtime/backgroundLoop.ts"
 import { monotonicTimeMillis } from "../../base/runtime/clock.ts"
 import { sleepBeforePoll } from "../../base/runtime/polling.ts"
 import { CurrentWorkClass } from "../../base/runtime/workClass.ts"
@@ -30,7 +32,7 @@ const PAUSE_MILLIS_PER_READ = 2
 
 const turnsOf = memoizeAcrossCopies("samplerTurns", (_backend: Keyspace["backend"]) => Semaphore.makeUnsafe(1))
 
-export interface Sampler {
+export interface Sampler extends Pick<RetryOptions, "component" | "name"> {
   /** Opens when a backlog may have begun or changed. */
   readonly request: Latch.Latch
   readonly mayHaveBacklog: () => boolean
@@ -38,8 +40,11 @@ export interface Sampler {
   readonly sample: Effect.Effect<number, BackendError>
 }
 
-/** Returns a step for `backgroundLoop` that waits for a request, and then samples until the backlog has ended. */
-export const sampleBacklog = Effect.fnUntraced(function*({ backend }: Keyspace, sampler: Sampler) {
+export const startSampler = (tenant: Keyspace, sampler: Sampler) =>
+  forkScopedClean(backgroundLoop(sampler, sampleBacklog(tenant, sampler)))
+
+/** Waits for a request, and then samples until the backlog has ended. */
+const sampleBacklog = Effect.fnUntraced(function*({ backend }: Keyspace, sampler: Sampler) {
   const { mayHaveBacklog, request, sample } = sampler
   // A sample must not wait behind the backlog that it measures.
   const promptSample = Effect.provideService(sample, CurrentWorkClass, "interactive")
