@@ -147,7 +147,7 @@ describe("spans", () => {
               span.name === "DgenServer.handler" && span.attributes.get("tag") === "Add"
             )
             assert.strictEqual(parentSpanId(callback), call?.spanId)
-            assert.strictEqual(callback?.traceId, call?.traceId)
+            assert.strictEqual(callback!.traceId, call!.traceId)
             assert.strictEqual(parentSpanId(named("inside")), callback?.spanId)
             assert.isDefined(named("DgenServer.actions"))
             if (consumeK > 1) assert.isDefined(named("DgenServer.consume"))
@@ -327,6 +327,7 @@ describe("gauges", () => {
           const acting = yield* Deferred.make<void>()
           const client = yield* Backlog.client({ tuid: ["Backlog", tuid] })
           yield* client.castAll(Array.from({ length: messages }, () => ["Put"] as const))
+          yield* Effect.sleep(10 * messages)
           const server = yield* Backlog.start(backlogBehaviour, { tuid: ["Backlog", tuid] }).pipe(
             Effect.provide(Backlog.layerActions({
               Wait: () => Effect.andThen(Deferred.succeed(acting, undefined), Deferred.await(go))
@@ -339,7 +340,7 @@ describe("gauges", () => {
         const five = yield* start(2, 5)
         // Each consumer measured its queue before it took the first message.
         assert.strictEqual(yield* length, 8)
-        assert.isAtLeast((yield* value("effect_dgen_oldest_message_age_millis"))!, 0)
+        assert.strictEqual(yield* value("effect_dgen_oldest_message_age_millis"), 50)
         yield* three.go
         yield* until(length, (sum) => sum === 5)
         const stopping = yield* Effect.forkChild(five.server.stop(), { startImmediately: true })

@@ -93,7 +93,7 @@ storeSuite((name, backend) => {
         yield* Effect.raceFirst(begun, until(server.priorityCall("Log"), (log) => log.includes("done a")))
         yield* server.castAll([["Note", { item: "1" }], ["Note", { item: "2" }]])
         const log = yield* until(server.priorityCall("Log"), (log) => log.includes("done a") && log.includes("2"))
-        assert.isBelow(log.indexOf("1"), log.indexOf("2"))
+        assert.deepStrictEqual(log.filter((line) => line === "1" || line === "2"), ["1", "2"])
         assert.strictEqual(log.filter((line) => line === "done a").length, 1)
       })
     )

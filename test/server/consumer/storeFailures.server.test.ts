@@ -138,7 +138,7 @@ storeSuite((name, backend) => {
         yield* inTenant(tenant)(startFailureServer({ consumeK: 100, deadLetterThreshold: 1 }, runs))
         yield* until(sender.queueLength, (length) => length === 0)
         assert.deepStrictEqual((yield* sender.state)!.log, names)
-        assert.isTrue(runs.every((run) => run.attempt === 1))
+        assert.deepStrictEqual(new Set(runs.map(({ attempt }) => attempt)), new Set([1]))
       })
     )
     for (const consumeK of [1, 3]) {

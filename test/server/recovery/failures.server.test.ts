@@ -143,7 +143,7 @@ storeSuite((name, backend) => {
         yield* sender.castAll(submitMessages(...items.map((item) => [item, "large 30"] as const)))
         yield* startFailureServer({ consumeK: 8, deadLetterThreshold: 1 }, runs)
         assert.deepStrictEqual(yield* until(readLog, (log) => log.length === 8), items)
-        assert.isTrue(runs.every(({ attempt }) => attempt === 1))
+        assert.deepStrictEqual(new Set(runs.map(({ attempt }) => attempt)), new Set([1]))
         assert.deepStrictEqual(yield* deadLetters, [])
       })
     )
