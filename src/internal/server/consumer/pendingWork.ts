@@ -42,7 +42,7 @@ export const checkStartedServer = (server: ServerInstance): IdleCheck =>
 /** The times until which servers wait before they try a failed message or an unreadable state again. */
 export const retryTimes = new WeakMap<ServerInstance, number>()
 
-export const recordRetry = (server: ServerInstance, nowMillis: number, delayMillis: number): void => {
+export const recordRetryTime = (server: ServerInstance, nowMillis: number, delayMillis: number): void => {
   if (delayMillis > MAX_AWAITED_RETRY_MILLIS) retryTimes.set(server, nowMillis + delayMillis)
 }
 

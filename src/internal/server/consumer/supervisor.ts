@@ -48,7 +48,7 @@ import { forgetImpure, isImpure } from "../recovery/impureMessages.ts"
 import type { BatchResult, ConsumerState } from "./consumerState.ts"
 import { type DelayEnd, endOfItemDelay, endOfRequeuedDelay } from "./delayEnd.ts"
 import { runLocked } from "./lockedHandler.ts"
-import { recordRetry, retryTimes } from "./pendingWork.ts"
+import { recordRetryTime, retryTimes } from "./pendingWork.ts"
 import { failedItem, handleTurnFailure, runTurn } from "./turn.ts"
 
 /** Maximum delay after a failure of the store. It may concern no message, and then no operator could end a longer one. */
@@ -248,7 +248,7 @@ export class Supervisor {
   #delayUntil(delay: Delay, end: DelayEnd, impure?: IncomingMessage): Effect.Effect<void> {
     const wait = () =>
       withFinalizer((setFinalizer, fiber) => {
-        recordRetry(this.#server, fiber.getRef(Clock.Clock).currentTimeMillisUnsafe(), delay.millis)
+        recordRetryTime(this.#server, fiber.getRef(Clock.Clock).currentTimeMillisUnsafe(), delay.millis)
         const { timeline } = this.#server.tenant.backend
         const newEpoch = Latch.makeUnsafe(timeline.epoch !== this.#epoch)
         const stopListening = timeline.listen(() => newEpoch.openUnsafe())

@@ -15,7 +15,7 @@ import * as Queue from "../../queue/queue.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 import { type DecodeFailure, decodeIncoming, type IncomingMessage } from "../dispatch/invoke.ts"
-import { recordRetry } from "./pendingWork.ts"
+import { recordRetryTime } from "./pendingWork.ts"
 
 /** A consumer's wait for an undecodable message. Times are monotonic. */
 export interface UndecodableWait {
@@ -63,7 +63,7 @@ export const nextPauseMillis = (
     const remainingMillis = undecodableGraceMillis - Math.max(0, tx.timeMillis - since, waitedMillis)
     if (remainingMillis <= 0) return Effect.succeed(0)
     const pauseMillis = Math.min(remainingMillis, INITIAL_PAUSE_MILLIS + waitedMillis, MAX_PAUSE_MILLIS)
-    recordRetry(server, tx.timeMillis, pauseMillis)
+    recordRetryTime(server, tx.timeMillis, pauseMillis)
     if (item.firstSeenMillis !== undefined) return Effect.succeed(pauseMillis)
     const failure = { ...describeProblem(problem), millis: tx.timeMillis }
     return Effect.as(

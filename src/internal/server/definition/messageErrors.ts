@@ -1,7 +1,6 @@
 /** The errors of calls whose messages left the queue without being handled or dead-lettered. */
 import * as Schema from "effect/Schema"
-
-const fields = { server: Schema.String, tuid: Schema.String, tag: Schema.String }
+import { messageFields } from "./errors.ts"
 
 /**
  * The `timeToLive` of a call ended before the server handled it. The message had no effect. It was dropped, or kept as
@@ -12,7 +11,7 @@ const fields = { server: Schema.String, tuid: Schema.String, tag: Schema.String 
  * @category errors
  */
 export class MessageExpired
-  extends Schema.TaggedError<MessageExpired>("effect-dgen/DgenServer/MessageExpired")("MessageExpired", fields)
+  extends Schema.TaggedError<MessageExpired>("effect-dgen/DgenServer/MessageExpired")("MessageExpired", messageFields)
 {
   override get message(): string {
     return `${this.server} ${this.tuid}: message "${this.tag}" was dropped, because its timeToLive ended before it was handled. It had no effect and can be sent again`
@@ -27,7 +26,7 @@ export class MessageExpired
  * @category errors
  */
 export class MessageRemoved
-  extends Schema.TaggedError<MessageRemoved>("effect-dgen/DgenServer/MessageRemoved")("MessageRemoved", fields)
+  extends Schema.TaggedError<MessageRemoved>("effect-dgen/DgenServer/MessageRemoved")("MessageRemoved", messageFields)
 {
   override get message(): string {
     return `${this.server} ${this.tuid}: an operator removed message "${this.tag}" before it was handled. Ask the operator before you send it again`

@@ -41,5 +41,8 @@ export const HOST_RULES = {
   heartbeatTimeoutMillis: optional(Rules.finiteDuration(MIN_HEARTBEAT_TIMEOUT_MILLIS), 2_000)
 }
 
+/** The default number of concurrent durable actions per tag. */
+export const DURABLE_CONCURRENCY = 64
+
 /** Each concurrent durable action holds a lease that must be renewed, so their number is limited. */
-export const DURABLE_RULES = { concurrency: optional(integer(1, 10_000), 64), shutdownGrace }
+export const DURABLE_RULES = { concurrency: optional(integer(1, 10_000), DURABLE_CONCURRENCY), shutdownGrace }

@@ -50,7 +50,7 @@ import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { getStoreLoad } from "../../store/transaction/storeLoad.ts"
 import { CurrentExecution } from "../client/reentrancy.ts"
 import type { BatchResult } from "../consumer/consumerState.ts"
-import { recordRetry } from "../consumer/pendingWork.ts"
+import { recordRetryTime } from "../consumer/pendingWork.ts"
 import type { TurnError } from "../consumer/supervisor.ts"
 import type { Behaviour } from "../definition/model.ts"
 import { type HostServices, reportUnreadable, signalShutdown } from "../dispatch/instance.ts"
@@ -369,7 +369,7 @@ export class Host implements LocalHost {
         Math.min(WALL_CLOCK_POLL_MILLIS, RETRY_MILLIS * 2 ** activation.declined!.repeats),
         random
       )
-      recordRetry(server, this.#clock.currentTimeMillisUnsafe(), millis)
+      recordRetryTime(server, this.#clock.currentTimeMillisUnsafe(), millis)
       // Only a newer state is normal in a deploy. A failed migration must show while old hosts still run its server.
       const isExpected = isNewerState || isDelegate
       if (isExpected && !isLast) return Effect.succeed(millis)

@@ -202,7 +202,7 @@ const warnOfProjections = Effect.fnUntraced(function*(tenant: TenantRuntime, nam
 })
 
 /** Validates the options of a purge. A missing or misspelled prefix must not select all servers. */
-export const checkPurgeOptions = (
+const checkPurgeOptions = (
   name: string,
   options: unknown,
   schema?: AnyCodec

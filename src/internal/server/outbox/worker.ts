@@ -24,13 +24,11 @@ import { forkTenantScope } from "../../store/tenant/lifetime.ts"
 import { CurrentTenant, type TenantRuntime } from "../../store/tenant/service.ts"
 import { acquireShared } from "../../store/tenant/sharedResources.ts"
 import type { Definition, DurableHandler, SideEffectHandlers } from "../definition/model.ts"
+import { DURABLE_CONCURRENCY } from "../definition/optionRules.ts"
 import { RegisteredOutboxes } from "../definition/registries.ts"
 import type { AddressedServer } from "../storage/layout.ts"
 import { runJanitor } from "./janitor.ts"
 import { type DurableActionData, getActionJobModels } from "./jobs.ts"
-
-/** Maximum number of concurrent actions per tag. */
-const CONCURRENCY = 64
 
 type Handlers = SideEffectHandlers["actions"]
 
@@ -84,7 +82,7 @@ export const acquireOutboxWorker = (
   if (!definition.hasDurableActions) return Effect.succeed(Effect.void)
   return Effect.uninterruptible(Effect.gen(function*() {
     const tenant = yield* CurrentTenant
-    const options = { concurrency: CONCURRENCY, shutdownGrace: shutdownGraceMillis }
+    const options = { concurrency: DURABLE_CONCURRENCY, shutdownGrace: shutdownGraceMillis }
     const start = startOutboxWorker(definition, handlers, options)
     const scope = yield* Scope.make()
     yield* Scope.provide(acquireShared(tenant, handlers, Effect.provideService(start, CurrentTenant, tenant)), scope)

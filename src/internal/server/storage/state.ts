@@ -122,7 +122,7 @@ export const readState = (
 ): Effect.Effect<StateReadResult, StateCodec.StateError, Transaction> => {
   const { previousVersions, state } = definition
   const { packedState, stateSize = 0, stateVersion } = header
-  const latest = previousVersions.length + 1
+  const latest = Header.latestStateVersion(definition)
   if (stateVersion > latest) {
     const problem = `it has version ${stateVersion}, and this process knows only versions up to ${latest}`
     return Effect.fail(decodeError("NewerVersion", problem))
