@@ -4,7 +4,7 @@ import { Effect } from "effect"
 import { Tenant } from "effect-dgen"
 import { openAgenda } from "../../../src/internal/server/agenda/access.ts"
 import { alarmKey } from "../../../src/internal/server/storage/alarmIndex.ts"
-import { ServerKeys } from "../../../src/internal/server/storage/layout.ts"
+import { Backoff, ServerKeys } from "../../../src/internal/server/storage/layout.ts"
 import { readTimerPage } from "../../../src/internal/server/timers/read.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
@@ -27,6 +27,22 @@ describe("the reconciler", () => {
       for (const client of counters) assert.isUndefined(yield* client.state)
       yield* Effect.sleep("1 minute")
       for (const client of counters) assert.strictEqual(yield* client.state, 1)
+    }))
+
+  test("the reconciler deletes an abandoned request for a pause, and keeps one that is renewed", (world) =>
+    Effect.gen(function*() {
+      const requests = Backoff.in((yield* CurrentTenant).prefix, ["Counter"])
+      const request = (slot: number, id: string) =>
+        Tenant.transact(Effect.map(CurrentAttempt, (tx) => requests.set(tx, [slot], { id, ticket: 1n, millis: 5 })))
+      const isStored = (slot: number) =>
+        Tenant.transact(Effect.flatMap(CurrentAttempt, (tx) => requests.has(tx, [slot])))
+      yield* request(1, "abandoned")
+      yield* world.spawn("host", host)
+      for (let renewal = 0; renewal < 20; renewal++) {
+        yield* request(2, `renewal ${renewal}`)
+        assert.isTrue(yield* Effect.delay(isStored(2), "5 seconds"))
+      }
+      assert.isFalse(yield* isStored(1))
     }))
 
   test("the reconciler finds timers that have no alarm", (world) =>

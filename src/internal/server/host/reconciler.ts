@@ -1,7 +1,8 @@
 /**
  * A slow background scan for work that no notification would reveal: servers with pending work but no ready marker,
  * servers with a timer or a waiting marker but no alarm, and skewed alarms. An alarm is skewed if a process whose clock
- * was ahead set a repeating timer further into the future than its interval or cron expression allows.
+ * was ahead set a repeating timer further into the future than its interval or cron expression allows. The scan also deletes
+ * abandoned requests for a pause.
  *
  * Owner: one fiber per tenant layer. It starts with the layer's first host, runs in the layer's scope and survives
  * store failures.
@@ -12,7 +13,7 @@
  * 2. The scan of the servers continues until it has covered all of them without a commit in the tenant. Layers
  *    that have written since their last pass share a stored cursor. An idle layer keeps its cursor in memory, because
  *    storing it would be a commit, and would keep the other layers scanning.
- * 3. The reconciler only marks servers ready and sets alarms. The host then finds the actual work. Marking a server that has no work
+ * 3. The reconciler does no work of a server, but marks it ready or sets its alarm. Marking a server that has no work
  *    costs one empty batch.
  */
 import * as Clock from "effect/Clock"
@@ -22,6 +23,7 @@ import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { MAX_CLOCK_SKEW_MILLIS } from "../../base/recurrence/missed.ts"
 import { monotonicMillis } from "../../base/runtime/clock.ts"
+import { allReads } from "../../base/runtime/eager.ts"
 import { readNotificationCounts } from "../../queue/notificationLog.ts"
 import * as Queue from "../../queue/queue.ts"
 import { getIndexKeys, type IndexKeys, markReady, SHARD_COUNT } from "../../queue/readyIndex.ts"
@@ -37,7 +39,7 @@ import { ensureAlarmDueBy, openAgenda, readAgenda } from "../agenda/access.ts"
 import { nextMarkerExpiry } from "../client/markerExpiry.ts"
 import { alarmKey, type AlarmRow, Alarms, dueMillisOf, readEachShard, shardRange } from "../storage/alarmIndex.ts"
 import * as Header from "../storage/header.ts"
-import { type Address, firstServer, ServerKeys, serversPrefix } from "../storage/layout.ts"
+import { type Address, Backoff, firstServer, ServerKeys, serversPrefix } from "../storage/layout.ts"
 import { findSkewedTimers } from "../timers/fire.ts"
 import { readFirstDue } from "../timers/read.ts"
 
@@ -49,6 +51,12 @@ const SERVERS_PER_PASS = 10
 
 /** Number of alarms read in one transaction. */
 const ALARMS_PER_PAGE = 10
+
+/** Number of a definition's requests for a pause that one pass checks. */
+const PAUSES_PER_PASS = 100
+
+/** A request for a pause that stays for this long has outlasted the longest pause and the attempt for which it was made. */
+const ABANDONED_PAUSE_MILLIS = 10_000
 
 /**
  * Starts the tenant layer's reconciler unless it is already running. Passes are skipped while the layer has no hosts.
@@ -90,6 +98,7 @@ const reconcileLoop = Effect.fnUntraced(function*(tenant: TenantRuntime): Effect
     scan = yield* transact(target, reconcileServers(new Set(hosted), scan, { isIdle }), { isPoll: true })
     for (const name of hosted) yield* reconcileAlarms(target, name, alarmScans, { isFullScan })
     previousOffset = offset
+    yield* clearAbandonedPauses(target, hosted)
   })
   const isCaughtUp = () => {
     if (hosts === undefined || hosts.size === 0) return true
@@ -105,6 +114,24 @@ const reconcileLoop = Effect.fnUntraced(function*(tenant: TenantRuntime): Effect
     isCaughtUp,
     pass: () => Effect.as(pass, Infinity)
   })
+})
+
+/**
+ * A transaction that has requested a pause can end without a write, or crash. The server's next writer then clears the request,
+ * but there may be none. Clearing a request that is in use would make its transaction conflict.
+ */
+const clearAbandonedPauses = Effect.fnUntraced(function*(tenant: TenantRuntime, names: ReadonlyArray<string>) {
+  const read = (tx: Attempt) =>
+    allReads(names.map((name) => Backoff.in(tx.prefix, [name]).range(tx, { limit: PAUSES_PER_PASS, snapshot: true })))
+  const requests = (yield* runTransaction(tenant, read)).flat()
+  if (requests.length === 0) return
+  yield* Effect.sleep(ABANDONED_PAUSE_MILLIS)
+  const clearUnchanged = Effect.fnUntraced(function*(tx: Attempt) {
+    const ids = new Set(requests.map(({ value }) => value?.id))
+    // A request is only advice, so clearing one that is written concurrently does less harm than conflicts would.
+    for (const { rawKey, value } of (yield* read(tx)).flat()) if (ids.has(value?.id)) tx.clear(rawKey)
+  })
+  yield* runTransaction(tenant, clearUnchanged)
 })
 
 /** Wall-clock time minus monotonic time. The value changes when the wall clock is adjusted. */

@@ -16,8 +16,6 @@ const PERMANENT = [
   "r",
   "a * rows",
   "a * tag",
-  // A transaction that never commits leaves its request for a pause, in one of a fixed number of slots.
-  "d * backoff",
   "d * catalog",
   "d * index * watch",
   "d * log",
