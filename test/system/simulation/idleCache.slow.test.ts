@@ -6,7 +6,9 @@ import { assert, it } from "@effect/vitest"
 import { Duration, Effect, Layer, Logger, Schema } from "effect"
 import { Backend, DgenServer, StateCodec, Tenant } from "effect-dgen"
 import { ServerKeys } from "../../../src/internal/server/storage/layout.ts"
+import { loadFailureKey, recordLoadFailure } from "../../../src/internal/server/storage/loadFailure.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
+import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { run } from "../../../src/testing/Simulation.ts"
 
 class Cell extends DgenServer.Service<Cell>()("Cell", {
@@ -112,3 +114,20 @@ it.live("the least recently used state is evicted when the cached servers exceed
 
 it.live("with a maxCacheBytes of 0, a host reads the state for every message", () =>
   Effect.map(stateReads({ maxCacheBytes: 0 }, [1, 1, 1, 1]), (reads) => assert.strictEqual(reads, 3)))
+
+it.live("a turn deletes the load failure of a state that callTx has cached", () =>
+  run({ seed: 1 }, () =>
+    Effect.gen(function*() {
+      const tenant = yield* CurrentTenant
+      const tuid = makeTuid(1)
+      const keys = new ServerKeys(tenant.prefix, tuid, { name: "Cell", hosted: true })
+      const readFailure = Tenant.transact(withAttempt((tx) => tx.get(loadFailureKey(keys))))
+      const fail = recordLoadFailure({ keys, tenant }, { error: new Error("another version cannot load it") })
+      yield* Tenant.transact(behaviour.callTx("AddTx", undefined, { tuid }))
+      // The host deletes the first record when it starts, and from then on expects others.
+      yield* Effect.all([fail, Layer.build(Cell.layerHost(behaviour)), Effect.sleep("1 second")])
+      yield* fail
+      assert.isDefined(yield* readFailure)
+      yield* (yield* Cell.client({ tuid })).cast("Add")
+      assert.isUndefined(yield* Effect.delay(readFailure, "1 second"))
+    }).pipe(Effect.provide([Cell.layerActions({ Wait: () => Effect.void }), Tenant.layer(["cells"])]))))
