@@ -39,6 +39,7 @@ import {
 } from "./internal/queue/layout.ts"
 import * as Queue from "./internal/queue/queue.ts"
 import type { Attempt } from "./internal/store/transaction/attempt.ts"
+import { abortBody, dieIfAborted } from "./internal/store/transaction/failures.ts"
 import { oneAtATime } from "./internal/store/transaction/oneAtATime.ts"
 import { CurrentAttempt } from "./internal/store/transaction/service.ts"
 import { watchKey } from "./internal/store/transaction/watch.ts"
@@ -120,7 +121,7 @@ const changeQueue: typeof withQueue = (queue, use) => oneAtATime(withQueue(queue
 
 const failInvalidArgument = (tx: Attempt, problem: string, operation = ""): Effect.Effect<never> => {
   tx.fail(new InvalidArgument({ message: `DgenQueue${operation}: ${problem}` }))
-  return Effect.die(tx.failure)
+  return abortBody(tx)
 }
 
 /** Returns an error message if `limit` is invalid. */
@@ -146,7 +147,7 @@ export const pushAll = (
     }
     for (const item of items) Queue.push(tx, keys, item)
     if (items.length > 0) keys.notify(tx)
-    return tx.failure === undefined ? Effect.void : Effect.die(tx.failure)
+    return dieIfAborted(tx)
   })
 
 /**

@@ -19,7 +19,7 @@ import * as Result from "effect/Result"
 import { Corrupt, InvalidArgument } from "./BackendError.ts"
 import { encode } from "./internal/base/encoding/counters.ts"
 import type { Attempt } from "./internal/store/transaction/attempt.ts"
-import { abortBody } from "./internal/store/transaction/failures.ts"
+import { abortBody, dieIfAborted } from "./internal/store/transaction/failures.ts"
 import { CurrentAttempt, type Transaction } from "./internal/store/transaction/service.ts"
 import {
   checkReadOptions,
@@ -74,7 +74,7 @@ const withKeyAndValue = (
   withKey(operation, key, (tx, packed) => {
     const bytes = checkValue(tx, operation, value)
     if (bytes !== undefined) use(tx, packed, bytes)
-    return tx.failure === undefined ? Effect.void : abortBody(tx)
+    return dieIfAborted(tx)
   })
 
 /**
@@ -204,7 +204,7 @@ export const set = (key: Tuple.Tuple, value: Uint8Array): Effect.Effect<void, ne
 export const clear = (key: Tuple.Tuple): Effect.Effect<void, never, Transaction> =>
   withKey("Transaction.clear", key, (tx, packed) => {
     tx.clear(packed)
-    return tx.failure === undefined ? Effect.void : abortBody(tx)
+    return dieIfAborted(tx)
   })
 
 /**
@@ -237,7 +237,7 @@ export const clearRange = (range: Range): Effect.Effect<void, never, Transaction
     const bounds = packRange(tx, "Transaction.clearRange", range)
     if (bounds === undefined) return abortBody(tx)
     tx.clearRange(bounds.begin, bounds.end)
-    return tx.failure === undefined ? Effect.void : abortBody(tx)
+    return dieIfAborted(tx)
   })
 
 /**
@@ -275,7 +275,7 @@ export const add = (key: Tuple.Tuple, amount: number | bigint): Effect.Effect<vo
       return abortBody(tx)
     }
     tx.add(packed, encode(amount))
-    return tx.failure === undefined ? Effect.void : abortBody(tx)
+    return dieIfAborted(tx)
   })
 
 /**
@@ -318,7 +318,7 @@ export const setVersionstampedKey = (
     const packed = packVersionstamped(tx, "Transaction.setVersionstampedKey", key, tx.keyspace.userPrefix)
     if (packed === undefined) return abortBody(tx)
     tx.setVersionstampedKey(packed.bytes, packed.position, bytes)
-    return tx.failure === undefined ? Effect.void : abortBody(tx)
+    return dieIfAborted(tx)
   })
 
 /**
@@ -339,7 +339,7 @@ export const setVersionstampedValue = (
     const stamped = packVersionstamped(tx, "Transaction.setVersionstampedValue", value)
     if (stamped === undefined) return abortBody(tx)
     tx.setVersionstampedValue(packed, stamped.bytes, stamped.position)
-    return tx.failure === undefined ? Effect.void : abortBody(tx)
+    return dieIfAborted(tx)
   })
 
 /**

@@ -5,6 +5,7 @@
 import * as Effect from "effect/Effect"
 import * as Bytes from "../base/encoding/bytes.ts"
 import type { Attempt } from "../store/transaction/attempt.ts"
+import { dieIfAborted } from "../store/transaction/failures.ts"
 import * as DeadLetters from "./deadLetters.ts"
 import * as Envelopes from "./envelope.ts"
 import { DeadLetterCount, type QueueKeys } from "./layout.ts"
@@ -33,7 +34,7 @@ export const discardQueue = Effect.fnUntraced(function*(tx: Attempt, keys: Queue
   yield* keys.timers.releaseAll(tx)
   yield* keys.timers.afterRelease(tx)
   Queue.remove(tx, keys)
-  if (tx.failure !== undefined) return yield* Effect.die(tx.failure)
+  yield* dieIfAborted(tx)
 })
 
 interface Progress {

@@ -9,7 +9,6 @@
  */
 import * as Effect from "effect/Effect"
 import type { KeyValue } from "../../Backend.ts"
-import type { Transaction } from "../../Transaction.ts"
 import type * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../base/encoding/bytes.ts"
 import * as Counters from "../base/encoding/counters.ts"
@@ -192,6 +191,4 @@ export const remove = (tx: Attempt, keys: QueueKeys): void => {
   keys.onRemove(tx)
 }
 
-/** Dies if the transaction attempt has failed and can no longer commit. */
-export const dieIfAborted = (tx: Attempt): Effect.Effect<void, never, Transaction> =>
-  tx.failure === undefined ? Effect.void : Effect.die(tx.failure)
+export { dieIfAborted } from "../store/transaction/failures.ts"

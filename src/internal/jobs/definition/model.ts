@@ -22,6 +22,7 @@ import { sharedWeakMap } from "../../base/runtime/acrossCopies.ts"
 import { cappedBackoff } from "../../base/runtime/backgroundLoop.ts"
 import { isResolved } from "../../base/runtime/eager.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
+import { abortBody } from "../../store/transaction/failures.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
 import { InvalidData, InvalidOption, JobTooLarge, UndecodableData } from "./errors.ts"
 import type { Lane } from "./lanes.ts"
@@ -384,7 +385,7 @@ export const withJobScope = <A, E>(
     const jobScope = { model, tx, keys: getJobKeys(tx.prefix, model.type) }
     const effect = use(jobScope, context)
     if (isResolved(effect) && tx.failure === undefined) return effect
-    return Effect.filterOrElse(effect, () => tx.failure === undefined, () => Effect.die(tx.failure))
+    return Effect.filterOrElse(effect, () => tx.failure === undefined, () => abortBody(tx))
   })
 
 /** Declares an operation for `withJobScope`. Its function takes the model in place of the `JobScope`. */

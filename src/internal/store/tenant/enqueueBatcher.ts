@@ -33,6 +33,7 @@ import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import { isNewRequest } from "../../base/runtime/workClass.ts"
 import { reportInternalError } from "../../base/telemetry/defects.ts"
 import type { Attempt } from "../transaction/attempt.ts"
+import { abortBody } from "../transaction/failures.ts"
 import { transact } from "../transaction/retryLoop.ts"
 import { withAttempt } from "../transaction/service.ts"
 import { awaitInterruptedWrite } from "../transaction/storeWaits.ts"
@@ -195,7 +196,7 @@ export class EnqueueBatcher {
       tx.onEnd.push(() => this.#inFlight.leave())
       return Effect.flatMapEager(
         writeAll(tx, requests),
-        (rejections) => tx.failure === undefined ? Effect.succeed(rejections) : Effect.die(tx.failure)
+        (rejections) => tx.failure === undefined ? Effect.succeed(rejections) : abortBody(tx)
       )
     })
     return this.#inFlight.track(transact(this.#target, body, { workClass: "delivery" }))

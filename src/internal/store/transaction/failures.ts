@@ -35,6 +35,10 @@ export const rejection = (reason: Reason): BackendError => {
 export const abortBody = (tx: { readonly failure: BackendError | undefined }): Effect.Effect<never> =>
   Effect.die(tx.failure)
 
+/** Unwinds the body if its attempt has failed. A write only records its failure, so this follows an operation's writes. */
+export const dieIfAborted = (tx: { readonly failure: BackendError | undefined }): Effect.Effect<void> =>
+  tx.failure === undefined ? Effect.void : abortBody(tx)
+
 /** Converts the error of a commit for a transaction that only waited for it, and whose own result is therefore known. */
 export const toWaiterError = (error: BackendError): BackendError =>
   error.isMaybeCommitted

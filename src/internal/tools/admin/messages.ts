@@ -10,6 +10,7 @@ import * as Queue from "../../queue/queue.ts"
 import * as Messages from "../../server/recovery/messageAdmin.ts"
 import { ServerKeys } from "../../server/storage/layout.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
+import { dieIfAborted } from "../../store/transaction/failures.ts"
 import { CurrentAttempt } from "../../store/transaction/service.ts"
 import type { LookupError } from "./errors.ts"
 import * as Input from "./input.ts"
@@ -55,7 +56,7 @@ const onMessage = <A>(run: (tx: Attempt, keys: ServerKeys, found: Messages.Found
     // Without a manifest, no host has run the definition, so there is none to notify.
     const keys = new ServerKeys(tx.prefix, tuid, { name, hosted: (yield* readManifest(tx, name))?.hosted === true })
     const found = yield* Messages.findMessage(tx, keys, id)
-    if (found !== undefined) return yield* Effect.tap(run(tx, keys, found), () => Queue.dieIfAborted(tx))
+    if (found !== undefined) return yield* Effect.tap(run(tx, keys, found), () => dieIfAborted(tx))
     const missing = formatElement(sanitizeText(id, 100))
     const items = yield* Queue.peek(tx, keys, MAX_SUGGESTION_CANDIDATES)
     return yield* new NameNotFound({

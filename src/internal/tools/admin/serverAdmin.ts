@@ -19,7 +19,6 @@ import * as DeadLetters from "../../queue/deadLetters.ts"
 import { discardDeadLetter, discardDeadLetters } from "../../queue/discard.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { push } from "../../queue/inbox.ts"
-import * as Queue from "../../queue/queue.ts"
 import { readAgenda } from "../../server/agenda/access.ts"
 import { MAX_MESSAGE_BYTES, metadataInTransaction } from "../../server/client/enqueue.ts"
 import { checkSendOptions } from "../../server/client/sendOptions.ts"
@@ -32,6 +31,7 @@ import { cancelTimer as cancelStoredTimer } from "../../server/timers/set.ts"
 import { TimerIds } from "../../server/timers/storage.ts"
 import { CurrentTenant } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
+import { dieIfAborted } from "../../store/transaction/failures.ts"
 import { nextIdentity } from "../../store/transaction/identities.ts"
 import { transact } from "../../store/transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../store/transaction/service.ts"
@@ -178,7 +178,7 @@ export const cast = Effect.fnUntraced(function*(
   const invalid = validatePayload(message, payload)
   if (invalid !== undefined) return yield* invalidArgument("payload", invalid)
   push(tx, keys, [bytes.success])
-  yield* Queue.dieIfAborted(tx)
+  yield* dieIfAborted(tx)
 })
 
 export const cancelTimer = Effect.fnUntraced(function*(input: ServerItem) {

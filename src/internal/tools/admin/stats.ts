@@ -15,6 +15,7 @@ import { Members } from "../../server/host/membership.ts"
 import { Alarms, readNextAlarms } from "../../server/storage/alarmIndex.ts"
 import * as Table from "../../store/table/table.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
+import { abortBody } from "../../store/transaction/failures.ts"
 import { CurrentAttempt } from "../../store/transaction/service.ts"
 import type { InvalidOption } from "./errors.ts"
 import * as Input from "./input.ts"
@@ -165,7 +166,7 @@ export const stats = Effect.fnUntraced(function*(
   const ranges = [...paths, []].map((path) => Tuple.range(path, tx.prefix))
   const sizes = yield* Effect.catch(tx.keyspace.backend.inspection?.sizes(ranges) ?? Effect.undefined, ({ reason }) => {
     tx.fail(reason)
-    return Effect.die(tx.failure)
+    return abortBody(tx)
   })
   const sizeOfDefinition = (index: number) => {
     const first = index * DEFINITION_SPACES.length
