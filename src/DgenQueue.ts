@@ -287,7 +287,7 @@ const validatePeekOptions = (
     : `cursor must come from an earlier page, not ${formatValue(cursor).slice(0, MAX_ARGUMENT_CHARACTERS)}`
 
 const toDeadLetter = (row: DeadLetters.DeadLetterRow, redactPayload: RedactPayload): DeadLetter => {
-  const envelope = Result.getOrUndefined(Envelopes.decode(row.message))
+  const envelope = Envelopes.tryDecode(row.message)
   const payload = redactPayload(envelope?.tag, envelope?.payload)
   const letter: Omit<DeadLetter, "bytes"> = {
     id: row.id,

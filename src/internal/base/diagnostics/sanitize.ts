@@ -18,6 +18,9 @@ const UNPRINTABLE = /[\u0000-\u0008\u000b-\u001f\u007f-\u009f\u2028-\u202e\u2066
 
 const escapeCharacter = (character: string): string => `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`
 
+/** Replaces each match of a pattern by its escape sequence. */
+export const escapeMatches = (text: string, pattern: RegExp): string => text.replace(pattern, escapeCharacter)
+
 /** Returns at most the first `length` code units of a string, without splitting a surrogate pair. */
 export const prefixOf = (text: string, length: number): string =>
   text.slice(0, text.codePointAt(length - 1)! > 0xffff ? length - 1 : length)

@@ -15,7 +15,7 @@ export const arePollsPaused = (clock: Clock.Clock, lingerMillis: number): boolea
   getTestTime(clock)?.hasWrittenWithin(lingerMillis) === false
 
 /** Completes at once, unless polls are paused. */
-export const awaitPollsResumed: Effect.Effect<void> = Clock.clockWith((clock) =>
+const awaitPollsResumed: Effect.Effect<void> = Clock.clockWith((clock) =>
   Effect.callback((resume) => {
     if (!arePollsPaused(clock, 0)) return resume(Effect.void)
     return Effect.sync(getTestTime(clock)!.onNextWrite(() => resume(Effect.void)))

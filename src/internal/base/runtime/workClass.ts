@@ -1,6 +1,7 @@
 /** What a piece of work is for. The class decides how much of a busy process the work gets (`scheduler.ts`). */
 import * as Context from "effect/Context"
 import type * as Fiber from "effect/Fiber"
+import { optionalReference } from "./optionalReference.ts"
 
 /**
  * The classes that wait for their turn:
@@ -60,6 +61,4 @@ export const isNewRequest = (fiber: Fiber.Fiber<unknown, unknown>): boolean =>
   fiber.getRef(CurrentWorkClass) === "interactive" && !fiber.getRef(IsAcceptedWork)
 
 /** The worker whose handler or activity the current fiber runs. It has its own share of permits, as a tenant does (`permitPool.ts`). */
-export const CurrentWorkSource = Context.Reference<object | undefined>("effect-dgen/WorkSource", {
-  defaultValue: () => undefined
-})
+export const CurrentWorkSource = optionalReference<object>("WorkSource")

@@ -21,7 +21,7 @@ export const STATE_LIMIT_BYTES = 8_000_000
 /** The result of a migration may exceed the limit. Above this size, it does not fit beside the writes of a small message. */
 const MIGRATED_STATE_BYTES = 9_500_000
 
-const formatBytes = (bytes: number): string => bytes.toLocaleString("en")
+const groupDigits = (bytes: number): string => bytes.toLocaleString("en")
 
 /** Returns the error for a valid state that cannot be stored. */
 export const rejectedState = (problem: string): StateCodec.StateError =>
@@ -29,13 +29,13 @@ export const rejectedState = (problem: string): StateCodec.StateError =>
 
 const tooLarge = (size: number): StateCodec.StateError =>
   rejectedState(
-    `it would grow to ${formatBytes(size)} bytes, and the limit is ${formatBytes(STATE_LIMIT_BYTES)}. ` +
+    `it would grow to ${groupDigits(size)} bytes, and the limit is ${groupDigits(STATE_LIMIT_BYTES)}. ` +
       "Remove data from the state, or divide it among several servers"
   )
 
 const tooManyWrites = (size: number): StateCodec.StateError =>
   rejectedState(
-    `the message writes ${formatBytes(size)} bytes, which is too much for one transaction. Split the message`
+    `the message writes ${groupDigits(size)} bytes, which is too much for one transaction. Split the message`
   )
 
 /** Returns the error for a write that changes the size of a state, if the write must be rejected. */
@@ -69,6 +69,6 @@ export const writeMigrated = Effect.fnUntraced(function*(
     reason: "MigrationFailed",
     field: "",
     problem: `the migration from version ${from} to ${to} changes more data than fits in one transaction. Its result ` +
-      `should have at most ${formatBytes(STATE_LIMIT_BYTES)} bytes`
+      `should have at most ${groupDigits(STATE_LIMIT_BYTES)} bytes`
   })
 })

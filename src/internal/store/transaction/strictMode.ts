@@ -129,10 +129,10 @@ const formatMutation = (prefix: Uint8Array, mutation: Mutation): string => {
   const key = formatKey(prefix, mutation.key)
   if (mutation.op === "clear") return `clear ${key}`
   const value = mutation.op === "add" ? mutation.operand : mutation.value
-  return `${mutation.op} ${key} = ${formatBytes(value)}`
+  return `${mutation.op} ${key} = ${quoteBytes(value)}`
 }
 
 const formatKey = (prefix: Uint8Array, key: Uint8Array): string =>
-  tryOr(() => Tuple.unpack(key, prefix.length).map(String).join(" / "), undefined) ?? formatBytes(key)
+  tryOr(() => Tuple.unpack(key, prefix.length).map(String).join(" / "), undefined) ?? quoteBytes(key)
 
-const formatBytes = (bytes: Uint8Array): string => JSON.stringify(Buffer.from(bytes).toString("latin1"))
+const quoteBytes = (bytes: Uint8Array): string => JSON.stringify(Buffer.from(bytes).toString("latin1"))

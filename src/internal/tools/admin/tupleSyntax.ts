@@ -12,9 +12,10 @@
  */
 import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
-import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
+import { escapeMatches, sanitizeText } from "../../base/diagnostics/sanitize.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { isBytes } from "../../base/runtime/realms.ts"
+import { formatStamp } from "../../queue/ids.ts"
 
 /**
  * A tuid in two representations, for display and for programs that do not use this library.
@@ -35,10 +36,6 @@ export const toTuidRow = (tuid: Tuple.Tuple): Tuid => ({ text: formatElement(tui
 /** Control, invisible, bidirectional and line-separator characters that `JSON.stringify` does not escape. */
 // oxlint-disable-next-line no-control-regex
 const UNPRINTABLE = /[\u007f-\u009f\u00ad\u200b-\u200f\u2028-\u202e\u2060-\u206f\ufeff\ufff9-\ufffb]/g
-
-/** Replaces each match of a pattern by its escape sequence. */
-export const escapeMatches = (text: string, pattern: RegExp): string =>
-  text.replace(pattern, (character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`)
 
 /** Formats JSON with terminal control characters and invisible characters escaped. */
 export const formatJson = (value: unknown, indent?: number): string =>
@@ -63,9 +60,7 @@ export const formatElement = (element: Tuple.Element): string => {
   if (element instanceof Tuple.Double) return `double(${formatFloat(element)})`
   if (element instanceof Tuple.Float) return `float(${formatFloat(element)})`
   if (element instanceof Tuple.Uuid) return `uuid(${Bytes.toHex(element.bytes)})`
-  if (element instanceof Tuple.Versionstamp) {
-    return `versionstamp(${Bytes.toHex(element.bytes)}${element.userVersion.toString(16).padStart(4, "0")})`
-  }
+  if (element instanceof Tuple.Versionstamp) return `versionstamp(${formatStamp(element)})`
   if (isBytes(element)) return `0x${Bytes.toHex(element)}`
   return `[${element.map(formatElement).join(",")}]`
 }

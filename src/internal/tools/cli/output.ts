@@ -9,8 +9,8 @@ import { displayWidth } from "effect/cli/CliOutput"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as readline from "node:readline"
-import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
-import { escapeMatches, formatJson } from "../admin/tupleSyntax.ts"
+import { escapeMatches, sanitizeText } from "../../base/diagnostics/sanitize.ts"
+import { formatJson } from "../admin/tupleSyntax.ts"
 import { NotConfirmed } from "./errors.ts"
 
 /** An output stream, such as stdout. */

@@ -106,16 +106,18 @@ const withStatus = <S extends Schema.Top>(
 ): Schema.Codec<S["Type"], unknown, S["DecodingServices"], S["EncodingServices"]> =>
   schema.annotate({ httpApiStatus: status, ...(description === undefined ? {} : { description }) } as never)
 
+const invalidAddress = withStatus(400, Errors.InvalidTuid, "The server address is invalid.")
+const internalError = withStatus(500, InternalError, "An internal error occurred. The cause is logged with this id.")
 const payloadTooLarge = withStatus(413, Errors.PayloadTooLarge, "The request body or the message is too large.")
 
 /** The errors of a cast. Except for `StoreUnavailable` and `InternalError`, they mean that nothing was sent. */
 export const castErrors = [
   withStatus(400, Errors.InvalidPayload, "The payload does not match its schema."),
-  withStatus(400, Errors.InvalidTuid, "The server address is invalid."),
+  invalidAddress,
   withStatus(400, Errors.InvalidOption, "The idempotency key is invalid."),
   payloadTooLarge,
   withStatus(429, Errors.QueueFull, "The server's queue is full."),
-  withStatus(500, InternalError, "An internal error occurred. The cause is logged with this id."),
+  internalError,
   withStatus(503, StoreUnavailable, "The store is unavailable. The message may or may not have been processed.")
 ] as const
 
@@ -143,11 +145,9 @@ export const callErrors = [
 
 /** The errors that can end a subscription after it has begun. */
 export const streamErrors = [
-  withStatus(500, InternalError, "An internal error occurred. The cause is logged with this id."),
+  internalError,
   withStatus(503, StoreUnavailable, "The store is unavailable.")
 ] as const
-
-const invalidAddress = withStatus(400, Errors.InvalidTuid, "The server address is invalid.")
 
 /** The errors of reading a view. */
 export const readErrors = [

@@ -42,7 +42,7 @@ export const nestedSubtree = (elements: ReadonlyArray<Element>, parent: Uint8Arr
   subtree(packTuple([elements], parent).slice(0, -1))
 
 /** Returns whether `key` starts with the bytes of `prefix`. Use `inSubtree` if the prefix is a packed tuple. */
-export const hasRawPrefix = (key: Uint8Array, prefix: Uint8Array): boolean => {
+const hasRawPrefix = (key: Uint8Array, prefix: Uint8Array): boolean => {
   if (key.length < prefix.length) return false
   // Compare backwards, because adjacent prefixes differ in their last bytes.
   for (let i = prefix.length - 1; i >= 0; i--) if (key[i] !== prefix[i]) return false
