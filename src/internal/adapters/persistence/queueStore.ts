@@ -115,7 +115,10 @@ const offer = (
       })
     }))
 
-/** Removes the jobs that entered `state` at or before `cutoffMillis`. Damaged jobs are skipped. */
+/**
+ * Removes the jobs that entered `state` at or before `cutoffMillis`. Damaged jobs are skipped. The caller of `cleanup` must
+ * receive a failure of the store, which `runBatches` would retry forever.
+ */
 const removeEndedJobs = Effect.fnUntraced(function*(
   tenant: TenantRuntime,
   model: Model.JobTypeModel,

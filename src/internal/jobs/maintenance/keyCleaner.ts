@@ -4,7 +4,7 @@
  * and the emptied counts of delayed jobs. A type's maintenance loop runs the cleaner (`rescuer.ts`).
  *
  * A deletion conflicts with a claim of its key. The cleaner then leaves that batch to its next pass, in which the busy keys are
- * a smaller part of what it finds.
+ * a smaller part of what it finds. `runBatches` would instead repeat the batch until it commits.
  */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
