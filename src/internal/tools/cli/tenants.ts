@@ -7,6 +7,7 @@ import * as Stream from "effect/Stream"
 import * as Admin from "../../../Admin.ts"
 import * as Tenant from "../../../Tenant.ts"
 import { formatCount, formatTime } from "../admin/format.ts"
+import { jobTypeOperations } from "../admin/jobTypes.ts"
 import { pages } from "../admin/operation.ts"
 import { collect } from "../admin/scan.ts"
 import { workflowOperations } from "../admin/workflows.ts"
@@ -57,7 +58,7 @@ const stats = Command.make(
   "stats",
   Arguments.tenantFlags,
   Effect.fnUntraced(function*(options) {
-    const { items: types } = yield* Tenant.transact(Admin.jobs.types({ limit: 1_000 }))
+    const { items: types } = yield* collect(pages(jobTypeOperations.types, { type: undefined }), {})
     const { items: workflows } = yield* collect(pages(workflowOperations.types, {}), {})
     let { at, cursor, definitions, sizeBytes } = yield* Tenant.transact(Admin.tenants.stats())
     while (cursor !== undefined) {
