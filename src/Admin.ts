@@ -333,7 +333,7 @@ export const servers: {
   readonly idempotencyKeys: (
     definition: string,
     tuid: Tuple.Tuple,
-    options?: ServerDetail.PageOptions
+    options?: Omit<ServerDetail.PageOptions, "values">
   ) => Effect.Effect<Page<ServerDetail.IdempotencyKeyRow>, LookupError, Transaction>
 
   /**

@@ -308,6 +308,8 @@ storeSuite((store, backend) => {
           assert.deepStrictEqual(yield* journal.call("Read"), ["manual", "bare"])
           const [key] = (yield* transact(Admin.servers.idempotencyKeys(name, tuid))).items
           assert.deepInclude(key, { idempotencyKey: "once", state: "completed", tag: "Bare" })
+          const withValues = Admin.servers.idempotencyKeys(name, tuid, { values: true } as {})
+          assert.include((yield* Effect.flip(transact(withValues))).message, `"values" is not a known option`)
           const invalidCasts: ReadonlyArray<readonly [string, unknown, string]> = [
             ["Read", undefined, "it is a call"],
             ["None", undefined, "there is no such message"],

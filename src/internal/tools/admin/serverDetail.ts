@@ -288,7 +288,7 @@ export const listTimers = Effect.fnUntraced(function*(input: Input.ServerPage) {
 
 const RECORD_STATES = { Open: "pending", Done: "completed", Free: "released" } as const
 
-export const listIdempotencyKeys = Effect.fnUntraced(function*(input: Input.ServerPage) {
+export const listIdempotencyKeys = Effect.fnUntraced(function*(input: Omit<Input.ServerPage, "values">) {
   const { keys, tx } = yield* findServer(input)
   const records = Records.of(keys)
   const page = yield* records.page(tx, { cursor: input.cursor, limit: input.limit })

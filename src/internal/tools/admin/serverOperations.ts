@@ -178,6 +178,7 @@ export const serverOperations = {
   idempotencyKeys: Operation.list("servers.idempotencyKeys", {
     ...serverList,
     description: "List a server's idempotency keys",
+    options: {},
     run: ServerDetail.listIdempotencyKeys,
     columns: (row) => ({ KEY: row.idempotencyKey, STATE: row.state, MESSAGE: row.tag, EXPIRES: row.expiresAt })
   }),
