@@ -95,8 +95,13 @@ const kinds = {
 const transact = <A, E>(effect: Effect.Effect<A, E, Transaction.Transaction>) => Tenant.transact(effect)
 const firstServer = (filter: Admin.ServerListOptions = {}) =>
   Effect.map(transact(Admin.servers.list(filter)), ({ items }) => items[0])
+/** Asserts that a value has no part that JSON refuses or loses, such as a bigint, a `Map` or `NaN`. */
 const assertSerializable = <A>(value: A): A => {
-  assert.deepStrictEqual(JSON.parse(JSON.stringify(value)), JSON.parse(JSON.stringify(value)))
+  JSON.stringify(value, (key, part) => {
+    const isContainer = Array.isArray(part) || part?.constructor === Object
+    assert.isTrue(part === undefined || isContainer || Schema.is(Schema.Json)(part), `"${key}" is not JSON`)
+    return part
+  })
   return value
 }
 

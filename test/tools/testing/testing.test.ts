@@ -270,7 +270,7 @@ describe("StrictMode", () => {
   it.live("StrictMode accepts Effect's Random in a handler and detects Math.random", () =>
     Effect.gen(function*() {
       const server = yield* Dice.start(dice, { tuid: ["dice"], deadLetterThreshold: 1, restart: Schedule.forever })
-      assert.isNumber(yield* server.call("Fair"))
+      assert.strictEqual(yield* server.call("Fair"), yield* server.state)
       const exit = yield* Effect.exit(server.call("Loaded"))
       assert.isTrue(Exit.isFailure(exit))
       assert.strictEqual((Cause.squash((exit as Exit.Failure<void, unknown>).cause) as any)._tag, "ImpureTransaction")
