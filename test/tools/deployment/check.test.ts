@@ -27,6 +27,13 @@ test("a stored name without code is only a warning unless the layer is complete"
   assert.deepStrictEqual([findings, summarize(warnings)], [[], ["1 missingCode mails"]])
 })
 
+test("a job type with a bigint has its worker, although the store returns a number", function*() {
+  const Mails = Jobs.make(["mails", 7n], { data: Schema.Null })
+  yield* Tenant.transact(Mails.add("one", null))
+  const { findings } = yield* Deployment.check(Mails.layerWorker(() => Effect.void), { complete: true })
+  assert.deepStrictEqual(summarize(findings), [])
+})
+
 test("no component logs anything during a check", function*() {
   yield* storeWork
   const lines: Array<unknown> = []

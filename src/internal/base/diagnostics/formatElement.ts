@@ -1,15 +1,19 @@
 /**
  * Formats tuple elements for error messages and log lines. Browser bundles include this module, so it must not use
- * `Buffer`.
+ * `Buffer`. It accepts invalid elements too. The tools have a syntax that can be parsed again (`tupleSyntax.ts`).
  */
 import * as Hex from "effect/encoding/Hex"
 import { isBytes } from "../runtime/realms.ts"
+import { formatValue } from "./formatValue.ts"
+
+/** Telemetry has a space after each comma of a job type, but not of a tuid. */
+export const formatWithSeparator = (element: unknown, separator: string): string => {
+  if (typeof element === "string") return JSON.stringify(element)
+  // A bigint packs to the same key as the equal number, so both are formatted alike.
+  if (typeof element === "bigint" || typeof element === "number") return `${element}`
+  if (Array.isArray(element)) return `[${element.map((part) => formatWithSeparator(part, separator)).join(separator)}]`
+  return isBytes(element) ? `0x${Hex.encode(element)}` : formatValue(element)
+}
 
 /** Formats a tuple element, such as a job type, a job id or a concurrency key. */
-export const formatElement = (element: unknown): string => {
-  if (typeof element === "string") return JSON.stringify(element)
-  if (typeof element === "bigint") return `${element}n`
-  if (Array.isArray(element)) return `[${element.map(formatElement).join(", ")}]`
-  if (isBytes(element)) return `0x${Hex.encode(element)}`
-  return String(element)
-}
+export const formatElement = (element: unknown): string => formatWithSeparator(element, ", ")
