@@ -8,28 +8,21 @@
  * 3. Each tenant that uses the pool can have an equal share of the limit, even while the others hold all of it. A tenant whose
  *    commits are blocked therefore does not stop the others. With more tenants than permits, all wait in one line.
  *    The handlers of a job worker count as a tenant of their own, so their spikes do not stop other background work.
- * 4. The waiters of a class are served in order, unless the pool may reorder them and their queue is standing. Most permits then
- *    go to the newest, because under a lasting overload the oldest would each start just as its caller leaves.
+ * 4. The waiters of a class are served in order, unless the pool may reorder them (`newestFirst.ts`).
  */
 import { constFalse, constVoid, memoize } from "effect/Function"
 import { AdaptiveLimit, type LimitPolicy } from "./adaptiveLimit.ts"
 import { FairQueue } from "./fairQueue.ts"
 import { LinkedList, type ListNode } from "./linkedList.ts"
+import { NewestFirst } from "./newestFirst.ts"
 import { SHARED_CLASSES, type SharedClass } from "./workClass.ts"
-
-/** A queue is standing once its oldest entry has waited for this long. */
-export const STANDING_MILLIS = 500
-
-/** The part of a standing queue's turns that goes to its oldest entries, so that none starves. */
-export const OLDEST_SHARE = 1 / 16
 
 /** The permits of one tenant. */
 interface Account {
   /** Number of permits that wait or are held. */
   count: number
   used: number
-  /** Grows by `OLDEST_SHARE` with each turn in a standing queue. The oldest waiter has its turn whenever this reaches 1. */
-  oldestCredit: number
+  readonly order: NewestFirst
   readonly waiters: LinkedList<PoolPermit>
 }
 
@@ -57,7 +50,7 @@ export class PermitPool {
   readonly #accountOf = memoize((_tenant: object): Account => ({
     count: 0,
     used: 0,
-    oldestCredit: 0,
+    order: new NewestFirst(),
     waiters: new LinkedList()
   }))
   /** The accounts with waiters that have released a permit, and may be below their share. */
@@ -187,9 +180,7 @@ export class PermitPool {
 
   /** Decides whether this turn of the oldest waiter goes to the newest instead. */
   #isTurnOfNewest({ account, sinceMillis }: PoolPermit): boolean {
-    if (!this.#mayReorder() || this.#now() - sinceMillis <= STANDING_MILLIS) return false
-    account.oldestCredit = (account.oldestCredit + OLDEST_SHARE) % 1
-    return account.oldestCredit !== 0
+    return this.#mayReorder() && account.order.isTurnOfNewest(this.#now() - sinceMillis)
   }
 
   #grantWaiters(): void {

@@ -178,6 +178,7 @@ export class EnqueueBatcher {
       return Effect.suspend(() => {
         const isWaiting = this.#waiters.remove(entry)
         endWait?.("abandoned")
+        if (kind === "request") this.#waiters.order.recordLeaving()
         if (isWaiting || result !== undefined) return Effect.void
         // The interrupted enqueue has joined a batch, which still writes it.
         const done = Effect.callback<void>((resumeInterrupt) => {

@@ -6,12 +6,11 @@
  * 1. The casts and events for one server leave in the order of their arrival. So do all enqueues within a batch.
  * 2. If more wait than fit in a batch, calls go first, but take at most half of it. Accepted work takes at most half of the
  *    rest. Neither therefore waits behind a spike of new requests, nor shuts those out.
- * 3. In a standing queue, the oldest enqueues get a small share, and the rest goes to the servers whose requests began to
- *    wait last. The oldest would otherwise be written just as their callers leave.
+ * 3. The turns of the newest (`base/runtime/newestFirst.ts`) go to the servers whose requests began to wait last.
  * 4. Every other batch begins with the oldest enqueue, which may be too large to join a batch that has begun.
  */
 import { LinkedList, type ListNode } from "../../base/runtime/linkedList.ts"
-import { OLDEST_SHARE, STANDING_MILLIS } from "../../base/runtime/permitPool.ts"
+import { NewestFirst } from "../../base/runtime/newestFirst.ts"
 
 const MAX_BATCH_BYTES = 1_000_000
 
@@ -41,6 +40,7 @@ export interface Entry<A> {
 }
 
 export class EnqueueQueue<A extends Enqueue> {
+  readonly order = new NewestFirst()
   readonly #all = new LinkedList<Entry<A>>()
   readonly #byKind = { call: new LinkedList<Entry<A>>(), accepted: new LinkedList<Entry<A>>(), request: undefined }
   readonly #lines = new Map<string, Line<A>>()
@@ -105,13 +105,16 @@ export class EnqueueQueue<A extends Enqueue> {
       }
     }
     const oldest = () => this.#all.first
-    const isStanding = nowMillis - this.oldest!.startMillis > STANDING_MILLIS
+    const oldestMillis = nowMillis - this.oldest!.startMillis
     this.#startsWithOldest = !this.#startsWithOldest
     if (this.#startsWithOldest) fill(1 / maxSize, oldest)
     fill(1 / 2, () => this.#byKind.call.first)
     fill(1 / 2, () => this.#byKind.accepted.first)
-    if (isStanding) {
-      fill(OLDEST_SHARE, oldest)
+    const turns = Math.min(maxSize - batch.length, this.#size)
+    let newestTurns = 0
+    for (let turn = 0; turn < turns; turn++) if (this.order.isTurnOfNewest(oldestMillis)) newestTurns++
+    if (newestTurns > 0) {
+      fill(1 - newestTurns / turns, oldest)
       fill(1, () => this.#requestLines.last?.entries.first)
     }
     fill(1, oldest)

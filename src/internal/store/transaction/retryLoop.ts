@@ -105,6 +105,7 @@ const runWithSlot = <A, E>(state: TransactionState<A, E>, scheduler: WorkSchedul
     let endWait: EndWait | undefined
     setFinalizer((exit) => {
       endWait?.("abandoned")
+      if (endWait !== undefined && Exit.hasInterrupts(exit)) slot.recordLeaving()
       // A transaction can also fail before its first attempt, when it cannot create its commit marker.
       if (Exit.isFailure(exit)) state.slot?.load.recordError(Cause.squash(exit.cause))
       slot.release()

@@ -169,6 +169,11 @@ export class StoreSlot {
     this.watchBody(context)
   }
 
+  /** Records that the caller of a request that had to wait for its slot has left. */
+  recordLeaving(): void {
+    this.#permit.account.order.recordLeaving()
+  }
+
   beginAttempt(): void {
     this.#attemptStartMillis = this.load.scheduler.now()
   }

@@ -15,7 +15,7 @@ import { withoutStackTrace } from "../../base/diagnostics/withoutStackTrace.ts"
 import { memoizeAcrossCopies } from "../../base/runtime/acrossCopies.ts"
 import { monotonicMillis } from "../../base/runtime/clock.ts"
 import { readOldGenerationBytes } from "../../base/runtime/heapLimit.ts"
-import { STANDING_MILLIS } from "../../base/runtime/permitPool.ts"
+import { LATE_MILLIS, STANDING_MILLIS } from "../../base/runtime/newestFirst.ts"
 import { getScheduler } from "../../base/runtime/scheduler.ts"
 
 /** Caches take another quarter. The rest is for the application, and for what it keeps with each request. */
@@ -26,9 +26,6 @@ const REQUEST_BYTES = 4_000
 
 /** A tenant layer's requests can take this multiple of the free budget (dynamic thresholds; Choudhury and Hahne, 1998). */
 const SHARE_OF_FREE = 8
-
-/** A request is late after the time at which a call with the default timeout is rejected. */
-const LATE_MILLIS = 2_500
 
 const budgetOf = memoizeAcrossCopies(
   "requestBudgets",

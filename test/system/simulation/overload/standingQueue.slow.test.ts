@@ -4,7 +4,7 @@ import { Array, Context, Deferred, Effect, Exit, Fiber, Layer, Logger, Schema } 
 import { BackendError, DgenQueue, DgenServer, DgenWorkflow, Tenant, Transaction } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
-import { burst, type Counts, offer, type Request } from "../traffic.ts"
+import { burst, type Counts, measureCapacity, offer, type Request } from "../traffic.ts"
 import { assertAllAnswered, assertServes, client, type Fleet, Hosted, inJob, runIn, tenant, test } from "./fleet.ts"
 
 const write = (id: number) => Tenant.transact(Transaction.set(["other", id], new Uint8Array(1_000)))
@@ -14,6 +14,12 @@ const log = (server: number, id: number) => Effect.flatMap(client(server), (targ
 const REQUESTS: Record<string, (id: number) => Effect.Effect<unknown, unknown, Tenant.Tenant>> = {
   transactions: write,
   casts: (id) => log(id, id)
+}
+
+const LEAVING: Record<string, (request: Effect.Effect<unknown, unknown>) => Effect.Effect<unknown, unknown>> = {
+  "leave before they are late": (request) => Effect.timeout(request, "2 seconds"),
+  "leave without interrupting them": (request) =>
+    Effect.flatMap(Effect.forkDetach(request), (fiber) => Effect.timeout(Fiber.join(fiber), "2 seconds"))
 }
 
 /** Takes all the memory that the requests of the current tenant layer may have. */
@@ -81,6 +87,29 @@ for (const [kind, request] of Object.entries(REQUESTS)) {
     assertAllAnswered(yield* Effect.timeout(early, "60 seconds"))
     yield* Fiber.interrupt(overload)
   })
+
+  test(`${kind} of a fixed number of callers, which are in time in order, are not overtaken`, "gate", function*(fleet) {
+    const { context } = yield* fleet.spawn(Layer.empty)
+    fleet.store.keysPerSecond = 1_000
+    const send = (id: number) => runIn(context, Effect.exit(Effect.timeout(request(id), "4 seconds")))
+    const exits = yield* Effect.forEach(Array.range(0, 1_999), send, { concurrency: kind === "casts" ? 600 : 400 })
+    assertAllAnswered(yield* burst(exits.length, (id) => exits[id]!))
+  })
+
+  for (const [callers, leave] of Object.entries(LEAVING)) {
+    test(`${kind} are answered in an overload whose callers ${callers}`, "gate", function*(fleet) {
+      const { context } = yield* fleet.spawn(Layer.empty)
+      fleet.store.keysPerSecond = 1_000
+      const send: Request = (id) => runIn(context, request(id))
+      const capacity = yield* measureCapacity(send)
+      const overload = (seconds: number, firstId: number) =>
+        offer(2 * capacity, seconds, (id) => leave(send(firstId + id)))
+      yield* Effect.asVoid(overload(6, 10_000))
+      const spike = yield* overload(3, 20_000)
+      yield* Effect.asVoid(overload(2, 30_000))
+      assert.isAtLeast((yield* spike).answered ?? 0, 0.7 * capacity * 3)
+    })
+  }
 
   test(`${kind} beyond the bound fail without effect, and those of other tenants do not`, "gate", function*(fleet) {
     yield* fleet.start("1x")
