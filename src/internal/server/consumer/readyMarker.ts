@@ -8,12 +8,6 @@ import { decodeAlarm } from "../agenda/row.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 import type { ConsumerState } from "./consumerState.ts"
 
-/**
- * Number of attempts in which a batch without messages tries to clear the marker. The first ones can be deferred until it is the
- * batch's turn. If the next one wrote nothing, the host would start such batches without end.
- */
-const MAX_EMPTY_ATTEMPTS = 4
-
 /** Returns the time of a hosted server's next timer or idempotency record expiry, or `Infinity`. */
 export const readAlarmMillis = ({ keys }: ServerInstance, tx: Attempt): Effect.Effect<number> =>
   Effect.mapEager(tx.get(keys.agenda, "snapshot"), (alarm) => decodeAlarm(alarm) ?? Infinity)
@@ -29,9 +23,9 @@ export const tryClearReadyMarker = (
   consumer: ConsumerState,
   last: Queue.Item | undefined
 ): Effect.Effect<boolean> => {
-  // A retry leaves the marker, so that a busy producer cannot starve the batch or its shared commit.
-  const maxAttempts = last === undefined ? MAX_EMPTY_ATTEMPTS : 1
-  if (!server.isHosted || !consumer.mayClearMarker || tx.attemptNumber > maxAttempts) return Effect.succeed(false)
+  // After a conflict the batch leaves the marker, so that a busy producer cannot starve it or its shared commit.
+  const hasConflicted = (tx.history?.conflicts ?? 0) > 0
+  if (!server.isHosted || !consumer.mayClearMarker || hasConflicted) return Effect.succeed(false)
   const { keys } = server
   const clear = (): boolean => {
     if (!clearReady(tx, keys.ref)) return false

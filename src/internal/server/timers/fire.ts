@@ -55,7 +55,7 @@ const SKEW_SCAN_ROWS = 20
 /** Minimum time in milliseconds between two reschedulings by one consumer or host. */
 const RESCHEDULE_INTERVAL_MILLIS = 60_000
 
-/** Number of attempts after which firing no longer conflicts with new timers. */
+/** Number of conflicts after which firing no longer depends on new timers. */
 const MAX_CONFLICTS = 3
 
 /** State that a consumer or host retains between calls of `fireDueTimers`. */
@@ -103,7 +103,7 @@ export const fireDueTimers = Effect.fnUntraced(function*(
   const dueMillis = wasRescheduled || nextDueMillis === undefined
     ? yield* readFirstDue(tx, keys)
     : nextDueMillis
-  const isStarving = agenda.isSplit && processedCount > 0 && tx.attemptNumber > MAX_CONFLICTS
+  const isStarving = agenda.isSplit && processedCount > 0 && (tx.history?.conflicts ?? 0) >= MAX_CONFLICTS
   if (agenda.isSplit && !isStarving) {
     tx.addReadConflict(Timers.of(keys).bounds(Number.isFinite(dueMillis) ? { before: [dueMillis] } : {}))
     if (processedCount > 0 && dueMillis === Infinity) TimerCount.of(keys).clear(tx, [])

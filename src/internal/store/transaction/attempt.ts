@@ -83,6 +83,8 @@ export interface ObjectUse {
 export interface AttemptHistory {
   /** Expensive results that a retry can reuse. Each key must identify the data from which its result was computed. */
   retained: Map<string, unknown> | undefined
+  /** Number of attempts that the store has rejected for a conflict. One that only had to wait for its turn is none of them. */
+  conflicts: number
   /** Number of attempts that have run out of time. */
   timeouts: number
   /** The part of the time limit for retries that has been used. */

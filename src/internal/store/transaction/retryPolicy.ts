@@ -75,7 +75,8 @@ export const decideRetry = <A, E>(state: TransactionState<A, E>, attempt: Failed
   if (isInDoubt) recordUnknownCommit(state, error)
   const isLeftToRecovery = needsRecovery(target, error)
   if (isLeftToRecovery) target.recovery?.recordRefusal()
-  spendBudget(state, error)
+  state.spentMillis += Math.min(MAX_ATTEMPT_MILLIS, state.clock.currentTimeMillisUnsafe() - state.startedMillis)
+  if (isConflict(error) && error !== NOT_IN_TURN) recordConflict(state)
 
   const canResolveDoubt = isInDoubt && state.marker !== undefined
   const isRetryable = error.isRetryable || isLeftToRecovery || canResolveDoubt
@@ -121,12 +122,10 @@ const needsRecovery = ({ recovery }: TransactionTarget, error: BackendError): bo
   return isFormatMismatch(error) && recovery.finalError === undefined
 }
 
-const spendBudget = <A, E>(state: TransactionState<A, E>, error: BackendError): void => {
-  state.spentMillis += Math.min(MAX_ATTEMPT_MILLIS, state.clock.currentTimeMillisUnsafe() - state.startedMillis)
-  const isConflictInStore = isConflict(error) && error !== NOT_IN_TURN
-  if (state.reservation !== undefined && isConflictInStore) {
-    state.spentMillis += state.reservation.recordConflict(attemptMillis(state), attemptRandom(state))
-  }
+/** The delay of the next turn is taken from the budget. */
+const recordConflict = <A, E>(state: TransactionState<A, E>): void => {
+  state.conflicts++
+  state.spentMillis += state.reservation?.recordConflict(attemptMillis(state), attemptRandom(state)) ?? 0
 }
 
 const isExhausted = <A, E>(state: TransactionState<A, E>): boolean => {

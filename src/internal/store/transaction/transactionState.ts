@@ -117,6 +117,7 @@ export class TransactionState<A, E> implements AttemptHistory {
   attempts = 0
   /** Number of attempts that were repeated because of other transactions of this process. */
   deferrals = 0
+  conflicts = 0
   timeouts = 0
   /** The reads and writes of the attempts that the time limit has ended. */
   lostOperations = 0
