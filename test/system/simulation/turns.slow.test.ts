@@ -74,7 +74,10 @@ const CASES = byTier({
 
 const OPERATIONS = byTier({ quick: 150, full: 300 })
 
-/** Kills cannot share a commit, and each takes over 100 ms here, so a process can make only a few a second. */
+/**
+ * A kill that hides events cannot share a commit, and takes over 100 ms here. At 20 a second, kills therefore keep up only
+ * while the host is too starved to create the server again.
+ */
 const strideOf = (name: string) => name === "kills it" ? 10 : 1
 
 /** Starts 20 operations a second, or every `stride`-th of them, without waiting for earlier ones. Returns the failures. */
@@ -94,7 +97,11 @@ const inProcess = <A, E, R>(commitMillis: number, program: Effect.Effect<A, E, R
 /** A process that writes the server: the additional time that its commits take, its key in `WRITERS`, and its stride. */
 type Writer = readonly [commitMillis: number, name: string, stride?: number]
 
-const assertAllSucceed = (latencyMillis: number, hostMillis: number, writers: ReadonlyArray<Writer>) =>
+type Failures = Record<"calls" | "writes", ReadonlyArray<string>>
+
+const assertNone = (failures: Failures) => assert.deepStrictEqual(failures, { calls: [], writes: [] })
+
+const simulate = (latencyMillis: number, hostMillis: number, writers: ReadonlyArray<Writer>, assertOn = assertNone) =>
   Simulation.run(
     { seed, faults: { latencyMillis } },
     Effect.fnUntraced(function*(world) {
@@ -107,7 +114,7 @@ const assertAllSucceed = (latencyMillis: number, hostMillis: number, writers: Re
       })
       const calls = yield* Effect.flatten(host.exit)
       const writes = yield* Effect.forEach(others, ({ exit }) => Effect.flatten(exit))
-      assert.deepStrictEqual({ calls, writes: writes.flat() }, { calls: [], writes: [] })
+      assertOn({ calls, writes: writes.flat() })
       const check = yield* world.spawn("check", inProcess(0, Stream.runCollect(Admin.tenants.check())))
       assert.deepStrictEqual(yield* Effect.flatten(check.exit), [])
     })
@@ -116,8 +123,11 @@ const assertAllSucceed = (latencyMillis: number, hostMillis: number, writers: Re
 for (const [speed, name] of CASES) {
   const { host, latency, writer } = SPEEDS[speed]
   it.live(`20 calls a second and the writes succeed while ${speed} ${name}`, () =>
-    assertAllSucceed(latency, host, [[writer, name, strideOf(name)]]))
+    simulate(latency, host, [[writer, name, strideOf(name)]]))
 }
+
+it.live("more kills than a slower process can commit fail no call", () =>
+  simulate(1, 0, [[200, "kills it"]], ({ calls }) => assert.deepStrictEqual(calls, [])))
 
 const RESET = "resets its timer"
 const CALL = "calls it in a transaction"
@@ -135,5 +145,5 @@ const CROWDS: Record<string, { latency: number; writers: ReadonlyArray<Writer> }
 }
 
 for (const [crowd, { latency, writers }] of Object.entries(CROWDS)) {
-  it.live(`a host and ${crowd} each complete 20 operations a second`, () => assertAllSucceed(latency, 0, writers))
+  it.live(`a host and ${crowd} each complete 20 operations a second`, () => simulate(latency, 0, writers))
 }

@@ -123,19 +123,17 @@ export class Requester {
    */
   pause(runSeparately: RunSeparately, uses: ReadonlyArray<Use>, neededMillis: () => number): Effect.Effect<void> {
     return Effect.gen({ self: this }, function*() {
-      let mayRequest = true
-      const check = (isBlind: boolean) =>
-        runSeparately((tx) => this.#findOrRequest(tx, uses, mayRequest ? neededMillis() : 0, isBlind))
+      const check = (isBlind: boolean) => runSeparately((tx) => this.#findOrRequest(tx, uses, neededMillis(), isBlind))
       while (true) {
         const wait = (yield* check(false)) ?? (yield* check(true))
-        if (wait === undefined || wait.millis === 0 && !wait.isOwn) return
-        if (wait.isOwn) mayRequest = false
+        if (wait === undefined || wait.millis === 0) return
         yield* Effect.sleep(wait.millis)
+        if (wait.isOwn) return
       }
     })
   }
 
-  /** Returns how long to wait before the next look at the keys, and whether that wait follows an own request. */
+  /** Returns how long to wait, and whether that wait follows an own request. */
   #findOrRequest(tx: Attempt, uses: ReadonlyArray<Use>, neededMillis: number, isBlind: boolean) {
     return Effect.gen({ self: this }, function*() {
       const reads = allReads(uses.map(({ object }) => tx.get(object.backoff, isBlind ? "snapshot" : undefined)))
@@ -159,9 +157,7 @@ export class Requester {
       this.#hasRequested = true
       for (const { object } of free) tx.set(object.backoff, encode(request))
       // A process that read the key just before this commit makes one more attempt, which must end before this one begins.
-      // The next look at the keys is part of that wait.
-      const readMillis = this.#clock.currentTimeMillisUnsafe() - tx.timeMillis
-      return { millis: Math.max(0, request.millis / 8 - Math.max(0, readMillis)), isOwn: true }
+      return { millis: request.millis / 8, isOwn: true }
     })
   }
 

@@ -60,8 +60,6 @@ export const decideRetry = <A, E>(state: TransactionState<A, E>, attempt: Failed
   const hasSharedConflict = member !== undefined && isConflict(error)
   const isDeferred = error === NOT_IN_TURN || hasSharedConflict
   recordFailure(state, error)
-  // A conflict costs a member the whole shared commit, and a pause must outlast that.
-  if (hasSharedConflict && error !== NOT_IN_TURN) state.startedMillis = member.startedMillis
 
   if (state.lostOperations >= MAX_LOST_OPERATIONS) return giveUp(state, error)
   if (isDeferred) state.deferrals++

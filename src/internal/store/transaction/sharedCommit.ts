@@ -69,11 +69,6 @@ export class Member implements DriverTransaction {
     this.#onEnd = onEnd
   }
 
-  /** The time at which the shared snapshot began, from which on other commits can cause a conflict. */
-  get startedMillis(): number {
-    return this.#commit.shared.timeMillis
-  }
-
   get readVersion(): Effect.Effect<bigint, BackendError> {
     return this.#read((shared) => shared.readVersion)
   }
