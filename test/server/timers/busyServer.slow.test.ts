@@ -273,3 +273,24 @@ test(
     assert.deepStrictEqual(yield* Stream.runCollect(Admin.tenants.check()), [])
   })
 )
+
+test(
+  "a producer that casts during each commit of a hosted server costs its batch only one conflict",
+  Effect.gen(function*() {
+    const reminders = makeReminders({ hosted: true })
+    const outside = yield* reminders.client
+    const cast = Effect.orDie(Effect.setContext(outside.cast("Ring", { text: "a" }), yield* Effect.context<never>()))
+    const isBatch = ({ mutations }: Backend.CommitRequest) =>
+      mutations.some((write) => write.op === "set" && Buffer.from(write.key).includes("header"))
+    let attempts = 0
+    let hasCommitted = false
+    const tenant = yield* interceptedTenant({
+      before: (request) => isBatch(request) && !hasCommitted ? Effect.map(cast, () => void attempts++) : Effect.void,
+      after: (request) => Effect.sync(() => void (hasCommitted ||= isBatch(request)))
+    })
+    yield* cast
+    yield* inTenant(tenant)(reminders.run)
+    yield* until(outside.state, (state) => state !== undefined)
+    assert.strictEqual(attempts, 2)
+  })
+)
