@@ -97,7 +97,7 @@ const inProcess = <A, E, R>(commitMillis: number, program: Effect.Effect<A, E, R
 /** A process that writes the server: the additional time that its commits take, its key in `WRITERS`, and its stride. */
 type Writer = readonly [commitMillis: number, name: string, stride?: number]
 
-type Failures = Record<"calls" | "writes", ReadonlyArray<string>>
+type Failures = Record<"calls" | "writes", unknown>
 
 const assertNone = (failures: Failures) => assert.deepStrictEqual(failures, { calls: [], writes: [] })
 
