@@ -7,9 +7,22 @@ import { Agenda, type AgendaKeys, fenceKey } from "./agenda.ts"
 import { splitIfOvertaken } from "./overtaken.ts"
 import { DAMAGED, isSplitComplete } from "./row.ts"
 
-/** Reads an agenda without a read conflict. The caller must not change it. */
-export const readAgenda = (tx: Attempt, keys: AgendaKeys): Effect.Effect<Agenda> =>
-  Effect.mapEager(tx.getCommitted(keys.agenda), (stored) => new Agenda(tx, keys, stored))
+/** Each copy of the library has its own agendas. They agree, because all changes are in the attempt's buffer. */
+const LOADED = Symbol("effect-dgen/server/agendas")
+
+/** Returns an agenda without a read conflict, and loads it at its first use in the attempt. The caller must not change it. */
+export const readAgenda = (tx: Attempt, keys: AgendaKeys): Effect.Effect<Agenda> => {
+  const loaded = tx.getLocal<Map<AgendaKeys, Agenda>>(LOADED) ?? new Map<AgendaKeys, Agenda>()
+  const agenda = loaded.get(keys)
+  // In an attempt that has failed, the read ends the body.
+  if (agenda !== undefined && !tx.isAborted()) return Effect.succeed(agenda)
+  tx.setLocal(LOADED, loaded)
+  return Effect.mapEager(tx.getCommitted(keys.agenda), (stored) => {
+    const agenda = new Agenda(tx, keys, stored)
+    loaded.set(keys, agenda)
+    return agenda
+  })
+}
 
 /** Reads an agenda in order to change it, or to depend on it. */
 export const openAgenda = (tx: Attempt, keys: AgendaKeys): Effect.Effect<Agenda> =>

@@ -6,8 +6,8 @@
  * - *Split* (also `isSplitComplete`): the row keeps only the alarm. Each timer and each count has rows of its own
  *   (`timers/storage.ts`), so that their writers do not conflict.
  *
- * Owner: one operation of a transaction attempt. All changes go to the attempt's buffer, so several operations can
- * interleave, and the commit writes the row once.
+ * Owner: a transaction attempt, whose operations share it (`access.ts`). It holds only what is stored. The changed row is a
+ * typed row in the attempt's buffer, so operations can interleave or be rolled back, and the commit encodes the row once.
  *
  * 1. The stored row decides the form. A missing row is an empty packed agenda.
  * 2. An agenda is split when its timers do not fit, or for a caller-managed transaction, which cannot wait for its turn
@@ -78,18 +78,23 @@ export class Agenda {
   readonly keys: AgendaKeys
   /** The row in the attempt's snapshot. */
   readonly stored: Uint8Array | undefined
+  readonly #storedRow: AgendaRow
   readonly #key: Uint8Array
 
   constructor(tx: Attempt, keys: AgendaKeys, stored: Uint8Array | undefined) {
     this.tx = tx
     this.keys = keys
     this.stored = stored
+    this.#storedRow = Row.toRow(stored)
     this.#key = keys.agenda
   }
 
   /** The row with this attempt's changes. */
   get row(): AgendaRow {
-    return Row.toRow(this.tx.applyWrites(this.#key, this.stored))
+    const written = this.tx.writtenRow(this.#key, Row.ENCODER)
+    if (written !== undefined) return written
+    const bytes = this.tx.applyWrites(this.#key, this.stored)
+    return bytes === this.stored ? this.#storedRow : Row.toRow(bytes)
   }
 
   addReadConflict(): void {
@@ -105,8 +110,7 @@ export class Agenda {
   #write(row: AgendaRow): void {
     this.addReadConflict()
     if (Row.isEmpty(row)) return this.tx.clear(this.#key)
-    const bytes = Row.encode(row)
-    if (Row.fits(row, this.#key, bytes)) this.tx.set(this.#key, bytes)
+    if (Row.fits(row, this.#key)) this.tx.setRow(this.#key, row, Row.ENCODER)
     else this.#moveToOwnRows(row)
   }
 
@@ -182,8 +186,7 @@ export class Agenda {
     const isTooLarge = timer.message.length > Row.MAX_VALUE_BYTES
     if (row.splits === 0 && isTooLarge) this.#moveToOwnRows(row)
     if (row.splits > 0 || isTooLarge) return TimerStorage.write(tx, keys, timer, previous)
-    const timers = withoutId(row.timers, timer.id)
-    timers.push(timer)
+    const timers = withoutId(row.timers, timer.id).concat(timer)
     this.#write({ ...row, timers: timers.sort(TimerStorage.compare), fired: withoutId(row.fired, timer.id) })
   }
 

@@ -7,12 +7,13 @@
  */
 import * as Result from "effect/Result"
 import * as Bytes from "../../base/encoding/bytes.ts"
-import { packValue, unpackValue } from "../../base/encoding/codec.ts"
+import { packValue, unpackZeroCopy } from "../../base/encoding/codec.ts"
 import { isBytes } from "../../base/runtime/realms.ts"
 import { ServerSpace } from "../../queue/spaces.ts"
 import { isTime } from "../../store/table/limits.ts"
 import * as Table from "../../store/table/table.ts"
 import * as Value from "../../store/table/value.ts"
+import type { RowEncoder } from "../../store/transaction/overlay.ts"
 import { decodePosition, encodePosition, isRecurrence, type StoredTimer } from "../timers/storage.ts"
 
 /** The fields that can be changed by atomic addition. */
@@ -78,26 +79,19 @@ const NO_BYTES = new Uint8Array(0)
 const headBytes = new Uint8Array(OFFSET.body)
 const head = new DataView(headBytes.buffer)
 
-/** The latest row that was encoded or decoded. A message reads and changes its server's row several times. */
-let latest: { readonly bytes?: Uint8Array; readonly row: AgendaRow; readonly body: Uint8Array } = {
-  row: EMPTY,
-  body: NO_BYTES
-}
-
 const encodeTimer = (timer: StoredTimer) => {
   const { generation, id, message, recurrence = null } = timer
   return [id, generation, encodePosition(timer), recurrence, message]
 }
 
 const encodeBody = ({ fired, timers }: AgendaRow): Uint8Array => {
-  if (timers === latest.row.timers && fired === latest.row.fired) return latest.body
   if (timers.length + fired.length === 0) return NO_BYTES
   return packValue([...timers.map(encodeTimer), ...fired.map(({ generation, id }) => [id, generation])])
 }
 
 const decodeBody = (body: Uint8Array): Pick<AgendaRow, "timers" | "fired"> | undefined => {
   if (body.length === 0) return EMPTY
-  const entries = Result.getOrUndefined(unpackValue(body))
+  const entries = Result.getOrUndefined(unpackZeroCopy(body))
   if (!Array.isArray(entries) || !entries.every(Array.isArray)) return undefined
   const timers: Array<StoredTimer> = []
   const fired: Array<FiredTimer> = []
@@ -116,7 +110,7 @@ const decodeBody = (body: Uint8Array): Pick<AgendaRow, "timers" | "fired"> | und
   return { timers, fired }
 }
 
-export const encode = (row: AgendaRow): Uint8Array => {
+const encode = (row: AgendaRow): Uint8Array => {
   const body = encodeBody(row)
   head.setUint32(OFFSET.splits, row.splits, LITTLE_ENDIAN)
   head.setUint32(OFFSET.rechecks, row.rechecks, LITTLE_ENDIAN)
@@ -126,13 +120,27 @@ export const encode = (row: AgendaRow): Uint8Array => {
   head.setUint32(OFFSET.recordCount, row.recordCount)
   head.setUint8(OFFSET.timerCount, row.timers.length)
   head.setUint32(OFFSET.bodyLength, body.length)
-  const bytes = Bytes.concat(headBytes, body)
-  latest = { bytes, row, body }
+  return Bytes.concat(headBytes, body)
+}
+
+/** The most that a timer's position and the MessagePack headers add to its other fields. */
+const TIMER_OVERHEAD_BYTES = 56
+
+const maxTimerBytes = ({ generation, id, message, recurrence }: FiredTimer & Partial<StoredTimer>): number => {
+  const recurrenceBytes = recurrence === undefined ? 0 : packValue(recurrence).length
+  return TIMER_OVERHEAD_BYTES + Buffer.byteLength(id) + generation.length + (message?.length ?? 0) + recurrenceBytes
+}
+
+const maxBytes = ({ fired, timers }: AgendaRow): number => {
+  let bytes = OFFSET.body
+  for (const timer of timers) bytes += maxTimerBytes(timer)
+  for (const timer of fired) bytes += maxTimerBytes(timer)
   return bytes
 }
 
+export const ENCODER: RowEncoder<AgendaRow> = { encode, maxBytes }
+
 const decode = (bytes: Uint8Array): AgendaRow | undefined => {
-  if (bytes === latest.bytes) return latest.row
   if (bytes.length < OFFSET.body && bytes.length !== KEEP_ONLY_ALARM.length) return undefined
   for (let index = 0; index < OFFSET.body; index++) headBytes[index] = bytes[index] ?? 0
   const bodyLength = head.getUint32(OFFSET.bodyLength)
@@ -141,7 +149,7 @@ const decode = (bytes: Uint8Array): AgendaRow | undefined => {
   const indexedMillis = head.getFloat64(OFFSET.indexedMillis)
   const splitUntilMillis = head.getFloat64(OFFSET.splitUntilMillis)
   if (contents === undefined || !isTime(indexedMillis) || !isTime(splitUntilMillis)) return undefined
-  const row: AgendaRow = {
+  return {
     splits: head.getUint32(OFFSET.splits, LITTLE_ENDIAN),
     rechecks: head.getUint32(OFFSET.rechecks, LITTLE_ENDIAN),
     indexedMillis: head.getUint8(OFFSET.hasAlarm) === 0 ? undefined : indexedMillis,
@@ -150,8 +158,6 @@ const decode = (bytes: Uint8Array): AgendaRow | undefined => {
     timers: contents.timers,
     fired: contents.fired
   }
-  latest = { bytes, row, body }
-  return row
 }
 
 export const Agendas = Table.make(ServerSpace, "agenda", {
@@ -190,10 +196,11 @@ export const isEmpty = ({ fired, indexedMillis, rechecks, recordCount, splits, t
 const maxValueBytes = (key: Uint8Array): number => Math.min(MAX_VALUE_BYTES, MAX_ROW_BYTES - 1 - key.length)
 
 /** Returns whether a row can hold its timers. */
-export const fits = ({ fired, timers }: AgendaRow, key: Uint8Array, value: Uint8Array): boolean => {
-  const count = timers.length + fired.length
+export const fits = (row: AgendaRow, key: Uint8Array): boolean => {
+  const count = row.timers.length + row.fired.length
   if (count === 0) return true
-  return count <= MAX_PACKED_TIMERS && value.length <= maxValueBytes(key)
+  const limit = maxValueBytes(key)
+  return count <= MAX_PACKED_TIMERS && (maxBytes(row) <= limit || encode(row).length <= limit)
 }
 
 /**

@@ -286,7 +286,7 @@ const keysToPrefetch = (
     if (caller !== undefined) keys.push(server.keys.waitingKey(caller.millis, caller.instance, caller.id))
     if (server.definition.messages.get(tag)?.locks !== false) break
   }
-  return [...keys, ...idempotencyPrefetchKeys(server, envelopes)]
+  return [...keys, ...idempotencyPrefetchKeys(server, envelopes.map(({ key }) => ({ key })))]
 }
 
 // --- Expiry ---

@@ -95,6 +95,8 @@ export interface IncomingMessage {
   readonly trace: TraceContext | undefined
   readonly timer: { readonly id: string; readonly due: number } | undefined
   readonly key: string | undefined
+  /** The store key of the idempotency record, once it has been packed (`pipeline/deduplicate.ts`). */
+  recordKey?: Uint8Array | undefined
   readonly expiresMillis?: number | undefined
 }
 

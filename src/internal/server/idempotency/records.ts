@@ -24,6 +24,7 @@ import * as Table from "../../store/table/table.ts"
 import * as Value from "../../store/table/value.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import * as Chunks from "../../store/transaction/chunks.ts"
+import type { RowEncoder } from "../../store/transaction/overlay.ts"
 import { signalKey } from "../../store/transaction/watch.ts"
 import { openAgenda } from "../agenda/access.ts"
 import type { Agenda } from "../agenda/agenda.ts"
@@ -137,7 +138,13 @@ export const isLive = (record: IdempotencyRecord, nowMillis: number): boolean =>
 
 /** Reads the record of an idempotency key, with a read conflict, so that only one of two duplicates commits. */
 export const read = (tx: Attempt, keys: ServerKeys, key: string): Effect.Effect<IdempotencyRecord | undefined> =>
-  Records.of(keys).get(tx, [key])
+  readAt(tx, recordKey(keys, key))
+
+/** Like `read`, for the result of `recordKey`. */
+export const readAt = (tx: Attempt, storeKey: Uint8Array): Effect.Effect<IdempotencyRecord | undefined> => {
+  const opened = tx.writtenRow(storeKey, OPEN_ENCODER)
+  return opened === undefined ? Effect.mapEager(tx.get(storeKey), decode) : Effect.succeed(opened)
+}
 
 /** Returns the reply of a record, reading its chunks if necessary. */
 export const readReply = (tx: Attempt, keys: ServerKeys, key: string, record: FinishedRecord) =>
@@ -145,11 +152,13 @@ export const readReply = (tx: Attempt, keys: ServerKeys, key: string, record: Fi
     ? Effect.map(LongReplies.of(keys).get(tx, [key]), (reply) => reply ?? new Uint8Array(0))
     : Effect.succeed(record.reply)
 
-/** An open record as this transaction has written it, so that completing it need not look it up and decode it again. */
-export interface OpenedRecord {
-  readonly storeKey: Uint8Array
-  readonly record: OpenRecord
-  readonly bytes: Uint8Array
+/** The most that the other fields and the MessagePack headers add to the fingerprint and the id of an open record. */
+const OPEN_OVERHEAD_BYTES = 16
+
+/** Most records are completed by the transaction that opens them, so their open form is never encoded. */
+const OPEN_ENCODER: RowEncoder<OpenRecord> = {
+  encode,
+  maxBytes: ({ fingerprint, messageId }) => OPEN_OVERHEAD_BYTES + fingerprint.length + Buffer.byteLength(messageId)
 }
 
 /** Opens a record for a message. `previous` is the expired or free record that it replaces, if any. */
@@ -161,14 +170,11 @@ export const open = (
     readonly storeKey: Uint8Array
   },
   previous: IdempotencyRecord | undefined
-): OpenedRecord => {
+): void => {
   const { tx } = agenda
   if (previous !== undefined && previous._tag !== "Open") clearExpiryAndChunks(tx, keys, key, previous)
   if (previous?._tag !== "Done") agenda.addRecords(1)
-  const record: OpenRecord = { _tag: "Open", fingerprint, messageId, isIndexed: false }
-  const bytes = encode(record)
-  tx.set(storeKey, bytes)
-  return { storeKey, record, bytes }
+  tx.setRow(storeKey, { _tag: "Open", fingerprint, messageId, isIndexed: false }, OPEN_ENCODER)
 }
 
 /** Deletes the expiry index entry and the reply chunks of a done or free record. */
@@ -192,8 +198,8 @@ export interface MessageResult {
   readonly tag: string
   /** The encoded reply, or `undefined` for a cast. */
   readonly reply: Uint8Array | undefined
-  /** The record, if this transaction has opened it. */
-  readonly opened?: OpenedRecord | undefined
+  /** The result of `recordKey`, if the caller has it. */
+  readonly storeKey?: Uint8Array | undefined
 }
 
 /**
@@ -214,14 +220,12 @@ export const free = (tx: Attempt, keys: ServerKeys, result: MessageResult): Effe
 const finish = (
   tx: Attempt,
   keys: ServerKeys,
-  { key, messageId, opened, reply, tag }: MessageResult,
+  { key, messageId, reply, storeKey = recordKey(keys, key), tag }: MessageResult,
   _tag: "Done" | "Free",
   retentionMillis: number
-): Effect.Effect<number | undefined> => {
-  const storeKey = opened?.storeKey ?? recordKey(keys, key)
-  return Effect.flatMapEager(tx.get(storeKey), (bytes) => {
+): Effect.Effect<number | undefined> =>
+  Effect.flatMapEager(readAt(tx, storeKey), (record) => {
     // The handler may have completed its own record with `replyTo`.
-    const record = bytes === opened?.bytes ? opened?.record : decode(bytes)
     if (record?._tag !== "Open" || record.messageId !== messageId) return Effect.undefined
     const expiryMillis = Math.ceil(tx.timeMillis + retentionMillis)
     const isChunked = reply !== undefined && reply.length > Chunks.CHUNK_BYTES
@@ -238,7 +242,6 @@ const finish = (
       return expiryMillis
     })
   })
-}
 
 /** Frees all open records of a terminating server, whose pending messages will never get a reply. */
 export const freeOpen = Effect.fnUntraced(function*(

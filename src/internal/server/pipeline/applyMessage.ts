@@ -16,7 +16,6 @@ import type { Message } from "../definition/model.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 import { encodeResultReply, handle, HandlerCrash, type HandlerResult, unchangedResult } from "../dispatch/invoke.ts"
 import type { Limit } from "../dispatch/limit.ts"
-import type { OpenedRecord } from "../idempotency/records.ts"
 import { NO_ACTIONS, prepareActions, type PreparedActions } from "../outbox/enqueue.ts"
 import { recallImpure } from "../recovery/impureMessages.ts"
 import { acceptTimerMessage } from "../timers/validity.ts"
@@ -81,7 +80,6 @@ const applyMessage = Effect.fnUntracedEager(function*(
   }
   // A message that holds the lock has passed the checks of its key, its expiry and the lock before.
   const holdsLock = source.kind === "lock"
-  let opened: OpenedRecord | undefined
   if (!holdsLock && (key !== undefined || isExpired(input, tx.timeMillis))) {
     const lookup = key === undefined ? EXPIRED : yield* deduplicate(server, tx, input, key, delivery.data)
     if (lookup._tag !== "Fresh") {
@@ -89,7 +87,6 @@ const applyMessage = Effect.fnUntracedEager(function*(
       if (caller !== undefined) yield* sendReply(batch, message, caller, reply)
       return { ...unhandled(delivery, refusalOutcome(message, lookup), state), reply }
     }
-    opened = lookup.opened
   }
   const rejection = (holdsLock ? undefined : recallImpure(server, input)) ?? rejectIfSlow(batch, input)
   if (rejection !== undefined) return yield* Effect.fail(rejection)
@@ -108,7 +105,7 @@ const applyMessage = Effect.fnUntracedEager(function*(
   let reply = encodeResultReply(message, handled)
   // The handler may have answered its own call with `replyTo`.
   if (source.kind === "direct") reply ??= getInlineReply(tx)
-  if (key !== undefined) yield* updateIdempotencyRecord(server, tx, input, handled, reply, opened)
+  if (key !== undefined) yield* updateIdempotencyRecord(server, tx, input, handled, reply)
   if (caller !== undefined) {
     // A server that terminates cannot send a deferred reply.
     if (handled.terminates === true) reply ??= Replies.killed

@@ -12,7 +12,7 @@
  */
 import * as Effect from "effect/Effect"
 import { logWarning } from "../../base/telemetry/logging.ts"
-import { type Envelope, isExpired } from "../../queue/envelope.ts"
+import { isExpired } from "../../queue/envelope.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { openAgenda } from "../agenda/access.ts"
 import { RecordCount } from "../agenda/row.ts"
@@ -25,7 +25,7 @@ import * as IdempotencyRecords from "../idempotency/records.ts"
 /** The result of looking up a message's idempotency key. */
 export type DeduplicationResult =
   /** The message must be handled. Its record is now open. */
-  | { readonly _tag: "Fresh"; readonly opened?: IdempotencyRecords.OpenedRecord }
+  | { readonly _tag: "Fresh" }
   /** The message must not be handled. A call gets `reply`. */
   | { readonly _tag: "Duplicate"; readonly reply: Uint8Array }
   /** The server has reached `maxIdempotencyKeys`. */
@@ -37,6 +37,13 @@ const FRESH: DeduplicationResult = { _tag: "Fresh" }
 
 export const EXPIRED: DeduplicationResult = { _tag: "Expired" }
 
+type Keyed = Pick<IncomingMessage, "key" | "recordKey">
+
+const recordKeyOf = ({ keys }: ServerInstance, message: Keyed): Uint8Array => {
+  message.recordKey ??= IdempotencyRecords.Records.keyIn(keys, [message.key!])
+  return message.recordKey
+}
+
 /** Looks up the idempotency key of a message before its handler runs, and opens the record if the message is new. */
 export const deduplicate = Effect.fnUntracedEager(function*(
   server: ServerInstance,
@@ -47,8 +54,8 @@ export const deduplicate = Effect.fnUntracedEager(function*(
 ): Effect.fn.Return<DeduplicationResult> {
   const { definition, keys } = server
   const { id, message } = input
-  const storeKey = IdempotencyRecords.Records.keyIn(keys, [key])
-  const record = IdempotencyRecords.decode(yield* tx.get(storeKey))
+  const storeKey = recordKeyOf(server, input)
+  const record = yield* IdempotencyRecords.readAt(tx, storeKey)
   const fingerprint = computeFingerprint(message, input.payload, encodedPayload)
   // The record belongs to this very message, which was requeued from a lock. Its locked handler never committed, so the
   // message must be handled again, even if its caller already got a reply.
@@ -71,8 +78,8 @@ export const deduplicate = Effect.fnUntracedEager(function*(
   if (addsRecord && (yield* agenda.countRecords()) >= definition.maxIdempotencyKeys) {
     return { _tag: "TooManyKeys" }
   }
-  const opened = IdempotencyRecords.open(agenda, keys, { key, storeKey, messageId: id, fingerprint }, record)
-  return { _tag: "Fresh", opened }
+  IdempotencyRecords.open(agenda, keys, { key, storeKey, messageId: id, fingerprint }, record)
+  return FRESH
 })
 
 /**
@@ -84,8 +91,7 @@ export const updateIdempotencyRecord = (
   tx: Attempt,
   input: IncomingMessage,
   result: HandlerResult,
-  reply: Uint8Array | undefined,
-  opened: IdempotencyRecords.OpenedRecord | undefined
+  reply: Uint8Array | undefined
 ): Effect.Effect<void> => {
   const { id, key, message } = input
   if (key === undefined) return Effect.void
@@ -95,18 +101,10 @@ export const updateIdempotencyRecord = (
   }
   const isDeferred = message.kind === "call" && reply === undefined
   if (result.locks || isDeferred) return IdempotencyRecords.leaveOpen(tx, server.keys, key, id)
-  return Effect.mapEager(
-    IdempotencyRecords.complete(tx, server.definition, server.keys, {
-      key,
-      messageId: id,
-      tag: message.tag,
-      reply,
-      opened
-    }),
-    (expiryMillis) => {
-      if (expiryMillis !== undefined) notifyConsumer(server, tx, expiryMillis)
-    }
-  )
+  const outcome = { key, storeKey: input.recordKey, messageId: id, tag: message.tag, reply }
+  return Effect.mapEager(IdempotencyRecords.complete(tx, server.definition, server.keys, outcome), (expiryMillis) => {
+    if (expiryMillis !== undefined) notifyConsumer(server, tx, expiryMillis)
+  })
 }
 
 /** Wakes a started server's idle consumer after the commit if this record is now the first to expire. */
@@ -120,13 +118,11 @@ const notifyConsumer = (server: ServerInstance, tx: Attempt, expiryMillis: numbe
 }
 
 /** Returns the store keys that deduplicating a batch will read, for prefetching. */
-export const idempotencyPrefetchKeys = (
-  { keys }: ServerInstance,
-  envelopes: ReadonlyArray<Pick<Envelope, "key">>
-): ReadonlyArray<Uint8Array> => {
+export const idempotencyPrefetchKeys = (server: ServerInstance, messages: ReadonlyArray<Keyed>): ReadonlyArray<Uint8Array> => {
+  const { keys } = server
   const storeKeys: Array<Uint8Array> = []
-  for (const { key } of envelopes) {
-    if (key !== undefined) storeKeys.push(IdempotencyRecords.Records.keyIn(keys, [key]))
+  for (const message of messages) {
+    if (message.key !== undefined) storeKeys.push(recordKeyOf(server, message))
   }
   if (storeKeys.length === 0) return storeKeys
   storeKeys.push(keys.agenda)

@@ -29,7 +29,7 @@ import { AttemptHooks } from "./attemptHooks.ts"
 import { AttemptCommitRequest } from "./commitRequest.ts"
 import { abortBody, rejection } from "./failures.ts"
 import { readMergedRange } from "./mergedRange.ts"
-import { Overlay } from "./overlay.ts"
+import { Overlay, type RowEncoder, TypedRow } from "./overlay.ts"
 import { type ReadingAttempt, readThroughCache, trackRead } from "./pendingReads.ts"
 import { ReadCache } from "./readCache.ts"
 import { ReadConflicts } from "./readConflicts.ts"
@@ -41,6 +41,7 @@ import {
   checkValueSize,
   keyRangeSize,
   keySize,
+  type SizedValue,
   STAMP_POSITION_BYTES,
   writeSize
 } from "./sizeLimits.ts"
@@ -306,6 +307,20 @@ export class Attempt extends AttemptHooks implements ReadingAttempt {
     addSize(this, writeSize(this, key, value))
   }
 
+  /** Like `set`, but keeps the row as it is until its bytes are needed. */
+  setRow<A>(key: Uint8Array, row: A, encoder: RowEncoder<A>): void {
+    const value = { length: encoder.maxBytes(row) }
+    if (!this.#checkWrite(key, value)) return
+    this.#overlay.set(new TypedRow(key, row, encoder))
+    addSize(this, writeSize(this, key, value))
+  }
+
+  /** Returns the row of `setRow`, if that is the latest write to `key`. */
+  writtenRow<A>(key: Uint8Array, encoder: RowEncoder<A>): A | undefined {
+    const entry = this.#overlay.entries.get(Bytes.toLatin1(key))
+    return entry instanceof TypedRow && entry.encoder === encoder ? entry.row : undefined
+  }
+
   clear(key: Uint8Array): void {
     if (!this.#checkWrite(key, undefined)) return
     this.#overlay.set({ op: "clear", key, text: Bytes.toLatin1(key) })
@@ -411,7 +426,7 @@ export class Attempt extends AttemptHooks implements ReadingAttempt {
     return abortBody(this)
   }
 
-  #checkWrite(key: Uint8Array, value: Uint8Array | undefined, reservedBytes = 0): boolean {
+  #checkWrite(key: Uint8Array, value: SizedValue | undefined, reservedBytes = 0): boolean {
     if (this.isAborted() || !checkKeySize(this, key)) return false
     this.writeCount++
     return value === undefined || checkValueSize(this, value, reservedBytes)

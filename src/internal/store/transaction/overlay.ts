@@ -9,9 +9,10 @@
  * 3. `cleared` is sorted and disjoint. `mutations()` returns the range clears before all entries.
  * 4. From the first savepoint on, every write is recorded in an undo log. A savepoint is a position in that log, so
  *    savepoints can be nested.
+ * 5. A typed row is an entry like any other, so reads, clears and rollbacks apply to it. It is encoded at most once.
  */
 import type { Mutation } from "../../../Backend.ts"
-import { fromLatin1, lowerBound } from "../../base/encoding/bytes.ts"
+import { fromLatin1, lowerBound, toLatin1 } from "../../base/encoding/bytes.ts"
 import { addBytes } from "../../base/encoding/counters.ts"
 import { countBefore } from "../../base/runtime/binarySearch.ts"
 
@@ -20,6 +21,40 @@ export type OverlayEntry = Extract<Mutation, { readonly op: "set" | "clear" | "a
   /** The key as a string, cached so that an in-process store does not convert it again. */
   readonly text: string
 }
+
+/** The encoding of a small, immutable row that a transaction is likely to read or replace after it has written it. */
+export interface RowEncoder<A> {
+  /** It must not throw, because it can run as late as the commit. */
+  readonly encode: (row: A) => Uint8Array
+  /** Returns an upper bound on the encoded size, which counts towards the transaction's limits. */
+  readonly maxBytes: (row: A) => number
+}
+
+/** The write of a typed row. The row is encoded only if it is committed, or read as bytes. */
+export class TypedRow<A> {
+  readonly op = "set"
+  readonly key: Uint8Array
+  readonly text: string
+  readonly row: A
+  readonly encoder: RowEncoder<A>
+  #value: Uint8Array | undefined
+
+  constructor(key: Uint8Array, row: A, encoder: RowEncoder<A>) {
+    this.key = key
+    this.text = toLatin1(key)
+    this.row = row
+    this.encoder = encoder
+  }
+
+  get value(): Uint8Array {
+    this.#value ??= this.encoder.encode(this.row)
+    return this.#value
+  }
+}
+
+/** A driver receives plain data, which it may copy or retain. */
+const toMutation = (entry: OverlayEntry): OverlayEntry =>
+  entry instanceof TypedRow ? { op: "set", key: entry.key, value: entry.value, text: entry.text } : entry
 
 /** Maximum number of unsorted keys that are scanned linearly. Up to this size a scan is faster than sorting. */
 const MAX_UNSORTED_KEYS = 32
@@ -142,7 +177,7 @@ export class Overlay {
       begin: fromLatin1(range.begin),
       end: fromLatin1(range.end)
     }))
-    for (const entry of this.entries.values()) mutations.push(entry)
+    for (const entry of this.entries.values()) mutations.push(toMutation(entry))
     return mutations
   }
 

@@ -25,6 +25,8 @@ export interface SizedAttempt {
   fail(reason: BackendError.Reason): void
 }
 
+export type SizedValue = Pick<Uint8Array, "length">
+
 export const keySize = (tx: SizedAttempt, key: Uint8Array): number =>
   Math.max(0, key.length - tx.prefix.length) + KEY_PREFIX_ALLOWANCE_BYTES
 
@@ -32,7 +34,7 @@ export const keySize = (tx: SizedAttempt, key: Uint8Array): number =>
 export const keyRangeSize = (tx: SizedAttempt, key: Uint8Array): number => 2 * keySize(tx, key) + 1
 
 /** The size of a write, including its write conflict. */
-export const writeSize = (tx: SizedAttempt, key: Uint8Array, value: Uint8Array): number =>
+export const writeSize = (tx: SizedAttempt, key: Uint8Array, value: SizedValue): number =>
   keySize(tx, key) + value.length + keyRangeSize(tx, key)
 
 export const checkKeySize = (tx: SizedAttempt, key: Uint8Array): boolean => {
@@ -45,7 +47,7 @@ export const checkKeySize = (tx: SizedAttempt, key: Uint8Array): boolean => {
   return false
 }
 
-export const checkValueSize = (tx: SizedAttempt, value: Uint8Array, reservedBytes: number): boolean => {
+export const checkValueSize = (tx: SizedAttempt, value: SizedValue, reservedBytes: number): boolean => {
   const limit = VALUE_LIMIT_BYTES - reservedBytes
   if (value.length <= limit) return true
   const message = `a value of ${value.length} bytes exceeds the limit of ${limit} bytes. Split it over several keys`
