@@ -26,7 +26,6 @@ import * as Schema from "effect/Schema"
 import type * as SchemaAST from "effect/SchemaAST"
 import { tryOr } from "../diagnostics/formatValue.ts"
 import { isBytes, isDate, isMap, isPlainObject, isSet } from "../runtime/realms.ts"
-import { sortShort } from "../runtime/sortShort.ts"
 import * as Bytes from "./bytes.ts"
 import { type Codec, getStrictCodec } from "./codec.ts"
 
@@ -113,8 +112,6 @@ const toEffectContainer = (value: object): Container | undefined => {
   return undefined
 }
 
-const compareStrings = (a: string, b: string): number => a < b ? -1 : Number(a > b)
-
 const serialize = (value: unknown, encodeInstance: InstanceEncoder, depth: number): string => {
   // `JSON.stringify` escapes lone surrogates. UTF-8 would replace all of them with the same character.
   if (typeof value === "string") return JSON.stringify(value)
@@ -128,7 +125,7 @@ const serialize = (value: unknown, encodeInstance: InstanceEncoder, depth: numbe
     serialized.push(serialize(member, encodeInstance, depth + 1))
   }
   if (container !== undefined) {
-    if (container.order === "unordered") sortShort(serialized, compareStrings)
+    if (container.order === "unordered") serialized.sort()
     return `${container.type}(${serialized.join()})`
   }
   if (serialized.length === 0) throw new TypeError("the value contains a class instance that has no encoding")

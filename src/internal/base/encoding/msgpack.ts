@@ -277,10 +277,15 @@ export class MsgpackReader {
     return type & 0x0f
   }
 
+  get isAtBinary(): boolean {
+    const type = this.bytes[this.offset] ?? 0
+    return type >= 0xc4 && type <= 0xc6
+  }
+
   /** Passes a byte array, and returns the offset of its contents, which end at `offset`. */
   skipBinary(): number {
-    const type = this.length(1)
-    if (type < 0xc4 || type > 0xc6) throw this.malformed("expected a byte array")
+    if (!this.isAtBinary) throw this.malformed("expected a byte array")
+    const type = this.bytes[this.offset++]!
     return this.advance(this.length(1 << (type - 0xc4)))
   }
 
