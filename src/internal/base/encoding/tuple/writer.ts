@@ -67,19 +67,12 @@ const acquireWriter = ({ stampAllowed }: { readonly stampAllowed: boolean }): Wr
   return writer
 }
 
-/** Up to this length, copying in a loop is faster than `slice`. */
-const MAX_LOOP_COPY_BYTES = 64
+/** Copies the first `length` bytes out of the writer's buffer. */
+type Copy = (buffer: Uint8Array, length: number) => Uint8Array
 
-const copyOut = (bytes: Uint8Array, length: number): Uint8Array => {
-  if (length > MAX_LOOP_COPY_BYTES) return bytes.slice(0, length)
-  const copy = new Uint8Array(length)
-  for (let i = 0; i < length; i++) copy[i] = bytes[i]!
-  return copy
-}
-
-const finish = (writer: Writer, copy = copyOut): Uint8Array => {
+const finish = (writer: Writer, copy?: Copy): Uint8Array => {
   if (writer.length > maximumPackedBytes) throw tooLarge()
-  const result = copy(writer.bytes, writer.length)
+  const result = copy?.(writer.bytes, writer.length) ?? writer.bytes.slice(0, writer.length)
   // A large buffer is not reused, because the pool would keep its memory forever.
   if (writer.bytes.length <= MAX_POOLED_BUFFER_BYTES) pooledWriter = writer
   return result
@@ -102,8 +95,8 @@ const ensureCapacity = (writer: Writer, extra: number): void => {
   writer.bytes = grown
 }
 
-/** Packs a tuple, which must not contain an incomplete versionstamp. `copy` allocates the result. */
-export const packTuple = (tuple: unknown, prefix: Uint8Array | undefined, copy = copyOut): Uint8Array => {
+/** Packs a tuple, which must not contain an incomplete versionstamp. Without `copy`, the result has its own memory. */
+export const packTuple = (tuple: unknown, prefix: Uint8Array | undefined, copy?: Copy): Uint8Array => {
   const writer = acquireWriter({ stampAllowed: false })
   writeAll(writer, tuple, prefix)
   return finish(writer, copy)
