@@ -202,7 +202,9 @@ export class PartitionWatches {
     if (summary === undefined) return this.#all()
     const matches: Array<ArmedWatch> = []
     for (const hash of summary.keyHashes) {
-      for (const watch of this.#byHash.get(hash) ?? []) matches.push(watch)
+      const watches = this.#byHash.get(hash)
+      if (watches === undefined) continue
+      for (const watch of watches) matches.push(watch)
     }
     for (const [begin, end] of summary.ranges) {
       for (const [, watches] of this.#byKey.range(begin, end)) {

@@ -40,7 +40,7 @@ export type Rules = Readonly<Record<string, Rule<unknown>>>
 /** The validated options for a table of rules. */
 export type Parsed<Table> = { readonly [Name in keyof Table]: Table[Name] extends Rule<infer A> ? A : never }
 
-const toOptionName = (rule: string): string => rule.replace(/Millis$/, "")
+const toOptionName = (rule: string): string => rule.endsWith("Millis") ? rule.slice(0, -"Millis".length) : rule
 
 /** Returns the names of the options to which a table of rules applies. */
 export const namesOf = (rules: Rules): ReadonlyArray<string> => Object.keys(rules).map(toOptionName)

@@ -168,7 +168,7 @@ export class ActivationTable {
     activation.pinCount++
     const release = () => {
       activation.pinCount--
-      if (activation.status === "idle") this.markIdle(activation)
+      if (activation.pinCount === 0 && activation.status === "idle") this.markIdle(activation)
     }
     return { server: this.#getServer(activation), release }
   }
