@@ -15,14 +15,14 @@ import { formatValue } from "../base/diagnostics/formatValue.ts"
 import { dieOnMistake } from "../base/diagnostics/mistakes.ts"
 import { captureContext, withCapturedContext } from "../base/telemetry/userContext.ts"
 import { CurrentTenant } from "../store/tenant/service.ts"
-import { withAttempt } from "../store/transaction/service.ts"
 import { endSubscriptions } from "./client/accessPeriod.ts"
 import { rejectSendOptions, resolveTuidUnchecked, withCallOptions } from "./client/arguments.ts"
 import * as Clients from "./client/client.ts"
 import { makeContinuation } from "./client/continuation.ts"
 import { replyTo } from "./client/deferredReply.ts"
-import { castAllTx, withCurrentTuid } from "./client/enqueue.ts"
+import { castAllTx } from "./client/enqueue.ts"
 import { CurrentExecution } from "./client/reentrancy.ts"
+import { type ServerAccess, type ServerOperation, withCurrentServer, withServer } from "./client/serverAccess.ts"
 import type { ClientTarget } from "./client/target.ts"
 import * as Runtime from "./consumer/start.ts"
 import type { Behaviour } from "./definition/api.ts"
@@ -46,7 +46,7 @@ import { OPTION_PLACES } from "./outbox/definition.ts"
 import { startOutboxWorker } from "./outbox/worker.ts"
 import { makeProjectionMethods } from "./projections/layer.ts"
 import { makeQueryMethods } from "./queries.ts"
-import { ServerKeys, serverQueueRef } from "./storage/layout.ts"
+import { serverQueueRef } from "./storage/layout.ts"
 import { checkTuidSchema } from "./storage/tuid.ts"
 import { cancelTimerTx, castLaterTx, splitCastArguments } from "./timers/client.ts"
 import { callTx } from "./transactional/callTx.ts"
@@ -107,12 +107,16 @@ const withTuid = <A, E>(
   use: (tuid: Tuple.Tuple) => Effect.Effect<A, E, Transaction>
 ) => dieOnMistake(Effect.suspend(() => Effect.flatMap(resolveTuid(definition, address), use)))
 
-/** Runs a public transaction effect on the server whose handler is running. */
-const withOwnTuid = <A, E>(
+/** Like `withTuid`, for an operation that uses the server's keys. */
+const onServer = <A, E>(
   definition: Model.Definition,
-  operation: string,
-  use: (tuid: Tuple.Tuple) => Effect.Effect<A, E, Transaction>
-) => dieOnMistake(withCurrentTuid(definition, operation, use))
+  address: Address<unknown> | undefined,
+  use: ServerOperation<A, E>
+) => withTuid(definition, address, (tuid) => withServer(definition, tuid, use))
+
+/** Runs a public transaction effect on the server whose handler is running. */
+const onOwnServer = <A, E>(definition: Model.Definition, operation: string, use: ServerOperation<A, E>) =>
+  dieOnMistake(withCurrentServer(definition, operation, use))
 
 const addressFromTimerOptions = (options: unknown): Address | undefined =>
   Predicate.hasProperty(options, "tuid") ? { tuid: (options as Address).tuid } : undefined
@@ -169,18 +173,13 @@ export const define = (
     continuation: (tag, address?) => makeContinuation(definition, tag, resolveTuidUnchecked(definition, address)),
     replyTo: (from, exit) => replyTo(definition, from, exit),
     queue: (address?) => serverQueueRef(definition, resolveTuidUnchecked(definition, address)),
-    endSubscriptionsTx: (address?) => withTuid(definition, address, (tuid) => endSubscriptionsTx(definition, tuid)),
-    endSubscriptionsSelfTx: withOwnTuid(
-      definition,
-      "endSubscriptionsSelfTx",
-      (tuid) => endSubscriptionsTx(definition, tuid)
-    )
+    endSubscriptionsTx: (address?) => onServer(definition, address, endSubscriptionsTx),
+    endSubscriptionsSelfTx: onOwnServer(definition, "endSubscriptionsSelfTx", endSubscriptionsTx)
   }
   return Object.assign(key, members, { [Model.DefinitionKey]: definition })
 }
 
-const endSubscriptionsTx = (definition: Model.Definition, tuid: Tuple.Tuple) =>
-  withAttempt((tx) => Effect.sync(() => endSubscriptions(tx, new ServerKeys(tx.prefix, tuid, definition))))
+const endSubscriptionsTx = ({ server, tx }: ServerAccess) => Effect.sync(() => endSubscriptions(tx, server.keys))
 
 /** The methods that request side effects, and provide and run their handlers. */
 const makeHandlerMethods = (
@@ -258,43 +257,42 @@ const makeCastMethods = (
   definition: Model.Definition
 ): Erased.Methods<CastOperations<Erased.Messages, boolean, unknown>> => ({
   castSelfTx: (tag: string, payload?: unknown, options?: unknown) =>
-    withOwnTuid(
+    onOwnServer(
       definition,
       "castSelfTx",
-      (tuid) =>
+      (access) =>
         // A server's own casts are exempt from `maxQueueLength`.
-        Effect.catchTag(castAllTx(definition, tuid, "castSelfTx", [[tag, payload, options]]), "QueueFull", Effect.die)
+        Effect.catchTag(castAllTx(access, "castSelfTx", [[tag, payload, options]]), "QueueFull", Effect.die)
     ),
   castLaterTx: (tag: string, ...args: ReadonlyArray<unknown>) => {
     const [, options] = splitCastArguments(definition, tag, args)
     const address = addressFromTimerOptions(options)
-    return withTuid(definition, address, (tuid) => castLaterTx(definition, tuid, "castLaterTx", tag, args))
+    return onServer(definition, address, (access) => castLaterTx(access, "castLaterTx", tag, args))
   },
   castLaterSelfTx: (tag: string, ...args: ReadonlyArray<unknown>) =>
-    withOwnTuid(definition, "castLaterSelfTx", (tuid) => castLaterTx(definition, tuid, "castLaterSelfTx", tag, args)),
-  cancelTimerTx: (id: unknown, address?) =>
-    withTuid(definition, address, (tuid) => cancelTimerTx(definition, tuid, id)),
+    onOwnServer(definition, "castLaterSelfTx", (access) => castLaterTx(access, "castLaterSelfTx", tag, args)),
+  cancelTimerTx: (id: unknown, address?) => onServer(definition, address, (access) => cancelTimerTx(access, id)),
   cancelTimerSelfTx: (id: unknown) =>
-    withOwnTuid(definition, "cancelTimerSelfTx", (tuid) => cancelTimerTx(definition, tuid, id)),
+    onOwnServer(definition, "cancelTimerSelfTx", (access) => cancelTimerTx(access, id)),
   castTx: (tag: string, ...args: ReadonlyArray<unknown>) => {
     const mayNeedAddress = definition.hosted || definition.tuid !== undefined
     const [payload, options] = mayNeedAddress ? splitCastArguments(definition, tag, args) : args
     const address = options as Address | undefined
-    return withTuid(definition, address, (tuid) => castAllTx(definition, tuid, "castTx", [[tag, payload, address]]))
+    return onServer(definition, address, (access) => castAllTx(access, "castTx", [[tag, payload, address]]))
   },
   castAllTx: (messages, address?) =>
-    withTuid(definition, address, (tuid) => {
+    onServer(definition, address, (access) => {
       const problem = "is not part of the address of castAllTx; give it to each message instead"
       const checked = rejectSendOptions(definition, address, problem)
-      return Effect.flatMapEager(checked, () => castAllTx(definition, tuid, "castAllTx", messages))
+      return Effect.flatMapEager(checked, () => castAllTx(access, "castAllTx", messages))
     })
 })
 
 const makeEventMethods = (
   definition: Model.Definition
 ): Pick<Erased.Members, "emitTx" | "emitSelfTx" | "readEvents"> => ({
-  emitTx: (event: unknown, address?) => withTuid(definition, address, (tuid) => emitTx(definition, tuid, event)),
-  emitSelfTx: (event: unknown) => withOwnTuid(definition, "emitSelfTx", (tuid) => emitTx(definition, tuid, event)),
+  emitTx: (event: unknown, address?) => onServer(definition, address, (access) => emitTx(access, event)),
+  emitSelfTx: (event: unknown) => onOwnServer(definition, "emitSelfTx", (access) => emitTx(access, event)),
   readEvents: (options?: unknown) =>
     Effect.flatMap(
       dieOnMistake(Effect.suspend(() => resolveTuid(definition, addressOfRead(options)))),

@@ -35,6 +35,7 @@ import { deliverQueued } from "./queuedCall.ts"
 import { type CallOperation, type CallRunner, chooseRoute, getRunners } from "./route.ts"
 import { checkSendOptions } from "./sendOptions.ts"
 import { inSendSpan } from "./sendSpan.ts"
+import { withServer } from "./serverAccess.ts"
 import type { ClientTarget } from "./target.ts"
 
 /** The runner of a handle, whose calls fail when `onStop` fires. */
@@ -110,7 +111,8 @@ export const make = (
         (terms) => runTransaction(tenant, (tx) => readResult(target, tx, terms.key!), AS_REQUEST)
       ),
     castLater: (tag: string, ...args: ReadonlyArray<unknown>) => castLater(target, tag, args),
-    cancelTimer: (id: unknown) => transact(tenant, cancelTimerTx(definition, keys.tuid, id), AS_REQUEST),
+    cancelTimer: (id: unknown) =>
+      transact(tenant, withServer(definition, keys.tuid, (access) => cancelTimerTx(access, id)), AS_REQUEST),
     emit: (event: unknown) => emit(target, event),
     events: (options?: unknown) => streamEvents(target, options),
     // Applications make a client for each request, so these effects are built only when they run.

@@ -11,7 +11,6 @@ import * as Result from "effect/Result"
 import { VALUE_LIMIT_BYTES } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
-import * as Tuple from "../../../Tuple.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { getCodec, tryPackValue } from "../../base/encoding/codec.ts"
@@ -24,14 +23,13 @@ import * as Queue from "../../queue/queue.ts"
 import type { Precheck } from "../../store/tenant/enqueueBatcher.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { countChunks } from "../../store/transaction/chunks.ts"
-import { identitiesOf, nextIdentity } from "../../store/transaction/identities.ts"
-import { CurrentAttempt, withAttempt } from "../../store/transaction/service.ts"
+import { nextIdentity } from "../../store/transaction/identities.ts"
 import { speculate } from "../../store/transaction/speculation.ts"
 import { traceToStore } from "../../store/transaction/strictMode.ts"
 import type { InvalidPayload } from "../definition/errors.ts"
 import { InvalidOption, PayloadTooLarge, QueueFull } from "../definition/errors.ts"
 import type { CastInput, Definition, Message, MessageKind, SendTerms } from "../definition/model.ts"
-import { serverIdentity, ServerKeys } from "../storage/layout.ts"
+import { serverIdentity } from "../storage/layout.ts"
 import { declarePayloadSecrets, hasSecretPayloads } from "../storage/manifest.ts"
 import { Occupancy } from "./occupancy.ts"
 import { checkPayloadSize, invalidPayload } from "./payloadErrors.ts"
@@ -45,6 +43,7 @@ import {
   withoutResent
 } from "./resent.ts"
 import { checkSendOptions, SEND_OPTIONS } from "./sendOptions.ts"
+import { isCurrentServer, type ServerAccess } from "./serverAccess.ts"
 import type { ClientTarget, Recipient } from "./target.ts"
 
 /** Maximum size of an encoded message, in bytes. The rest of a transaction is reserved for state changes. */
@@ -333,71 +332,16 @@ export const encodeCasts = (
 }
 
 /** Enqueues casts in the current transaction. */
-export const castAllTx = Effect.fnUntraced(
-  function*(definition: Definition, tuid: Tuple.Tuple, operation: string, messages: ReadonlyArray<CastInput>) {
-    const tx = yield* CurrentAttempt
-    const server = { definition, keys: keysInTransaction(tx, definition, tuid) }
-    const metadata = metadataInTransaction(tx, yield* Effect.context<never>())
-    const identify = (cast: CheckedMessage) => identifyMessage(tx, server, cast)
-    const casts = yield* Effect.fromResult(encodeCasts(server, operation, messages, metadata, identify))
-    pushCasts(tx, server, yield* admitCasts(tx, server, casts))
-    yield* Queue.dieIfAborted(tx)
-  }
-)
-
-const CURRENT_SERVER = Symbol.for("effect-dgen/server/self")
-
-/** Records which server's handlers run in this transaction from now on. */
-export const setCurrentServer = (tx: Attempt, { definition, keys }: Recipient): void =>
-  tx.setLocal(CURRENT_SERVER, { definition, keys, caller: tx.getLocal(CURRENT_SERVER) } satisfies CurrentServer)
-
-/** Returns a function that makes the current handler, if any, current again. A `callTx` runs it when its callee has finished. */
-export const restoreCurrentServer = (tx: Attempt): () => void => {
-  const current = tx.getLocal(CURRENT_SERVER)
-  const identities = identitiesOf(tx)
-  return () => {
-    tx.setLocal(CURRENT_SERVER, current)
-    tx.identities = identities
-  }
-}
-
-interface CurrentServer {
-  readonly definition: Definition
-  readonly keys: ServerKeys
-  /** The server whose handler called this one with `callTx`. */
-  readonly caller: CurrentServer | undefined
-}
-
-/** Returns whether a handler of the recipient is running in this transaction. */
-const isCurrentServer = (tx: Attempt, { keys }: Recipient): boolean => {
-  for (let server = tx.getLocal<CurrentServer>(CURRENT_SERVER); server !== undefined; server = server.caller) {
-    if (Tuple.equalsBytes(server.keys.prefix, keys.prefix)) return true
-  }
-  return false
-}
-
-/** Returns the keys of a server. A handler that addresses its own server gets the keys that are in use already. */
-export const keysInTransaction = (tx: Attempt, definition: Definition, tuid: Tuple.Tuple): ServerKeys => {
-  const current = tx.getLocal<CurrentServer>(CURRENT_SERVER)
-  const isCurrent = current?.definition === definition && current.keys.tuid === tuid
-  return isCurrent ? current.keys : new ServerKeys(tx.prefix, tuid, definition)
-}
-
-/** Returns whether these are the keys of the server whose handler is running. */
-export const areCurrentKeys = (tx: Attempt, keys: ServerKeys): boolean =>
-  tx.getLocal<CurrentServer>(CURRENT_SERVER)?.keys.prefixString === keys.prefixString
-
-/** Calls `use` with the tuid of the server whose handler is running. Dies outside a handler of `definition`. */
-export const withCurrentTuid = <A, E>(
-  definition: Definition,
+export const castAllTx = (
+  { context, server, tx }: ServerAccess,
   operation: string,
-  use: (tuid: Tuple.Tuple) => Effect.Effect<A, E, Transaction>
-): Effect.Effect<A, E, Transaction> =>
-  withAttempt((tx) => {
-    const current = tx.getLocal<CurrentServer>(CURRENT_SERVER)
-    return current?.definition.name === definition.name
-      ? use(current.keys.tuid)
-      : Effect.die(
-        new TypeError(`${definition.name}.${operation} can only be used inside a handler of ${definition.name}`)
-      )
+  messages: ReadonlyArray<CastInput>
+): Effect.Effect<void, MessageValidationError | PayloadTooLarge | QueueFull, Transaction> => {
+  const identify = (cast: CheckedMessage) => identifyMessage(tx, server, cast)
+  const casts = encodeCasts(server, operation, messages, metadataInTransaction(tx, context), identify)
+  if (Result.isFailure(casts)) return Effect.fail(casts.failure)
+  return Effect.flatMapEager(admitCasts(tx, server, casts.success), (admitted) => {
+    pushCasts(tx, server, admitted)
+    return Queue.dieIfAborted(tx)
   })
+}

@@ -2,17 +2,16 @@
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import type * as Tuple from "../../../Tuple.ts"
 import { recordMetricSync } from "../../base/telemetry/metrics.ts"
 import { traced } from "../../base/telemetry/tracing.ts"
 import { dieIfAborted } from "../../queue/queue.ts"
 import { CurrentTenantStarter } from "../../store/tenant/lifetime.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { forbidInHandler } from "../../store/transaction/handlerGuard.ts"
-import { withAttempt } from "../../store/transaction/service.ts"
-import { keysInTransaction, MAX_MESSAGE_BYTES } from "../client/enqueue.ts"
+import { MAX_MESSAGE_BYTES } from "../client/enqueue.ts"
 import { checkPayloadSize, invalidPayload } from "../client/payloadErrors.ts"
 import { hasGuest } from "../client/route.ts"
+import type { ServerAccess } from "../client/serverAccess.ts"
 import type { ClientTarget, Recipient } from "../client/target.ts"
 import type { InvalidOption, InvalidPayload, PayloadTooLarge } from "../definition/errors.ts"
 import type { Definition, EventLogDefinition } from "../definition/model.ts"
@@ -62,15 +61,15 @@ const append = (
 }
 
 /** Appends an event in the current transaction. */
-export const emitTx = (definition: Definition, tuid: Tuple.Tuple, event: unknown) =>
-  withAttempt((tx, context) => {
-    const server = { definition, keys: keysInTransaction(tx, definition, tuid) }
-    return Effect.flatMapEager(encode(server, event), (encoded) =>
-      Effect.flatMapEager(declareEventSecrets(tx, definition), () => {
+export const emitTx = ({ context, server, tx }: ServerAccess, event: unknown) =>
+  Effect.flatMapEager(
+    encode(server, event),
+    (encoded) =>
+      Effect.flatMapEager(declareEventSecrets(tx, server.definition), () => {
         append(tx, server, encoded, context)
         return dieIfAborted(tx)
-      }))
-  })
+      })
+  )
 
 /** Appends an event in a transaction that other emits and enqueues may share. */
 export const emit = (target: ClientTarget, event: unknown) => {

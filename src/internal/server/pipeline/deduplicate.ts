@@ -118,7 +118,10 @@ const notifyConsumer = (server: ServerInstance, tx: Attempt, expiryMillis: numbe
 }
 
 /** Returns the store keys that deduplicating a batch will read, for prefetching. */
-export const idempotencyPrefetchKeys = (server: ServerInstance, messages: ReadonlyArray<Keyed>): ReadonlyArray<Uint8Array> => {
+export const idempotencyPrefetchKeys = (
+  server: ServerInstance,
+  messages: ReadonlyArray<Keyed>
+): ReadonlyArray<Uint8Array> => {
   const { keys } = server
   const storeKeys: Array<Uint8Array> = []
   for (const message of messages) {

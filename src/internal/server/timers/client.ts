@@ -4,23 +4,15 @@ import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { BackendError } from "../../../BackendError.ts"
-import type { Transaction } from "../../../Transaction.ts"
-import type * as Tuple from "../../../Tuple.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import { readAllPages } from "../../base/encoding/page.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { runTransaction, transact } from "../../store/transaction/retryLoop.ts"
-import { withAttempt } from "../../store/transaction/service.ts"
 import { AS_REQUEST } from "../../store/transaction/transactionState.ts"
-import {
-  checkMessage,
-  encodeMessage,
-  identifyMessage,
-  keysInTransaction,
-  metadataInTransaction
-} from "../client/enqueue.ts"
+import { checkMessage, encodeMessage, identifyMessage, metadataInTransaction } from "../client/enqueue.ts"
 import { checkSendOptions } from "../client/sendOptions.ts"
 import { inSendSpan } from "../client/sendSpan.ts"
+import { type ServerAccess, withServer } from "../client/serverAccess.ts"
 import type { ClientTarget } from "../client/target.ts"
 import type { TimerInfo } from "../definition/api.ts"
 import type { InvalidOption, InvalidPayload, PayloadTooLarge, TooManyTimers } from "../definition/errors.ts"
@@ -36,29 +28,27 @@ import type { TimerRecurrence, TimerRow } from "./storage.ts"
  * Sets a timer that casts a message, and returns the timer's id. The payload can be omitted if the message has none.
  */
 export const castLaterTx = (
-  definition: Definition,
-  tuid: Tuple.Tuple,
+  { context, server, tx }: ServerAccess,
   operation: string,
   tag: string,
   args: ReadonlyArray<unknown>
-) =>
-  withAttempt((tx, context): Effect.Effect<string, CastLaterFailure, Transaction> => {
-    const server = { definition, keys: keysInTransaction(tx, definition, tuid) }
-    const [payload, options] = splitCastArguments(definition, tag, args)
-    const terms = checkSendOptions(definition.name, options, tx.timeMillis)
-    const checked = checkMessage(server, ["cast"], operation, tag, payload, Result.getOrUndefined(terms))
-    if (Result.isFailure(checked)) return Effect.fail(checked.failure)
-    const timing = parseTimerOptions(definition.name, options)
-    if (Result.isFailure(timing)) return Effect.fail(timing.failure)
-    if (Result.isFailure(terms)) return Effect.fail(terms.failure)
-    const identity = identifyMessage(tx, server, checked.success, timing.success)
-    const message = encodeMessage(server, identity, checked.success, undefined, metadataInTransaction(tx, context))
-    if (Result.isFailure(message)) return Effect.fail(message.failure)
-    return Effect.flatMapEager(
-      declarePayloadSecrets(tx, definition),
-      () => setTimer(definition, server.keys, { identity, message: message.success, tag }, timing.success)
-    )
-  })
+): Effect.Effect<string, CastLaterFailure> => {
+  const { definition } = server
+  const [payload, options] = splitCastArguments(definition, tag, args)
+  const terms = checkSendOptions(definition.name, options, tx.timeMillis)
+  const checked = checkMessage(server, ["cast"], operation, tag, payload, Result.getOrUndefined(terms))
+  if (Result.isFailure(checked)) return Effect.fail(checked.failure)
+  const timing = parseTimerOptions(definition.name, options)
+  if (Result.isFailure(timing)) return Effect.fail(timing.failure)
+  if (Result.isFailure(terms)) return Effect.fail(terms.failure)
+  const identity = identifyMessage(tx, server, checked.success, timing.success)
+  const message = encodeMessage(server, identity, checked.success, undefined, metadataInTransaction(tx, context))
+  if (Result.isFailure(message)) return Effect.fail(message.failure)
+  return Effect.flatMapEager(
+    declarePayloadSecrets(tx, definition),
+    () => setTimer(tx, server, { identity, message: message.success, tag }, timing.success)
+  )
+}
 
 type CastLaterFailure = InvalidOption | InvalidPayload | PayloadTooLarge | TooManyTimers
 
@@ -74,16 +64,10 @@ export const splitCastArguments = (
   return args.length === 1 && hasNoPayload ? [undefined, args[0]] : [args[0], args[1]]
 }
 
-export const cancelTimerTx = (
-  definition: Definition,
-  tuid: Tuple.Tuple,
-  id: unknown
-): Effect.Effect<boolean, InvalidOption, Transaction> =>
-  withAttempt((tx) =>
-    isTimerId(id)
-      ? cancelTimer(keysInTransaction(tx, definition, tuid), id)
-      : invalidOption(definition.name, "id", `must be a timer's id, not ${formatValue(id)}`)
-  )
+export const cancelTimerTx = ({ server, tx }: ServerAccess, id: unknown): Effect.Effect<boolean, InvalidOption> =>
+  isTimerId(id)
+    ? cancelTimer(tx, server.keys, id)
+    : invalidOption(server.definition.name, "id", `must be a timer's id, not ${formatValue(id)}`)
 
 const toPeriod = (recurrence: TimerRecurrence) =>
   "every" in recurrence ? Duration.millis(recurrence.every) : { cron: recurrence.cron, timeZone: recurrence.timeZone }
@@ -116,6 +100,6 @@ export const listTimers = ({ keys, tenant }: ClientTarget): Effect.Effect<Readon
 
 /** Sets a timer in a transaction of its own. */
 export const castLater = (target: ClientTarget, tag: string, args: ReadonlyArray<unknown>) => {
-  const body = castLaterTx(target.definition, target.keys.tuid, "castLater", tag, args)
+  const body = withServer(target.definition, target.keys.tuid, (access) => castLaterTx(access, "castLater", tag, args))
   return inSendSpan(transact(target.tenant, body, AS_REQUEST), target, "castLater", tag)
 }

@@ -7,22 +7,20 @@
  *    wake up. For a hosted server, the transaction moves the alarm. For a started server, it changes the watch key.
  */
 import * as Effect from "effect/Effect"
-import type { Transaction } from "../../../Transaction.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Counters from "../../base/encoding/counters.ts"
 import * as Queue from "../../queue/queue.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
-import { CurrentAttempt } from "../../store/transaction/service.ts"
 import { signalKey } from "../../store/transaction/watch.ts"
 import { openForTimer, readAgenda } from "../agenda/access.ts"
 import { type Agenda, readCurrent } from "../agenda/agenda.ts"
 import { tryPrepareBlindly } from "../agenda/blindWrite.ts"
 import { MAX_VALUE_BYTES } from "../agenda/row.ts"
-import { areCurrentKeys } from "../client/enqueue.ts"
 import { checkPayloadSize } from "../client/payloadErrors.ts"
+import { areCurrentKeys } from "../client/serverAccess.ts"
+import type { Recipient } from "../client/target.ts"
 import type { PayloadTooLarge } from "../definition/errors.ts"
 import { TooManyTimers } from "../definition/errors.ts"
-import type { Definition } from "../definition/model.ts"
 import { setAlarmToNextExpiry } from "../idempotency/records.ts"
 import { serverIdentity, type ServerKeys } from "../storage/layout.ts"
 import type { TimerSpec } from "./options.ts"
@@ -36,13 +34,12 @@ import { type StoredTimer, TimerCount, TimerIds, Timers } from "./storage.ts"
 const MAX_REPEATING_MESSAGE_BYTES = 3_000_000
 
 /** Sets a timer and returns its id. `identity` is that of this setting, which `message` has too. */
-export const setTimer = Effect.fnUntraced(function*(
-  definition: Definition,
-  keys: ServerKeys,
+export const setTimer = Effect.fnUntracedEager(function*(
+  tx: Attempt,
+  { definition, keys }: Recipient,
   { identity, message, tag }: { readonly identity: string; readonly message: Uint8Array; readonly tag: string },
   spec: TimerSpec
-): Effect.fn.Return<string, TooManyTimers | PayloadTooLarge, Transaction> {
-  const tx = yield* CurrentAttempt
+): Effect.fn.Return<string, TooManyTimers | PayloadTooLarge> {
   const { due, recurrence } = spec.resolve(tx.timeMillis)
   if (recurrence !== undefined) {
     yield* Effect.fromResult(checkPayloadSize({ definition, keys }, tag, message, MAX_REPEATING_MESSAGE_BYTES))
@@ -100,11 +97,11 @@ const wakeConsumers = (tx: Attempt, keys: ServerKeys): void => {
 }
 
 /** Cancels a timer. Returns `true` if that prevented a message from being handled. */
-export const cancelTimer = Effect.fnUntraced(function*(
+export const cancelTimer = Effect.fnUntracedEager(function*(
+  tx: Attempt,
   keys: ServerKeys,
   id: string
-): Effect.fn.Return<boolean, never, Transaction> {
-  const tx = yield* CurrentAttempt
+): Effect.fn.Return<boolean> {
   const isOwn = areCurrentKeys(tx, keys)
   if (!isOwn || keys.wasSplit) {
     yield* tx.prefetch(() => [keys.agenda, keys.header, keys.backoff, TimerIds.of(keys).pack([id])])

@@ -29,15 +29,10 @@ import type { Attempt } from "../../store/transaction/attempt.ts"
 import { exclusiveSection } from "../../store/transaction/exclusiveSection.ts"
 import { abortBody, SPLIT_ADVICE } from "../../store/transaction/failures.ts"
 import { CurrentAttempt, withAttempt } from "../../store/transaction/service.ts"
-import {
-  type CheckedMessage,
-  checkMessage,
-  identifyMessage,
-  restoreCurrentServer,
-  roundTripPayload
-} from "../client/enqueue.ts"
+import { type CheckedMessage, checkMessage, identifyMessage, roundTripPayload } from "../client/enqueue.ts"
 import * as Replies from "../client/replyCodec.ts"
 import { inSendSpan } from "../client/sendSpan.ts"
+import { restoreCurrentServer } from "../client/serverAccess.ts"
 import type { Recipient } from "../client/target.ts"
 import { HandlerCrashed, Locked } from "../definition/errors.ts"
 import type { Behaviour, Options } from "../definition/model.ts"

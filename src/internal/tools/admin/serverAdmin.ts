@@ -183,7 +183,7 @@ export const cast = Effect.fnUntraced(function*(
 
 export const cancelTimer = Effect.fnUntraced(function*(input: ServerItem) {
   const { keys, tx } = yield* findServer(input)
-  const wasFound = yield* cancelStoredTimer(keys, input.id)
+  const wasFound = yield* cancelStoredTimer(tx, keys, input.id)
   if (wasFound) return
   // The error suggests other timers, which are either rows of their own or part of the agenda.
   const { isSplit, row } = yield* readAgenda(tx, keys)
