@@ -67,7 +67,7 @@ const ownKeys = (value: object): ReadonlyArray<PropertyKey> => {
 }
 
 const ownProperties = (value: object, keys: ReadonlyArray<PropertyKey>) =>
-  keys.filter((key) => Object.hasOwn(value, key)).map((key) => [key, Reflect.get(value, key)])
+  keys.map((key) => [key, Reflect.get(value, key)])
 
 const durationToString = ({ value }: Duration.Duration): string => {
   if (value._tag === "Millis") return String(BigInt(value.millis) * NANOS_PER_MILLI)
@@ -80,14 +80,14 @@ export const toContainer = (value: object): Container | undefined => {
   // Effect's guards test for marker properties, which a JSON value can imitate, so plain objects are checked first.
   if (isPlainObject(value)) return unordered("Object", ownProperties(value, ownKeys(value)))
   const type: { readonly name?: string } | undefined = Object.getPrototypeOf(value).constructor
-  if (Schema.isSchema(type) && "fields" in type && "identifier" in type) {
-    const keys = Reflect.ownKeys(type.fields as object)
-    return unordered(`Class${JSON.stringify(type.identifier)}`, ownProperties(value, keys))
-  }
   // A subclass of a built-in class can add fields, so it is treated as an unrecognised class.
   // The classes are compared by name, because each realm has its own.
   const name = type?.name
   if (name === "Array" && Array.isArray(value)) return ordered("", value)
+  if (Schema.isSchema(type) && "fields" in type && "identifier" in type) {
+    const keys = Reflect.ownKeys(type.fields as object).filter((key) => Object.hasOwn(value, key))
+    return unordered(`Class${JSON.stringify(type.identifier)}`, ownProperties(value, keys))
+  }
   if ((name === "Uint8Array" || name === "Buffer") && isBytes(value)) return ordered("Bytes", [Bytes.toHex(value)])
   if (name === "Date" && isDate(value)) return ordered("Date", [value.getTime()])
   if (name === "Map" && isMap(value)) return unordered("Map", value)

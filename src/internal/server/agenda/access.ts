@@ -7,19 +7,17 @@ import { Agenda, type AgendaKeys, fenceKey } from "./agenda.ts"
 import { splitIfOvertaken } from "./overtaken.ts"
 import { DAMAGED, isSplitComplete } from "./row.ts"
 
-/** Each copy of the library has its own agendas. They agree, because all changes are in the attempt's buffer. */
-const LOADED = Symbol("effect-dgen/server/agendas")
+/** The agenda that the attempt has loaded last. Several loads of one agenda agree, because no change is kept in it. */
+const LOADED = Symbol.for("effect-dgen/server/agenda")
 
-/** Returns an agenda without a read conflict, and loads it at its first use in the attempt. The caller must not change it. */
+/** Reads an agenda without a read conflict. The steps of a turn share one load. The caller must not change it. */
 export const readAgenda = (tx: Attempt, keys: AgendaKeys): Effect.Effect<Agenda> => {
-  const loaded = tx.getLocal<Map<AgendaKeys, Agenda>>(LOADED) ?? new Map<AgendaKeys, Agenda>()
-  const agenda = loaded.get(keys)
+  const loaded = tx.getLocal<Agenda>(LOADED)
   // In an attempt that has failed, the read ends the body.
-  if (agenda !== undefined && !tx.isAborted()) return Effect.succeed(agenda)
-  tx.setLocal(LOADED, loaded)
+  if (loaded?.keys === keys && !tx.isAborted()) return Effect.succeed(loaded)
   return Effect.mapEager(tx.getCommitted(keys.agenda), (stored) => {
     const agenda = new Agenda(tx, keys, stored)
-    loaded.set(keys, agenda)
+    tx.setLocal(LOADED, agenda)
     return agenda
   })
 }

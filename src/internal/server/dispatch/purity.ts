@@ -271,7 +271,10 @@ export class PureRunner {
     return run.poll(fiber) ?? this.#await(run, fiber)
   }
 
-  /** Builds the handler's context from a single map. Adding services one at a time would copy the map each time. */
+  /**
+   * Builds the handler's context from a single map. The messages of a turn cannot share one: each has the telemetry of its
+   * caller, and guards that refer to its own run.
+   */
   #makeContext(run: HandlerRun, spanContext: Context.Context<never>): Context.Context<Transaction> {
     const outer = this.#outer
     const source = identitiesOf(this.#tx)

@@ -234,7 +234,7 @@ const finish = (
     signalKey(tx.keyspace, tx, storeKey)
     if (isChunked) LongReplies.of(keys).set(tx, [key], reply)
     if (record.isIndexed) OpenRecords.of(keys).clear(tx, [key])
-    tx.set(RecordExpiries.keyIn(keys, [expiryMillis, key]), RecordExpiries.value.encode(null))
+    RecordExpiries.of(keys).set(tx, [expiryMillis, key], null)
     if (_tag === "Done" && !keys.isHosted) return Effect.succeed(expiryMillis)
     return Effect.mapEager(openAgenda(tx, keys), (agenda) => {
       if (_tag === "Free") agenda.addRecords(-1)

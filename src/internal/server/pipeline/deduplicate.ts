@@ -40,7 +40,7 @@ export const EXPIRED: DeduplicationResult = { _tag: "Expired" }
 type Keyed = Pick<IncomingMessage, "key" | "recordKey">
 
 const recordKeyOf = ({ keys }: ServerInstance, message: Keyed): Uint8Array => {
-  message.recordKey ??= IdempotencyRecords.Records.keyIn(keys, [message.key!])
+  message.recordKey ??= IdempotencyRecords.recordKey(keys, message.key!)
   return message.recordKey
 }
 

@@ -21,7 +21,6 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Cursor from "../../base/encoding/cursor.ts"
 import type { Page } from "../../base/encoding/page.ts"
-import { packTransient } from "../../base/encoding/transientKeys.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import type { Attempt } from "../transaction/attempt.ts"
 import * as Key from "./key.ts"
@@ -214,12 +213,6 @@ export class Table<S extends AnySpace, K extends Tuple.Tuple, V> implements Shap
     const prefixes = instance.tablePrefixes
     prefixes[this.#position] ??= this.packPrefix(instance)
     return prefixes[this.#position]!
-  }
-
-  /** Returns the key of one row, without caching a prefix. It must not outlive its transaction, nor have a raw column. */
-  keyIn(instance: Instance<S>, key: K): Uint8Array {
-    const packed = packTransient([...this.name, ...key], instance.prefix)
-    return this.isHot ? Bytes.intern(packed) : packed
   }
 
   /** Like `prefixOf`, without the cache. */
