@@ -1,7 +1,9 @@
 /** A packed state is changed in one pass over its bytes, with the same result as changing its rows. */
 import { assert, describe, it } from "@effect/vitest"
+import { Tuple } from "effect-dgen"
 import { CodecError } from "../../../src/internal/base/encoding/codecError.ts"
 import { NO_ROWS, repack, type RowChange, unpackState } from "../../../src/internal/server/state/packedState.ts"
+import { pack } from "../../../src/internal/server/state/packs.ts"
 import { makeRandom } from "../../support/seed.ts"
 
 const PREFIX = "prefix"
@@ -37,6 +39,14 @@ describe("a packed state", () => {
       const found = unpackState(packed).map(({ key, value }) => [textOf(key), textOf(value)])
       assert.deepStrictEqual(found, [...rows].sort(([a], [b]) => a < b ? -1 : 1))
     }
+  })
+
+  it("changing a pack keeps a row whose id was cut out of its value", () => {
+    const item = { key: Tuple.pack([2, "the id", 0]), value: bytesOf("(the id)") }
+    const { value } = pack([item], new Uint8Array(0)).packs[0]!
+    assert.notInclude(textOf(value), "(the id)")
+    const rows = unpackState(repack(value, [set("z", "1")], PREFIX.length))
+    assert.deepStrictEqual(rows.map((row) => textOf(row.value)), ["(the id)", "1"])
   })
 
   it("changing a pack that is cut off anywhere fails", () => {

@@ -53,7 +53,9 @@ class CallbackRead<A, E> extends Effectable.Class<A, E> {
   }
 
   asEffect(): Effect.Effect<A, E> {
-    return Effect.callback(this.send)
+    return Effect.callback((resume) => {
+      this.send(resume)
+    })
   }
 }
 
