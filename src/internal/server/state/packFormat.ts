@@ -20,6 +20,12 @@ import { MsgpackReader, MsgpackWriter } from "../../base/encoding/msgpack.ts"
 
 export const damaged = () => new CodecError([], "a pack of rows is damaged")
 
+class PackReader extends MsgpackReader {
+  override malformed(): CodecError {
+    return damaged()
+  }
+}
+
 const isOffset = (offset: unknown, length: number): offset is number =>
   typeof offset === "number" && Number.isInteger(offset) && offset >= 0 && offset <= length
 
@@ -36,13 +42,13 @@ export class PackCursor {
   idOffset: number | undefined = undefined
   valueBegin = 0
   valueEnd = 0
-  readonly #reader: MsgpackReader
+  readonly #reader: PackReader
   /** The number of elements that have not been read. */
   #remaining: number
 
   constructor(bytes: Uint8Array) {
     this.bytes = bytes
-    this.#reader = new MsgpackReader(bytes)
+    this.#reader = new PackReader(bytes)
     this.#remaining = this.#reader.arrayLength()
     this.advance()
   }
