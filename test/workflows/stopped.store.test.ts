@@ -5,11 +5,13 @@ import { Admin, DgenServer, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, DurableDeferred, Workflow } from "effect/workflow"
 import { captureLogs } from "../server/support.ts"
 import { accountOptions, at, makeBank } from "../server/transactional/bank.ts"
+import { virtualOnly } from "../support/suiteTime.ts"
 import { untilTrue } from "../support/until.ts"
 import {
   awaitGate,
   awaitSignal,
   concurrently,
+  detailOf,
   finish,
   Flow,
   inOrder,
@@ -242,6 +244,52 @@ workflowSuite("code that does not fit", (test) => {
       yield* Effect.all([start(), untilTrue(() => old.counts.runs > 0), Effect.sleep(200)])
       yield* version(next.callTx("Add", 1, at("a")))
       assert.strictEqual(yield* within(5_000, Flow.execute({ n: 1 })), "6")
+    })
+  )
+})
+
+workflowSuite("a canary", (test) => {
+  const numbers = Array.range(1, 20)
+
+  /** Lets a canary stop 20 executions, while the only slot of an older process, whose first step is `name`, is taken. */
+  const stopWhileBusy = Effect.fnUntraced(function*(name: string) {
+    const [log, free] = [[] as Array<string>, Latch.makeUnsafe()]
+    const version = (first: string) => (n: number) =>
+      n === 0 ? step(log, "busy", free.await) : inOrder(step([], first), awaitGate)
+    const first = yield* startFlow(version("quote"))
+    for (const n of numbers) yield* Effect.andThen(start(n), untilWaiting("gate", n))
+    const older = yield* Effect.andThen(first.stop, startFlow(version(name), { concurrency: 1 }))
+    yield* Effect.all([start(0), untilTrue(() => log.length > 0), Effect.sleep(2_000)])
+    const canary = yield* startFlow(version("renamed"))
+    for (const n of numbers) yield* openGate(Flow, n)
+    for (const n of numbers) yield* untilStatus("stopped", n)
+    return { canary, free, older }
+  })
+
+  for (const end of ["is withdrawn", "crashes", "stays"]) {
+    virtualOnly(test.slow)(
+      `the executions that it has stopped while the good process was busy continue if it ${end}`,
+      Effect.gen(function*() {
+        const { canary, free } = yield* stopWhileBusy("quote")
+        if (end === "is withdrawn") yield* canary.stop
+        canary.store.isDown = end === "crashes"
+        yield* Effect.andThen(free.open, Effect.sleep("20 seconds"))
+        for (const n of numbers) yield* untilStatus("succeeded", n)
+      })
+    )
+  }
+
+  virtualOnly(test.slow)(
+    "executions that no process can run stay stopped while one is busy, and cost nothing once each has tried them",
+    Effect.gen(function*() {
+      const { canary, free, older } = yield* stopWhileBusy("other")
+      const observe = Effect.map(detailOf(), ({ status, updatedAt }) => [status, updatedAt, canary.counts.runs])
+      const before = yield* observe
+      assert.deepStrictEqual(yield* Effect.delay(observe, "30 seconds"), before)
+      yield* Effect.andThen(free.open, Effect.sleep("30 seconds"))
+      assert.isAbove(older.counts.runs, numbers.length)
+      const [flow] = (yield* Tenant.transact(Admin.workflows.types())).items
+      assert.deepStrictEqual([flow!.counts.stopped.count, flow!.oldestDueAt], [numbers.length, undefined])
     })
   )
 })

@@ -6,7 +6,7 @@
  *    do the deferreds of an execution that does not exist.
  * 2. Whatever ends a wait is added to the execution's inbox, by a transaction that reads the state row. The transaction
  *    that suspends a run reads the inbox and writes the state row. One of the two therefore sees the other.
- * 3. Only `start` and `suspend` set a due time in the future, for a new or a leased job. A wake-up is therefore never postponed.
+ * 3. Only `start`, `suspend` and `postpone` set a due time in the future, for a new or a leased job. A wake-up is therefore never postponed.
  * 4. A step, a deferred and a clock are written once. The first value stays.
  * 5. A transaction handles at most `PAGE_ROWS` parents. If an execution finishes with more, its job stays due,
  *    and the next run wakes them.
@@ -403,6 +403,10 @@ export const suspend = Effect.fnUntraced(function*(tx: Attempt, address: Address
   writeWaits(tx, address, run.waits)
   if (cause !== undefined) writeEntry(tx, keyOf(tx, address, "result"), { at: tx.timeMillis, value: cause })
 })
+
+/** Ends the lease of an execution that stays stopped. */
+export const postpone = (tx: Attempt, address: Address, state: State, until: number): Effect.Effect<void> =>
+  setJob(tx, address, targetAt(until, tx.timeMillis), state)
 
 /** Wakes a page of the executions whose history did not fit the code. Returns the key at which more may follow. */
 export const retryMismatched = Effect.fnUntraced(function*(tx: Attempt, workflow: string, from?: Uint8Array) {

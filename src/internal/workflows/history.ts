@@ -258,7 +258,7 @@ export class History {
           lease.revision = revision
           first = lease.state
         }
-        if (first === undefined || Layout.isFinished(first)) return undefined
+        if (!this.#mayRun(first)) return undefined
         yield* this.#addStored(values, prefix)
         if (isEnd) {
           this.#receive(inbox)
@@ -293,6 +293,10 @@ export class History {
 
   // --- internal ---
 
+  #mayRun(state: Layout.State | undefined): state is Layout.State {
+    return Layout.isUnfinished(state) && !Layout.isLeftToOthers(this.#tenant, state)
+  }
+
   #addStored(values: ReadonlyArray<Chunks.ChunkedValue>, prefix: Uint8Array): Effect.Effect<void> {
     return Effect.forEach(values, (value) =>
       Effect.map(Layout.requireEntry(this.#address, value), (entry) => {
@@ -316,7 +320,7 @@ export class History {
 
   /** Removes from the state row what earlier runs have left there, and returns its revision. */
   #begin(tx: Attempt, state: Layout.State | undefined): number {
-    if (state === undefined || Layout.isFinished(state)) return 0
+    if (!this.#mayRun(state)) return 0
     const isWaiting = state.status !== "running"
     if (!isWaiting && state.cachedRun === undefined && state.problem === undefined) return state.revision
     const change = { cachedRun: undefined, problem: undefined }

@@ -9,6 +9,7 @@ import { hash } from "node:crypto"
 import * as Tuple from "../../Tuple.ts"
 import { formatElement } from "../base/diagnostics/formatElement.ts"
 import { formatThrownMessage } from "../base/diagnostics/formatError.ts"
+import * as Bytes from "../base/encoding/bytes.ts"
 import { packValue } from "../base/encoding/codec.ts"
 import * as Ranges from "../base/encoding/tuple/ranges.ts"
 import { SLEEP_PREFIX } from "../base/runtime/effectInternals.ts"
@@ -136,7 +137,7 @@ export const formatEvent = (key: string): string => {
   return `the ${String(name).startsWith(SLEEP_PREFIX) ? "timer" : what} "${toStepName(String(name))}"`
 }
 
-/** A `"running"` execution has a job that is due or leased. A `"stopped"` one has none, and no signal wakes it. */
+/** A `"running"` execution has a job that is due or leased. No signal wakes a `"stopped"` one. */
 export const STATUSES = ["running", "suspended", "stopped", "succeeded", "failed", "interrupted"] as const
 
 const State = Schema.Struct({
@@ -157,10 +158,10 @@ const State = Schema.Struct({
     Schema.Struct({ kind: Schema.Literals(["mismatch", "lostRuns", "blocked"]), message: Schema.String })
   ),
   /**
-   * Since when the code has not fitted the history, and when the newest process that has tried it registered the workflow.
+   * Since when the code has not fitted the history, and the ids, in hexadecimal, of the tenant layers that have tried it.
    * Unlike the problem, it stays during further tries.
    */
-  mismatch: Schema.optional(Schema.Struct({ since: Schema.Finite, registeredAt: Schema.Finite })),
+  mismatch: Schema.optional(Schema.Struct({ since: Schema.Finite, triedBy: Schema.Array(Schema.String) })),
   /** Whether the execution has failed with a defect that its workflow does not capture. `resume` then runs it again. */
   canRunAgain: Schema.optionalKey(Schema.Boolean),
   /** The cut of a retry whose writes did not fit one transaction. The next run makes them (`retry.ts`). */
@@ -195,6 +196,13 @@ export const isUnfinished = (state: State | undefined): state is State => state 
 
 /** Whether an unsafe interrupt has found the execution stopped. */
 export const isGivenUp = ({ interrupt, isResumed }: State): boolean => isResumed && interrupt === "unsafe"
+
+export const hasTried = ({ instance }: { readonly instance: Uint8Array }, { mismatch }: State): boolean =>
+  mismatch?.triedBy.includes(Bytes.toHex(instance)) === true
+
+/** Whether the job of a stopped execution is due only so that other tenant layers can try it. */
+export const isLeftToOthers = (layer: { readonly instance: Uint8Array }, state: State): boolean =>
+  state.status === "stopped" && hasTried(layer, state)
 
 /** Returns `undefined` if the row is damaged. */
 export const decodeState = (bytes: Uint8Array): State | undefined => States.value.decode(bytes)

@@ -11,23 +11,23 @@ import * as Effect from "effect/Effect"
 import * as Equal from "effect/Equal"
 import * as Exit from "effect/Exit"
 import * as Iterable from "effect/Iterable"
+import * as Num from "effect/Number"
 import * as Workflow from "effect/workflow/Workflow"
 import * as Bytes from "../base/encoding/bytes.ts"
 import { packValue } from "../base/encoding/codec.ts"
 import { runForkClean } from "../base/runtime/asyncContext.ts"
 import { allReads } from "../base/runtime/eager.ts"
 import { logError, logWarning } from "../base/telemetry/logging.ts"
-import type * as Jobs from "../jobs/definition/model.ts"
 import { trackLocalCompletion } from "../jobs/storage/job.ts"
-import { registryPrefix } from "../store/tenant/layout.ts"
-import { readRegistered } from "../store/tenant/processHeartbeat.ts"
+import { hasLostRoles, readRegistered, type Registered } from "../store/tenant/processHeartbeat.ts"
+import type { TenantRuntime } from "../store/tenant/service.ts"
 import type { Attempt } from "../store/transaction/attempt.ts"
 import * as Chunks from "../store/transaction/chunks.ts"
 import { allowLateNotification } from "../store/transaction/watch.ts"
 import * as Executions from "./executions.ts"
 import { type Callers, logFailure } from "./failures.ts"
 import { MAX_COMMIT_BYTES } from "./history.ts"
-import { type Address, formatAddress, fromEventKey, readState, type State } from "./layout.ts"
+import { type Address, formatAddress, fromEventKey, hasTried, readState, type State } from "./layout.ts"
 import type { Lease } from "./lease.ts"
 import { persist } from "./persist.ts"
 import type { Idle, Run } from "./run.ts"
@@ -38,9 +38,8 @@ import * as Values from "./values.ts"
 /** Maximum number of waits that are stored for tools. */
 const MAX_STORED_WAITS = 100
 
-/** Time after the start of a newer process for which a deployment may be in progress, and the length of a stop until then. */
-const DEPLOYMENT_MILLIS = 3_600_000
-const DEPLOYMENT_STOP_MILLIS = 20_000
+/** Limits on the time after which a stopped execution is offered again to the workers that have not tried it. */
+const OFFER_DELAY_MILLIS = { minimum: 20_000, maximum: 5 * 60_000 }
 
 const GIVEN_UP = "the execution was interrupted although the code does not fit its history, so compensations may be " +
   "missing. Review its steps with `workflows get`"
@@ -155,26 +154,41 @@ export const commitSuspension = Effect.fnUntraced(function*(cache: RunCache, run
   return true
 })
 
-/** Records that this process cannot run an execution. Returns the registration time of the newest such process. */
-export const recordMismatch = Effect.fnUntraced(function*(lease: Lease, address: Address, registeredAt: number) {
-  const known = lease.state!.mismatch
-  if (known !== undefined && known.registeredAt >= registeredAt) return known.registeredAt
+/** Reads the tenant layers that run the workflow. One that has crashed counts until its roles expire, as it may only be cut off. */
+const readWorkers = (tx: Attempt, { workflow }: Address): Effect.Effect<ReadonlyArray<Registered>> => {
+  const isWorker = Equal.equals(["worker", Executions.jobTypeOf(workflow)])
+  return Effect.map(
+    readRegistered(tx),
+    ({ layers }) => layers.filter(({ record, roles }) => !hasLostRoles(tx, record) && roles.some(isWorker))
+  )
+}
+
+/** Records that this tenant layer cannot run an execution, and forgets the layers that are gone. */
+export const recordMismatch = Effect.fnUntraced(function*(lease: Lease, address: Address, tenant: TenantRuntime) {
+  if (hasTried(tenant, lease.state!)) return
   lease.revision++
-  yield* lease.commit((tx) => readState(tx, address), (tx, state) => {
-    const mismatch = { since: known?.since ?? tx.timeMillis, registeredAt }
+  yield* lease.commit((tx) => allReads([readState(tx, address), readWorkers(tx, address)]), (tx, [state, workers]) => {
+    const layers = [...workers.filter((worker) => hasTried(worker, state!)), tenant]
+    const triedBy = layers.map(({ instance }) => Bytes.toHex(instance))
+    const mismatch = { since: state!.mismatch?.since ?? tx.timeMillis, triedBy }
     return Effect.sync(() => Executions.writeState(tx, address, state, { mismatch }))
   })
-  return registeredAt
 })
 
-/** Returns the time at which a stop for a mismatch ends. It ends only while a newer process has yet to try the execution. */
-export const readEndOfStop = (tx: Attempt, model: Jobs.JobTypeModel, registeredAt: number): Effect.Effect<number> =>
-  Effect.map(readRegistered(tx, registryPrefix(tx.prefix)), ({ layers }) => {
-    const since = Math.max(registeredAt, tx.timeMillis - DEPLOYMENT_MILLIS)
-    const isDeploying = layers.some(({ record, roles }) =>
-      record && record.startedMillis > since && roles.some((role) => Equal.equals(role, ["worker", model.type]))
-    )
-    return isDeploying ? tx.timeMillis + DEPLOYMENT_STOP_MILLIS : Infinity
+/** Returns when the job of an execution that does not fit is due again. The delay doubles, until every worker has tried it. */
+const readNextOffer = (tx: Attempt, address: Address, state: State): Effect.Effect<number> =>
+  Effect.map(readWorkers(tx, address), (workers) => {
+    const starts = workers.filter((worker) => !hasTried(worker, state)).map(({ record }) => record!.startedMillis)
+    if (starts.length === 0) return Infinity
+    const waitedMillis = tx.timeMillis - Math.max(state.mismatch!.since, ...starts)
+    return tx.timeMillis + Num.clamp(waitedMillis, OFFER_DELAY_MILLIS)
+  })
+
+/** Ends the lease of a stopped execution that this process has tried. Its state does not change, and nothing is logged. */
+export const commitPostponement = (lease: Lease, address: Address): Effect.Effect<void> =>
+  lease.commit((tx) => Executions.readToEndRun(tx, address), (tx, state) => {
+    trackLocalCompletion(tx, lease.token)
+    return Effect.flatMap(readNextOffer(tx, address, state), (at) => Executions.postpone(tx, address, state, at))
   })
 
 /** Stops an execution without compensating it. */
@@ -182,17 +196,18 @@ export const commitStop = Effect.fnUntraced(function*(
   lease: Lease,
   address: Address,
   problem: State["problem"] & {},
-  waits: Executions.Suspension["waits"],
-  until = Infinity
+  waits: Executions.Suspension["waits"]
 ) {
   const { interrupt } = lease.state!
   const cause = Values.defectExit(new Error(problem.message))
-  yield* lease.commit((tx) => Executions.readToEndRun(tx, address), (tx, state) => {
+  const stop = Effect.fnUntraced(function*(tx: Attempt, state: State) {
     trackLocalCompletion(tx, lease.token)
     // The next run may be able to deliver a new interrupt.
-    const wakeAt = state.interrupt === interrupt ? until : 0
+    if (state.interrupt !== interrupt) return yield* Executions.wake(tx, address, state)
+    const wakeAt = problem.kind === "mismatch" ? yield* readNextOffer(tx, address, state) : Infinity
     const { revision } = lease
-    return Executions.suspend(tx, address, state, { status: "stopped", waits, wakeAt, cause, problem, revision })
+    yield* Executions.suspend(tx, address, state, { status: "stopped", waits, wakeAt, cause, problem, revision })
   })
+  yield* lease.commit((tx) => Executions.readToEndRun(tx, address), stop)
   yield* logError(`${problem.message}. The execution is stopped`)
 })

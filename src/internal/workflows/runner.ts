@@ -8,8 +8,8 @@
  * 2. A handler leaves its run either in the cache or dropped.
  * 3. A shutdown abandons a run as soon as none of its activities is in progress, and at the latest after the grace period.
  * 4. An execution whose history does not fit the code is released once, and retried once, so that other versions can claim
- *    it. Then it is stopped, until a registration of the workflow or a `resume`. During a deployment, the stop
- *    also ends by itself until the newest process has tried it, because that process may just have had no free slot.
+ *    it. Then it is stopped, until a registration of the workflow or a `resume`. While any worker has not tried it, its job
+ *    also becomes due with a backoff, because that worker may only have been busy. The others postpone that job without a run.
  * 5. An execution that was started without a concurrency key, for example by an earlier version, gets its key before it runs.
  *    A key is never replaced, so two versions cannot keep returning an execution to the queue.
  */
@@ -48,7 +48,7 @@ import { recordOffers } from "./queueOffers.ts"
 import { finishRetry } from "./retry.ts"
 import { Run, type RunOwner } from "./run.ts"
 import type { RunCache } from "./runCache.ts"
-import { commitResult, commitStop, commitSuspension, readEndOfStop, recordMismatch } from "./runEnd.ts"
+import { commitPostponement, commitResult, commitStop, commitSuspension, recordMismatch } from "./runEnd.ts"
 import { type EagerRun, EagerStarter } from "./starts.ts"
 import * as Values from "./values.ts"
 import { type Execute, startFunction } from "./workflowFunction.ts"
@@ -65,7 +65,6 @@ export interface Settings {
 interface WorkflowWorker<E> extends RunOwner {
   readonly model: Jobs.JobTypeModel
   readonly maxLostRuns: number
-  readonly registeredAt: number
   readonly cache: RunCache
   readonly callers: Callers
   readonly execute: Execute<E>
@@ -137,6 +136,12 @@ const acquireRun = Effect.fnUntraced(
       history = new History(worker.tenant, address)
       state = yield* history.load(lease)
     }
+    if (state === undefined && lease.state?.status === "stopped") {
+      // This gives the other workers a head start the next time.
+      declineJob(worker.model, address.id, yield* Clock.currentTimeMillis)
+      yield* commitPostponement(lease, address)
+      return undefined
+    }
     if (state === undefined) {
       yield* wakeAllParents(lease, address)
       return undefined
@@ -185,7 +190,7 @@ const runJob = Effect.fnUntraced(
     }
     const outcome = yield* Effect.onExit(drive(worker, run, lease, eager), leave)
     if (outcome._tag === "Complete" || outcome._tag === "Idle") return COMPLETED
-    const newestTry = outcome._tag === "Mismatch" ? yield* recordMismatch(lease, address, worker.registeredAt) : 0
+    if (outcome._tag === "Mismatch") yield* recordMismatch(lease, address, worker.tenant)
     // Another process, whose code may fit the history, continues a released job at once.
     if (outcome._tag === "Shutdown" || declineJob(worker.model, job.id, run.now)) {
       yield* Effect.ignore(transact(worker.tenant, release(worker.model, job)))
@@ -194,8 +199,7 @@ const runJob = Effect.fnUntraced(
     const message = `${formatAddress(address)}: ${outcome.message}`
     // One retry gives the other versions a further chance before the execution is stopped.
     if (job.attempt < 2) return yield* Effect.die(new Error(message))
-    const until = yield* persist(worker.tenant, address, (tx) => readEndOfStop(tx, worker.model, newestTry))
-    yield* commitStop(lease, address, { kind: "mismatch", message }, [], until)
+    yield* commitStop(lease, address, { kind: "mismatch", message }, [])
     return COMPLETED
   }
 )
@@ -244,7 +248,6 @@ export const startWorkflowWorker = Effect.fnUntraced(function*<E>(
     workflow,
     model,
     maxLostRuns,
-    registeredAt: yield* Clock.currentTimeMillis,
     cache,
     callers,
     execute,

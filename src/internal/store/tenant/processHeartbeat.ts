@@ -98,7 +98,7 @@ export const readRegistered = Effect.fnUntraced(function*(tx: Attempt, begin?: U
   return { layers, next }
 })
 
-const hasLostRoles = (tx: Attempt, record: ProcessRecord | undefined): boolean =>
+export const hasLostRoles = (tx: Attempt, record: ProcessRecord | undefined): boolean =>
   record === undefined || tx.timeMillis - record.renewedMillis > Heartbeat.ROLE_EXPIRY_MILLIS
 
 /** Returns whether a layer that has stored a role has since closed or expired. */
