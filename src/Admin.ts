@@ -136,6 +136,7 @@ export type {
 export { type RetryAllOptions, type RetryAllResult, type RetryOptions } from "./internal/tools/admin/workflowRetry.ts"
 export type { RetryPlan } from "./internal/tools/admin/workflowRetryPlan.ts"
 export type { ExitRow, StepRow } from "./internal/tools/admin/workflowSteps.ts"
+export type { StopAllOptions } from "./internal/tools/admin/workflowStop.ts"
 export type { RepeatedStep } from "./internal/workflows/retry.ts"
 export type { CompensationStep, RetryKey } from "./internal/workflows/retryKeys.ts"
 
@@ -682,7 +683,7 @@ export const indexes: IndexAdmin = indexAdmin
 export const projections: ProjectionAdmin = toFunctions(projectionOperations)
 
 /**
- * Operations on the executions of workflows: `types`, `list`, `listAll`, `startedBy`, `find`, `get`, `interrupt`, `resume`,
+ * Operations on the executions of workflows: `types`, `list`, `listAll`, `startedBy`, `find`, `get`, `interrupt`, `resume`, `stopAll`,
  * `retry`, `retryAll` and `remove`. An execution is addressed by the name of its workflow and its id. The operations fail with `NameNotFound` if either
  * does not exist.
  *

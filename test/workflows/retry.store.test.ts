@@ -78,6 +78,7 @@ workflowSuite("retry", (test) => {
         from: "charge",
         repeated: [{ kind: "activity", name: "charge", hasSucceeded: false, isTransaction: false }],
         kept: ["reserve"],
+        discardedSignals: [],
         keys: [{ name: "charge", generation: 0, isChanged: false, isSpent: false }],
         isCompensated: false,
         compensations: [],

@@ -404,6 +404,15 @@ export const suspend = Effect.fnUntraced(function*(tx: Attempt, address: Address
   if (cause !== undefined) writeEntry(tx, keyOf(tx, address, "result"), { at: tx.timeMillis, value: cause })
 })
 
+/** Stops an execution for an operator. A run in progress loses its lease, and so ends without compensating, as in a crash. */
+export const stop = Effect.fnUntraced(function*(tx: Attempt, address: Address, state: State, message: string) {
+  const problem = { kind: "operator", message } as const
+  const cleared = { cachedRun: undefined, mismatch: undefined, isResumed: false }
+  writeState(tx, address, state, { status: "stopped", problem, ...cleared })
+  yield* setJob(tx, address, "none", state)
+  if (state.status === "running") deferredWrites(tx).notify(jobScopeOf(tx, address).keys.revokedWatchKey)
+})
+
 /** Ends the lease of an execution that stays stopped. */
 export const postpone = (tx: Attempt, address: Address, state: State, until: number): Effect.Effect<void> =>
   setJob(tx, address, targetAt(until, tx.timeMillis), state)

@@ -153,9 +153,9 @@ const State = Schema.Struct({
   isResumed: Schema.Boolean,
   /** Identifies the suspended run that a process keeps in memory. Any other run removes it when it begins. */
   cachedRun: Schema.optional(Schema.String),
-  /** Why the engine has stopped the execution, or why its run makes no progress. */
+  /** Why the engine or an operator has stopped the execution, or why its run makes no progress. */
   problem: Schema.optional(
-    Schema.Struct({ kind: Schema.Literals(["mismatch", "lostRuns", "blocked"]), message: Schema.String })
+    Schema.Struct({ kind: Schema.Literals(["mismatch", "lostRuns", "operator", "blocked"]), message: Schema.String })
   ),
   /**
    * Since when the code has not fitted the history, and the ids, in hexadecimal, of the tenant layers that have tried it.

@@ -3,6 +3,7 @@
  *
  * 1. The _cut_ is a place in the order of the marks. What precedes it is a prefix of the history, and so a history that a
  *    crash could have left. Received signals and the results of children are inputs, so they stay whatever their place.
+ *    Signals that the operator discards are cleared with the retry itself, so that one which is sent again afterwards stays.
  * 2. The execution has no run, so its history changes only by signals, which the cut does not depend on.
  * 3. If the writes do not fit one transaction, the state row stores the cut, and the next run makes them before it replays.
  *    They can be repeated after a crash, because the marks, from which they follow, are changed last.
@@ -241,6 +242,26 @@ export const isDiscardedBy = ({ entries, events }: Recorded, cut: number | undef
   }
 }
 
+/** Returns the names of the signals that have arrived since the step `from` began, except those that a kept event has received. */
+export const listLaterSignals = ({ entries, events }: Recorded, from: string, cut?: number): ReadonlyArray<string> => {
+  const kept = events.slice(0, cut).filter((event) => !isCancellation(event))
+  const received = new Set(kept.map(({ key }) => key))
+  const fitted = Layout.fitToKey(from)
+  const starts = [...entries].flatMap(([key, { at, startedAt }]) => nameOf(key) === fitted ? [startedAt ?? at] : [])
+  // A step without an entry began after the last kept event.
+  const keptTimes = kept.map(({ mark }) => mark[1]).filter((fact) => typeof fact === "number")
+  const since = starts.sort((a, b) => a - b)[0] ?? keptTimes.at(-1) ?? entries.get(Layout.START)!.at
+  return [...entries].flatMap(([key, { at, isOwn }]) => {
+    const isSignal = kindOf(key) === "deferred" && !isOwn && !isQueueResult(key) && !isTimer(key)
+    return isSignal && at >= since && !received.has(key) ? [nameOf(key)!] : []
+  })
+}
+
+/** A row of the inbox that announces one of the signals stays, and a run ignores it. */
+export const discardSignals = (tx: Attempt, address: Layout.Address, names: ReadonlyArray<string>): void => {
+  for (const name of names) Chunks.clear(tx, Layout.keyOf(tx, address, "history", ["deferred", name]))
+}
+
 /** Adds a step unless there are `max` others. Of two with one name, the one with the greater effect stays. */
 export const addRepeated = (steps: Map<string, RepeatedStep>, step: RepeatedStep, max = Infinity): void => {
   const key = `${step.kind} ${step.name}`
@@ -361,7 +382,7 @@ export const retry = Effect.fnUntraced(function*(
   const pages = cut === undefined ? [] : toPages(address, history, cut)
   if (pages.length === 1) yield* pages[0]!(tx)
   const change = { cut: pages.length > 1 ? cut : undefined, cachedRun: undefined, canRunAgain: false, isResumed: true }
-  yield* Executions.wake(tx, address, state, change, isStart ? "new" : "woken")
+  yield* Executions.wake(tx, address, state, { ...change, mismatch: undefined }, isStart ? "new" : "woken")
 })
 
 /** Makes the writes of a cut that the state row stores. */

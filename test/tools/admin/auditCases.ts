@@ -103,6 +103,7 @@ export const CASES: Record<MutationOperation, Fields | Effect.Effect<Fields, unk
   "workflows.resume": execution,
   "workflows.retry": execution,
   "workflows.remove": execution,
+  "workflows.stopAll": { workflow: "Invoice", activity: "send" },
   "workflows.retryAll": { workflow: "Invoice", from: "send" },
   "servers.cast": { ...cart, tag: "Add", payload: `{"note":"${SECRET}"}`, idempotencyKey: SECRET },
   "servers.cancelTimer": { ...cart, id: "reminder" },

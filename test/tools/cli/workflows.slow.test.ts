@@ -3,7 +3,8 @@ import { assert, it } from "@effect/vitest"
 import { Effect, Exit, Layer, Logger, Option, Schema } from "effect"
 import { DgenPersistence, DgenWorkflow, SqliteBackend, Tenant } from "effect-dgen"
 import { PersistedQueue } from "effect/persistence"
-import { DurableClock, DurableDeferred, Workflow } from "effect/workflow"
+import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workflow"
+import * as fs from "node:fs"
 import * as path from "node:path"
 import { exitCodeFor } from "../../../src/internal/tools/cli/errors.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
@@ -160,6 +161,32 @@ it.live("the CLI shows what a retry repeats before it asks, and retries one exec
     assert.strictEqual(yield* cli("retry-all", "Flow", "--yes"), "Retried 1 execution.\n")
     assert.strictEqual(yield* Flow.execute({ n: 2 }), "charge")
   }).pipe(application(filename, () => Effect.andThen(book, charge)))
+})
+
+it.live("the documented recipe for wrong results charges the right amount, after a new approval", () => {
+  const filename = path.join(temporaryFolder(), "app.db")
+  const page = fs.readFileSync(new URL("../../../docs/operations/troubleshooting.md", import.meta.url), "utf8")
+  const section = page.split(/^#+ /m).find((text) => text.startsWith("A step has recorded wrong results"))!
+  const commands = section.replaceAll("Order", "Flow").replaceAll("'", "")
+    .replace("2030-01-31T10:00:00Z", new Date().toISOString())
+    .replace("2030-01-31T11:00:00Z", new Date(Date.now() + 3_600_000).toISOString())
+  const [pause, ...repair] = commands.match(/(?<=^npx effect-dgen ).*/gm)!.map((line) => line.split(" "))
+  const [prices, log] = [[10_000, 10_000, 100, 100], [] as Array<string>]
+  const quote = Activity.make({ name: "quote", success: Schema.Int, execute: Effect.sync(() => prices.shift()!) })
+  const order = Effect.gen(function*() {
+    const price = yield* Flow.withCompensation(quote, () => Effect.ignore(step(log, "undo")))
+    return yield* step(log, `charge ${price} ${yield* DurableDeferred.await(Gate)}`)
+  })
+  return Effect.gen(function*() {
+    const [id] = yield* Effect.forEach([1, 2], (n) => Flow.execute({ n }, { discard: true }))
+    for (const n of [1, 2]) yield* untilResult(Flow, n, "Suspended")
+    yield* Effect.andThen(cliFor(filename)(...pause!), openGate(Flow, 1, "old"))
+    const [stopped, , plan] = yield* Effect.forEach(repair, (args) => cliFor(filename)(...args))
+    assert.strictEqual(stopped, "Stopped 2 executions.\n")
+    assert.include(plan, `a second time: activity "quote". Would discard 1 signal. Signals: "gate" of "${id}".`)
+    for (const n of [1, 2]) yield* Effect.andThen(openGate(Flow, n, "new"), Flow.execute({ n }))
+    assert.deepStrictEqual(log, ["charge 100 new", "charge 100 new"])
+  }).pipe(application(filename, () => order))
 })
 
 it.live("the CLI takes the undone keys as a list, as repeated flags, or as an empty value", () => {

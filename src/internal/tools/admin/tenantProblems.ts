@@ -54,7 +54,7 @@ import { readExecutionRows } from "./workflowList.ts"
  *   It has no live worker, it is paused, or neither. `noWorker` also covers work that was running when the last worker crashed.
  *   The backlog of a concurrency key does not count while its limit or its pause holds it. `jobs.keys` shows it.
  * - `deadJobs`: a job type has dead jobs. These can be durable actions.
- * - `stoppedExecution`: an execution was suspended by a failure, does not fit the code, or has lost too many runs.
+ * - `stoppedExecution`: an execution was suspended by a failure, was stopped by an operator, does not fit the code, or has lost too many runs.
  * - `failingExecution`: the last run of an execution has failed, for example because its payload cannot be decoded, or its
  *   run waits for something that is not an event. Only the oldest running executions of each workflow are examined, up to `limit`.
  *
@@ -262,7 +262,7 @@ const stoppedExecution = (tx: Attempt, address: Address) =>
     _tag: "stoppedExecution" as const,
     description: state?.problem === undefined
       ? "The execution was suspended by a failure, and waits to be resumed."
-      : "The engine has stopped the execution without compensating it.",
+      : "The execution was stopped without being compensated.",
     startedAt: state && toDateTime(state.mismatch?.since ?? state.updatedAt),
     remedy: state?.problem === undefined
       ? "Read its steps with `workflows get`, fix the cause, then run `workflows resume`."

@@ -53,7 +53,7 @@ const UNCLAIMED_MILLIS = 10_000
  * - `noWorker`: no live process runs the workflow, or none has claimed the execution for over 10 seconds although no other runs.
  * - `paused`: the workflow's job type is paused.
  * - `retrying`: the last run ended with an error, such as a payload that cannot be decoded.
- * - `stopped`: the execution has failed under `Workflow.SuspendOnFailure`, its history does not fit the code, or it has
+ * - `stopped`: an operator has stopped the execution, it has failed under `Workflow.SuspendOnFailure`, its history does not fit the code, or it has
  *   lost `maxLostRuns` runs.
  * - `blocked`: the workflow's function has waited over 10 seconds for something that is not an event, such as a promise.
  * - `noJob`: the execution's job is missing or damaged.
@@ -117,6 +117,7 @@ export const STOP_REMEDIES = {
   mismatch: "Deploy a version that fits its history, which continues it, or give it up with " +
     "`workflows interrupt --unsafe`, after which compensations may be missing.",
   lostRuns: "Fix what crashes the process and run `workflows resume`, or compensate it with `workflows interrupt`.",
+  operator: "Run it again from that step with `workflows retry --from`, or let it go on with `workflows resume`.",
   blocked: "Move that work into an activity, or end the execution with `workflows interrupt`."
 }
 

@@ -2,6 +2,7 @@
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import * as Record from "effect/Record"
+import * as Stream from "effect/Stream"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
@@ -17,7 +18,9 @@ import { JobType } from "../../jobs/definition/layout.ts"
 import { ID_LIMIT_BYTES, toDateTime } from "../../jobs/definition/model.ts"
 import { readJobManifest } from "../../jobs/storage/manifest.ts"
 import { readTypeNames } from "../../jobs/storage/typeFamilies.ts"
+import { CurrentTenant } from "../../store/tenant/service.ts"
 import type { Attempt, ReadMode } from "../../store/transaction/attempt.ts"
+import { transact } from "../../store/transaction/retryLoop.ts"
 import { CurrentAttempt } from "../../store/transaction/service.ts"
 import { JOB_TYPE_PREFIX, jobTypeOf } from "../../workflows/executions.ts"
 import * as Layout from "../../workflows/layout.ts"
@@ -28,6 +31,7 @@ import { readJobTypeRow } from "./jobTypes.ts"
 import type { LimitsRow } from "./limits.ts"
 import { failNotAmong, suggestNames } from "./lookup.ts"
 import * as Pagination from "./pagination.ts"
+import { streamRows } from "./scan.ts"
 import { type Count, countKeys } from "./stats.ts"
 import { formatElement } from "./tupleSyntax.ts"
 
@@ -41,8 +45,8 @@ export const MAX_EXECUTIONS_PER_PAGE = 1_000
  *
  * - `running`: a process runs it, or it waits for a process.
  * - `suspended`: it waits for a deferred, a sleep or a child.
- * - `stopped`: it has failed under `Workflow.SuspendOnFailure`, its history does not fit the code, or it has lost
- *   `maxLostRuns` runs. Nothing has been compensated, and it waits for `resume` or `interrupt`.
+ * - `stopped`: it has failed under `Workflow.SuspendOnFailure`, its history does not fit the code, it has lost
+ *   `maxLostRuns` runs, or `stopAll` has stopped it. Nothing has been compensated, and it waits for `resume` or `interrupt`.
  * - `succeeded`, `failed` or `interrupted`.
  *
  * @stability unstable
@@ -247,7 +251,7 @@ class StatusScan {
     workflow: string,
     status: ExecutionStatus,
     cursor: Tuple.Tuple | undefined,
-    times: StartTimes
+    times: Partial<StartTimes>
   ) {
     this.#tx = tx
     this.#workflow = workflow
@@ -299,9 +303,14 @@ const decodePosition = Effect.fnUntraced(function*(cursor: string | undefined) {
     : yield* Pagination.invalidCursor(cursor)
 })
 
+interface Selection extends Partial<StartTimes> {
+  readonly workflow?: string | undefined
+  readonly status?: ExecutionStatus | ReadonlyArray<ExecutionStatus> | undefined
+}
+
 /** Merges the ranges of the selected workflows and statuses. An execution keeps its position when its status changes. */
 export const listExecutions = Effect.fnUntraced(function*(
-  { limit, status, workflow, ...options }: ExecutionListOptions & StartTimes & { readonly limit: number }
+  { limit, status, workflow, ...options }: Selection & Pagination.ListOptions & { readonly limit: number }
 ): Effect.fn.Return<Page<ExecutionRow>, InvalidOption | NameNotFound, Transaction> {
   if ((options.startedAfter ?? -Infinity) > (options.startedBefore ?? Infinity)) {
     return yield* Pagination.invalidOption("startedAfter", "must not be later than the end of the range")
@@ -314,7 +323,7 @@ export const listExecutions = Effect.fnUntraced(function*(
   if (next !== undefined) {
     return yield* Pagination.invalidOption("workflow", `is required in a tenant with over ${MAX_WORKFLOWS} workflows`)
   }
-  const statuses = status === undefined ? Layout.STATUSES : [status]
+  const statuses = status === undefined ? Layout.STATUSES : [status].flat()
   const scans = names.flatMap((name) => statuses.map((each) => new StatusScan(tx, name, each, cursor, options)))
   // Each range starts with a share of the rows, so that many workflows do not multiply the rows that are read.
   let batchSize = Math.min(limit + 1, Math.ceil(2 * MAX_EXECUTIONS_PER_PAGE / scans.length) + 1)
@@ -334,3 +343,16 @@ export const listExecutions = Effect.fnUntraced(function*(
     cursor: found.length > limit ? Bytes.toHex(found[limit - 1]!.position) : undefined
   }
 })
+
+/** Number of executions that a bulk operation lists in one transaction, and that it changes at a time. */
+const PAGE_ROWS = 100
+const CONCURRENCY = 8
+
+/** An execution keeps its place in the list whatever its status, and new ones precede the cursor. The scan therefore ends. */
+export const forEachExecution = Effect.fnUntraced(
+  function*<E, R>(selection: Selection, visit: (address: Layout.Address) => Effect.Effect<void, E, R>) {
+    const tenant = yield* CurrentTenant
+    const page = (limit: number, cursor?: string) => transact(tenant, listExecutions({ ...selection, limit, cursor }))
+    yield* Stream.runForEachArray(streamRows(page, PAGE_ROWS), Effect.forEach(visit, { concurrency: CONCURRENCY }))
+  }
+)

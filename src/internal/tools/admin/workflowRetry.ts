@@ -1,7 +1,6 @@
 /** Retries executions of workflows, unless that needs a decision that the operator has not made. */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
-import * as Stream from "effect/Stream"
 import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
 import { OperationRefused } from "../../base/diagnostics/operationRefused.ts"
 import { packValue } from "../../base/encoding/codec.ts"
@@ -17,7 +16,6 @@ import { InvalidOption } from "./errors.ts"
 import * as Input from "./input.ts"
 import { failNotAmong } from "./lookup.ts"
 import { plural } from "./problem.ts"
-import { streamRows } from "./scan.ts"
 import { formatElement } from "./tupleSyntax.ts"
 import * as List from "./workflowList.ts"
 import { formatRepeated, formatUndoing, formatUnknownKey, type RetryPlan, sentence } from "./workflowRetryPlan.ts"
@@ -26,7 +24,7 @@ import { formatRepeated, formatUndoing, formatUnknownKey, type RetryPlan, senten
 const MAX_KEY_STATE_BYTES = 1_000_000
 
 const REFUSALS = {
-  status: "only a failed or stopped execution can be retried",
+  status: "only a failed or stopped execution can be retried. `workflows stop-all` stops unfinished ones",
   compensated:
     "its compensations or workflow finalizers have run. Name the first step to do again with --from, and the " +
     `keys whose requests were undone, such as a refunded charge, with --undone NAMES or --undone "" for none. ` +
@@ -70,6 +68,11 @@ export interface RetryOptions {
    * may be empty. `from` cannot be later than the first use of one of these keys.
    */
   readonly undone?: ReadonlyArray<string> | undefined
+  /**
+   * Also discards the signals that have arrived since the step `from` began, such as the approval of a wrong amount. The
+   * execution waits for them again, with the same tokens. It requires `from`.
+   */
+  readonly discardSignals?: boolean | undefined
   /** Retries even if that repeats a committed `activityTx` or `activitySql`. */
   readonly force?: boolean | undefined
   /** Changes nothing, and returns what a retry would do. It needs no `force`, `from` or `undone`. */
@@ -83,13 +86,19 @@ export const RETRY_OPTIONS = {
       `Idempotency keys whose requests were undone, and which change: NAME,NAME, a JSON array, or "" for none`
     )
   ),
+  discardSignals: Input.flag("Also discard the signals that have arrived since the step of --from began"),
   force: Input.flag("Retry even if a committed transaction is repeated"),
   dryRun: Input.flag("Only show what would be repeated")
 }
 
-type RetryInput = Layout.Address & Input.Decoded<typeof RETRY_OPTIONS>
+type RetryInput = Layout.Address & Input.Decoded<typeof RETRY_OPTIONS> & Pick<RetryAllOptions, "stopped">
 
-export const retryExecution = (input: RetryInput) => retryAs(input, "single")
+const checkOptions = ({ discardSignals, from }: RetryOptions): Effect.Effect<void, InvalidOption> =>
+  discardSignals && from === undefined
+    ? Effect.fail(new InvalidOption({ option: "discardSignals", problem: "needs a step in --from or { from }" }))
+    : Effect.void
+
+export const retryExecution = (input: RetryInput) => Effect.andThen(checkOptions(input), retryAs(input, "single"))
 
 /** Returns why a plan needs a decision that the operator has not made. */
 const findRefusal = (plan: RetryPlan, { force, from, undone }: RetryOptions, mode: "single" | "bulk") => {
@@ -130,26 +139,31 @@ const retryAs = Effect.fnUntraced(function*({ dryRun, id, workflow, ...options }
   const state = yield* Effect.flatMap(List.requireExecution(tx, address, "conflict"), List.requireIntact)
   const refuse = (reason: keyof typeof REFUSALS, why?: string) => retryRefused(address, state.status, reason, why)
   if (state.status !== "failed" && state.status !== "stopped") return yield* refuse("status")
+  const isStoppedByOperator = state.problem?.kind === "operator"
+  if (options.stopped && !isStoppedByOperator) return yield* refuse("status", "`workflows stop-all` has not stopped it")
   const history = yield* Retry.readHistory(tx, address, state)
   const result = yield* Layout.readEntry(tx, address, "result")
-  const failed = options.from === undefined ? Retry.findFailedStep(history, result) : undefined
+  const failed = options.from === undefined && !isStoppedByOperator ? Retry.findFailedStep(history, result) : undefined
   const isCompensated = Retry.isCompensated(history)
   // A deployment can fix a defect of the function. An error would only be returned again.
   if (failed?.isCause === false && Retry.hasError(result) && !isCompensated) return yield* refuse("ambiguous")
   const from = failed?.isCause ? failed.name : options.from
   const atEnd = state.status === "failed" ? Retry.cutAtEnd(history) : undefined
-  const cut = from === undefined ? atEnd : Retry.cutBefore(history, from)
+  const chosen = from === undefined ? atEnd : Retry.cutBefore(history, from)
   // The activities of lost runs have not ended, so there is nothing of them to discard.
   const lost = (yield* readActivities(tx, address)).map(([, name]) => name)
-  if (from !== undefined && cut === undefined && !lost.includes(Layout.fitToKey(from) as string)) {
+  if (from !== undefined && chosen === undefined && !lost.includes(Layout.fitToKey(from) as string)) {
     return yield* failNotAmong("step", from, new Set([...Retry.listNames(history), ...lost]))
   }
+  // An operator can stop an execution before a run has made all the writes of an earlier retry.
+  const cut = state.cut === undefined ? chosen : Math.min(state.cut, chosen ?? Infinity)
   const isSeenByParent = (yield* readParentLinks(tx, address)).parents.some(({ hasCopy }) => hasCopy)
   const { keptUse, keys, states } = yield* planKeys(history, cut, options)
   const plan: RetryPlan = {
     from,
     repeated: Retry.listRepeated(history, cut, lost),
     kept: Keys.listKept(history, cut),
+    discardedSignals: options.discardSignals ? Retry.listLaterSignals(history, from!, cut) : [],
     keys,
     isCompensated,
     compensations: Keys.listCompensations(history),
@@ -163,6 +177,7 @@ const retryAs = Effect.fnUntraced(function*({ dryRun, id, workflow, ...options }
   if (refusal !== undefined) return yield* refuse(refusal)
   if (dryRun) return plan
   Retry.writeKeys(tx, address, history, states)
+  Retry.discardSignals(tx, address, plan.discardedSignals)
   yield* Retry.retry(tx, address, state, history, cut, isBulk)
   return plan
 })
@@ -175,6 +190,8 @@ const retryAs = Effect.fnUntraced(function*({ dryRun, id, workflow, ...options }
  * @category models
  */
 export interface RetryAllOptions extends RetryOptions {
+  /** Retries the executions that `stopAll` has stopped instead of the failed ones. Without `from`, they only continue. */
+  readonly stopped?: boolean | undefined
   /** Selects only the executions that started at or after this time. */
   readonly startedAfter?: DateTime.DateTime.Input
   /** Selects only the executions that started before this time. */
@@ -195,27 +212,29 @@ export interface RetryAllResult {
   readonly refusals: ReadonlyArray<{ readonly id: string; readonly message: string }>
   /** The work that is repeated in any execution. It has up to 1,000 names, and as many again of transactions. */
   readonly repeated: ReadonlyArray<Retry.RepeatedStep>
+  /** The number of signals that `discardSignals` discards. */
+  readonly discarded: number
+  /** The first 1,000 of them, each with the id of its execution. */
+  readonly discardedSignals: ReadonlyArray<{ readonly id: string; readonly name: string }>
 }
 
 export const RETRY_ALL_OPTIONS = {
   ...RETRY_OPTIONS,
+  stopped: Input.flag("Retry the executions that stop-all has stopped, instead of the failed ones"),
   startedAfter: Input.filter(List.timeField("at or after")),
   startedBefore: Input.filter(List.timeField("before"))
 }
 
 const MAX_RESULT_ROWS = 1_000
 
-/** Number of executions that `retryAll` lists in one transaction, and that it retries at a time. */
-const PAGE_ROWS = 100
-const CONCURRENCY = 8
-
-/** An execution keeps its place in the list whatever its status, and new ones precede the cursor. The scan therefore ends. */
 export const retryAll = Effect.fnUntraced(function*(
   input: Input.Decoded<typeof RETRY_ALL_OPTIONS> & { readonly workflow: string }
 ) {
+  yield* checkOptions(input)
   const tenant = yield* CurrentTenant
-  const result = { retried: 0, refused: 0, refusals: [] as Array<RetryAllResult["refusals"][number]> }
+  const result = { retried: 0, refused: 0, discarded: 0, refusals: [] as Array<RetryAllResult["refusals"][number]> }
   const repeated = new Map<string, Retry.RepeatedStep>()
+  const discardedSignals: Array<RetryAllResult["discardedSignals"][number]> = []
   const retryOne = ({ id }: Layout.Address) => {
     const refuse = (error: unknown) =>
       Effect.sync(() => {
@@ -225,6 +244,10 @@ export const retryAll = Effect.fnUntraced(function*(
     return transact(tenant, retryAs({ ...input, id }, "bulk")).pipe(
       Effect.map((plan) => {
         result.retried++
+        for (const name of plan.discardedSignals) {
+          result.discarded++
+          if (result.discarded <= MAX_RESULT_ROWS) discardedSignals.push({ id, name })
+        }
         for (const step of plan.repeated) {
           Retry.addRepeated(repeated, step, MAX_RESULT_ROWS * (step.isTransaction ? 2 : 1))
         }
@@ -234,16 +257,19 @@ export const retryAll = Effect.fnUntraced(function*(
       Effect.catchDefect(refuse)
     )
   }
-  const failed = (limit: number, cursor?: string) =>
-    transact(tenant, List.listExecutions({ ...input, status: "failed", limit, cursor }))
-  yield* Stream.runForEachArray(streamRows(failed, PAGE_ROWS), Effect.forEach(retryOne, { concurrency: CONCURRENCY }))
-  return { ...result, repeated: [...repeated.values()] } as RetryAllResult
+  yield* List.forEachExecution({ ...input, status: input.stopped ? "stopped" : "failed" }, retryOne)
+  return { ...result, repeated: [...repeated.values()], discardedSignals } as RetryAllResult
 })
 
-export const formatRetryAll = ({ refusals, refused, repeated, retried }: RetryAllResult, { dryRun }: RetryOptions) =>
+export const formatRetryAll = (
+  { discarded, discardedSignals, refusals, refused, repeated, retried }: RetryAllResult,
+  { dryRun }: RetryOptions
+) =>
   [
     `${dryRun ? "Would retry" : "Retried"} ${plural(retried, "execution")}. `,
     dryRun && retried > 0 ? formatRepeated(repeated) : "",
+    discarded > 0 ? `${dryRun ? "Would discard" : "Discarded"} ${plural(discarded, "signal")}. ` : "",
+    sentence("Signals", discardedSignals.map(({ id, name }) => `${formatElement(name)} of ${formatElement(id)}`)),
     refused > 0 && refusals.length === 0 ? `Refused ${refused}.` : "",
     sentence(
       `Refused ${refused}`,

@@ -18,6 +18,8 @@ export interface RetryPlan {
   readonly repeated: ReadonlyArray<RepeatedStep>
   /** The activities, children and elements of queues that have succeeded and do not run again. They count as still in effect. */
   readonly kept: ReadonlyArray<string>
+  /** The names of the signals that `discardSignals` discards. */
+  readonly discardedSignals: ReadonlyArray<string>
   /** The execution's idempotency keys, in order of name. Those of a child belong to the child's own retry. */
   readonly keys: ReadonlyArray<RetryKey>
   /** Whether a compensation has run, so that the retry needs `from` and `undone`. */
@@ -82,6 +84,7 @@ export const formatPlan = (plan: RetryPlan): string => {
   const { isCompensated, isSeenByParent, keys, repeated } = plan
   return [
     formatRepeated(repeated),
+    sentence("Signals that are discarded", plan.discardedSignals.map((name) => formatElement(name))),
     isCompensated ? "Compensations have run, so the retry needs both from and undone. " : "",
     isCompensated || keys.length > 0 ? formatUndoing(plan) : "",
     isSeenByParent ? "A parent has received the failure, and gets the new result only if it is retried too." : ""

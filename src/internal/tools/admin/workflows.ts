@@ -22,7 +22,7 @@ import * as Input from "./input.ts"
 import { type KeyAdmin, workflowKeyOperations } from "./keyOperations.ts"
 import * as Operation from "./operation.ts"
 import type { ListOptions } from "./pagination.ts"
-import { serverSubject, type Subject } from "./problem.ts"
+import { plural, serverSubject, type Subject } from "./problem.ts"
 import type { PageOptions } from "./serverDetail.ts"
 import { formatElement } from "./tupleSyntax.ts"
 import { type ExecutionDetail, getExecution, listSteps } from "./workflowDetail.ts"
@@ -30,6 +30,7 @@ import * as List from "./workflowList.ts"
 import * as Retry from "./workflowRetry.ts"
 import { formatPlan, type RetryPlan } from "./workflowRetryPlan.ts"
 import { MAX_STEPS_PER_PAGE, type StepRow } from "./workflowSteps.ts"
+import { STOP_ALL_OPTIONS, stopAll, type StopAllOptions } from "./workflowStop.ts"
 
 /** The type of `Admin.workflows`. */
 export interface WorkflowAdmin extends KeyAdmin<string> {
@@ -95,7 +96,8 @@ export interface WorkflowAdmin extends KeyAdmin<string> {
    * Runs a failed or stopped execution again from the step `from`, which defaults to the one that has failed. It discards
    * all attempts of that step and all later events, so later steps run again, even those of other branches and
    * transactions that have committed. Timers that had not ended before the step start again. Earlier steps, received
-   * signals and the results of children are kept. With `dryRun: true`, it only returns what would be repeated.
+   * signals and the results of children are kept, except that `discardSignals` discards the later signals.
+   * With `dryRun: true`, it only returns what would be repeated.
    *
    * No idempotency key changes unless `undone` names one. After a compensation, both `from` and `undone` are required.
    *
@@ -108,6 +110,18 @@ export interface WorkflowAdmin extends KeyAdmin<string> {
     id: string,
     options?: Retry.RetryOptions
   ) => Effect.Effect<RetryPlan, LookupError | OperationRefused, Transaction>
+
+  /**
+   * Stops the unfinished executions that have recorded an activity, each in its own transaction, and returns their number. No
+   * compensation runs, their callers keep waiting, and neither a signal nor a timer wakes them. A run in progress is abandoned,
+   * although its activities can still have their effects. It stops no children, and no execution that is being interrupted.
+   * `retryAll` with `stopped: true` runs them again.
+   */
+  readonly stopAll: (
+    workflow: string,
+    activity: string,
+    options?: StopAllOptions
+  ) => Effect.Effect<number, LookupError | BackendError, Tenant>
 
   /**
    * Retries the failed executions of a workflow, or those that started in a range of time, each in its own transaction.
@@ -321,8 +335,23 @@ export const workflowOperations = {
     run: Retry.retryExecution,
     report: (plan, input) => input.dryRun ? formatPlan(plan) : report(input, "queued to run again")
   }),
+  stopAll: Operation.mutation("workflows.stopAll", {
+    description: "Stop the unfinished executions that have recorded an activity, without running their compensations",
+    arguments: { workflow: EXECUTION.workflow, activity: Input.text("Name of the activity") },
+    options: STOP_ALL_OPTIONS,
+    target: ({ workflow }) => ({ workflow: { name: workflow, id: undefined } }),
+    ownsTransactions: true,
+    confirm: ({ dryRun, workflow }) =>
+      dryRun ? undefined : Effect.as(
+        List.listExecutions({ workflow, limit: 1 }),
+        `Stop the selected executions of ${formatElement(workflow)}? --dry-run counts them.`
+      ),
+    run: stopAll,
+    count: (stopped) => stopped,
+    report: (stopped, { dryRun }) => `${dryRun ? "Would stop" : "Stopped"} ${plural(stopped, "execution")}.`
+  }),
   retryAll: Operation.mutation("workflows.retryAll", {
-    description: "Retry the failed executions of a workflow",
+    description: "Retry the failed executions of a workflow, or those that stop-all has stopped",
     arguments: { workflow: EXECUTION.workflow },
     options: Retry.RETRY_ALL_OPTIONS,
     target: ({ workflow }) => ({ workflow: { name: workflow, id: undefined } }),
@@ -330,15 +359,19 @@ export const workflowOperations = {
     confirm: ({ dryRun, ...input }) =>
       dryRun ? undefined : Effect.as(
         List.listExecutions({ ...input, limit: 1 }),
-        `Retry the selected failed executions of ${formatElement(input.workflow)}? --dry-run shows what that repeats.`
+        `Retry the selected ${input.stopped ? "stopped" : "failed"} executions of ${formatElement(input.workflow)}? ` +
+          "--dry-run shows what that repeats."
       ),
     run: Retry.retryAll,
     count: ({ retried }) => retried,
-    redact: (result, mayRead, { workflow }) =>
-      Effect.map(
-        Effect.filter(result.refusals, ({ id }) => mayRead(executionSubject({ workflow, id }))),
-        (refusals) => ({ ...result, refusals })
-      ),
+    redact: (result, mayRead, { workflow }) => {
+      const isReadable = ({ id }: { readonly id: string }) => mayRead(executionSubject({ workflow, id }))
+      return Effect.zipWith(
+        Effect.filter(result.refusals, isReadable),
+        Effect.filter(result.discardedSignals, isReadable),
+        (refusals, discardedSignals) => ({ ...result, refusals, discardedSignals })
+      )
+    },
     report: Retry.formatRetryAll
   }),
   remove: Operation.mutation("workflows.remove", {

@@ -44,7 +44,7 @@ export type Operation =
   | `servers.${"kill" | "list" | "purge" | "queue" | "state" | "timers" | "unlock"}`
   | `tenants.${"problems" | "search"}`
   | `workflows.${"get" | "getLimits" | "interrupt" | "keys" | "list" | "remove" | "resume"}`
-  | `workflows.${"retry" | "retryAll" | "setLimits" | "startedBy" | "steps" | "types"}`
+  | `workflows.${"retry" | "retryAll" | "setLimits" | "startedBy" | "steps" | "stopAll" | "types"}`
 
 /** A result of `Admin` as the page receives it: times have become numbers. */
 export type Json<A> = A extends DateTime.Utc ? number : A extends object ? { readonly [K in keyof A]: Json<A[K]> } : A
