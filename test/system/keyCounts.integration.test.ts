@@ -1,7 +1,7 @@
 /** Counts the keys that a call, a job and a workflow execution read and write on PostgreSQL. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Schema } from "effect"
-import { Backend, DgenServer, DgenWorkflow, Jobs, PostgresBackend, Tenant } from "effect-dgen"
+import { Backend, DgenServer, DgenWorkflow, Jobs, PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { LocalNotifier } from "../../src/internal/backend/shared/localNotifier.ts"
 import { temporaryDatabase } from "../backend/postgres/sharedServer.ts"
 import { harness, openLayer } from "../jobs/support.ts"
@@ -129,6 +129,32 @@ describe("keys of calls on PostgreSQL", () => {
         ["not cached", yield* elsewhere(Effect.provide(measureCalls("d"), Cart.layerInline(cart))), 6, 9]
       ] as const
       for (const [route, measured, reads, writes] of routes) assertWithin(measured, { reads, writes }, route)
+    })
+  )
+
+  timed(
+    "the reads of an inline call do not grow with the calls that wait, if their batches end early",
+    1_000_000,
+    Effect.gen(function*() {
+      const calls = 100
+      // A batch ends at a megabyte, which four of these calls write.
+      const writeMuch = Effect.forEach([1, 2, 3], (key) => Transaction.set([key], new Uint8Array(90_000)))
+      yield* openLayer(Cart.layerHost(Cart.behaviour({
+        init: Effect.succeed([]),
+        handlers: {
+          Add: (_, items) => Effect.as(writeMuch, DgenServer.reply(undefined, items)),
+          Abandon: () => DgenServer.noReply([])
+        }
+      })))
+      const client = yield* Cart.client({ tuid: ["busy"] })
+      const add = (n: number) => client.call("Add", "", { idempotencyKey: `${n}` })
+      yield* add(-1)
+      yield* idle
+      counts.reads = 0
+      yield* Effect.forEach(Array(calls).keys(), add, { concurrency: "unbounded" })
+      // Five is what a lone call reads.
+      assert.isAbove(counts.reads, calls)
+      assert.isAtMost(counts.reads, 5 * calls)
     })
   )
 })

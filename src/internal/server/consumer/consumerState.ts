@@ -106,5 +106,4 @@ export const millisUntilNextTimer = (
     ? Infinity
     : capSleep(Context.get(context, Clock.Clock), Math.max(1, timers.dueMillis - nowMillis))
 
-export const maxBatchSize = ({ options }: ServerInstance): number =>
-  options.isAdaptive ? MAX_BATCH_MESSAGES : options.consumeK
+const maxBatchSize = ({ options }: ServerInstance): number => options.isAdaptive ? MAX_BATCH_MESSAGES : options.consumeK

@@ -38,7 +38,7 @@ import { QueueFull, type ServerKilled } from "../definition/errors.ts"
 import type { ServerInstance, UnreadableState } from "../dispatch/instance.ts"
 import { HandlerCrash } from "../dispatch/invoke.ts"
 import type { Limit } from "../dispatch/limit.ts"
-import { applyMessages, MAX_BATCH_MESSAGES, shorterBatchSize } from "../pipeline/apply.ts"
+import { applyMessages, MAX_BATCH_MESSAGES, nextBatchSize, shorterBatchSize } from "../pipeline/apply.ts"
 import { LimitCrash } from "../pipeline/applyMessage.ts"
 import { finishTransaction } from "../pipeline/finish.ts"
 import { BatchProgress, type FinishedBatch, type MessageSource } from "../pipeline/model.ts"
@@ -213,7 +213,7 @@ export abstract class DirectBatcher implements ReadPolicy {
     this.onCommitted(result)
     if (result instanceof Blocked) return
     const { acquired, applied } = result
-    this.#batchLimit = Math.min(MAX_BATCH_MESSAGES, 2 * this.#batchLimit)
+    this.#batchLimit = nextBatchSize(this.#batchLimit, batch.length, applied.length)
     this.settle(batch.slice(0, applied.length), (sender, index) => {
       // A message that acquires the lock ends its batch.
       const isLast = index === applied.length - 1

@@ -31,13 +31,13 @@ import { isRejection } from "../dispatch/backpressure.ts"
 import type { ServerInstance, UnreadableState } from "../dispatch/instance.ts"
 import { HandlerCrash } from "../dispatch/invoke.ts"
 import { record, recordRetry } from "../metrics.ts"
-import { isCausedByMessage, shorterBatchSize } from "../pipeline/apply.ts"
+import { isCausedByMessage, nextBatchSize, shorterBatchSize } from "../pipeline/apply.ts"
 import type { AcquiredLock } from "../pipeline/model.ts"
 import { recordDeliveryFailure, reportDeadLetter, thresholdFor } from "../recovery/attempts.ts"
 import { isImpure } from "../recovery/impureMessages.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import { batchBody } from "./batch.ts"
-import { type BatchResult, type ConsumerState, maxBatchSize } from "./consumerState.ts"
+import type { BatchResult, ConsumerState } from "./consumerState.ts"
 import { runWhileLocked } from "./lockWait.ts"
 import { recordWaitingTurn } from "./waitingTurns.ts"
 
@@ -157,14 +157,9 @@ const logUndecodableOnce = (
   )
 }
 
-/**
- * Returns the number of messages to read for the next batch. If a host's batch ended early, the next batch probably
- * does too, so it reads only twice as many messages as this batch handled.
- */
-const nextBatchLimit = (server: ServerInstance, { batchLimit, items }: ConsumerState, count: number): number => {
-  const hasEndedEarly = server.options.isAdaptive && count < items.length
-  return Math.min(maxBatchSize(server), 2 * (hasEndedEarly ? count : batchLimit))
-}
+/** Returns the number of messages to read for the next batch. */
+const nextBatchLimit = ({ options }: ServerInstance, { batchLimit, items }: ConsumerState, count: number): number =>
+  options.isAdaptive ? nextBatchSize(batchLimit, items.length, count) : Math.min(options.consumeK, 2 * batchLimit)
 
 /**
  * Returns whether a crash in the middle of a batch is recorded at once, which is the meaning of an explicit `consumeK`.

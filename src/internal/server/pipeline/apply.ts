@@ -252,6 +252,13 @@ const endsBatch = ({ handled, outcome }: AppliedMessage): boolean => {
 }
 
 /**
+ * Returns the size of the batch to run after one that has handled `handled` of the `offered` messages. If that batch ended
+ * early, the next one probably does too, and would read the rows of the other messages in vain.
+ */
+export const nextBatchSize = (size: number, offered: number, handled: number): number =>
+  Math.min(MAX_BATCH_MESSAGES, 2 * (handled < offered ? handled : size))
+
+/**
  * Returns the size of the batch to run after a failure: the messages before the one that failed, or half of the
  * messages if that is unknown. Returns `undefined` if the first message or the store is at fault.
  */
