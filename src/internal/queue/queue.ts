@@ -190,5 +190,3 @@ export const remove = (tx: Attempt, keys: QueueKeys): void => {
   clearDeadCount(tx, keys)
   keys.onRemove(tx)
 }
-
-export { dieIfAborted } from "../store/transaction/failures.ts"

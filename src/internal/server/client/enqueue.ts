@@ -23,6 +23,7 @@ import * as Queue from "../../queue/queue.ts"
 import type { Precheck } from "../../store/tenant/enqueueBatcher.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { countChunks } from "../../store/transaction/chunks.ts"
+import { dieIfAborted } from "../../store/transaction/failures.ts"
 import { nextIdentity } from "../../store/transaction/identities.ts"
 import { speculate } from "../../store/transaction/speculation.ts"
 import { traceToStore } from "../../store/transaction/strictMode.ts"
@@ -342,6 +343,6 @@ export const castAllTx = (
   if (Result.isFailure(casts)) return Effect.fail(casts.failure)
   return Effect.flatMapEager(admitCasts(tx, server, casts.success), (admitted) => {
     pushCasts(tx, server, admitted)
-    return Queue.dieIfAborted(tx)
+    return dieIfAborted(tx)
   })
 }

@@ -28,7 +28,7 @@ import { preciseMonotonicMillis } from "../../base/runtime/clock.ts"
 import { isResolved } from "../../base/runtime/eager.ts"
 import { waitToContinue } from "../../base/runtime/scheduler.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
-import { exceedsStoreLimits, isCausedByTransaction } from "../../store/transaction/failures.ts"
+import { abortBody, exceedsStoreLimits, isCausedByTransaction } from "../../store/transaction/failures.ts"
 import { lookAheadOnMiss, type Work } from "../../store/transaction/lookAhead.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
 import { setCurrentServer } from "../client/serverAccess.ts"
@@ -222,7 +222,7 @@ const applyAll = Effect.fnUntracedEager(
       const apply = tx.isLookAhead ? applyOrSkip : applyInContext
       const message = yield* apply(batch, delivery, (previous ?? loaded).state)
       if (startMillis !== undefined) message.durationMillis = preciseMonotonicMillis(clock) - startMillis
-      if (tx.failure !== undefined) return yield* Effect.die(tx.failure)
+      if (tx.failure !== undefined) return yield* abortBody(tx)
       if (previous === undefined && loaded.hasInitWrites === true && changesNothing(message)) {
         // The message must not leave the writes of `init` either. Only its reply is written again.
         undoInit!()

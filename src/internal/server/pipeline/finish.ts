@@ -14,6 +14,7 @@ import { monotonicMillis } from "../../base/runtime/clock.ts"
 import { asLocked } from "../../queue/envelope.ts"
 import { markReady } from "../../queue/readyIndex.ts"
 import { TRANSACTION_ID_BYTES } from "../../store/transaction/attempt.ts"
+import { abortBody } from "../../store/transaction/failures.ts"
 import { stop, stopKilled, UnreadableState } from "../dispatch/instance.ts"
 import { HandlerCrash } from "../dispatch/invoke.ts"
 import { type HeaderChange, saveRecord } from "../dispatch/record.ts"
@@ -50,7 +51,7 @@ const writeResult = Effect.fnUntracedEager(function*(
     yield* enqueueDurableActions(server, tx, applied.flatMap(({ actions }) => actions.durable))
   }
   // The state is written after the messages' other writes, so that a migration is not blamed for those.
-  if (tx.failure !== undefined) return yield* Effect.die(tx.failure)
+  if (tx.failure !== undefined) return yield* abortBody(tx)
   batch.progress.isInStateTransfer = loaded.stored instanceof OutdatedState
   if (handled?.terminates === true && indexes !== undefined) yield* deleteIndexRows(tx, server.keys)
   const saved = handled?.terminates === true
