@@ -84,6 +84,8 @@ describe("the current format", () => {
       const check = Admin.tenants.check({ onProgress: (progress) => void reports.push(progress) })
       yield* Effect.provide(Stream.runDrain(check), Tenant.layer(PATH))
       assert.deepStrictEqual(reports.at(-1), {
+        // The heartbeat of the process is stored outside the tenant.
+        rows: dump.match(/^%15%01(?!%02heartbeat)/gm)!.length,
         servers: new Set(dump.match(/^%15%01%02s%00.*?%05.*?(%00|%01)%00%02/gm)).size,
         definitions: dump.match(/^%15%01%02[ade]%00/gm)!.length,
         jobs: dump.match(/^%15%01%02j%00/gm)!.length

@@ -88,6 +88,9 @@ const findingColumns = (row: Admin.Finding) => ({
   PROBLEM: row.problem
 })
 
+/** The time between two lines of progress in a log, which cannot redraw one. */
+const PROGRESS_NOTE_INTERVAL = "5 seconds"
+
 const check = Command.make(
   "check",
   Arguments.tenantFlags,
@@ -95,18 +98,22 @@ const check = Command.make(
     const bar = yield* progress
     const startedAt = yield* Clock.currentTimeMillis
     let checked = ""
-    const onProgress = ({ definitions, jobs, servers }: Admin.CheckProgress) => {
+    let status = "checked 0 rows"
+    const onProgress = ({ definitions, jobs, rows, servers }: Admin.CheckProgress) => {
       const count = (value: number, unit: string) => `${value.toLocaleString("en")} ${unit}`
       checked = `${count(servers, "servers")}, ${count(definitions, "index entries")}, ${count(jobs, "job rows")}`
-      bar.show(`checked ${checked}`)
+      status = `checked ${count(rows, "rows")} and ${count(servers, "servers")}`
+      bar.show(status)
     }
-    const { out } = yield* CurrentOutput
+    const { err, out } = yield* CurrentOutput
+    const note = Effect.delay(Effect.suspend(() => writeNote(status)), PROGRESS_NOTE_INTERVAL)
+    const notes = err.isTTY === true ? Effect.never : Effect.forever(note)
     let problems = 0
     const run = Stream.runForEachArray(Admin.tenants.check({ onProgress }), (findings) => {
       problems += findings.filter(({ kind }) => kind !== "skipped").length
       return Effect.andThen(bar.end, writeTable(findings, findingColumns, { json: options.json }))
     })
-    yield* Effect.ensuring(inTenant(options, run), bar.end)
+    yield* Effect.ensuring(inTenant(options, Effect.raceFirst(run, notes)), bar.end)
     const seconds = ((yield* Clock.currentTimeMillis) - startedAt) / 1_000
     const summary = `checked ${checked} in ${seconds.toFixed(1)} s`
     if (options.json) yield* writeJson({ problems, checked })

@@ -40,6 +40,8 @@ export interface Finding {
  * @category models
  */
 export interface CheckProgress {
+  /** All rows so far. The check reads them before it begins with the servers. */
+  readonly rows: number
   readonly servers: number
   readonly definitions: number
   readonly jobs: number
@@ -50,6 +52,8 @@ export interface CheckPage {
   readonly findings: ReadonlyArray<Finding>
   /** What the page adds to the progress of the check. */
   readonly checked?: Partial<CheckProgress>
+  /** The size of the page's rows, which limits the number of rows in the next page. */
+  readonly bytes?: number
   readonly next: Uint8Array | undefined
 }
 

@@ -12,6 +12,9 @@ const ROWS_PER_READ = 1_000
 const MAX_ROWS = 50_000
 const MAX_BYTES = 50_000_000
 
+export const sizeOfRows = (rows: ReadonlyArray<KeyValue>): number =>
+  rows.reduce((sum, { key, value }) => sum + key.length + value.length, 0)
+
 /**
  * Reads all rows under a prefix. Returns `undefined` if they exceed the limits. If a page ends inside `skippable`, the rest
  * of that range is left out, and `hasSkipped` is true.
@@ -28,10 +31,8 @@ export const readAllRows = Effect.fnUntraced(function*(
   let hasSkipped = false
   for (let cursor = prefix;;) {
     const page = yield* tx.getRange(cursor, end, { limit, snapshot: true })
-    for (const row of page) {
-      bytes += row.key.length + row.value.length
-      rows.push(row)
-    }
+    bytes += sizeOfRows(page)
+    rows.push(...page)
     if (page.length < limit) return { rows, hasSkipped }
     if (rows.length > MAX_ROWS || bytes > MAX_BYTES) return undefined
     cursor = Bytes.keyAfter(page.at(-1)!.key)

@@ -14,6 +14,7 @@ import { formatStamp } from "../../../queue/ids.ts"
 import { DeadLetterCount, DeadLetterRows, Dequeued, Enqueued, QueueItems } from "../../../queue/layout.ts"
 import * as Queue from "../../../queue/queue.ts"
 import { ServerList } from "../../../queue/readyIndex.ts"
+import { ServerSpace } from "../../../queue/spaces.ts"
 import { Agendas, alarmOf, DAMAGED, EMPTY } from "../../../server/agenda/row.ts"
 import { History } from "../../../server/history/storage.ts"
 import { parseRows, rowSize, toJson } from "../../../server/state/read.ts"
@@ -22,26 +23,64 @@ import * as Header from "../../../server/storage/header.ts"
 import { type Address, Headers, LockedMessages } from "../../../server/storage/layout.ts"
 import { loadResumably } from "../../../server/storage/state.ts"
 import { Timers } from "../../../server/timers/storage.ts"
+import * as Key from "../../../store/table/key.ts"
 import * as Table from "../../../store/table/table.ts"
 import type { Attempt } from "../../../store/transaction/attempt.ts"
 import { readManifest } from "../lookup.ts"
 import { serverKeysFor } from "../serverList.ts"
 import { formatAddress } from "../tupleSyntax.ts"
-import { type Finding, Findings } from "./finding.ts"
+import { type CheckPage, type Finding, Findings } from "./finding.ts"
 import { checkIdempotencyRecords } from "./idempotency.ts"
 import { checkServerIndexes } from "./indexes.ts"
-import { readAllRows } from "./rows.ts"
+import { readAllRows, sizeOfRows } from "./rows.ts"
 import { hasKey } from "./rule.ts"
 import type { ServerSnapshot } from "./serverSnapshot.ts"
 import { checkTimers } from "./timers.ts"
 
+/**
+ * Checks the servers that lie wholly within one page of rows. They run concurrently, so their other reads share round
+ * trips. Returns `undefined` if the page ends within its first server.
+ */
+export const checkServerPage = Effect.fnUntraced(function*(
+  tx: Attempt,
+  from: Uint8Array | undefined,
+  maxRows: number
+): Effect.fn.Return<CheckPage | undefined> {
+  const limit = tx.pageSize(maxRows)
+  const space = Tuple.pack(ServerSpace.elements([]), tx.prefix)
+  const { begin, end } = Tuple.range([], space)
+  const stored = yield* tx.getRange(from ?? begin, end, { limit, snapshot: true })
+  const servers: Array<{ readonly address: Address; readonly prefix: Uint8Array; readonly rows: Array<KeyValue> }> = []
+  for (const row of stored) {
+    const last = servers.at(-1)
+    if (last !== undefined && inSubtree(row.key, last.prefix)) {
+      last.rows.push(row)
+      continue
+    }
+    const found = Key.unpack(ServerSpace.columns, row.key, space.length)
+    // The check of the tables reports a key that belongs to no server.
+    if (found === undefined) continue
+    const [name, tuid] = found.elements as readonly [string, Tuple.Tuple]
+    servers.push({ address: { name, tuid }, prefix: row.key.subarray(0, found.offset), rows: [row] })
+  }
+  const isFull = stored.length === limit
+  const next = isFull ? servers.pop()?.prefix : undefined
+  if (isFull && servers.length === 0) return undefined
+  const findings = yield* Effect.forEach(servers, ({ address, rows }) => checkServer(tx, address, rows), {
+    concurrency: "unbounded"
+  })
+  return { findings: findings.flat(), checked: { servers: servers.length }, bytes: sizeOfRows(stored), next }
+})
+
+/** Checks one server. Reads its rows, unless the caller has all of them. */
 export const checkServer = Effect.fnUntraced(function*(
   tx: Attempt,
-  address: Address
+  address: Address,
+  rows?: ReadonlyArray<KeyValue>
 ): Effect.fn.Return<ReadonlyArray<Finding>> {
   const findings = new Findings("server", formatAddress(address.name, address.tuid))
   const keys = serverKeysFor(tx, address)
-  const read = yield* readAllRows(tx, keys.prefix, Tuple.range([], keys.state))
+  const read = rows ? { rows, hasSkipped: false } : yield* readAllRows(tx, keys.prefix, Tuple.range([], keys.state))
   if (read === undefined) {
     findings.add("skipped", "too many rows to check in one transaction")
     return findings.all

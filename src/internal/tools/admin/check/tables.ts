@@ -17,6 +17,7 @@ import type { Attempt } from "../../../store/transaction/attempt.ts"
 import { formatAddress, formatElement } from "../tupleSyntax.ts"
 import { RULES, TABLES } from "./catalog.ts"
 import type { CheckPage, Finding, FindingKind } from "./finding.ts"
+import { sizeOfRows } from "./rows.ts"
 
 const locate = makeLocator(TABLES)
 
@@ -129,7 +130,9 @@ export const checkTables = Effect.fnUntraced(function*(
     for (const row of rows) checkRow(location, row)
   }
   yield* Effect.all(checks, { concurrency: "unbounded", discard: true })
-  const kinds = stored.map(({ key }) => unpackLeading(key, library.length, 1)?.elements[0])
+  const passed = stored.filter(({ key }) => next === undefined || Tuple.compareBytes(key, next) < 0)
+  const kinds = passed.map(({ key }) => unpackLeading(key, library.length, 1)?.elements[0])
   const count = (...names: Array<unknown>) => kinds.filter((kind) => names.includes(kind)).length
-  return { findings: findings.flat(), checked: { definitions: count("d", "e", "a"), jobs: count("j") }, next }
+  const checked = { rows: passed.length, definitions: count("d", "e", "a"), jobs: count("j") }
+  return { findings: findings.flat(), checked, bytes: sizeOfRows(stored), next }
 })

@@ -1,6 +1,6 @@
 /**
- * The consistency check of a tenant. It checks all tables page by page, and then each server, job type and outbox counter
- * in its own transaction. It uses only snapshot reads and writes nothing, so it causes no conflicts.
+ * The consistency check of a tenant. It checks all tables and then all servers page by page, and each large server, job type
+ * and outbox counter in its own transaction. It uses only snapshot reads and writes nothing, so it causes no conflicts.
  *
  * Each server, and the counters of each job type, are checked in a single snapshot. A row and an index entry that are
  * written together are also read together.
@@ -9,6 +9,7 @@ import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
 import * as Stream from "effect/Stream"
 import * as Struct from "effect/Struct"
+import type { BackendError } from "../../../../BackendError.ts"
 import type { Transaction } from "../../../../Transaction.ts"
 import * as Tuple from "../../../../Tuple.ts"
 import * as Cursor from "../../../base/encoding/cursor.ts"
@@ -17,7 +18,7 @@ import { JobType } from "../../../jobs/definition/layout.ts"
 import { ServerSpace } from "../../../queue/spaces.ts"
 import { Outboxes } from "../../../server/outbox/layout.ts"
 import type * as Table from "../../../store/table/table.ts"
-import { CurrentTenant } from "../../../store/tenant/service.ts"
+import { CurrentTenant, type Tenant } from "../../../store/tenant/service.ts"
 import type { Attempt } from "../../../store/transaction/attempt.ts"
 import { transact } from "../../../store/transaction/retryLoop.ts"
 import { withAttempt } from "../../../store/transaction/service.ts"
@@ -27,17 +28,16 @@ import { checkActivity } from "./activity.ts"
 import type { CheckPage, CheckProgress, Finding } from "./finding.ts"
 import { checkJobCounters } from "./jobs.ts"
 import { checkOutboxCounter } from "./outbox.ts"
-import { checkServer } from "./server.ts"
+import { checkServer, checkServerPage } from "./server.ts"
 import { checkTables } from "./tables.ts"
 
-type CheckStep = (
-  tx: Attempt,
-  from: Uint8Array | undefined,
-  limit: number
-) => Effect.Effect<CheckPage, never, Transaction>
+/** Checks the part of the tenant that begins at a key, in as many transactions as it needs. It is repeated until the end. */
+type Phase = (from: Uint8Array | undefined, pageSize: BatchSize) => Effect.Effect<CheckPage, BackendError, Tenant>
 
-/** Maximum number of rows per transaction. It is low because rows can be large. */
-const PAGE_ROWS = 200
+/** The size of a row is not known before it arrives, so pages grow only while they stay below `PAGE_BYTES`. */
+const FIRST_PAGE_ROWS = 200
+const MAX_PAGE_ROWS = 1_000
+const PAGE_BYTES = 4_000_000
 
 /**
  * Maximum number of transaction attempts for a step that needs a single snapshot, such as the check of one server.
@@ -45,78 +45,81 @@ const PAGE_ROWS = 200
  */
 const MAX_SNAPSHOT_ATTEMPTS = 40
 
-/**
- * A phase of the check. `step` checks the next part of the tenant in one transaction and is repeated until the phase is
- * complete.
- *
- * `skip` is set if `step` must read a whole server, job type or definition in one snapshot. If that snapshot keeps
- * expiring, `skip` reports the object as skipped and moves past it.
- */
-interface Phase {
-  readonly step: CheckStep
-  readonly skip?: CheckStep
-}
+/** Returns a phase that reads pages, and reduces the page size until a page fits in one transaction. */
+const eachPage = <Page extends CheckPage | undefined>(
+  inspect: (tx: Attempt, from: Uint8Array | undefined, rows: number) => Effect.Effect<Page>
+) =>
+  Effect.fnUntraced(function*(from: Uint8Array | undefined, pageSize: BatchSize) {
+    const page = yield* readAdaptively(pageSize, (rows) => withAttempt((tx) => inspect(tx, from, rows)))
+    if ((page?.bytes ?? 0) > PAGE_BYTES) pageSize.shrink()
+    return page
+  })
 
 const tooBusyFinding = (scope: Finding["scope"], subject: string): ReadonlyArray<Finding> => [
   { kind: "skipped", scope, subject, problem: "too many concurrent writes; run the check again later" }
 ]
 
-/** Returns a phase that checks each instance of a space in one snapshot. Each one adds `checked` to the progress. */
+/**
+ * Returns a phase that checks each instance of a space in one snapshot, or reports it as skipped if that snapshot keeps
+ * expiring. Each one adds `checked` to the progress.
+ */
 const eachInstance = <K extends Array<Tuple.Element>>(
   space: Table.Space<any, readonly [], Readonly<K>>,
   inspect: (tx: Attempt, ...key: K) => Effect.Effect<ReadonlyArray<Finding>, never, Transaction>,
   scope: Finding["scope"],
   format: (...key: K) => string,
   checked: Partial<CheckProgress> = {}
-): Phase => {
-  const atNext = (use: typeof inspect): CheckStep =>
-    Effect.fnUntraced(function*(tx, from) {
+): Phase =>
+(from) => {
+  const atNext = (use: typeof inspect) =>
+    Effect.fnUntraced(function*(tx: Attempt): Effect.fn.Return<CheckPage, never, Transaction> {
       const prefix = Tuple.pack(space.elements([]), tx.prefix)
       const { cursor, items } = yield* space.children(tx, [], { limit: 1, cursor: from && Cursor.encode(from, prefix) })
       const key = items[0]?.key
       const next = cursor === undefined ? undefined : Cursor.decode(cursor, prefix)
       return key ? { findings: yield* use(tx, ...key), checked, next } : { findings: [], next }
     })
-  return { step: atNext(inspect), skip: atNext((_, ...key) => Effect.succeed(tooBusyFinding(scope, format(...key)))) }
+  return Effect.flatMap(CurrentTenant, (tenant) =>
+    Effect.catchIf(
+      transact(tenant, withAttempt(atNext(inspect)), { maxAttempts: MAX_SNAPSHOT_ATTEMPTS }),
+      isTooOld,
+      () => runTransaction(atNext((_, ...key) => Effect.succeed(tooBusyFinding(scope, format(...key)))))
+    ))
 }
+
+const smallServers = eachPage(checkServerPage)
+
+const oneServer = eachInstance(
+  ServerSpace,
+  (tx, name, tuid) => checkServer(tx, { name, tuid }),
+  "server",
+  formatAddress,
+  { servers: 1 }
+)
 
 /** The phases of the check, in order. */
 const PHASES: ReadonlyArray<Phase> = [
-  { step: checkTables },
-  { step: checkActivity },
-  eachInstance(ServerSpace, (tx, name, tuid) => checkServer(tx, { name, tuid }), "server", formatAddress, {
-    servers: 1
-  }),
+  eachPage(checkTables),
+  eachPage(checkActivity),
+  (from, size) =>
+    Effect.flatMap(smallServers(from, size), (page) => page ? Effect.succeed(page) : oneServer(from, size)),
   eachInstance(JobType, checkJobCounters, "jobs", formatElement),
   eachInstance(Outboxes, checkOutboxCounter, "definition", String)
 ]
 
-/**
- * Runs one step of a phase. A phase without `skip` reads pages, and reduces the page size until a page fits in one
- * transaction.
- */
-const runStep = (pageSize: BatchSize, { skip, step }: Phase, from: Uint8Array | undefined) =>
-  skip === undefined
-    ? readAdaptively(pageSize, (rows) => withAttempt((tx) => step(tx, from, rows)))
-    : Effect.flatMap(CurrentTenant, (tenant) =>
-      Effect.catchIf(
-        transact(tenant, withAttempt((tx) => step(tx, from, 1)), { maxAttempts: MAX_SNAPSHOT_ATTEMPTS }),
-        isTooOld,
-        () => runTransaction((tx) => skip(tx, from, 1))
-      ))
-
 /** Checks the tenant and emits each finding as it is found. */
 export const check = (options: { readonly onProgress?: ((progress: CheckProgress) => void) | undefined } = {}) =>
   Stream.suspend(() => {
-    const progress = { servers: 0, definitions: 0, jobs: 0 }
-    const pageSize = new BatchSize(PAGE_ROWS)
+    const progress = { rows: 0, servers: 0, definitions: 0, jobs: 0 }
+    const pageSize = new BatchSize(MAX_PAGE_ROWS)
+    pageSize.limit = FIRST_PAGE_ROWS
     return Stream.flatMap(
       Stream.fromArray(PHASES),
       (phase) =>
         Stream.paginate(
           undefined,
           (from: Uint8Array | undefined) =>
-            Effect.map(runStep(pageSize, phase, from), ({ checked, findings, next }) => {
+            Effect.map(phase(from, pageSize), ({ checked, findings, next }) => {
               for (const field of Struct.keys(progress)) {
                 progress[field] += checked?.[field] ?? 0
               }

@@ -1,0 +1,53 @@
+/** The queries of the consistency check, counted on the wire. */
+import { assert, it } from "@effect/vitest"
+import { Array, Effect, Layer, Schema, Stream } from "effect"
+import { Admin, DgenServer, Jobs, PostgresBackend, Tenant } from "effect-dgen"
+import { countingProxy } from "./countingProxy.ts"
+import { freshSchema, server } from "./support.ts"
+
+const SERVERS = 5_000
+
+class Cart extends DgenServer.Service<Cart>()("Cart", {
+  hosted: true,
+  state: Schema.Struct({ items: Schema.Int }),
+  messages: { Add: DgenServer.call({ payload: { id: Schema.Int } }) }
+}) {}
+
+const Mails = Jobs.make("mails", { data: Schema.Int })
+
+const behaviour = Cart.behaviour({
+  init: Effect.succeed({ items: 0 }),
+  handlers: {
+    Add: ({ id }, { items }) =>
+      Effect.as(Effect.orDie(Mails.add(id, items)), DgenServer.reply(undefined, { items: items + 1 }))
+  }
+})
+
+it.live(
+  "the consistency check takes at most one query for 20 servers and jobs, and advances with every page",
+  () =>
+    Effect.gen(function*() {
+      const schema = freshSchema()
+      const store = (url: string) => Layer.provide(Tenant.layer(["shop"]), PostgresBackend.layer({ url, schema }))
+      yield* Effect.forEach(
+        Array.range(1, SERVERS),
+        (id) =>
+          Effect.flatMap(
+            Cart.client({ tuid: [id] }),
+            (cart) => cart.call("Add", { id }, { idempotencyKey: "first", timeout: "1 minute" })
+          ),
+        { concurrency: 100, discard: true }
+      ).pipe(Effect.provide(Layer.provideMerge(Cart.layerHost(behaviour), store(server.url))))
+
+      const proxy = yield* countingProxy(server)
+      const reports: Array<Admin.CheckProgress> = []
+      const check = Stream.runCollect(Admin.tenants.check({ onProgress: (progress) => void reports.push(progress) }))
+      const url = Object.assign(new URL(server.url), { port: proxy.port }).href
+      assert.deepStrictEqual(yield* Effect.provide(check, store(url)), [])
+      assert.strictEqual(reports.at(-1)!.servers, SERVERS)
+      assert.isAtMost(proxy.roundTrips(), 2 * SERVERS / 20)
+      // The activity, the job type, the end of the job types and the outboxes take one step each, which counts nothing.
+      assert.isAtMost(reports.length - new Set(reports.map(({ rows, servers }) => rows + servers)).size, 4)
+    }),
+  180_000
+)
