@@ -111,6 +111,7 @@ export type { CastOptions } from "./internal/tools/admin/serverAdmin.ts"
 export type {
   DeadLetterRow,
   DefinitionInfo,
+  GetOptions,
   IdempotencyKeyRow,
   MessageRow,
   PageOptions,
@@ -310,7 +311,7 @@ export const servers: {
   readonly get: (
     definition: string,
     tuid: Tuple.Tuple,
-    options?: ServerDetail.ReadOptions
+    options?: ServerDetail.GetOptions
   ) => Effect.Effect<ServerDetail.ServerDetail, LookupError, Transaction>
 
   /**
@@ -570,7 +571,7 @@ export const jobs: KeyAdmin<Tuple.Element> & {
   readonly get: (
     type: Tuple.Element,
     id: Tuple.Element,
-    options?: ServerDetail.ReadOptions
+    options?: ServerDetail.GetOptions
   ) => Effect.Effect<JobAdmin.JobRow, LookupError | JobNotFound, Transaction>
 
   /**

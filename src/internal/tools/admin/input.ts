@@ -104,6 +104,8 @@ export const cursor = optional(text("Continue from the cursor that a previous pa
 /** The dashboard sets this option itself, and rejects a request that has it. */
 export const values = flag("Show values that have no redaction mask (they may contain secrets)")
 
+export const full = flag("Show long values without shortening them")
+
 /** The CLI passes this option itself, to show a progress indicator. */
 export const onProgress = optional(fromValidator<(count: number) => void>(
   (input) => typeof input === "function" ? undefined : `must be a function, not ${formatValue(input)}`,

@@ -132,13 +132,16 @@ const onJob =
         )
     )
 
-const getJob = onJob(Effect.fnUntraced(function*({ keys, tx }: JobScope, { id, type, values }: Job & Shown) {
-  const stored = yield* JobRows.of(keys).read(tx, [id], "snapshot")
-  if (stored === undefined) return yield* new JobNotFound({ type, id })
-  if (stored.damage) return yield* Pagination.refusedByTarget("id", DAMAGED_JOB_PROBLEM)
-  const { data } = yield* readData(tx, keys, id, stored.value)
-  return toJobRow(type, id, stored.value, decodeDisplayValue(data, { mask: yield* readJobManifest(tx, type), values }))
-}))
+const getJob = onJob(
+  Effect.fnUntraced(function*({ keys, tx }: JobScope, { full, id, type, values }: Job & Omit<DisplayOptions, "mask">) {
+    const stored = yield* JobRows.of(keys).read(tx, [id], "snapshot")
+    if (stored === undefined) return yield* new JobNotFound({ type, id })
+    if (stored.damage) return yield* Pagination.refusedByTarget("id", DAMAGED_JOB_PROBLEM)
+    const { data } = yield* readData(tx, keys, id, stored.value)
+    const mask = yield* readJobManifest(tx, type)
+    return toJobRow(type, id, stored.value, decodeDisplayValue(data, { mask, values, full }))
+  })
+)
 
 const DAMAGED_JOB_PROBLEM = "refers to a job whose stored row is damaged. Remove the job"
 
@@ -289,7 +292,7 @@ export const jobOperations = {
   get: Operation.query("jobs.get", {
     ...onOne,
     description: "Show one job",
-    options: { values: Input.values },
+    options: { values: Input.values, full: Input.full },
     run: getJob,
     ...disclosure
   }),

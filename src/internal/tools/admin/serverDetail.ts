@@ -48,6 +48,18 @@ export interface ReadOptions {
 }
 
 /**
+ * Options of the queries that return one server or one job.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface GetOptions extends ReadOptions {
+  /** Returns all of a long state or of a job's data, up to a depth of 50. Redacted parts stay hidden. Default: `false`. */
+  readonly full?: boolean | undefined
+}
+
+/**
  * Options for listing a server's queue, dead letters, timers or idempotency records.
  *
  * @stability unstable
@@ -313,7 +325,7 @@ const readLockedMessage = (context: ReadContext, { attempts = 0, token }: Header
   )
 
 export const getServer = Effect.fnUntraced(function*(
-  input: Input.Server & ReadOptions
+  input: Input.Server & GetOptions
 ): Effect.fn.Return<ServerDetail, LookupError, Transaction> {
   const context = yield* makeReadContext(input)
   const { keys, manifest, tx } = context
@@ -325,7 +337,7 @@ export const getServer = Effect.fnUntraced(function*(
   return {
     ...summary.row,
     failingMessage: failing && toMessageRow(context, failing),
-    state: header && (yield* readWholeState(context, header)),
+    state: header && (yield* readWholeState(context, header, input.full)),
     stateSizeLimit: STATE_LIMIT_BYTES,
     stateVersion: header?.stateVersion,
     lockedMessage: header?.lock && (yield* readLockedMessage(context, header.lock)),

@@ -131,7 +131,7 @@ export const serverOperations = {
   get: Operation.query("servers.get", {
     ...onServer,
     description: "Show one server, including its queue length, lock and state",
-    options: { values: Input.values },
+    options: { values: Input.values, full: Input.full },
     run: ServerDetail.getServer,
     reveals: Operation.onlyTarget,
     redact: redactServerDetail

@@ -25,10 +25,10 @@ import * as Pagination from "./pagination.ts"
 import { findServer } from "./serverList.ts"
 import { NO_MANIFEST, toDisplayValue, type Value } from "./values.ts"
 
-/** Maximum size of a state that is shown as a whole. */
+/** Maximum size of a state that is shown as a whole by default. */
 const MAX_WHOLE_BYTES = 2_000_000
 
-/** Maximum size of a state that is shown in parts. Only a migration can take a state beyond the limit. */
+/** Maximum size of a state that is shown in parts or in full. Only a migration can take a state beyond the limit. */
 const MAX_READ_BYTES = 3 * STATE_LIMIT_BYTES
 
 /** An object or an array above this size is listed without its value. */
@@ -144,13 +144,14 @@ const readJson = Effect.fnUntraced(function*(
 })
 
 /** Reads a whole state for display. Its `bytes` is the state's size. */
-export const readWholeState = (source: ReadContext, header: Header.ServerHeader): Effect.Effect<Value> =>
+export const readWholeState = (source: ReadContext, header: Header.ServerHeader, full = false): Effect.Effect<Value> =>
   Effect.map(
-    readJson(source, header, MAX_WHOLE_BYTES),
-    (read) => Result.merge(Result.map(read, (part) => display(part, header.stateSize ?? 0)))
+    readJson(source, header, full ? MAX_READ_BYTES : MAX_WHOLE_BYTES),
+    (read) => Result.merge(Result.map(read, (part) => display(part, header.stateSize ?? 0, full)))
   )
 
-const display = ({ data, mask }: Part, bytes: number): Value => toDisplayValue(data, bytes, { mask, values: false })
+const display = ({ data, mask }: Part, bytes: number, full = false): Value =>
+  toDisplayValue(data, bytes, { mask, values: false, full })
 
 /** Returns the keys of an object or an array that may be shown, and `undefined` for any other part. */
 const keysOf = ({ data, mask }: Part): ReadonlyArray<string> | undefined =>

@@ -17,7 +17,7 @@ import { toDateTime } from "../../jobs/definition/model.ts"
  *   `"<redacted>"`. `isTruncated` is true if the value was shortened.
  * - `Hidden`: there is no manifest, or the whole value is redacted or not described. `reason` says which.
  * - `Unreadable`: the stored value is damaged.
- * - `TooLarge`: the value is a state of more than 2 MB, which is not read for display.
+ * - `TooLarge`: the value is a state of more than 2 MB, which is read only with the option `full`.
  *
  * @stability unstable
  * @since 0.1.0
@@ -38,20 +38,24 @@ const NOT_DESCRIBED = "the manifest of its definition does not describe it. Run 
 /** These limits keep a page of values small. */
 const DISPLAY_LIMITS = { valueChars: 20_000, stringChars: 4_000 }
 
+const NO_LIMITS = { valueChars: Infinity, stringChars: Infinity }
+
 export interface DisplayOptions {
   /** The redaction mask, or `undefined` if the definition has no manifest. */
   readonly mask: Mask | undefined
   /** Whether to show a value that has no redaction mask. */
   readonly values: boolean
+  /** Whether to show a long value without shortening it. */
+  readonly full?: boolean | undefined
 }
 
 /** Prepares a decoded value for display. `bytes` is its stored size. */
-export const toDisplayValue = (data: unknown, bytes: number, { mask, values }: DisplayOptions): Value => {
+export const toDisplayValue = (data: unknown, bytes: number, { full, mask, values }: DisplayOptions): Value => {
   if (mask === undefined && !values) return { _tag: "Hidden", reason: NO_MANIFEST, bytes }
   if (mask !== undefined && match(mask, data) === undefined) {
     return { _tag: "Hidden", reason: mask.includes("secret") ? "it is redacted" : NOT_DESCRIBED, bytes }
   }
-  return { _tag: "Shown", ...renderValue(data, mask ?? ANY, DISPLAY_LIMITS), bytes }
+  return { _tag: "Shown", ...renderValue(data, mask ?? ANY, full ? NO_LIMITS : DISPLAY_LIMITS), bytes }
 }
 
 /** Decodes a MessagePack value and prepares it for display. */

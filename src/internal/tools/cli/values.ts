@@ -27,7 +27,7 @@ export const formatValueInline = (value: Admin.Value | undefined): string => {
 export const formatValueBlock = (value: Admin.Value): string => {
   if (value._tag === "Shown") return `${formatJson(value.value, 2)}${value.isTruncated ? "\n(truncated)" : ""}`
   if (value._tag === "TooLarge") {
-    return `(${value.bytes.toLocaleString("en")} bytes: \`servers state\` shows it in parts)`
+    return `(${value.bytes.toLocaleString("en")} bytes: \`servers state\` shows it in parts, and --full as a whole)`
   }
   return value._tag === "Hidden" ? `(hidden: ${value.reason})` : formatValueInline(value)
 }
