@@ -100,7 +100,7 @@ export class StateError extends Schema.TaggedError<StateError>("effect-dgen/Stat
       case "MigrationFailed":
         return `${location} cannot be migrated: ${this.problem}. The stored state is unchanged. Deploy a corrected migration`
       case "Damaged":
-        return `${location} in the store is damaged: ${this.problem}. Run the consistency check (effect-dgen check)`
+        return `${location} in the store is damaged: ${this.problem}. Run \`effect-dgen tenants check\``
       case "Rejected":
         return `${location} cannot be stored: ${this.problem}`
       case "SchemaMismatch":

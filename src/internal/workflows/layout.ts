@@ -208,7 +208,7 @@ export const isLeftToOthers = (layer: { readonly instance: Uint8Array }, state: 
 export const decodeState = (bytes: Uint8Array): State | undefined => States.value.decode(bytes)
 
 const damaged = (address: Address) =>
-  Effect.die(new ExecutionError(address, "a stored row is damaged. Run the consistency check"))
+  Effect.die(new ExecutionError(address, "a stored row is damaged. Run `effect-dgen tenants check`"))
 
 export const requireState = (address: Address, bytes: Uint8Array | undefined): Effect.Effect<State | undefined> => {
   const state = bytes && decodeState(bytes)

@@ -16,10 +16,10 @@ const FILES = fs.globSync(["{src,examples,scripts}/**/*.{ts,mjs,md}", "docs/**/*
 const findMentions = (file: string) => {
   const text = readText(path.join(root, file))
   // Every code span in the advice of a problem is a command.
-  const advice = file.endsWith("Problems.ts") ? text.match(/"[^"\n]*`[^"\n]*"/g) ?? [] : []
+  const advice = /(Problems|workflowDetail)\.ts$/.test(file) ? text.match(/"[^"\n]*`[^"\n]*"/g) ?? [] : []
   return [
     // A backtick after `(` or `=` begins a template literal.
-    ...text.matchAll(/(?:(?<![(=] ?)`|npx )effect-dgen ([a-z][a-z-]*)(?: ([a-z][a-z-]*))?/g),
+    ...text.matchAll(/(?:(?<![(=] ?)`|npx |[Rr]un |\()effect-dgen ([a-z][a-z-]*)(?: ([a-z][a-z-]*))?/g),
     ...advice.flatMap((sentence) => [...sentence.matchAll(/[ "]`([a-z][a-z-]*)(?: ([a-z][a-z-]*))?[^`]*`/g)])
   ].map(([, noun, verb]) => ({ file, noun: noun!, verb }))
 }

@@ -18,6 +18,7 @@ import { withCleanContext } from "../../base/runtime/asyncContext.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { addIdleCheck } from "../../store/tenant/idleChecks.ts"
+import { addShutdown } from "../../store/tenant/lifetime.ts"
 import { claimName } from "../../store/tenant/names.ts"
 import { withRole } from "../../store/tenant/registry.ts"
 import { CurrentTenant, type TenantRuntime } from "../../store/tenant/service.ts"
@@ -200,7 +201,7 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
     : Effect.succeed(Effect.void)
   // Stop the server and the outbox worker concurrently, so that they share one grace period.
   const stopWith = (releaseWorker: Effect.Effect<void>) =>
-    Scope.addFinalizer(scope, Effect.all([shutdown, releaseWorker], { concurrency: "unbounded", discard: true }))
+    addShutdown(scope, Effect.all([shutdown, releaseWorker], { concurrency: "unbounded", discard: true }))
   yield* Effect.uninterruptible(Effect.flatMap(worker, stopWith))
   if (!isEnded(server)) StateCache.of(tenant).hold(server.cache)
   yield* Scope.provide(tenant.recovery.addStep(restoreServer(server, options)), scope)

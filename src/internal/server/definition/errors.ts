@@ -121,8 +121,8 @@ export class Locked extends Schema.TaggedError<Locked>("effect-dgen/DgenServer/L
 }
 
 /**
- * The server's handle in this process has stopped. The stored state and queue are intact, so the server can be started
- * again.
+ * The server's handle in this process has stopped. The stored state and queue are intact. A started server must be started
+ * again; a hosted server continues on a host that can run it.
  *
  * @since 0.1.0
  * @category errors
@@ -132,7 +132,8 @@ export class ServerStopped extends Schema.TaggedError<ServerStopped>("effect-dge
   { ...serverFields, reason: Schema.String }
 ) {
   override get message(): string {
-    return `${this.server} ${this.tuid}: stopped in this process: ${this.reason}. The state and queue are still stored; start the server again`
+    return `${this.server} ${this.tuid}: stopped in this process: ${this.reason}. The state and queue are still stored. ` +
+      "A hosted server continues by itself on a host that can run it; any other must be started again"
   }
 }
 

@@ -13,7 +13,7 @@ import { limitCache } from "../../base/runtime/cacheBudget.ts"
 import { guardContext } from "../../base/telemetry/userContext.ts"
 import { reportDelay } from "../../store/tenant/delayGauge.ts"
 import { addIdleCheck } from "../../store/tenant/idleChecks.ts"
-import { forkTenantScope, withTenantScope } from "../../store/tenant/lifetime.ts"
+import { addShutdown, forkTenantScope, withTenantScope } from "../../store/tenant/lifetime.ts"
 import { CurrentLocalHosts } from "../../store/tenant/localHosts.ts"
 import { claimName } from "../../store/tenant/names.ts"
 import { type Role, withRoles } from "../../store/tenant/registry.ts"
@@ -112,7 +112,7 @@ export const startHost = Effect.fnUntraced(
         const shutdown = Effect.all([host.close, releaseWorker], { concurrency: "unbounded", discard: true })
         // Finalizers run in reverse order. The shutdown is added last and therefore runs first, so that no new turn
         // starts once the scope begins to close.
-        return Effect.ensuring(restore(Scope.provide(host.open, parent)), Scope.addFinalizer(parent, shutdown))
+        return Effect.ensuring(restore(Scope.provide(host.open, parent)), addShutdown(parent, shutdown))
       })
     )
     return host

@@ -23,6 +23,13 @@ export const withTenantScope = <A, E, R>(
 ): Effect.Effect<A, E, R | Scope.Scope> =>
   Effect.flatMap(forkTenantScope(tenant), (scope) => Scope.provide(effect, scope))
 
+/**
+ * Adds a finalizer that runs with the current services. With `Scope.addFinalizer` it would have only those of the fiber
+ * that closes the scope, which lacks a logger that the application has provided to a layer.
+ */
+export const addShutdown = (scope: Scope.Scope, shutdown: Effect.Effect<void>): Effect.Effect<void> =>
+  Scope.provide(Effect.addFinalizer(() => shutdown), scope)
+
 /** Starts a background component once per `key`, in the scope and with the services of the tenant layer. */
 export type TenantStarter = (
   key: object,

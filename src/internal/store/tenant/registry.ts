@@ -118,7 +118,7 @@ class Registration implements HeartbeatUser {
       return heartbeat.shared.detach(this)
     })
     return Effect.andThen(
-      Scope.addFinalizer(scope, detach),
+      Scope.addFinalizer(scope, Effect.provideContext(detach, context)),
       Scope.provide(recovery.addStep(withAttempt((tx) => Effect.sync(() => this.#writeAll(tx)))), scope)
     )
   }
