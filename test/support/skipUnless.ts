@@ -17,7 +17,8 @@ const FEATURES = {
   bash: hasProgram("bash"),
   mkfifo: hasProgram("mkfifo"),
   ps: hasProgram("ps"),
-  sh: hasProgram("sh")
+  sh: hasProgram("sh"),
+  sqlite3: hasProgram("sqlite3")
 }
 
 /** Ends the running test as skipped if a feature is missing. Call it in a test that is not concurrent, or in `beforeEach`. */
