@@ -891,6 +891,16 @@ export const tenants: {
   readonly check: (
     options?: { readonly onProgress?: ((progress: CheckProgress) => void) | undefined }
   ) => Stream.Stream<Finding, BackendError, Tenant>
+
+  /**
+   * Stops all work of the tenant until `resume`: no handler, timer, job, further activity, projection or deletion of old
+   * data starts. Reads, sends, the tools and the results of running work still commit. Other processes follow within
+   * seconds, and one that starts later does no work at all.
+   */
+  readonly pause: () => Effect.Effect<void, InvalidOption, Transaction>
+
+  /** Resumes a paused tenant. */
+  readonly resume: () => Effect.Effect<void, InvalidOption, Transaction>
 } = {
   list: Tenants.listTenants,
   listAll: Tenants.listAllTenants,
@@ -898,5 +908,7 @@ export const tenants: {
   stats: Statistics.stats,
   problems: tenantOperations.problems.call,
   activity,
-  check: TenantCheck.check
+  check: TenantCheck.check,
+  pause: tenantOperations.pause.call,
+  resume: tenantOperations.resume.call
 }

@@ -289,6 +289,24 @@ export interface Notifier {
 }
 
 /**
+ * A driver's comparison of the system's clock with that of the store. While it has a `problem`, the process starts no work.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface ClockCheck {
+  /** Describes the difference between the clocks, while it is too large. */
+  readonly problem: string | undefined
+  /** How far the system's clock is ahead while there is a problem, and otherwise 0. */
+  readonly offsetMillis: number
+  /** Returns an effect that compares the clocks again, if the system's has jumped. The driver's `begin` must wait for it. */
+  readonly confirm: () => Effect.Effect<void, BackendError> | undefined
+  /** Calls `listener` when a problem begins or ends, until the returned function is called. */
+  readonly listen: (listener: () => void) => () => void
+}
+
+/**
  * Tells the library that the store may have lost commits, as after a restore or a failover to an asynchronous standby,
  * or that it is a different store. The library then drops everything that it remembers about the store.
  *
@@ -413,4 +431,6 @@ export class Backend extends Context.Service<Backend, {
    */
   readonly onLostQuery?: ((listener: (error: BackendError) => void) => () => void) | undefined
   readonly inspection?: Inspection | undefined
+  /** Absent if the store has no clock of its own. */
+  readonly clockCheck?: ClockCheck | undefined
 }>()("effect-dgen/Backend") {}

@@ -68,7 +68,8 @@ export class CommitUnknown extends reason<CommitUnknown>()("CommitUnknown", "may
 
 /**
  * The store is not responding. For example, the cluster is unreachable, the connection was lost, or another process has
- * held a lock for too long.
+ * held a lock for too long. With the `code` `"WorkStopped"`, the store is healthy, but the tenant is paused or the process's
+ * clock is wrong.
  *
  * @since 0.1.0
  * @category errors

@@ -87,6 +87,12 @@ export interface Options<R = never> {
   /** How long to wait for a PostgreSQL server that is not responding. Default: 10 seconds. */
   readonly connectTimeout?: Duration.Input | undefined
   /**
+   * How far the clock of this process may be from the database's. Beyond that, the process starts no work, gives up its servers
+   * and fails `Tenant.ping`, until the clocks agree. `Infinity` turns the check off, and a provided `Clock` is exempt.
+   * Default: 5 minutes.
+   */
+  readonly maxClockSkew?: Duration.Input | undefined
+  /**
    * A direct connection for `LISTEN`. Set it if `url` points to a pooler in transaction mode. What its URL does not set,
    * such as the password or TLS, is as for the other connections.
    */

@@ -48,6 +48,7 @@ import { CommitMarkers, Probe } from "./internal/store/tenant/processTables.ts"
 import { Readiness } from "./internal/store/tenant/readiness.ts"
 import * as ShortRun from "./internal/store/tenant/runUntilIdle.ts"
 import { CurrentTenant, type Tenant, type TenantRuntime } from "./internal/store/tenant/service.ts"
+import { WorkGate } from "./internal/store/tenant/workGate.ts"
 import { CommitMarkerPool } from "./internal/store/transaction/commitMarkers.ts"
 import { dieIfInHandler } from "./internal/store/transaction/handlerGuard.ts"
 import { Recovery } from "./internal/store/transaction/recovery.ts"
@@ -136,6 +137,7 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
     enqueueBatcher,
     cleanupQueue,
     keyWatcher,
+    gate: new WorkGate(target, captured, scope),
     heartbeat,
     scope,
     context: captured,
@@ -267,7 +269,8 @@ export const ping: Effect.Effect<void, BackendError, Tenant> = Effect.withFiber(
   const key = Probe.in(tenant.prefix, [tenant.instance]).prefix
   // A read needs no commit marker, whose creation would wait for the commits of others.
   const target = { ...tenant, commitMarkers: undefined }
-  return runTransaction(target, (tx) => Effect.asVoid(tx.get(key)), { workClass: "liveness" })
+  const read = runTransaction(target, (tx) => tx.get(key), { workClass: "liveness" })
+  return Effect.andThen(read, tenant.gate.requireClock)
 })
 
 /**

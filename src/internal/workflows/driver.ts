@@ -142,7 +142,11 @@ class Driver {
       this.#isInterruptDue = false
     }
     const progress = loop.run()
-    if (progress === "yielded") return run.owner.isStopping() ? this.#leave(SHUTDOWN) : Effect.yieldNow
+    if (progress === "yielded") {
+      return run.owner.isStopping() && !calls.isInProgress
+        ? this.#leave(SHUTDOWN)
+        : Effect.yieldNow
+    }
     this.#turns++
     if (this.#turns % Replay.TURNS_PER_SLICE === 0) return Effect.yieldNow
     if (run.services.forkFailures.causes.size > 0) return logForkFailures(run)

@@ -17,6 +17,7 @@ import { SLEEP_PREFIX } from "../base/runtime/effectInternals.ts"
 import { optionalReference } from "../base/runtime/optionalReference.ts"
 import { MAX_TIME_MILLIS } from "../jobs/definition/model.ts"
 import type { TenantRuntime } from "../store/tenant/service.ts"
+import { storeTimeMillis } from "../store/transaction/storeTime.ts"
 import { type Call, Calls, placeOf } from "./calls.ts"
 import { EventLoop } from "./eventLoop.ts"
 import { FunctionContext } from "./functionContext.ts"
@@ -133,7 +134,7 @@ export class Run {
 
   /** The real time. */
   get now(): number {
-    return this.#clock.currentTimeMillisUnsafe()
+    return storeTimeMillis(this.owner.tenant.backend, this.#clock)
   }
 
   /** Whether the function has ended or has been interrupted, so that only finalizers run. */

@@ -7,6 +7,7 @@
  *    other way is abandoned, and its job runs again. The job has no limit on attempts.
  * 2. A handler leaves its run either in the cache or dropped.
  * 3. A shutdown abandons a run as soon as none of its activities is in progress, and at the latest after the grace period.
+ *    A closed work gate does the same, without a time limit.
  * 4. An execution whose history does not fit the code is released once, and retried once, so that other versions can claim
  *    it. Then it is stopped, until a registration of the workflow or a `resume`. While any worker has not tried it, its job
  *    also becomes due with a backoff, because that worker may only have been busy. The others postpone that job without a run.
@@ -254,7 +255,7 @@ export const startWorkflowWorker = Effect.fnUntraced(function*<E>(
     active,
     reportActivity: yield* startReports(tenant, active),
     isReadOnly: false,
-    isStopping: () => isStopping,
+    isStopping: () => isStopping || !tenant.gate.isOpen,
     hasSpareSlot: () => eagerStarter.jobWorker?.hasSpareSlot === true
   }
   // Finalizers run in reverse order: the runs learn of the shutdown, the worker drains, and the cache is emptied.
@@ -266,6 +267,7 @@ export const startWorkflowWorker = Effect.fnUntraced(function*<E>(
     { jobs: () => concurrency, isBatched: false, startsEagerly: true },
     () => (job) => handleJob(worker, job, eagerStarter.get(job))
   )
+  yield* tenant.gate.listen(() => active.forEach((run) => run.onChange()))
   const stop = Effect.sync(() => {
     isStopping = true
     worker.active.forEach((run) => run.onChange())

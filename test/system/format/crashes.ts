@@ -235,6 +235,7 @@ const tools = Effect.gen(function*() {
   // PostgreSQL has a separate table for long keys.
   const write = transact(Transaction.set(["x".repeat(3_000)], Uint8Array.of(1)))
   for (const name of ["source", "removed"]) yield* Effect.provide(write, Tenant.layer([name]))
+  yield* Effect.provide(transact(Admin.tenants.pause()), Tenant.layer(["source"]))
   yield* Tenant.remove(["removed"])
   yield* crashAfter("1/copy", copyTo("target"))
   yield* crashAfter("p/probe", copyTo("source"))

@@ -7,14 +7,18 @@
  * 3. When the scope closes, the backend layer aborts reads, fails all watches, waits for in-flight commits for a
  *    limited time, and then closes its connections.
  */
+import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import { Backend } from "../../../Backend.ts"
 import { applyJitter } from "../../base/runtime/backgroundLoop.ts"
+import { evaluateEager, suspendEager } from "../../base/runtime/eager.ts"
+import { systemClock } from "../../base/runtime/effectInternals.ts"
 import { CLOSE_TIMEOUT_MILLIS } from "../shared/closing.ts"
 import * as Directory from "../shared/directory.ts"
 import { type DriverLog, makeDriverLog } from "../shared/driverLog.ts"
 import { closedError } from "../shared/errors.ts"
 import { acquireLocalNotifier } from "../shared/localNotifier.ts"
+import { measureClock, PostgresClockCheck } from "./clockCheck.ts"
 import type { Connection } from "./connection.ts"
 import { Connector } from "./connector.ts"
 import { DurabilityWaits } from "./durability.ts"
@@ -52,12 +56,12 @@ const prepareOnce = async (connect: Connect, settings: PostgresSettings<unknown>
     await tracker.verify(candidate)
     trackers.set(candidate, tracker)
   }, signal)
-  await connection.end()
-  return trackers.get(connection)!
+  const clock = await measureClock(connection).finally(() => connection.end())
+  return { clock, incarnations: trackers.get(connection)! }
 }
 
 /**
- * Opens the first connection, checks or creates the store, and reads its identity. Retries until the connect timeout,
+ * Opens the first connection, checks or creates the store, and reads its identity and its clock. Retries until the connect timeout,
  * because the PostgreSQL server may still be starting.
  */
 const prepare = async (connect: Connect, settings: PostgresSettings<unknown>, signal: AbortSignal) => {
@@ -234,7 +238,7 @@ export const make = Effect.fnUntraced(
     const connectListener = settings.listen === undefined
       ? connect
       : new Connector({ ...options, target: settings.listen }).connect
-    const incarnations = yield* Effect.tryPromise({
+    const { clock, incarnations } = yield* Effect.tryPromise({
       try: (signal) => prepare(connect, settings, signal),
       catch: (cause) => toBackendError(cause, "connect")
     })
@@ -245,7 +249,15 @@ export const make = Effect.fnUntraced(
     const { context, inspection } = resources
     const { storeId, timeline } = incarnations
     timeline.listen(() => onNewIncarnation(resources))
-    const beginTransaction = begin(context)
+    const isClockChecked = settings.maxClockSkewMillis < Infinity && (yield* Clock.Clock) === systemClock
+    const clockCheck = isClockChecked
+      ? new PostgresClockCheck(context.readPool, clock, settings.maxClockSkewMillis, log)
+      : undefined
+    yield* Effect.addFinalizer(() => Effect.sync(() => clockCheck?.close()))
+    const open = begin(context)
+    const beginTransaction = suspendEager(() =>
+      clockCheck?.confirm()?.pipe(Effect.andThen(open)) ?? evaluateEager(open)
+    )
     const deleteLogs = (prefixes: ReadonlyArray<Uint8Array>) =>
       context.readPool.execute([deleteLogsStatement(context.schema, prefixes)]).then(
         () => {},
@@ -266,6 +278,7 @@ export const make = Effect.fnUntraced(
       notifier: yield* acquireLocalNotifier(storeId),
       timeline,
       onLostQuery: (listener) => resources.pool.onLostQuery(listener),
+      clockCheck,
       inspection,
       advanceVersion: (version) => {
         const statement = { text: `SELECT ${context.schema}.advance_version($1)`, values: [String(version)] }

@@ -3,7 +3,7 @@ import * as Effect from "effect/Effect"
 import * as Redacted from "effect/Redacted"
 import * as Result from "effect/Result"
 import { mayContainCredentials } from "../../base/diagnostics/credentials.ts"
-import { boolean, integer, optional, parse } from "../../base/encoding/options.ts"
+import { boolean, integer, optional, parse, positiveDuration } from "../../base/encoding/options.ts"
 import { isUnreadableSecret, UNREADABLE_SECRET } from "../../base/encoding/unreadableSecret.ts"
 import { findOptionsProblem, timeoutRule } from "../shared/options.ts"
 import { rejectOption } from "./errors.ts"
@@ -26,6 +26,7 @@ export interface PostgresSettings<R = never> {
   readonly schema: string
   readonly maxConnections: number
   readonly connectTimeoutMillis: number
+  readonly maxClockSkewMillis: number
   readonly migrate: boolean
   readonly readOnly: boolean
 }
@@ -34,6 +35,7 @@ export interface PostgresSettings<R = never> {
 export const DEFAULT_SCHEMA = "effect_dgen"
 
 const DEFAULT_MAX_CONNECTIONS = 10
+const DEFAULT_MAX_CLOCK_SKEW_MILLIS = 5 * 60_000
 const DEFAULT_CONNECT_TIMEOUT_MILLIS = 10_000
 
 /** One connection listens, one reads and one commits. */
@@ -47,6 +49,7 @@ const MAX_IDENTIFIER_BYTES = 63
 const RULES = {
   maxConnections: optional(integer(MIN_CONNECTIONS, MAX_CONNECTIONS), DEFAULT_MAX_CONNECTIONS),
   connectTimeoutMillis: optional(timeoutRule),
+  maxClockSkewMillis: optional(positiveDuration, DEFAULT_MAX_CLOCK_SKEW_MILLIS),
   migrate: optional(boolean, true),
   readOnly: optional(boolean, false)
 }
@@ -62,6 +65,7 @@ const OPTION_NAMES = [
   "schema",
   "maxConnections",
   "connectTimeout",
+  "maxClockSkew",
   "listen",
   "migrate",
   "readOnly"
@@ -154,7 +158,7 @@ export const toSettings = <R>(options: Options): PostgresSettings<R> => {
   const source = toSource<R>(options)
   const schema = (options.schema ?? source.parameters.dgen_schema ?? DEFAULT_SCHEMA) as string
   rejectIfProblem(validateSchemaName(schema))
-  const { connectTimeoutMillis, maxConnections, migrate, readOnly } = Result.getOrElse(
+  const { connectTimeoutMillis, maxClockSkewMillis, maxConnections, migrate, readOnly } = Result.getOrElse(
     parse(RULES, options),
     ({ option, problem }) => rejectOption(`${option} ${problem}`)
   )
@@ -164,6 +168,7 @@ export const toSettings = <R>(options: Options): PostgresSettings<R> => {
     schema,
     maxConnections,
     connectTimeoutMillis: connectTimeoutMillis ?? parameterTimeoutMillis(source.parameters),
+    maxClockSkewMillis,
     migrate: migrate && !readOnly,
     readOnly
   }

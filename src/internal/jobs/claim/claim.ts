@@ -122,12 +122,17 @@ export const claimJobs = Effect.fnUntraced(function*(
   // The wake-ups that follow this call are not missed, so it precedes all reads.
   const observe = runtime.pendingWatch.beginRead(Settings.keyOf(jobScope))
   yield* allReads([prefetchClaim(jobScope, runtime, request), readTypeLimits(jobScope, runtime, model)])
-  const [settings, observed] = yield* allReads([Settings.read(jobScope), observe(tx)])
+  const [settings, observed, isOpen] = yield* allReads([
+    Settings.read(jobScope),
+    observe(tx),
+    runtime.tenant.gate.isOpenIn(tx)
+  ])
   if (needsTotal(runtime, request)) {
     const total = yield* tx.get(keys.transition("pending", "running"), "snapshot")
     claims.recordTotal(Counters.decode(total))
   }
-  const { hasKeyLimits, isPaused, leaseTimeoutMillis, maxRunning } = settings
+  const { hasKeyLimits, leaseTimeoutMillis, maxRunning } = settings
+  const isPaused = settings.isPaused || !isOpen
   const mayBeLimited = Settings.mayBeLimited(model, settings, true)
   const empty: ClaimResult = {
     jobs: [],

@@ -72,7 +72,7 @@ export const nextRemovalTime = (
 
 interface RangeRequest {
   /** Only jobs that ended before this time are taken. */
-  readonly upTo: number
+  upTo: number
   readonly limit: number
   readonly mayRestart: boolean
   /** The end of the range that an earlier attempt of the transaction has read. */
@@ -144,7 +144,11 @@ export const clean = Effect.fnUntraced(function*(
     loopOptions(model.type, "the cleaner"),
     Effect.suspend(() => {
       const request = { upTo, limit, mayRestart }
-      const body = withAttempt((tx) => takeRange({ keys, tx }, state, request))
+      const body = withAttempt((tx) => {
+        // The clock may have been wrong when the cleaner began.
+        request.upTo = Math.min(request.upTo, Math.floor(tx.timeMillis - getRetentionMillis(model, state)))
+        return tenant.gate.isClosed ? Effect.undefined : takeRange({ keys, tx }, state, request)
+      })
       return transactReportingFailures(tenant, body, onStoreFailure)
     })
   )

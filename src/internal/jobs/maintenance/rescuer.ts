@@ -323,7 +323,10 @@ export const startMaintenance = (runtime: JobTypeRuntime): Effect.Effect<void> =
     epoch: undefined,
     lateAtMillis: Infinity
   }
-  const step = retryUntilSuccess(loopOptions(type, "the maintenance loop"), runIteration(runtime, state))
+  const step = retryUntilSuccess(
+    loopOptions(type, "the maintenance loop"),
+    tenant.gate.whenOpen(runIteration(runtime, state))
+  )
   const loop = Effect.repeat(step, { while: (isNeeded) => isNeeded || runtime.isUsed })
   const run = Effect.scoped(Effect.andThen(retainTypeRuntime(tenant, runtime.activeModel), loop))
   // A runtime without users may be disposed once the loop has ended, so an earlier request does not repeat the loop.

@@ -42,6 +42,7 @@ export const processEntries = Effect.fnUntraced(function*(
   return { skip }
 })
 
+/** Runs batches until they find no more entries, or the work gate closes. */
 export const sweep = (
   { keys, tenant }: JobTypeRuntime,
   model: JobTypeModel,
@@ -52,5 +53,5 @@ export const sweep = (
     tenant,
     { ...loopOptions(model.type, "a maintenance batch"), onStoreFailure },
     { skip: 0 },
-    (tx, { skip }, limit) => batch({ model, tx, keys }, limit, skip)
+    (tx, { skip }, limit) => tenant.gate.isClosed ? Effect.undefined : batch({ model, tx, keys }, limit, skip)
   )

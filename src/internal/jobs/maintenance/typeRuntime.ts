@@ -152,7 +152,10 @@ export const retainTypeRuntime = (
   acquireShared(
     tenant,
     `job type ${elementToMapKey(model.type)}`,
-    Effect.map(forkTenantScope(tenant), (scope) => new JobTypeRuntime(tenant, scope, model))
+    Effect.flatMap(forkTenantScope(tenant), (scope) => {
+      const runtime = new JobTypeRuntime(tenant, scope, model)
+      return Effect.as(tenant.gate.listen(() => runtime.pendingWatch.wakeAll()), runtime)
+    })
   )
 
 /** Returns a type's runtime in the current tenant, and registers the caller as a user until the scope closes. */

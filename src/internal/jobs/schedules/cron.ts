@@ -39,6 +39,7 @@ import { claimName } from "../../store/tenant/names.ts"
 import { transact } from "../../store/transaction/retryLoop.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
 import type { ObservedValue, SharedWatch } from "../../store/transaction/sharedWatch.ts"
+import { storeTimeMillis } from "../../store/transaction/storeTime.ts"
 import { type InvalidOption } from "../definition/errors.ts"
 import { SchedulesWatch } from "../definition/layout.ts"
 import { invalidOption, type JobScope, type JobTypeModel } from "../definition/model.ts"
@@ -207,7 +208,7 @@ const runIteration = Effect.fnUntraced(function*(
     return { ...inactive, wakeAtMillis: nextHeartbeatMillis, logEntries: [] }
   }
   // After a pause of the process, `now` can be older than the row, which would then seem to come from a wrong clock.
-  if ((yield* Clock.currentTimeMillis) - now > TRANSACTION_LIMIT_MILLIS) {
+  if (storeTimeMillis(tx.keyspace.backend, yield* Clock.Clock) - now > TRANSACTION_LIMIT_MILLIS) {
     return { ...state, wakeAtMillis: now, logEntries: [] }
   }
 
@@ -329,7 +330,7 @@ const startCron = (runtime: JobTypeRuntime, model: JobTypeModel, schedule: CronS
     return unchanged.includes(false)
   })
   const check = Effect.map(isDue, (hasWork) => hasWork ? [`${label} is due`] : [])
-  const loop = backgroundLoop({ component: "jobs", name: label }, iteration)
+  const loop = backgroundLoop({ component: "jobs", name: label }, runtime.tenant.gate.whenOpen(iteration))
   // The timers of a process that was frozen can have stood still.
   const wake = Effect.map(Clock.currentTimeMillis, (now) => {
     if ((last?.wakeAtMillis ?? Infinity) <= now) runtime.schedulesWatch.wakeAll()

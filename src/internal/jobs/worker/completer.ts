@@ -8,7 +8,7 @@ import { findWrapped } from "../../base/diagnostics/findWrapped.ts"
 import { formatCause, sanitizeThrown } from "../../base/diagnostics/formatError.ts"
 import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
 import { BatchSize } from "../../base/runtime/batchSize.ts"
-import { isConflict, isStoreFailure, isUnstorable } from "../../store/transaction/failures.ts"
+import { isConflict, isGateClosed, isStoreFailure, isUnstorable } from "../../store/transaction/failures.ts"
 import { lookAheadOnMiss } from "../../store/transaction/lookAhead.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
 import { encodeData, type JobScope, type JobTypeModel, MAX_TIME_MILLIS } from "../definition/model.ts"
@@ -87,7 +87,7 @@ export const toHandlerOutcome = (
     const { cause } = exit
     const error = Cause.squash(cause)
     const isStopped = leased.interruptReason !== undefined || (isStopping && hasObeyedStop(cause))
-    if (isStopped || isConflict(error)) return { _tag: "Release" }
+    if (isStopped || isConflict(error) || isGateClosed(error)) return { _tag: "Release" }
     return { _tag: "Fail", failure: findRetryError(cause) ?? error, message: formatCause(cause) }
   }
   if (exit.value === undefined) return { _tag: "Finish", data: undefined }

@@ -221,6 +221,7 @@ export class HandlerPool<E> {
       leased.interruptReason ??= this.stopping.isOpen() ? "shutdown" : "unrenewed"
       return Effect.interrupt
     }
+    if (!runtime.tenant.gate.isOpen) return Effect.die(runtime.tenant.gate.refusal)
     leased.startedAtMillis = now
     const waited = Math.max(0, this.#clock.currentTimeMillisUnsafe() - leased.job.scheduledAt.epochMilliseconds)
     recordMetricSync(this.#metrics.waitingMillis, waited, services)

@@ -196,6 +196,7 @@ export class Worker<E> {
   }
 
   get canStartEagerly(): boolean {
+    if (!this.#setup.runtime.tenant.gate.isOpen) return false
     if (!this.#maySkipQueue || this.#handlers.stopping.isOpen() || this.#isolator.isIsolating) return false
     return this.#usedSlots < this.#setup.capacity.jobs() && !this.#handlers.isShortOfCpu
   }

@@ -19,7 +19,7 @@ import type { Ticket } from "../admission/ticket.ts"
 import type { CastError } from "../definition/api.ts"
 import type * as Erased from "../definition/erased.ts"
 import type { InvalidTuid } from "../definition/errors.ts"
-import type { CallMethod, CastInput, Definition } from "../definition/model.ts"
+import type { CallMethod, CastInput, Definition, SendTerms } from "../definition/model.ts"
 import { emit } from "../events/emit.ts"
 import { streamEvents } from "../events/read.ts"
 import { ServerKeys } from "../storage/layout.ts"
@@ -47,7 +47,7 @@ export interface HandleRunner extends CallRunner {
 export const makeCallMethod =
   (target: ClientTarget, operation: CallOperation, handle?: HandleRunner): CallMethod =>
   (tag, payload, timeoutMillis, terms) => {
-    const checked = checkMessage(target, ["call"], operation, tag, payload, terms)
+    const checked = checkMessage(target, ["call"], operation, tag, payload, terms && inStoreTime(target, terms))
     if (Result.isFailure(checked)) return inSendSpan(Effect.fail(checked.failure), target, "call", tag)
     const send = (ticket: Ticket | undefined, remainingMillis: number) =>
       sendCall(target, operation, { checked: checked.success, timeoutMillis, remainingMillis, ticket }, handle)
@@ -56,6 +56,12 @@ export const makeCallMethod =
       : withAdmission(target, checked.success.message, timeoutMillis, send, handle?.onStop)
     return inSendSpan(reply, target, "call", tag)
   }
+
+/** Corrects a deadline that was computed from a wrong clock. */
+const inStoreTime = ({ tenant }: ClientTarget, terms: SendTerms): SendTerms =>
+  terms.expiresMillis === undefined || !tenant.gate.isClockWrong
+    ? terms
+    : { ...terms, expiresMillis: terms.expiresMillis - tenant.backend.clockCheck!.offsetMillis }
 
 const sendCall = (target: ClientTarget, operation: CallOperation, call: OutgoingCall, handle?: HandleRunner) => {
   const { route, runner } = chooseRoute(target, operation, findRunners(target, handle))
@@ -70,7 +76,7 @@ const findRunners = ({ definition, tenant }: ClientTarget, handle?: HandleRunner
 
 /** Validates casts and enqueues them in one transaction. */
 export const sendCasts = (target: ClientTarget, operation: string, messages: ReadonlyArray<CastInput>) => {
-  const send = Effect.flatMap(currentSendMetadata, (metadata): Effect.Effect<void, CastError> => {
+  const send = Effect.flatMap(currentSendMetadata(target), (metadata): Effect.Effect<void, CastError> => {
     const items = encodeCasts(target, operation, messages, metadata, () => newIdentity(target.tenant.backend))
     return Result.isFailure(items) ? Effect.fail(items.failure) : enqueueCasts(target, items.success)
   })

@@ -26,6 +26,7 @@ import { countChunks } from "../../store/transaction/chunks.ts"
 import { dieIfAborted } from "../../store/transaction/failures.ts"
 import { nextIdentity } from "../../store/transaction/identities.ts"
 import { speculate } from "../../store/transaction/speculation.ts"
+import { storeTimeMillis } from "../../store/transaction/storeTime.ts"
 import { traceToStore } from "../../store/transaction/strictMode.ts"
 import type { InvalidPayload } from "../definition/errors.ts"
 import { InvalidOption, PayloadTooLarge, QueueFull } from "../definition/errors.ts"
@@ -270,9 +271,9 @@ export const makeCallPrecheck = (
 export type SendMetadata = Pick<Envelopes.Envelope, "trace" | "millis">
 
 /** Returns the trace context and the current time of `fiber`. */
-export const getSendMetadata = (fiber: Fiber.Fiber<unknown, unknown>): SendMetadata => ({
+export const getSendMetadata = ({ tenant }: ClientTarget, fiber: Fiber.Fiber<unknown, unknown>): SendMetadata => ({
   trace: currentTraceContext(fiber.context),
-  millis: fiber.getRef(Clock.Clock).currentTimeMillisUnsafe()
+  millis: storeTimeMillis(tenant.backend, fiber.getRef(Clock.Clock))
 })
 
 /** Returns the trace context of a fiber's `context`, and the time of its transaction. */
@@ -282,9 +283,8 @@ export const metadataInTransaction = (tx: Attempt, context: Context.Context<neve
 })
 
 /** The trace context and the current time of the running fiber. */
-export const currentSendMetadata: Effect.Effect<SendMetadata> = Effect.withFiber((fiber) =>
-  Effect.succeed(getSendMetadata(fiber))
-)
+export const currentSendMetadata = (target: ClientTarget): Effect.Effect<SendMetadata> =>
+  Effect.withFiber((fiber) => Effect.succeed(getSendMetadata(target, fiber)))
 
 /**
  * Normalizes a cast to `[tag, payload, options]`. A cast without a payload may pass its options in the payload

@@ -19,6 +19,7 @@ import { formatStamp } from "../../queue/ids.ts"
 import * as Queue from "../../queue/queue.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { runTransaction } from "../../store/transaction/retryLoop.ts"
+import { storeTimeMillis } from "../../store/transaction/storeTime.ts"
 import { signalKey } from "../../store/transaction/watch.ts"
 import { recordUnhandled } from "../history/unhandled.ts"
 import * as IdempotencyRecords from "../idempotency/records.ts"
@@ -84,7 +85,7 @@ export const withdrawAfterDeadline = Effect.fnUntraced(function*(
   endMillis: number
 ) {
   const delayMillis = Math.min(MAX_WITHDRAWAL_DELAY_MILLIS, Math.ceil((endMillis - expiresMillis) / 2))
-  yield* Effect.sleep(expiresMillis + delayMillis - (yield* Clock.currentTimeMillis))
+  yield* Effect.sleep(expiresMillis + delayMillis - storeTimeMillis(tenant.backend, yield* Clock.Clock))
   // These keys omit the definition's `history`, so that the stored length applies. The caller's version may have another.
   const keys = new ServerKeys(tenant.prefix, tuid, { name: definition.name, hosted: definition.hosted })
   const server = { definition, keys, tenant, context: yield* Effect.context<never>() }

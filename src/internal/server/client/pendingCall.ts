@@ -20,6 +20,7 @@ import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import type { Caller } from "../../queue/envelope.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { lastStoreError } from "../../store/transaction/storeErrors.ts"
+import { storeTimeMillis } from "../../store/transaction/storeTime.ts"
 import { observeWrites } from "../../store/transaction/storeWaits.ts"
 import type { Ticket } from "../admission/ticket.ts"
 import { CallTimeout, QueueFull, ServerStopped } from "../definition/errors.ts"
@@ -86,7 +87,7 @@ const whileRegistered = (target: ClientTarget, { checked, remainingMillis, ticke
     const nested = enterNestedCall(fiber, target, checked.message.tag, remainingMillis)
     const { id, reply, unregister } = tenant.pendingReplies.register()
     // A test clock can return fractions, but envelopes store whole milliseconds.
-    const millis = Math.floor(fiber.getRef(Clock.Clock).currentTimeMillisUnsafe())
+    const millis = Math.floor(storeTimeMillis(tenant.backend, fiber.getRef(Clock.Clock)))
     const caller = { instance: tenant.instance, id, millis, origin: nested?.origin }
     const hasWritten = observeWrites(tenant.backend)
     setFinalizer((exit) => {

@@ -65,7 +65,7 @@ const enqueue = (target: ClientTarget, call: PendingCall, { header, wasAttempted
     const { caller, checked } = call
     const deadlock = detectDeadlock(fiber, target, checked.message.tag)
     if (deadlock !== undefined) return Effect.fail(deadlock)
-    const item = encodeMessage(target, call.id, checked, caller, getSendMetadata(fiber))
+    const item = encodeMessage(target, call.id, checked, caller, getSendMetadata(target, fiber))
     if (Result.isFailure(item)) return Effect.fail(item.failure)
 
     const canExpire = (checked.expiresMillis ?? Infinity) < deadlineMillis(call)

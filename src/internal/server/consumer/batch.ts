@@ -67,7 +67,7 @@ const runBatch = Effect.fnUntracedEager(function*(
   const isTimerCheckDue = !consumer.hasFiredTimers && shouldCheckTimers(consumer, tx.timeMillis)
   const [headerBytes, head, length] = yield* readHeaderAndQueue(server, tx, consumer, isTimerCheckDue)
   if (headerBytes === undefined && !server.isHosted) return { _tag: "Killed" }
-  if (isEnded(server)) return leaveToNextConsumer(tx)
+  if (isEnded(server) || !server.tenant.gate.isOpen) return leaveToNextConsumer(tx)
   server.occupancy?.recordStored(length)
   const header = headerBytes && (yield* decodeHeaderOrUnreadable(headerBytes))
   const isEmpty = head.items.length === 0

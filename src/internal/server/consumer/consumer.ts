@@ -76,6 +76,10 @@ const consumerLoop = Effect.fnUntraced(function*(server: ServerInstance, loop: W
   )
   while (!isEnded(server)) {
     sampler.add(server)
+    if (!server.tenant.gate.isOpen) {
+      yield* Effect.raceFirst(server.tenant.gate.whenOpen(Effect.void), Deferred.await(server.ended))
+      continue
+    }
     const exit: Exit.Exit<unknown, TurnError> = yield* turnAndWait
     server.isConsumerIdle = false
     if (Exit.isSuccess(exit)) continue

@@ -201,9 +201,16 @@ export abstract class DirectBatcher implements ReadPolicy {
       readServer(this, tx, batch),
       (status) =>
         Effect.flatMapEager(
-          this.findObstacle(tx, status),
+          this.#findGateOrObstacle(tx, status),
           (blocked) => blocked ? Effect.succeed(blocked) : apply(status)
         )
+    )
+  }
+
+  #findGateOrObstacle(tx: Attempt, status: ServerStatus): Effect.Effect<Blocked | undefined> {
+    return Effect.flatMapEager(
+      this.server.tenant.gate.isOpenIn(tx),
+      (isOpen) => isOpen ? this.findObstacle(tx, status) : Effect.succeed(new Blocked())
     )
   }
 

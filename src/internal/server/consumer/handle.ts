@@ -143,7 +143,9 @@ const sendOneWay = Effect.fnUntraced(function*(server: ServerInstance, checked: 
   const message = yield* Effect.fromResult(toDirectMessage(server, id, checked, undefined))
   const progress = yield* outOfBandMessagesOf(server).send(message)
   if (progress._tag !== "Enqueue") return
-  const bytes = yield* Effect.fromResult(encodeMessage(server, id, checked, undefined, yield* currentSendMetadata))
+  const bytes = yield* Effect.fromResult(
+    encodeMessage(server, id, checked, undefined, yield* currentSendMetadata(server))
+  )
   yield* enqueueCasts(server, [{ ...checked, bytes, payload: checked.data, tag: checked.message.tag }])
 })
 

@@ -4,6 +4,7 @@
  * 1. The messages are retried until they commit or the retry loop gives up.
  * 2. A message whose locked handler or actions would exceed a limit of its host writes nothing. It waits for a permit
  *    outside the batcher, so that it delays no other message.
+ * 3. Only a closed work gate blocks the messages. Their senders then wait for it in the same way.
  */
 import * as Context from "effect/Context"
 import * as Deferred from "effect/Deferred"
@@ -18,7 +19,8 @@ import type { ServerInstance } from "../dispatch/instance.ts"
 import type { Limit } from "../dispatch/limit.ts"
 import { likelyStateReads } from "../dispatch/record.ts"
 import { recordRetry } from "../metrics.ts"
-import { type Diagnosis, DirectBatcher } from "./directBatch.ts"
+import type { FinishedBatch } from "../pipeline/model.ts"
+import { Blocked, type Diagnosis, DirectBatcher } from "./directBatch.ts"
 import type { DirectFailure, MessageProgress, Sender } from "./directResult.ts"
 import { cancelOnEnd } from "./shutdown.ts"
 
@@ -56,7 +58,17 @@ class OutOfBandMessages extends DirectBatcher {
     return Effect.undefined
   }
 
-  protected onCommitted(): void {}
+  protected onCommitted(result: FinishedBatch | Blocked): void {
+    if (!(result instanceof Blocked)) return
+    const opened = cancelOnEnd(this.server, this.server.tenant.gate.whenOpen(Effect.void))
+    const senders = [...this.senders]
+    this.senders.clear()
+    for (const sender of senders) {
+      const blocked = sender.result
+      sender.result = Deferred.makeUnsafe()
+      Deferred.doneUnsafe(blocked, Effect.flatMap(opened, () => this.submit(sender)))
+    }
+  }
 
   protected onFailed(batch: ReadonlyArray<Sender>, diagnosis: Diagnosis): void {
     if (diagnosis._tag !== "AtLimit") return this.reportDiagnosis(batch, diagnosis)

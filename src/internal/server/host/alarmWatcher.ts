@@ -189,7 +189,10 @@ export class AlarmWatcher {
         loop.pollAfter(POLL_MILLIS - sincePollMillis, sincePollMillis)
         return Effect.void
       })
-      return backgroundLoop({ component: "hosts", name: `${this.#definition.name}: firing alarms` }, loop.iterate(step))
+      return backgroundLoop(
+        { component: "hosts", name: `${this.#definition.name}: firing alarms` },
+        loop.iterate(this.#tenant.gate.whenOpen(step))
+      )
     })
   }
 

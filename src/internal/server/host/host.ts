@@ -15,7 +15,8 @@
  * 4. The run queue is bounded. A server that does not fit keeps its ready marker, and the watcher offers it again when
  *    there is capacity.
  * 5. At most `maxLocked` locked sections run at a time. If no lock permit is free, a batch ends before a message that
- *    may lock, and the server waits for a permit (`dispatch/limit.ts`). No turn starts at `maxActions`.
+ *    may lock, and the server waits for a permit (`dispatch/limit.ts`). No turn starts at `maxActions`, or
+ *    while the work gate is closed.
  * 6. A server that is now placed on another host gets no further turn, unless this host is already waiting for its lock
  *    to expire. The new host would have to start that wait again if it cannot trust the lock's timestamp.
  * 7. A turn that needs another version of the application is declined, and the server is delegated to other hosts
@@ -135,7 +136,7 @@ export class Host implements LocalHost {
   // --- Notifications ---
 
   isPreferred(tuidHash: number): boolean {
-    return !this.#isClosed && this.#watcher.isPreferred(tuidHash)
+    return !this.#isClosed && !this.tenant.gate.isClockWrong && this.#watcher.isPreferred(tuidHash)
   }
 
   wake(packedTuid: Uint8Array, marker: Uint8Array, awaitedUntilMillis: number): void {
@@ -253,13 +254,21 @@ export class Host implements LocalHost {
     })
   }
 
+  #onGateChange(): void {
+    this.#membership.requestUpdate()
+    if (this.#isClosed || !this.tenant.gate.isOpen) return
+    this.#watcher.restart()
+    this.scanAlarms()
+    this.#startTurns()
+  }
+
   // --- Scheduling ---
 
-  readonly delayMillis = (): number => this.#runQueue.delayMillis(this.#now())
+  readonly delayMillis = (): number => this.tenant.gate.isOpen ? this.#runQueue.delayMillis(this.#now()) : 0
 
   /** Starts turns from the run queue while slots are free. */
   #startTurns(): void {
-    while (!this.#isClosed && !this.#hostServices.actionLimit.isReached) {
+    while (!this.#isClosed && this.tenant.gate.isOpen && !this.#hostServices.actionLimit.isReached) {
       const next = this.#runQueue.take()
       if (next === undefined) break
       const { item: activation, workClass } = next
@@ -458,6 +467,7 @@ export class Host implements LocalHost {
       })
       this.#onMembershipChange()
       yield* this.#watcher.start
+      yield* this.tenant.gate.listen(() => this.#onGateChange())
       yield* forkScopedClean(Effect.raceFirst(this.#alarms.run, this.#closing.await))
       yield* forkScopedClean(
         backgroundLoop(

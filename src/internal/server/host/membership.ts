@@ -14,6 +14,7 @@
  * 4. If a layer fails to leave, its heartbeat takes a new id, so that the row expires and strands no shard.
  * 5. A short-lived host sees no row expire. A layer's first transaction therefore deletes the rows whose process records
  *    have expired. Later ones do not, so hosts whose clocks disagree cannot keep deleting each other's rows.
+ * 6. While a layer's clock is wrong, its row lists no definition, so that other hosts take its servers.
  */
 import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
@@ -168,6 +169,11 @@ export class Membership implements HeartbeatUser {
     return Effect.suspend(() => Effect.ignore(this.#update()))
   }
 
+  /** Writes this layer's row again if it has changed. */
+  requestUpdate(): void {
+    this.#loop?.wake()
+  }
+
   /** Returns the sorted ids of a definition's live hosts, which include this layer's id. */
   liveHosts(name: string): { readonly selfId: string; readonly hostIds: ReadonlyArray<string> } {
     const peerIds = this.peerHosts(name).flatMap(({ id, isLive }) => isLive ? id : [])
@@ -245,11 +251,12 @@ export class Membership implements HeartbeatUser {
   #reconcile(tx: Attempt) {
     const { instance } = this.#tenant
     // Hosts can join and leave during the reads. Each then runs its own transaction.
+    const hosts = this.#tenant.gate.isClockWrong ? [] : [...this.#hosts]
     const own: Row = {
       heartbeat: this.#heartbeat.id,
-      names: [...this.#hosts.keys()],
+      names: hosts.map(([name]) => name),
       timeoutMillis: this.#timeoutMillis,
-      checksums: Array.from(this.#hosts.values(), (host) => host.checksum)
+      checksums: hosts.map(([, host]) => host.checksum)
     }
     return Effect.gen({ self: this }, function*() {
       const peers = new Map<string, Row>()

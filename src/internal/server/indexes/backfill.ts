@@ -160,7 +160,7 @@ class Backfill {
         Effect.andThen(this.#step(loop)),
         Effect.ensuring(setBusy({ isBusy: false }))
       )
-      return backgroundLoop(options, loop.iterate(step))
+      return backgroundLoop(options, loop.iterate(this.#tenant.gate.whenOpen(step)))
     })
   }
 

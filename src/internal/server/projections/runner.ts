@@ -140,7 +140,10 @@ export class Runner {
         Effect.raceFirst(this.#deliverBatches(), this.#lease.hold)
       )
     )
-    const loop = backgroundLoop({ component: "projections", name: this.#cursor.label }, turn)
+    const loop = backgroundLoop(
+      { component: "projections", name: this.#cursor.label },
+      this.#cursor.tenant.gate.whenOpen(turn)
+    )
     const idleCheck = Effect.map(
       Effect.suspend(() => this.#lease.hasDueEvents(this.#backoff)),
       (isDue) => isDue ? [`${this.#cursor.label} has unconsumed events`] : []
@@ -156,7 +159,10 @@ export class Runner {
   /** Delivers batches until one fails or the lease is lost. */
   #deliverBatches(): Effect.Effect<void, BackendError> {
     return Effect.gen({ self: this }, function*() {
+      const { tenant } = this.#cursor
       while (!this.#isClosing) {
+        // Only this process may have a wrong clock, so another must be able to take the lease.
+        if (!tenant.gate.isOpen) return yield* runTransaction(tenant, (tx) => this.#cursor.release(tx))
         this.#betweenBatches.closeUnsafe()
         const outcome = yield* Effect.ensuring(this.#deliverBatch(), this.#betweenBatches.open)
         if (outcome === "lost" || (outcome !== "idle" && outcome._tag === "Failed")) return

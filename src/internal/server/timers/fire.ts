@@ -25,6 +25,7 @@ import { logWarning } from "../../base/telemetry/logging.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import * as Queue from "../../queue/queue.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
+import { storeTimeMillis } from "../../store/transaction/storeTime.ts"
 import { openAgenda, readAgenda } from "../agenda/access.ts"
 import type { Agenda } from "../agenda/agenda.ts"
 import { sweepExpired } from "../client/markerExpiry.ts"
@@ -242,7 +243,7 @@ const reschedule = (agenda: Agenda, timer: StoredTimer, record: TimerIdRecord, d
  */
 export const findSkewedTimers = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys) {
   const { rows } = yield* readSomeTimers(yield* readAgenda(tx, keys), tx.pageSize(SKEW_SCAN_ROWS), "last")
-  const nowMillis = yield* Clock.currentTimeMillis
+  const nowMillis = storeTimeMillis(tx.keyspace.backend, yield* Clock.Clock)
   return rows.flatMap(({ timer }) => {
     const occurrences = timer?.recurrence && toOccurrences(timer.recurrence)
     return timer && occurrences && exceedsClockSkew(occurrences, timer.due, nowMillis) ? [{ timer, occurrences }] : []

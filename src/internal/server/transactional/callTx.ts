@@ -14,6 +14,7 @@ import * as Cause from "effect/Cause"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
+import type * as Fiber from "effect/Fiber"
 import * as Result from "effect/Result"
 import * as Tracer from "effect/Tracer"
 import { TransactionTooLarge } from "../../../BackendError.ts"
@@ -23,6 +24,7 @@ import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
 import { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
 import { withoutAsyncGuard } from "../../base/runtime/asyncGuard.ts"
 import { allReads } from "../../base/runtime/eager.ts"
+import { isNewRequest } from "../../base/runtime/workClass.ts"
 import { telemetrySettings } from "../../base/telemetry/settings.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
@@ -67,6 +69,17 @@ const refuseCallees = (tx: Attempt, { name }: Behaviour["definition"]): Effect.E
   return abortBody(tx)
 }
 
+/** Fails a new request while the work gate is closed. A call from work that is already running is part of its result. */
+const passGate = (tx: Attempt, fiber: Fiber.Fiber<unknown, unknown>): Effect.Effect<void> => {
+  const { gate } = tx.keyspace as TenantRuntime
+  if (fiber.getRef(CurrentRunner) !== undefined || gate.isOpen || !isNewRequest(fiber)) return Effect.void
+  return Effect.flatMapEager(gate.isOpenIn(tx), (isOpen) => {
+    if (isOpen) return Effect.void
+    tx.fail(gate.refusal.reason)
+    return abortBody(tx)
+  })
+}
+
 /** Implements `behaviour.callTx` for a valid tuid. */
 export const callTx = (
   behaviour: Behaviour,
@@ -80,7 +93,10 @@ export const callTx = (
     const recipient = { definition, keys: new ServerKeys(tx.prefix, Tuple.unpack(Tuple.pack(tuid)), definition) }
     const call = Effect.flatMapEager(
       Effect.fromResult(checkCall(recipient, tag, payload)),
-      (checked) => Effect.withFiber(({ context }) => runCall(tx, context, behaviour, recipient.keys, checked))
+      (checked) =>
+        Effect.withFiber((fiber) =>
+          Effect.flatMapEager(passGate(tx, fiber), () => runCall(tx, fiber.context, behaviour, recipient.keys, checked))
+        )
     )
     return inSendSpan(call, recipient, "callTx", tag)
   })

@@ -20,6 +20,7 @@ import { logDebug } from "../../base/telemetry/logging.ts"
 import type { Keyspace } from "../transaction/attempt.ts"
 import { transact } from "../transaction/retryLoop.ts"
 import { withAttempt } from "../transaction/service.ts"
+import { storeTimeMillis } from "../transaction/storeTime.ts"
 import { awaitStoreDuringShutdown } from "../transaction/storeWaits.ts"
 import type { TransactionTarget } from "../transaction/transactionState.ts"
 import {
@@ -77,7 +78,7 @@ export class ActivityRecorder {
   getValues(kind: Kind, name: Tuple.Element, mapKey: string): Values | undefined {
     if (this.#isClosed) return undefined
     this.#period ??= {
-      startMillis: Context.get(this.#context, Clock.Clock).currentTimeMillisUnsafe(),
+      startMillis: storeTimeMillis(this.#target.backend, Context.get(this.#context, Clock.Clock)),
       server: new Map(),
       job: new Map(),
       others: emptyValues(),

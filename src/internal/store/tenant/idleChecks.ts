@@ -58,10 +58,10 @@ export const addIdleCheck = (
 ): Effect.Effect<void, never, Scope.Scope> =>
   addScoped(registrationsOf(tenant.backend.notifier), { tenant, check, due })
 
-/** Returns the checks of all layers of a tenant in this process. */
+/** Returns the checks of all layers of a tenant in this process. Behind a closed gate, no work is due. */
 export const getIdleChecks = ({ backend, prefix }: TenantRuntime): ReadonlyArray<Registration> =>
   [...registrationsOf(backend.notifier)].filter(({ tenant }) =>
-    equalsBytes(tenant.prefix, prefix) && !tenant.recovery.isStopped
+    equalsBytes(tenant.prefix, prefix) && !tenant.recovery.isStopped && !tenant.gate.isClosed
   )
 
 /** Work can pass from one component to another that was just checked, so one idle round proves nothing. */

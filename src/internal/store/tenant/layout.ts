@@ -4,6 +4,7 @@
  * `docs/internals/key-layout.md` lists the library's tables.
  * On FoundationDB, the tenant's prefix itself holds the format version (`backend/shared/formatMarker.ts`).
  */
+import * as Schema from "effect/Schema"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Key from "../table/key.ts"
@@ -32,6 +33,12 @@ export const CopyProgress = Table.make(Table.Library, "copy", {
 })
 
 export const copyKey = (tenant: Uint8Array): Uint8Array => CopyProgress.in(tenant, []).prefix
+
+export const Pause = Table.make(Table.Library, "pause", {
+  key: [],
+  value: Value.schema(Schema.Struct({ sinceMillis: Value.Time })),
+  about: "Exists while the tenant is paused, and says since when."
+})
 
 export const WatchBuckets = Table.make(Table.Library, "w", {
   key: [Key.integer("bucket")],

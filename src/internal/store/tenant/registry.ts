@@ -192,7 +192,7 @@ type Start<A, E, R> = (storeRoles: Effect.Effect<void, never, Transaction>) => E
 
 /**
  * Gives the tenant layer roles until the scope closes, or until `start` fails. `start` must run its argument in a
- * transaction, which stores the roles.
+ * transaction, which stores the roles. A layer with a role follows the tenant's pause.
  */
 export const withRoles = Effect.fnUntraced(function*<A, E, R>(
   tenant: TenantRuntime,
@@ -202,7 +202,10 @@ export const withRoles = Effect.fnUntraced(function*<A, E, R>(
   const scope = yield* Scope.fork(yield* Scope.Scope)
   const stores = Scope.provide(Effect.forEach(roles, (role) => registrationOf(tenant).add(role)), scope)
   const started = Effect.flatMap(stores, (all) => start(Effect.all(all, { discard: true })))
-  return yield* Effect.onExit(started, (exit) => exit._tag === "Failure" ? Scope.close(scope, exit) : Effect.void)
+  return yield* Effect.onExit(
+    Effect.tap(started, tenant.gate.follow),
+    (exit) => exit._tag === "Failure" ? Scope.close(scope, exit) : Effect.void
+  )
 })
 
 export const withRole = <A, E, R>(tenant: TenantRuntime, role: Role, start: Start<A, E, R>) =>

@@ -38,6 +38,7 @@ export const runUntilIdle = Effect.fnUntraced(function*(tenant: TenantRuntime, t
       const checks = getIdleChecks(tenant).filter((entry) => entry.tenant.instance === tenant.instance)
       // A layer that has stopped has no checks, and this transaction then fails with the reason.
       if (tenant.recovery.isStopped) yield* transact(tenant, Effect.void)
+      yield* tenant.gate.requireClock
       round = yield* Effect.result(Effect.forEach(checks, ({ due }) => due(run), { concurrency: 16 }))
       const dueMillis = Result.isSuccess(round) ? Math.min(...round.success) : NOW
       const isIdle = dueMillis > clock.currentTimeMillisUnsafe()

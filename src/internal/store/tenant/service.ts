@@ -14,6 +14,7 @@ import type { KeyWatcher } from "./keyWatcher.ts"
 import type { PendingReplies } from "./pendingReplies.ts"
 import type { ProcessHeartbeat } from "./processHeartbeat.ts"
 import type { Readiness } from "./readiness.ts"
+import type { WorkGate } from "./workGate.ts"
 
 /**
  * The tenant in which transactions, servers and jobs run. Provide it with `Tenant.layer`; it cannot be implemented by hand.
@@ -40,6 +41,8 @@ export interface TenantRuntime extends TransactionTarget {
   readonly cleanupQueue: CleanupQueue
   /** Watches the keys to which this layer has subscriptions. */
   readonly keyWatcher: KeyWatcher
+  /** Says whether this layer may start work. */
+  readonly gate: WorkGate
   readonly heartbeat: ProcessHeartbeat
   readonly readiness: Readiness
   readonly recovery: Recovery

@@ -9,6 +9,7 @@
  *    `TestClock`, but a due time has its own timer.
  * 2. A batch that exceeds the store's limits runs again with fewer items. It fails if one item exceeds them.
  * 3. A process whose batch keeps conflicting pauses, and so leaves the work to the process that it conflicts with.
+ * 4. Passes and batches wait for the work gate (`workGate.ts`).
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -86,7 +87,8 @@ export const makeBatchRunner = (tenant: TenantRuntime, maxItems: number): RunBat
 export const runSweeper = (tenant: TenantRuntime, sweeper: Sweeper): Effect.Effect<never> =>
   withWatchLoop(tenant, (loop) => {
     const { batchSize = 1, isCaughtUp, isJittered, minPauseMillis = 0, pollMillis, wakeKey } = sweeper
-    const batch = makeBatchRunner(tenant, batchSize)
+    const runBatch = makeBatchRunner(tenant, batchSize)
+    const batch: RunBatch = (step) => tenant.gate.whenOpen(runBatch(step))
     let isNotified = false
     let hasPassed = false
     const gate = new PollGate(tenant)
@@ -112,7 +114,7 @@ export const runSweeper = (tenant: TenantRuntime, sweeper: Sweeper): Effect.Effe
       nextMillis = dueAt <= startMillis ? dueAt : Math.max(dueAt, startMillis + minPauseMillis)
     })
     const step = Effect.gen(function*() {
-      yield* pass
+      yield* tenant.gate.whenOpen(pass)
       const waitMillis = nextMillis - (yield* Clock.currentTimeMillis)
       if (waitMillis <= 0) return loop.wake()
       loop.wakeAfter(Math.ceil(waitMillis))

@@ -160,7 +160,8 @@ export class Attempt extends AttemptHooks implements ReadingAttempt {
     this.earlier = options.earlier
     if (options.earlier !== undefined) this.#userVersion = options.earlier.#userVersion
     this.driver = driver
-    this.reads = options.reads ?? new ReadCache(driver, options.timeMillis)
+    const uncorrectedMillis = options.timeMillis + (options.keyspace.backend.clockCheck?.offsetMillis ?? 0)
+    this.reads = options.reads ?? new ReadCache(driver, uncorrectedMillis)
     this.keyspace = options.keyspace
     this.prefix = options.keyspace.prefix
     this.epoch = options.keyspace.backend.timeline.epoch

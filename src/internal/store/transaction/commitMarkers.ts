@@ -39,6 +39,7 @@ import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import { type Attempt, type Keyspace, TRANSACTION_ID_BYTES } from "./attempt.ts"
 import { toWaiterError } from "./failures.ts"
 import { recordStoreError } from "./storeErrors.ts"
+import { storeTimeMillis } from "./storeTime.ts"
 import { completeWrite } from "./storeWaits.ts"
 
 /** Age at which a marker is created again. This is far below the time after which a process record expires. */
@@ -154,7 +155,7 @@ export class CommitMarkerPool {
       if (this.#inDoubt.length > 0) {
         return Effect.flatMap(this.#deleteInDoubt(keyspace, clock), () => this.withMarker(keyspace, clock, use))
       }
-      const now = clock.currentTimeMillisUnsafe()
+      const now = storeTimeMillis(keyspace.backend, clock)
       const marker = this.#free.pop() ?? this.#makeMarker()
       const { epoch } = keyspace.backend.timeline
       const isFresh = () => {

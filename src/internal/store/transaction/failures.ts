@@ -61,7 +61,7 @@ export const isCausedByTransaction = (error: BackendError): boolean =>
  * snapshots depend on the transaction as well, and are not such errors.
  */
 export const isStoreFailure = (error: unknown): boolean =>
-  isBackendError(error) && !isConflict(error) && !exceedsStoreLimits(error)
+  isBackendError(error) && !isConflict(error) && !exceedsStoreLimits(error) && !isGateClosed(error)
 
 /** Returns whether the store has not answered. An answer, such as a refusal, has one of the store's codes. */
 export const isLostQuery = ({ reason }: BackendError): boolean =>
@@ -72,6 +72,12 @@ export const isConflict = (error: unknown): boolean => isBackendError(error) && 
 
 /** Returns whether an error is the rejection of a new request, which must not be retried at once. */
 export const isTooManyRequests = (error: BackendError): boolean => error.reason._tag === "TooManyRequests"
+
+/** The code of the `Unavailable` with which a closed gate refuses work (`store/tenant/workGate.ts`). */
+export const GATE_CLOSED = "WorkStopped"
+
+/** Returns whether a value is the refusal of a closed gate. It says nothing about the store, and outlasts any retry. */
+export const isGateClosed = (error: unknown): boolean => isBackendError(error) && error.reason.code === GATE_CLOSED
 
 /** Returns whether an error says that the store is fenced for a migration, or has another format. */
 export const isFormatMismatch = (error: BackendError): boolean => error.reason._tag === "FormatMismatch"

@@ -34,6 +34,7 @@ import { isManualClock, yieldToScheduler } from "../../base/runtime/scheduler.ts
 import type { Attempt, Keyspace, ObjectUse } from "./attempt.ts"
 import { type FoundRequests, type Pause, Requester, type RunSeparately } from "./pauseRequest.ts"
 import { type Candidate, type Member, runSharedCommit } from "./sharedCommit.ts"
+import { storeTimeMillis } from "./storeTime.ts"
 
 const MAX_TURN_MILLIS = 1_000
 
@@ -161,7 +162,7 @@ export class Reservation implements Candidate {
     }
     const written = all.flatMap(({ isWritten, list }) => isWritten ? [{ list, isBusy: list.entries.size > 1 }] : [])
     const onVisible = () => {
-      const nowMillis = this.#clock.currentTimeMillisUnsafe()
+      const nowMillis = storeTimeMillis(tx.keyspace.backend, this.#clock)
       for (const { isBusy, list } of written) {
         const latestMillis = nowMillis + BUSY_MILLIS
         list.busyMillis = isBusy ? latestMillis : Math.min(latestMillis, Math.max(list.busyMillis, nowMillis))

@@ -20,7 +20,7 @@ import { isStackDeep } from "../../base/runtime/stackDepth.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import { CurrentWorkSource } from "../../base/runtime/workClass.ts"
 import type { Attempt } from "./attempt.ts"
-import { isConflict, isStoreFailure } from "./failures.ts"
+import { isConflict, isGateClosed, isStoreFailure } from "./failures.ts"
 import { dieIfInHandler } from "./handlerGuard.ts"
 import type { RunSeparately } from "./pauseRequest.ts"
 import { decideRetry, RETRY_BUDGET_MILLIS } from "./retryPolicy.ts"
@@ -150,6 +150,7 @@ const retryLoop = Effect.fnUntraced(function*<A, E>(
     const outcome = yield* runAttempt(state)
     state.slot?.endAttempt(outcome._tag === "Failed" ? outcome.error : undefined)
     if (outcome._tag === "Done") return yield* outcome.exit
+    if (isGateClosed(outcome.error) && state.unknownCommitError === undefined) return yield* outcome.error
 
     const decision = decideRetry(state, outcome)
     state.target.readiness?.recordError(outcome.error)

@@ -31,6 +31,7 @@ import { type FoundRequests, readRequests } from "./pauseRequest.ts"
 import { needsReservation, Reservation } from "./reservation.ts"
 import { provideAttempt, type Transaction } from "./service.ts"
 import { NOT_IN_TURN } from "./sharedCommit.ts"
+import { storeTimeMillis } from "./storeTime.ts"
 import { completeWrite, type Restore } from "./storeWaits.ts"
 import { runTwiceAndCompare, StrictMode } from "./strictMode.ts"
 import { makeAttemptId, nextTransactionNumber, type RecoveryGate, type TransactionState } from "./transactionState.ts"
@@ -49,10 +50,10 @@ const beginAndRun = <A, E>(state: TransactionState<A, E>): Outcome<A, E> =>
     state.startedMillis = state.clock.currentTimeMillisUnsafe()
     // The member of a shared commit already has its snapshot.
     const begin = state.member === undefined ? evaluateEager(state.target.backend.begin) : Effect.succeed(state.member)
-    if (isResolved(begin)) return runWithDriver(state, begin.value, state.startedMillis, restore)
+    if (isResolved(begin)) return runWithDriver(state, begin.value, restore)
     return Effect.matchEffect(begin, {
       onFailure: failedBeforeCommit,
-      onSuccess: (driver) => runWithDriver(state, driver, state.clock.currentTimeMillisUnsafe(), restore)
+      onSuccess: (driver) => runWithDriver(state, driver, restore)
     })
   })
 
@@ -60,7 +61,6 @@ const beginAndRun = <A, E>(state: TransactionState<A, E>): Outcome<A, E> =>
 const runWithDriver = <A, E>(
   state: TransactionState<A, E>,
   driver: DriverTransaction,
-  timeMillis: number,
   restore: Restore
 ): Outcome<A, E> => {
   const { marker, target: { recovery } } = state
@@ -70,7 +70,7 @@ const runWithDriver = <A, E>(
     state.member = undefined
     return restore(runAfterRecovery(state, recovery))
   }
-  const tx = openAttempt(state, driver, timeMillis)
+  const tx = openAttempt(state, driver)
   const run = runBodyAndCommit(state, tx, restore)
   const mayHaveCommitted = marker !== undefined && state.attempts > 1 && state.results.length > 0
   return Effect.onExitPrimitive(mayHaveCommitted ? recoverOrRun(tx, marker, restore, run, state) : run, () => {
@@ -88,13 +88,13 @@ const runAfterRecovery = <A, E>(state: TransactionState<A, E>, recovery: Recover
     }
   })
 
-const openAttempt = <A, E>(state: TransactionState<A, E>, driver: DriverTransaction, timeMillis: number): Attempt => {
+const openAttempt = <A, E>(state: TransactionState<A, E>, driver: DriverTransaction): Attempt => {
   const { member, slot, workClass } = state
   const tx = new Attempt(driver, {
     keyspace: state.target,
     attemptId: state.attemptId,
     attemptNumber: state.attempts,
-    timeMillis,
+    timeMillis: storeTimeMillis(state.target.backend, state.clock),
     history: state,
     earlier: member?.earlier
   })
@@ -189,7 +189,8 @@ export const runOnce = <A, E>(
   body: Effect.Effect<A, E, Transaction>
 ): Effect.Effect<A, E | BackendError> =>
   Effect.uninterruptibleMask((restore) =>
-    Effect.flatMap(Effect.all([Clock.currentTimeMillis, StrictMode]), ([timeMillis, isStrict]) => {
+    Effect.flatMap(Effect.all([Clock.Clock, StrictMode]), ([clock, isStrict]) => {
+      const timeMillis = storeTimeMillis(target.backend, clock)
       const id = makeAttemptId(target.backend.processId, nextTransactionNumber(target.backend), 1)
       const tx = new Attempt(driver, { keyspace: target, attemptId: id, attemptNumber: 1, timeMillis })
       const run = Effect.exit(restore(isStrict ? runTwiceAndCompare(tx, body) : provideAttempt(body, tx)))

@@ -28,6 +28,7 @@ import { isResolved } from "../../base/runtime/eager.ts"
 import { getTestTime } from "../../base/runtime/testTime.ts"
 import { Attempt } from "./attempt.ts"
 import { AttemptCommitRequest } from "./commitRequest.ts"
+import { storeTimeMillis } from "./storeTime.ts"
 
 /** Time after which no further member starts. It bounds the delay of the first member, and the risk of a conflict. */
 const MAX_START_MILLIS = 100
@@ -196,7 +197,7 @@ export const runSharedCommit = Effect.fnUntraced(function*(candidates: ReadonlyA
   const { attemptId, keyspace } = candidates[0]!.latest
   let commit: SharedCommit | undefined
   const exit = yield* Effect.exit(Effect.flatMap(keyspace.backend.begin, (driver) => {
-    const timeMillis = clock.currentTimeMillisUnsafe()
+    const timeMillis = storeTimeMillis(keyspace.backend, clock)
     const shared = new Attempt(driver, { keyspace, attemptId, attemptNumber: 1, timeMillis })
     const started = new SharedCommit(shared)
     commit = started

@@ -27,7 +27,7 @@ import type { WorkScheduler } from "../../base/runtime/scheduler.ts"
 import { EXACT_RESOLUTION, setSharedTimeout } from "../../base/runtime/sharedTimers.ts"
 import { byClass, type SharedClass } from "../../base/runtime/workClass.ts"
 import type { Attempt } from "./attempt.ts"
-import { toWaiterError } from "./failures.ts"
+import { isGateClosed, toWaiterError } from "./failures.ts"
 
 /** Transactions that start together share round trips, so a call waits for about one limit of each other class. */
 const POLICIES: Record<SharedClass, LimitPolicy> = {
@@ -65,6 +65,7 @@ export class StoreLoad {
 
   /** Records an error of a transaction, if it shows that the store cannot be reached. */
   recordError(error: unknown): void {
+    if (isGateClosed(error)) return
     if (!isBackendError(error) || !(error.reason._tag === "Unavailable" || error.isMaybeCommitted)) return
     this.failureMillis = this.scheduler.now()
     this.outage = { sinceMillis: this.outage?.sinceMillis ?? this.failureMillis, error: toWaiterError(error) }

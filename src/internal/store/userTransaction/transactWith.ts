@@ -176,5 +176,6 @@ export const runInUserTransaction = Effect.fnUntraced(function*<A, E>(
     },
     close: () => {}
   }
+  yield* tenant.backend.clockCheck?.confirm() ?? Effect.void
   return yield* runOnce({ ...withoutLocalNotifications(tenant), isCallerManaged: true }, driver, body)
 })

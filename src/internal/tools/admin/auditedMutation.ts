@@ -26,6 +26,7 @@ import { genericJobScope, validateElement } from "../../jobs/definition/model.ts
 import { JobRows } from "../../jobs/storage/row.ts"
 import * as Trail from "../../store/tenant/auditRows.ts"
 import { CurrentTenant, type Tenant } from "../../store/tenant/service.ts"
+import { isPausedIn } from "../../store/tenant/workGate.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { awaitStoreDuringShutdown } from "../../store/transaction/storeWaits.ts"
 import * as WorkflowLayout from "../../workflows/layout.ts"
@@ -86,7 +87,12 @@ const makeRecord = (tx: Attempt, mutation: Mutation, input: any, operator: Opera
 }
 
 const append = (tx: Attempt, record: Trail.AuditRecord) =>
-  Effect.tap(Trail.appendRecord(tx, record), () => Trail.deleteExpiredRecords(tx, DELETIONS_PER_RECORD))
+  Effect.tap(
+    Trail.appendRecord(tx, record),
+    () =>
+      Effect.flatMap(isPausedIn(tx), (isPaused) =>
+        isPaused ? Effect.void : Trail.deleteExpiredRecords(tx, DELETIONS_PER_RECORD))
+  )
 
 /**
  * Removes the input that an error has shown to be wrong, or that was not looked up before it. Such a text can be a

@@ -1,8 +1,10 @@
-/** The declarations of the operations that read a whole tenant. */
+/** The declarations of the operations on a whole tenant. */
 import * as Effect from "effect/Effect"
 import * as Struct from "effect/Struct"
 import { transact } from "../../../Tenant.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import { setPaused } from "../../store/tenant/workGate.ts"
+import { withAttempt } from "../../store/transaction/service.ts"
 import * as Input from "./input.ts"
 import { withoutDeniedParents } from "./jobs.ts"
 import * as Operation from "./operation.ts"
@@ -60,6 +62,18 @@ export const tenantOperations = {
     ownsTransactions: true,
     run: (input, mayRead) => findMatches(input, mayRead, (read) => transact(read)),
     reveals: ({ items }) => items
+  }),
+  pause: Operation.mutation("tenants.pause", {
+    description: "Stop all work of the tenant: no handler, timer, job, activity or projection starts",
+    target: () => ({}),
+    run: () => withAttempt((tx) => setPaused(tx, true)),
+    report: () => "Paused the tenant. Work that is already running continues."
+  }),
+  resume: Operation.mutation("tenants.resume", {
+    description: "Resume a paused tenant",
+    target: () => ({}),
+    run: () => withAttempt((tx) => setPaused(tx, false)),
+    report: () => "Resumed the tenant."
   })
 }
 

@@ -16,6 +16,7 @@ import { JobRows } from "../../jobs/storage/row.ts"
 import { readTypes } from "../../jobs/storage/typeFamilies.ts"
 import { getIndexKeys } from "../../queue/readyIndex.ts"
 import { readNextAlarms } from "../../server/storage/alarmIndex.ts"
+import { Pause } from "../../store/tenant/layout.ts"
 import { CurrentTenant, type Tenant, type TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { CurrentAttempt, withAttempt } from "../../store/transaction/service.ts"
@@ -41,6 +42,7 @@ import { readExecutionRows } from "./workflowList.ts"
 /**
  * A problem anywhere in a tenant. A server has the tags of `StuckReason`. The other subjects have these:
  *
+ * - `pausedTenant`: `tenants.pause` has stopped all work.
  * - `blockedVacuum`: on PostgreSQL, a session, a prepared transaction, a standby or a replication slot has kept vacuum from
  *   removing dead rows for longer than `olderThan`. Every 100 later transactions also count as a second.
  * - `unreadyProcess`: a process of the store fails `Tenant.ping`, because it keeps losing queries while its heartbeats succeed.
@@ -65,6 +67,7 @@ import { readExecutionRows } from "./workflowList.ts"
 export interface TenantProblem extends
   Problem<
     | StuckReason
+    | "pausedTenant"
     | "blockedVacuum"
     | "unreadyProcess"
     | "overloaded"
@@ -352,6 +355,16 @@ const storeProblems = ({ backend }: TenantRuntime, olderThanMillis: number, nowM
       }))
   )
 
+const pauseProblems = (tx: Attempt) =>
+  Effect.map(Pause.in(tx.prefix, []).read(tx, []), (row): ReadonlyArray<TenantProblem> =>
+    row === undefined ? [] : [{
+      _tag: "pausedTenant",
+      subject: { _tag: "Store" },
+      description: "The tenant is paused, so no process starts any of its work.",
+      startedAt: row.value && toDateTime(row.value.sinceMillis),
+      remedy: "Run `tenants resume` when the work may continue."
+    }])
+
 /** Adapts a list, so that a scan counts the problems that `find` derives from its rows. */
 const problemReader = <Row, E>(
   list: (options: Pagination.ListOptions & { readonly limit: number }) => Effect.Effect<Page<Row>, E, Transaction>,
@@ -431,6 +444,7 @@ export const findProblems = Effect.fnUntraced(function*(
   const ofStore = storeProblems(yield* CurrentTenant, olderThan, nowMillis)
   const ofProjection = (row: ProjectionRow) => Effect.succeed(projectionProblems(row, context))
   const found = yield* Effect.all([
+    Effect.flatMap(runTransaction(pauseProblems), Effect.filter(({ subject }) => mayRead(subject))),
     Effect.flatMap(ofStore, Effect.filter(({ subject }) => mayRead(subject))),
     Effect.flatMap(runTransaction(readUnreadyProblems), Effect.filter(({ subject }) => mayRead(subject))),
     Effect.filter(overloadProblems(registry, nowMillis), ({ subject }) => mayRead(subject)),

@@ -42,7 +42,7 @@ export type Operation =
   | `schedules.${"list" | "pause" | "remove" | "reset" | "resume" | "run"}`
   | `servers.${"cancelTimer" | "cast" | "durableActions" | "events" | "get" | "history" | "idempotencyKeys"}`
   | `servers.${"kill" | "list" | "purge" | "queue" | "state" | "timers" | "unlock"}`
-  | `tenants.${"problems" | "search"}`
+  | `tenants.${"pause" | "problems" | "resume" | "search"}`
   | `workflows.${"get" | "getLimits" | "interrupt" | "keys" | "list" | "remove" | "resume"}`
   | `workflows.${"retry" | "retryAll" | "setLimits" | "startedBy" | "steps" | "stopAll" | "types"}`
 

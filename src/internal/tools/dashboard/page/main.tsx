@@ -7,6 +7,7 @@ import { Badge, Loading } from "./components.tsx"
 import { ConfirmDialog, Toast } from "./confirmDialog.tsx"
 import { Icon } from "./icons.tsx"
 import { CanWrite } from "./mutationButton.tsx"
+import { PauseBanner } from "./pauseBanner.tsx"
 import { routeUrl, useRoute } from "./route.ts"
 import { signIn } from "./session.ts"
 import { type View, VIEWS } from "./views.ts"
@@ -53,6 +54,7 @@ const App = () => {
           ? failed && <Loading failed={failed} />
           : (
             <CanWrite.Provider value={!data.readOnly}>
+              <PauseBanner />
               <view.component route={route} />
             </CanWrite.Provider>
           )}

@@ -12,6 +12,7 @@ const WARNINGS = new Set([
   "paused",
   "laggingProjection",
   "pausedJobs",
+  "pausedTenant",
   "overdueJobs"
 ])
 

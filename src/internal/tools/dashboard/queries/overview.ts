@@ -3,9 +3,10 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import type { Tenant } from "../../../../Tenant.ts"
 import type { Page } from "../../../base/encoding/page.ts"
+import { isPausedIn } from "../../../store/tenant/workGate.ts"
 import type { MayRead } from "../../admin/operation.ts"
 import { DEFAULT_OLDER_THAN_MILLIS } from "../../admin/problem.ts"
-import { collect, filterPages } from "../../admin/scan.ts"
+import { collect, filterPages, runTransaction } from "../../admin/scan.ts"
 import { redactProblems } from "../../admin/tenantOperations.ts"
 import { findProblems } from "../../admin/tenantProblems.ts"
 import { type Endpoint, query, type RunContext } from "../api/endpoint.ts"
@@ -77,7 +78,13 @@ const readOverview = Effect.fnUntraced(function*(context: RunContext) {
   }
 })
 
+/** Every page shows a pause, so whoever may load the page may read it. */
+const readPause = () => Effect.map(runTransaction(isPausedIn), (isPaused) => ({ isPaused }))
+
+export type PauseStatus = Effect.Success<ReturnType<typeof readPause>>
+
 export const endpoints: ReadonlyArray<Endpoint> = [
+  query("pause", "page", () => Effect.succeed({ target: {}, run: readPause })),
   query("overview", "overview", () => Effect.succeed({ target: {}, run: readOverview })),
   query("problems", "tenants.problems", () => Effect.succeed({ target: {}, run: readProblems }))
 ]

@@ -1,0 +1,170 @@
+/**
+ * Decides whether a tenant layer may start work or delete old data. The gate is closed while the tenant is paused, and
+ * while the process's clock is wrong (`docs/decisions/0079-work-gate.md`).
+ *
+ * Owner: the tenant layer. One fiber follows the stored pause from the gate's first use until the layer closes, so a layer
+ * that only reads and sends has no watch.
+ *
+ * 1. The gate is not open until the pause has been read. The same holds after this process has changed the pause, which
+ *    therefore takes effect here with its commit.
+ * 2. The gate only keeps work from starting. It interrupts nothing, and no transaction waits for it.
+ */
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Fiber from "effect/Fiber"
+import * as Latch from "effect/Latch"
+import type * as Scope from "effect/Scope"
+import type { ClockCheck } from "../../../Backend.ts"
+import type { BackendError } from "../../../BackendError.ts"
+import { backendError } from "../../backend/shared/errors.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { addScoped } from "../../base/runtime/addScoped.ts"
+import { runForkClean } from "../../base/runtime/asyncContext.ts"
+import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
+import { logWarning } from "../../base/telemetry/logging.ts"
+import type { Attempt } from "../transaction/attempt.ts"
+import { GATE_CLOSED } from "../transaction/failures.ts"
+import { runTransaction } from "../transaction/retryLoop.ts"
+import { clockCheckOf } from "../transaction/storeTime.ts"
+import type { TransactionTarget } from "../transaction/transactionState.ts"
+import { signalKey } from "../transaction/watch.ts"
+import { type WatchLoop, withWatchLoop } from "../transaction/watchLoop.ts"
+import { Pause } from "./layout.ts"
+
+const PAUSED = "the tenant is paused, and starts no work until `tenants resume`"
+
+const [OPEN, CLOSED] = [Effect.succeed(true), Effect.succeed(false)]
+
+const pauseKey = (tenant: Uint8Array): Uint8Array => Pause.in(tenant, []).prefix
+
+/** A damaged row counts as a pause too. */
+export const isPausedIn = (tx: Attempt): Effect.Effect<boolean> =>
+  Effect.mapEager(tx.get(pauseKey(tx.prefix), "snapshot"), (value) => value !== undefined)
+
+/** Pauses or resumes the tenant. A repeated pause keeps the time of the first. */
+export const setPaused = (tx: Attempt, isPaused: boolean): Effect.Effect<void> =>
+  Effect.map(tx.get(pauseKey(tx.prefix)), (stored) => {
+    if (isPaused === (stored !== undefined)) return
+    if (isPaused) Pause.in(tx.prefix, []).set(tx, [], { sinceMillis: Math.floor(tx.timeMillis) })
+    else tx.clear(pauseKey(tx.prefix))
+    signalKey(tx.keyspace, tx, pauseKey(tx.prefix))
+  })
+
+export class WorkGate {
+  readonly #target: TransactionTarget
+  readonly #context: Context.Context<never>
+  readonly #scope: Scope.Scope
+  readonly #clockCheck: ClockCheck | undefined
+  readonly #listeners = new Set<() => void>()
+  readonly #opened = Latch.makeUnsafe(false)
+  /** Exists once the fiber has started, and opens when its first read has ended. */
+  #firstRead: Latch.Latch | undefined
+  /** `undefined` while the pause must be read. */
+  #isPaused: boolean | undefined
+  #localChanges = 0
+
+  constructor(target: TransactionTarget, context: Context.Context<never>, scope: Scope.Scope) {
+    // A read needs no commit marker.
+    this.#target = { ...target, commitMarkers: undefined }
+    this.#context = context
+    this.#scope = scope
+    this.#clockCheck = clockCheckOf(target.backend, Context.get(context, Clock.Clock))
+  }
+
+  get isOpen(): boolean {
+    return this.#opened.isOpen()
+  }
+
+  /** Whether the gate is known to be closed. Until the pause has been read, it is neither open nor closed. */
+  get isClosed(): boolean {
+    return this.#isPaused === true || this.isClockWrong
+  }
+
+  get isClockWrong(): boolean {
+    return this.#clockCheck?.problem !== undefined
+  }
+
+  /** Says why the gate is closed. */
+  get refusal(): BackendError {
+    return backendError("Unavailable", this.#clockCheck?.problem ?? PAUSED, { code: GATE_CLOSED })
+  }
+
+  /** Fails while the clock is wrong. */
+  get requireClock(): Effect.Effect<void, BackendError> {
+    return Effect.suspend(() => this.isClockWrong ? Effect.fail(this.refusal) : Effect.void)
+  }
+
+  /** Starts to follow the pause, and waits until the first read has succeeded or failed. */
+  get follow(): Effect.Effect<void> {
+    return Effect.suspend(() => this.#start().await)
+  }
+
+  /** Runs `work` as soon as the gate is open. */
+  whenOpen<A, E, R>(work: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> {
+    return Effect.suspend(() => {
+      this.#start()
+      return this.isOpen ? work : this.#opened.whenOpen(this.whenOpen(work))
+    })
+  }
+
+  /** Like `isOpen`, for work that may be the layer's first. The attempt reads the pause only while that is unknown. */
+  isOpenIn(tx: Attempt): Effect.Effect<boolean> {
+    if (this.isOpen) return OPEN
+    this.#start()
+    return this.isClosed ? CLOSED : Effect.mapEager(isPausedIn(tx), (isPaused) => !isPaused)
+  }
+
+  /** Calls `listener` when the pause or the verdict on the clock has changed, until the scope closes. */
+  listen(listener: () => void): Effect.Effect<void, never, Scope.Scope> {
+    return addScoped(this.#listeners, listener)
+  }
+
+  // --- internal ---
+
+  #start(): Latch.Latch {
+    if (this.#firstRead !== undefined) return this.#firstRead
+    const firstRead = Latch.makeUnsafe(false)
+    this.#firstRead = firstRead
+    const { backend, prefix } = this.#target
+    const stopClock = this.#clockCheck?.listen(() => this.#publish())
+    let stopNotifier: (() => void) | undefined
+    const run = withWatchLoop(this.#target, (loop) => {
+      stopNotifier = backend.notifier.listen(Bytes.toLatin1(pauseKey(prefix)), () => {
+        this.#localChanges++
+        this.#isPaused = undefined
+        this.#opened.closeUnsafe()
+        loop.wake()
+      })
+      const step = loop.iterate(Effect.ensuring(this.#read(loop), firstRead.open))
+      return backgroundLoop({ component: "hosts", name: "following the tenant's pause", workClass: "delivery" }, step)
+    })
+    // The caller can be in the middle of a transaction.
+    Fiber.runIn(runForkClean(this.#context)(Effect.andThen(Effect.yieldNow, run)), this.#scope).addObserver(() => {
+      stopClock?.()
+      stopNotifier?.()
+      firstRead.openUnsafe()
+    })
+    return firstRead
+  }
+
+  #read(loop: WatchLoop) {
+    return Effect.gen({ self: this }, function*() {
+      const localChanges = this.#localChanges
+      const isPaused = yield* runTransaction(this.#target, (tx) => {
+        loop.watch(tx, pauseKey(tx.prefix))
+        return isPausedIn(tx)
+      })
+      if (localChanges !== this.#localChanges || isPaused === this.#isPaused) return
+      this.#isPaused = isPaused
+      this.#publish()
+      if (isPaused) yield* logWarning(PAUSED)
+    })
+  }
+
+  #publish(): void {
+    if (this.#isPaused === false && !this.isClockWrong) this.#opened.openUnsafe()
+    else this.#opened.closeUnsafe()
+    for (const listener of Array.from(this.#listeners)) listener()
+  }
+}
