@@ -110,6 +110,8 @@ export const CASES: Record<MutationOperation, Fields | Effect.Effect<Fields, unk
   "servers.unlock": { definition: "Order", tuid: `["locked"]` },
   "servers.kill": cart,
   "servers.purge": { definition: "Cart", prefix: SECRET },
+  "tenants.pause": {},
+  "tenants.resume": {},
   "audit.setRetention": { retention: "30 days" },
   "audit.erase": { id: SECRET }
 }

@@ -27,6 +27,7 @@ import {
 const QUERY_PATHS = [
   "about",
   "overview",
+  "pause",
   "servers",
   `server?definition=Cart&tuid=${tuidParam("cart", 1)}`,
   "jobs.types",
@@ -65,6 +66,8 @@ const MUTATIONS = [
   { operation: "jobs.removeAll", type: "\"letters\"", state: "dead" },
   { operation: "jobs.pause", type: "\"letters\"" },
   { operation: "jobs.resume", type: "\"letters\"" },
+  { operation: "tenants.pause" },
+  { operation: "tenants.resume" },
   { operation: "jobs.setLimits", type: "\"letters\"", maxRunning: 1 },
   { operation: "schedules.pause", type: "\"letters\"", name: "daily" },
   { operation: "schedules.resume", type: "\"letters\"", name: "daily" },

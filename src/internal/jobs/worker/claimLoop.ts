@@ -129,7 +129,8 @@ export class ClaimLoop {
     yield* runtime.registerWorker(model)
     yield* startMaintenance(runtime)
     yield* this.#addIdleCheck()
-    yield* forkScopedClean(backgroundLoop(this.leases.retryOptions("completing or claiming jobs"), step))
+    const loop = backgroundLoop(this.leases.retryOptions("completing or claiming jobs"), step)
+    yield* forkScopedClean(Effect.andThen(Effect.interruptible(runtime.tenant.gate.follow), loop))
     yield* forkScopedClean(this.leases.heartbeatLoop)
   }
 

@@ -248,6 +248,7 @@ export const layerBatchWorker = <A, E, R>(
     if (yield* RegisteredWorkers.addIfDryRun(runtime.tenant, model.type, model)) return
     let stopping: Effect.Effect<void> = Effect.never
     const run = (jobs: ReadonlyArray<Job<A>>) => {
+      if (!runtime.tenant.gate.isOpen) return Effect.die(runtime.tenant.gate.refusal)
       // The batch inherits the log annotations of its first job, so override `job`.
       const job = formatElement(jobs[0]!.id) + (jobs.length === 1 ? "" : ` and ${jobs.length - 1} more`)
       const handled = causedBy(jobs, callWithBatchContext((context) => handler(jobs, context), stopping))

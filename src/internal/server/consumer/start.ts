@@ -192,6 +192,7 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
     return ServerHandle.make(stopped)
   }
   const keys: ServerKeys = yield* commitStart(behaviour, options, tenant, defaultKeys)
+  yield* tenant.gate.follow
   const scope = yield* Scope.fork(yield* Scope.Scope)
   const server = make({ definition, behaviour, effects, options, tenant, keys, context })
   const sampler = yield* Scope.provide(acquireQueueSampler(tenant), scope)

@@ -91,6 +91,7 @@ export const startHost = Effect.fnUntraced(
       parent
     )
     yield* Scope.provide(limitCache(options.maxCacheBytes), parent)
+    yield* tenant.gate.follow
     const host = new Host({ tenant, behaviour, effects, options, context })
     hosts.set(name, host)
     const removeRunner = addRunner(tenant, name, runnerOf(host))

@@ -192,7 +192,7 @@ type Start<A, E, R> = (storeRoles: Effect.Effect<void, never, Transaction>) => E
 
 /**
  * Gives the tenant layer roles until the scope closes, or until `start` fails. `start` must run its argument in a
- * transaction, which stores the roles. A layer with a role follows the tenant's pause.
+ * transaction, which stores the roles.
  */
 export const withRoles = Effect.fnUntraced(function*<A, E, R>(
   tenant: TenantRuntime,
@@ -203,7 +203,7 @@ export const withRoles = Effect.fnUntraced(function*<A, E, R>(
   const stores = Scope.provide(Effect.forEach(roles, (role) => registrationOf(tenant).add(role)), scope)
   const started = Effect.flatMap(stores, (all) => start(Effect.all(all, { discard: true })))
   return yield* Effect.onExit(
-    Effect.tap(started, tenant.gate.follow),
+    started,
     (exit) => exit._tag === "Failure" ? Scope.close(scope, exit) : Effect.void
   )
 })

@@ -1,0 +1,149 @@
+/** A paused tenant starts no work of any kind, and all of it continues after the resume. */
+import { assert, it } from "@effect/vitest"
+import { Effect, Fiber, Latch, Layer, Option, Schema, type Scope } from "effect"
+import { Admin, type Backend, DgenServer, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
+import { Activity } from "effect/workflow"
+import { storeSuite } from "../../support/storeSuite.ts"
+import { until, untilTrue } from "../../support/until.ts"
+import { addWork, Approval, Desk, makeApplication, Tasks, WORK } from "./everyWork.ts"
+
+const { transact } = Tenant
+const pause = transact(Admin.tenants.pause())
+const resume = transact(Admin.tenants.resume())
+const problems = Effect.map(Admin.tenants.problems(), ({ items }) => items.map(({ _tag }) => _tag))
+
+/** A call that nobody handles. Its timeout gives other work the time to start. */
+const assertCallTimesOut = Effect.gen(function*() {
+  const desk = yield* Desk.client({ tuid: ["other"] })
+  assert.strictEqual((yield* Effect.flip(desk.call("Ask", "call", { timeout: 200 })))._tag, "CallTimeout")
+})
+
+class Diary extends DgenServer.Service<Diary>()("Diary", {
+  hosted: true,
+  state: Schema.Int,
+  messages: {},
+  events: Schema.String,
+  eventRetention: 1
+}) {}
+
+storeSuite((store, backend) => {
+  let tenantCount = 0
+  const test = (
+    title: string,
+    body: (
+      ran: Set<string>
+    ) => Generator<Effect.Effect<any, unknown, Backend.Backend | Tenant.Tenant | Scope.Scope>, void, never>
+  ) =>
+    it.live(`${store}: ${title}`, () =>
+      Effect.gen(() => body(new Set())).pipe(
+        Effect.scoped,
+        Effect.provide(Layer.provideMerge(Tenant.layer([`pause ${tenantCount++}`]), backend))
+      ))
+
+  for (const moment of ["before", "after"]) {
+    test(`a pause ${moment} the start of a process holds every kind of work until the resume`, function*(ran) {
+      if (moment === "before") yield* pause
+      const clerk = yield* makeApplication((work) => ran.add(work)).start
+      yield* pause
+      yield* addWork
+      const calls = yield* Effect.forkChild(Effect.all([
+        clerk.call("Ask", "inline", { timeout: "1 minute" }),
+        clerk.priorityCall("Ask", "priority", { timeout: "1 minute" })
+      ], { concurrency: 2 }))
+      yield* assertCallTimesOut
+      yield* Tenant.ping
+      assert.deepStrictEqual(yield* Tenant.runUntilIdle(), Option.none())
+      assert.deepStrictEqual([...ran], [])
+      assert.deepStrictEqual(yield* problems, ["pausedTenant"])
+
+      yield* resume
+      yield* Fiber.join(calls)
+      yield* until(Effect.succeed(ran), () => WORK.every((work) => ran.has(work)))
+      assert.deepStrictEqual(yield* problems, [])
+    })
+  }
+
+  test("callTx, a guest and accept start nothing in a process without background work", function*(ran) {
+    const { desk } = makeApplication((work) => ran.add(work))
+    const book = transact(desk.callTx(["other"], "Book", "callTx"))
+    yield* Effect.provide(book, Layer.fresh(Tenant.layer((yield* Tenant.Tenant).path)))
+    ran.clear()
+    yield* Effect.andThen(pause, transact(Tasks.add("job", "job")))
+    assert.include((yield* Effect.flip(book)).message, "the tenant is paused")
+    const accepted = yield* Effect.forkChild(Tasks.accept({ timeout: "1 minute" }))
+    yield* Effect.provide(assertCallTimesOut, Desk.layerInline(desk))
+    assert.deepStrictEqual([...ran], [])
+    assert.isUndefined(accepted.pollUnsafe())
+
+    yield* Effect.andThen(resume, book)
+    assert.strictEqual(Option.getOrThrow(yield* Fiber.join(accepted)).attempt, 1)
+  })
+
+  test("a running activity commits its result, and the next one waits", function*() {
+    const steps: Array<string> = []
+    const mayEnd = Latch.makeUnsafe(false)
+    const { desk } = makeApplication(() => {})
+    const step = (name: string) =>
+      Activity.make({
+        name,
+        execute: Effect.gen(function*() {
+          steps.push(name)
+          yield* mayEnd.await
+          yield* Effect.orDie(transact(desk.callTx(["desk"], "Book", name)))
+        })
+      })
+    const worker = Approval.toLayer(() => Effect.andThen(step("first"), step("second")))
+    const counts = Effect.map(transact(Admin.workflows.types()), ({ items }) => items[0]!.counts)
+    yield* Layer.build(Layer.provide(worker, DgenWorkflow.layer()))
+    yield* transact(DgenWorkflow.startTx(Approval, { name: "a", waitMillis: 0 }))
+    yield* untilTrue(() => steps.length > 0)
+    yield* Effect.andThen(pause, mayEnd.open)
+    yield* until(counts, ({ running }) => running === 0)
+    assert.deepStrictEqual(steps, ["first"])
+
+    yield* Effect.andThen(resume, untilTrue(() => steps.length > 1))
+    assert.deepStrictEqual(steps, ["first", "second"])
+  })
+
+  test("a job that is claimed but has not started keeps its attempt", function*() {
+    const attempts: Array<number> = []
+    const untilState = (state: string) => until(transact(Admin.jobs.get("tasks", "job")), (job) => job.state === state)
+    yield* transact(Tasks.add("job", "job"))
+    yield* Layer.build(
+      Tasks.layerBatchWorker(([job]) => Effect.sync(() => void attempts.push(job!.attempt)), {
+        maxJobs: 2,
+        maxWait: 1_000
+      })
+    )
+    yield* Effect.all([untilState("running"), pause, untilState("pending")])
+    assert.lengthOf(attempts, 0)
+
+    yield* Effect.all([transact(Tasks.add("second", "job")), resume, untilState("finished")])
+    assert.deepStrictEqual(attempts, [1])
+  })
+
+  test("old events and jobs stay, and no schedule starts, until the resume", function*() {
+    const Brief = Jobs.make("tasks", { data: Schema.String, retention: 1, leaseTimeout: "1 second" })
+    const stored = transact(
+      Effect.all([
+        Admin.servers.events("Diary", ["a"]),
+        Admin.jobs.list("tasks", { state: "finished" }),
+        Admin.schedules.list()
+      ])
+    )
+    const counts = Effect.map(stored, (pages) => pages.map(({ items }) => items.length).join())
+    yield* transact(Brief.add("job", "job"))
+    const job = Option.getOrThrow(yield* Brief.accept())
+    yield* Effect.andThen(pause, transact(Brief.finish(job, "done")))
+    yield* Layer.build(Layer.mergeAll(
+      Diary.layerHost(Diary.behaviour({ init: Effect.succeed(0), handlers: {} })),
+      Brief.layerWorker(() => Effect.void),
+      Brief.layerCron("yearly", { cron: "0 0 1 1 *", data: "job" })
+    ))
+    yield* (yield* Diary.client({ tuid: ["a"] })).emit("old")
+    yield* assertCallTimesOut
+    assert.strictEqual(yield* counts, "1,1,0")
+
+    yield* Effect.andThen(resume, until(counts, (text) => text === "0,0,1"))
+  })
+})
