@@ -65,7 +65,7 @@ storeSuite((store, backend) => {
 
   test("callTx, a guest and accept start nothing in a process without background work", function*(ran) {
     const { desk } = makeApplication((work) => ran.add(work))
-    const book = transact(desk.callTx(["other"], "Book", "callTx"))
+    const book = transact(desk.callTx({ tuid: ["other"] }, "Book", "callTx"))
     yield* Effect.provide(book, Layer.fresh(Tenant.layer((yield* Tenant.Tenant).path)))
     ran.clear()
     yield* Effect.andThen(pause, transact(Tasks.add("job", "job")))
@@ -89,7 +89,7 @@ storeSuite((store, backend) => {
         execute: Effect.gen(function*() {
           steps.push(name)
           yield* mayEnd.await
-          yield* Effect.orDie(transact(desk.callTx(["desk"], "Book", name)))
+          yield* Effect.orDie(transact(desk.callTx({ tuid: ["desk"] }, "Book", name)))
         })
       })
     const worker = Approval.toLayer(() => Effect.andThen(step("first"), step("second")))
