@@ -38,7 +38,7 @@ const queue = Effect.flatMap(
 )
 
 export const makeApplication = (report: (work: string) => void) => {
-  const run = (work: string) => Effect.sync(() => report(work))
+  const run = (work: string) => Effect.sync(() => void report(work))
   const count = (work: string, state: number) => {
     report(work)
     return state + 1

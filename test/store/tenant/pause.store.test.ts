@@ -65,7 +65,7 @@ storeSuite((store, backend) => {
 
   test("callTx, a guest and accept start nothing in a process without background work", function*(ran) {
     const { desk } = makeApplication((work) => ran.add(work))
-    const book = transact(desk.callTx({ tuid: ["other"] }, "Book", "callTx"))
+    const book = transact(desk.callTx("Book", "callTx", { tuid: ["other"] }))
     yield* Effect.provide(book, Layer.fresh(Tenant.layer((yield* Tenant.Tenant).path)))
     ran.clear()
     yield* Effect.andThen(pause, transact(Tasks.add("job", "job")))
@@ -89,7 +89,7 @@ storeSuite((store, backend) => {
         execute: Effect.gen(function*() {
           steps.push(name)
           yield* mayEnd.await
-          yield* Effect.orDie(transact(desk.callTx({ tuid: ["desk"] }, "Book", name)))
+          yield* Effect.orDie(transact(desk.callTx("Book", name, { tuid: ["desk"] })))
         })
       })
     const worker = Approval.toLayer(() => Effect.andThen(step("first"), step("second")))

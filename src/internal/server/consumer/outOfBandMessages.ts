@@ -64,9 +64,11 @@ class OutOfBandMessages extends DirectBatcher {
     const senders = [...this.senders]
     this.senders.clear()
     for (const sender of senders) {
-      const blocked = sender.result
-      sender.result = Deferred.makeUnsafe()
-      Deferred.doneUnsafe(blocked, Effect.flatMap(opened, () => this.submit(sender)))
+      const submitAgain = () => {
+        sender.result = Deferred.makeUnsafe()
+        return this.submit(sender)
+      }
+      Deferred.doneUnsafe(sender.result, Effect.flatMap(opened, submitAgain))
     }
   }
 
