@@ -73,7 +73,8 @@ const finishCrashed = Effect.gen(function*() {
     const keys = Stream.runCollect(Stream.map(User.findAll("first"), ({ key }) => key[0]))
     yield* eventually(Effect.catchTag(keys, "IndexNotReady", () => Effect.succeed([])), expected)
   }
-  assert.strictEqual((yield* Crashes.copyTo("target")).rows, 1)
+  // The long key and the pause.
+  assert.strictEqual((yield* Crashes.copyTo("target")).rows, 2)
 })
 
 /** Opens a store, runs `first`, and finishes the work of both scenarios. Their tenants must be consistent before and after. */
