@@ -73,7 +73,8 @@ describe("failure counters", () => {
       assert.strictEqual(yield* count("effect_dgen_watch_fallbacks"), before)
       yield* TestClock.adjust("16 minutes")
       yield* idle
-      assert.strictEqual((yield* count("effect_dgen_watch_fallbacks")) - before, 1)
+      // The consumer and the work gate each wait.
+      assert.strictEqual((yield* count("effect_dgen_watch_fallbacks")) - before, 2)
     })
   )
 })

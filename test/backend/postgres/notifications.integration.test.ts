@@ -12,6 +12,7 @@ import { channelName } from "../../../src/internal/backend/postgres/listener.ts"
 import { CommitNotifier } from "../../../src/internal/backend/postgres/notifier.ts"
 import { partitionLockId } from "../../../src/internal/backend/postgres/partitions.ts"
 import { PartitionWatches, WatchRegistry } from "../../../src/internal/backend/postgres/watches.ts"
+import { IsAcceptedWork } from "../../../src/internal/base/runtime/workClass.ts"
 import { between, bytes, commit, get, outcome, point, put, withDriver, write } from "../../support/driver.ts"
 import { withoutFallbackTimers, withoutListenerChecks, withoutTimersFrom } from "../../support/fallbackTimers.ts"
 import { skipUnless } from "../../support/skipUnless.ts"
@@ -132,7 +133,10 @@ describe("PostgreSQL notifications", () => {
         Effect.sync(() => vi.spyOn(CommitNotifier.prototype, "shouldNotify")),
         (spy) => Effect.sync(() => spy.mockRestore())
       )
-      yield* Effect.provide(Effect.replicateEffect(Tenant.transact(increment), 20), tenant)
+      // A new request would make the writer watch the pause of its tenant.
+      yield* Effect.provide(Effect.replicateEffect(Tenant.transact(increment), 20), tenant).pipe(
+        Effect.provideService(IsAcceptedWork, true)
+      )
       assert.deepStrictEqual(shouldNotify.mock.calls.filter(([isAwaited]) => isAwaited).length, 20)
     }))
 

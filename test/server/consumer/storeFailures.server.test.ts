@@ -2,6 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Schema, Scope } from "effect"
 import { Backend, BackendError, Jobs, Tenant } from "effect-dgen"
+import { isPauseWatch } from "../../support/pauseWatch.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import * as DgenServer from "../hostable.ts"
 import { type Run, startFailureServer, submitMessages } from "../recovery/failureServer.ts"
@@ -161,6 +162,7 @@ storeSuite((name, backend) => {
         const open = new Set<unknown>()
         const tenant = yield* interceptedTenant({
           watched: (requests) => {
+            if (requests.every(isPauseWatch)) return Effect.void
             for (const request of requests) {
               const { fire, onCancel } = request
               const ending = (run: (() => void) | undefined) => () => void (open.delete(request), run?.())

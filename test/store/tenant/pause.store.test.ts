@@ -93,12 +93,15 @@ storeSuite((store, backend) => {
         })
       })
     const worker = Approval.toLayer(() => Effect.andThen(step("first"), step("second")))
-    const counts = Effect.map(transact(Admin.workflows.types()), ({ items }) => items[0]!.counts)
+    const released = Effect.map(
+      transact(Admin.jobs.list(["effect-dgen/workflow", "Approval"], { state: "pending" })),
+      ({ items }) => items.length
+    )
     yield* Layer.build(Layer.provide(worker, DgenWorkflow.layer()))
     yield* transact(DgenWorkflow.startTx(Approval, { name: "a", waitMillis: 0 }))
     yield* untilTrue(() => steps.length > 0)
     yield* Effect.andThen(pause, mayEnd.open)
-    yield* until(counts, ({ running }) => running === 0)
+    yield* until(released, (count) => count === 1)
     assert.deepStrictEqual(steps, ["first"])
 
     yield* Effect.andThen(resume, untilTrue(() => steps.length > 1))
