@@ -131,7 +131,7 @@ storeSuite((store, backend) => {
       Effect.all([
         Admin.servers.events("Diary", ["a"]),
         Admin.jobs.list("tasks", { state: "finished" }),
-        Admin.schedules.list()
+        Admin.schedules.list("tasks")
       ])
     )
     const counts = Effect.map(stored, (pages) => pages.map(({ items }) => items.length).join())

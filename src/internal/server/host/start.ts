@@ -120,7 +120,7 @@ export const startHost = Effect.fnUntraced(
   }
 )
 
-/** Makes this process a guest of a definition's servers until the scope closes. It starts no fiber. */
+/** Makes this process a guest of a definition's servers until the scope closes. */
 export const startGuest = Effect.fnUntraced(function*(behaviour: Behaviour, options: HostOptions) {
   const { hosted, name } = behaviour.definition
   if (!hosted) return yield* invalidOption(name, "hosted", "must be true in the definition to use layerInline")
