@@ -57,7 +57,8 @@ const makeShop = (world: Simulation.World) => {
       const perform: Perform = (name) =>
         name === work ? Effect.andThen(Deferred.succeed(started, undefined), Effect.never) : Effect.void
       const process = yield* world.spawn("hanging", inLayer(workers(perform, MINUTE), Effect.never))
-      return yield* Effect.as(Deferred.await(started), process)
+      // Its other work, such as the projection of an event, ends first.
+      return yield* Effect.as(Effect.andThen(Deferred.await(started), Effect.sleep(1)), process)
     })
   }
 }
