@@ -285,7 +285,7 @@ export class RpcGuard extends RpcMiddleware.Service<RpcGuard>()("effect-dgen/Dge
  * With `events`, the procedure `"Cart.events"` takes `{ tuid, cursor?, from?, cursors? }` and streams `{ cursor, event }`. An element
  * without an `event` only moves the cursor: past hidden events, or to where a stream with `from: "end"` or `cursors: true` has started.
  *
- * Throws a `TypeError` for invalid options, such as a tag that is not a call or cast, or a missing `authorization`.
+ * Throws a `TypeError` for unknown or invalid options, such as a tag that is not a call or cast, or a missing `authorization`.
  *
  * **Example** (Exposing a server over RPC)
  *

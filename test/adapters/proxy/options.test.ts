@@ -71,6 +71,11 @@ const invalidOptions: ReadonlyArray<readonly [title: string, options: unknown, p
     { ...validOptions, idempotencyKey: "header" },
     /idempotencyKey must be a function, not header/
   ],
+  [
+    "a misspelt fromRequest, which would leave its field to the client",
+    { ...validOptions, fromReqest: { sku: () => "trusted" } },
+    /Cart: fromReqest is not a known option. Did you mean fromRequest\?/
+  ],
   ["a negative timeout", { ...validOptions, timeout: -1 }, /timeout must be a positive duration, not -1/],
   ["a maxBodyBytes of zero", { ...validOptions, maxBodyBytes: 0 }, /maxBodyBytes must be a positive integer, not 0/],
   [

@@ -15,6 +15,7 @@ describe("secondary indexes", () => {
     assert.throws(define({ indexes: { age: () => [] } }), TypeError, "\"age\" must be defined with DgenServer.index")
     assert.throws(define({ indexes: { "": age } }), TypeError, "index name")
     assert.throws(() => DgenServer.index(() => [], { version: 0 }), TypeError, "version")
+    assert.throws(() => DgenServer.index(() => [], { uniqe: true } as never), TypeError, "Did you mean unique?")
     assert.throws(() => DgenServer.index("age" as never), TypeError, "function")
   })
 

@@ -293,6 +293,8 @@ storeSuite((name, backend) => {
             const error = yield* set(options)
             assert.deepInclude({ ...error }, { _tag: "InvalidOption", option }, JSON.stringify(options))
           }
+          assert.include((yield* set({ cron: "0 0 * * *", tz: "UTC" })).message, "Did you mean timeZone?")
+          assert.include((yield* set({ delay: 1, first: 0 })).message, "Set first on a timer that uses every")
           assert.strictEqual((yield* Effect.flip(reminder.cancelTimer("x".repeat(20_000))))._tag, "InvalidOption")
           const call = yield* Effect.flip(reminder.castLater("GetLog" as never, { delay: 1 } as never))
           assert.deepInclude(call, { _tag: "InvalidOption", option: "tag" })

@@ -4,6 +4,7 @@ import * as Schema from "effect/Schema"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import * as Options from "../../base/encoding/options.ts"
+import { findUnknownOption } from "../../base/encoding/unknownOptions.ts"
 import { serverFields } from "./errors.ts"
 import { parseOrThrow } from "./parse.ts"
 
@@ -125,6 +126,9 @@ export const makeIndex = <State, Tuid>(
   if (!Predicate.isFunction(keysOf)) {
     throw new TypeError(`DgenServer.index: the first argument must be a function, not ${formatValue(keysOf)}`)
   }
+  // Ignoring a misspelt `unique` would drop the constraint.
+  const unknown = findUnknownOption(options, Options.namesOf(INDEX_RULES))
+  if (unknown !== undefined) throw new TypeError(`DgenServer.index: ${unknown.option} ${unknown.problem}`)
   return Object.assign((state: State, context: { readonly tuid: Tuid }) => keysOf(state, context), {
     [TypeId]: parseOrThrow("DgenServer.index", INDEX_RULES, options)
   })

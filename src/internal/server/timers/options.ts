@@ -1,9 +1,11 @@
 /** Parses and validates the options that say when a timer is due. */
 import * as Predicate from "effect/Predicate"
+import * as Record from "effect/Record"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import * as Options from "../../base/encoding/options.ts"
+import { findUnknownOption } from "../../base/encoding/unknownOptions.ts"
 import { parseCronExpression } from "../../base/recurrence/cronExpression.ts"
 import { fixedInterval, type RecurrenceRule } from "../../base/recurrence/occurrences.ts"
 import { InvalidOption } from "../definition/errors.ts"
@@ -100,7 +102,9 @@ const KINDS: Readonly<Record<string, Kind>> = {
 
 const KIND_NAMES = Object.keys(KINDS)
 
-const COMMON_OPTIONS = new Set(["id", "ifExists", "tuid"])
+const COMMON_OPTIONS = ["id", "ifExists", "tuid"]
+
+const OPTION_PLACES = Record.mapEntries(KINDS, ({ options }, kind) => [`on a timer that uses ${kind}`, options])
 
 /** Returns the occurrences of a repeating timer, or `undefined` if the stored schedule is invalid. */
 export const toOccurrences = (recurrence: TimerRecurrence): RecurrenceRule | undefined =>
@@ -120,9 +124,9 @@ export const parseTimerOptions = (server: string, options: unknown): Result.Resu
     return invalid(otherKind, `cannot be used together with ${kind}: specify only one of them`)
   }
   const { options: ownOptions, parse } = KINDS[kind]!
-  const isAllowed = (name: string) => name === kind || COMMON_OPTIONS.has(name) || ownOptions.includes(name)
-  const unknown = Object.keys(options).find((name) => options[name] !== undefined && !isAllowed(name))
-  if (unknown !== undefined) return invalid(unknown, `is not an option of a timer that uses ${kind}`)
+  const given = Record.filter(options, Predicate.isNotUndefined)
+  const unknown = findUnknownOption(given, [kind, ...ownOptions, ...COMMON_OPTIONS], OPTION_PLACES)
+  if (unknown !== undefined) return invalid(unknown.option, unknown.problem)
   if (options.ifExists === "ignore" && options.id === undefined) {
     return invalid("ifExists", "requires the option id, because a timer without an id is always new")
   }

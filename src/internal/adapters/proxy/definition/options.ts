@@ -7,7 +7,8 @@ import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
 import { formatValue } from "../../../base/diagnostics/formatValue.ts"
-import { optional, type Parsed, positiveDuration, positiveInteger } from "../../../base/encoding/options.ts"
+import { namesOf, optional, type Parsed, positiveDuration, positiveInteger } from "../../../base/encoding/options.ts"
+import { findUnknownOption } from "../../../base/encoding/unknownOptions.ts"
 import { isError } from "../../../base/runtime/realms.ts"
 import { isProtocol } from "../../../server/definition/compile.ts"
 import { parseOrThrow } from "../../../server/definition/parse.ts"
@@ -93,6 +94,18 @@ const LIMIT_RULES = {
   keepAliveMillis: optional(positiveDuration, 15_000)
 }
 
+/** An RPC group accepts the limits of HTTP too, so that two groups can share their options. */
+const OPTION_NAMES = [
+  "messages",
+  "views",
+  "events",
+  "tuid",
+  "authorization",
+  "fromRequest",
+  "idempotencyKey",
+  ...namesOf(LIMIT_RULES)
+]
+
 /** Matches strings that need no escaping in a URL path. */
 export const PATH_SEGMENT = /^[\w-]+$/
 
@@ -115,6 +128,9 @@ export const resolveGroup = (
   const { messages, name } = definition[ProtocolTypeId]
   const invalid = (problem: string) => new TypeError(`DgenProxy.${operation}: ${name}: ${problem}`)
   if (!Predicate.isObject(options)) throw invalid(`the options must be an object, not ${formatValue(options)}`)
+  // Ignoring a misspelt `fromRequest` would let the client choose its fields.
+  const unknown = findUnknownOption(options, OPTION_NAMES)
+  if (unknown !== undefined) throw invalid(`${unknown.option} ${unknown.problem}`)
   validateAccessOptions(options, middlewareTypeId, invalid)
   const limits = parseOrThrow(`DgenProxy.${operation}: ${name}`, LIMIT_RULES, options)
   // Only a group with views or events may omit `messages`.
