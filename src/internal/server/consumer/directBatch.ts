@@ -87,6 +87,8 @@ export abstract class DirectBatcher implements ReadPolicy {
   readonly server: ServerInstance
   /** The messages that have no result yet. */
   protected readonly senders = new Set<Sender>()
+  /** Number of calls that were enqueued instead and have no reply yet. */
+  #queuedCalls = 0
   #hasBatch = false
   #batchLimit = MAX_BATCH_MESSAGES
 
@@ -99,8 +101,6 @@ export abstract class DirectBatcher implements ReadPolicy {
   abstract readonly keepsQueueOrder: boolean
   /** Returns whether a new call goes to the queue at once, because an attempt would be wasted. */
   abstract skipsAttempt(idempotencyKey: string | undefined): boolean
-  /** Waits for the reply to a call that went to the queue instead. */
-  abstract awaitQueued<A>(reply: Effect.Effect<A, unknown>): Effect.Effect<A, unknown>
   /** Waits for a reply that comes after the call's transaction. */
   abstract awaitReply<A>(reply: Effect.Effect<A, unknown>): Effect.Effect<A, unknown>
   /** Runs the next batch, with `transact`, or settles the waiting messages without one. It holds the server's permit. */
@@ -114,6 +114,21 @@ export abstract class DirectBatcher implements ReadPolicy {
   protected abstract onFailed(batch: ReadonlyArray<Sender>, diagnosis: Diagnosis): void
 
   // --- Sending ---
+
+  protected get callsInProgress(): number {
+    return this.senders.size + this.#queuedCalls
+  }
+
+  /** Waits for the reply to a call that went to the queue instead. A priority call does that if this host cannot read the state. */
+  awaitQueued<A>(reply: Effect.Effect<A, unknown>): Effect.Effect<A, unknown> {
+    return withFinalizer((setFinalizer) => {
+      this.#queuedCalls++
+      setFinalizer(() => {
+        this.#queuedCalls--
+      })
+      return this.awaitReply(reply)
+    })
+  }
 
   /** Sends a message, and returns its progress as soon as that is known. */
   send({ data, input }: DirectMessage, ticket?: Ticket): Effect.Effect<MessageProgress, DirectFailure | QueueFull> {

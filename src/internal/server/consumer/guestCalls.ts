@@ -12,7 +12,6 @@ import { memoize } from "effect/Function"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Stored } from "../../../StateCodec.ts"
 import { monotonicMillis } from "../../base/runtime/clock.ts"
-import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { isConflict } from "../../store/transaction/failures.ts"
 import type { Read } from "../../store/transaction/reads.ts"
@@ -30,8 +29,6 @@ const RECENT_CONFLICT_MILLIS = 250
 
 class GuestCalls extends DirectBatcher {
   readonly keepsQueueOrder = true
-  /** Number of calls that were enqueued instead and have no reply yet. */
-  #queuedCalls = 0
   /** The monotonic time of the latest conflict. */
   #conflictMillis: number | undefined = undefined
 
@@ -41,16 +38,6 @@ class GuestCalls extends DirectBatcher {
     if ((occupancy?.waiting ?? 0) >= definition.maxQueueLength) return true
     // A call must not overtake those that already wait.
     return this.senders.size === 0 && this.#isServerBusy()
-  }
-
-  awaitQueued<A>(reply: Effect.Effect<A, unknown>): Effect.Effect<A, unknown> {
-    return withFinalizer((setFinalizer) => {
-      this.#queuedCalls++
-      setFinalizer(() => {
-        this.#queuedCalls--
-      })
-      return reply
-    })
   }
 
   /** The reply comes from the host, so the call goes on when the guest stops. */
@@ -101,7 +88,7 @@ class GuestCalls extends DirectBatcher {
   }
 
   #isServerBusy(): boolean {
-    if (this.senders.size + this.#queuedCalls >= SEVERAL_CALLS) return true
+    if (this.callsInProgress >= SEVERAL_CALLS) return true
     return this.#conflictMillis !== undefined && this.#now() - this.#conflictMillis < RECENT_CONFLICT_MILLIS
   }
 

@@ -8,7 +8,6 @@ import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
-import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import type { Attempt } from "../../store/transaction/attempt.ts"
 import { isConflict } from "../../store/transaction/failures.ts"
 import type { Read } from "../../store/transaction/reads.ts"
@@ -30,8 +29,6 @@ const MAX_CHECKS_PER_HEAD = 16
 
 class InlineCalls extends DirectBatcher {
   readonly keepsQueueOrder = true
-  /** Number of calls that were enqueued instead and have no reply yet. */
-  #queuedCalls = 0
   /** The checks of the queue, while the calls wait for it to drain. */
   #drain: { readonly head: string; readonly checks: number; readonly headChecks: number } | undefined = undefined
 
@@ -41,16 +38,6 @@ class InlineCalls extends DirectBatcher {
     // A host at `maxActions` starts no handler.
     if (host?.actionLimit.isReached === true) return true
     return occupancy?.needsStoreCheck(idempotencyKey) === true
-  }
-
-  awaitQueued<A>(reply: Effect.Effect<A, unknown>): Effect.Effect<A, unknown> {
-    return withFinalizer((setFinalizer) => {
-      this.#queuedCalls++
-      setFinalizer(() => {
-        this.#queuedCalls--
-      })
-      return this.awaitReply(reply)
-    })
   }
 
   awaitReply<A>(reply: Effect.Effect<A, unknown>): Effect.Effect<A, unknown> {
@@ -111,7 +98,7 @@ class InlineCalls extends DirectBatcher {
    * Otherwise each answered caller would enqueue its next call, and the calls would never form batches again.
    */
   #mayWaitForDrain(): boolean {
-    return !this.server.options.isAdaptive && this.senders.size + this.#queuedCalls >= MANY_CALLS
+    return !this.server.options.isAdaptive && this.callsInProgress >= MANY_CALLS
   }
 
   #onBlocked({ head }: Blocked): void {

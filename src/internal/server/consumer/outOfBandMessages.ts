@@ -31,11 +31,6 @@ class OutOfBandMessages extends DirectBatcher {
     return false
   }
 
-  /** A priority call is enqueued only for a host of another version, if this host cannot read the state. */
-  awaitQueued<A>(reply: Effect.Effect<A, unknown>): Effect.Effect<A, unknown> {
-    return this.awaitReply(reply)
-  }
-
   awaitReply<A>(reply: Effect.Effect<A, unknown>): Effect.Effect<A, unknown> {
     return cancelOnEnd(this.server, reply)
   }
