@@ -289,7 +289,9 @@ storeSuite((name, backend) => {
         const measured = Effect.andThen(fill({ count: 5, bytes: 100_000 }), Metric.snapshot)
         const metrics = yield* Effect.provideService(Effect.provide(measured, layer), Metric.MetricRegistry, new Map())
         assert.deepStrictEqual(
-          lines.map((line) => /^Warn List \["list"\]: .* (\d+)% of the size limit/.exec(line)?.[1]),
+          lines.filter((line) => !line.includes(" like this: ")).map((line) =>
+            /^Warn List \["list"\]: .* (\d+)% of the size limit/.exec(line)?.[1]
+          ),
           [
             "50",
             "75",

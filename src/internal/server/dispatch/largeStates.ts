@@ -1,8 +1,7 @@
-/** Reports the states that approach the size limit, with a metric and a rate-limited warning. */
-import { memoize } from "effect/Function"
+/** Reports the states that approach the size limit, with a metric and a warning. */
 import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
-import type { Attempt, Keyspace } from "../../store/transaction/attempt.ts"
+import type { Attempt } from "../../store/transaction/attempt.ts"
 import { type MetricSource, record } from "../metrics.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 import { STATE_LIMIT_BYTES } from "../storage/stateSize.ts"
@@ -12,13 +11,6 @@ export const LARGE_STATE_BYTES = 100_000
 
 /** The shares of the limit at which a growing state is logged. */
 const WARNING_LEVELS = [0.5, 0.75, 0.9]
-
-/** Minimum interval between two warnings about the servers of one definition, unless the second has a higher level. */
-const WARNING_INTERVAL_MILLIS = 10 * 60_000
-
-const getLatestWarnings = memoize((_services: Keyspace["services"]) =>
-  new Map<string, { readonly level: number; readonly millis: number }>()
-)
 
 /** Reports a state of at least `LARGE_STATE_BYTES` if the transaction commits. */
 export const reportLargeState = (
@@ -31,16 +23,13 @@ export const reportLargeState = (
     record(server, server.metrics.stateBytes, size)
     const level = WARNING_LEVELS.findLast((share) => size >= share * STATE_LIMIT_BYTES)
     if (level === undefined || size <= previousSize) return
-    const warnings = getLatestWarnings(tx.keyspace.services)
-    const latest = warnings.get(server.keys.ref.name)
-    const isRecent = latest !== undefined && Math.abs(tx.timeMillis - latest.millis) < WARNING_INTERVAL_MILLIS
-    if (isRecent && level <= latest.level) return
-    warnings.set(server.keys.ref.name, { level, millis: tx.timeMillis })
     const percent = Math.floor(100 * size / STATE_LIMIT_BYTES)
     runForkClean(server.context)(logWarning(
       `${server.name}: the state has ${size.toLocaleString("en")} bytes, which is ${percent}% of the size limit. ` +
         "A message that grows it beyond the limit is dead-lettered. Remove data from the state, or " +
-        "divide it among several servers"
+        "divide it among several servers",
+      undefined,
+      { kind: `large state ${server.keys.ref.name} ${level}`, firstEntries: 1 }
     ))
   })
 }

@@ -5,7 +5,10 @@ import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { getServerMetrics, record } from "../metrics.ts"
 
-/** Minimum time between two warnings about the same limit. */
+/**
+ * Minimum time between two warnings about the same limit. A saturated host reaches its limit with every message. Leaving the repeats
+ * to `logWarning` would cost each of them a fiber and a fingerprint, for a count that the metric already has.
+ */
 const WARNING_INTERVAL_MILLIS = 60_000
 
 const CONSEQUENCES = {
