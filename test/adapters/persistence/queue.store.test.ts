@@ -263,6 +263,23 @@ storeSuite((name, backend) => {
       })
     )
 
+    virtual(
+      "takers that have lost their leases do not keep the outcome of another taker from being recorded",
+      Effect.gen(function*() {
+        const { hold, queue } = yield* open()
+        const ids = Array.from({ length: 8 }, (_, n) => `lost ${n}`)
+        for (const id of ids) yield* queue.offer("mail", { id })
+        const lost = yield* Effect.replicateEffect(hold, ids.length, { concurrency: "unbounded" })
+        const kept = yield* Effect.andThen(queue.offer("mail"), hold)
+        for (const id of ids) yield* Tenant.transact(Mails.remove(id))
+        // A heartbeat notices the loss.
+        yield* Effect.sleep("25 seconds")
+        const ended = Effect.forEach([...lost, kept], ({ end }) => end(Exit.void), { concurrency: "unbounded" })
+        yield* Effect.timeoutOption(ended, "1 second")
+        assert.deepInclude(yield* counts, { running: 0, finished: 1 })
+      })
+    )
+
     live(
       "a handler that outlives its layer keeps its element, and completes it",
       Effect.gen(function*() {

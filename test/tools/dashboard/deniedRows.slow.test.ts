@@ -1,7 +1,7 @@
 /** A viewer who is denied some objects learns nothing about them from lists, and still sees the other rows. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Schema } from "effect"
-import { Admin, type Dashboard, DgenServer, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
+import { Admin, type Dashboard, DgenServer, DgenWorkflow, Jobs, Tenant, Tuple } from "effect-dgen"
 import { Workflow } from "effect/workflow"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { linkChild } from "../../../src/internal/workflows/executions.ts"
@@ -223,6 +223,23 @@ describe("dashboard lists of jobs and executions with denied rows", () => {
       assert.match(yield* read("jobs.get?type=reports&id=child"), /"a parent job did not finish"/)
     })
   )
+
+  for (const id of [new Tuple.Uuid(new Uint8Array(16)), new Tuple.Float(0.5), 1e21, "letter of type A"]) {
+    test(
+      `the error of a job does not quote a denied parent whose id is ${id}`,
+      Effect.gen(function*() {
+        const Parents = Jobs.make("parents", { data: Schema.Int, maxAttempts: 1 })
+        yield* Tenant.transact(Parents.add(id, 0))
+        yield* Tenant.transact(Reports.add("child", 0, { dependsOn: [{ job: Parents, id }] }))
+        yield* Layer.build(Parents.layerWorker(() => Effect.fail("private")))
+        yield* until(Tenant.transact(Reports.counts), ({ dead }) => dead === 1)
+        const read = yield* viewer(({ job }) => Tuple.equalsBytes(Tuple.pack([job?.id ?? null]), Tuple.pack([id])))
+        const text = yield* read("jobs.get?type=reports&id=child")
+        assert.notInclude(text, "private")
+        assert.include(text, "a parent job did not finish")
+      })
+    )
+  }
 
   test(
     "denied job types and schedules are not listed, and a page of schedules continues in the next type",

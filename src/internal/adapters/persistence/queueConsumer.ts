@@ -97,6 +97,7 @@ export class QueueConsumer {
       wantsJobs: () => this.#takers.size > 0,
       makeRequest: () => {
         const limit = Math.min(MAX_CLAIMS_PER_ITERATION, this.#takers.size)
+        // The jobs must not share leases, because a taker completes its job even after the loop has removed it.
         return limit === 0 ? "full" : { limit, maxScheduledTime: undefined }
       },
       onClaimed: (jobs) => jobs.forEach((leased) => this.#deliver(leased)),
