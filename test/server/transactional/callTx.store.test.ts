@@ -1,6 +1,6 @@
 /** Tests `callTx` in `Tenant.transact` (rule X4). */
 import { assert, describe } from "@effect/vitest"
-import { Clock, Effect, Exit, Fiber, Option, Random, Redacted, Schema, Stream, Tracer } from "effect"
+import { Clock, Effect, Exit, Fiber, Layer, Option, Random, Redacted, Schema, Stream, Tracer } from "effect"
 import { Admin, DgenServer, Tenant, Transaction } from "effect-dgen"
 import { StrictMode } from "effect-dgen/testing"
 import { storeSuite } from "../../support/storeSuite.ts"
@@ -32,6 +32,26 @@ storeSuite((name, backend) => {
   const gen = (title: string, body: () => Effect.fn.Return<void, unknown, any>) => test(title, Effect.gen(body) as any)
 
   describe(`${name}: callTx`, () => {
+    gen("a call does not see what a crashed turn of the host has changed in place", function*() {
+      class Box extends DgenServer.Service<Box>()("Box", {
+        hosted: true,
+        state: Schema.Struct({ count: Schema.mutableKey(Schema.Int) }),
+        messages: { Add: DgenServer.call({ success: Schema.Int, transactional: true }), Crash: DgenServer.call() }
+      }) {}
+      const box = Box.behaviour({
+        init: Effect.sync(() => ({ count: 0 })),
+        handlers: {
+          Add: (_, { count }) => DgenServer.reply(count + 1, { count: count + 1 }),
+          Crash: (_, state) => Effect.die(state.count = 50)
+        }
+      })
+      yield* Layer.build(Box.layerHost(box, { deadLetterThreshold: 1 }))
+      const client = yield* Box.client({ tuid: ["a"] })
+      yield* client.call("Add")
+      yield* Effect.flip(client.call("Crash"))
+      assert.strictEqual(yield* transact(box.callTx("Add", undefined, { tuid: ["a"] })), 2)
+    })
+
     gen("the calls of a transaction commit together or not at all, without any host", function*() {
       const { add } = makeBank()
       assert.deepStrictEqual(yield* transact(Effect.all([add("a", -30), add("b", 30), add("a", -5)])), [70, 130, 65])

@@ -211,7 +211,12 @@ export const runHandler = (
   return Effect.matchCauseEffectEager(run, {
     onFailure: (cause) => {
       const failure = findErrorReply(message, cause)
-      if (failure === undefined) return Effect.fail(new HandlerCrash(message.tag, cause))
+      if (failure === undefined) {
+        const crash = new HandlerCrash(message.tag, cause)
+        // The handler may have changed the cached state in place, and a `callTx` would pass that change on to other servers.
+        if (server.definition.hasTransactionalCalls && crash.pause === undefined) server.cache.drop()
+        return Effect.fail(crash)
+      }
       runner.rollback()
       return Effect.succeed({ ...unchangedResult(state), reply: Exit.fail(failure.error) })
     },
