@@ -208,6 +208,28 @@ describe("StateCodec", () => {
       assert.strictEqual(yield* server.priorityCall("Add", "b"), 1)
     }).pipe(Effect.scoped, Effect.provide(testLayer)))
 
+  it.effect("a handler that mutates its state in place and crashes leaves no change for the next message", () =>
+    Effect.gen(function*() {
+      class Account extends DgenServer.Service<Account>()("Account", {
+        state: Schema.Struct({ balance: Schema.mutableKey(Schema.Int) }),
+        messages: { Deposit: DgenServer.call({ success: Schema.Int }), Crash: DgenServer.call() }
+      }) {}
+      const behaviour = Account.behaviour({
+        init: Effect.succeed({ balance: 0 }),
+        handlers: {
+          Deposit: (_, { balance }) => DgenServer.reply(balance + 1, { balance: balance + 1 }),
+          Crash: (_, state) => {
+            state.balance += 100
+            throw new Error("crash")
+          }
+        }
+      })
+      const server = yield* Account.start(behaviour, { tuid: ["account"] })
+      yield* server.priorityCall("Deposit")
+      assert.strictEqual((yield* Effect.exit(server.priorityCall("Crash")))._tag, "Failure")
+      assert.strictEqual(yield* server.priorityCall("Deposit"), 2)
+    }).pipe(Effect.scoped, Effect.provide(testLayer)))
+
   it.effect("an item can be inserted before an item that has the smallest order key", () =>
     Effect.gen(function*() {
       const state = makeTestState(Schema.Array(Item))

@@ -213,8 +213,8 @@ export const runHandler = (
       const failure = findErrorReply(message, cause)
       if (failure === undefined) {
         const crash = new HandlerCrash(message.tag, cause)
-        // The handler may have changed the cached state in place, and a `callTx` would pass that change on to other servers.
-        if (server.definition.hasTransactionalCalls && crash.pause === undefined) server.cache.drop()
+        // The handler may have changed the cached state in place, and the next message would store that change.
+        if (crash.pause === undefined && !runner.isInconclusive) server.cache.drop()
         return Effect.fail(crash)
       }
       runner.rollback()

@@ -200,6 +200,11 @@ export class PureRunner {
     return this.#outer
   }
 
+  /** Whether a handler can have failed through no fault of its own: on a look-ahead's guess, or with its attempt. */
+  get isInconclusive(): boolean {
+    return this.#tx.isLookAhead || this.#tx.isAborted()
+  }
+
   /** The runner of the handler that called this server with `callTx`. */
   get caller(): PureRunner | undefined {
     return Context.get(this.#outer, CurrentRunner)
