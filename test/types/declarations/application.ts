@@ -96,6 +96,7 @@ export const unchanged = <S>(state: S) => DgenServer.noReply(state)
 export const callOf = <S extends Schema.Codec<any, any>>(payload: S) => DgenServer.call({ payload, success: payload })
 export const durableOf = <S extends Schema.Codec<any, any>>(payload: S) => DgenServer.durable({ payload })
 export const jobOf = <S extends Schema.Codec<any, any>>(data: S) => Jobs.make("job", { data })
+export const withUser = <A>(context: Jobs.HandlerContext<A>) => ({ ...context, user: "ada" })
 export const serverOf = <Self, S extends Schema.Codec<any, any>>(state: S) =>
   DgenServer.Service<Self>()("Cell", { state, messages: { Set: callOf(state) } })
 export const { call, cast, durable, info, lock, noReply, reply, stop, update } = DgenServer

@@ -80,8 +80,13 @@ export type ParentResult<A> =
     | { readonly state: "waiting" | "dead" | "removed"; readonly data: undefined }
   )
 
-/** The part of a definition from which the type of its data is inferred. */
-export interface TypedDefinition<out A> {
+/**
+ * The part of a job type from which a handler's `results` infers the type of the parents' data.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface ParentType<out A> {
   readonly type: Tuple.Element
   getData(id: Tuple.Element): Effect.Effect<A, unknown, Transaction>
 }

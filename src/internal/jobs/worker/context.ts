@@ -47,7 +47,7 @@ export interface HandlerContext<in out A> {
   >
   /** Reads the job's parents of one job type, with the final data of those that finished. */
   readonly results: <B>(
-    definition: Dependencies.TypedDefinition<B>
+    definition: Dependencies.ParentType<B>
   ) => Effect.Effect<
     ReadonlyArray<Dependencies.ParentResult<B>>,
     JobNotFound | UndecodableData | InvalidOption | BackendError
