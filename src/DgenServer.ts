@@ -25,7 +25,6 @@ import type { CheckActionEnds } from "./internal/server/definition/continuations
 import type * as DurableTypes from "./internal/server/definition/durable.ts"
 import { From as FromSchema } from "./internal/server/definition/from.ts"
 import * as Indexes from "./internal/server/definition/indexes.ts"
-import type * as Model from "./internal/server/definition/model.ts"
 import type { ActionRequest, At, Lock, NoReply, Reply, Stop, Update } from "./internal/server/definition/outcome.ts"
 import type * as ProtocolTypes from "./internal/server/definition/protocol.ts"
 import type { DefinitionOptions, ServiceClass } from "./internal/server/definition/serviceClass.ts"
@@ -112,7 +111,7 @@ export type {
 export { IndexNotReady, UniqueViolation } from "./internal/server/definition/indexes.ts"
 export type { Index, IndexOptions } from "./internal/server/definition/indexes.ts"
 export { MessageExpired, MessageRemoved } from "./internal/server/definition/messageErrors.ts"
-export type { MessageKind } from "./internal/server/definition/model.ts"
+export type { DeadLetterMessage as DeadLetter, MessageKind } from "./internal/server/definition/model.ts"
 export type {
   Address,
   HostedAddress,
@@ -271,15 +270,6 @@ export const From: Schema.Codec<From, unknown, never, never> = FromSchema
 export const fromOf = <C extends ProtocolTypes.Call<any, any, any, boolean>>(
   _call: C
 ): Schema.Codec<From<C>, unknown, never, never> => FromSchema as any
-
-/**
- * A dead-lettered message, as passed to the dead-letter handler. `payload` is the decoded payload, or `undefined` if it
- * cannot be decoded.
- *
- * @since 0.1.0
- * @category models
- */
-export interface DeadLetter<Tuid = Tuple.Tuple> extends Model.DeadLetterMessage<Tuid> {}
 
 /**
  * Defines a durable action. The handler's transaction writes the action to an outbox, where it stays until it succeeds

@@ -177,15 +177,21 @@ export type LockedHandler = (
   context: LockedContext
 ) => LockedOutcome | Effect.Effect<LockedOutcome, unknown, never>
 
-/** A dead-lettered message, as passed to the dead-letter handler. */
-export interface DeadLetterMessage<Tuid = unknown> extends LockedContext<Tuid> {
+/**
+ * A dead-lettered message, as passed to the dead-letter handler. `payload` is the decoded payload, or `undefined` if it
+ * cannot be decoded.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface DeadLetterMessage<Tuid = Tuple.Tuple> extends LockedContext<Tuid> {
   readonly tag: string
   readonly payload: unknown
   readonly attempts: number
   readonly cause: string
 }
 
-export type DeadLetterHandler = (deadLetter: DeadLetterMessage) => Effect.Effect<void, never, never>
+export type DeadLetterHandler = (deadLetter: DeadLetterMessage<unknown>) => Effect.Effect<void, never, never>
 
 /** The handlers of a server that may have side effects. Their services are already provided. */
 export interface SideEffectHandlers {

@@ -202,10 +202,7 @@ export const withRoles = Effect.fnUntraced(function*<A, E, R>(
   const scope = yield* Scope.fork(yield* Scope.Scope)
   const stores = Scope.provide(Effect.forEach(roles, (role) => registrationOf(tenant).add(role)), scope)
   const started = Effect.flatMap(stores, (all) => start(Effect.all(all, { discard: true })))
-  return yield* Effect.onExit(
-    started,
-    (exit) => exit._tag === "Failure" ? Scope.close(scope, exit) : Effect.void
-  )
+  return yield* Effect.onExit(started, (exit) => exit._tag === "Failure" ? Scope.close(scope, exit) : Effect.void)
 })
 
 export const withRole = <A, E, R>(tenant: TenantRuntime, role: Role, start: Start<A, E, R>) =>
