@@ -7,6 +7,7 @@
  */
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
+import { IMPORT_TIMEOUT_MILLIS } from "./applicant.ts"
 
 /** The interrupted calls must outnumber the others by this count, and for this time. */
 const MIN_EXCESS = 16
@@ -17,9 +18,6 @@ const MEMORY_MILLIS = 5_000
 
 /** Clients that abort at once must not shorten the wait of all other callers to nothing. */
 const MIN_PATIENCE_MILLIS = 500
-
-/** A call with a longer timeout is likely to be part of an import, which must not fail because other callers leave. */
-const MAX_SHORTENED_MILLIS = 30_000
 
 export class Patience {
   readonly #now: () => number
@@ -35,7 +33,8 @@ export class Patience {
 
   /** Returns the time for which the caller of a call with this timeout is expected to stay. */
   expectedMillis(timeoutMillis: number): number {
-    if (timeoutMillis > MAX_SHORTENED_MILLIS) return timeoutMillis
+    // An import must not fail because other callers leave.
+    if (timeoutMillis > IMPORT_TIMEOUT_MILLIS) return timeoutMillis
     if (this.#millis < Infinity && this.#now() - this.#neededMillis > MEMORY_MILLIS) this.#millis = Infinity
     return Math.min(timeoutMillis, this.#millis)
   }

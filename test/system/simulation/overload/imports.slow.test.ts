@@ -1,9 +1,10 @@
 /** Tests that a burst of calls with a long timeout fails no ordinary call. */
-import { type Duration, Effect, Fiber } from "effect"
+import { Array, type Duration, Effect, Fiber, Layer } from "effect"
+import { Tenant } from "effect-dgen"
 import { byTier } from "../../../support/tier.ts"
 import { LimitedStore } from "../limitedStore.ts"
 import { burst } from "../traffic.ts"
-import { assertAllAnswered, assertServes, client, type Fleet, gateIf, test } from "./fleet.ts"
+import { assertAllAnswered, assertServes, client, type Fleet, gateIf, PATIENT, test } from "./fleet.ts"
 
 const SIZE = byTier({ quick: 4_000, full: 10_000 })
 
@@ -46,6 +47,22 @@ test("a call with a long timeout overtakes an import with a longer one", "gate",
   yield* fleet.start("1x")
   yield* Effect.forkChild(burst(1_500, (id) => fleet.addTo(client(id), { timeout: "30 seconds" })))
   yield* assertServes(4, 1, (id) => fleet.addTo(client(SIZE + id), { timeout: "10 seconds" }))
+})
+
+test("the imports of more tenants than there are permits fail no other call", "gate", function*(fleet) {
+  fleet.store.keysPerSecond = Infinity
+  yield* fleet.start("1x")
+  const layerOf = (id: number) => Layer.provideMerge(Layer.fresh(fleet.layerHost), Tenant.layer([`importer ${id}`]))
+  const tenants = yield* Effect.forEach(Array.range(1, 150), (id) => fleet.run(Layer.build(layerOf(id))))
+  yield* Effect.sleep("2 seconds")
+  fleet.store.keysPerSecond = 2_000
+  const add = (id: number) => Effect.flatMap(client(id), (server) => server.call("Add", -1, PATIENT))
+  const imports = yield* Effect.forkChild(
+    burst(2_500, (id) => fleet.run(Effect.provide(add(id), tenants[id % tenants.length]!)))
+  )
+  yield* assertServes(4, 5, (id) => fleet.addTo(client(id)))
+  fleet.store.keysPerSecond = Infinity
+  yield* Fiber.interrupt(imports)
 })
 
 test("a burst with a timeout of 30 seconds fails no call to another server", "gate", function*(fleet) {
