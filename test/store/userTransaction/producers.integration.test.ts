@@ -53,10 +53,13 @@ describe.each(ISOLATION_LEVELS)("producers in transactWith at %s", (level) => {
       (schema) =>
         Effect.gen(function*() {
           const [overtaken, other] = [yield* makeOvertaken, yield* client]
+          // The tenant's background work can apply a pending commit that the body has read, which aborts it once.
           const asPendingCommit = (body: Body) =>
             other.run("BEGIN ISOLATION LEVEL REPEATABLE READ").pipe(
               Effect.andThen(transactWith(other.pg, body)),
-              Effect.andThen(other.run("COMMIT"))
+              Effect.andThen(other.code("COMMIT")),
+              Effect.repeat({ while: (code) => code === "40001", times: 1 }),
+              Effect.map((code) => assert.strictEqual(code, "none"))
             )
           const outcome = Effect.fnUntraced(function*<R>(id: string, meanwhile: Effect.Effect<unknown, unknown, R>) {
             yield* origin === "stored" ? transact(Mails.add(id, "")) : asPendingCommit(Mails.add(id, ""))
