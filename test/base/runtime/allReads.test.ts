@@ -26,4 +26,22 @@ for (const kind of ["plain", "wrapped"]) {
     responders[0]!(Exit.fail("second"))
     assert.deepStrictEqual(fiber.pollUnsafe(), Exit.fail("first"))
   })
+
+  it(`a group of ${kind} reads can be interrupted, and then ignores its responses`, () => {
+    const { fiber, responders } = start()
+    fiber.interruptUnsafe()
+    for (const respond of responders) respond(Exit.succeed(0))
+    assert.isTrue(Exit.hasInterrupts(fiber.pollUnsafe()!))
+  })
+
+  it(`a group of ${kind} reads can succeed, fail or throw while it is sent`, () => {
+    const run = (last: () => Exit.Exit<number, string>) => {
+      const first = callbackRead<number, string>((respond) => respond(Exit.succeed(1)))
+      const second = callbackRead<number, string>((respond) => respond(last()))
+      return Effect.runSyncExit(allReads([first, kind === "plain" ? second : Effect.map(second, Math.abs)]))
+    }
+    assert.deepStrictEqual<unknown>(run(() => Exit.succeed(2)), Exit.succeed([1, 2]))
+    assert.deepStrictEqual(run(() => Exit.fail("refused")), Exit.fail("refused"))
+    assert.isTrue(Exit.hasDies(run(() => assert.fail())))
+  })
 }
