@@ -2,7 +2,7 @@
 import { writeFileSync } from "node:fs"
 import { readText } from "./portable.mjs"
 
-const FILE = "src/internal/base/runtime/version.ts"
+const FILE = "src/internal/base/platform/version.ts"
 
 const { version } = JSON.parse(readText("package.json"))
 writeFileSync(FILE, readText(FILE).replace(/(?<=VERSION = )".*"/, JSON.stringify(version)))

@@ -58,7 +58,7 @@ import {
   type ViewRpcs,
   type ViewSchemas
 } from "./internal/adapters/proxy/definition/views.ts"
-import { HTTP_MIDDLEWARE_TYPE_ID, RpcHeaders } from "./internal/base/runtime/effectInternals.ts"
+import { HTTP_MIDDLEWARE_TYPE_ID, RpcHeaders } from "./internal/base/platform/effectInternals.ts"
 import type * as D from "./internal/server/definition/protocol.ts"
 import type * as Tuple from "./Tuple.ts"
 

@@ -37,7 +37,7 @@ import { withShutdownSignal } from "./internal/adapters/proxy/server/shutdown.ts
 import { CurrentAdmission, subscribe } from "./internal/adapters/proxy/server/subscriptions.ts"
 import { toRpcStream, toServerSentEvents } from "./internal/adapters/proxy/server/transports.ts"
 import { compileViews, openView, readView, requireSameViews } from "./internal/adapters/proxy/server/views.ts"
-import { rpcHandlerKey } from "./internal/base/runtime/effectInternals.ts"
+import { rpcHandlerKey } from "./internal/base/platform/effectInternals.ts"
 import type { EventEntry } from "./internal/server/definition/events.ts"
 import type { Protocol } from "./internal/server/definition/protocol.ts"
 import { ProtocolTypeId } from "./internal/server/definition/protocol.ts"

@@ -22,12 +22,12 @@ import type * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
 import { type ActionEnd, actionEndSchema } from "./internal/jobs/definition/continuation.ts"
 import type { CheckActionEnds } from "./internal/server/definition/continuations.ts"
-import type * as DurableTypes from "./internal/server/definition/durable.ts"
 import { From as FromSchema } from "./internal/server/definition/from.ts"
 import * as Indexes from "./internal/server/definition/indexes.ts"
 import type { ActionRequest, At, Lock, NoReply, Reply, Stop, Update } from "./internal/server/definition/outcome.ts"
 import type * as ProtocolTypes from "./internal/server/definition/protocol.ts"
-import type { DefinitionOptions, ServiceClass } from "./internal/server/definition/serviceClass.ts"
+import type * as DurableTypes from "./internal/server/definition/types/durable.ts"
+import type { DefinitionOptions, ServiceClass } from "./internal/server/definition/types/serviceClass.ts"
 import type { StateVersions } from "./internal/server/definition/versions.ts"
 import * as Versions from "./internal/server/definition/versions.ts"
 import * as OutboxDefinition from "./internal/server/outbox/definition.ts"
@@ -41,67 +41,6 @@ export type { CronExpressionOptions } from "./internal/base/recurrence/cronExpre
 export type { MissedPolicy } from "./internal/base/recurrence/missed.ts"
 export type { ActionEnd } from "./internal/jobs/definition/continuation.ts"
 export type {
-  Behaviour,
-  CallError,
-  CastError,
-  CastInput,
-  CastLaterError,
-  CastLaterTxError,
-  CastTxError,
-  Client,
-  Handle,
-  HostedClient,
-  IdempotencyResult,
-  KillableClient,
-  PriorityError,
-  StartError,
-  TimerInfo
-} from "./internal/server/definition/api.ts"
-export type {
-  ActionHandlers,
-  ActionPayload,
-  Actions,
-  Any,
-  CallTag,
-  CastTag,
-  ClientOf,
-  Error,
-  Handlers,
-  LockedHandlers,
-  Messages,
-  Outcome,
-  Payload,
-  State,
-  Success,
-  Tuid
-} from "./internal/server/definition/derivedTypes.ts"
-export type {
-  Durable,
-  DurableContext,
-  DurableOptions,
-  DurableWorkerOptions
-} from "./internal/server/definition/durable.ts"
-export {
-  CallTimeout,
-  DeadLettered,
-  HandlerCrashed,
-  IdempotencyKeyReused,
-  ImpureHandler,
-  InvalidPayload,
-  InvalidTuid,
-  Locked,
-  LockFenced,
-  Overloaded,
-  PayloadTooLarge,
-  QueueFull,
-  ServerKilled,
-  ServerStopped,
-  TooManyIdempotencyKeys,
-  TooManyTimers,
-  WouldDeadlock
-} from "./internal/server/definition/errors.ts"
-export { CursorExpired, UndecodableEvent } from "./internal/server/definition/eventErrors.ts"
-export type {
   EmitError,
   EventEntry,
   EventStreamOptions,
@@ -110,7 +49,6 @@ export type {
 } from "./internal/server/definition/events.ts"
 export { IndexNotReady, UniqueViolation } from "./internal/server/definition/indexes.ts"
 export type { Index, IndexOptions } from "./internal/server/definition/indexes.ts"
-export { MessageExpired, MessageRemoved } from "./internal/server/definition/messageErrors.ts"
 export type { DeadLetterMessage as DeadLetter, MessageKind } from "./internal/server/definition/model.ts"
 export type {
   Address,
@@ -134,12 +72,6 @@ export type {
   Update
 } from "./internal/server/definition/outcome.ts"
 export type {
-  ProjectedDeletion,
-  ProjectedEvent,
-  ProjectionOptions,
-  SqlProjectionOptions
-} from "./internal/server/definition/projections.ts"
-export type {
   ActionContext,
   Call,
   CallArgs,
@@ -159,8 +91,6 @@ export type {
   TimerArgs,
   TransactionalCall
 } from "./internal/server/definition/protocol.ts"
-export type { PurgeOptions } from "./internal/server/definition/purge.ts"
-export type { FindOptions, Found, IndexEntry, Listed, ListOptions } from "./internal/server/definition/queries.ts"
 export type {
   ActionsOf,
   DeadLettersOf,
@@ -168,10 +98,80 @@ export type {
   LockedOf,
   Requirements
 } from "./internal/server/definition/requirements.ts"
-export type { ServiceClass } from "./internal/server/definition/serviceClass.ts"
-export type { StateKeys } from "./internal/server/definition/stateKeys.ts"
-export type { CallTxError, HostedMessages } from "./internal/server/definition/transactional.ts"
-export type { TransactionError } from "./internal/server/definition/transactionError.ts"
+export type {
+  Behaviour,
+  CallError,
+  CastError,
+  CastInput,
+  CastLaterError,
+  CastLaterTxError,
+  CastTxError,
+  Client,
+  Handle,
+  HostedClient,
+  IdempotencyResult,
+  KillableClient,
+  PriorityError,
+  StartError,
+  TimerInfo
+} from "./internal/server/definition/types/api.ts"
+export type {
+  ActionHandlers,
+  ActionPayload,
+  Actions,
+  Any,
+  CallTag,
+  CastTag,
+  ClientOf,
+  Error,
+  Handlers,
+  LockedHandlers,
+  Messages,
+  Outcome,
+  Payload,
+  State,
+  Success,
+  Tuid
+} from "./internal/server/definition/types/derivedTypes.ts"
+export type {
+  Durable,
+  DurableContext,
+  DurableOptions,
+  DurableWorkerOptions
+} from "./internal/server/definition/types/durable.ts"
+export type {
+  ProjectedDeletion,
+  ProjectedEvent,
+  ProjectionOptions,
+  SqlProjectionOptions
+} from "./internal/server/definition/types/projections.ts"
+export type { PurgeOptions } from "./internal/server/definition/types/purge.ts"
+export type { FindOptions, Found, IndexEntry, Listed, ListOptions } from "./internal/server/definition/types/queries.ts"
+export type { ServiceClass } from "./internal/server/definition/types/serviceClass.ts"
+export type { StateKeys } from "./internal/server/definition/types/stateKeys.ts"
+export type { CallTxError, HostedMessages } from "./internal/server/definition/types/transactional.ts"
+export {
+  CallTimeout,
+  DeadLettered,
+  HandlerCrashed,
+  IdempotencyKeyReused,
+  ImpureHandler,
+  InvalidPayload,
+  InvalidTuid,
+  Locked,
+  LockFenced,
+  Overloaded,
+  PayloadTooLarge,
+  QueueFull,
+  ServerKilled,
+  ServerStopped,
+  TooManyIdempotencyKeys,
+  TooManyTimers,
+  WouldDeadlock
+} from "./internal/server/errors/errors.ts"
+export { CursorExpired, UndecodableEvent } from "./internal/server/errors/eventErrors.ts"
+export { MessageExpired, MessageRemoved } from "./internal/server/errors/messageErrors.ts"
+export type { TransactionError } from "./internal/server/errors/transactionError.ts"
 export { STATE_LIMIT_BYTES } from "./internal/server/storage/stateSize.ts"
 
 export type { StateVersions } from "./internal/server/definition/versions.ts"

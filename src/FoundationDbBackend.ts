@@ -30,8 +30,8 @@ import type { FoundationDbSettings } from "./internal/backend/foundationdb/sessi
 import { backendError } from "./internal/backend/shared/errors.ts"
 import { findOptionsProblem, timeoutRule } from "./internal/backend/shared/options.ts"
 import { mayContainCredentials } from "./internal/base/diagnostics/credentials.ts"
-import { integer, namesOf, optional, parse } from "./internal/base/encoding/options.ts"
-import { withCleanContext } from "./internal/base/runtime/asyncContext.ts"
+import { integer, namesOf, optional, parse } from "./internal/base/options/options.ts"
+import { withCleanContext } from "./internal/base/platform/asyncContext.ts"
 import { forbidInDryRun } from "./internal/base/runtime/dryRun.ts"
 
 /**

@@ -23,19 +23,19 @@ import type * as Redacted from "effect/Redacted"
 import type * as Scope from "effect/Scope"
 import { Backend } from "./Backend.ts"
 import { type BackendError, isBackendError } from "./BackendError.ts"
+import { importPg } from "./internal/backend/postgres/connections/pgModule.ts"
 import { make } from "./internal/backend/postgres/layer.ts"
-import { importPg } from "./internal/backend/postgres/pgModule.ts"
-import { creationScript } from "./internal/backend/postgres/schema.ts"
+import * as Vacuum from "./internal/backend/postgres/maintenance/vacuum.ts"
 import {
   DEFAULT_SCHEMA,
   type PostgresSettings,
   toSettings,
   validateSchemaName
 } from "./internal/backend/postgres/settings.ts"
-import * as Vacuum from "./internal/backend/postgres/vacuum.ts"
+import { creationScript } from "./internal/backend/postgres/sql/schema.ts"
 import { backendError } from "./internal/backend/shared/errors.ts"
 import { formatValue } from "./internal/base/diagnostics/formatValue.ts"
-import { withCleanContext } from "./internal/base/runtime/asyncContext.ts"
+import { withCleanContext } from "./internal/base/platform/asyncContext.ts"
 import { forbidInDryRun } from "./internal/base/runtime/dryRun.ts"
 import { CurrentTenant } from "./internal/store/tenant/service.ts"
 import { forbidInHandler } from "./internal/store/transaction/handlerGuard.ts"

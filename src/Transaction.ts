@@ -18,7 +18,7 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import { Corrupt, InvalidArgument } from "./BackendError.ts"
 import { encode } from "./internal/base/encoding/counters.ts"
-import type { Attempt } from "./internal/store/transaction/attempt.ts"
+import type { Attempt } from "./internal/store/transaction/attempt/attempt.ts"
 import { abortBody, dieIfAborted } from "./internal/store/transaction/failures.ts"
 import { CurrentAttempt, type Transaction } from "./internal/store/transaction/service.ts"
 import {
@@ -28,11 +28,11 @@ import {
   packRange,
   packVersionstamped
 } from "./internal/store/transaction/validation.ts"
-import { type Watch, watchKey } from "./internal/store/transaction/watch.ts"
+import { type Watch, watchKey } from "./internal/store/watches/watch.ts"
 import * as Tuple from "./Tuple.ts"
 
 export { Transaction } from "./internal/store/transaction/service.ts"
-export type { Watch } from "./internal/store/transaction/watch.ts"
+export type { Watch } from "./internal/store/watches/watch.ts"
 
 /**
  * A key and its value.

@@ -33,12 +33,12 @@ const servers = (operation: Settings["operation"], { callers = 1, processes = 2 
 export const FAST_PATHS: Record<string, FastPath> = {
   speculate: {
     title: "Speculative reads",
-    patch: { file: "store/transaction/speculation.ts", replacements: { "tx.maySpeculate": "false" } },
+    patch: { file: "store/transaction/reads/speculation.ts", replacements: { "tx.maySpeculate": "false" } },
     load: servers("counter")
   },
   lookAhead: {
     title: "Look-ahead",
-    patch: { file: "store/transaction/lookAhead.ts", replacements: { "tx.keyspace.backend.isRemote": "false" } },
+    patch: { file: "store/transaction/reads/lookAhead.ts", replacements: { "tx.keyspace.backend.isRemote": "false" } },
     load: servers("addJob", { callers: 32 })
   },
   groupedReads: {
@@ -49,12 +49,12 @@ export const FAST_PATHS: Record<string, FastPath> = {
   },
   drain: {
     title: "Wait for a draining queue",
-    patch: { file: "server/consumer/inlineCalls.ts", replacements: { ">= MANY_CALLS": ">= Infinity" } },
+    patch: { file: "server/direct/inlineCalls.ts", replacements: { ">= MANY_CALLS": ">= Infinity" } },
     load: servers("started", { callers: 32 })
   },
   scanHints: {
     title: "Scan hints",
-    patch: { file: "backend/postgres/scanHints.ts", replacements: { "usedHint || isSlow": "false" } },
+    patch: { file: "backend/postgres/reads/scanHints.ts", replacements: { "usedHint || isSlow": "false" } },
     load: servers("queue"),
     holdsSnapshot: true,
     warmUpSeconds: 15
@@ -62,7 +62,7 @@ export const FAST_PATHS: Record<string, FastPath> = {
   hotKeys: {
     title: "Hot keys",
     patch: {
-      file: "backend/postgres/hotValues.ts",
+      file: "backend/postgres/sql/hotValues.ts",
       // The second replacement saves the lookup in `hot_values` that every write pays for.
       replacements: {
         "const HOT_INDEX_ENTRIES =": "const HOT_INDEX_ENTRIES = 1e15 +",
@@ -75,7 +75,7 @@ export const FAST_PATHS: Record<string, FastPath> = {
   },
   release: {
     title: "Early release of the lock",
-    patch: { file: "backend/postgres/groupCommit.ts", replacements: { ">= MIN_SLOW_FLUSHES": ">= Infinity" } },
+    patch: { file: "backend/postgres/commits/groupCommit.ts", replacements: { ">= MIN_SLOW_FLUSHES": ">= Infinity" } },
     load: servers("counter", { processes: 4 })
   },
   prefetch: {
@@ -85,7 +85,7 @@ export const FAST_PATHS: Record<string, FastPath> = {
   },
   eager: {
     title: "Eager starts",
-    patch: { file: "workflows/runner.ts", replacements: { "startsEagerly:": "startsEagerly: false &&" } },
+    patch: { file: "workflows/worker/worker.ts", replacements: { "startsEagerly:": "startsEagerly: false &&" } },
     load: { module: import.meta.resolve("../workflows/effectDgen.ts"), callers: 1, processes: 2 }
   },
   hashMap: {

@@ -27,7 +27,7 @@ import type {
   ServerClient,
   WorkflowClient
 } from "../internal/adapters/promise/types.ts"
-import { runClean } from "../internal/base/runtime/asyncContext.ts"
+import { runClean } from "../internal/base/platform/asyncContext.ts"
 import type { JobType } from "../Jobs.ts"
 import type { Protocol } from "../Protocol.ts"
 import * as Tenant from "../Tenant.ts"

@@ -35,8 +35,8 @@ import { ProcessRuntime, VirtualTime } from "../internal/backend/memory/simulati
 import { formatThrownMessage } from "../internal/base/diagnostics/formatError.ts"
 import * as Bytes from "../internal/base/encoding/bytes.ts"
 import { deriveIdentity } from "../internal/base/encoding/identity.ts"
+import { makeWebCrypto } from "../internal/base/platform/webCrypto.ts"
 import { seededRandom } from "../internal/base/runtime/seededRandom.ts"
-import { makeWebCrypto } from "../internal/base/runtime/webCrypto.ts"
 
 /**
  * The fault rates, as probabilities from 0 to 1. Unless stated otherwise, a rate applies to each step of a process,

@@ -19,7 +19,7 @@ import { type Definition, DefinitionKey } from "../internal/server/definition/mo
 import * as Header from "../internal/server/storage/header.ts"
 import { ServerKeys } from "../internal/server/storage/layout.ts"
 import { readState } from "../internal/server/storage/state.ts"
-import type { Attempt } from "../internal/store/transaction/attempt.ts"
+import type { Attempt } from "../internal/store/transaction/attempt/attempt.ts"
 import { withAttempt } from "../internal/store/transaction/service.ts"
 import * as MemoryBackend from "../MemoryBackend.ts"
 import * as StateCodec from "../StateCodec.ts"

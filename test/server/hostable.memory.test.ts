@@ -1,6 +1,6 @@
 import { assert, describe } from "@effect/vitest"
 import { Context, Effect, Layer, Schema } from "effect"
-import { CurrentLocalHosts } from "../../src/internal/store/tenant/localHosts.ts"
+import { CurrentLocalHosts } from "../../src/internal/store/messaging/localHosts.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { storeSuite } from "../support/storeSuite.ts"
 import * as DgenServer from "./hostable.ts"

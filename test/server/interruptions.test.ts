@@ -3,9 +3,9 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Schema } from "effect"
 import { Backend, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { afterEach, vi } from "vitest"
-import { LinkedList } from "../../src/internal/base/runtime/linkedList.ts"
+import { LinkedList } from "../../src/internal/base/collections/linkedList.ts"
 import { ActivationTable } from "../../src/internal/server/host/activationTable.ts"
-import { PendingReplies } from "../../src/internal/store/tenant/pendingReplies.ts"
+import { PendingReplies } from "../../src/internal/store/messaging/pendingReplies.ts"
 import { interruptAtEveryStep } from "../support/interrupting.ts"
 
 const Ids = Schema.Array(Schema.Int)

@@ -1,6 +1,6 @@
 import { Effect } from "effect"
 import { vi } from "vitest"
-import { CHECK_INTERVAL_MILLIS } from "../../src/internal/backend/postgres/watches.ts"
+import { CHECK_INTERVAL_MILLIS } from "../../src/internal/backend/postgres/notifications/watches.ts"
 
 /** Shortest delay, in milliseconds, after which the library polls in case a notification was lost. */
 const FALLBACK_MILLIS = 30_000

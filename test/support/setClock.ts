@@ -1,5 +1,5 @@
 import { Clock, Effect } from "effect"
-import { makeClock } from "../../src/internal/base/runtime/clock.ts"
+import { makeClock } from "../../src/internal/base/time/clock.ts"
 
 /**
  * Wraps a clock so that its wall time can be shifted while its monotonic time is unaffected. This models a manual clock

@@ -1,8 +1,8 @@
 /** Tests the event loop of workflows alone, without a store (rules W9 to W11). */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Exit, Fiber, Latch, Scheduler, Supervisor } from "effect"
-import { EventLoop, type Source } from "../../src/internal/workflows/eventLoop.ts"
-import type { Mark } from "../../src/internal/workflows/marks.ts"
+import { EventLoop, type Source } from "../../src/internal/workflows/replay/eventLoop.ts"
+import type { Mark } from "../../src/internal/workflows/replay/marks.ts"
 
 /** Runs a function in a loop that begins with `marks`. The test is its driver. */
 const start = <A>(

@@ -6,7 +6,7 @@ import { RpcTest } from "effect/rpc"
 import { Activity, Workflow, WorkflowProxy, WorkflowProxyServer } from "effect/workflow"
 import * as Ranges from "../../src/internal/base/encoding/tuple/ranges.ts"
 import { withAttempt } from "../../src/internal/store/transaction/service.ts"
-import * as Layout from "../../src/internal/workflows/layout.ts"
+import * as Layout from "../../src/internal/workflows/storage/layout.ts"
 import { until, untilTrue } from "../support/until.ts"
 import {
   awaitGate,

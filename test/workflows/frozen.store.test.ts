@@ -10,7 +10,7 @@ import * as fs from "node:fs"
 import * as Ranges from "../../src/internal/base/encoding/tuple/ranges.ts"
 import * as Chunks from "../../src/internal/store/transaction/chunks.ts"
 import { withAttempt } from "../../src/internal/store/transaction/service.ts"
-import * as Layout from "../../src/internal/workflows/layout.ts"
+import * as Layout from "../../src/internal/workflows/storage/layout.ts"
 import { awaitGate, checkFlow, concurrently, finish, inOrder, start, startFlow, untilWaiting } from "./observe.ts"
 import { type Body, step, workflowSuite } from "./support.ts"
 

@@ -5,7 +5,7 @@ import { Admin, Tenant } from "effect-dgen"
 import { DurableDeferred, Workflow } from "effect/workflow"
 import { readRetention } from "../../src/internal/jobs/storage/manifest.ts"
 import { withAttempt } from "../../src/internal/store/transaction/service.ts"
-import { jobTypeOf } from "../../src/internal/workflows/executions.ts"
+import { jobTypeOf } from "../../src/internal/workflows/storage/stateMachine.ts"
 import { until } from "../support/until.ts"
 import { countRows, defectOf, define, Gate, openGate, startProcess, untilResult, workflowSuite } from "./support.ts"
 

@@ -4,7 +4,7 @@ import { Clock, Effect, Latch, Layer, Schema } from "effect"
 import { Admin, DgenPersistence, DgenWorkflow, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { PersistedQueue } from "effect/persistence"
 import { Activity, DurableQueue } from "effect/workflow"
-import { makeClock } from "../../src/internal/base/runtime/clock.ts"
+import { makeClock } from "../../src/internal/base/time/clock.ts"
 import { until } from "../support/until.ts"
 import {
   awaitGate,

@@ -6,7 +6,7 @@ import { Activity, DurableDeferred, Workflow, type WorkflowEngine } from "effect
 import * as Ranges from "../../src/internal/base/encoding/tuple/ranges.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { withAttempt } from "../../src/internal/store/transaction/service.ts"
-import { workflowsPrefix } from "../../src/internal/workflows/layout.ts"
+import { workflowsPrefix } from "../../src/internal/workflows/storage/layout.ts"
 import { harness } from "../jobs/support.ts"
 import { storeSuite } from "../support/storeSuite.ts"
 import { until } from "../support/until.ts"

@@ -4,7 +4,7 @@
  */
 import * as Effect from "effect/Effect"
 import { sanitizeText } from "../base/diagnostics/sanitize.ts"
-import type { Attempt } from "../store/transaction/attempt.ts"
+import type { Attempt } from "../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../store/transaction/chunks.ts"
 import { asRequeued } from "./envelope.ts"
 import { findById, formatId, rangeForId } from "./ids.ts"

@@ -4,7 +4,7 @@
  */
 import * as Effect from "effect/Effect"
 import * as Bytes from "../base/encoding/bytes.ts"
-import type { Attempt } from "../store/transaction/attempt.ts"
+import type { Attempt } from "../store/transaction/attempt/attempt.ts"
 import { dieIfAborted } from "../store/transaction/failures.ts"
 import * as DeadLetters from "./deadLetters.ts"
 import * as Envelopes from "./envelope.ts"

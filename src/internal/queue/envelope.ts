@@ -5,7 +5,7 @@
  */
 import * as Result from "effect/Result"
 import { type CodecProblem, packValue, tryPackValue, unpackValue } from "../base/encoding/codec.ts"
-import { isBytes } from "../base/runtime/realms.ts"
+import { isBytes } from "../base/platform/realms.ts"
 import { decodeTraceContext, encodeTraceContext, type TraceContext } from "../base/telemetry/traceContext.ts"
 import { INSTANCE_ID_BYTES, isCount, isTime } from "../store/table/limits.ts"
 

@@ -4,7 +4,7 @@ import * as Result from "effect/Result"
 import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../base/encoding/bytes.ts"
 import * as Ranges from "../base/encoding/tuple/ranges.ts"
-import type { Attempt } from "../store/transaction/attempt.ts"
+import type { Attempt } from "../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../store/transaction/chunks.ts"
 
 const INVALID_STAMP = new Tuple.Versionstamp(new Uint8Array(10))

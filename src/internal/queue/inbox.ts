@@ -5,8 +5,8 @@
  */
 import type * as Tuple from "../../Tuple.ts"
 import * as Table from "../store/table/table.ts"
-import type { Attempt } from "../store/transaction/attempt.ts"
-import { signalKey } from "../store/transaction/watch.ts"
+import type { Attempt } from "../store/transaction/attempt/attempt.ts"
+import { signalKey } from "../store/watches/watch.ts"
 import { Enqueued, QueueItems } from "./layout.ts"
 import * as Queue from "./queue.ts"
 import { getIndexKeys, markReady, ServerRef } from "./readyIndex.ts"

@@ -12,7 +12,7 @@ import { unpackOrEmpty } from "../base/encoding/unpackOrEmpty.ts"
 import * as Key from "../store/table/key.ts"
 import * as Table from "../store/table/table.ts"
 import * as Value from "../store/table/value.ts"
-import type { Attempt } from "../store/transaction/attempt.ts"
+import type { Attempt } from "../store/transaction/attempt/attempt.ts"
 import { IndexKeys, type LogName, notifyReady } from "./notificationLog.ts"
 import { cachePerDefinition, DefinitionSpace } from "./spaces.ts"
 

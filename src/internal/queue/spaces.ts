@@ -1,6 +1,6 @@
 /** The key spaces of servers and their definitions. The module of each feature declares its tables in them. */
 import { memoize } from "effect/Function"
-import { memoizeByName } from "../base/runtime/memoizeByName.ts"
+import { memoizeByName } from "../base/collections/memoizeByName.ts"
 import * as Key from "../store/table/key.ts"
 import * as Table from "../store/table/table.ts"
 import * as Value from "../store/table/value.ts"

@@ -2,11 +2,11 @@
 import type * as Context from "effect/Context"
 import type * as Metric from "effect/Metric"
 import type { BackendError } from "../../BackendError.ts"
-import { memoizeByName } from "../base/runtime/memoizeByName.ts"
+import { memoizeByName } from "../base/collections/memoizeByName.ts"
 import * as Metrics from "../base/telemetry/metrics.ts"
-import { recordActivity } from "../store/tenant/activityRecorder.ts"
-import type { Field } from "../store/tenant/activityRows.ts"
-import type { Keyspace } from "../store/transaction/attempt.ts"
+import { recordActivity } from "../store/monitoring/activityRecorder.ts"
+import type { Field } from "../store/monitoring/activityRows.ts"
+import type { Keyspace } from "../store/transaction/attempt/attempt.ts"
 
 /** A server's metrics, and the context whose registry receives them. */
 export interface MetricSource {

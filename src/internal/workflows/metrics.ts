@@ -2,7 +2,7 @@
 import * as Effect from "effect/Effect"
 import * as Metric from "effect/Metric"
 import { byLabel, counter, recordMetricSync, series } from "../base/telemetry/metrics.ts"
-import type { Attempt } from "../store/transaction/attempt.ts"
+import type { Attempt } from "../store/transaction/attempt/attempt.ts"
 
 const started = counter("effect_dgen_workflows_started", "Executions that were started")
 const ended = counter("effect_dgen_workflows_ended", "Executions that finished, by status")

@@ -1,7 +1,7 @@
 /** Compares SortedMap with a sorted array under random sequences of operations. */
 import { assert, it } from "@effect/vitest"
 import { Effect, Random } from "effect"
-import { SortedMap } from "../../../src/internal/backend/embedded/sortedMap.ts"
+import { SortedMap } from "../../../src/internal/backend/shared/sortedMap.ts"
 import { seed } from "../../support/seed.ts"
 import { byTier } from "../../support/tier.ts"
 

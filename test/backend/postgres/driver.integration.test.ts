@@ -4,7 +4,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Deferred, Effect, Fiber, type Scope } from "effect"
 import type { Backend } from "effect-dgen"
-import { channelName } from "../../../src/internal/backend/postgres/listener.ts"
+import { channelName } from "../../../src/internal/backend/postgres/notifications/listener.ts"
 import { partitionLockId } from "../../../src/internal/backend/postgres/partitions.ts"
 import {
   between,

@@ -1,10 +1,10 @@
 /** How the listener and the watches notice that notifications stop, on a simulated connection and clock. */
 import { assert, describe, it } from "@effect/vitest"
 import { afterEach, beforeEach, vi } from "vitest"
-import type { Connection, Statement } from "../../../src/internal/backend/postgres/connection.ts"
-import { NotificationListener } from "../../../src/internal/backend/postgres/listener.ts"
-import { WatchRegistry } from "../../../src/internal/backend/postgres/watches.ts"
-import { SummaryCodec } from "../../../src/internal/backend/postgres/writeSummary.ts"
+import type { Connection, Statement } from "../../../src/internal/backend/postgres/connections/connection.ts"
+import { NotificationListener } from "../../../src/internal/backend/postgres/notifications/listener.ts"
+import { WatchRegistry } from "../../../src/internal/backend/postgres/notifications/watches.ts"
+import { SummaryCodec } from "../../../src/internal/backend/postgres/notifications/writeSummary.ts"
 import * as Tuple from "../../../src/Tuple.ts"
 
 const TENANTS = 50

@@ -4,8 +4,8 @@
  */
 import { Effect } from "effect"
 import { vi } from "vitest"
-import { NotificationListener } from "../../../src/internal/backend/postgres/listener.ts"
-import { PartitionWatches } from "../../../src/internal/backend/postgres/watches.ts"
+import { NotificationListener } from "../../../src/internal/backend/postgres/notifications/listener.ts"
+import { PartitionWatches } from "../../../src/internal/backend/postgres/notifications/watches.ts"
 import { untilTrue } from "../../support/until.ts"
 
 /** Returns a function that tells whether the layers that have armed watches in the scope listen, and have finished polling. */

@@ -5,7 +5,7 @@ import { type DateTime, Effect, Fiber, Layer, Logger, Result, Schema } from "eff
 import { Admin, DgenServer, DgenWorkflow, Jobs, PostgresBackend, Tenant, Transaction, Tuple } from "effect-dgen"
 import { DurableDeferred } from "effect/workflow"
 import { readText } from "../../../scripts/portable.mjs"
-import { VIEW_NAMES } from "../../../src/internal/backend/postgres/views.ts"
+import { VIEW_NAMES } from "../../../src/internal/backend/postgres/sql/views.ts"
 import { buildTuple } from "../../base/encoding/tuple/arbitrary.ts"
 import { hex } from "../../base/encoding/tuple/support.ts"
 import { seed } from "../../support/seed.ts"

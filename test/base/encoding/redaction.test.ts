@@ -3,8 +3,8 @@ import { assert, describe, it } from "@effect/vitest"
 import { Redacted, Result, Schema, SchemaGetter } from "effect"
 import * as util from "node:util"
 import { getCodec, getValidator } from "../../../src/internal/base/encoding/codec.ts"
-import { getMask } from "../../../src/internal/base/encoding/redaction.ts"
-import { redact } from "../../../src/internal/base/encoding/redactionMask.ts"
+import { getMask } from "../../../src/internal/base/redaction/deriveMask.ts"
+import { redact } from "../../../src/internal/base/redaction/mask.ts"
 
 const SECRET = "4111-1111"
 

@@ -2,11 +2,11 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Arbitrary, Result, Schema } from "effect"
 import { getCodec } from "../../../src/internal/base/encoding/codec.ts"
-import { mergeMasks } from "../../../src/internal/base/encoding/maskVersions.ts"
-import { getMask } from "../../../src/internal/base/encoding/redaction.ts"
-import { type Mask, redact } from "../../../src/internal/base/encoding/redactionMask.ts"
-import { decodeMask, encodeMask } from "../../../src/internal/base/encoding/storedMask.ts"
-import { toDisplayValue } from "../../../src/internal/tools/admin/values.ts"
+import { getMask } from "../../../src/internal/base/redaction/deriveMask.ts"
+import { type Mask, redact } from "../../../src/internal/base/redaction/mask.ts"
+import { mergeMasks } from "../../../src/internal/base/redaction/maskVersions.ts"
+import { decodeMask, encodeMask } from "../../../src/internal/base/redaction/storedMask.ts"
+import { toDisplayValue } from "../../../src/internal/tools/admin/display/values.ts"
 import { generateSample, type Sample, SECRET } from "../../support/secretSchemas.ts"
 
 const seed = Arbitrary.schema(Schema.Int.check(Schema.isBetween({ minimum: 0, maximum: 2 ** 31 })))

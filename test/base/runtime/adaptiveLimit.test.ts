@@ -2,7 +2,7 @@
 import { assert, it } from "@effect/vitest"
 import { Schema } from "effect"
 import { SeededRandom } from "../../../src/internal/backend/memory/simulation/random.ts"
-import { AdaptiveLimit, SLOW_MILLIS } from "../../../src/internal/base/runtime/adaptiveLimit.ts"
+import { AdaptiveLimit, SLOW_MILLIS } from "../../../src/internal/base/scheduling/adaptiveLimit.ts"
 
 const seed = Schema.Int.check(Schema.isBetween({ minimum: 1, maximum: 1_000_000 }))
 

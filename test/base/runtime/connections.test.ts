@@ -2,7 +2,7 @@ import { assert, it } from "@effect/vitest"
 import { Effect } from "effect"
 import { once } from "node:events"
 import * as net from "node:net"
-import { yieldToScheduler } from "../../../src/internal/base/runtime/scheduler.ts"
+import { yieldToScheduler } from "../../../src/internal/base/scheduling/scheduler.ts"
 
 const CONNECTIONS = 100
 

@@ -27,7 +27,7 @@ import { TestClock } from "effect/testing"
 import { Activity, DurableClock, DurableDeferred, DurableQueue, Workflow, WorkflowEngine } from "effect/workflow"
 import { IncomingMessage, ServerResponse } from "node:http"
 import { Socket } from "node:net"
-import * as Internals from "../../../src/internal/base/runtime/effectInternals.ts"
+import * as Internals from "../../../src/internal/base/platform/effectInternals.ts"
 import { read, sources } from "../../docs/documents.ts"
 
 it("no other module copies a type id, a context key or a generated name of Effect", () => {
@@ -42,7 +42,7 @@ it("no other module copies a type id, a context key or a generated name of Effec
 })
 
 it("the page on private access lists exactly the exports of effectInternals.ts", () => {
-  const exported = read("src/internal/base/runtime/effectInternals.ts").match(/(?<=^export \w+ )\w+/gm)!
+  const exported = read("src/internal/base/platform/effectInternals.ts").match(/(?<=^export \w+ )\w+/gm)!
   const firstCells = read("docs/reference/private-access.md").match(/^\| `[^|]+/gm)!
   assert.sameMembers(firstCells.flatMap((cell) => cell.match(/\w+/g)!), [...exported])
 })

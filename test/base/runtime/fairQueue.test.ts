@@ -2,9 +2,9 @@
 import { assert, it } from "@effect/vitest"
 import { Schema } from "effect"
 import { SeededRandom } from "../../../src/internal/backend/memory/simulation/random.ts"
-import { FairQueue } from "../../../src/internal/base/runtime/fairQueue.ts"
-import type { ListNode } from "../../../src/internal/base/runtime/linkedList.ts"
-import { SHARED_CLASSES, type SharedClass, SHARES } from "../../../src/internal/base/runtime/workClass.ts"
+import type { ListNode } from "../../../src/internal/base/collections/linkedList.ts"
+import { FairQueue } from "../../../src/internal/base/scheduling/fairQueue.ts"
+import { SHARED_CLASSES, type SharedClass, SHARES } from "../../../src/internal/base/scheduling/workClass.ts"
 
 const seed = Schema.Int.check(Schema.isBetween({ minimum: 1, maximum: 1_000_000 }))
 

@@ -3,8 +3,8 @@ import { assert, it } from "@effect/vitest"
 import { Array, Schema } from "effect"
 import { constVoid } from "effect/Function"
 import { SeededRandom } from "../../../src/internal/backend/memory/simulation/random.ts"
-import { PermitPool, type PoolPermit } from "../../../src/internal/base/runtime/permitPool.ts"
-import { SHARED_CLASSES, type SharedClass, SHARES } from "../../../src/internal/base/runtime/workClass.ts"
+import { PermitPool, type PoolPermit } from "../../../src/internal/base/scheduling/permitPool.ts"
+import { SHARED_CLASSES, type SharedClass, SHARES } from "../../../src/internal/base/scheduling/workClass.ts"
 
 const between = (minimum: number, maximum: number) => Schema.Int.check(Schema.isBetween({ minimum, maximum }))
 

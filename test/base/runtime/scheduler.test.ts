@@ -1,9 +1,9 @@
 /** Tests how the classes of work share an event loop, whose time passes only when a task computes. */
 import { assert, it } from "@effect/vitest"
 import { Effect } from "effect"
-import { systemClock } from "../../../src/internal/base/runtime/effectInternals.ts"
-import { WorkScheduler } from "../../../src/internal/base/runtime/scheduler.ts"
-import { byClass, type SharedClass, SHARES } from "../../../src/internal/base/runtime/workClass.ts"
+import { systemClock } from "../../../src/internal/base/platform/effectInternals.ts"
+import { WorkScheduler } from "../../../src/internal/base/scheduling/scheduler.ts"
+import { byClass, type SharedClass, SHARES } from "../../../src/internal/base/scheduling/workClass.ts"
 
 class EventLoop {
   millis = 0

@@ -2,12 +2,12 @@ import { execFileSync } from "node:child_process"
 import * as path from "node:path"
 import { expect, it } from "vitest"
 import { readText } from "../../../scripts/portable.mjs"
-import { VERSION } from "../../../src/internal/base/runtime/version.ts"
+import { VERSION } from "../../../src/internal/base/platform/version.ts"
 import { read, root } from "../../docs/documents.ts"
 import { write } from "../../docs/programs.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 
-const FILE = "src/internal/base/runtime/version.ts"
+const FILE = "src/internal/base/platform/version.ts"
 
 const cwd = temporaryFolder()
 

@@ -9,7 +9,7 @@ import * as Bytes from "../../../src/internal/base/encoding/bytes.ts"
 import { getIndexKeys, markReady, ServerRef } from "../../../src/internal/queue/readyIndex.ts"
 import { place } from "../../../src/internal/server/host/placement.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
-import { runTransaction } from "../../../src/internal/store/transaction/retryLoop.ts"
+import { runTransaction } from "../../../src/internal/store/transaction/retries/retryLoop.ts"
 import { itVirtual } from "../../support/itVirtual.ts"
 
 class Meter extends DgenServer.Service<Meter>()("Meter", {

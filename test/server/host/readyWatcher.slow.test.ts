@@ -8,7 +8,7 @@ import { getIndexKeys, markReady, ServerRef, SHARD_COUNT } from "../../../src/in
 import { place } from "../../../src/internal/server/host/placement.ts"
 import { ReadyWatcher } from "../../../src/internal/server/host/readyWatcher.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
-import type { Attempt } from "../../../src/internal/store/transaction/attempt.ts"
+import type { Attempt } from "../../../src/internal/store/transaction/attempt/attempt.ts"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { itVirtual } from "../../support/itVirtual.ts"
 import { byTier } from "../../support/tier.ts"

@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Clock, Effect, Layer, Schema } from "effect"
 import { Backend, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
-import { makeClock } from "../../../src/internal/base/runtime/clock.ts"
+import { makeClock } from "../../../src/internal/base/time/clock.ts"
 import { itVirtual } from "../../support/itVirtual.ts"
 
 class Tally extends DgenServer.Service<Tally>()("Tally", {

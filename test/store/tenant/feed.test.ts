@@ -2,10 +2,10 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Latch, Layer, Stream } from "effect"
 import { MemoryBackend, Tenant } from "effect-dgen"
-import * as Feed from "../../../src/internal/store/tenant/feed.ts"
-import { notifySubscribers } from "../../../src/internal/store/tenant/keyWatcher.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
+import * as Feed from "../../../src/internal/store/watches/feed.ts"
+import { notifySubscribers } from "../../../src/internal/store/watches/keyWatcher.ts"
 import * as Tuple from "../../../src/Tuple.ts"
 import { idle } from "../../support/idle.ts"
 

@@ -1,7 +1,7 @@
 import { assert, it } from "@effect/vitest"
 import { Effect, Random } from "effect"
 import { fromLatin1 } from "../../../src/internal/base/encoding/bytes.ts"
-import { Overlay } from "../../../src/internal/store/transaction/overlay.ts"
+import { Overlay } from "../../../src/internal/store/transaction/attempt/overlay.ts"
 import { seed } from "../../support/seed.ts"
 
 const keys = Array.from({ length: 300 }, (_, n) => `${100 + n}`)

@@ -4,7 +4,7 @@ import { Effect, Fiber, Latch } from "effect"
 import { TestClock } from "effect/testing"
 import type { DriverTransaction, KeyValue } from "../../../src/Backend.ts"
 import { SeededRandom } from "../../../src/internal/backend/memory/simulation/random.ts"
-import { ReadCache } from "../../../src/internal/store/transaction/readCache.ts"
+import { ReadCache } from "../../../src/internal/store/transaction/reads/readCache.ts"
 import { seed } from "../../support/seed.ts"
 
 const key = (n: number) => Uint8Array.of(n)

@@ -4,9 +4,9 @@ import { Context, Effect, Latch, Layer, Scope } from "effect"
 import { Backend, MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import { LocalNotifier } from "../../../src/internal/backend/shared/localNotifier.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
-import { runTransaction } from "../../../src/internal/store/transaction/retryLoop.ts"
-import { SharedWatch } from "../../../src/internal/store/transaction/sharedWatch.ts"
-import { sendSignal } from "../../../src/internal/store/transaction/watch.ts"
+import { runTransaction } from "../../../src/internal/store/transaction/retries/retryLoop.ts"
+import { SharedWatch } from "../../../src/internal/store/watches/sharedWatch.ts"
+import { sendSignal } from "../../../src/internal/store/watches/watch.ts"
 import { idle } from "../../support/idle.ts"
 
 const openTenant = (backend: Backend.Backend["Service"]) =>

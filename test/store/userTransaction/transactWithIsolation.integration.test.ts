@@ -2,7 +2,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Layer, Random, Schema } from "effect"
 import { DgenServer, Jobs, PostgresBackend, Tenant, Transaction, Tuple } from "effect-dgen"
-import { MAX_BACKLOG } from "../../../src/internal/backend/postgres/pendingCommits.ts"
+import { MAX_BACKLOG } from "../../../src/internal/backend/postgres/userTransaction/pendingCommits.ts"
 import { freshSchema, run as runAsAdmin, server, untilRows } from "../../backend/postgres/support.ts"
 import { withoutFallbackTimers } from "../../support/fallbackTimers.ts"
 import { seed } from "../../support/seed.ts"

@@ -5,7 +5,7 @@ import { Admin, Backend, MemoryBackend, SqliteBackend, Tenant } from "effect-dge
 import { hash } from "node:crypto"
 import * as fs from "node:fs"
 import * as path from "node:path"
-import { SummaryCodec } from "../../../src/internal/backend/postgres/writeSummary.ts"
+import { SummaryCodec } from "../../../src/internal/backend/postgres/notifications/writeSummary.ts"
 import { TABLES } from "../../../src/internal/tools/admin/check/catalog.ts"
 import { fakeLayer, makeFake } from "../../backend/foundationdb/fake.ts"
 import { range, withDriver } from "../../support/driver.ts"

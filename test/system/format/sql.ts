@@ -1,8 +1,8 @@
 /** SQLite and PostgreSQL stores as SQL. Byte strings are written as `bytes'...'`, with the escapes of `dump.ts`. */
 import { DatabaseSync } from "node:sqlite"
-import { identifier } from "../../../src/internal/backend/postgres/literals.ts"
-import { creationScript } from "../../../src/internal/backend/postgres/schema.ts"
-import { viewStatements } from "../../../src/internal/backend/postgres/views.ts"
+import { identifier } from "../../../src/internal/backend/postgres/sql/literals.ts"
+import { creationScript } from "../../../src/internal/backend/postgres/sql/schema.ts"
+import { viewStatements } from "../../../src/internal/backend/postgres/sql/views.ts"
 import { escape, unescape } from "./dump.ts"
 
 const literal = (value: unknown): string =>

@@ -37,7 +37,7 @@ mtype = { OK, WARNING, RETRY, ROLLED_BACK, UNKNOWN }
 
 /*
  * Each commit is a bit, and a later one is a higher bit. A version is the set of the commits up to it, so versions compare as numbers.
- * `flagged` is `backend/postgres/readFunctions.ts` (durable_version).
+ * `flagged` is `backend/postgres/sql/readFunctions.ts` (durable_version).
  */
 byte wal, visible, flushed, replicated, flagged, writtenBy[3]
 byte nextCommit = 1, faults, ended
@@ -52,7 +52,7 @@ Call calls[4]
 #define OLDEST(commits) ((commits) & -(commits))
 #define MAY_FAIL (faults < FAULTS)
 
-/* The commits that wrote what a client reads: X, and its marker, `store/transaction/commitMarkers.ts` (write). */
+/* The commits that wrote what a client reads: X, and its marker, `store/transaction/retries/commitMarkers.ts` (write). */
 #define READS(client) (writtenBy[0] | writtenBy[client])
 #ifdef WITHOUT_MARKER_CONFLICT
 #define READ_CONFLICTS (c.sender == 1 -> writtenBy[0] : 0)
@@ -60,14 +60,14 @@ Call calls[4]
 #define READ_CONFLICTS READS(c.sender)
 #endif
 
-/* `backend/postgres/incarnationFunctions.ts` (verify_incarnation). A call is stale if its incarnation has ended. */
+/* `backend/postgres/sql/incarnationFunctions.ts` (verify_incarnation). A call is stale if its incarnation has ended. */
 #ifdef WITHOUT_INCARNATION
 #define IS_VERIFIED true
 #else
 #define IS_VERIFIED (!c.isStale)
 #endif
 
-/* `backend/postgres/durabilityFunctions.ts` (IS_DURABLE_WHEN_VISIBLE), in a synchronous transaction. */
+/* `backend/postgres/sql/durabilityFunctions.ts` (IS_DURABLE_WHEN_VISIBLE), in a synchronous transaction. */
 #ifdef WITHOUT_STANDBY_CHECK
 #define MAY_FLAG true
 #else
@@ -95,7 +95,7 @@ inline finish() {
 proctype session(byte slot) {
 end:
   do
-  /* `backend/postgres/commitFunctions.ts` (commitProcedure, lockPartitions, checkConflicts) */
+  /* `backend/postgres/sql/commitFunctions.ts` (commitProcedure, lockPartitions, checkConflicts) */
   :: atomic { (c.stage == COMMIT || c.stage == CONFIRM) && !IS_VERIFIED -> fail(RETRY) }
   :: atomic {
       c.stage == COMMIT && IS_VERIFIED && !isLocked
@@ -121,12 +121,12 @@ end:
 #endif
       fi
     }
-  /* `backend/postgres/durabilityFunctions.ts` (confirmProcedure) */
+  /* `backend/postgres/sql/durabilityFunctions.ts` (confirmProcedure) */
   :: atomic { c.stage == CONFIRM && IS_VERIFIED && flagged >= c.snapshot -> c.snapshot = 0; c.stage = REPLIED; c.reply = OK }
 #ifndef WITHOUT_READER_FLUSH
   :: atomic { c.stage == CONFIRM && IS_VERIFIED && flagged < c.snapshot -> c.snapshot = 0; c.version = visible; c.stage = FORCE_FLUSH }
 #endif
-  /* `backend/postgres/durabilityFunctions.ts` (force_flush, mark_durable). A row that is locked is not flagged. */
+  /* `backend/postgres/sql/durabilityFunctions.ts` (force_flush, mark_durable). A row that is locked is not flagged. */
   :: atomic {
       c.stage == FORCE_FLUSH -> c.stage = FLUSHING
       if :: c.setsFlag = MAY_FLAG :: skip fi
@@ -154,12 +154,12 @@ end:
 
 inline send(i, procedure, from) { calls[i].stage = procedure; calls[i].sender = from; calls[i].snapshot = visible }
 
-/* `store/transaction/retryLoop.ts` (retryLoop). `seen` has the commits whose writes the attempt has read. */
+/* `store/transaction/retries/retryLoop.ts` (retryLoop). `seen` has the commits whose writes the attempt has read. */
 proctype client(byte slot) {
   byte seen
   bool isWriting, isInDoubt
 attempt:
-  /* `backend/postgres/readFunctions.ts` (readFunction, unconfirmed_reads), `backend/postgres/transaction.ts` (commit) */
+  /* `backend/postgres/sql/readFunctions.ts` (readFunction, unconfirmed_reads), `backend/postgres/transaction.ts` (commit) */
   atomic {
     seen = visible & READS(slot); isWriting = slot != READER && !(seen & writtenBy[slot])
     if
@@ -169,19 +169,19 @@ attempt:
     :: slot == READER && seen & ~flagged -> send(slot, CONFIRM, READER) /* `backend/postgres/transaction.ts` (#confirmReads) */
 #endif
 #ifndef WITHOUT_MARKER_CONFIRM
-    :: slot != READER && !isWriting && seen & ~flagged -> send(slot, CONFIRM, READER) /* `store/transaction/attemptOutcome.ts` (recoverOrRun) */
+    :: slot != READER && !isWriting && seen & ~flagged -> send(slot, CONFIRM, READER) /* `store/transaction/retries/attemptOutcome.ts` (recoverOrRun) */
 #endif
     :: else -> goto succeed
     fi
   }
-  /* `backend/postgres/groupCommit.ts` (#commit, #fail), `backend/postgres/durability.ts` (#call) */
+  /* `backend/postgres/commits/groupCommit.ts` (#commit, #fail), `backend/postgres/commits/durability.ts` (#call) */
   atomic {
     c.stage == REPLIED
 #ifdef WITHOUT_WARNING_CHECK
-    c.reply = (c.reply == WARNING -> OK : c.reply) /* `backend/postgres/connection.ts` (STANDBY_WAIT_ROUTINE) */
+    c.reply = (c.reply == WARNING -> OK : c.reply) /* `backend/postgres/connections/connection.ts` (STANDBY_WAIT_ROUTINE) */
 #endif
     if
-    :: c.reply == OK -> /* `backend/postgres/durabilityFunctions.ts` (publishProcedure), which can fail or skip the row. */
+    :: c.reply == OK -> /* `backend/postgres/sql/durabilityFunctions.ts` (publishProcedure), which can fail or skip the row. */
       if :: hasStandby && IS_VERIFIED -> setFlag(); notify() :: skip fi
       seen = seen | c.version & writtenBy[slot]
     :: c.reply == ROLLED_BACK && !isInDoubt -> assert(!(wal & writtenBy[slot])); seen = 0

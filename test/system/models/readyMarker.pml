@@ -79,7 +79,7 @@ inline handle() { assert(state == seenState); state++ }
 #define APPENDED(i, entry) (entry == EMPTY_ENTRY -> hosts[i].unread : hosts[i].unread & EMPTY_ENTRY) | entry
 inline append(entry) { hosts[0].unread = (hosts[0].life == OPEN -> APPENDED(0, entry) : 0); hosts[1].unread = APPENDED(1, entry) }
 
-/* The start of a transaction: `store/transaction/commitMarkers.ts` (withMarker, #deleteInDoubt). */
+/* The start of a transaction: `store/transaction/retries/commitMarkers.ts` (withMarker, #deleteInDoubt). */
 #ifdef WITHOUT_FENCE
 #define BEGIN skip
 #else
@@ -114,7 +114,7 @@ proctype client(byte me) {
     mayNeedPoll = mayNeedPoll || h.life == CRASHED
     if
     :: enqueue(CLIENT)
-    :: FAULT; hasLateCommit = true /* `store/transaction/attemptHooks.ts` (onUnknownResult) */
+    :: FAULT; hasLateCommit = true /* `store/transaction/attempt/attemptHooks.ts` (onUnknownResult) */
 #ifdef WITHOUT_UNKNOWN_DELIVERY
       goto done
 #endif
@@ -133,7 +133,7 @@ done:
   }
 }
 
-/* `server/consumer/directReads.ts` (readServer). A guest makes one attempt, and otherwise enqueues its call. */
+/* `server/direct/directReads.ts` (readServer). A guest makes one attempt, and otherwise enqueues its call. */
 proctype guest() {
   byte seenState
   atomic {
@@ -252,7 +252,7 @@ init {
   :: atomic { sent == 2 && IS_IDLE(0) && IS_IDLE(1) -> faults = FAULTS; hasLateCommit = false; break }
   od
 end:
-  atomic { /* `store/transaction/watchLoop.ts` (#startTimer), `server/host/readyWatcher.ts` (scheduleScan) */
+  atomic { /* `store/watches/watchLoop.ts` (#startTimer), `server/host/readyWatcher.ts` (scheduleScan) */
     timeout && marker -> assert(mayNeedPoll); hosts[1].isWatchLost = false
 #ifndef WITHOUT_PERIODIC_SCAN
     hosts[0].needsScan = hosts[0].life == OPEN; hosts[1].needsScan = true

@@ -27,7 +27,7 @@ bool request, hostRequest, isHostStale, isSlowStale, isRequestStale
 bool isProtected
 bool hasSlowEnded, isHopeless, hasHostCommitted
 
-/* `store/transaction/pauseRequest.ts` (readRequests, admit, pause) */
+/* `store/transaction/contention/pauseRequest.ts` (readRequests, admit, pause) */
 proctype host() {
   bool hasFound, hasPaused
   do
@@ -79,7 +79,7 @@ inline writeRequest() {
 #endif
 }
 
-/* `store/transaction/pauseRequest.ts` (#findOrRequest) */
+/* `store/transaction/contention/pauseRequest.ts` (#findOrRequest) */
 proctype slow() {
   do
   :: isSlowStale = false

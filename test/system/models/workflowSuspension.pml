@@ -60,10 +60,10 @@ byte faults
 typedef Commit { mtype state, kind; byte sender, writes, found, news; bool sawInterrupt, sawDeadline, hasTimer }
 Commit commits[3]
 
-/* Whether a worker's current transaction has sent commits[LATE]: `store/transaction/commitMarkers.ts` (hasUnknownCommit). */
+/* Whether a worker's current transaction has sent commits[LATE]: `store/transaction/retries/commitMarkers.ts` (hasUnknownCommit). */
 bool isInDoubt[2]
 
-/* `store/transaction/attemptOutcome.ts` (recoverOrRun) */
+/* `store/transaction/retries/attemptOutcome.ts` (recoverOrRun) */
 #define IS_RECOVERED (isInDoubt[me] && commits[LATE].state == APPLIED && commits[LATE].sender == me)
 
 #define c commits[slot]
@@ -78,7 +78,7 @@ inline free(i) {
 #define REJECT(i, reads) commits[i].state = (commits[i].state == SENT && (reads(i)) -> 0 : commits[i].state)
 #define WRITE(reads) REJECT(0, reads); REJECT(1, reads); REJECT(LATE, reads)
 
-/* The read conflicts: `workflows/lease.ts` (commit), `workflows/history.ts` (#readInbox), `workflows/calls.ts` (transact). */
+/* The read conflicts: `workflows/run/lease.ts` (commit), `workflows/run/history.ts` (#readInbox), `workflows/activities/calls.ts` (transact). */
 #ifdef WITHOUT_LEASE_CHECK
 #define JOB_ROW(i) false
 #else
@@ -93,11 +93,11 @@ inline free(i) {
 #define STEP_ROW(i) commits[i].kind == CHARGE && (c.writes & STEP)
 #define MARKER(i) isInDoubt[c.sender] && commits[i].sender == c.sender
 
-/* `workflows/executions.ts` (setJob). It ends the lease. */
+/* `workflows/storage/stateMachine.ts` (setJob). It ends the lease. */
 inline setJob(target) { job = target; owner = NO_WORKER; WRITE(JOB_ROW) }
 inline setStatus(target) { status = target; WRITE(STATE_ROW) }
 
-/* `workflows/executions.ts` (markRunning, suspend, finish), `workflows/history.ts` (#begin) */
+/* `workflows/storage/stateMachine.ts` (markRunning, suspend, finish), `workflows/run/history.ts` (#begin) */
 inline apply() {
   c.state = APPLIED
   assert(!(c.writes & history & CHARGED) && (c.kind == DECLINE || status != FINISHED))
@@ -120,13 +120,13 @@ inline apply() {
 
 inline dropRun() { known = 0; staged = 0; sawInterrupt = false }
 
-/* `workflows/runner.ts` (runJob). `known` and `staged` are the run's `workflows/history.ts` (entries, #staged). */
+/* `workflows/worker/worker.ts` (runJob). `known` and `staged` are the run's `workflows/run/history.ts` (entries, #staged). */
 active [2] proctype worker() {
   mtype kind
   byte known, staged, slot, latestWrites
   bool sawInterrupt, sawDeadline
 end:
-  /* `jobs/claim/claim.ts` (claimJobs), `workflows/runner.ts` (acquireRun), `workflows/runCache.ts` (take) */
+  /* `jobs/claim/claim.ts` (claimJobs), `workflows/worker/worker.ts` (acquireRun), `workflows/worker/runCache.ts` (take) */
   atomic {
     job == DUE || job == DELAYED && isPastDeadline
     setJob(LEASED); owner = me
@@ -136,17 +136,17 @@ end:
     fi
   }
 attempt:
-  /* The reads of `workflows/history.ts` (commit, continueFrom, load), which `workflows/persist.ts` (persist) repeats. */
+  /* The reads of `workflows/run/history.ts` (commit, continueFrom, load), which `workflows/storage/persist.ts` (persist) repeats. */
   atomic {
     if
     :: faults < FAULTS -> faults++; goto abandon
     :: isInDoubt[me] && kind == CHARGE && !(known & CLOCK) -> known = known | CLOCK; staged = staged | CLOCK; goto attempt
-    :: isInDoubt[me] -> /* The transaction gives up: `store/transaction/commitMarkers.ts` (#deleteInDoubt). */
+    :: isInDoubt[me] -> /* The transaction gives up: `store/transaction/retries/commitMarkers.ts` (#deleteInDoubt). */
 #ifndef WITHOUT_MARKER_DELETION
       commits[LATE].state = 0
 #endif
       isInDoubt[me] = false; goto attempt
-    :: isInDoubt[me] && kind == CHARGE -> /* The activity cancels its call and repeats it: `workflows/lease.ts` (fence). */
+    :: isInDoubt[me] && kind == CHARGE -> /* The activity cancels its call and repeats it: `workflows/run/lease.ts` (fence). */
 #ifndef WITHOUT_FENCE
       if :: owner == me -> WRITE(JOB_ROW) :: else fi
 #endif
@@ -169,7 +169,7 @@ attempt:
     c.found = (kind == LOAD -> history : c.news); c.sawInterrupt = isInterrupted
     c.sawDeadline = isPastDeadline && !((known | c.found) & RACE)
     if
-    :: kind == CHARGE -> /* `workflows/calls.ts` (transact). A body that fails writes nothing. */
+    :: kind == CHARGE -> /* `workflows/activities/calls.ts` (transact). A body that fails writes nothing. */
 #ifndef WITHOUT_STEP_READ
       c.found = c.found | history & STEP
 #endif
@@ -178,7 +178,7 @@ attempt:
       :: !(c.found & STEP) -> c.writes = staged | CHARGED; c.found = c.found | CHARGED
       :: !(c.found & STEP) -> c.kind = DECLINE; c.writes = 0; c.news = 0; c.found = DECLINED; c.sawInterrupt = sawInterrupt
       fi
-    :: kind == SUSPEND -> /* `workflows/runEnd.ts` (commitSuspension) */
+    :: kind == SUSPEND -> /* `workflows/worker/runEnd.ts` (commitSuspension) */
       if
 #ifndef WITHOUT_INBOX_READ
       :: c.news -> c.kind = FLUSH
@@ -201,16 +201,16 @@ attempt:
   atomic {
     if :: c.state == SENT -> apply() :: else -> free(me); slot = 0; goto attempt fi
 reply:
-    /* `workflows/history.ts` (#receive) */
+    /* `workflows/run/history.ts` (#receive) */
     staged = staged & ~(c.writes | latestWrites) | c.news | (c.kind == DECLINE -> DECLINED : 0)
     kind = c.kind; known = known | c.found; sawInterrupt = c.sawInterrupt; sawDeadline = c.sawDeadline
 #ifdef WITHOUT_READ_AT_DEADLINE
     sawDeadline = isPastDeadline
 #endif
     isInDoubt[me] = false; free(slot); slot = 0; latestWrites = 0
-    /* `workflows/driver.ts` (takeTurn, #goBeyondHistory, #startCalls, #wait) */
+    /* `workflows/run/driver.ts` (takeTurn, #goBeyondHistory, #startCalls, #wait) */
     if
-    :: kind == SUSPEND -> sawDeadline = false; goto end /* `workflows/runCache.ts` (add) */
+    :: kind == SUSPEND -> sawDeadline = false; goto end /* `workflows/worker/runCache.ts` (add) */
     :: kind == FINISH -> goto abandon
     :: else -> slot = (known & RACE -> 0 : (known & A && isAEarly -> A_WON : (sawDeadline -> TIMER_WON : 0)))
     fi
@@ -227,7 +227,7 @@ abandon:
   }
 }
 
-/* `workflows/executions.ts` (writeOnce, addToInbox, interrupt, wake). Its reads all conflict, so a transaction is one step. */
+/* `workflows/storage/stateMachine.ts` (writeOnce, addToInbox, interrupt, wake). Its reads all conflict, so a transaction is one step. */
 active proctype client() {
   byte signal
   mtype seen

@@ -2,7 +2,7 @@
 import { Clock, Duration, Effect, Exit } from "effect"
 import { Backend, type BackendError } from "effect-dgen"
 import { backendError } from "../../../src/internal/backend/shared/errors.ts"
-import { monotonicMillis } from "../../../src/internal/base/runtime/clock.ts"
+import { monotonicMillis } from "../../../src/internal/base/time/clock.ts"
 
 /** The cost of a read, in written keys. */
 const READ_COST = 0.25

@@ -3,7 +3,7 @@ import { assert } from "@effect/vitest"
 import { Array, Effect, Stream } from "effect"
 import { Admin, MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
-import { serverKeysFor } from "../../../src/internal/tools/admin/serverList.ts"
+import { serverKeysFor } from "../../../src/internal/tools/admin/servers/list.ts"
 import { interceptedTenant, makeTests, overwrite } from "../../server/support.ts"
 
 const test = makeTests(MemoryBackend.layer, "checkPages")

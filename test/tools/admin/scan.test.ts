@@ -2,10 +2,10 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { type Backend, BackendError, MemoryBackend, Tenant } from "effect-dgen"
-import { withRole } from "../../../src/internal/store/tenant/registry.ts"
+import { withRole } from "../../../src/internal/store/processes/registry.ts"
 import { CurrentTenant, type TenantRuntime } from "../../../src/internal/store/tenant/service.ts"
-import { adaptively, collect } from "../../../src/internal/tools/admin/scan.ts"
-import { serverPageReader } from "../../../src/internal/tools/admin/serverList.ts"
+import { adaptively, collect } from "../../../src/internal/tools/admin/operation/scan.ts"
+import { serverPageReader } from "../../../src/internal/tools/admin/servers/list.ts"
 import { itVirtual } from "../../support/itVirtual.ts"
 import { Journal } from "./busyServer.ts"
 

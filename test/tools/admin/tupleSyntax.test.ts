@@ -3,7 +3,7 @@ import { assert, it } from "@effect/vitest"
 import { Result } from "effect"
 import { Admin, Tuple } from "effect-dgen"
 import { SeededRandom } from "../../../src/internal/backend/memory/simulation/random.ts"
-import { parseElementArgument } from "../../../src/internal/tools/admin/tupleSyntax.ts"
+import { parseElementArgument } from "../../../src/internal/tools/admin/display/tupleSyntax.ts"
 import { seeds } from "../../support/seed.ts"
 import { identity, tuples } from "../../support/similarNames.ts"
 

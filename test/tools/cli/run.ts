@@ -1,6 +1,6 @@
 import { Effect } from "effect"
-import { runTo } from "../../../src/internal/tools/cli/command.ts"
-import type { Output } from "../../../src/internal/tools/cli/output.ts"
+import { runTo } from "../../../src/internal/tools/cli/rootCommand.ts"
+import type { Output } from "../../../src/internal/tools/cli/terminal/output.ts"
 
 /** Runs a command and returns its standard output. Progress and notes are written to `err`. */
 export const run = (args: ReadonlyArray<string>, err: Output["err"]) =>

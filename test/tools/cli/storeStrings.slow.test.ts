@@ -5,7 +5,7 @@ import { FoundationDbBackend, PostgresBackend, SqliteBackend, Tenant } from "eff
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { inspect } from "node:util"
-import { runTo } from "../../../src/internal/tools/cli/command.ts"
+import { runTo } from "../../../src/internal/tools/cli/rootCommand.ts"
 import { parseStore } from "../../../src/internal/tools/cli/stores.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 

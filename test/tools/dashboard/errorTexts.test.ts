@@ -2,7 +2,7 @@
 import { assert, it } from "@effect/vitest"
 import { Effect } from "effect"
 import { DgenServer, StateCodec } from "effect-dgen"
-import { DENIED_ERROR } from "../../../src/internal/tools/admin/problem.ts"
+import { DENIED_ERROR } from "../../../src/internal/tools/admin/problems/problem.ts"
 import { redactErrors } from "../../../src/internal/tools/dashboard/api/errorTexts.ts"
 
 /** Returns the messages of an error class about one server, for each value of its `reason` if it has one. */

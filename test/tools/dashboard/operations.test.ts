@@ -2,8 +2,8 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect } from "effect"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
-import type * as Operation from "../../../src/internal/tools/admin/operation.ts"
-import { OPERATIONS } from "../../../src/internal/tools/admin/operations.ts"
+import { OPERATIONS } from "../../../src/internal/tools/admin/allOperations.ts"
+import type * as Operation from "../../../src/internal/tools/admin/operation/operation.ts"
 import { mountDashboard, MUTATION_HEADERS, test } from "./support.ts"
 
 /** Sends a valid request, with `extra` added. Returns its status, and whether it began a transaction. */

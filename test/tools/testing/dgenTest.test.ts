@@ -4,7 +4,7 @@ import { Cause, Clock, Effect, Layer, Logger, Schedule, Schema, Tracer } from "e
 import { Admin, DgenServer, Tenant, Transaction } from "effect-dgen"
 import { DgenTest } from "effect-dgen/testing"
 import { TestClock } from "effect/testing"
-import { makeClock } from "../../../src/internal/base/runtime/clock.ts"
+import { makeClock } from "../../../src/internal/base/time/clock.ts"
 import { Hosted, makeApplication, Reports, Started } from "./application.ts"
 
 const deploy = () => {

@@ -34,7 +34,7 @@ import { ClaimLoop, MAX_CLAIMS_PER_ITERATION } from "../../jobs/worker/claimLoop
 import { completeJobs, type HandlerOutcome } from "../../jobs/worker/completer.ts"
 import type { LeasedJob } from "../../jobs/worker/leases.ts"
 import { withTenantScope } from "../../store/tenant/lifetime.ts"
-import { transact } from "../../store/transaction/retryLoop.ts"
+import { transact } from "../../store/transaction/retries/retryLoop.ts"
 import { awaitStoreDuringShutdown, completeWrite } from "../../store/transaction/storeWaits.ts"
 
 /** Time for which a taker waits for its outcome to be recorded during an outage. The loop keeps trying afterwards. */

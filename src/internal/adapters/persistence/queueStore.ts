@@ -17,9 +17,9 @@ import { TokenParsed } from "effect/workflow/DurableDeferred"
 import type { BackendError } from "../../../BackendError.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { DURABLE_QUEUE_PREFIX } from "../../base/platform/effectInternals.ts"
 import { CurrentDryRun } from "../../base/runtime/dryRun.ts"
 import { allReads } from "../../base/runtime/eager.ts"
-import { DURABLE_QUEUE_PREFIX } from "../../base/runtime/effectInternals.ts"
 import { captureContext } from "../../base/telemetry/userContext.ts"
 import * as Model from "../../jobs/definition/model.ts"
 import { RegisteredWorkers } from "../../jobs/definition/registries.ts"
@@ -29,14 +29,14 @@ import { hasEnded } from "../../jobs/storage/parents.ts"
 import { eraseJob, removeEnded } from "../../jobs/storage/removal.ts"
 import { listTypeNames } from "../../jobs/storage/typeFamilies.ts"
 import { CurrentTenant, type TenantRuntime } from "../../store/tenant/service.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { forbidInHandler } from "../../store/transaction/handlerGuard.ts"
-import { transact } from "../../store/transaction/retryLoop.ts"
-import { AS_REQUEST } from "../../store/transaction/transactionState.ts"
-import { formatAddress, isFinished, readEntry, readState } from "../../workflows/layout.ts"
-import { nameToElement, QUEUE_TYPE_PREFIX, queueJobType } from "../../workflows/persistedQueueJobs.ts"
-import { readHasOffered, takenElements } from "../../workflows/queueElements.ts"
-import { CurrentFrame, type Run } from "../../workflows/run.ts"
+import { transact } from "../../store/transaction/retries/retryLoop.ts"
+import { AS_REQUEST } from "../../store/transaction/retries/transactionState.ts"
+import { readHasOffered, takenElements } from "../../workflows/durableQueue/elementOwnership.ts"
+import { nameToElement, QUEUE_TYPE_PREFIX, queueJobType } from "../../workflows/durableQueue/jobNames.ts"
+import { CurrentFrame, type Run } from "../../workflows/run/runState.ts"
+import { formatAddress, isFinished, readEntry, readState } from "../../workflows/storage/layout.ts"
 import { QueueConsumer } from "./queueConsumer.ts"
 
 type Store = PersistedQueueStore["Service"]
@@ -67,7 +67,7 @@ const failure = (operation: string, cause: { readonly message: string }) =>
 const decodeDurableElement = Schema.decodeUnknownOption(Schema.Struct({ token: TokenParsed.FromString }))
 
 /**
- * Reads what an execution knows of its element of a `DurableQueue` (`../../workflows/queueElements.ts`). Returns `undefined` if
+ * Reads what an execution knows of its element of a `DurableQueue` (`../../workflows/durableQueue/elementOwnership.ts`). Returns `undefined` if
  * there is no such execution. A worker stores the result first, so a completed element without one must run again.
  * Dies if the execution of the offering `run` is not stored here, because a later one could take the element for its own.
  */

@@ -20,13 +20,13 @@ import {
   findUnreadableSecret,
   isUnreadableSecretError,
   UNREADABLE_SECRET
-} from "../../base/encoding/unreadableSecret.ts"
+} from "../../base/redaction/unreadableSecret.ts"
 import { getModel, requireOptions } from "../../jobs/definition/model.ts"
 import { describeMismatch } from "../../server/client/payloadErrors.ts"
-import type * as Erased from "../../server/definition/erased.ts"
 import { type HasServerTypes, ProtocolTypeId } from "../../server/definition/protocol.ts"
-import { CurrentStartTx } from "../../workflows/startTypes.ts"
-import { parseToken } from "../../workflows/tokens.ts"
+import type * as Erased from "../../server/definition/types/erased.ts"
+import { parseToken } from "../../workflows/client/deferredTokens.ts"
+import { CurrentStartTx } from "../../workflows/start/startTxTypes.ts"
 import { inHandler, type Runner } from "./runner.ts"
 import { declaredStatus, withStatus } from "./statuses.ts"
 import type { HandlerContext, JobsClient, ServerClient, WorkflowClient } from "./types.ts"

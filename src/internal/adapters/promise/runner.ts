@@ -27,9 +27,9 @@ import * as Stream from "effect/Stream"
 import { AsyncLocalStorage } from "node:async_hooks"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
-import { sharedValue } from "../../base/runtime/acrossCopies.ts"
-import { runForkClean } from "../../base/runtime/asyncContext.ts"
-import { IsAcceptedWork } from "../../base/runtime/workClass.ts"
+import { sharedValue } from "../../base/platform/acrossCopies.ts"
+import { runForkClean } from "../../base/platform/asyncContext.ts"
+import { IsAcceptedWork } from "../../base/scheduling/workClass.ts"
 
 /**
  * An operation ended without a result, because the runtime was disposed or the awaited workflow execution was interrupted.

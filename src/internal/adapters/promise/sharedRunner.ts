@@ -12,10 +12,10 @@
 import * as Effect from "effect/Effect"
 import { constUndefined } from "effect/Function"
 import * as Latch from "effect/Latch"
-import { sharedValue } from "../../base/runtime/acrossCopies.ts"
-import { runClean } from "../../base/runtime/asyncContext.ts"
-import { completesWithin } from "../../base/runtime/clock.ts"
+import { sharedValue } from "../../base/platform/acrossCopies.ts"
+import { runClean } from "../../base/platform/asyncContext.ts"
 import { WaitGroup } from "../../base/runtime/waitGroup.ts"
+import { completesWithin } from "../../base/time/clock.ts"
 import { Interrupted, type Runner, signalOf } from "./runner.ts"
 
 /**

@@ -5,7 +5,7 @@
  */
 import type * as Clock from "effect/Clock"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
-import type { ListNode } from "../../base/runtime/linkedList.ts"
+import type { ListNode } from "../../base/collections/linkedList.ts"
 import { ALL_KEYS, type ChangeSet, intersects } from "./changeSet.ts"
 import type { ObservedRange, ReadHistory, StringRange } from "./pendingCommit.ts"
 

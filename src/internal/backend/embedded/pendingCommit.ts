@@ -6,8 +6,8 @@ import type { CommitRequest } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { addBytes } from "../../base/encoding/counters.ts"
+import { compareKeys, type Direction } from "../shared/sortedMap.ts"
 import { sameValue, VERSIONSTAMP_BYTES } from "../shared/values.ts"
-import { compareKeys, type Direction } from "./sortedMap.ts"
 
 /** A value, or `undefined` if the key is absent. */
 export type OptionalValue = Uint8Array | undefined

@@ -9,6 +9,7 @@
  * 3. Versionstamps, additions and range clears are resolved again. A key whose pending value differs afterwards is
  *    _revised_, and counts as changed for the commits that follow.
  */
+import { SortedMap } from "../shared/sortedMap.ts"
 import { sameValue } from "../shared/values.ts"
 import { AFTER_ALL_KEYS, type ChangeSet, intersects } from "./changeSet.ts"
 import {
@@ -20,7 +21,6 @@ import {
   type StringRange,
   validateReads
 } from "./pendingCommit.ts"
-import { SortedMap } from "./sortedMap.ts"
 import type { VersionStore } from "./versionStore.ts"
 
 /** A growing set of keys and ranges. */

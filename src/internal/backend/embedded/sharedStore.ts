@@ -2,7 +2,7 @@
 import * as Effect from "effect/Effect"
 import { BackendError } from "../../../BackendError.ts"
 import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
-import { recognizeCopies } from "../../base/runtime/acrossCopies.ts"
+import { recognizeCopies } from "../../base/platform/acrossCopies.ts"
 import { suspendEager } from "../../base/runtime/eager.ts"
 import type { ChangeSet } from "./changeSet.ts"
 import type { StringRange } from "./pendingCommit.ts"

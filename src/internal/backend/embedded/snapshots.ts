@@ -14,7 +14,8 @@
 import * as Effect from "effect/Effect"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
-import { LinkedList } from "../../base/runtime/linkedList.ts"
+import { LinkedList } from "../../base/collections/linkedList.ts"
+import type { Direction } from "../shared/sortedMap.ts"
 import type { ActiveTransaction } from "./activeTransaction.ts"
 import type { ChangeSet } from "./changeSet.ts"
 import {
@@ -27,7 +28,6 @@ import {
 } from "./pendingCommit.ts"
 import type { Rebase } from "./rebase.ts"
 import { BaseStoreBusy } from "./sharedStore.ts"
-import type { Direction } from "./sortedMap.ts"
 import { tooOldError, type VersionStore } from "./versionStore.ts"
 
 /** Time after an external commit for which more are expected. */

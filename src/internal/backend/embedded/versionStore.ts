@@ -14,6 +14,7 @@
  */
 import type { BackendError } from "../../../BackendError.ts"
 import { backendError } from "../shared/errors.ts"
+import { type Direction, SortedMap } from "../shared/sortedMap.ts"
 import type { LoggedCommit } from "./conflictLog.ts"
 import {
   containsKey,
@@ -24,7 +25,6 @@ import {
   type StringRange,
   subtractRanges
 } from "./pendingCommit.ts"
-import { type Direction, SortedMap } from "./sortedMap.ts"
 
 /** Reads the current values of the base store. */
 export interface CurrentReader {

@@ -13,10 +13,10 @@
 import type { WatchRequest } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { SortedMap } from "../shared/sortedMap.ts"
 import { sameValue } from "../shared/values.ts"
 import { AFTER_ALL_KEYS, type ChangeSet, intersects } from "./changeSet.ts"
 import { keyRange, type OptionalValue, type StringRange } from "./pendingCommit.ts"
-import { SortedMap } from "./sortedMap.ts"
 
 /** Maximum time for which a recheck blocks the event loop. One read takes a few microseconds. */
 const SLICE_MILLIS = 5

@@ -8,7 +8,7 @@
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import * as BackendError from "../../../BackendError.ts"
 import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
-import { isError } from "../../base/runtime/realms.ts"
+import { isError } from "../../base/platform/realms.ts"
 import { backendError, type ReasonTag } from "../shared/errors.ts"
 import type { FdbError } from "./fdbModule.ts"
 

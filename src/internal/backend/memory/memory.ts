@@ -8,8 +8,8 @@ import type { Backend } from "../../../Backend.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { makeBackend } from "../embedded/backend.ts"
 import { OptimisticStore } from "../embedded/optimisticStore.ts"
-import { SortedMap } from "../embedded/sortedMap.ts"
 import { LocalNotifier } from "../shared/localNotifier.ts"
+import { SortedMap } from "../shared/sortedMap.ts"
 import { StoreTimeline } from "../shared/timeline.ts"
 
 /** Creates a store that keeps its data in `rows`. Commits are applied and acknowledged immediately. */

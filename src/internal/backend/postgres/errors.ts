@@ -119,7 +119,7 @@ export const isTooManyConnections = (error: unknown): boolean =>
 export const isWrongPassword = (error: unknown): boolean =>
   /^28P01 |^(?:28000|08P01) .*authentication failed/.test(codeAndMessage(causeOf(error)))
 
-/** The SQLSTATE of a commit in a removed directory (`removedPartitions.ts`). */
+/** The SQLSTATE of a commit in a removed directory (`maintenance/removedPartitions.ts`). */
 export const REMOVED_CODE = "DG001"
 
 /** Converts any thrown value to a `BackendError`. */

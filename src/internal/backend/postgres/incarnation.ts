@@ -1,5 +1,5 @@
 /**
- * Tracks the incarnation of the store (`incarnationFunctions.ts`) for one backend layer.
+ * Tracks the incarnation of the store (`sql/incarnationFunctions.ts`) for one backend layer.
  *
  * Owner: the backend layer.
  *
@@ -20,12 +20,12 @@ import type { BackendError } from "../../../BackendError.ts"
 import { backendError } from "../shared/errors.ts"
 import { FORMAT_VERSION, formatMismatch } from "../shared/format.ts"
 import { StoreTimeline } from "../shared/timeline.ts"
-import type { Connection, Row, Statement } from "./connection.ts"
+import type { Connection, Row, Statement } from "./connections/connection.ts"
 import { isMissingObject, unavailable } from "./errors.ts"
-import { IS_FENCED_SQL } from "./incarnationFunctions.ts"
-import * as Literals from "./literals.ts"
+import { VersionCache } from "./reads/versionCache.ts"
 import type { PostgresSettings } from "./settings.ts"
-import { VersionCache } from "./versionCache.ts"
+import { IS_FENCED_SQL } from "./sql/incarnationFunctions.ts"
+import * as Literals from "./sql/literals.ts"
 
 const foreignDatabase = (problem: string): BackendError =>
   backendError(

@@ -1,7 +1,7 @@
 /**
  * Builds the PostgreSQL backend for one schema.
  *
- * 1. Each backend layer has its own connections (`pool.ts`). A transaction holds one while its body runs.
+ * 1. Each backend layer has its own connections (`connections/pool.ts`). A transaction holds one while its body runs.
  * 2. All backend layers of a process that use the same store share one local notifier, whatever their connection
  *    settings.
  * 3. When the scope closes, the backend layer aborts reads, fails all watches, waits for in-flight commits for a
@@ -10,38 +10,38 @@
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import { Backend } from "../../../Backend.ts"
+import { systemClock } from "../../base/platform/effectInternals.ts"
 import { applyJitter } from "../../base/runtime/backgroundLoop.ts"
 import { evaluateEager, suspendEager } from "../../base/runtime/eager.ts"
-import { systemClock } from "../../base/runtime/effectInternals.ts"
 import { CLOSE_TIMEOUT_MILLIS } from "../shared/closing.ts"
 import * as Directory from "../shared/directory.ts"
 import { type DriverLog, makeDriverLog } from "../shared/driverLog.ts"
 import { closedError } from "../shared/errors.ts"
 import { acquireLocalNotifier } from "../shared/localNotifier.ts"
 import { measureClock, PostgresClockCheck } from "./clockCheck.ts"
-import type { Connection } from "./connection.ts"
-import { Connector } from "./connector.ts"
-import { DurabilityWaits } from "./durability.ts"
+import { DurabilityWaits } from "./commits/durability.ts"
+import { GroupCommitter } from "./commits/groupCommit.ts"
+import type { Connection } from "./connections/connection.ts"
+import { Connector } from "./connections/connector.ts"
+import { load, type PgModule } from "./connections/pgModule.ts"
+import { ConnectionPool, type Pool, type PoolOptions } from "./connections/pool.ts"
+import { allowIdleSession } from "./connections/sessions.ts"
 import { ConnectionLost, incarnationEndedError, toBackendError, tryRead } from "./errors.ts"
-import { GroupCommitter } from "./groupCommit.ts"
 import { IncarnationTracker } from "./incarnation.ts"
-import { PostgresInspection } from "./inspection.ts"
-import { internalsByBackend } from "./internals.ts"
-import { NotificationListener } from "./listener.ts"
-import * as Literals from "./literals.ts"
+import { PostgresInspection } from "./maintenance/inspection.ts"
+import { deleteLogsStatement } from "./maintenance/removedPartitions.ts"
+import { NotificationListener } from "./notifications/listener.ts"
+import { WatchRegistry, type WatchRegistryOptions } from "./notifications/watches.ts"
+import { SummaryCodec } from "./notifications/writeSummary.ts"
 import { openStore, requirePrimary } from "./openChecks.ts"
-import { bytea } from "./parameters.ts"
 import { partitionOf } from "./partitions.ts"
-import { PendingCommits } from "./pendingCommits.ts"
-import { load, type PgModule } from "./pgModule.ts"
-import { ConnectionPool, type Pool, type PoolOptions } from "./pool.ts"
-import { deleteLogsStatement } from "./removedPartitions.ts"
-import { allowIdleSession } from "./sessions.ts"
+import { SnapshotManager } from "./reads/snapshots.ts"
 import type { PostgresSettings } from "./settings.ts"
-import { SnapshotManager } from "./snapshots.ts"
+import * as Literals from "./sql/literals.ts"
+import { bytea } from "./sql/parameters.ts"
 import { begin, type PostgresContext } from "./transaction.ts"
-import { WatchRegistry, type WatchRegistryOptions } from "./watches.ts"
-import { SummaryCodec } from "./writeSummary.ts"
+import { internalsByBackend } from "./userTransaction/internals.ts"
+import { PendingCommits } from "./userTransaction/pendingCommits.ts"
 
 /** Delay in milliseconds between attempts to open the first connection. */
 const CONNECT_RETRY_DELAY_MILLIS = 100

@@ -5,12 +5,12 @@
 import { closestNames, formatSuggestion, MAX_CANDIDATES } from "../../base/diagnostics/closestNames.ts"
 import { backendError } from "../shared/errors.ts"
 import { FORMAT_VERSION, formatMismatch } from "../shared/format.ts"
-import type { Connection } from "./connection.ts"
+import type { Connection } from "./connections/connection.ts"
 import { rejectOption } from "./errors.ts"
-import { IS_FENCED_SQL } from "./incarnationFunctions.ts"
-import * as Literals from "./literals.ts"
-import { creationScript, storeExistsSql } from "./schema.ts"
 import type { PostgresSettings } from "./settings.ts"
+import { IS_FENCED_SQL } from "./sql/incarnationFunctions.ts"
+import * as Literals from "./sql/literals.ts"
+import { creationScript, storeExistsSql } from "./sql/schema.ts"
 
 /** PostgreSQL 14, in the format of `server_version_num`. */
 const MIN_SERVER_VERSION = 140_000

@@ -10,7 +10,7 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { invalidArgumentError } from "./errors.ts"
-import { hmac } from "./hmac.ts"
+import { hmac } from "./notifications/hmac.ts"
 
 /** The key prefix of a partition, as a latin1 string. */
 export type Partition = string

@@ -3,10 +3,9 @@ import * as Effect from "effect/Effect"
 import * as Redacted from "effect/Redacted"
 import * as Result from "effect/Result"
 import { mayContainCredentials } from "../../base/diagnostics/credentials.ts"
-import { boolean, integer, optional, parse, positiveDuration } from "../../base/encoding/options.ts"
-import { isUnreadableSecret, UNREADABLE_SECRET } from "../../base/encoding/unreadableSecret.ts"
+import { boolean, integer, optional, parse, positiveDuration } from "../../base/options/options.ts"
+import { isUnreadableSecret, UNREADABLE_SECRET } from "../../base/redaction/unreadableSecret.ts"
 import { findOptionsProblem, timeoutRule } from "../shared/options.ts"
-import { rejectOption } from "./errors.ts"
 import {
   environmentParameter,
   misplacedUrlMessage,
@@ -16,8 +15,9 @@ import {
   type Target,
   type TargetSource,
   urlParameters
-} from "./target.ts"
-import type { ConnectionParameters } from "./url.ts"
+} from "./connections/target.ts"
+import type { ConnectionParameters } from "./connections/url.ts"
+import { rejectOption } from "./errors.ts"
 
 export interface PostgresSettings<R = never> {
   readonly connection: Target<R>

@@ -3,7 +3,7 @@
  *
  * Owner: one transaction attempt.
  *
- * 1. All reads use one snapshot (`snapshots.ts`). The transaction joins the snapshot on its first read and leaves it
+ * 1. All reads use one snapshot (`reads/snapshots.ts`). The transaction joins the snapshot on its first read and leaves it
  *    before the commit or on close. The first read or speculative read determines the transaction's partition.
  * 2. Speculative reads are accepted until the transaction has a snapshot. The first real read validates them, and no
  *    real read succeeds unless all of them were correct. A transaction body therefore never sees a wrong speculative
@@ -14,7 +14,7 @@
  * 4. A commit that has read conflicts but no snapshot uses the cached version of the partition, or reads the version
  *    first.
  * 5. A commit without writes is not sent. If the transaction read data that may not be durable, the commit waits until it
- *    is (`durability.ts`). A commit with writes needs no such wait, because it follows that data in the WAL.
+ *    is (`commits/durability.ts`). A commit with writes needs no such wait, because it follows that data in the WAL.
  */
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
@@ -28,8 +28,11 @@ import type { DriverLog } from "../shared/driverLog.ts"
 import { closedError, removedError } from "../shared/errors.ts"
 import { findSpeculativeRead, isAssumedEmpty, type SpeculativeRead } from "../shared/speculation.ts"
 import { sameValue, VERSIONSTAMP_BYTES } from "../shared/values.ts"
-import type { CommitInput } from "./commitGroup.ts"
-import type { DurabilityWaits } from "./durability.ts"
+import type { CommitInput } from "./commits/commitGroup.ts"
+import type { DurabilityWaits } from "./commits/durability.ts"
+import type { GroupCommitter } from "./commits/groupCommit.ts"
+import { type ReadWriteSet, toReadWriteSet } from "./commits/writeSet.ts"
+import type { Pool } from "./connections/pool.ts"
 import {
   conflictError,
   incarnationEndedError,
@@ -39,16 +42,13 @@ import {
   toBackendError,
   transactionTimeoutError
 } from "./errors.ts"
-import type { GroupCommitter } from "./groupCommit.ts"
 import type { IncarnationTracker } from "./incarnation.ts"
+import type { WatchRegistry } from "./notifications/watches.ts"
+import type { SummaryCodec } from "./notifications/writeSummary.ts"
 import { MAX_INDEXED_KEY_BYTES, type Partition, partitionOf } from "./partitions.ts"
-import type { PendingCommits } from "./pendingCommits.ts"
-import type { Pool } from "./pool.ts"
-import type { Snapshot, SnapshotManager } from "./snapshots.ts"
-import type { VersionCache } from "./versionCache.ts"
-import type { WatchRegistry } from "./watches.ts"
-import { type ReadWriteSet, toReadWriteSet } from "./writeSet.ts"
-import type { SummaryCodec } from "./writeSummary.ts"
+import type { Snapshot, SnapshotManager } from "./reads/snapshots.ts"
+import type { VersionCache } from "./reads/versionCache.ts"
+import type { PendingCommits } from "./userTransaction/pendingCommits.ts"
 
 const firstValue = (rows: ReadonlyArray<KeyValue>): Uint8Array | undefined => rows[0]?.value
 
@@ -347,7 +347,7 @@ class PostgresTransaction implements DriverTransaction, SpeculativeReads {
           if (isAdd) watches.arm(watch, this.#version ?? version, version)
           else watches.arm(watch, version)
         })
-      // A backend layer hears of subscribers only in partitions in which it has watches (`listener.ts`).
+      // A backend layer hears of subscribers only in partitions in which it has watches (`notifications/listener.ts`).
       const mayHaveUnknownSubscribers = request.mayHaveSubscribers === true &&
         this.#context.watches.of(rwSet.partitions[0]!) === undefined
       this.#context.committer.submit({

@@ -3,7 +3,7 @@
  * which the backend layer was built.
  */
 import * as Effect from "effect/Effect"
-import { runForkClean } from "../../base/runtime/asyncContext.ts"
+import { runForkClean } from "../../base/platform/asyncContext.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 
 export interface DriverLog {

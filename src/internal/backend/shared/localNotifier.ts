@@ -8,7 +8,7 @@
  * 2. A key without listeners uses no memory.
  */
 import * as Effect from "effect/Effect"
-import { sharedValue } from "../../base/runtime/acrossCopies.ts"
+import { sharedValue } from "../../base/platform/acrossCopies.ts"
 
 export class LocalNotifier {
   readonly #listeners = new Map<string, Set<() => void>>()

@@ -1,9 +1,9 @@
-/** What the backend layers add to the validation of options in `base/encoding/options.ts`. */
+/** What the backend layers add to the validation of options in `base/options/options.ts`. */
 import * as Predicate from "effect/Predicate"
 import * as Record from "effect/Record"
 import * as Redacted from "effect/Redacted"
-import { MillisBetween, rule } from "../../base/encoding/options.ts"
-import { findUnknownOption } from "../../base/encoding/unknownOptions.ts"
+import { MillisBetween, rule } from "../../base/options/options.ts"
+import { findUnknownOption } from "../../base/options/unknownOptions.ts"
 
 /** Node's timers and FoundationDB's client store a timeout as a signed 32-bit integer. */
 const MAX_TIMEOUT_MILLIS = 2 ** 31 - 1

@@ -15,7 +15,7 @@
  *    does not restart it. It keeps the process alive only while it is needed.
  */
 import * as fs from "node:fs"
-import { runClean } from "../../base/runtime/asyncContext.ts"
+import { runClean } from "../../base/platform/asyncContext.ts"
 import type { SqliteFile } from "./database.ts"
 
 /** Interval of the fallback poll, which bounds the detection delay when no file system event arrives. */

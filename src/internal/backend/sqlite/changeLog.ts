@@ -13,7 +13,7 @@
  * ```
  */
 import type { DatabaseSync, StatementSync } from "node:sqlite"
-import { isBytes } from "../../base/runtime/realms.ts"
+import { isBytes } from "../../base/platform/realms.ts"
 import { ALL_KEYS, type ChangeSet } from "../embedded/changeSet.ts"
 import { keyRange, type StringRange } from "../embedded/pendingCommit.ts"
 import { prepareArrayQuery } from "./kvTable.ts"

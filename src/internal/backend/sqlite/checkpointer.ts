@@ -14,7 +14,7 @@
  */
 import { pathToFileURL } from "node:url"
 import { Worker } from "node:worker_threads"
-import { runClean } from "../../base/runtime/asyncContext.ts"
+import { runClean } from "../../base/platform/asyncContext.ts"
 
 /** A request to the worker thread. */
 export type CheckpointTask =

@@ -17,7 +17,7 @@
 import type { DatabaseSync, StatementSync } from "node:sqlite"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { containsKey, overlaps, type StringRange, subtractRanges } from "../embedded/pendingCommit.ts"
-import type { Direction } from "../embedded/sortedMap.ts"
+import type { Direction } from "../shared/sortedMap.ts"
 
 /** Maximum number of rows that a clear deletes in its own commit, which takes a few milliseconds. */
 const MAX_INLINE_DELETE_ROWS = 500

@@ -11,7 +11,7 @@
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { tryOr } from "../../base/diagnostics/formatValue.ts"
-import { sharedValue } from "../../base/runtime/acrossCopies.ts"
+import { sharedValue } from "../../base/platform/acrossCopies.ts"
 import { statIfExists } from "./openChecks.ts"
 import type { SqliteStore } from "./store.ts"
 

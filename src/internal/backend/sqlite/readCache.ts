@@ -10,10 +10,10 @@
  *    process's budget, because a process can open many files.
  */
 import { type CompactValue, fromCompact, toCompact } from "../../base/encoding/bytes.ts"
-import { CacheEntry } from "../../base/runtime/cacheBudget.ts"
+import { CacheEntry } from "../../base/memory/cacheBudget.ts"
 import type { ChangeSet } from "../embedded/changeSet.ts"
 import { containsKey, type OptionalValue, type ResolvedWrites } from "../embedded/pendingCommit.ts"
-import { SortedMap } from "../embedded/sortedMap.ts"
+import { SortedMap } from "../shared/sortedMap.ts"
 
 /**
  * Maximum number of keys in each of the two generations. This is enough for the servers (actors) that are busy at one

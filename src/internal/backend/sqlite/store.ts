@@ -33,7 +33,7 @@
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import { type BackendError, isBackendError } from "../../../BackendError.ts"
-import { systemClock } from "../../base/runtime/effectInternals.ts"
+import { systemClock } from "../../base/platform/effectInternals.ts"
 import { ALL_KEYS, toChangeSet } from "../embedded/changeSet.ts"
 import { OptimisticStore } from "../embedded/optimisticStore.ts"
 import {
@@ -44,8 +44,8 @@ import {
   type StringRange
 } from "../embedded/pendingCommit.ts"
 import { BaseStoreBusy, type ExternalChanges } from "../embedded/sharedStore.ts"
-import type { Direction } from "../embedded/sortedMap.ts"
 import { LocalNotifier } from "../shared/localNotifier.ts"
+import type { Direction } from "../shared/sortedMap.ts"
 import { ChangeDetector } from "./changeDetector.ts"
 import { CheckpointPolicy } from "./checkpointPolicy.ts"
 import type { SqliteFile } from "./database.ts"

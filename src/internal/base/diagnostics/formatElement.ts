@@ -3,7 +3,7 @@
  * `Buffer`. It accepts invalid elements too. The tools have a syntax that can be parsed again (`tupleSyntax.ts`).
  */
 import * as Hex from "effect/encoding/Hex"
-import { isBytes } from "../runtime/realms.ts"
+import { isBytes } from "../platform/realms.ts"
 import { formatValue } from "./formatValue.ts"
 
 /** Telemetry has a space after each comma of a job type, but not of a tuid. */

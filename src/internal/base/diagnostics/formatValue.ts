@@ -4,7 +4,7 @@
  */
 import * as Redactable from "effect/Redactable"
 import * as Redacted from "effect/Redacted"
-import { isBytes, isDate, isMap, isPlainObject, isSet } from "../runtime/realms.ts"
+import { isBytes, isDate, isMap, isPlainObject, isSet } from "../platform/realms.ts"
 import { prefixOf, sanitizeText } from "./sanitize.ts"
 
 /** Maximum length of a formatted value, in characters. */

@@ -25,7 +25,7 @@ import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import type * as SchemaAST from "effect/SchemaAST"
 import { tryOr } from "../diagnostics/formatValue.ts"
-import { isBytes, isDate, isMap, isPlainObject, isSet } from "../runtime/realms.ts"
+import { isBytes, isDate, isMap, isPlainObject, isSet } from "../platform/realms.ts"
 import * as Bytes from "./bytes.ts"
 import { type Codec, getStrictCodec } from "./codec.ts"
 

@@ -7,7 +7,7 @@
  * non-string and duplicate keys, integers outside the safe range, and all other types. It checks each declared length
  * against the remaining input before it allocates.
  */
-import { isBytes, isPlainObject } from "../runtime/realms.ts"
+import { isBytes, isPlainObject } from "../platform/realms.ts"
 import * as Bytes from "./bytes.ts"
 import { CodecError, MAX_DEPTH, type Path, TooDeep } from "./codecError.ts"
 import { intrinsicLength } from "./tuple/element.ts"

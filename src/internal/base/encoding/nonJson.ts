@@ -1,7 +1,7 @@
 /** Effect checks a `Schema.Unknown` or a `Schema.Json` as a whole. This module finds the part that JSON cannot represent. */
 import * as Schema from "effect/Schema"
 import { tryOr } from "../diagnostics/formatValue.ts"
-import { isPlainObject } from "../runtime/realms.ts"
+import { isPlainObject } from "../platform/realms.ts"
 import { MAX_DEPTH } from "./codecError.ts"
 
 /** The message of Effect's issue. */

@@ -4,7 +4,7 @@ import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import type * as SchemaAST from "effect/SchemaAST"
-import { declarationId, OPTION_SCHEMA_ID } from "../runtime/effectInternals.ts"
+import { declarationId, OPTION_SCHEMA_ID } from "../platform/effectInternals.ts"
 import { Container, isSameDecoded, toContainer } from "./canonical.ts"
 import { getStrictCodec } from "./codec.ts"
 

@@ -16,7 +16,7 @@ import * as SchemaRepresentation from "effect/SchemaRepresentation"
 import * as SchemaTransformation from "effect/SchemaTransformation"
 import { crc32, deflateRawSync, inflateRawSync } from "node:zlib"
 import { tryOr } from "../diagnostics/formatValue.ts"
-import { isSchemaModuleId } from "../runtime/effectInternals.ts"
+import { isSchemaModuleId } from "../platform/effectInternals.ts"
 import * as TransformingSchemas from "./transformingSchemas.ts"
 
 type AnySchema = Schema.Codec<any, any, never, never>

@@ -13,7 +13,7 @@
 import { memoize } from "effect/Function"
 import * as Schema from "effect/Schema"
 import * as SchemaAST from "effect/SchemaAST"
-import { isBytes } from "../runtime/realms.ts"
+import { isBytes } from "../platform/realms.ts"
 import { setOwnProperty } from "./msgpack.ts"
 
 /**

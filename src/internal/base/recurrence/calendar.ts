@@ -3,7 +3,7 @@
  * milliseconds of the same date and time in UTC, so this module does not deal with time zones.
  */
 import type * as Cron from "effect/Cron"
-import { needsDayAndWeekday } from "../runtime/effectInternals.ts"
+import { needsDayAndWeekday } from "../platform/effectInternals.ts"
 import { DAY_MILLIS } from "./timeZone.ts"
 
 /** Maximum number of days to search. The rarest date, 29 February on a given weekday, recurs within 40 years. */

@@ -10,7 +10,7 @@
 import * as Context from "effect/Context"
 import * as Exit from "effect/Exit"
 import * as Tracer from "effect/Tracer"
-import { evaluatePrimitive, isExternalWait } from "./effectInternals.ts"
+import { evaluatePrimitive, isExternalWait } from "../platform/effectInternals.ts"
 
 const UNGUARDED = Symbol.for("effect-dgen/unguarded tracer")
 const REFUSE = Symbol.for("effect-dgen/refuse")

@@ -13,10 +13,10 @@ import * as Effect from "effect/Effect"
 import type * as Latch from "effect/Latch"
 import * as Random from "effect/Random"
 import * as Schedule from "effect/Schedule"
+import { sharedValue } from "../platform/acrossCopies.ts"
+import { CurrentWorkClass, type SharedClass } from "../scheduling/workClass.ts"
 import { type InternalErrorSource, reportInternalError } from "../telemetry/defects.ts"
 import { logWarning } from "../telemetry/logging.ts"
-import { sharedValue } from "./acrossCopies.ts"
-import { CurrentWorkClass, type SharedClass } from "./workClass.ts"
 
 /**
  * Shortens the delay of a retry by up to half, so that work that has failed together does not retry together. `random` is

@@ -11,7 +11,7 @@ import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
 import type * as Scope from "effect/Scope"
-import { runForkClean } from "./asyncContext.ts"
+import { runForkClean } from "../platform/asyncContext.ts"
 import { type RetryOptions, retryUntilSuccess } from "./backgroundLoop.ts"
 import { BatchSize } from "./batchSize.ts"
 

@@ -7,7 +7,7 @@ import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Effectable from "effect/Effectable"
 import type * as Exit from "effect/Exit"
-import { pollDeferred } from "./effectInternals.ts"
+import { pollDeferred } from "../platform/effectInternals.ts"
 
 /**
  * An effect with a thunk that can be run directly. It is a separate class, because adding a field to one of Effect's

@@ -1,7 +1,7 @@
 /** Separates what identifies the failure in a log entry from what varies between its occurrences. */
 import type * as Cause from "effect/Cause"
 import { sanitizeText } from "../diagnostics/sanitize.ts"
-import { isError } from "../runtime/realms.ts"
+import { isError } from "../platform/realms.ts"
 
 /** Strings, tuples and words. A tuple can have one level of nesting, and the parts of a deeper one match separately. */
 const STRING = String.raw`"(?:[^"\\]|\\.)*"`

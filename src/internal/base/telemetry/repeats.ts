@@ -13,9 +13,9 @@ import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"
-import { monotonicMillis } from "../runtime/clock.ts"
-import { systemClock } from "../runtime/effectInternals.ts"
-import { EXACT_RESOLUTION, setSharedTimeout } from "../runtime/sharedTimers.ts"
+import { systemClock } from "../platform/effectInternals.ts"
+import { monotonicMillis } from "../time/clock.ts"
+import { EXACT_RESOLUTION, setSharedTimeout } from "../time/sharedTimers.ts"
 import { areSimilar, wordsOf } from "./fingerprint.ts"
 
 const MAX_GROUPS = 500

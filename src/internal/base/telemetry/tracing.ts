@@ -9,8 +9,8 @@ import * as Effect from "effect/Effect"
 import { memoizeIdempotent } from "effect/Function"
 import * as Tracer from "effect/Tracer"
 import { tryOr } from "../diagnostics/formatValue.ts"
+import { defaultTracer } from "../platform/effectInternals.ts"
 import { withoutAsyncGuard } from "../runtime/asyncGuard.ts"
-import { defaultTracer } from "../runtime/effectInternals.ts"
 
 /** Returns whether the application has installed a tracer. */
 export const isTraced = (context: Context.Context<never>): boolean =>

@@ -1,6 +1,6 @@
 /**
  * Samples how long the due jobs of a type have waited, for the gauges and the admin tools. PostgreSQL's views answer without a
- * process of the application, so they take their own sample in SQL (`backend/postgres/views.ts`).
+ * process of the application, so they take their own sample in SQL (`backend/postgres/sql/views.ts`).
  */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"

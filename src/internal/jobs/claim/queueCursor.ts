@@ -17,7 +17,7 @@ import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { allReads } from "../../base/runtime/eager.ts"
-import type { RangeRead } from "../../store/transaction/reads.ts"
+import type { RangeRead } from "../../store/transaction/reads/reads.ts"
 import { type Lane, LANES } from "../definition/lanes.ts"
 import {
   Immediate,

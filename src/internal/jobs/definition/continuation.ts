@@ -9,8 +9,8 @@ import * as Schema from "effect/Schema"
 import * as SchemaGetter from "effect/SchemaGetter"
 import * as SchemaIssue from "effect/SchemaIssue"
 import * as Tuple from "../../../Tuple.ts"
-import { isBytes } from "../../base/runtime/realms.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
+import { isBytes } from "../../base/platform/realms.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 
 /** The recipient of a continuation. It contains no tenant prefix, so it stays valid when the tenant is copied. */
 export interface ContinuationTarget {

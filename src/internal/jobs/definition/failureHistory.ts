@@ -6,7 +6,7 @@ import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { packValue, unpackValue } from "../../base/encoding/codec.ts"
-import { isBytes } from "../../base/runtime/realms.ts"
+import { isBytes } from "../../base/platform/realms.ts"
 
 /** The size above which a history drops failures, in bytes. Every change of the job's state writes it again. */
 const MAX_HISTORY_BYTES = 3_000

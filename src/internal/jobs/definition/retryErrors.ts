@@ -10,8 +10,8 @@ import * as Schema from "effect/Schema"
 import { findWrapped } from "../../base/diagnostics/findWrapped.ts"
 import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
 import { formatArgument, isInstanceOf } from "../../base/diagnostics/formatValue.ts"
-import { durationToMillis } from "../../base/encoding/timeInput.ts"
-import { isPlainObject } from "../../base/runtime/realms.ts"
+import { durationToMillis } from "../../base/options/timeInput.ts"
+import { isPlainObject } from "../../base/platform/realms.ts"
 
 const cause = Schema.optional(Schema.Defect())
 

@@ -6,8 +6,8 @@ import * as Record from "effect/Record"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
-import { oneAtATime } from "../../store/transaction/oneAtATime.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import { oneAtATime } from "../../store/transaction/attempt/oneAtATime.ts"
 import {
   ADD_OPTIONS,
   getJobKeys,

@@ -5,7 +5,7 @@
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import { oneAtATime } from "../../store/transaction/oneAtATime.ts"
+import { oneAtATime } from "../../store/transaction/attempt/oneAtATime.ts"
 import { getJobKeys, type JobTypeModel, validateElement } from "../definition/model.ts"
 import { leasedKeys } from "../storage/indexes.ts"
 import { getFencingToken, type Job } from "../storage/job.ts"

@@ -1,8 +1,8 @@
 /** The options of a schedule and their validation. */
 import * as Duration from "effect/Duration"
 import * as Result from "effect/Result"
-import * as Options from "../../base/encoding/options.ts"
-import { findUnknownOption } from "../../base/encoding/unknownOptions.ts"
+import * as Options from "../../base/options/options.ts"
+import { findUnknownOption } from "../../base/options/unknownOptions.ts"
 import {
   CRON_EXPRESSION_OPTIONS,
   type CronExpression,

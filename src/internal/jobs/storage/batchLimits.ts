@@ -5,11 +5,11 @@ import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
 import { cappedBackoff, type RetryOptions, retryUntilSuccess } from "../../base/runtime/backgroundLoop.ts"
 import { BatchSize } from "../../base/runtime/batchSize.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { isCausedByTransaction } from "../../store/transaction/failures.ts"
-import { transactReportingFailures } from "../../store/transaction/retryLoop.ts"
+import { transactReportingFailures } from "../../store/transaction/retries/retryLoop.ts"
+import type { TransactionTarget } from "../../store/transaction/retries/transactionState.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
-import type { TransactionTarget } from "../../store/transaction/transactionState.ts"
 
 /** Maximum number of jobs that one transaction renews, checks, completes, releases or removes. */
 export const MAX_BATCH_JOBS = 500

@@ -5,9 +5,9 @@
  * Owner: one transaction attempt, which discards the buffer when it ends.
  */
 import * as Bytes from "../../base/encoding/bytes.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
-import { UndoLog } from "../../store/transaction/undoLog.ts"
-import { sendSignal, signalKey } from "../../store/transaction/watch.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import { UndoLog } from "../../store/transaction/attempt/undoLog.ts"
+import { sendSignal, signalKey } from "../../store/watches/watch.ts"
 
 class DeferredWrites {
   /** The number of calls of `addPendingEntry`. A claim learns from it that it has itself queued a job. */

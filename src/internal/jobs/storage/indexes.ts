@@ -21,9 +21,9 @@ import * as Counters from "../../base/encoding/counters.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import type * as Table from "../../store/table/table.ts"
-import { recordChange } from "../../store/tenant/keyWatcher.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
-import { readExistence } from "../../store/transaction/existence.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import { readExistence } from "../../store/transaction/reads/existence.ts"
+import { recordChange } from "../../store/watches/keyWatcher.ts"
 import { damagedRowError, Halt, JobNotFound } from "../definition/errors.ts"
 import {
   DeadActions,

@@ -4,9 +4,9 @@
  */
 import type * as DateTime from "effect/DateTime"
 import type * as Tuple from "../../../Tuple.ts"
-import { sharedValue } from "../../base/runtime/acrossCopies.ts"
-import { isBytes } from "../../base/runtime/realms.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
+import { sharedValue } from "../../base/platform/acrossCopies.ts"
+import { isBytes } from "../../base/platform/realms.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { toDateTime } from "../definition/model.ts"
 import type { StoredJobRow } from "./row.ts"
 

@@ -3,9 +3,9 @@ import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { allSeries, byLabel, counter, histogram, recordMetricSync } from "../../base/telemetry/metrics.ts"
-import { recordActivity } from "../../store/tenant/activityRecorder.ts"
-import type { Field } from "../../store/tenant/activityRows.ts"
-import type { Attempt, Keyspace } from "../../store/transaction/attempt.ts"
+import { recordActivity } from "../../store/monitoring/activityRecorder.ts"
+import type { Field } from "../../store/monitoring/activityRows.ts"
+import type { Attempt, Keyspace } from "../../store/transaction/attempt/attempt.ts"
 import { elementToMapKey } from "../definition/model.ts"
 
 const DURATION_BUCKETS = [1, 5, 10, 50, 100, 500, 1_000, 5_000, 10_000, 60_000, 600_000]

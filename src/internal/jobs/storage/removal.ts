@@ -5,7 +5,7 @@
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
 import * as Counters from "../../base/encoding/counters.ts"
-import { removeRow } from "../../store/transaction/existence.ts"
+import { removeRow } from "../../store/transaction/reads/existence.ts"
 import { type State } from "../definition/layout.ts"
 import type { JobScope } from "../definition/model.ts"
 import { deferredWrites } from "./deferredWrites.ts"

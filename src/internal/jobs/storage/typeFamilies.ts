@@ -4,8 +4,8 @@ import type * as Tuple from "../../../Tuple.ts"
 import { type Page, readAllPages } from "../../base/encoding/page.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
-import { runTransaction } from "../../store/transaction/retryLoop.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import { runTransaction } from "../../store/transaction/retries/retryLoop.ts"
 import { JobType } from "../definition/layout.ts"
 
 /** Maximum number of types that one transaction lists. Each takes a round trip. */

@@ -15,8 +15,8 @@
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Bytes from "../../base/encoding/bytes.ts"
-import { monotonicMillis } from "../../base/runtime/clock.ts"
-import { EXACT_RESOLUTION, setSharedTimeout } from "../../base/runtime/sharedTimers.ts"
+import { monotonicMillis } from "../../base/time/clock.ts"
+import { EXACT_RESOLUTION, setSharedTimeout } from "../../base/time/sharedTimers.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 
 /** Maximum delay in milliseconds. A standby that has just waited can wait longer. */

@@ -20,11 +20,11 @@ import * as Latch from "effect/Latch"
 import * as Random from "effect/Random"
 import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../../BackendError.ts"
-import { forkScopedClean } from "../../base/runtime/asyncContext.ts"
+import { forkScopedClean } from "../../base/platform/asyncContext.ts"
 import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
-import { monotonicTimeMillis, preciseMonotonicMillis } from "../../base/runtime/clock.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { WaitGroup } from "../../base/runtime/waitGroup.ts"
+import { monotonicTimeMillis, preciseMonotonicMillis } from "../../base/time/clock.ts"
 import { addIdleCheck, NOW } from "../../store/tenant/idleChecks.ts"
 import {
   awaitClaimable,

@@ -9,7 +9,7 @@ import { formatCause, sanitizeThrown } from "../../base/diagnostics/formatError.
 import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
 import { BatchSize } from "../../base/runtime/batchSize.ts"
 import { isConflict, isGateClosed, isStoreFailure, isUnstorable } from "../../store/transaction/failures.ts"
-import { lookAheadOnMiss } from "../../store/transaction/lookAhead.ts"
+import { lookAheadOnMiss } from "../../store/transaction/reads/lookAhead.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
 import { encodeData, type JobScope, type JobTypeModel, MAX_TIME_MILLIS } from "../definition/model.ts"
 import { findRetryError, PermanentFailure } from "../definition/retryErrors.ts"

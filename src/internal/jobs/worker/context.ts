@@ -2,7 +2,7 @@
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
 import type { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
-import { transact } from "../../store/transaction/retryLoop.ts"
+import { transact } from "../../store/transaction/retries/retryLoop.ts"
 import type { Halt, InvalidData, JobNotFound, JobTooLarge, UndecodableData } from "../definition/errors.ts"
 import type { JobTypeModel } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"

@@ -3,7 +3,7 @@
  *
  * Owner: one pool per worker. Handlers run in detached fibers, so an uninterruptible one cannot block a shutdown.
  *
- * 1. At most `capacity.jobs()` handlers run, in time slices (`base/runtime/handlerScheduler.ts`). The other jobs are
+ * 1. At most `capacity.jobs()` handlers run, in time slices (`base/scheduling/handlerScheduler.ts`). The other jobs are
  *    prefetched: they wait in claim order.
  * 2. Each job leaves the pool exactly once, through `onDone`: when its handler ends, or when it is abandoned.
  * 3. A handler whose lease is lost is interrupted, and frees its place at once, however long it takes to end.
@@ -14,13 +14,13 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Latch from "effect/Latch"
 import * as Scheduler from "effect/Scheduler"
-import { runForkClean } from "../../base/runtime/asyncContext.ts"
-import { preciseMonotonicMillis } from "../../base/runtime/clock.ts"
-import { HandlerScheduler } from "../../base/runtime/handlerScheduler.ts"
-import { getScheduler } from "../../base/runtime/scheduler.ts"
-import { byClass, CurrentWorkClass, CurrentWorkSource, type SharedClass } from "../../base/runtime/workClass.ts"
+import { runForkClean } from "../../base/platform/asyncContext.ts"
+import { HandlerScheduler } from "../../base/scheduling/handlerScheduler.ts"
+import { getScheduler } from "../../base/scheduling/scheduler.ts"
+import { byClass, CurrentWorkClass, CurrentWorkSource, type SharedClass } from "../../base/scheduling/workClass.ts"
 import { recordMetricSync } from "../../base/telemetry/metrics.ts"
 import type { TraceContext } from "../../base/telemetry/traceContext.ts"
+import { preciseMonotonicMillis } from "../../base/time/clock.ts"
 import { NO_SLOTS } from "../definition/lanes.ts"
 import { compareClaimOrder, elementToMapKey, type JobTypeModel } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"

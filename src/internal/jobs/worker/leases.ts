@@ -30,9 +30,9 @@ import {
   type RetryOptions,
   retryUntilSuccess
 } from "../../base/runtime/backgroundLoop.ts"
-import { monotonicTimeMillis } from "../../base/runtime/clock.ts"
 import type { TraceContext } from "../../base/telemetry/traceContext.ts"
-import { transact, transactReportingFailures } from "../../store/transaction/retryLoop.ts"
+import { monotonicTimeMillis } from "../../base/time/clock.ts"
+import { transact, transactReportingFailures } from "../../store/transaction/retries/retryLoop.ts"
 import { CurrentAttempt, withAttempt } from "../../store/transaction/service.ts"
 import type { ClaimedJob } from "../claim/scan.ts"
 import type { Lane } from "../definition/lanes.ts"

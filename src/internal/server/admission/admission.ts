@@ -3,7 +3,7 @@
  *
  * Owner: a tenant layer has an `Admission` for each definition that it calls. The calling fiber owns its wait.
  *
- * 1. A call counts against three limits, which adapt to the time that calls take (`base/runtime/adaptiveLimit.ts`):
+ * 1. A call counts against three limits, which adapt to the time that calls take (`base/scheduling/adaptiveLimit.ts`):
  *    - that of the process, during its inline attempt or its enqueue;
  *    - that of its definition, until a host has reached it (`hostLoad.ts`);
  *    - that of its server, until it is handled (`serverLine.ts`).
@@ -12,7 +12,7 @@
  * 3. A call that waits for something other than a busy host keeps no call to another server out (`queuedCalls.ts`).
  * 4. Calls from actions and locked handlers have limits of their own, so they do not wait behind the calls that wait for them.
  * 5. Calls with a long timeout, such as those of an import, do not keep out calls with a shorter one (`applicant.ts`).
- * 6. The limit of the process is separate from the store's slots (`store/transaction/storeLoad.ts`). An admitted call can wait for
+ * 6. The limit of the process is separate from the store's slots (`store/overload/storeLoad.ts`). An admitted call can wait for
  *    its server's current turn, and that turn for a slot, so one pool for both can deadlock.
  */
 import * as Cause from "effect/Cause"
@@ -21,27 +21,27 @@ import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
 import { memoize } from "effect/Function"
+import { LinkedList, type ListNode } from "../../base/collections/linkedList.ts"
 import { withoutStackTrace } from "../../base/diagnostics/withoutStackTrace.ts"
-import { sharedValue } from "../../base/runtime/acrossCopies.ts"
-import { runForkClean } from "../../base/runtime/asyncContext.ts"
-import { LinkedList, type ListNode } from "../../base/runtime/linkedList.ts"
-import { PermitPool } from "../../base/runtime/permitPool.ts"
-import { getScheduler } from "../../base/runtime/scheduler.ts"
-import { setSharedTimeout } from "../../base/runtime/sharedTimers.ts"
+import { sharedValue } from "../../base/platform/acrossCopies.ts"
+import { runForkClean } from "../../base/platform/asyncContext.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
-import { CurrentWorkClass, CurrentWorkSource } from "../../base/runtime/workClass.ts"
+import { PermitPool } from "../../base/scheduling/permitPool.ts"
+import { getScheduler } from "../../base/scheduling/scheduler.ts"
+import { CurrentWorkClass, CurrentWorkSource } from "../../base/scheduling/workClass.ts"
 import { reportInternalError } from "../../base/telemetry/defects.ts"
 import { captureContext } from "../../base/telemetry/userContext.ts"
-import { admissionQueuesOf } from "../../store/tenant/delayGauge.ts"
-import { recordOverload } from "../../store/tenant/overloadReport.ts"
+import { setSharedTimeout } from "../../base/time/sharedTimers.ts"
+import { admissionQueuesOf } from "../../store/overload/delayGauge.ts"
+import { recordOverload } from "../../store/overload/overloadReport.ts"
+import { getStoreLoad } from "../../store/overload/storeLoad.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { lastStoreError } from "../../store/transaction/storeErrors.ts"
-import { getStoreLoad } from "../../store/transaction/storeLoad.ts"
 import type { CancelSignal } from "../client/cancellation.ts"
 import { CurrentExecution } from "../client/reentrancy.ts"
 import type { ClientTarget } from "../client/target.ts"
-import { Overloaded } from "../definition/errors.ts"
 import type { Definition, Message } from "../definition/model.ts"
+import { Overloaded } from "../errors/errors.ts"
 import { type AddressedServer, serverIdentity, type ServerKeys } from "../storage/layout.ts"
 import { Applicant } from "./applicant.ts"
 import { CALL_POLICY, HostLoad } from "./hostLoad.ts"

@@ -3,13 +3,13 @@
  * store, for longer than the calls behind it can. Three rules protect those:
  *
  * 1. Calls wait in line only with calls of about the same timeout. Each doubling of the default is a _timeout tier_, which has its
- *    own share of a limit, as a tenant does (`base/runtime/permitPool.ts`).
+ *    own share of a limit, as a tenant does (`base/scheduling/permitPool.ts`).
  * 2. The longer the timeout, the fewer concurrent calls to one server are ordinary. The others are _bulk calls_, which count in
  *    full against a limit of their own.
  * 3. The calls of an import wait as background work, because a limit has no shares while it has more tenants than permits.
  */
 import { memoize } from "effect/Function"
-import { type SharedClass, SHARES } from "../../base/runtime/workClass.ts"
+import { type SharedClass, SHARES } from "../../base/scheduling/workClass.ts"
 import type { Ticket } from "./ticket.ts"
 
 /** The limits are made for calls with the default timeout. */

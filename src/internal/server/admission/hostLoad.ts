@@ -6,9 +6,9 @@
  * that the hosts are idle. The next calls in line are likely to wait for the same reason, so the newest is sent as a probe.
  * Each probe that is answered quickly is followed by two more, until the calls in line are answered again.
  */
-import { type LimitPolicy, SLOW_MILLIS } from "../../base/runtime/adaptiveLimit.ts"
-import { PermitPool, type PoolPermit } from "../../base/runtime/permitPool.ts"
-import type { SharedClass } from "../../base/runtime/workClass.ts"
+import { type LimitPolicy, SLOW_MILLIS } from "../../base/scheduling/adaptiveLimit.ts"
+import { PermitPool, type PoolPermit } from "../../base/scheduling/permitPool.ts"
+import type { SharedClass } from "../../base/scheduling/workClass.ts"
 
 /** A queued call takes about ten round trips, which must count as fast on a store that is 20 ms away. */
 export const CALL_POLICY: LimitPolicy = { min: 8, initial: 128, max: 1_024, fastFraction: 0.4 }

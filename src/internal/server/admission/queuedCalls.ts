@@ -11,11 +11,11 @@
  */
 import * as Effect from "effect/Effect"
 import { allReads } from "../../base/runtime/eager.ts"
-import { SHARED_CLASSES } from "../../base/runtime/workClass.ts"
+import { SHARED_CLASSES } from "../../base/scheduling/workClass.ts"
 import * as Queue from "../../queue/queue.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
-import { runTransaction } from "../../store/transaction/retryLoop.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import { runTransaction } from "../../store/transaction/retries/retryLoop.ts"
 import * as Header from "../storage/header.ts"
 import type { LineGroup, ServerLine } from "./serverLine.ts"
 

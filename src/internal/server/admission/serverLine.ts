@@ -9,9 +9,9 @@
  *    Bulk calls are sent `BULK_CALLS_PER_TURN` at a time.
  * 4. The line waits in the tier and the class of its most urgent call, which would otherwise wait for the backlog of others.
  */
-import { AdaptiveLimit, type LimitPolicy } from "../../base/runtime/adaptiveLimit.ts"
-import { LinkedList, type ListNode } from "../../base/runtime/linkedList.ts"
-import type { PoolPermit } from "../../base/runtime/permitPool.ts"
+import { LinkedList, type ListNode } from "../../base/collections/linkedList.ts"
+import { AdaptiveLimit, type LimitPolicy } from "../../base/scheduling/adaptiveLimit.ts"
+import type { PoolPermit } from "../../base/scheduling/permitPool.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 import type { Applicant } from "./applicant.ts"

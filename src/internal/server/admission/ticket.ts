@@ -4,9 +4,9 @@
  * Owner: the call. If its caller leaves, the ticket stays with the transaction or the queued message that remains, because
  * that work is still load.
  */
-import { SLOW_MILLIS } from "../../base/runtime/adaptiveLimit.ts"
-import type { ListNode } from "../../base/runtime/linkedList.ts"
-import type { PermitPool, PoolPermit } from "../../base/runtime/permitPool.ts"
+import type { ListNode } from "../../base/collections/linkedList.ts"
+import { SLOW_MILLIS } from "../../base/scheduling/adaptiveLimit.ts"
+import type { PermitPool, PoolPermit } from "../../base/scheduling/permitPool.ts"
 import type { HostLoad } from "./hostLoad.ts"
 
 /** A caller with a tiny timeout must not make a healthy store look slow. */

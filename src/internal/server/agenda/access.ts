@@ -2,7 +2,7 @@
 import * as Effect from "effect/Effect"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { Agenda, type AgendaKeys, fenceKey } from "./agenda.ts"
 import { splitIfOvertaken } from "./overtaken.ts"
 import { DAMAGED, isSplitComplete } from "./row.ts"

@@ -26,7 +26,7 @@ import { notifyAlarm } from "../../queue/notificationLog.ts"
 import { markReady, type ServerRef } from "../../queue/readyIndex.ts"
 import type { ServerSpace } from "../../queue/spaces.ts"
 import * as Table from "../../store/table/table.ts"
-import type { Attempt, ContendedObject } from "../../store/transaction/attempt.ts"
+import type { Attempt, ContendedObject } from "../../store/transaction/attempt/attempt.ts"
 import { alarmKey } from "../storage/alarmIndex.ts"
 import * as TimerStorage from "../timers/storage.ts"
 import {

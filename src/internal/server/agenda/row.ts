@@ -8,12 +8,12 @@
 import * as Result from "effect/Result"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { packValue, unpackZeroCopy } from "../../base/encoding/codec.ts"
-import { isBytes } from "../../base/runtime/realms.ts"
+import { isBytes } from "../../base/platform/realms.ts"
 import { ServerSpace } from "../../queue/spaces.ts"
 import { isTime } from "../../store/table/limits.ts"
 import * as Table from "../../store/table/table.ts"
 import * as Value from "../../store/table/value.ts"
-import type { RowEncoder } from "../../store/transaction/overlay.ts"
+import type { RowEncoder } from "../../store/transaction/attempt/overlay.ts"
 import { decodePosition, encodePosition, isRecurrence, type StoredTimer } from "../timers/storage.ts"
 
 /** The fields that can be changed by atomic addition. */
@@ -49,7 +49,7 @@ export const EMPTY: AgendaRow = {
   fired: []
 }
 
-/** The positions in the row. `timerCount` is for the SQL view of the servers (`backend/postgres/views.ts`). */
+/** The positions in the row. `timerCount` is for the SQL view of the servers (`backend/postgres/sql/views.ts`). */
 const OFFSET = {
   splits: 0,
   rechecks: 4,

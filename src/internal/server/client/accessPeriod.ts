@@ -8,7 +8,7 @@
 import * as Effect from "effect/Effect"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { allReads } from "../../base/runtime/eager.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { type EventLogKeys, Terminated } from "../events/layout.ts"
 import { changeWatchKey } from "../events/log.ts"
 import * as Header from "../storage/header.ts"

@@ -9,7 +9,7 @@
 import * as Effect from "effect/Effect"
 import { allReads } from "../../base/runtime/eager.ts"
 import { isTime, MAX_CALL_TIMEOUT_MILLIS } from "../../store/table/limits.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { ensureAlarmDueBy } from "../agenda/access.ts"
 import * as IdempotencyRecords from "../idempotency/records.ts"
 import { type ServerKeys, WaitingMarkers } from "../storage/layout.ts"

@@ -12,9 +12,9 @@
  */
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
-import { memoizeAcrossCopies } from "../../base/runtime/acrossCopies.ts"
+import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
-import type { Keyspace } from "../../store/transaction/attempt.ts"
+import type { Keyspace } from "../../store/transaction/attempt/attempt.ts"
 import type { ClientTarget, Recipient } from "./target.ts"
 
 const occupancies = memoizeAcrossCopies(

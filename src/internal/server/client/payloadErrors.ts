@@ -1,7 +1,7 @@
 /** The errors for a payload of a message, an action or an event that cannot be stored. */
 import * as Result from "effect/Result"
 import { type CodecProblem, reportingProblem } from "../../base/encoding/codec.ts"
-import { InvalidPayload, PayloadTooLarge } from "../definition/errors.ts"
+import { InvalidPayload, PayloadTooLarge } from "../errors/errors.ts"
 import { type AddressedServer, serverIdentity } from "../storage/layout.ts"
 
 export const invalidPayload = (server: AddressedServer, tag: string, cause: CodecProblem) =>

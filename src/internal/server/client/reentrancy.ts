@@ -10,7 +10,7 @@ import * as References from "effect/References"
 import { equalsBytes } from "../../../Tuple.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
 import { guardContext } from "../../base/telemetry/userContext.ts"
-import { WouldDeadlock } from "../definition/errors.ts"
+import { WouldDeadlock } from "../errors/errors.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import type { ClientTarget } from "./target.ts"
 

@@ -10,6 +10,8 @@ import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
 import { isInstanceOf, tryOr } from "../../base/diagnostics/formatValue.ts"
 import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
 import { getCodec, packValue, tryPackValue, unpackValue } from "../../base/encoding/codec.ts"
+import { UniqueViolation } from "../definition/indexes.ts"
+import type { Message, ReplyExit } from "../definition/model.ts"
 import {
   DeadLettered,
   HandlerCrashed,
@@ -17,10 +19,8 @@ import {
   ServerKilled,
   ServerStopped,
   TooManyIdempotencyKeys
-} from "../definition/errors.ts"
-import { UniqueViolation } from "../definition/indexes.ts"
-import { MessageExpired, MessageRemoved } from "../definition/messageErrors.ts"
-import type { Message, ReplyExit } from "../definition/model.ts"
+} from "../errors/errors.ts"
+import { MessageExpired, MessageRemoved } from "../errors/messageErrors.ts"
 import { type AddressedServer, serverIdentity } from "../storage/layout.ts"
 import { describeMismatch } from "./payloadErrors.ts"
 

@@ -5,9 +5,9 @@
  * it stops.
  */
 import type * as Effect from "effect/Effect"
-import { memoizeAcrossCopies } from "../../base/runtime/acrossCopies.ts"
+import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
 import type { ServerRef } from "../../queue/readyIndex.ts"
-import type { Keyspace } from "../../store/transaction/attempt.ts"
+import type { Keyspace } from "../../store/transaction/attempt/attempt.ts"
 import type { OutgoingCall } from "./pendingCall.ts"
 import type { Recipient } from "./target.ts"
 

@@ -2,11 +2,11 @@
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
-import { durationToMillis } from "../../base/encoding/timeInput.ts"
+import { durationToMillis } from "../../base/options/timeInput.ts"
 import { isIdempotencyKey, MAX_IDEMPOTENCY_KEY_BYTES } from "../../queue/envelope.ts"
 import { isTime } from "../../store/table/limits.ts"
-import { InvalidOption } from "../definition/errors.ts"
 import type { SendTerms } from "../definition/model.ts"
+import { InvalidOption } from "../errors/errors.ts"
 
 export const SEND_OPTIONS = ["idempotencyKey", "timeToLive"] as const
 

@@ -16,11 +16,11 @@ import * as Exit from "effect/Exit"
 import type { BackendError } from "../../../BackendError.ts"
 import { formatCause } from "../../base/diagnostics/formatError.ts"
 import { sleepWithJitter } from "../../base/runtime/backgroundLoop.ts"
-import type { SharedClass } from "../../base/runtime/workClass.ts"
+import type { SharedClass } from "../../base/scheduling/workClass.ts"
 import { reportInternalError } from "../../base/telemetry/defects.ts"
 import { logError, logWarning } from "../../base/telemetry/logging.ts"
 import { isClosed } from "../../store/tenant/lifetime.ts"
-import { type WatchLoop, withWatchLoop } from "../../store/transaction/watchLoop.ts"
+import { type WatchLoop, withWatchLoop } from "../../store/watches/watchLoop.ts"
 import {
   isEnded,
   type ServerInstance,

@@ -1,10 +1,10 @@
 /** The state that a consumer or host keeps for a server, and the result of a batch (`batch.ts`). */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
-import { capSleep, type ChangeTimer } from "../../base/runtime/clock.ts"
-import type { SharedClass } from "../../base/runtime/workClass.ts"
+import type { SharedClass } from "../../base/scheduling/workClass.ts"
+import { capSleep, type ChangeTimer } from "../../base/time/clock.ts"
 import type * as Queue from "../../queue/queue.ts"
-import type { WatchLoop } from "../../store/transaction/watchLoop.ts"
+import type { WatchLoop } from "../../store/watches/watchLoop.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 import type { DecodeFailure } from "../dispatch/invoke.ts"
 import type { LimitPermit } from "../dispatch/limit.ts"

@@ -7,7 +7,7 @@ import { allReads } from "../../base/runtime/eager.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { decodeHeader, isFailing } from "../../queue/itemHeader.ts"
 import * as Queue from "../../queue/queue.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 
 type Check = (tx: Attempt) => Effect.Effect<"removed" | "retried" | undefined>

@@ -8,10 +8,10 @@
  */
 import * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
-import { startSampler } from "../../store/tenant/sampler.ts"
+import { startSampler } from "../../store/monitoring/sampler.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { acquireShared } from "../../store/tenant/sharedResources.ts"
-import { runTransaction } from "../../store/transaction/retryLoop.ts"
+import { runTransaction } from "../../store/transaction/retries/retryLoop.ts"
 import { measureQueues, resetGauges, SAMPLED_QUEUES, setGauges } from "../dispatch/gauges.ts"
 import { isEnded, type ServerInstance } from "../dispatch/instance.ts"
 

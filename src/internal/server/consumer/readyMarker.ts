@@ -2,7 +2,7 @@
 import * as Effect from "effect/Effect"
 import type * as Queue from "../../queue/queue.ts"
 import { clearReady } from "../../queue/readyIndex.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { openAgenda } from "../agenda/access.ts"
 import { decodeAlarm } from "../agenda/row.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"

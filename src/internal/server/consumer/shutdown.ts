@@ -16,8 +16,8 @@
  */
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
-import { withCleanContext } from "../../base/runtime/asyncContext.ts"
-import { LinkedList } from "../../base/runtime/linkedList.ts"
+import { LinkedList } from "../../base/collections/linkedList.ts"
+import { withCleanContext } from "../../base/platform/asyncContext.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { awaitDuringShutdown } from "../../store/transaction/storeWaits.ts"
 import { type CancelSignal, withCancellation } from "../client/cancellation.ts"

@@ -23,13 +23,14 @@ import {
   isConflict,
   isStoreFailure
 } from "../../store/transaction/failures.ts"
-import { transact } from "../../store/transaction/retryLoop.ts"
+import { transact } from "../../store/transaction/retries/retryLoop.ts"
 import { ImpureTransaction, StrictMode } from "../../store/transaction/strictMode.ts"
-import { HandlerTimeout } from "../definition/errors.ts"
 import { runActions } from "../dispatch/actions.ts"
 import { isRejection } from "../dispatch/backpressure.ts"
 import type { ServerInstance, UnreadableState } from "../dispatch/instance.ts"
 import { HandlerCrash } from "../dispatch/invoke.ts"
+import { HandlerTimeout } from "../errors/errors.ts"
+import { runWhileLocked } from "../locks/lockWait.ts"
 import { record, recordRetry } from "../metrics.ts"
 import { isCausedByMessage, nextBatchSize, shorterBatchSize } from "../pipeline/apply.ts"
 import type { AcquiredLock } from "../pipeline/model.ts"
@@ -38,7 +39,6 @@ import { isImpure } from "../recovery/impureMessages.ts"
 import { serverIdentity } from "../storage/layout.ts"
 import { batchBody } from "./batch.ts"
 import type { BatchResult, ConsumerState } from "./consumerState.ts"
-import { runWhileLocked } from "./lockWait.ts"
 import { recordWaitingTurn } from "./waitingTurns.ts"
 
 /**

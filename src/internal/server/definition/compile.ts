@@ -6,8 +6,7 @@ import * as Duration from "effect/Duration"
 import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
-import * as Options from "../../base/encoding/options.ts"
-import { type Durable, getDurableOptions } from "./durable.ts"
+import * as Options from "../../base/options/options.ts"
 import { compileEvents } from "./events.ts"
 import { compileIndexes } from "./indexes.ts"
 import type * as Model from "./model.ts"
@@ -22,6 +21,7 @@ import {
   ProtocolTypeId,
   type PureSchema
 } from "./protocol.ts"
+import { type Durable, getDurableOptions } from "./types/durable.ts"
 import { splitVersions, type StateVersions } from "./versions.ts"
 
 const isSchema = (value: unknown): value is PureSchema => Schema.isSchema(value)

@@ -4,10 +4,10 @@ import type { Continuation } from "../../../Jobs.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import { getCodec } from "../../base/encoding/codec.ts"
 import { type ActionEnd, MAX_TAG_BYTES } from "../../jobs/definition/continuation.ts"
-import type { Durable } from "./durable.ts"
 import type { Action, Message } from "./model.ts"
 import type { AddressArgs } from "./options.ts"
 import type { CastTag, PayloadOf, PayloadType } from "./protocol.ts"
+import type { Durable } from "./types/durable.ts"
 
 /** The tags of the casts whose payload accepts `Payload`. */
 type ReceivingTag<M, Payload> = {

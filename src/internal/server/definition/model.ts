@@ -8,11 +8,11 @@ import type * as Exit from "effect/Exit"
 import type * as Schema from "effect/Schema"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import type { Parsed } from "../../base/encoding/options.ts"
-import type { DurableContext, DurableDefinition } from "./durable.ts"
+import type { Parsed } from "../../base/options/options.ts"
 import type { CompiledIndex } from "./indexes.ts"
 import type { HOST_RULES, START_RULES } from "./optionRules.ts"
 import type { ActionRequest, Lock, NoReply, Reply, Stop, Update } from "./outcome.ts"
+import type { DurableContext, DurableDefinition } from "./types/durable.ts"
 
 /** A codec that requires no services. */
 export type AnyCodec = Schema.Codec<any, any, never, never>

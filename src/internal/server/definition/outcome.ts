@@ -5,7 +5,7 @@
 import type * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import type { HasStateKeys, StateKeys } from "./stateKeys.ts"
+import type { HasStateKeys, StateKeys } from "./types/stateKeys.ts"
 
 /**
  * A request to run an action of the definition named `Server`.

@@ -8,7 +8,7 @@ import type * as Exit from "effect/Exit"
 import type * as Schema from "effect/Schema"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import type { AnyDurable, Durable, DurableContext } from "./durable.ts"
+import type { TransactionError } from "../errors/transactionError.ts"
 import type * as Model from "./model.ts"
 import type {
   ActionRequest,
@@ -29,7 +29,7 @@ import type {
   Update,
   UpdateNotAllowed
 } from "./outcome.ts"
-import type { TransactionError } from "./transactionError.ts"
+import type { AnyDurable, Durable, DurableContext } from "./types/durable.ts"
 import type { StateVersions } from "./versions.ts"
 
 /**

@@ -10,14 +10,14 @@ import { StateError } from "../../../StateCodec.ts"
 import { isInstanceOf, tryOr } from "../../base/diagnostics/formatValue.ts"
 import { getValidator, isTooDeep } from "../../base/encoding/codec.ts"
 import { UnstorableValue } from "../../base/encoding/codecError.ts"
-import { sharedValue } from "../../base/runtime/acrossCopies.ts"
+import { sharedValue } from "../../base/platform/acrossCopies.ts"
 import { JobTooLarge } from "../../jobs/definition/errors.ts"
 import { isConflict, isUnstorable } from "../../store/transaction/failures.ts"
 import { ReplyTooLarge } from "../client/replyCodec.ts"
-import { InvalidOption, InvalidTuid, Locked, PayloadTooLarge, QueueFull, TooManyTimers } from "../definition/errors.ts"
 import { IndexNotReady, InvalidIndexKeys, UniqueViolation } from "../definition/indexes.ts"
 import type { Message } from "../definition/model.ts"
-import { isTransactionError } from "../definition/transactionError.ts"
+import { InvalidOption, InvalidTuid, Locked, PayloadTooLarge, QueueFull, TooManyTimers } from "../errors/errors.ts"
+import { isTransactionError } from "../errors/transactionError.ts"
 
 /** The errors for the unreadable states of servers that were called with `callTx`, or read with `stateTx`. */
 export const calleeStateErrors = sharedValue("calleeStateErrors", () => new WeakSet<object>())

@@ -1,7 +1,7 @@
 /** Reports the states that approach the size limit, with a metric and a warning. */
-import { runForkClean } from "../../base/runtime/asyncContext.ts"
+import { runForkClean } from "../../base/platform/asyncContext.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { type MetricSource, record } from "../metrics.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 import { STATE_LIMIT_BYTES } from "../storage/stateSize.ts"

@@ -12,8 +12,8 @@ import type { StateError, Stored } from "../../../StateCodec.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { suspendEager } from "../../base/runtime/eager.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
-import type { Read } from "../../store/transaction/reads.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import type { Read } from "../../store/transaction/reads/reads.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
 import { Catalogs } from "../indexes/storage.ts"
 import { NO_ROWS, toRetained } from "../state/packedState.ts"
@@ -216,7 +216,7 @@ const cacheOnPreCommit = (
   state: unknown,
   stored: ServerRecord["stored"]
 ): ServerRecord => {
-  // Only a speculative read needs the bytes of the pack (`consumer/directReads.ts`).
+  // Only a speculative read needs the bytes of the pack (`server/direct/directReads.ts`).
   const packedState = header.packedState && (server.hitStreak > 0 ? toRetained(header.packedState) : NO_ROWS)
   const record = { header: { ...header, packedState }, state, stored }
   if (server.options.cache && stored !== undefined) tx.onPreCommitted.push(() => server.cache.set(record))

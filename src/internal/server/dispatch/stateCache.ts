@@ -6,16 +6,16 @@
  *
  * 1. A record can be out of date. `record.ts` uses its state only if the stored header has its version.
  * 2. A record is given only to the definition whose schema has decoded it.
- * 3. Entries count in the process's budget (`base/runtime/cacheBudget.ts`). An eviction closes an entry that no instance holds.
+ * 3. Entries count in the process's budget (`base/memory/cacheBudget.ts`). An eviction closes an entry that no instance holds.
  * 4. Each instance of a server holds an entry of its own, and `callTx` uses that of the latest.
  */
 import * as Effect from "effect/Effect"
 import { constVoid } from "effect/Function"
 import * as Scope from "effect/Scope"
 import * as StateCodec from "../../../StateCodec.ts"
-import { sharedWeakMap } from "../../base/runtime/acrossCopies.ts"
-import { CacheEntry } from "../../base/runtime/cacheBudget.ts"
-import { valueBytes } from "../../base/runtime/valueSize.ts"
+import { CacheEntry } from "../../base/memory/cacheBudget.ts"
+import { valueBytes } from "../../base/memory/valueSize.ts"
+import { sharedWeakMap } from "../../base/platform/acrossCopies.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { Definition } from "../definition/model.ts"
 import type { ServerKeys } from "../storage/layout.ts"

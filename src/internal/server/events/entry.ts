@@ -22,10 +22,10 @@ import { type CodecProblem, getCodec, tryPackValue, unpackValue } from "../../ba
 import { hash } from "../../queue/readyIndex.ts"
 import * as Key from "../../store/table/key.ts"
 import { isTime } from "../../store/table/limits.ts"
-import { UndecodableEvent } from "../definition/eventErrors.ts"
 import type { EventEntry } from "../definition/events.ts"
 import type { EventLogDefinition } from "../definition/model.ts"
 import { migrate } from "../definition/versions.ts"
+import { UndecodableEvent } from "../errors/eventErrors.ts"
 import { formatTuid } from "../storage/layout.ts"
 import {
   type DefinitionEventKeys,

@@ -13,10 +13,10 @@ import type * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { allReads } from "../../base/runtime/eager.ts"
-import { notifySubscribers } from "../../store/tenant/keyWatcher.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../../store/transaction/chunks.ts"
-import { CursorExpired } from "../definition/eventErrors.ts"
+import { notifySubscribers } from "../../store/watches/keyWatcher.ts"
+import { CursorExpired } from "../errors/eventErrors.ts"
 import { formatTuid } from "../storage/layout.ts"
 import {
   decodeEventRow,

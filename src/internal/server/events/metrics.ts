@@ -1,6 +1,6 @@
 /** Event log metrics, labelled by definition name. docs/reference/telemetry.md lists them. */
 import * as Metric from "effect/Metric"
-import { memoizeByName } from "../../base/runtime/memoizeByName.ts"
+import { memoizeByName } from "../../base/collections/memoizeByName.ts"
 import * as Metrics from "../../base/telemetry/metrics.ts"
 
 const emitted = Metrics.counter("effect_dgen_events_emitted", "Events that were appended to a log")

@@ -2,7 +2,7 @@
 import * as Effect from "effect/Effect"
 import { allReads } from "../../base/runtime/eager.ts"
 import * as Envelopes from "../../queue/envelope.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import * as Header from "../storage/header.ts"
 import type { ServerKeys } from "../storage/layout.ts"
 import * as Manifest from "../storage/manifest.ts"

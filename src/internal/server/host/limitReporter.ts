@@ -1,7 +1,7 @@
 /** Counts and logs that a host has reached `maxLocked` or `maxActions`. */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
-import { runForkClean } from "../../base/runtime/asyncContext.ts"
+import { runForkClean } from "../../base/platform/asyncContext.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { getServerMetrics, record } from "../metrics.ts"
 

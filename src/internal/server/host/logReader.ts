@@ -4,7 +4,7 @@ import type { KeyValue } from "../../../Backend.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { type IndexKeys, type LogName, trimLog } from "../../queue/notificationLog.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { readAfter } from "../../store/transaction/logCursor.ts"
 
 export class LogReader {

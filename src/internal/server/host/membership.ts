@@ -7,7 +7,7 @@
  * 1. A layer with hosts has one row, with the id of its backend layer's heartbeat, the names and checksums of its
  *    definitions, and its timeout. Every transaction that writes or deletes a row also changes the membership version,
  *    which every layer watches. Nothing here is periodic.
- * 2. A row counts only while its heartbeat is seen to change (`store/tenant/backendHeartbeat.ts`). Once that has been silent
+ * 2. A row counts only while its heartbeat is seen to change (`store/processes/backendHeartbeat.ts`). Once that has been silent
  *    for the timeout in the row, this layer ignores the row, and deletes it for the layers that watch other heartbeats.
  * 3. A layer that finds its own row missing writes it again, so a process that was paused rejoins. Until then,
  *    the process registry shows it as failed.
@@ -24,23 +24,23 @@ import type { BackendError } from "../../../BackendError.ts"
 import { equalsBytes } from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { packValue, unpackValue } from "../../base/encoding/codec.ts"
-import { memoizeAcrossCopies } from "../../base/runtime/acrossCopies.ts"
-import { runForkClean } from "../../base/runtime/asyncContext.ts"
+import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
+import { runForkClean } from "../../base/platform/asyncContext.ts"
+import { isBytes } from "../../base/platform/realms.ts"
 import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
 import { allReads } from "../../base/runtime/eager.ts"
-import { isBytes } from "../../base/runtime/realms.ts"
+import { type BackendHeartbeat, type HeartbeatUser, readSequence } from "../../store/processes/backendHeartbeat.ts"
+import { isGone } from "../../store/processes/processHeartbeat.ts"
+import { failedKey } from "../../store/processes/registry.ts"
 import * as Key from "../../store/table/key.ts"
 import { INSTANCE_ID_BYTES } from "../../store/table/limits.ts"
 import * as Table from "../../store/table/table.ts"
 import * as Value from "../../store/table/value.ts"
-import { type BackendHeartbeat, type HeartbeatUser, readSequence } from "../../store/tenant/backendHeartbeat.ts"
-import { isGone } from "../../store/tenant/processHeartbeat.ts"
-import { failedKey } from "../../store/tenant/registry.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
-import { transact } from "../../store/transaction/retryLoop.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import { transact } from "../../store/transaction/retries/retryLoop.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
-import { type WatchLoop, withWatchLoop } from "../../store/transaction/watchLoop.ts"
+import { type WatchLoop, withWatchLoop } from "../../store/watches/watchLoop.ts"
 import { MIN_HEARTBEAT_TIMEOUT_MILLIS } from "../definition/optionRules.ts"
 
 /** Maximum number of rows to read. This also limits the number of processes that can host one tenant. */

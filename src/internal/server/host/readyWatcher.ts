@@ -8,7 +8,7 @@
  *    read, however many servers are ready or locked, and the hosts of other shards do not read it.
  * 2. A scan starts after each event that can hide a notification: the first read of a log, a change of placement, an
  *    empty log entry, a store failure, a change of the store, and a notification that did not fit in the run queue. A poll
- *    (`store/transaction/pollGate.ts`) finds the work of a host that crashed before its peers could notice it.
+ *    (`store/watches/pollGate.ts`) finds the work of a host that crashed before its peers could notice it.
  * 3. A scan waits while the run queue is full. Until it has finished, notifications activate only servers for which a
  *    caller waits, so that they cannot starve the servers that the scan has not reached.
  * 4. If this host will not run a server that only it was notified of, it asks all hosts to scan. That includes a
@@ -22,20 +22,20 @@ import type * as Scope from "effect/Scope"
 import type { KeyValue } from "../../../Backend.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
-import { forkScopedClean, runForkClean } from "../../base/runtime/asyncContext.ts"
+import { forkScopedClean, runForkClean } from "../../base/platform/asyncContext.ts"
 import { backgroundLoop, whenRequested } from "../../base/runtime/backgroundLoop.ts"
 import { allReads } from "../../base/runtime/eager.ts"
-import { sleepBeforePoll } from "../../base/runtime/polling.ts"
-import type { SharedClass } from "../../base/runtime/workClass.ts"
+import type { SharedClass } from "../../base/scheduling/workClass.ts"
+import { sleepBeforePoll } from "../../base/time/polling.ts"
 import { decodeLogEntry, type LogName, readAppendCounts, requestScan } from "../../queue/notificationLog.ts"
 import { hash, type IndexKeys, ReadyMarkers } from "../../queue/readyIndex.ts"
 import * as Table from "../../store/table/table.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
-import { PollGate } from "../../store/transaction/pollGate.ts"
-import { runTransaction } from "../../store/transaction/retryLoop.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import { runTransaction } from "../../store/transaction/retries/retryLoop.ts"
 import { awaitStoreDuringShutdown } from "../../store/transaction/storeWaits.ts"
-import { type WatchLoop, withWatchLoop } from "../../store/transaction/watchLoop.ts"
+import { PollGate } from "../../store/watches/pollGate.ts"
+import { type WatchLoop, withWatchLoop } from "../../store/watches/watchLoop.ts"
 import type { AlarmWatcher } from "./alarmWatcher.ts"
 import { LogReader } from "./logReader.ts"
 import { place, type Placement } from "./placement.ts"

@@ -8,9 +8,9 @@
  * 3. A server for which no caller waits stays here while its class has no room on the store. It needs little memory
  *    here, and a call can still raise its class.
  */
-import { FairQueue } from "../../base/runtime/fairQueue.ts"
-import type { ListNode } from "../../base/runtime/linkedList.ts"
-import { byClass, SHARED_CLASSES, type SharedClass } from "../../base/runtime/workClass.ts"
+import type { ListNode } from "../../base/collections/linkedList.ts"
+import { FairQueue } from "../../base/scheduling/fairQueue.ts"
+import { byClass, SHARED_CLASSES, type SharedClass } from "../../base/scheduling/workClass.ts"
 
 /** Number of slots that a class gets without room, so that the other users of the store cannot starve the host. */
 const MIN_SLOTS = 16

@@ -12,8 +12,8 @@ import { ServerSpace } from "../../queue/spaces.ts"
 import * as Key from "../../store/table/key.ts"
 import * as Table from "../../store/table/table.ts"
 import * as Value from "../../store/table/value.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
-import { signalKey } from "../../store/transaction/watch.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import { signalKey } from "../../store/watches/watch.ts"
 
 type Keys = Table.Instance<typeof ServerSpace>
 

@@ -10,7 +10,7 @@
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
 import { ServerList } from "../../queue/readyIndex.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { openAgenda } from "../agenda/access.ts"
 import * as Replies from "../client/replyCodec.ts"
 import { CallerSet, readDeferredCalls } from "../client/replyDelivery.ts"

@@ -1,13 +1,13 @@
 /** The declaration of durable actions in a server definition. */
 import * as Schema from "effect/Schema"
-import * as Options from "../../base/encoding/options.ts"
-import { findUnknownOption, type OptionPlaces } from "../../base/encoding/unknownOptions.ts"
+import * as Options from "../../base/options/options.ts"
+import { findUnknownOption, type OptionPlaces } from "../../base/options/unknownOptions.ts"
 import * as Jobs from "../../jobs/definition/model.ts"
 import { schemaRule, toPayloadSchema } from "../definition/compile.ts"
-import { type AnyDurable, type DurableOptions, DurableTypeId } from "../definition/durable.ts"
 import { DURABLE_RULES } from "../definition/optionRules.ts"
 import { parseOrThrow } from "../definition/parse.ts"
 import type { PayloadInput, PureSchema } from "../definition/protocol.ts"
+import { type AnyDurable, type DurableOptions, DurableTypeId } from "../definition/types/durable.ts"
 
 const RULES = {
   ...Jobs.ATTEMPT_RULES,

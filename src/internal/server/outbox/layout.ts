@@ -2,7 +2,7 @@
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import { packValue, unpackZeroCopy } from "../../base/encoding/codec.ts"
-import { isBytes } from "../../base/runtime/realms.ts"
+import { isBytes } from "../../base/platform/realms.ts"
 import { decodeTraceContext, encodeTraceContext, type TraceContext } from "../../base/telemetry/traceContext.ts"
 import { type ContinuationTarget, decodeTarget, encodeTarget } from "../../jobs/definition/continuation.ts"
 import * as Key from "../../store/table/key.ts"

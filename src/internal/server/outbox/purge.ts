@@ -5,7 +5,7 @@ import { DeadActions, Requesters } from "../../jobs/definition/layout.ts"
 import type { JobScope } from "../../jobs/definition/model.ts"
 import { prefetchRows } from "../../jobs/storage/indexes.ts"
 import { eraseJob } from "../../jobs/storage/removal.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { Heads, WaitingActions } from "./layout.ts"
 import { actionJobScope, clearOutbox, countWaiting, readStoredTags } from "./storage.ts"
 

@@ -18,10 +18,10 @@ import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { packValue, unpackZeroCopy } from "../../base/encoding/codec.ts"
-import { isBytes } from "../../base/runtime/realms.ts"
+import { isBytes } from "../../base/platform/realms.ts"
 import { genericJobScope, type JobScope } from "../../jobs/definition/model.ts"
 import { addEncoded } from "../../jobs/operations/operations.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { Heads, NextSequences, type OutboxEntry, Tags, WaitingActions, WaitingCount } from "./layout.ts"
 
 /** The tag given to rows that cannot be decoded. */

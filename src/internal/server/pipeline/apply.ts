@@ -14,7 +14,7 @@
  *    no handler receives a state that violates the schema, and a queued message with ordinary actions ends the batch.
  *    Such a batch starts no further handler after its time limit or `MAX_BATCH_BYTES`.
  * 5. On a remote store, the messages of a batch share round trips. When one is about to wait for the store, a
- *    look-ahead applies them all and fetches what they read (`store/transaction/lookAhead.ts`). It begins with the
+ *    look-ahead applies them all and fetches what they read (`store/transaction/reads/lookAhead.ts`). It begins with the
  *    first message, so that it also finds keys that derive from the state, and continues after a message that fails.
  *    Its handlers receive copies (`copyData.ts`). It neither encodes nor validates a state, which would show no read.
  */
@@ -24,12 +24,12 @@ import * as Effect from "effect/Effect"
 import { type BackendError, TransactionTooOld } from "../../../BackendError.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import { IdentitySource } from "../../base/encoding/identity.ts"
-import { preciseMonotonicMillis } from "../../base/runtime/clock.ts"
 import { isResolved } from "../../base/runtime/eager.ts"
-import { waitToContinue } from "../../base/runtime/scheduler.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
+import { waitToContinue } from "../../base/scheduling/scheduler.ts"
+import { preciseMonotonicMillis } from "../../base/time/clock.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { abortBody, exceedsStoreLimits, isCausedByTransaction } from "../../store/transaction/failures.ts"
-import { lookAheadOnMiss, type Work } from "../../store/transaction/lookAhead.ts"
+import { lookAheadOnMiss, type Work } from "../../store/transaction/reads/lookAhead.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
 import { setCurrentServer } from "../client/serverAccess.ts"
 import { type ServerInstance, UnreadableState } from "../dispatch/instance.ts"

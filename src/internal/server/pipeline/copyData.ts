@@ -4,7 +4,7 @@
  */
 import * as Option from "effect/Option"
 import * as Schema from "effect/Schema"
-import { isBytes, isDate, isMap, isPlainObject, isSet } from "../../base/runtime/realms.ts"
+import { isBytes, isDate, isMap, isPlainObject, isSet } from "../../base/platform/realms.ts"
 
 /** A part with more values than this is copied only once, so that the cost depends on what has changed. */
 const MAX_RECOPIED_VALUES = 200

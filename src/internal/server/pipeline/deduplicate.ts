@@ -13,7 +13,7 @@
 import * as Effect from "effect/Effect"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { isExpired } from "../../queue/envelope.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { openAgenda } from "../agenda/access.ts"
 import { RecordCount } from "../agenda/row.ts"
 import * as Replies from "../client/replyCodec.ts"

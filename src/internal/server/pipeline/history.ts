@@ -1,6 +1,6 @@
 /** The pipeline's last step: it appends the messages that a batch has handled to the server's history. */
 import * as Effect from "effect/Effect"
-import { getMask } from "../../base/encoding/redaction.ts"
+import { getMask } from "../../base/redaction/deriveMask.ts"
 import { currentTraceContext, spanTraceContext } from "../../base/telemetry/traceContext.ts"
 import { traceToStore } from "../../store/transaction/strictMode.ts"
 import { appendHistory, type NewEntry, resizeAndAppend } from "../history/storage.ts"

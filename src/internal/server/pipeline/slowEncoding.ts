@@ -7,7 +7,7 @@
  */
 import * as Cause from "effect/Cause"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
-import { preciseMonotonicMillis } from "../../base/runtime/clock.ts"
+import { preciseMonotonicMillis } from "../../base/time/clock.ts"
 import { HandlerCrash, type IncomingMessage } from "../dispatch/invoke.ts"
 import { OutdatedState } from "../storage/state.ts"
 import { rejectedState } from "../storage/stateSize.ts"

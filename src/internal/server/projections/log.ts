@@ -5,10 +5,10 @@ import * as Result from "effect/Result"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { allReads } from "../../base/runtime/eager.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
-import { InvalidTuid } from "../definition/errors.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import type { Definition } from "../definition/model.ts"
-import type { ProjectedDeletion, ProjectedEvent } from "../definition/projections.ts"
+import type { ProjectedDeletion, ProjectedEvent } from "../definition/types/projections.ts"
+import { InvalidTuid } from "../errors/errors.ts"
 import {
   decodeEvent,
   decodePage,

@@ -20,9 +20,9 @@ import { allReads } from "../../base/runtime/eager.ts"
 import * as Key from "../../store/table/key.ts"
 import * as Table from "../../store/table/table.ts"
 import * as Value from "../../store/table/value.ts"
-import { notifySubscribers } from "../../store/tenant/keyWatcher.ts"
 import { isPathName } from "../../store/tenant/layout.ts"
-import type { Attempt, ReadMode } from "../../store/transaction/attempt.ts"
+import type { Attempt, ReadMode } from "../../store/transaction/attempt/attempt.ts"
+import { notifySubscribers } from "../../store/watches/keyWatcher.ts"
 import { encodeRows } from "../events/entry.ts"
 import {
   type DefinitionEventKeys,

@@ -10,9 +10,9 @@
  */
 import * as Cause from "effect/Cause"
 import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
-import { ImpureHandler } from "../definition/errors.ts"
 import type { ServerInstance } from "../dispatch/instance.ts"
 import { HandlerCrash, type IncomingMessage } from "../dispatch/invoke.ts"
+import { ImpureHandler } from "../errors/errors.ts"
 
 const MAX_MESSAGES = 1_000
 

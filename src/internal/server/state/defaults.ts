@@ -7,7 +7,7 @@
  * instead. Every container before `C` must equal `toType(C)`, and every container after `C` must equal `toEncoded(C)`.
  */
 import * as SchemaAST from "effect/SchemaAST"
-import { declarationId, HASH_MAP_SCHEMA_ID } from "../../base/runtime/effectInternals.ts"
+import { declarationId, HASH_MAP_SCHEMA_ID } from "../../base/platform/effectInternals.ts"
 
 type Container = SchemaAST.Arrays | SchemaAST.Objects | SchemaAST.Declaration
 

@@ -8,7 +8,7 @@
  *    window that makes all keys in it short again.
  */
 import { generateKeyBetween, generateNKeysBetween } from "fractional-indexing"
-import { countBefore } from "../../base/runtime/binarySearch.ts"
+import { countBefore } from "../../base/collections/binarySearch.ts"
 
 /** Maximum length of an order key. */
 export const MAX_ORDER_KEY_BYTES = 64

@@ -9,7 +9,7 @@
  */
 import * as HashMap from "effect/HashMap"
 import { CodecError, type Path } from "../../base/encoding/codecError.ts"
-import { unsharedEntries } from "../../base/runtime/effectInternals.ts"
+import { unsharedEntries } from "../../base/platform/effectInternals.ts"
 import { isOrderKey, orderKeyAfter } from "./fractionalIndex.ts"
 import * as PersistentMap from "./persistentMap.ts"
 import { type ComponentsPlan, schemaMismatchError } from "./storagePlan.ts"

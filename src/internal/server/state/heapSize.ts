@@ -1,5 +1,5 @@
 /** Estimates the heap that a decoded state and its stored shape take. The constants were measured on Node.js 24. */
-import { valueBytes } from "../../base/runtime/valueSize.ts"
+import { valueBytes } from "../../base/memory/valueSize.ts"
 import * as PersistentMap from "./persistentMap.ts"
 import { getUnknownData, type StoredShape } from "./storedShape.ts"
 

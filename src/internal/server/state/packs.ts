@@ -11,7 +11,7 @@ import type { KeyValue } from "../../../Backend.ts"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { unpackOrEmpty } from "../../base/encoding/unpackOrEmpty.ts"
-import { isBytes } from "../../base/runtime/realms.ts"
+import { isBytes } from "../../base/platform/realms.ts"
 import { damaged, PackBuilder, PackCursor } from "./packFormat.ts"
 
 /** It sorts after the tags of `read.ts`. */

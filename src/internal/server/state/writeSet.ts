@@ -11,7 +11,7 @@ import {
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { type Path, Unstorable } from "../../base/encoding/codecError.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { type PackedState, repack, type RowChange, unpackState } from "./packedState.ts"
 import * as Packs from "./packs.ts"
 import { rowSize } from "./read.ts"

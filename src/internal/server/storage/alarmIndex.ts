@@ -13,7 +13,7 @@ import { DefinitionSpace } from "../../queue/spaces.ts"
 import * as Key from "../../store/table/key.ts"
 import * as Table from "../../store/table/table.ts"
 import * as Value from "../../store/table/value.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 
 /** An index with fewer alarms than this is read with one request, instead of one for each shard. */
 const SMALL_INDEX_ALARMS = 8

@@ -4,7 +4,7 @@ import * as Tuple from "../../../Tuple.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import type { QueueKeys } from "../../queue/layout.ts"
 import * as Queue from "../../queue/queue.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 
 const VERSIONSTAMP_BYTES = 10
 

@@ -2,7 +2,7 @@
  * Predicts whether a transaction will need rows that only a server's header can show it to need. Reading them beside the
  * header saves a round trip if they are needed, and wastes a read if not. A hint affects only the cost.
  */
-import type { Attempt } from "../../store/transaction/attempt.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 
 /** A round trip costs far more than a read beside others, so one server that needs the rows outweighs this many that do not. */
 const READS_PER_ROUND_TRIP = 16

@@ -13,10 +13,10 @@ import * as Tuple from "../../../Tuple.ts"
 import { formatTuid } from "../../base/diagnostics/formatTuid.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import { catchProblems, type CodecProblem } from "../../base/encoding/codec.ts"
-import { hasSecret } from "../../base/encoding/redaction.ts"
-import { declarationId, isEffectId, UINT8_ARRAY_SCHEMA_ID } from "../../base/runtime/effectInternals.ts"
-import { InvalidTuid } from "../definition/errors.ts"
+import { declarationId, isEffectId, UINT8_ARRAY_SCHEMA_ID } from "../../base/platform/effectInternals.ts"
+import { hasSecret } from "../../base/redaction/deriveMask.ts"
 import type { AnyCodec, Definition } from "../definition/model.ts"
+import { InvalidTuid } from "../errors/errors.ts"
 
 type Addressing = Pick<Definition, "name" | "hosted" | "tuid">
 

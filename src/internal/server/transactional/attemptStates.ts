@@ -8,8 +8,8 @@
  */
 import { InvalidArgument } from "../../../BackendError.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
-import { UndoLog } from "../../store/transaction/undoLog.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import { UndoLog } from "../../store/transaction/attempt/undoLog.ts"
 import type { Definition } from "../definition/model.ts"
 import { type CachedState, StateCache } from "../dispatch/stateCache.ts"
 import type { ServerKeys } from "../storage/layout.ts"

@@ -1,7 +1,7 @@
 /** The columns of a table's key. Each column is one tuple element. Its label appears in the documented key layout. */
 import * as Tuple from "../../../Tuple.ts"
 import { unpackLeading } from "../../base/encoding/tuple/reader.ts"
-import { isBytes } from "../../base/runtime/realms.ts"
+import { isBytes } from "../../base/platform/realms.ts"
 import { isTime } from "./limits.ts"
 
 export interface Column<out A extends Tuple.Element = Tuple.Element> {

@@ -1,6 +1,6 @@
 /** Limits that several modules share. */
 import { writeSequenceId } from "../../base/encoding/sequenceId.ts"
-import { memoizeAcrossCopies } from "../../base/runtime/acrossCopies.ts"
+import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
 
 /** Maximum timeout of a call. A call that is older than this has no waiting caller. */
 export const MAX_CALL_TIMEOUT_MILLIS = 24 * 60 * 60 * 1000

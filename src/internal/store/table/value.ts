@@ -5,7 +5,7 @@ import * as Schema from "effect/Schema"
 import * as Tuple from "../../../Tuple.ts"
 import { packValue, unpackValue } from "../../base/encoding/codec.ts"
 import * as Counters from "../../base/encoding/counters.ts"
-import { isBytes } from "../../base/runtime/realms.ts"
+import { isBytes } from "../../base/platform/realms.ts"
 import * as Key from "./key.ts"
 import { isTime } from "./limits.ts"
 

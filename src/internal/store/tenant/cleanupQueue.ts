@@ -12,14 +12,14 @@
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
-import { monotonicMillis } from "../../base/runtime/clock.ts"
 import { Coalescer } from "../../base/runtime/coalescer.ts"
 import { logDebug } from "../../base/telemetry/logging.ts"
-import type { Keyspace } from "../transaction/attempt.ts"
-import { runTransaction } from "../transaction/retryLoop.ts"
+import { monotonicMillis } from "../../base/time/clock.ts"
+import { Probe } from "../processes/processTables.ts"
+import type { Keyspace } from "../transaction/attempt/attempt.ts"
+import { runTransaction } from "../transaction/retries/retryLoop.ts"
+import type { TransactionTarget } from "../transaction/retries/transactionState.ts"
 import { awaitInterruptedWrite, awaitStoreDuringShutdown } from "../transaction/storeWaits.ts"
-import type { TransactionTarget } from "../transaction/transactionState.ts"
-import { Probe } from "./processTables.ts"
 
 const MAX_QUEUED_KEYS = 100_000
 

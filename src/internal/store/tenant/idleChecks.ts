@@ -13,7 +13,7 @@ import type { TestClock } from "effect/testing/TestClock"
 import type { Notifier } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import { equalsBytes } from "../../../Tuple.ts"
-import { memoizeAcrossCopies } from "../../base/runtime/acrossCopies.ts"
+import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
 import { addScoped } from "../../base/runtime/addScoped.ts"
 import type { TenantRuntime } from "./service.ts"
 

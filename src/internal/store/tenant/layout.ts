@@ -1,16 +1,16 @@
 /**
  * The keyspaces of a tenant. The application's keys and the library's keys are disjoint: every key that the
- * application writes begins with `USER`. A third keyspace has only conflicts, and no rows (`transaction/existence.ts`).
+ * application writes begins with `USER`. A third keyspace has only conflicts, and no rows (`store/transaction/reads/existence.ts`).
  * `docs/internals/key-layout.md` lists the library's tables.
  * On FoundationDB, the tenant's prefix itself holds the format version (`backend/shared/formatMarker.ts`).
  */
 import * as Schema from "effect/Schema"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { Process, Roles } from "../processes/processTables.ts"
 import * as Key from "../table/key.ts"
 import * as Table from "../table/table.ts"
 import * as Value from "../table/value.ts"
-import { Process, Roles } from "./processTables.ts"
 
 const USER = Tuple.pack([0])
 

@@ -13,10 +13,10 @@ import type * as Scope from "effect/Scope"
 import { Coalescer } from "../../base/runtime/coalescer.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
 import { logDebug } from "../../base/telemetry/logging.ts"
-import type { Attempt } from "../transaction/attempt.ts"
-import { runTransaction } from "../transaction/retryLoop.ts"
+import type { Attempt } from "../transaction/attempt/attempt.ts"
+import { runTransaction } from "../transaction/retries/retryLoop.ts"
+import type { TransactionTarget } from "../transaction/retries/transactionState.ts"
 import { awaitStoreDuringShutdown } from "../transaction/storeWaits.ts"
-import type { TransactionTarget } from "../transaction/transactionState.ts"
 
 const APPENDS_PER_TRIM = 1_000
 

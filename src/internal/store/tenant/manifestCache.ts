@@ -2,7 +2,7 @@
  * Records which manifests (the stored descriptions of server definitions and job types) a tenant layer has already
  * checked or updated, so that the layer reads each manifest only once per epoch of the store.
  */
-import type { Attempt } from "../transaction/attempt.ts"
+import type { Attempt } from "../transaction/attempt/attempt.ts"
 import { isRunTwice } from "../transaction/strictMode.ts"
 
 export class ManifestCache {

@@ -4,7 +4,7 @@ import * as Equal from "effect/Equal"
 import * as Hash from "effect/Hash"
 import * as RcMap from "effect/RcMap"
 import * as Scope from "effect/Scope"
-import { memoizeAcrossCopies } from "../../base/runtime/acrossCopies.ts"
+import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
 import type { TenantRuntime } from "./service.ts"
 
 /** A key of the `RcMap` that also says how to create its resource. Objects are compared by identity. */

@@ -5,7 +5,7 @@
  * Owner: the fiber that runs the sweeper. Every process may run the same one.
  *
  * 1. The next pass starts when the work that the last pass reported is due, when a key that it watched changes, on a
- *    notification of `wakeKey`, or at the next poll that `store/transaction/pollGate.ts` admits. Polls pause under a
+ *    notification of `wakeKey`, or at the next poll that `store/watches/pollGate.ts` admits. Polls pause under a
  *    `TestClock`, but a due time has its own timer.
  * 2. A batch that exceeds the store's limits runs again with fewer items. It fails if one item exceeds them.
  * 3. A process whose batch keeps conflicting pauses, and so leaves the work to the process that it conflicts with.
@@ -17,16 +17,16 @@ import * as Random from "effect/Random"
 import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
-import { forkScopedClean } from "../../base/runtime/asyncContext.ts"
+import { forkScopedClean } from "../../base/platform/asyncContext.ts"
 import { backgroundLoop, cappedBackoff, type RetryOptions } from "../../base/runtime/backgroundLoop.ts"
 import { BatchSize } from "../../base/runtime/batchSize.ts"
-import { sleepAfterContention } from "../../base/runtime/clock.ts"
-import type { Attempt } from "../transaction/attempt.ts"
+import { sleepAfterContention } from "../../base/time/clock.ts"
+import type { Attempt } from "../transaction/attempt/attempt.ts"
 import { isCausedByTransaction } from "../transaction/failures.ts"
-import { PollGate } from "../transaction/pollGate.ts"
-import { runTransaction } from "../transaction/retryLoop.ts"
+import { runTransaction } from "../transaction/retries/retryLoop.ts"
 import type { Transaction } from "../transaction/service.ts"
-import { type WatchLoop, withWatchLoop } from "../transaction/watchLoop.ts"
+import { PollGate } from "../watches/pollGate.ts"
+import { type WatchLoop, withWatchLoop } from "../watches/watchLoop.ts"
 import { withTenantScope } from "./lifetime.ts"
 import type { TenantRuntime } from "./service.ts"
 

@@ -18,9 +18,9 @@ import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Cursor from "../../base/encoding/cursor.ts"
 import type { Page } from "../../base/encoding/page.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
-import type { Attempt, ReadMode } from "./attempt.ts"
+import type { Attempt, ReadMode } from "./attempt/attempt.ts"
 import { nextEntryKey } from "./logCursor.ts"
-import { readResumably } from "./resumableRead.ts"
+import { readResumably } from "./reads/resumableRead.ts"
 
 /** Size in bytes of one chunk. It leaves room for a header within the store's value limit. */
 export const CHUNK_BYTES = 90_000

@@ -1,7 +1,7 @@
 /** Finds the cause from which new work derives its identity (`base/encoding/identity.ts`). */
 import { type Creation, IdentitySource } from "../../base/encoding/identity.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
-import type { Attempt } from "./attempt.ts"
+import type { Attempt } from "./attempt/attempt.ts"
 
 /**
  * Returns the source of the server's handler that runs in the attempt, or else that of the transaction. A transaction's

@@ -6,7 +6,7 @@ import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { packStampedTuple } from "../../base/encoding/tuple/writer.ts"
 import { unpackOrEmpty } from "../../base/encoding/unpackOrEmpty.ts"
-import type { Attempt } from "./attempt.ts"
+import type { Attempt } from "./attempt/attempt.ts"
 
 /** Returns the key of a new entry, which follows those of earlier commits and those that `tx` has already appended. */
 export const nextEntryKey = (

@@ -8,7 +8,7 @@
  * Owner: the tenant layer. One recovery runs at a time, in its own fiber, which ends with the layer's scope.
  *
  * 1. No transaction attempt of the layer runs in an epoch until the recovery for that epoch has succeeded
- *    (`retryLoop.ts`). The exceptions are the steps, and writes of keys that only this layer uses.
+ *    (`retries/retryLoop.ts`). The exceptions are the steps, and writes of keys that only this layer uses.
  * 2. A recovery first checks that the tenant's path still has the layer's key prefix. If it does not, the layer stops
  *    for good: its transactions fail with `Closed`. It also stops, with `FormatMismatch`, if the store is fenced or has
  *    another format. A driver's report of either also starts a recovery.
@@ -27,15 +27,15 @@ import { type BackendError, isBackendError } from "../../../BackendError.ts"
 import { equalsBytes } from "../../../Tuple.ts"
 import { backendError } from "../../backend/shared/errors.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
+import { runForkClean } from "../../base/platform/asyncContext.ts"
 import { addScoped } from "../../base/runtime/addScoped.ts"
-import { runForkClean } from "../../base/runtime/asyncContext.ts"
 import { finalErrors } from "../../base/runtime/backgroundLoop.ts"
 import { logError } from "../../base/telemetry/logging.ts"
-import { TRANSACTION_ID_BYTES } from "./attempt.ts"
+import { TRANSACTION_ID_BYTES } from "./attempt/attempt.ts"
 import { isCausedByTransaction, isFormatMismatch, toWaiterError } from "./failures.ts"
-import { transact } from "./retryLoop.ts"
+import { transact } from "./retries/retryLoop.ts"
+import { type RecoveryGate, transactionsSoFar, type TransactionTarget } from "./retries/transactionState.ts"
 import type { Transaction } from "./service.ts"
-import { type RecoveryGate, transactionsSoFar, type TransactionTarget } from "./transactionState.ts"
 
 /** Number of steps that run at once. A layer has one step for each started server. */
 const STEP_CONCURRENCY = 64

@@ -1,7 +1,7 @@
 /** The time that a process stores or compares with stored times. It differs from its clock only while that is wrong. */
 import type * as Clock from "effect/Clock"
 import type { Backend, ClockCheck } from "../../../Backend.ts"
-import { systemClock } from "../../base/runtime/effectInternals.ts"
+import { systemClock } from "../../base/platform/effectInternals.ts"
 
 /** A clock that the application has provided is exempt from the check. */
 export const clockCheckOf = (backend: Backend["Service"], clock: Clock.Clock): ClockCheck | undefined =>

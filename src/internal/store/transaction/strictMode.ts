@@ -4,7 +4,7 @@
  *
  * The first run is a dry run: its writes, replies and log lines are discarded.
  *
- * Only transactions that can run the application's code are checked (`runsUserCode` in `transactionState.ts`). The library's
+ * Only transactions that can run the application's code are checked (`runsUserCode` in `retries/transactionState.ts`). The library's
  * other transactions may depend on the state of the process, as a claim of jobs does on the claims in progress.
  */
 import * as Context from "effect/Context"
@@ -14,7 +14,7 @@ import * as Schema from "effect/Schema"
 import type { Mutation } from "../../../Backend.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { tryOr } from "../../base/diagnostics/formatValue.ts"
-import { Attempt } from "./attempt.ts"
+import { Attempt } from "./attempt/attempt.ts"
 import { provideAttempt, type Transaction } from "./service.ts"
 
 /** Whether strict mode is enabled. It is intended for tests only. */

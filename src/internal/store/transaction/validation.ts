@@ -7,8 +7,8 @@ import * as Tuple from "../../../Tuple.ts"
 import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import { packStampedTuple } from "../../base/encoding/tuple/writer.ts"
-import { isBytes } from "../../base/runtime/realms.ts"
-import type { Attempt } from "./attempt.ts"
+import { isBytes } from "../../base/platform/realms.ts"
+import type { Attempt } from "./attempt/attempt.ts"
 import { UnencodableKey } from "./failures.ts"
 
 const failInvalid = (tx: Attempt, operation: string, problem: string, Reason = InvalidArgument): undefined => {

@@ -1,7 +1,7 @@
 /** Assigns the uncommitted writes that a statement has returned to the reads of that statement. */
 import type { KeyRange } from "../../../Backend.ts"
+import { countBefore } from "../../base/collections/binarySearch.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
-import { countBefore } from "../../base/runtime/binarySearch.ts"
 import type { EncodedMutation } from "./userCall.ts"
 
 /** Returns the bounds of the keys that a mutation can write, in hexadecimal, which sorts like the bytes. */

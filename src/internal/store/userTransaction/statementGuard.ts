@@ -17,7 +17,7 @@ import type { SqlClient } from "effect/sql/SqlClient"
 import type { Connection } from "effect/sql/SqlConnection"
 import type { SqlError } from "effect/sql/SqlError"
 import * as Stream from "effect/Stream"
-import { replaceConnection } from "../../base/runtime/effectInternals.ts"
+import { replaceConnection } from "../../base/platform/effectInternals.ts"
 import { ABORTED, sqlStateOf } from "./clientAdapter.ts"
 
 /** A serialization failure and a deadlock. */

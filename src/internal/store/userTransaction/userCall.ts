@@ -1,18 +1,18 @@
-/** The statements of one `transactWith` call (`backend/postgres/stagedWrites.ts`), and the errors for their refusals. */
+/** The statements of one `transactWith` call (`backend/postgres/userTransaction/stagedWrites.ts`), and the errors for their refusals. */
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import { randomUUID } from "node:crypto"
 import type { KeyRange, Mutation } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
-import type { PostgresInternals } from "../../backend/postgres/internals.ts"
+import type { ReadWriteSet } from "../../backend/postgres/commits/writeSet.ts"
+import { summarize } from "../../backend/postgres/notifications/writeSummary.ts"
 import { type Partition, partitionLockId } from "../../backend/postgres/partitions.ts"
-import { enableTriggerSql } from "../../backend/postgres/stagedCommit.ts"
-import { type CallFunction, callSql, type Refusal } from "../../backend/postgres/stagedWrites.ts"
-import type { ReadWriteSet } from "../../backend/postgres/writeSet.ts"
-import { summarize } from "../../backend/postgres/writeSummary.ts"
+import type { PostgresInternals } from "../../backend/postgres/userTransaction/internals.ts"
+import { enableTriggerSql } from "../../backend/postgres/userTransaction/stagedCommit.ts"
+import { type CallFunction, callSql, type Refusal } from "../../backend/postgres/userTransaction/stagedWrites.ts"
 import { backendError } from "../../backend/shared/errors.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
-import type { RangeRead } from "../transaction/reads.ts"
+import type { RangeRead } from "../transaction/reads/reads.ts"
 import { invalidArgument, misconfiguration, queryJson, type UserClient } from "./clientAdapter.ts"
 
 /** Describes the transaction that is open on the application's client. */

@@ -1,7 +1,7 @@
 /** Arguments and flags that several commands share, and their parsers. */
 import * as Flag from "effect/cli/Flag"
 import * as Option from "effect/Option"
-import * as Input from "../admin/input.ts"
+import * as Input from "../admin/operation/input.ts"
 import { STORE_VARIABLE, TENANT_VARIABLE } from "./stores.ts"
 
 /** Declares an optional string flag. */

@@ -4,9 +4,9 @@ import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
-import { runTo, USAGE, UsageError } from "./command.ts"
 import { exitCodeFor } from "./errors.ts"
-import { escapeLine } from "./output.ts"
+import { runTo, USAGE, UsageError } from "./rootCommand.ts"
+import { escapeLine } from "./terminal/output.ts"
 
 /** Time in which the process can end by itself after its command. */
 const EXIT_GRACE_MILLIS = 1_000

@@ -7,7 +7,7 @@ import type { HttpServerRequest } from "effect/http/HttpServerRequest"
 import * as Stream from "effect/Stream"
 import type { IncomingMessage } from "node:http"
 import { tryOr } from "../../base/diagnostics/formatValue.ts"
-import { isBytes } from "../../base/runtime/realms.ts"
+import { isBytes } from "../../base/platform/realms.ts"
 import { RequestError } from "./api/authorization.ts"
 
 /**

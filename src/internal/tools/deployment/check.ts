@@ -7,9 +7,9 @@ import { BatchSize } from "../../base/runtime/batchSize.ts"
 import type { DryRun } from "../../base/runtime/dryRun.ts"
 import type * as Table from "../../store/table/table.ts"
 import type { Tenant } from "../../store/tenant/service.ts"
-import type { Attempt } from "../../store/transaction/attempt.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { type Transaction, withAttempt } from "../../store/transaction/service.ts"
-import { adaptively, readAdaptively, streamRows } from "../admin/scan.ts"
+import { adaptively, readAdaptively, streamRows } from "../admin/operation/scan.ts"
 import { type Counts, type Finding, Groups, type Problem, type Report } from "./report.ts"
 
 export type Checking<A = void> = Effect.Effect<A, BackendError, Tenant>

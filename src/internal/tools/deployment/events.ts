@@ -10,7 +10,7 @@ import { EventOrder, EventSpace, getEventKeys, type Position, positionOf } from 
 import { readOrderedEvents } from "../../server/events/log.ts"
 import { Projections } from "../../server/projections/rows.ts"
 import { tuidMismatch } from "../../server/storage/tuid.ts"
-import { runTransaction } from "../admin/scan.ts"
+import { runTransaction } from "../admin/operation/scan.ts"
 import { type Check, type Checking, forEachName, missingCode } from "./check.ts"
 import { describeIgnored, toIgnoredProblems } from "./ignoredFields.ts"
 import type { Problem } from "./report.ts"

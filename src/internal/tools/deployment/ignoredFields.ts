@@ -1,8 +1,8 @@
 /** Finds the stored fields that a schema decodes without reading them, which is how a renamed optional field appears. */
 import type * as Schema from "effect/Schema"
-import { getMask } from "../../base/encoding/redaction.ts"
-import { child } from "../../base/encoding/redactionMask.ts"
 import { getSchemaShape, type Step, visitUnknownFields } from "../../base/encoding/unknownFields.ts"
+import { getMask } from "../../base/redaction/deriveMask.ts"
+import { child } from "../../base/redaction/mask.ts"
 import type { Problem } from "./report.ts"
 
 /** Maximum number of fields that are named for one value. */

@@ -12,7 +12,7 @@ import { Registry } from "../../base/runtime/dryRun.ts"
 import { describeMismatch } from "../../server/client/payloadErrors.ts"
 import type { AnyCodec } from "../../server/definition/model.ts"
 import { CurrentTenant } from "../../store/tenant/service.ts"
-import { queueJobType } from "../../workflows/persistedQueueJobs.ts"
+import { queueJobType } from "../../workflows/durableQueue/jobNames.ts"
 
 /** Returns the reason why a stored element does not decode, if there is one. */
 type ElementCheck = (element: unknown) => Effect.Effect<string | undefined>

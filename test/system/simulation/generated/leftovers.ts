@@ -4,7 +4,7 @@ import { Tenant, Tuple } from "effect-dgen"
 import * as Ranges from "../../../../src/internal/base/encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../../../src/internal/base/encoding/unpackOrEmpty.ts"
 import { withAttempt } from "../../../../src/internal/store/transaction/service.ts"
-import { formatElement } from "../../../../src/internal/tools/admin/tupleSyntax.ts"
+import { formatElement } from "../../../../src/internal/tools/admin/display/tupleSyntax.ts"
 import type { Plan } from "./plan.ts"
 
 /**

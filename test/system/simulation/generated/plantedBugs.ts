@@ -98,7 +98,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
   },
   {
     name: "removing an expired workflow execution leaves its rows",
-    file: "workflows/executions.ts",
+    file: "workflows/storage/stateMachine.ts",
     text: "export const clearRows = ",
     replacement: "export const clearRows = () => {}\nconst unused = ",
     seeds: [176, 196],

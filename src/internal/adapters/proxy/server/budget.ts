@@ -11,7 +11,7 @@
  */
 import type * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
-import { monotonicMillis } from "../../../base/runtime/clock.ts"
+import { monotonicMillis } from "../../../base/time/clock.ts"
 
 const FREE_BYTES = 4_000
 const LARGE_BYTES = 250_000

@@ -6,7 +6,7 @@ import * as Context from "effect/Context"
 import { HttpServerRequest } from "effect/http/HttpServerRequest"
 import type { Socket } from "node:net"
 import { Writable } from "node:stream"
-import { nodeResponseOf } from "../../../base/runtime/effectInternals.ts"
+import { nodeResponseOf } from "../../../base/platform/effectInternals.ts"
 
 export interface Connection {
   /** Changes when the transport writes to the connection. */

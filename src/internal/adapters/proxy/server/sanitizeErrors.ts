@@ -10,10 +10,10 @@ import { formatValue, isInstanceOf } from "../../../base/diagnostics/formatValue
 import { withoutStackTrace } from "../../../base/diagnostics/withoutStackTrace.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { logUnlessRepeated } from "../../../base/telemetry/logging.ts"
-import * as Errors from "../../../server/definition/errors.ts"
-import { CursorExpired } from "../../../server/definition/eventErrors.ts"
 import { UniqueViolation } from "../../../server/definition/indexes.ts"
-import { MessageExpired, MessageRemoved } from "../../../server/definition/messageErrors.ts"
+import * as Errors from "../../../server/errors/errors.ts"
+import { CursorExpired } from "../../../server/errors/eventErrors.ts"
+import { MessageExpired, MessageRemoved } from "../../../server/errors/messageErrors.ts"
 import {
   bodyErrors,
   callErrors,

@@ -6,7 +6,7 @@
  */
 import type { CompactValue } from "../../../base/encoding/bytes.ts"
 import { AFTER_ALL_KEYS } from "../../embedded/changeSet.ts"
-import { SortedMap } from "../../embedded/sortedMap.ts"
+import { SortedMap } from "../../shared/sortedMap.ts"
 import { makeStore } from "../memory.ts"
 import type { SeededRandom } from "./random.ts"
 

@@ -9,7 +9,7 @@
  * 2. A killed process runs nothing more: its tasks and timers are dropped. The tasks and timers of a paused process are
  *    deferred until it resumes.
  * 3. Each process's clock differs from the simulation's clock by a constant skew.
- * 4. Each process has its own time slices (`base/runtime/scheduler.ts`). The seed decides how much computing time passes
+ * 4. Each process has its own time slices (`base/scheduling/scheduler.ts`). The seed decides how much computing time passes
  *    between two checks of a slice. Computing does not advance the virtual clock.
  */
 import type * as Clock from "effect/Clock"
@@ -17,10 +17,10 @@ import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import type * as Fiber from "effect/Fiber"
 import type * as Scheduler from "effect/Scheduler"
-import { countBefore } from "../../../base/runtime/binarySearch.ts"
-import { makeClock } from "../../../base/runtime/clock.ts"
-import { opCountOf } from "../../../base/runtime/effectInternals.ts"
-import { addEventLoop } from "../../../base/runtime/scheduler.ts"
+import { countBefore } from "../../../base/collections/binarySearch.ts"
+import { opCountOf } from "../../../base/platform/effectInternals.ts"
+import { addEventLoop } from "../../../base/scheduling/scheduler.ts"
+import { makeClock } from "../../../base/time/clock.ts"
 import type { SeededRandom } from "./random.ts"
 
 /** The start time of every simulation. The value is arbitrary. */

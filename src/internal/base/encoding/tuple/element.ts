@@ -5,8 +5,8 @@
 import * as Hex from "effect/encoding/Hex"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
-import { recognizeCopies } from "../../runtime/acrossCopies.ts"
-import { isBytes } from "../../runtime/realms.ts"
+import { recognizeCopies } from "../../platform/acrossCopies.ts"
+import { isBytes } from "../../platform/realms.ts"
 
 /**
  * Maximum nesting depth of a tuple.

@@ -11,7 +11,7 @@
  */
 import * as Hex from "effect/encoding/Hex"
 import * as Result from "effect/Result"
-import { isBytes } from "../../runtime/realms.ts"
+import { isBytes } from "../../platform/realms.ts"
 import {
   assertBytes,
   canonicalNanBits32,

@@ -3,8 +3,8 @@ import * as Effect from "effect/Effect"
 import * as Tuple from "../../../../Tuple.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
-import { Hour, Hours } from "../../../store/tenant/activityRows.ts"
-import type { Attempt } from "../../../store/transaction/attempt.ts"
+import { Hour, Hours } from "../../../store/monitoring/activityRows.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { type CheckPage, Findings } from "./finding.ts"
 
 export const checkActivity = Effect.fnUntraced(function*(tx: Attempt): Effect.fn.Return<CheckPage> {

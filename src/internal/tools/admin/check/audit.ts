@@ -1,5 +1,5 @@
 /** The rule of the audit trail: a purge finds each record that names a server. */
-import { AuditRecords, indexKey } from "../../../store/tenant/auditRows.ts"
+import { AuditRecords, indexKey } from "../../../store/monitoring/auditRows.ts"
 import { hasKey, rule } from "./rule.ts"
 
 export const AUDIT_RULES = [

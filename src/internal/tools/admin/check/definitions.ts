@@ -9,7 +9,7 @@ import { Alarms } from "../../../server/storage/alarmIndex.ts"
 import { Headers } from "../../../server/storage/layout.ts"
 import { LoadFailures } from "../../../server/storage/loadFailure.ts"
 import type * as Table from "../../../store/table/table.ts"
-import { formatElement } from "../tupleSyntax.ts"
+import { formatElement } from "../display/tupleSyntax.ts"
 import { rule } from "./rule.ts"
 
 /** Declares that each server in an index has a row in another table. */

@@ -26,8 +26,8 @@ import {
   positionOf,
   Terminated
 } from "../../../server/events/layout.ts"
-import type { Attempt } from "../../../store/transaction/attempt.ts"
-import { formatElement } from "../tupleSyntax.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { formatElement } from "../display/tupleSyntax.ts"
 import { type CheckedRow, rule } from "./rule.ts"
 
 type LogRow = CheckedRow<readonly [string, Tuple.Tuple], unknown, unknown>

@@ -18,8 +18,8 @@ import {
   SkippedServers
 } from "../../../server/indexes/storage.ts"
 import * as Table from "../../../store/table/table.ts"
-import type { Attempt } from "../../../store/transaction/attempt.ts"
-import { formatElement } from "../tupleSyntax.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { formatElement } from "../display/tupleSyntax.ts"
 import { rule } from "./rule.ts"
 import type { ServerSnapshot } from "./serverSnapshot.ts"
 

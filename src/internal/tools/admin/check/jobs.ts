@@ -20,8 +20,8 @@ import { HoldEnds, Holds, markerKey, WakeEntries } from "../../../jobs/storage/r
 import { JobChunks, JobRows, sizeOf, type StoredJobRow } from "../../../jobs/storage/row.ts"
 import { decode as decodeManifest, manifestKey } from "../../../server/storage/manifest.ts"
 import { isIntact, type Table } from "../../../store/table/table.ts"
-import type { Attempt } from "../../../store/transaction/attempt.ts"
-import { formatElement } from "../tupleSyntax.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { formatElement } from "../display/tupleSyntax.ts"
 import { type Finding, Findings } from "./finding.ts"
 import { rule } from "./rule.ts"
 

@@ -1,6 +1,6 @@
 /** The rules of processes. Replies need no record, because they can be written after the process has closed. */
-import { CommitMarkers, Records } from "../../../store/tenant/processTables.ts"
-import { formatElement } from "../tupleSyntax.ts"
+import { CommitMarkers, Records } from "../../../store/processes/processTables.ts"
+import { formatElement } from "../display/tupleSyntax.ts"
 import { rule } from "./rule.ts"
 
 export const PROCESS_RULES = [

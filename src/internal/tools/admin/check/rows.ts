@@ -4,7 +4,7 @@ import type { KeyValue } from "../../../../Backend.ts"
 import * as Tuple from "../../../../Tuple.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
-import type { Attempt } from "../../../store/transaction/attempt.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 
 const ROWS_PER_READ = 1_000
 

@@ -2,7 +2,7 @@
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../../Tuple.ts"
 import type * as Table from "../../../store/table/table.ts"
-import type { Attempt } from "../../../store/transaction/attempt.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import type { FindingKind } from "./finding.ts"
 
 export interface CheckedRow<Path, K, V> extends Table.Intact<K, V> {

@@ -1,9 +1,9 @@
-/** The rules that relate the rows of a workflow execution to its state row and its job (`workflows/executions.ts`). */
+/** The rules that relate the rows of a workflow execution to its state row and its job (`workflows/storage/stateMachine.ts`). */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../../Tuple.ts"
-import type { Attempt } from "../../../store/transaction/attempt.ts"
-import { jobScopeOf } from "../../../workflows/executions.ts"
-import * as Layout from "../../../workflows/layout.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import * as Layout from "../../../workflows/storage/layout.ts"
+import { jobScopeOf } from "../../../workflows/storage/stateMachine.ts"
 import { type CheckedRow, hasKey, rule } from "./rule.ts"
 
 const hasJob = (tx: Attempt, address: Layout.Address) => hasKey(tx, jobScopeOf(tx, address).keys.job(address.id))

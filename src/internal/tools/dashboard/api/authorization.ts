@@ -13,9 +13,9 @@ import type { HttpServerRequest } from "effect/http/HttpServerRequest"
 import * as Schema from "effect/Schema"
 import { runInChildFiber } from "../../../base/telemetry/defects.ts"
 import { logError } from "../../../base/telemetry/logging.ts"
-import type { Operator } from "../../admin/auditedMutation.ts"
-import { NameNotFound } from "../../admin/errors.ts"
-import type { Target } from "../../admin/operation.ts"
+import type { Operator } from "../../admin/audit/auditedMutation.ts"
+import { NameNotFound } from "../../admin/operation/errors.ts"
+import type { Target } from "../../admin/operation/operation.ts"
 import type { Operation } from "./types.ts"
 
 /** An operation and the objects that it reads or changes. */

@@ -7,12 +7,12 @@
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import { isPlainObject } from "../../../base/runtime/realms.ts"
+import { isPlainObject } from "../../../base/platform/realms.ts"
 import { validateTuid } from "../../../server/storage/tuid.ts"
-import { formatAddress } from "../../../workflows/layout.ts"
-import type { MayRead } from "../../admin/operation.ts"
-import { DENIED_ERROR, serverSubject, type Subject } from "../../admin/problem.ts"
-import { parseElement } from "../../admin/tupleSyntax.ts"
+import { formatAddress } from "../../../workflows/storage/layout.ts"
+import { parseElement } from "../../admin/display/tupleSyntax.ts"
+import type { MayRead } from "../../admin/operation/operation.ts"
+import { DENIED_ERROR, serverSubject, type Subject } from "../../admin/problems/problem.ts"
 
 /** The properties of rows and pages that hold the text of an error. */
 const ERROR_FIELDS: ReadonlySet<string> = new Set(["error", "cause", "defect", "message", "stack"])

@@ -7,8 +7,8 @@ import { BackendError } from "../../../../BackendError.ts"
 import { isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
 import { logWarning } from "../../../base/telemetry/logging.ts"
 import { JobNotFound } from "../../../jobs/definition/errors.ts"
-import { NameNotFound } from "../../admin/errors.ts"
-import type { Failure } from "../../admin/operation.ts"
+import { NameNotFound } from "../../admin/operation/errors.ts"
+import type { Failure } from "../../admin/operation/operation.ts"
 import { RequestError } from "./authorization.ts"
 
 type NotFoundFailure = JobNotFound | NameNotFound

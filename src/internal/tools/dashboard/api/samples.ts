@@ -14,10 +14,10 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Admin from "../../../../Admin.ts"
 import { type Tenant, transact } from "../../../../Tenant.ts"
-import { withCleanContext } from "../../../base/runtime/asyncContext.ts"
+import { withCleanContext } from "../../../base/platform/asyncContext.ts"
 import { withAttempt } from "../../../store/transaction/service.ts"
-import type { Failure } from "../../admin/operation.ts"
-import { readDefinitionNames } from "../../admin/serverScan.ts"
+import type { Failure } from "../../admin/operation/operation.ts"
+import { readDefinitionNames } from "../../admin/servers/addressScan.ts"
 import { readDefinitionTotals, readJobTypes, readWorkflows } from "./totals.ts"
 
 const MIN_PAUSE_MILLIS = 2_000

@@ -1,8 +1,8 @@
 /** Authorizes the objects that a query finds outside its target, such as the results of a search. */
 import * as Effect from "effect/Effect"
 import type * as Admin from "../../../../Admin.ts"
-import { ownerOf } from "../../admin/jobTypes.ts"
-import { mayReadEach, type NamedJob, type ServerPart } from "../../admin/operation.ts"
+import { ownerOf } from "../../admin/jobs/jobTypes.ts"
+import { mayReadEach, type NamedJob, type ServerPart } from "../../admin/operation/operation.ts"
 import { parseAddress, parseElementField, type RunContext } from "./endpoint.ts"
 
 /** Returns whether the requester may open the page of a subject. A subject whose name cannot be parsed is denied. */

@@ -1,6 +1,6 @@
 /**
  * Reads the totals of the overview. Jobs are counted by their counters, and servers by the keys of an index. A backlog is
- * the sum over the servers that can have one (`admin/serverScan.ts`), so an idle hosted server is never read. A figure whose
+ * the sum over the servers that can have one (`tools/admin/servers/addressScan.ts`), so an idle hosted server is never read. A figure whose
  * read reaches a limit is a lower bound.
  */
 import * as Clock from "effect/Clock"
@@ -11,9 +11,9 @@ import * as Tuple from "../../../../Tuple.ts"
 import * as Cursor from "../../../base/encoding/cursor.ts"
 import { ReadyMarkers, ServerList } from "../../../queue/readyIndex.ts"
 import { withAttempt } from "../../../store/transaction/service.ts"
-import { adaptively, collect, type PageReader } from "../../admin/scan.ts"
-import { serverPageReader } from "../../admin/serverList.ts"
-import { readDefinitions } from "../../admin/stats.ts"
+import { adaptively, collect, type PageReader } from "../../admin/operation/scan.ts"
+import { serverPageReader } from "../../admin/servers/list.ts"
+import { readDefinitions } from "../../admin/tenants/stats.ts"
 
 /** Time for all definitions together. After it, each reads one more page. */
 const TIME_LIMIT_MILLIS = 3_000

@@ -7,7 +7,7 @@
 
 import type * as DateTime from "effect/DateTime"
 import type * as Effect from "effect/Effect"
-import type { DeclaredOperation } from "../../admin/operations.ts"
+import type { DeclaredOperation } from "../../admin/allOperations.ts"
 
 /** The read operations. `page` loads the HTML page and its assets. */
 export type QueryOperation =

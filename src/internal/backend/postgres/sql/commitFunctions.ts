@@ -1,0 +1,384 @@
+/**
+ * The SQL procedure `commit` and the functions that it calls. It commits one group of requests (`commitGroup.ts`) with
+ * a fixed number of statements.
+ *
+ * 1. A commit acquires the locks of its partitions before it reads the conflict log, and holds them until it is visible.
+ *    PostgreSQL makes a transaction visible before it releases its locks, and under READ COMMITTED each statement of a
+ *    volatile function takes a new snapshot. The statements after the lock therefore see every earlier commit of the
+ *    partition, and versions increase in the order in which commits become visible. A snapshot that sees a version sees
+ *    all earlier versions of that partition.
+ * 2. A read version whose conflict log row was deleted is too old. The first commit of each second, from any process,
+ *    trims the log. Each row records the oldest retained version, so that trimming does not scan deleted rows that have
+ *    not been vacuumed yet.
+ * 3. Speculative reads are validated by a single statement, and therefore at a single point in time, before the lock is
+ *    acquired. The transaction attempt assumed these values without reading them, so only this statement reads them
+ *    from the database.
+ * 4. The procedure ends its own transaction, so the lock is never held while PostgreSQL waits for the client.
+ * 5. The notification is sent by a later transaction, when the commit is durable. A transaction that notifies holds a
+ *    global lock while it commits, and this one has no WAL to flush.
+ * 6. If there are synchronous standbys, the procedure runs without a statement timeout. The timeout also covers a COMMIT
+ *    inside a procedure, where it would cancel the wait for the standby.
+ * 7. If the client allows it and another commit of the partition is in progress, the commit releases its locks early: it
+ *    commits asynchronously, and a second transaction waits for the flush (`durabilityFunctions.ts`). The result is
+ *    returned only after that wait.
+ */
+import { REQUEST_SIGNATURE, SPECULATION_SIGNATURE } from "../commits/commitGroup.ts"
+import { REMOVED_CODE } from "../errors.ts"
+import { isMissingDirectory, PROVES_DIRECTORY } from "../maintenance/removedPartitions.ts"
+import { MAX_INDEXED_KEY_BYTES } from "../partitions.ts"
+import {
+  BEGIN_READ_COMMITTED,
+  HAS_STANDBYS,
+  IS_DURABLE_WHEN_VISIBLE,
+  MAKE_SYNCHRONOUS,
+  notifyPartitions
+} from "./durabilityFunctions.ts"
+import { declareDataIndex, deleteHotValues, entries, ofRecentHotRow, upsert } from "./hotValues.ts"
+import * as Literals from "./literals.ts"
+import { declarations, names } from "./parameters.ts"
+import { hasPendingCommits, longKeysBetween, PLANNER_SETTINGS } from "./readFunctions.ts"
+
+/** Minimum retention of a conflict log row, in seconds: twice the transaction time limit. */
+const LOG_RETENTION_SECONDS = 10
+
+/**
+ * A flush that takes longer than this many milliseconds is slow. A faster one takes less time than the rest of the work
+ * under the lock, so an early release would gain little in return for its second transaction.
+ */
+const SLOW_FLUSH_MILLIS = 0.5
+
+/** A speculative read first looks for a hot key whose generation began within this many versions. */
+const RECENT_VERSIONS = 10_000
+
+/** The result of a request. A wrong speculative read counts as a conflict. */
+export const Status = { applied: 0, conflict: 1, tooOld: 2 } as const
+
+/** Defines `write_long_key`, which sets or deletes one key in `long_keys`. */
+const writeLongKeyFunction = (s: string): string => `
+CREATE FUNCTION ${s}.write_long_key(a_key bytea, a_value bytea, a_is_add boolean) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+  key_prefix bytea := substring(a_key FOR ${MAX_INDEXED_KEY_BYTES});
+  old bytea;
+BEGIN
+  DELETE FROM ${s}.long_keys WHERE prefix = key_prefix AND key = a_key RETURNING value INTO old;
+  IF a_value IS NOT NULL THEN
+    INSERT INTO ${s}.long_keys (prefix, digest, key, value) VALUES (key_prefix, sha256(a_key), a_key,
+      CASE WHEN a_is_add THEN ${s}.add_bytes(COALESCE(old, ''), a_value) ELSE a_value END);
+  END IF;
+  RETURN true;
+END $$`
+
+/** Defines `add_bytes`, a wrapping little-endian addition whose result has the operand's length. */
+const addBytesFunction = (s: string): string => `
+CREATE FUNCTION ${s}.add_bytes(a_old bytea, a_operand bytea) RETURNS bytea LANGUAGE plpgsql IMMUTABLE STRICT AS $$
+DECLARE
+  sum int := 0;
+BEGIN
+  FOR n IN 0..length(a_operand) - 1 LOOP
+    sum := (sum >> 8) + get_byte(a_operand, n) + CASE WHEN n < length(a_old) THEN get_byte(a_old, n) ELSE 0 END;
+    a_operand := set_byte(a_operand, n, sum & 255);
+  END LOOP;
+  RETURN a_operand;
+END $$`
+
+const POINT_READS = "(SELECT unnest(a_read_requests) i, unnest(a_read_keys) k)"
+const RANGE_READS = "(SELECT unnest(a_range_requests) i, unnest(a_range_begins) b, unnest(a_range_ends) e)"
+
+/**
+ * Defines `find_conflicts`, which returns the numbers of the requests that read a key written after their read version.
+ * Keys are compared with keys by a hash join, and with ranges by binary search in a multirange.
+ */
+const findConflictsFunction = (s: string): string => {
+  const log = `FROM ${s}.conflict_log g WHERE g.partition = a_partition AND g.version > a_since`
+  const keys = `(SELECT g.version, unnest(g.keys) k ${log})`
+  const clears = `(SELECT g.version, ${s}.key_range(unnest(g.begins), unnest(g.ends)) keys ${log})`
+  return `
+CREATE FUNCTION ${s}.find_conflicts(a_partition bytea, a_since bigint, a_versions bigint[], a_read_requests int[],
+  a_read_keys bytea[], a_range_requests int[], a_range_begins bytea[], a_range_ends bytea[])
+RETURNS int[] LANGUAGE plpgsql STABLE SET enable_nestloop = off SET enable_mergejoin = off AS $$
+DECLARE
+  rejected int[];
+  all_cleared ${s}.key_multirange;
+  all_read ${s}.key_multirange;
+BEGIN
+  SELECT ARRAY(SELECT r.i FROM ${POINT_READS} r JOIN ${keys} w ON w.k = r.k WHERE w.version > a_versions[r.i]),
+    (SELECT range_agg(c.keys) FROM ${clears} c) INTO rejected, all_cleared;
+  IF a_range_requests IS NOT NULL THEN
+    SELECT range_agg(${s}.key_range(r.b, r.e)) INTO all_read FROM ${RANGE_READS} r;
+    WITH written AS MATERIALIZED (SELECT w.version, range_agg(${s}.key_range(w.k, w.k, '[]')) keys FROM ${keys} w
+      WHERE all_read @> w.k GROUP BY w.version)
+    SELECT rejected || array_agg(r.i) INTO rejected FROM written w, ${RANGE_READS} r
+      WHERE w.version > a_versions[r.i] AND w.keys && ${s}.key_range(r.b, r.e);
+  END IF;
+  IF all_cleared IS NOT NULL THEN
+    WITH cleared AS MATERIALIZED (SELECT c.version, range_agg(c.keys) keys FROM ${clears} c GROUP BY c.version),
+      candidates AS MATERIALIZED (
+        SELECT r.i, ${s}.key_range(r.k, r.k, '[]') keys FROM ${POINT_READS} r WHERE all_cleared @> r.k UNION ALL
+        SELECT r.i, ${s}.key_range(r.b, r.e) FROM ${RANGE_READS} r WHERE all_cleared && ${s}.key_range(r.b, r.e))
+    SELECT rejected || array_agg(r.i) INTO rejected FROM candidates r
+      WHERE EXISTS (SELECT FROM cleared c WHERE c.version > a_versions[r.i] AND c.keys && r.keys OFFSET 0);
+  END IF;
+  RETURN rejected;
+END $$`
+}
+
+/**
+ * Defines `trim_log`, which deletes the expired rows of a partition's conflict log and returns the oldest retained
+ * version. The newest expired row is retained. The caller must hold the partition's lock.
+ */
+const trimLogFunction = (s: string): string => `
+CREATE FUNCTION ${s}.trim_log(a_partition bytea, a_oldest bigint, a_next bigint) RETURNS bigint LANGUAGE plpgsql VOLATILE
+AS $$
+DECLARE
+  first_recent bigint := (SELECT g.version FROM ${s}.conflict_log g WHERE g.partition = a_partition AND g.version >= a_oldest
+    AND g.committed_at >= clock_timestamp() - interval '${LOG_RETENTION_SECONDS} seconds' ORDER BY g.version LIMIT 1);
+  cutoff bigint := (SELECT g.version FROM ${s}.conflict_log g WHERE g.partition = a_partition AND g.version >= a_oldest
+    AND g.version < COALESCE(first_recent, a_next) ORDER BY g.version DESC LIMIT 1);
+  tombstones bytea[];
+BEGIN
+  WITH trimmed AS (DELETE FROM ${s}.conflict_log g
+      WHERE g.partition = a_partition AND g.version >= a_oldest AND g.version < cutoff RETURNING g.tombstones)
+    SELECT array_agg(DISTINCT k) INTO tombstones FROM trimmed t, unnest(t.tombstones) k;
+  IF tombstones IS NOT NULL THEN PERFORM ${s}.delete_tombstones(tombstones, cutoff); END IF;
+  RETURN COALESCE(cutoff, a_oldest);
+END $$`
+
+/** Builds the part of `apply_commit` that rejects requests with a wrong speculative read. */
+const validateSpeculativeReads = (s: string): string => `
+  IF a_speculative_requests IS NOT NULL THEN
+    SELECT array_agg(q.i) INTO rejected
+      FROM (SELECT unnest(a_speculative_requests) i, unnest(a_speculative_begins) b,
+        unnest(a_speculative_ends) e, unnest(a_speculative_values) v) q
+      WHERE q.v IS DISTINCT FROM COALESCE(
+          CASE WHEN q.v IS NOT NULL THEN ${ofRecentHotRow(s, "value", "q.b", `a_min_version - ${RECENT_VERSIONS}`)} END,
+          (SELECT d.value FROM ${entries(s)} d WHERE d.key >= q.b AND d.key < q.e LIMIT 1))
+        OR EXISTS (SELECT FROM ${s}.long_keys) AND EXISTS (SELECT FROM ${s}.long_keys d WHERE d.prefix >= q.b AND d.prefix <= q.e)
+        OR ${hasPendingCommits(s, "a_read_partition")};
+  END IF;`
+
+/**
+ * Builds the part of `apply_commit` that locks each partition, applies its pending commits (`pendingFunctions.ts`) and
+ * reads its newest conflict log row. An empty log gets an initial row. A commit to a removed directory fails. Only a
+ * removal has several partitions, and it conflicts instead.
+ *
+ * Pending commits are logged as those of a synchronous transaction, so applying them rules out an early release.
+ */
+const lockPartitions = (s: string): string => `
+  FOR n IN 1..cardinality(a_partitions) LOOP
+    IF NOT pg_try_advisory_xact_lock(a_locks[n]) THEN is_contended := pg_advisory_xact_lock(a_locks[n]) IS NOT NULL; END IF;
+    LOOP
+      SELECT g.version, g.committed_at, g.oldest_version, ${PROVES_DIRECTORY}, is_contended OR NOT g.is_durable,
+          ${hasPendingCommits(s, "a_partitions[n]", "g.version")}
+        INTO newest, newest_time, oldest, has_directory, is_contended, has_pending
+        FROM ${s}.conflict_log g WHERE g.partition = a_partitions[n] ORDER BY g.version DESC LIMIT 1;
+      EXIT WHEN NOT has_pending;
+      a_may_release_early := false;
+      EXIT WHEN NOT ${s}.apply_pending(a_incarnation, a_locks[n], a_partitions[n]);
+    END LOOP;
+    IF has_directory IS NOT TRUE AND cardinality(a_partitions) = 1 THEN
+      IF ${isMissingDirectory(s, "a_partitions[n]")} THEN
+        RAISE EXCEPTION 'effect-dgen: the tenant was removed' USING ERRCODE = '${REMOVED_CODE}';
+      END IF;
+    END IF;
+    IF NOT FOUND THEN
+      INSERT INTO ${s}.conflict_log (partition, version, committed_at) VALUES (a_partitions[n], 0, clock_timestamp())
+        RETURNING version, committed_at, oldest_version INTO newest, newest_time, oldest;
+    END IF;
+    IF a_partitions[n] = a_read_partition THEN ${checkConflicts(s)}
+    END IF;
+    IF newest_time < date_trunc('second', clock_timestamp()) THEN
+      oldest := ${s}.trim_log(a_partitions[n], oldest, newest + 1);
+    END IF;
+    previous_versions[n] := newest;
+    oldest_versions[n] := oldest;
+    a_min_version := GREATEST(a_min_version, newest + 1);
+  END LOOP;`
+
+/**
+ * Builds the part of `apply_commit` that rejects requests that conflict or whose snapshot is too old. The check is
+ * skipped if all requests read the newest version.
+ */
+const checkConflicts = (s: string): string => `
+      IF newest <> ANY (a_versions) THEN
+        SELECT min(r.v), array_agg(r.v) FILTER (WHERE
+            (SELECT g.version FROM ${s}.conflict_log g WHERE g.partition = a_read_partition AND g.version = r.v) IS NULL)
+          INTO since, expired_versions FROM (SELECT DISTINCT unnest(a_versions) v) r WHERE r.v IS NOT NULL;
+        rejected := rejected || ${s}.find_conflicts(a_read_partition, since, a_versions, a_read_requests, a_read_keys,
+          a_range_requests, a_range_begins, a_range_ends);
+      END IF;`
+
+/**
+ * Builds the part of `apply_commit` that applies the writes of the accepted requests and collects the written keys. A
+ * range clear spares the rows that are then set, so that they stay hot (`hotValues.ts`). A commit to several partitions
+ * leaves no tombstones, because the trimming of one partition's log does not hold the locks of the others.
+ */
+const applyWrites = (s: string): string => {
+  const isAccepted = `statuses[w.i] = ${Status.applied}`
+  const isShort = `length(w.k) <= ${MAX_INDEXED_KEY_BYTES}`
+  const stamped = (bytes: string, position: string) =>
+    `CASE WHEN ${position} > 0 THEN overlay(${bytes} PLACING int8send(commit_version) || int2send((w.i - 1)::int2) ` +
+    `FROM ${position}) ELSE ${bytes} END`
+  const writes = `(SELECT unnest(a_write_requests) i, unnest(a_write_keys) k, unnest(a_write_values) v,
+    unnest(a_write_stamps) p, generate_series(1, cardinality(a_write_requests)) seq)`
+  const setKeys = `SELECT w.k FROM ${writes} w WHERE ${isAccepted} AND w.v IS NOT NULL AND w.p <= 0`
+  const lastWrites = `SELECT DISTINCT ON (1) ${stamped("w.k", "w.p")} k, ${stamped("w.v", "-w.p")} v
+    FROM ${writes} w WHERE ${isAccepted} ORDER BY 1, w.seq DESC`
+  const summedAdds = `SELECT w.k, ${s}.sum_bytes(w.v) v
+    FROM (SELECT unnest(a_add_requests) i, unnest(a_add_keys) k, unnest(a_add_operands) v) w
+    WHERE ${isAccepted} GROUP BY w.k`
+  const deletes = `deleted AS (DELETE FROM ${s}.data d
+    WHERE d.key = ANY (ARRAY(SELECT w.k FROM w WHERE w.v IS NULL AND w.hot_row IS NULL)) ${deleteHotValues(s)}),`
+  const write = (rows: string, { isAdd }: { readonly isAdd: boolean }) => `
+    WITH w AS (SELECT w.k, w.v, ${ofRecentHotRow(s, "ctid", "w.k", "oldest")} hot_row FROM (${rows}) w), ${
+    isAdd ? "" : deletes
+  }
+      upserted AS (${upsert(s, `w.v IS NOT NULL AND w.hot_row IS NULL AND ${isShort}`, isAdd)})
+    SELECT written_keys || array_agg(w.k), hot_keys || ARRAY(SELECT hot_key FROM upserted WHERE hot_key IS NOT NULL),
+        tombstones || array_agg(w.k) FILTER (WHERE w.v IS NULL AND w.hot_row IS NOT NULL)
+      INTO written_keys, hot_keys, tombstones FROM w
+      WHERE CASE WHEN w.hot_row IS NOT NULL THEN ${s}.write_hot(w.k, w.hot_row, w.v, ${isAdd}, oldest, commit_version)
+        WHEN ${isShort} THEN true ELSE ${s}.write_long_key(w.k, w.v, ${isAdd}) END;`
+  return `
+  IF a_clear_requests IS NOT NULL THEN
+    WITH c AS (SELECT w.b, w.e FROM (SELECT unnest(a_clear_requests) i, unnest(a_clear_begins) b, unnest(a_clear_ends) e) w
+        WHERE ${isAccepted}),
+      short_rows AS (DELETE FROM ${s}.data d USING c WHERE d.key >= c.b AND d.key < c.e AND d.key NOT IN (${setKeys})
+        ${deleteHotValues(s)}),
+      long_rows AS (DELETE FROM ${s}.long_keys d USING c WHERE ${longKeysBetween("c.b", "c.e")})
+    SELECT array_agg(c.b), array_agg(c.e) INTO cleared_begins, cleared_ends FROM c;
+  END IF;
+  IF a_write_requests IS NOT NULL THEN ${write(lastWrites, { isAdd: false })}
+  END IF;
+  IF a_add_requests IS NOT NULL THEN ${write(summedAdds, { isAdd: true })}
+  END IF;
+  IF cardinality(hot_keys) > 0 THEN PERFORM ${s}.make_hot(k, commit_version) FROM unnest(hot_keys) k; END IF;
+  IF cardinality(a_partitions) > 1 THEN
+    PERFORM ${s}.delete_tombstones(tombstones, commit_version);
+    tombstones := NULL;
+  END IF;`
+}
+
+/**
+ * The parameters of `apply_commit`. `a_locks` is sorted, so that all commits acquire locks in the same order, and
+ * `a_partitions` is parallel to it. `a_summary` describes the writes for watches (`writeSummary.ts`). A NULL array
+ * counts as empty.
+ */
+const COMMIT_PARAMETERS =
+  `a_may_release_early boolean, a_incarnation uuid, a_locks bigint[], a_partitions bytea[], a_read_partition bytea,
+  a_min_version bigint, a_summary text, ${declarations(REQUEST_SIGNATURE)},
+  ${declarations(SPECULATION_SIGNATURE)}`
+
+/**
+ * Defines `apply_commit`, which commits a group as part of the current transaction. The result is the commit version (0
+ * if no request was applied), then the previous version of each partition, then the `Status` of each request.
+ */
+const applyCommitFunction = (s: string): string => `
+CREATE FUNCTION ${s}.apply_commit(${COMMIT_PARAMETERS})
+RETURNS bigint[] LANGUAGE plpgsql ${PLANNER_SETTINGS} SET work_mem = '32MB' AS $$
+DECLARE
+  statuses bigint[] := array_fill(${Status.applied}::bigint, ARRAY[cardinality(a_versions)]);
+  request int;
+  is_contended boolean := false;
+  has_pending boolean;
+  has_directory boolean;
+  rejected int[];
+  newest bigint;
+  newest_time timestamptz;
+  oldest bigint;
+  previous_versions bigint[];
+  oldest_versions bigint[];
+  since bigint;
+  expired_versions bigint[];
+  commit_version bigint;
+  written_keys bytea[];
+  hot_keys bytea[];
+  tombstones bytea[];
+  ${declareDataIndex(s)}
+  cleared_begins bytea[];
+  cleared_ends bytea[];
+BEGIN
+  IF current_setting('transaction_isolation') NOT IN ('read committed', 'read uncommitted') THEN
+    RAISE EXCEPTION 'effect-dgen: a commit must run under READ COMMITTED' USING ERRCODE = '25001';
+  END IF;
+  a_min_version := GREATEST(a_min_version, ${s}.verify_incarnation(a_incarnation));
+  ${validateSpeculativeReads(s)} ${lockPartitions(s)}
+  IF rejected IS NOT NULL THEN
+    FOREACH request IN ARRAY rejected LOOP statuses[request] := ${Status.conflict}; END LOOP;
+  END IF;
+  IF expired_versions IS NOT NULL THEN
+    FOR n IN 1..cardinality(statuses) LOOP
+      IF a_versions[n] = ANY (expired_versions) THEN statuses[n] := ${Status.tooOld}; END IF;
+    END LOOP;
+  END IF;
+  IF ${Status.applied} <> ALL (statuses) THEN RETURN 0::bigint || previous_versions || statuses; END IF;
+  commit_version := nextval(${Literals.text(`${s}.version`)});
+  IF commit_version < a_min_version THEN commit_version := ${s}.advance_version(a_min_version); END IF;
+  ${applyWrites(s)}
+  IF a_may_release_early AND is_contended THEN PERFORM set_config('synchronous_commit', 'off', true); END IF;
+  FOR n IN 1..cardinality(a_partitions) LOOP
+    INSERT INTO ${s}.conflict_log (partition, version, committed_at, oldest_version, summary, is_durable, keys, begins,
+        ends, tombstones)
+      VALUES (a_partitions[n], commit_version, clock_timestamp(), oldest_versions[n], a_summary,
+        ${IS_DURABLE_WHEN_VISIBLE}, written_keys, cleared_begins, cleared_ends, tombstones);
+  END LOOP;
+  RETURN commit_version || previous_versions || statuses;
+END $$`
+
+/**
+ * Defines `untimed_boolean`, a boolean whose check disables the statement timeout, which would cancel the wait for a
+ * synchronous standby. PostgreSQL checks a parameter before it sets the timer for the execution. The procedure itself
+ * could not stop the timer, a preceding statement would prevent its COMMIT, and a session setting would not work
+ * through a pooler.
+ */
+const untimedBooleanDomain = (s: string): string => `
+CREATE DOMAIN ${s}.untimed_boolean AS boolean CHECK (CASE WHEN current_setting('synchronous_standby_names') = '' THEN true
+  ELSE set_config('statement_timeout', '0', true) IS NOT NULL END)`
+
+/**
+ * Defines `commit`, which runs `apply_commit` in its own transaction and waits until that is durable. An
+ * error after the first COMMIT must not look like a rollback, so it is replaced by 40003 (statement_completion_unknown),
+ * or ignored if it concerns only the notification.
+ *
+ * With synchronous standbys the procedure does not notify. It sets `must_publish` to have the client call `publish`.
+ */
+const commitProcedure = (s: string): string => `
+CREATE PROCEDURE ${s}.commit(INOUT result bigint[], INOUT is_flush_slow boolean, INOUT must_publish boolean,
+  a_notify ${s}.untimed_boolean, ${COMMIT_PARAMETERS})
+LANGUAGE plpgsql AS $$
+DECLARE
+  flush_started_at timestamptz;
+BEGIN ${BEGIN_READ_COMMITTED} ${MAKE_SYNCHRONOUS}
+  result := ${s}.apply_commit(a_may_release_early, a_incarnation, a_locks, a_partitions, a_read_partition, a_min_version,
+    a_summary, ${names(REQUEST_SIGNATURE)}, ${names(SPECULATION_SIGNATURE)});
+  IF current_setting('synchronous_commit') = 'off' THEN
+    COMMIT AND CHAIN;
+    BEGIN
+      PERFORM ${s}.force_flush(a_partitions, result[1]);
+    EXCEPTION WHEN OTHERS THEN
+      RAISE EXCEPTION 'effect-dgen: could not wait until the commit is durable: %', SQLERRM USING ERRCODE = '40003';
+    END;
+  END IF;
+  flush_started_at := clock_timestamp();
+  COMMIT;
+  IF result[1] = 0 THEN RETURN; END IF;
+  is_flush_slow := clock_timestamp() > flush_started_at + interval '${SLOW_FLUSH_MILLIS} ms';
+  must_publish := ${HAS_STANDBYS};
+  IF a_notify AND NOT must_publish THEN
+    BEGIN ${notifyPartitions(s, "result[n + 1]", "result[1]")}
+    EXCEPTION WHEN OTHERS THEN NULL;
+    END;
+  END IF;
+END $$`
+
+/** Returns the statements that create `commit` and what it needs. */
+export const commitStatements = (s: string): ReadonlyArray<string> => [
+  `CREATE TYPE ${s}.key_range AS RANGE (subtype = bytea, multirange_type_name = ${s}.key_multirange)`,
+  addBytesFunction(s),
+  `CREATE AGGREGATE ${s}.sum_bytes(bytea) (sfunc = ${s}.add_bytes, stype = bytea)`,
+  writeLongKeyFunction(s),
+  findConflictsFunction(s),
+  trimLogFunction(s),
+  applyCommitFunction(s),
+  untimedBooleanDomain(s),
+  commitProcedure(s)
+]

@@ -1,0 +1,105 @@
+/**
+ * The SQL type `mutation` and its functions. Caller-managed transactions store their writes as arrays of this type
+ * (`stagedWrites.ts`, `pendingCommits.ts`).
+ *
+ * `op` is the `op` of a `Mutation` (`Backend.ts`). `value` is the value, the operand of an add or the end of a cleared
+ * range. `stamp` is the offset of a versionstamp.
+ */
+import { REQUEST_SIGNATURE, SPECULATION_SIGNATURE } from "../commits/commitGroup.ts"
+import { names } from "./parameters.ts"
+
+/** The bounds of a `coarseRange` are cut to this many bytes, so that several fit in a page of a GiST index. */
+const COARSE_KEY_BYTES = 500
+
+/** Builds a range with short bounds. If two key ranges overlap, their coarse ranges overlap too. */
+export const coarseRange = (s: string, begin: string, end: string): string =>
+  `${s}.key_range(substring(${begin} FOR ${COARSE_KEY_BYTES}), substring(${end} FOR ${COARSE_KEY_BYTES}), '[]')`
+
+/**
+ * Builds the range of the keys that the mutation `w` can write. The placeholder of a versionstamp is greater than every
+ * versionstamp.
+ */
+export const writtenRange = (s: string): string =>
+  `CASE w.op WHEN 'clearRange' THEN ${s}.key_range(w.key, w.value)
+    WHEN 'versionstampedKey' THEN ${s}.key_range(substring(w.key FOR w.stamp), w.key, '[]')
+    ELSE ${s}.key_range(w.key, w.key, '[]') END`
+
+/** Builds the coarse ranges of the keys that an array of mutations can write. */
+export const writtenKeys = (s: string, writes: string): string =>
+  `(SELECT COALESCE(range_agg(${coarseRange(s, "lower(r.keys)", "upper(r.keys)")}), '{}')
+    FROM (SELECT ${writtenRange(s)} keys FROM unnest(${writes}) w) r)`
+
+/** Builds an array of the mutations in the column `writes` of the rows `r` that satisfy `condition`, in order. */
+export const collectWrites = (s: string, table: string, condition: string, order: string): string =>
+  `ARRAY(SELECT (w.op, w.key, w.value, w.stamp)::${s}.mutation FROM ${table} r, unnest(r.writes) WITH ORDINALITY w
+    WHERE ${condition} ORDER BY ${order}, w.ordinality)`
+
+/**
+ * Defines `merge_writes`, which reduces a sequence of mutations to an equivalent one: the range clears, then the last
+ * set or clear of each key, then the sum of each key's later adds. `apply_commit` applies writes in this order.
+ */
+const mergeWritesFunction = (s: string): string => `
+CREATE FUNCTION ${s}.merge_writes(a_writes ${s}.mutation[]) RETURNS ${s}.mutation[] LANGUAGE plpgsql IMMUTABLE AS $$
+BEGIN
+  IF cardinality(a_writes) < 2 THEN RETURN a_writes; END IF;
+  RETURN (WITH w AS MATERIALIZED (SELECT * FROM unnest(a_writes) WITH ORDINALITY w (op, key, value, stamp, n)),
+    clears AS MATERIALIZED (SELECT * FROM w WHERE w.op = 'clearRange'),
+    points AS (SELECT w.*, COALESCE(max(w.n) FILTER (WHERE w.op <> 'add') OVER (PARTITION BY w.key), 0) last_set FROM w
+      WHERE w.op <> 'clearRange'
+        AND NOT EXISTS (SELECT FROM clears c WHERE c.n > w.n AND c.key <= w.key AND w.key < c.value))
+    SELECT ARRAY(SELECT (c.op, c.key, c.value, c.stamp)::${s}.mutation FROM clears c)
+      || ARRAY(SELECT (p.op, p.key, p.value, p.stamp)::${s}.mutation FROM points p WHERE p.n = p.last_set)
+      || ARRAY(SELECT ('add', p.key, ${s}.sum_bytes(p.value ORDER BY p.n), 0)::${s}.mutation FROM points p
+        WHERE p.n > p.last_set GROUP BY p.key));
+END $$`
+
+/** Returns the expression for each parameter of `apply_commit` that describes a request without reads. */
+const requestColumns = (): Record<keyof typeof REQUEST_SIGNATURE, string> => {
+  const where = (condition: string) => (value: string) => `array_agg(${value}) FILTER (WHERE w.op ${condition})`
+  const clear = where("= 'clearRange'")
+  const write = where("NOT IN ('clearRange', 'add')")
+  const add = where("= 'add'")
+  return {
+    versions: "ARRAY[NULL::bigint]",
+    read_requests: "NULL::int[]",
+    read_keys: "NULL::bytea[]",
+    range_requests: "NULL::int[]",
+    range_begins: "NULL::bytea[]",
+    range_ends: "NULL::bytea[]",
+    clear_requests: clear("1"),
+    clear_begins: clear("w.key"),
+    clear_ends: clear("w.value"),
+    write_requests: write("1"),
+    write_keys: write("w.key"),
+    write_values: write("w.value"),
+    write_stamps: write(
+      "CASE w.op WHEN 'versionstampedKey' THEN w.stamp + 1 WHEN 'versionstampedValue' THEN -w.stamp - 1 ELSE 0 END"
+    ),
+    add_requests: add("1"),
+    add_keys: add("w.key"),
+    add_operands: add("w.value")
+  }
+}
+
+/**
+ * Defines `apply_writes`, which passes merged mutations to `apply_commit` and returns its result. The request has no
+ * read conflicts, so it is always applied.
+ */
+const applyWritesFunction = (s: string): string => `
+CREATE FUNCTION ${s}.apply_writes(a_incarnation uuid, a_lock bigint, a_partition bytea, a_summary text,
+  a_writes ${s}.mutation[]) RETURNS bigint[] LANGUAGE plpgsql VOLATILE AS $$
+DECLARE
+  r record;
+BEGIN
+  SELECT ${Object.entries(requestColumns()).map(([name, value]) => `${value} ${name}`).join(",\n    ")}
+    INTO r FROM unnest(a_writes) w;
+  RETURN ${s}.apply_commit(false, a_incarnation, ARRAY[a_lock], ARRAY[a_partition], a_partition, 0, a_summary,
+    ${names(REQUEST_SIGNATURE, "r.")}, ${Object.keys(SPECULATION_SIGNATURE).map(() => "NULL").join(", ")});
+END $$`
+
+/** Returns the statements that create the type and its functions. */
+export const mutationStatements = (s: string): ReadonlyArray<string> => [
+  `CREATE TYPE ${s}.mutation AS (op text, key bytea, value bytea, stamp int)`,
+  mergeWritesFunction(s),
+  applyWritesFunction(s)
+]

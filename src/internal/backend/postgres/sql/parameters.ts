@@ -1,0 +1,85 @@
+/** Encodes the arguments of the store's SQL functions, most of which are arrays, in PostgreSQL's binary format. */
+import * as Bytes from "../../../base/encoding/bytes.ts"
+
+/** A bind parameter: binary, text or NULL. */
+export type Parameter = Buffer | string | null
+
+/** An element of a `bytea[]`: bytes, their latin1 string, or `undefined` for NULL. */
+export type Bytea = Uint8Array | string | undefined
+
+interface ElementTypes {
+  readonly int: number
+  readonly bigint: bigint | undefined
+  readonly bytea: Bytea
+}
+
+export type ElementType = keyof ElementTypes
+
+/** The array parameters of a SQL function: their names and element types, in order. */
+export type ArraySignature = Readonly<Record<string, ElementType>>
+
+export type ArrayArguments<S extends ArraySignature> = { readonly [Name in keyof S]: Array<ElementTypes[S[Name]]> }
+
+type Elements = ReadonlyArray<ElementTypes[ElementType]>
+
+/** The header of a binary array has five integers: dimensions, null flag, element type, length and lower bound. */
+const ARRAY_HEADER_BYTES = 20
+const LENGTH_OFFSET = 12
+
+const headerOf = (typeOid: number) => Uint8Array.from([1, 0, typeOid, 0, 1].flatMap((field) => [0, 0, 0, field]))
+
+const ARRAY_HEADERS = { bytea: headerOf(17), bigint: headerOf(20), int: headerOf(23) }
+
+const byteLength = (element: Elements[number]): number => {
+  if (typeof element === "number") return 4
+  if (typeof element === "bigint") return 8
+  return element?.length ?? 0
+}
+
+/** Each element follows its length, which takes four bytes. This length stands for NULL. */
+const NULL_LENGTH = -1
+
+/** Encodes an array in binary. An empty array becomes NULL, which the SQL functions treat as empty. */
+export const array = <T extends ElementType>(type: T, values: ReadonlyArray<ElementTypes[T]>): Parameter => {
+  const elements: Elements = values
+  if (elements.length === 0) return null
+  let size = ARRAY_HEADER_BYTES
+  for (const element of elements) size += 4 + byteLength(element)
+  const buffer = Buffer.allocUnsafe(size)
+  buffer.set(ARRAY_HEADERS[type])
+  Bytes.writeUint32(buffer, LENGTH_OFFSET, elements.length)
+  let offset = ARRAY_HEADER_BYTES
+  for (const element of elements) {
+    const length = byteLength(element)
+    Bytes.writeUint32(buffer, offset, element === undefined ? NULL_LENGTH : length)
+    offset += 4
+    if (typeof element === "number") Bytes.writeUint32(buffer, offset, element)
+    else if (typeof element === "bigint") buffer.writeBigInt64BE(element, offset)
+    else if (typeof element === "string") buffer.write(element, offset, "latin1")
+    else if (element !== undefined) buffer.set(element, offset)
+    offset += length
+  }
+  return buffer
+}
+
+export const bytea = (latin1: string): Parameter => Buffer.from(latin1, "latin1")
+
+/** Returns one empty array for each parameter. */
+export const emptyArguments = <S extends ArraySignature>(signature: S): ArrayArguments<S> => {
+  const args: Record<string, Elements> = {}
+  for (const name in signature) args[name] = []
+  return args as ArrayArguments<S>
+}
+
+export const toParameters = <S extends ArraySignature>(signature: S, args: ArrayArguments<S>): Array<Parameter> =>
+  Object.keys(signature).map((name) => array(signature[name]!, args[name]!))
+
+/** Returns the SQL declarations of the parameters. Each name starts with `a_`. */
+export const declarations = (signature: ArraySignature): string =>
+  Object.entries(signature).map(([name, type]) => `a_${name} ${type}[]`).join(", ")
+
+export const names = (signature: ArraySignature, prefix = "a_"): string =>
+  Object.keys(signature).map((name) => prefix + name).join(", ")
+
+/** Returns `$1,$2,...` for `count` parameters. */
+export const placeholders = (count: number): string => Array.from({ length: count }, (_, i) => `$${i + 1}`).join()

@@ -1,0 +1,224 @@
+/** The SQL functions that read keys, ranges and recent commits. */
+import { TRANSACTION_LIMIT_MILLIS } from "../../../../Backend.ts"
+import { IDLE_TRANSACTION_LIMIT_MILLIS } from "../connections/sessions.ts"
+import { isMissingDirectory, PROVES_DIRECTORY } from "../maintenance/removedPartitions.ts"
+import { MAX_INDEXED_KEY_BYTES } from "../partitions.ts"
+import { entries } from "./hotValues.ts"
+import { declarations } from "./parameters.ts"
+
+/**
+ * Query plans are cached per session and must suit tables of any size, so sequential scans and bitmap scans are
+ * disabled. Their cost estimates mean nothing, so they must not trigger JIT compilation.
+ */
+export const PLANNER_SETTINGS =
+  "SET enable_seqscan = off SET enable_bitmapscan = off SET plan_cache_mode = force_generic_plan SET jit = off"
+
+/** A read that waits for a lock ends before the client gives up on it, so that no session is left behind. */
+const READ_SETTINGS = `${PLANNER_SETTINGS} SET lock_timeout = ${TRANSACTION_LIMIT_MILLIS}`
+
+/** A range read that takes longer than this many microseconds reports its duration. */
+export const SLOW_READ_MICROS = 300
+
+/** Maximum number of conflict log rows to check for a scan hint. */
+const MAX_HINT_LOG_ROWS = 1_000
+
+/** Maximum number of conflict log rows to search for a durable commit. */
+const MAX_UNCONFIRMED_ROWS = 64
+
+/** The value of column `i` in the row of `read` that lists the reads of data that may not be durable. */
+export const UNCONFIRMED_ROW = -1
+
+/** The value of column `i` in the row of `read` that reports a removed directory (`removedPartitions.ts`). */
+export const REMOVED_ROW = -3
+
+/**
+ * The reads of one call of `read`. A NULL limit means no limit. `directions` is 1 for a forward read and -1 for a
+ * reverse read. The `hint_*` arrays are parallel to the ranges, or empty if no range has a scan hint.
+ */
+export const READ_SIGNATURE = {
+  keys: "bytea",
+  begins: "bytea",
+  ends: "bytea",
+  limits: "bigint",
+  directions: "int",
+  hint_keys: "bytea",
+  hint_versions: "bigint",
+  hint_times: "bytea"
+} as const
+
+/** Builds a condition that selects the rows `d` of `long_keys` from `begin` to `end`. */
+export const longKeysBetween = (begin: string, end: string): string =>
+  `d.prefix >= substring(${begin} FOR ${MAX_INDEXED_KEY_BYTES}) AND ` +
+  `d.prefix <= substring(${end} FOR ${MAX_INDEXED_KEY_BYTES}) AND d.key >= ${begin} AND d.key < ${end}`
+
+/** The value of column `i` in the row of `read` that reports pending commits. */
+export const PENDING_ROW = "-2"
+
+/** Builds the newest version of a partition, or 0. */
+export const newestVersion = (s: string, partition: string): string =>
+  `COALESCE((SELECT g.version FROM ${s}.conflict_log g WHERE g.partition = ${partition}
+    ORDER BY g.version DESC LIMIT 1), 0)`
+
+/**
+ * Builds a condition that selects a partition's rows `r` of `pending_commits`. Their ids are above the newest version,
+ * so the scan starts there and skips the dead rows of applied commits.
+ */
+export const isPendingIn = (s: string, partition: string, newest = newestVersion(s, partition)): string =>
+  `r.partition = ${partition} AND r.ids > int8range(${newest}, NULL)`
+
+/** Builds a condition that is true if a partition has pending commits. */
+export const hasPendingCommits = (s: string, partition: string, newest?: string): string =>
+  `EXISTS (SELECT FROM ${s}.pending_commits r WHERE ${isPendingIn(s, partition, newest)})`
+
+/** Defines `scan_start`, which returns the key at which a read with a scan hint starts (`scanHints.ts`). */
+const scanStartFunction = (s: string): string => `
+CREATE FUNCTION ${s}.scan_start(a_partition bytea, a_version bigint, a_time bytea, a_begin bytea, a_hint bytea)
+RETURNS bytea LANGUAGE plpgsql STABLE AS $$
+BEGIN
+  IF a_time IS DISTINCT FROM (SELECT timestamptz_send(g.committed_at) FROM ${s}.conflict_log g
+      WHERE g.partition = a_partition AND g.version = a_version)
+    OR EXISTS (SELECT FROM ${s}.conflict_log g
+      WHERE g.partition = a_partition AND g.version > a_version OFFSET ${MAX_HINT_LOG_ROWS}) THEN
+    RETURN a_begin;
+  END IF;
+  RETURN COALESCE((SELECT w.k FROM (SELECT unnest(g.keys) k FROM ${s}.conflict_log g
+      WHERE g.partition = a_partition AND g.version > a_version) w
+    WHERE w.k >= a_begin AND w.k < a_hint ORDER BY w.k LIMIT 1), a_hint);
+END $$`
+
+/**
+ * Defines `durable_version`, which returns the newest version of a partition that is known to be durable, or -1 if no
+ * recent one is (`durabilityFunctions.ts`).
+ */
+const durableVersionFunction = (s: string): string => `
+CREATE FUNCTION ${s}.durable_version(a_partition bytea) RETURNS bigint LANGUAGE plpgsql STABLE ${PLANNER_SETTINGS} AS $$
+BEGIN
+  RETURN COALESCE((SELECT r.version FROM (SELECT g.version, g.is_durable FROM ${s}.conflict_log g
+      WHERE g.partition = a_partition ORDER BY g.version DESC LIMIT ${MAX_UNCONFIRMED_ROWS}) r
+    WHERE r.is_durable ORDER BY r.version DESC LIMIT 1), -1);
+END $$`
+
+/**
+ * Defines `unconfirmed_reads`, which returns the numbers of the reads that overlap a commit that is not known to be
+ * durable. Every other read has the same result as at the durable version.
+ */
+const unconfirmedReadsFunction = (s: string): string => `
+CREATE FUNCTION ${s}.unconfirmed_reads(a_partition bytea, a_keys bytea[], a_begins bytea[], a_ends bytea[])
+RETURNS int[] LANGUAGE plpgsql STABLE AS $$
+DECLARE
+  since bigint := ${s}.durable_version(a_partition);
+  key_count int := COALESCE(cardinality(a_keys), 0);
+  read_count int := key_count + COALESCE(cardinality(a_begins), 0);
+  numbers int[] := ARRAY(SELECT generate_series(1, read_count));
+BEGIN
+  IF since < 0 OR read_count = 0 THEN RETURN numbers; END IF;
+  RETURN ${s}.find_conflicts(a_partition, since, array_fill(since, ARRAY[read_count]), numbers[:key_count], a_keys,
+    NULLIF(numbers[key_count + 1:], '{}'), a_begins, ARRAY(SELECT GREATEST(unnest(a_begins), unnest(a_ends))));
+END $$`
+
+/** Builds the statement that performs all range reads of one direction. */
+const readRanges = (s: string, direction: 1 | -1, { hasLongKeys }: { readonly hasLongKeys: boolean }): string => {
+  const first = `ORDER BY 1 ${direction === 1 ? "ASC" : "DESC"} LIMIT q.l`
+  const shortRows = `(SELECT d.key, d.value FROM ${entries(s)} d WHERE d.key >= q.b AND d.key < q.e ${first})`
+  const longRows = `(SELECT d.key, d.value FROM ${s}.long_keys d WHERE ${longKeysBetween("q.b", "q.e")} ${first})`
+  const elapsed = "clock_timestamp() - q.started_at"
+  return `RETURN QUERY SELECT q.n, encode(u.key, 'hex'), encode(u.value, 'hex') FROM (
+        SELECT r.n, r.e, r.l, CASE WHEN r.hint IS NULL THEN r.b
+            ELSE ${s}.scan_start(a_partition, r.hint_version, r.hint_time, r.b, r.hint) END b, clock_timestamp() started_at
+          FROM (SELECT generate_series(key_count + 1, key_count + cardinality(a_begins)) n, unnest(a_begins) b,
+            unnest(a_ends) e, unnest(a_limits) l, unnest(a_directions) direction, unnest(a_hint_keys) hint,
+            unnest(a_hint_versions) hint_version, unnest(a_hint_times) hint_time) r
+          WHERE r.direction = ${direction} OFFSET 0
+      ) q, LATERAL (${hasLongKeys ? `(${shortRows} UNION ALL ${longRows} ${first})` : shortRows} UNION ALL
+        SELECT NULL, int8send((extract(epoch FROM ${elapsed}) * 1000000)::bigint)
+          WHERE ${elapsed} > interval '${SLOW_READ_MICROS} microseconds') u;`
+}
+
+/**
+ * Defines `read`, which reads keys and ranges. Column `i` is the 1-based number of the read that a row belongs to, with
+ * keys numbered before ranges. `k` and `v` are hexadecimal, because `pg` cannot receive binary results. A slow range
+ * read has an additional row without a key, whose value is the duration in microseconds.
+ *
+ * If `a_incarnation` is not NULL, as in a snapshot's first read, the function verifies it. It also limits how long its
+ * transaction may stay idle, in a way that works through a pooler and needs no statement of its own. These rows then
+ * come first:
+ *
+ * - `PENDING_ROW`, if there are pending commits.
+ * - The row with `i = 0`, with the time and version of the partition's newest commit.
+ * - `REMOVED_ROW`, if the directory does not exist.
+ * - `UNCONFIRMED_ROW`, with the result of `unconfirmed_reads`, if the newest commit is not known to be durable.
+ */
+const readFunction = (s: string): string => {
+  const keys = "(SELECT unnest(a_keys) k, generate_series(1, key_count) n) q"
+  const ranges = (direction: 1 | -1) => `
+  IF ${direction} = ANY (a_directions) THEN
+    IF has_long_keys THEN ${readRanges(s, direction, { hasLongKeys: true })}
+    ELSE ${readRanges(s, direction, { hasLongKeys: false })}
+    END IF;
+  END IF;`
+  return `
+CREATE FUNCTION ${s}.read(a_partition bytea, a_incarnation uuid, ${declarations(READ_SIGNATURE)})
+RETURNS TABLE (i int, k text, v text) LANGUAGE plpgsql STABLE ${READ_SETTINGS} AS $$
+DECLARE
+  has_long_keys boolean;
+  has_pending boolean;
+  key_count int := COALESCE(cardinality(a_keys), 0);
+  idle_limit text;
+  is_durable boolean;
+  has_directory boolean;
+BEGIN
+  SELECT EXISTS (SELECT FROM ${s}.long_keys), a_incarnation IS NOT NULL AND ${hasPendingCommits(s, "a_partition")}
+    INTO has_long_keys, has_pending;
+  IF has_pending THEN RETURN QUERY SELECT ${PENDING_ROW}, NULL, NULL; END IF;
+  IF ${s}.verify_incarnation(a_incarnation) IS NOT NULL THEN
+    idle_limit := set_config('idle_in_transaction_session_timeout', '${IDLE_TRANSACTION_LIMIT_MILLIS}', true);
+    SELECT 0, encode(timestamptz_send(g.committed_at), 'hex'), to_hex(g.version), g.is_durable, ${PROVES_DIRECTORY}
+      INTO i, k, v, is_durable, has_directory
+      FROM ${s}.conflict_log g WHERE g.partition = a_partition ORDER BY g.version DESC LIMIT 1;
+    IF FOUND THEN RETURN NEXT; END IF;
+    IF has_directory IS NOT TRUE THEN
+      RETURN QUERY SELECT ${REMOVED_ROW}, NULL, NULL WHERE ${isMissingDirectory(s, "a_partition")};
+    END IF;
+    IF NOT is_durable THEN
+      RETURN QUERY SELECT ${UNCONFIRMED_ROW}, NULL,
+        array_to_string(${s}.unconfirmed_reads(a_partition, a_keys, a_begins, a_ends), ',');
+    END IF;
+  END IF;
+  IF key_count > 0 THEN
+    RETURN QUERY SELECT q.n, NULL, encode(d.value, 'hex') FROM ${keys},
+      LATERAL (SELECT d.value FROM ${entries(s)} d WHERE d.key = q.k LIMIT 1) d;
+    IF has_long_keys THEN
+      RETURN QUERY SELECT q.n, NULL, encode(d.value, 'hex') FROM ${keys}, LATERAL (SELECT d.value FROM ${s}.long_keys d
+        WHERE d.prefix = substring(q.k FOR ${MAX_INDEXED_KEY_BYTES}) AND d.key = q.k LIMIT 1) d;
+    END IF;
+  END IF; ${ranges(1)} ${ranges(-1)}
+END $$`
+}
+
+/**
+ * Defines `changes_since`, which returns a partition's commits from version `a_since` on, in order. If the conflict log
+ * has no row of that version, it returns only the newest commit. If there are pending commits, a row of NULLs comes first.
+ */
+const changesSinceFunction = (s: string): string => `
+CREATE FUNCTION ${s}.changes_since(a_partition bytea, a_since bigint, a_incarnation uuid)
+RETURNS TABLE (version bigint, summary text, is_durable boolean) LANGUAGE plpgsql STABLE ${READ_SETTINGS} AS $$
+BEGIN
+  PERFORM ${s}.verify_incarnation(a_incarnation);
+  IF ${hasPendingCommits(s, "a_partition")} THEN RETURN NEXT; END IF;
+  IF EXISTS (SELECT FROM ${s}.conflict_log g WHERE g.partition = a_partition AND g.version = a_since) THEN
+    RETURN QUERY SELECT g.version, CASE WHEN g.version > a_since THEN g.summary END, g.is_durable
+      FROM ${s}.conflict_log g WHERE g.partition = a_partition AND g.version >= a_since ORDER BY g.version;
+  ELSE
+    RETURN QUERY SELECT g.version, NULL, g.is_durable FROM ${s}.conflict_log g WHERE g.partition = a_partition
+      ORDER BY g.version DESC LIMIT 1;
+  END IF;
+END $$`
+
+/** Returns the statements that create the functions. */
+export const readStatements = (s: string): ReadonlyArray<string> => [
+  scanStartFunction(s),
+  durableVersionFunction(s),
+  unconfirmedReadsFunction(s),
+  readFunction(s),
+  changesSinceFunction(s)
+]

@@ -1,0 +1,159 @@
+/**
+ * The deferred trigger that commits the staged writes (`stagedWrites.ts`) during the application's COMMIT.
+ *
+ * 1. Only then are the partition locks acquired: all of them, in sorted order, before the first partition is committed.
+ * 2. Under the lock, the trigger checks that every range that the transaction depends on has the contents that it read.
+ *    The transaction could therefore have run entirely at this point, however long ago it began. Otherwise the trigger
+ *    raises a serialization failure. A key of which only the existence matters (`store/transaction/reads/existence.ts`) may also
+ *    have another value, if no pending commit writes to it.
+ * 3. At READ COMMITTED the writes are applied. At the other isolation levels they become a pending commit
+ *    (`pendingFunctions.ts`).
+ * 4. The trigger notifies inside the transaction, because no library code runs after the commit. The notification also
+ *    makes PostgreSQL refuse PREPARE TRANSACTION, which would keep the locks. If the commit may be visible before it is
+ *    durable, the notification has no summary. Listeners then poll, and the poll waits until it is durable.
+ *    A full notification queue would fail the COMMIT, so the trigger does not notify if the queue is nearly full. The
+ *    periodic check of the watches then finds the commit, and an exported snapshot prevents PREPARE TRANSACTION.
+ * 5. The trigger fires for each row, under every `session_replication_role`. A run for a deleted row does nothing, which
+ *    includes every run on a logical replica.
+ * 6. The run for the last call inserts a final row, and the run for that row commits and deletes all rows. It follows the
+ *    application's deferred constraints, which can wait for other transactions and so must not run under the locks.
+ */
+import { isRemovedFunction } from "../maintenance/removedPartitions.ts"
+import { notifySql, pollSql } from "../notifications/listener.ts"
+import { IS_DURABLE_WHEN_VISIBLE } from "../sql/durabilityFunctions.ts"
+import { fromHotRow } from "../sql/hotValues.ts"
+import * as Literals from "../sql/literals.ts"
+import { coarseRange, collectWrites, writtenKeys } from "../sql/mutationFunctions.ts"
+import { isPendingIn, PLANNER_SETTINGS } from "../sql/readFunctions.ts"
+import { finalizedSetting, pendingKeys, QUEUED_SETTING, stagedRowIds } from "./stagedWrites.ts"
+
+/**
+ * Defines `is_unchanged_since_snapshot`, which validates the reads of a transaction whose snapshot is old. Every read
+ * is of one short key. Locking a row raises a serialization failure if the row was changed or deleted after the
+ * snapshot. `is_unwritten` finds the rows that were inserted after it. A hot key has a row to lock even if it does not
+ * exist. The weaker lock FOR KEY SHARE fails only for a row that was deleted, which includes one that became hot. A
+ * key that the snapshot has only in a pending commit needs `is_stored`, once that commit has been applied.
+ */
+const isUnchangedFunction = (s: string): string => `
+CREATE FUNCTION ${s}.is_unchanged_since_snapshot(a_lock bigint, a_partition bytea, a_reads ${s}.read_digest[])
+RETURNS boolean LANGUAGE plpgsql VOLATILE AS $$
+DECLARE
+  found_keys bytea[] := ARRAY(SELECT q.b FROM unnest(a_reads) q WHERE q.digest <> '' AND q.is_existence);
+  read_keys bytea[] := ARRAY(SELECT q.b FROM unnest(a_reads) q WHERE q.digest <> '' AND NOT q.is_existence);
+  written bytea[];
+  applied bytea[];
+  stored bytea[];
+  hot bytea[];
+  last_seen bigint;
+BEGIN
+  IF cardinality(a_reads) = 0 THEN RETURN true; END IF;
+  hot := ARRAY(SELECT h.key FROM unnest(a_reads) q, LATERAL (SELECT h.key ${fromHotRow(s, "q.b")} FOR SHARE) h);
+  IF cardinality(found_keys) > 0 THEN
+    stored := ARRAY(SELECT d.key FROM ${s}.data d WHERE d.key = ANY (found_keys) FOR KEY SHARE);
+    applied := ARRAY(SELECT q.k FROM (SELECT unnest(found_keys) k EXCEPT SELECT unnest(stored)) q WHERE ${s}.is_stored(q.k));
+  END IF;
+  written := read_keys || ARRAY(SELECT unnest(found_keys) EXCEPT SELECT unnest(applied));
+  IF cardinality(written) > 0 THEN
+    stored := stored || ARRAY(SELECT d.key FROM ${s}.data d WHERE d.key = ANY (read_keys) FOR SHARE);
+    SELECT max(lower(p.ids)) INTO last_seen FROM (SELECT r.ids FROM ${s}.pending_commits r
+      WHERE ${isPendingIn(s, "a_partition")} AND r.keys && (SELECT range_agg(${
+  coarseRange(s, "k", "k")
+}) FROM unnest(written) k) FOR SHARE) p;
+  END IF;
+  RETURN ${s}.is_unwritten(a_lock, a_partition,
+    ARRAY(SELECT q.b FROM unnest(a_reads) q WHERE q.digest = '' UNION (SELECT unnest(written) EXCEPT SELECT unnest(stored))
+      EXCEPT SELECT unnest(hot)),
+    (SELECT range_agg(${coarseRange(s, "q.b", "q.b")}) FROM unnest(a_reads) q), COALESCE(last_seen, 0));
+END $$`
+
+/** The `call` of the final row, whose trigger commits after the application's deferred constraints have run. */
+const FINAL_CALL = -1
+
+/** The used share of PostgreSQL's notification queue from which the trigger does not notify. */
+const MAX_QUEUE_USAGE = 0.9
+
+const triggerFunction = (s: string): string => {
+  const own = "r.ctid = ANY (row_ids)"
+  const ownInPartition = `${own} AND r.partition = h.partition`
+  const currentDigest = `${s}.range_digest(h.partition, q.b, q.e, pending_keys)`
+  const durableSummary = `CASE WHEN ${IS_DURABLE_WHEN_VISIBLE} THEN h.summary END`
+  return `
+CREATE FUNCTION ${s}.commit_staged_writes() RETURNS trigger LANGUAGE plpgsql VOLATILE ${PLANNER_SETTINGS} AS $$
+DECLARE
+  sees_latest boolean := current_setting('transaction_isolation') IN ('read committed', 'read uncommitted');
+  row_ids tid[];
+  h record;
+  digests ${s}.read_digest[];
+  mutations ${s}.mutation[];
+  pending_keys ${s}.key_multirange;
+  is_unchanged boolean;
+  may_notify boolean;
+  result bigint[];
+BEGIN
+  IF NOT EXISTS (SELECT FROM ${s}.staged_writes r WHERE r.ctid = NEW.ctid) THEN RETURN NULL; END IF;
+  row_ids := ${stagedRowIds(s)};
+  IF row_ids IS NULL OR NEW.call <> ${FINAL_CALL} AND NEW.ctid IS DISTINCT FROM row_ids[NEW.call + 1] THEN
+    RAISE EXCEPTION 'effect-dgen: the settings of this transaction were reset after transactWith. Do not run RESET ALL in it'
+      USING ERRCODE = '55000';
+  END IF;
+  IF NEW.call <> ${FINAL_CALL} THEN
+    IF NEW.call + 1 = cardinality(row_ids) THEN
+      INSERT INTO ${s}.staged_writes (xact, call, partition, lock_id, incarnation, user_versions, bytes, summary, keys, reads,
+        writes) VALUES (NEW.xact, ${FINAL_CALL}, '', 0, NEW.incarnation, 0, 0, '', '{}', '{}', '{}');
+    END IF;
+    RETURN NULL;
+  END IF;
+  may_notify := pg_notification_queue_usage() < ${MAX_QUEUE_USAGE};
+  IF NOT may_notify AND current_setting('max_prepared_transactions') <> '0' THEN PERFORM pg_export_snapshot(); END IF;
+  FOR h IN SELECT DISTINCT r.lock_id, r.incarnation FROM ${s}.staged_writes r WHERE ${own} ORDER BY r.lock_id LOOP
+    PERFORM pg_advisory_xact_lock(h.lock_id), ${s}.verify_incarnation(h.incarnation);
+  END LOOP;
+  FOR h IN SELECT r.partition, r.lock_id, string_agg(r.summary, ',') summary FROM ${s}.staged_writes r WHERE ${own}
+    GROUP BY r.partition, r.lock_id LOOP
+    IF ${s}.is_removed(h.partition) THEN
+      RAISE EXCEPTION 'effect-dgen: the tenant was removed during this transaction' USING ERRCODE = '40001';
+    END IF;
+    digests := ARRAY(SELECT DISTINCT unnest(r.reads) FROM ${s}.staged_writes r WHERE ${ownInPartition});
+    IF sees_latest THEN
+      pending_keys := ${pendingKeys(s, "h.partition")};
+      is_unchanged := NOT EXISTS (SELECT FROM unnest(digests) q
+        WHERE CASE WHEN q.is_existence AND q.digest <> '' AND NOT pending_keys && ${coarseRange(s, "q.b", "q.e")}
+          THEN ${currentDigest} = '' ELSE ${currentDigest} <> q.digest END);
+    ELSE
+      is_unchanged := ${s}.is_unchanged_since_snapshot(h.lock_id, h.partition, digests);
+    END IF;
+    IF NOT is_unchanged THEN
+      RAISE EXCEPTION 'effect-dgen: another transaction has changed a key that this transaction read. Retry it'
+        USING ERRCODE = '40001';
+    END IF;
+    mutations := ${s}.merge_writes(${collectWrites(s, `${s}.staged_writes`, ownInPartition, "r.call")});
+    IF sees_latest THEN
+      result := ${s}.apply_writes(NEW.incarnation, h.lock_id, h.partition, h.summary, mutations);
+      PERFORM ${notifySql(s, "h.lock_id", "result[2]", "result[1]", durableSummary)} WHERE may_notify;
+    ELSE
+      INSERT INTO ${s}.pending_commits (partition, ids, keys, summary, writes)
+        SELECT h.partition, int8range(id, id, '[]'), ${writtenKeys(s, "mutations")}, h.summary, mutations
+          FROM nextval(${Literals.text(`${s}.version`)}) id;
+      PERFORM ${pollSql("h.lock_id")} WHERE may_notify;
+    END IF;
+  END LOOP;
+  DELETE FROM ${s}.staged_writes r WHERE r.ctid = ANY (row_ids || NEW.ctid);
+  PERFORM set_config(${finalizedSetting(s)}, 'true', true);
+  RETURN NULL;
+END $$`
+}
+
+/** Returns the statement that makes the trigger fire under every `session_replication_role`. */
+export const enableTriggerSql = (s: string): string =>
+  `ALTER TABLE ${s}.staged_writes ENABLE ALWAYS TRIGGER commit_staged_writes`
+
+/** Returns the statements that create the trigger and its functions. */
+export const stagedCommitStatements = (s: string): ReadonlyArray<string> => [
+  isUnchangedFunction(s),
+  isRemovedFunction(s),
+  triggerFunction(s),
+  `CREATE CONSTRAINT TRIGGER commit_staged_writes AFTER INSERT ON ${s}.staged_writes DEFERRABLE INITIALLY DEFERRED ` +
+  `FOR EACH ROW WHEN (set_config(${QUEUED_SETTING}, 'true', true) IS NOT NULL) ` +
+  `EXECUTE FUNCTION ${s}.commit_staged_writes()`,
+  enableTriggerSql(s)
+]

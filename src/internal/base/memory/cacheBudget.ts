@@ -1,0 +1,84 @@
+/**
+ * The one budget of a process for the memory that its caches take.
+ *
+ * Owner: the process, whose copies of the library share it. The owner of an entry removes it when it drops the data or closes.
+ *
+ * 1. The entries' estimated bytes never exceed the limit. The least recently used entries are evicted first, but an entry
+ *    that exceeds the limit by itself evicts no other.
+ * 2. The limit is the smallest `maxCacheBytes` of the open layers, or the default if none has that option.
+ * 3. Any cache can cause an eviction from any other, even during a commit. An eviction therefore runs no application code.
+ */
+import * as Effect from "effect/Effect"
+import type * as Scope from "effect/Scope"
+import { LinkedList, type ListNode } from "../collections/linkedList.ts"
+import { memoizeAcrossCopies } from "../platform/acrossCopies.ts"
+import { readOldGenerationBytes } from "./heapLimit.ts"
+
+/** The highest default limit. It leaves room for the largest state, of 8,000,000 stored bytes in small parts. */
+const MAX_DEFAULT_BYTES = 256_000_000
+
+/** The rest of the old generation is for the application, the work in progress and the errors of the estimates. */
+const HEAP_SHARE = 1 / 4
+
+const readDefaultLimit = (): number => Math.min(MAX_DEFAULT_BYTES, HEAP_SHARE * readOldGenerationBytes())
+
+const budget = memoizeAcrossCopies("cacheBudget", () => ({
+  /** The `maxCacheBytes` of the open layers. */
+  limits: [] as Array<number>,
+  limitBytes: readDefaultLimit(),
+  totalBytes: 0,
+  /** From least to most recently used. */
+  entries: new LinkedList<CacheEntry<any>>()
+}))(globalThis)
+
+const evictExcess = (): void => {
+  while (budget.totalBytes > budget.limitBytes) budget.entries.first!.evict()
+}
+
+/** Applies a layer's `maxCacheBytes` until the scope closes. */
+export const limitCache = (bytes: number | undefined): Effect.Effect<void, never, Scope.Scope> => {
+  const { limits } = budget
+  const change = (update: () => void) =>
+    Effect.sync(() => {
+      update()
+      budget.limitBytes = limits.length === 0 ? readDefaultLimit() : limits.reduce((a, b) => Math.min(a, b))
+      evictExcess()
+    })
+  return bytes === undefined ? Effect.void : Effect.acquireRelease(
+    change(() => limits.push(bytes)),
+    () => change(() => limits.splice(limits.indexOf(bytes), 1))
+  )
+}
+
+/** The share of the budget for data that is evicted together. */
+export class CacheEntry<A> {
+  readonly #owner: A
+  readonly #onEvicted: (owner: A) => void
+  #node: ListNode<CacheEntry<A>> | undefined
+  #bytes = 0
+
+  constructor(owner: A, onEvicted: (owner: A) => void) {
+    this.#owner = owner
+    this.#onEvicted = onEvicted
+  }
+
+  /** Records a use of the data and its size in whole bytes. Evicts entries, possibly this one, until the limit holds. */
+  use(bytes: number): void {
+    if (bytes > budget.limitBytes) return this.evict()
+    this.remove()
+    this.#bytes = bytes
+    budget.totalBytes += bytes
+    this.#node = budget.entries.append(this)
+    evictExcess()
+  }
+
+  remove(): void {
+    const wasCounted = budget.entries.remove(this.#node)
+    if (wasCounted) budget.totalBytes -= this.#bytes
+  }
+
+  evict(): void {
+    this.remove()
+    this.#onEvicted(this.#owner)
+  }
+}

@@ -1,0 +1,56 @@
+/**
+ * Strict parsing of the durations and times that applications pass in.
+ *
+ * Effect converts many invalid inputs to zero or to the Unix epoch, for example `NaN`, a `Date` passed as a duration,
+ * or a misspelt unit. Accepting them would send a delayed message immediately, or delete data that should be retained.
+ */
+import * as DateTime from "effect/DateTime"
+import * as Duration from "effect/Duration"
+import { tryOr } from "../diagnostics/formatValue.ts"
+import { isDate } from "../platform/realms.ts"
+
+const UNITS = new Set(["weeks", "days", "hours", "minutes", "seconds", "milliseconds", "microseconds", "nanoseconds"])
+
+const PARTS = new Set(["year", "month", "day", "hour", "minute", "second", "millisecond"])
+
+/** A date string must contain a year. JavaScript parses a string without one, such as "in 5", as a date in 2001. */
+const YEAR = /\d{4}/
+
+const isNumber = (value: unknown): boolean => typeof value === "number" && !Number.isNaN(value)
+
+const hasOnly = (input: object, names: ReadonlySet<string>): boolean =>
+  Object.entries(input).every(([name, value]) => value === undefined || (names.has(name) && isNumber(value)))
+
+const isDurationInput = (input: unknown): boolean => {
+  if (typeof input !== "object" || input === null || Duration.isDuration(input)) return !Number.isNaN(input)
+  if (Array.isArray(input)) return input.every(isNumber)
+  return hasOnly(input, UNITS) && [...UNITS].some((unit) => isNumber(Reflect.get(input, unit)))
+}
+
+const isTimeInput = (input: unknown): boolean => {
+  if (typeof input === "string") return YEAR.test(input)
+  if (typeof input !== "object" || input === null) return isNumber(input)
+  if (isDate(input) || "epochMilliseconds" in input) return true
+  // The result of `DateTime.toParts` also contains `weekDay`.
+  return isNumber(Reflect.get(input, "year")) && hasOnly({ ...input, weekDay: undefined }, PARTS)
+}
+
+/** The latest duration string and its value. Calls usually repeat one timeout, and parsing it is slow. */
+let lastParsed = { input: "", millis: Number.NaN }
+
+/** Converts a duration to milliseconds, which can be negative or infinite. Returns `NaN` for invalid input. */
+export const durationToMillis = (input: unknown): number => {
+  if (input === lastParsed.input) return lastParsed.millis
+  const parse = () =>
+    isDurationInput(input) ? Duration.toMillis(Duration.fromInputUnsafe(input as Duration.Input)) : NaN
+  const millis = tryOr(parse, NaN)
+  if (typeof input === "string") lastParsed = { input, millis }
+  return millis
+}
+
+/** Converts a time to epoch milliseconds. Returns `NaN` for invalid input. */
+export const timeToMillis = (input: unknown): number =>
+  tryOr(
+    () => isTimeInput(input) ? DateTime.toEpochMillis(DateTime.makeUnsafe(input as DateTime.DateTime.Input)) : NaN,
+    NaN
+  )

@@ -1,0 +1,88 @@
+/**
+ * Checks the assumptions about Effect without which a handler could act twice, or a secret could be shown
+ * (`docs/reference/private-access.md`). The checks observe behaviour, so they work in a minified bundle. Their fibers have
+ * no services of the application, and end synchronously without a task or a timer.
+ */
+import * as Context from "effect/Context"
+import * as Deferred from "effect/Deferred"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import { constVoid } from "effect/Function"
+import * as Schema from "effect/Schema"
+import * as Supervisor from "effect/Supervisor"
+import * as Tracer from "effect/Tracer"
+import * as Version from "effect/Version"
+import { tryOr } from "../diagnostics/formatValue.ts"
+import { withAsyncGuard } from "../runtime/asyncGuard.ts"
+import * as Internals from "./effectInternals.ts"
+
+/** The range of the peer dependency in `package.json`, which a bundle does not contain. */
+const SUPPORTED_EFFECT = "~4.2.2"
+
+const runGuarded = (effect: Effect.Effect<unknown>) =>
+  Effect.runForkWith(Context.make(Tracer.Tracer, withAsyncGuard(Internals.defaultTracer, () => "refused")))(effect)
+
+const refusesPromises = (): boolean => {
+  let hasStarted = false
+  const promise = Effect.promise(() => {
+    hasStarted = true
+    return Promise.resolve()
+  })
+  const fibers = [promise, Effect.withTracer(promise, Internals.defaultTracer)].map(runGuarded)
+  return !hasStarted && fibers.every((fiber) => fiber.pollUnsafe()?._tag === "Failure")
+}
+
+const allowsWaits = (): boolean => {
+  const deferred = Deferred.makeUnsafe<void>()
+  const fiber = runGuarded(Deferred.await(deferred))
+  const wasPending = fiber.pollUnsafe() === undefined && Internals.pollDeferred(deferred) === undefined
+  Deferred.doneUnsafe(deferred, Exit.void)
+  return wasPending && fiber.pollUnsafe()?._tag === "Success" && Internals.pollDeferred(deferred) === Exit.void
+}
+
+const reportsDetachedFibers = (): boolean => {
+  const counts = { started: 0, ended: 0 }
+  const supervisor = {
+    onStart: () => counts.started++,
+    onEnd: () => counts.ended++,
+    onBlock: constVoid,
+    onUnblock: constVoid
+  }
+  const fork = Effect.forkDetach(Effect.void, { startImmediately: true })
+  Effect.runForkWith(Context.make(Supervisor.Supervisor, supervisor))(fork)
+  return counts.started === 2 && counts.ended === 2
+}
+
+const showsInterruptions = (): boolean => {
+  let isShown = false
+  Effect.runFork(Effect.withFiber((fiber) => {
+    const wasShownEarly = Internals.isBeingInterrupted(fiber)
+    fiber.interruptUnsafe()
+    isShown = !wasShownEarly && Internals.isBeingInterrupted(fiber)
+    return Effect.void
+  }))
+  return isShown
+}
+
+const identifiesSecrets = (): boolean =>
+  Internals.declarationId(Schema.Redacted(Schema.String).ast) === Internals.REDACTED_SCHEMA_ID
+
+/** Each check, by what the library cannot do if it fails. */
+const CHECKS = {
+  "refuse a promise in a handler": refusesPromises,
+  "tell a handler's own waits from others": allowsWaits,
+  "count the fibers of a handler": reportsDetachedFibers,
+  "see that a fiber is interrupted": showsInterruptions,
+  "recognize Redacted fields": identifiesSecrets
+}
+
+let failures: ReadonlyArray<string> | undefined
+
+/** Returns why the library cannot run safely on the installed Effect, or `undefined` if it can. The checks run once. */
+export const findEffectProblem = (): string | undefined => {
+  failures ??= Object.entries(CHECKS).flatMap(([ability, check]) => tryOr(check, false) ? [] : [ability])
+  if (failures.length === 0) return undefined
+  return `this library cannot ${failures.join(", or ")} with the installed effect ${Version.getCurrentVersion()}. ` +
+    `It supports effect ${SUPPORTED_EFFECT}. Install the first version of that range, or upgrade this library. ` +
+    "In a bundle, do not mangle property names"
+}

@@ -1,0 +1,81 @@
+/**
+ * A queue that serves the work classes in proportion to their shares, by stride scheduling (Waldspurger and Weihl, 1995).
+ *
+ * 1. The entries of one class leave in the order of their arrival.
+ * 2. The next entry is from the class that has used the least, relative to its share.
+ * 3. A class saves no credit while it does not wait, so it cannot shut the others out afterwards.
+ */
+import { LinkedList, type ListNode } from "../collections/linkedList.ts"
+import { byClass, SHARED_CLASSES, type SharedClass, SHARES } from "./workClass.ts"
+
+const always = () => true
+
+/** An entry's class must not change while the entry is queued. */
+export class FairQueue<A extends { readonly workClass: SharedClass }> {
+  readonly #lanes = byClass(() => ({ entries: new LinkedList<A>(), size: 0, usage: 0 }))
+  /** The usage of the class that was served last, before it was charged. */
+  #virtualTime = 0
+  #size = 0
+
+  get size(): number {
+    return this.#size
+  }
+
+  sizeOf(workClass: SharedClass): number {
+    return this.#lanes[workClass].size
+  }
+
+  /** Returns the entry of a class that has waited longest. */
+  firstOf(workClass: SharedClass): A | undefined {
+    return this.#lanes[workClass].entries.first
+  }
+
+  lastOf(workClass: SharedClass): A | undefined {
+    return this.#lanes[workClass].entries.last
+  }
+
+  append(entry: A): ListNode<A> {
+    const lane = this.#lanes[entry.workClass]
+    lane.size++
+    this.#size++
+    return lane.entries.append(entry)
+  }
+
+  /** Removes an entry, unless it has left the queue. */
+  remove(node: ListNode<A>): void {
+    const lane = this.#lanes[node.value.workClass]
+    const wasQueued = lane.entries.remove(node)
+    if (!wasQueued) return
+    lane.size--
+    this.#size--
+  }
+
+  /** Takes the next entry of the classes that are eligible. The caller then charges its class. */
+  take(isEligible: (workClass: SharedClass) => boolean): A | undefined {
+    const entry = this.peek(isEligible)
+    if (entry === undefined) return undefined
+    const lane = this.#lanes[entry.workClass]
+    lane.size--
+    this.#size--
+    return lane.entries.shift()
+  }
+
+  /** Like `take`, for a caller that then removes this entry or another of its class. */
+  peek(isEligible: (workClass: SharedClass) => boolean = always): A | undefined {
+    let next
+    for (const workClass of SHARED_CLASSES) {
+      const lane = this.#lanes[workClass]
+      if (lane.size === 0 || !isEligible(workClass)) continue
+      lane.usage = Math.max(lane.usage, this.#virtualTime)
+      if (next === undefined || lane.usage < next.usage) next = lane
+    }
+    if (next === undefined) return undefined
+    this.#virtualTime = next.usage
+    return next.entries.first
+  }
+
+  /** Records what an entry has used. One queue has one unit, such as milliseconds or starts. */
+  charge(workClass: SharedClass, cost: number): void {
+    this.#lanes[workClass].usage += cost / SHARES[workClass]
+  }
+}

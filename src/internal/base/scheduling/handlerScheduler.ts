@@ -1,0 +1,143 @@
+/**
+ * Runs the fibers of a worker's handlers in the time slices of the process (`scheduler.ts`). If hundreds of handlers start
+ * or wake up together and each computes for a moment, they would otherwise block the event loop until their leases expire.
+ *
+ * Owner: one instance per worker, as the Effect `Scheduler` of its handlers. It has no fiber while its queues are empty.
+ *
+ * 1. Once the time slice is used up, a handler waits before it starts, and its fibers wait before they continue after any
+ *    wait. An interruption is never delayed. Code that follows an `await` runs outside Effect, and cannot be delayed.
+ * 2. Each queue has one place among the waiters of its class. A backlog of handlers therefore delays the other work of
+ *    that class by one turn, and not by its length.
+ * 3. A transaction never waits here between its start and its end, because it has a time limit and can hold locks.
+ */
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import type * as Fiber from "effect/Fiber"
+import * as Scheduler from "effect/Scheduler"
+import { LinkedList } from "../collections/linkedList.ts"
+import { recognizeCopies } from "../platform/acrossCopies.ts"
+import { isBeingInterrupted, isResuming } from "../platform/effectInternals.ts"
+import type { WorkScheduler } from "./scheduler.ts"
+import { byClass, CurrentWorkClass, isForeground, type SharedClass } from "./workClass.ts"
+
+type AnyFiber = Fiber.Fiber<unknown, unknown>
+
+/** Tasks of one class that wait for a time slice, in order. */
+class TaskQueue {
+  readonly #scheduler: WorkScheduler
+  readonly #workClass: SharedClass
+  readonly #tasks = new LinkedList<{ readonly run: () => void; readonly sinceMillis: number }>()
+  #status: "empty" | "waiting" | "running" = "empty"
+
+  constructor(scheduler: WorkScheduler, workClass: SharedClass) {
+    this.#scheduler = scheduler
+    this.#workClass = workClass
+  }
+
+  get mustWait(): boolean {
+    return this.#status === "waiting" || this.#scheduler.mustWaitToContinue(this.#workClass)
+  }
+
+  get delayMillis(): number {
+    const { first } = this.#tasks
+    return first === undefined ? 0 : this.#scheduler.now() - first.sinceMillis
+  }
+
+  /** Completes at once, or in the caller's turn. */
+  readonly turn: Effect.Effect<void> = Effect.suspend(() =>
+    this.mustWait ? Effect.callback((resume) => this.push(() => resume(Effect.void))) : Effect.void
+  )
+
+  push(run: () => void): void {
+    this.#tasks.append({ run, sinceMillis: this.#scheduler.now() })
+    if (this.#status === "empty") this.#requestTurn()
+  }
+
+  #requestTurn(): void {
+    this.#status = "waiting"
+    Effect.runFork(this.#scheduler.next(this.#workClass)).addObserver(() => this.#runTasks())
+  }
+
+  #runTasks(): void {
+    this.#status = "running"
+    do {
+      this.#tasks.shift()!.run()
+    } while (this.#tasks.first !== undefined && !this.mustWait)
+    if (this.#tasks.first === undefined) this.#status = "empty"
+    else this.#requestTurn()
+  }
+}
+
+export class HandlerScheduler implements Scheduler.Scheduler {
+  static {
+    recognizeCopies(this, "HandlerScheduler")
+  }
+
+  readonly executionMode = "async"
+  readonly inner: Scheduler.Scheduler
+  /** Handlers and activities start from their own queues, so that a running one does not wait behind all of them. */
+  readonly starts: Record<SharedClass, TaskQueue>
+  readonly continuations: Record<SharedClass, TaskQueue>
+  /** The queue of the fiber that `shouldYield` has just stopped. Effect schedules its continuation next. */
+  #yieldingTo: TaskQueue | undefined
+
+  constructor(scheduler: WorkScheduler, context: Context.Context<never>) {
+    this.inner = unwrapScheduler(Context.get(context, Scheduler.Scheduler))
+    this.starts = byClass((workClass) => new TaskQueue(scheduler, workClass))
+    this.continuations = byClass((workClass) => new TaskQueue(scheduler, workClass))
+  }
+
+  /** The time for which the oldest handler has waited to start or to continue, or 0. */
+  get delayMillis(): number {
+    const queues = [...Object.values(this.starts), ...Object.values(this.continuations)]
+    return Math.max(...queues.map((queue) => queue.delayMillis))
+  }
+
+  shouldYield(fiber: AnyFiber): boolean {
+    if (!isResuming(fiber) || isBeingInterrupted(fiber)) return this.inner.shouldYield(fiber)
+    const workClass = fiber.getRef(CurrentWorkClass)
+    if (isForeground(workClass) || !this.continuations[workClass].mustWait) return false
+    this.#yieldingTo = this.continuations[workClass]
+    return true
+  }
+
+  makeDispatcher(): Scheduler.SchedulerDispatcher {
+    const inner = this.inner.makeDispatcher()
+    const { background } = this.continuations
+    return {
+      flush: () => inner.flush(),
+      scheduleTask: (task, priority) => {
+        const queue = this.#yieldingTo
+        this.#yieldingTo = undefined
+        if (queue !== undefined) queue.push(task)
+        else inner.scheduleTask(() => background.mustWait ? background.push(task) : task(), priority)
+      }
+    }
+  }
+}
+
+/** Returns a scheduler that does not make fibers wait for time slices. */
+export const unwrapScheduler = (scheduler: Scheduler.Scheduler): Scheduler.Scheduler =>
+  scheduler instanceof HandlerScheduler ? scheduler.inner : scheduler
+
+/** In a handler, waits for a later time slice if this one is used up or the queue has waiters. */
+export const yieldInHandler = (queue: "starts" | "continuations"): Effect.Effect<void> =>
+  Effect.withFiber((fiber) => {
+    const scheduler = fiber.getRef(Scheduler.Scheduler)
+    return scheduler instanceof HandlerScheduler
+      ? scheduler[queue][fiber.getRef(CurrentWorkClass)].turn
+      : Effect.void
+  })
+
+/**
+ * Runs a transaction of `fiber` outside the handlers' queues, because it has a time limit and can hold locks. A handler yields
+ * afterwards, because many transactions can end together.
+ */
+export const withoutPreemption = <A, E, R>(fiber: AnyFiber, effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> => {
+  const scheduler = fiber.getRef(Scheduler.Scheduler)
+  if (!(scheduler instanceof HandlerScheduler)) return effect
+  return Effect.tap(
+    Effect.provideService(effect, Scheduler.Scheduler, scheduler.inner),
+    yieldInHandler("continuations")
+  )
+}

@@ -1,0 +1,64 @@
+/** What a piece of work is for. The class decides how much of a busy process the work gets (`scheduler.ts`). */
+import * as Context from "effect/Context"
+import type * as Fiber from "effect/Fiber"
+import { optionalReference } from "../runtime/optionalReference.ts"
+
+/**
+ * The classes that wait for their turn:
+ *
+ * - `call`: the batches of servers that have a waiting caller.
+ * - `delivery`: enqueues, and the reading of notifications and replies. These few transactions each serve many callers, so
+ *   they must not wait behind a spike of others.
+ * - `request`: the transactions that the application starts anew (`isNewRequest`). No fiber has this class, because the library's
+ *   own transactions must neither lose their place nor be rejected.
+ * - `interactive`: whatever else someone waits for.
+ * - `background`: casts, timers, jobs, activities, projections and cleaners.
+ * - `retry`: work that has failed before. A conflict is no failure.
+ */
+export type SharedClass = "call" | "delivery" | "request" | "interactive" | "background" | "retry"
+
+/** `liveness` is for heartbeats, lease renewals and health checks. They are few and short, and wait for no other work. */
+export type WorkClass = SharedClass | "liveness"
+
+/** The classes that have work share a resource in these proportions. Strict priorities would starve the last. */
+export const SHARES: Readonly<Record<SharedClass, number>> = {
+  delivery: 8,
+  request: 8,
+  interactive: 8,
+  call: 8,
+  background: 3,
+  retry: 1
+}
+
+export const SHARED_CLASSES = Object.keys(SHARES) as ReadonlyArray<SharedClass>
+
+/** Returns a record with a value for each class. */
+export const byClass = <A>(make: (workClass: SharedClass) => A): Record<SharedClass, A> => ({
+  delivery: make("delivery"),
+  request: make("request"),
+  interactive: make("interactive"),
+  call: make("call"),
+  background: make("background"),
+  retry: make("retry")
+})
+
+/** Returns whether someone waits for the work of a class. */
+export const isForeground = (workClass: WorkClass): boolean => workClass !== "background" && workClass !== "retry"
+
+/** The class of the current fiber's work. No fiber has `liveness`, which it would pass on to the fibers that it starts. */
+export const CurrentWorkClass = Context.Reference<SharedClass>("effect-dgen/WorkClass", {
+  defaultValue: () => "interactive"
+})
+
+/** Whether the current fiber continues work that has begun, as an action or a locked handler does. */
+export const IsAcceptedWork = Context.Reference<boolean>("effect-dgen/IsAcceptedWork", { defaultValue: () => false })
+
+/**
+ * Returns whether what a fiber asks of the store is a new request of the application. Only those can be overtaken or
+ * rejected in an overload. The fibers of jobs, activities and projections are not `interactive`.
+ */
+export const isNewRequest = (fiber: Fiber.Fiber<unknown, unknown>): boolean =>
+  fiber.getRef(CurrentWorkClass) === "interactive" && !fiber.getRef(IsAcceptedWork)
+
+/** The worker whose handler or activity the current fiber runs. It has its own share of permits, as a tenant does (`permitPool.ts`). */
+export const CurrentWorkSource = optionalReference<object>("WorkSource")

@@ -1,0 +1,141 @@
+/**
+ * Cooperation with Effect's `TestClock` (`docs/decisions/0037-loops-and-runtime.md`). `TestClock.adjust` waits only for the
+ * fibers that it has woken, and only until they first wait for I/O. It would otherwise move the time past work that is
+ * in progress.
+ *
+ * Owner: each `TestClock` has one `TestTime` for its lifetime. No other clock has one.
+ *
+ * 1. A transaction attempt puts a barrier into the clock's list of sleepers, due at the current time. The next step of
+ *    `adjust` wakes the barrier, and then waits for its tasks like those of any sleeper.
+ * 2. The barrier ends after `QUIET_TASKS` scheduler tasks without a write and without an attempt that waits for I/O.
+ * 3. Work that has not ended after `MAX_HOLD_MILLIS` of real time may never end, or may itself wait for the clock. No
+ *    barrier is then set until the transactions pause.
+ */
+import type * as Clock from "effect/Clock"
+import * as Effect from "effect/Effect"
+import type * as Scheduler from "effect/Scheduler"
+import { memoizeAcrossCopies } from "../platform/acrossCopies.ts"
+import {
+  addSleeper,
+  addSleeperDueNow,
+  findTestClock,
+  makeSleeperDispatcher,
+  type TestClockInternals
+} from "../platform/effectInternals.ts"
+
+/** More than the number of yields between two commits of one chain of work. */
+const QUIET_TASKS = 32
+
+/** Real time after which a barrier is replaced, because `TestClock` waits for one sleeper for only a second. */
+const ROUND_MILLIS = 200
+
+/** Real time after which barriers are suspended, because the work may itself be waiting for the clock. */
+const MAX_HOLD_MILLIS = 2_000
+
+/** Real time without transactions after which suspended barriers are set again. */
+const PAUSE_MILLIS = 100
+
+/** More than the resolution of a floating-point time. */
+const ROUNDING_ERROR_MILLIS = 0.001
+
+export class TestTime {
+  readonly #clock: TestClockInternals
+  readonly #dispatcher: Scheduler.SchedulerDispatcher
+  readonly #writeListeners = new Set<() => void>()
+  #lastWriteNanos: bigint
+  #hasBarrier = false
+  #quietTasks = 0
+  #attemptsWithIo = 0
+  /** The real time of the latest attempt while barriers are suspended. */
+  #suspendedMillis: number | undefined
+
+  constructor(clock: TestClockInternals) {
+    this.#clock = clock
+    this.#dispatcher = makeSleeperDispatcher(clock)
+    this.#lastWriteNanos = clock.monotonicTimeNanosUnsafe()
+  }
+
+  /** Keeps the time from moving until `attempt` and the work that it causes have ended. */
+  holdFor<A, E>(attempt: Effect.Effect<A, E>, { hasIo }: { readonly hasIo: boolean }): Effect.Effect<A, E> {
+    return Effect.suspend(() => {
+      if (this.#suspendedMillis !== undefined) {
+        const now = performance.now()
+        const hasPaused = this.#attemptsWithIo === 0 && now - this.#suspendedMillis > PAUSE_MILLIS
+        this.#suspendedMillis = hasPaused ? undefined : now
+      }
+      if (!this.#hasBarrier && this.#suspendedMillis === undefined) this.#addBarrier(undefined)
+      return hasIo
+        ? Effect.acquireUseRelease(
+          Effect.sync(() => this.#attemptsWithIo++),
+          () => attempt,
+          () => Effect.sync(() => this.#attemptsWithIo--)
+        )
+        : attempt
+    })
+  }
+
+  /**
+   * Sleeps from a time with a fraction, such as the end of a jittered delay, and ends exactly on a whole millisecond if
+   * it is meant to. A `Duration` is rounded to nanoseconds, so a plain sleep would end just before or after a due time.
+   */
+  sleepFromFraction(millis: number): Effect.Effect<void> {
+    return Effect.callback((resume) => {
+      const end = this.#clock.currentTimeMillisUnsafe() + millis
+      const timestamp = Math.abs(end - Math.round(end)) < ROUNDING_ERROR_MILLIS ? Math.round(end) : end
+      const removeSleeper = addSleeper(this.#clock, timestamp, () => resume(Effect.void))
+      return Effect.sync(removeSleeper)
+    })
+  }
+
+  recordWrite(): void {
+    this.#quietTasks = 0
+    this.#lastWriteNanos = this.#clock.monotonicTimeNanosUnsafe()
+    const listeners = [...this.#writeListeners]
+    this.#writeListeners.clear()
+    for (const listener of listeners) listener()
+  }
+
+  /** Returns whether a transaction has written in the last `millis` of the clock's time, or at the current time. */
+  hasWrittenWithin(millis: number): boolean {
+    return Number(this.#clock.monotonicTimeNanosUnsafe() - this.#lastWriteNanos) <= millis * 1_000_000
+  }
+
+  /** Calls `listener` once, after the next write. Returns a function that removes it. */
+  onNextWrite(listener: () => void): () => void {
+    this.#writeListeners.add(listener)
+    return () => {
+      this.#writeListeners.delete(listener)
+    }
+  }
+
+  /** `heldSinceMillis` is the real time at which the barrier that this one replaces began to hold the clock. */
+  #addBarrier(heldSinceMillis: number | undefined): void {
+    this.#hasBarrier = true
+    addSleeperDueNow(this.#clock, () => this.#runBarrier(heldSinceMillis ?? performance.now()))
+  }
+
+  /** Keeps a task scheduled until the transactions have ended. */
+  #runBarrier(heldSinceMillis: number): void {
+    const roundEndMillis = performance.now() + ROUND_MILLIS
+    this.#quietTasks = 0
+    const task = () => {
+      const now = performance.now()
+      this.#quietTasks = this.#attemptsWithIo > 0 ? 0 : this.#quietTasks + 1
+      const isQuiet = this.#quietTasks >= QUIET_TASKS
+      if (isQuiet || now - heldSinceMillis > MAX_HOLD_MILLIS) {
+        this.#hasBarrier = false
+        if (!isQuiet) this.#suspendedMillis = now
+      } else if (now > roundEndMillis) this.#addBarrier(heldSinceMillis)
+      else this.#dispatcher.scheduleTask(task, 0)
+    }
+    task()
+  }
+}
+
+const testTimeOf = memoizeAcrossCopies("testTime", (clock: TestClockInternals) => new TestTime(clock))
+
+/** Returns the `TestTime` of a `TestClock`, or of a copy that tells the same time. Returns `undefined` for other clocks. */
+export const getTestTime = (clock: Clock.Clock): TestTime | undefined => {
+  const original = findTestClock(clock)
+  return original === undefined ? undefined : testTimeOf(original)
+}

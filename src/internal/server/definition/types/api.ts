@@ -1,0 +1,392 @@
+/** The public types of behaviours, handles and clients, and their error unions. `DgenServer` exports them. */
+import type * as DateTime from "effect/DateTime"
+import type * as Duration from "effect/Duration"
+import type * as Effect from "effect/Effect"
+import type * as Exit from "effect/Exit"
+import type * as Stream from "effect/Stream"
+import type { BackendError } from "../../../../BackendError.ts"
+import type { StateError } from "../../../../StateCodec.ts"
+import type * as Tuple from "../../../../Tuple.ts"
+import type * as Errors from "../../errors/errors.ts"
+import type { MessageExpired, MessageRemoved } from "../../errors/messageErrors.ts"
+import type { EventClient } from "../events.ts"
+import type { UniqueViolation } from "../indexes.ts"
+import type { TimerOptions } from "../options.ts"
+import type * as ProtocolTypes from "../protocol.ts"
+import type { CallTx } from "./transactional.ts"
+
+/**
+ * The errors of `cast` and `castAll`. A rejected cast writes nothing.
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export type CastError = InvalidMessageError | Errors.QueueFull | BackendError
+
+/** The errors that can reject any message, whether queued or out of band. */
+type InvalidMessageError = Errors.InvalidPayload | Errors.InvalidOption | Errors.PayloadTooLarge
+
+/**
+ * The errors of a cast inside a transaction. A failed cast writes nothing. An invalid tag, payload, option or tuid is a
+ * defect there.
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export type CastTxError = Errors.QueueFull | Errors.PayloadTooLarge
+
+/**
+ * The errors of setting a timer. A failed operation writes nothing.
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export type CastLaterError = CastLaterTxError | InvalidMessageError
+
+/**
+ * The errors of setting a timer inside a transaction. A failed operation writes nothing. An invalid tag, payload, option
+ * or tuid is a defect there.
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export type CastLaterTxError = Errors.PayloadTooLarge | Errors.TooManyTimers
+
+/**
+ * A pending timer. `tag` is the cast that it sends, `due` is the next time it fires, and `period` is `undefined` unless
+ * it repeats.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface TimerInfo {
+  readonly id: string
+  readonly tag: string
+  readonly due: DateTime.Utc
+  readonly period: Duration.Duration | { readonly cron: string; readonly timeZone: string } | undefined
+}
+
+/**
+ * The errors of `priorityCast` and `info`, which bypass the queue.
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export type PriorityError =
+  | InvalidMessageError
+  | BackendError
+  | Errors.HandlerCrashed
+  | Errors.Locked
+  | Errors.LockFenced
+  | Errors.QueueFull
+  | Errors.ServerStopped
+  | Errors.ServerKilled
+  | UniqueViolation
+
+/**
+ * The errors of a call, in addition to its declared error.
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export type CallError =
+  | PriorityError
+  | Errors.CallTimeout
+  | Errors.Overloaded
+  | Errors.DeadLettered
+  | Errors.IdempotencyKeyReused
+  | Errors.TooManyIdempotencyKeys
+  | Errors.WouldDeadlock
+  | MessageExpired
+  | MessageRemoved
+
+/**
+ * The status of an idempotency key:
+ *
+ * - `Waiting`: the message was handled, but has no reply yet.
+ * - `Done`: the message is complete, and `exit` is its reply (`void` for a cast).
+ * - `Unknown`: no message with this key was handled within `idempotencyRetention`.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export type IdempotencyResult<Success, Error> =
+  | { readonly _tag: "Waiting" }
+  | { readonly _tag: "Done"; readonly exit: Exit.Exit<Success | void, Error | CallError> }
+  | { readonly _tag: "Unknown" }
+
+/**
+ * The errors of starting a server, in addition to the error of `init`. A rejected start writes nothing.
+ *
+ * @since 0.1.0
+ * @category errors
+ */
+export type StartError =
+  | Errors.InvalidTuid
+  | Errors.InvalidOption
+  | StateError
+  | BackendError
+
+/**
+ * Sends messages to a server and reads its state. Any process can use a client, without running the server.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface Client<M, State, Event = never> extends EventClient<Event> {
+  /**
+   * Sends a call and waits for its reply. Fails with `CallTimeout` after `timeout` (default: 5 seconds, maximum: 24
+   * hours). If the process is too busy to send it within half of that time, it fails with `Overloaded` and has no effect.
+   *
+   * A call that timed out or was interrupted may still be handled. Pass an `idempotencyKey` to retry it safely: within
+   * the definition's `idempotencyRetention`, all messages with the same key take effect once and receive the same
+   * reply. With a `timeToLive`, a call that has not been handled in time is dropped and fails with `MessageExpired`.
+   */
+  readonly call: <T extends ProtocolTypes.CallTag<M>>(
+    tag: T,
+    ...args: ProtocolTypes.CallArgs<ProtocolTypes.PayloadOf<M[T]>>
+  ) => Effect.Effect<ProtocolTypes.SuccessOf<M[T]>, ProtocolTypes.ErrorOf<M[T]> | CallError>
+  /**
+   * Sends a cast. The message is durable when the effect succeeds. With an `idempotencyKey`, it takes effect once even
+   * if it is sent repeatedly. With a `timeToLive`, it is dropped if it has not been handled in time.
+   */
+  readonly cast: <T extends ProtocolTypes.CastTag<M>>(
+    tag: T,
+    ...args: ProtocolTypes.PayloadArgs<ProtocolTypes.PayloadOf<M[T]>, [options?: ProtocolTypes.SendOptions]>
+  ) => Effect.Effect<void, CastError>
+  /** Sends several casts atomically and in order. */
+  readonly castAll: (messages: ReadonlyArray<CastInput<M>>) => Effect.Effect<void, CastError>
+  /**
+   * Sets a durable timer that sends a cast when it is due, and returns the timer's id. Reusing an `id` replaces the
+   * existing timer and discards its messages that have not been handled yet, unless `ifExists` is `"ignore"`.
+   *
+   * **Example** (Replacing and cancelling timers)
+   *
+   * ```ts import.meta.vitest
+   * import { Effect, Layer, Schema } from "effect"
+   * import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
+   *
+   * class Diary extends DgenServer.Service<Diary>()("Diary", {
+   *   state: Schema.Array(Schema.String),
+   *   messages: { Note: DgenServer.cast({ payload: { text: Schema.String } }) }
+   * }) {}
+   *
+   * const DiaryLive = Diary.layer(Diary.behaviour({
+   *   init: Effect.succeed([]),
+   *   handlers: { Note: ({ text }, notes) => DgenServer.noReply([...notes, text]) }
+   * }))
+   *
+   * const program = Effect.gen(function*() {
+   *   const diary = yield* Diary
+   *   yield* diary.castLater("Note", { text: "water the plants" }, { every: "1 day", id: "plants" })
+   *   yield* diary.castLater("Note", { text: "call Ada" }, { delay: "1 hour", id: "ada" })
+   *   const set = (yield* diary.timers).map(({ id }) => id)
+   *   // Reusing the id replaces the previous timer.
+   *   yield* diary.castLater("Note", { text: "call Ada now" }, { delay: "10 millis", id: "ada" })
+   *   const prevented = yield* diary.cancelTimer("plants")
+   *   const notes = yield* Effect.repeat(diary.state, { until: (notes) => notes?.length === 1 })
+   *   return [set, prevented, notes, yield* diary.timers]
+   * })
+   *
+   * const TestStore = Tenant.layer(["docs"]).pipe(Layer.provide(MemoryBackend.layer))
+   * await Effect.runPromise(program.pipe(Effect.provide(DiaryLive.pipe(Layer.provide(TestStore)))))
+   * // => [["ada", "plants"], true, ["call Ada now"], []]
+   * ```
+   */
+  readonly castLater: <T extends ProtocolTypes.CastTag<M>>(
+    tag: T,
+    ...args: ProtocolTypes.TimerArgs<ProtocolTypes.PayloadOf<M[T]>, TimerOptions>
+  ) => Effect.Effect<string, CastLaterError | BackendError>
+  /** Cancels a timer. Returns `true` if this prevented a message from being handled. */
+  readonly cancelTimer: (id: string) => Effect.Effect<boolean, Errors.InvalidOption | BackendError>
+  /** The pending timers, ordered by due time. */
+  readonly timers: Effect.Effect<ReadonlyArray<TimerInfo>, BackendError>
+  /** Returns the status of an idempotency key. A message that is still in the queue is reported as `Unknown`. */
+  readonly result: (
+    idempotencyKey: string
+  ) => Effect.Effect<
+    IdempotencyResult<
+      ProtocolTypes.SuccessOf<M[ProtocolTypes.CallTag<M>]>,
+      ProtocolTypes.ErrorOf<M[ProtocolTypes.CallTag<M>]>
+    >,
+    Errors.InvalidOption | BackendError
+  >
+  /**
+   * The number of queued messages, including a queued message that holds the lock. Out-of-band messages are not
+   * counted.
+   */
+  readonly queueLength: Effect.Effect<number, BackendError>
+  /** Whether the server is locked. */
+  readonly locked: Effect.Effect<boolean, StateError | BackendError>
+  /** The stored state, or `undefined` if the server has none, for example because it was never started. */
+  readonly state: Effect.Effect<State | undefined, StateError | BackendError>
+  /**
+   * The current state, and then the latest state after each change by any process. `undefined` means that the server
+   * does not exist. The stream may skip intermediate states, emits only durable ones, and never ends by itself.
+   *
+   * It waits during an outage of the store. It fails with `StateError` if a state cannot be decoded, and with
+   * `BackendError` if the store fails permanently or the tenant layer closes. Subscribers of one server share the
+   * emitted objects, so they must not modify them.
+   *
+   * **Example** (Waiting for a state)
+   *
+   * ```ts import.meta.vitest
+   * import { Effect, Layer, Schema, Stream } from "effect"
+   * import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
+   *
+   * class Upload extends DgenServer.Service<Upload>()("Upload", {
+   *   state: Schema.Int,
+   *   messages: { Progress: DgenServer.cast({ payload: { percent: Schema.Int } }) }
+   * }) {}
+   *
+   * const UploadLive = Upload.layer(Upload.behaviour({
+   *   init: Effect.succeed(0),
+   *   handlers: { Progress: ({ percent }) => DgenServer.noReply(percent) }
+   * }))
+   *
+   * const program = Effect.gen(function*() {
+   *   const upload = yield* Upload.client()
+   *   yield* upload.castAll([["Progress", { percent: 50 }], ["Progress", { percent: 100 }]])
+   *   return yield* upload.changes.pipe(Stream.filter((percent) => percent === 100), Stream.take(1), Stream.runCollect)
+   * })
+   *
+   * const TestStore = Tenant.layer(["docs"]).pipe(Layer.provide(MemoryBackend.layer))
+   * await Effect.runPromise(program.pipe(Effect.provide(UploadLive.pipe(Layer.provideMerge(TestStore)))))
+   * // => [100]
+   * ```
+   */
+  readonly changes: Stream.Stream<State | undefined, StateError | BackendError>
+}
+
+/**
+ * A client of a hosted server. It does not require a host in this process.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface KillableClient<M, State, Event = never> extends Client<M, State, Event> {
+  /**
+   * Deletes the server's state, queue, dead letters, lock, timers and index entries. Waiting calls fail with
+   * `ServerKilled`. The next message creates the server again.
+   */
+  readonly kill: Effect.Effect<void, BackendError>
+}
+
+/**
+ * A client of a hosted server in a process that hosts its definition. It can also send out-of-band messages, which fail
+ * with `ServerStopped` once the host's scope has closed.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface HostedClient<M, State, Event = never, Tuid = Tuple.Tuple>
+  extends
+    KillableClient<M, State, Event>,
+    Pick<Handle<M, State, never, Tuid>, "tuid" | "priorityCall" | "priorityCast" | "info">
+{}
+
+/**
+ * One cast for `castAll`: its tag, its payload and its options.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export type CastInput<M> = {
+  [T in ProtocolTypes.CastTag<M>]: ProtocolTypes.HasNoPayload<ProtocolTypes.PayloadOf<M[T]>> extends true
+    ? readonly [tag: T, payload?: undefined, options?: ProtocolTypes.SendOptions]
+    : readonly [tag: T, payload: ProtocolTypes.PayloadOf<M[T]>, options?: ProtocolTypes.SendOptions]
+}[ProtocolTypes.CastTag<M>]
+
+/**
+ * The handle of a server that runs in this process.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface Handle<M, State, Event = never, Tuid = Tuple.Tuple> extends Client<M, State, Event> {
+  readonly tuid: Tuid
+  /**
+   * Like `call`, but bypasses the queue and takes no idempotency key. Fails with `HandlerCrashed` if the handler
+   * crashes.
+   */
+  readonly priorityCall: <T extends ProtocolTypes.CallTag<M>>(
+    tag: T,
+    ...args: ProtocolTypes.CallArgs<ProtocolTypes.PayloadOf<M[T]>, ProtocolTypes.PriorityCallOptions>
+  ) => Effect.Effect<ProtocolTypes.SuccessOf<M[T]>, ProtocolTypes.ErrorOf<M[T]> | CallError>
+  /**
+   * Handles a cast immediately, bypassing the queue. If the handler crashes, fails with `HandlerCrashed` and does not
+   * retry. During a rolling deploy, a host that cannot read the state enqueues its out-of-band messages for another host.
+   */
+  readonly priorityCast: <T extends ProtocolTypes.CastTag<M>>(
+    tag: T,
+    ...args: ProtocolTypes.PayloadArgs<ProtocolTypes.PayloadOf<M[T]>>
+  ) => Effect.Effect<void, PriorityError>
+  /**
+   * Handles an info message immediately, bypassing the queue. If the handler crashes, fails with `HandlerCrashed` and
+   * does not retry.
+   */
+  readonly info: <T extends ProtocolTypes.InfoTag<M>>(
+    tag: T,
+    ...args: ProtocolTypes.PayloadArgs<ProtocolTypes.PayloadOf<M[T]>>
+  ) => Effect.Effect<void, PriorityError>
+  /**
+   * Stops this handle after the current transaction and its actions have finished. Waiting and later calls on this
+   * handle fail with `ServerStopped`. The stored state and queue are not deleted.
+   */
+  readonly stop: (reason?: unknown) => Effect.Effect<void>
+  /**
+   * Deletes the server's state, queue, dead letters and lock. Waiting calls fail with `ServerKilled`, as do later
+   * calls, priority messages and info messages on a handle in any process. Only starting the server creates it again; a
+   * later `cast` stays queued until then.
+   */
+  readonly kill: Effect.Effect<void, BackendError>
+}
+
+/**
+ * The pure code of a server: `init` and the message handlers. `E` is the error type of `init`.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface Behaviour<Self, E = never> {
+  /** Exists only in the type. */
+  readonly "~effect-dgen/DgenServer/Behaviour": { readonly self: Self; readonly error: E }
+  /**
+   * Runs the handler of a transactional call on the stored state of a hosted server, inside the current transaction, and
+   * returns its reply. It needs no host in this process, bypasses the queue, and runs `init` if the server has no state.
+   *
+   * The call commits with the transaction, and later calls of the transaction see it. If it fails, with its declared
+   * error or a `CallTxError`, only its own writes are undone. A crash of the handler, an invalid argument and a call to a
+   * server whose handler is running in the same transaction are defects.
+   *
+   * A behaviour that its own handlers refer to needs a type annotation, such as `DgenServer.Behaviour<Account>`.
+   *
+   * **Example** (Transferring money in one commit)
+   *
+   * ```ts import.meta.vitest
+   * import { Effect, Layer, Schema } from "effect"
+   * import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
+   *
+   * class Account extends DgenServer.Service<Account>()("Account", {
+   *   hosted: true,
+   *   state: Schema.Int,
+   *   messages: { Add: DgenServer.call({ payload: Schema.Int, success: Schema.Int, transactional: true }) }
+   * }) {}
+   *
+   * const account = Account.behaviour({
+   *   init: Effect.succeed(100),
+   *   handlers: { Add: (amount, balance) => DgenServer.reply(balance + amount, balance + amount) }
+   * })
+   *
+   * const transfer = Tenant.transact(Effect.all([
+   *   account.callTx("Add", -30, { tuid: ["ada"] }),
+   *   account.callTx("Add", 30, { tuid: ["bob"] })
+   * ]))
+   *
+   * const TestStore = Tenant.layer(["docs"]).pipe(Layer.provide(MemoryBackend.layer))
+   * await Effect.runPromise(Effect.provide(transfer, TestStore))
+   * // => [70, 130]
+   * ```
+   */
+  readonly callTx: CallTx<Self>
+}

@@ -1,0 +1,67 @@
+/**
+ * Decides when a backlog in the store is measured for the gauges. A backlog can grow and age while its consumer is blocked.
+ *
+ * Owner: the scope in which the sampler starts.
+ *
+ * 1. Without a backlog or a request, there is no timer and no read. A backlog without requests is sampled less and less often.
+ * 2. The samplers of a backend take turns, and each pauses in proportion to its reads. Their total cost is therefore bounded,
+ *    whatever the number of tenants and definitions.
+ */
+import * as Effect from "effect/Effect"
+import type * as Latch from "effect/Latch"
+import * as Semaphore from "effect/Semaphore"
+import type { BackendError } from "../../../BackendError.ts"
+import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
+import { forkScopedClean } from "../../base/platform/asyncContext.ts"
+import { backgroundLoop, type RetryOptions } from "../../base/runtime/backgroundLoop.ts"
+import { CurrentWorkClass } from "../../base/scheduling/workClass.ts"
+import { monotonicTimeMillis } from "../../base/time/clock.ts"
+import { sleepBeforePoll } from "../../base/time/polling.ts"
+import type { Keyspace } from "../transaction/attempt/attempt.ts"
+
+/** Work that ends within this time causes no read. */
+const MIN_INTERVAL_MILLIS = 1_000
+
+/** Further samples wait for this share of the time since the latest request, up to the usual interval of a metrics scrape. */
+const QUIET_SHARE = 1 / 10
+const MAX_QUIET_MILLIS = 15_000
+
+/** These pauses limit a backend to 20 samples and 500 reads per second. */
+const PAUSE_MILLIS_PER_SAMPLE = 50
+const PAUSE_MILLIS_PER_READ = 2
+
+const turnsOf = memoizeAcrossCopies("samplerTurns", (_backend: Keyspace["backend"]) => Semaphore.makeUnsafe(1))
+
+export interface Sampler extends Pick<RetryOptions, "component" | "name"> {
+  /** Opens when a backlog may have begun or changed. */
+  readonly request: Latch.Latch
+  readonly mayHaveBacklog: () => boolean
+  /** Updates the gauges, and returns its number of reads. */
+  readonly sample: Effect.Effect<number, BackendError>
+}
+
+export const startSampler = (tenant: Keyspace, sampler: Sampler) =>
+  forkScopedClean(backgroundLoop(sampler, sampleBacklog(tenant, sampler)))
+
+/** Waits for a request, and then samples until the backlog has ended. */
+const sampleBacklog = Effect.fnUntraced(function*({ backend }: Keyspace, sampler: Sampler) {
+  const { mayHaveBacklog, request, sample } = sampler
+  // A sample must not wait behind the backlog that it measures.
+  const promptSample = Effect.provideService(sample, CurrentWorkClass, "interactive")
+  // The loops that do the work already log the failures of the store.
+  const sampleAndPause = Effect.flatMap(
+    Effect.orElseSucceed(promptSample, () => 0),
+    (reads) => Effect.sleep(Math.ceil(PAUSE_MILLIS_PER_SAMPLE + PAUSE_MILLIS_PER_READ * reads))
+  )
+  yield* request.await
+  let requestedMillis = 0
+  while (true) {
+    yield* Effect.sleep(MIN_INTERVAL_MILLIS)
+    const nowMillis = yield* monotonicTimeMillis
+    if (request.closeUnsafe()) requestedMillis = nowMillis
+    if (!mayHaveBacklog()) return
+    yield* turnsOf(backend).withPermit(sampleAndPause)
+    const quietMillis = Math.min(MAX_QUIET_MILLIS, Math.ceil(QUIET_SHARE * (nowMillis - requestedMillis)))
+    yield* Effect.raceFirst(request.await, sleepBeforePoll(quietMillis))
+  }
+})

@@ -1,0 +1,48 @@
+/**
+ * The signal for autoscalers: how long the oldest work of a process has waited for its turn. The queues are read only when
+ * metrics are collected, so the gauge needs no timer, and is 0 as soon as they are empty.
+ *
+ * Owner: each source is reported until the scope of its tenant layer or its host closes.
+ */
+import * as Clock from "effect/Clock"
+import * as Effect from "effect/Effect"
+import type * as Scope from "effect/Scope"
+import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
+import { getScheduler } from "../../base/scheduling/scheduler.ts"
+import { SHARED_CLASSES } from "../../base/scheduling/workClass.ts"
+import { CombinedGauge } from "../../base/telemetry/combinedGauge.ts"
+import type { TenantRuntime } from "../tenant/service.ts"
+import { getStoreLoad } from "./storeLoad.ts"
+
+const gauge = new CombinedGauge(
+  "effect_dgen_delay_millis",
+  "Time for which the oldest waiting work has waited for admission, a host, the CPU or the store, in milliseconds",
+  "max"
+)
+
+/** The queues in which calls of a tenant layer wait for admission at the moment. */
+export const admissionQueuesOf = memoizeAcrossCopies(
+  "admissionQueues",
+  (_tenant: TenantRuntime) => new Set<{ readonly delayMillis: number }>()
+)
+
+export const reportDelay = (delayMillis: () => number): Effect.Effect<void, never, Scope.Scope> =>
+  Effect.withFiber(({ context }) => {
+    const source = { context }
+    return Effect.acquireRelease(
+      Effect.sync(() => gauge.set(source, {}, () => Math.floor(delayMillis()))),
+      () => Effect.sync(() => gauge.set(source, {}, 0))
+    )
+  })
+
+/** Reports the waits for the admission of a tenant layer's calls, for its store, and for the CPU. */
+export const reportTenantDelay = Effect.fnUntraced(function*(tenant: TenantRuntime) {
+  const scheduler = getScheduler(yield* Clock.Clock)
+  const pools = scheduler === undefined ? [] : Object.values(getStoreLoad(scheduler, tenant.backend).pools)
+  yield* reportDelay(() =>
+    Math.max(
+      ...SHARED_CLASSES.map((workClass) => scheduler?.delayMillis(workClass) ?? 0),
+      ...[...pools, tenant.enqueueBatcher, ...admissionQueuesOf(tenant)].map((queue) => queue.delayMillis)
+    )
+  )
+})

@@ -1,0 +1,217 @@
+/**
+ * Bounds the transactions that a process has open on a store. This is the scheduler's share of the store, as its time
+ * slices are of the CPU (`base/scheduling/scheduler.ts`).
+ *
+ * Owner: each backend layer has one `StoreLoad`, which its tenants share. A transaction owns its slot.
+ *
+ * 1. Each work class has its own limit, so no class waits behind another. The limits of background work and retries are
+ *    lower, and stop growing at a shorter delay. These classes therefore yield a busy store, and use an idle one.
+ * 2. A transaction keeps its slot across its attempts. It can wait for the turns of other transactions, and those have
+ *    their slots already.
+ * 3. A transaction loses its slot if others wait while its body waits for something other than the store.
+ * 4. The time of a transaction during which the store has failed changes no limit.
+ * 5. Only new requests are served newest first, and not during an outage, in which the oldest must get their error.
+ * 6. The exception to 2 is a _contender_: a request that keeps conflicting on the application's keys while other requests wait.
+ *    It exchanges its slot for one of the retries. Nobody waits for its turn, so that cannot deadlock.
+ */
+import type * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import { memoize } from "effect/Function"
+import type { Backend } from "../../../Backend.ts"
+import { type BackendError, isBackendError } from "../../../BackendError.ts"
+import { LinkedList, type ListNode } from "../../base/collections/linkedList.ts"
+import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
+import { type LimitPolicy, SLOW_MILLIS } from "../../base/scheduling/adaptiveLimit.ts"
+import { PermitPool, type PoolPermit } from "../../base/scheduling/permitPool.ts"
+import type { WorkScheduler } from "../../base/scheduling/scheduler.ts"
+import { byClass, type SharedClass } from "../../base/scheduling/workClass.ts"
+import { EXACT_RESOLUTION, setSharedTimeout } from "../../base/time/sharedTimers.ts"
+import type { Attempt } from "../transaction/attempt/attempt.ts"
+import { isGateClosed, toWaiterError } from "../transaction/failures.ts"
+
+/** Transactions that start together share round trips, so a call waits for about one limit of each other class. */
+const POLICIES: Record<SharedClass, LimitPolicy> = {
+  delivery: { min: 16, initial: 128, max: 1_024, fastFraction: 0.2 },
+  request: { min: 16, initial: 128, max: 1_024, fastFraction: 0.2 },
+  interactive: { min: 16, initial: 128, max: 1_024, fastFraction: 0.2 },
+  call: { min: 8, initial: 128, max: 1_024, fastFraction: 0.2 },
+  background: { min: 4, initial: 32, max: 128, fastFraction: 0.1 },
+  retry: { min: 2, initial: 8, max: 64, fastFraction: 0.1 }
+}
+
+/** Interval at which the running bodies are examined while transactions wait for a slot. */
+const BODY_CHECK_MILLIS = 20
+
+/** The contenders of a tenant have their own share of the retries' limit, so its failed work does not wait behind them. */
+const contendersOf = memoize((_tenant: object): object => ({}))
+
+export class StoreLoad {
+  readonly scheduler: WorkScheduler
+  readonly pools: Record<SharedClass, PermitPool>
+  /** The slots whose bodies may wait for anything. */
+  readonly applicationSlots = new LinkedList<StoreSlot>()
+  /** The monotonic time of the latest failure of the store. */
+  failureMillis = -Infinity
+  /** The failures since the latest transaction that succeeded. */
+  outage: { readonly sinceMillis: number; readonly error: BackendError } | undefined
+  #isCheckScheduled = false
+
+  constructor(scheduler: WorkScheduler) {
+    this.scheduler = scheduler
+    this.pools = byClass((workClass) =>
+      new PermitPool(POLICIES[workClass], scheduler.now, () => workClass === "request" && this.outage === undefined)
+    )
+  }
+
+  /** Records an error of a transaction, if it shows that the store cannot be reached. */
+  recordError(error: unknown): void {
+    if (isGateClosed(error)) return
+    if (!isBackendError(error) || !(error.reason._tag === "Unavailable" || error.isMaybeCommitted)) return
+    this.failureMillis = this.scheduler.now()
+    this.outage = { sinceMillis: this.outage?.sinceMillis ?? this.failureMillis, error: toWaiterError(error) }
+  }
+
+  /** Takes their slots from the bodies that wait for the application, for as long as other transactions need a slot. */
+  checkBodies(context: Context.Context<never>): void {
+    if (this.#isCheckScheduled || this.applicationSlots.first === undefined) return
+    if (!Object.values(this.pools).some((pool) => pool.hasWaiters)) return
+    this.#isCheckScheduled = true
+    setSharedTimeout(this.scheduler.clock, context, BODY_CHECK_MILLIS, EXACT_RESOLUTION, () => {
+      this.#isCheckScheduled = false
+      for (const slot of this.applicationSlots.values) {
+        const tx = slot.runningBody
+        if (tx?.pendingReads === 0 && tx.scheduler?.pending === 0) slot.release()
+      }
+      this.checkBodies(context)
+    })
+  }
+}
+
+const loadsOf = memoizeAcrossCopies(
+  "storeLoads",
+  (scheduler: WorkScheduler) => memoize((_processId: Uint8Array) => new StoreLoad(scheduler))
+)
+
+/** Returns the load that the scheduler's process puts on a store. */
+export const getStoreLoad = (scheduler: WorkScheduler, { processId }: Backend["Service"]): StoreLoad =>
+  loadsOf(scheduler)(processId)
+
+/** The right of one transaction to use the store. It is requested when it is created. */
+export class StoreSlot {
+  readonly load: StoreLoad
+  /** The attempt whose body is running. */
+  runningBody: Attempt | undefined
+  readonly #tenant: object
+  #permit: PoolPermit
+  #attemptStartMillis = 0
+  #hasCaller = false
+  #isContender = false
+  #node: ListNode<StoreSlot> | undefined
+  #resume: (() => void) | undefined
+
+  constructor(load: StoreLoad, tenant: object, workClass: SharedClass) {
+    this.#tenant = tenant
+    this.load = load
+    this.#permit = this.#request(workClass)
+  }
+
+  get workClass(): SharedClass {
+    return this.#permit.workClass
+  }
+
+  get isWaiting(): boolean {
+    return this.#permit.status === "waiting"
+  }
+
+  /** Waits for the slot. Fails with the store's error if the store has only failed for `maxOutageMillis` of that wait. */
+  await(context: Context.Context<never>, maxOutageMillis: number): Effect.Effect<void, BackendError> {
+    const { load } = this
+    const startMillis = this.#permit.sinceMillis
+    load.checkBodies(context)
+    return Effect.callback((resume) => {
+      if (!this.isWaiting) return resume(Effect.void)
+      const onGranted = () => {
+        const { outage } = load
+        const outageMillis = outage === undefined ? 0 : load.failureMillis - Math.max(startMillis, outage.sinceMillis)
+        resume(outageMillis >= maxOutageMillis ? Effect.fail(outage!.error) : Effect.void)
+      }
+      this.#resume = onGranted
+    })
+  }
+
+  /** Declares that the transaction's body is the application's, which may wait for anything. */
+  watchBody(context: Context.Context<never>): void {
+    this.#node = this.load.applicationSlots.append(this)
+    this.load.checkBodies(context)
+  }
+
+  /** Moves a background transaction that still waits to the class of calls, because a caller now waits behind it. */
+  raise(): void {
+    this.#hasCaller = true
+    if (this.workClass === "background") this.#moveTo("call")
+  }
+
+  /** Moves a transaction that still waits as a call to the background, unless it was raised. */
+  lower(): void {
+    if (this.workClass === "call" && !this.#hasCaller) this.#moveTo("background")
+  }
+
+  /** Whether a new request with the application's body holds the slot, while other requests wait for one. */
+  get blocksRequests(): boolean {
+    const isHeldByBody = this.#node !== undefined && this.#permit.status === "held"
+    return isHeldByBody && this.workClass === "request" && this.load.pools.request.hasWaiters
+  }
+
+  /** Gives up the slot, and requests one of the retries. Only a few contenders then run at a time, so more of their attempts commit. */
+  giveWay(context: Context.Context<never>): void {
+    this.release()
+    this.#isContender = true
+    this.#permit = this.#request("retry")
+    this.watchBody(context)
+  }
+
+  /** Records that the caller of a request that had to wait for its slot has left. */
+  recordLeaving(): void {
+    this.#permit.account.order.recordLeaving()
+  }
+
+  beginAttempt(): void {
+    this.#attemptStartMillis = this.load.scheduler.now()
+  }
+
+  /** Adapts the limit of the slot's class to the time of the attempt, which includes its waits for the CPU. */
+  endAttempt(error: BackendError | undefined): void {
+    // The attempts of a contender count together, because more concurrency would only cause more of them.
+    const millis = this.load.scheduler.now() - (this.#isContender ? this.#permit.sinceMillis : this.#attemptStartMillis)
+    this.runningBody = undefined
+    if (error === undefined) this.load.outage = undefined
+    else this.load.recordError(error)
+    const { failureMillis, pools } = this.load
+    // The application's body may be slow for its own reasons. While others wait, `checkBodies` takes such a body's slot.
+    const reflectsLoad = this.#node === undefined || millis < SLOW_MILLIS || pools[this.workClass].hasWaiters
+    const hasStoreFailed = failureMillis >= this.#permit.sinceMillis
+    if (reflectsLoad && !hasStoreFailed) {
+      pools[this.workClass].adapt(this.#permit, millis / SLOW_MILLIS)
+    }
+  }
+
+  release(): void {
+    if (this.#permit.status === "released") return
+    this.load.applicationSlots.remove(this.#node)
+    this.load.scheduler.countTransactions(this.workClass, -1)
+    this.load.pools[this.workClass].release(this.#permit)
+  }
+
+  #moveTo(workClass: SharedClass): void {
+    if (!this.isWaiting) return
+    this.release()
+    this.#permit = this.#request(workClass)
+    if (!this.isWaiting) this.#resume?.()
+  }
+
+  #request(workClass: SharedClass): PoolPermit {
+    this.load.scheduler.countTransactions(workClass, 1)
+    const owner = this.#isContender ? contendersOf(this.#tenant) : this.#tenant
+    return this.load.pools[workClass].request(owner, workClass, 1, () => this.#resume?.())
+  }
+}

@@ -1,0 +1,264 @@
+/**
+ * Renews the process record of a tenant layer, and deletes the keys of closed and expired layers. A tenant layer is one
+ * running `Tenant.layer`, identified by the unique id `instance`. It stores commit markers and undelivered replies under
+ * its own key prefix, and deletes them when its scope closes. If its process crashes, its record expires and another
+ * layer of the tenant deletes the keys.
+ *
+ * Owner: the tenant layer. The sweep fiber ends when the layer's scope closes.
+ *
+ * 1. Every commit marker and role is accompanied by the layer's record, written in the same commit or an earlier one. A
+ *    reply can be written after the layer has closed. The next sweep writes a record for it.
+ * 2. A layer renews its record when it causes a write under its prefix and the record is older than `RENEWAL_MILLIS`.
+ *    Other layers delete its keys only when the record is older than `EXPIRY_MILLIS`. This exceeds the maximum call
+ *    timeout, so no caller is still waiting for a deleted reply.
+ * 3. A renewal triggers a sweep for expired layers, at most once per `RENEWAL_MILLIS`: a bounded transaction that resumes
+ *    where the previous sweep stopped. No layer renews on a timer. The record of a layer with roles names the heartbeat of
+ *    its backend layer, whose renewals count for it (`backendHeartbeat.ts`).
+ * 4. A commit that has started can write its marker after the layer has closed. The layer therefore keeps its record
+ *    while a marker is in use, and deletes its keys again when the last one is released. A closed layer creates each
+ *    marker again, which writes the record. A deletion that has not counted that marker then conflicts.
+ */
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Fiber from "effect/Fiber"
+import type { BackendError } from "../../../BackendError.ts"
+import type * as Tuple from "../../../Tuple.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import * as Ranges from "../../base/encoding/tuple/ranges.ts"
+import { unpackOrEmpty } from "../../base/encoding/unpackOrEmpty.ts"
+import { runForkClean } from "../../base/platform/asyncContext.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import { optionalReference } from "../../base/runtime/optionalReference.ts"
+import { logDebug } from "../../base/telemetry/logging.ts"
+import { completesWithin } from "../../base/time/clock.ts"
+import { MAX_CALL_TIMEOUT_MILLIS } from "../table/limits.ts"
+import { processesPrefix, registryPrefix } from "../tenant/layout.ts"
+import type { Attempt, Keyspace } from "../transaction/attempt/attempt.ts"
+import { runTransaction } from "../transaction/retries/retryLoop.ts"
+import { awaitStoreDuringShutdown } from "../transaction/storeWaits.ts"
+import * as Heartbeat from "./backendHeartbeat.ts"
+import { identifyProcess, Process, type ProcessRecord, Records, Roles } from "./processTables.ts"
+
+const RENEWAL_MILLIS = 10 * 60_000
+
+/** Age of a record at which its layer's keys are deleted. The hour allows for clock skew and for `RENEWAL_MILLIS`. */
+const EXPIRY_MILLIS = MAX_CALL_TIMEOUT_MILLIS + 60 * 60_000
+
+const MAX_LAYERS_PER_SWEEP = 100
+
+/** Time for which a closing layer waits for its sweep. Without it, layers that serve one request would never finish one. */
+const SWEEP_GRACE_MILLIS = 1_000
+
+/** Maximum number of roles in one read. */
+const MAX_ROLES = 10_000
+
+const recordOf = (tenant: Uint8Array, instance: Uint8Array) => Records.in(tenant, [instance])
+
+/** Reads a record, with the time of its own last renewal or that of its heartbeat. */
+const readRecord = Effect.fnUntraced(
+  function*(tx: Attempt, instance: Uint8Array): Effect.fn.Return<ProcessRecord | undefined> {
+    const record = yield* recordOf(tx.prefix, instance).get(tx, [], "snapshot")
+    if (record?.heartbeat === undefined || tx.timeMillis - record.renewedMillis < Heartbeat.RENEWAL_MILLIS) {
+      return record
+    }
+    const millis = yield* Heartbeat.readRenewal(tx, record.heartbeat)
+    return { ...record, renewedMillis: Math.max(record.renewedMillis, millis) }
+  }
+)
+
+/** A layer that has roles. Its record is `undefined` if it is missing or damaged. */
+export interface Registered {
+  readonly instance: Uint8Array
+  readonly roles: ReadonlyArray<Tuple.Tuple>
+  readonly record: ProcessRecord | undefined
+}
+
+/** Reads whole layers from the registry, with snapshot reads. `next` is the key at which the unread part begins. */
+export const readRegistered = Effect.fnUntraced(function*(tx: Attempt, begin?: Uint8Array) {
+  const table = Roles.in(tx.prefix, [])
+  const rows = yield* table.range(tx, { begin, limit: MAX_ROLES, snapshot: true })
+  const roleKeys = rows.map(({ key }) => key).filter((key) => key !== undefined)
+  const groups = [...Map.groupBy(roleKeys, ([instance]) => Bytes.toLatin1(instance)).values()]
+  const isFull = rows.length >= MAX_ROLES
+  let next: Uint8Array | undefined
+  if (isFull && groups.length > 1) {
+    // The last layer may have further roles, so it is left to the next read.
+    const [lastInstance] = groups.pop()![0]!
+    next = table.pack([lastInstance])
+  } else if (isFull) {
+    next = Ranges.endOf(rows.at(-1)!.rawKey)
+  }
+  const records = yield* allReads(groups.map(([key]) => readRecord(tx, key![0])))
+  const layers = groups.map((keys, index): Registered => ({
+    instance: keys[0]![0],
+    roles: keys.map(([, role]) => unpackOrEmpty(role)),
+    record: records[index]
+  }))
+  return { layers, next }
+})
+
+export const hasLostRoles = (tx: Attempt, record: ProcessRecord | undefined): boolean =>
+  record === undefined || tx.timeMillis - record.renewedMillis > Heartbeat.ROLE_EXPIRY_MILLIS
+
+/** Returns whether a layer that has stored a role has since closed or expired. */
+export const isGone = (tx: Attempt, instance: Uint8Array): Effect.Effect<boolean> =>
+  Effect.map(readRecord(tx, instance), (record) => hasLostRoles(tx, record))
+
+/** Deletes the roles of the layers that have expired or have no record. */
+export const sweepRoles = (tx: Attempt): Effect.Effect<void> =>
+  Effect.map(readRegistered(tx), ({ layers }) => {
+    for (const { instance, record } of layers) {
+      if (!hasLostRoles(tx, record)) continue
+      tx.addReadConflict(Bytes.singleKeyRange(recordOf(tx.prefix, instance).prefix))
+      Roles.in(tx.prefix, []).clear(tx, [instance])
+    }
+  })
+
+/** Deletes the keys of an expired layer. A layer without a readable record gets one, so that it can expire later. */
+const removeIfExpired = (tx: Attempt, instance: Uint8Array): Effect.Effect<void> => {
+  const row = recordOf(tx.prefix, instance)
+  const { timeMillis } = tx
+  return Effect.map(readRecord(tx, instance), (record) => {
+    if (record !== undefined && timeMillis - record.renewedMillis <= EXPIRY_MILLIS) return
+    tx.addReadConflict(Bytes.singleKeyRange(row.prefix))
+    if (record !== undefined) Process.clear(tx, [instance])
+    else row.set(tx, [], { hostname: "", pid: 0, startedMillis: timeMillis, renewedMillis: timeMillis })
+  })
+}
+
+/** The heartbeat of the current transaction's tenant layer. */
+export const CurrentProcessHeartbeat = optionalReference<ProcessHeartbeat>("tenant/ProcessHeartbeat")
+
+/** The heartbeat of one tenant layer. */
+export class ProcessHeartbeat {
+  /** The key of the record. */
+  readonly key: Uint8Array
+  readonly shared: Heartbeat.BackendHeartbeat
+  /** Whether the layer may have roles in the store. */
+  hasRoles = false
+  readonly #target: Keyspace & { readonly commitMarkers: undefined }
+  readonly #context: Context.Context<never>
+  readonly #instance: Uint8Array
+  readonly #startedMillis: number
+  #isClosed = false
+  /** The number of commit markers that a commit may still write. */
+  #markersInUse = 0
+  #writtenMillis = -Infinity
+  /** The epoch of the last renewal. The store may have lost a renewal of an earlier epoch. */
+  #epoch = 0
+  #sweptMillis = -Infinity
+  #cursor: string | undefined
+  #sweepFiber: Fiber.Fiber<void> | undefined
+
+  constructor(target: Keyspace, instance: Uint8Array, context: Context.Context<never>) {
+    this.#context = context
+    this.shared = Heartbeat.BackendHeartbeat.of(target.backend, context)
+    // The sweep and the deregistration are idempotent, so they need no commit marker. A marker would also leave a key
+    // under the prefix that the deregistration deletes.
+    this.#target = { ...target, commitMarkers: undefined }
+    this.#instance = instance
+    this.#startedMillis = Context.get(context, Clock.Clock).currentTimeMillisUnsafe()
+    this.key = recordOf(target.prefix, instance).prefix
+  }
+
+  /** Returns the value of the record. */
+  encode(renewedMillis: number): Uint8Array {
+    const record = { ...identifyProcess(), startedMillis: this.#startedMillis, renewedMillis }
+    const namesHeartbeat = this.hasRoles && !this.#isClosed
+    return Records.value.encode(namesHeartbeat ? { ...record, heartbeat: Bytes.fromLatin1(this.shared.id) } : record)
+  }
+
+  /** Writes the record, without causing a sweep. */
+  write(tx: Attempt): void {
+    tx.set(this.key, this.encode(tx.timeMillis))
+  }
+
+  renew(tx: Attempt): void {
+    const { epoch, timeMillis } = tx
+    this.write(tx)
+    tx.onCommit.push(() => this.onWritten(timeMillis, epoch))
+  }
+
+  /** Adds a renewal, if one is due, to a transaction that causes a write under the layer's prefix. */
+  renewIfDue(tx: Attempt): void {
+    if (tx.timeMillis - this.#writtenMillis >= RENEWAL_MILLIS || tx.epoch !== this.#epoch) this.renew(tx)
+  }
+
+  /** Records that a commit has renewed the record, and starts a sweep if one is due. */
+  onWritten(timeMillis: number, epoch: number): void {
+    this.#epoch = epoch
+    this.#writtenMillis = timeMillis
+    this.sweepIfDue(timeMillis)
+  }
+
+  sweepIfDue(timeMillis: number): void {
+    const isSweeping = this.#sweepFiber !== undefined && this.#sweepFiber.pollUnsafe() === undefined
+    if (this.#isClosed || isSweeping || Math.abs(timeMillis - this.#sweptMillis) < RENEWAL_MILLIS) return
+    this.#sweptMillis = timeMillis
+    const sweep = runTransaction(this.#target, (tx) => Effect.andThen(this.#sweep(tx), sweepRoles(tx)))
+    // A failure is only logged, because a later renewal starts a new sweep.
+    this.#sweepFiber = runForkClean(this.#context)(
+      Effect.catchCause(sweep, (cause) => logDebug("failed to delete the keys of expired processes", cause))
+    )
+  }
+
+  get isClosed(): boolean {
+    return this.#isClosed
+  }
+
+  onMarkerAcquired(): void {
+    this.#markersInUse++
+  }
+
+  /** A commit can write its marker after the layer has closed, so the last release deletes the layer's keys again. */
+  onMarkerReleased(): void {
+    this.#markersInUse--
+    if (this.#markersInUse === 0 && this.#isClosed) runForkClean(this.#context)(this.close())
+  }
+
+  #sweep(tx: Attempt): Effect.Effect<void> {
+    const range = { begin: processesPrefix(tx.prefix), end: registryPrefix(tx.prefix) }
+    const page = Process.children(tx, [], { range, cursor: this.#cursor, limit: MAX_LAYERS_PER_SWEEP })
+    return Effect.flatMap(page, ({ cursor, items }) => {
+      tx.onCommit.push(() => {
+        this.#cursor = cursor
+      })
+      return Effect.asVoid(allReads(items.flatMap(({ key }) => key ? [removeIfExpired(tx, key[0])] : [])))
+    })
+  }
+
+  close(): Effect.Effect<void> {
+    return Effect.suspend(() => {
+      this.#isClosed = true
+      if (this.#writtenMillis === -Infinity && !this.hasRoles) return Effect.void
+      const sweep = this.#sweepFiber
+      const clear = runTransaction(this.#target, (tx) => this.#clear(tx))
+      // The deletion does not wait for the sweep, because a shutdown has little time for the store.
+      const deletion: Effect.Effect<unknown, BackendError> = sweep === undefined || sweep.pollUnsafe() !== undefined
+        ? clear
+        : Effect.ensuring(
+          Effect.zip(clear, completesWithin(Fiber.await(sweep), SWEEP_GRACE_MILLIS), { concurrent: true }),
+          Fiber.interrupt(sweep)
+        )
+      return this.hasRoles
+        ? this.shared.withdraw(deletion)
+        : awaitStoreDuringShutdown(this.#target.backend, Effect.ignore(deletion))
+    })
+  }
+
+  /** The reads keep the layer of a removed tenant from committing, which would leave rows in a conflict log. */
+  #clear(tx: Attempt): Effect.Effect<void> {
+    const id = [this.#instance] as const
+    const roles = Roles.in(tx.prefix, [])
+    const reads = allReads([Process.has(tx, id), this.hasRoles ? roles.has(tx, id, "snapshot") : Effect.succeed(false)])
+    return Effect.map(reads, ([hasKeys, hasRoles]) => {
+      if (hasRoles) roles.clear(tx, id)
+      if (!hasKeys) return
+      // A marker that is created meanwhile writes the record, and must make this deletion conflict.
+      tx.addReadConflict(Bytes.singleKeyRange(this.key))
+      Process.clear(tx, id)
+      if (this.#markersInUse > 0) this.write(tx)
+    })
+  }
+}

@@ -1,0 +1,209 @@
+/**
+ * The process registry, which tells tools what each tenant layer runs and whether it is alive. No guarantee depends on
+ * it (`docs/decisions/0028-administration.md`).
+ *
+ * Owner: the tenant layer. Its first role attaches it to the heartbeat of its backend layer. `processHeartbeat.ts` deletes the
+ * roles of closed and expired layers.
+ *
+ * 1. A role is written by the transaction that starts its component, so it costs no commit. That write is blind, and
+ *    each role has its own key, so components can start concurrently.
+ * 2. A renewal writes the roles and the process record again if they may differ from the stored ones, and so does a
+ *    recovery. A new heartbeat id causes a renewal, and so does a poll (`store/watches/pollGate.ts`).
+ * 3. The end of a role causes a renewal, unless the role is a started server, of which very many can start and stop.
+ * 4. The transaction of the first role deletes expired roles, because a process in a crash loop never renews its record.
+ */
+import * as Effect from "effect/Effect"
+import * as Scope from "effect/Scope"
+import * as Tuple from "../../../Tuple.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import * as Ranges from "../../base/encoding/tuple/ranges.ts"
+import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
+import { logDebug } from "../../base/telemetry/logging.ts"
+import { registryPrefix } from "../tenant/layout.ts"
+import type { TenantRuntime } from "../tenant/service.ts"
+import type { Attempt } from "../transaction/attempt/attempt.ts"
+import { runTransaction } from "../transaction/retries/retryLoop.ts"
+import { type Transaction, withAttempt } from "../transaction/service.ts"
+import { PollGate, pollingTenants } from "../watches/pollGate.ts"
+import { type HeartbeatUser, RENEWAL_MILLIS } from "./backendHeartbeat.ts"
+import { sweepRoles } from "./processHeartbeat.ts"
+import { Roles } from "./processTables.ts"
+
+/** Lets the components of a layer that closes end their roles without a renewal. */
+const ROLE_END_DELAY_MILLIS = 1_000
+
+/** What a layer runs. */
+export type Role =
+  | readonly [kind: "host" | "started", definition: string]
+  | readonly [kind: "index", definition: string, name: string, version: number]
+  | readonly [kind: "worker", type: Tuple.Element]
+  | readonly [kind: "projection", definition: string, name: string]
+
+/** Returns the key which records that other hosts have taken over a layer's servers. */
+export const failedKey = (tenant: Uint8Array, instance: Uint8Array): Uint8Array =>
+  Tuple.pack([instance, "failed"], registryPrefix(tenant))
+
+const EMPTY = new Uint8Array(0)
+
+class Registration implements HeartbeatUser {
+  readonly #tenant: TenantRuntime
+  readonly #key: Uint8Array
+  /** The roles by their keys as latin1 strings, with the number of components that have each. */
+  readonly #roles = new Map<string, { count: number; isStored: boolean }>()
+  readonly #gate: PollGate
+  /** The number of changes of the roles, and its value when all roles were last written. */
+  #changes = 0
+  #writtenChanges = 0
+  #writtenId = ""
+  #hasFailed = false
+
+  constructor(tenant: TenantRuntime) {
+    this.#tenant = tenant
+    this.#gate = new PollGate(tenant)
+    this.#key = Tuple.pack([tenant.instance], registryPrefix(tenant.prefix))
+  }
+
+  /** Adds a role until the scope closes, and returns the effect that stores it. */
+  add(role: Role): Effect.Effect<Effect.Effect<void, never, Transaction>, never, Scope.Scope> {
+    return Effect.uninterruptible(Effect.gen({ self: this }, function*() {
+      const { heartbeat } = this.#tenant
+      const isFirst = !heartbeat.hasRoles
+      if (isFirst) yield* this.#start()
+      const key = Tuple.pack(role, this.#key)
+      const id = Bytes.toLatin1(key)
+      const state = this.#roles.get(id) ?? { count: 0, isStored: false }
+      this.#roles.set(id, state)
+      state.count++
+      yield* Effect.addFinalizer(() => Effect.sync(() => this.#release(role, id)))
+      const write = (tx: Attempt) => {
+        const heartbeatId = heartbeat.shared.id
+        heartbeat.write(tx)
+        tx.set(key, EMPTY)
+        tx.onCommit.push(() => {
+          state.isStored = true
+          this.#writtenId = heartbeatId
+        })
+      }
+      const store = withAttempt((tx) => Effect.map(isFirst ? sweepRoles(tx) : Effect.void, () => write(tx)))
+      // @effect-diagnostics-next-line returnEffectInGen:off
+      return state.isStored ? Effect.void : store
+    }))
+  }
+
+  /** The end of a role causes a renewal, except for started servers, of which very many can start and stop. */
+  #release([kind]: Role, id: string): void {
+    const role = this.#roles.get(id)!
+    role.count--
+    if (role.count > 0 || kind === "started") return
+    this.#roles.delete(id)
+    this.#changes++
+    this.#requestRenewal()
+  }
+
+  onNewId(): void {
+    this.#requestRenewal()
+  }
+
+  onRenewal(): void {
+    if (this.#hasFailed || this.#gate.tryPoll(RENEWAL_MILLIS)) this.#requestRenewal()
+  }
+
+  #start(): Effect.Effect<unknown> {
+    const { backend, context, heartbeat, recovery, scope } = this.#tenant
+    heartbeat.hasRoles = true
+    heartbeat.shared.attach(this, context)
+    pollingTenants(backend).count++
+    const detach = Effect.suspend(() => {
+      pollingTenants(backend).count--
+      return heartbeat.shared.detach(this)
+    })
+    return Effect.andThen(
+      Scope.addFinalizer(scope, Effect.provideContext(detach, context)),
+      Scope.provide(recovery.addStep(withAttempt((tx) => Effect.sync(() => this.#writeAll(tx)))), scope)
+    )
+  }
+
+  /** A renewal is idempotent and needs no commit marker. The next one repairs a failure. */
+  #requestRenewal(): void {
+    const target = { ...this.#tenant, commitMarkers: undefined }
+    const renew = Effect.matchEffect(runTransaction(target, (tx) => this.#renew(tx), { isPoll: true }), {
+      onSuccess: () =>
+        Effect.sync(() => {
+          this.#hasFailed = false
+        }),
+      onFailure: (error) => {
+        this.#hasFailed = true
+        return logDebug("failed to renew the process record", error)
+      }
+    })
+    target.tasks.requestUnsafe(this, Effect.delay(renew, ROLE_END_DELAY_MILLIS), target.context)
+  }
+
+  /**
+   * Writes the roles and the process record again if they may differ from the stored ones. The read conflict keeps a late
+   * commit from restoring the keys of a closed layer.
+   */
+  #renew(tx: Attempt): Effect.Effect<void> {
+    for (const [id, { count }] of this.#roles) {
+      if (count !== 0) continue
+      this.#roles.delete(id)
+      this.#changes++
+    }
+    const [first] = this.#roles.keys()
+    if (first === undefined) {
+      // The read keeps the layer from committing, both while it is idle and after its tenant was removed.
+      const hasRows = Roles.in(tx.prefix, []).has(tx, [this.#tenant.instance])
+      return Effect.map(hasRows, (has) => {
+        if (has) this.#writeAll(tx)
+      })
+    }
+    return Effect.map(tx.get(Bytes.fromLatin1(first)), (stored) => {
+      const { heartbeat } = this.#tenant
+      const isCurrent = this.#changes === this.#writtenChanges && this.#writtenId === heartbeat.shared.id
+      const isStored = stored !== undefined && [...this.#roles.values()].every((role) => role.isStored)
+      if (!isStored || !isCurrent) this.#writeAll(tx)
+      tx.onCommit.push(() => heartbeat.sweepIfDue(tx.timeMillis))
+    })
+  }
+
+  #writeAll(tx: Attempt): void {
+    const changes = this.#changes
+    const heartbeatId = this.#tenant.heartbeat.shared.id
+    // The conflict keeps this from deleting a role that a concurrent transaction stores.
+    tx.addReadConflict({ begin: this.#key, end: Ranges.endOf(this.#key) })
+    tx.clearRange(this.#key, Ranges.endOf(this.#key))
+    if (this.#roles.size > 0) this.#tenant.heartbeat.write(tx)
+    for (const [id, role] of this.#roles) {
+      tx.set(Bytes.fromLatin1(id), EMPTY)
+      tx.onCommit.push(() => {
+        role.isStored = true
+      })
+    }
+    tx.onCommit.push(() => {
+      this.#writtenChanges = changes
+      this.#writtenId = heartbeatId
+    })
+  }
+}
+
+const registrationOf = memoizeAcrossCopies("Registration", (tenant: TenantRuntime) => new Registration(tenant))
+
+type Start<A, E, R> = (storeRoles: Effect.Effect<void, never, Transaction>) => Effect.Effect<A, E, R>
+
+/**
+ * Gives the tenant layer roles until the scope closes, or until `start` fails. `start` must run its argument in a
+ * transaction, which stores the roles.
+ */
+export const withRoles = Effect.fnUntraced(function*<A, E, R>(
+  tenant: TenantRuntime,
+  roles: ReadonlyArray<Role>,
+  start: Start<A, E, R>
+) {
+  const scope = yield* Scope.fork(yield* Scope.Scope)
+  const stores = Scope.provide(Effect.forEach(roles, (role) => registrationOf(tenant).add(role)), scope)
+  const started = Effect.flatMap(stores, (all) => start(Effect.all(all, { discard: true })))
+  return yield* Effect.onExit(started, (exit) => exit._tag === "Failure" ? Scope.close(scope, exit) : Effect.void)
+})
+
+export const withRole = <A, E, R>(tenant: TenantRuntime, role: Role, start: Start<A, E, R>) =>
+  withRoles(tenant, [role], start)

@@ -1,0 +1,48 @@
+/**
+ * Runs a part of a transaction that can be undone on its own, even if other fibers use the same transaction.
+ *
+ * Owner: the calling fiber, which waits for the section's fiber.
+ *
+ * 1. The caller and all other fibers of its scheduler are paused until the section ends. Everything that the attempt
+ *    writes in the meantime therefore belongs to the section, and sections are either nested or disjoint.
+ * 2. By default, a section that fails or is interrupted is rolled back before any other fiber continues. Its read conflicts remain.
+ * 3. The caller continues first, so a timeout around a section that has succeeded does not fire.
+ * 4. A fiber that outlives its scheduler's root cannot start a section, because the code that continues after the root
+ *    would not be paused.
+ * 5. The wait for the section says what it is blocked on, so that a handler's guard allows it (`base/runtime/asyncGuard.ts`).
+ */
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import * as Scheduler from "effect/Scheduler"
+import type { CountingScheduler } from "../../../base/scheduling/countingScheduler.ts"
+import type { Attempt } from "./attempt.ts"
+
+/** Runs `section` in `context` while the fibers of `scheduler` are paused. With `"keep"`, it needs no savepoint. */
+export const exclusiveSection = <A, E, R>(
+  tx: Attempt,
+  scheduler: CountingScheduler,
+  context: Context.Context<R>,
+  section: Effect.Effect<A, E, R>,
+  onFailure: "rollBack" | "keep" = "rollBack"
+): Effect.Effect<A, E> =>
+  Effect.callback<A, E>((resume) => {
+    if (scheduler.root?.pollUnsafe() !== undefined) {
+      return resume(
+        Effect.die(new TypeError("a fiber used the transaction after its handler had ended. Join the fiber"))
+      )
+    }
+    const rollback = onFailure === "rollBack" ? tx.savepoint() : undefined
+    // The reads of paused fibers stay pending, and must not hide that the section waits for something else.
+    const { pendingReads } = tx
+    tx.pendingReads = 0
+    scheduler.pause()
+    const fiber = Effect.runForkWith(Context.add(context, Scheduler.Scheduler, scheduler.inner))(section)
+    fiber.addObserver((exit) => {
+      if (Exit.isFailure(exit)) rollback?.()
+      tx.pendingReads = pendingReads
+      scheduler.resume()
+      resume(exit)
+    })
+    return Effect.sync(() => fiber.interruptUnsafe())
+  }, { blockedOn: tx })

@@ -1,0 +1,172 @@
+/**
+ * Lets a starving transaction ask the writers in other processes to pause, through the backoff keys of its objects
+ * (decision 49).
+ *
+ * Owner: a reservation owns its `Requester` (`reservation.ts`). The tenant layer's wait list of an object holds its `pause`.
+ *
+ * 1. A transaction's ticket is the version of the store when it first looks for a request in its turn. A transaction with
+ *    an older ticket ignores a request, and replaces it if it starves. All others pause.
+ * 2. Every writer of an object reads the backoff key with a conflict, so a request also stops the attempts in flight.
+ * 3. A process pauses once for a request, from the time at which one of its turns finds it. It does not pause for its own.
+ * 4. A commit clears a request whose pause has ended in its process. Until then, the requester does not renew it.
+ * 5. A request is first written with a read conflict, so that it replaces no older one unseen. After a failure it is
+ *    written blindly, because the requests of a slow process would otherwise always lose to those of faster ones.
+ */
+import type * as Clock from "effect/Clock"
+import * as Effect from "effect/Effect"
+import { memoize } from "effect/Function"
+import * as Bytes from "../../../base/encoding/bytes.ts"
+import * as Counters from "../../../base/encoding/counters.ts"
+import { allReads } from "../../../base/runtime/eager.ts"
+import { isManualClock } from "../../../base/scheduling/scheduler.ts"
+import { monotonicMillis } from "../../../base/time/clock.ts"
+import type { Attempt, Keyspace, ObjectUse } from "../attempt/attempt.ts"
+
+/** The calls that wait during a pause have five seconds by default. */
+const MAX_PAUSE_MILLIS = 3_000
+
+const NUMBER_BYTES = 8
+
+export interface PauseRequest {
+  /** The version of the store at which the requester began to wait. Unlike a time, it is comparable between processes. */
+  readonly ticket: bigint
+  readonly millis: number
+  /** Begins with the prefix of the requester's tenant layer, and is different for each request. */
+  readonly id: string
+}
+
+export const encode = ({ id, millis, ticket }: PauseRequest): Uint8Array =>
+  Bytes.concatAll([Counters.encode(ticket), Counters.encode(millis), Bytes.fromLatin1(id)])
+
+export const decode = (bytes: Uint8Array | undefined): PauseRequest | undefined => {
+  if (bytes === undefined || bytes.length <= 2 * NUMBER_BYTES) return undefined
+  return {
+    ticket: Counters.decodeBigInt(bytes.subarray(0, NUMBER_BYTES)),
+    millis: Math.min(MAX_PAUSE_MILLIS, Counters.decode(bytes.subarray(NUMBER_BYTES, 2 * NUMBER_BYTES))),
+    id: Bytes.toLatin1(bytes.subarray(2 * NUMBER_BYTES))
+  }
+}
+
+/** The requests that an attempt has found, by the id of their object, or `undefined` if there are none. */
+export type FoundRequests = ReadonlyMap<string, PauseRequest> | undefined
+
+const NONE: Effect.Effect<FoundRequests> = Effect.undefined
+
+/** Reads the backoff keys of the objects that an attempt writes. Its body should prefetch them, to save a round trip. */
+export const readRequests = (tx: Attempt): Effect.Effect<FoundRequests> => {
+  if (tx.contendedObjects === undefined || !tx.hasWrites || tx.failure !== undefined) return NONE
+  let found: Map<string, PauseRequest> | undefined
+  const reads: Array<Effect.Effect<FoundRequests>> = []
+  for (const [id, { isWritten, object }] of tx.contendedObjects) {
+    if (!isWritten) continue
+    reads.push(Effect.mapEager(tx.get(object.backoff), (value) => {
+      const request = decode(value)
+      if (request !== undefined) found = (found ?? new Map()).set(id, request)
+      return found
+    }))
+  }
+  if (reads.length === 0) return NONE
+  return reads.length === 1 ? reads[0]! : Effect.mapEager(allReads(reads), () => found)
+}
+
+/** Runs one attempt of a separate transaction. Returns `undefined` if it fails. */
+export type RunSeparately = <A>(body: (tx: Attempt) => Effect.Effect<A>) => Effect.Effect<A | undefined>
+
+/** The latest request for an object that a process has found, and the time at which its pause ends there. */
+export interface Pause {
+  readonly id: string
+  readonly endMillis: number
+}
+
+type Use = ObjectUse & { readonly list: { pause: Pause | undefined } }
+
+/** The prefix of the ids of a tenant layer's requests. It is the attempt id of the first. */
+const getOwn = memoize((_services: Keyspace["services"]): { prefix?: string } => ({}))
+
+const isOwn = ({ keyspace }: Attempt, { id }: PauseRequest): boolean => {
+  const { prefix } = getOwn(keyspace.services)
+  return prefix !== undefined && id.startsWith(prefix)
+}
+
+export class Requester {
+  readonly #clock: Clock.Clock
+  #ticket: bigint | undefined
+  #hasRequested = false
+
+  constructor(clock: Clock.Clock) {
+    this.#clock = clock
+  }
+
+  /** Lets all transactions that wait now go first. */
+  dropTicket(): void {
+    this.#ticket = undefined
+  }
+
+  /** Clears the requests whose pauses have ended. Returns `false` if the transaction must pause for another. */
+  admit(tx: Attempt, uses: ReadonlyMap<string, Use>, requests: FoundRequests): boolean {
+    if (requests === undefined && !this.#hasRequested) return true
+    let mayCommit = true
+    for (const [id, { isWritten, list, object }] of uses) {
+      const request = requests?.get(id)
+      if (request === undefined) {
+        // An attempt does not read the backoff key of an object that it only reads.
+        if (!isWritten && this.#hasRequested) tx.clear(object.backoff)
+      } else if (isOwn(tx, request) || this.#hasEnded(request, list.pause)) tx.clear(object.backoff)
+      else mayCommit &&= this.#isOlderThan(request)
+    }
+    return mayCommit
+  }
+
+  /**
+   * Waits for the requests of older transactions, and then makes at most one of its own. `neededMillis` returns the duration
+   * of an attempt if the transaction starves, and otherwise 0.
+   */
+  pause(runSeparately: RunSeparately, uses: ReadonlyArray<Use>, neededMillis: () => number): Effect.Effect<void> {
+    return Effect.gen({ self: this }, function*() {
+      const check = (isBlind: boolean) => runSeparately((tx) => this.#findOrRequest(tx, uses, neededMillis(), isBlind))
+      while (true) {
+        const wait = (yield* check(false)) ?? (yield* check(true))
+        if (wait === undefined || wait.millis === 0) return
+        yield* Effect.sleep(wait.millis)
+        if (wait.isOwn) return
+      }
+    })
+  }
+
+  /** Returns how long to wait, and whether that wait follows an own request. */
+  #findOrRequest(tx: Attempt, uses: ReadonlyArray<Use>, neededMillis: number, isBlind: boolean) {
+    return Effect.gen({ self: this }, function*() {
+      const reads = allReads(uses.map(({ object }) => tx.get(object.backoff, isBlind ? "snapshot" : undefined)))
+      const [values, version] = yield* Effect.all([reads, tx.readVersion], { concurrency: 2 })
+      const ticket = this.#ticket ??= version
+      const nowMillis = monotonicMillis(this.#clock)
+      const free: Array<Use> = []
+      let millis = 0
+      for (const [index, use] of uses.entries()) {
+        const found = decode(values[index])
+        if (found === undefined) free.push(use)
+        if (found === undefined || isOwn(tx, found)) continue
+        if (use.list.pause?.id !== found.id) use.list.pause = { id: found.id, endMillis: nowMillis + found.millis }
+        if (this.#isOlderThan(found)) free.push(use)
+        else millis = Math.max(millis, use.list.pause.endMillis - nowMillis)
+      }
+      if (millis > 0 || free.length === 0 || neededMillis === 0) return { millis, isOwn: false }
+      const attemptId = Bytes.toLatin1(tx.attemptId)
+      const id = (getOwn(tx.keyspace.services).prefix ??= attemptId) + attemptId
+      const request = { id, ticket, millis: Math.min(MAX_PAUSE_MILLIS, 2 * Math.ceil(neededMillis)) }
+      this.#hasRequested = true
+      for (const { object } of free) tx.set(object.backoff, encode(request))
+      // A process that read the key just before this commit makes one more attempt, which must end before this one begins.
+      return { millis: request.millis / 8, isOwn: true }
+    })
+  }
+
+  /** A manual clock would never end a pause. */
+  #hasEnded({ id }: PauseRequest, pause: Pause | undefined): boolean {
+    return isManualClock(this.#clock) || pause?.id === id && pause.endMillis <= monotonicMillis(this.#clock)
+  }
+
+  #isOlderThan({ ticket }: PauseRequest): boolean {
+    return this.#ticket !== undefined && this.#ticket < ticket
+  }
+}

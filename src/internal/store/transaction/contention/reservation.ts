@@ -1,0 +1,405 @@
+/**
+ * Makes transactions take turns on the objects that they contend for, which are servers. Those of one process wait in lists,
+ * and those of different processes ask each other to pause. Only progress depends on this, because the store validates every
+ * commit (decision 49).
+ *
+ * Owner: one transaction of the retry loop, which closes its reservation when it ends.
+ *
+ * 1. Each object has a wait list, which is shared by the tenant layer. It is a transaction's turn when no earlier entry of
+ *    any of its lists conflicts with it. Readers do not conflict with each other.
+ * 2. A transaction joins all of its lists at once, and waits only between two attempts. Waiting therefore cannot deadlock.
+ * 3. A first attempt runs without waiting, and joins when it is about to commit. If it is not its turn, it has probably
+ *    read a value that is about to change, so it is repeated without asking the store. So is one that began before the
+ *    latest commit of one of its objects, or while one is busy. An in-process store has no such values, because its
+ *    commits are visible at once. There, an attempt needs its turn only after a conflict.
+ * 4. A transaction keeps its position until its writes are visible. If the store rejects it, the cause is elsewhere, so
+ *    later transactions wait behind it. One that still conflicts alone after `MAX_CONFLICTS_IN_FRONT` goes to the back and
+ *    stays alone, because its own keys are the likely cause.
+ * 5. After a conflict, the object's next transaction keeps its position until it is durable. Where commits are visible
+ *    earlier, the store would otherwise reject all the transactions behind it again.
+ * 6. A transaction that keeps conflicting asks the other processes to pause (`pauseRequest.ts`). An attempt that finds such a
+ *    request is deferred, and its transaction pauses in its turn.
+ * 7. A turn that lasts longer than `MAX_TURN_MILLIS` ends, so a transaction that waits for something else blocks no other.
+ * 8. A transaction that has waited shares its turn with those that wait for nothing else (`sharedCommit.ts`). They keep
+ *    their positions, and take no turn of their own until that commit ends.
+ * 9. The transactions on busy objects that have recently had a conflict also join one common list. The process then takes
+ *    turns with the other processes as a whole, in one commit instead of many small ones that mostly conflict.
+ */
+import type * as Clock from "effect/Clock"
+import * as Effect from "effect/Effect"
+import { memoize } from "effect/Function"
+import { runForkClean } from "../../../base/platform/asyncContext.ts"
+import { isManualClock, yieldToScheduler } from "../../../base/scheduling/scheduler.ts"
+import { monotonicMillis } from "../../../base/time/clock.ts"
+import type { Attempt, Keyspace, ObjectUse } from "../attempt/attempt.ts"
+import { storeTimeMillis } from "../storeTime.ts"
+import { type FoundRequests, type Pause, Requester, type RunSeparately } from "./pauseRequest.ts"
+import { type Candidate, type Member, runSharedCommit } from "./sharedCommit.ts"
+
+const MAX_TURN_MILLIS = 1_000
+
+/** Maximum size of a shared commit. Each consecutive conflict halves it, because one member's keys may be the cause. */
+const MAX_MEMBERS = 256
+
+/** Number of lists that are kept without a user, because a busy object has none between two shared commits. */
+const MAX_IDLE_LISTS = 256
+
+/**
+ * Time for which an object is busy after several transactions have been in its list. Their callers are about to return, and
+ * the first of them would otherwise commit alone, which costs the others a round trip and other processes their attempts.
+ */
+const BUSY_MILLIS = 250
+
+/** The id of the list that all transactions on busy objects with a recent conflict also join. */
+const COMMON = ""
+
+/** Maximum delay after a conflict, as a multiple of the duration of an attempt and in milliseconds. */
+const MAX_DELAY_FACTOR = 32
+const MAX_DELAY_MILLIS = 500
+
+/** A transaction requests a pause after this many conflicts in the store, or after fewer that have cost it this much time. */
+const STARVATION_CONFLICTS = 4
+const STARVATION_MILLIS = 200
+
+/** Number of conflicts after which pauses have evidently not helped. */
+const MAX_CONFLICTS_IN_FRONT = 3 * STARVATION_CONFLICTS
+
+/** Time after a conflict in which turns look for a requested pause, and busy objects use the common list. */
+const RECENT_MILLIS = 5_000
+
+interface WaitList {
+  /** The waiting and running transactions in arrival order, and whether each writes the object. */
+  readonly entries: Map<Reservation, boolean>
+  /** Number of conflicts since the latest commit. */
+  conflicts: number
+  /** The value of `admissions` at the latest conflict. */
+  admissionsAtConflict: number
+  resumeMillis: number
+  /** The wall-clock time before which first attempts are repeated. */
+  busyMillis: number
+  pause: Pause | undefined
+  /** Number of open reservations that have used the list. */
+  users: number
+}
+
+const getShared = memoize((_services: Keyspace["services"]) => ({
+  lists: new Map<string, WaitList>(),
+  idle: new Set<string>(),
+  /** Number of attempts that were sent to the store. */
+  admissions: 0
+}))
+
+/** Returns whether an attempt has a reason to expect contention. Most have none, and are spared the wait lists. */
+export const needsReservation = (tx: Attempt, requests: FoundRequests): boolean => {
+  if (tx.contendedObjects === undefined) return false
+  if (requests !== undefined || tx.attemptNumber > 1 || tx.hasTransactionalCalls) return true
+  const { lists } = getShared(tx.keyspace.services)
+  return lists.size > 0 && [...tx.contendedObjects.keys()].some((id) => lists.has(id))
+}
+
+export class Reservation implements Candidate {
+  latest: Attempt
+  mustRunAlone = false
+  readonly #shared: ReturnType<typeof getShared>
+  readonly #clock: Clock.Clock
+  readonly #requester: Requester
+  /** The objects of all attempts so far. */
+  readonly #objects = new Map<string, ObjectUse & { readonly list: WaitList }>()
+  #hasJoined = false
+  /** The start of the current turn. */
+  #turnMillis = Infinity
+  /** The sequence number of the latest attempt, if it was sent to the store. */
+  #admission: number | undefined
+  #conflicts = 0
+  #attemptMillis = 0
+  #wake: (() => void) | undefined
+  #isCandidate = false
+  /** The driver of the next attempt, if that is part of a shared commit. */
+  #member: Member | undefined
+
+  constructor(tx: Attempt, clock: Clock.Clock) {
+    this.latest = tx
+    this.#shared = getShared(tx.keyspace.services)
+    this.#clock = clock
+    this.#requester = new Requester(clock)
+  }
+
+  /**
+   * Returns whether an attempt that writes may commit now. Otherwise it must be repeated in the transaction's turn.
+   * `requests` is the result of `readRequests`.
+   */
+  admit(tx: Attempt, requests: FoundRequests, isMember: boolean): boolean {
+    this.latest = tx
+    // A member keeps its position, and joining further lists from there could deadlock.
+    const hasNewObjects = isMember ? false : this.#addObjects(tx.contendedObjects!)
+    if (hasNewObjects) {
+      this.leave()
+      this.#addCommonListIfContended(tx)
+    }
+    this.#join()
+    const all = [...this.#objects.values()]
+    const contended = all.filter(({ list }) => list.conflicts > 0)
+    if (!this.#requester.admit(tx, this.#objects, requests)) {
+      // The request counts as a conflict, so that the next turn pauses. A member's turn has already begun.
+      const nowMillis = monotonicMillis(this.#clock)
+      for (const { list } of all) list.resumeMillis = Math.max(list.resumeMillis, nowMillis)
+      if (!isMember) return false
+    }
+    if (!isMember) {
+      const isEarly = hasNewObjects &&
+        (this.#delayMillis() > 0 || all.some(({ list }) => tx.timeMillis < list.busyMillis))
+      const hasTurn = !isEarly && this.#tryTurn()
+      // The commits of an in-process store are visible at once, so turns matter there only after a conflict.
+      const needsTurn = tx.keyspace.backend.isRemote || contended.length > 0
+      if (needsTurn && !hasTurn) return false
+    }
+    this.#shared.admissions++
+    this.#admission = this.#shared.admissions
+    if (contended.length > 0) {
+      tx.onCommit.push(() => {
+        for (const { list } of contended) list.conflicts = 0
+      })
+    }
+    const written = all.flatMap(({ isWritten, list }) => isWritten ? [{ list, isBusy: list.entries.size > 1 }] : [])
+    const onVisible = () => {
+      const nowMillis = storeTimeMillis(tx.keyspace.backend, this.#clock)
+      for (const { isBusy, list } of written) {
+        const latestMillis = nowMillis + BUSY_MILLIS
+        list.busyMillis = isBusy ? latestMillis : Math.min(latestMillis, Math.max(list.busyMillis, nowMillis))
+      }
+      if (contended.length === 0) this.leave()
+    }
+    // This hook must be the last, so that the next transaction finds the caches up to date.
+    tx.beforeCommit.push(() => tx.onPreCommitted.push(onVisible))
+    return true
+  }
+
+  /** Records a conflict in the store, and returns the delay of the next turn. `random` is from 0 to 1. */
+  recordConflict(attemptMillis: number, random: number): number {
+    const admission = this.#admission
+    const nowMillis = monotonicMillis(this.#clock)
+    if (admission === undefined) return 0
+    this.#admission = undefined
+    this.#conflicts++
+    this.#attemptMillis = attemptMillis
+    for (const { list } of this.#objects.values()) {
+      // Attempts that were in flight together count as one conflict.
+      if (admission <= list.admissionsAtConflict) continue
+      list.admissionsAtConflict = this.#shared.admissions
+      // The first retry has no delay, because the winner has just committed.
+      const factor = Math.min(MAX_DELAY_FACTOR, 2 ** list.conflicts - 1)
+      list.conflicts++
+      list.resumeMillis = nowMillis + random * Math.min(MAX_DELAY_MILLIS, factor * attemptMillis)
+    }
+    if (this.#member === undefined && this.#conflicts >= MAX_CONFLICTS_IN_FRONT) {
+      this.mustRunAlone = true
+      this.#requester.dropTicket()
+      this.leave()
+    }
+    return this.#delayMillis()
+  }
+
+  /** Waits until the next attempt may start, and returns its driver if it is part of a shared commit. */
+  awaitTurn(runSeparately: RunSeparately): Effect.Effect<Member | undefined> {
+    return Effect.gen({ self: this }, function*() {
+      const context = yield* Effect.context<never>()
+      this.#member = undefined
+      while (true) {
+        yield* this.#turn()
+        if (this.#member !== undefined) return this.#member
+        // The backoff does not count towards the time limit of a turn.
+        this.#turnMillis = Infinity
+        const delayMillis = this.#delayMillis()
+        yield* delayMillis === 0 ? Effect.yieldNow : Effect.sleep(delayMillis)
+        if ([...this.#objects.values()].some(({ list }) => this.#hadConflict(list))) {
+          const uses = [...this.#objects].flatMap(([id, use]) => id === COMMON ? [] : [use])
+          yield* this.#requester.pause(runSeparately, uses, () => this.#isStarving() ? this.#attemptMillis : 0)
+        }
+        // The first attempts that wait for a time slice can then join.
+        yield* yieldToScheduler
+        const candidates = this.#findCandidates()
+        if (candidates.length === 1) {
+          this.#tryTurn()
+          return
+        }
+        for (const candidate of candidates) candidate.#isCandidate = true
+        // The commit must start even if this fiber is interrupted, but only when it waits again.
+        runForkClean(context)(Effect.andThen(Effect.yieldNow, runSharedCommit(candidates, this.#clock)))
+      }
+    })
+  }
+
+  start(member: Member): boolean {
+    if (this.#wake === undefined) return false
+    this.#member = member
+    this.#turnMillis = monotonicMillis(this.#clock)
+    this.#wake()
+    return true
+  }
+
+  release(): void {
+    this.#isCandidate = false
+    this.#wakeInTurn()
+  }
+
+  /** Gives up the position, and wakes the transactions whose turn it is then. */
+  leave(): void {
+    if (!this.#hasJoined) return
+    this.#hasJoined = false
+    this.#turnMillis = Infinity
+    const next = new Set<Reservation>()
+    for (const { list } of this.#objects.values()) {
+      list.entries.delete(this)
+      for (const [other, isWriter] of list.entries) {
+        next.add(other)
+        if (isWriter) break
+      }
+    }
+    for (const other of next) other.#wakeInTurn()
+  }
+
+  close(): void {
+    const { idle, lists } = this.#shared
+    this.#member?.close()
+    this.leave()
+    for (const [id, { list }] of this.#objects) {
+      list.users--
+      if (list.users === 0) idle.add(id)
+    }
+    for (const id of idle) {
+      if (idle.size <= MAX_IDLE_LISTS) break
+      idle.delete(id)
+      lists.delete(id)
+    }
+  }
+
+  /** Records the objects of an attempt. Returns whether one of them is new, or is written for the first time. */
+  #addObjects(objects: ReadonlyMap<string, ObjectUse>): boolean {
+    let hasNewObjects = false
+    for (const [id, use] of objects) {
+      const known = this.#objects.get(id)
+      const isFirstWrite = use.isWritten && known?.isWritten !== true
+      if (known !== undefined && !isFirstWrite) continue
+      hasNewObjects = true
+      this.#objects.set(id, { ...use, list: known?.list ?? this.#openList(id) })
+    }
+    return hasNewObjects
+  }
+
+  #addCommonListIfContended({ timeMillis }: Attempt): void {
+    const busy = [...this.#objects.values()].find(({ list }) => timeMillis < list.busyMillis && this.#hadConflict(list))
+    if (busy === undefined || this.#objects.has(COMMON)) return
+    this.#objects.set(COMMON, { ...busy, isWritten: true, list: this.#openList(COMMON) })
+  }
+
+  #openList(id: string): WaitList {
+    const list = this.#shared.lists.get(id) ?? {
+      entries: new Map(),
+      conflicts: 0,
+      admissionsAtConflict: 0,
+      resumeMillis: -Infinity,
+      busyMillis: 0,
+      pause: undefined,
+      users: 0
+    }
+    list.users++
+    if (list.users === 1) {
+      const wasIdle = this.#shared.idle.delete(id)
+      if (!wasIdle) this.#shared.lists.set(id, list)
+    }
+    return list
+  }
+
+  #join(): void {
+    if (this.#hasJoined) return
+    this.#hasJoined = true
+    for (const { isWritten, list } of this.#objects.values()) list.entries.set(this, isWritten)
+  }
+
+  /** A manual clock would never end a pause, or make a conflict old. */
+  #hadConflict({ resumeMillis }: WaitList): boolean {
+    return resumeMillis > monotonicMillis(this.#clock) - RECENT_MILLIS && !isManualClock(this.#clock)
+  }
+
+  #isStarving(): boolean {
+    if (this.#conflicts >= STARVATION_CONFLICTS) return true
+    return this.#conflicts > 0 && (this.latest.history?.spentMillis ?? 0) >= STARVATION_MILLIS
+  }
+
+  #delayMillis(): number {
+    // The tickets order the starving transactions, so a random delay helps them only if pauses do not.
+    if (this.#isStarving() && this.#conflicts < MAX_CONFLICTS_IN_FRONT) return 0
+    const resumeMillis = Math.max(...Array.from(this.#objects.values(), ({ list }) => list.resumeMillis))
+    return isManualClock(this.#clock) ? 0 : Math.max(0, resumeMillis - monotonicMillis(this.#clock))
+  }
+
+  /** Returns the first transaction, other than `members`, that must end its turn before this one's begins. */
+  #findBlocker(members?: ReadonlySet<Reservation>): Reservation | undefined {
+    for (const { isWritten, list } of this.#objects.values()) {
+      for (const [other, isWriter] of list.entries) {
+        if (other === this) break
+        if ((isWritten || isWriter) && members?.has(other) !== true) return other
+      }
+    }
+    return undefined
+  }
+
+  /** Returns this transaction and those that can share its turn, in the order of their lists. */
+  #findCandidates(): ReadonlyArray<Reservation> {
+    const conflicts = Math.max(...Array.from(this.#objects.values(), ({ list }) => list.conflicts))
+    const limit = this.mustRunAlone ? 1 : MAX_MEMBERS / 2 ** conflicts
+    const members = new Set<Reservation>([this])
+    for (const member of members) {
+      for (const { list } of member.#objects.values()) {
+        for (const other of list.entries.keys()) {
+          if (members.has(other)) continue
+          const isWaiting = other.#wake !== undefined && !other.#isCandidate && !other.mustRunAlone
+          if (members.size >= limit || !isWaiting || other.#findBlocker(members) !== undefined) break
+          members.add(other)
+        }
+      }
+    }
+    return [...members]
+  }
+
+  #tryTurn(): boolean {
+    if (this.#isCandidate || this.#findBlocker() !== undefined) return false
+    this.#turnMillis = monotonicMillis(this.#clock)
+    return true
+  }
+
+  #wakeInTurn(): void {
+    if (this.#wake !== undefined && this.#tryTurn()) this.#wake()
+  }
+
+  #turn(): Effect.Effect<void> {
+    const woken = Effect.callback<void>((resume) => {
+      if (this.#tryTurn()) return resume(Effect.void)
+      const wake = () => {
+        this.#wake = undefined
+        resume(Effect.void)
+      }
+      this.#wake = wake
+      return Effect.sync(() => {
+        this.#wake = undefined
+      })
+    })
+    const endLongTurns = () => {
+      const startMillis = monotonicMillis(this.#clock) - MAX_TURN_MILLIS
+      let blocker = this.#findBlocker()
+      while (blocker !== undefined && blocker.#turnMillis <= startMillis) {
+        blocker.leave()
+        blocker = this.#findBlocker()
+      }
+      return this.#turn()
+    }
+    return Effect.suspend(() => {
+      if (this.#member !== undefined) return Effect.void
+      this.#turnMillis = Infinity
+      this.#join()
+      return this.#tryTurn()
+        ? Effect.void
+        : Effect.timeoutOrElse(woken, { duration: MAX_TURN_MILLIS, orElse: endLongTurns })
+    })
+  }
+}

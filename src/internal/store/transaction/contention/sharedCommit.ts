@@ -1,0 +1,223 @@
+/**
+ * Runs the attempts of several transactions one after the other on one snapshot, and commits them together
+ * (decision 49). Each member keeps its own attempt and retry loop. Only its driver differs: it reads the writes of the
+ * earlier members, and its commit adds its request to the shared one.
+ *
+ * Owner: a fiber of its own, which ends with the commit. Interrupting a member therefore affects no other.
+ *
+ * 1. One member runs at a time, and its writes are added completely or not at all.
+ * 2. The shared commit has the read conflicts of all accepted members, also of those that failed or wrote nothing. No
+ *    member gets a result before that commit has one.
+ * 3. The members share a versionstamp. Each continues the user versions of the previous one, which keeps the library's
+ *    keys distinct and in order. Nothing does that for a versionstamped value or for a key of the application, so such a
+ *    write is refused. So is a read or a clear of a range in which an earlier member's versionstamped key can lie.
+ * 4. A watch is refused, because it would miss the writes of the later members.
+ * 5. A member that is refused, is slow or fails its attempt adds nothing, and must run alone. So must all members after
+ *    an error that one of them may have caused.
+ */
+import type * as Clock from "effect/Clock"
+import * as Deferred from "effect/Deferred"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import {
+  type CommitRequest,
+  type DriverTransaction,
+  type Mutation,
+  TRANSACTION_LIMIT_BYTES
+} from "../../../../Backend.ts"
+import type { BackendError } from "../../../../BackendError.ts"
+import { backendError } from "../../../backend/shared/errors.ts"
+import * as Bytes from "../../../base/encoding/bytes.ts"
+import { isResolved } from "../../../base/runtime/eager.ts"
+import { completesWithin, monotonicMillis } from "../../../base/time/clock.ts"
+import { getTestTime } from "../../../base/time/testTime.ts"
+import { Attempt } from "../attempt/attempt.ts"
+import { AttemptCommitRequest } from "../attempt/commitRequest.ts"
+import { storeTimeMillis } from "../storeTime.ts"
+
+/** Time after which no further member starts. It bounds the delay of the first member, and the risk of a conflict. */
+const MAX_START_MILLIS = 100
+
+/** Time after which the member that is still running counts as slow. */
+const SLOW_MILLIS = 300
+
+/** Ends an attempt that must be repeated in its transaction's turn. The store has not seen its writes. */
+export const NOT_IN_TURN = backendError("Conflict", "another transaction of this process is changing the same server")
+
+const REFUSED = Effect.fail(NOT_IN_TURN)
+
+/** A transaction that waits for its turn. */
+export interface Candidate {
+  /** Its latest attempt, whose reads are prefetched. */
+  readonly latest: Attempt
+  mustRunAlone: boolean
+  /** Runs its next attempt on `member`. Returns `false` if it no longer waits. */
+  start(member: Member): boolean
+  /** Gives up its position. */
+  leave(): void
+  /** Lets it take a turn of its own again. */
+  release(): void
+}
+
+/** The driver of one member's attempt. */
+export class Member implements DriverTransaction {
+  /** The retry loop sets it before the body runs. */
+  tx: Attempt | undefined
+  isAccepted = false
+  /** The latest accepted attempt that succeeded. */
+  readonly earlier: Attempt | undefined
+  readonly #commit: SharedCommit
+  #onEnd: (() => void) | undefined
+
+  constructor(commit: SharedCommit, onEnd: () => void) {
+    this.#commit = commit
+    this.earlier = commit.latest
+    this.#onEnd = onEnd
+  }
+
+  get readVersion(): Effect.Effect<bigint, BackendError> {
+    return this.#read((shared) => shared.readVersion)
+  }
+
+  get(key: Uint8Array): Effect.Effect<Uint8Array | undefined, BackendError> {
+    return this.#read((shared) => shared.get(key, "snapshot"))
+  }
+
+  getRange(...[begin, end, options]: Parameters<DriverTransaction["getRange"]>) {
+    if (this.#commit.hasStampIn(begin, end)) return REFUSED
+    return this.#read((shared) => shared.getRange(begin, end, { ...options, snapshot: true }))
+  }
+
+  commit(request: CommitRequest, onPreCommit: () => void): Effect.Effect<Uint8Array, BackendError> {
+    this.isAccepted = this.#onEnd !== undefined && this.#commit.accept(this.tx!, request, onPreCommit)
+    if (!this.isAccepted) return REFUSED
+    this.close()
+    const hasWrites = request.mutations.length > 0
+    return Effect.mapError(Deferred.await(this.#commit.result), (error) => {
+      const isInDoubt = error.isMaybeCommitted && hasWrites
+      // Another member may have caused any other error, so this one runs again.
+      return isInDoubt || error.reason._tag === "Conflict" ? error : NOT_IN_TURN
+    })
+  }
+
+  close(): void {
+    const onEnd = this.#onEnd
+    this.#onEnd = undefined
+    onEnd?.()
+  }
+
+  /** A member that has ended must not see the writes of later ones. */
+  #read<A>(run: (shared: Attempt) => Effect.Effect<A>): Effect.Effect<A, BackendError> {
+    const read = this.#onEnd === undefined ? REFUSED : run(this.#commit.shared)
+    return isResolved(read) ? read : Effect.matchCauseEffect(read, {
+      onSuccess: (value) => this.#onEnd === undefined ? REFUSED : Effect.succeed(value),
+      onFailure: () => REFUSED
+    })
+  }
+}
+
+class SharedCommit {
+  /** Holds the snapshot and the requests of the accepted members, without their versionstamped keys. */
+  readonly shared: Attempt
+  readonly result = Deferred.makeUnsafe<Uint8Array, BackendError>()
+  latest: Attempt | undefined
+  readonly #stamped: Array<Extract<Mutation, { readonly op: "versionstampedKey" }>> = []
+  /** The bytes before the versionstamps. */
+  readonly #stampedPrefixes = new Set<string>()
+  #size = 0
+
+  constructor(shared: Attempt) {
+    this.shared = shared
+  }
+
+  /** Returns whether a versionstamped key of an accepted member can lie in a range. */
+  hasStampIn(begin: Uint8Array, end: Uint8Array): boolean {
+    const low = Bytes.toLatin1(begin)
+    const high = Bytes.toLatin1(end)
+    return [...this.#stampedPrefixes].some((prefix) => low <= prefix ? prefix < high : low.startsWith(prefix))
+  }
+
+  /** Adds the whole request of a member. If it cannot share a commit, adds nothing and returns `false`. */
+  accept(tx: Attempt, request: CommitRequest, onPreCommit: () => void): boolean {
+    const { shared } = this
+    const userPrefix = Bytes.toLatin1(tx.keyspace.userPrefix)
+    const isRefused = (mutation: Mutation) => {
+      if (mutation.op === "versionstampedKey") return Bytes.toLatin1(mutation.key).startsWith(userPrefix)
+      if (mutation.op === "clearRange") return this.hasStampIn(mutation.begin, mutation.end)
+      return mutation.op === "versionstampedValue"
+    }
+    const isTooLarge = this.#size + tx.size > TRANSACTION_LIMIT_BYTES
+    if (isTooLarge || request.watches.length > 0 || request.mutations.some(isRefused)) return false
+    this.#size += tx.size
+    // The request of a failed body lacks the body's reads.
+    if (request instanceof AttemptCommitRequest) this.latest = tx
+    else for (const range of tx.toCommitRequest().readConflicts) shared.addReadConflict(range)
+    for (const range of request.readConflicts) shared.addReadConflict(range)
+    for (const mutation of request.mutations) {
+      if (mutation.op === "set") shared.set(mutation.key, mutation.value)
+      else if (mutation.op === "clear") shared.clear(mutation.key)
+      else if (mutation.op === "add") shared.add(mutation.key, mutation.operand)
+      else if (mutation.op === "clearRange") shared.clearRange(mutation.begin, mutation.end)
+      else if (mutation.op === "versionstampedKey") {
+        this.#stamped.push(mutation)
+        this.#stampedPrefixes.add(Bytes.toLatin1(mutation.key).slice(0, mutation.position))
+      }
+    }
+    shared.isAwaited ||= request.isAwaited === true
+    shared.mayHaveSubscribers ||= request.mayHaveSubscribers === true
+    shared.onPreCommitted.push(onPreCommit)
+    return true
+  }
+
+  /** Runs the candidates in order, until the time is up. */
+  runMembers(candidates: ReadonlyArray<Candidate>, clock: Clock.Clock): Effect.Effect<unknown> {
+    const endMillis = monotonicMillis(clock) + MAX_START_MILLIS
+    const run = (candidate: Candidate) =>
+      Effect.callback<void>((resume) => {
+        const member = new Member(this, () => {
+          candidate.mustRunAlone = !member.isAccepted
+          resume(Effect.void)
+        })
+        if (monotonicMillis(clock) > endMillis || !candidate.start(member)) resume(Effect.void)
+        return Effect.sync(() => {
+          member.close()
+          candidate.leave()
+        })
+      })
+    const realMillis = getTestTime(clock) === undefined ? Infinity : SLOW_MILLIS
+    return completesWithin(Effect.forEach(candidates, run, { discard: true }), SLOW_MILLIS, realMillis)
+  }
+
+  commit(): Effect.Effect<Uint8Array, BackendError> {
+    const { shared } = this
+    for (const { key, position, value } of this.#stamped) shared.setVersionstampedKey(key, position, value)
+    if (shared.failure !== undefined) return REFUSED
+    const onPreCommit = () => shared.onPreCommitted.splice(0).forEach((hook) => hook())
+    return Effect.tap(shared.driver.commit(shared.toCommitRequest(), onPreCommit), () => Effect.sync(onPreCommit))
+  }
+}
+
+/** Runs the next attempts of the candidates in one commit, and releases the candidates. */
+export const runSharedCommit = Effect.fnUntraced(function*(candidates: ReadonlyArray<Candidate>, clock: Clock.Clock) {
+  const { attemptId, keyspace } = candidates[0]!.latest
+  let commit: SharedCommit | undefined
+  const exit = yield* Effect.exit(Effect.flatMap(keyspace.backend.begin, (driver) => {
+    const timeMillis = storeTimeMillis(keyspace.backend, clock)
+    const shared = new Attempt(driver, { keyspace, attemptId, attemptNumber: 1, timeMillis })
+    const started = new SharedCommit(shared)
+    commit = started
+    return shared.prefetch(() => candidates.flatMap(({ latest }) => latest.reads.log)).pipe(
+      Effect.andThen(() => started.runMembers(candidates, clock)),
+      Effect.andThen(() => started.commit()),
+      Effect.ensuring(Effect.sync(() => shared.close()))
+    )
+  }))
+  const error = Exit.isFailure(exit) ? exit.cause.reasons.find((reason) => reason._tag === "Fail")?.error : undefined
+  const isConflictInStore = error !== NOT_IN_TURN && error?.reason._tag === "Conflict"
+  const mayShareAgain = Exit.isSuccess(exit) || isConflictInStore
+  for (const candidate of candidates) {
+    if (!mayShareAgain) candidate.mustRunAlone = true
+    candidate.release()
+  }
+  if (commit !== undefined) Deferred.doneUnsafe(commit.result, exit)
+})

@@ -1,0 +1,50 @@
+/**
+ * Reads that depend only on whether a row exists, and so do not conflict with the transactions that change it.
+ *
+ * 1. A read that finds no row conflicts with any write of it. A read that finds one conflicts only with a write of its
+ *    _removal key_. That key is never stored, so it costs nothing until the row is removed.
+ * 2. A row that is read in this way is one of the library's, and is removed only with `removeRow` or with its tenant.
+ * 3. Removal keys have a keyspace that no read covers. SQLite would forgive another process's write of a key that it has
+ *    read, if the value is still the same.
+ * 4. A caller-managed transaction compares values instead of finding writes, so its COMMIT checks that the row is still
+ *    there (`userTransaction/callReader.ts`).
+ */
+import * as Effect from "effect/Effect"
+import * as Tuple from "../../../../Tuple.ts"
+import * as Bytes from "../../../base/encoding/bytes.ts"
+import type { Attempt } from "../attempt/attempt.ts"
+
+/** It takes the place of the element with which the library's keys begin. */
+const REMOVALS = Tuple.pack([2])
+
+const removalKeyOf = (tx: Attempt, key: Uint8Array): Uint8Array => {
+  const removalKey = Uint8Array.from(key)
+  removalKey.set(REMOVALS, tx.prefix.length)
+  return removalKey
+}
+
+const FOUND_ROWS = Symbol.for("effect-dgen/transaction/foundRows")
+
+/** Returns the keys of the rows that `readExistence` has found, by their removal keys. Both are latin1 strings. */
+export const foundRows = (tx: Attempt): Map<string, string> => {
+  const rows = tx.getLocal<Map<string, string>>(FOUND_ROWS) ?? new Map<string, string>()
+  tx.setLocal(FOUND_ROWS, rows)
+  return rows
+}
+
+/** Reads a row for a caller whose result and writes depend only on whether it exists. */
+export const readExistence = (tx: Attempt, key: Uint8Array): Effect.Effect<Uint8Array | undefined> =>
+  Effect.flatMapEager(tx.get(key, "snapshot"), (value) => {
+    // The cache answers this read, which adds the conflict.
+    if (value === undefined) return tx.get(key)
+    const removalKey = removalKeyOf(tx, key)
+    tx.addReadConflict(Bytes.singleKeyRange(removalKey))
+    foundRows(tx).set(Bytes.toLatin1(removalKey), Bytes.toLatin1(key))
+    return Effect.succeed(value)
+  })
+
+/** Clears a row, and makes the transactions that have found it conflict. */
+export const removeRow = (tx: Attempt, key: Uint8Array): void => {
+  tx.clear(key)
+  tx.clear(removalKeyOf(tx, key))
+}

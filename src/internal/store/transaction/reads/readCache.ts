@@ -1,0 +1,286 @@
+/**
+ * The reads of one attempt's snapshot. The snapshot never changes, so nothing is read from the store twice.
+ *
+ * Owner: the attempt, which closes the cache when it ends.
+ *
+ * 1. The cache holds what the store returned. The attempt applies its own writes and adds the read conflicts.
+ * 2. A range read shows all rows up to its last row, or up to the end of the range if it has fewer rows than its limit.
+ *    `#spans` holds those parts. None contains another, so they are in the order of both of their ends.
+ * 3. Identical reads in flight share one fiber, as do the reads of one `fetchAll`. It belongs to none of the readers,
+ *    because a reader can be interrupted or paused (`exclusiveSection.ts`) while another one waits.
+ * 4. The cache is emptied when it exceeds `MAX_BYTES`. After the time limit of a transaction it answers nothing, so that
+ *    the store ends a body that keeps reading the same key.
+ */
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Effectable from "effect/Effectable"
+import * as Fiber from "effect/Fiber"
+import { type DriverTransaction, type KeyValue, TRANSACTION_LIMIT_MILLIS } from "../../../../Backend.ts"
+import type { BackendError } from "../../../../BackendError.ts"
+import { countBefore } from "../../../base/collections/binarySearch.ts"
+import { fromLatin1, toLatin1 } from "../../../base/encoding/bytes.ts"
+import { runForkClean } from "../../../base/platform/asyncContext.ts"
+import { allReads, evaluateEager, isResolved } from "../../../base/runtime/eager.ts"
+import type { RangeRead, Read, ReadResult } from "./reads.ts"
+
+const MAX_BYTES = 16_000_000
+
+/** An estimate of the memory that a row or a read occupies beside its key and value. */
+const OVERHEAD_BYTES = 200
+
+/** A read with a larger result is left out of `log`, because repeating it in vain would cost more than a round trip. */
+const MAX_LOGGED_BYTES = 100_000
+
+type Rows = ReadonlyArray<KeyValue>
+
+/** All rows from `low` (inclusive) to `high` (exclusive), in ascending order. */
+interface Span {
+  readonly low: string
+  readonly high: string
+  readonly rows: Rows
+}
+
+/** One or several reads in flight. Their fiber starts when the first reader runs them. */
+class Flight<A> extends Effectable.Class<A, BackendError> {
+  /** It is set before the flight can run. */
+  read: Effect.Effect<A, BackendError> | undefined
+  fiber: Fiber.Fiber<A, BackendError> | undefined
+  readonly #cache: ReadCache
+
+  constructor(cache: ReadCache) {
+    super()
+    this.#cache = cache
+  }
+
+  asEffect(): Effect.Effect<A, BackendError> {
+    return Effect.withFiber(({ context }) => {
+      this.fiber ??= runForkClean(this.#cache.context ?? context)(this.read!)
+      return Fiber.join(this.fiber)
+    })
+  }
+}
+
+/** A read in flight, and the position of its result if the flight has several. */
+interface PendingRead {
+  readonly flight: Flight<any>
+  readonly index: number | undefined
+}
+
+const resultOf = ({ flight, index }: PendingRead): Effect.Effect<any, BackendError> =>
+  index === undefined ? flight : Effect.map(flight, (results) => results[index])
+
+/** The id of a key's read is the key as a latin1 string. Other ids begin with a character that no such string has. */
+const VERSION_ID = "\u0100"
+
+const idOf = (read: Read): string =>
+  "limit" in read
+    ? `${VERSION_ID}${read.reverse} ${read.limit} ${read.begin.length} ${toLatin1(read.begin)}${toLatin1(read.end)}`
+    : toLatin1(read)
+
+const request = (driver: DriverTransaction, read: Read): Effect.Effect<ReadResult, BackendError> =>
+  "limit" in read
+    ? driver.getRange(read.begin, read.end, { limit: read.limit, reverse: read.reverse })
+    : driver.get(read)
+
+const rowsBefore = ({ rows }: Span, key: string): number => countBefore(rows, (row) => toLatin1(row.key) < key)
+
+export class ReadCache {
+  /** The reads that went to the store. Another attempt can pass them to `prefetch`. */
+  log: Array<Read> = []
+  /** The context outside the transaction's body, in which reads run, so that pausing a reader does not pause them. */
+  context: Context.Context<never> | undefined
+  /** Whether the cache has been emptied because it exceeded `MAX_BYTES`. */
+  hasOverflowed = false
+  /** The size of all results so far. */
+  fetchedBytes = 0
+  readonly #driver: DriverTransaction
+  readonly #startMillis: number
+  readonly #values = new Map<string, Uint8Array | undefined>()
+  #spans: Array<Span> = []
+  #bytes = 0
+  #version: bigint | undefined
+  #inFlight: Map<string, PendingRead> | undefined
+
+  constructor(driver: DriverTransaction, startMillis: number) {
+    this.#driver = driver
+    this.#startMillis = startMillis
+  }
+
+  get version(): Effect.Effect<bigint, BackendError> {
+    if (this.#version !== undefined) return Effect.succeed(this.#version)
+    return this.#fetch(VERSION_ID, () => this.#driver.readVersion, (version) => {
+      this.#version = version
+    })
+  }
+
+  get(key: Uint8Array, text = toLatin1(key)): Effect.Effect<Uint8Array | undefined, BackendError> {
+    if (this.#values.has(text) && this.#isUsable) return Effect.succeed(this.#values.get(text))
+    const span = this.#spanAt(text)
+    if (span !== undefined) {
+      const row = span.rows[rowsBefore(span, text)]
+      return Effect.succeed(row !== undefined && toLatin1(row.key) === text ? row.value : undefined)
+    }
+    return this.#fetchOne(key, text) as Effect.Effect<Uint8Array | undefined, BackendError>
+  }
+
+  /** Takes the first rows from the cache, and reads only the remainder of the range. */
+  getRange(read: RangeRead, low = toLatin1(read.begin), high = toLatin1(read.end)): Effect.Effect<Rows, BackendError> {
+    const { limit, reverse } = read
+    const span = reverse ? this.#spanBelow(high) : this.#spanAt(low)
+    if (span === undefined) return this.#fetchOne(read, idOf(read)) as Effect.Effect<Rows, BackendError>
+    const from = rowsBefore(span, low)
+    const to = rowsBefore(span, high)
+    const rows = reverse
+      ? span.rows.slice(Math.max(from, to - limit), to).reverse()
+      : span.rows.slice(from, Math.min(to, from + limit))
+    const coversRange = span.low <= low && high <= span.high
+    if (rows.length >= limit || coversRange) return Effect.succeed(rows)
+    const rest = reverse ? { end: fromLatin1(span.low) } : { begin: fromLatin1(span.high) }
+    const more = this.getRange({ ...read, ...rest, limit: limit - rows.length })
+    return Effect.mapEager(more, (more) => rows.concat(more))
+  }
+
+  /** Fills the cache with several reads at once. Those of which it knows nothing yet share one flight. */
+  fetchAll(reads: ReadonlyArray<Read>): Effect.Effect<unknown, BackendError> {
+    this.#inFlight ??= new Map()
+    const flight = new Flight<ReadonlyArray<ReadResult>>(this)
+    const ids: Array<string> = []
+    const unknown: Array<Read> = []
+    const results: Array<Effect.Effect<unknown, BackendError>> = []
+    for (const read of reads) {
+      const id = idOf(read)
+      const shared = this.#inFlight.get(id)
+      if (shared?.flight === flight) continue
+      if (shared !== undefined || this.#hasPartOf(read)) {
+        results.push("limit" in read ? this.getRange(read) : this.get(read))
+        continue
+      }
+      this.#inFlight.set(id, { flight, index: unknown.length })
+      ids.push(id)
+      unknown.push(read)
+    }
+    if (unknown.length === 0) return allReads(results)
+    const group = this.#fetchTogether(flight, ids, unknown)
+    return results.length === 0 ? group : allReads([...results, group])
+  }
+
+  close(): void {
+    this.#inFlight?.forEach(({ flight }) => flight.fiber?.interruptUnsafe())
+  }
+
+  #hasPartOf(read: Read): boolean {
+    if (!("limit" in read)) {
+      const text = toLatin1(read)
+      return (this.#values.has(text) && this.#isUsable) || this.#spanAt(text) !== undefined
+    }
+    return (read.reverse ? this.#spanBelow(toLatin1(read.end)) : this.#spanAt(toLatin1(read.begin))) !== undefined
+  }
+
+  /** False after the time limit of a transaction, so that the store ends a body that keeps reading the same key. */
+  get #isUsable(): boolean {
+    return this.context === undefined ||
+      Context.get(this.context, Clock.Clock).currentTimeMillisUnsafe() - this.#startMillis <= TRANSACTION_LIMIT_MILLIS
+  }
+
+  /** Returns the span that contains `key`. */
+  #spanAt(key: string): Span | undefined {
+    const spans = this.#spans
+    if (spans.length === 0) return undefined
+    const span = spans[countBefore(spans, ({ low }) => low <= key) - 1]
+    return span !== undefined && key < span.high && this.#isUsable ? span : undefined
+  }
+
+  /** Returns the span that contains the keys just below `key`, with which a reverse read begins. */
+  #spanBelow(key: string): Span | undefined {
+    const spans = this.#spans
+    if (spans.length === 0) return undefined
+    const span = spans[countBefore(spans, ({ low }) => low < key) - 1]
+    return span !== undefined && key <= span.high && this.#isUsable ? span : undefined
+  }
+
+  /** Caches the part of a range that a read has covered. No span in `#spans` may contain another. */
+  #addSpan(read: RangeRead, rows: Rows): void {
+    let low = toLatin1(read.begin)
+    let high = toLatin1(read.end)
+    const bytes = rows.reduce((sum, { key, value }) => sum + OVERHEAD_BYTES + key.length + value.length, 0)
+    if (bytes > MAX_BYTES) {
+      this.fetchedBytes += bytes
+      return
+    }
+    this.#admit(read, OVERHEAD_BYTES + low.length + high.length + bytes)
+    if (rows.length >= read.limit) {
+      const last = toLatin1(rows.at(-1)!.key)
+      if (read.reverse) low = last
+      else high = `${last}\0`
+    }
+    const spans = this.#spans
+    const preceding = spans[countBefore(spans, (span) => span.low <= low) - 1]
+    const coveredUntil = preceding?.high ?? ""
+    if (coveredUntil >= high) return
+    const from = countBefore(spans, (span) => span.low < low)
+    const contained = countBefore(spans, (span) => span.high <= high) - from
+    spans.splice(from, contained, { low, high, rows: read.reverse ? rows.toReversed() : rows })
+  }
+
+  /** Makes room for the result of a read. */
+  #admit(read: Read, bytes: number): void {
+    this.#bytes += bytes
+    this.fetchedBytes += bytes
+    if (this.#bytes > MAX_BYTES) {
+      this.hasOverflowed = true
+      this.#values.clear()
+      this.#spans = []
+      this.log = []
+      this.#bytes = bytes
+    }
+    if (bytes <= MAX_LOGGED_BYTES) this.log.push(read)
+  }
+
+  #keep(read: Read, id: string, result: ReadResult): void {
+    if ("limit" in read) return this.#addSpan(read, result as Rows)
+    const value = result as Uint8Array | undefined
+    this.#admit(read, OVERHEAD_BYTES + read.length + (value?.length ?? 0))
+    this.#values.set(id, value)
+  }
+
+  #fetchOne(read: Read, id: string): Effect.Effect<ReadResult, BackendError> {
+    return this.#fetch(id, () => request(this.#driver, read), (result) => this.#keep(read, id, result))
+  }
+
+  /** Reads from the store, or waits for the identical read in flight. */
+  #fetch<A>(
+    id: string,
+    send: () => Effect.Effect<A, BackendError>,
+    keep: (result: A) => void
+  ): Effect.Effect<A, BackendError> {
+    const shared = this.#inFlight?.get(id)
+    if (shared !== undefined) return resultOf(shared)
+    const read = evaluateEager(send())
+    if (isResolved(read)) {
+      keep(read.value)
+      return read
+    }
+    this.#inFlight ??= new Map()
+    const flight = new Flight<A>(this)
+    flight.read = Effect.map(read, (result) => {
+      this.#inFlight!.delete(id)
+      keep(result)
+      return result
+    })
+    this.#inFlight.set(id, { flight, index: undefined })
+    return flight
+  }
+
+  #fetchTogether(flight: Flight<ReadonlyArray<ReadResult>>, ids: ReadonlyArray<string>, reads: ReadonlyArray<Read>) {
+    const results = allReads(reads.map((read) => evaluateEager(request(this.#driver, read))))
+    flight.read = Effect.mapEager(results, (values) => {
+      ids.forEach((id, index) => {
+        this.#inFlight!.delete(id)
+        this.#keep(reads[index]!, id, values[index])
+      })
+      return values
+    })
+    return isResolved(flight.read) ? flight.read : flight
+  }
+}

@@ -1,0 +1,76 @@
+/**
+ * Reads a range that can take too long to transfer and decode in one attempt.
+ *
+ * Owner: a transaction owns the progress of its reads, and passes it from one attempt to the next.
+ *
+ * 1. A retry uses earlier pages and results only if the epoch and the reader's identity are the same. The caller
+ *    guarantees that the range then has the same rows.
+ * 2. The size of a row is not known before it arrives. A page has at most twice as many rows as the one before, and
+ *    only as many as fit in `PAGE_BYTES` if they are alike. On a remote store each attempt begins with `MIN_ROWS`, and
+ *    so does any attempt after one that has read nothing.
+ * 3. Each page restores the transaction's time limit for retries, so a slow link only makes it take longer. A read that
+ *    had to start again does not, because that could go on forever.
+ */
+import * as Effect from "effect/Effect"
+import type { KeyRange, KeyValue } from "../../../../Backend.ts"
+import { keyAfter, toLatin1 } from "../../../base/encoding/bytes.ts"
+import type { Attempt } from "../attempt/attempt.ts"
+
+const PAGE_BYTES = 1_000_000
+const MIN_ROWS = 2
+const MAX_ROWS = 20_000
+
+export interface RangeReader<A, E> {
+  /** Readers with identical elements find the same rows, and decode them to the same result. */
+  readonly identity: ReadonlyArray<unknown>
+  readonly decode: (rows: ReadonlyArray<KeyValue>) => Effect.Effect<A, E>
+  /** Whether to read no further page. */
+  readonly isEnough?: (rows: ReadonlyArray<KeyValue>) => boolean
+}
+
+interface Progress<A> {
+  readonly identity: ReadonlyArray<unknown>
+  readonly isRestarted: boolean
+  rows: ReadonlyArray<KeyValue>
+  /** The number of rows of the next page. */
+  limit: number
+  result?: A
+}
+
+/** Reads a range in pages, without a read conflict, and decodes it. Unless `mayResume`, it keeps no progress. */
+export const readResumably = Effect.fnUntraced(function*<A, E>(
+  tx: Attempt,
+  { begin, end }: KeyRange,
+  reader: RangeReader<A, E>,
+  mayResume = true
+): Effect.fn.Return<A, E> {
+  const id = toLatin1(begin)
+  const identity = [tx.epoch, ...reader.identity]
+  const history = mayResume ? tx.history : undefined
+  if (history !== undefined) history.retained ??= new Map()
+  const retained = history?.retained
+  const earlier = retained?.get(id) as Progress<A> | undefined
+  // The copy keeps concurrent reads of one attempt apart.
+  const progress: Progress<A> = identity.every((part, i) => part === earlier?.identity[i])
+    ? { ...earlier! }
+    : { identity, isRestarted: earlier !== undefined, rows: [], limit: MAX_ROWS }
+  retained?.set(id, progress)
+  if (progress.result !== undefined) return progress.result
+  let limit = tx.keyspace.backend.isRemote ? MIN_ROWS : progress.limit
+  // If this attempt ends before its first page arrives, the next one begins with the smallest page.
+  progress.limit = MIN_ROWS
+  let isComplete = false
+  while (!isComplete) {
+    const from = progress.rows.length === 0 ? begin : keyAfter(progress.rows.at(-1)!.key)
+    const page = yield* tx.getRange(from, end, { limit, snapshot: true })
+    progress.rows = progress.rows.concat(page)
+    isComplete = page.length < limit || reader.isEnough?.(progress.rows) === true
+    const bytes = page.reduce((sum, { key, value }) => sum + key.length + value.length, 0)
+    const fittingRows = Math.ceil(limit * PAGE_BYTES / bytes)
+    limit = Math.min(MAX_ROWS, 2 * limit, fittingRows)
+    progress.limit = limit
+    if (history !== undefined && !progress.isRestarted && page.length > 0) history.spentMillis = 0
+  }
+  progress.result = yield* reader.decode(progress.rows)
+  return progress.result
+})

@@ -1,0 +1,21 @@
+/**
+ * Speculative reads. A remote store's driver returns the predicted value without a round trip, and validates the
+ * prediction with the attempt's next request (see the driver interface in `Backend.ts`).
+ *
+ * 1. Only the first attempt of a transaction speculates, and never in strict mode.
+ * 2. If an attempt that speculated fails for any reason except an unknown commit result, the failure does not count as
+ *    an attempt and is not reported. The attempt is repeated without speculation, so a wrong prediction never causes a
+ *    visible error.
+ * 3. A caller speculates only on a key that is almost always absent, on a row for which it holds a lease, or after its
+ *    prediction has matched the real read at least `MIN_HIT_STREAK` times in a row.
+ */
+import type { KeyRange } from "../../../../Backend.ts"
+import type { Attempt } from "../attempt/attempt.ts"
+
+/** Number of consecutive correct predictions required before a caller speculates. */
+export const MIN_HIT_STREAK = 8
+
+/** Predicts the result of a following read: the value of a key, or `undefined` for an empty range. */
+export const speculate = (tx: Attempt, range: KeyRange, value: Uint8Array | undefined): void => {
+  if (tx.maySpeculate && tx.driver.speculativeReads?.assume(range, value) === true) tx.hasSpeculated = true
+}

@@ -1,0 +1,257 @@
+/**
+ * Commit markers make transactions idempotent on stores where the result of a commit can be unknown.
+ *
+ * Owner: each tenant layer owns a pool of markers. A transaction owns one marker from its first attempt until it ends.
+ *
+ * 1. A marker is created in the store before a transaction first uses it. If the marker is missing later, another
+ *    process deleted it because this process's heartbeat had expired. The commit that creates a marker writes an empty
+ *    value and has a read conflict on the marker. If that commit is delayed until the marker is in use, it conflicts
+ *    and does not overwrite the marker.
+ * 2. Every attempt that writes adds a read conflict on the marker and sets it to the transaction id and attempt number.
+ *    At most one attempt of a transaction is therefore applied, and a later attempt can tell which. An idempotent
+ *    attempt has only the read conflict. It can be applied before its retry, but never after it.
+ * 3. Only the transaction that owns a marker sets it. After an attempt with an unknown commit result, the next attempt
+ *    writes the marker even if it is read-only or its body fails. The delayed commit then conflicts, so a
+ *    transaction that was reported as not applied is never applied later.
+ * 4. A marker that is older than `MARKER_REFRESH_MILLIS` is recreated before its next use. This interval is much
+ *    shorter than the time after which a marker expires. A marker of an earlier epoch is also recreated, because the store
+ *    may have lost it. The markers of a layer with roles do not age, so that its polls cause no commit.
+ * 5. If a transaction ends with an unknown commit result, its marker is deleted before another transaction gets a marker.
+ *    The delayed commit has then been applied or will conflict, so it cannot follow a transaction that has found it
+ *    missing. The marker is never reused, so a delayed deletion is harmless. The deletion does not wait for the layer's
+ *    recovery, because the recovery's own transactions wait for the deletion.
+ * 6. If an interrupted transaction leaves a write in flight, that commit ends before another transaction gets a marker.
+ *    A deletion would not stop it, because it may not have its read version yet. The commit itself waits only for the
+ *    store and for transactions that have their markers.
+ */
+import type * as Clock from "effect/Clock"
+import * as Effect from "effect/Effect"
+import * as Fiber from "effect/Fiber"
+import type { CommitRequest, Mutation } from "../../../../Backend.ts"
+import { type BackendError, CommitUnknown } from "../../../../BackendError.ts"
+import * as Tuple from "../../../../Tuple.ts"
+import { retryIdempotent, writeConflictsOf } from "../../../backend/shared/directory.ts"
+import { isRemovedError } from "../../../backend/shared/errors.ts"
+import * as Bytes from "../../../base/encoding/bytes.ts"
+import { runForkClean } from "../../../base/platform/asyncContext.ts"
+import { withFinalizer } from "../../../base/runtime/withFinalizer.ts"
+import { getTestTime } from "../../../base/time/testTime.ts"
+import { type Attempt, type Keyspace, TRANSACTION_ID_BYTES } from "../attempt/attempt.ts"
+import { toWaiterError } from "../failures.ts"
+import { recordStoreError } from "../storeErrors.ts"
+import { storeTimeMillis } from "../storeTime.ts"
+import { completeWrite } from "../storeWaits.ts"
+
+/** Age at which a marker is created again. This is far below the time after which a process record expires. */
+const MARKER_REFRESH_MILLIS = 10 * 60_000
+
+/** Number of markers that one commit deletes. */
+const MAX_DELETIONS = 1_000
+
+/** A commit marker: one key under the tenant layer's process prefix. */
+export class CommitMarker {
+  readonly key: Uint8Array
+  writtenMillis = -Infinity
+  /** The epoch in which the marker was created. The store may have lost a marker of an earlier epoch. */
+  epoch = 0
+  /** Whether a commit had an unknown result and the marker has not been written since. */
+  hasUnknownCommit = false
+  /** The commit of an interrupted transaction, if it writes. It owns the marker until it ends. */
+  interruptedCommit: Fiber.Fiber<unknown> | undefined
+  /** The hooks of all attempts of the transaction that owns the marker. */
+  readonly onUnknownResult: Array<() => void> = []
+
+  constructor(key: Uint8Array) {
+    this.key = Bytes.intern(key)
+  }
+
+  /** Adds the marker's read conflict and write to an attempt, so that at most one attempt is applied. */
+  write(tx: Attempt): void {
+    tx.addReadConflict(Bytes.singleKeyRange(this.key))
+    if (!tx.isIdempotent || this.hasUnknownCommit) tx.set(this.key, tx.attemptId)
+    this.onUnknownResult.push(...tx.onUnknownResult)
+    // A retry reads the marker.
+    tx.reads.log.push(this.key)
+  }
+
+  /** Returns a commit request that writes only the marker, so that no earlier attempt can be applied after it. */
+  fence(attemptId: Uint8Array): CommitRequest {
+    const conflicts = [Bytes.singleKeyRange(this.key)]
+    const mutations = [{ op: "set" as const, key: this.key, value: attemptId }]
+    return { mutations, readConflicts: conflicts, writeConflicts: conflicts, watches: [] }
+  }
+
+  /**
+   * Returns the number of the earlier attempt that was applied, or 0 if none was. The body may run again only if the
+   * result is 0.
+   */
+  readAppliedAttempt(tx: Attempt): Effect.Effect<number, never> {
+    const { attemptId } = tx
+    return Effect.map(tx.get(this.key), (value) => {
+      if (value === undefined && this.hasUnknownCommit) {
+        const problem = "during the commit, this process's registration expired or the store lost it"
+        tx.fail(new CommitUnknown({ message: `the commit result is unknown: ${problem}` }))
+      }
+      const isOwn = value?.length === attemptId.length &&
+        Tuple.equalsBytes(value.subarray(0, TRANSACTION_ID_BYTES), attemptId.subarray(0, TRANSACTION_ID_BYTES))
+      return isOwn ? new DataView(value.buffer, value.byteOffset).getUint16(TRANSACTION_ID_BYTES) : 0
+    })
+  }
+}
+
+/** The heartbeat of the tenant layer, which is written together with each new marker. */
+interface HeartbeatSource {
+  readonly key: Uint8Array
+  readonly encode: (timeMillis: number) => Uint8Array
+  readonly onWritten: (timeMillis: number, epoch: number) => void
+  /** Whether the heartbeat of the backend layer keeps the markers from expiring. */
+  readonly hasRoles: boolean
+  /** Whether the layer has closed, which deletes its markers. */
+  readonly isClosed: boolean
+  /** A marker is released when no commit can write it any more. */
+  readonly onMarkerAcquired: () => void
+  readonly onMarkerReleased: () => void
+}
+
+/** A marker is created only after the layer's recovery, which may have to create the tenant again (`recovery.ts`). */
+interface Target {
+  readonly backend: Keyspace["backend"]
+  readonly recovery?: { readonly await: Effect.Effect<void, BackendError>; recordRefusal(): void } | undefined
+}
+
+/** The commit markers of one tenant layer. */
+export class CommitMarkerPool {
+  readonly #free: Array<CommitMarker> = []
+  /** The markers whose transactions have ended with an unknown result, and the latest fiber that deletes them. */
+  readonly #inDoubt: Array<CommitMarker> = []
+  #deletion: Fiber.Fiber<void, BackendError> | undefined
+  /** The commits that interrupted transactions have left in flight. They must end before a marker is given out. */
+  readonly #interruptedCommits = new Set<Fiber.Fiber<unknown>>()
+  readonly #prefix: Uint8Array
+  readonly #heartbeat: HeartbeatSource
+  #nextIndex = 0
+
+  constructor(prefix: Uint8Array, heartbeat: HeartbeatSource) {
+    this.#prefix = prefix
+    this.#heartbeat = heartbeat
+  }
+
+  /**
+   * Runs `use` with a marker. Afterwards the marker returns to the pool, unless its creation failed or a commit that
+   * writes it may still reach the store.
+   */
+  withMarker<A, E>(
+    keyspace: Target,
+    clock: Clock.Clock,
+    use: (marker: CommitMarker) => Effect.Effect<A, E>
+  ): Effect.Effect<A, E | BackendError> {
+    return withFinalizer((setFinalizer): Effect.Effect<A, E | BackendError> => {
+      if (this.#interruptedCommits.size > 0) {
+        return Effect.flatMap(
+          Fiber.awaitAll([...this.#interruptedCommits]),
+          () => this.withMarker(keyspace, clock, use)
+        )
+      }
+      if (this.#inDoubt.length > 0) {
+        return Effect.flatMap(this.#deleteInDoubt(keyspace, clock), () => this.withMarker(keyspace, clock, use))
+      }
+      const now = storeTimeMillis(keyspace.backend, clock)
+      const marker = this.#free.pop() ?? this.#makeMarker()
+      const { epoch } = keyspace.backend.timeline
+      const isFresh = () => {
+        const maxAgeMillis = this.#heartbeat.hasRoles ? Infinity : MARKER_REFRESH_MILLIS
+        return now - marker.writtenMillis < maxAgeMillis && marker.epoch === epoch && !this.#heartbeat.isClosed
+      }
+      this.#heartbeat.onMarkerAcquired()
+      const release = () => {
+        marker.interruptedCommit = undefined
+        const hooks = marker.onUnknownResult.splice(0)
+        if (marker.hasUnknownCommit) {
+          this.#inDoubt.push(marker)
+          for (const hook of hooks) hook()
+          return
+        }
+        if (isFresh()) this.#free.push(marker)
+        this.#heartbeat.onMarkerReleased()
+      }
+      setFinalizer(() => {
+        const commit = marker.interruptedCommit
+        if (commit === undefined) {
+          release()
+          return
+        }
+        this.#interruptedCommits.add(commit)
+        commit.addObserver(() => {
+          this.#interruptedCommits.delete(commit)
+          release()
+        })
+        return undefined
+      })
+      if (isFresh()) return use(marker)
+      const rows = [
+        { op: "set", key: marker.key, value: new Uint8Array(0) },
+        { op: "set", key: this.#heartbeat.key, value: this.#heartbeat.encode(now) }
+      ] as const
+      const onWritten = () => this.#heartbeat.onWritten(now, epoch)
+      // The read conflict rejects a delayed duplicate, which would overwrite the marker while it is in use.
+      const created = commitWithRetries(keyspace, clock, rows, [Bytes.singleKeyRange(marker.key)], onWritten)
+      return Effect.flatMap(created, () => {
+        marker.writtenMillis = now
+        marker.epoch = epoch
+        return use(marker)
+      })
+    })
+  }
+
+  #makeMarker(): CommitMarker {
+    const key = Tuple.pack([this.#nextIndex], this.#prefix)
+    this.#nextIndex++
+    return new CommitMarker(key)
+  }
+
+  /** Deletes the markers in doubt, so that their delayed commits conflict. All transactions that wait share one commit. */
+  #deleteInDoubt({ backend, recovery }: Target, clock: Clock.Clock): Effect.Effect<void, BackendError> {
+    const deleted = Effect.withFiber(({ context }) => {
+      if (this.#inDoubt.length === 0) return Effect.void
+      if (this.#deletion === undefined || this.#deletion.pollUnsafe() !== undefined) {
+        const clears = this.#inDoubt.slice(0, MAX_DELETIONS).map(({ key }) => ({ op: "clear" as const, key }))
+        const release = () => this.#inDoubt.splice(0, clears.length).forEach(() => this.#heartbeat.onMarkerReleased())
+        this.#deletion = runForkClean(context)(commitWithRetries({ backend }, clock, clears, [], release))
+      }
+      return Fiber.join(this.#deletion)
+    })
+    return recovery === undefined ? deleted : Effect.catchIf(deleted, isRemovedError, () => {
+      recovery.recordRefusal()
+      return recovery.await
+    })
+  }
+}
+
+/** Commits a request that is safe to repeat. `onCommit` runs even if the caller has been interrupted. */
+const commitWithRetries = (
+  { backend, recovery }: Target,
+  clock: Clock.Clock,
+  mutations: ReadonlyArray<Mutation>,
+  readConflicts: CommitRequest["readConflicts"],
+  onCommit: () => void
+): Effect.Effect<void, BackendError> => {
+  const request = { mutations, readConflicts, writeConflicts: writeConflictsOf(mutations), watches: [] }
+  const attempt = Effect.acquireUseRelease(
+    backend.begin,
+    // The pre-commit callback is not used, because a driver whose commits are durable immediately may never call it.
+    (driver) => Effect.map(driver.commit(request, () => {}), onCommit),
+    (driver) => Effect.sync(() => driver.close())
+  )
+  const held = getTestTime(clock)?.holdFor(attempt, { hasIo: true }) ?? attempt
+  const run = Effect.andThen(
+    recovery?.await ?? Effect.void,
+    Effect.uninterruptibleMask((restore) => completeWrite(backend, held, restore))
+  )
+  return retryIdempotent(
+    Effect.tapError(run, (error) => {
+      if (isRemovedError(error)) recovery?.recordRefusal()
+      return recordStoreError(backend, error)
+    }),
+    (error) => recovery !== undefined && isRemovedError(error)
+  ).pipe(Effect.mapError(toWaiterError))
+}

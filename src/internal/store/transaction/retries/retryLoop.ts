@@ -1,0 +1,199 @@
+/**
+ * The retry loop that runs every transaction, on every backend. It makes attempts (`runAttempt.ts`) until one has a
+ * result or the retry policy gives up (`retryPolicy.ts`).
+ *
+ * Owner: the calling fiber.
+ *
+ * 1. A transaction takes a slot on the store (`storeLoad.ts`) and then a commit marker (`commitMarkers.ts`). It keeps
+ *    both across its attempts, unless it gives way and exchanges the slot, and releases them on every exit path.
+ * 2. Each attempt first waits for its turn on the CPU (`base/scheduling/scheduler.ts`).
+ */
+import * as Cause from "effect/Cause"
+import type * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import type * as Fiber from "effect/Fiber"
+import type { BackendError } from "../../../../BackendError.ts"
+import { isStackDeep } from "../../../base/runtime/stackDepth.ts"
+import { withFinalizer } from "../../../base/runtime/withFinalizer.ts"
+import { withoutPreemption } from "../../../base/scheduling/handlerScheduler.ts"
+import { getScheduler, waitToContinue, waitToStart, type WorkScheduler } from "../../../base/scheduling/scheduler.ts"
+import { CurrentWorkSource } from "../../../base/scheduling/workClass.ts"
+import { getStoreLoad, StoreSlot } from "../../overload/storeLoad.ts"
+import type { EndWait, WaitingRequests } from "../../overload/waitingRequests.ts"
+import type { Attempt } from "../attempt/attempt.ts"
+import type { RunSeparately } from "../contention/pauseRequest.ts"
+import { isConflict, isGateClosed, isStoreFailure } from "../failures.ts"
+import { dieIfInHandler } from "../handlerGuard.ts"
+import { type Transaction, withAttempt } from "../service.ts"
+import { recordStoreError } from "../storeErrors.ts"
+import { decideRetry, RETRY_BUDGET_MILLIS } from "./retryPolicy.ts"
+import { runAttempt } from "./runAttempt.ts"
+import {
+  nextTransactionNumber,
+  type TransactionOptions,
+  TransactionState,
+  type TransactionTarget
+} from "./transactionState.ts"
+
+/** Number of attempts after which a request that conflicts without turns gives way to those that wait. */
+const ATTEMPTS_BEFORE_GIVING_WAY = 3
+
+/** Runs `body` as one transaction. Dies if it is called from a handler or another pure callback (`handlerGuard.ts`). */
+export const transact = <A, E>(
+  target: TransactionTarget,
+  body: Effect.Effect<A, E, Transaction>,
+  options: TransactionOptions<A> = {}
+): Effect.Effect<A, E | BackendError> =>
+  Effect.withFiber((fiber) =>
+    dieIfInHandler(fiber, "a separate transaction") ?? transactIn(fiber, target, body, options)
+  )
+
+/** Like `transact`, for a body that is a function of the attempt. */
+export const runTransaction = <A, E>(
+  target: TransactionTarget,
+  body: (tx: Attempt, context: Context.Context<never>) => Effect.Effect<A, E, Transaction>,
+  options?: TransactionOptions<A>
+): Effect.Effect<A, E | BackendError> => transact(target, withAttempt(body), options)
+
+/** Like `transact`, and calls `onStoreFailure` for each attempt that fails through the store's fault. */
+export const transactReportingFailures = <A>(
+  target: TransactionTarget,
+  body: Effect.Effect<A, never, Transaction>,
+  onStoreFailure: () => void,
+  options?: Pick<TransactionOptions<A>, "workClass">
+): Effect.Effect<A, BackendError> => {
+  const report = (error: BackendError) => {
+    if (isStoreFailure(error)) onStoreFailure()
+  }
+  return Effect.tapError(
+    transact(target, body, { ...options, onRetry: report }),
+    (error) => Effect.sync(() => report(error))
+  )
+}
+
+/**
+ * Like `transact`, for a caller that already has the current fiber and has checked that it is not in a pure callback.
+ */
+export const transactIn = <A, E>(
+  fiber: Fiber.Fiber<unknown, unknown>,
+  target: TransactionTarget,
+  body: Effect.Effect<A, E, Transaction>,
+  options: TransactionOptions<A> = {}
+): Effect.Effect<A, E | BackendError> => {
+  const state = new TransactionState(fiber, target, body, options)
+  const scheduler = getScheduler(state.clock)
+  // A manual clock has no scheduler, and therefore no slots.
+  if (scheduler === undefined) return runWithMarker(state)
+  return withoutPreemption(fiber, runWithSlot(state, scheduler))
+}
+
+const runWithSlot = <A, E>(state: TransactionState<A, E>, scheduler: WorkScheduler) =>
+  withFinalizer((setFinalizer, fiber): Effect.Effect<A, E | BackendError> => {
+    const { options, target, workClass } = state
+    // Heartbeats must not wait for a slot. Nor must the transactions of a recovery, for which the holders of slots wait.
+    if (workClass === "liveness" || target.recovery === undefined) {
+      scheduler.countTransactions(workClass, 1)
+      setFinalizer(() => {
+        scheduler.countTransactions(workClass, -1)
+      })
+      return runWithMarker(state)
+    }
+
+    const source = fiber.getRef(CurrentWorkSource) ?? target.services
+    const slot = new StoreSlot(getStoreLoad(scheduler, target.backend), source, workClass)
+    let endWait: EndWait | undefined
+    setFinalizer((exit) => {
+      endWait?.("abandoned")
+      if (endWait !== undefined && Exit.hasInterrupts(exit)) slot.recordLeaving()
+      // A transaction can also fail before its first attempt, when it cannot create its commit marker.
+      if (Exit.isFailure(exit)) state.slot?.load.recordError(Cause.squash(exit.cause))
+      slot.release()
+    })
+    const run = () => {
+      endWait?.("started")
+      state.slot = slot
+      // The class can change during the wait.
+      state.workClass = slot.workClass
+      // The batches of servers name their class, and their handlers can wait only for the store.
+      if (options.runsUserCode === true && options.workClass === undefined) slot.watchBody(fiber.context)
+      return runWithMarker(state)
+    }
+    if (!slot.isWaiting) return run()
+    if (workClass === "request" && target.waitingRequests !== undefined) {
+      endWait = target.waitingRequests.begin(fiber.context)
+      if (endWait === undefined) return Effect.fail(target.waitingRequests.rejection)
+    }
+    options.onWait?.(slot)
+    return Effect.flatMap(slot.await(fiber.context, RETRY_BUDGET_MILLIS), run)
+  })
+
+const runWithMarker = <A, E>(state: TransactionState<A, E>): Effect.Effect<A, E | BackendError> => {
+  const { clock, target } = state
+  const run = Effect.onExitPrimitive(retryLoop(state), () => {
+    state.reservation?.close()
+  })
+  if (target.commitMarkers === undefined) return run
+  return target.commitMarkers.withMarker(target, clock, (marker) => {
+    state.marker = marker
+    return run
+  })
+}
+
+const retryLoop = Effect.fnUntraced(function*<A, E>(
+  state: TransactionState<A, E>
+): Effect.fn.Return<A, E | BackendError> {
+  state.number = nextTransactionNumber(state.target.backend)
+  while (true) {
+    state.slot?.beginAttempt()
+    yield* awaitCpu(state)
+    const outcome = yield* runAttempt(state)
+    state.slot?.endAttempt(outcome._tag === "Failed" ? outcome.error : undefined)
+    if (outcome._tag === "Done") return yield* outcome.exit
+    if (isGateClosed(outcome.error) && state.unknownCommitError === undefined) return yield* outcome.error
+
+    const decision = decideRetry(state, outcome)
+    state.target.readiness?.recordError(outcome.error)
+    yield* recordStoreError(state.target.backend, outcome.error)
+    switch (decision._tag) {
+      case "GiveUp":
+        return yield* decision.error
+      case "RetryAfter":
+        if (isConflict(outcome.error) && mustGiveWay(state)) yield* giveWay(state.slot!, state.target.waitingRequests)
+        yield* decision.delay
+        break
+      case "RetryInTurn":
+        state.member = yield* decision.reservation.awaitTurn(runSeparately(state.target))
+    }
+  }
+})
+
+/** A commit with an unknown result must be resolved first, because the wait for a slot can fail with another error. */
+const mustGiveWay = <A, E>({ attempts, slot, unknownCommitError }: TransactionState<A, E>): boolean =>
+  attempts >= ATTEMPTS_BEFORE_GIVING_WAY && unknownCommitError === undefined && slot?.blocksRequests === true
+
+/** The request counts as waiting again. Without room for that, it keeps its slot, because a retry is never rejected. */
+const giveWay = (slot: StoreSlot, waitingRequests: WaitingRequests | undefined) =>
+  withFinalizer((setFinalizer, { context }): Effect.Effect<void, BackendError> => {
+    const endWait = waitingRequests?.begin(context)
+    if (endWait === undefined) return Effect.void
+    setFinalizer((exit) => {
+      endWait(Exit.isSuccess(exit) ? "started" : "abandoned")
+    })
+    slot.giveWay(context)
+    return slot.await(context, RETRY_BUDGET_MILLIS)
+  })
+
+const awaitCpu = <A, E>({ clock, member, workClass }: TransactionState<A, E>): Effect.Effect<void> => {
+  // A shared commit goes before the waiters, because its risk of a conflict grows with its duration.
+  const wait = member === undefined ? waitToStart(clock, workClass) : waitToContinue(clock, workClass)
+  if (wait !== undefined) return wait
+  return isStackDeep() ? Effect.yieldNow : Effect.void
+}
+
+/** Runs a request for a pause in the slot of the waiting transaction. Repeating it is harmless, so it has no marker. */
+const runSeparately = (target: TransactionTarget): RunSeparately => (body) =>
+  Effect.withFiber((fiber) => {
+    const state = new TransactionState(fiber, target, withAttempt(body), { maxAttempts: 1 })
+    return Effect.orElseSucceed(retryLoop(state), () => undefined)
+  })

@@ -1,0 +1,171 @@
+/**
+ * Decides whether and when a transaction makes another attempt after one has failed.
+ *
+ * 1. A transaction gives up on an error that is not retryable, or when it has spent `RETRY_BUDGET_MILLIS` or
+ *    `MAX_ATTEMPTS`. The option `maxAttempts` also ends it, unless a commit has had an unknown result.
+ * 2. If it gives up after such a commit, it fails with that commit's error, even if a later attempt found the commit not
+ *    applied. The commit can still arrive until the commit marker is written.
+ * 3. An attempt is deferred if it is not in its turn (`reservation.ts`), or if its shared commit (`sharedCommit.ts`)
+ *    refuses it or conflicts. Its own keys may not be the cause, so it counts neither for `maxAttempts` nor for `onRetry`.
+ *    Waiting for a turn does not spend the budget, unless the transaction itself backs off.
+ * 4. An attempt can run out of time because the store or the process has stalled, or because it does too much. A transaction
+ *    with `hasFixedSize` gives up once such attempts have made `MAX_LOST_OPERATIONS`, so only a small one is retried for long.
+ */
+import * as Effect from "effect/Effect"
+import { TRANSACTION_LIMIT_MILLIS } from "../../../../Backend.ts"
+import type { BackendError } from "../../../../BackendError.ts"
+import { backendError, isRemovedError } from "../../../backend/shared/errors.ts"
+import * as Bytes from "../../../base/encoding/bytes.ts"
+import { applyJitter } from "../../../base/runtime/backgroundLoop.ts"
+import { sleepAfterContention } from "../../../base/time/clock.ts"
+import type { Reservation } from "../contention/reservation.ts"
+import { NOT_IN_TURN } from "../contention/sharedCommit.ts"
+import { isConflict, isFormatMismatch, SPLIT_ADVICE } from "../failures.ts"
+import type { FailedAttempt } from "./attemptOutcome.ts"
+import type { TransactionState, TransactionTarget } from "./transactionState.ts"
+
+/** Total time for retries. It is longer than any store's own timeout, but short enough for an interactive caller. */
+export const RETRY_BUDGET_MILLIS = 30_000
+
+/** An attempt id has two bytes for its number. With a repeated id, a commit marker would name the wrong attempt. */
+const MAX_ATTEMPTS = 0xffff
+
+/**
+ * Maximum amount of `RETRY_BUDGET_MILLIS` that one attempt can spend. A longer attempt means that the process was
+ * paused.
+ */
+const MAX_ATTEMPT_MILLIS = 2 * TRANSACTION_LIMIT_MILLIS
+
+/**
+ * Number of conflicts that are retried after a yield, without backoff. A conflict means that another transaction made
+ * progress.
+ */
+const IMMEDIATE_RETRIES = 16
+
+const BASE_BACKOFF_MILLIS = 1
+const MAX_BACKOFF_MILLIS = 200
+
+/** An import reaches this number in one attempt. The batches that the guide recommends get a further one after a stall. */
+const MAX_LOST_OPERATIONS = 10_000
+
+export type RetryDecision =
+  | { readonly _tag: "GiveUp"; readonly error: BackendError }
+  | { readonly _tag: "RetryAfter"; readonly delay: Effect.Effect<void> }
+  | { readonly _tag: "RetryInTurn"; readonly reservation: Reservation }
+
+/** Records a failed attempt in `state`, and returns what the transaction does next. */
+export const decideRetry = <A, E>(state: TransactionState<A, E>, attempt: FailedAttempt): RetryDecision => {
+  const { hasSpeculated, member, reservation, target } = state
+  const error = member?.isAccepted === false ? NOT_IN_TURN : attempt.error
+  const hasSharedConflict = member !== undefined && isConflict(error)
+  const isDeferred = error === NOT_IN_TURN || hasSharedConflict
+  recordFailure(state, error)
+
+  if (state.lostOperations >= MAX_LOST_OPERATIONS) return giveUp(state, error)
+  if (isDeferred) state.deferrals++
+  else if (hasSpeculated && !error.isMaybeCommitted) {
+    // A wrong prediction must cause no visible error, so this attempt does not count.
+    state.attempts--
+    return { _tag: "RetryAfter", delay: Effect.void }
+  }
+
+  const isInDoubt = attempt.inCommit && error.isMaybeCommitted
+  if (isInDoubt) recordUnknownCommit(state, error)
+  const isLeftToRecovery = needsRecovery(target, error)
+  if (isLeftToRecovery) target.recovery?.recordRefusal()
+  state.spentMillis += Math.min(MAX_ATTEMPT_MILLIS, state.clock.currentTimeMillisUnsafe() - state.startedMillis)
+  if (isConflict(error) && error !== NOT_IN_TURN) recordConflict(state)
+
+  const canResolveDoubt = isInDoubt && state.marker !== undefined
+  const isRetryable = error.isRetryable || isLeftToRecovery || canResolveDoubt
+  if (!isRetryable || isExhausted(state)) return giveUp(state, error)
+
+  if (!isDeferred) state.options.onRetry?.(error, countedAttempts(state))
+  if (reservation !== undefined && isConflict(error)) return { _tag: "RetryInTurn", reservation }
+  reservation?.leave()
+  return { _tag: "RetryAfter", delay: backOff(state, error) }
+}
+
+/** A snapshot can also become too old at once, through another transaction. */
+const hasOutgrownTimeLimit = <A, E>(state: TransactionState<A, E>, error: BackendError): boolean =>
+  state.options.hasFixedSize === true && error.reason._tag === "TransactionTooOld" &&
+  attemptMillis(state) >= TRANSACTION_LIMIT_MILLIS
+
+const withAdvice = <A, E>({ lostOperations }: TransactionState<A, E>, error: BackendError): BackendError => {
+  if (lostOperations === 0 || error.reason._tag !== "TransactionTooOld") return error
+  const problem = `the transaction exceeded its limit of ${TRANSACTION_LIMIT_MILLIS} ms, and has written nothing`
+  const advice = lostOperations < MAX_LOST_OPERATIONS ? "Retry it if the store was slow, or make it shorter. " : ""
+  return backendError("TransactionTooOld", `${problem}. ${advice}${SPLIT_ADVICE}`, { cause: error })
+}
+
+const recordFailure = <A, E>(state: TransactionState<A, E>, error: BackendError): void => {
+  state.hasFailed = true
+  state.hasSpeculated = false
+  state.member = undefined
+  if (hasOutgrownTimeLimit(state, error)) state.lostOperations += state.operations
+  state.operations = 0
+  // A driver can also report a response that takes too long as a lost connection.
+  if (error.reason._tag === "TransactionTooOld" || attemptMillis(state) > TRANSACTION_LIMIT_MILLIS) state.timeouts++
+}
+
+const recordUnknownCommit = <A, E>(state: TransactionState<A, E>, error: BackendError): void => {
+  state.unknownCommitError = error
+  if (state.marker !== undefined) state.marker.hasUnknownCommit = true
+}
+
+/** The recovery decides whether these errors are final, because it creates a directory again that the store has lost. */
+const needsRecovery = ({ recovery }: TransactionTarget, error: BackendError): boolean => {
+  if (recovery === undefined) return false
+  if (isRemovedError(error)) return true
+  return isFormatMismatch(error) && recovery.finalError === undefined
+}
+
+/** The delay of the next turn is taken from the budget. */
+const recordConflict = <A, E>(state: TransactionState<A, E>): void => {
+  state.conflicts++
+  state.spentMillis += state.reservation?.recordConflict(attemptMillis(state), attemptRandom(state)) ?? 0
+}
+
+const isExhausted = <A, E>(state: TransactionState<A, E>): boolean => {
+  if (state.spentMillis > RETRY_BUDGET_MILLIS || state.attempts >= MAX_ATTEMPTS) return true
+  // Only a further attempt can find out whether the commit was applied.
+  if (state.unknownCommitError !== undefined) return false
+  return countedAttempts(state) >= (state.options.maxAttempts ?? Infinity)
+}
+
+const giveUp = <A, E>(state: TransactionState<A, E>, error: BackendError): RetryDecision => {
+  if (state.unknownCommitError === undefined) return { _tag: "GiveUp", error: withAdvice(state, error) }
+  state.target.recovery?.recordUnknown(state.attemptId)
+  return { _tag: "GiveUp", error: state.unknownCommitError }
+}
+
+/** Returns the wait before the next attempt, and takes its time from the budget. */
+const backOff = <A, E>(state: TransactionState<A, E>, error: BackendError): Effect.Effect<void> => {
+  const millis = backoffMillis(state, error)
+  state.spentMillis += millis
+  if (millis === 0) return Effect.yieldNow
+  // Another process's range clear can make a snapshot too old.
+  const isContention = isConflict(error) || error.reason._tag === "TransactionTooOld"
+  return isContention ? sleepAfterContention(millis) : Effect.sleep(millis)
+}
+
+const backoffMillis = <A, E>(state: TransactionState<A, E>, error: BackendError): number => {
+  const random = attemptRandom(state)
+  const immediateRetries = error.reason._tag === "Unavailable" ? 0 : IMMEDIATE_RETRIES
+  const exponent = countedAttempts(state) - immediateRetries
+  if (exponent <= 0) return 0
+  const millis = Math.min(MAX_BACKOFF_MILLIS, BASE_BACKOFF_MILLIS * 2 ** exponent)
+  // The losers of a conflict need a wide spread. If they retried together, only one would commit per delay.
+  return isConflict(error) ? Math.ceil(millis * (0.5 + random)) : applyJitter(millis, random)
+}
+
+const countedAttempts = <A, E>(state: TransactionState<A, E>): number => state.attempts - state.deferrals
+
+const attemptMillis = <A, E>({ clock, startedMillis }: TransactionState<A, E>): number =>
+  Math.max(1, clock.currentTimeMillisUnsafe() - startedMillis)
+
+/** Returns a number from 0 to 1 that is different for each attempt. */
+const attemptRandom = <A, E>({ attemptId }: TransactionState<A, E>): number => {
+  const hash = Bytes.hash(Bytes.toLatin1(attemptId)) >>> 0
+  return (hash % 1_000) / 1_000
+}

@@ -1,0 +1,207 @@
+/**
+ * Runs one attempt of a transaction: begins it, runs the body and commits.
+ *
+ * Owner: the calling fiber owns its attempt. The driver's transaction is closed on every exit path.
+ *
+ * 1. A commit that has started runs to its end, and runs the hooks if it was applied. If the calling fiber is
+ *    interrupted, it waits for that only briefly (`storeWaits.ts`), and the commit then owns the attempt.
+ * 2. After a change of the store or a removal of the tenant, an attempt starts only when its tenant layer has recovered
+ *    (`recovery.ts`).
+ * 3. An attempt that writes and uses contended objects commits only in its turn (`reservation.ts`).
+ * 4. A `TestClock` does not move while attempts are in progress (`base/time/testTime.ts`).
+ */
+import * as Cause from "effect/Cause"
+import * as Clock from "effect/Clock"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import type { DriverTransaction } from "../../../../Backend.ts"
+import type { BackendError } from "../../../../BackendError.ts"
+import { confirmReads } from "../../../backend/shared/confirmReads.ts"
+import { evaluateEager, isResolved } from "../../../base/runtime/eager.ts"
+import { getTestTime } from "../../../base/time/testTime.ts"
+import { Attempt, type Keyspace } from "../attempt/attempt.ts"
+import { type FoundRequests, readRequests } from "../contention/pauseRequest.ts"
+import { needsReservation, Reservation } from "../contention/reservation.ts"
+import { NOT_IN_TURN } from "../contention/sharedCommit.ts"
+import { provideAttempt, type Transaction } from "../service.ts"
+import { storeTimeMillis } from "../storeTime.ts"
+import { completeWrite, type Restore } from "../storeWaits.ts"
+import { runTwiceAndCompare, StrictMode } from "../strictMode.ts"
+import {
+  type AttemptOutcome,
+  commitAttempt,
+  failedBeforeCommit,
+  finishFailedBody,
+  recoverOrRun
+} from "./attemptOutcome.ts"
+import { makeAttemptId, nextTransactionNumber, type RecoveryGate, type TransactionState } from "./transactionState.ts"
+
+type Outcome<A, E> = Effect.Effect<AttemptOutcome<A, E>>
+
+export const runAttempt = <A, E>(state: TransactionState<A, E>): Outcome<A, E> => {
+  const testTime = getTestTime(state.clock)
+  if (testTime === undefined) return beginAndRun(state)
+  return testTime.holdFor(beginAndRun(state), { hasIo: state.target.backend.name !== "memory" })
+}
+
+const beginAndRun = <A, E>(state: TransactionState<A, E>): Outcome<A, E> =>
+  Effect.uninterruptibleMask((restore) => {
+    state.attempts++
+    state.startedMillis = state.clock.currentTimeMillisUnsafe()
+    // The member of a shared commit already has its snapshot.
+    const begin = state.member === undefined ? evaluateEager(state.target.backend.begin) : Effect.succeed(state.member)
+    if (isResolved(begin)) return runWithDriver(state, begin.value, restore)
+    return Effect.matchEffect(begin, {
+      onFailure: failedBeforeCommit,
+      onSuccess: (driver) => runWithDriver(state, driver, restore)
+    })
+  })
+
+/** Runs the attempt on an open transaction of the driver. `restore` restores the caller's interruptibility. */
+const runWithDriver = <A, E>(
+  state: TransactionState<A, E>,
+  driver: DriverTransaction,
+  restore: Restore
+): Outcome<A, E> => {
+  const { marker, target: { recovery } } = state
+  // This check follows `begin`, which can itself detect a change of the store.
+  if (recovery?.isPending === true) {
+    driver.close()
+    state.member = undefined
+    return restore(runAfterRecovery(state, recovery))
+  }
+  const tx = openAttempt(state, driver)
+  const run = runBodyAndCommit(state, tx, restore)
+  const mayHaveCommitted = marker !== undefined && state.attempts > 1 && state.results.length > 0
+  return Effect.onExitPrimitive(mayHaveCommitted ? recoverOrRun(tx, marker, restore, run, state) : run, () => {
+    closeAttempt(state, tx)
+  })
+}
+
+/** Waits for the recovery, and then starts the attempt again without counting it twice. */
+const runAfterRecovery = <A, E>(state: TransactionState<A, E>, recovery: RecoveryGate): Outcome<A, E> =>
+  Effect.matchEffect(recovery.await, {
+    onFailure: failedBeforeCommit,
+    onSuccess: () => {
+      state.attempts--
+      return beginAndRun(state)
+    }
+  })
+
+const openAttempt = <A, E>(state: TransactionState<A, E>, driver: DriverTransaction): Attempt => {
+  const { member, slot, workClass } = state
+  const tx = new Attempt(driver, {
+    keyspace: state.target,
+    attemptId: state.attemptId,
+    attemptNumber: state.attempts,
+    timeMillis: storeTimeMillis(state.target.backend, state.clock),
+    history: state,
+    earlier: member?.earlier
+  })
+  tx.workClass = workClass
+  tx.maySpeculate = !state.hasFailed && !state.isStrict
+  if (workClass === "liveness") driver.markUrgent?.()
+  if (member !== undefined) member.tx = tx
+  if (slot !== undefined) slot.runningBody = tx
+
+  const testTime = getTestTime(state.clock)
+  if (testTime !== undefined && state.options.isPoll !== true) {
+    tx.onCommit.push(() => {
+      if (tx.hasWrites) testTime.recordWrite()
+    })
+  }
+  return tx
+}
+
+const runBodyAndCommit = <A, E>(state: TransactionState<A, E>, tx: Attempt, restore: Restore): Outcome<A, E> => {
+  const body = state.isStrict ? runTwiceAndCompare(tx, state.body) : provideAttempt(state.body, tx)
+  const onFailure = (cause: Cause.Cause<E>) => {
+    const finish = () => awaitCommit(state, finishFailedBody<A, E>(tx, cause, state.marker), restore)
+    // A fiber that was interrupted from outside ends at `restore`, without waiting for the store.
+    return Cause.hasInterrupts(cause) ? Effect.flatMap(restore(Effect.void), finish) : finish()
+  }
+  const onSuccess = (value: A) => {
+    const found = readRequests(tx)
+    const commit = (requests: FoundRequests) => awaitCommit(state, commitInTurn(state, tx, value, requests), restore)
+    if (isResolved(found)) return commit(found.value)
+    return Effect.matchCauseEffect(restore(found), { onSuccess: commit, onFailure })
+  }
+  return Effect.matchCauseEffect(restore(body), { onSuccess, onFailure })
+}
+
+/** Commits an attempt, or defers it if another transaction must commit first. */
+const commitInTurn = <A, E>(
+  state: TransactionState<A, E>,
+  tx: Attempt,
+  value: A,
+  requests: FoundRequests
+): Outcome<A, E> => {
+  if (!tx.hasWrites) return commitAttempt(tx, value, state)
+  const { writes } = state.target
+  if (writes !== undefined && state.options.isPoll !== true) writes.count++
+  if (tx.failure === undefined && needsReservation(tx, requests)) {
+    state.reservation ??= new Reservation(tx, state.clock)
+    const isInTurn = state.reservation.admit(tx, requests, state.member !== undefined)
+    if (!isInTurn) return failedBeforeCommit(NOT_IN_TURN)
+  }
+  return commitAttempt(tx, value, state)
+}
+
+/** Waits for a commit, which continues if the calling fiber is interrupted. */
+const awaitCommit = <A, E>(state: TransactionState<A, E>, commit: Outcome<A, E>, restore: Restore): Outcome<A, E> => {
+  if (state.slot !== undefined) state.slot.runningBody = undefined
+  if (isResolved(commit)) return commit
+  return completeWrite(state.target.backend, commit, restore, (fiber) => {
+    state.interruptedCommit = fiber
+  })
+}
+
+/** Closes an attempt now or, if its fiber was interrupted during the commit, when that commit has ended. */
+const closeAttempt = <A, E>(state: TransactionState<A, E>, tx: Attempt): void => {
+  const { interruptedCommit, marker } = state
+  state.hasSpeculated = tx.hasSpeculated
+  state.operations = tx.readCount + tx.writeCount
+  if (interruptedCommit === undefined) return tx.close()
+
+  const writesMarker = marker !== undefined && (tx.hasWrites || marker.hasUnknownCommit)
+  if (writesMarker) marker.interruptedCommit = interruptedCommit
+  interruptedCommit.addObserver((exit) => {
+    if (writesMarker && isResultUnknown(exit)) marker.hasUnknownCommit = true
+    // No fiber is left to await the watches.
+    for (const watch of tx.watches) watch.onCancel?.()
+    tx.close()
+  })
+}
+
+const isResultUnknown = <A, E>(commit: Exit.Exit<AttemptOutcome<A, E>>): boolean => {
+  if (Exit.isFailure(commit)) return true
+  return commit.value._tag === "Failed" && commit.value.error.isMaybeCommitted
+}
+
+/**
+ * Runs `body` once inside a caller-managed transaction, without retries and without running `onPreCommitted` or
+ * `onCommit` hooks. The driver's `commit` only stages the writes, and the application decides whether they are
+ * committed. Staging is one statement and has no hooks, so it can be interrupted.
+ */
+export const runOnce = <A, E>(
+  target: Keyspace,
+  driver: DriverTransaction,
+  body: Effect.Effect<A, E, Transaction>
+): Effect.Effect<A, E | BackendError> =>
+  Effect.uninterruptibleMask((restore) =>
+    Effect.flatMap(Effect.all([Clock.Clock, StrictMode]), ([clock, isStrict]) => {
+      const timeMillis = storeTimeMillis(target.backend, clock)
+      const id = makeAttemptId(target.backend.processId, nextTransactionNumber(target.backend), 1)
+      const tx = new Attempt(driver, { keyspace: target, attemptId: id, attemptNumber: 1, timeMillis })
+      const run = Effect.exit(restore(isStrict ? runTwiceAndCompare(tx, body) : provideAttempt(body, tx)))
+      const finished = Effect.flatMap(run, (exit): Effect.Effect<A, E | BackendError> => {
+        if (tx.failure !== undefined) return Effect.fail(tx.failure)
+        for (const hook of tx.onResult) hook()
+        if (Exit.isFailure(exit)) return Effect.andThen(restore(Effect.suspend(() => confirmReads(driver))), exit)
+        for (const hook of tx.beforeCommit) hook()
+        if (tx.failure !== undefined) return Effect.fail(tx.failure)
+        return Effect.as(restore(driver.commit(tx.toCommitRequest(), () => {})), exit.value)
+      })
+      return Effect.ensuring(finished, Effect.sync(() => tx.close()))
+    })
+  )

@@ -1,0 +1,62 @@
+/**
+ * Decides whether a periodic read of a tenant takes place when its timer fires.
+ *
+ * 1. A tenant without commits since its last poll is not polled, if the backend can tell (`Backend.directoryVersion`).
+ * 2. A process with many tenants polls each of them less often, so that it polls `TENANTS_PER_MINUTE` of them in a minute.
+ *    No poll may therefore be the only way in which prompt work is found.
+ */
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
+import type { Keyspace } from "../transaction/attempt/attempt.ts"
+
+const TENANTS_PER_MINUTE = 5
+
+/** The number of a backend's tenant layers that have background work (`store/processes/registry.ts`). */
+export const pollingTenants = memoizeAcrossCopies("pollingTenants", (_backend: Keyspace["backend"]) => ({ count: 0 }))
+
+export type PollTarget = Pick<Keyspace, "backend" | "prefix">
+
+export class PollGate {
+  readonly #target: PollTarget
+  #version: bigint | number | undefined
+  #epoch = 0
+  #ticks = 0
+
+  constructor(target: PollTarget) {
+    this.#target = target
+  }
+
+  /** Records that a poll is about to read. A commit that it then sees causes one more poll, and none is missed. */
+  mark(): void {
+    const { backend, prefix } = this.#target
+    this.#version = backend.directoryVersion?.(prefix)
+    this.#epoch = backend.timeline.epoch
+  }
+
+  /** Whether the tenant may have had a commit since `mark`. */
+  get hasChanged(): boolean {
+    const { backend, prefix } = this.#target
+    return this.#version === undefined || this.#version !== backend.directoryVersion?.(prefix) ||
+      this.#epoch !== backend.timeline.epoch
+  }
+
+  /** Counts one firing of a timer with the given interval, and returns whether it is the tenant's turn. */
+  isTurn(intervalMillis: number): boolean {
+    const { backend, prefix } = this.#target
+    const minutes = Math.ceil(pollingTenants(backend).count / TENANTS_PER_MINUTE)
+    if (minutes <= 1) return true
+    // The offset spreads the turns of the tenants over time.
+    const offset = Bytes.hash(Bytes.toLatin1(prefix)) >>> 0
+    const ticksPerTurn = Math.ceil(minutes * 60_000 / intervalMillis)
+    const isTurn = (offset + this.#ticks) % ticksPerTurn === 0
+    this.#ticks++
+    return isTurn
+  }
+
+  /** Returns whether a poll should read now, and records it if so. */
+  tryPoll(intervalMillis: number): boolean {
+    const isDue = this.hasChanged && this.isTurn(intervalMillis)
+    if (isDue) this.mark()
+    return isDue
+  }
+}

@@ -1,0 +1,216 @@
+/**
+ * Shares one store watch among all fibers of a process that wait for the same key.
+ *
+ * It serves the few signals of a job type, through a `WatchLoop`. `store/watches/keyWatcher.ts` serves any number of stored keys, and
+ * cannot take its place. A subscriber does not say what it has read, so it is called only after the round trip that renews
+ * the watch, and every change costs a transaction. Its key must also have a value, and may get only a bucket or a poll.
+ *
+ * Owner: the runtime of a job type, which has one `SharedWatch` per key and tenant layer. The polling fiber runs in the
+ * runtime's scope and is active only while there are listeners.
+ *
+ * 1. A listener passes the value that it observed, and is woken when the key has a different value. A commit of this
+ *    process wakes it immediately, and an external commit wakes it through the store's watch. A change between the
+ *    listener's read and its registration is not missed.
+ * 2. If a new listener and the polling fiber have read different values, either value may be the newer one, so the
+ *    polling fiber reads the key again. Waking the listener instead could cause a busy loop. After a lost watch, the
+ *    polling fiber's value stays outdated, so every registration would wake the listener.
+ * 3. A wake-up is only a hint. When the store fails, all listeners are woken and see the failure in their own reads.
+ * 4. When the watch fires, the listeners that observed its value are woken before the key is read again. Their next reads
+ *    can then share the round trip that renews the watch.
+ * 5. On a backend with `signals` the key has no value, and there is no polling fiber. Each listener arms a watch at the
+ *    read version of its observation, which costs no query. It also watches the counters, so that a transaction which
+ *    adds to one of them need not write the key.
+ */
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import type * as Fiber from "effect/Fiber"
+import * as Latch from "effect/Latch"
+import type * as Scope from "effect/Scope"
+import type { WatchRequest } from "../../../Backend.ts"
+import type { BackendError } from "../../../BackendError.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { withCleanContext } from "../../base/platform/asyncContext.ts"
+import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
+import type { Attempt } from "../transaction/attempt/attempt.ts"
+import { runTransaction, transact } from "../transaction/retries/retryLoop.ts"
+import type { TransactionTarget } from "../transaction/retries/transactionState.ts"
+import { CurrentAttempt } from "../transaction/service.ts"
+import { type WatchLoop, withWatchLoop } from "./watchLoop.ts"
+
+interface Listener {
+  readonly observed: ObservedValue
+  readonly fire: () => void
+  /** They are armed only on a backend with `signals`. */
+  readonly requests: ReadonlyArray<WatchRequest>
+}
+
+/** The value of the watched key, as a listener read it. */
+export interface ObservedValue {
+  readonly value: string
+  /** Number of `wakeAll` calls before the read began. */
+  readonly wakeCount: number
+  /** The read version, if the backend has `signals`. */
+  readonly version?: bigint
+}
+
+/** Includes the epoch of the store's timeline, because a counter repeats its values after the store has lost commits. */
+const valueToString = (value: Uint8Array | undefined, epoch: number): string =>
+  `${epoch} ${value === undefined ? "" : Bytes.toLatin1(value)}`
+
+export class SharedWatch {
+  readonly #target: TransactionTarget
+  readonly #scope: Scope.Scope
+  readonly #key: Uint8Array
+  /** The key and the counters. */
+  readonly #signalKeys: ReadonlyArray<Uint8Array>
+  readonly #listeners = new Set<Listener>()
+  readonly #hasListeners = Latch.makeUnsafe(false)
+  /** The key's value when the current watch was armed, and a function that triggers another poll. */
+  #armed: { readonly value: string; readonly poll: () => void } | undefined
+  #stopListening: (() => void) | undefined
+  #fiber: Fiber.Fiber<never> | undefined
+  #wakeCount = 0
+
+  constructor(
+    target: TransactionTarget,
+    scope: Scope.Scope,
+    key: Uint8Array,
+    counters: ReadonlyArray<Uint8Array> = []
+  ) {
+    this.#target = target
+    this.#scope = scope
+    this.#key = key
+    this.#signalKeys = [key, ...counters]
+  }
+
+  /**
+   * Returns a function that reads the key. Call this method before the transaction begins, so that no wake-up is missed.
+   * With `signals`, only the read version is needed, and any read brings it. The caller can then save a read by naming a
+   * key that it reads anyway, without a prediction.
+   */
+  beginRead(keyReadAnyway = this.#key): (tx: Attempt) => Effect.Effect<ObservedValue> {
+    const wakeCount = this.#wakeCount
+    const key = this.#target.backend.signals === undefined ? this.#key : keyReadAnyway
+    return (tx) =>
+      Effect.flatMapEager(tx.get(key, "snapshot"), (value) => {
+        if (this.#target.backend.signals === undefined) {
+          return Effect.succeed({ value: valueToString(value, tx.epoch), wakeCount })
+        }
+        // The read has brought the snapshot's version. `tx.readVersion` may have been cached before there was a snapshot.
+        const readVersion = Effect.orDie(tx.driver.readVersion)
+        return Effect.map(readVersion, (version) => ({ value: valueToString(undefined, tx.epoch), wakeCount, version }))
+      })
+  }
+
+  /**
+   * Returns whether the key is unchanged since an observation. It uses its own connection, so call it outside a
+   * transaction. A backend with `signals` can report a change wrongly, so the listeners then make new observations.
+   */
+  isUnchanged(observed: ObservedValue): Effect.Effect<boolean, BackendError> {
+    const { signals } = this.#target.backend
+    if (signals === undefined) {
+      return Effect.map(runTransaction(this.#target, this.beginRead()), ({ value }) => value === observed.value)
+    }
+    const checks = Effect.forEach(this.#signalKeys, (key) => signals.wasWritten(key, observed.version!))
+    return Effect.map(checks, (results) => {
+      const wasWritten = results.includes(true)
+      if (wasWritten) this.#wakeIf((other) => other.version === observed.version)
+      return !wasWritten && this.#isOfThisEpoch(observed)
+    })
+  }
+
+  /** Completes when the key may no longer have the observed value. */
+  awaitChange(observed: ObservedValue): Effect.Effect<void> {
+    return Effect.andThen(
+      this.#start,
+      Effect.callback<void>((resume) => {
+        // A `wakeAll` happened after the caller's read began.
+        if (this.#wakeCount !== observed.wakeCount) return resume(Effect.void)
+        const fire = () => {
+          this.#removeListener(listener)
+          resume(Effect.void)
+        }
+        const requests = this.#signalKeys.map((key) => ({ key, fire, fail: fire, onCancel: undefined }))
+        const listener: Listener = { observed, fire, requests }
+        this.#listeners.add(listener)
+        this.#stopListening ??= this.#target.backend.notifier.listen(Bytes.toLatin1(this.#key), () => this.wakeAll())
+        this.#hasListeners.openUnsafe()
+        if (this.#armed !== undefined && this.#armed.value !== observed.value) this.#armed.poll()
+        if (observed.version !== undefined) this.#armSignals(listener, observed.version)
+        return Effect.sync(() => this.#removeListener(listener))
+      })
+    )
+  }
+
+  /** Wakes all listeners, whether or not the key has changed. */
+  wakeAll(): void {
+    this.#wakeCount++
+    this.#wakeIf(() => true)
+  }
+
+  // --- internal ---
+
+  /** Wakes the listeners whose observed value is outdated. Returns whether there were any. */
+  #wakeIf(isOutdated: (observed: ObservedValue) => boolean): boolean {
+    const outdated = Array.from(this.#listeners).filter(({ observed }) => isOutdated(observed))
+    for (const { fire } of outdated) fire()
+    return outdated.length > 0
+  }
+
+  #armSignals(listener: Listener, version: bigint): void {
+    if (!this.#isOfThisEpoch(listener.observed)) return listener.fire()
+    for (const request of listener.requests) {
+      // A watch can fire at once, and nothing would cancel those that are armed after it.
+      if (this.#listeners.has(listener)) this.#target.backend.signals!.watch(request, version)
+    }
+  }
+
+  #isOfThisEpoch({ value }: ObservedValue): boolean {
+    return value === valueToString(undefined, this.#target.backend.timeline.epoch)
+  }
+
+  #removeListener(listener: Listener): void {
+    this.#listeners.delete(listener)
+    for (const request of listener.requests) request.onCancel?.()
+    if (this.#listeners.size > 0) return
+    this.#hasListeners.closeUnsafe()
+    this.#stopListening?.()
+    this.#stopListening = undefined
+  }
+
+  get #start(): Effect.Effect<void> {
+    return Effect.suspend(() => {
+      if (this.#fiber !== undefined || this.#target.backend.signals !== undefined) return Effect.void
+      return Effect.map(withCleanContext(Effect.forkIn(this.#run, this.#scope)), (fiber) => {
+        this.#fiber = fiber
+      })
+    })
+  }
+
+  get #run(): Effect.Effect<never> {
+    return withWatchLoop(this.#target, (loop) => {
+      let hasWoken = false
+      const poll = Effect.onExit(loop.iterate(this.#poll(loop)), (exit) =>
+        Effect.sync(() => {
+          const oldValue = loop.hasFired(this.#key) ? this.#armed?.value : undefined
+          this.#armed = undefined
+          hasWoken = this.#wakeIf(({ value }) => value === oldValue)
+          if (Exit.isFailure(exit)) this.wakeAll()
+        }))
+      const step = Effect.suspend(() => hasWoken ? poll : Effect.andThen(this.#hasListeners.await, poll))
+      return backgroundLoop({ component: "jobs", name: "a job watch", workClass: "delivery" }, step)
+    })
+  }
+
+  /** Reads and watches the key, and wakes the listeners that observed another value. */
+  #poll(loop: WatchLoop): Effect.Effect<void, BackendError> {
+    const read = Effect.flatMap(CurrentAttempt, (tx) => {
+      loop.watch(tx, this.#key)
+      return this.beginRead()(tx)
+    })
+    return Effect.map(transact(this.#target, read), ({ value }) => {
+      this.#armed = { value, poll: () => loop.wake() }
+      this.#wakeIf((observed) => observed.value !== value)
+    })
+  }
+}

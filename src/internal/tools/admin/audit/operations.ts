@@ -1,0 +1,214 @@
+/** Admin operations on the audit trail, which `auditedMutation.ts` writes. */
+import type * as DateTime from "effect/DateTime"
+import type * as Duration from "effect/Duration"
+import * as Effect from "effect/Effect"
+import * as RegExps from "effect/RegExp"
+import * as Schema from "effect/Schema"
+import type { BackendError } from "../../../../BackendError.ts"
+import type { Transaction } from "../../../../Transaction.ts"
+import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
+import type { Page } from "../../../base/encoding/page.ts"
+import * as Options from "../../../base/options/options.ts"
+import { toDateTime } from "../../../jobs/definition/model.ts"
+import * as Trail from "../../../store/monitoring/auditRows.ts"
+import * as Table from "../../../store/table/table.ts"
+import type { Tenant } from "../../../store/tenant/service.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { CurrentAttempt } from "../../../store/transaction/service.ts"
+import { formatDuration } from "../display/format.ts"
+import { formatJson } from "../display/tupleSyntax.ts"
+import { toOptionalDateTime } from "../display/values.ts"
+import type { InvalidOption } from "../operation/errors.ts"
+import * as Input from "../operation/input.ts"
+import type { ListOptions } from "../operation/listOptions.ts"
+import * as Operation from "../operation/operation.ts"
+import { collect, runTransaction } from "../operation/scan.ts"
+import { plural, serverSubject, type Subject } from "../problems/problem.ts"
+
+/**
+ * The record of a mutation that was requested through the CLI or the dashboard. Its `outcome` is one of:
+ *
+ * - `started`: it is still running, or its process has crashed or lost the store.
+ * - `succeeded`, `failed` or `interrupted`.
+ * - `denied`: the dashboard's `authorize` has refused it.
+ *
+ * A mutation of one transaction has taken effect only if it has `succeeded`. One that runs several, such as `servers.kill`,
+ * `servers.purge` or `jobs.removeAll`, can have done some or all of its work unless it was `denied`.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface AuditRow {
+  /** Consecutive within a tenant, so a gap means that a record is damaged or was deleted by hand. */
+  readonly number: number
+  readonly tool: "cli" | "dashboard"
+  /** The result of the dashboard's `identify`, or the operating system's account that ran the CLI. */
+  readonly user: string | undefined
+  /** The network address of the dashboard's client, which can be a proxy, or the name of the machine that ran the CLI. */
+  readonly host: string | undefined
+  /** Such as `servers.kill`. */
+  readonly operation: string
+  /**
+   * The arguments and options as texts of up to 2,000 characters, such as `{ definition: "Cart", tuid: '["ada"]' }`. Times
+   * and durations are in milliseconds. It has no payload, no idempotency key and no id that the mutation erases.
+   */
+  readonly input: Readonly<Record<string, string>>
+  /** Whether `input` lacks fields that were erased, were rejected as unknown or invalid, or are denied to the viewer. */
+  readonly isRedacted: boolean
+  /** By the clock of the tool's process. */
+  readonly startedAt: DateTime.Utc
+  readonly endedAt: DateTime.Utc | undefined
+  readonly outcome: "started" | "succeeded" | "failed" | "interrupted" | "denied"
+  /** How many objects were changed, or whether anything was, if the mutation returns that. */
+  readonly result: number | boolean | undefined
+  /** The tag of a failure, such as `NameNotFound`, or `Defect`. */
+  readonly error: string | undefined
+}
+
+/** The type of `Admin.audit`. */
+export interface AuditAdmin {
+  /** Returns a page of records, newest first. `limit` is from 1 to 1,000 and defaults to 100. */
+  readonly list: (options?: ListOptions) => Effect.Effect<Page<AuditRow>, InvalidOption, Transaction>
+
+  /**
+   * Sets for how long the tenant keeps its records: at least 1 day, and by default 400 days. Deletes all older records, and
+   * returns their number. The newest record stays until there is another, so that the numbering continues. Each new record
+   * deletes up to eight expired ones. Runs its own transactions.
+   */
+  readonly setRetention: (retention: Duration.Input) => Effect.Effect<number, InvalidOption | BackendError, Tenant>
+
+  /**
+   * Removes the fields that contain `id` as a whole word from the input of all records, and returns the number of those
+   * records. `ada` matches `welcome-ada`, but not `adam`. Use it for the ids of jobs and executions: a purge already erases
+   * those of its servers. Reads the whole trail, in its own transactions.
+   */
+  readonly erase: (id: string) => Effect.Effect<number, InvalidOption | BackendError, Tenant>
+}
+
+const MIN_RETENTION_MILLIS = 24 * 3_600_000
+
+const toRow = ({ key: [number], value: record }: Table.Intact<readonly [number], Trail.AuditRecord>): AuditRow => ({
+  number,
+  tool: record.tool,
+  user: record.user,
+  host: record.host,
+  operation: record.operation,
+  input: record.input,
+  isRedacted: record.isErased === true,
+  startedAt: toDateTime(record.startedMillis),
+  endedAt: toOptionalDateTime(record.endedMillis),
+  outcome: record.outcome,
+  result: record.result,
+  error: record.error
+})
+
+const listRecords = Effect.fnUntraced(function*({ cursor, limit }: ListOptions & { readonly limit: number }) {
+  const tx = yield* CurrentAttempt
+  const page = yield* Trail.AuditRecords.in(tx.prefix, []).page(tx, { cursor, limit, reverse: true })
+  return { items: page.items.filter(Table.isIntact).map(toRow), cursor: page.cursor }
+})
+
+/** Returns the most specific object that a recorded input names. */
+const subjectOf = (input: AuditRow["input"]): Subject | Operation.NamedJob => {
+  const { definition, id, index, name, tuid, type, version, workflow } = input
+  const element = (text: string) => ({ text, json: undefined })
+  if (workflow !== undefined) {
+    return id === undefined ? { _tag: "Workflow", workflow } : { _tag: "Execution", workflow, id }
+  }
+  if (type !== undefined) {
+    if (id !== undefined) return { _tag: "NamedJob", type: element(type), id: element(id) }
+    if (name !== undefined) return { _tag: "Schedule", type: element(type), name }
+    return { _tag: "JobType", type: element(type) }
+  }
+  if (definition === undefined) return { _tag: "Store" }
+  if (tuid !== undefined) return serverSubject(definition, { text: tuid, elements: [] })
+  if (index !== undefined) return { _tag: "Index", definition, name: index, version: Number(version) }
+  return name === undefined ? { _tag: "Definition", definition } : { _tag: "Projection", definition, name }
+}
+
+/** The rest of the record stays visible, so that a reviewer does not take a filtered trail for the whole. */
+const withoutDeniedInput = (row: AuditRow, mayRead: Operation.MayRead): Effect.Effect<AuditRow> =>
+  Effect.map(mayRead(subjectOf(row.input)), (isVisible) => isVisible ? row : { ...row, input: {}, isRedacted: true })
+
+const setRetention = Effect.fnUntraced(function*({ retention }: { readonly retention: number }) {
+  yield* runTransaction((tx) => Effect.sync(() => Trail.AuditRetention.in(tx.prefix, []).set(tx, [], retention)))
+  let total = 0
+  while (true) {
+    const count = yield* runTransaction((tx) => Trail.deleteExpiredRecords(tx, Trail.RECORDS_PER_TRANSACTION))
+    if (count === 0) return total
+    total += count
+  }
+})
+
+const erase = ({ id }: { readonly id: string }) => {
+  // A tuid or a job id is recorded with the escapes of JSON.
+  const spellings = [sanitizeText(id), formatJson(id).slice(1, -1)].map(RegExps.escape).join("|")
+  const word = new RegExp(`(?<![\\p{L}\\p{N}])(?:${spellings})(?![\\p{L}\\p{N}])`, "u")
+  const withoutId = (record: Trail.AuditRecord) =>
+    Trail.keepInput(record, Object.keys(record.input).filter((name) => !word.test(record.input[name]!)))
+  const hasId = ({ input }: Trail.AuditRecord) => Object.values(input).some((text) => word.test(text))
+  const erasePage = Effect.fnUntraced(function*(tx: Attempt, cursor: string | undefined) {
+    const page = yield* Trail.AuditRecords.in(tx.prefix, []).page(tx, { cursor, limit: Trail.RECORDS_PER_TRANSACTION })
+    const numbers = page.items.filter(Table.isIntact).filter(({ value }) => hasId(value)).map(({ key }) => key[0])
+    yield* Effect.forEach(numbers, (number) => Trail.updateRecord(tx, number, withoutId), { concurrency: 16 })
+    return { items: numbers, cursor: page.cursor }
+  })
+  const erased = collect<number, never>((_, cursor) => runTransaction((tx) => erasePage(tx, cursor)), {})
+  // A denial that has still seen the id's object could otherwise commit after the scan.
+  const restart = runTransaction((tx) => Effect.sync(() => Trail.restartAppends(tx)))
+  return restart.pipe(Effect.andThen(erased), Effect.map(({ items }) => items.length))
+}
+
+const formatInput = ({ input, isRedacted }: AuditRow): string => {
+  const fields = Object.entries(input).map(([name, text]) => `${name}=${text}`)
+  if (isRedacted) fields.push("(redacted)")
+  return fields.join(" ")
+}
+
+/** The mutations have no target and therefore no endpoint, so that no user of the dashboard can remove their own traces. */
+export const auditOperations = {
+  list: Operation.list("audit.list", {
+    description: "List who has changed what through the CLI or the dashboard, newest first",
+    limit: { default: 100, max: 1_000 },
+    target: () => ({}),
+    run: listRecords,
+    reveals: Operation.onlyTarget,
+    redact: withoutDeniedInput,
+    columns: (row) => ({
+      NUMBER: row.number,
+      TIME: row.startedAt,
+      USER: row.user ?? "?",
+      HOST: row.host,
+      TOOL: row.tool,
+      OPERATION: row.operation,
+      OUTCOME: row.outcome,
+      RESULT: row.error ?? row.result,
+      INPUT: formatInput(row)
+    })
+  }),
+  setRetention: Operation.mutation("audit.setRetention", {
+    description: "Set for how long audit records are kept (default: 400 days), and delete the older ones",
+    arguments: {
+      retention: Input.fromRule(Options.finiteDuration(MIN_RETENTION_MILLIS), "text", "Such as \"2200 days\"")
+    },
+    target: undefined,
+    ownsTransactions: true,
+    confirm: ({ retention }) => `Permanently delete audit records once they are ${formatDuration(retention)} old?`,
+    run: setRetention,
+    report: (count) => `Set the retention, and deleted ${plural(count, "audit record")}.`
+  }),
+  erase: Operation.mutation("audit.erase", {
+    description: "Permanently remove an id from all audit records",
+    arguments: {
+      id: Input.asPrivate(
+        Input.fromRule(Options.rule(Schema.NonEmptyString, "a non-empty string"), "text", "An id, such as user-7")
+      )
+    },
+    target: undefined,
+    ownsTransactions: true,
+    confirm: ({ id }) => `Permanently remove ${formatJson(id)} from all audit records?`,
+    run: erase,
+    report: (count) => `Erased the id from ${plural(count, "audit record")}.`
+  })
+}

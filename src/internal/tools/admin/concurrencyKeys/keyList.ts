@@ -1,0 +1,253 @@
+/** Lists the concurrency keys of a job type with their backlogs, and says why each of them waits. */
+import type * as DateTime from "effect/DateTime"
+import * as Effect from "effect/Effect"
+import type * as Tuple from "../../../../Tuple.ts"
+import { allReads } from "../../../base/runtime/eager.ts"
+import type { Lane } from "../../../jobs/definition/lanes.ts"
+import { isRateLimited, type JobScope, type Rate } from "../../../jobs/definition/model.ts"
+import { countRunning } from "../../../jobs/storage/counts.ts"
+import { toStoredLimits } from "../../../jobs/storage/limits.ts"
+import { RateLog } from "../../../jobs/storage/rateLimits.ts"
+import { Holds, NEVER, type Obstacle } from "../../../jobs/storage/readyKeys.ts"
+import { StoredSettings } from "../../../jobs/storage/settings.ts"
+import { isDigest } from "../../../workflows/start/limitsAndOptions.ts"
+import { toOptionalDateTime } from "../display/values.ts"
+import { workflowOf } from "../jobs/jobTypes.ts"
+import type { ListOptions } from "../operation/listOptions.ts"
+import type { ScanPage } from "../operation/scan.ts"
+import { type ElementRow, toElementRow } from "../problems/problem.ts"
+import { readRegistry } from "../processes/liveness.ts"
+import type { Count } from "../tenants/stats.ts"
+import { mayShowKeys } from "../workflows/list.ts"
+import {
+  countJobs,
+  cursorAfter,
+  FIRST_KEY,
+  type JobCounts,
+  type KeyState,
+  type Queue,
+  readQueue,
+  readQueues
+} from "./keyScan.ts"
+import { type LimitsRow, toLimitsRow } from "./limits.ts"
+
+/** The most batches that one page reads. */
+const MAX_BATCHES = 16
+
+/**
+ * Why the pending jobs of a key do not start. `kind` is the first of these that applies:
+ *
+ * - `delay`: none of them is due.
+ * - `typePaused`: the type is paused.
+ * - `paused`, `rateLimit`, `maxRunning`: the key is paused, or at a limit. A limit per key of the definition shows only once a
+ *   worker with a free slot has met it.
+ * - `noWorker`: no live process has a worker for the type, and none of its jobs runs.
+ * - `typeRateLimit`, `typeMaxRunning`: the type is at a limit of `setLimits`.
+ * - `slot`: the key waits for its turn. Tools do not know the definition, so this includes its limits for the whole type.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface WaitReason {
+  readonly kind:
+    | "delay"
+    | "typePaused"
+    | "paused"
+    | "rateLimit"
+    | "maxRunning"
+    | "noWorker"
+    | "typeRateLimit"
+    | "typeMaxRunning"
+    | "slot"
+  /** When the reason ends, if that is known. */
+  readonly until: DateTime.Utc | undefined
+  /** Completes "The key waits for". */
+  readonly message: string
+}
+
+/**
+ * A concurrency key, as returned by `Admin.jobs.keys` and `Admin.workflows.keys`. Jobs that wait for parents are not counted.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface KeyRow {
+  /**
+   * It is `undefined` for the jobs without a key. A workflow with a redacted payload has digests, and a key that it has
+   * stored before the payload was redacted is shown as `<redacted>`.
+   */
+  readonly concurrencyKey: ElementRow | undefined
+  /** The pending jobs that are due. */
+  readonly waiting: Count
+  /** The pending jobs that are due later, such as retries and sleeping executions. */
+  readonly delayed: Count
+  readonly running: number
+  /** The earliest due time among the counted jobs. */
+  readonly oldestDueAt: DateTime.Utc | undefined
+  /** It is `undefined` if no job is pending. */
+  readonly reason: WaitReason | undefined
+  /** The key's own limits. */
+  readonly limits: LimitsRow
+}
+
+/**
+ * The options of `Admin.jobs.keys` and `Admin.workflows.keys`. `limit` is from 1 to 1,000 and defaults to 100.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface KeyListOptions extends ListOptions {
+  /** Lists only this key, even if it has no jobs. */
+  readonly concurrencyKey?: Tuple.Element | undefined
+  /** Lists only the keys with at least this many waiting jobs, from 0 to 1,000. */
+  readonly minWaiting?: number | undefined
+}
+
+const CAUSES: Readonly<Record<WaitReason["kind"], string>> = {
+  delay: "a delay",
+  typePaused: "the type's pause",
+  paused: "the end of its pause",
+  rateLimit: "its rate limit",
+  maxRunning: "its maxRunning",
+  noWorker: "a worker",
+  typeRateLimit: "the type's rate limit",
+  typeMaxRunning: "the type's maxRunning",
+  slot: "a slot or a type limit"
+}
+
+const toReason = (kind: WaitReason["kind"], untilMillis?: number): WaitReason => ({
+  kind,
+  until: toOptionalDateTime(untilMillis === NEVER ? undefined : untilMillis),
+  message: CAUSES[kind]
+})
+
+/** Returns the time of the next start, if a rate allows none now. */
+const readRateEnd = (jobScope: JobScope, rate: Rate | undefined, concurrencyKey?: Tuple.Element) =>
+  rate === undefined ? Effect.undefined : Effect.map(
+    RateLog.read(jobScope, rate, concurrencyKey),
+    (log) => log.room === 0 ? log.nextStartMillis : undefined
+  )
+
+/** Reads what all keys of a type share. */
+const readType = Effect.fnUntraced(function*(jobScope: JobScope) {
+  const { keys, model, tx } = jobScope
+  const workflow = workflowOf(model.type)
+  const [settings, running, registry, showsKeys] = yield* allReads([
+    StoredSettings.of(keys).get(tx, [], "snapshot"),
+    countRunning(jobScope),
+    readRegistry(tx),
+    workflow === undefined ? Effect.succeed(true) : mayShowKeys(tx, workflow)
+  ])
+  return {
+    isPaused: settings?.isPaused === true,
+    hasNoWorker: running === 0 && registry.lacks(["worker", model.type]),
+    isFull: running >= (settings?.maxRunning ?? Infinity),
+    rateEndMillis: yield* readRateEnd(jobScope, settings?.rateLimit),
+    showsKeys
+  }
+})
+
+type TypeState = Effect.Success<ReturnType<typeof readType>>
+
+/**
+ * Returns the pause or the limit of a key that keeps its jobs in some lanes from starting. A hold is written only when a claim
+ * visits the key, so the key's own limits are also checked directly.
+ */
+export const readObstacle = Effect.fnUntraced(function*(
+  jobScope: JobScope,
+  { concurrencyKey: key, limits, running }: KeyState,
+  lanes: Iterable<Lane>
+): Effect.fn.Return<Obstacle | undefined> {
+  const { keys, tx } = jobScope
+  if (key === undefined) return undefined
+  const { maxRunning = Infinity, pausedUntilMillis = -Infinity, rateLimit } = limits ?? {}
+  if (pausedUntilMillis > tx.timeMillis) return { reason: "paused", untilMillis: pausedUntilMillis }
+  const isRated = isAnyRateLimited(jobScope, lanes)
+  const [hold, rateEndMillis] = yield* allReads([
+    Holds.of(keys).get(tx, [key], "snapshot"),
+    readRateEnd(jobScope, isRated ? rateLimit : undefined, key)
+  ])
+  if (rateEndMillis !== undefined) return { reason: "rateLimit", untilMillis: rateEndMillis }
+  if (hold !== undefined && hold.untilMillis > tx.timeMillis && (isRated || hold.reason !== "rateLimit")) return hold
+  return running >= maxRunning ? { reason: "maxRunning", untilMillis: NEVER } : undefined
+})
+
+const isAnyRateLimited = ({ model }: JobScope, lanes: Iterable<Lane>): boolean =>
+  [...lanes].some((lane) => isRateLimited({ ...model, isResumable: workflowOf(model.type) !== undefined }, lane))
+
+const readReason = Effect.fnUntraced(function*(jobScope: JobScope, type: TypeState, queue: Queue, counts: JobCounts) {
+  if (counts.firstDueMillis === undefined) return undefined
+  if (counts.waiting.count === 0) return toReason("delay", counts.firstDueMillis)
+  if (type.isPaused) return toReason("typePaused")
+  const obstacle = yield* readObstacle(jobScope, queue, counts.dueLanes)
+  if (obstacle !== undefined) return toReason(obstacle.reason, obstacle.untilMillis)
+  if (type.hasNoWorker) return toReason("noWorker")
+  if (type.rateEndMillis !== undefined && isAnyRateLimited(jobScope, counts.dueLanes)) {
+    return toReason("typeRateLimit", type.rateEndMillis)
+  }
+  return toReason(type.isFull ? "typeMaxRunning" : "slot")
+})
+
+const REDACTED: ElementRow = { text: "<redacted>", json: "<redacted>" }
+
+/** Hides a key that a workflow has stored before its payload was redacted. `showsKeys` is the result of `mayShowKeys`. */
+export const displayKey = (key: Tuple.Element, showsKeys: boolean): ElementRow =>
+  showsKeys || isDigest(key) ? toElementRow(key) : REDACTED
+
+const readRow = (jobScope: JobScope, type: TypeState, queue: Queue, counts: JobCounts): Effect.Effect<KeyRow> =>
+  Effect.map(readReason(jobScope, type, queue, counts), (reason) => {
+    const { concurrencyKey: key, limits, running } = queue
+    return {
+      concurrencyKey: key === undefined ? undefined : displayKey(key, type.showsKeys),
+      waiting: counts.waiting,
+      delayed: counts.delayed,
+      running,
+      oldestDueAt: toOptionalDateTime(counts.firstDueMillis),
+      reason,
+      limits: toLimitsRow(toStoredLimits(limits, jobScope.tx.timeMillis))
+    }
+  })
+
+/** A running count of zero stays until maintenance clears it. */
+const isEmpty = ({ immediate, limits, running, scheduled }: Queue): boolean =>
+  immediate.length + scheduled.length === 0 && running === 0 && limits === undefined
+
+export interface KeyScan {
+  readonly concurrencyKey: Tuple.Element | undefined
+  readonly minWaiting: number
+  readonly limit: number
+  readonly cursor: string | undefined
+  readonly scanLimit?: number
+}
+
+export const listKeys = Effect.fnUntraced(function*(
+  jobScope: JobScope,
+  { concurrencyKey, cursor, limit, minWaiting, scanLimit = Infinity }: KeyScan
+): Effect.fn.Return<ScanPage<KeyRow>> {
+  const type = yield* readType(jobScope)
+  const isLookup = concurrencyKey !== undefined
+  const rows: Array<Effect.Effect<KeyRow>> = []
+  let scanned = 0
+  for (let batches = 0; batches < MAX_BATCHES && rows.length < limit && scanned < scanLimit; batches++) {
+    const batch: { readonly queues: ReadonlyArray<Queue>; readonly cursor: string | undefined } =
+      isLookup || cursor === undefined
+        ? { queues: [yield* readQueue(jobScope, concurrencyKey)], cursor: isLookup ? undefined : FIRST_KEY }
+        : yield* readQueues(jobScope, cursor)
+    cursor = batch.cursor
+    for (const [index, queue] of batch.queues.entries()) {
+      if (rows.length === limit) {
+        cursor = cursorAfter(batch.queues[index - 1]!)
+        break
+      }
+      if (queue.concurrencyKey !== undefined || !isEmpty(queue)) scanned++
+      if (isEmpty(queue) && !isLookup) continue
+      const counts = yield* countJobs(jobScope, queue)
+      if (counts.waiting.count >= minWaiting) rows.push(readRow(jobScope, type, queue, counts))
+    }
+    if (cursor === undefined) break
+  }
+  return { items: yield* allReads(rows), scanned, cursor }
+})

@@ -1,0 +1,69 @@
+/** How tools read, write and show the limits that `setLimits` stores. */
+import * as DateTime from "effect/DateTime"
+import * as Duration from "effect/Duration"
+import * as Options from "../../../base/options/options.ts"
+import { RATE, type Rate, toDateTime } from "../../../jobs/definition/model.ts"
+import { clearable, type StoredLimits } from "../../../jobs/storage/limits.ts"
+import { formatTime } from "../display/format.ts"
+import * as Input from "../operation/input.ts"
+
+/**
+ * The limits that `setLimits` has stored for a type or a key. A property is `undefined` if the definition's limit applies, which
+ * tools do not know, or if there is no pause.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface LimitsRow {
+  /** It can be `Infinity`, which JSON writes as `null`. */
+  readonly maxRunning: number | undefined
+  readonly rateLimit: { readonly limit: number; readonly windowMillis: number } | undefined
+  readonly pausedUntil: DateTime.Utc | undefined
+  /** The limits in words. It is empty if none is stored. */
+  readonly text: string
+}
+
+const formatRate = ({ limit, windowMillis }: Rate): string =>
+  `${limit.toLocaleString("en")} per ${Duration.format(Duration.millis(windowMillis))}`
+
+export const toLimitsRow = ({ maxRunning, pausedUntil, rateLimit: rate }: StoredLimits): LimitsRow => {
+  const rateLimit = rate && { limit: rate.limit, windowMillis: Duration.toMillis(rate.window) }
+  const parts = [
+    maxRunning && `${maxRunning === Infinity ? "any number" : maxRunning.toLocaleString("en")} at a time`,
+    rateLimit && formatRate(rateLimit),
+    pausedUntil && `paused until ${formatTime(pausedUntil)}`
+  ]
+  return { maxRunning, rateLimit, pausedUntil, text: parts.filter((part) => part !== undefined).join(", ") }
+}
+
+/** A text that does not parse is passed on, so that the rule rejects it. */
+const limitField = <A>(rule: Options.Rule<A>, description: string, parse: (text: string) => unknown) => ({
+  ...Input.fromRule(clearable(rule), "text", `${description}. null clears it`),
+  fromText: (text: string) => text === "null" ? null : parse(text)
+})
+
+const parseRate = (text: string): unknown => {
+  const [, limit, window] = /^(\d+) *\/ *(.+)$/.exec(text) ?? []
+  return window === undefined ? text : { limit: Number(limit), window: /^\d/.test(window) ? window : `1 ${window}` }
+}
+
+export const LIMIT_OPTIONS = {
+  maxRunning: limitField(
+    Options.limit,
+    "The most that run at a time: a positive integer, or Infinity",
+    (text) => /^(\d+|Infinity)$/.test(text) ? Number(text) : text
+  ),
+  rateLimit: {
+    ...limitField(
+      { ...RATE, expected: `${RATE.expected} (as text: "100/minute" or "5/10 seconds")` },
+      "The most starts per window, such as 100/minute or \"5/10 seconds\"",
+      parseRate
+    ),
+    toText: ({ limit, windowMillis }: Rate) => `${limit}/${windowMillis} millis`
+  },
+  pausedUntil: {
+    ...limitField(Options.time, "Start nothing of the key before a time, such as 2030-01-31T10:00:00Z", (text) => text),
+    toText: (millis: number) => DateTime.formatIso(toDateTime(millis))
+  }
+}

@@ -1,0 +1,175 @@
+/** The admin operations on concurrency keys and limits. Job types and workflows have the same three. */
+import * as Effect from "effect/Effect"
+import type { Transaction } from "../../../../Transaction.ts"
+import * as Tuple from "../../../../Tuple.ts"
+import * as Options from "../../../base/options/options.ts"
+import { genericJobScope, type JobScope } from "../../../jobs/definition/model.ts"
+import * as Limits from "../../../jobs/storage/limits.ts"
+import { CurrentAttempt } from "../../../store/transaction/service.ts"
+import { isDigest, packKey } from "../../../workflows/start/limitsAndOptions.ts"
+import { jobTypeOf } from "../../../workflows/storage/stateMachine.ts"
+import { formatOverdue } from "../display/format.ts"
+import { formatElement } from "../display/tupleSyntax.ts"
+import { type OfType, onType, workflowOf } from "../jobs/jobTypes.ts"
+import type { LookupError } from "../operation/errors.ts"
+import * as Input from "../operation/input.ts"
+import { invalidOption } from "../operation/listOptions.ts"
+import { requireJobType } from "../operation/nameLookup.ts"
+import * as Operation from "../operation/operation.ts"
+import type { ScanPage } from "../operation/scan.ts"
+import { type Subject, toElementRow } from "../problems/problem.ts"
+import { MAX_COUNT } from "../tenants/stats.ts"
+import { mayShowKeys, nameField, requireWorkflow } from "../workflows/list.ts"
+import { type KeyListOptions, type KeyRow, type KeyScan, listKeys } from "./keyList.ts"
+import { LIMIT_OPTIONS, type LimitsRow, toLimitsRow } from "./limits.ts"
+
+/** The operations of `Admin.jobs` and `Admin.workflows` on keys and limits. `Name` is a job type, or the name of a workflow. */
+export interface KeyAdmin<Name> {
+  /**
+   * Returns a page of the concurrency keys that have pending or running jobs or limits of their own, in the order of the keys,
+   * after the jobs without a key. A page reads a bounded number of rows, so it can be short or empty and still have a `cursor`.
+   * `minWaiting` finds the large backlogs, and `concurrencyKey` looks up one key.
+   */
+  readonly keys: (name: Name, options?: KeyListOptions) => Effect.Effect<ScanPage<KeyRow>, LookupError, Transaction>
+
+  /** Returns the limits that `setLimits` has stored for a concurrency key, or without one for all jobs or executions. */
+  readonly getLimits: (
+    name: Name,
+    options?: Pick<Limits.LimitChanges, "concurrencyKey">
+  ) => Effect.Effect<LimitsRow, LookupError, Transaction>
+
+  /**
+   * Changes limits like the `setLimits` of a job type, and returns those that are then stored. Invalid limits fail with
+   * `InvalidOption`, and change nothing. A workflow with a redacted payload takes only the digest of a key, which `keys` shows.
+   * Also pass the digest if the function in `Limits` returns a `Redacted`.
+   */
+  readonly setLimits: (name: Name, changes: Limits.LimitChanges) => Effect.Effect<LimitsRow, LookupError, Transaction>
+}
+
+type Owner = OfType | { readonly workflow: string }
+
+interface OfKey {
+  readonly concurrencyKey: Tuple.Element | undefined
+}
+
+const typeOf = (owner: Owner): Tuple.Element => "workflow" in owner ? jobTypeOf(owner.workflow) : owner.type
+
+/** Looks up the type, and returns the key as the type stores it. */
+const resolve = Effect.fnUntraced(function*(input: Owner & OfKey) {
+  const tx = yield* CurrentAttempt
+  yield* "workflow" in input ? requireWorkflow(tx, input.workflow) : requireJobType(tx, input.type)
+  const jobScope = genericJobScope(tx, typeOf(input))
+  const [workflow, key] = [workflowOf(typeOf(input)), input.concurrencyKey]
+  if (workflow === undefined || key === undefined || isDigest(key)) return { jobScope, key, isSecret: false }
+  const isSecret = !(yield* mayShowKeys(tx, workflow))
+  return { jobScope, key: Tuple.unpack(packKey(key, isSecret))[0], isSecret }
+})
+
+const readLimits = ({ model }: JobScope, key: Tuple.Element | undefined) =>
+  Effect.map(Limits.getLimits(model, key), toLimitsRow)
+
+const concurrencyKey = (description: string) =>
+  Input.fromValidator<Tuple.Element>(Limits.validateKey, "element", `${description}, such as acme, 7 or ["eu",7]`)
+
+const KEYS = {
+  options: {
+    concurrencyKey: Input.optional(concurrencyKey("Only this key")),
+    minWaiting: Input.optional(
+      Input.fromRule(Options.integer(0, MAX_COUNT), "integer", "Only the keys with at least this many waiting"),
+      0
+    )
+  },
+  limit: { default: 100, max: 1_000 },
+  run: (input: Owner & KeyScan) =>
+    Effect.flatMap(resolve(input), ({ jobScope, key }) => listKeys(jobScope, { ...input, concurrencyKey: key })),
+  columns: (row: KeyRow, now: number) => ({
+    KEY: row.concurrencyKey ?? "(no key)",
+    WAITING: row.waiting,
+    DELAYED: row.delayed,
+    RUNNING: row.running,
+    OVERDUE: formatOverdue(row.oldestDueAt, now),
+    "WAITS FOR": row.reason?.message,
+    UNTIL: row.reason?.until,
+    LIMITS: row.limits.text
+  })
+}
+
+const GET_LIMITS = {
+  options: { concurrencyKey: Input.filter(concurrencyKey("Show the limits of this key")) },
+  run: (input: Owner & OfKey) => Effect.flatMap(resolve(input), ({ jobScope, key }) => readLimits(jobScope, key))
+}
+
+const SET_LIMITS = {
+  options: { concurrencyKey: Input.filter(concurrencyKey("Change only the limits of this key")), ...LIMIT_OPTIONS },
+  run: Effect.fnUntraced(function*(input: Owner & OfKey & Input.Decoded<typeof LIMIT_OPTIONS>) {
+    const { isSecret, jobScope, key } = yield* resolve(input)
+    const { maxRunning, pausedUntil, rateLimit: rate } = input
+    if (isSecret) {
+      // The audit trail keeps the input of a change, and drops it after this error.
+      const problem = "must be a digest, because the workflow's payload has redacted fields"
+      return yield* invalidOption("concurrencyKey", `${problem}. That of this key is ${formatElement(key!)}`)
+    }
+    if ([maxRunning, rate, pausedUntil].every((change) => change === undefined)) {
+      return yield* invalidOption("options", "must have maxRunning, rateLimit or pausedUntil")
+    }
+    const rateLimit = rate && { limit: rate.limit, window: rate.windowMillis }
+    const changes = { ...key !== undefined && { concurrencyKey: key }, maxRunning, rateLimit, pausedUntil }
+    yield* Limits.setLimits(jobScope.model, changes)
+    return yield* readLimits(jobScope, key)
+  }),
+  report: ({ text }: LimitsRow, input: Owner & OfKey) => {
+    const owner = formatElement("workflow" in input ? input.workflow : input.type)
+    const key = input.concurrencyKey === undefined ? "" : `the key ${formatElement(input.concurrencyKey)} of `
+    return `Limits of ${key}${owner}: ${text || "those of the definition"}.`
+  }
+}
+
+/** The type of a workflow or a durable action also belongs to that workflow or definition. */
+const revealsType = (_: unknown, { type }: OfType): ReadonlyArray<Subject> => [
+  { _tag: "JobType", type: toElementRow(type) }
+]
+
+export const jobKeyOperations = {
+  keys: Operation.list("jobs.keys", {
+    ...onType,
+    ...KEYS,
+    description: "List the concurrency keys of a type, with their backlogs and why they wait",
+    reveals: revealsType
+  }),
+  getLimits: Operation.query("jobs.getLimits", {
+    ...onType,
+    ...GET_LIMITS,
+    description: "Show the limits that set-limits has stored for a job type or a key",
+    reveals: revealsType
+  }),
+  setLimits: Operation.mutation("jobs.setLimits", {
+    ...onType,
+    ...SET_LIMITS,
+    description: "Change the limits of a job type or of one concurrency key, or pause the key"
+  })
+}
+
+const onWorkflow = {
+  arguments: { workflow: nameField("Name of the workflow, such as Order") },
+  target: ({ workflow }: { readonly workflow: string }) => ({ workflow: { name: workflow, id: undefined } })
+}
+
+export const workflowKeyOperations = {
+  keys: Operation.list("workflows.keys", {
+    ...onWorkflow,
+    ...KEYS,
+    description: "List the concurrency keys of a workflow, with their backlogs and why they wait",
+    reveals: Operation.onlyTarget
+  }),
+  getLimits: Operation.query("workflows.getLimits", {
+    ...onWorkflow,
+    ...GET_LIMITS,
+    description: "Show the limits that set-limits has stored for a workflow or a key",
+    reveals: Operation.onlyTarget
+  }),
+  setLimits: Operation.mutation("workflows.setLimits", {
+    ...onWorkflow,
+    ...SET_LIMITS,
+    description: "Change the limits of a workflow or of one concurrency key, or pause the key"
+  })
+}

@@ -1,0 +1,69 @@
+/**
+ * Converts stored values to JSON values of bounded size for display, with redacted parts replaced. Without a manifest,
+ * the redacted parts are unknown, so the whole value is hidden unless the caller sets `values`.
+ */
+import type * as DateTime from "effect/DateTime"
+import * as Result from "effect/Result"
+import { unpackValue } from "../../../base/encoding/codec.ts"
+import { ANY, type Mask, match } from "../../../base/redaction/mask.ts"
+import { renderValue } from "../../../base/redaction/valueRenderer.ts"
+import { toDateTime } from "../../../jobs/definition/model.ts"
+
+/**
+ * A stored state, payload or job data, prepared for display. `bytes` is its stored size; for `TooLarge` it is a lower
+ * bound.
+ *
+ * - `Shown`: `value` is a JSON value. Redacted parts, and parts that the manifest does not describe, are replaced by
+ *   `"<redacted>"`. `isTruncated` is true if the value was shortened.
+ * - `Hidden`: there is no manifest, or the whole value is redacted or not described. `reason` says which.
+ * - `Unreadable`: the stored value is damaged.
+ * - `TooLarge`: the value is a state of more than 2 MB, which is read only with the option `full`.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export type Value =
+  | { readonly _tag: "Shown"; readonly value: unknown; readonly isTruncated: boolean; readonly bytes: number }
+  | { readonly _tag: "Hidden"; readonly reason: string; readonly bytes: number }
+  | { readonly _tag: "Unreadable"; readonly problem: string; readonly bytes: number }
+  | { readonly _tag: "TooLarge"; readonly bytes: number }
+
+/** The reason given for hiding a value whose definition has no manifest. */
+export const NO_MANIFEST =
+  "its definition has no manifest, so it may contain secrets. Pass the values option (--values) to show it"
+
+const NOT_DESCRIBED = "the manifest of its definition does not describe it. Run the application version that wrote it"
+
+/** These limits keep a page of values small. */
+const DISPLAY_LIMITS = { valueChars: 20_000, stringChars: 4_000 }
+
+const NO_LIMITS = { valueChars: Infinity, stringChars: Infinity }
+
+export interface DisplayOptions {
+  /** The redaction mask, or `undefined` if the definition has no manifest. */
+  readonly mask: Mask | undefined
+  /** Whether to show a value that has no redaction mask. */
+  readonly values: boolean
+  /** Whether to show a long value without shortening it. */
+  readonly full?: boolean | undefined
+}
+
+/** Prepares a decoded value for display. `bytes` is its stored size. */
+export const toDisplayValue = (data: unknown, bytes: number, { full, mask, values }: DisplayOptions): Value => {
+  if (mask === undefined && !values) return { _tag: "Hidden", reason: NO_MANIFEST, bytes }
+  if (mask !== undefined && match(mask, data) === undefined) {
+    return { _tag: "Hidden", reason: mask.includes("secret") ? "it is redacted" : NOT_DESCRIBED, bytes }
+  }
+  return { _tag: "Shown", ...renderValue(data, mask ?? ANY, full ? NO_LIMITS : DISPLAY_LIMITS), bytes }
+}
+
+/** Decodes a MessagePack value and prepares it for display. */
+export const decodeDisplayValue = (bytes: Uint8Array, options: DisplayOptions): Value =>
+  Result.match(unpackValue(bytes), {
+    onFailure: (problem): Value => ({ _tag: "Unreadable", problem, bytes: bytes.length }),
+    onSuccess: (data) => toDisplayValue(data, bytes.length, options)
+  })
+
+export const toOptionalDateTime = (millis: number | undefined): DateTime.Utc | undefined =>
+  millis === undefined ? undefined : toDateTime(millis)

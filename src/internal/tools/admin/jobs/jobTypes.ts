@@ -1,0 +1,250 @@
+/** Looks up and lists job types without their definitions. */
+import type * as DateTime from "effect/DateTime"
+import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
+import type { Transaction } from "../../../../Transaction.ts"
+import * as Tuple from "../../../../Tuple.ts"
+import { NameNotFound } from "../../../base/diagnostics/nameNotFound.ts"
+import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
+import * as Cursor from "../../../base/encoding/cursor.ts"
+import type { Page } from "../../../base/encoding/page.ts"
+import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
+import { earliestDueTime } from "../../../jobs/claim/dueTime.ts"
+import { JobNotFound } from "../../../jobs/definition/errors.ts"
+import { JobType } from "../../../jobs/definition/layout.ts"
+import {
+  genericModel,
+  getJobKeys,
+  type JobTypeModel,
+  MAX_TYPE_BYTES,
+  toDateTime,
+  withJobScope
+} from "../../../jobs/definition/model.ts"
+import * as Listing from "../../../jobs/operations/list.ts"
+import { Schedules } from "../../../jobs/schedules/row.ts"
+import { getLimits } from "../../../jobs/storage/limits.ts"
+import { readJobManifest } from "../../../jobs/storage/manifest.ts"
+import { JobRows } from "../../../jobs/storage/row.ts"
+import * as Settings from "../../../jobs/storage/settings.ts"
+import { readTypes } from "../../../jobs/storage/typeFamilies.ts"
+import { Tags } from "../../../server/outbox/layout.ts"
+import { advanceOutbox, parseActionJobType } from "../../../server/outbox/storage.ts"
+import { isIntact } from "../../../store/table/table.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { CurrentAttempt, withAttempt } from "../../../store/transaction/service.ts"
+import { JOB_TYPE_PREFIX, jobTypeOf } from "../../../workflows/storage/stateMachine.ts"
+import { type LimitsRow, toLimitsRow } from "../concurrencyKeys/limits.ts"
+import { formatOverdue } from "../display/format.ts"
+import { formatElement } from "../display/tupleSyntax.ts"
+import * as Input from "../operation/input.ts"
+import type { ListOptions } from "../operation/listOptions.ts"
+import { requireJobType, suggestNames } from "../operation/nameLookup.ts"
+import * as Operation from "../operation/operation.ts"
+import { type ElementRow, type Subject, toElementRow } from "../problems/problem.ts"
+
+/** Maximum and default number of schedules in one page. */
+export const MAX_SCHEDULES_PER_PAGE = 1_000
+
+/**
+ * A job type, as returned by `Admin.jobs.types`.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface JobTypeRow {
+  readonly type: ElementRow
+  /** For a durable action, `pending` and `delayed` include the actions that wait behind earlier ones and are not jobs yet. */
+  readonly counts: Listing.Counts
+  /** The definition and the tag of a durable action, and the number of those waiting actions. */
+  readonly action?: { readonly definition: string; readonly tag: string; readonly waiting: number }
+  /** The total number of attempts ever started. Sample it twice to compute a rate. */
+  readonly runs: number
+  readonly isPaused: boolean
+  /** The limits that `setLimits` has stored for the whole type, if there are any. */
+  readonly limits?: LimitsRow
+  /** The earliest due time among the first pending jobs of each priority, in a sample of the keys that no limit holds. */
+  readonly oldestDueAt: DateTime.Utc | undefined
+  /** The number of schedules, counted up to 1,000. */
+  readonly schedules: number
+  /** Whether the type has a manifest, which records the redacted parts of its data. */
+  readonly hasManifest: boolean
+}
+
+/**
+ * Builds the model of a job type without its definition. When the job of a durable action ends, the action's outbox advances,
+ * as it would with the definition.
+ */
+export const makeAdminModel = (type: Tuple.Element): JobTypeModel => {
+  const owner = parseActionJobType(type)
+  const onEnded = owner && advanceOutbox(owner.name, owner.tag)
+  return { ...genericModel(type), onEnded }
+}
+
+export const jobType = Input.fromValidator<Tuple.Element>(
+  (type) => {
+    const packed = type === undefined ? undefined : Tuple.packResult([type as Tuple.Element])
+    if (packed === undefined || Result.isFailure(packed)) return "must be a tuple element"
+    const { length } = packed.success
+    return length > MAX_TYPE_BYTES
+      ? `has ${length} bytes, which exceeds the limit of ${MAX_TYPE_BYTES} bytes`
+      : undefined
+  },
+  "element",
+  "Job type, such as mail, 7 or [\"mail\",\"de\"]"
+)
+
+export interface OfType {
+  readonly type: Tuple.Element
+}
+
+/** The arguments and the target of an operation on all jobs of a type. */
+export const onType = {
+  arguments: { type: jobType },
+  target: ({ type }: OfType) => ({ job: { type, id: undefined } })
+}
+
+/** Returns the name of the workflow whose executions run as jobs of this type. */
+export const workflowOf = (type: Tuple.Element): string | undefined => {
+  const name = Array.isArray(type) ? type[1] : undefined
+  return typeof name === "string" && formatElement(jobTypeOf(name)) === formatElement(type) ? name : undefined
+}
+
+/** Returns the workflow, execution or definition that is named by a job type, or by the type and id of a job. */
+export const ownerOf = (
+  type: Tuple.Element,
+  id?: Tuple.Element
+): Extract<Subject, { readonly _tag: "Definition" | "Workflow" | "Execution" }> | undefined => {
+  const workflow = workflowOf(type)
+  const action = parseActionJobType(type)
+  if (workflow === undefined) return action && { _tag: "Definition", definition: action.name }
+  return id === undefined ? { _tag: "Workflow", workflow } : { _tag: "Execution", workflow, id: String(id) }
+}
+
+/** Runs an operation on a type that exists, and adds suggestions to the error for a missing job or schedule. */
+export const withExistingType = <A, E>(
+  type: Tuple.Element,
+  use: (model: JobTypeModel) => Effect.Effect<A, E, Transaction>
+) =>
+  withAttempt((tx) =>
+    Effect.andThen(
+      requireJobType(tx, type),
+      Effect.catch(use(makeAdminModel(type)), (error) => Effect.flip(withSuggestions(tx, type, error)))
+    )
+  )
+
+/**
+ * Like `withExistingType`, for an operation that fails unless its job exists. Only a failure checks the type, because that
+ * reads the type's first row, which would cost a round trip after each removal.
+ */
+export const withTypeOfJob = <A, E>(
+  type: Tuple.Element,
+  use: (model: JobTypeModel) => Effect.Effect<A, E, Transaction>
+) => Effect.catch(use(makeAdminModel(type)), (error) => withExistingType(type, () => Effect.fail(error)))
+
+const withSuggestions = Effect.fnUntraced(function*<E>(tx: Attempt, type: Tuple.Element, error: E) {
+  const keys = getJobKeys(tx.prefix, type)
+  if (error instanceof JobNotFound) {
+    const suggestions = yield* suggestNames(tx, error.id as Tuple.Element, JobRows.prefixOf(keys))
+    return new JobNotFound({ type, id: error.id, suggestions }) as E
+  }
+  if (!(error instanceof NameNotFound) || error.kind !== "schedule") return error
+  const { kind, missing } = error
+  const name: string = JSON.parse(missing)
+  const suggestions = yield* suggestNames(tx, name.slice(0, MAX_TYPE_BYTES).toWellFormed(), Schedules.prefixOf(keys))
+  return new NameNotFound({ kind, type, missing, suggestions }) as E
+})
+
+/** Reads the counts and settings of one job type. */
+export const readJobTypeRow = Effect.fnUntraced(function*(
+  tx: Attempt,
+  type: Tuple.Element
+): Effect.fn.Return<JobTypeRow, never, Transaction> {
+  const model = makeAdminModel(type)
+  const [counts, runs, isPaused, limits, schedules, mask, oldestDueAt] = yield* Effect.all([
+    Listing.counts(model),
+    Listing.runs(model),
+    Settings.isPaused(model),
+    Effect.map(Effect.orDie(getLimits(model)), toLimitsRow),
+    Schedules.in(tx.prefix, [type]).range(tx, { limit: MAX_SCHEDULES_PER_PAGE, snapshot: true }),
+    readJobManifest(tx, type),
+    withJobScope(model, earliestDueTime)
+  ], { concurrency: "unbounded" })
+  const owner = parseActionJobType(type)
+  const waiting = owner === undefined
+    ? 0
+    : Math.max(0, (yield* Tags.in(tx.prefix, [owner.name]).get(tx, [owner.tag], "snapshot")) ?? 0)
+  return {
+    type: toElementRow(type),
+    counts: { ...counts, pending: counts.pending + waiting, delayed: counts.delayed + waiting },
+    ...owner && { action: { definition: sanitizeText(owner.name), tag: sanitizeText(owner.tag), waiting } },
+    runs,
+    isPaused,
+    ...limits.text !== "" && { limits },
+    oldestDueAt: oldestDueAt === Infinity ? undefined : toDateTime(oldestDueAt),
+    schedules: schedules.filter(isIntact).length,
+    hasManifest: mask !== undefined
+  }
+})
+
+/** Skips the types of workflows, because the job of a sleeping execution is pending without being a backlog. */
+const readOwnTypes = Effect.fnUntraced(function*(tx: Attempt, cursor: string | undefined, limit: number) {
+  const items: Array<Tuple.Element> = []
+  do {
+    const page: Page<Tuple.Element> = yield* readTypes(tx, { cursor, limit: limit - items.length })
+    items.push(...page.items.filter((type) => workflowOf(type) === undefined))
+    cursor = page.cursor
+    const endsAmongWorkflows = workflowOf(page.items.at(-1) ?? null) !== undefined
+    if (endsAmongWorkflows && cursor !== undefined) {
+      // The types of workflows are adjacent, so the next page can begin after all of them.
+      const prefix = JobType.prefix(tx.prefix, [])
+      cursor = Cursor.encode(Ranges.nestedSubtree([JOB_TYPE_PREFIX], prefix).end, prefix)
+    }
+  } while (cursor !== undefined && items.length < limit)
+  return { items, cursor }
+})
+
+const listJobTypes = Effect.fnUntraced(function*(
+  { cursor, limit, type }: ListOptions & { readonly limit: number; readonly type: Tuple.Element | undefined }
+) {
+  const tx = yield* CurrentAttempt
+  const page = type === undefined
+    ? yield* readOwnTypes(tx, cursor, limit)
+    : yield* Effect.as(requireJobType(tx, type), { items: [type], cursor: undefined })
+  const items = yield* Effect.forEach(page.items, (type) => readJobTypeRow(tx, type), { concurrency: 8 })
+  return { items, cursor: page.cursor }
+})
+
+export const jobTypeOperations = {
+  types: Operation.list("jobs.types", {
+    description: "List job types with their numbers of jobs by state",
+    options: { type: Input.optional(Input.described(jobType, "Only this job type")) },
+    limit: { default: 100, max: 1_000 },
+    target: ({ type }) => type === undefined ? {} : onType.target({ type }),
+    run: listJobTypes,
+    reveals: ({ type }) => [{ _tag: "JobType", type }],
+    columns: ({ counts, isPaused, limits, oldestDueAt, schedules, type }, now) => ({
+      TYPE: type,
+      PENDING: counts.pending,
+      RUNNING: counts.running,
+      FINISHED: counts.finished,
+      DEAD: counts.dead,
+      OVERDUE: formatOverdue(oldestDueAt, now),
+      SCHEDULES: schedules,
+      STATUS: isPaused ? "paused" : "active",
+      ...limits && { LIMITS: limits.text }
+    })
+  }),
+  pause: Operation.mutation("jobs.pause", {
+    ...onType,
+    description: "Pause a job type, so that workers claim none of its jobs",
+    run: ({ type }) => withExistingType(type, Settings.pause),
+    report: (_, { type }) => `Paused ${formatElement(type)}.`
+  }),
+  resume: Operation.mutation("jobs.resume", {
+    ...onType,
+    description: "Resume a paused job type",
+    run: ({ type }) => withExistingType(type, Settings.resume),
+    report: (_, { type }) => `Resumed ${formatElement(type)}.`
+  })
+}

@@ -1,0 +1,348 @@
+/** Admin operations on jobs. They work without the definition of the job type. */
+import * as Effect from "effect/Effect"
+import type { Transaction } from "../../../../Transaction.ts"
+import type * as Tuple from "../../../../Tuple.ts"
+import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
+import { JobNotFound } from "../../../jobs/definition/errors.ts"
+import { type State, STATES } from "../../../jobs/definition/layout.ts"
+import { checkId, genericJobScope, type JobScope } from "../../../jobs/definition/model.ts"
+import * as Bulk from "../../../jobs/operations/bulk.ts"
+import * as Listing from "../../../jobs/operations/list.ts"
+import * as Operations from "../../../jobs/operations/operations.ts"
+import { tryLoad } from "../../../jobs/storage/indexes.ts"
+import { readJobManifest } from "../../../jobs/storage/manifest.ts"
+import { parseParentFailure } from "../../../jobs/storage/parentFailure.ts"
+import { hasEnded } from "../../../jobs/storage/parents.ts"
+import { JobRows, readData, type StoredJobRow } from "../../../jobs/storage/row.ts"
+import { requeueAction } from "../../../server/outbox/admin.ts"
+import { parseActionJobType } from "../../../server/outbox/storage.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { CurrentAttempt, withAttempt } from "../../../store/transaction/service.ts"
+import { jobKeyOperations } from "../concurrencyKeys/operations.ts"
+import { firstLine, formatAgo } from "../display/format.ts"
+import { formatElement, toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
+import { decodeDisplayValue, type DisplayOptions, type Value } from "../display/values.ts"
+import type { InvalidOption } from "../operation/errors.ts"
+import * as Input from "../operation/input.ts"
+import * as Pagination from "../operation/listOptions.ts"
+import { requireJobType } from "../operation/nameLookup.ts"
+import * as Operation from "../operation/operation.ts"
+import { runTransaction } from "../operation/scan.ts"
+import {
+  type ElementRow,
+  plural,
+  type Problem,
+  serverSubject,
+  type Subject,
+  toElementRow
+} from "../problems/problem.ts"
+import type { ReadOptions } from "../servers/detail.ts"
+import {
+  jobType,
+  jobTypeOperations,
+  makeAdminModel,
+  type OfType,
+  onType,
+  withExistingType,
+  withTypeOfJob,
+  workflowOf
+} from "./jobTypes.ts"
+
+/**
+ * A job, as returned by `Admin.jobs.list` and `Admin.jobs.get`.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface JobRow extends Omit<Listing.ListedJob<unknown>, "id" | "data"> {
+  readonly type: ElementRow
+  readonly id: ElementRow
+  readonly data: Value
+  readonly concurrencyKey: ElementRow | undefined
+  /** The server that requested the job, if it is a durable action. */
+  readonly action?: { readonly definition: string; readonly tuid: Tuid; readonly tag: string }
+  /** The recipient of the job's continuation, if it has one. */
+  readonly onEnd?: { readonly definition: string; readonly tuid: Tuid; readonly tag: string }
+}
+
+/**
+ * Options of `Admin.jobs.list` and `Admin.jobs.listAll`.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface JobListOptions extends Listing.ListOptions, ReadOptions {}
+
+/**
+ * Returns the requeue function for the job type of a durable action, or `undefined` for other types. A requeued action
+ * goes to the end of its outbox, so that two actions of one server never run concurrently.
+ */
+const outboxRequeueFor = (type: Tuple.Element): Bulk.ChangeJob | undefined => {
+  const owner = parseActionJobType(type)
+  return owner && ((jobScope, id, row) => requeueAction(jobScope, owner.name, owner.tag, String(id), row))
+}
+
+/** Describes a server together with the tag of one of its messages or actions. */
+export const toTaggedServer = ({ name, tag }: { readonly name: string; readonly tag: string }, tuid: Tuple.Tuple) => ({
+  definition: sanitizeText(name),
+  tuid: toTuidRow(tuid),
+  tag: sanitizeText(tag)
+})
+
+/** Returns the server that requested a job, and the server that receives its outcome. */
+export const toJobServers = (type: Tuple.Element, { onEnd, requester }: StoredJobRow): JobServers => {
+  const owner = parseActionJobType(type)
+  return {
+    ...owner && requester && { action: toTaggedServer(owner, requester) },
+    ...onEnd && { onEnd: toTaggedServer(onEnd, onEnd.tuid) }
+  }
+}
+
+type JobServers = Pick<JobRow, "action" | "onEnd">
+
+const toJobRow = (type: Tuple.Element, id: Tuple.Element, row: StoredJobRow, data: Value): JobRow => ({
+  type: toElementRow(type),
+  id: toElementRow(id),
+  data,
+  ...Listing.toJobStatus(row),
+  error: sanitizeText(row.error),
+  concurrencyKey: row.concurrencyKey === undefined ? undefined : toElementRow(row.concurrencyKey),
+  ...toJobServers(type, row)
+})
+
+interface Job extends OfType {
+  readonly id: Tuple.Element
+}
+
+type Shown = Pick<DisplayOptions, "values">
+
+const listJobs = Effect.fnUntraced(function*({ type, values, ...options }: OfType & Listing.ListOptions & Shown) {
+  const tx = yield* CurrentAttempt
+  yield* requireJobType(tx, type)
+  const mask = yield* readJobManifest(tx, type)
+  const { cursor, rows, scanned } = yield* Listing.readPage(makeAdminModel(type), options)
+  const items = rows.map(({ data, id, row }) => toJobRow(type, id, row, decodeDisplayValue(data, { mask, values })))
+  return { scanned, cursor, items }
+})
+
+/** Runs an operation on a valid id of a job type that exists. */
+const onJob =
+  <I extends Job, A, E>(use: (jobScope: JobScope, input: I) => Effect.Effect<A, E, Transaction>) => (input: I) =>
+    withTypeOfJob(
+      input.type,
+      (model) =>
+        Effect.andThen(
+          checkId(model, input.id),
+          withAttempt((tx) => use({ ...genericJobScope(tx, input.type), model }, input))
+        )
+    )
+
+const getJob = onJob(
+  Effect.fnUntraced(function*({ keys, tx }: JobScope, { full, id, type, values }: Job & Omit<DisplayOptions, "mask">) {
+    const stored = yield* JobRows.of(keys).read(tx, [id], "snapshot")
+    if (stored === undefined) return yield* new JobNotFound({ type, id })
+    if (stored.damage) return yield* Pagination.refusedByTarget("id", DAMAGED_JOB_PROBLEM)
+    const { data } = yield* readData(tx, keys, id, stored.value)
+    const mask = yield* readJobManifest(tx, type)
+    return toJobRow(type, id, stored.value, decodeDisplayValue(data, { mask, values, full }))
+  })
+)
+
+const DAMAGED_JOB_PROBLEM = "refers to a job whose stored row is damaged. Remove the job"
+
+/** Resubmits a job. A durable action that has ended is requeued through its outbox instead. */
+const requeueJob = onJob(Effect.fnUntraced(function*(jobScope: JobScope, { id, type }: Job) {
+  const { model, tx } = jobScope
+  const row = yield* tryLoad(jobScope, id)
+  if (typeof row !== "object") return yield* Operations.resubmit(model, id)
+  const requeueInOutbox = outboxRequeueFor(type)
+  if (requeueInOutbox && hasEnded(row.state)) {
+    return yield* Effect.as(requeueInOutbox(jobScope, id, row), "pending" as State)
+  }
+  if (row.state === "dead") {
+    if (yield* Operations.requeue(model, id)) return "pending"
+    return yield* Pagination.refusedByTarget(
+      "id",
+      "refers to a job whose parent is dead. Requeue or remove the parent first"
+    )
+  }
+  // Without a time, a pending job would keep its own. The engine alone decides when an execution's job is due.
+  const isDelayed = row.state === "pending" && row.scheduledAt > tx.timeMillis && workflowOf(type) === undefined
+  return yield* Operations.resubmit(model, id, isDelayed ? { scheduledAt: tx.timeMillis } : {})
+  // These errors cannot occur, because no data is passed.
+}, Effect.catchTag(["InvalidData", "JobTooLarge"], Effect.die)))
+
+/** An execution without its job would never run again or expire. `Admin.workflows.resume` replaces a damaged job. */
+const rejectWorkflowType = (type: Tuple.Element): Effect.Effect<void, InvalidOption> =>
+  workflowOf(type) !== undefined ? Pagination.refusedByTarget("type", WORKFLOW_JOB_PROBLEM) : Effect.void
+
+const WORKFLOW_JOB_PROBLEM = "refers to a job type that belongs to a workflow, whose executions need their jobs. " +
+  "Interrupt or remove an execution with `effect-dgen workflows interrupt` or Admin.workflows"
+
+const removeJob = onJob(Effect.fnUntraced(function*(jobScope: JobScope, { id, type }: Job) {
+  if (typeof (yield* tryLoad(jobScope, id)) === "object") yield* rejectWorkflowType(type)
+  yield* Operations.remove(jobScope.model, id)
+}))
+
+/**
+ * Options of `Admin.jobs.requeueAll` and `Admin.jobs.removeAll`.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface BulkJobOptions {
+  /**
+   * Selects only jobs in this state. Default: dead jobs for `requeueAll`, all jobs for `removeAll`. An explicit
+   * `undefined` fails with `InvalidOption`.
+   */
+  readonly state?: State
+  /** Called after each transaction with the number of jobs changed so far. */
+  readonly onProgress?: ((count: number) => void) | undefined
+}
+
+const toBulkOptions = ({ onProgress, state }: Input.Decoded<typeof BULK_OPTIONS>): BulkJobOptions =>
+  state === undefined ? { onProgress } : { onProgress, state }
+
+const serverSubjects = ({ action, onEnd }: JobServers): ReadonlyArray<Subject> =>
+  [action, onEnd].flatMap((server) => server === undefined ? [] : [serverSubject(server.definition, server.tuid)])
+
+/** A job belongs to the server that requested it, and to the server that receives its outcome. */
+export const jobSubjects = (
+  { id, type, ...servers }: JobServers & Pick<JobRow, "type" | "id">
+): ReadonlyArray<Subject> => [{ _tag: "Job", type, id }, ...serverSubjects(servers)]
+
+/** Returns the servers to which a job belongs, or none if the job is missing or damaged. */
+export const readJobServers = (tx: Attempt, type: Tuple.Element, id: Tuple.Element) =>
+  Effect.map(
+    JobRows.in(tx.prefix, [type]).get(tx, [id], "snapshot"),
+    (row) => row ? serverSubjects(toJobServers(type, row)) : []
+  )
+
+/** Removes the name and the error of a job that the viewer may not read from the problem of a server. */
+export const withoutDeniedJob = <P extends Problem<string>>(problem: P, mayRead: Operation.MayRead): Effect.Effect<P> =>
+  problem.job === undefined ? Effect.succeed(problem) : Effect.map(
+    mayRead({ _tag: "NamedJob", ...problem.job }),
+    (isVisible) => isVisible ? problem : { ...problem, job: undefined, error: undefined }
+  )
+
+/** Ends the error of a job before the first parent that the viewer may not read, or that cannot be identified. */
+export const withoutDeniedParents = Effect.fnUntraced(function*(error: string, mayRead: Operation.MayRead) {
+  for (const { index, parent } of parseParentFailure(error)) {
+    const isVisible = parent !== undefined && (yield* mayRead({
+      _tag: "NamedJob",
+      type: { text: parent.type, json: undefined },
+      id: { text: parent.id, json: undefined }
+    }))
+    if (!isVisible) return `${error.slice(0, index)}a parent job did not finish`
+  }
+  return error
+})
+
+/** Hides the payload of a durable action from a viewer who may not list the actions of its server. */
+export const withoutDeniedPayload = Effect.fnUntraced(function*(
+  payload: Value,
+  server: Pick<Operation.ServerPart, "definition" | "tuid">,
+  mayRead: Operation.MayRead
+): Effect.fn.Return<Value> {
+  if (yield* mayRead(Operation.serverPart("servers.durableActions", server))) return payload
+  return { _tag: "Hidden", reason: "you may not read the durable actions of its server", bytes: payload.bytes }
+})
+
+const disclosure = {
+  reveals: jobSubjects,
+  redact: Effect.fnUntraced(function*(row: JobRow, mayRead: Operation.MayRead): Effect.fn.Return<JobRow> {
+    const data = row.action === undefined ? row.data : yield* withoutDeniedPayload(row.data, row.action, mayRead)
+    return { ...row, data, error: yield* withoutDeniedParents(row.error, mayRead) }
+  })
+}
+
+export const jobState = Input.oneOf(STATES, "Only jobs in this state")
+
+const BULK_OPTIONS = { state: Input.filter(jobState), onProgress: Input.onProgress }
+
+/** `checkId` does the rest of the validation, and fails with `InvalidOption`. */
+const jobId = Input.fromValidator<Tuple.Element>(
+  (id) => id === undefined ? "is required" : undefined,
+  "element",
+  "Id of a job"
+)
+
+const onOne = {
+  arguments: { type: jobType, id: jobId },
+  target: ({ id, type }: Job) => ({ job: { type, id } })
+}
+
+export const jobOperations = {
+  ...jobTypeOperations,
+  ...jobKeyOperations,
+  list: Operation.list("jobs.list", {
+    ...onType,
+    description: "List the jobs of a type",
+    options: { state: Input.optional(jobState), values: Input.values },
+    limit: { default: 100, max: Listing.PAGE_LIMIT },
+    run: listJobs,
+    ...disclosure,
+    columns: ({ action, ...job }, now) => ({
+      ID: job.id,
+      ...action && { SERVER: `${action.definition} ${action.tuid.text}` },
+      STATE: job.state,
+      ATTEMPTS: job.attempts,
+      DUE: job.scheduledAt,
+      ENDED: formatAgo(job.endedAt, now),
+      ERROR: firstLine(job.error),
+      DATA: job.data
+    })
+  }),
+  get: Operation.query("jobs.get", {
+    ...onOne,
+    description: "Show one job",
+    options: { values: Input.values, full: Input.full },
+    run: getJob,
+    ...disclosure
+  }),
+  requeue: Operation.mutation("jobs.requeue", {
+    ...onOne,
+    description: "Run a job again, or run a pending job now",
+    run: requeueJob,
+    report: (_, { id }) => `Requeued the job ${formatElement(id)}.`
+  }),
+  requeueAll: Operation.mutation("jobs.requeueAll", {
+    ...onType,
+    description: "Requeue the dead jobs of a type, or with --state its finished jobs",
+    options: BULK_OPTIONS,
+    ownsTransactions: true,
+    run: ({ type, ...options }) =>
+      Effect.andThen(
+        runTransaction((tx) => requireJobType(tx, type)),
+        Bulk.requeueAll(makeAdminModel(type), toBulkOptions(options), outboxRequeueFor(type))
+      ),
+    report: (count) => `Requeued ${plural(count, "job")}.`
+  }),
+  remove: Operation.mutation("jobs.remove", {
+    ...onOne,
+    description: "Permanently remove a job in any state, even while it runs",
+    confirm: ({ id, type }) => `Permanently remove job ${formatElement(id)} of type ${formatElement(type)}?`,
+    run: removeJob,
+    report: (_, { id }) => `Removed the job ${formatElement(id)}.`
+  }),
+  removeAll: Operation.mutation("jobs.removeAll", {
+    ...onType,
+    description: "Permanently remove all jobs of a type, or those in one state",
+    options: BULK_OPTIONS,
+    ownsTransactions: true,
+    confirm: ({ state, type }) =>
+      Effect.as(
+        withExistingType(type, () => rejectWorkflowType(type)),
+        `Permanently remove all ${state === undefined ? "" : `${state} `}jobs of type ${formatElement(type)}?`
+      ),
+    run: ({ type, ...options }) =>
+      Effect.andThen(
+        runTransaction(() => withExistingType(type, () => rejectWorkflowType(type))),
+        Bulk.removeAll(makeAdminModel(type), toBulkOptions(options))
+      ),
+    report: (count) => `Removed ${plural(count, "job")}.`
+  })
+}

@@ -1,0 +1,148 @@
+/** Admin operations on schedules. They work without the definition of the job type. */
+import type * as DateTime from "effect/DateTime"
+import * as Effect from "effect/Effect"
+import type { Transaction } from "../../../../Transaction.ts"
+import type * as Tuple from "../../../../Tuple.ts"
+import type { NameNotFound } from "../../../base/diagnostics/nameNotFound.ts"
+import * as Cursor from "../../../base/encoding/cursor.ts"
+import type { Page } from "../../../base/encoding/page.ts"
+import type { JobTypeModel } from "../../../jobs/definition/model.ts"
+import * as ScheduleAdmin from "../../../jobs/schedules/admin.ts"
+import { Schedules } from "../../../jobs/schedules/row.ts"
+import { readTypes } from "../../../jobs/storage/typeFamilies.ts"
+import { isIntact } from "../../../store/table/table.ts"
+import { CurrentAttempt } from "../../../store/transaction/service.ts"
+import { formatElement } from "../display/tupleSyntax.ts"
+import { toOptionalDateTime } from "../display/values.ts"
+import type { InvalidOption, LookupError } from "../operation/errors.ts"
+import * as Input from "../operation/input.ts"
+import * as Pagination from "../operation/listOptions.ts"
+import * as Operation from "../operation/operation.ts"
+import { type ElementRow, toElementRow } from "../problems/problem.ts"
+import { jobType, MAX_SCHEDULES_PER_PAGE, type OfType, withExistingType } from "./jobTypes.ts"
+
+/**
+ * A schedule, as returned by `Admin.schedules.list`.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface ScheduleRow {
+  /** The job type of the jobs that the schedule adds. */
+  readonly type: ElementRow
+  readonly name: string
+  /** The cron expression, as it was written. */
+  readonly cron: string
+  readonly timeZone: string
+  readonly isPaused: boolean
+  /** The last occurrence that was processed, or `undefined` before the first one. */
+  readonly lastOccurrenceAt: DateTime.Utc | undefined
+  /** The next occurrence, or `undefined` while paused. A time in the past means that no process runs the schedule. */
+  readonly nextOccurrenceAt: DateTime.Utc | undefined
+}
+
+type SchedulePage = Effect.fn.Return<Page<ScheduleRow>, LookupError, Transaction>
+
+const readOfType = Effect.fnUntraced(function*(type: Tuple.Element, limit: number, start?: string): SchedulePage {
+  const tx = yield* CurrentAttempt
+  const { cursor, items } = yield* Schedules.in(tx.prefix, [type]).page(tx, { cursor: start, limit })
+  return {
+    items: items.filter(isIntact).map(({ key: [name], value: row }) => ({
+      type: toElementRow(type),
+      name,
+      cron: row.expression,
+      timeZone: row.timeZone,
+      isPaused: row.isPaused,
+      lastOccurrenceAt: toOptionalDateTime(row.lastMillis),
+      nextOccurrenceAt: row.isPaused ? undefined : toOptionalDateTime(row.nextMillis)
+    })),
+    cursor
+  }
+})
+
+/** Maximum number of job types whose schedules one transaction reads. */
+const MAX_TYPES_PER_PAGE = 25
+
+/** The cursor has two parts: its label is the position among the job types, and the rest is that among one type's schedules. */
+const readOfAllTypes = Effect.fnUntraced(function*(limit: number, start?: string): SchedulePage {
+  const [label, first] = start ? Cursor.splitLabel(start) : [""]
+  if (!Cursor.isCursor(label)) return yield* Pagination.invalidCursor(start)
+  let position = label
+  let within = first
+  const items: Array<ScheduleRow> = []
+  for (let count = 0; count < MAX_TYPES_PER_PAGE && items.length < limit; count++) {
+    const types: Page<Tuple.Element> = yield* readTypes(yield* CurrentAttempt, { limit: 1, cursor: position })
+    for (const type of types.items) {
+      const page = yield* readOfType(type, limit - items.length, within)
+      items.push(...page.items)
+      if (page.cursor !== undefined) return { items, cursor: Cursor.withLabel(position, page.cursor) }
+    }
+    if (types.cursor === undefined) return { items, cursor: undefined }
+    position = types.cursor
+    within = undefined
+  }
+  return { items, cursor: Cursor.withLabel(position) }
+})
+
+interface Schedule extends OfType {
+  readonly name: string
+}
+
+const formatSchedule = ({ name, type }: Schedule): string =>
+  `schedule ${formatElement(name)} of job type ${formatElement(type)}`
+
+/** The fields of a mutation of one schedule. */
+const onOne = <A>(
+  use: (model: JobTypeModel, name: string) => Effect.Effect<A, NameNotFound | InvalidOption, Transaction>,
+  pastTense: string
+) => ({
+  arguments: { type: jobType, name: Input.text("Name of the schedule") },
+  target: ({ name, type }: Schedule) => ({ job: { type, id: undefined }, schedule: name }),
+  run: ({ name, type }: Schedule) => withExistingType(type, (model) => use(model, name)),
+  report: (_: A, { name }: Schedule) => `${pastTense} the schedule ${name}.`
+})
+
+export const scheduleOperations = {
+  list: Operation.list("schedules.list", {
+    description: "List the schedules of one job type, or of all types",
+    arguments: { type: Input.optional(jobType) },
+    limit: { default: MAX_SCHEDULES_PER_PAGE, max: MAX_SCHEDULES_PER_PAGE },
+    target: ({ type }) => type === undefined ? {} : { job: { type, id: undefined } },
+    run: ({ cursor, limit, type }) =>
+      type === undefined
+        ? readOfAllTypes(limit, cursor)
+        : withExistingType(type, () => readOfType(type, limit, cursor)),
+    reveals: ({ name, type }) => [{ _tag: "Schedule", type, name }],
+    columns: (row) => ({
+      TYPE: row.type,
+      NAME: row.name,
+      CRON: row.cron,
+      ZONE: row.timeZone,
+      LAST: row.lastOccurrenceAt,
+      NEXT: row.isPaused ? "paused" : row.nextOccurrenceAt
+    })
+  }),
+  pause: Operation.mutation("schedules.pause", {
+    ...onOne(ScheduleAdmin.pause, "Paused"),
+    description: "Pause a schedule, so that it adds no jobs"
+  }),
+  resume: Operation.mutation("schedules.resume", {
+    ...onOne(ScheduleAdmin.resume, "Resumed"),
+    description: "Resume a paused schedule from its next occurrence"
+  }),
+  reset: Operation.mutation("schedules.reset", {
+    ...onOne(ScheduleAdmin.reset, "Reset"),
+    description: "Restart a schedule from the current time",
+    confirm: (schedule) => `Reset ${formatSchedule(schedule)}, and drop its missed occurrences and requested runs?`
+  }),
+  remove: Operation.mutation("schedules.remove", {
+    ...onOne(ScheduleAdmin.remove, "Removed"),
+    description: "Remove a schedule but not its jobs",
+    confirm: (schedule) => `Remove ${formatSchedule(schedule)}?`
+  }),
+  run: Operation.mutation("schedules.run", {
+    ...onOne(ScheduleAdmin.run, "Requested a run of"),
+    description: "Request an immediate run of a schedule"
+  })
+}

@@ -1,0 +1,236 @@
+/**
+ * The inputs of admin operations. A field validates a value, and says how the CLI and the dashboard write that value
+ * as text. Unknown options are rejected, because an ignored option might have been meant to narrow a deletion.
+ */
+import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
+import * as Schema from "effect/Schema"
+import * as Tuple from "../../../../Tuple.ts"
+import { formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { validateFilterOptions } from "../../../base/options/filterOptions.ts"
+import * as Options from "../../../base/options/options.ts"
+import { validateDefinitionName } from "../../../server/definition/compile.ts"
+import { validateTuid } from "../../../server/storage/tuid.ts"
+import { parseElement, parseElementArgument } from "../display/tupleSyntax.ts"
+import { InvalidOption } from "./errors.ts"
+
+/** How a value is written as text. `keys` are the last arguments of a command, and a JSON array in a URL. See also `parseNames`. */
+export type Syntax = "text" | "flag" | "integer" | "element" | "tuid" | "json" | "keys" | "names"
+
+export interface Field<out A> {
+  /** The help text of the CLI. */
+  readonly description: string
+  /** `undefined` if only a program can pass the value. */
+  readonly syntax: Syntax | undefined
+  /** Whether the audit trail omits the value, because it is a payload, a secret or an id that is being erased. */
+  readonly isPrivate?: true
+  /** Parses the text of a value that no syntax describes. `decode` then validates the result. */
+  readonly fromText?: (text: string) => unknown
+  /** Writes a decoded value other than `null` for the audit trail. */
+  readonly toText?: (value: any) => string
+  /** Fails with the end of a sentence that begins with the field's name. A `given` option can still be `undefined`. */
+  readonly decode: (input: unknown, presence: "given" | "omitted") => Result.Result<A, string>
+}
+
+export type Fields = Readonly<Record<string, Field<unknown>>>
+
+export type Decoded<F> = { readonly [Name in keyof F]: F[Name] extends Field<infer A> ? A : never }
+
+/** The parameters of an operation: its arguments in their order, and its options. */
+export interface Signature<Arguments = Fields, Opts = Fields> {
+  readonly arguments?: Arguments
+  readonly options?: Opts
+}
+
+export const fromRule = <A>(
+  { decode, expected }: Options.Rule<A>,
+  syntax: Syntax | undefined,
+  description: string
+): Field<A> => ({
+  description,
+  syntax,
+  decode: (input) => Result.mapError(decode(input), () => `must be ${expected}, not ${formatValue(input)}`)
+})
+
+/** Makes a field from a function that returns the problem with a value. */
+export const fromValidator = <A>(
+  validate: (input: unknown) => string | undefined,
+  syntax: Syntax | undefined,
+  description: string
+): Field<A> => ({
+  description,
+  syntax,
+  decode: (input) => {
+    const problem = validate(input)
+    return problem === undefined ? Result.succeed(input as A) : Result.fail(problem)
+  }
+})
+
+export const optional = <A, const B = undefined>(field: Field<A>, fallback?: B): Field<NoInfer<A | B>> => ({
+  ...field,
+  decode: (input, presence) => input === undefined ? Result.succeed(fallback as B) : field.decode(input, presence)
+})
+
+/** An option that narrows a bulk change. It can be omitted, but not `undefined`, which is usually a mistake. */
+export const filter = <A>(field: Field<A>): Field<A | undefined> => ({
+  ...field,
+  decode: (input, presence) => presence === "given" ? field.decode(input, presence) : Result.succeed(undefined)
+})
+
+export const described = <A>(field: Field<A>, description: string): Field<A> => ({ ...field, description })
+
+export const asPrivate = <A>(field: Field<A>): Field<A> => ({ ...field, isPrivate: true })
+
+export const isOptional = (field: Field<unknown>): boolean => Result.isSuccess(field.decode(undefined, "omitted"))
+
+export const text = (description: string) => fromRule(Options.rule(Schema.String, "a string"), "text", description)
+
+export const names = (description: string) =>
+  fromRule(Options.rule(Schema.Array(Schema.String), "an array of strings"), "names", description)
+
+export const flag = (description: string) => optional(fromRule(Options.boolean, "flag", description), false)
+
+export const oneOf = <const Values extends ReadonlyArray<string>>(values: Values, description: string) =>
+  fromRule(Options.oneOf(...values), "text", `${description}: ${values.join(", ")}`)
+
+/** A `Duration.Input`, decoded to milliseconds. */
+export const duration = (description: string) => fromRule(Options.duration, "text", description)
+
+export const limit = (fallback: number, maximum: number, description = "Maximum number of rows") =>
+  optional(fromRule(Options.integer(1, maximum), "integer", `${description} (default: ${fallback})`), fallback)
+
+export const cursor = optional(text("Continue from the cursor that a previous page printed"))
+
+/** The dashboard sets this option itself, and rejects a request that has it. */
+export const values = flag("Show values that have no redaction mask (they may contain secrets)")
+
+export const full = flag("Show long values without shortening them")
+
+/** The CLI passes this option itself, to show a progress indicator. */
+export const onProgress = optional(fromValidator<(count: number) => void>(
+  (input) => typeof input === "function" ? undefined : `must be a function, not ${formatValue(input)}`,
+  undefined,
+  ""
+))
+
+export const definition = fromValidator<string>(validateDefinitionName, "text", "Name of a definition, such as Cart")
+
+export const tuid = fromValidator<Tuple.Tuple>(
+  (input) => {
+    const problem = validateTuid(input)
+    return problem === undefined ? undefined : `is invalid: ${problem}`
+  },
+  "tuid",
+  "Server id, such as [\"cart\",7]. A plain string is a tuid with one element"
+)
+
+/** The arguments that address a server. */
+export const server = { definition, tuid }
+
+export type Server = Decoded<typeof server>
+
+const decodeJsonNames = Schema.decodeUnknownResult(Schema.fromJsonString(Schema.Array(Schema.String)))
+
+/** Parses names that are separated by commas, of which there may be none. A JSON array can have any names. */
+export const parseNames = (text: string): ReadonlyArray<string> =>
+  Result.getOrElse(
+    decodeJsonNames(text),
+    () => text.split(",").map((name) => name.trim()).filter((name) => name !== "")
+  )
+
+/** Parses text in a syntax. Packing and unpacking normalizes equivalent spellings, such as `0.5` and `double(0.5)`. */
+const parseText = (syntax: Syntax, text: string): Result.Result<unknown, string> => {
+  switch (syntax) {
+    case "text":
+      return Result.succeed(text)
+    case "names":
+      return Result.succeed(parseNames(text))
+    case "flag":
+      if (text === "true") return Result.succeed(true)
+      return Result.succeed(text === "false" ? false : text)
+    case "integer":
+      return Result.succeed(/^\d+$/.test(text) ? Number(text) : text)
+    case "json":
+    case "keys":
+      // The parser's message is dropped because it quotes the input, which may contain a redacted value.
+      return Result.try({
+        try: () => JSON.parse(text),
+        catch: () => `must be JSON, such as '{"sku":"ink"}' or '"text"'`
+      })
+    case "element":
+      return Result.mapBoth(Tuple.packResult([parseElementArgument(text)]), {
+        onSuccess: (packed) => Tuple.unpack(packed)[0],
+        onFailure: ({ message }) => `is invalid: ${message}`
+      })
+    case "tuid": {
+      const parsed = parseElement(text)
+      if (Result.isFailure(parsed) && /^\s*\[/.test(text)) return Result.fail(`is invalid: ${parsed.failure}`)
+      return Result.map(parseText("element", text), (element) => Array.isArray(element) ? element : [element])
+    }
+  }
+}
+
+const decodeFields = (
+  fields: Fields,
+  input: Readonly<Record<string, unknown>>,
+  convert: (field: Field<unknown>, value: unknown) => Result.Result<unknown, string>
+): Effect.Effect<any, InvalidOption> =>
+  Effect.fromResult(Result.all(Object.fromEntries(
+    Object.entries(fields).map(([option, field]) => [
+      option,
+      convert(field, input[option]).pipe(
+        Result.flatMap((value) => field.decode(value, Object.hasOwn(input, option) ? "given" : "omitted")),
+        Result.mapError((problem) => new InvalidOption({ option, problem }))
+      )
+    ])
+  )))
+
+const rejectUnknown = (input: unknown, names: ReadonlyArray<string>): Effect.Effect<void, InvalidOption> => {
+  const problem = validateFilterOptions(input, names)
+  return problem === undefined ? Effect.void : Effect.fail(new InvalidOption(problem))
+}
+
+/** Decodes the parameters of a function of `Admin`: the arguments in their order, and then an object of options. */
+export const decodeCall = <A extends Fields = {}, O extends Fields = {}>(
+  signature: Signature<A, O>,
+  parameters: ReadonlyArray<unknown>
+): Effect.Effect<Decoded<A & O>, InvalidOption> =>
+  Effect.suspend(() => {
+    const names = Object.keys(signature.arguments ?? {})
+    // A function without options ignores further parameters, such as the index that `Effect.forEach` passes.
+    const [options = {}] = signature.options === undefined ? [] : parameters.slice(names.length)
+    const byName = Object.fromEntries(names.map((name, index) => [name, parameters[index]]))
+    return Effect.andThen(
+      rejectUnknown(options, Object.keys(signature.options ?? {})),
+      () => decodeFields(fieldsOf(signature), { ...options as object, ...byName }, (_, value) => Result.succeed(value))
+    )
+  })
+
+export const fieldsOf = (signature: Signature): Fields => ({ ...signature.arguments, ...signature.options })
+
+/**
+ * Decodes the named values of a command or a request. Strings are parsed in the syntax of their fields, except for
+ * the values of `json` fields if `isJson` says that they have been parsed already.
+ */
+export const decodeNamed = (
+  signature: Signature,
+  input: Readonly<Record<string, unknown>>,
+  isJson = false
+): Effect.Effect<any, InvalidOption> => {
+  const fields = fieldsOf(signature)
+  const convert = ({ fromText, syntax }: Field<unknown>, value: unknown): Result.Result<unknown, string> => {
+    const isParsed = isJson && syntax === "json"
+    if (value === undefined || syntax === undefined || isParsed) return Result.succeed(value)
+    if (typeof value === "string") return fromText ? Result.succeed(fromText(value)) : parseText(syntax, value)
+    return syntax === "tuid" || syntax === "element" ? Result.fail("must be a string") : Result.succeed(value)
+  }
+  const names = Object.keys(fields).filter((name) => fields[name]!.syntax !== undefined)
+  return Effect.andThen(rejectUnknown(input, names), () => decodeFields(fields, input, convert))
+}
+
+/** The decoded input of a list of one server's rows. */
+export type ServerPage = Server & {
+  readonly limit: number
+  readonly cursor: string | undefined
+  readonly values: boolean
+}

@@ -1,0 +1,33 @@
+/** The options of admin lists, and their validation. */
+import * as Effect from "effect/Effect"
+import { formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { RefusedByTarget } from "../../../base/diagnostics/invalidOption.ts"
+import * as Cursor from "../../../base/encoding/cursor.ts"
+import { InvalidOption } from "./errors.ts"
+
+/**
+ * Selects one page of a list. Each operation documents its default and maximum `limit`.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface ListOptions {
+  /** Maximum number of items in the page. */
+  readonly limit?: number | undefined
+  /** The `cursor` of the previous page. Omit it for the first page. */
+  readonly cursor?: string | undefined
+}
+
+export const invalidOption = (option: string, problem: string): Effect.Effect<never, InvalidOption> =>
+  Effect.fail(new InvalidOption({ option, problem }))
+
+export const refusedByTarget = (option: string, problem: string): Effect.Effect<never, InvalidOption> =>
+  Effect.fail(new RefusedByTarget({ option, problem }))
+
+/** Validates the format of a cursor. `Operation.list` does this for every list. */
+export const validateCursor = (cursor: unknown): Effect.Effect<void, InvalidOption> =>
+  cursor === undefined || Cursor.isCursor(cursor) ? Effect.void : invalidCursor(cursor)
+
+export const invalidCursor = (cursor: unknown): Effect.Effect<never, InvalidOption> =>
+  invalidOption("cursor", `must be ${Cursor.EXPECTED}, not ${formatValue(cursor)}`)

@@ -1,0 +1,283 @@
+/**
+ * The declaration of an admin operation. Its function in `Admin`, its CLI command and its dashboard endpoint are
+ * derived from it (decision 28). The name is `noun.verb`, as in `Admin`.
+ *
+ * 1. The input is decoded once. The target that is authorized and the operation that runs use that same value.
+ * 2. A list or a query must say which objects its results reveal. The dashboard withholds a result unless the viewer
+ *    may read all of them, and it applies the limit of a list afterwards.
+ * 3. A tool runs a mutation only through `auditedMutation.ts`, which records every field of its input that is not private.
+ */
+import type * as DateTime from "effect/DateTime"
+import * as Effect from "effect/Effect"
+import * as Record from "effect/Record"
+import * as Stream from "effect/Stream"
+import type { BackendError } from "../../../../BackendError.ts"
+import type { Tenant } from "../../../../Tenant.ts"
+import type { Transaction } from "../../../../Transaction.ts"
+import type * as Tuple from "../../../../Tuple.ts"
+import type { Page } from "../../../base/encoding/page.ts"
+import { oneAtATime } from "../../../store/transaction/attempt/oneAtATime.ts"
+import type { Tuid } from "../display/tupleSyntax.ts"
+import type { Value } from "../display/values.ts"
+import type { Subject } from "../problems/problem.ts"
+import type { Count } from "../tenants/stats.ts"
+import type { InvalidOption } from "./errors.ts"
+import * as Input from "./input.ts"
+import { validateCursor } from "./listOptions.ts"
+import { adaptively, type PageSource, runTransaction, streamRows } from "./scan.ts"
+
+/** The objects that an operation reads or changes. A field that is `undefined` does not narrow the operation. */
+export interface Target {
+  /** The name of the server's definition. Together with `tuid`, it is the server's address. */
+  readonly definition: string | undefined
+  /** The server's tuid, if the operation targets one server. */
+  readonly tuid: Tuple.Tuple | undefined
+  /** The tag of the message that `servers.cast` sends. */
+  readonly tag: string | undefined
+  /** The id of the targeted dead letter. */
+  readonly deadLetter: string | undefined
+  /** The id of the targeted message in a queue. */
+  readonly message: string | undefined
+  /** The name of the targeted projection of `definition`. */
+  readonly projection: string | undefined
+  /** The targeted index of `definition`. */
+  readonly index: { readonly name: string; readonly version: number } | undefined
+  /** The targeted job, or all jobs of a type if `id` is `undefined`. */
+  readonly job: { readonly type: Tuple.Element; readonly id: Tuple.Element | undefined } | undefined
+  /** The name of the targeted schedule. Its job type is in `job`. */
+  readonly schedule: string | undefined
+  /** The targeted execution, or all executions of a workflow if `id` is `undefined`. */
+  readonly workflow: { readonly name: string; readonly id: string | undefined } | undefined
+}
+
+/** A job that is known only by its name. The servers to which it belongs are looked up before it is authorized. */
+export interface NamedJob extends Omit<Extract<Subject, { readonly _tag: "Job" }>, "_tag"> {
+  readonly _tag: "NamedJob"
+}
+
+/** A part of a server that has an operation of its own, which the viewer can be denied. */
+export interface ServerPart {
+  readonly _tag: "ServerPart"
+  readonly operation: "servers.state" | "servers.queue" | "servers.events" | "servers.durableActions"
+  readonly definition: string
+  readonly tuid: Tuid
+}
+
+export const serverPart = (
+  operation: ServerPart["operation"],
+  { definition, tuid }: Pick<ServerPart, "definition" | "tuid">
+): ServerPart => ({ _tag: "ServerPart", operation, definition, tuid })
+
+/** Returns whether the viewer may read an object. It runs the application's code, so never call it in a transaction. */
+export type MayRead = (subject: Subject | NamedJob | ServerPart) => Effect.Effect<boolean>
+
+/** The viewer of `Admin` and of the CLI, who has access to the store. */
+export const mayReadAll: MayRead = () => Effect.succeed(true)
+
+/** A value that the CLI can print in a table. */
+export type Cell = string | number | boolean | DateTime.Utc | Count | Value | { readonly text: string } | undefined
+
+export interface Failure {
+  readonly _tag: string
+  readonly message: string
+}
+
+interface Common<I> {
+  /** The help text of the CLI. */
+  readonly description: string
+  /** What the dashboard authorizes. `undefined` if no target describes the operation, which then has no endpoint. */
+  readonly target: ((input: I) => Partial<Target>) | undefined
+  /** Whether the operation requires `Tenant`. Otherwise it runs in the caller's transaction. */
+  readonly ownsTransactions?: boolean
+}
+
+/** What a row or a result tells its viewer. */
+export interface Disclosure<I, A> {
+  /** The objects, other than the target, that the value names or quotes. */
+  readonly reveals: (value: A, input: I) => ReadonlyArray<Subject>
+  /** Removes the parts that reveal further objects, if the rest of the value is useful without them. */
+  readonly redact?: (value: A, mayRead: MayRead, input: I) => Effect.Effect<A>
+}
+
+/** The `reveals` of a value that is part of the operation's target, such as a message of the targeted server. */
+export const onlyTarget = (): ReadonlyArray<Subject> => []
+
+interface MutationFields<I, A, E, R> extends Common<I> {
+  readonly run: (input: I) => Effect.Effect<A, E, R>
+  /** The number of changed objects, for the audit trail. An output that is itself that number needs none. */
+  readonly count?: (output: NoInfer<A>) => number
+  /** Removes what the viewer may not read from the output, before `report` receives it. */
+  readonly redact?: (output: NoInfer<A>, mayRead: MayRead, input: I) => Effect.Effect<NoInfer<A>>
+  /** One sentence that tells the operator what has happened. */
+  readonly report: (output: NoInfer<A>, input: I) => string
+  /**
+   * The question that the CLI asks first, unless it is `undefined`. A missing target must fail before the question.
+   * The CLI therefore tries a mutation and rolls it back, and one that owns its transactions looks its target up here.
+   */
+  readonly confirm?: (input: I) => string | undefined | Effect.Effect<string, Failure, Transaction>
+}
+
+interface QueryFields<I, A, E, R> extends Common<I>, Disclosure<I, A> {
+  /** A query that applies a limit must own its transactions, and skip the objects that `mayRead` denies. */
+  readonly run: (input: I, mayRead: MayRead) => Effect.Effect<A, E, R>
+}
+
+interface ListFields<I, P extends Page<unknown>, E, R> extends Common<I>, Disclosure<I, P["items"][number]> {
+  readonly limit: { readonly default: number; readonly max: number }
+  /** A list whose rows contain limited lists must own its transactions, and skip the entries that `mayRead` denies. */
+  readonly run: (
+    input: I & { readonly limit: number; readonly cursor: string | undefined },
+    mayRead: MayRead
+  ) => Effect.Effect<P, E, R>
+  /** Whether `run` validates cursors of another format than that of `base/encoding/cursor.ts`. */
+  readonly hasOwnCursors?: true
+  /** The cells of a row in the CLI's table, by the titles of their columns. */
+  readonly columns: (row: P["items"][number], nowMillis: number) => Readonly<Record<string, Cell>>
+}
+
+type Declaration<Arguments, Options, Owns> = Input.Signature<Arguments, Options> & { readonly ownsTransactions?: Owns }
+
+type Requires<Owns> = Owns extends true ? Tenant : Transaction
+
+interface Declared<Kind, Name, A, E, R> extends Input.Signature {
+  readonly kind: Kind
+  readonly name: Name
+  /** The function for `Admin`, which gives it its parameter types. */
+  readonly call: (...parameters: ReadonlyArray<unknown>) => Effect.Effect<A, E | InvalidOption, R>
+}
+
+type Services = Transaction | Tenant
+
+export interface Mutation<Name = string, I = any, A = any, E = Failure, R = Services>
+  extends Declared<"mutation", Name, A, E, R>, MutationFields<I, A, E, R>
+{}
+
+export interface Query<Name = string, I = any, A = any, E = Failure, R = Services>
+  extends Declared<"query", Name, A, E, R>, QueryFields<I, A, E, R>
+{}
+
+export interface List<Name = string, I = any, P extends Page<unknown> = Page<any>, E = Failure, R = Services>
+  extends Declared<"list", Name, P, E, R>, ListFields<I, P, E, R>
+{}
+
+export type Any = Mutation | Query | List
+
+const declare = (kind: Any["kind"], name: string, declaration: Input.Signature & Pick<Query, "run">): any => ({
+  ...declaration,
+  kind,
+  name,
+  call: (...parameters: ReadonlyArray<unknown>) =>
+    Effect.flatMap(Input.decodeCall(declaration, parameters), (input) => declaration.run(input, mayReadAll))
+})
+
+type Fields = Input.Fields
+
+export const mutation = <
+  const Name extends string,
+  A,
+  E,
+  Args extends Fields = {},
+  Opts extends Fields = {},
+  Owns extends boolean = false
+>(
+  name: Name,
+  declaration:
+    & Declaration<Args, Opts, Owns>
+    & MutationFields<NoInfer<Input.Decoded<Args & Opts>>, A, E, NoInfer<Requires<Owns>>>
+): Mutation<Name, Input.Decoded<Args & Opts>, A, E, Requires<Owns>> => {
+  const declared = declare("mutation", name, declaration as any)
+  if (declaration.ownsTransactions) return declared
+  return { ...declared, call: (...parameters: ReadonlyArray<unknown>) => oneAtATime(declared.call(...parameters)) }
+}
+
+export const query = <
+  const Name extends string,
+  A extends object,
+  E,
+  Args extends Fields = {},
+  Opts extends Fields = {},
+  Owns extends boolean = false
+>(
+  name: Name,
+  declaration:
+    & Declaration<Args, Opts, Owns>
+    & QueryFields<NoInfer<Input.Decoded<Args & Opts>>, A, E, NoInfer<Requires<Owns>>>
+): Query<Name, Input.Decoded<Args & Opts>, A, E, Requires<Owns>> => declare("query", name, declaration as any)
+
+/** Declares a list, and adds the options `limit` and `cursor`. */
+export const list = <
+  const Name extends string,
+  P extends Page<unknown>,
+  E,
+  Args extends Fields = {},
+  Opts extends Fields = {},
+  Owns extends boolean = false
+>(
+  name: Name,
+  declaration:
+    & Declaration<Args, Opts, Owns>
+    & ListFields<NoInfer<Input.Decoded<Args & Opts>>, P, E, NoInfer<Requires<Owns>>>
+): List<Name, Input.Decoded<Args & Opts>, P, E | InvalidOption, Requires<Owns>> => {
+  const { hasOwnCursors, limit, options } = declaration
+  const paging = { limit: Input.limit(limit.default, limit.max), cursor: Input.cursor }
+  // The field accepts any text, because the dashboard decrypts a cursor only after it has decoded the request.
+  const run = (input: any, ...rest: ReadonlyArray<unknown>) =>
+    Effect.andThen(
+      validateCursor(hasOwnCursors ? undefined : input.cursor),
+      () => (declaration.run as any)(input, ...rest) as Effect.Effect<P, E>
+    )
+  return declare("list", name, { ...declaration as any, options: { ...options, ...paging }, run })
+}
+
+/** Returns the functions of a group of operations. */
+export const toFunctions = <Group extends Readonly<Record<string, Pick<Any, "call">>>>(
+  group: Group
+): { readonly [Verb in keyof Group]: Group[Verb]["call"] } => Record.map(group, ({ call }) => call) as never
+
+/** Runs a query for a tool, in a transaction of its own if it needs one. */
+export const execute = <I, A, E>(
+  { ownsTransactions, run }: Pick<Query<string, I, A, E>, "kind" | "ownsTransactions" | "run">,
+  input: I,
+  mayRead = mayReadAll
+): Effect.Effect<A, E | BackendError, Tenant> => {
+  if (ownsTransactions) return run(input, mayRead) as Effect.Effect<A, E, Tenant>
+  return runTransaction(() => run(input, mayRead) as Effect.Effect<A, E, Transaction>)
+}
+
+/** Maximum number of rows per transaction of a scan, so that its snapshot does not expire. */
+const MAX_ROWS_PER_TRANSACTION = 200
+
+/** Returns the pages of a list for a decoded input. Each page is read in a transaction of its own. */
+export const pages = <I, P extends Page<unknown>, E>(
+  { limit: { max }, ownsTransactions, run }: Pick<List<string, I, P, E>, "limit" | "ownsTransactions" | "run">,
+  input: I,
+  mayRead = mayReadAll
+): PageSource<P["items"][number], E> => {
+  const read = (limit: number, cursor: string | undefined, scanLimit: number): Effect.Effect<P, E, any> =>
+    run({ ...input, limit: Math.min(limit, max), cursor, scanLimit }, mayRead)
+  return ownsTransactions ? read : adaptively(Math.min(max, MAX_ROWS_PER_TRANSACTION), read)
+}
+
+/** Returns the `listAll` function of a list. */
+export const toStream = <I, P extends Page<unknown>, E>(operation: List<string, I, P, E>) =>
+(
+  ...parameters: ReadonlyArray<unknown>
+): Stream.Stream<P["items"][number], E | InvalidOption | BackendError, Tenant> =>
+  Stream.unwrap(Effect.map(
+    Input.decodeCall(operation, parameters),
+    (input: any) => streamRows(pages(operation, input), input.limit, input.cursor)
+  ))
+
+/** Returns the values that a viewer may see, without the parts that the viewer may not see. */
+export const disclose = <I, A>({ redact, reveals }: Disclosure<I, A>, input: I, mayRead: MayRead) =>
+  Effect.fnUntraced(function*(values: ReadonlyArray<A>): Effect.fn.Return<ReadonlyArray<A>> {
+    const visible = yield* Effect.filter(values, (value) => mayReadEach(mayRead, reveals(value, input)))
+    return redact === undefined ? visible : yield* Effect.forEach(visible, (value) => redact(value, mayRead, input))
+  })
+
+export const mayReadEach = Effect.fnUntraced(
+  function*(mayRead: MayRead, subjects: ReadonlyArray<Subject | ServerPart>) {
+    for (const subject of subjects) if (!(yield* mayRead(subject))) return false
+    return true
+  }
+)

@@ -1,0 +1,30 @@
+/** Finds the overloads that processes report (`store/overload/overloadReport.ts`). */
+import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
+import { toDateTime } from "../../../jobs/definition/model.ts"
+import { parseOverloadRow } from "../../../store/overload/overloadReport.ts"
+import type { Registry } from "../processes/liveness.ts"
+
+const describe = (definition: string | null, processes: string) =>
+  definition === null
+    ? {
+      subject: { _tag: "Store" as const },
+      description: `Transactions, reads or casts wait too long for the store in ${processes}.`,
+      remedy: "Add processes, speed up the store or reduce the load."
+    }
+    : {
+      subject: { _tag: "Definition" as const, definition: sanitizeText(definition) },
+      description: `Calls fail with Overloaded in ${processes}.`,
+      remedy:
+        "If its servers have other problems, solve those. Otherwise add processes, speed up the store or reduce the load."
+    }
+
+export const overloadProblems = ({ processes }: Registry, nowMillis: number) => {
+  const rows = processes.flatMap(({ roles }) =>
+    [...roles.values()].flatMap((row) => parseOverloadRow(row, nowMillis) ?? [])
+  )
+  return Array.from(Map.groupBy(rows, ({ definition }) => definition), ([definition, group]) => ({
+    _tag: "overloaded" as const,
+    startedAt: toDateTime(Math.min(...group.map(({ startedMillis }) => startedMillis))),
+    ...describe(definition, `${group.length} ${group.length === 1 ? "process" : "processes"}`)
+  }))
+}

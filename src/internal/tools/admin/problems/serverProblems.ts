@@ -1,0 +1,323 @@
+/** Derives the problems of one server from its stored rows. */
+import type * as DateTime from "effect/DateTime"
+import * as Effect from "effect/Effect"
+import type * as Tuple from "../../../../Tuple.ts"
+import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
+import * as Bytes from "../../../base/encoding/bytes.ts"
+import { allReads } from "../../../base/runtime/eager.ts"
+import { DeadActions } from "../../../jobs/definition/layout.ts"
+import { toDateTime } from "../../../jobs/definition/model.ts"
+import { JobRows, type StoredJobRow } from "../../../jobs/storage/row.ts"
+import type * as Queue from "../../../queue/queue.ts"
+import type { MessageKind } from "../../../server/definition/model.ts"
+import { IndexProblems, readCatalog } from "../../../server/indexes/storage.ts"
+import { Heads, NextSequences, WaitingActions } from "../../../server/outbox/layout.ts"
+import { actionJobScope, readStoredTags } from "../../../server/outbox/storage.ts"
+import type { ServerLock } from "../../../server/storage/header.ts"
+import type { Address } from "../../../server/storage/layout.ts"
+import type { LoadFailure } from "../../../server/storage/loadFailure.ts"
+import { isTime } from "../../../store/table/limits.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { toOptionalDateTime } from "../display/values.ts"
+import { type ProcessRef, readRegistry, serverRoles } from "../processes/liveness.ts"
+import { plural, type Problem, toElementRow } from "./problem.ts"
+
+/**
+ * The lock of a server. `tag` and `kind` describe the message that holds it.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface LockInfo {
+  /** Identifies this acquisition of the lock, in hexadecimal. */
+  readonly token: string
+  readonly tag: string
+  readonly kind: MessageKind
+  /** When the lock was acquired, or renewed because its handler had to run again. */
+  readonly acquiredAt: DateTime.Utc
+  /** When its `lockTimeout` ends, or `undefined` if there is none. */
+  readonly expiresAt: DateTime.Utc | undefined
+  /** The message's earlier failed delivery attempts, or `undefined` if it was sent out of band. */
+  readonly attempts: number | undefined
+  /** The process that acquired the lock, or `undefined` if it is no longer listed. */
+  readonly process: ProcessRef | undefined
+}
+
+export const readLockInfo = (tx: Attempt, name: string, lock: ServerLock): Effect.Effect<LockInfo> =>
+  Effect.map(readRegistry(tx), (registry) => {
+    const { attempts, kind, millis, tag, timeoutMillis = Infinity } = lock
+    const token = Bytes.toHex(lock.token)
+    return {
+      token,
+      tag: sanitizeText(tag),
+      kind,
+      acquiredAt: toDateTime(millis),
+      expiresAt: isTime(millis + timeoutMillis) ? toDateTime(millis + timeoutMillis) : undefined,
+      attempts,
+      process: registry.findOwner(token, millis, ...serverRoles(name))
+    }
+  })
+
+/** The first action of a server's outbox, and the number of actions behind it. */
+export interface OutboxSummary {
+  readonly tag: string
+  readonly id: string
+  readonly type: Tuple.Element
+  /** `undefined` if the job is missing or damaged. */
+  readonly row: StoredJobRow | undefined
+  readonly waiting: number
+}
+
+/** Returns `undefined` if the outbox is empty. */
+export const readOutbox = Effect.fnUntraced(function*(
+  tx: Attempt,
+  { name, tuid }: Address
+): Effect.fn.Return<OutboxSummary | undefined> {
+  const head = yield* Heads.in(tx.prefix, [name]).get(tx, [tuid], "snapshot")
+  if (head === undefined) return undefined
+  const { keys, model } = actionJobScope(tx, name, head.tag)
+  const [row, next, [first]] = yield* Effect.all([
+    JobRows.of(keys).get(tx, [head.id], "snapshot"),
+    NextSequences.in(tx.prefix, [name]).get(tx, [tuid], "snapshot"),
+    WaitingActions.in(tx.prefix, [name]).range(tx, { within: [tuid], limit: 1, snapshot: true })
+  ], { concurrency: "unbounded" })
+  // The waiting actions have consecutive sequence numbers.
+  const waiting = next === undefined || first?.key === undefined ? 0 : Math.max(1, next - first.key[1])
+  return { ...head, type: model.type, row, waiting }
+})
+
+/** Reads one dead action of a server. It takes one read per action tag, however many actions there are. */
+export const readDeadAction = Effect.fnUntraced(function*(tx: Attempt, { name, tuid }: Address) {
+  const readFirst = Effect.fnUntraced(function*(tag: string): Effect.fn.Return<Array<Problem>> {
+    const { keys, model } = actionJobScope(tx, name, tag)
+    const [entry] = yield* DeadActions.of(keys).range(tx, { within: [tuid], limit: 1, snapshot: true })
+    const row = entry?.key && (yield* JobRows.of(keys).get(tx, [entry.key[1]], "snapshot"))
+    return row?.state !== "dead" ? [] : [{
+      _tag: "deadActions",
+      description: `The durable action "${sanitizeText(tag)}" is dead after ${plural(row.attempts, "attempt")}.`,
+      startedAt: toOptionalDateTime(row.endedAt),
+      remedy: "List them all with `servers durable-actions`. Fix the cause, then use `jobs requeue` or `jobs remove`.",
+      error: sanitizeText(row.error),
+      job: { type: toElementRow(model.type), id: toElementRow(entry!.key![1]) }
+    }]
+  })
+  return (yield* allReads((yield* readStoredTags(tx, name)).map(readFirst))).flat()[0]
+})
+
+/** Reads one problem of a server in a secondary index. It names no other server, which a viewer may be denied. */
+export const readIndexProblem = Effect.fnUntraced(function*(tx: Attempt, { name, tuid }: Address) {
+  const catalog = (yield* readCatalog(tx, name, "snapshot")).filter(({ isDropping }) => !isDropping)
+  const found = yield* allReads(
+    catalog.map(({ id }) => IndexProblems.in(tx.prefix, [name, id]).get(tx, [tuid], "snapshot"))
+  )
+  const index = catalog.find((_, i) => found[i] !== undefined)
+  return index && {
+    _tag: "unindexed",
+    description: `The server has a problem in version ${index.version} of the index "${sanitizeText(index.name)}".`,
+    startedAt: undefined,
+    remedy: "Run `indexes problems`, and change the state or the index function.",
+    error: sanitizeText(found[catalog.indexOf(index)]!.text)
+  } satisfies Problem
+})
+
+/** What is stored about a server, as far as it can show a problem. */
+export interface ServerFacts {
+  readonly nowMillis: number
+  readonly olderThanMillis: number
+  /** Descriptions of damaged rows. */
+  readonly damage: ReadonlyArray<string>
+  readonly loadFailure: LoadFailure | undefined
+  /** The message at the head of the queue. */
+  readonly head:
+    | {
+      readonly id: string
+      readonly item: Queue.Item
+      readonly name: string
+      readonly sentAt: DateTime.Utc | undefined
+    }
+    | undefined
+  readonly lock: LockInfo | undefined
+  /** Whether the server has messages that no live process can handle. */
+  readonly isUnattended: boolean
+  readonly hosted: boolean
+  readonly outbox: OutboxSummary | undefined
+  readonly deadLetters: number
+}
+
+/** Returns a problem of one kind, or a falsy value if the server does not have it. */
+type Rule = (facts: ServerFacts) => Problem | false | undefined
+
+const isOld = ({ nowMillis, olderThanMillis }: ServerFacts, time: DateTime.Utc | undefined): boolean =>
+  time !== undefined && time.epochMilliseconds <= nowMillis - olderThanMillis
+
+const REPAIR_MESSAGE = "Otherwise skip the message with `messages dead-letter` or `messages remove`."
+
+const unloadableState: Rule = ({ loadFailure }) =>
+  loadFailure && {
+    _tag: "unloadableState",
+    description: "The state cannot be loaded or migrated, so no message is handled.",
+    startedAt: toDateTime(loadFailure.firstMillis),
+    remedy: "Deploy a version that can load the state. A started server must then be started again.",
+    error: sanitizeText(loadFailure.error)
+  }
+
+const crashing: Rule = ({ head }) =>
+  head !== undefined && head.item.attempts > 0 && {
+    _tag: "crashing",
+    description: `The ${head.name} has ${plural(head.item.attempts, "failed attempt")} and blocks the queue.`,
+    startedAt: head.sentAt,
+    remedy: `Fix the handler or init, then use \`messages retry\`. ${REPAIR_MESSAGE}`,
+    error: head.item.failure && sanitizeText(head.item.failure.stack),
+    messageId: head.id
+  }
+
+const paused: Rule = ({ head }) => {
+  if (head?.item.failure === undefined) return undefined
+  const isCrashingOrUndecodable = head.item.attempts !== 0 || head.item.firstSeenMillis !== undefined
+  if (isCrashingOrUndecodable) return undefined
+  return {
+    _tag: "paused",
+    description: `The ${head.name} is paused and blocks the queue. It is retried without using up attempts.`,
+    startedAt: head.sentAt,
+    remedy: `Remove the cause that the error names. ${REPAIR_MESSAGE}`,
+    error: sanitizeText(head.item.failure.stack),
+    messageId: head.id
+  }
+}
+
+const undecodable: Rule = ({ head }) =>
+  head?.item.firstSeenMillis !== undefined && {
+    _tag: "undecodable",
+    description: `No running version of the application can decode the ${head.name}, which blocks the queue.`,
+    startedAt: toDateTime(head.item.firstSeenMillis),
+    remedy: `Deploy the version that sent it. ${REPAIR_MESSAGE}`,
+    messageId: head.id
+  }
+
+/** Time in which a live consumer breaks an expired lock. */
+const LOCK_EXPIRY_GRACE_MILLIS = 1_000
+
+const abandonedLock: Rule = ({ lock, nowMillis }) => {
+  if (lock === undefined) return undefined
+  const isExpired = (lock.expiresAt?.epochMilliseconds ?? Infinity) + LOCK_EXPIRY_GRACE_MILLIS < nowMillis
+  if (!isExpired && lock.process?.isAlive === true) return undefined
+  const owner = lock.process === undefined ? "a process that has ended" : `${lock.process.name}, which is not alive`
+  return {
+    _tag: "abandonedLock",
+    description: `The lock of "${lock.tag}" ${isExpired ? "has expired" : `belongs to ${owner}`}.`,
+    startedAt: isExpired ? lock.expiresAt : lock.acquiredAt,
+    remedy:
+      "Use `servers unlock` to requeue its message, and check with `processes list` that a process runs the server."
+  }
+}
+
+const longLock: Rule = (facts) =>
+  facts.lock !== undefined && isOld(facts, facts.lock.acquiredAt) && {
+    _tag: "longLock",
+    description: `The locked handler of "${facts.lock.tag}" still holds the lock${
+      facts.lock.process === undefined ? "" : `, in ${facts.lock.process.name}`
+    }.`,
+    startedAt: facts.lock.acquiredAt,
+    remedy: "Check the logs of that process. Use `servers unlock` to requeue the message, and set lockTimeout."
+  }
+
+/** These problems name a host and a pid. A viewer who may not list the processes gets the following texts instead. */
+export const DESCRIPTIONS_WITHOUT_PROCESS: Readonly<Record<string, string>> = {
+  abandonedLock: "The lock has expired, or belongs to a process that is not alive.",
+  longLock: "A locked handler still holds the lock."
+}
+
+const noHost: Rule = ({ head, hosted, isUnattended, lock }) =>
+  hosted && isUnattended && {
+    _tag: "noHost",
+    description: "The server has messages, but no live process hosts its definition.",
+    startedAt: head?.sentAt ?? lock?.acquiredAt,
+    remedy: "Start a process that provides the definition's layerHost. `processes list` shows what each process runs."
+  }
+
+const explainBlockingAction = (job: StoredJobRow | undefined) => {
+  if (job === undefined) {
+    return {
+      status: "has a missing or damaged job",
+      remedy: "Run `tenants check`. To skip the action, use `jobs remove`."
+    }
+  }
+  if (job.error !== "") {
+    return {
+      status: `has failed after ${plural(job.attempts, "attempt")}`,
+      remedy: "Fix the cause, then use `jobs requeue` to retry it now. To skip the action, use `jobs remove`."
+    }
+  }
+  if (job.state === "running") {
+    return {
+      status: "has not ended",
+      remedy: "Find its process with `processes list`. To interrupt and skip the action, use `jobs remove`."
+    }
+  }
+  return {
+    status: "has not started",
+    remedy: "Check with `processes list` that a process runs it, and with `jobs types` that its type is not paused."
+  }
+}
+
+const blockedActions: Rule = (facts) => {
+  if (facts.outbox === undefined) return undefined
+  const { id, row, tag, type, waiting } = facts.outbox
+  const dueAt = toOptionalDateTime(row?.scheduledAt)
+  const hasFailed = row !== undefined && row.error !== ""
+  if (row !== undefined && !hasFailed && !isOld(facts, dueAt)) return undefined
+  const { remedy, status } = explainBlockingAction(row)
+  const blocked = waiting === 0 ? "" : `, and blocks ${plural(waiting, "later action")}`
+  return {
+    _tag: "blockedActions",
+    description: `The durable action "${sanitizeText(tag)}" ${status}${blocked}.`,
+    startedAt: toOptionalDateTime(row?.addedAt),
+    remedy,
+    ...hasFailed && { error: sanitizeText(row.error) },
+    job: { type: toElementRow(type), id: toElementRow(id) }
+  }
+}
+
+const oldMessage: Rule = (facts) =>
+  facts.head !== undefined && isOld(facts, facts.head.sentAt) && {
+    _tag: "oldMessage",
+    description: `The ${facts.head.name} is still waiting at the head of the queue.`,
+    startedAt: facts.head.sentAt,
+    remedy: facts.isUnattended
+      ? "No live process runs the server. Start one."
+      : "If the server has no other problem, it is too slow or no process has started it. Watch it with `servers queue`.",
+    messageId: facts.head.id
+  }
+
+const deadLetters: Rule = ({ deadLetters: count }) =>
+  count > 0 && {
+    _tag: "deadLetters",
+    description: `The server has ${plural(count, "dead letter")}.`,
+    startedAt: undefined,
+    remedy: "Read the causes with `dead-letters list`, then run `dead-letters requeue` or `dead-letters remove`."
+  }
+
+const RULES = [
+  unloadableState,
+  crashing,
+  paused,
+  undecodable,
+  abandonedLock,
+  longLock,
+  noHost,
+  blockedActions,
+  oldMessage,
+  deadLetters
+]
+
+export const findProblems = (facts: ServerFacts): ReadonlyArray<Problem> => [
+  ...facts.damage.map((error): Problem => ({
+    _tag: "damaged",
+    description: `Stored data is damaged: ${error}.`,
+    startedAt: undefined,
+    remedy:
+      "Run `tenants check`. Restore a backup, or delete the message with `messages remove` or the server with `servers kill`."
+  })),
+  ...RULES.flatMap((rule) => rule(facts) || [])
+]

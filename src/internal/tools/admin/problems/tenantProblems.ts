@@ -1,0 +1,456 @@
+/** Collects the problems of a whole tenant. Each kind of subject is read in bounded transactions of its own. */
+import * as Clock from "effect/Clock"
+import type * as DateTime from "effect/DateTime"
+import type * as Duration from "effect/Duration"
+import * as Effect from "effect/Effect"
+import type { BackendError } from "../../../../BackendError.ts"
+import type { Transaction } from "../../../../Transaction.ts"
+import type * as Tuple from "../../../../Tuple.ts"
+import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
+import * as Bytes from "../../../base/encoding/bytes.ts"
+import type { Page } from "../../../base/encoding/page.ts"
+import { allReads } from "../../../base/runtime/eager.ts"
+import { genericModel, toDateTime } from "../../../jobs/definition/model.ts"
+import * as Listing from "../../../jobs/operations/list.ts"
+import { JobRows } from "../../../jobs/storage/row.ts"
+import { readTypes } from "../../../jobs/storage/typeFamilies.ts"
+import { getIndexKeys } from "../../../queue/readyIndex.ts"
+import { readNextAlarms } from "../../../server/storage/alarmIndex.ts"
+import { Pause } from "../../../store/tenant/layout.ts"
+import { CurrentTenant, type Tenant, type TenantRuntime } from "../../../store/tenant/service.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { CurrentAttempt, withAttempt } from "../../../store/transaction/service.ts"
+import { type Address, peekState, type State, Statuses } from "../../../workflows/storage/layout.ts"
+import { jobTypeOf } from "../../../workflows/storage/stateMachine.ts"
+import { type JobTypeRow, readJobTypeRow, workflowOf } from "../jobs/jobTypes.ts"
+import { jobSubjects, toJobServers } from "../jobs/operations.ts"
+import type * as Pagination from "../operation/listOptions.ts"
+import { readManifest } from "../operation/nameLookup.ts"
+import type { MayRead } from "../operation/operation.ts"
+import { adaptively, collect, filterPages, type PageReader, runTransaction } from "../operation/scan.ts"
+import { readRegistry, type Registry, serverRoles } from "../processes/liveness.ts"
+import { readDefinitionNames } from "../servers/addressScan.ts"
+import { indexAdmin, type IndexRow } from "../servers/indexes.ts"
+import { serverPageReader } from "../servers/list.ts"
+import { projectionOperations, type ProjectionRow } from "../servers/projections.ts"
+import { readStopCause, STOP_REMEDIES } from "../workflows/detail.ts"
+import { readExecutionRows } from "../workflows/list.ts"
+import { overloadProblems } from "./overloadProblems.ts"
+import { plural, type Problem, serverSubject, type StuckReason, type Subject, toElementRow } from "./problem.ts"
+import { readUnreadyProblems } from "./unreadyProblems.ts"
+
+/**
+ * A problem anywhere in a tenant. A server has the tags of `StuckReason`. The other subjects have these:
+ *
+ * - `pausedTenant`: `tenants.pause` has stopped all work.
+ * - `blockedVacuum`: on PostgreSQL, a session, a prepared transaction, a standby or a replication slot has kept vacuum from
+ *   removing dead rows for longer than `olderThan`. Every 100 later transactions also count as a second.
+ * - `unreadyProcess`: a process of the store fails `Tenant.ping`, because it keeps losing queries while its heartbeats succeed.
+ * - `noHost`: a definition has overdue timers, and no live process hosts it.
+ * - `overloaded`: a process has rejected calls to a definition with `Overloaded` within the last ten seconds. If the subject is
+ *   the store, its transactions, reads or casts have waited for too long or were rejected.
+ * - `blockedBackfill`: an index is not ready, because some servers cannot be indexed or no live host declares its version.
+ * - `failingProjection`: the latest batch of a projection has failed.
+ * - `laggingProjection`: a projection has not consumed an event that is older than `olderThan`.
+ * - `noWorker`, `pausedJobs`, `overdueJobs`: a job type or workflow has work that has been due for longer than `olderThan`.
+ *   It has no live worker, it is paused, or neither. `noWorker` also covers work that was running when the last worker crashed.
+ *   The backlog of a concurrency key does not count while its limit or its pause holds it. `jobs.keys` shows it.
+ * - `deadJobs`: a job type has dead jobs. These can be durable actions.
+ * - `stoppedExecution`: an execution was suspended by a failure, was stopped by an operator, does not fit the code, or has lost too many runs.
+ * - `failingExecution`: the last run of an execution has failed, for example because its payload cannot be decoded, or its
+ *   run waits for something that is not an event. Only the oldest running executions of each workflow are examined, up to `limit`.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface TenantProblem extends
+  Problem<
+    | StuckReason
+    | "pausedTenant"
+    | "blockedVacuum"
+    | "unreadyProcess"
+    | "overloaded"
+    | "blockedBackfill"
+    | "failingProjection"
+    | "laggingProjection"
+    | "noWorker"
+    | "pausedJobs"
+    | "overdueJobs"
+    | "deadJobs"
+    | "stoppedExecution"
+    | "failingExecution"
+  >
+{
+  readonly subject: Subject
+  /** The servers and the job to which `error` belongs, other than the subject. */
+  readonly errorSubjects?: ReadonlyArray<Subject> | undefined
+}
+
+/**
+ * The options of `Admin.tenants.problems`.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface ProblemOptions {
+  /** The age after which a message, a lock, an event or a due job counts as a problem. Default: 1 minute. */
+  readonly olderThan?: Duration.Input | undefined
+  /** Maximum number of stuck servers per definition, and of other subjects per kind, from 1 to 1,000. Default: 100. */
+  readonly limit?: number | undefined
+}
+
+/**
+ * The result of `Admin.tenants.problems`.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface ProblemReport {
+  /** When the search began. */
+  readonly at: DateTime.Utc
+  readonly items: ReadonlyArray<TenantProblem>
+  /** Whether there may be more problems, because the search reached `limit` or its time limit. */
+  readonly isTruncated: boolean
+}
+
+const MAX_DEFINITIONS = 1_000
+
+/** Time for the search among the servers of one definition, or among the subjects of another kind. */
+const TIME_LIMIT_MILLIS = 5_000
+
+/** One search for problems. */
+interface Context {
+  readonly registry: Registry
+  readonly cutoffMillis: number
+  readonly olderThan: number
+  readonly limit: number
+  readonly mayRead: MayRead
+  isTruncated: boolean
+}
+
+const isOld = (time: DateTime.Utc | undefined, { cutoffMillis }: Context): boolean =>
+  time !== undefined && time.epochMilliseconds <= cutoffMillis
+
+const START_WORKER = "Start a process that runs it. `processes list` shows what each process runs."
+
+const indexProblems = Effect.fnUntraced(function*(definition: string, index: IndexRow, { registry }: Context) {
+  const { name, problems: { count }, status, version } = index
+  // Only a host runs a backfill, and only for the versions that it declares.
+  const hasNoHost = registry.lacks(["index", definition, name, version])
+  if (status === "ready" || status === "dropping") return []
+  const isBlocked = count > 0 || hasNoHost
+  if (!isBlocked) return []
+  const [first] = (yield* Effect.orDie(indexAdmin.problems(definition, name, version, { limit: 1 }))).items
+  return [{
+    _tag: "blockedBackfill",
+    subject: { _tag: "Index", definition, name, version },
+    description: `The index is not ready, because ${
+      hasNoHost ? "no live host declares this version of it" : `${plural(count, "server")} cannot be indexed`
+    }.`,
+    startedAt: undefined,
+    remedy: hasNoHost
+      ? "Start a host whose definition declares it. If the version is obsolete, run `indexes drop`."
+      : "List the servers with `indexes problems`, and change their states or the index function.",
+    error: first && sanitizeText(`${first.tuid.text}: ${first.problem}`),
+    errorSubjects: first && [{ _tag: "Server", definition, tuid: first.tuid }]
+  }] satisfies Array<TenantProblem>
+})
+
+const definitionProblems = Effect.fnUntraced(function*(tx: Attempt, definition: string, context: Context) {
+  const hasNoHost = context.registry.lacks(...serverRoles(definition))
+  const indexes = yield* Effect.orElseSucceed(indexAdmin.list(definition), () => [])
+  const problems = (yield* Effect.forEach(indexes, (index) => indexProblems(definition, index, context))).flat()
+  if (!hasNoHost || (yield* readManifest(tx, definition))?.hosted !== true) return problems
+  const [first] = yield* readNextAlarms(tx, getIndexKeys(tx.prefix, definition))
+  const dueMillis = first?.key?.[1]
+  return dueMillis === undefined || dueMillis > context.cutoffMillis ? problems : [
+    ...problems,
+    {
+      _tag: "noHost",
+      subject: { _tag: "Definition", definition },
+      description: "Timers or other scheduled work are overdue, and no live process hosts the definition.",
+      startedAt: toDateTime(dueMillis),
+      remedy: "Start a process that provides the definition's layerHost."
+    } satisfies TenantProblem
+  ]
+})
+
+const projectionProblems = (row: ProjectionRow, context: Context): ReadonlyArray<TenantProblem> => {
+  const { definition, lastError, name, oldestPendingAt: startedAt } = row
+  const subject = { _tag: "Projection", definition, name } as const
+  const hasNoRunner = context.registry.lacks(["projection", definition, name])
+  if (lastError !== undefined) {
+    const { attempts, event, hasStopped, message } = lastError
+    const kind = event?.isDeletion ? "deletion" : "event"
+    const resume = hasNoRunner ? "start a process that provides its layer" : "run `projections retry`"
+    const skip = event
+      ? ` To continue without the ${kind}, run \`projections skip\` with the cursor ${event.cursor}.`
+      : ""
+    const source = event && `${definition} ${event.tuid.text}: the ${kind} ${event.cursor} failed: `
+    return [{
+      _tag: "failingProjection",
+      subject,
+      description: `The projection has ${plural(attempts, "failed attempt")} and ${
+        hasStopped ? "has stopped" : "does not advance"
+      }.`,
+      startedAt: startedAt ?? lastError.at,
+      // A damaged cursor is the only failure without attempts.
+      remedy: attempts === 0
+        ? "Run `projections reset` or `projections remove`."
+        : `Fix the cause of the error, and ${resume}.${skip}`,
+      error: sanitizeText((source ?? "") + message),
+      errorSubjects: event && [{ _tag: "Server", definition, tuid: event.tuid }]
+    }]
+  }
+  if (!isOld(startedAt, context)) return []
+  return [{
+    _tag: "laggingProjection",
+    subject,
+    description: `The projection has old events to consume${hasNoRunner ? ", and no live process runs it" : ""}.`,
+    startedAt,
+    remedy: hasNoRunner
+      ? "Start a process that provides its layer. If it is no longer needed, run `projections remove`."
+      : "Watch its lag with `projections list`. If the lag grows, make its handler faster."
+  }]
+}
+
+const overdueProblem = ({ counts, isPaused, limits, type }: JobTypeRow, hasNoWorker: boolean, isWorkflow: boolean) => {
+  if (isPaused) {
+    return {
+      _tag: "pausedJobs",
+      reason: `the ${isWorkflow ? "workflow" : "job type"} is paused`,
+      remedy: `Run \`jobs resume\`${isWorkflow ? ` for the type ${type.text}` : ""}.`
+    } as const
+  }
+  if (hasNoWorker && counts.running === 0) {
+    return { _tag: "noWorker", reason: "no live process has a worker for it", remedy: START_WORKER } as const
+  }
+  const [noun, owner, runners] = isWorkflow ? ["workflows", "workflow", "processes"] : ["jobs", "type", "workers"]
+  const stored = limits ? ` \`${noun} set-limits\` has overridden the definition's limits: ${limits.text}.` : ""
+  return {
+    _tag: "overdueJobs",
+    reason: "the workers have not claimed it",
+    remedy: `Add ${runners}, or raise their concurrency or the limits of the ${owner}.${stored} ` +
+      `\`${noun} keys\` shows whose backlog it is.`
+  } as const
+}
+
+/** Looks for a problem in each execution that has a status, oldest first. */
+const executionReader = (
+  workflow: string,
+  status: State["status"],
+  find: (tx: Attempt, address: Address) => Effect.Effect<Omit<TenantProblem, "subject"> | undefined>
+): PageReader<TenantProblem, never> =>
+  Effect.fnUntraced(function*(limit, cursor, scanLimit) {
+    const tx = yield* CurrentAttempt
+    const statuses = Statuses.in(tx.prefix, [workflow])
+    const page = yield* statuses.page(tx, { within: [status], cursor, limit: Math.min(limit, scanLimit) })
+    const ids = page.items.flatMap(({ key }) => key?.[2] ?? [])
+    const examine = Effect.fnUntraced(function*(id: string): Effect.fn.Return<ReadonlyArray<TenantProblem>> {
+      const problem = yield* find(tx, { workflow, id })
+      if (problem === undefined) return []
+      const [row] = yield* readExecutionRows(tx, [{ workflow, id }])
+      const key = row?.idempotencyKey === undefined ? {} : { idempotencyKey: row.idempotencyKey }
+      return [{ ...problem, subject: { _tag: "Execution", workflow, id, ...key } }]
+    })
+    const items = (yield* Effect.forEach(ids, examine, { concurrency: 16 })).flat()
+    return { items, scanned: page.items.length, cursor: page.cursor }
+  })
+
+const stoppedExecution = (tx: Attempt, address: Address) =>
+  Effect.zipWith(peekState(tx, address), readStopCause(tx, address), (state, error) => ({
+    _tag: "stoppedExecution" as const,
+    description: state?.problem === undefined
+      ? "The execution was suspended by a failure, and waits to be resumed."
+      : "The execution was stopped without being compensated.",
+    startedAt: state && toDateTime(state.mismatch?.since ?? state.updatedAt),
+    remedy: state?.problem === undefined
+      ? "Read its steps with `workflows get`, fix the cause, then run `workflows resume`."
+      : STOP_REMEDIES[state.problem.kind],
+    error
+  }))
+
+const failingExecution = Effect.fnUntraced(function*(tx: Attempt, { id, workflow }: Address) {
+  const [state, job] = yield* allReads([
+    peekState(tx, { workflow, id }),
+    JobRows.in(tx.prefix, [jobTypeOf(workflow)]).get(tx, [id], "snapshot")
+  ])
+  if (state?.problem !== undefined) {
+    return {
+      _tag: "failingExecution" as const,
+      description: "The execution's run makes no progress.",
+      startedAt: toDateTime(state.updatedAt),
+      remedy: STOP_REMEDIES[state.problem.kind],
+      error: sanitizeText(state.problem.message)
+    }
+  }
+  if (job?.state !== "pending" || job.error === "") return undefined
+  return {
+    _tag: "failingExecution" as const,
+    description: "The execution's last run has failed. It is retried automatically.",
+    startedAt: toDateTime(job.addedAt),
+    remedy: "Deploy a version that can run it, or give it up with `workflows interrupt --unsafe`.",
+    error: sanitizeText(job.error),
+    errorSubjects: jobSubjects({ type: toElementRow(jobTypeOf(workflow)), id: toElementRow(id) })
+  }
+})
+
+/** Returns the problem of a running job whose lease no live process will recover. */
+const abandonedJobs = Effect.fnUntraced(function*(type: Tuple.Element, subject: Subject, registry: Registry) {
+  const [first] = (yield* Effect.orDie(Listing.readPage(genericModel(type), { state: "running", limit: 1 }))).rows
+  const owner = first?.row.token && registry.findOwner(Bytes.toHex(first.row.token), Infinity, ["worker", type])
+  // A process that accepts jobs without a worker is not listed. Executions always run in a worker.
+  if (owner === undefined && subject._tag !== "Workflow") return []
+  return [{
+    _tag: "noWorker",
+    subject,
+    description: "Work was running in a process that is not alive, and no live process has a worker for it.",
+    startedAt: undefined,
+    remedy: START_WORKER
+  }] satisfies Array<TenantProblem>
+})
+
+const jobTypeProblems = Effect.fnUntraced(function*(type: Tuple.Element, context: Context) {
+  const tx = yield* CurrentAttempt
+  const row = yield* readJobTypeRow(tx, type)
+  const workflow = workflowOf(type)
+  const subject: Subject = workflow === undefined ? { _tag: "JobType", type: row.type } : { _tag: "Workflow", workflow }
+  const problems: Array<TenantProblem> = []
+  // The registry of the context is older than the row, so it can lack a worker that has just claimed a job.
+  const registry = yield* readRegistry(tx)
+  const hasNoWorker = registry.lacks(["worker", type])
+  if (hasNoWorker && row.counts.running > 0) problems.push(...yield* abandonedJobs(type, subject, registry))
+  if (isOld(row.oldestDueAt, context) && (row.isPaused || problems.length === 0)) {
+    const { _tag, reason, remedy } = overdueProblem(row, hasNoWorker, workflow !== undefined)
+    problems.push({ _tag, subject, description: `Work is overdue: ${reason}.`, startedAt: row.oldestDueAt, remedy })
+  }
+  if (row.counts.dead > 0) {
+    const [oldest] = (yield* Effect.orDie(Listing.readPage(genericModel(type), { state: "dead", limit: 1 }))).rows
+    problems.push({
+      _tag: "deadJobs",
+      subject,
+      description: `There are dead ${row.action === undefined ? "jobs" : "durable actions"}: ${row.counts.dead}.`,
+      startedAt: oldest && toDateTime(oldest.row.endedAt),
+      remedy: "Read the errors with `jobs list --state dead`, then use `jobs requeue` or `jobs remove`.",
+      error: oldest && sanitizeText(oldest.row.error),
+      errorSubjects: oldest &&
+        jobSubjects({ type: row.type, id: toElementRow(oldest.id), ...toJobServers(type, oldest.row) })
+    })
+  }
+  return problems
+})
+
+const storeProblems = ({ backend }: TenantRuntime, olderThanMillis: number, nowMillis: number) =>
+  Effect.map(
+    backend.inspection?.problems(olderThanMillis) ?? Effect.succeed([]),
+    (problems) =>
+      problems.map(({ ageMillis, ...texts }): TenantProblem => ({
+        _tag: "blockedVacuum",
+        subject: { _tag: "Store" },
+        startedAt: ageMillis === undefined ? undefined : toDateTime(nowMillis - ageMillis),
+        ...texts
+      }))
+  )
+
+const pauseProblems = (tx: Attempt) =>
+  Effect.map(Pause.in(tx.prefix, []).read(tx, []), (row): ReadonlyArray<TenantProblem> =>
+    row === undefined ? [] : [{
+      _tag: "pausedTenant",
+      subject: { _tag: "Store" },
+      description: "The tenant is paused, so no process starts any of its work.",
+      startedAt: row.value && toDateTime(row.value.sinceMillis),
+      remedy: "Run `tenants resume` when the work may continue."
+    }])
+
+/** Adapts a list, so that a scan counts the problems that `find` derives from its rows. */
+const problemReader = <Row, E>(
+  list: (options: Pagination.ListOptions & { readonly limit: number }) => Effect.Effect<Page<Row>, E, Transaction>,
+  find: (row: Row) => Effect.Effect<ReadonlyArray<TenantProblem>, never, Transaction>
+): PageReader<TenantProblem, never> =>
+  Effect.fnUntraced(function*(_, cursor, limit) {
+    const page = yield* Effect.orDie(list({ limit, cursor }))
+    const found = yield* Effect.forEach(page.items, find, { concurrency: 8 })
+    return { items: found.flat(), scanned: page.items.length, cursor: page.cursor }
+  })
+
+/** Collects up to `limit` rows whose subjects the viewer may read. */
+const collectVisible = Effect.fnUntraced(function*<Row>(
+  context: Context,
+  readPage: PageReader<Row, never>,
+  subjectOf: (row: Row) => Subject,
+  scanLimit = Infinity
+) {
+  const { limit, mayRead } = context
+  const source = filterPages(adaptively(100, readPage), Effect.filter((row: Row) => mayRead(subjectOf(row))))
+  const { cursor, items, scanned } = yield* collect(source, { limit, scanLimit, timeLimitMillis: TIME_LIMIT_MILLIS })
+  // Reaching `scanLimit` alone is no sign of further problems.
+  const isOnlyAtScanLimit = scanned >= scanLimit && items.length < limit
+  const hasEndedEarly = cursor !== undefined && !isOnlyAtScanLimit
+  if (hasEndedEarly || items.length > limit) context.isTruncated = true
+  return items.slice(0, limit)
+})
+
+const subjectOf = ({ subject }: TenantProblem) => subject
+
+const searchDefinition = Effect.fnUntraced(function*(definition: string, context: Context) {
+  const own = yield* runTransaction((tx) => definitionProblems(tx, definition, context))
+  const stuck = serverPageReader({ definition, stuck: true, olderThan: context.olderThan })
+  const servers = yield* collectVisible(context, stuck, ({ tuid }) => serverSubject(definition, tuid))
+  return [
+    ...yield* Effect.filter(own, ({ subject }) => context.mayRead(subject)),
+    ...servers.flatMap(({ problems, tuid }) =>
+      problems.map((problem): TenantProblem => ({ ...problem, subject: serverSubject(definition, tuid) }))
+    )
+  ]
+})
+
+const searchJobTypes = Effect.fnUntraced(function*(context: Context) {
+  const { limit } = context
+  const workflows = new Set<string>()
+  const find = (type: Tuple.Element) => {
+    const workflow = workflowOf(type)
+    if (workflow !== undefined) workflows.add(workflow)
+    return jobTypeProblems(type, context)
+  }
+  const problems = yield* collectVisible(
+    context,
+    problemReader((page) => withAttempt((tx) => readTypes(tx, page)), find),
+    subjectOf
+  )
+  for (const workflow of workflows) {
+    if (problems.length > limit) break
+    problems.push(
+      ...yield* collectVisible(context, executionReader(workflow, "stopped", stoppedExecution), subjectOf),
+      ...yield* collectVisible(context, executionReader(workflow, "running", failingExecution), subjectOf, limit + 1)
+    )
+  }
+  context.isTruncated ||= problems.length > limit
+  return problems.slice(0, limit)
+})
+
+/** Finds the problems whose subjects the viewer may read. Denied subjects do not count towards the limit. */
+export const findProblems = Effect.fnUntraced(function*(
+  { limit, olderThan }: { readonly limit: number; readonly olderThan: number },
+  mayRead: MayRead
+): Effect.fn.Return<ProblemReport, BackendError, Tenant> {
+  const nowMillis = yield* Clock.currentTimeMillis
+  const registry = yield* runTransaction(readRegistry)
+  const { isTruncated, names } = yield* runTransaction((tx) => readDefinitionNames(tx, MAX_DEFINITIONS))
+  const cutoffMillis = Math.max(-Number.MAX_SAFE_INTEGER, nowMillis - olderThan)
+  const context: Context = { registry, cutoffMillis, olderThan, limit, mayRead, isTruncated }
+  const ofStore = storeProblems(yield* CurrentTenant, olderThan, nowMillis)
+  const ofProjection = (row: ProjectionRow) => Effect.succeed(projectionProblems(row, context))
+  const found = yield* Effect.all([
+    Effect.flatMap(runTransaction(pauseProblems), Effect.filter(({ subject }) => mayRead(subject))),
+    Effect.flatMap(ofStore, Effect.filter(({ subject }) => mayRead(subject))),
+    Effect.flatMap(runTransaction(readUnreadyProblems), Effect.filter(({ subject }) => mayRead(subject))),
+    Effect.filter(overloadProblems(registry, nowMillis), ({ subject }) => mayRead(subject)),
+    ...names.map((definition) => searchDefinition(definition, context)),
+    collectVisible(context, problemReader(projectionOperations.list.call, ofProjection), subjectOf),
+    searchJobTypes(context)
+  ], { concurrency: 4 })
+  return { at: toDateTime(nowMillis), items: found.flat(), isTruncated: context.isTruncated }
+})

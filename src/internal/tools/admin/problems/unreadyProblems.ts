@@ -1,0 +1,24 @@
+/** Finds the processes that keep losing queries (`store/processes/readiness.ts`). */
+import * as Effect from "effect/Effect"
+import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
+import { toDateTime } from "../../../jobs/definition/model.ts"
+import { readHeartbeats } from "../../../store/processes/backendHeartbeat.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+
+/** An unready process sends a heartbeat each second. This allows for one that stalls, and for clock skew. */
+const EXPIRY_MILLIS = 30_000
+
+export const readUnreadyProblems = (tx: Attempt) =>
+  Effect.map(readHeartbeats(tx), (rows) =>
+    rows.flatMap(({ value }) => {
+      if (value?.unready === undefined || tx.timeMillis - value.renewedMillis >= EXPIRY_MILLIS) return []
+      const { hostname, pid, sinceMillis } = value.unready
+      return [{
+        _tag: "unreadyProcess" as const,
+        subject: { _tag: "Store" as const },
+        description: `The process ${sanitizeText(hostname, 255)}:${pid} is not ready, because its queries keep ` +
+          "timing out or losing their connection while its heartbeats succeed.",
+        startedAt: toDateTime(sinceMillis),
+        remedy: "Check the network between it and the store, such as the MTU, or stop it so that others take its work."
+      }]
+    }))

@@ -1,0 +1,227 @@
+/** Lists the processes of a tenant, with what they run and the locks and leases that they hold. */
+import type * as DateTime from "effect/DateTime"
+import * as Effect from "effect/Effect"
+import type { BackendError } from "../../../../BackendError.ts"
+import * as Tuple from "../../../../Tuple.ts"
+import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
+import * as Bytes from "../../../base/encoding/bytes.ts"
+import * as Cursor from "../../../base/encoding/cursor.ts"
+import type { Page } from "../../../base/encoding/page.ts"
+import { genericModel, toDateTime } from "../../../jobs/definition/model.ts"
+import * as Listing from "../../../jobs/operations/list.ts"
+import { Projections } from "../../../server/projections/rows.ts"
+import { registryPrefix } from "../../../store/tenant/layout.ts"
+import { CurrentTenant, type Tenant } from "../../../store/tenant/service.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { formatAge } from "../display/format.ts"
+import { formatElement, parseElementArgument, type Tuid } from "../display/tupleSyntax.ts"
+import { workflowOf } from "../jobs/jobTypes.ts"
+import { type JobRow, jobSubjects, toJobServers } from "../jobs/operations.ts"
+import type { InvalidOption } from "../operation/errors.ts"
+import type * as Pagination from "../operation/listOptions.ts"
+import { readManifest } from "../operation/nameLookup.ts"
+import * as Operation from "../operation/operation.ts"
+import { adaptively, collect, filterPages, runTransaction } from "../operation/scan.ts"
+import { type ElementRow, serverSubject, type Subject, toElementRow } from "../problems/problem.ts"
+import { serverPageReader, type ServerRow } from "../servers/list.ts"
+import { type ProcessRef, readRegistryFrom, type RegisteredProcess, type Registry } from "./liveness.ts"
+
+/**
+ * A process, as returned by `Admin.processes.list`.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface ProcessRow extends ProcessRef {
+  /** When the process began to run its first server, worker or projection. */
+  readonly startedAt: DateTime.Utc
+  /** When it last sent a heartbeat, by its own clock. It sends one per minute. */
+  readonly heartbeatAt: DateTime.Utc
+  /** The definitions that it hosts. */
+  readonly hosts: ReadonlyArray<string>
+  /** The definitions of which it has started servers. A definition stays listed for up to a minute after they stop. */
+  readonly started: ReadonlyArray<string>
+  /** The job types that it has workers for, including those of durable actions. */
+  readonly jobTypes: ReadonlyArray<ElementRow>
+  readonly workflows: ReadonlyArray<string>
+  /** `isActive` is whether the process has the projection's lease. */
+  readonly projections: ReadonlyArray<
+    { readonly definition: string; readonly name: string; readonly isActive: boolean }
+  >
+  /** The servers whose lock it holds, and the tag of the message that acquired each. */
+  readonly locks: ReadonlyArray<
+    { readonly definition: string; readonly tuid: Tuid; readonly tag: string; readonly acquiredAt: DateTime.Utc }
+  >
+  /** The running jobs whose lease it holds. */
+  readonly leases: ReadonlyArray<Pick<JobRow, "type" | "id" | "action" | "onEnd">>
+  /** Whether `locks` or `leases` may be incomplete, because the bounded search for them ended early. */
+  readonly isTruncated: boolean
+}
+
+/** The type of `Admin.processes`. */
+export interface ProcessAdmin {
+  /**
+   * Returns a page of processes, ordered by id. `limit` is from 1 to 1,000 and defaults to 100. Runs its own
+   * transactions.
+   *
+   * A process that only sends messages or adds jobs is listed only while it rejects calls. One that is not alive stays
+   * listed for an hour, after which a live process removes it.
+   */
+  readonly list: (
+    options?: Pagination.ListOptions
+  ) => Effect.Effect<Page<ProcessRow>, InvalidOption | BackendError, Tenant>
+}
+
+/** Bounds of the search for the locks of one definition. */
+const LOCK_SEARCH = { scanLimit: 5_000, timeLimitMillis: 3_000 }
+
+/** Bounds of the search for the leases of one job type. */
+const LEASE_SEARCH = { ...LOCK_SEARCH, limit: Listing.PAGE_LIMIT }
+
+/** Returns the remaining elements of a process's roles of one kind. */
+const rolesOf = ({ roles }: RegisteredProcess, kind: string): ReadonlyArray<Tuple.Tuple> =>
+  [...roles.values()].flatMap(([first, ...rest]) => first === kind && rest.length > 0 ? [rest] : [])
+
+const namesOf = (process: RegisteredProcess, kind: string) => rolesOf(process, kind).map(([name]) => String(name))
+
+const workerTypesOf = (process: RegisteredProcess) => rolesOf(process, "worker").map(([type]) => type!)
+
+const readLocks = Effect.fnUntraced(function*(server: string, mayRead: Operation.MayRead) {
+  const manifest = yield* runTransaction((tx) => readManifest(tx, server))
+  if (manifest?.messages.some(({ locks }) => locks) !== true) return { held: [], isTruncated: false }
+  // With an age of zero, every lock makes its server stuck.
+  const source = filterPages(
+    adaptively(200, serverPageReader({ definition: server, stuck: true, olderThan: 0 })),
+    Effect.filter(({ tuid }: ServerRow) => mayRead(serverSubject(server, tuid)))
+  )
+  const { cursor, items } = yield* collect(source, LOCK_SEARCH)
+  const held = items.flatMap(({ lock, tuid }) =>
+    lock === undefined
+      ? []
+      : [{ owner: lock.process?.id, item: { definition: server, tuid, tag: lock.tag, acquiredAt: lock.acquiredAt } }]
+  )
+  return { held, isTruncated: cursor !== undefined }
+})
+
+const readLeases = Effect.fnUntraced(function*(registry: Registry, type: Tuple.Element, mayRead: Operation.MayRead) {
+  const readPage = (limit: number, cursor: string | undefined) =>
+    Effect.map(Effect.orDie(Listing.readPage(genericModel(type), { state: "running", limit, cursor })), (page) => ({
+      cursor: page.cursor,
+      items: page.rows.map(({ id, row }) => ({
+        owner: registry.findOwner(Bytes.toHex(row.token!), Infinity, ["worker", type])?.id,
+        item: { type: toElementRow(type), id: toElementRow(id), ...toJobServers(type, row) }
+      }))
+    }))
+  const source = filterPages(
+    adaptively(Listing.PAGE_LIMIT, readPage),
+    (rows) => Effect.filter(rows, ({ item }) => Operation.mayReadEach(mayRead, jobSubjects(item)))
+  )
+  const { cursor, items } = yield* collect(source, LEASE_SEARCH)
+  return { held: items, isTruncated: cursor !== undefined }
+})
+
+const readProjections = (tx: Attempt, registry: Registry, process: RegisteredProcess) =>
+  Effect.forEach(rolesOf(process, "projection"), (role) => {
+    const definition = String(role[0])
+    const name = String(role[1])
+    return Effect.map(Projections.in(tx.prefix, [definition]).get(tx, [name], "snapshot"), (row) => {
+      const lease = row?.lease
+      const owner = lease && registry.findOwner(lease.owner, Infinity, ["projection", definition, name])
+      return { definition: sanitizeText(definition), name: sanitizeText(name), isActive: owner?.id === process.ref.id }
+    })
+  }, { concurrency: 16 })
+
+interface Holdings<A> {
+  readonly held: ReadonlyArray<{ readonly owner: string | undefined; readonly item: A }>
+  readonly isTruncated: boolean
+}
+
+const heldBy = <A>(holdings: ReadonlyArray<Holdings<A>>, { id }: ProcessRef): ReadonlyArray<A> =>
+  holdings.flatMap(({ held }) => held.flatMap(({ item, owner }) => owner === id ? [item] : []))
+
+const list = Effect.fnUntraced(function*(
+  { limit, ...options }: Pagination.ListOptions & { readonly limit: number },
+  mayRead: Operation.MayRead
+) {
+  const prefix = registryPrefix((yield* CurrentTenant).prefix)
+  const from = Cursor.narrow(Tuple.range([], prefix), prefix, options.cursor).begin
+  const registry = yield* runTransaction((tx) => readRegistryFrom(tx, from))
+  const page = registry.processes.slice(0, limit)
+  const definitions = new Set(page.flatMap((process) => [...namesOf(process, "host"), ...namesOf(process, "started")]))
+  const types = new Map(page.flatMap(workerTypesOf).map((type) => [formatElement(type), type])).values()
+  const locks = yield* Effect.forEach(definitions, (name) => readLocks(name, mayRead), { concurrency: 4 })
+  const leases = yield* Effect.forEach(types, (type) => readLeases(registry, type, mayRead), { concurrency: 4 })
+  const projections = yield* runTransaction((tx) =>
+    Effect.forEach(page, (process) => readProjections(tx, registry, process), { concurrency: 8 })
+  )
+  const items = page.map((process, index): ProcessRow => {
+    const workers = workerTypesOf(process)
+    return {
+      ...process.ref,
+      startedAt: toDateTime(process.entry.startedMillis),
+      heartbeatAt: toDateTime(process.entry.renewedMillis),
+      hosts: namesOf(process, "host"),
+      started: namesOf(process, "started"),
+      jobTypes: workers.filter((type) => workflowOf(type) === undefined).map(toElementRow),
+      workflows: workers.flatMap((type) => workflowOf(type) ?? []),
+      projections: projections[index]!,
+      locks: heldBy(locks, process.ref),
+      leases: heldBy(leases, process.ref),
+      isTruncated: [...locks, ...leases].some(({ isTruncated }) => isTruncated)
+    }
+  })
+  const next = registry.processes[limit]?.key ?? registry.next
+  return { items, cursor: next && Cursor.encode(next, prefix) }
+})
+
+/** What a process runs is listed only if the viewer may read it. The searches have skipped the denied locks and leases. */
+const redact = Effect.fnUntraced(function*(row: ProcessRow, mayRead: Operation.MayRead): Effect.fn.Return<ProcessRow> {
+  const visible = <A>(items: ReadonlyArray<A>, toSubject: (item: A) => Subject) =>
+    Effect.filter(items, (item) => mayRead(toSubject(item)))
+  return {
+    ...row,
+    hosts: yield* visible(row.hosts, (definition) => ({ _tag: "Definition", definition })),
+    started: yield* visible(row.started, (definition) => ({ _tag: "Definition", definition })),
+    jobTypes: yield* visible(row.jobTypes, (type) => ({ _tag: "JobType", type })),
+    workflows: yield* visible(row.workflows, (workflow) => ({ _tag: "Workflow", workflow })),
+    projections: yield* visible(row.projections, ({ definition, name }) => ({ _tag: "Projection", definition, name }))
+  }
+})
+
+/** Formats one line for each job type or workflow. */
+const formatLeases = (leases: ProcessRow["leases"]): string => {
+  const byTitle = Map.groupBy(leases, ({ type }) => {
+    const workflow = workflowOf(parseElementArgument(type.text))
+    return workflow === undefined ? type.text : `workflow ${workflow}`
+  })
+  const lines = Array.from(byTitle, ([title, jobs]) => `${title}: ${jobs.map(({ id }) => id.text).join(", ")}`)
+  return lines.join("\n")
+}
+
+export const processOperations = {
+  list: Operation.list("processes.list", {
+    description: "List the processes, with what they run and the locks and leases that they hold",
+    limit: { default: 100, max: 1_000 },
+    ownsTransactions: true,
+    target: () => ({}),
+    run: list,
+    reveals: Operation.onlyTarget,
+    redact,
+    columns: (row, now) => ({
+      process: `${row.name}  ${row.isAlive ? "alive" : "NOT ALIVE"}, started ${formatAge(row.startedAt, now)} ago, ` +
+        `last heartbeat ${formatAge(row.heartbeatAt, now)} ago`,
+      hosts: row.hosts.join(", "),
+      started: row.started.join(", "),
+      jobs: row.jobTypes.map(({ text }) => text).join(", "),
+      workflows: row.workflows.join(", "),
+      projections: row.projections
+        .map(({ definition, isActive, name }) => `${name} of ${definition} (${isActive ? "active" : "standby"})`)
+        .join(", "),
+      locks: row.locks
+        .map((lock) => `${lock.definition} ${lock.tuid.text}: ${lock.tag}, for ${formatAge(lock.acquiredAt, now)}`)
+        .join("\n"),
+      leases: formatLeases(row.leases)
+    })
+  })
+}

@@ -1,0 +1,218 @@
+/**
+ * Finds servers, jobs and workflow executions by id, and executions also by idempotency key. Both are ordered in each
+ * definition, job type and workflow, so the search reads a few short ranges of each, however many objects they have.
+ * Only the later elements of tuids need a scan (`tuidSearch.ts`).
+ */
+import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
+import * as Tuple from "../../../../Tuple.ts"
+import * as Bytes from "../../../base/encoding/bytes.ts"
+import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
+import { unpackOrEmpty } from "../../../base/encoding/unpackOrEmpty.ts"
+import { decodeRow, JobRows } from "../../../jobs/storage/row.ts"
+import { readTypes } from "../../../jobs/storage/typeFamilies.ts"
+import { Heads } from "../../../server/outbox/layout.ts"
+import { type Address, serversPrefix } from "../../../server/storage/layout.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { CurrentAttempt, withAttempt } from "../../../store/transaction/service.ts"
+import { Keys, States } from "../../../workflows/storage/layout.ts"
+import { startOfKey, toStoredKey } from "../../../workflows/storage/payloadsAndExits.ts"
+import { parseElement, parseElementArgument, toTuidRow } from "../display/tupleSyntax.ts"
+import { workflowOf } from "../jobs/jobTypes.ts"
+import { jobSubjects, toJobServers } from "../jobs/operations.ts"
+import { type MayRead, mayReadEach } from "../operation/operation.ts"
+import { formatSubject, type Subject, toElementRow } from "../problems/problem.ts"
+import { readDefinitionNames } from "../servers/addressScan.ts"
+import { mayShowKeys } from "../workflows/list.ts"
+import { findByElement, MAX_ID_BYTES, prefixRange, type Transact, tuidRanges } from "./tuidSearch.ts"
+
+/**
+ * The result of `Admin.search`. Exact matches are first.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface SearchResult {
+  readonly items: ReadonlyArray<Extract<Subject, { readonly _tag: "Server" | "Job" | "Execution" }>>
+  /**
+   * Whether there may be more matches, because the search reached `limit`, or the tenant has over 500 definitions or job
+   * types, or more tuids than the search reads.
+   */
+  readonly isTruncated: boolean
+}
+
+type Match = SearchResult["items"][number]
+
+const MAX_NAMES = 500
+
+/** The ids of one definition, job type or workflow. Each key continues with an id after `parent`. */
+interface Source {
+  readonly parent: Uint8Array
+  /** The ids to look for, each as a whole and as a prefix. */
+  readonly ids: ReadonlyArray<Tuple.Element>
+  /** `next` is the element of the key that follows the id. */
+  readonly toMatch: (id: Tuple.Element, next: Tuple.Element | undefined) => Match | undefined
+  /** The objects that a match reveals, given its stored value. Default: only the match itself. */
+  readonly reveals?: (id: Tuple.Element, value: Uint8Array) => ReadonlyArray<Subject>
+}
+
+/** Returns the ids that a text can mean: the element that it spells, and the text itself. */
+const parseIds = (text: string): ReadonlyArray<Tuple.Element> => {
+  const element = parseElementArgument(text)
+  // An array that is still being typed, such as `["cart","a`, is a prefix.
+  const completed = text.startsWith("[") ? ["]", "\"]"].map((end) => parseElement(text.replace(/,$/, "") + end)) : []
+  const prefixes = completed.filter(Result.isSuccess).map(({ success }) => success)
+  return [...new Set([element, text]), ...prefixes].filter(fitsInKey)
+}
+
+const fitsInKey = (id: Tuple.Element): boolean => {
+  const packed = Tuple.packResult([id])
+  return Result.isSuccess(packed) && packed.success.length <= MAX_ID_BYTES
+}
+
+interface Found {
+  readonly match: Match
+  readonly isExact: boolean
+  /** The viewer must be allowed to read all of these. */
+  readonly subjects: ReadonlyArray<Subject>
+}
+
+/** Reads up to `limit` ids that start with `id`, and skips the other keys of each. */
+const readMatches = Effect.fnUntraced(
+  function*(tx: Attempt, { parent, reveals, toMatch }: Source, id: Tuple.Element, limit: number, from?: Uint8Array) {
+    const exact = Tuple.pack([id], parent)
+    const { begin, end } = prefixRange(id, parent)
+    const found: Array<Found> = []
+    let position = from ?? begin
+    for (let step = 0; step < limit; step++) {
+      const [row] = yield* tx.getRange(position, end, { limit: 1, snapshot: true })
+      if (row === undefined) return { found, next: undefined }
+      const [element, next] = unpackOrEmpty(row.key, parent)
+      const match = element === undefined ? undefined : toMatch(element, next)
+      if (match !== undefined) {
+        found.push({
+          match,
+          isExact: Ranges.inSubtree(row.key, exact),
+          subjects: reveals?.(element!, row.value) ?? [match]
+        })
+      }
+      position = element === undefined ? Bytes.keyAfter(row.key) : Ranges.endOf(Tuple.pack([element], parent))
+    }
+    return { found, next: position }
+  }
+)
+
+/** The text can also be an address as tools print it, such as `Cart ["ada"]`. */
+const serverSources = (tx: Attempt, definition: string, text: string): ReadonlyArray<Source> => {
+  const texts = text.startsWith(`${definition} `) ? [text, text.slice(definition.length + 1)] : [text]
+  const ids = texts.flatMap(parseIds).map((id) => Array.isArray(id) ? id : [id])
+  const toMatch = (tuid: Tuple.Element): Match | undefined =>
+    Array.isArray(tuid) ? { _tag: "Server", definition, tuid: toTuidRow(tuid) } : undefined
+  const parents = [Tuple.pack([definition], serversPrefix(tx.prefix)), Heads.in(tx.prefix, [definition]).prefix]
+  return parents.map((parent) => ({ parent, ids, toMatch }))
+}
+
+const jobSource = (tx: Attempt, type: Tuple.Element, ids: ReadonlyArray<Tuple.Element>): Source => {
+  const workflow = workflowOf(type)
+  return workflow === undefined
+    ? {
+      parent: JobRows.in(tx.prefix, [type]).prefix,
+      ids,
+      toMatch: (id) => ({ _tag: "Job", type: toElementRow(type), id: toElementRow(id) }),
+      reveals: (id, value) => {
+        const row = decodeRow(value)
+        return jobSubjects({ type: toElementRow(type), id: toElementRow(id), ...row && toJobServers(type, row) })
+      }
+    }
+    : {
+      parent: States.in(tx.prefix, [workflow]).prefix,
+      ids,
+      toMatch: (id) => ({ _tag: "Execution", workflow, id: String(id) })
+    }
+}
+
+const keySource = (tx: Attempt, workflow: string, text: string): Source => {
+  const keys = [text, text.trim(), parseElementArgument(text.trim())].filter((key) => typeof key === "string")
+  return {
+    parent: Keys.in(tx.prefix, [workflow]).prefix,
+    ids: [...new Set(keys.flatMap((key) => [toStoredKey(workflow, key), startOfKey(key)]))],
+    toMatch: (key, id) => ({ _tag: "Execution", workflow, id: String(id), idempotencyKey: String(key) })
+  }
+}
+
+/** Returns the ranges that have a match. An exact match is the first id of its range. */
+const findRanges = Effect.fnUntraced(function*(untrimmed: string) {
+  const tx = yield* CurrentAttempt
+  const text = untrimmed.trim()
+  const [definitions, { cursor: next, items: types }] = yield* Effect.all([
+    readDefinitionNames(tx, MAX_NAMES),
+    readTypes(tx, { limit: MAX_NAMES })
+  ], { concurrency: 2 })
+  const ids = parseIds(text)
+  const workflows = types.flatMap((type) => workflowOf(type) ?? [])
+  const withKeys = yield* Effect.filter(workflows, (workflow) => mayShowKeys(tx, workflow), { concurrency: 32 })
+  const sources = [
+    ...definitions.names.flatMap((name) => serverSources(tx, name, text)),
+    // Keys go first, because the id of an execution is a digest, which a short text can match by chance.
+    ...withKeys.map((workflow) => keySource(tx, workflow, untrimmed)),
+    ...types.map((type) => jobSource(tx, type, ids))
+  ]
+  const queries = sources.flatMap((source) => source.ids.map((id) => ({ source, id })))
+  const firsts = yield* Effect.forEach(queries, ({ id, source }) => readMatches(tx, source, id, 1), { concurrency: 32 })
+  return {
+    tuids: definitions.names.flatMap((name) => tuidRanges(tx.prefix, name)),
+    ranges: queries.filter((_, index) => firsts[index]!.found.length > 0),
+    exact: firsts.flatMap(({ found }) => found).filter(({ isExact }) => isExact),
+    isTruncated: definitions.isTruncated || next !== undefined
+  }
+})
+
+/** The search gives up after this many denied matches. */
+const MAX_DENIED = 10_000
+
+/** Finds the matches that the viewer may read. `transact` runs each read, so that `mayRead` runs between transactions. */
+export const findMatches = Effect.fnUntraced(function*<E, R>(
+  { limit, text }: { readonly text: string; readonly limit: number },
+  mayRead: MayRead,
+  transact: Transact<E, R>
+): Effect.fn.Return<SearchResult, E, R> {
+  const { exact, isTruncated, ranges, tuids } = yield* transact(findRanges(text))
+  // An array is the start of a tuid, which needs no scan.
+  const ids = parseIds(text.trim())
+  const byElement = yield* findByElement(ids.some(Array.isArray) ? [] : tuids, ids, transact)
+  const matches = new Map<string, Match>()
+  let denied = 0
+  /** Adds the visible matches, and returns whether any was denied. */
+  const add = Effect.fnUntraced(function*(found: ReadonlyArray<Found>) {
+    const visible = yield* Effect.filter(found, ({ subjects }) => mayReadEach(mayRead, subjects))
+    for (const { match } of visible) matches.set(formatSubject(match), match)
+    denied += found.length - visible.length
+    return visible.length < found.length
+  })
+  const isDone = () => matches.size > limit || denied >= MAX_DENIED
+  const addServers = Effect.fnUntraced(function*(addresses: ReadonlyArray<Address>) {
+    for (const { name, tuid } of addresses) {
+      if (isDone()) return
+      const match: Match = { _tag: "Server", definition: name, tuid: toTuidRow(tuid) }
+      yield* add([{ match, isExact: false, subjects: [match] }])
+    }
+  })
+  yield* add(exact)
+  yield* addServers(byElement.equal)
+  for (const { id, source } of ranges) {
+    let from: Uint8Array | undefined
+    while (!isDone()) {
+      const { found, next }: Effect.Success<ReturnType<typeof readMatches>> = yield* transact(
+        withAttempt((tx) => readMatches(tx, source, id, limit + 1, from))
+      )
+      // One read has enough matches for the limit, unless some of them are denied.
+      const wasAnyDenied = yield* add(found)
+      if (!wasAnyDenied || next === undefined) break
+      from = next
+    }
+  }
+  yield* addServers(byElement.partial)
+  const items = [...matches.values()].slice(0, limit)
+  return { items, isTruncated: isTruncated || !byElement.isComplete || isDone() }
+})

@@ -1,0 +1,175 @@
+/**
+ * Finds the addresses of servers in key order, with snapshot reads. A position is a key under `serversPrefix`, whichever
+ * rows the servers were found by.
+ *
+ * A hosted server can be stuck only if it has a ready marker, a dead letter, a load failure, a problem in a secondary
+ * index, or an open or dead durable action. Each of these has an index, so the search for stuck servers reads nothing of
+ * an idle hosted server. Started servers have no
+ * ready markers, so each of them is a candidate.
+ */
+import * as Effect from "effect/Effect"
+import * as Tuple from "../../../../Tuple.ts"
+import * as Bytes from "../../../base/encoding/bytes.ts"
+import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
+import { unpackOrEmpty } from "../../../base/encoding/unpackOrEmpty.ts"
+import { DeadActions } from "../../../jobs/definition/layout.ts"
+import { decodeIndexTuid, getIndexKeys, shardPrefixes } from "../../../queue/readyIndex.ts"
+import { DeadIndex } from "../../../queue/spaces.ts"
+import { IndexProblems, readCatalog } from "../../../server/indexes/storage.ts"
+import { outboxTuidPrefixes } from "../../../server/outbox/purge.ts"
+import { type Address, firstServer, serversPrefix } from "../../../server/storage/layout.ts"
+import { LoadFailures } from "../../../server/storage/loadFailure.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { definitionsPrefix, readManifest } from "../operation/nameLookup.ts"
+
+/** The addresses that one step of a scan found, and the key at which the scan continues. */
+export interface AddressBatch {
+  readonly addresses: ReadonlyArray<Address>
+  readonly scanned: number
+  readonly next: Uint8Array | undefined
+}
+
+/** Finds up to `limit` servers in a range whose tuid starts with `prefix`. */
+export type AddressScan = (
+  tx: Attempt,
+  range: Tuple.KeyRange,
+  prefix: Tuple.Tuple,
+  limit: number
+) => Effect.Effect<AddressBatch>
+
+/** Scans all servers. Each of at most `limit` steps either reads one server or skips servers that do not match. */
+export const scanAddresses: AddressScan = Effect.fnUntraced(function*(tx, { begin, end }, prefix, limit) {
+  const addresses: Array<Address> = []
+  let scanned = 0
+  let position = begin
+  for (let step = 0; step < limit; step++) {
+    const found = yield* firstServer(tx, { begin: position, end })
+    if (found === undefined) return { addresses, scanned, next: undefined }
+    const { address, key, next } = found
+    const seek = address && seekToPrefix(key, Tuple.pack([address.name], serversPrefix(tx.prefix)), prefix)
+    position = min(seek ?? next, end)
+    if (seek !== undefined) continue
+    scanned++
+    if (address !== undefined) addresses.push(address)
+  }
+  return { addresses, scanned, next: position }
+})
+
+/**
+ * Returns `undefined` if the tuid in `key` starts with `prefix`. Otherwise returns the key at which the scan continues:
+ * the start of the definition's matching tuids, or the end of the definition if `key` is past them.
+ */
+const seekToPrefix = (key: Uint8Array, definitionPrefix: Uint8Array, prefix: Tuple.Tuple): Uint8Array | undefined => {
+  const { begin, end } = Ranges.nestedSubtree(prefix, definitionPrefix)
+  if (Tuple.compareBytes(key, begin) < 0) return begin
+  return Tuple.compareBytes(key, end) < 0 ? undefined : Ranges.endOf(definitionPrefix)
+}
+
+const min = (a: Uint8Array, b: Uint8Array): Uint8Array => Tuple.compareBytes(a, b) < 0 ? a : b
+
+const max = (a: Uint8Array, b: Uint8Array): Uint8Array => Tuple.compareBytes(a, b) > 0 ? a : b
+
+/** Replaces the prefix `from` of a key with `to`. */
+const rebase = (key: Uint8Array, from: Uint8Array, to: Uint8Array) => Bytes.concat(to, key.subarray(from.length))
+
+/**
+ * Finds the definition at or after a position. Returns its name, or the position after a key that has no name. A definition
+ * can have only servers, or only keys of its own.
+ */
+const nextDefinition = Effect.fnUntraced(function*(tx: Attempt, { begin, end }: Tuple.KeyRange) {
+  const servers = serversPrefix(tx.prefix)
+  const found = yield* Effect.forEach([servers, definitionsPrefix(tx.prefix)], (prefix) =>
+    Effect.map(
+      tx.getRange(rebase(begin, servers, prefix), Ranges.endOf(prefix), { limit: 1, snapshot: true }),
+      (rows) => rows.map(({ key }) => rebase(key, prefix, servers))
+    ), { concurrency: 2 })
+  const [key] = found.flat().toSorted(Tuple.compareBytes)
+  if (key === undefined || Tuple.compareBytes(key, end) >= 0) return undefined
+  const [name] = unpackOrEmpty(key, servers)
+  return typeof name === "string"
+    ? { name, next: Ranges.endOf(Tuple.pack([name], servers)) }
+    : { name: undefined, next: Bytes.keyAfter(key) }
+})
+
+/** Reads the first tuids of an index, from a range of positions in one definition. */
+const readIndex = (tx: Attempt, name: string, index: Uint8Array, { begin, end }: Tuple.KeyRange, limit: number) => {
+  const servers = Tuple.pack([name], serversPrefix(tx.prefix))
+  const read = tx.getRange(rebase(begin, servers, index), rebase(end, servers, index), { limit, snapshot: true })
+  return Effect.map(read, (rows): Omit<AddressBatch, "scanned"> => ({
+    addresses: rows.flatMap(({ key }) => {
+      const tuid = decodeIndexTuid(key, index)
+      return tuid === undefined ? [] : [{ name, tuid }]
+    }),
+    next: rows.length < limit ? undefined : Ranges.endOf(rebase(rows.at(-1)!.key, index, servers))
+  }))
+}
+
+/** Scans the servers of one definition that can be stuck, including those that have only durable actions. */
+export const scanStuckCandidates: AddressScan = Effect.fnUntraced(function*(tx, { begin, end }, prefix, limit) {
+  const root = serversPrefix(tx.prefix)
+  // The keys of a definition itself do not sort like those of its servers, so a scan that is inside one continues there.
+  const current = definitionAt(begin, root)
+  const found = current ?? (yield* nextDefinition(tx, { begin, end }))
+  if (found?.name === undefined) return { addresses: [], scanned: 0, next: found?.next }
+  const { name } = found
+  const servers = Tuple.pack([name], root)
+  const matching = Ranges.nestedSubtree(prefix, servers)
+  const range = { begin: max(begin, matching.begin), end: min(end, matching.end) }
+  const afterDefinition = Tuple.compareBytes(found.next, end) < 0 ? found.next : undefined
+  if (Tuple.compareBytes(range.begin, range.end) >= 0) return { addresses: [], scanned: 0, next: afterDefinition }
+  const indexes = getIndexKeys(tx.prefix, name)
+  const read = (index: Uint8Array) => readIndex(tx, name, index, range, limit)
+  const sources = (yield* readManifest(tx, name))?.hosted === true
+    ? [DeadIndex.prefixOf(indexes), LoadFailures.prefixOf(indexes), ...shardPrefixes(indexes)].map(read)
+    : [scanAddresses(tx, range, prefix, limit)]
+  const problems = (yield* readCatalog(tx, name, "snapshot")).map(({ id }) =>
+    IndexProblems.in(tx.prefix, [name, id]).prefix
+  )
+  const others = [...yield* outboxTuidPrefixes(tx, name, DeadActions), ...problems].map(read)
+  const parts = yield* Effect.all([...sources, ...others], { concurrency: "unbounded" })
+  const { addresses, next } = mergeSources(parts, servers, range.end, limit)
+  return { addresses, scanned: addresses.length, next: Tuple.equalsBytes(next, range.end) ? afterDefinition : next }
+})
+
+/** Returns the first distinct addresses that several sources have found under the prefix `servers`, and the next position. */
+const mergeSources = (
+  parts: ReadonlyArray<Omit<AddressBatch, "scanned">>,
+  servers: Uint8Array,
+  end: Uint8Array,
+  limit: number
+) => {
+  // Beyond this position, one of the sources may have servers that it has not returned yet.
+  const readUpTo = parts.reduce((position, { next }) => min(position, next ?? position), end)
+  const byKey = new Map<string, Address>()
+  for (const address of parts.flatMap(({ addresses }) => addresses)) {
+    byKey.set(Bytes.toLatin1(Tuple.pack([address.tuid], servers)), address)
+  }
+  const keys = [...byKey.keys()].filter((key) => key < Bytes.toLatin1(readUpTo)).toSorted()
+  return {
+    addresses: keys.slice(0, limit).map((key) => byKey.get(key)!),
+    next: keys.length > limit ? Bytes.fromLatin1(keys[limit]!) : readUpTo
+  }
+}
+
+/** Returns the definition among whose servers a position lies. The position need not be a valid tuple. */
+const definitionAt = (position: Uint8Array, root: Uint8Array) => {
+  // A name ends with the first zero byte that is not escaped, and a tuid follows it.
+  const last = position.findIndex((byte, index) => index >= root.length && byte === 0 && position[index + 1] !== 0xff)
+  if (last === -1) return undefined
+  const servers = position.slice(0, last + 1)
+  const [name] = unpackOrEmpty(servers, root)
+  return typeof name === "string" ? { name, next: Ranges.endOf(servers) } : undefined
+}
+
+/** Returns the names of up to `limit` definitions, and whether there are more. */
+export const readDefinitionNames = Effect.fnUntraced(function*(tx: Attempt, limit: number) {
+  const { begin, end } = Ranges.descendants(serversPrefix(tx.prefix))
+  const names: Array<string> = []
+  for (let step = 0, position = begin; step < limit; step++) {
+    const found = yield* nextDefinition(tx, { begin: position, end })
+    if (found === undefined) return { names, isTruncated: false }
+    if (found.name !== undefined) names.push(found.name)
+    position = found.next
+  }
+  return { names, isTruncated: true }
+})

@@ -1,0 +1,227 @@
+/** Lists durable actions without their definition. Payloads are redacted with the manifests of the actions' job types. */
+import * as Effect from "effect/Effect"
+import * as Record from "effect/Record"
+import * as Result from "effect/Result"
+import type { BackendError } from "../../../../BackendError.ts"
+import type { Transaction } from "../../../../Transaction.ts"
+import type * as Tuple from "../../../../Tuple.ts"
+import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
+import { unpackValue } from "../../../base/encoding/codec.ts"
+import type { Page } from "../../../base/encoding/page.ts"
+import * as Options from "../../../base/options/options.ts"
+import { child, type Mask, match, UNKNOWN } from "../../../base/redaction/mask.ts"
+import { PAGE_LIMIT } from "../../../jobs/operations/list.ts"
+import { readJobManifest } from "../../../jobs/storage/manifest.ts"
+import * as OutboxAdmin from "../../../server/outbox/admin.ts"
+import { actionJobType } from "../../../server/outbox/storage.ts"
+import type { Tenant } from "../../../store/tenant/service.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { CurrentAttempt, withAttempt } from "../../../store/transaction/service.ts"
+import { firstLine } from "../display/format.ts"
+import { toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
+import { toDisplayValue, type Value } from "../display/values.ts"
+import { jobState, withoutDeniedPayload } from "../jobs/operations.ts"
+import type { LookupError } from "../operation/errors.ts"
+import * as Input from "../operation/input.ts"
+import { requireDefinition } from "../operation/nameLookup.ts"
+import * as Operation from "../operation/operation.ts"
+import { runTransaction } from "../operation/scan.ts"
+import { type ElementRow, plural, serverSubject, toElementRow } from "../problems/problem.ts"
+import type { ReadOptions } from "./detail.ts"
+
+/**
+ * A durable action as it is listed without its definition.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface DurableActionRow extends Omit<OutboxAdmin.DurableAction<string, never>, "tuid" | "payload"> {
+  readonly tuid: Tuid
+  readonly payload: Value
+  /** The action's job. An action has none while it waits for earlier actions of its server. */
+  readonly job: { readonly type: ElementRow; readonly id: ElementRow } | undefined
+}
+
+/** The operations of `Admin.durableActions` when they are given the name of a definition. */
+export interface DurableActionsByName {
+  readonly counts: (definition: string) => Effect.Effect<OutboxAdmin.DurableCounts, LookupError, Transaction>
+  readonly list: (
+    definition: string,
+    options?: OutboxAdmin.DurableListOptions & ReadOptions
+  ) => Effect.Effect<Page<DurableActionRow>, LookupError, Transaction>
+  readonly requeue: (
+    definition: string,
+    id: string
+  ) => Effect.Effect<void, LookupError, Transaction>
+  readonly requeueAll: (definition: string) => Effect.Effect<number, LookupError | BackendError, Tenant>
+  readonly remove: (
+    definition: string,
+    id: string
+  ) => Effect.Effect<void, LookupError, Transaction>
+  readonly removeAll: (
+    definition: string,
+    options?: { readonly limit?: number | undefined }
+  ) => Effect.Effect<number, LookupError | BackendError, Tenant>
+}
+
+/** The position of the payload in an action's job data. */
+const PAYLOAD_INDEX = 1
+
+const payloadMaskOf = (dataMask: Mask, data: unknown): Mask => {
+  const matched = match(dataMask, data)
+  return matched === undefined ? UNKNOWN : child(matched, String(PAYLOAD_INDEX))
+}
+
+const toRow = (tx: Attempt, name: string, action: OutboxAdmin.StoredAction, values: boolean) => {
+  const { data, tuid, ...fields } = action
+  const type = actionJobType(name, action.tag)
+  return Effect.map(readJobManifest(tx, type), (dataMask): DurableActionRow => {
+    const decoded = Result.getOrUndefined(unpackValue(data))
+    const mask = dataMask && payloadMaskOf(dataMask, decoded)
+    return {
+      ...fields,
+      tag: sanitizeText(action.tag),
+      error: sanitizeText(action.error),
+      tuid: toTuidRow(tuid),
+      payload: Array.isArray(decoded)
+        ? toDisplayValue(decoded[PAYLOAD_INDEX], data.length, { mask, values })
+        : { _tag: "Unreadable", problem: "the stored action cannot be decoded", bytes: data.length },
+      job: action.scheduledAt && { type: toElementRow(type), id: toElementRow(action.id) }
+    }
+  })
+}
+
+const listActions = Effect.fnUntraced(function*(
+  { cursor: start, definition, limit, state, tuid, values }: OutboxAdmin.DurableListOptions & {
+    readonly definition: string
+    readonly tuid?: Tuple.Tuple
+    readonly values: boolean
+  }
+): Effect.fn.Return<Page<DurableActionRow>, LookupError, Transaction> {
+  const tx = yield* CurrentAttempt
+  yield* requireDefinition(tx, definition)
+  const { cursor, items } = yield* OutboxAdmin.listStored(definition, { cursor: start, limit, state }, tuid)
+  return {
+    items: yield* Effect.forEach(items, (item) => toRow(tx, definition, item, values), { concurrency: 16 }),
+    cursor
+  }
+})
+
+interface OfDefinition {
+  readonly definition: string
+}
+
+/** The fields that the list of a definition's actions shares with the list of one server's actions. */
+const actionList = {
+  limit: { default: 100, max: PAGE_LIMIT },
+  run: listActions,
+  reveals: ({ job, tuid }: DurableActionRow, { definition }: OfDefinition) => {
+    const server = serverSubject(definition, tuid)
+    return job === undefined ? [server] : [server, { _tag: "Job", ...job } as const]
+  },
+  columns: (row: DurableActionRow) => ({
+    TUID: row.tuid,
+    ACTION: row.tag,
+    STATE: row.job === undefined ? "waiting" : row.state,
+    ATTEMPTS: row.attempts,
+    "JOB TYPE": row.job?.type,
+    ID: row.id,
+    ERROR: firstLine(row.error),
+    PAYLOAD: row.payload
+  })
+}
+
+export const serverActions = Operation.list("servers.durableActions", {
+  ...actionList,
+  description: "List the durable actions of a server, with their jobs",
+  arguments: Input.server,
+  options: { values: Input.values },
+  target: ({ definition, tuid }) => ({ definition, tuid })
+})
+
+const requireName = (definition: string) => withAttempt((tx) => requireDefinition(tx, definition))
+
+const requireNameFirst = (definition: string) => runTransaction(() => requireName(definition))
+
+const onAll = {
+  arguments: { definition: Input.definition },
+  target: ({ definition }: OfDefinition) => ({ definition })
+}
+
+/** The id does not identify the action's server, so the dashboard changes a single action through its job. */
+const onOne = { arguments: { ...onAll.arguments, id: Input.text("Id of a dead durable action") }, target: undefined }
+
+export const durableActionOperations = {
+  counts: Operation.query("durableActions.counts", {
+    ...onAll,
+    description: "Count the durable actions of a definition by state",
+    run: ({ definition }) => Effect.andThen(requireName(definition), OutboxAdmin.counts(definition)),
+    reveals: Operation.onlyTarget
+  }),
+  list: Operation.list("durableActions.list", {
+    ...onAll,
+    ...actionList,
+    description: "List the durable actions of a definition, with their servers and jobs",
+    options: { state: Input.optional(jobState), values: Input.values },
+    redact: (row, mayRead, { definition }) =>
+      Effect.map(
+        withoutDeniedPayload(row.payload, { definition, tuid: row.tuid }, mayRead),
+        (payload) => ({ ...row, payload })
+      )
+  }),
+  requeue: Operation.mutation("durableActions.requeue", {
+    ...onOne,
+    description: "Move a dead durable action to the end of its server's outbox",
+    run: ({ definition, id }) => Effect.andThen(requireName(definition), OutboxAdmin.requeue(definition, id)),
+    report: (_, { id }) => `Requeued the durable action ${id}.`
+  }),
+  requeueAll: Operation.mutation("durableActions.requeueAll", {
+    ...onAll,
+    description: "Requeue the dead durable actions of a definition",
+    ownsTransactions: true,
+    run: ({ definition }) => Effect.andThen(requireNameFirst(definition), OutboxAdmin.requeueAll(definition)),
+    report: (count) => `Requeued ${plural(count, "durable action")}.`
+  }),
+  remove: Operation.mutation("durableActions.remove", {
+    ...onOne,
+    description: "Permanently remove a dead durable action",
+    confirm: ({ definition, id }) => `Permanently remove the durable action ${id} of ${definition}?`,
+    run: ({ definition, id }) => Effect.andThen(requireName(definition), OutboxAdmin.remove(definition, id)),
+    report: (_, { id }) => `Removed the durable action ${id}.`
+  }),
+  removeAll: Operation.mutation("durableActions.removeAll", {
+    ...onAll,
+    description: "Permanently remove the dead durable actions of a definition",
+    options: {
+      limit: Input.optional(
+        Input.fromRule(Options.integer(1, Number.MAX_SAFE_INTEGER), "integer", "Maximum number of actions to remove")
+      )
+    },
+    ownsTransactions: true,
+    confirm: ({ definition }) =>
+      Effect.as(requireName(definition), `Permanently remove the dead durable actions of ${definition}?`),
+    run: ({ definition, limit }) =>
+      Effect.andThen(requireNameFirst(definition), OutboxAdmin.removeAll(definition, { limit })),
+    report: (count) => `Removed ${plural(count, "durable action")}.`
+  })
+}
+
+const { counts, list, remove, removeAll, requeue, requeueAll } = OutboxAdmin
+const BY_CLASS = { counts, list, remove, removeAll, requeue, requeueAll }
+
+type ByName = { readonly [Verb in keyof typeof durableActionOperations]: typeof durableActionOperations[Verb]["call"] }
+
+/** The public type of `list` derives the tags and payloads of the actions from the class. */
+type ByClass = Omit<typeof BY_CLASS, "list"> & {
+  readonly list: (
+    ...args: Parameters<typeof list>
+  ) => Effect.Effect<Page<any>, Effect.Error<ReturnType<typeof list>>, Transaction>
+}
+
+/** The functions of `Admin.durableActions`. Given a class instead of a name, they call the outbox directly. */
+export const durableActionAdmin = Record.map(
+  durableActionOperations,
+  ({ call }, verb) => (definition: unknown, second?: any) =>
+    typeof definition === "string" ? call(definition, second) : BY_CLASS[verb](definition, second)
+) as ByName & ByClass

@@ -1,0 +1,62 @@
+/** Reads a server's event log without its definition. The manifest says which parts of an event are redacted. */
+import type * as DateTime from "effect/DateTime"
+import * as Effect from "effect/Effect"
+import { maskOfVersion } from "../../../base/redaction/maskVersions.ts"
+import { toDateTime } from "../../../jobs/definition/model.ts"
+import { encodeCursor } from "../../../server/events/entry.ts"
+import { getEventLogKeys } from "../../../server/events/layout.ts"
+import { readLog } from "../../../server/events/log.ts"
+import { checkCursor } from "../../../server/events/read.ts"
+import { decodeDisplayValue, type Value } from "../display/values.ts"
+import type * as Input from "../operation/input.ts"
+import { readManifest } from "../operation/nameLookup.ts"
+import type { PageOptions } from "./detail.ts"
+import { findServer } from "./list.ts"
+
+/**
+ * An event in a server's log, as returned by `Admin.servers.events`.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface EventRow {
+  /** The same cursor that the application's readers get. */
+  readonly cursor: string
+  readonly emittedAt: DateTime.Utc
+  /** The version of the schema with which the event was stored, from 1. The event is shown without migration. */
+  readonly version: number
+  readonly event: Value
+}
+
+/**
+ * Options of `Admin.servers.events`. `limit` is from 1 to 1,000, and defaults to 100.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface EventPageOptions extends PageOptions {
+  /** Lists the newest events first. Default: `false`. */
+  readonly reverse?: boolean | undefined
+}
+
+export const listEvents = Effect.fnUntraced(function*(options: Input.ServerPage & { readonly reverse: boolean }) {
+  const { definition, limit, reverse, tuid, values } = options
+  const { tx } = yield* findServer(options)
+  const log = getEventLogKeys(tx.prefix, definition, tuid)
+  const { events, hasMore } = yield* readLog(tx, log, { limit, reverse, after: yield* checkCursor(log, options) })
+  const manifest = yield* readManifest(tx, definition)
+  const items = events.map((stored): EventRow => ({
+    cursor: encodeCursor(stored),
+    emittedAt: toDateTime(stored.timeMillis),
+    version: stored.version,
+    event: stored.contents === undefined
+      ? { _tag: "Unreadable", problem: "its stored rows are damaged or missing", bytes: stored.size }
+      : decodeDisplayValue(stored.contents, {
+        mask: manifest && maskOfVersion(manifest.events, stored.version),
+        values
+      })
+  }))
+  return { items, cursor: hasMore ? items.at(-1)!.cursor : undefined }
+})

@@ -1,0 +1,243 @@
+/** Admin operations on secondary indexes. They never return an index key, because keys can be secret. */
+import * as Effect from "effect/Effect"
+import * as Schema from "effect/Schema"
+import type { BackendError } from "../../../../BackendError.ts"
+import type { Transaction } from "../../../../Transaction.ts"
+import * as Bytes from "../../../base/encoding/bytes.ts"
+import type { Page } from "../../../base/encoding/page.ts"
+import * as Options from "../../../base/options/options.ts"
+import { allReads } from "../../../base/runtime/eager.ts"
+import type { IndexNotReady } from "../../../server/definition/indexes.ts"
+import { dropIndex } from "../../../server/indexes/drop.ts"
+import { readPending } from "../../../server/indexes/reader.ts"
+import * as Storage from "../../../server/indexes/storage.ts"
+import * as Table from "../../../store/table/table.ts"
+import { CurrentTenant, type Tenant } from "../../../store/tenant/service.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { transact } from "../../../store/transaction/retries/retryLoop.ts"
+import { CurrentAttempt } from "../../../store/transaction/service.ts"
+import { toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
+import type { InvalidOption, NameNotFound } from "../operation/errors.ts"
+import * as Input from "../operation/input.ts"
+import type { ListOptions } from "../operation/listOptions.ts"
+import { failNotAmong, requireDefinition } from "../operation/nameLookup.ts"
+import * as Operation from "../operation/operation.ts"
+import { serverSubject } from "../problems/problem.ts"
+import { type Count, countKeys } from "../tenants/stats.ts"
+import { readDefinitionNames } from "./addressScan.ts"
+
+/**
+ * One version of a secondary index. `status` is `ready`, `dropping`, or the work that remains: a `backfill`, servers that
+ * are `unindexed`, or `problems`. Most queries succeed in all but `dropping`.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface IndexRow {
+  readonly definition: string
+  readonly name: string
+  readonly version: number
+  readonly unique: boolean
+  readonly status: "ready" | "dropping" | Exclude<IndexNotReady["reason"], "unregistered">
+  /** During a backfill, the last server that it has visited. Servers are visited in tuid order. */
+  readonly backfilledTo: Tuid | undefined
+  /** The number of marked servers. It only grows if no host has this version any more. */
+  readonly unindexed: Count
+  /** The number of servers that have a problem. */
+  readonly problems: Count
+}
+
+/**
+ * A server that is a duplicate, or that the hosts cannot index. `kind` is one of:
+ *
+ * - `duplicate`: the server `holder` has the same key in the unique index.
+ * - `invalidKeys`: the index function throws for the server's state, or returns keys that cannot be stored.
+ * - `unreadableState`: the host cannot decode or migrate the state.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface IndexProblemRow {
+  readonly tuid: Tuid
+  readonly kind: Storage.IndexProblem["kind"]
+  readonly problem: string
+  readonly holder: Tuid | undefined
+}
+
+/** The operations of `Admin.indexes`. */
+export interface IndexAdmin {
+  /** Returns all registered versions of a definition's indexes, in the order of their registration. */
+  readonly list: (
+    definition: string
+  ) => Effect.Effect<ReadonlyArray<IndexRow>, InvalidOption | NameNotFound, Transaction>
+
+  /**
+   * Returns a page of the servers that have a problem in an index, in tuid order. A problem disappears shortly
+   * after the state that causes it has changed. `limit` is from 1 to 1,000 and defaults to 100.
+   */
+  readonly problems: (
+    definition: string,
+    index: string,
+    version: number,
+    options?: ListOptions
+  ) => Effect.Effect<Page<IndexProblemRow>, InvalidOption | NameNotFound, Transaction>
+
+  /**
+   * Deletes one version of an index, in bounded transactions that visit every server. If it is interrupted, the index
+   * remains `dropping` until the operation is run again. A process that still declares this version registers it
+   * again afterwards, and the hosts rebuild it. In the meantime `find` fails and uniqueness is not enforced.
+   */
+  readonly drop: (
+    definition: string,
+    index: string,
+    version: number
+  ) => Effect.Effect<void, InvalidOption | NameNotFound | BackendError, Tenant>
+}
+
+const readDefinitionCatalog = (tx: Attempt, definition: string) =>
+  Effect.andThen(requireDefinition(tx, definition), Storage.readCatalog(tx, definition, "snapshot"))
+
+const INDEX = {
+  definition: Input.definition,
+  index: Input.text("Name of the index"),
+  version: Input.fromRule(Options.rule(Schema.Int, "an integer"), "integer", "Version of the index")
+}
+
+type Index = Input.Decoded<typeof INDEX>
+
+/** Returns a registered index, or fails with the closest registered ones. */
+const requireIndex = Effect.fnUntraced(function*({ definition, index: name, version }: Index) {
+  const catalog = yield* readDefinitionCatalog(yield* CurrentAttempt, definition)
+  const index = catalog.find((registered) => registered.name === name && registered.version === version)
+  if (index !== undefined) return index
+  const existing = catalog.map((registered) => [registered.name, registered.version])
+  return yield* failNotAmong("index", [name.toWellFormed(), version], existing)
+})
+
+const toStatus = (pendingReason: IndexNotReady["reason"] | undefined, problems: Count): IndexRow["status"] => {
+  if (pendingReason === "unregistered") return "dropping"
+  if (pendingReason !== undefined) return pendingReason
+  return problems.count > 0 ? "problems" : "ready"
+}
+
+const describeIndex = (tx: Attempt, definition: string, index: Storage.Registration): Effect.Effect<IndexRow> => {
+  const { id, isDropping, name, unique, version } = index
+  const layout = Storage.IndexSpace.at(tx.prefix, [definition, id])
+  const reads = allReads([
+    readPending(tx, definition, id, 1, "snapshot"),
+    Storage.readBackfill(tx, layout, "snapshot"),
+    countKeys(tx, Storage.IndexMarks.prefixOf(layout)),
+    countKeys(tx, Storage.IndexProblems.prefixOf(layout))
+  ])
+  return Effect.map(reads, ([{ reason }, position, unindexed, problems]) => {
+    const last = isDropping ? undefined : position?.last
+    const status = toStatus(reason, problems)
+    return { definition, name, version, unique, status, backfilledTo: last && toTuidRow(last), unindexed, problems }
+  })
+}
+
+const readIndexes = Effect.fnUntraced(function*(definition: string) {
+  const tx = yield* CurrentAttempt
+  const catalog = yield* readDefinitionCatalog(tx, definition)
+  return yield* Effect.forEach(catalog, (index) => describeIndex(tx, definition, index), { concurrency: 8 })
+})
+
+const MAX_DEFINITIONS = 1_000
+
+/** Reads whole definitions until the page has `limit` indexes or more. The cursor encodes the next definition. */
+const readIndexPage = Effect.fnUntraced(function*(
+  { cursor, definition, limit }: ListOptions & { readonly definition: string | undefined; readonly limit: number }
+) {
+  const first = new TextDecoder().decode(Bytes.fromHex(cursor ?? ""))
+  if (definition !== undefined) return { items: yield* readIndexes(definition), cursor: undefined }
+  const { names } = yield* readDefinitionNames(yield* CurrentAttempt, MAX_DEFINITIONS)
+  const items: Array<IndexRow> = []
+  for (const name of names.toSorted().filter((name) => name >= first)) {
+    if (items.length >= limit) return { items, cursor: Bytes.toHex(new TextEncoder().encode(name)) }
+    // The name of a definition can be damaged.
+    items.push(...yield* Effect.orElseSucceed(readIndexes(name), () => []))
+  }
+  return { items, cursor: undefined }
+})
+
+const readProblems = Effect.fnUntraced(function*(
+  { limit, ...options }: Index & ListOptions & { readonly limit: number }
+): Effect.fn.Return<Page<IndexProblemRow>, InvalidOption | NameNotFound, Transaction> {
+  const tx = yield* CurrentAttempt
+  const { definition } = options
+  const { id } = yield* requireIndex(options)
+  const page = yield* Storage.IndexProblems.in(tx.prefix, [definition, id]).page(tx, { cursor: options.cursor, limit })
+  const items = page.items.filter(Table.isIntact).map(({ key: [tuid], value: { holder, kind, text } }) => (
+    { tuid: toTuidRow(tuid), kind, problem: text, holder: holder && toTuidRow(holder) }
+  ))
+  return { items, cursor: page.cursor }
+})
+
+const onOne = {
+  arguments: INDEX,
+  target: ({ definition, index, version }: Index) => ({ definition, index: { name: index, version } })
+}
+
+export const indexOperations = {
+  list: Operation.list("indexes.list", {
+    description: "List secondary indexes with the progress of their backfills",
+    options: { definition: Input.optional(Input.definition) },
+    limit: { default: 1_000, max: 1_000 },
+    target: ({ definition }) => ({ definition }),
+    run: readIndexPage,
+    reveals: ({ definition, name, version }) => [{ _tag: "Index", definition, name, version }],
+    redact: (row, mayRead) =>
+      row.backfilledTo === undefined ? Effect.succeed(row) : Effect.map(
+        mayRead(serverSubject(row.definition, row.backfilledTo)),
+        (isVisible) => isVisible ? row : { ...row, backfilledTo: undefined }
+      ),
+    columns: (row) => ({
+      DEFINITION: row.definition,
+      INDEX: row.name,
+      VERSION: row.version,
+      UNIQUE: row.unique,
+      STATUS: row.status,
+      UNINDEXED: row.unindexed,
+      PROBLEMS: row.problems,
+      "BACKFILLED TO": row.backfilledTo
+    })
+  }),
+  problems: Operation.list("indexes.problems", {
+    ...onOne,
+    description: "List the duplicates of an index, and the servers that it cannot cover",
+    limit: { default: 100, max: 1_000 },
+    run: readProblems,
+    reveals: ({ holder, tuid }, { definition }) => {
+      const tuids = holder === undefined ? [tuid] : [tuid, holder]
+      return tuids.map((each) => serverSubject(definition, each))
+    },
+    columns: ({ holder, kind, problem, tuid }) => ({ TUID: tuid, KIND: kind, "SAME KEY AS": holder, PROBLEM: problem })
+  }),
+  drop: Operation.mutation("indexes.drop", {
+    ...onOne,
+    description: "Delete one version of an index",
+    ownsTransactions: true,
+    confirm: (input) =>
+      Effect.as(
+        requireIndex(input),
+        `Drop version ${input.version} of the index ${input.index} of ${input.definition}?`
+      ),
+    run: Effect.fnUntraced(function*(input: Index) {
+      const tenant = yield* CurrentTenant
+      const { id } = yield* transact(tenant, requireIndex(input))
+      yield* dropIndex(tenant, input.definition, id)
+    }),
+    report: (_, { index, version }) => `Dropped version ${version} of the index ${index}.`
+  })
+}
+
+export const indexAdmin: IndexAdmin = {
+  ...Operation.toFunctions(indexOperations),
+  list: (definition) =>
+    Effect.andThen(
+      Input.decodeCall({ arguments: { definition: Input.definition } }, [definition]),
+      readIndexes(definition)
+    )
+}

@@ -1,0 +1,280 @@
+/**
+ * Lists the servers of a tenant with their pending work, and detects stuck servers. All reads are snapshot reads, which
+ * cause no conflicts. A page is bounded by the number of servers scanned, the bytes read and the elapsed time.
+ */
+import * as Clock from "effect/Clock"
+import type * as DateTime from "effect/DateTime"
+import type * as Duration from "effect/Duration"
+import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
+import type { Transaction } from "../../../../Transaction.ts"
+import * as Tuple from "../../../../Tuple.ts"
+import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
+import * as Counters from "../../../base/encoding/counters.ts"
+import * as Cursor from "../../../base/encoding/cursor.ts"
+import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
+import * as Envelopes from "../../../queue/envelope.ts"
+import { formatId } from "../../../queue/ids.ts"
+import { DeadLetterCount } from "../../../queue/layout.ts"
+import * as Queue from "../../../queue/queue.ts"
+import { readAgenda } from "../../../server/agenda/access.ts"
+import * as Header from "../../../server/storage/header.ts"
+import { type Address, ServerKeys, serversPrefix } from "../../../server/storage/layout.ts"
+import { LoadFailures } from "../../../server/storage/loadFailure.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { CurrentAttempt, withAttempt } from "../../../store/transaction/service.ts"
+import { toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
+import { toOptionalDateTime } from "../display/values.ts"
+import type { InvalidOption, NameNotFound } from "../operation/errors.ts"
+import type * as Input from "../operation/input.ts"
+import { readManifest, requireDefinition, requireServer } from "../operation/nameLookup.ts"
+import type { PageReader, ScanPage } from "../operation/scan.ts"
+import { DEFAULT_OLDER_THAN_MILLIS, type Problem, type StuckReason } from "../problems/problem.ts"
+import {
+  findProblems,
+  type LockInfo,
+  readDeadAction,
+  readIndexProblem,
+  readLockInfo,
+  readOutbox
+} from "../problems/serverProblems.ts"
+import { readRegistry, serverRoles } from "../processes/liveness.ts"
+import { type AddressBatch, scanAddresses, scanStuckCandidates } from "./addressScan.ts"
+
+/**
+ * Maximum duration of a page's scan, in milliseconds. On a slow store, a scan that is limited only by count could
+ * exceed the transaction time limit on every retry.
+ */
+const MAX_SCAN_MILLIS = 2_000
+
+/** Number of servers that are read concurrently. */
+const READ_CONCURRENCY = 16
+
+/** Maximum number of message bytes read for one page. The scan reads the first message in each server's queue. */
+const MAX_PAGE_BYTES = 5_000_000
+
+/**
+ * The summary of a server, as returned by `Admin.servers.list`.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface ServerRow {
+  /** The name of the server's definition. Together with `tuid`, it is the server's address. */
+  readonly definition: string
+  readonly tuid: Tuid
+  /** `undefined` if the definition has no manifest. */
+  readonly hosted: boolean | undefined
+  /** Whether the server has a state. A hosted server has none until its first message is handled. */
+  readonly hasState: boolean
+  /** The size of the state in bytes, as its limit counts it. `undefined` without a state or with a damaged header. */
+  readonly stateSize: number | undefined
+  /** The number of queued messages, including a queued message that holds the lock. */
+  readonly queueLength: number
+  /**
+   * The numbers of messages enqueued and dequeued since the server was created. For a hosted server, both counters are
+   * reset when the server becomes idle.
+   */
+  readonly enqueued: number
+  readonly dequeued: number
+  /** When the message at the head of the queue was sent, by the sender's clock. */
+  readonly oldestAt: DateTime.Utc | undefined
+  /** The number of failed delivery attempts of the message at the head of the queue. */
+  readonly attempts: number
+  /** When a consumer first failed to decode the message at the head of the queue. */
+  readonly firstUndecodableAt: DateTime.Utc | undefined
+  readonly lock: LockInfo | undefined
+  /** The numbers of dead letters, timers and idempotency records. */
+  readonly deadLetters: number
+  readonly timers: number
+  readonly idempotencyKeys: number
+  /** The number of durable actions that have not ended, including those that wait behind the first. */
+  readonly pendingActions: number
+  /** What is wrong with the server, causes first. Empty for a healthy server. */
+  readonly problems: ReadonlyArray<Problem>
+  /** The distinct tags of `problems`. The server is stuck if there is any. */
+  readonly stuck: ReadonlyArray<StuckReason>
+}
+
+/**
+ * Options of `Admin.servers.list` and `Admin.servers.listAll`.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface ServerListOptions {
+  /** Lists only servers of the definition with this name. */
+  readonly definition?: string | undefined
+  /** Lists only servers whose tuid starts with these elements. */
+  readonly prefix?: Tuple.Tuple | undefined
+  /**
+   * Lists only stuck servers. Idle hosted servers are skipped without being read, so damage to one is found only by
+   * `Admin.tenants.check`. Default: `false`.
+   */
+  readonly stuck?: boolean | undefined
+  /** The age after which a message, a lock or a durable action marks its server as stuck. Default: 1 minute. */
+  readonly olderThan?: Duration.Input | undefined
+  /** Maximum number of servers in the page, from 1 to 1,000. Default: 100. */
+  readonly limit?: number | undefined
+  /**
+   * Maximum number of servers to scan, whether or not they match, from 1 to 1,000. Default: 1,000.
+   *
+   * On SQLite, only short transactions complete while another process writes continuously. In that case, pass a small
+   * number and continue with `cursor`.
+   */
+  readonly scanLimit?: number | undefined
+  /** The `cursor` of the previous page. Omit it for the first page. */
+  readonly cursor?: string | undefined
+}
+
+/**
+ * Returns the keys of a server without reading its manifest. Do not use these keys to notify the server, because they
+ * assume that it is not hosted.
+ */
+export const serverKeysFor = (tx: Attempt, { name, tuid }: Address): ServerKeys =>
+  new ServerKeys(tx.prefix, tuid, { name, hosted: false })
+
+/** Returns the current attempt and the keys of a server. Fails unless the server exists. */
+export const findServer = ({ definition: name, tuid }: Input.Server) =>
+  withAttempt((tx) => Effect.as(requireServer(tx, { name, tuid }), { tx, keys: serverKeysFor(tx, { name, tuid }) }))
+
+/** Reads the summary of a server that exists, and the size in bytes of the first message in its queue. */
+export const readServerSummary = Effect.fnUntraced(function*(
+  tx: Attempt,
+  address: Address,
+  olderThanMillis: number = DEFAULT_OLDER_THAN_MILLIS
+) {
+  const keys = serverKeysFor(tx, address)
+  const counter = (key: Uint8Array) => Effect.map(tx.get(key, "snapshot"), Counters.decode)
+  const [
+    headerBytes,
+    [item],
+    enqueued,
+    dequeued,
+    deadLetters,
+    timers,
+    idempotencyKeys,
+    outbox,
+    loadFailure,
+    deadAction,
+    indexProblem
+  ] = yield* Effect.all([
+    tx.get(keys.header, "snapshot"),
+    Queue.peek(tx, keys, 1),
+    counter(keys.push),
+    counter(keys.pop),
+    counter(DeadLetterCount.prefixOf(keys)),
+    Effect.flatMap(readAgenda(tx, keys), (agenda) => agenda.countTimers()),
+    Effect.flatMap(readAgenda(tx, keys), (agenda) => agenda.countRecords()),
+    readOutbox(tx, address),
+    LoadFailures.of(keys.ref.indexes).get(tx, [keys.tuid], "snapshot"),
+    readDeadAction(tx, address),
+    readIndexProblem(tx, address)
+  ], { concurrency: "unbounded" })
+  const { name, tuid } = address
+  const hosted = (yield* readManifest(tx, name))?.hosted
+  const { damage, head, header } = decodeRows(keys, headerBytes, item)
+  const lock = header?.lock && (yield* readLockInfo(tx, name, header.lock))
+  const hasMessages = item !== undefined || Header.countLockedMessages(header) > 0
+  const problems = findProblems({
+    nowMillis: tx.timeMillis,
+    olderThanMillis,
+    damage,
+    loadFailure: loadFailure?.version === header?.version ? loadFailure : undefined,
+    head,
+    lock,
+    isUnattended: hasMessages && (yield* readRegistry(tx)).lacks(...serverRoles(name)),
+    // The sender of a message to a definition that was never hosted writes a ready marker, but no manifest.
+    hosted: hosted ?? (hasMessages && (yield* tx.get(keys.ref.readyKey, "snapshot")) !== undefined),
+    outbox,
+    deadLetters
+  }).concat([deadAction, indexProblem].filter((problem) => problem !== undefined))
+  const row: ServerRow = {
+    definition: name,
+    tuid: toTuidRow(tuid),
+    hosted,
+    hasState: headerBytes !== undefined,
+    stateSize: header?.stateSize,
+    queueLength: enqueued - dequeued + Header.countLockedMessages(header),
+    enqueued,
+    dequeued,
+    oldestAt: head?.sentAt,
+    attempts: item?.attempts ?? 0,
+    firstUndecodableAt: toOptionalDateTime(item?.firstSeenMillis),
+    lock,
+    deadLetters,
+    timers,
+    idempotencyKeys,
+    pendingActions: outbox === undefined ? 0 : outbox.waiting + 1,
+    problems,
+    stuck: [...new Set(problems.map(({ _tag }) => _tag))]
+  }
+  return { row, bytes: item?.bytes.length ?? 0 }
+})
+
+/** Decodes a server's header and the message at the head of its queue, and describes any damage. */
+const decodeRows = (keys: ServerKeys, headerBytes: Uint8Array | undefined, item: Queue.Item | undefined) => {
+  const damage: Array<string> = []
+  const header = headerBytes && Header.decode(headerBytes)
+  if (header !== undefined && Result.isFailure(header)) damage.push(header.failure)
+  const decoded = item && Envelopes.decode(item.message)
+  if (decoded !== undefined && Result.isFailure(decoded)) {
+    damage.push(`the message at the head of the queue: ${decoded.failure}`)
+  }
+  const envelope = decoded && Result.getOrUndefined(decoded)
+  const head = item && {
+    id: formatId(keys.items, item),
+    item,
+    name: envelope === undefined ? "message" : `message "${sanitizeText(envelope.tag)}"`,
+    sentAt: toOptionalDateTime(envelope?.millis || undefined)
+  }
+  return { damage, head, header: header && Result.getOrUndefined(header) }
+}
+
+/** `candidates` selects the servers that can be stuck, which include all that have messages, a lock or dead letters. */
+type Filter = Pick<ServerListOptions, "definition" | "stuck"> & { readonly candidates?: boolean }
+
+export const readServerPage = Effect.fnUntraced(function*(
+  options: ServerListOptions & Filter & Readonly<Record<"limit" | "scanLimit" | "olderThan", number>>
+): Effect.fn.Return<ScanPage<ServerRow>, InvalidOption | NameNotFound, Transaction> {
+  const { definition: server, prefix = [], stuck } = options
+  const tx = yield* CurrentAttempt
+  if (server !== undefined) yield* requireDefinition(tx, server)
+  const keyPrefix = serversPrefix(tx.prefix)
+  const range = server === undefined
+    ? Ranges.descendants(keyPrefix)
+    : Ranges.nestedSubtree(prefix, Tuple.pack([server], keyPrefix))
+  let position: Uint8Array | undefined = Cursor.narrow(range, keyPrefix, options.cursor).begin
+  const scan = stuck || options.candidates ? scanStuckCandidates : scanAddresses
+  const summarize = (address: Address) => readServerSummary(tx, address, options.olderThan)
+  const items: Array<ServerRow> = []
+  let scanned = 0
+  let bytes = 0
+  const deadline = (yield* Clock.currentTimeMillis) + MAX_SCAN_MILLIS
+  const hasRoom = () => items.length < options.limit && scanned < options.scanLimit && bytes < MAX_PAGE_BYTES
+  while (position !== undefined && hasRoom()) {
+    if ((yield* Clock.currentTimeMillis) > deadline) break
+    const limit = Math.min(READ_CONCURRENCY, options.limit - items.length, options.scanLimit - scanned)
+    const batch: AddressBatch = yield* scan(tx, { begin: position, end: range.end }, prefix, limit)
+    const summaries = yield* Effect.forEach(batch.addresses, summarize, { concurrency: READ_CONCURRENCY })
+    for (const summary of summaries) {
+      bytes += summary.bytes
+      if (!stuck || summary.row.stuck.length > 0) items.push(summary.row)
+    }
+    scanned += batch.scanned
+    position = batch.next
+  }
+  return { items, scanned, cursor: position === undefined ? undefined : Cursor.encode(position, keyPrefix) }
+})
+
+/** Reads the servers for a scan over several transactions. A definition that has been deleted meanwhile, or has a damaged name, has none. */
+export const serverPageReader = (
+  { olderThan = DEFAULT_OLDER_THAN_MILLIS, ...filter }: Filter & { readonly olderThan?: number } = {}
+): PageReader<ServerRow, never> =>
+(limit, cursor, scanLimit) =>
+  Effect.orElseSucceed(
+    readServerPage({ ...filter, olderThan, limit, cursor, scanLimit }),
+    () => ({ items: [], cursor: undefined })
+  )

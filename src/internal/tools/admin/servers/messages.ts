@@ -1,0 +1,98 @@
+/** Admin operations on one queued message, or on the message that holds the lock. */
+import * as Effect from "effect/Effect"
+import type { Transaction } from "../../../../Transaction.ts"
+import type * as Tuple from "../../../../Tuple.ts"
+import { closestNames } from "../../../base/diagnostics/closestNames.ts"
+import { NameNotFound } from "../../../base/diagnostics/nameNotFound.ts"
+import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
+import { formatId } from "../../../queue/ids.ts"
+import * as Queue from "../../../queue/queue.ts"
+import * as Messages from "../../../server/recovery/messageAdmin.ts"
+import { ServerKeys } from "../../../server/storage/layout.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { dieIfAborted } from "../../../store/transaction/failures.ts"
+import { CurrentAttempt } from "../../../store/transaction/service.ts"
+import { formatAddress, formatElement } from "../display/tupleSyntax.ts"
+import type { LookupError } from "../operation/errors.ts"
+import * as Input from "../operation/input.ts"
+import { readManifest, requireServer } from "../operation/nameLookup.ts"
+import * as Operation from "../operation/operation.ts"
+
+type MessageOperation<A> = (
+  definition: string,
+  tuid: Tuple.Tuple,
+  id: string
+) => Effect.Effect<A, LookupError, Transaction>
+
+/** The operations of `Admin.messages`. */
+export interface MessageAdmin {
+  /**
+   * Ends the restart delay of a failing or paused message in every process, so that it is retried now. Its attempts and
+   * its place in the queue do not change. Returns `false` if the message is not failing or holds the lock.
+   */
+  readonly retry: MessageOperation<boolean>
+
+  /**
+   * Moves a message to the dead letters, with its last error as part of the cause. A waiting caller fails with
+   * `DeadLettered`. The application's dead-letter handler does not run.
+   */
+  readonly deadLetter: MessageOperation<void>
+
+  /** Permanently deletes a message. A waiting caller fails with `MessageRemoved`. */
+  readonly remove: MessageOperation<void>
+}
+
+/** Number of queue rows that are read for suggestions. */
+const MAX_SUGGESTION_CANDIDATES = 50
+
+const message = { ...Input.server, id: Input.text("Id of a message, as shown by `servers get` or `servers queue`") }
+
+type Message = Input.Decoded<typeof message>
+
+const onMessage = <A>(run: (tx: Attempt, keys: ServerKeys, found: Messages.FoundMessage) => Effect.Effect<A>) =>
+  Effect.fnUntraced(function*({ definition: name, id, tuid }: Message) {
+    const tx = yield* CurrentAttempt
+    yield* requireServer(tx, { name, tuid })
+    // Without a manifest, no host has run the definition, so there is none to notify.
+    const keys = new ServerKeys(tx.prefix, tuid, { name, hosted: (yield* readManifest(tx, name))?.hosted === true })
+    const found = yield* Messages.findMessage(tx, keys, id)
+    if (found !== undefined) return yield* Effect.tap(run(tx, keys, found), () => dieIfAborted(tx))
+    const missing = formatElement(sanitizeText(id, 100))
+    const items = yield* Queue.peek(tx, keys, MAX_SUGGESTION_CANDIDATES)
+    return yield* new NameNotFound({
+      kind: "message",
+      definition: sanitizeText(name),
+      tuid: formatElement(tuid),
+      missing,
+      suggestions: closestNames(missing, items.map((item) => formatElement(formatId(keys.items, item))))
+    })
+  })
+
+const retry = onMessage(Messages.retryMessage)
+
+const onOne = { arguments: message, target: ({ definition, id, tuid }: Message) => ({ definition, tuid, message: id }) }
+
+export const messageOperations = {
+  retry: Operation.mutation("messages.retry", {
+    ...onOne,
+    description: "Retry a failing message now",
+    run: retry,
+    report: (wasFailing, { definition, tuid }) =>
+      wasFailing
+        ? `Requested a retry from ${formatAddress(definition, tuid)}.`
+        : `The message of ${formatAddress(definition, tuid)} is not waiting for a retry.`
+  }),
+  deadLetter: Operation.mutation("messages.deadLetter", {
+    ...onOne,
+    description: "Move a queued message to the dead letters",
+    run: onMessage(Messages.deadLetterMessage),
+    report: (_, { definition, tuid }) => `Dead-lettered a message of ${formatAddress(definition, tuid)}.`
+  }),
+  remove: Operation.mutation("messages.remove", {
+    ...onOne,
+    description: "Permanently remove a queued message",
+    confirm: ({ definition, id, tuid }) => `Permanently remove message ${id} of ${formatAddress(definition, tuid)}?`,
+    run: onMessage(Messages.removeMessage),
+    report: (_, { definition, tuid }) => `Deleted a message of ${formatAddress(definition, tuid)}.`
+  })
+}

@@ -1,0 +1,193 @@
+/**
+ * Admin operations that change or delete a server without its definition.
+ *
+ * An operation that notifies the server needs the manifest, because a hosted server is notified through the ready index
+ * and a started server through its own watch key.
+ */
+import type * as Duration from "effect/Duration"
+import * as Effect from "effect/Effect"
+import * as Option from "effect/Option"
+import * as Result from "effect/Result"
+import { suggest } from "../../../base/diagnostics/closestNames.ts"
+import { formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { InvalidOption } from "../../../base/diagnostics/invalidOption.ts"
+import { NameNotFound } from "../../../base/diagnostics/nameNotFound.ts"
+import { OperationRefused } from "../../../base/diagnostics/operationRefused.ts"
+import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
+import { descriptionChecksum } from "../../../base/encoding/schemaDescription.ts"
+import * as DeadLetters from "../../../queue/deadLetters.ts"
+import { discardDeadLetter, discardDeadLetters } from "../../../queue/discard.ts"
+import * as Envelopes from "../../../queue/envelope.ts"
+import { push } from "../../../queue/inbox.ts"
+import { readAgenda } from "../../../server/agenda/access.ts"
+import { MAX_MESSAGE_BYTES, metadataInTransaction } from "../../../server/client/enqueue.ts"
+import { checkSendOptions } from "../../../server/client/sendOptions.ts"
+import type { PurgeOptions } from "../../../server/definition/types/purge.ts"
+import { remove } from "../../../server/lifecycle/kill.ts"
+import * as Purge from "../../../server/lifecycle/purge.ts"
+import * as LockAdmin from "../../../server/recovery/lockAdmin.ts"
+import { ServerKeys } from "../../../server/storage/layout.ts"
+import { cancelTimer as cancelStoredTimer } from "../../../server/timers/set.ts"
+import { TimerIds } from "../../../server/timers/storage.ts"
+import { CurrentTenant } from "../../../store/tenant/service.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { dieIfAborted } from "../../../store/transaction/failures.ts"
+import { nextIdentity } from "../../../store/transaction/identities.ts"
+import { transact } from "../../../store/transaction/retries/retryLoop.ts"
+import { CurrentAttempt } from "../../../store/transaction/service.ts"
+import { formatAddress, formatElement } from "../display/tupleSyntax.ts"
+import * as Input from "../operation/input.ts"
+import { failNotAmong, readManifest, requireDefinition, requireName, requireServer } from "../operation/nameLookup.ts"
+import { runTransaction } from "../operation/scan.ts"
+import { readLockInfo } from "../problems/serverProblems.ts"
+import { explainInvalidTag, formatMismatch, validatePayload } from "./castValidation.ts"
+import { findServer } from "./list.ts"
+
+/** Number of dead letters that are read for suggestions. */
+const MAX_SUGGESTION_CANDIDATES = 100
+
+/** Returns the manifest of a server's definition, and keys with which the server can be notified. */
+const resolveServer = Effect.fnUntraced(function*({ definition: name, tuid }: Input.Server) {
+  const tx = yield* CurrentAttempt
+  const manifest = yield* readManifest(tx, name)
+  if (manifest === undefined) {
+    yield* requireDefinition(tx, name)
+    return yield* new OperationRefused({
+      reason: "noManifest",
+      definition: sanitizeText(name),
+      tuid: formatElement(tuid),
+      message: `${formatAddress(name, tuid)}: the server cannot be notified: ` +
+        `the tenant has no manifest for the definition ${formatValue(name)}. Start or host ` +
+        "one of its servers, which writes the manifest, and retry"
+    })
+  }
+  return { tx, manifest, keys: new ServerKeys(tx.prefix, tuid, { name, hosted: manifest.hosted }) }
+})
+
+/** A dead letter or a timer of a server. */
+export type ServerItem = Input.Server & { readonly id: string }
+
+/** Fails with `NameNotFound`, with suggestions from the oldest dead letters. */
+const deadLetterNotFound = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys, id: string) {
+  const rows = yield* DeadLetters.peek(tx, keys, MAX_SUGGESTION_CANDIDATES, undefined)
+  const suggestions = yield* suggest(formatValue(id), rows.map((row) => formatElement(row.id)))
+  return yield* new NameNotFound({ kind: "dead letter", missing: formatValue(id), suggestions })
+})
+
+export const requeueDeadLetter = Effect.fnUntraced(function*(input: ServerItem) {
+  const { keys, tx } = yield* Effect.andThen(findServer(input), resolveServer(input))
+  const wasFound = yield* DeadLetters.requeue(tx, keys, input.id)
+  if (!wasFound) return yield* deadLetterNotFound(tx, keys, input.id)
+})
+
+export const requeueAllDeadLetters = Effect.fnUntraced(function*(server: Input.Server) {
+  const startVersion = yield* runTransaction((tx) => Effect.andThen(findServer(server), tx.readVersion))
+  const requeueBatch = runTransaction((tx) =>
+    Effect.flatMap(resolveServer(server), ({ keys }) => DeadLetters.requeueBatch(tx, keys, startVersion))
+  )
+  let total = 0
+  while (true) {
+    const count = yield* requeueBatch
+    if (count === 0) return total
+    total += count
+  }
+})
+
+export const removeDeadLetter = Effect.fnUntraced(function*(input: ServerItem) {
+  const { keys, tx } = yield* findServer(input)
+  const wasFound = yield* discardDeadLetter(tx, keys, input.id)
+  if (!wasFound) return yield* deadLetterNotFound(tx, keys, input.id)
+})
+
+export const removeAllDeadLetters = (server: Input.Server) =>
+  discardDeadLetters((body) => runTransaction((tx) => Effect.flatMap(findServer(server), ({ keys }) => body(tx, keys))))
+
+/**
+ * Returns the lock of a server, or `None` if it is not locked. Unlike the other queries, this is not a snapshot read.
+ */
+export const lock = Effect.fnUntraced(function*(...parameters: ReadonlyArray<unknown>) {
+  const server = yield* Input.decodeCall({ arguments: Input.server }, parameters)
+  const { tx } = yield* findServer(server)
+  const held = yield* LockAdmin.lock({ name: server.definition, hosted: false }, server.tuid)
+  return Option.isNone(held) ? Option.none() : Option.some(yield* readLockInfo(tx, server.definition, held.value))
+})
+
+export const unlock = Effect.fnUntraced(function*(server: Input.Server) {
+  const { manifest } = yield* Effect.andThen(findServer(server), resolveServer(server))
+  return yield* LockAdmin.unlock({ name: server.definition, hosted: manifest.hosted }, server.tuid)
+})
+
+export const kill = Effect.fnUntraced(function*(server: Input.Server) {
+  const tenant = yield* CurrentTenant
+  yield* transact(tenant, findServer(server))
+  // Deleting a hosted server also clears its index entries, which is harmless for a started server. Every server is
+  // therefore treated as hosted, and the manifest is not needed.
+  const definition = { name: server.definition, hosted: true }
+  yield* remove({ definition, tenant, keys: new ServerKeys(tenant.prefix, server.tuid, definition) })
+})
+
+export const purge = ({ definition, prefix }: PurgeOptions & { readonly definition: string }) =>
+  Effect.andThen(runTransaction((tx) => requireDefinition(tx, definition)), Purge.purge(definition, { prefix }))
+
+/**
+ * Options of `Admin.servers.cast`.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface CastOptions {
+  /** The message's idempotency key, from 1 to 256 bytes. */
+  readonly idempotencyKey?: string | undefined
+  /** How long the message may wait before it is dropped. Default: it never expires. */
+  readonly timeToLive?: Duration.Input | undefined
+  /** Whether the message may create a server of a hosted definition. Default: `false`. */
+  readonly create?: boolean | undefined
+}
+
+export const cast = Effect.fnUntraced(function*(
+  input: Input.Server & CastOptions & { readonly tag: string; readonly payload: unknown }
+) {
+  const { create, definition: name, payload, tag, tuid, ...options } = input
+  const metadata = metadataInTransaction(yield* CurrentAttempt, yield* Effect.context<never>())
+  const terms = yield* Effect.fromResult(checkSendOptions(formatValue(name), options, metadata.millis))
+  const { keys, manifest, tx } = yield* resolveServer(input)
+  // Only hosted servers can be created: no consumer would handle the message of a server that was never started.
+  if (!manifest.hosted || create !== true) yield* requireServer(tx, { name, tuid }, manifest.hosted)
+  const invalidArgument = (option: "tag" | "payload", problem: string) =>
+    new InvalidOption({ server: name, tuid: formatElement(tuid), tag: sanitizeText(tag), option, problem })
+  const message = manifest.messages.find((candidate) => candidate.tag === tag)
+  if (message?.kind !== "cast") return yield* invalidArgument("tag", explainInvalidTag(manifest, tag))
+  const checkedWith = descriptionChecksum(message.description)
+  const id = nextIdentity(tx, { subject: ["message"], payload: () => "" })
+  const bytes = Envelopes.tryEncode({ id, tag, payload, caller: undefined, checkedWith, ...terms, ...metadata })
+  if (Result.isFailure(bytes)) {
+    const { field, problem } = bytes.failure
+    const path = field === "" ? [] : field.split(".")
+    return yield* invalidArgument(
+      "payload",
+      `the payload cannot be stored: ${formatMismatch(message.mask, { path, problem })}`
+    )
+  }
+  if (bytes.success.length > MAX_MESSAGE_BYTES) {
+    return yield* invalidArgument(
+      "payload",
+      `the message has ${bytes.success.length} bytes, which exceeds the limit of ${MAX_MESSAGE_BYTES} bytes`
+    )
+  }
+  const invalid = validatePayload(message, payload)
+  if (invalid !== undefined) return yield* invalidArgument("payload", invalid)
+  push(tx, keys, [bytes.success])
+  yield* dieIfAborted(tx)
+})
+
+export const cancelTimer = Effect.fnUntraced(function*(input: ServerItem) {
+  const { keys, tx } = yield* findServer(input)
+  const wasFound = yield* cancelStoredTimer(tx, keys, input.id)
+  if (wasFound) return
+  // The error suggests other timers, which are either rows of their own or part of the agenda.
+  const { isSplit, row } = yield* readAgenda(tx, keys)
+  yield* isSplit
+    ? requireName(tx, "timer", input.id, TimerIds.prefixOf(keys))
+    : failNotAmong("timer", input.id, row.timers.map(({ id }) => id))
+})

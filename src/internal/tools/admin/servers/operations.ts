@@ -1,0 +1,314 @@
+/** The declarations of the operations on servers and on their dead letters. */
+import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
+import * as Tuple from "../../../../Tuple.ts"
+import { formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { isTimerId } from "../../../server/timers/options.ts"
+import { withAttempt } from "../../../store/transaction/service.ts"
+import { firstLine, formatAge, formatAgo, formatDuration } from "../display/format.ts"
+import { formatAddress, formatElement } from "../display/tupleSyntax.ts"
+import { withoutDeniedJob } from "../jobs/operations.ts"
+import * as Input from "../operation/input.ts"
+import { requireDefinition } from "../operation/nameLookup.ts"
+import * as Operation from "../operation/operation.ts"
+import { DEFAULT_OLDER_THAN_MILLIS, plural, type Problem, serverSubject } from "../problems/problem.ts"
+import { DESCRIPTIONS_WITHOUT_PROCESS } from "../problems/serverProblems.ts"
+import * as ServerDetail from "./detail.ts"
+import { listEvents } from "./events.ts"
+import { listHistory } from "./history.ts"
+import { findServer, readServerPage, type ServerRow } from "./list.ts"
+import * as ServerAdmin from "./mutations.ts"
+import { getState } from "./state.ts"
+
+const nameOf = ({ definition, tuid }: Input.Server) => formatAddress(definition, tuid)
+
+const onServer = { arguments: Input.server, target: ({ definition, tuid }: Input.Server) => ({ definition, tuid }) }
+
+const redactServer = Effect.fnUntraced(
+  function*<Row extends ServerRow>(row: Row, mayRead: Operation.MayRead): Effect.fn.Return<Row> {
+    const problems = yield* Effect.forEach(row.problems, (problem) => redactProblem(problem, mayRead))
+    if (row.lock?.process === undefined || (yield* mayRead({ _tag: "Store" }))) return { ...row, problems }
+    return { ...row, problems, lock: { ...row.lock, process: undefined } }
+  }
+)
+
+/** Removes the job and the process from the problem of a server, unless the viewer may read them. */
+export const redactProblem = Effect.fnUntraced(
+  function*<P extends Problem<string>>(problem: P, mayRead: Operation.MayRead): Effect.fn.Return<P> {
+    const description = DESCRIPTIONS_WITHOUT_PROCESS[problem._tag]
+    const hidesProcess = description !== undefined && !(yield* mayRead({ _tag: "Store" }))
+    return yield* withoutDeniedJob(hidesProcess ? { ...problem, description } : problem, mayRead)
+  }
+)
+
+/** The details repeat the state and the messages at the head of the queue. */
+export const redactServerDetail = Effect.fnUntraced(function*(
+  detail: ServerDetail.ServerDetail,
+  mayRead: Operation.MayRead
+): Effect.fn.Return<ServerDetail.ServerDetail> {
+  const showsState = yield* mayRead(Operation.serverPart("servers.state", detail))
+  const showsQueue = yield* mayRead(Operation.serverPart("servers.queue", detail))
+  return {
+    ...yield* redactServer(detail, mayRead),
+    state: showsState ? detail.state : undefined,
+    failingMessage: showsQueue ? detail.failingMessage : undefined,
+    lockedMessage: showsQueue ? detail.lockedMessage : undefined
+  }
+})
+
+/** The pages are small, because each message can be large. */
+const serverList = {
+  ...onServer,
+  options: { values: Input.values },
+  limit: { default: 50, max: 200 },
+  reveals: Operation.onlyTarget
+}
+
+export const olderThan = Input.optional(
+  Input.duration("Age at which a message, a lock or due work is a problem, such as \"5 minutes\" (default: 1 minute)"),
+  DEFAULT_OLDER_THAN_MILLIS
+)
+
+const prefix = Input.fromValidator<Tuple.Tuple>(
+  (input) =>
+    Array.isArray(input) && Result.isSuccess(Tuple.packResult(input))
+      ? undefined
+      : "must be an array of leading tuid elements, such as [\"cart\"]",
+  "tuid",
+  "Only servers whose tuid starts with this prefix, such as [\"cart\"]"
+)
+
+const path = Input.fromValidator<ReadonlyArray<string | number>>(
+  (input) =>
+    Array.isArray(input) && [...input].every((key) => typeof key === "string" || Number.isInteger(key))
+      ? undefined
+      : `must be an array of keys and indexes, not ${formatValue(input)}`,
+  "keys",
+  "The keys and array indexes that lead to a part of the state"
+)
+
+const timerId = Input.fromValidator<string>(
+  (id) => isTimerId(id) ? undefined : `must be a timer id, not ${formatValue(id)}`,
+  "text",
+  "Id of a timer"
+)
+
+/** A part of a message. The cast itself validates it, with the same code as any other sender. */
+const sent = (syntax: Input.Syntax, description: string) =>
+  Input.asPrivate(Input.fromValidator<any>(() => undefined, syntax, description))
+
+const formatRecurrence = (recurrence: NonNullable<ServerDetail.TimerRow["recurrence"]>): string =>
+  "cron" in recurrence ? `${recurrence.cron} ${recurrence.timeZone}` : `every ${formatDuration(recurrence.everyMillis)}`
+
+export const serverOperations = {
+  list: Operation.list("servers.list", {
+    description: "List servers with their queue lengths, locks, dead letters and timers",
+    options: {
+      definition: Input.optional(Input.described(Input.definition, "Only servers of this definition")),
+      prefix: Input.optional(prefix),
+      stuck: Input.flag("Only servers that have a problem"),
+      olderThan,
+      // The default lets the transaction end within five seconds even on a remote store.
+      scanLimit: { ...Input.limit(1_000, 1_000), syntax: undefined }
+    },
+    limit: { default: 100, max: 1_000 },
+    target: ({ definition }) => ({ definition }),
+    run: readServerPage,
+    reveals: ({ definition, tuid }) => [serverSubject(definition, tuid)],
+    redact: redactServer,
+    columns: (row, now) => ({
+      DEFINITION: row.definition,
+      TUID: row.tuid,
+      QUEUE: row.queueLength,
+      OLDEST: formatAge(row.oldestAt, now),
+      LOCK: row.lock && `${row.lock.tag} ${formatAge(row.lock.acquiredAt, now)}`,
+      DEAD: row.deadLetters,
+      TIMERS: row.timers,
+      BYTES: row.stateSize ?? 0,
+      STUCK: row.stuck.join(", ")
+    })
+  }),
+  get: Operation.query("servers.get", {
+    ...onServer,
+    description: "Show one server, including its queue length, lock and state",
+    options: { values: Input.values, full: Input.full },
+    run: ServerDetail.getServer,
+    reveals: Operation.onlyTarget,
+    redact: redactServerDetail
+  }),
+  state: Operation.query("servers.state", {
+    ...onServer,
+    description: "Show a part of a server's state, entry by entry",
+    options: {
+      path: Input.optional(path, []),
+      limit: Input.limit(50, 200),
+      cursor: Input.cursor,
+      values: Input.values
+    },
+    run: getState,
+    reveals: Operation.onlyTarget
+  }),
+  queue: Operation.list("servers.queue", {
+    ...serverList,
+    description: "List the messages in a server's queue",
+    run: ServerDetail.listQueue,
+    columns: (row, now) => ({
+      ID: row.id,
+      MESSAGE: row.tag ?? "?",
+      SENT: formatAgo(row.sentAt, now),
+      ATTEMPTS: row.attempts,
+      KEY: row.idempotencyKey,
+      EXPIRES: row.expiresAt,
+      ERROR: firstLine(row.lastError?.message),
+      PAYLOAD: row.payload
+    })
+  }),
+  timers: Operation.list("servers.timers", {
+    ...serverList,
+    description: "List a server's timers",
+    run: ServerDetail.listTimers,
+    columns: ({ dueAt, id, payload, problem, recurrence, tag }) => ({
+      ID: id ?? problem,
+      DUE: dueAt,
+      MESSAGE: tag ?? "?",
+      REPEATS: recurrence && formatRecurrence(recurrence),
+      PAYLOAD: payload
+    })
+  }),
+  idempotencyKeys: Operation.list("servers.idempotencyKeys", {
+    ...serverList,
+    description: "List a server's idempotency keys",
+    options: {},
+    run: ServerDetail.listIdempotencyKeys,
+    columns: (row) => ({ KEY: row.idempotencyKey, STATE: row.state, MESSAGE: row.tag, EXPIRES: row.expiresAt })
+  }),
+  events: Operation.list("servers.events", {
+    ...serverList,
+    description: "List the events in a server's log",
+    options: { values: Input.values, reverse: Input.flag("List the newest events first") },
+    limit: { default: 100, max: 1_000 },
+    run: listEvents,
+    hasOwnCursors: true,
+    columns: (row) => ({ CURSOR: row.cursor, TIME: row.emittedAt, VERSION: row.version, EVENT: row.event })
+  }),
+  history: Operation.list("servers.history", {
+    ...serverList,
+    description: "List a server's latest handled messages, if its definition sets the history option",
+    run: listHistory,
+    columns: (row) => ({
+      TIME: row.endedAt,
+      TAG: row.tag,
+      OUTCOME: row.outcome,
+      ATTEMPTS: row.attempts,
+      DURATION: row.durationMillis === undefined ? undefined : `${row.durationMillis.toFixed(1)} ms`,
+      TRACE: row.traceId,
+      PAYLOAD: row.payload
+    })
+  }),
+  unlock: Operation.mutation("servers.unlock", {
+    ...onServer,
+    description: "Break a server's lock and requeue the locked message",
+    run: ServerAdmin.unlock,
+    report: (wasLocked, server) => wasLocked ? `Unlocked ${nameOf(server)}.` : `${nameOf(server)} was not locked.`
+  }),
+  kill: Operation.mutation("servers.kill", {
+    ...onServer,
+    description: "Permanently delete a server, except for its durable actions",
+    ownsTransactions: true,
+    confirm: Effect.fnUntraced(function*(server) {
+      const { deadLetters, queueLength, timers } = yield* ServerDetail.getServer(server)
+      const contents = `its state, ${queueLength} messages, ${deadLetters} dead letters, ${timers} timers`
+      return `Permanently delete ${nameOf(server)} with ${contents}?`
+    }),
+    run: ServerAdmin.kill,
+    report: (_, server) => `Killed ${nameOf(server)}.`
+  }),
+  purge: Operation.mutation("servers.purge", {
+    description: "Permanently delete everything that is stored for the servers under a tuid prefix",
+    arguments: { definition: Input.definition },
+    options: {
+      prefix: Input.asPrivate(Input.described(Input.tuid, "A tuid or its first elements, such as [\"ada\"] (required)"))
+    },
+    // A policy that denies one server could not tell that the prefix includes it.
+    target: undefined,
+    ownsTransactions: true,
+    confirm: ({ definition, prefix }) =>
+      Effect.as(
+        withAttempt((tx) => requireDefinition(tx, definition)),
+        `Permanently delete every server of ${formatElement(definition)} whose tuid starts with ${
+          formatElement(prefix)
+        }, with its events and durable actions?`
+      ),
+    run: ServerAdmin.purge,
+    report: (count) => `Purged ${plural(count, "server")}.`
+  }),
+  cast: Operation.mutation("servers.cast", {
+    description: "Send a message to a server",
+    arguments: { ...Input.server, tag: Input.text("Message tag"), payload: sent("json", "Message payload, as JSON") },
+    options: {
+      idempotencyKey: sent("text", "Idempotency key of the message"),
+      timeToLive: sent("text", "Drop the message unless it is handled within this time, such as \"5 minutes\""),
+      create: Input.flag("Create the server if it does not exist and its definition is hosted")
+    },
+    target: ({ definition, tag, tuid }) => ({ definition, tuid, tag }),
+    run: ServerAdmin.cast,
+    report: (_, input) => `Cast ${input.tag} to ${nameOf(input)}.`
+  }),
+  cancelTimer: Operation.mutation("servers.cancelTimer", {
+    ...onServer,
+    description: "Cancel a server's timer",
+    arguments: { ...Input.server, id: timerId },
+    confirm: (input) => `Cancel timer ${input.id} of ${nameOf(input)}?`,
+    run: ServerAdmin.cancelTimer,
+    report: (_, input) => `Cancelled timer ${input.id} of ${nameOf(input)}.`
+  })
+}
+
+const onDeadLetter = {
+  arguments: { ...Input.server, id: Input.text("Id of a dead letter, as listed by `dead-letters list`") },
+  target: ({ definition, id, tuid }: ServerAdmin.ServerItem) => ({ definition, tuid, deadLetter: id })
+}
+
+export const deadLetterOperations = {
+  list: Operation.list("deadLetters.list", {
+    ...serverList,
+    description: "List a server's dead letters",
+    run: ServerDetail.listDeadLetters,
+    columns: (row, now) => ({
+      ID: row.id,
+      MESSAGE: row.tag ?? "?",
+      "DEAD-LETTERED": formatAgo(row.deadLetteredAt, now),
+      ATTEMPTS: row.attempts,
+      CAUSE: firstLine(row.cause),
+      PAYLOAD: row.payload
+    })
+  }),
+  requeue: Operation.mutation("deadLetters.requeue", {
+    ...onDeadLetter,
+    description: "Move a dead letter back to its server's queue",
+    run: ServerAdmin.requeueDeadLetter,
+    report: (_, server) => `Requeued a dead letter of ${nameOf(server)}.`
+  }),
+  requeueAll: Operation.mutation("deadLetters.requeueAll", {
+    ...onServer,
+    description: "Move all dead letters of a server back to its queue",
+    ownsTransactions: true,
+    run: ServerAdmin.requeueAllDeadLetters,
+    report: (count, server) => `Requeued ${plural(count, "dead letter")} of ${nameOf(server)}.`
+  }),
+  remove: Operation.mutation("deadLetters.remove", {
+    ...onDeadLetter,
+    description: "Permanently remove a dead letter",
+    confirm: (input) => `Permanently remove dead letter ${input.id} of ${nameOf(input)}?`,
+    run: ServerAdmin.removeDeadLetter,
+    report: (_, server) => `Removed a dead letter of ${nameOf(server)}.`
+  }),
+  removeAll: Operation.mutation("deadLetters.removeAll", {
+    ...onServer,
+    description: "Permanently remove all dead letters of a server",
+    ownsTransactions: true,
+    confirm: (server) => Effect.as(findServer(server), `Permanently remove all dead letters of ${nameOf(server)}?`),
+    run: ServerAdmin.removeAllDeadLetters,
+    report: (count, server) => `Removed ${plural(count, "dead letter")} of ${nameOf(server)}.`
+  })
+}

@@ -1,0 +1,320 @@
+/** Admin operations on projections. They use only the stored rows, so they work in any process. */
+import * as DateTime from "effect/DateTime"
+import * as Effect from "effect/Effect"
+import type { Transaction } from "../../../../Transaction.ts"
+import * as Tuple from "../../../../Tuple.ts"
+import { formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { OperationRefused } from "../../../base/diagnostics/operationRefused.ts"
+import * as Bytes from "../../../base/encoding/bytes.ts"
+import * as Cursor from "../../../base/encoding/cursor.ts"
+import type { Page } from "../../../base/encoding/page.ts"
+import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
+import { allReads } from "../../../base/runtime/eager.ts"
+import { encodeCursor, positionOfId } from "../../../server/events/entry.ts"
+import { EventSpace, eventsPrefix } from "../../../server/events/layout.ts"
+import { formatProjection } from "../../../server/projections/cursor.ts"
+import { readBacklog, readIsolated } from "../../../server/projections/log.ts"
+import {
+  INITIAL_ROW,
+  isProjectionName,
+  PROJECTION_NAME_RULE,
+  ProjectionKeys,
+  type ProjectionRow as StoredRow,
+  Projections,
+  readTrimmedPosition
+} from "../../../server/projections/rows.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { CurrentAttempt } from "../../../store/transaction/service.ts"
+import { firstLine, formatDuration } from "../display/format.ts"
+import { formatElement, toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
+import { toOptionalDateTime } from "../display/values.ts"
+import { type InvalidOption, NameNotFound } from "../operation/errors.ts"
+import * as Input from "../operation/input.ts"
+import type * as Pagination from "../operation/listOptions.ts"
+import { requireDefinition, suggestNames } from "../operation/nameLookup.ts"
+import * as Operation from "../operation/operation.ts"
+import { DENIED_ERROR, serverSubject } from "../problems/problem.ts"
+import { type Count, MAX_COUNT, toCount } from "../tenants/stats.ts"
+
+/** Maximum number of definitions that one page searches for projections. */
+const MAX_DEFINITIONS = 100
+
+/**
+ * The status of a projection.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface ProjectionRow {
+  readonly definition: string
+  readonly name: string
+  /** Whether a process has the lease. The lease of a crashed process remains until another process takes over. */
+  readonly isActive: boolean
+  /** The events and deletions that the projection has not consumed, including the events of killed servers that await deletion. */
+  readonly pending: Count
+  /** The time of the oldest pending event. */
+  readonly oldestPendingAt: DateTime.Utc | undefined
+  /** The age of the oldest pending event in milliseconds, or 0 if there is none. */
+  readonly lagMillis: number
+  /** Whether it began after the definition's first event, because of retention or of `from: "end"`. */
+  readonly isPartial: boolean
+  /** Whether retention has deleted events that it has consumed. `reset` then requires `force`. */
+  readonly hasExpiredEvents: boolean
+  /** The error of the latest of `attempts` consecutive failures. Progress clears it. */
+  readonly lastError: {
+    readonly message: string
+    readonly at: DateTime.Utc
+    readonly attempts: number
+    /** Whether the retry schedule has ended in the process that failed last. */
+    readonly hasStopped: boolean
+    /** The event or deletion that fails, once it has failed alone. Everything before it has been delivered. */
+    readonly event: { readonly tuid: Tuid; readonly cursor: string; readonly isDeletion: boolean } | undefined
+  } | undefined
+}
+
+/**
+ * The options of `Admin.projections.list`. `limit` is from 1 to 100 and defaults to 100.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface ProjectionListOptions extends Pagination.ListOptions {
+  /** Lists only the projections of this definition. */
+  readonly definition?: string | undefined
+}
+
+type ProjectionOperation<A, E = never, Rest extends ReadonlyArray<unknown> = []> = (
+  definition: string,
+  name: string,
+  ...rest: Rest
+) => Effect.Effect<A, E | InvalidOption | NameNotFound, Transaction>
+
+/** The type of `Admin.projections`. */
+export interface ProjectionAdmin {
+  /**
+   * Returns a page of projections, ordered by definition and then by name. One page searches at most 100 definitions,
+   * so it can be empty and still have a `cursor`.
+   */
+  readonly list: (
+    options?: ProjectionListOptions
+  ) => Effect.Effect<Page<ProjectionRow>, InvalidOption | NameNotFound, Transaction>
+  /** Returns the lag and the last error of a projection. */
+  readonly get: ProjectionOperation<ProjectionRow>
+  /**
+   * Restarts a projection at the oldest retained event. A batch in progress is interrupted and cannot store its cursor.
+   * Delete what the projection has derived in the same transaction. Fails with `OperationRefused` if retention has deleted
+   * events that the projection has consumed, unless `force` is set.
+   */
+  readonly reset: ProjectionOperation<void, OperationRefused, [options?: { readonly force?: boolean | undefined }]>
+  /**
+   * Ends the delay of a failing projection in every process, and restarts its retry schedule even if that has ended.
+   * Returns `false` if the projection is not failing.
+   */
+  readonly retry: ProjectionOperation<boolean>
+  /**
+   * Moves a projection past the event or deletion that fails, whose cursor is `lastError.event.cursor`. The event stays in
+   * its log. Fails with `OperationRefused` for any other cursor, so repeating the call skips nothing else.
+   */
+  readonly skip: ProjectionOperation<void, OperationRefused, [cursor: string]>
+  /**
+   * Deletes a projection's cursor and its unconsumed deletions, so that retention no longer waits for it. Running processes stop delivering its
+   * events. It is registered again, as a new projection, when any process builds its layer.
+   */
+  readonly remove: ProjectionOperation<void>
+}
+
+const DAMAGE = { message: "the cursor is damaged. Reset or remove the projection", attempts: 0, hasStopped: true }
+
+const toRow = Effect.fnUntraced(
+  function*(tx: Attempt, keys: ProjectionKeys, stored: StoredRow | undefined): Effect.fn.Return<ProjectionRow> {
+    const { failure, lease, origin, position } = stored ??
+      { ...INITIAL_ROW, failure: { ...DAMAGE, timeMillis: tx.timeMillis } }
+    const [{ count, oldestMillis }, trimmed, event] = yield* allReads([
+      readBacklog(tx, keys, position, MAX_COUNT + 1),
+      readTrimmedPosition(tx, keys.events, "snapshot"),
+      readIsolated(tx, keys, stored)
+    ])
+    return {
+      definition: keys.events.name,
+      name: keys.name,
+      isActive: lease !== null,
+      pending: toCount(count),
+      oldestPendingAt: toOptionalDateTime(oldestMillis),
+      lagMillis: oldestMillis === undefined ? 0 : Math.max(0, tx.timeMillis - oldestMillis),
+      isPartial: origin.length > 0,
+      hasExpiredEvents: Tuple.compareBytes(trimmed, origin) > 0,
+      lastError: failure === null ? undefined : {
+        message: failure.message,
+        at: DateTime.makeUnsafe(failure.timeMillis),
+        attempts: failure.attempts,
+        hasStopped: failure.hasStopped,
+        event: event && { tuid: toTuidRow(event.log.tuid), cursor: encodeCursor(event), isDeletion: event.isDeletion }
+      }
+    }
+  }
+)
+
+/** Hides the failing event, and the error that may quote it, from a viewer who may not read its server's events. */
+const redact = Effect.fnUntraced(function*(row: ProjectionRow, mayRead: Operation.MayRead) {
+  const { definition, lastError } = row
+  if (lastError?.event === undefined) return row
+  const { tuid } = lastError.event
+  const subjects = [serverSubject(definition, tuid), Operation.serverPart("servers.events", { definition, tuid })]
+  if (yield* Operation.mayReadEach(mayRead, subjects)) return row
+  return { ...row, lastError: { ...lastError, message: DENIED_ERROR, event: undefined } }
+})
+
+const readPage = Effect.fnUntraced(function*(
+  { definition: only, limit, ...options }: ProjectionListOptions & { readonly limit: number }
+): Effect.fn.Return<Page<ProjectionRow>, InvalidOption | NameNotFound, Transaction> {
+  const tx = yield* CurrentAttempt
+  if (only !== undefined) yield* requireDefinition(tx, only)
+  const prefix = eventsPrefix(tx.prefix)
+  const range = Tuple.range(only === undefined ? [] : [only], prefix)
+  let from = Cursor.narrow(range, prefix, options.cursor).begin
+  const items: Array<ProjectionRow> = []
+  for (let scanned = 0; scanned < MAX_DEFINITIONS; scanned++) {
+    const [found] = (yield* EventSpace.children(tx, [], { range: { ...range, begin: from }, limit: 1 })).items
+    if (found === undefined) return { items, cursor: undefined }
+    if (found.key === undefined) {
+      from = Bytes.keyAfter(found.rawKey)
+      continue
+    }
+    const projections = Projections.in(tx.prefix, found.key)
+    const begin = Tuple.compareBytes(from, projections.prefix) > 0 ? from : undefined
+    const rows = yield* projections.range(tx, { begin, limit: limit - items.length + 1, snapshot: true })
+    for (const [index, { key, rawKey, value }] of rows.entries()) {
+      if (items.length === limit || index === limit) return { items, cursor: Cursor.encode(rawKey, prefix) }
+      if (key !== undefined) items.push(yield* toRow(tx, new ProjectionKeys(tx.prefix, found.key[0], key[0]), value))
+    }
+    from = Ranges.endOf(EventSpace.prefix(tx.prefix, found.key))
+  }
+  return { items, cursor: Cursor.encode(from, prefix) }
+})
+
+const projection = {
+  definition: Input.definition,
+  name: Input.fromValidator<string>(
+    (name) => isProjectionName(name) ? undefined : `must be ${PROJECTION_NAME_RULE}, not ${formatValue(name)}`,
+    "text",
+    "Name of the projection"
+  )
+}
+
+type Projection = Input.Decoded<typeof projection>
+
+/** Returns the keys and the row of a registered projection. The read is a snapshot read, so progress does not conflict with it. */
+const findProjection = Effect.fnUntraced(function*({ definition, name }: Projection) {
+  const tx = yield* CurrentAttempt
+  const keys = new ProjectionKeys(tx.prefix, definition, name)
+  const row = yield* keys.read(tx, "snapshot")
+  if (row !== undefined) return { tx, keys, row: row.value }
+  yield* requireDefinition(tx, definition)
+  const suggestions = yield* suggestNames(tx, name, Projections.prefixOf(keys.events))
+  return yield* new NameNotFound({ kind: "projection", missing: formatElement(name), suggestions })
+})
+
+const REFUSALS = {
+  eventsExpired: "was not reset, because retention has deleted events that it has consumed. " +
+    "To rebuild it from the remaining events, pass --force or { force: true }",
+  notFailing: "is not failing at this event, so nothing was skipped. Run `projections get` to see its failing event"
+}
+
+const refused = ({ definition, name }: Projection, reason: keyof typeof REFUSALS): OperationRefused => {
+  const message = `${formatProjection(definition, name)} ${REFUSALS[reason]}`
+  return new OperationRefused({ reason, message, definition, projection: name })
+}
+
+/** Resets a projection. It requires `force` if retention has deleted events that the projection has consumed. */
+const reset = Effect.fnUntraced(function*(input: Projection & { readonly force: boolean }) {
+  const { keys, row = INITIAL_ROW, tx } = yield* findProjection(input)
+  const trimmed = yield* readTrimmedPosition(tx, keys.events)
+  const isLossy = Tuple.compareBytes(trimmed, row.origin) > 0
+  if (isLossy && !input.force) return yield* refused(input, "eventsExpired")
+  keys.initialize(tx, trimmed)
+})
+
+const retry = Effect.fnUntraced(function*(input: Projection) {
+  const { keys, tx } = yield* findProjection(input)
+  return keys.retry(tx, (yield* keys.read(tx))?.value)
+})
+
+/** The row is read again, with a read conflict, so of a skip and a successful retry only one commits. */
+const skip = Effect.fnUntraced(function*(input: Projection & { readonly cursor: string }) {
+  const { keys, tx } = yield* findProjection(input)
+  const row = (yield* keys.read(tx))?.value
+  const event = yield* readIsolated(tx, keys, row)
+  if (event === undefined || encodeCursor(event) !== input.cursor) return yield* refused(input, "notFailing")
+  keys.advance(tx, { ...row!, lease: null }, positionOfId(event.id), event.isDeletion)
+  keys.notify(tx, "change")
+})
+
+const onOne = {
+  arguments: projection,
+  target: ({ definition, name }: Projection) => ({ definition, projection: name })
+}
+
+export const projectionOperations = {
+  list: Operation.list("projections.list", {
+    description: "List projections with their lag and last error",
+    options: { definition: Input.optional(Input.definition) },
+    limit: { default: 100, max: 100 },
+    target: ({ definition }) => ({ definition }),
+    run: readPage,
+    reveals: ({ definition, name }) => [{ _tag: "Projection", definition, name }],
+    redact,
+    columns: (row) => ({
+      DEFINITION: row.definition,
+      NAME: row.name,
+      ACTIVE: row.isActive,
+      PENDING: row.pending,
+      LAG: row.pending.count === 0 ? "" : formatDuration(row.lagMillis),
+      ATTEMPTS: row.lastError?.attempts,
+      SERVER: row.lastError?.event?.tuid,
+      EVENT: row.lastError?.event?.cursor,
+      ERROR: firstLine(row.lastError?.message)
+    })
+  }),
+  get: Operation.query("projections.get", {
+    ...onOne,
+    description: "Show the lag and the last error of a projection",
+    run: (input) => Effect.flatMap(findProjection(input), ({ keys, row, tx }) => toRow(tx, keys, row)),
+    reveals: Operation.onlyTarget,
+    redact
+  }),
+  reset: Operation.mutation("projections.reset", {
+    ...onOne,
+    description: "Restart a projection at the oldest retained event",
+    options: { force: Input.flag("Reset it even if retention has deleted events that it has consumed") },
+    confirm: ({ definition, name }) =>
+      `Reset the projection ${name} of ${definition}, and deliver every retained event again?`,
+    run: reset,
+    report: (_, { name }) => `Reset the projection ${name}.`
+  }),
+  retry: Operation.mutation("projections.retry", {
+    ...onOne,
+    description: "Retry a failing projection now",
+    run: retry,
+    report: (wasFailing, { name }) =>
+      wasFailing ? `Requested a retry of the projection ${name}.` : `The projection ${name} is not failing.`
+  }),
+  skip: Operation.mutation("projections.skip", {
+    ...onOne,
+    arguments: { ...projection, cursor: Input.text("Cursor of the failing event, as shown by `projections list`") },
+    description: "Skip the event that a projection fails to handle",
+    confirm: ({ cursor, definition, name }) =>
+      `Skip the event ${cursor}? The projection ${name} of ${definition} will not receive it.`,
+    run: skip,
+    report: (_, { name }) => `The projection ${name} has skipped one event.`
+  }),
+  remove: Operation.mutation("projections.remove", {
+    ...onOne,
+    description: "Stop a projection and delete its cursor",
+    confirm: ({ definition, name }) =>
+      `Remove the projection ${name} of ${definition}? Its cursor will be lost, and retention will no longer wait for it.`,
+    run: (input) => Effect.map(findProjection(input), ({ keys, tx }) => keys.remove(tx)),
+    report: (_, { name }) => `Removed the projection ${name}.`
+  })
+}

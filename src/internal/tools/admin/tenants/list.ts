@@ -1,0 +1,143 @@
+/**
+ * Lists the tenants of a store from its directory. A path that is only a prefix of other paths is not a tenant, if the
+ * backend can tell the difference.
+ */
+import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
+import * as Stream from "effect/Stream"
+import { Backend } from "../../../../Backend.ts"
+import type { BackendError } from "../../../../BackendError.ts"
+import * as Tuple from "../../../../Tuple.ts"
+import { closestNames, MAX_CANDIDATES } from "../../../base/diagnostics/closestNames.ts"
+import * as Bytes from "../../../base/encoding/bytes.ts"
+import type { Page } from "../../../base/encoding/page.ts"
+import { checkPath } from "../../../store/tenant/path.ts"
+import { formatElement } from "../display/tupleSyntax.ts"
+import { type InvalidOption, NameNotFound } from "../operation/errors.ts"
+import * as Input from "../operation/input.ts"
+import * as Pagination from "../operation/listOptions.ts"
+
+/** Returns whether a tenant exists, or `undefined` if the backend cannot tell. */
+export const exists = (path: ReadonlyArray<string>): Effect.Effect<boolean | undefined, BackendError, Backend> =>
+  Effect.andThen(
+    checkPath("Admin.tenants.exists", path),
+    Effect.flatMap(Backend, ({ directory }) => directory.exists?.(path) ?? Effect.undefined)
+  )
+
+const compareNames = (a: string, b: string): number => Buffer.compare(Buffer.from(a), Buffer.from(b))
+
+/** Streams the tenants below `path` depth-first, in name order. Starts after the relative path `after`, if given. */
+const descendants = (
+  directory: Backend["Service"]["directory"],
+  path: ReadonlyArray<string>,
+  [after, ...afterRest]: ReadonlyArray<string> = []
+): Stream.Stream<ReadonlyArray<string>, BackendError> =>
+  Stream.flatMap(
+    Stream.fromIterableEffect(
+      Effect.map(directory.list?.(path) ?? Effect.succeed([]), (names) => names.toSorted(compareNames))
+    ),
+    (name) => {
+      const childPath = [...path, name]
+      const order = after === undefined ? 1 : compareNames(name, after)
+      if (order < 0) return Stream.empty
+      if (order === 0) return descendants(directory, childPath, afterRest)
+      const child = Effect.map(
+        directory.exists?.(childPath) ?? Effect.succeed(true),
+        (isTenant) => isTenant ? [childPath] : []
+      )
+      return Stream.concat(Stream.fromIterableEffect(child), Stream.suspend(() => descendants(directory, childPath)))
+    }
+  )
+
+/**
+ * Timeout of the search for suggestions, in milliseconds. Limiting the number of candidates is not enough, because
+ * listing a directory reads all its children at once.
+ */
+const SUGGESTION_TIMEOUT_MILLIS = 2_000
+
+const tenantNotFound = Effect.fnUntraced(function*(
+  path: ReadonlyArray<string>
+): Effect.fn.Return<never, NameNotFound | BackendError, Backend> {
+  const { directory } = yield* Backend
+  const siblings = path.length > 1 ? descendants(directory, path.slice(0, -1)) : Stream.empty
+  const candidates = yield* Stream.concat(siblings, descendants(directory, [])).pipe(
+    Stream.take(MAX_CANDIDATES),
+    Stream.interruptWhen(Effect.sleep(SUGGESTION_TIMEOUT_MILLIS)),
+    Stream.runCollect
+  )
+  const missing = formatElement(path)
+  return yield* new NameNotFound({
+    kind: "tenant",
+    missing,
+    suggestions: closestNames(missing, candidates.map(formatElement))
+  })
+})
+
+/** Fails if the tenant is known not to exist. Call it before `Tenant.layer`, which would create the tenant. */
+export const requireTenant = (path: ReadonlyArray<string>): Effect.Effect<void, NameNotFound | BackendError, Backend> =>
+  Effect.flatMap(exists(path), (isTenant) => isTenant === false ? tenantNotFound(path) : Effect.void)
+
+/** Streams the tenant paths below `under` in name order, starting after the relative path `after`. */
+const streamTenants = (
+  under: ReadonlyArray<string> = [],
+  after: ReadonlyArray<string> = []
+): Stream.Stream<ReadonlyArray<string>, NameNotFound | BackendError, Backend> =>
+  Stream.unwrap(Effect.gen(function*() {
+    const { directory } = yield* Backend
+    if (Array.isArray(under) && under.length === 0) return descendants(directory, under, after)
+    yield* checkPath("Admin.tenants.list", under)
+    if (after.length > 0) return descendants(directory, under, after)
+    return Stream.orElseIfEmpty(descendants(directory, under), () => Stream.fromEffectDrain(requireTenant(under)))
+  }))
+
+/** Maximum and default number of tenants in one page. */
+const MAX_PAGE_SIZE = 1_000
+const DEFAULT_PAGE_SIZE = 100
+
+/**
+ * Options of `Admin.tenants.list`. `limit` is from 1 to 1,000 and defaults to 100.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface TenantListOptions extends Pagination.ListOptions {
+  /** Lists only the tenants below this path. Default: all tenants of the store. */
+  readonly under?: ReadonlyArray<string> | undefined
+}
+
+/** Decodes a cursor, which is the packed path of the last listed tenant, relative to `under`. */
+const decodeCursor = (cursor = ""): Effect.Effect<ReadonlyArray<string>, InvalidOption> =>
+  Effect.flatMap(Pagination.validateCursor(cursor), () => {
+    const path = Result.getOrUndefined(Tuple.unpackResult(Bytes.fromHex(cursor)))
+    return path?.every((name) => typeof name === "string") ? Effect.succeed(path) : Pagination.invalidCursor(cursor)
+  })
+
+/** `streamTenants` validates `under`. */
+const SELECTION = {
+  under: Input.fromValidator<ReadonlyArray<string> | undefined>(
+    () => undefined,
+    undefined,
+    "Only tenants below this path"
+  ),
+  cursor: Input.cursor
+}
+
+export const listAllTenants = (
+  input?: Omit<TenantListOptions, "limit">
+): Stream.Stream<ReadonlyArray<string>, InvalidOption | NameNotFound | BackendError, Backend> =>
+  Stream.unwrap(Effect.flatMap(
+    Input.decodeCall({ options: SELECTION }, [input]),
+    ({ cursor, under }) => Effect.map(decodeCursor(cursor), (after) => streamTenants(under, after))
+  ))
+
+export const listTenants = Effect.fnUntraced(function*(
+  input?: TenantListOptions
+): Effect.fn.Return<Page<ReadonlyArray<string>>, InvalidOption | NameNotFound | BackendError, Backend> {
+  const fields = { ...SELECTION, limit: Input.limit(DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE) }
+  const { limit, ...options } = yield* Input.decodeCall({ options: fields }, [input])
+  const paths = yield* Stream.runCollect(Stream.take(listAllTenants(options), limit + 1))
+  const items = paths.slice(0, limit)
+  if (paths.length <= limit) return { items, cursor: undefined }
+  return { items, cursor: Bytes.toHex(Tuple.pack(items.at(-1)!.slice(options.under?.length))) }
+})

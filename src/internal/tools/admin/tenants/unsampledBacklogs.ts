@@ -1,0 +1,99 @@
+/**
+ * Completes the stored activity with the backlogs that nothing has sampled, because no process was running their servers
+ * or jobs. All values are lower bounds, and all reads are bounded.
+ */
+import type * as DateTime from "effect/DateTime"
+import * as Effect from "effect/Effect"
+import type { Transaction } from "../../../../Transaction.ts"
+import type * as Tuple from "../../../../Tuple.ts"
+import { readTypes } from "../../../jobs/storage/typeFamilies.ts"
+import { accumulate, type ActivitySubject, type Values } from "../../../store/monitoring/activityRows.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { readJobTypeRow, workflowOf } from "../jobs/jobTypes.ts"
+import type { InvalidOption, NameNotFound } from "../operation/errors.ts"
+import { readRegistry, serverRoles } from "../processes/liveness.ts"
+import { readDefinitionNames } from "../servers/addressScan.ts"
+import { serverOperations } from "../servers/operations.ts"
+
+/** Maximum number of definitions, and of job types, that are checked for a live process, and that are then read. */
+const MAX_CHECKED = 50
+const MAX_READ = 20
+
+/** Number of servers with pending work that are read for one definition. */
+const MAX_SERVERS = 32
+
+/** The fields of a bucket in which each kind of backlog is shown. */
+const KINDS = {
+  server: { length: "maxQueueLength", wait: "maxQueueWaitMillis" },
+  job: { length: "maxPendingJobs", wait: "maxJobWaitMillis" }
+} as const
+
+interface Backlog {
+  readonly kind: keyof typeof KINDS
+  readonly length: number
+  readonly since: DateTime.Utc | undefined
+}
+
+type Read = Effect.Effect<ReadonlyArray<Backlog>, InvalidOption | NameNotFound, Transaction>
+
+const readQueues = (server: string): Read =>
+  Effect.map(
+    serverOperations.list.call({ definition: server, stuck: true, olderThan: 0, scanLimit: MAX_SERVERS }),
+    ({ items }) => items.map((row) => ({ kind: "server", length: row.queueLength, since: row.oldestAt }))
+  )
+
+const readJobs = (tx: Attempt, type: Tuple.Element): Read =>
+  Effect.map(readJobTypeRow(tx, type), ({ counts, oldestDueAt }) => {
+    // The job of a sleeping execution is pending without being a backlog.
+    const length = workflowOf(type) === undefined ? counts.pending : 0
+    return [{ kind: "job", length, since: oldestDueAt }]
+  })
+
+/** Returns the names of the definitions, and the job types, that a subject covers. */
+const readCovered = Effect.fnUntraced(function*(tx: Attempt, [kind, name]: ActivitySubject) {
+  if (kind === "server") return { names: [name as string], types: [] }
+  if (kind === "job") return { names: [], types: [name!] }
+  const [{ names }, { items: types }] = yield* Effect.all(
+    [readDefinitionNames(tx, MAX_CHECKED), readTypes(tx, { limit: MAX_CHECKED })],
+    { concurrency: 2 }
+  )
+  return { names, types }
+})
+
+/** Reads the backlogs of the definitions and job types that no live process runs. */
+const readUnattended = Effect.fnUntraced(function*(tx: Attempt, subject: ActivitySubject) {
+  const registry = yield* readRegistry(tx)
+  const { names, types } = yield* readCovered(tx, subject)
+  const reads = [
+    ...names.filter((name) => registry.lacks(...serverRoles(name))).slice(0, MAX_READ).map(readQueues),
+    ...types.filter((type) => registry.lacks(["worker", type])).slice(0, MAX_READ).map((type) => readJobs(tx, type))
+  ]
+  // A read fails if its stored name is damaged, which must not hide the other backlogs.
+  return (yield* Effect.forEach(reads, Effect.orElseSucceed(() => []), { concurrency: 4 })).flat()
+})
+
+/**
+ * Adds the present backlogs to the last bucket. Then extends each wait to the earlier buckets: a message that has waited for
+ * an hour had waited for 55 minutes five minutes earlier.
+ */
+export const addUnsampledBacklogs = Effect.fnUntraced(function*(
+  tx: Attempt,
+  subject: ActivitySubject,
+  buckets: ReadonlyArray<Values & { readonly startedAt: DateTime.Utc }>
+) {
+  const backlogs = (yield* readUnattended(tx, subject)).flatMap(({ since, ...backlog }) =>
+    since === undefined || since.epochMilliseconds >= tx.timeMillis
+      ? []
+      : [{ ...backlog, since: since.epochMilliseconds }]
+  )
+  for (const { kind, length } of backlogs) accumulate(buckets.at(-1)!, KINDS[kind].length, length)
+  for (const [kind, { wait }] of Object.entries(KINDS)) {
+    let sinceMillis = Math.min(...backlogs.flatMap((backlog) => backlog.kind === kind ? [backlog.since] : []))
+    let endMillis = Math.floor(tx.timeMillis)
+    for (const bucket of buckets.toReversed()) {
+      accumulate(bucket, wait, endMillis - sinceMillis)
+      sinceMillis = endMillis - bucket[wait]
+      endMillis = bucket.startedAt.epochMilliseconds
+    }
+  }
+})

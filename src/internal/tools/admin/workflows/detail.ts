@@ -1,0 +1,291 @@
+/** Describes one execution of a workflow. All reads are bounded snapshot reads. */
+import * as Effect from "effect/Effect"
+import type { Transaction } from "../../../../Transaction.ts"
+import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
+import type { Page } from "../../../base/encoding/page.ts"
+import { unpackOrEmpty } from "../../../base/encoding/unpackOrEmpty.ts"
+import { child, UNKNOWN } from "../../../base/redaction/mask.ts"
+import { allReads } from "../../../base/runtime/eager.ts"
+import { decodeTarget } from "../../../jobs/definition/continuation.ts"
+import { getJobKeys, type JobScope, toDateTime } from "../../../jobs/definition/model.ts"
+import { countRunning } from "../../../jobs/storage/counts.ts"
+import { readJobManifest } from "../../../jobs/storage/manifest.ts"
+import { TypeLog } from "../../../jobs/storage/rateLimits.ts"
+import type { Obstacle } from "../../../jobs/storage/readyKeys.ts"
+import { decodeRow, type StoredJobRow } from "../../../jobs/storage/row.ts"
+import { StoredSettings } from "../../../jobs/storage/settings.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { CurrentAttempt } from "../../../store/transaction/service.ts"
+import { toQueueJob } from "../../../workflows/durableQueue/jobNames.ts"
+import { type Address, fitToKey, isFinished, Parents, type State } from "../../../workflows/storage/layout.ts"
+import { isParentOf, jobScopeOf, jobTypeOf } from "../../../workflows/storage/stateMachine.ts"
+import { readActivities } from "../../../workflows/worker/activityReports.ts"
+import { displayKey, readObstacle } from "../concurrencyKeys/keyList.ts"
+import { readKeyState } from "../concurrencyKeys/keyScan.ts"
+import { formatElement, toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
+import type { Value } from "../display/values.ts"
+import { toTaggedServer } from "../jobs/operations.ts"
+import type { InvalidOption, NameNotFound } from "../operation/errors.ts"
+import type { Subject } from "../problems/problem.ts"
+import { readRegistry } from "../processes/liveness.ts"
+import * as List from "./list.ts"
+import {
+  display,
+  type ExitRow,
+  makeStep,
+  type Reader,
+  readSteps,
+  readStored,
+  readWaits,
+  type StepRow,
+  toExitRow,
+  unreadable
+} from "./steps.ts"
+
+const MAX_PARENTS = 1_000
+
+/** Time after which a job that is due and unclaimed is reported, in milliseconds. */
+const UNCLAIMED_MILLIS = 10_000
+
+/**
+ * Why an unfinished execution makes no progress. `message` says what to do. `kind` is one of:
+ *
+ * - `noWorker`: no live process runs the workflow, or none has claimed the execution for over 10 seconds although no other runs.
+ * - `paused`: the workflow's job type is paused.
+ * - `retrying`: the last run ended with an error, such as a payload that cannot be decoded.
+ * - `stopped`: an operator has stopped the execution, it has failed under `Workflow.SuspendOnFailure`, its history does not fit the code, or it has
+ *   lost `maxLostRuns` runs.
+ * - `blocked`: the workflow's function has waited over 10 seconds for something that is not an event, such as a promise.
+ * - `noJob`: the execution's job is missing or damaged.
+ * - `queueElement`: the job of the `DurableQueue` element that the execution waits for is dead or was removed.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface ExecutionProblem {
+  readonly kind: "noWorker" | "paused" | "retrying" | "stopped" | "blocked" | "noJob" | "queueElement"
+  readonly message: string
+}
+
+/**
+ * An execution, as returned by `Admin.workflows.get`.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface ExecutionDetail extends List.ExecutionRow {
+  readonly payload: Value
+  /** The exit of a finished execution, or the cause with which it was stopped. */
+  readonly result: ExitRow | undefined
+  readonly problem: ExecutionProblem | undefined
+  /**
+   * Why a `running` execution, or one whose timer is due, has no lease yet: the `delay` of its start, the pause or the rate limit
+   * of its concurrency key, or else a slot. Tools do not know the workflow's own limits, so `slot` includes its `rateLimit`.
+   */
+  readonly queued: { readonly kind: "delay" | "paused" | "rateLimit" | "slot"; readonly message: string } | undefined
+  /** Whether a process has the lease. The lease of a crashed process remains until another process takes over. */
+  readonly isLeased: boolean
+  /** Whether `resume` would start a run. It is `false` if a run is in progress or queued, or the result is final. */
+  readonly canResume: boolean
+  /** The activities in progress, up to 50. One appears between one and two seconds after its start. */
+  readonly activities: ReadonlyArray<StepRow>
+  /** What a suspended execution waits for, up to 100 items. */
+  readonly waits: ReadonlyArray<StepRow>
+  /** The server whose handler or action has started the execution. */
+  readonly startedBy: Extract<Subject, { readonly _tag: "Server" }> | undefined
+  /** The recipient of the execution's continuation, if it has one. */
+  readonly onEnd: { readonly definition: string; readonly tuid: Tuid; readonly tag: string } | undefined
+  /** The executions that have started or awaited this one, up to 1,000. */
+  readonly parents: ReadonlyArray<List.ExecutionRow>
+  /** A page of the history, which includes the children. Each page is in order of time, but the pages are not. */
+  readonly steps: Page<StepRow>
+}
+
+const readParents = Effect.fnUntraced(function*({ address: { id, workflow }, tx }: Reader) {
+  const options = { within: [fitToKey(id) as string], limit: MAX_PARENTS, snapshot: true } as const
+  const rows = yield* Parents.in(tx.prefix, [workflow]).range(tx, options)
+  const linked = rows.flatMap(({ key }) => key ? [{ workflow: key[1], id: key[2] }] : [])
+  const isParent = yield* allReads(linked.map((parent) => isParentOf(tx, parent, { workflow, id }, "snapshot")))
+  return yield* List.readExecutionRows(tx, linked.filter((_, index) => isParent[index]))
+})
+
+// --- problems ---
+
+export const STOP_REMEDIES = {
+  mismatch: "Deploy a version that fits its history, which continues it, or give it up with " +
+    "`workflows interrupt --unsafe`, after which compensations may be missing.",
+  lostRuns: "Fix what crashes the process and run `workflows resume`, or compensate it with `workflows interrupt`.",
+  operator: "Run it again from that step with `workflows retry --from`, or let it go on with `workflows resume`.",
+  blocked: "Move that work into an activity, or end the execution with `workflows interrupt`."
+}
+
+const readQueueProblem = (tx: Attempt, { kind, name }: StepRow): Effect.Effect<ExecutionProblem | undefined> => {
+  const job = kind === "deferred" ? toQueueJob(name) : undefined
+  if (job === undefined) return Effect.undefined
+  const { id, type } = job
+  return Effect.map(tx.get(getJobKeys(tx.prefix, type).job(id), "snapshot"), (bytes) => {
+    if (bytes !== undefined && decodeRow(bytes)?.state !== "dead") return undefined
+    const advice = bytes === undefined ? "was removed. Resume the execution to add it again" : "is dead. Requeue it"
+    return { kind: "queueElement", message: `The job ${formatElement(id)} of type ${formatElement(type)} ${advice}.` }
+  })
+}
+
+const readJobObstacle = (jobScope: JobScope, job: StoredJobRow | undefined): Effect.Effect<Obstacle | undefined> =>
+  job?.state !== "pending" || job.concurrencyKey === undefined
+    ? Effect.undefined
+    : Effect.flatMap(readKeyState(jobScope, job.concurrencyKey), (key) => readObstacle(jobScope, key, [job.lane]))
+
+const describeQueued = (
+  job: StoredJobRow | undefined,
+  obstacle: Obstacle | undefined,
+  showsKey: boolean,
+  nowMillis: number
+): ExecutionDetail["queued"] => {
+  if (job?.state !== "pending") return undefined
+  if (job.order === undefined && job.scheduledAt > nowMillis) {
+    const message = `Delayed until ${toDateTime(job.scheduledAt).toJSON()}.`
+    return job.lane === "new" ? { kind: "delay", message } : undefined
+  }
+  if (obstacle === undefined) {
+    const message = `Waiting for a slot${job.lane !== "new" ? "" : ", or for the workflow's rate limit"}.`
+    return { kind: "slot", message }
+  }
+  const key = `its concurrency key ${displayKey(job.concurrencyKey ?? null, showsKey).text}`
+  if (obstacle.reason === "maxRunning") return { kind: "slot", message: `Waiting for a slot of ${key}.` }
+  const cause = obstacle.reason === "paused" ? "the end of the pause" : "the rate limit"
+  return {
+    kind: obstacle.reason,
+    message: `Waiting until ${toDateTime(obstacle.untilMillis).toJSON()} for ${cause} of ${key}.`
+  }
+}
+
+const readProgress = Effect.fnUntraced(function*(
+  { address, tx }: Reader,
+  state: State,
+  waits: ReadonlyArray<StepRow>,
+  showsKey: boolean
+): Effect.fn.Return<Pick<ExecutionDetail, "problem" | "queued" | "isLeased" | "canResume">> {
+  const jobScope = jobScopeOf(tx, address)
+  const [bytes, settings, running, hasRateLimit, registry, queueProblems] = yield* allReads([
+    tx.get(jobScope.keys.job(address.id), "snapshot"),
+    StoredSettings.of(jobScope.keys).get(tx, [], "snapshot"),
+    countRunning(jobScope),
+    TypeLog.of(jobScope.keys).has(tx, [], "snapshot"),
+    readRegistry(tx),
+    allReads(waits.map((wait) => readQueueProblem(tx, wait)))
+  ])
+  const job = bytes && decodeRow(bytes)
+  const isLeased = job?.state === "running"
+  const obstacle = yield* readJobObstacle(jobScope, job)
+  const queued = isFinished(state) ? undefined : describeQueued(job, obstacle, showsKey, tx.timeMillis)
+  const isQueued = queued !== undefined && queued.kind !== "delay"
+  const isDamaged = job === undefined && bytes !== undefined
+  const hasRun = isLeased || isQueued
+  const allowsAnotherRun = isFinished(state) ? state.canRunAgain === true : !hasRun
+  const canResume = !isDamaged && allowsAnotherRun
+  const progress = { isLeased, canResume, queued, problem: undefined }
+  const report = (kind: ExecutionProblem["kind"], message: string) => ({ ...progress, problem: { kind, message } })
+  const lacksWorker = registry.lacks(["worker", jobScope.model.type])
+  const noWorker = report("noWorker", "No live process runs the workflow. Start a process that builds its layer.")
+  if (isLeased && lacksWorker && !isFinished(state)) return noWorker
+  if (state.problem !== undefined) {
+    const { kind, message } = state.problem
+    return report(kind === "blocked" ? kind : "stopped", `${sanitizeText(message)}. ${STOP_REMEDIES[kind]}`)
+  }
+  if (isFinished(state) || isLeased) return progress
+  if (state.status === "stopped") {
+    return report(
+      "stopped",
+      "The execution was suspended after a failure. Fix the cause and resume it, or interrupt it."
+    )
+  }
+  if (isDamaged) {
+    return report("noJob", "The execution's job is damaged. Remove the job, and then resume the execution.")
+  }
+  const needsJob = state.status === "running" || waits.some(({ deadlineAt }) => deadlineAt !== undefined)
+  if (needsJob && job?.state !== "pending") {
+    return report("noJob", "The execution has no job that could run it. Resume the execution.")
+  }
+  const overdueMillis = job?.state === "pending" ? tx.timeMillis - job.scheduledAt : -Infinity
+  if (overdueMillis >= 0 && settings?.isPaused === true) {
+    return report("paused", `The job type ${formatElement(jobScope.model.type)} is paused. Resume the job type.`)
+  }
+  if (overdueMillis >= 0 && lacksWorker) return noWorker
+  const mayWaitForLimit = running > 0 || hasRateLimit || obstacle !== undefined
+  if (overdueMillis >= UNCLAIMED_MILLIS && !mayWaitForLimit) {
+    return report("noWorker", "No process has claimed the execution. The workflow's processes may have crashed.")
+  }
+  if (job !== undefined && job.error !== "") {
+    const next = toDateTime(job.scheduledAt).toJSON()
+    return report("retrying", `Run ${job.attempts} failed, and the next is due at ${next}: ${sanitizeText(job.error)}`)
+  }
+  return { ...progress, problem: queueProblems.find((problem) => problem !== undefined) }
+})
+
+/** Reads the cause with which an execution was stopped, with redacted parts replaced. */
+export const readStopCause = Effect.fnUntraced(function*(tx: Attempt, address: Address) {
+  const reader: Reader = { tx, address, values: false }
+  const [manifest, result] = yield* allReads([
+    readJobManifest(tx, jobTypeOf(address.workflow)),
+    readStored(reader, "result")
+  ])
+  const { defect, value } = result === undefined ? {} : toExitRow(reader, result, manifest)
+  return defect ?? (value?._tag === "Shown" ? sanitizeText(JSON.stringify(value.value)) : undefined)
+})
+
+interface StepsInput extends Address {
+  readonly limit: number
+  readonly cursor: string | undefined
+  readonly values: boolean
+}
+
+export const listSteps = Effect.fnUntraced(function*({ cursor, id, limit, values, workflow }: StepsInput) {
+  const tx = yield* CurrentAttempt
+  const address = { workflow, id }
+  yield* List.requireExecution(tx, address, "snapshot")
+  return yield* readSteps({ tx, address, values }, limit, cursor)
+})
+
+export const getExecution = Effect.fnUntraced(function*(
+  { cursor, id, limit, values, workflow }: StepsInput
+): Effect.fn.Return<ExecutionDetail, InvalidOption | NameNotFound, Transaction> {
+  const tx = yield* CurrentAttempt
+  const address = { workflow, id }
+  const state = yield* Effect.flatMap(List.requireExecution(tx, address, "snapshot"), List.requireIntact)
+  const reader: Reader = { tx, address, values }
+  const [showsKey, manifest, payload, result, waits, parents, reports] = yield* allReads([
+    List.mayShowKeys(tx, workflow),
+    readJobManifest(tx, jobTypeOf(workflow)),
+    readStored(reader, "history", ["payload"]),
+    readStored(reader, "result"),
+    readWaits(reader),
+    readParents(reader),
+    state.status === "running" ? readActivities(tx, address) : Effect.succeed([])
+  ])
+  const [definition, tuid] = state.starter === undefined ? [] : unpackOrEmpty(state.starter)
+  const recipient = decodeTarget(state.onEnd)
+  const [progress, steps] = yield* Effect.all(
+    [readProgress(reader, state, waits, showsKey), readSteps(reader, limit, cursor)],
+    { concurrency: 2 }
+  )
+  return {
+    ...List.toExecutionRow(address, state, showsKey),
+    startedBy: Array.isArray(tuid)
+      ? { _tag: "Server", definition: String(definition), tuid: toTuidRow(tuid) }
+      : undefined,
+    onEnd: recipient && toTaggedServer(recipient, recipient.tuid),
+    payload: payload?.entry === undefined
+      ? unreadable(payload?.bytes ?? 0)
+      : display(reader, payload.entry.value, payload.entry.mask, payload.bytes, child(manifest ?? UNKNOWN, "0")),
+    result: result && toExitRow(reader, result, manifest),
+    ...progress,
+    activities: progress.isLeased
+      ? reports.map(([, name, attempt, at]) => makeStep("activity", name, at, { attempt }))
+      : [],
+    waits,
+    parents,
+    steps
+  }
+})

@@ -1,0 +1,413 @@
+/** Admin operations on the executions of workflows. They use only the stored rows, so they work in any process. */
+import * as Effect from "effect/Effect"
+import * as Record from "effect/Record"
+import type * as Stream from "effect/Stream"
+import type { BackendError } from "../../../../BackendError.ts"
+import type { Tenant } from "../../../../Tenant.ts"
+import type { Transaction } from "../../../../Transaction.ts"
+import type * as Tuple from "../../../../Tuple.ts"
+import type { OperationRefused } from "../../../base/diagnostics/operationRefused.ts"
+import type { Page } from "../../../base/encoding/page.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import * as Chunks from "../../../store/transaction/chunks.ts"
+import { CurrentAttempt } from "../../../store/transaction/service.ts"
+import { erase, eraseEarlySignals, readParentLinks, removalRefused } from "../../../workflows/maintenance/removal.ts"
+import { sendEnd } from "../../../workflows/storage/continuation.ts"
+import * as Layout from "../../../workflows/storage/layout.ts"
+import { defectExit } from "../../../workflows/storage/payloadsAndExits.ts"
+import * as Executions from "../../../workflows/storage/stateMachine.ts"
+import { type KeyAdmin, workflowKeyOperations } from "../concurrencyKeys/operations.ts"
+import { formatDuration, formatOverdue, formatTime } from "../display/format.ts"
+import { formatElement } from "../display/tupleSyntax.ts"
+import type { InvalidOption, LookupError } from "../operation/errors.ts"
+import * as Input from "../operation/input.ts"
+import type { ListOptions } from "../operation/listOptions.ts"
+import * as Operation from "../operation/operation.ts"
+import { plural, serverSubject, type Subject } from "../problems/problem.ts"
+import type { PageOptions } from "../servers/detail.ts"
+import { type ExecutionDetail, getExecution, listSteps } from "./detail.ts"
+import * as List from "./list.ts"
+import * as Retry from "./retry.ts"
+import { formatPlan, type RetryPlan } from "./retryPlan.ts"
+import { MAX_STEPS_PER_PAGE, type StepRow } from "./steps.ts"
+import { STOP_ALL_OPTIONS, stopAll, type StopAllOptions } from "./stop.ts"
+
+/** The type of `Admin.workflows`. */
+export interface WorkflowAdmin extends KeyAdmin<string> {
+  /**
+   * Returns a page of the workflows that a process has registered or started, in order of name, with their numbers of
+   * executions by status. `limit` is from 1 to 100 and defaults to 25.
+   */
+  readonly types: (options?: ListOptions) => Effect.Effect<Page<List.WorkflowRow>, InvalidOption, Transaction>
+
+  /** Returns a page of executions, latest start first, optionally of one workflow, one status and a range of start times. */
+  readonly list: (
+    options?: List.ExecutionListOptions
+  ) => Effect.Effect<Page<List.ExecutionRow>, LookupError, Transaction>
+
+  /** Streams all executions that `list` would return. Each page is read in its own transaction. */
+  readonly listAll: (
+    options?: List.ExecutionListOptions
+  ) => Stream.Stream<List.ExecutionRow, LookupError | BackendError, Tenant>
+
+  /**
+   * Returns a page of the executions that the handlers and actions of a server have started, latest start first. They stay
+   * in the list if the server is killed. `limit` is from 1 to 1,000 and defaults to 100.
+   */
+  readonly startedBy: (
+    definition: string,
+    tuid: Tuple.Tuple,
+    options?: ListOptions
+  ) => Effect.Effect<Page<List.ExecutionRow>, InvalidOption, Transaction>
+
+  /** Returns the executions that have this id, in the first 500 workflows. There is normally at most one. */
+  readonly find: (id: string) => Effect.Effect<ReadonlyArray<List.ExecutionRow>, InvalidOption, Transaction>
+
+  /**
+   * Returns an execution with its payload, result, waits, parents and steps, and the reason if it makes no progress.
+   * `limit` and `cursor` select a page of the steps. `limit` is from 1 to 1,000 and defaults to 1,000.
+   */
+  readonly get: (
+    workflow: string,
+    id: string,
+    options?: PageOptions
+  ) => Effect.Effect<ExecutionDetail, LookupError, Transaction>
+
+  /**
+   * Requests an interrupt, like the workflow's `interrupt`, or like `interruptUnsafe` with `unsafe: true`. A process
+   * that runs the workflow then runs the compensations. Only an unsafe interrupt ends an execution whose code does not
+   * fit its history, and compensations may then be missing. Returns `false` if the execution had already finished.
+   */
+  readonly interrupt: (
+    workflow: string,
+    id: string,
+    options?: { readonly unsafe?: boolean | undefined }
+  ) => Effect.Effect<boolean, LookupError, Transaction>
+
+  /**
+   * Runs a stopped, suspended or retrying execution now. Its recorded steps do not run again, and it is suspended again
+   * if it still has to wait. It also runs an execution again that has failed with a defect while
+   * `Workflow.CaptureDefects` was `false`, unless it has compensated.
+   * Returns `false` for any other execution that had already finished.
+   */
+  readonly resume: (workflow: string, id: string) => Effect.Effect<boolean, LookupError, Transaction>
+
+  /**
+   * Runs a failed or stopped execution again from the step `from`, which defaults to the one that has failed. It discards
+   * all attempts of that step and all later events, so later steps run again, even those of other branches and
+   * transactions that have committed. Timers that had not ended before the step start again. Earlier steps, received
+   * signals and the results of children are kept, except that `discardSignals` discards the later signals.
+   * With `dryRun: true`, it only returns what would be repeated.
+   *
+   * No idempotency key changes unless `undone` names one. After a compensation, both `from` and `undone` are required.
+   *
+   * Fails with `NameNotFound` for an unknown step, and with `InvalidOption` for an unknown key. Fails with `OperationRefused` for
+   * any other status, or if a kept step has used an undone key. Without `force`, it is also refused if it would repeat a committed
+   * transaction, unless `from` is a step that has succeeded and no compensation has run.
+   */
+  readonly retry: (
+    workflow: string,
+    id: string,
+    options?: Retry.RetryOptions
+  ) => Effect.Effect<RetryPlan, LookupError | OperationRefused, Transaction>
+
+  /**
+   * Stops the unfinished executions that have recorded an activity, each in its own transaction, and returns their number. No
+   * compensation runs, their callers keep waiting, and neither a signal nor a timer wakes them. A run in progress is abandoned,
+   * although its activities can still have their effects. It stops no children, and no execution that is being interrupted.
+   * `retryAll` with `stopped: true` runs them again.
+   */
+  readonly stopAll: (
+    workflow: string,
+    activity: string,
+    options?: StopAllOptions
+  ) => Effect.Effect<number, LookupError | BackendError, Tenant>
+
+  /**
+   * Retries the failed executions of a workflow, or those that started in a range of time, each in its own transaction.
+   * It goes on after an execution that `retry` refuses, and repeats no committed transaction without `force`.
+   * An execution that fails again meanwhile is not retried twice.
+   */
+  readonly retryAll: (
+    workflow: string,
+    options?: Retry.RetryAllOptions
+  ) => Effect.Effect<Retry.RetryAllResult, LookupError | BackendError, Tenant>
+
+  /**
+   * Permanently deletes an execution with its history and its job. Its id can then start a new execution. Its children
+   * remain, and so does the copy of its result in the history of a parent.
+   *
+   * Fails with `OperationRefused` if the execution has not finished, or an unfinished parent has not received its result.
+   * With `force: true`, it is deleted anyway and no compensation runs. A run in progress is abandoned and can write
+   * nothing more. Waiting callers and those parents get a defect that says that the execution was removed, and the
+   * recipient of `onEnd` gets `Removed`.
+   */
+  readonly remove: (
+    workflow: string,
+    id: string,
+    options?: { readonly force?: boolean | undefined }
+  ) => Effect.Effect<void, LookupError | OperationRefused, Transaction>
+}
+
+const changeExisting = Effect.fnUntraced(function*(
+  address: Layout.Address,
+  change: (tx: Attempt, address: Layout.Address, state: Layout.State) => Effect.Effect<boolean>
+) {
+  const tx = yield* CurrentAttempt
+  const state = yield* Effect.flatMap(List.requireExecution(tx, address, "conflict"), List.requireIntact)
+  return yield* change(tx, address, state)
+})
+
+/**
+ * Clears the index entries of an execution whose state row is damaged, and sends its continuation if they show it as
+ * unfinished. The payload's entry has a copy of what this needs from the state row.
+ */
+const removeDamaged = Effect.fnUntraced(function*(tx: Attempt, address: Layout.Address) {
+  const payload = yield* Chunks.read(tx, Layout.keyOf(tx, address, "history", ["payload"]))
+  const { at: startedAt = 0, ...origin } = (payload && Layout.decodeEntry(payload)) ?? {}
+  for (const key of Layout.originRows(tx, address, { ...origin, startedAt })) tx.clear(key)
+  for (const status of Layout.STATUSES) {
+    const key = Layout.statusKey(tx, address, { status, startedAt })
+    if (!Layout.isFinished({ status }) && (yield* tx.get(key)) !== undefined) sendEnd(tx, address, origin, "removed")
+    tx.clear(key)
+  }
+})
+
+const remove = Effect.fnUntraced(function*({ force, id, workflow }: Layout.Address & { readonly force: boolean }) {
+  const tx = yield* CurrentAttempt
+  const address = { workflow, id }
+  const hadOnlySignals = yield* eraseEarlySignals(tx, address)
+  if (hadOnlySignals) return
+  const state = yield* List.requireExecution(tx, address, "conflict")
+  if (!force && !Layout.isFinished(yield* List.requireIntact(state))) {
+    return yield* removalRefused({ workflow, id }, "unfinished")
+  }
+  const links = yield* readParentLinks(tx, address, Infinity)
+  const parents = links.parents.flatMap((parent) => parent.isWaiting ? [parent.address] : [])
+  if (!force && parents.length > 0) return yield* removalRefused({ workflow, id }, "parent")
+  const exit = defectExit(new Error(`${Layout.formatAddress(address)}: an operator has removed the execution`))
+  for (const parent of parents) Executions.linkChild(tx, parent, address, { value: exit })
+  yield* Executions.wakeParents(tx, address, parents)
+  if (state === undefined) yield* removeDamaged(tx, address)
+  else if (!Layout.isFinished(state)) sendEnd(tx, address, state, "removed")
+  yield* erase(tx, address, state)
+})
+
+const EXECUTION = {
+  workflow: List.nameField("Name of the workflow, such as Order"),
+  id: List.nameField("Id of the execution")
+}
+
+const onOne = {
+  arguments: EXECUTION,
+  target: ({ id, workflow }: Layout.Address) => ({ workflow: { name: workflow, id } })
+}
+
+const executionSubject = ({ id, workflow }: Layout.Address): Subject => ({ _tag: "Execution", workflow, id })
+
+const childOf = ({ childId, name }: StepRow): ReadonlyArray<Subject> =>
+  childId === undefined ? [] : [executionSubject({ workflow: name, id: childId })]
+
+/** Maximum number of parents that a viewer receives. Denied parents do not count. */
+const MAX_SHOWN_PARENTS = 100
+
+/** The cursor of the steps can name a denied child, so a viewer reads the steps with the list `workflows.steps`. */
+const redactExecution = Effect.fnUntraced(function*(
+  detail: ExecutionDetail,
+  mayRead: Operation.MayRead
+): Effect.fn.Return<ExecutionDetail> {
+  const parents = yield* Effect.filter(detail.parents, (parent) => mayRead(executionSubject(parent)))
+  const { onEnd, startedBy } = detail
+  const showsStarter = startedBy !== undefined && (yield* mayRead(startedBy))
+  const showsRecipient = onEnd !== undefined && (yield* mayRead(serverSubject(onEnd.definition, onEnd.tuid)))
+  return {
+    ...detail,
+    startedBy: showsStarter ? startedBy : undefined,
+    onEnd: showsRecipient ? onEnd : undefined,
+    parents: parents.slice(0, MAX_SHOWN_PARENTS),
+    waits: yield* Operation.disclose({ reveals: childOf }, undefined, mayRead)(detail.waits),
+    steps: { items: [], cursor: undefined }
+  }
+})
+
+export const formatStatus = ({ isInterrupting, status }: List.ExecutionRow): string =>
+  isInterrupting ? `${status}, interrupt requested` : status
+
+export const formatStepName = ({ childId, name }: StepRow): string =>
+  childId === undefined ? name : `${name} ${childId}`
+
+export const formatDeadline = ({ deadlineAt }: StepRow): string => deadlineAt ? `until ${formatTime(deadlineAt)}` : ""
+
+const formatElapsed = ({ endedAt, kind, startedAt }: StepRow): string => {
+  if (endedAt === undefined || kind === "deferred") return ""
+  const millis = Math.max(0, Math.round(endedAt.epochMilliseconds - startedAt.epochMilliseconds))
+  return millis < 10_000 ? `${millis}ms` : formatDuration(millis)
+}
+
+const report = (address: Layout.Address, outcome: string): string => `${Layout.formatAddress(address)}: ${outcome}.`
+
+const FINISHED = "it had already finished, so nothing was changed"
+
+const EXECUTION_ROWS = {
+  reveals: (row: List.ExecutionRow) => [executionSubject(row)],
+  columns: (row: List.ExecutionRow) => ({
+    WORKFLOW: row.workflow,
+    ID: row.id,
+    STATUS: formatStatus(row),
+    STARTED: row.startedAt,
+    UPDATED: row.updatedAt,
+    KEY: row.idempotencyKey
+  })
+}
+
+export const workflowOperations = {
+  types: Operation.list("workflows.types", {
+    description: "List workflows with their numbers of executions by status",
+    limit: { default: 25, max: 100 },
+    target: () => ({}),
+    run: List.listWorkflows,
+    reveals: ({ name }) => [{ _tag: "Workflow", workflow: name }],
+    columns: ({ counts, isPaused, limits, name, oldestDueAt }, now) => ({
+      WORKFLOW: name,
+      ...Record.mapKeys(counts, (status) => status.toUpperCase()),
+      OVERDUE: formatOverdue(oldestDueAt, now),
+      STATUS: isPaused ? "paused" : "active",
+      ...limits && { LIMITS: limits.text }
+    })
+  }),
+  ...workflowKeyOperations,
+  list: Operation.list("workflows.list", {
+    description: "List executions, newest first",
+    options: {
+      workflow: Input.optional(EXECUTION.workflow),
+      status: Input.optional(Input.oneOf(Layout.STATUSES, "Only executions with this status")),
+      ...List.START_TIMES
+    },
+    limit: { default: 100, max: List.MAX_EXECUTIONS_PER_PAGE },
+    target: ({ workflow }) => workflow === undefined ? {} : { workflow: { name: workflow, id: undefined } },
+    run: List.listExecutions,
+    ...EXECUTION_ROWS
+  }),
+  startedBy: Operation.list("workflows.startedBy", {
+    description: "List the executions that a server has started, newest first",
+    arguments: Input.server,
+    limit: { default: 100, max: List.MAX_EXECUTIONS_PER_PAGE },
+    target: ({ definition, tuid }) => ({ definition, tuid }),
+    run: List.listStartedBy,
+    ...EXECUTION_ROWS
+  }),
+  get: Operation.query("workflows.get", {
+    ...onOne,
+    description: "Show an execution with its steps, what it waits for, and its parents and children",
+    options: { values: Input.values, limit: Input.limit(MAX_STEPS_PER_PAGE, MAX_STEPS_PER_PAGE), cursor: Input.cursor },
+    run: getExecution,
+    reveals: Operation.onlyTarget,
+    redact: redactExecution
+  }),
+  interrupt: Operation.mutation("workflows.interrupt", {
+    ...onOne,
+    description: "Interrupt an execution, which runs its compensations",
+    options: { unsafe: Input.flag("Also interrupt the activities that are in progress") },
+    confirm: (address) => `Interrupt ${Layout.formatAddress(address)}, and run its compensations?`,
+    run: ({ id, unsafe, workflow }) =>
+      changeExisting(
+        { workflow, id },
+        (tx, address, state) =>
+          Effect.as(Executions.interrupt(tx, address, unsafe ? "unsafe" : "safe"), !Layout.isFinished(state))
+      ),
+    report: (isChanged, address) => report(address, isChanged ? "interrupt requested" : FINISHED)
+  }),
+  resume: Operation.mutation("workflows.resume", {
+    ...onOne,
+    description: "Run a stopped, suspended or retrying execution now",
+    run: ({ id, workflow }) => changeExisting({ workflow, id }, Executions.resume),
+    report: (isChanged, address) => report(address, isChanged ? "resumed" : FINISHED)
+  }),
+  retry: Operation.mutation("workflows.retry", {
+    ...onOne,
+    description: "Run a failed or stopped execution again from one of its steps",
+    options: Retry.RETRY_OPTIONS,
+    confirm: (input) =>
+      input.dryRun ? undefined : Effect.map(
+        Retry.retryExecution({ ...input, dryRun: true }),
+        (plan) => `${formatPlan(plan)} Retry ${Layout.formatAddress(input)}?`
+      ),
+    run: Retry.retryExecution,
+    report: (plan, input) => input.dryRun ? formatPlan(plan) : report(input, "queued to run again")
+  }),
+  stopAll: Operation.mutation("workflows.stopAll", {
+    description: "Stop the unfinished executions that have recorded an activity, without running their compensations",
+    arguments: { workflow: EXECUTION.workflow, activity: Input.text("Name of the activity") },
+    options: STOP_ALL_OPTIONS,
+    target: ({ workflow }) => ({ workflow: { name: workflow, id: undefined } }),
+    ownsTransactions: true,
+    confirm: ({ dryRun, workflow }) =>
+      dryRun ? undefined : Effect.as(
+        List.listExecutions({ workflow, limit: 1 }),
+        `Stop the selected executions of ${formatElement(workflow)}? --dry-run counts them.`
+      ),
+    run: stopAll,
+    count: (stopped) => stopped,
+    report: (stopped, { dryRun }) => `${dryRun ? "Would stop" : "Stopped"} ${plural(stopped, "execution")}.`
+  }),
+  retryAll: Operation.mutation("workflows.retryAll", {
+    description: "Retry the failed executions of a workflow, or those that stop-all has stopped",
+    arguments: { workflow: EXECUTION.workflow },
+    options: Retry.RETRY_ALL_OPTIONS,
+    target: ({ workflow }) => ({ workflow: { name: workflow, id: undefined } }),
+    ownsTransactions: true,
+    confirm: ({ dryRun, ...input }) =>
+      dryRun ? undefined : Effect.as(
+        List.listExecutions({ ...input, limit: 1 }),
+        `Retry the selected ${input.stopped ? "stopped" : "failed"} executions of ${formatElement(input.workflow)}? ` +
+          "--dry-run shows what that repeats."
+      ),
+    run: Retry.retryAll,
+    count: ({ retried }) => retried,
+    redact: (result, mayRead, { workflow }) => {
+      const isReadable = ({ id }: { readonly id: string }) => mayRead(executionSubject({ workflow, id }))
+      return Effect.zipWith(
+        Effect.filter(result.refusals, isReadable),
+        Effect.filter(result.discardedSignals, isReadable),
+        (refusals, discardedSignals) => ({ ...result, refusals, discardedSignals })
+      )
+    },
+    report: Retry.formatRetryAll
+  }),
+  remove: Operation.mutation("workflows.remove", {
+    ...onOne,
+    description: "Delete an execution with its history",
+    options: { force: Input.flag("Remove an unfinished execution too, without running its compensations") },
+    confirm: (input) =>
+      `Permanently remove ${Layout.formatAddress(input)}${input.force ? ", without running its compensations" : ""}?`,
+    run: remove,
+    report: (_, address) => report(address, "removed")
+  })
+}
+
+/** The steps that `workflows.get` returns, as a list whose rows the dashboard authorizes one by one. */
+export const executionSteps = Operation.list("workflows.steps", {
+  ...onOne,
+  description: "List the steps of an execution",
+  options: { values: Input.values },
+  limit: { default: MAX_STEPS_PER_PAGE, max: MAX_STEPS_PER_PAGE },
+  run: listSteps,
+  reveals: childOf,
+  columns: (step) => ({
+    STARTED: step.startedAt,
+    TOOK: formatElapsed(step),
+    KIND: step.kind,
+    NAME: formatStepName(step),
+    ATTEMPT: step.attempt,
+    OUTCOME: step.exit?.outcome,
+    RESULT: step.kind === "sleep" ? formatDeadline(step) : step.exit?.value,
+    ...step.exit?.defect === undefined ? {} : { DEFECT: step.exit.defect }
+  })
+})
+
+export const workflowAdmin: WorkflowAdmin = {
+  ...Operation.toFunctions(workflowOperations),
+  listAll: Operation.toStream(workflowOperations.list),
+  find: (id) =>
+    Effect.andThen(Input.decodeCall({ arguments: { id: EXECUTION.id } }, [id]), () => List.findExecutions(id))
+}

@@ -1,0 +1,279 @@
+/** Retries executions of workflows, unless that needs a decision that the operator has not made. */
+import type * as DateTime from "effect/DateTime"
+import * as Effect from "effect/Effect"
+import { formatThrownMessage } from "../../../base/diagnostics/formatError.ts"
+import { OperationRefused } from "../../../base/diagnostics/operationRefused.ts"
+import { packValue } from "../../../base/encoding/codec.ts"
+import { CurrentTenant } from "../../../store/tenant/service.ts"
+import { transact } from "../../../store/transaction/retries/retryLoop.ts"
+import { CurrentAttempt } from "../../../store/transaction/service.ts"
+import { readParentLinks } from "../../../workflows/maintenance/removal.ts"
+import * as Retry from "../../../workflows/maintenance/retryFromStep.ts"
+import * as Keys from "../../../workflows/maintenance/retryKeys.ts"
+import * as Layout from "../../../workflows/storage/layout.ts"
+import { readActivities } from "../../../workflows/worker/activityReports.ts"
+import { formatElement } from "../display/tupleSyntax.ts"
+import { InvalidOption } from "../operation/errors.ts"
+import * as Input from "../operation/input.ts"
+import { failNotAmong } from "../operation/nameLookup.ts"
+import { plural } from "../problems/problem.ts"
+import * as List from "./list.ts"
+import { formatRepeated, formatUndoing, formatUnknownKey, type RetryPlan, sentence } from "./retryPlan.ts"
+
+/** With a payload of the largest size, the states of its keys must still fit one page of a history. */
+const MAX_KEY_STATE_BYTES = 1_000_000
+
+const REFUSALS = {
+  status: "only a failed or stopped execution can be retried. `workflows stop-all` stops unfinished ones",
+  compensated:
+    "its compensations or workflow finalizers have run. Name the first step to do again with --from, and the " +
+    `keys whose requests were undone, such as a refunded charge, with --undone NAMES or --undone "" for none. ` +
+    "In code, pass { from, undone }. Do not name a request that may still be in effect, because it would happen twice",
+  committed:
+    "an activityTx or activitySql that follows the failed step has committed, and would write a second time. " +
+    "A dry run of this execution lists it. To repeat it, pass --force or { force: true }",
+  ambiguous: "the function went on after its latest failed step, and ended with another error. " +
+    "Name the step to start from with --from or { from }"
+}
+
+const keepsUndone = ({ key, step }: Keys.KeyPlan["keptUse"] & {}): string =>
+  `it would keep the result of ${formatElement(step)}, which may have used the undone key ${formatElement(key)}. ` +
+  "Name that step or an earlier one with --from or { from }"
+
+const retryRefused = (
+  address: Layout.Address,
+  status: string,
+  reason: keyof typeof REFUSALS,
+  why = REFUSALS[reason]
+): OperationRefused => {
+  const execution = Layout.formatAddress(address)
+  const message = `${execution} has the status ${status}, and cannot be retried: ${why}`
+  return new OperationRefused({ reason, message, ...address, status })
+}
+
+/**
+ * The options of `Admin.workflows.retry`.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface RetryOptions {
+  /** The name of the first step to discard, with all its attempts. Defaults to the step that has failed. */
+  readonly from?: string | undefined
+  /**
+   * The names, as passed to `DgenWorkflow.idempotencyKey`, of the requests that were undone, such as a charge that was refunded.
+   * They get new keys, so a provider acts on them again. If there is any, so do the keys that only discarded compensations have
+   * used, if they did so successfully. No other key changes. After a compensation, `from` and this option are required, and it
+   * may be empty. `from` cannot be later than the first use of one of these keys.
+   */
+  readonly undone?: ReadonlyArray<string> | undefined
+  /**
+   * Also discards the signals that have arrived since the step `from` began, such as the approval of a wrong amount. The
+   * execution waits for them again, with the same tokens. It requires `from`.
+   */
+  readonly discardSignals?: boolean | undefined
+  /** Retries even if that repeats a committed `activityTx` or `activitySql`. */
+  readonly force?: boolean | undefined
+  /** Changes nothing, and returns what a retry would do. It needs no `force`, `from` or `undone`. */
+  readonly dryRun?: boolean | undefined
+}
+
+export const RETRY_OPTIONS = {
+  from: Input.optional(Input.text("Name of the first step to run again (default: the step that has failed)")),
+  undone: Input.optional(
+    Input.names(
+      `Idempotency keys whose requests were undone, and which change: NAME,NAME, a JSON array, or "" for none`
+    )
+  ),
+  discardSignals: Input.flag("Also discard the signals that have arrived since the step of --from began"),
+  force: Input.flag("Retry even if a committed transaction is repeated"),
+  dryRun: Input.flag("Only show what would be repeated")
+}
+
+type RetryInput = Layout.Address & Input.Decoded<typeof RETRY_OPTIONS> & Pick<RetryAllOptions, "stopped">
+
+const checkOptions = ({ discardSignals, from }: RetryOptions): Effect.Effect<void, InvalidOption> =>
+  discardSignals && from === undefined
+    ? Effect.fail(new InvalidOption({ option: "discardSignals", problem: "needs a step in --from or { from }" }))
+    : Effect.void
+
+export const retryExecution = (input: RetryInput) => Effect.andThen(checkOptions(input), retryAs(input, "single"))
+
+/** Returns why a plan needs a decision that the operator has not made. */
+const findRefusal = (plan: RetryPlan, { force, from, undone }: RetryOptions, mode: "single" | "bulk") => {
+  // Effect does not tell an engine what a compensation undoes.
+  if (plan.isCompensated && (from === undefined || undone === undefined)) return "compensated"
+  // Whoever chooses to name a successful step of one execution asks for finished work to be done again.
+  const isRequested = mode === "single" && !plan.isCompensated &&
+    plan.repeated.some(({ hasSucceeded, name }) => hasSucceeded && name === from)
+  if (force || isRequested) return undefined
+  return plan.repeated.some(({ isTransaction }) => isTransaction) ? "committed" : undefined
+}
+
+/** Fails for an unknown name, because the misspelt key would stay the same, and a refunded order would count as paid. */
+const planKeys = Effect.fnUntraced(
+  function*(history: Retry.Recorded, cut: number | undefined, { undone }: RetryOptions) {
+    const named = new Set(undone?.map((name) => Layout.fitToKey(name) as string))
+    const plan = Keys.planKeys(history, cut, named)
+    const known = new Set(plan.keys.map(({ name }) => name))
+    const unknown = [...named].find((name) => !known.has(name))
+    if (unknown !== undefined) {
+      return yield* new InvalidOption({ option: "undone", problem: formatUnknownKey(unknown, [...known]) })
+    }
+    const states = Keys.toKeyStates(plan.keys)
+    if (packValue(states).length <= MAX_KEY_STATE_BYTES) return { ...plan, states }
+    const problem = "concerns keys whose names exceed 1 MB in total. Remove the execution and start it again"
+    return yield* new InvalidOption({ option: "undone", problem })
+  }
+)
+
+/**
+ * In a `bulk` retry, the execution is queued like a new one: under the rate limits, and behind those that are woken. A dry run
+ * is then refused like the retry itself.
+ */
+const retryAs = Effect.fnUntraced(function*({ dryRun, id, workflow, ...options }: RetryInput, mode: "single" | "bulk") {
+  const isBulk = mode === "bulk"
+  const tx = yield* CurrentAttempt
+  const address = { workflow, id }
+  const state = yield* Effect.flatMap(List.requireExecution(tx, address, "conflict"), List.requireIntact)
+  const refuse = (reason: keyof typeof REFUSALS, why?: string) => retryRefused(address, state.status, reason, why)
+  if (state.status !== "failed" && state.status !== "stopped") return yield* refuse("status")
+  const isStoppedByOperator = state.problem?.kind === "operator"
+  if (options.stopped && !isStoppedByOperator) return yield* refuse("status", "`workflows stop-all` has not stopped it")
+  const history = yield* Retry.readHistory(tx, address, state)
+  const result = yield* Layout.readEntry(tx, address, "result")
+  const failed = options.from === undefined && !isStoppedByOperator ? Retry.findFailedStep(history, result) : undefined
+  const isCompensated = Retry.isCompensated(history)
+  // A deployment can fix a defect of the function. An error would only be returned again.
+  if (failed?.isCause === false && Retry.hasError(result) && !isCompensated) return yield* refuse("ambiguous")
+  const from = failed?.isCause ? failed.name : options.from
+  const atEnd = state.status === "failed" ? Retry.cutAtEnd(history) : undefined
+  const chosen = from === undefined ? atEnd : Retry.cutBefore(history, from)
+  // The activities of lost runs have not ended, so there is nothing of them to discard.
+  const lost = (yield* readActivities(tx, address)).map(([, name]) => name)
+  if (from !== undefined && chosen === undefined && !lost.includes(Layout.fitToKey(from) as string)) {
+    return yield* failNotAmong("step", from, new Set([...Retry.listNames(history), ...lost]))
+  }
+  // An operator can stop an execution before a run has made all the writes of an earlier retry.
+  const cut = state.cut === undefined ? chosen : Math.min(state.cut, chosen ?? Infinity)
+  const isSeenByParent = (yield* readParentLinks(tx, address)).parents.some(({ hasCopy }) => hasCopy)
+  const { keptUse, keys, states } = yield* planKeys(history, cut, options)
+  const plan: RetryPlan = {
+    from,
+    repeated: Retry.listRepeated(history, cut, lost),
+    kept: Keys.listKept(history, cut),
+    discardedSignals: options.discardSignals ? Retry.listLaterSignals(history, from!, cut) : [],
+    keys,
+    isCompensated,
+    compensations: Keys.listCompensations(history),
+    isSeenByParent
+  }
+  if (dryRun && !isBulk) return plan
+  const refusal = findRefusal(plan, options, mode)
+  const refuseUndoing = (why: string) => refuse("compensated", `${why}. ${formatUndoing(plan).slice(0, -2)}`)
+  if (refusal === "compensated") return yield* refuseUndoing(REFUSALS.compensated)
+  if (keptUse !== undefined) return yield* refuseUndoing(keepsUndone(keptUse))
+  if (refusal !== undefined) return yield* refuse(refusal)
+  if (dryRun) return plan
+  Retry.writeKeys(tx, address, history, states)
+  Retry.discardSignals(tx, address, plan.discardedSignals)
+  yield* Retry.retry(tx, address, state, history, cut, isBulk)
+  return plan
+})
+
+/**
+ * The options of `Admin.workflows.retryAll`. A time that is present but `undefined` fails with `InvalidOption`.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface RetryAllOptions extends RetryOptions {
+  /** Retries the executions that `stopAll` has stopped instead of the failed ones. Without `from`, they only continue. */
+  readonly stopped?: boolean | undefined
+  /** Selects only the executions that started at or after this time. */
+  readonly startedAfter?: DateTime.DateTime.Input
+  /** Selects only the executions that started before this time. */
+  readonly startedBefore?: DateTime.DateTime.Input
+}
+
+/**
+ * What `Admin.workflows.retryAll` has done, or would do in a dry run.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface RetryAllResult {
+  readonly retried: number
+  readonly refused: number
+  /** The first 1,000 executions that were refused, each with the message of its error. */
+  readonly refusals: ReadonlyArray<{ readonly id: string; readonly message: string }>
+  /** The work that is repeated in any execution. It has up to 1,000 names, and as many again of transactions. */
+  readonly repeated: ReadonlyArray<Retry.RepeatedStep>
+  /** The number of signals that `discardSignals` discards. */
+  readonly discarded: number
+  /** The first 1,000 of them, each with the id of its execution. */
+  readonly discardedSignals: ReadonlyArray<{ readonly id: string; readonly name: string }>
+}
+
+export const RETRY_ALL_OPTIONS = {
+  ...RETRY_OPTIONS,
+  stopped: Input.flag("Retry the executions that stop-all has stopped, instead of the failed ones"),
+  startedAfter: Input.filter(List.timeField("at or after")),
+  startedBefore: Input.filter(List.timeField("before"))
+}
+
+const MAX_RESULT_ROWS = 1_000
+
+export const retryAll = Effect.fnUntraced(function*(
+  input: Input.Decoded<typeof RETRY_ALL_OPTIONS> & { readonly workflow: string }
+) {
+  yield* checkOptions(input)
+  const tenant = yield* CurrentTenant
+  const result = { retried: 0, refused: 0, discarded: 0, refusals: [] as Array<RetryAllResult["refusals"][number]> }
+  const repeated = new Map<string, Retry.RepeatedStep>()
+  const discardedSignals: Array<RetryAllResult["discardedSignals"][number]> = []
+  const retryOne = ({ id }: Layout.Address) => {
+    const refuse = (error: unknown) =>
+      Effect.sync(() => {
+        result.refused++
+        if (result.refused <= MAX_RESULT_ROWS) result.refusals.push({ id, message: formatThrownMessage(error) })
+      })
+    return transact(tenant, retryAs({ ...input, id }, "bulk")).pipe(
+      Effect.map((plan) => {
+        result.retried++
+        for (const name of plan.discardedSignals) {
+          result.discarded++
+          if (result.discarded <= MAX_RESULT_ROWS) discardedSignals.push({ id, name })
+        }
+        for (const step of plan.repeated) {
+          Retry.addRepeated(repeated, step, MAX_RESULT_ROWS * (step.isTransaction ? 2 : 1))
+        }
+      }),
+      Effect.catchTag(["OperationRefused", "NameNotFound", "InvalidOption"], refuse),
+      // One damaged history must not keep the others from being retried.
+      Effect.catchDefect(refuse)
+    )
+  }
+  yield* List.forEachExecution({ ...input, status: input.stopped ? "stopped" : "failed" }, retryOne)
+  return { ...result, repeated: [...repeated.values()], discardedSignals } as RetryAllResult
+})
+
+export const formatRetryAll = (
+  { discarded, discardedSignals, refusals, refused, repeated, retried }: RetryAllResult,
+  { dryRun }: RetryOptions
+) =>
+  [
+    `${dryRun ? "Would retry" : "Retried"} ${plural(retried, "execution")}. `,
+    dryRun && retried > 0 ? formatRepeated(repeated) : "",
+    discarded > 0 ? `${dryRun ? "Would discard" : "Discarded"} ${plural(discarded, "signal")}. ` : "",
+    sentence("Signals", discardedSignals.map(({ id, name }) => `${formatElement(name)} of ${formatElement(id)}`)),
+    refused > 0 && refusals.length === 0 ? `Refused ${refused}.` : "",
+    sentence(
+      `Refused ${refused}`,
+      refusals.map(({ id, message }) => message.includes(id) ? message : `${id}: ${message}`),
+      3
+    )
+  ].join("").trimEnd()

@@ -1,0 +1,92 @@
+/** The plan of a retry, and its description for an operator: what it repeats, keeps and changes. */
+import { closestNames } from "../../../base/diagnostics/closestNames.ts"
+import type { RepeatedStep } from "../../../workflows/maintenance/retryFromStep.ts"
+import type { CompensationStep, RetryKey } from "../../../workflows/maintenance/retryKeys.ts"
+import { formatElement } from "../display/tupleSyntax.ts"
+
+/**
+ * What a retry does, as returned by `Admin.workflows.retry`.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface RetryPlan {
+  /** The first discarded step. It is `undefined` if no step has failed, so that only the function runs again. */
+  readonly from: string | undefined
+  /** The discarded work, in its earlier order. Each name appears once. */
+  readonly repeated: ReadonlyArray<RepeatedStep>
+  /** The activities, children and elements of queues that have succeeded and do not run again. They count as still in effect. */
+  readonly kept: ReadonlyArray<string>
+  /** The names of the signals that `discardSignals` discards. */
+  readonly discardedSignals: ReadonlyArray<string>
+  /** The execution's idempotency keys, in order of name. Those of a child belong to the child's own retry. */
+  readonly keys: ReadonlyArray<RetryKey>
+  /** Whether a compensation has run, so that the retry needs `from` and `undone`. */
+  readonly isCompensated: boolean
+  /** The steps of those compensations, in their order. */
+  readonly compensations: ReadonlyArray<CompensationStep>
+  /** Whether a parent has received the failure. It keeps that result unless it is retried too. */
+  readonly isSeenByParent: boolean
+}
+
+/** Returns a sentence with the first `max` items, or nothing if there are none. */
+export const sentence = (start: string, items: ReadonlyArray<string>, max = 30): string =>
+  items.length === 0 ? "" : `${start}: ${items.slice(0, max).join("; ")}${items.length > max ? "; and more" : ""}. `
+
+/** The transactions have their own sentence, so that the limit of the others cannot hide them. */
+export const formatRepeated = (repeated: ReadonlyArray<RepeatedStep>): string => {
+  const select = (isSelected: (step: RepeatedStep) => boolean) =>
+    repeated.filter(isSelected).map(({ kind, name }) => `${kind} ${formatElement(name)}`)
+  return repeated.length === 0 ? "No step is repeated. " : [
+    sentence("Runs again", select((step) => !step.hasSucceeded)),
+    sentence("Has succeeded, and runs a second time", select((step) => step.hasSucceeded && !step.isTransaction)),
+    sentence("Has committed its transaction, and writes a second time", select((step) => step.isTransaction))
+  ].join("")
+}
+
+const formatNames = (items: ReadonlyArray<{ readonly name: string }>) => items.map(({ name }) => formatElement(name))
+
+const formatKeys = (keys: ReadonlyArray<RetryKey>): string => {
+  const select = (isSelected: (key: RetryKey) => boolean) => formatNames(keys.filter(isSelected))
+  return [
+    sentence("Keys that change, so that a provider acts again", select((key) => key.isChanged)),
+    sentence("Keys that stay the same", select((key) => !key.isChanged && !key.isSpent)),
+    sentence("Keys of compensations, which change if any key is undone", select((key) => !key.isChanged && key.isSpent))
+  ].join("")
+}
+
+export const formatUnknownKey = (name: string, known: ReadonlyArray<string>): string => {
+  const closest = closestNames(name, known, Infinity).map((other) => formatElement(other))
+  const keys = sentence("Its keys are", closest) || "It has recorded none. "
+  return `names ${formatElement(name)}, but the execution has recorded no such key. ${keys}` +
+    "Only names that it has passed to DgenWorkflow.idempotencyKey count, and not those of its children"
+}
+
+/** Shows what an operator needs in order to choose `from` and `undone`. */
+export const formatUndoing = ({ compensations, from, kept, keys }: RetryPlan): string =>
+  [
+    sentence("Compensations that have succeeded", formatNames(compensations.filter((step) => step.hasSucceeded))),
+    sentence(
+      "Compensations that have failed, but may have taken effect",
+      formatNames(compensations.filter((step) => !step.hasSucceeded))
+    ),
+    sentence(
+      `Kept${from === undefined ? "" : ` by a retry from ${formatElement(from)}`}, and counted as still in effect`,
+      kept.map((name) => formatElement(name))
+    ) || "No step is kept. ",
+    formatKeys(keys) || "No key is recorded. ",
+    "These are the keys of DgenWorkflow.idempotencyKey, whereas Activity.idempotencyKey never changes: not between " +
+    "tenants, after a removal, or with undone. "
+  ].join("")
+
+export const formatPlan = (plan: RetryPlan): string => {
+  const { isCompensated, isSeenByParent, keys, repeated } = plan
+  return [
+    formatRepeated(repeated),
+    sentence("Signals that are discarded", plan.discardedSignals.map((name) => formatElement(name))),
+    isCompensated ? "Compensations have run, so the retry needs both from and undone. " : "",
+    isCompensated || keys.length > 0 ? formatUndoing(plan) : "",
+    isSeenByParent ? "A parent has received the failure, and gets the new result only if it is retried too." : ""
+  ].join("").trimEnd()
+}

@@ -1,0 +1,269 @@
+/** Describes the steps, waits and exits of an execution, with redacted parts replaced. All reads are bounded snapshot reads. */
+import type * as DateTime from "effect/DateTime"
+import * as Effect from "effect/Effect"
+import * as Predicate from "effect/Predicate"
+import * as Tuple from "../../../../Tuple.ts"
+import { formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
+import * as Bytes from "../../../base/encoding/bytes.ts"
+import * as Cursor from "../../../base/encoding/cursor.ts"
+import { unpackOrEmpty } from "../../../base/encoding/unpackOrEmpty.ts"
+import { SLEEP_PREFIX } from "../../../base/platform/effectInternals.ts"
+import { ANY, child, type Mask, UNKNOWN } from "../../../base/redaction/mask.ts"
+import { mergeMasks } from "../../../base/redaction/maskVersions.ts"
+import { decodeMask } from "../../../base/redaction/storedMask.ts"
+import { allReads } from "../../../base/runtime/eager.ts"
+import { toDateTime } from "../../../jobs/definition/model.ts"
+import { readJobManifest } from "../../../jobs/storage/manifest.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import * as Chunks from "../../../store/transaction/chunks.ts"
+import { type Address, decodeEntry, type Entry, keyOf } from "../../../workflows/storage/layout.ts"
+import type { StoredExit } from "../../../workflows/storage/payloadsAndExits.ts"
+import { jobTypeOf } from "../../../workflows/storage/stateMachine.ts"
+import { toStepName } from "../../../workflows/storage/stepNames.ts"
+import { toDisplayValue, toOptionalDateTime, type Value } from "../display/values.ts"
+import * as Pagination from "../operation/listOptions.ts"
+import * as List from "./list.ts"
+
+export const MAX_STEPS_PER_PAGE = 1_000
+
+/** A page of steps ends once this many bytes have been read, in batches of `BATCH_ROWS`. */
+const MAX_PAGE_BYTES = 2_000_000
+const BATCH_ROWS = 50
+
+const MAX_CAUSES = 8
+
+/** A line of a stack, except those of Effect's runtime, which would push the causes out of view. */
+const FRAME = /^\s+at (?!.*node_modules[/\\]effect[/\\])/
+
+/**
+ * How an execution, an activity or a deferred ended.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface ExitRow {
+  readonly outcome: "succeeded" | "failed" | "died" | "interrupted"
+  /** The value of a success, or the first declared error of a failure. Redacted parts are replaced. */
+  readonly value: Value | undefined
+  /** The defects of a failure, one per line. */
+  readonly defect: string | undefined
+  /** The stack traces of the defects, each followed by the chain of its causes. It is absent if nothing of that is stored. */
+  readonly stack?: string
+}
+
+/**
+ * An entry in the history of an execution. An activity appears once an attempt has ended. A sleep without a name, such as
+ * that of a timeout, is named by its duration: `30 minutes`, and then `30 minutes (2)`.
+ * One that was cancelled has the outcome `interrupted`. A
+ * `patch` is the marker of an execution for which `DgenWorkflow.patched` is true.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface StepRow {
+  readonly kind: "activity" | "sleep" | "deferred" | "child" | "patch"
+  /** For a child, the name of its workflow. */
+  readonly name: string
+  /** The attempt number of an activity, starting at 1. */
+  readonly attempt: number | undefined
+  /** The execution id of a child. */
+  readonly childId: string | undefined
+  /** For a deferred, the time at which it was completed or, in `waits`, at which the execution was suspended. */
+  readonly startedAt: DateTime.Utc
+  readonly endedAt: DateTime.Utc | undefined
+  /** The time at which a stored sleep ends. */
+  readonly deadlineAt: DateTime.Utc | undefined
+  /** `undefined` until the step has ended. A child's exit has a value once the parent has received it. */
+  readonly exit: ExitRow | undefined
+}
+
+export interface Reader {
+  readonly tx: Attempt
+  readonly address: Address
+  readonly values: boolean
+}
+
+/** An entry and its stored size. The entry is `undefined` if it is damaged. */
+interface Stored {
+  readonly entry: Entry | undefined
+  readonly bytes: number
+}
+
+const toStored = (value: Chunks.ChunkedValue): Stored => ({ entry: decodeEntry(value), bytes: value.bytes.length })
+
+export const readStored = ({ address, tx }: Reader, kind: "history" | "result" | "waits", path?: Tuple.Tuple) =>
+  Effect.map(Chunks.read(tx, keyOf(tx, address, kind, path), "snapshot"), (value) => value && toStored(value))
+
+export const unreadable = (bytes: number): Value => ({ _tag: "Unreadable", problem: "the entry is damaged", bytes })
+
+/** Decodes the mask that was stored with a value. `false` means that the writer's schema has no secret. */
+const writerMask = (data: unknown, stored: unknown): Mask => {
+  if (data === null || stored === false) return ANY
+  return stored === undefined ? UNKNOWN : decodeMask(stored)
+}
+
+/** A part is hidden if the writer's mask marks it as secret, or if `declared`, the mask of the workers, does. */
+export const display = (
+  { values }: Reader,
+  data: unknown,
+  stored: unknown,
+  bytes: number,
+  declared = UNKNOWN
+): Value => {
+  const mask = mergeMasks(writerMask(data, stored), declared)
+  const hasNoMask = stored === undefined && mask.length === 0
+  return toDisplayValue(data, bytes, { mask: hasNoMask ? undefined : mask, values })
+}
+
+/** Formats an encoded defect. */
+const formatDefect = (defect: unknown): string => {
+  const { message, name } = Predicate.isObject(defect) ? defect : {} as Record<string, unknown>
+  if (typeof message === "string") return `${typeof name === "string" ? name : "Error"}: ${message}`
+  return typeof defect === "string" ? defect : formatValue(defect)
+}
+
+/** Formats an encoded defect with its stack, and then its causes. Each has a limit of its own, so none displaces the next. */
+const formatStack = (defect: unknown, depth = 0): string => {
+  const { cause, stack } = Predicate.isObject(defect) ? defect : {} as Record<string, unknown>
+  const frames = typeof stack === "string" ? stack.split("\n").filter((line) => FRAME.test(line)) : []
+  const text = [formatDefect(defect), frames.join("\n")].map((part) => sanitizeText(part)).join("\n").trimEnd()
+  return cause === undefined || depth >= MAX_CAUSES ? text : `${text}\nCaused by: ${formatStack(cause, depth + 1)}`
+}
+
+/** `manifest` has the masks of a workflow's payload, value and error. */
+export const toExitRow = (reader: Reader, { bytes, entry }: Stored, manifest: Mask = UNKNOWN): ExitRow => {
+  const exit = entry?.value as StoredExit | null | undefined
+  if (exit?._tag === "Success") {
+    const value = display(reader, exit.value, exit.mask, bytes, child(manifest, "1"))
+    return { outcome: "succeeded", value, defect: undefined }
+  }
+  if (!Array.isArray(exit?.cause) || !exit.cause.every(Predicate.isObject)) {
+    return { outcome: "died", value: unreadable(bytes), defect: undefined }
+  }
+  const { cause, mask } = exit as Extract<StoredExit, { readonly _tag: "Failure" }>
+  const failure = cause.find((reason) => reason._tag === "Fail")
+  const defects = cause.flatMap((reason) => reason._tag === "Die" ? [reason.defect] : [])
+  const defect = defects.length === 0 ? undefined : sanitizeText(defects.map(formatDefect).join("\n"))
+  const stack = defects.slice(0, MAX_CAUSES).map((each) => formatStack(each)).join("\n")
+  const outcomeWithoutError = defects.length > 0 ? "died" : "interrupted"
+  return {
+    outcome: failure === undefined ? outcomeWithoutError : "failed",
+    value: failure && display(reader, failure.error, mask, bytes, child(manifest, "2")),
+    defect,
+    ...defect !== undefined && stack !== defect && { stack }
+  }
+}
+
+// --- steps ---
+
+const MARKER_EXIT: ExitRow = { outcome: "succeeded", value: undefined, defect: undefined }
+
+export const makeStep = (kind: StepRow["kind"], name: string, at: number, rest?: Partial<StepRow>): StepRow => ({
+  kind,
+  name: kind === "sleep" ? toStepName(name) : name,
+  attempt: undefined,
+  childId: undefined,
+  startedAt: toDateTime(at),
+  endedAt: undefined,
+  deadlineAt: undefined,
+  exit: undefined,
+  ...rest
+})
+
+const readChild = Effect.fnUntraced(function*(reader: Reader, address: Address, at: number, copy?: Stored) {
+  const { tx } = reader
+  const [[row], manifest] = yield* allReads([
+    List.readExecutionRows(tx, [address]),
+    readJobManifest(tx, jobTypeOf(address.workflow))
+  ])
+  const { status } = row ?? {}
+  const outcome = status === "succeeded" || status === "failed" || status === "interrupted" ? status : undefined
+  const exit = copy === undefined
+    ? outcome && { outcome, value: undefined, defect: undefined }
+    : toExitRow(reader, copy, manifest)
+  return makeStep("child", address.workflow, row?.startedAt.epochMilliseconds ?? at, {
+    childId: address.id,
+    endedAt: exit && (row?.updatedAt ?? toDateTime(at)),
+    exit
+  })
+})
+
+const toClockExit = (clock: Entry | undefined): ExitRow | undefined =>
+  clock?.end && { outcome: clock.end.hasFired ? "succeeded" : "interrupted", value: undefined, defect: undefined }
+
+/** A stored sleep has a clock entry. A deferred of the same name can end it early. */
+const readSleep = (reader: Reader, name: string, clock: Entry | undefined): Effect.Effect<StepRow> =>
+  Effect.map(readStored(reader, "history", ["deferred", name]), (end) =>
+    makeStep("sleep", name, clock?.at ?? 0, {
+      deadlineAt: typeof clock?.value === "number" ? toDateTime(clock.value) : undefined,
+      endedAt: toOptionalDateTime(end?.entry?.at ?? clock?.end?.at),
+      exit: end ? toExitRow(reader, end) : toClockExit(clock)
+    }))
+
+/** Returns `undefined` for an entry that is not shown as a step of its own. */
+const readStep = (reader: Reader, path: Tuple.Tuple, stored: Stored): Effect.Effect<StepRow | undefined> => {
+  const [kind, name, last] = path
+  const { entry } = stored
+  const at = entry?.at ?? 0
+  if (typeof name !== "string") return Effect.undefined
+  if (kind === "patch") {
+    return Effect.succeed(makeStep("patch", name, at, { endedAt: toDateTime(at), exit: MARKER_EXIT }))
+  }
+  if (kind === "clock") return readSleep(reader, name, entry)
+  if (kind === "child" && typeof last === "string") {
+    return readChild(reader, { workflow: name, id: last }, at, entry?.value === undefined ? undefined : stored)
+  }
+  const isSleep = name.startsWith(SLEEP_PREFIX)
+  const end = { endedAt: toDateTime(at), exit: toExitRow(reader, stored) }
+  if (kind !== "step") return Effect.succeed(isSleep ? undefined : makeStep("deferred", name, at, end))
+  const attempt = isSleep ? undefined : Number(last)
+  return Effect.succeed(makeStep(isSleep ? "sleep" : "activity", name, entry?.startedAt ?? at, { ...end, attempt }))
+}
+
+const endMillis = ({ endedAt }: StepRow): number => endedAt?.epochMilliseconds ?? Number.MAX_SAFE_INTEGER
+
+export const compareSteps = (a: StepRow, b: StepRow): number =>
+  a.startedAt.epochMilliseconds - b.startedAt.epochMilliseconds || endMillis(a) - endMillis(b)
+
+export const readSteps = Effect.fnUntraced(function*(reader: Reader, limit: number, cursor: string | undefined) {
+  yield* Pagination.validateCursor(cursor)
+  const { address, tx } = reader
+  const prefix = keyOf(tx, address, "history")
+  // The turns, the uses of keys and the values of operations follow the steps, and are not shown.
+  const range = { ...Tuple.range([], prefix), end: Tuple.pack(["turn"], prefix) }
+  let { begin } = Cursor.narrow(range, prefix, cursor)
+  const items: Array<StepRow> = []
+  for (let bytes = 0, count = 0;;) {
+    // Some entries are not steps, so the number of entries has its own limit. A full page reads one more to see if any follow.
+    const isFull = items.length >= limit || count >= 2 * limit + 1 || bytes >= MAX_PAGE_BYTES
+    const batchSize = isFull ? 1 : Math.min(BATCH_ROWS, limit - items.length)
+    const values = yield* Chunks.peek(tx, { begin, end: range.end }, batchSize)
+    if (values.length === 0 || isFull) {
+      return { items: items.sort(compareSteps), cursor: values[0] && Cursor.encode(begin, prefix) }
+    }
+    const steps = yield* allReads(
+      values.map((value) => readStep(reader, unpackOrEmpty(Chunks.keyOf(value), prefix), toStored(value)))
+    )
+    items.push(...steps.filter((step) => step !== undefined))
+    count += values.length
+    for (const value of values) bytes += value.bytes.length
+    begin = Bytes.keyAfter(values.at(-1)!.keys.at(-1)!)
+  }
+})
+
+const readWait = Effect.fnUntraced(function*(reader: Reader, [kind, name = "", id = ""]: Array<string>, at: number) {
+  if (kind === "child") return yield* readChild(reader, { workflow: name, id }, at)
+  const clock = yield* readStored(reader, "history", ["clock", name])
+  return clock === undefined ? makeStep("deferred", name, at) : yield* readSleep(reader, name, clock.entry)
+})
+
+export const readWaits = Effect.fnUntraced(function*(reader: Reader) {
+  const { at = 0, value } = (yield* readStored(reader, "waits"))?.entry ?? {}
+  const paths = Array.isArray(value)
+    ? value.filter((path) => Array.isArray(path) && path.every(Predicate.isString))
+    : []
+  return yield* allReads(paths.map((path) => readWait(reader, path, at)))
+})

@@ -1,0 +1,160 @@
+/** Derives the "noun verb" commands from the declarations of the admin operations. */
+import * as Argument from "effect/cli/Argument"
+import * as Command from "effect/cli/Command"
+import type * as Flag from "effect/cli/Flag"
+import * as Clock from "effect/Clock"
+import * as Effect from "effect/Effect"
+import * as Option from "effect/Option"
+import * as Record from "effect/Record"
+import * as Tenant from "../../../../Tenant.ts"
+import type { Transaction } from "../../../../Transaction.ts"
+import { localOperator, runMutation } from "../../admin/audit/auditedMutation.ts"
+import { formatJson } from "../../admin/display/tupleSyntax.ts"
+import * as Input from "../../admin/operation/input.ts"
+import * as Operation from "../../admin/operation/operation.ts"
+import { collect, runTransaction, type ScanPage } from "../../admin/operation/scan.ts"
+import * as Arguments from "../arguments.ts"
+import { failUsage } from "../errors.ts"
+import { inTenant } from "../stores.ts"
+import { confirm, type Output, progress, write, writeJson, writeLine, writeNote } from "../terminal/output.ts"
+import { writeTable } from "../terminal/values.ts"
+
+/** The flags that are not part of an operation's input. */
+export interface Flags {
+  readonly json: boolean
+  readonly yes: boolean
+  /** The number of rows to print, from `--limit` and `--all`. It can exceed the size of a page. */
+  readonly limit: number
+}
+
+type Printed = Effect.Effect<unknown, Operation.Failure, Tenant.Tenant | Output>
+
+/** Runs an operation and prints its result, in place of the derived behaviour. */
+export interface View {
+  readonly name: string
+  readonly print: (input: any, flags: Flags) => Printed
+}
+
+export const view = <I>(
+  { name }: { readonly name: string; readonly run: (input: I, mayRead: Operation.MayRead) => unknown },
+  print: (input: I, flags: Flags) => Printed
+): View => ({ name, print })
+
+/** Prints the result of a query with `print`, unless `--json` is set. */
+export const detailView = <I, A>(
+  query: Operation.Query<string, I, A>,
+  print: (result: A, nowMillis: number) => Printed
+): View =>
+  view(query, (input: I, { json }) =>
+    Effect.flatMap(
+      Operation.execute(query, input),
+      (result) => json ? writeJson(result) : Effect.flatMap(Clock.currentTimeMillis, (now) => print(result, now))
+    ))
+
+const toKebabCase = (name: string): string => name.replace(/[A-Z]/g, (letter) => `-${letter.toLowerCase()}`)
+
+/** Returns the noun and the verb of an operation's command. */
+export const commandWords = (name: string) => toKebabCase(name).split(".") as [noun: string, verb: string]
+
+const toParameter = (name: string, field: Input.Field<unknown>, isArgument: boolean) => {
+  const { description, syntax } = field
+  if (syntax === "flag") return Arguments.flag(toKebabCase(name), description)
+  if (syntax === "names") return Arguments.optionalNames(toKebabCase(name), description)
+  if (!isArgument && syntax !== "keys") {
+    return Arguments.optionalString(toKebabCase(name), syntax === "integer" ? "N" : "VALUE", description)
+  }
+  const argument = Argument.withDescription(Argument.String(name), description)
+  if (syntax === "keys") return Argument.variadic(argument)
+  return Input.isOptional(field) ? Argument.map(Argument.optional(argument), Option.getOrUndefined) : argument
+}
+
+/** Maximum time to scan before the rows found so far are printed, in milliseconds. */
+const FLUSH_INTERVAL_MILLIS = 1_000
+
+/** Maximum number of rows that are printed as one table. */
+const MAX_TABLE_ROWS = 500
+
+/** Prints a list, page by page, followed by the number of rows scanned and the next cursor. */
+const printList = Effect.fnUntraced(function*(list: Operation.List, input: any, { json, limit }: Flags) {
+  const source = Operation.pages(list, input)
+  const bar = yield* progress
+  let cursor = input.cursor as string | undefined
+  let scanned = 0
+  let shown = 0
+  do {
+    const bounds = { limit: Math.min(limit - shown, MAX_TABLE_ROWS), timeLimitMillis: FLUSH_INTERVAL_MILLIS, cursor }
+    const page: ScanPage<unknown> = yield* collect(source, bounds)
+    scanned += page.scanned
+    cursor = page.cursor
+    if (page.items.length > 0) yield* bar.end
+    yield* writeTable(page.items, list.columns, { json })
+    shown += page.items.length
+    bar.show(`scanned ${scanned.toLocaleString("en")}, found ${shown.toLocaleString("en")}`)
+  } while (cursor !== undefined && shown < limit)
+  yield* bar.end
+  if (json) return yield* writeJson({ scanned, cursor: cursor ?? null })
+  const more = cursor === undefined ? "" : ` There may be more: --cursor ${cursor}`
+  yield* writeNote(`${shown.toLocaleString("en")} shown, ${scanned.toLocaleString("en")} scanned.${more}`)
+})
+
+const ROLLBACK = Symbol.for("effect-dgen/cli/rollback")
+
+/** Asks the question of a mutation. A missing target fails first, because the mutation is tried and rolled back. */
+const askFirst = Effect.fnUntraced(function*(mutation: Operation.Mutation, input: unknown) {
+  const question = mutation.confirm?.(input)
+  if (question === undefined) return
+  if (mutation.ownsTransactions !== true) {
+    const change = () => mutation.run(input) as Effect.Effect<unknown, Operation.Failure, Transaction>
+    const trial = runTransaction(() => Effect.andThen(change(), Effect.fail(ROLLBACK)))
+    yield* Effect.catch(trial, (error) => error === ROLLBACK ? Effect.void : Effect.fail(error as Operation.Failure))
+  }
+  yield* confirm(typeof question === "string" ? question : yield* Tenant.transact(question))
+})
+
+export const printMutation = Effect.fnUntraced(function*(mutation: Operation.Mutation, input: any, flags: Flags) {
+  if (!flags.yes) yield* askFirst(mutation, input)
+  const bar = yield* progress
+  const onProgress = (count: number) => bar.show(mutation.report(count, input))
+  const result = yield* Effect.ensuring(runMutation(mutation, { ...input, onProgress }, localOperator("cli")), bar.end)
+  const message = mutation.report(result, input)
+  yield* flags.json ? writeJson({ result: result ?? null, message }) : writeLine(message)
+})
+
+const print = (operation: Operation.Any, input: unknown, flags: Flags): Printed => {
+  if (operation.kind === "mutation") return printMutation(operation, input, flags)
+  if (operation.kind === "list") return printList(operation, input, flags)
+  return detailView(operation, (result) => write(`${formatJson(result, 2)}\n`)).print(input, flags)
+}
+
+const toCommand = (operation: Operation.Any, customView: View | undefined) => {
+  // With a cursor, the CLI reads as many pages as `--limit` or `--all` asks for.
+  const isPaged = operation.options?.["cursor"] !== undefined
+  const fields = Record.filter(
+    Input.fieldsOf(operation),
+    ({ syntax }, name) => syntax !== undefined && !(isPaged && name === "limit")
+  )
+  const config = {
+    ...Arguments.tenantFlags,
+    ...isPaged ? { limit: Arguments.optionalInt("limit", "Maximum number of rows"), all: Arguments.all } : {},
+    ...operation.kind === "mutation" && operation.confirm !== undefined ? { yes: Arguments.yes } : {},
+    input: Record.map(fields, (field, name) => toParameter(name, field, name in (operation.arguments ?? {})))
+  } as typeof Arguments.tenantFlags & Partial<Record<"all" | "yes", Flag.Flag<boolean>>>
+  const handler = Effect.fnUntraced(function*({ all, input: given, json, limit, yes = false, ...selection }: any) {
+    if (limit < 1) return yield* failUsage("--limit must be at least 1")
+    const input = yield* Input.decodeNamed(operation, Record.filter(given, (value) => value !== undefined))
+    const rowLimit = limit ?? input.limit
+    const flags = { json, yes, limit: all ? Infinity : rowLimit }
+    const printed = customView === undefined ? print(operation, input, flags) : customView.print(input, flags)
+    yield* inTenant(selection, printed)
+  })
+  return Command.withDescription(
+    Command.make(commandWords(operation.name)[1], config as {}, handler),
+    operation.description
+  )
+}
+
+/** Returns the command of each operation, with its noun. */
+export const toCommands = (operations: ReadonlyArray<Operation.Any>, views: ReadonlyArray<View>) =>
+  operations.map((operation) =>
+    [commandWords(operation.name)[0], toCommand(operation, views.find(({ name }) => name === operation.name))] as const
+  )

@@ -1,0 +1,119 @@
+/** The `deploy check` command, which runs `Deployment.check` on the default export of a module. */
+import * as Argument from "effect/cli/Argument"
+import * as Command from "effect/cli/Command"
+import * as Console from "effect/Console"
+import * as Effect from "effect/Effect"
+import * as Layer from "effect/Layer"
+import * as Predicate from "effect/Predicate"
+import { pathToFileURL } from "node:url"
+import * as Deployment from "../../../../Deployment.ts"
+import type { Tenant } from "../../../../Tenant.ts"
+import { formatThrownMessage } from "../../../base/diagnostics/formatError.ts"
+import { forkScopedClean } from "../../../base/platform/asyncContext.ts"
+import * as Arguments from "../arguments.ts"
+import { CheckFailed, StoreUnreadable } from "../errors.ts"
+import { inTenant } from "../stores.ts"
+import {
+  CurrentOutput,
+  progress,
+  toLines,
+  write,
+  writeFields,
+  writeJson,
+  writeLine,
+  writeNote
+} from "../terminal/output.ts"
+
+/** Interval between the lines of progress in a log, where a line cannot be redrawn. */
+const LOG_INTERVAL = "10 seconds"
+
+/** Node makes `module.exports` the default export, and a compiler or a bundler can each add one more `default` inside it. */
+const MAX_DEFAULT_DEPTH = 3
+
+const findDefaultLayer = (exports: unknown, depth = 1): Layer.Layer<never, never, Tenant> | undefined => {
+  if (depth > MAX_DEFAULT_DEPTH || !Predicate.hasProperty(exports, "default")) return undefined
+  // @effect-diagnostics-next-line anyUnknownInErrorContext:off
+  if (Layer.isLayer(exports.default)) return exports.default as unknown as Layer.Layer<never, never, Tenant>
+  return findDefaultLayer(exports.default, depth + 1)
+}
+
+const importLayer = Effect.fnUntraced(function*(file: string) {
+  const layer = yield* Effect.tryPromise({
+    try: () => import(pathToFileURL(file).href).then(findDefaultLayer),
+    catch: (cause) => new Deployment.InvalidLayer({ message: `cannot import ${file}: ${formatThrownMessage(cause)}` })
+  })
+  if (layer !== undefined) return layer
+  return yield* new Deployment.InvalidLayer({
+    message: `${file} exports no layer by default. Its default export must be the layer of the application's hosts, ` +
+      "workers, workflows and projections, without the store"
+  })
+})
+
+const formatCounts = (counts: Deployment.Counts): string =>
+  `checked ${Object.entries(counts).map(([unit, count]) => `${count.toLocaleString("en")} ${unit}`).join(", ")}`
+
+const writeFinding = (title: string, { cause, count, examples, kind, name, remedy }: Deployment.Finding) =>
+  Effect.andThen(
+    writeFields(9, [
+      [title, `${name} (${kind}), ${count.toLocaleString("en")} affected`],
+      ...toLines("cause", cause),
+      ["examples", examples.join(", ")],
+      ["remedy", remedy]
+    ]),
+    write("\n")
+  )
+
+const writeReport = Effect.fnUntraced(function*({ checked, findings, isSampled, warnings }: Deployment.Report) {
+  for (const warning of warnings) yield* writeFinding("warning", warning)
+  for (const finding of findings) yield* writeFinding("finding", finding)
+  yield* writeLine(formatCounts(checked))
+  if (isSampled) yield* writeLine("only a sample was checked")
+  if (findings.length === 0) yield* writeLine("no findings")
+})
+
+const checkWithProgress = Effect.fnUntraced(
+  function*(layer: Layer.Layer<never, never, Tenant>, options: Deployment.Options) {
+    const bar = yield* Effect.acquireRelease(progress, ({ end }) => end)
+    let status = "building the layer"
+    yield* writeNote("checking the layer against the stored work")
+    if ((yield* CurrentOutput).err.isTTY !== true) {
+      yield* forkScopedClean(Effect.forever(Effect.delay(Effect.suspend(() => writeNote(status)), LOG_INTERVAL)))
+    }
+    const onProgress = (counts: Deployment.Counts) => {
+      status = formatCounts(counts)
+      bar.show(status)
+    }
+    // The application's log lines must not mix with the report.
+    const console = yield* Console.Console
+    const toStderr = { ...console, log: console.error, info: console.error }
+    return yield* Effect.provideService(Deployment.check(layer, { ...options, onProgress }), Console.Console, toStderr)
+  },
+  Effect.scoped
+)
+
+export const deployCheckCommand = Command.make(
+  "check",
+  {
+    module: Argument.String("MODULE").pipe(
+      Argument.withDescription("A file whose default export is the application's layer, without the store")
+    ),
+    ...Arguments.tenantFlags,
+    complete: Arguments.flag(
+      "complete",
+      "The layer is the tenant's only code, so a stored name without code is a finding"
+    ),
+    sample: Arguments.optionalInt("sample", "Check only about the first N objects of each kind and name")
+  },
+  Effect.fnUntraced(function*({ complete, json, module, sample, ...selection }) {
+    const layer = yield* importLayer(module)
+    const report = yield* Effect.catchTag(
+      inTenant(selection, checkWithProgress(layer, { complete, sample })),
+      "BackendError",
+      ({ message }) =>
+        new StoreUnreadable({ message: `the store cannot be read, so the check has no result: ${message}` })
+    )
+    yield* json ? writeJson(report) : writeReport(report)
+    if (report.findings.length === 0) return
+    return yield* new CheckFailed({ message: `findings: ${report.findings.length}. Do not deploy this code` })
+  })
+).pipe(Command.withDescription("Report what new code would break in a tenant, without running it or writing anything"))

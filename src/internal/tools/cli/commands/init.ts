@@ -1,0 +1,82 @@
+/** The `init` command, which writes the project in `examples/starter` to a new folder. */
+import * as Argument from "effect/cli/Argument"
+import * as Command from "effect/cli/Command"
+import * as Effect from "effect/Effect"
+import * as fs from "node:fs"
+import * as path from "node:path"
+import { fileURLToPath } from "node:url"
+import { formatThrownMessage } from "../../../base/diagnostics/formatError.ts"
+import { failUsage, InitFailed } from "../errors.ts"
+import { PACKAGE_ROOT, readPackageJson } from "../packageFiles.ts"
+import { write } from "../terminal/output.ts"
+
+/** Returns the project's `package.json`. It depends on the versions with which this release was tested. */
+const makePackageJson = (folder: string): object => {
+  const { devDependencies, engines, version } = readPackageJson()
+  const tested = (...names: Array<string>) => Object.fromEntries(names.map((name) => [name, devDependencies[name]]))
+  return {
+    name: path.basename(folder).toLowerCase().replace(/[^a-z0-9]+/g, "-").replace(/^-|-$/g, "") || "app",
+    private: true,
+    type: "module",
+    engines,
+    scripts: {
+      start: "node src/main.ts",
+      // On Linux, `node --watch` stops watching a file once an editor or Git has replaced it.
+      dev: "nodemon --ext ts --signal SIGTERM --exec node dev/start.ts",
+      reset: "node dev/reset.ts",
+      test: "node --test",
+      check: "tsc",
+      dashboard: "effect-dgen dashboard --store sqlite:app.db --tenant app"
+    },
+    dependencies: { ...tested("@effect/platform-node", "effect"), "effect-dgen": `^${version}`, ...tested("pg") },
+    devDependencies: { ...tested("@types/node", "typescript"), nodemon: "^3.1.15" }
+  }
+}
+
+/**
+ * Copies the contents of a folder, without the permissions of the installed package, which can be read-only. `fs.cpSync`
+ * would abort the process if the target is not writable.
+ */
+const copyContents = (from: string, to: string): void => {
+  for (const entry of fs.readdirSync(from, { withFileTypes: true })) {
+    const source = path.join(from, entry.name)
+    const target = path.join(to, entry.name)
+    if (entry.isDirectory()) {
+      fs.mkdirSync(target)
+      copyContents(source, target)
+    } else {
+      fs.writeFileSync(target, fs.readFileSync(source), { flag: "wx" })
+    }
+  }
+}
+
+/** Writes the project and returns `true`, or returns `false` if the folder has contents. */
+const writeProject = (folder: string): boolean => {
+  fs.mkdirSync(folder, { recursive: true })
+  if (fs.readdirSync(folder).length > 0) return false
+  copyContents(fileURLToPath(new URL("examples/starter", PACKAGE_ROOT)), folder)
+  // npm does not publish a file that is named `.gitignore`.
+  fs.copyFileSync(path.join(folder, "gitignore"), path.join(folder, ".dockerignore"))
+  fs.renameSync(path.join(folder, "gitignore"), path.join(folder, ".gitignore"))
+  fs.writeFileSync(path.join(folder, "package.json"), `${JSON.stringify(makePackageJson(folder), undefined, 2)}\n`)
+  return true
+}
+
+export const initCommand = Command.make(
+  "init",
+  { folder: Argument.String("FOLDER").pipe(Argument.withDescription("A new or empty folder")) },
+  Effect.fnUntraced(function*({ folder }) {
+    const name = JSON.stringify(folder)
+    if (folder === "") return yield* failUsage("FOLDER must not be empty. Use . for the current folder")
+    const isWritten = yield* Effect.try({
+      try: () => writeProject(path.resolve(folder)),
+      catch: (cause) => new InitFailed({ message: `cannot write a project to ${name}: ${formatThrownMessage(cause)}` })
+    })
+    if (!isWritten) {
+      return yield* new InitFailed({
+        message: `${name} is not empty. Nothing was written. Choose a new or empty folder`
+      })
+    }
+    yield* write(`Created a project in ${name}. In that folder, run:\n\n  npm install\n  npm test\n  npm run dev\n`)
+  })
+).pipe(Command.withDescription("Create a project with a hosted server, a job, an HTTP API, a test and a Dockerfile"))

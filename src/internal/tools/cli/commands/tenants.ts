@@ -1,0 +1,131 @@
+/** The commands that inspect a whole store or tenant: `tenants list`, `tenants stats` and `tenants check`. */
+import * as Command from "effect/cli/Command"
+import * as Clock from "effect/Clock"
+import * as Effect from "effect/Effect"
+import * as Record from "effect/Record"
+import * as Stream from "effect/Stream"
+import * as Admin from "../../../../Admin.ts"
+import * as Tenant from "../../../../Tenant.ts"
+import { formatCount, formatTime } from "../../admin/display/format.ts"
+import { jobTypeOperations } from "../../admin/jobs/jobTypes.ts"
+import { pages } from "../../admin/operation/operation.ts"
+import { collect } from "../../admin/operation/scan.ts"
+import { workflowOperations } from "../../admin/workflows/operations.ts"
+import * as Arguments from "../arguments.ts"
+import { CheckFailed } from "../errors.ts"
+import { formatTenantPath, inStore, inTenant, openStore, parseTenantPath } from "../stores.ts"
+import { CurrentOutput, progress, write, writeJson, writeLine, writeNote } from "../terminal/output.ts"
+import { writeTable } from "../terminal/values.ts"
+
+const tenants = Command.make(
+  "list",
+  {
+    store: Arguments.store,
+    json: Arguments.json,
+    under: Arguments.optionalString("under", "PATH", "Only tenants below this path")
+  },
+  Effect.fnUntraced(function*(options) {
+    const under = options.under === undefined ? [] : yield* parseTenantPath("under", options.under)
+    const print = (tenant: ReadonlyArray<string>) =>
+      options.json ? writeJson({ tenant }) : writeLine(formatTenantPath(tenant))
+    yield* inStore(yield* openStore(options), Stream.runForEach(Admin.tenants.listAll({ under }), print))
+  }, Effect.scoped)
+).pipe(Command.withDescription("List the tenants of a store"))
+
+const formatKind = ({ manifest }: Admin.DefinitionRow): string => {
+  if (manifest === undefined) return "?"
+  return manifest.hosted ? "hosted" : "started"
+}
+
+const definitionColumns = (row: Admin.DefinitionRow) => ({
+  DEFINITION: row.name,
+  KIND: formatKind(row),
+  SERVERS: row.servers,
+  BYTES: row.sizeBytes?.toLocaleString("en") ?? "?",
+  READY: row.ready,
+  ALARMS: row.alarms,
+  NEXT: row.nextAlarmAt,
+  HOSTS: row.hosts
+})
+
+const typeColumns = ({ counts, isPaused, type }: Admin.JobTypeRow) => ({
+  JOBS: type,
+  ...Record.mapKeys(counts, (state) => state.toUpperCase()),
+  "": isPaused ? "paused" : ""
+})
+
+const stats = Command.make(
+  "stats",
+  Arguments.tenantFlags,
+  Effect.fnUntraced(function*(options) {
+    const { items: types } = yield* collect(pages(jobTypeOperations.types, { type: undefined }), {})
+    const { items: workflows } = yield* collect(pages(workflowOperations.types, {}), {})
+    let { at, cursor, definitions, sizeBytes } = yield* Tenant.transact(Admin.tenants.stats())
+    while (cursor !== undefined) {
+      const nextPage: Admin.Stats = yield* Tenant.transact(Admin.tenants.stats({ cursor }))
+      definitions = definitions.concat(nextPage.definitions)
+      cursor = nextPage.cursor
+    }
+    const report = yield* Admin.tenants.problems()
+    const problems = { count: report.items.length, isAtLeast: report.isTruncated }
+    if (options.json) return yield* writeJson({ at, sizeBytes, definitions, types, workflows, problems })
+    yield* writeLine(formatTime(at))
+    if (sizeBytes !== undefined) yield* writeLine(`size: ${sizeBytes.toLocaleString("en")} bytes`)
+    if (definitions.length > 0) yield* write("\n")
+    yield* writeTable(definitions, definitionColumns)
+    if (types.length > 0) yield* write("\n")
+    yield* writeTable(types, typeColumns)
+    if (workflows.length > 0) yield* write("\n")
+    yield* writeTable(workflows, workflowOperations.types.columns)
+    if (problems.count > 0) yield* write(`\nproblems: ${formatCount(problems)}. Run \`effect-dgen tenants problems\`\n`)
+  }, (print, options) => inTenant(options, print))
+).pipe(Command.withDescription("Show summary statistics for a tenant"))
+
+const findingColumns = (row: Admin.Finding) => ({
+  KIND: row.kind,
+  SCOPE: row.scope,
+  SUBJECT: row.subject,
+  PROBLEM: row.problem
+})
+
+/** The time between two lines of progress in a log, which cannot redraw one. */
+const PROGRESS_NOTE_INTERVAL = "5 seconds"
+
+const check = Command.make(
+  "check",
+  Arguments.tenantFlags,
+  Effect.fnUntraced(function*(options) {
+    const bar = yield* progress
+    const startedAt = yield* Clock.currentTimeMillis
+    let checked = ""
+    let status = "checked 0 rows"
+    const onProgress = ({ definitions, jobs, rows, servers }: Admin.CheckProgress) => {
+      const count = (value: number, unit: string) => `${value.toLocaleString("en")} ${unit}`
+      checked = `${count(servers, "servers")}, ${count(definitions, "index entries")}, ${count(jobs, "job rows")}`
+      status = `checked ${count(rows, "rows")} and ${count(servers, "servers")}`
+      bar.show(status)
+    }
+    const { err, out } = yield* CurrentOutput
+    const note = Effect.delay(Effect.suspend(() => writeNote(status)), PROGRESS_NOTE_INTERVAL)
+    const notes = err.isTTY === true ? Effect.never : Effect.forever(note)
+    let problems = 0
+    const run = Stream.runForEachArray(Admin.tenants.check({ onProgress }), (findings) => {
+      problems += findings.filter(({ kind }) => kind !== "skipped").length
+      return Effect.andThen(bar.end, writeTable(findings, findingColumns, { json: options.json }))
+    })
+    yield* Effect.ensuring(inTenant(options, Effect.raceFirst(run, notes)), bar.end)
+    const seconds = ((yield* Clock.currentTimeMillis) - startedAt) / 1_000
+    const summary = `checked ${checked} in ${seconds.toFixed(1)} s`
+    if (options.json) yield* writeJson({ problems, checked })
+    else if (out.isTTY !== true) yield* writeNote(summary)
+    else yield* writeLine(summary)
+    if (problems > 0) {
+      return yield* new CheckFailed({
+        message: `problems found: ${problems}. See docs/operations/troubleshooting.md for how to repair them`
+      })
+    }
+    if (!options.json) yield* writeLine("no problems found")
+  })
+).pipe(Command.withDescription("Check a tenant for inconsistent or corrupt data"))
+
+export const tenantCommands = [tenants, stats, check] as const

@@ -1,0 +1,57 @@
+/** Formats stored values for table cells and detail views. */
+import * as Clock from "effect/Clock"
+import * as DateTime from "effect/DateTime"
+import * as Effect from "effect/Effect"
+import type * as Admin from "../../../../Admin.ts"
+import { formatCount, formatTime } from "../../admin/display/format.ts"
+import { formatJson } from "../../admin/display/tupleSyntax.ts"
+import type { Cell } from "../../admin/operation/operation.ts"
+import { CurrentOutput, formatTable, write, writeJsonLines } from "./output.ts"
+
+/** Formats a value on one line. */
+export const formatValueInline = (value: Admin.Value | undefined): string => {
+  if (value === undefined) return ""
+  switch (value._tag) {
+    case "Shown":
+      return formatJson(value.value)
+    case "Hidden":
+      return "(hidden)"
+    case "Unreadable":
+      return `(unreadable: ${value.problem})`
+    case "TooLarge":
+      return `(${value.bytes.toLocaleString("en")} bytes)`
+  }
+}
+
+/** Formats a value on several lines, and notes if it is truncated or why it is hidden. */
+export const formatValueBlock = (value: Admin.Value): string => {
+  if (value._tag === "Shown") return `${formatJson(value.value, 2)}${value.isTruncated ? "\n(truncated)" : ""}`
+  if (value._tag === "TooLarge") {
+    return `(${value.bytes.toLocaleString("en")} bytes: \`servers state\` shows it in parts, and --full as a whole)`
+  }
+  return value._tag === "Hidden" ? `(hidden: ${value.reason})` : formatValueInline(value)
+}
+
+const formatCell = (cell: Cell): string | number | undefined => {
+  if (typeof cell === "boolean") return cell ? "yes" : "no"
+  if (typeof cell !== "object") return cell
+  if (DateTime.isDateTime(cell)) return formatTime(cell)
+  if ("count" in cell) return formatCount(cell)
+  return "text" in cell ? cell.text : formatValueInline(cell)
+}
+
+/** Writes rows as a table with the cells that `columns` returns, or as one JSON object per line. */
+export const writeTable = Effect.fnUntraced(function*<Row>(
+  rows: ReadonlyArray<Row>,
+  columns: (row: Row, nowMillis: number) => Readonly<Record<string, Cell>>,
+  { json = false }: { readonly json?: boolean } = {}
+) {
+  if (json || rows.length === 0) return yield* writeJsonLines(rows)
+  const { out } = yield* CurrentOutput
+  const now = yield* Clock.currentTimeMillis
+  const cells = rows.map((row) => columns(row, now))
+  const titles = [...new Set(cells.flatMap(Object.keys))]
+  const width = out.isTTY === true ? out.columns : undefined
+  const lines = formatTable(cells, titles.map((title) => [title, (row) => formatCell(row[title])]), width)
+  yield* write(`${lines.join("\n")}\n`)
+})

@@ -1,0 +1,72 @@
+/** The output of the commands with which an incident begins: `tenants problems`, `tenants search` and `processes list`. */
+import * as Clock from "effect/Clock"
+import * as Effect from "effect/Effect"
+import * as Admin from "../../../../Admin.ts"
+import { formatElement } from "../../admin/display/tupleSyntax.ts"
+import { execute, pages } from "../../admin/operation/operation.ts"
+import { collect } from "../../admin/operation/scan.ts"
+import { processOperations } from "../../admin/processes/operations.ts"
+import { tenantOperations } from "../../admin/tenants/operations.ts"
+import { view } from "../commands/adminOperations.ts"
+import { NotFound } from "../errors.ts"
+import { write, writeJson, writeJsonLines, writeLine, writeNote } from "../terminal/output.ts"
+import { writeProblem } from "./problem.ts"
+
+/** Commands take the id of an execution, but people know its key. */
+const formatTitle = (subject: Admin.Subject): string =>
+  Admin.formatSubject(subject) + ("idempotencyKey" in subject ? `, key ${formatElement(subject.idempotencyKey)}` : "")
+
+const problems = view(
+  tenantOperations.problems,
+  Effect.fnUntraced(function*(input, { json }) {
+    const { at, isTruncated, items } = yield* execute(tenantOperations.problems, input)
+    if (json) return yield* writeJsonLines([...items, { problems: items.length, isTruncated }])
+    for (const [subject, found] of Map.groupBy(items, (problem) => formatTitle(problem.subject))) {
+      yield* writeLine(subject)
+      for (const problem of found) yield* writeProblem(problem, at.epochMilliseconds, 1)
+      yield* write("\n")
+    }
+    if (items.length === 0) yield* writeLine("no problems found")
+    if (isTruncated) yield* writeNote("There may be more: raise --limit, or run `servers list --stuck --all`.")
+  })
+)
+
+/** Prints the columns of each process as lines, because they are too long for a table. */
+const processes = view(
+  processOperations.list,
+  Effect.fnUntraced(function*(input, { json, limit }) {
+    const bounds = { limit, cursor: (input as Admin.ListOptions).cursor }
+    const { cursor, items } = yield* collect(pages(processOperations.list, input), bounds)
+    if (cursor !== undefined) yield* writeNote(`There are more processes: pass --all, or --cursor ${cursor}`)
+    if (json) return yield* writeJsonLines(items)
+    for (const row of items) {
+      const { process, ...roles } = processOperations.list.columns(row, yield* Clock.currentTimeMillis)
+      yield* writeLine(String(process))
+      for (const [title, text] of Object.entries(roles).filter(([, text]) => text !== "")) {
+        for (const line of String(text).split("\n")) yield* writeLine(`  ${title.padEnd(11)} ${line}`)
+      }
+    }
+    if (items.length === 0) yield* writeLine("no process runs servers, workers or projections")
+    if (items.some(({ isTruncated }) => isTruncated)) yield* writeNote("There may be more locks and leases.")
+  })
+)
+
+const search = view(
+  tenantOperations.search,
+  Effect.fnUntraced(function*({ limit, text }, { json }) {
+    const { isTruncated, items } = yield* execute(tenantOperations.search, { limit, text })
+    if (items.length === 0 && !isTruncated) {
+      return yield* new NotFound({
+        message: `no id of a server, job or execution, and no stored idempotency key, starts with ${
+          JSON.stringify(text)
+        }`
+      })
+    }
+    for (const item of items) {
+      yield* json ? writeJson(item) : writeLine(formatTitle(item))
+    }
+    if (isTruncated) yield* writeNote("There may be more: raise --limit, or give more of the id, from its start.")
+  })
+)
+
+export const diagnosisViews = [problems, processes, search]

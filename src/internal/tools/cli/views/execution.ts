@@ -1,0 +1,52 @@
+/** The output of the command that shows one execution. */
+import * as Effect from "effect/Effect"
+import { formatTime } from "../../admin/display/format.ts"
+import { execute, pages } from "../../admin/operation/operation.ts"
+import { collect } from "../../admin/operation/scan.ts"
+import { formatSubject } from "../../admin/problems/problem.ts"
+import {
+  executionSteps,
+  formatDeadline,
+  formatStatus,
+  formatStepName,
+  workflowOperations
+} from "../../admin/workflows/operations.ts"
+import { compareSteps } from "../../admin/workflows/steps.ts"
+import { view } from "../commands/adminOperations.ts"
+import { toLines, write, writeFields, writeJson, writeNote } from "../terminal/output.ts"
+import { formatValueInline, writeTable } from "../terminal/values.ts"
+
+export const executionView = view(
+  workflowOperations.get,
+  Effect.fnUntraced(function*(input, { json, limit }) {
+    const detail = yield* execute(workflowOperations.get, { ...input, limit: 1 })
+    const { cursor, items } = yield* collect(pages(executionSteps, input), { limit, cursor: input.cursor })
+    const steps = items.toSorted(compareSteps)
+    if (json) return yield* writeJson({ ...detail, steps: { items: steps, cursor } })
+    const { onEnd, result } = detail
+    const fields: ReadonlyArray<readonly [string, string | undefined]> = [
+      ["workflow", detail.workflow],
+      ["id", detail.id],
+      ["key", detail.idempotencyKey],
+      ["status", formatStatus(detail)],
+      ["problem", detail.problem?.message],
+      ["queued", detail.queued?.message],
+      ["started", formatTime(detail.startedAt)],
+      ["updated", formatTime(detail.updatedAt)],
+      ["payload", formatValueInline(detail.payload)],
+      ["result", `${formatValueInline(result?.value)} ${result?.stack ?? result?.defect ?? ""}`.trim()],
+      ...detail.activities.map(({ attempt, name, startedAt }) =>
+        ["activity", `${name}, attempt ${attempt}, since ${formatTime(startedAt)}`] as const
+      ),
+      ...detail.waits.map((wait) =>
+        ["waits for", `${wait.kind} ${formatStepName(wait)} ${formatDeadline(wait)}`] as const
+      ),
+      ["started by", detail.startedBy && formatSubject(detail.startedBy)],
+      ["on end", onEnd && `${onEnd.tag} to ${onEnd.definition} ${onEnd.tuid.text}`],
+      ...detail.parents.map((parent) => ["parent", `${parent.workflow} ${parent.id} (${parent.status})`] as const)
+    ]
+    yield* writeFields(10, fields.flatMap(([title, text]) => toLines(title, text?.trimEnd())))
+    if (steps.length > 0) yield* Effect.andThen(write("\n"), writeTable(steps, executionSteps.columns))
+    if (cursor !== undefined) yield* writeNote(`there are more steps: pass --all, or --cursor ${cursor}`)
+  })
+)

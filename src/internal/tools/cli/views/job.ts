@@ -1,0 +1,30 @@
+/** The output of the command that shows one job. */
+import * as Effect from "effect/Effect"
+import { formatTime } from "../../admin/display/format.ts"
+import { jobOperations } from "../../admin/jobs/operations.ts"
+import { detailView } from "../commands/adminOperations.ts"
+import { write, writeFields } from "../terminal/output.ts"
+import { formatValueBlock } from "../terminal/values.ts"
+
+export const jobView = detailView(
+  jobOperations.get,
+  Effect.fnUntraced(function*({ action, onEnd, ...job }) {
+    const lines = {
+      type: job.type.text,
+      id: job.id.text,
+      state: `${job.state}${job.isResubmitted ? ", resubmitted" : ""}`,
+      ...action && { action: `${action.tag} of ${action.definition} ${action.tuid.text}` },
+      attempts: job.attempts,
+      priority: job.priority,
+      "concurrency key": job.concurrencyKey?.text ?? "",
+      "on end": onEnd ? `${onEnd.tag} to ${onEnd.definition} ${onEnd.tuid.text}` : "",
+      added: formatTime(job.addedAt),
+      due: formatTime(job.scheduledAt),
+      ended: formatTime(job.endedAt),
+      parents: job.remainingParents,
+      error: job.error
+    }
+    yield* writeFields(15, Object.entries(lines))
+    yield* write(`${formatValueBlock(job.data)}\n`)
+  })
+)

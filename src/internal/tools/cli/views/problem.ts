@@ -1,0 +1,20 @@
+/** Prints a problem as indented lines. */
+import * as Effect from "effect/Effect"
+import type * as Admin from "../../../../Admin.ts"
+import { formatAge } from "../../admin/display/format.ts"
+import { type Output, quoteArgument, writeLine } from "../terminal/output.ts"
+
+/** Prints up to `errorLines` lines of the problem's error. */
+export const writeProblem = (
+  { _tag, description, error, job, messageId, remedy, startedAt }: Admin.Problem<string>,
+  now: number,
+  errorLines: number
+): Effect.Effect<void, never, Output> => {
+  const age = startedAt === undefined ? "" : ` for ${formatAge(startedAt, now)}`
+  const details = error?.split("\n", errorLines) ?? []
+  if (messageId !== undefined) details.push(`Message: ${messageId}`)
+  if (job !== undefined) details.push(`Job: ${quoteArgument(job.type.text)} ${quoteArgument(job.id.text)}`)
+  details.push(`What to do: ${remedy}`)
+  const lines = [`  ${_tag}${age}: ${description}`, ...details.map((line) => `    ${line}`)]
+  return Effect.forEach(lines, writeLine, { discard: true })
+}

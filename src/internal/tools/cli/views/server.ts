@@ -1,0 +1,82 @@
+/** The hand-written output of the commands on servers. */
+import * as Effect from "effect/Effect"
+import type * as Admin from "../../../../Admin.ts"
+import { cleanKilledEvents } from "../../../server/events/maintenance.ts"
+import { CurrentTenant } from "../../../store/tenant/service.ts"
+import { formatAge, formatAgo, formatTime } from "../../admin/display/format.ts"
+import { serverOperations } from "../../admin/servers/operations.ts"
+import { detailView, printMutation, view } from "../commands/adminOperations.ts"
+import { type Field, quoteArgument, toLines, write, writeFields } from "../terminal/output.ts"
+import { formatValueBlock, formatValueInline } from "../terminal/values.ts"
+import { writeProblem } from "./problem.ts"
+
+const MAX_ERROR_LINES = 30
+
+/** The first lines for a server with a failing message: its error and the repair commands. */
+const failingMessageFields = (
+  { definition, failingMessage, tuid }: Admin.ServerDetail,
+  now: number
+): ReadonlyArray<Field> => {
+  if (failingMessage === undefined) return []
+  const { attempts, id, lastError, nextRetryAt, tag = "?" } = failingMessage
+  const address = [definition, tuid.text, id].map(quoteArgument).join(" ")
+  return [
+    ...toLines("error", lastError?.stack),
+    [
+      "failing",
+      `${tag} ${id}, failed attempts: ${attempts}${lastError ? `, last ${formatAgo(lastError.at, now)}` : ""}`
+    ],
+    ["next retry", nextRetryAt && formatTime(nextRetryAt)],
+    ["repair", `effect-dgen messages retry ${address}`],
+    ["", `effect-dgen messages dead-letter ${address}`],
+    ["", `effect-dgen messages remove ${address}`]
+  ]
+}
+
+const formatDefinition = ({ definition, hosted }: Admin.ServerDetail): string => {
+  if (hosted === undefined) return `${definition} (no manifest)`
+  return hosted ? `${definition} (hosted)` : definition
+}
+
+const detailFields = (detail: Admin.ServerDetail, now: number): ReadonlyArray<Field> => {
+  const { alarmAt, lock, lockedMessage: locked, oldestAt, stateVersion } = detail
+  const held = lock && `${lock.tag} (${lock.kind}), for ${formatAge(lock.acquiredAt, now)}`
+  const [size, maxSize] = [detail.stateSize, detail.stateSizeLimit].map((bytes) => bytes?.toLocaleString("en"))
+  return [
+    ["tuid", detail.tuid.text],
+    ["server", formatDefinition(detail)],
+    ["queue", `${detail.queueLength}${oldestAt ? `, oldest sent ${formatAgo(oldestAt, now)}` : ""}`],
+    ["lock", lock ? `${held}, failed attempts: ${lock.attempts ?? 0}` : "free"],
+    ["locked", locked && `${locked.tag} ${locked.id} ${formatValueInline(locked.payload)}`],
+    ["held by", lock?.process && `${lock.process.name}${lock.process.isAlive ? "" : " (not alive)"}`],
+    ["actions", `${detail.pendingActions} pending`],
+    ["dead", detail.deadLetters],
+    ["timers", `${detail.timers}${alarmAt ? `, next alarm at ${formatTime(alarmAt)}` : ""}`],
+    ["idempotency", `${detail.idempotencyKeys} keys`],
+    ["calls", `${detail.waitingCalls} waiting for a reply`],
+    ["state", stateVersion === undefined ? "none" : `version ${stateVersion}, ${size} of at most ${maxSize} bytes`]
+  ]
+}
+
+const get = detailView(
+  serverOperations.get,
+  Effect.fnUntraced(function*(detail, now) {
+    yield* writeFields(11, [...failingMessageFields(detail, now), ["stuck", detail.stuck.join(", ") || "no"]])
+    // The error of a message has been printed above.
+    for (const problem of detail.problems) yield* writeProblem(problem, now, problem.messageId ? 0 : MAX_ERROR_LINES)
+    yield* writeFields(11, detailFields(detail, now))
+    // The formatted value is already escaped for the terminal.
+    if (detail.state !== undefined) yield* write(`${formatValueBlock(detail.state)}\n`)
+  })
+)
+
+const kill = view(
+  serverOperations.kill,
+  Effect.fnUntraced(function*(input, flags) {
+    yield* printMutation(serverOperations.kill, input, flags)
+    // The process is about to exit, which would end the deletion in the background.
+    yield* cleanKilledEvents(yield* CurrentTenant, input.definition)
+  })
+)
+
+export const serverViews = [get, kill]

@@ -1,0 +1,256 @@
+/** Runs activities as calls of a run (`calls.ts`), and records their exits. */
+import * as Cause from "effect/Cause"
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import * as Schema from "effect/Schema"
+import * as Activity from "effect/workflow/Activity"
+import * as Workflow from "effect/workflow/Workflow"
+import { WorkflowInstance } from "effect/workflow/WorkflowEngine"
+import { StateError } from "../../../StateCodec.ts"
+import { equalsBytes } from "../../../Tuple.ts"
+import { formatElement } from "../../base/diagnostics/formatElement.ts"
+import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
+import { findUnknownOption } from "../../base/options/unknownOptions.ts"
+import { SLEEP_PREFIX } from "../../base/platform/effectInternals.ts"
+import { hasSecret } from "../../base/redaction/deriveMask.ts"
+import { yieldInHandler } from "../../base/scheduling/handlerScheduler.ts"
+import { CurrentWorkClass } from "../../base/scheduling/workClass.ts"
+import { logWarning } from "../../base/telemetry/logging.ts"
+import { Halt } from "../../jobs/definition/errors.ts"
+import { findRetryError, requestedDelayMillis } from "../../jobs/definition/retryErrors.ts"
+import { findPause, type Pause } from "../../server/dispatch/backpressure.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import type { Patches } from "../replay/patches.ts"
+import { noteCompensations } from "../run/compensations.ts"
+import { isSilent } from "../run/functionContext.ts"
+import { CurrentFrame, type Frame, type Run, withFrame } from "../run/runState.ts"
+import { makeInstance, releaseInstance } from "../run/workflowFunction.ts"
+import { OPTION_PLACES } from "../start/limitsAndOptions.ts"
+import { type Entry, formatAddress, type Path, problemOf, toEventKey } from "../storage/layout.ts"
+import * as Values from "../storage/payloadsAndExits.ts"
+import { backoffMillis } from "../storage/persist.ts"
+import { jobTypeOf } from "../storage/stateMachine.ts"
+import type { Call } from "./calls.ts"
+import { CurrentKeyScope, KeyScope } from "./idempotencyKeys.ts"
+
+/** Decodes a stored exit. One that no longer decodes stops a run, and is a defect of any other caller. */
+export const decodeStored = (
+  subject: Values.Subject,
+  schemas: Values.ExitSchemas,
+  json: unknown
+): Effect.Effect<Values.AnyExit> =>
+  Effect.catch(
+    Values.decodeExit(subject, schemas, json),
+    (error) => withFrame((frame) => frame?.run.reportMismatch(problemOf(frame.run.address, error)) ?? Effect.die(error))
+  )
+
+const requireFrame = (name: string): Effect.Effect<Frame & { readonly subject: Values.Subject }> =>
+  withFrame((frame) => {
+    const problem = "must run inside a workflow that DgenWorkflow.layer is running, outside activitySql"
+    if (frame === undefined) return Effect.die(new Error(`the activity "${name}" ${problem}`))
+    return Effect.succeed({
+      ...frame,
+      subject: { address: frame.run.address, name: `the result of the activity "${name}"` }
+    })
+  })
+
+/** Fails unless the current activity is still in progress, in the run that has the execution's lease. */
+export const checkLease = Effect.fnUntraced(function*(tx: Attempt) {
+  const frame = yield* CurrentFrame
+  if (frame?.call === undefined || !equalsBytes(frame.run.owner.tenant.prefix, tx.prefix)) {
+    const advice = "use it in an activity other than activitySql, in a transaction on the tenant of its workflow"
+    return yield* Effect.die(new Error(`checkLeaseTx: ${advice}`))
+  }
+  const { address, lease } = frame.run
+  const isHeld = yield* lease.isHeldIn(tx)
+  if (!isHeld || frame.call.hasEnded) return yield* new Halt({ type: jobTypeOf(address.workflow), id: address.id })
+})
+
+/** Runs an operation on the patches of the current function. */
+export const withPatches = <A>(operation: string, name: string, use: (patches: Patches) => A): Effect.Effect<A> =>
+  withFrame((frame) => {
+    const reject = (problem: string) => Effect.die(new Error(`${operation}(${formatElement(name)}): ${problem}`))
+    if (typeof name !== "string" || name === "") return reject("the name of a patch must be a non-empty string")
+    if (frame === undefined) return reject("call it in the function of a workflow that DgenWorkflow.layer is running")
+    if (frame.call !== undefined) return reject("call it in the workflow's function, and not inside an activity")
+    return frame.run.loop.isDropped ? Effect.interrupt : Effect.succeed(use(frame.run.patches))
+  })
+
+/** `SuspendOnFailure` turns an encoded error into a defect, which tools show. Decoding it hides its redacted parts. */
+const redactCause = (subject: Values.Subject, { errorSchema }: Values.ExitSchemas, result: Workflow.Suspended) => {
+  if (result.cause === undefined || !hasSecret(errorSchema as Schema.Top)) return Effect.succeed(result)
+  return Effect.match(Values.decodeValue(subject, errorSchema, Cause.squash(result.cause)), {
+    onFailure: () => result,
+    onSuccess: (error) => new Workflow.Suspended({ cause: Cause.die(error), failed: result.failed })
+  })
+}
+
+/** Logs `problem`, once for each name, if the function has received the event at `path` or awaits it. */
+const warnOfReuse = ({ call, run }: Frame, path: Path, problem: string): Effect.Effect<void> => {
+  const key = toEventKey(path)
+  const isReused = call === undefined && run.loop.isKnown(key) && run.loop.nextOrdinal(key) === 1
+  return isReused
+    ? run.services.warn(`${formatAddress(run.address)}: ${problem}. Give each call its own name`)
+    : Effect.void
+}
+
+export const warnOfClockReuse = (frame: Frame, name: string): Effect.Effect<void> =>
+  warnOfReuse(frame, ["deferred", name], `the clock "${name}" is used again, so it keeps its first deadline`)
+
+/** Makes an activity wait without being in progress, so that it delays no interrupt and needs no slot. */
+const waitInActivity = (run: Run, millis: number) => {
+  const key = toEventKey(["pause", run.loop.nextOrdinal("~pause")])
+  return run.loop.wait(key, { kind: "timer", isOrdered: false, deadline: run.now + millis })
+}
+
+/** Runs an activity's body, again after each `RetryAfter`. A `PermanentFailure` becomes a defect, which nothing retries. */
+const obeyRetryErrors = Effect.fnUntraced(function*<A, E, R>(run: Run, execute: Effect.Effect<A, E, R>) {
+  for (let waits = 0;; waits++) {
+    const exit = yield* Effect.exit(execute)
+    const request = Exit.isFailure(exit) ? findRetryError(exit.cause) : undefined
+    if (request === undefined) return yield* exit
+    if (request._tag === "PermanentFailure") return yield* Effect.die(request)
+    if (waits === 0) yield* logWarning(`${formatAddress(run.address)}: an activity waits for a retry`, request)
+    yield* waitInActivity(run, Math.max(requestedDelayMillis(request) ?? 0, yield* backoffMillis(waits)))
+  }
+})
+
+/** Like `activity.executeEncoded`, which would hide an error that the activity does not declare. */
+const executeEncoded = <E>(
+  run: Run,
+  subject: Values.Subject,
+  { errorSchema, successSchema }: Values.ExitSchemas,
+  execute: Effect.Effect<unknown, E>
+) =>
+  Effect.matchEffect(obeyRetryErrors(run, execute), {
+    onFailure: (error) =>
+      Effect.flatMap(Effect.orDie(Values.encodeValue(subject, errorSchema, error)), (json) =>
+        Effect.fail(json as Schema.Json)),
+    onSuccess: (value) =>
+      Effect.orDie(Values.encodeValue(subject, successSchema, value))
+  })
+
+export const executeActivity = Effect.fnUntraced(function*(
+  activity: Activity.Any & Values.ExitSchemas & { readonly execute: Effect.Effect<unknown, unknown, any> },
+  attempt: number
+) {
+  const { name } = activity
+  const { subject, ...frame } = yield* requireFrame(name)
+  const { run } = frame
+  // Effect runs a sleep below its `inMemoryThreshold` as an activity. In the function, that sleep is a durable timer.
+  if (frame.call === undefined && name.startsWith(SLEEP_PREFIX)) {
+    yield* warnOfClockReuse(frame, name)
+    // @effect-diagnostics-next-line anyUnknownInErrorContext:off
+    yield* Effect.provideService(activity.execute as Effect.Effect<void>, CurrentFrame, { run, timerName: name })
+    return new Workflow.Complete({ exit: Exit.void })
+  }
+  const path = ["step", name, attempt] as const
+  const reuse = `the activity "${name}" is called again, so it returns the first result without running`
+  yield* warnOfReuse(frame, path, reuse)
+  const { interrupted } = yield* WorkflowInstance
+  const context = yield* Effect.context<never>()
+  const body = Effect.flatMap(CurrentFrame, (inner) => {
+    const own = Object.assign(makeInstance(run), { interrupted })
+    const outer = Context.get(context, CurrentKeyScope)!
+    const keys = new KeyScope(run, { name, number: attempt, call: inner!.call!, outer })
+    const note = () => noteCompensations(run, own, keys)
+    // @effect-diagnostics-next-line anyUnknownInErrorContext:off
+    const encoded = executeEncoded(run, subject, activity, activity.execute as Effect.Effect<unknown, unknown>)
+    const result = Workflow.intoResult(Effect.onError(encoded, note))
+    const store = (result: Workflow.Result<unknown, unknown>): Effect.Effect<unknown> => {
+      if (result._tag === "Suspended") {
+        return Effect.andThen(releaseInstance(run, own), redactCause(subject, activity, result))
+      }
+      const stored = Values.withMask(activity, Values.toStoredExit(result.exit, Values.encodeDefect))
+      return Values.orDefectExit(Values.fitExit(subject, activity, stored))
+    }
+    // `provideContext` would copy the whole context.
+    const provided = Effect.provideService(Effect.provideService(result, WorkflowInstance, own), CurrentKeyScope, keys)
+    return Effect.uninterruptibleMask((restore) => Effect.flatMap(restore(provided), store))
+  })
+  const reported = run.owner.reportActivity(run, isSilent(context) ? Effect.withSpan(body, name) : body)
+  const workClass = attempt > 1 ? "retry" : "background"
+  const scheduled = Effect.provideService(
+    Effect.andThen(yieldInHandler("starts"), reported),
+    CurrentWorkClass,
+    workClass
+  )
+  const stored = yield* run.calls.perform(frame.call, path, scheduled)
+  return new Workflow.Complete({ exit: yield* decodeStored(subject, activity, stored) })
+})
+
+/** Why a step has not committed. The cause is wrapped, so that it cannot be taken for a failure of the store. */
+export interface StepFailure {
+  readonly cause: Cause.Cause<unknown>
+  /** Set if the step must wait and run again, for a reason that would not pause a message. */
+  readonly pause?: Pause | undefined
+}
+
+/** One attempt of a step. `produce` runs the activity's body, and returns its encoded result. */
+export interface Step<R> {
+  readonly run: Run
+  readonly call: Call
+  readonly path: Extract<Path, { 0: "step" }>
+  readonly produce: Effect.Effect<unknown, StepFailure, R>
+  /** Number of earlier attempts that have paused. */
+  readonly pauses: number
+}
+
+/**
+ * Returns the body of an activity that commits its step together with the writes of `execute`. A failure writes nothing,
+ * and `executeActivity` then records it like that of any activity.
+ */
+const transactionalBody = Effect.fnUntraced(function*<E, R, R2>(
+  name: string,
+  schemas: Values.ExitSchemas,
+  execute: Effect.Effect<unknown, E, R>,
+  commit: (step: Step<R>) => Effect.Effect<Entry, StepFailure, R2>
+) {
+  const { call, run, subject } = yield* requireFrame(name)
+  if (call === undefined) return yield* Effect.die(new Error(`the activity "${name}" must be yielded, not its execute`))
+  const path = ["step", name, yield* Activity.CurrentAttempt] as const
+  const isDeclared = Schema.is(schemas.errorSchema as Schema.Top)
+  const produce = Effect.matchCauseEffect(execute, {
+    onFailure: (cause) => Effect.fail({ cause }),
+    onSuccess: (value) => Effect.orDie(Values.encodeExit(subject, schemas, Exit.succeed(value)))
+  })
+  for (let pauses = 0;; pauses++) {
+    const outcome = yield* Effect.result(commit({ run, call, path, produce, pauses }))
+    if (outcome._tag === "Success") {
+      const exit = yield* decodeStored(subject, schemas, outcome.success.value)
+      return yield* exit as Exit.Exit<unknown, E>
+    }
+    const cause = Cause.fromReasons(
+      outcome.failure.cause.reasons.map((reason) =>
+        reason._tag === "Fail" && !isDeclared(reason.error) ? Cause.makeDieReason(reason.error) : reason
+      )
+    )
+    const pause = Cause.hasFails(cause) ? undefined : outcome.failure.pause ?? findPause(cause)
+    if (pause === undefined) return yield* Effect.failCause(cause as Cause.Cause<E>)
+    const waits = `the activity "${name}" waits for ${pause.blockedBy}`
+    // Only another version can read that state.
+    if (isInstanceOf(pause.error, StateError)) return yield* run.reportMismatch(`${waits}: ${pause.error.message}`)
+    if (pauses === 0) yield* logWarning(`${formatAddress(run.address)}: ${waits}`, pause.error)
+    // The activity has had no effect yet.
+    yield* waitInActivity(run, yield* backoffMillis(pauses))
+  }
+})
+
+/** Creates an activity whose attempts `commit` runs. */
+export const transactionalActivity = <Success extends Schema.Constraint, Error extends Schema.Constraint, E, R, R2>(
+  options: {
+    readonly name: string
+    readonly success?: Success | undefined
+    readonly error?: Error | undefined
+    readonly execute: Effect.Effect<unknown, E, R>
+  },
+  commit: (step: Step<R>) => Effect.Effect<Entry, StepFailure, R2>
+) => {
+  const { error, execute, name, success } = options
+  const unknown = findUnknownOption(options, ["name", "success", "error", "execute"], OPTION_PLACES)
+  if (unknown !== undefined) throw new TypeError(`the activity "${name}": ${unknown.option} ${unknown.problem}`)
+  const schemas = { successSchema: success ?? Schema.Void, errorSchema: error ?? Schema.Never }
+  const body = transactionalBody(name, schemas, execute, commit) as Effect.Effect<Success["Type"], Error["Type"], R2>
+  return Activity.make({ name, success, error, execute: body })
+}

@@ -1,0 +1,257 @@
+/**
+ * The calls of a run: its activities, and the operations of its function that are recorded like steps.
+ *
+ * Owner: the run. A call's fiber is interrupted when the call is cancelled or the run is dropped.
+ *
+ * 1. A call's entry commits with its mark, before the call is delivered. The caller reads the stored form, so a
+ *    first run and a replay behave alike.
+ * 2. A call that has an entry does not start, unless it follows a cancelled call of the same name.
+ * 3. The body of an `activityTx` or `activitySql` can be cancelled like any call. Before it commits, it asks for the driver's turn.
+ *    The driver then waits for the commit, and delivers the result next, so no event cancels a call whose transaction has committed.
+ *    An enclosing activity can cancel it at any time. The call then keeps the turn until its commit can no longer arrive.
+ * 4. A run has one `activityTx` at a time. Otherwise the one that has the turn could wait for a key of another. Two calls
+ *    never share a commit, because the delivery of the first could cancel the second.
+ */
+import type * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import type * as Fiber from "effect/Fiber"
+import * as Latch from "effect/Latch"
+import * as Predicate from "effect/Predicate"
+import * as Semaphore from "effect/Semaphore"
+import * as Workflow from "effect/workflow/Workflow"
+import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
+import { runForkClean } from "../../base/platform/asyncContext.ts"
+import { BACKOFF_PREFIX } from "../../base/platform/effectInternals.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import type { Transaction } from "../../store/transaction/service.ts"
+import { recordMetric } from "../metrics.ts"
+import type { EventLoop, Wait } from "../replay/eventLoop.ts"
+import { FiberStates } from "../replay/fiberStates.ts"
+import type { Mark } from "../replay/marks.ts"
+import type { History } from "../run/history.ts"
+import type { Lease, Transactor } from "../run/lease.ts"
+import {
+  type Address,
+  type Entry,
+  expectEmpty,
+  type Path,
+  readEntryAt,
+  toEventKey,
+  writeEntry
+} from "../storage/layout.ts"
+import { defectExit, encodeDefect, toStoredExit } from "../storage/payloadsAndExits.ts"
+
+/** A call that runs in a fiber of its own. */
+export interface Call {
+  readonly wait: Wait
+  readonly fibers: FiberStates
+  readonly startedAt: number
+  hasEnded: boolean
+  /** Set if the call has suspended the execution instead of ending. */
+  suspended?: Workflow.Suspended
+}
+
+/** Returns the fields of a wait that say whether the function or one of its calls waits. */
+export const placeOf = (caller: Call | undefined) => ({ isOrdered: caller === undefined, within: caller?.wait.key })
+
+/** The part of a run that its calls use. */
+interface Run {
+  readonly address: Address
+  readonly history: History
+  readonly loop: EventLoop
+  readonly lease: Lease
+  readonly now: number
+  readonly onChange: () => void
+  contextOf(call: Call, caller: Context.Context<never>): Context.Context<never>
+}
+
+export class Calls {
+  /** The calls that have started, and are neither recorded nor cancelled. */
+  readonly open = new Set<Call>()
+  /** The fibers of cancelled calls that are still running their finalizers. */
+  readonly cancelled = new Set<Fiber.Fiber<unknown, unknown>>()
+  /** The time at which the latest of them was cancelled. */
+  cancelledAt = 0
+  /** Whether the latest activity of this run has failed or was cancelled, as by a timeout. What follows counts as a retry. */
+  hasLastActivityFailed = false
+  /** Number of open calls that are transactions. */
+  transactionCount = 0
+  /** The transactions that ask for the turn. Each effect grants it, and completes when the transaction has ended. */
+  readonly turnRequests = new Set<Effect.Effect<void>>()
+  #transactions: Semaphore.Semaphore | undefined
+  readonly #run: Run
+
+  constructor(run: Run) {
+    this.#run = run
+  }
+
+  /** Whether a call does more than wait for events. */
+  get isInProgress(): boolean {
+    for (const { fibers, suspended } of this.open) if (suspended === undefined && !fibers.isWaiting) return true
+    return false
+  }
+
+  /** Runs `body` with the real services, and records its value. An exit that is not a success is recorded as the value. */
+  perform(caller: Call | undefined, path: Path, body: Effect.Effect<unknown>): Effect.Effect<unknown> {
+    const { history, loop } = this.#run
+    return Effect.withFiber(({ context }) => {
+      const start = (wait: Wait) =>
+        wait.generation === 0 && history.get(path) !== undefined
+          ? loop.complete(wait, this.#run.now)
+          : this.#fork(wait, path, context, body)
+      const wait = loop.wait(toEventKey(path), { kind: "call", ...placeOf(caller), start })
+      return Effect.map(wait, () => history.get(path)?.value)
+    })
+  }
+
+  /** Runs an idempotent transaction as part of the run's next commit. Only its mark is recorded. */
+  stage(caller: Call | undefined, path: Path, bytes: number, body: (tx: Attempt) => Effect.Effect<void>) {
+    const { history, loop } = this.#run
+    return loop.wait(toEventKey(path), {
+      kind: "call",
+      isOrdered: caller === undefined,
+      isStaged: true,
+      start: (wait) => loop.complete(wait, this.#run.now),
+      onRecord: () => history.stageOperation(bytes, body)
+    })
+  }
+
+  /**
+   * Commits the value that `produce` returns together with its writes, unless the step exists. Returns the step. A
+   * `transactor` must itself make sure that the step does not exist.
+   */
+  transact<E>(
+    call: Call,
+    path: Path,
+    produce: Effect.Effect<unknown, E, Transaction>,
+    transactor?: Transactor<E>
+  ): Effect.Effect<Entry, E> {
+    const run = this.#run
+    const { history, loop } = run
+    const key = history.keyOf(path)
+    const startedAt = run.now
+    const isOwn = call.wait.key === toEventKey(path)
+    const granted = Latch.makeUnsafe(false)
+    const ended = Latch.makeUnsafe(false)
+    let turn: { readonly path: Path; readonly mark: Mark } | undefined
+    const grant: Effect.Effect<void> = Effect.suspend(() => {
+      this.turnRequests.delete(grant)
+      // A cancelled call may still be rolling back.
+      if (!this.open.has(call)) return Effect.void
+      turn = { path: history.nextTurn(), mark: loop.markOf(call.wait, run.now) }
+      return Effect.andThen(granted.open, ended.await)
+    })
+    let value: unknown
+    const commit = Effect.suspend(() =>
+      history.commit(run.lease, {
+        transactor,
+        // The snapshot of a `transactor` can be of any age.
+        inbox: transactor ? "unread" : "snapshot",
+        read: (tx) => {
+          if (transactor) return Effect.undefined
+          expectEmpty(tx, key)
+          return readEntryAt(tx, run.address, key)
+        },
+        prepare: (existing) =>
+          Effect.flatMap(existing ? Effect.void : produce, (produced) => {
+            value = produced
+            if (turn === undefined) this.turnRequests.add(grant)
+            run.onChange()
+            return granted.await
+          }),
+        write: (tx, existing) => {
+          const at = tx.timeMillis
+          if (isOwn) writeEntry(tx, history.keyOf(turn!.path), { at, value: [turn!.mark] })
+          if (existing) return Effect.succeed(existing)
+          const counted = this.#countStep(tx, run.lease)
+          return Effect.as(counted, writeEntry(tx, key, { at, startedAt, isTransaction: true, value }))
+        }
+      })
+    ).pipe(
+      Effect.map((entry) => {
+        history.remember(path, entry)
+        if (isOwn) loop.record([{ wait: call.wait, at: entry.at }], run.now, turn!.mark)
+        return entry
+      }),
+      // A `transactor` has a fence of its own.
+      Effect.onInterrupt(() => {
+        const mayStillCommit = turn !== undefined && transactor === undefined
+        return mayStillCommit && !loop.isDropped && !run.lease.isLost ? run.lease.fence : Effect.void
+      }),
+      Effect.ensuring(Effect.suspend(() => {
+        this.turnRequests.delete(grant)
+        run.onChange()
+        return ended.open
+      })),
+      // The driver abandons the run.
+      Effect.catchCauseIf(() => run.lease.isLost, () => Effect.never)
+    )
+    return this.#countTransaction(transactor ? commit : this.#oneAtATime(commit))
+  }
+
+  // --- internal ---
+
+  #countTransaction<E>(commit: Effect.Effect<Entry, E>): Effect.Effect<Entry, E> {
+    const countEnd = Effect.sync(() => {
+      this.transactionCount--
+    })
+    return Effect.suspend(() => {
+      this.transactionCount++
+      return Effect.ensuring(commit, countEnd)
+    })
+  }
+
+  #oneAtATime<E>(commit: Effect.Effect<Entry, E>): Effect.Effect<Entry, E> {
+    this.#transactions ??= Semaphore.makeUnsafe(1)
+    return this.#transactions.withPermit(commit)
+  }
+
+  #countStep(tx: Attempt, lease: Lease): Effect.Effect<void> {
+    return Effect.andThen(lease.recordProgress(tx), recordMetric(tx, this.#run.address.workflow, "steps"))
+  }
+
+  #fork(wait: Wait, path: Path, outer: Context.Context<never>, body: Effect.Effect<unknown>): void {
+    const run = this.#run
+    const fibers = new FiberStates(() => {
+      if (fibers.counts.event > 0) run.onChange()
+    })
+    const startedAt = run.now
+    const call: Call = { wait, fibers, startedAt, hasEnded: false }
+    let value: unknown
+    const isActivity = path[0] === "step" && !path[1].startsWith(BACKOFF_PREFIX)
+    this.open.add(call)
+    const onRecord: Wait["onRecord"] = ({ at }) => {
+      this.open.delete(call)
+      if (isActivity) this.hasLastActivityFailed = Predicate.isTagged(value, "Failure")
+      // An `activityTx` has recorded its step, and the first value of a name stays.
+      if (value === undefined || (wait.generation === 0 && run.history.get(path) !== undefined)) return
+      run.history.put(path, { at, startedAt, value })
+      if (path[0] === "step") run.history.stageUpdate((tx, lease) => this.#countStep(tx, lease))
+    }
+    wait.onRecord = onRecord
+    const fiber = runForkClean(run.contextOf(call, outer))(body)
+    const onCancel = () => {
+      this.open.delete(call)
+      if (call.hasEnded) return
+      if (isActivity) this.hasLastActivityFailed = true
+      this.cancelled.add(fiber)
+      this.cancelledAt = run.now
+      fiber.interruptUnsafe()
+    }
+    wait.onCancel = onCancel
+    fiber.addObserver((exit) => {
+      call.hasEnded = true
+      this.cancelled.delete(fiber)
+      if (wait.isRecorded || wait.waiters.size === 0) return run.onChange()
+      value = Exit.isSuccess(exit) ? exit.value ?? null : toFailure(exit)
+      if (isInstanceOf(value, Workflow.Suspended)) call.suspended = value
+      else run.loop.complete(wait, run.now)
+      if (call.suspended?.failed) run.loop.note(wait.key, wait.within)
+      run.onChange()
+    })
+  }
+}
+
+const toFailure = (exit: Exit.Exit<unknown>): unknown =>
+  Exit.hasDies(exit) ? toStoredExit(exit, encodeDefect) : defectExit(new Error("the activity was interrupted"))

@@ -1,0 +1,105 @@
+/**
+ * The idempotency keys that an execution passes to other systems, and the record of where it uses them.
+ *
+ * 1. A key follows from the execution's salt, its name and its generation. Only a retry changes a generation (`retryKeys.ts`).
+ * 2. A use is staged before the step that contains it, so the history has the keys of every recorded step. It costs no commit,
+ *    except after a lost run, where the next request may crash the process again.
+ */
+import * as Effect from "effect/Effect"
+import * as Equal from "effect/Equal"
+import { deriveIdentity } from "../../base/encoding/identity.ts"
+import { optionalReference } from "../../base/runtime/optionalReference.ts"
+import type { EventLoop } from "../replay/eventLoop.ts"
+import type { History } from "../run/history.ts"
+import type { Lease } from "../run/lease.ts"
+import * as Layout from "../storage/layout.ts"
+import type { Call, Calls } from "./calls.ts"
+
+/** The part of a run that its keys use. */
+interface Run {
+  readonly address: Layout.Address
+  readonly salt: string
+  readonly history: History
+  readonly loop: EventLoop
+  readonly calls: Calls
+  readonly lease: Lease
+  readonly owner: { readonly isReadOnly: boolean }
+  readonly now: number
+}
+
+/** One attempt of an activity, and the scope of the code that has called it. */
+interface Attempt {
+  readonly name: string
+  readonly number: number
+  readonly call: Call
+  readonly outer: KeyScope
+}
+
+/** Unfinished executions have sent these keys, so the derivation must not change. */
+export const toKey = (salt: string, generation: string, executionId: string, name: string): string =>
+  deriveIdentity(`${salt}/${generation}`, executionId, name)
+
+/** Derives the keys of a workflow's function, or of one attempt of an activity. */
+export class KeyScope {
+  /** It becomes `finalizer` when the scope's own compensations begin. */
+  role: Layout.KeyUse["role"]
+  readonly #run: Run
+  readonly #attempt: Attempt | undefined
+  readonly #generations: ReadonlyMap<string, number>
+  readonly #used = new Set<string>()
+
+  constructor(run: Run, attempt?: Attempt) {
+    this.#run = run
+    this.#attempt = attempt
+    this.role = attempt === undefined || attempt.outer.role === "forward" ? "forward" : "compensation"
+    this.#generations = attempt === undefined
+      ? new Map(run.history.get(["payload"])?.keys?.map(([name, generation]) => [name, generation]))
+      : attempt.outer.#generations
+  }
+
+  /** The key of the note that the scope's compensations begin. */
+  get compensationNote(): string {
+    return this.#attempt ? Layout.compensationOf(this.#attempt.name, this.#attempt.number) : Layout.COMPENSATION
+  }
+
+  derive(name: string): Effect.Effect<string> {
+    const { address, salt } = this.#run
+    const storedName = Layout.fitToKey(name) as string
+    const generation = `${this.#generations.get(storedName) ?? 0}${this.#compensatedAttempts()}`
+    return Effect.as(this.#recordUse(storedName), toKey(salt, generation, address.id, name))
+  }
+
+  /** An attempt gets new keys after each earlier attempt of its activity that has run compensations of its own. */
+  #compensatedAttempts(): string {
+    if (this.#attempt === undefined) return ""
+    const { name, number, outer } = this.#attempt
+    let earlier = number - 1
+    while (earlier > 0 && !this.#run.loop.marks.noted.has(Layout.compensationOf(name, earlier))) earlier--
+    return outer.#compensatedAttempts() + (earlier > 0 ? `/${earlier}` : "")
+  }
+
+  #recordUse(name: string): Effect.Effect<void> {
+    const { calls, history, lease, loop, now, owner } = this.#run
+    const { call, name: activity = "", number = 0 } = this.#attempt ?? {}
+    if (this.#used.has(name) || loop.isDropped || owner.isReadOnly) return Effect.void
+    this.#used.add(name)
+    const path = ["use", name, activity, number] as const
+    const value: Layout.KeyUse = { role: this.role, after: loop.latestKeys.get(call?.wait.key) ?? null }
+    if (Equal.equals(history.get(path)?.value, value)) return Effect.void
+    history.put(path, { at: now, value })
+    if (lease.lostRuns === 0) return Effect.void
+    // The function's use commits before its next call starts.
+    if (call === undefined) loop.hasNewEvents = true
+    // The driver may be waiting for a transaction, which must then not wait for the driver.
+    const mayWait = call?.hasEnded === false && calls.transactionCount === 0
+    return mayWait ? calls.stage(call, path, 0, () => Effect.void) : Effect.void
+  }
+}
+
+export const CurrentKeyScope = optionalReference<KeyScope>("workflows/CurrentKeyScope")
+
+export const deriveKey = (name: string): Effect.Effect<string> =>
+  Effect.flatMap(CurrentKeyScope, (scope) =>
+    scope === undefined
+      ? Effect.die(new Error(`idempotencyKey("${name}"): call it in a workflow that DgenWorkflow.layer is running`))
+      : scope.derive(name))

@@ -1,0 +1,124 @@
+/**
+ * Commits the step of an `activitySql` in the SQL transaction of its body (decision 41).
+ *
+ * Owner: the call's fiber.
+ *
+ * 1. The record of the transaction is the run's ordinary commit under its lease. The COMMIT validates its reads, so it fails
+ *    once another run has claimed the execution.
+ * 2. The record also reads an unused turn row, its fence. If the result of the COMMIT is unknown, a transaction of the store
+ *    finds the step or writes the fence, after which that COMMIT can no longer succeed.
+ * 3. The call keeps the driver's turn until it knows the result. The run's history therefore has every step that has committed.
+ * 4. The body cannot use the run. A step that it recorded would outlive a rollback of the body.
+ */
+import * as Cause from "effect/Cause"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import { memoize } from "effect/Function"
+import * as Option from "effect/Option"
+import { SqlClient } from "effect/sql/SqlClient"
+import type { BackendError } from "../../../BackendError.ts"
+import { conflictError } from "../../backend/postgres/errors.ts"
+import { withoutPreemption } from "../../base/scheduling/handlerScheduler.ts"
+import { runInChildFiber } from "../../base/telemetry/defects.ts"
+import type { TenantRuntime } from "../../store/tenant/service.ts"
+import * as Chunks from "../../store/transaction/chunks.ts"
+import { isConflict, isStoreFailure } from "../../store/transaction/failures.ts"
+import { withAttempt } from "../../store/transaction/service.ts"
+import { checkClient, runSqlTransaction } from "../../store/userTransaction/sqlTransaction.ts"
+import { runInUserTransaction } from "../../store/userTransaction/transactWith.ts"
+import type { Transactor } from "../run/lease.ts"
+import { CurrentFrame } from "../run/runState.ts"
+import { type Entry, readEntryAt, writeEntry } from "../storage/layout.ts"
+import type { Step, StepFailure } from "./activities.ts"
+
+/** Number of conflicts that are retried at once. After more, the step pauses. */
+const IMMEDIATE_RETRIES = 16
+
+/** Time in which a step must get the turn and commit. It doubles with the first pauses, in case the COMMIT is just slow. */
+const COMMIT_MILLIS = 5_000
+const MAX_DOUBLINGS = 6
+
+/** The clients that are known to be connected to a tenant's store. */
+const checkedClients = memoize((_tenant: TenantRuntime) => new WeakSet<SqlClient>())
+
+/** Returns whether the step exists. If it does not, writing the `fence` makes a COMMIT that is still under way fail. */
+const resolve = Effect.fnUntraced(function*({ path, run }: Step<never>, fence: Uint8Array | undefined) {
+  const entry = yield* run.lease.commit((tx) => readEntryAt(tx, run.address, run.history.keyOf(path)), (tx, found) => {
+    if (found === undefined && fence !== undefined) writeEntry(tx, fence, { at: tx.timeMillis, value: [] })
+    return Effect.succeed(found)
+  })
+  if (entry !== undefined) run.history.remember(path, entry)
+  return entry !== undefined
+})
+
+/** Runs the body in one SQL transaction, and commits it with the step. */
+const attempt = (step: Step<never>, sql: SqlClient): Effect.Effect<Entry, StepFailure> => {
+  const { call, path, pauses, run } = step
+  const { history, owner: { tenant } } = run
+  if (history.get(path) !== undefined) return run.calls.transact(call, path, Effect.void)
+  const fence = history.keyOf(history.nextTurn())
+  const commitMillis = COMMIT_MILLIS * 2 ** Math.min(pauses, MAX_DOUBLINGS)
+  let value: unknown
+  const code = Effect.matchEffect(runInChildFiber(Effect.provideService(step.produce, CurrentFrame, undefined)), {
+    // The cause only passes through the transaction, and is wrapped again below.
+    onFailure: ({ cause }) => Effect.failCause(cause as Cause.Cause<never>),
+    onSuccess: (produced) => {
+      value = produced
+      return Effect.succeed(produced)
+    }
+  })
+  const transactor: Transactor<StepFailure> = (body) => {
+    /** Set once the COMMIT may be sent. It runs the hooks of the record, and returns its result. */
+    let committed: Effect.Effect<Effect.Success<ReturnType<typeof body>>> | undefined
+    const record = withAttempt((tx) =>
+      Effect.zip(tx.get(Chunks.chunkKey(fence, 1, 1)), body(tx), { concurrent: true }).pipe(
+        // The lease is lost, or a cancelled call has committed the step. `resolve` finds out which.
+        Effect.filterOrFail(() => history.get(path) === undefined),
+        Effect.mapError(conflictError),
+        Effect.map(([, result]) => {
+          committed = Effect.sync(() => {
+            tx.onCommit.forEach((hook) => hook())
+            return result
+          })
+          return committed
+        })
+      )
+    )
+    const settle = Effect.suspend(() => resolve(step, committed && fence))
+    const options = { tenant, sql, key: history.keyOf(path), commitMillis }
+    return runSqlTransaction(options, code, () => runInUserTransaction(tenant, sql, record)).pipe(
+      Effect.catch((error) =>
+        Effect.map(settle, (exists) => exists && committed ? Exit.succeed(committed) : Exit.die(error))
+      ),
+      Effect.onInterrupt(() => committed === undefined || run.loop.isDropped ? Effect.void : Effect.asVoid(settle)),
+      Effect.flatMap((exit) => Exit.isSuccess(exit) ? exit.value : Effect.fail({ cause: exit.cause }))
+    )
+  }
+  return run.calls.transact(call, path, Effect.sync(() => value), transactor)
+}
+
+/** A process that is set up wrongly leaves the execution to others. Any other failure of the store pauses the step. */
+const onFailure = ({ path: [, name], run }: Step<never>, { cause }: StepFailure): Effect.Effect<never, StepFailure> => {
+  const error = Cause.squash(cause) as BackendError
+  if (!isStoreFailure(error)) return Effect.fail({ cause })
+  return error.reason._tag === "InvalidArgument"
+    ? run.reportMismatch(`the activity "${name}" cannot run: ${error.reason.message}`)
+    : Effect.fail({ cause, pause: { error, blockedBy: "its database" } })
+}
+
+export const commitSqlStep = Effect.fnUntraced(function*(step: Step<never>) {
+  const sql = yield* SqlClient
+  const { tenant } = step.run.owner
+  if (Option.isSome(yield* Effect.serviceOption(sql.transactionService))) {
+    return yield* Effect.die(new Error(`the activity "${step.path[1]}" must not run inside another SQL transaction`))
+  }
+  if (!checkedClients(tenant).has(sql)) {
+    const check = checkClient(tenant, sql, "activitySql", "an idempotent Activity")
+    yield* Effect.mapError(check, (error) => ({ cause: Cause.die(error) }))
+    checkedClients(tenant).add(sql)
+  }
+  return yield* Effect.retry(Effect.withFiber((fiber) => withoutPreemption(fiber, attempt(step, sql))), {
+    times: IMMEDIATE_RETRIES,
+    while: ({ cause }) => !Cause.hasFails(cause) && isConflict(Cause.squash(cause))
+  })
+}, (effect, step) => Effect.catch(effect, (failure) => onFailure(step, failure)))

@@ -1,0 +1,41 @@
+/** Checks that a token, which usually comes from a request, names the deferred that the application means to complete. */
+import * as Effect from "effect/Effect"
+import * as Option from "effect/Option"
+import * as Schema from "effect/Schema"
+import * as DurableDeferred from "effect/workflow/DurableDeferred"
+import { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
+import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
+import { DURABLE_QUEUE_PREFIX } from "../../base/platform/effectInternals.ts"
+
+/** What Effect appends to the name of a deferred: the id of a queue element, or the number of `withActivityAttempt`. */
+const ELEMENT_SUFFIX = /^\/[0-9a-f]{32}$/
+const ATTEMPT_SUFFIX = /^\/[1-9][0-9]*$/
+
+const decodeToken = Schema.decodeUnknownOption(DurableDeferred.TokenParsed.FromString)
+
+const quote = (name: string): string => `"${sanitizeText(name, 200)}"`
+
+const invalidToken = (problem: string) =>
+  Effect.fail(new InvalidOption({ option: "token", problem: `${problem}. Nothing was completed` }))
+
+/** Fails unless `named`, the name in a token, belongs to the deferred. */
+export const checkDeferredName = ({ name }: DurableDeferred.Any, named: string): Effect.Effect<void, InvalidOption> => {
+  const suffix = name.startsWith(DURABLE_QUEUE_PREFIX) ? ELEMENT_SUFFIX : ATTEMPT_SUFFIX
+  const isDerived = named.startsWith(name) && suffix.test(named.slice(name.length))
+  if (named === name || isDerived) return Effect.void
+  return invalidToken(`must name the deferred ${quote(name)}, not ${quote(named)}`)
+}
+
+/** Parses a token of the deferred. `workflow` is the name of the workflow, if the caller knows it. */
+export const parseToken = (
+  deferred: DurableDeferred.Any,
+  token: string,
+  workflow?: string
+): Effect.Effect<DurableDeferred.TokenParsed, InvalidOption> => {
+  const parsed = Option.getOrUndefined(decodeToken(token))
+  if (parsed === undefined) return invalidToken(`must be a token of the deferred ${quote(deferred.name)}`)
+  if (workflow !== undefined && parsed.workflowName !== workflow) {
+    return invalidToken(`must name the workflow ${quote(workflow)}, not ${quote(parsed.workflowName)}`)
+  }
+  return Effect.as(checkDeferredName(deferred, parsed.deferredName), parsed)
+}

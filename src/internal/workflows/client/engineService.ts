@@ -1,0 +1,225 @@
+/**
+ * The `WorkflowEngine` service. Every operation is a transaction on the store, so a process can start, await and signal
+ * executions that only other processes run.
+ *
+ * Owner: the layer's scope. When it closes, callers that still wait for an execution are interrupted.
+ */
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
+import * as Duration from "effect/Duration"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import * as Latch from "effect/Latch"
+import * as Option from "effect/Option"
+import * as Schedule from "effect/Schedule"
+import type * as Scope from "effect/Scope"
+import type { DurableClock } from "effect/workflow/DurableClock"
+import type * as DurableDeferred from "effect/workflow/DurableDeferred"
+import type * as Workflow from "effect/workflow/Workflow"
+import * as WorkflowEngine from "effect/workflow/WorkflowEngine"
+import { formatElement } from "../../base/diagnostics/formatElement.ts"
+import { packValue } from "../../base/encoding/codec.ts"
+import { DURABLE_QUEUE_PREFIX, RACE_PREFIX } from "../../base/platform/effectInternals.ts"
+import { CurrentDryRun, Registry } from "../../base/runtime/dryRun.ts"
+import { IsAcceptedWork } from "../../base/scheduling/workClass.ts"
+import { logWarning } from "../../base/telemetry/logging.ts"
+import { MAX_TIME_MILLIS } from "../../jobs/definition/model.ts"
+import { withTenantScope } from "../../store/tenant/lifetime.ts"
+import { claimName } from "../../store/tenant/names.ts"
+import type { TenantRuntime } from "../../store/tenant/service.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import { decodeStored, executeActivity, warnOfClockReuse } from "../activities/activities.ts"
+import { acceptsResult, takenElements } from "../durableQueue/elementOwnership.ts"
+import { startCleaner } from "../maintenance/cleaner.ts"
+import type { RegisteredWorkflow } from "../replay/deploymentCheck.ts"
+import { CurrentFrame, withFrame } from "../run/runState.ts"
+import type { Execute } from "../run/workflowFunction.ts"
+import type { EagerStarter } from "../start/eagerStart.ts"
+import * as Layout from "../storage/layout.ts"
+import { type Address, isFinished, readEntry } from "../storage/layout.ts"
+import * as Values from "../storage/payloadsAndExits.ts"
+import * as Executions from "../storage/stateMachine.ts"
+import { Callers } from "../worker/failureLog.ts"
+import { RunCache } from "../worker/runCache.ts"
+import { type Settings, startWorkflowWorker } from "../worker/worker.ts"
+import { checkDeferredName } from "./deferredTokens.ts"
+import { addressOf, type Engine, operate, ownFrame, query } from "./recordedOperations.ts"
+import { awaitStatus, CurrentCall, execute, isSettled, readStatus, toOutcome } from "./startAndAwait.ts"
+
+/** Replaces Effect's default schedule for the callers of a suspended execution. `awaitComplete` misses no result. */
+const NO_POLLING = Schedule.spaced(Duration.infinity)
+
+/** The deferred that is being completed. Effect passes only its name and the encoded exit to an engine. */
+const CurrentDeferred = Context.Service<never, Values.ExitSchemas>("effect-dgen/workflows/CurrentDeferred")
+
+/** Waits if the caller is `DurableDeferred.await` in a run. Any other caller gets `None` for a deferred without an exit. */
+const deferredResult = Effect.fnUntraced(function*(engine: Engine, deferred: DurableDeferred.AnyWithProps) {
+  const { name } = deferred
+  const instance = yield* WorkflowEngine.WorkflowInstance
+  const address = addressOf(instance)
+  const frame = ownFrame(engine, yield* withFrame(Effect.succeed), address)
+  const awaits = frame === undefined ? 0 : instance.awaitedDeferreds.get(name) ?? 0
+  if (awaits > 0) instance.awaitedDeferreds.set(name, awaits - 1)
+  // The branches of a race must replay, because they register compensations.
+  else if (frame !== undefined && frame.call === undefined && name.startsWith(RACE_PREFIX)) return Option.none()
+  const read = (tx: Attempt) =>
+    Effect.map(readEntry(tx, address, "history", ["deferred", name]), (entry) => entry?.value)
+  const stored = yield* awaits > 0
+    ? frame!.run.awaitDeferred(frame!, name)
+    : query(engine, `read/${name}`, address, read)
+  if (stored === undefined || stored === null) return Option.none()
+  return Option.some(yield* decodeStored({ address, name: `the exit of the deferred "${name}"` }, deferred, stored))
+})
+
+const deferredDone = Effect.fnUntraced(function*(
+  engine: Engine,
+  { deferredName, executionId, exit, workflowName }: Parameters<WorkflowEngine.Encoded["deferredDone"]>[0]
+) {
+  const address = { workflow: workflowName, id: executionId }
+  const path = ["deferred", deferredName] as const
+  const frame = ownFrame(engine, yield* withFrame(Effect.succeed), address)
+  const checked = yield* Effect.result(Values.toDeferredExit(address, deferredName, yield* CurrentDeferred, exit))
+  const stored = checked._tag === "Success" ? checked.success : Values.defectExit(checked.failure)
+  const store = (tx: Attempt) =>
+    Effect.map(Executions.writeOnce(tx, address, path, stored, frame === undefined ? "client" : "ownRun"), (entry) => {
+      if (frame !== undefined) tx.onCommit.push(() => frame.run.history.remember(path, entry!))
+    })
+  const taken = takenElements.get(yield* Effect.fiber)
+  const write = (tx: Attempt) =>
+    taken?.name === deferredName ? Effect.asVoid(Effect.when(store(tx), acceptsResult(tx, address, taken))) : store(tx)
+  const kind = `signal/${deferredName}`
+  const bytes = packValue(stored).length
+  frame?.run.loop.note(Layout.toEventKey(path), frame.call?.wait.key)
+  // An activity completes a deferred of its own execution under the lease too.
+  yield* frame?.call === undefined
+    ? operate(engine, kind, address, write, bytes)
+    : frame.run.calls.stage(frame.call, ["value", kind], bytes, write)
+  if (checked._tag === "Success") return
+  // A run must not continue with a value that its replay would not get.
+  yield* frame === undefined ? logWarning(checked.failure.message) : Effect.die(checked.failure)
+})
+
+const scheduleClock = (engine: Engine, address: Address, { deferred: { name }, duration }: DurableClock) =>
+  withFrame((current) => {
+    const frame = ownFrame(engine, current, address)
+    const millis = Duration.toMillis(duration)
+    if (frame !== undefined) {
+      frame.run.scheduleClock(frame, name, millis)
+      return warnOfClockReuse(frame, name)
+    }
+    return Effect.flatMap(Clock.currentTimeMillis, (now) => {
+      const deadline = Math.min(MAX_TIME_MILLIS, Math.ceil(now + millis))
+      const write = (tx: Attempt) => Effect.asVoid(Executions.writeOnce(tx, address, ["clock", name], deadline))
+      return operate(engine, `clock/${name}`, address, write)
+    })
+  })
+
+/** Claims the name of a workflow until the scope closes. Only the same workflow with the same function can share it. */
+const claimWorkflow = (tenant: TenantRuntime, workflow: Workflow.Any, run: unknown) => {
+  const problem = "another workflow or function with this name is already registered. Give each workflow its own name"
+  const error = new Error(`workflow ${formatElement(workflow._tag)}: ${problem}`)
+  return claimName(tenant, ["workflow", workflow._tag.toWellFormed()], Effect.die(error), [workflow, run])
+}
+
+const addRegistered = (
+  { registered }: Engine,
+  name: string,
+  starter: EagerStarter
+): Effect.Effect<void, never, Scope.Scope> =>
+  Effect.acquireRelease(
+    Effect.sync(() => {
+      registered.set(name, starter)
+    }),
+    () =>
+      Effect.sync(() => {
+        if (registered.get(name) === starter) registered.delete(name)
+      })
+  )
+
+/** The workflows of a dry run, by name. */
+export const RegisteredWorkflows = new Registry<RegisteredWorkflow>("workflow")
+
+export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, settings: Settings) {
+  const engine: Engine = { tenant, closed: yield* Latch.make(), stopped: yield* Latch.make(), registered: new Map() }
+  yield* withTenantScope(tenant, Effect.addFinalizer(() => engine.stopped.open))
+  yield* Effect.addFinalizer(() => engine.closed.open)
+  if ((yield* CurrentDryRun) === undefined) {
+    yield* startCleaner(tenant, settings.retentionMillis, (workflow) => engine.registered.has(workflow))
+  }
+  const callers = new Callers()
+  const cache = new RunCache(settings.maxCachedRuns)
+  const transactOn =
+    (kind: string, body: (tx: Attempt, address: Address) => Effect.Effect<void>) =>
+    ({ _tag: workflow }: Workflow.Any, id: string) =>
+      operate(engine, kind, { workflow, id }, (tx) => body(tx, { workflow, id }))
+  const interrupt = (mode: "safe" | "unsafe") =>
+    transactOn("interrupt", (tx, address) => Executions.interrupt(tx, address, mode))
+  const encoded: Omit<WorkflowEngine.Encoded, "activityExecute" | "deferredResult"> = {
+    register: Effect.fnUntraced(function*(workflow, run): Effect.fn.Return<void, never, Scope.Scope> {
+      const execute: Execute<unknown> = (payload, id) =>
+        // @effect-diagnostics-next-line anyUnknownInErrorContext:off
+        Effect.provideService(run(payload, id), WorkflowEngine.WorkflowEngine, service)
+      const context = yield* Effect.context<never>()
+      if (yield* RegisteredWorkflows.addIfDryRun(tenant, workflow._tag, { workflow, execute, context })) return
+      yield* addRegistered(
+        engine,
+        workflow._tag,
+        yield* startWorkflowWorker(tenant, settings, cache, callers, workflow, execute)
+      )
+    }),
+    // The result depends on `discard`, which the compiler cannot follow.
+    execute: (workflow, options) =>
+      Effect.catchDefect(
+        execute(engine, workflow, options),
+        // The store closes after the engine, and can fail a caller that has not begun to wait.
+        (defect) => engine.closed.isOpen() ? Effect.interrupt : Effect.die(defect)
+      ) as Effect.Effect<never>,
+    poll: Effect.fnUntraced(function*(workflow, id) {
+      const address = { workflow: workflow._tag, id }
+      const status = yield* query(engine, "poll", address, (tx) => readStatus(tx, address))
+      return status.state && isSettled(status.state)
+        ? Option.some(yield* toOutcome(workflow, address, status))
+        : Option.none()
+    }),
+    interrupt: (workflow, id) =>
+      Effect.flatMap(CurrentCall, (call) => call?.ignoresInterrupt ? Effect.void : interrupt("safe")(workflow, id)),
+    interruptUnsafe: interrupt("unsafe"),
+    resume: transactOn("resume", (tx, address) => Effect.asVoid(Executions.resume(tx, address))),
+    awaitComplete: ({ _tag: workflow }, id) => Effect.asVoid(awaitStatus(engine, { workflow, id }, isFinished)),
+    deferredDone: (options) => deferredDone(engine, options),
+    scheduleClock: ({ _tag: workflow }, { clock, executionId: id }) => scheduleClock(engine, { workflow, id }, clock)
+  }
+  const base = WorkflowEngine.makeUnsafe(encoded as WorkflowEngine.Encoded)
+  const service: WorkflowEngine.WorkflowEngine["Service"] = {
+    ...base,
+    register: (workflow, run) => Effect.andThen(claimWorkflow(tenant, workflow, run), base.register(workflow, run)),
+    // Effect's versions of these two turn a stored value that no longer decodes into a defect.
+    activityExecute: executeActivity as never,
+    deferredResult: (deferred) => deferredResult(engine, deferred as never) as never,
+    execute: (workflow, options) => {
+      const { discard, executionId: id, suspendedRetrySchedule = NO_POLLING } = options
+      const call = base.execute(workflow, { ...options, suspendedRetrySchedule })
+      const awaited = discard ? call : callers.during({ workflow: workflow._tag, id }, call)
+      return Effect.flatMap(CurrentFrame, (frame) => {
+        const ignoresInterrupt = frame?.run.owner.tenant === tenant || frame?.run.isFinalizing === true
+        return Effect.provideService(awaited, CurrentCall, { ignoresInterrupt })
+      })
+    },
+    deferredDone: (deferred, options) => {
+      const done = (exit: typeof options.exit) =>
+        Effect.andThen(
+          Effect.orDie(checkDeferredName(deferred, options.deferredName)),
+          Effect.provideService(base.deferredDone(deferred, { ...options, exit }), CurrentDeferred, deferred)
+        )
+      if (!options.deferredName.startsWith(DURABLE_QUEUE_PREFIX)) return done(options.exit)
+      // A worker whose result cannot be encoded would repeat its work, and the execution would wait forever.
+      const address = { workflow: options.workflowName, id: options.executionId }
+      const subject = { address, name: `the result of "${deferred.name}"` }
+      return Effect.matchEffect(Values.encodeExitValues(subject, deferred, options.exit), {
+        onSuccess: () => done(options.exit),
+        onFailure: (error) => done(Exit.die(error))
+      }).pipe(Effect.provideService(IsAcceptedWork, true))
+    }
+  }
+  return service
+})

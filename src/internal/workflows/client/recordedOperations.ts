@@ -1,0 +1,95 @@
+/**
+ * Runs the transactions of the engine's operations. An operation of a workflow's function is recorded like a step, so a
+ * replay does not repeat it.
+ */
+import * as Effect from "effect/Effect"
+import type * as Exit from "effect/Exit"
+import type * as Latch from "effect/Latch"
+import type { TenantRuntime } from "../../store/tenant/service.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import { isStoreFailure } from "../../store/transaction/failures.ts"
+import { type Frame, withFrame } from "../run/runState.ts"
+import type { Instance } from "../run/workflowFunction.ts"
+import type { EagerStarter } from "../start/eagerStart.ts"
+import type { Address, Path } from "../storage/layout.ts"
+import * as Values from "../storage/payloadsAndExits.ts"
+import { persist } from "../storage/persist.ts"
+
+/** What an operation counts towards the size of a commit. Its reads are sequential, so a commit has at most about 50. */
+export const OPERATION_BYTES = 18_000
+
+export interface Engine {
+  readonly tenant: TenantRuntime
+  readonly closed: Latch.Latch
+  /** Opens when the tenant layer stops, which fires no watch, or after `closed`. */
+  readonly stopped: Latch.Latch
+  /** The workflows that are registered with this engine, by name. */
+  readonly registered: Map<string, EagerStarter>
+}
+
+export const addressOf = ({ executionId, workflow }: Instance): Address => ({
+  workflow: workflow._tag,
+  id: executionId
+})
+
+/** Returns the frame if it belongs to a run of the given execution. */
+export const ownFrame = ({ tenant }: Engine, frame: Frame | undefined, { id, workflow }: Address): Frame | undefined =>
+  frame?.run.owner.tenant === tenant && frame.run.address.id === id && frame.run.address.workflow === workflow
+    ? frame
+    : undefined
+
+export const toOperation = ({ run }: Frame, kind: string, { id, workflow }: Address): Path => {
+  const name = `${kind}/${workflow}/${id}`
+  return ["value", `${name}#${run.loop.nextOrdinal(name)}`]
+}
+
+/** Runs an effect whose value is JSON. In a workflow's function, it is a call that is recorded. */
+export const recorded = <A>(kind: string, address: Address, effect: Effect.Effect<A>): Effect.Effect<A> =>
+  withFrame((frame) => {
+    if (frame === undefined || frame.call !== undefined) return effect
+    const exit = Effect.map(effect, (value) => ({ _tag: "Success", value: value ?? null }))
+    const stored = frame.run.calls.perform(undefined, toOperation(frame, kind, address), exit)
+    return Effect.flatMap(stored, (json) => Values.fromStoredExit(json, Values.decodeDefect) as Exit.Exit<A>)
+  })
+
+/**
+ * Runs an idempotent transaction for a caller of the engine. If the store has failed for good, a run is abandoned, so that
+ * the failure does not become its result. Any other caller fails, although Effect's signatures cannot declare the error.
+ */
+export const persistForCaller = <A>(
+  { closed, tenant }: Engine,
+  address: Address,
+  body: (tx: Attempt) => Effect.Effect<A>,
+  isRequest = false
+): Effect.Effect<A> =>
+  withFrame((frame) => {
+    if (frame !== undefined) {
+      return persist(tenant, address, body, Effect.andThen(Effect.sync(() => frame.run.drop()), Effect.interrupt))
+    }
+    return Effect.catchDefect(
+      persist(tenant, address, body, undefined, { isRequest }),
+      (defect) => isStoreFailure(defect) && !closed.isOpen() ? Effect.fail(defect as never) : Effect.die(defect)
+    )
+  })
+
+/** Runs an idempotent transaction of its own. A workflow's function records its value, whose size no commit can foresee. */
+export const query = <A>(
+  engine: Engine,
+  kind: string,
+  address: Address,
+  body: (tx: Attempt) => Effect.Effect<A>
+): Effect.Effect<A> => recorded(kind, address, persistForCaller(engine, address, body, true))
+
+/** Runs an idempotent transaction that writes about `bytes`. A workflow's function makes it part of its next commit. */
+export const operate = (
+  engine: Engine,
+  kind: string,
+  address: Address,
+  body: (tx: Attempt) => Effect.Effect<void>,
+  bytes = 0
+): Effect.Effect<void> =>
+  withFrame((frame) =>
+    frame?.run.owner.tenant === engine.tenant && frame.call === undefined
+      ? frame.run.calls.stage(frame.call, toOperation(frame, kind, address), bytes + OPERATION_BYTES, body)
+      : query(engine, kind, address, body)
+  )

@@ -1,0 +1,242 @@
+/**
+ * Starts an execution for a caller of the engine, and waits for its outcome.
+ *
+ * A child is started and linked to its parent under the parent's lease. The parent's inbox receives its end, together with
+ * the link if the child has already finished.
+ */
+import type * as Cause from "effect/Cause"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import * as Workflow from "effect/workflow/Workflow"
+import type * as WorkflowEngine from "effect/workflow/WorkflowEngine"
+import { packValue } from "../../base/encoding/codec.ts"
+import type { Creation } from "../../base/encoding/identity.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import { optionalReference } from "../../base/runtime/optionalReference.ts"
+import { IsAcceptedWork } from "../../base/scheduling/workClass.ts"
+import { currentTraceContext } from "../../base/telemetry/traceContext.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import { subscribeToKey } from "../../store/watches/keyWatcher.ts"
+import { type Watch, watchKey } from "../../store/watches/watch.ts"
+import { POLL_INTERVAL_MILLIS } from "../../store/watches/watchLoop.ts"
+import { decodeStored } from "../activities/activities.ts"
+import { placeOf } from "../activities/calls.ts"
+import { type Frame, withFrame } from "../run/runState.ts"
+import type { EagerRun, Status } from "../start/eagerStart.ts"
+import { queueingOf } from "../start/limitsAndOptions.ts"
+import { chooseSalt, describeStart } from "../start/salt.ts"
+import * as Layout from "../storage/layout.ts"
+import { type Address, isFinished, keyOf, readEntry, readState, type State } from "../storage/layout.ts"
+import * as Values from "../storage/payloadsAndExits.ts"
+import * as Executions from "../storage/stateMachine.ts"
+import {
+  addressOf,
+  type Engine,
+  OPERATION_BYTES,
+  ownFrame,
+  persistForCaller,
+  query,
+  recorded,
+  toOperation
+} from "./recordedOperations.ts"
+
+type Outcome = Workflow.Result<unknown, unknown>
+
+/** One call of `execute`. */
+interface Call {
+  /**
+   * The epoch of the store in which the call started the execution. Effect executes a suspended execution again to get its
+   * result, which must not start it again if it was removed.
+   */
+  epoch?: number
+  /** If a restore removes the execution, the call starts it again with this salt, so that it repeats its keys. */
+  salt?: string
+  /**
+   * Whether to ignore Effect's interrupt of the child. Effect interrupts even a child that a compensation executes, and
+   * a run interrupts the children in its history itself.
+   */
+  readonly ignoresInterrupt?: boolean
+}
+
+export const CurrentCall = optionalReference<Call>("workflows/CurrentCall")
+
+export const readStatus = (tx: Attempt, address: Address): Effect.Effect<Status> =>
+  Effect.map(
+    allReads([readState(tx, address), readEntry(tx, address, "result")]),
+    // A workflow's function records the status, and `undefined` cannot be stored.
+    ([state, result]) => ({ ...state && { state }, ...result && { result: result.value } })
+  )
+
+const decodeResult = (workflow: Workflow.Any, address: Address, result: unknown): Effect.Effect<Outcome> =>
+  Effect.map(decodeStored({ address, name: "the result" }, workflow, result), (exit) => new Workflow.Complete({ exit }))
+
+export const toOutcome = (
+  workflow: Workflow.Any,
+  address: Address,
+  { result, state }: Status
+): Effect.Effect<Outcome> => {
+  if (state === undefined) return Effect.die(Layout.missingExecution(address))
+  if (isFinished(state)) return decodeResult(workflow, address, result)
+  const exit = result === undefined ? Exit.void : Values.fromStoredExit(result, Values.decodeDefect)
+  const cause = Exit.isFailure(exit) ? exit.cause as Cause.Cause<never> : undefined
+  return Effect.succeed(new Workflow.Suspended(state.status === "stopped" ? { cause, failed: true } : { cause }))
+}
+
+const untilClosed = ({ closed }: Engine) => Effect.raceFirst(Effect.andThen(closed.await, Effect.interrupt))
+
+type IsDone = (state: State) => boolean
+
+/** Waits until an execution's state satisfies `isDone`, or the execution does not exist. */
+export const awaitStatus = Effect.fnUntraced(function*(engine: Engine, address: Address, isDone: IsDone) {
+  const { tenant } = engine
+  const changed = yield* subscribeToKey(tenant, keyOf(tenant, address, "state"))
+  for (;;) {
+    const status = yield* persistForCaller(engine, address, (tx) => readStatus(tx, address))
+    if (status.state === undefined || isDone(status.state)) return status
+    yield* changed
+  }
+}, (wait, engine) => untilClosed(engine)(Effect.scoped(wait)))
+
+export const isSettled = (state: State): boolean => state.status !== "running"
+
+/** The status of an execution after a start, and its run if it was started eagerly (`workflows/start/eagerStart.ts`). */
+interface Started extends Status {
+  readonly eager?: EagerRun
+  readonly watch?: Watch
+}
+
+/**
+ * Watches the state row from the starting transaction on, which saves the reads of a subscription. The first change is
+ * usually the result. A backend that limits its watches needs the shared watches of subscriptions.
+ */
+const watchStarted = (tx: Attempt, address: Address, started: Started): Started => {
+  const isQueued = started.eager === undefined && started.state?.status === "running"
+  if (!isQueued || tx.keyspace.backend.maxWatches !== undefined) return started
+  return { ...started, watch: watchKey(tx, keyOf(tx, address, "state")) }
+}
+
+/** Like `awaitStatus`, after a start. The store is not read if this process runs the execution to its end. */
+const awaitStarted = (engine: Engine, address: Address, started: Started, isDone: IsDone): Effect.Effect<Status> => {
+  const { eager, watch, ...status } = started
+  if (status.state === undefined || isDone(status.state)) return Effect.succeed(status)
+  if (watch !== undefined) {
+    const wakeUps = [Effect.ignore(watch.changed), engine.stopped.await, Effect.sleep(POLL_INTERVAL_MILLIS)]
+    return Effect.raceAllFirst(wakeUps).pipe(
+      Effect.andThen(persistForCaller(engine, address, (tx) => readStatus(tx, address))),
+      untilClosed(engine),
+      Effect.flatMap((changed) => awaitStarted(engine, address, changed, isDone))
+    )
+  }
+  const read = () =>
+    eager?.finished === undefined ? awaitStatus(engine, address, isDone) : Effect.succeed(eager.finished)
+  return eager === undefined ? read() : Effect.flatMap(eager.ended.await, read)
+}
+
+/** Starts an execution unless it exists. */
+interface Start {
+  readonly run: (tx: Attempt, salt: string, role: "root" | "child") => Effect.Effect<Started>
+  readonly payload: object
+  readonly creation: Creation
+}
+
+const prepareStart = Effect.fnUntraced(function*(
+  { registered, tenant }: Engine,
+  workflow: Workflow.Any,
+  address: Address,
+  payload: unknown
+) {
+  const encoded = yield* Values.encodePayload(tenant, workflow, address, payload)
+  const queueing = queueingOf(workflow, payload)
+  const trace = currentTraceContext(yield* Effect.context<never>())
+  const run: Start["run"] = Effect.fnUntraced(function*(tx, salt, role) {
+    const isChild = role === "child"
+    // A process with a worker has written the manifest when that worker started.
+    if (!registered.has(address.workflow)) yield* Executions.declareWorkflowSecrets(tx, workflow)
+    const local = registered.get(address.workflow)
+    const stored = { ...encoded, salt, ...isChild && { isChild } }
+    const eager = local && (yield* local.start(tx, address, stored, trace, queueing))
+    if (eager !== undefined) return { state: eager.rows.state, eager }
+    const { state } = yield* Executions.start(tx, address, stored, trace, queueing)
+    return isSettled(state) && !isChild ? yield* readStatus(tx, address) : { state }
+  })
+  return { run, payload: encoded, creation: describeStart(workflow, address, payload, encoded.value) }
+})
+
+/** Starts and links a child. One that the history knows is not started again, because an operator may have removed it. */
+const startChild = (frame: Frame, child: Address, start: Start): Effect.Effect<void> => {
+  const { address: parent, calls, history, salt } = frame.run
+  const path = ["child", child.workflow, child.id] as const
+  // The calls of activities are unordered, so they must not use up the function's ordinals.
+  const operation = frame.call === undefined
+    ? toOperation(frame, "startChild", child)
+    : ["value", Layout.toEventKey(path)] as const
+  const link = (tx: Attempt) =>
+    history.get(path) !== undefined ? Effect.void : Effect.flatMap(start.run(tx, salt, "child"), ({ state }) => {
+      const entry = Executions.linkChild(tx, parent, child, {})
+      tx.onCommit.push(() => history.remember(path, entry))
+      return isFinished(state!) ? Effect.asVoid(Executions.wakeParents(tx, child, [parent])) : Effect.void
+    })
+  const bytes = packValue(start.payload).length + OPERATION_BYTES
+  return Effect.map(calls.stage(frame.call, operation, bytes, link), () => {
+    if (history.get(path) !== undefined) return
+    // The parent runs again after a defect, and has forgotten this child, which may have ended in the meantime.
+    history.stageOperation(bytes, link)
+    history.hasUnread = true
+  })
+}
+
+/** Starts an execution that is not a child, and waits for it unless `isDone` is `undefined`. */
+const executeRoot = Effect.fnUntraced(function*(
+  engine: Engine,
+  address: Address,
+  start: Start,
+  isDone: IsDone | undefined
+): Effect.fn.Return<Status | undefined> {
+  const { timeline } = engine.tenant.backend
+  const { epoch } = timeline
+  const call = (yield* CurrentCall) ?? {}
+  call.salt ??= chooseSalt(engine.tenant, yield* Effect.context<never>(), start.creation)
+  const { salt } = call
+  const begin = (tx: Attempt): Effect.Effect<Started> => {
+    if (call.epoch === tx.epoch) return readStatus(tx, address)
+    return Effect.map(
+      start.run(tx, salt, "root"),
+      (started) => isDone ? watchStarted(tx, address, started) : started
+    )
+  }
+  const started = query(engine, "start", address, begin)
+  const status = yield* call.epoch === undefined ? started : Effect.provideService(started, IsAcceptedWork, true)
+  call.epoch = epoch
+  if (isDone === undefined) return undefined
+  const settled = yield* awaitStarted(engine, address, status, isDone)
+  // A restore has removed the execution.
+  const isLost = settled.state === undefined && timeline.epoch !== epoch
+  return isLost ? yield* executeRoot(engine, address, start, isDone) : settled
+})
+
+export const execute = Effect.fnUntraced(function*(
+  engine: Engine,
+  workflow: Workflow.Any,
+  { detached, discard, executionId: id, parent, payload }: Parameters<WorkflowEngine.Encoded["execute"]>[1]
+): Effect.fn.Return<Outcome | void> {
+  const address = { workflow: workflow._tag, id }
+  const start = yield* prepareStart(engine, workflow, address, payload)
+  const frame = yield* withFrame(Effect.succeed)
+  const isChild = parent !== undefined && detached !== true && ownFrame(engine, frame, addressOf(parent)) !== undefined
+  if (!isChild || ownFrame(engine, frame, address) !== undefined) {
+    // A parent of another tenant or engine must not suspend, because nothing would wake it.
+    const isDone = parent === undefined ? isSettled : isFinished
+    const status = yield* recorded(
+      "execute",
+      address,
+      executeRoot(engine, address, start, discard ? undefined : isDone)
+    )
+    return discard ? undefined : yield* toOutcome(workflow, address, status!)
+  }
+  const { call, run: { history, loop } } = frame!
+  yield* startChild(frame!, address, start)
+  if (discard) return
+  const path = ["child", address.workflow, id] as const
+  yield* loop.wait(Layout.toEventKey(path), { kind: "signal", ...placeOf(call) })
+  return yield* decodeResult(workflow, address, history.get(path)!.value)
+})

@@ -1,0 +1,101 @@
+/**
+ * Removes executions before their retention ends.
+ *
+ * 1. Nothing is written before all checks have passed, because the caller can catch the error and commit.
+ * 2. A child is removed with its parent only if a parent has started it, and no other stored execution is its parent.
+ *    Otherwise something else relies on its result, and a new start would repeat its effects.
+ */
+import * as Effect from "effect/Effect"
+import * as Tuple from "../../../Tuple.ts"
+import { OperationRefused } from "../../base/diagnostics/operationRefused.ts"
+import * as Ranges from "../../base/encoding/tuple/ranges.ts"
+import { DURABLE_QUEUE_PREFIX } from "../../base/platform/effectInternals.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import { genericJobScope } from "../../jobs/definition/model.ts"
+import { eraseJob } from "../../jobs/storage/removal.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import { toQueueJob } from "../durableQueue/jobNames.ts"
+import * as Layout from "../storage/layout.ts"
+import * as Executions from "../storage/stateMachine.ts"
+
+/** Creates the error for an execution that has not finished, or whose result a parent still needs. */
+export const removalRefused = ({ id, workflow }: Layout.Address, reason: "unfinished" | "parent"): OperationRefused => {
+  const problem = reason === "unfinished"
+    ? "it has not finished. Interrupt it first, so that its compensations run"
+    : "an unfinished parent has not received its result. Wait until the parent has finished"
+  const message = `${Layout.formatAddress({ workflow, id })} cannot be removed: ${problem}, ` +
+    "or use `workflows remove` with --force"
+  return new OperationRefused({ reason, message, workflow, id })
+}
+
+/** Returns up to `limit` stored parents of an execution, and whether each waits for its exit or has a copy of it. */
+export const readParentLinks = Effect.fnUntraced(function*(tx: Attempt, child: Layout.Address, limit?: number) {
+  const { next, parents } = yield* Executions.readParents(tx, child, undefined, limit)
+  const links = yield* allReads(parents.map(Effect.fnUntraced(function*(address) {
+    const copy = Layout.readEntry(tx, address, "history", ["child", child.workflow, child.id])
+    const [state, link] = yield* allReads([Layout.readState(tx, address), copy])
+    const hasCopy = link?.value !== undefined
+    return link === undefined ? [] : [{ address, hasCopy, isWaiting: !hasCopy && Layout.isUnfinished(state) }]
+  })))
+  return { parents: links.flat(), hasMore: next !== undefined }
+})
+
+/** Deletes the rows and the job of an execution. A run in progress loses its lease. */
+export const erase = (tx: Attempt, address: Layout.Address, state: Layout.State | undefined): Effect.Effect<void> =>
+  Effect.map(eraseJob(Executions.jobScopeOf(tx, address), address.id), () => Executions.clearRows(tx, address, state))
+
+/** Deletes the signals that await the start of an execution. Returns whether there were any, which their job shows. */
+export const eraseEarlySignals = Effect.fnUntraced(function*(tx: Attempt, address: Layout.Address) {
+  const jobKey = Executions.jobScopeOf(tx, address).keys.job(Layout.fitToKey(address.id))
+  const [state, job] = yield* allReads([tx.get(Layout.keyOf(tx, address, "state")), tx.get(jobKey)])
+  if (state !== undefined || job === undefined) return false
+  yield* erase(tx, address, undefined)
+  return true
+})
+
+/** Returns the paths of the entries of one kind whose names begin with `start`, without that kind. */
+const readPaths = (tx: Attempt, address: Layout.Address, kind: string, start = "") => {
+  const prefix = Layout.keyOf(tx, address, "history", [kind])
+  const end = start === "" ? Ranges.endOf(prefix) : Tuple.pack([`${start}\u{10ffff}`], prefix)
+  return Effect.map(
+    tx.getRange(Tuple.pack([start], prefix), end),
+    (rows) => rows.map(({ key }) => Tuple.unpack(key, prefix.length) as [string, string])
+  )
+}
+
+/** Removes a finished execution with its children and its elements of queues. Returns `false` if it does not exist. */
+export const removeWithChildren = Effect.fnUntraced(function*(tx: Attempt, root: Layout.Address) {
+  const state = yield* Layout.readState(tx, root)
+  if (state === undefined) {
+    yield* eraseEarlySignals(tx, root)
+    return false
+  }
+  // Like a queue, the map is iterated while it grows.
+  const removed = new Map([[Layout.toAddressKey(root), { address: root, state }]])
+  const writes: Array<Effect.Effect<void>> = []
+  const addChild = Effect.fnUntraced(function*(parent: Layout.Address, address: Layout.Address) {
+    const link = Layout.keyOf(tx, address, "parent", [parent.workflow, parent.id])
+    const [state, { hasMore, parents }] = yield* allReads([Layout.readState(tx, address), readParentLinks(tx, address)])
+    const isOwned = !hasMore && parents.length > 0 &&
+      parents.every(({ address }) => removed.has(Layout.toAddressKey(address)))
+    if (state?.isChild && isOwned) removed.set(Layout.toAddressKey(address), { address, state })
+    else writes.push(Effect.sync(() => tx.clear(link)))
+  })
+  for (const { address, state } of removed.values()) {
+    if (!Layout.isFinished(state)) return yield* removalRefused(address, "unfinished")
+    const [children, offers, results] = yield* allReads([
+      readPaths(tx, address, "child"),
+      readPaths(tx, address, "value", `offer/${DURABLE_QUEUE_PREFIX}`),
+      readPaths(tx, address, "deferred", DURABLE_QUEUE_PREFIX)
+    ])
+    yield* allReads(children.map(([workflow, id]) => addChild(address, { workflow, id })))
+    for (const { id, type } of [...offers, ...results].flatMap(([name]) => toQueueJob(name) ?? [])) {
+      writes.push(eraseJob(genericJobScope(tx, type), id))
+    }
+    writes.push(erase(tx, address, state))
+  }
+  const isAwaited = (yield* readParentLinks(tx, root, Infinity)).parents.some(({ isWaiting }) => isWaiting)
+  if (isAwaited) return yield* removalRefused(root, "parent")
+  yield* Effect.all(writes, { discard: true })
+  return true
+})

@@ -1,0 +1,398 @@
+/**
+ * Runs a failed or stopped execution again from one of its steps.
+ *
+ * 1. The _cut_ is a place in the order of the marks. What precedes it is a prefix of the history, and so a history that a
+ *    crash could have left. Received signals and the results of children are inputs, so they stay whatever their place.
+ *    Signals that the operator discards are cleared with the retry itself, so that one which is sent again afterwards stays.
+ * 2. The execution has no run, so its history changes only by signals, which the cut does not depend on.
+ * 3. If the writes do not fit one transaction, the state row stores the cut, and the next run makes them before it replays.
+ *    They can be repeated after a crash, because the marks, from which they follow, are changed last.
+ */
+import * as Arr from "effect/Array"
+import * as Effect from "effect/Effect"
+import * as Equal from "effect/Equal"
+import * as Tuple from "../../../Tuple.ts"
+import * as Ranges from "../../base/encoding/tuple/ranges.ts"
+import { BACKOFF_PREFIX, DURABLE_QUEUE_PREFIX, RACE_PREFIX, SLEEP_PREFIX } from "../../base/platform/effectInternals.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import { genericJobScope } from "../../jobs/definition/model.ts"
+import { eraseJob } from "../../jobs/storage/removal.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import * as Chunks from "../../store/transaction/chunks.ts"
+import { readResumably } from "../../store/transaction/reads/resumableRead.ts"
+import { toQueueJob } from "../durableQueue/jobNames.ts"
+import { CUT, keyOfId, type Mark } from "../replay/marks.ts"
+import type { Lease } from "../run/lease.ts"
+import * as Layout from "../storage/layout.ts"
+import type { StoredExit } from "../storage/payloadsAndExits.ts"
+import * as Executions from "../storage/stateMachine.ts"
+import { toStepName } from "../storage/stepNames.ts"
+
+/** The operations of a function that have an effect outside the execution when they are repeated. */
+const OUTWARD_OPERATION = new RegExp(
+  `^(signal(?!/${RACE_PREFIX})|offer(?!/${DURABLE_QUEUE_PREFIX})|interrupt|resume|clock)/`
+)
+
+/** A mark, with the number of the turn that stores it. */
+interface Event {
+  readonly mark: Mark
+  readonly key: string
+  readonly index: number
+  readonly turn: number
+}
+
+export interface Recorded {
+  readonly entries: ReadonlyMap<string, Layout.Entry>
+  /** The marks in the order of delivery, without the awaited and the discarded ones. A cut is an index into them. */
+  readonly events: ReadonlyArray<Event>
+  /** All marks, in the order of storage. */
+  readonly stored: ReadonlyArray<Event>
+}
+
+const positionOf = ({ index, mark }: Event): number => typeof mark[2] === "number" ? mark[2] : index
+
+const decodeHistory = Effect.fnUntraced(
+  function*(address: Layout.Address, values: Array<Chunks.ChunkedValue>, prefixLength: number) {
+    const entries = new Map<string, Layout.Entry>()
+    const stored: Array<Event> = []
+    for (const value of values) {
+      const path = Tuple.unpack(Chunks.keyOf(value), prefixLength) as unknown as Layout.Path
+      const entry = yield* Layout.requireEntry(address, value)
+      if (path[0] !== "turn") {
+        entries.set(Layout.toEventKey(path), entry)
+        continue
+      }
+      // The start of an eager run has the first position, but no stored mark.
+      const offset = entries.get(Layout.START)?.startedAt === undefined ? 0 : 1
+      for (const mark of entry.value as ReadonlyArray<Mark>) {
+        stored.push({ mark, key: keyOfId(mark[0]), index: stored.length + offset, turn: path[1] })
+      }
+    }
+    const discardedAt = new Map(stored.flatMap(({ index, mark }) => mark[1] === "discarded" ? [[mark[0], index]] : []))
+    // A step that has died or was cancelled is discarded for `resume`. It keeps its place until it has run again.
+    const placed = stored.filter(({ key, mark }) => key !== "" && mark[1] !== "awaited" && mark[1] !== "discarded")
+    const latest = new Map(placed.map(({ index, key }) => [key, index]))
+    const isLive = ({ index, key, mark: [id] }: Event) =>
+      index > (discardedAt.get(id) ?? -1) || index === latest.get(key)
+    const events = placed.filter(isLive)
+    return { entries, events: events.sort((a, b) => positionOf(a) - positionOf(b)), stored }
+  }
+)
+
+/** Reads the whole history, over as many attempts as that takes. Only signals can change it meanwhile. */
+export const readHistory = (tx: Attempt, address: Layout.Address, state: Layout.State): Effect.Effect<Recorded> => {
+  const prefix = Layout.keyOf(tx, address, "history")
+  return readResumably(tx, { begin: prefix, end: Ranges.endOf(prefix) }, {
+    identity: [state.startedAt, state.revision],
+    decode: (rows) => decodeHistory(address, Chunks.assemble(rows), prefix.length)
+  })
+}
+
+// --- choosing the cut ---
+
+const kindOf = (key: string): string => Layout.fromEventKey(key)[0]
+
+/** Returns the name under which tools show the step of an event, or `undefined` if it is not a step. */
+export const nameOf = (key: string): string | undefined => {
+  const [kind, name] = Layout.fromEventKey(key)
+  const isStep = kind === "step" || kind === "deferred" || kind === "clock" || kind === "child"
+  return isStep ? toStepName(name) : undefined
+}
+
+const isTimer = (key: string): boolean => key.startsWith(`["deferred","${SLEEP_PREFIX}`)
+
+const isQueueResult = (key: string): boolean => key.startsWith(`["deferred","${DURABLE_QUEUE_PREFIX}`)
+
+/** Returns whether an event is the end of something that can act on another system. */
+export const isWork = (key: string): boolean => {
+  const [kind, name] = Layout.fromEventKey(key)
+  if (kind === "step") return !name.startsWith(BACKOFF_PREFIX) && !name.startsWith(SLEEP_PREFIX)
+  return kind === "child" || isQueueResult(key)
+}
+
+const causeOf = (entry: Layout.Entry | undefined) =>
+  (entry?.value as Extract<StoredExit, { readonly _tag: "Failure" }> | undefined)?.cause
+
+export const hasSucceeded = (entry: Layout.Entry | undefined): boolean =>
+  entry?.value !== undefined && causeOf(entry) === undefined
+
+/** Returns whether an exit has a declared error. */
+export const hasError = (entry: Layout.Entry | undefined): boolean =>
+  causeOf(entry)?.some(({ _tag }) => _tag === "Fail") === true
+
+export const listNames = ({ entries, stored }: Recorded): ReadonlyArray<string> => {
+  const keys = [...entries.keys(), ...stored.map(({ key }) => key).filter((key) => key !== "")]
+  return [...new Set(keys.flatMap((key) => nameOf(key) ?? []))]
+}
+
+export const withinOf = ({ mark }: Event): string | undefined => typeof mark[2] === "string" ? mark[2] : undefined
+
+const isCancellation = ({ mark }: Event): boolean => mark[1] === "cancelled"
+
+/** Returns the index of an event, or that of its cause if it is a cancellation or a patch. */
+const toDelivery = ({ events }: Recorded, index: number): number => {
+  while (index > 0 && (isCancellation(events[index]!) || kindOf(events[index]!.key) === "patch")) index--
+  return index
+}
+
+export const isCompensated = ({ events }: Recorded): boolean => events.some(({ key }) => kindOf(key) === "compensation")
+
+/** Returns the number of events that precede the end of the function. */
+const countUntilEnd = ({ events }: Recorded): number => {
+  const index = events.findIndex(({ key }) => key === Layout.COMPENSATION)
+  return index === -1 ? events.length : index
+}
+
+/** Returns the cut before the first attempt of a step and its inner steps, or `undefined` if no step has this name. */
+export const cutBefore = (history: Recorded, name: string): number | undefined => {
+  const { events } = history
+  const fitted = Layout.fitToKey(name) as string
+  const outer = new Map(events.map((event) => [event.key, withinOf(event)]))
+  const isPart = (key: string | undefined, depth = 0): boolean =>
+    key !== undefined && depth <= outer.size && (nameOf(key) === fitted || isPart(outer.get(key), depth + 1))
+  const index = events.findIndex(({ key }) => isPart(key))
+  if (index >= 0) return toDelivery(history, index)
+  return listNames(history).includes(fitted) ? cutAtEnd(history) : undefined
+}
+
+/** Returns the cut that discards only what the end of the function has cancelled or compensated. */
+export const cutAtEnd = (history: Recorded): number =>
+  history.events.slice(0, countUntilEnd(history)).findLastIndex((event) => !isCancellation(event)) + 1
+
+/** Returns whether the step of an event has failed, or was cancelled by a timer. */
+const hasFailedAt = (history: Recorded, index: number): boolean => {
+  const { entries, events } = history
+  const { key, mark: [, fact] } = events[index]!
+  if (fact === "cancelled") return !isTimer(key) && isTimer(events[toDelivery(history, index)]!.key)
+  const entry = entries.get(key)
+  if (kindOf(key) === "deferred") return isQueueResult(key) && causeOf(entry) !== undefined
+  return entry === undefined || causeOf(entry) !== undefined
+}
+
+/**
+ * Returns the latest step that has failed or timed out, or its inner step that has. It is certainly the cause of `result`
+ * if no other step has succeeded since, or if the two have the same error. Otherwise the function may have handled it.
+ */
+export const findFailedStep = (
+  history: Recorded,
+  result: Layout.Entry | undefined,
+  within?: string
+): { readonly name: string; readonly isCause: boolean } | undefined => {
+  const { entries, events } = history
+  const succeeded = new Set<string>()
+  const cancelled = new Set<string>()
+  for (let index = countUntilEnd(history) - 1; index >= 0; index--) {
+    const { key, mark: [id, fact] } = events[index]!
+    const name = nameOf(key)
+    const entry = entries.get(key)
+    if (name === undefined || name.startsWith(BACKOFF_PREFIX) || entry?.isOwn) continue
+    // An activity that has failed under `SuspendOnFailure` has no entry, and the activities around it have not ended.
+    const isUnendedActivity = entry === undefined && kindOf(key) === "step"
+    const isInScope = withinOf(events[index]!) === within || (within === undefined && isUnendedActivity)
+    if (!isInScope || cancelled.has(id) || succeeded.has(name)) continue
+    if (hasFailedAt(history, index)) {
+      const inner = within === key ? undefined : findFailedStep(history, entry, key)
+      const isSame = causeOf(entry) !== undefined && Equal.equals(causeOf(entry), causeOf(result))
+      return { name: inner?.isCause ? inner.name : name, isCause: succeeded.size === 0 || isSame }
+    }
+    if (fact === "cancelled") cancelled.add(id)
+    // Children of one workflow share its name.
+    else succeeded.add(kindOf(key) === "child" ? key : name)
+  }
+  return undefined
+}
+
+// --- applying the cut ---
+
+/**
+ * Work that a retry discards, and that runs again if the function reaches it again.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface RepeatedStep {
+  /** An `operation` is a signal, an interrupt or an offer to a queue that the workflow's function has made. */
+  readonly kind: "activity" | "sleep" | "operation"
+  readonly name: string
+  /** Whether it has succeeded before, so that its effect will happen a second time. */
+  readonly hasSucceeded: boolean
+  /** Whether it is an `activityTx` or an `activitySql` whose writes have committed. They are not undone. */
+  readonly isTransaction: boolean
+}
+
+type Write = (tx: Attempt) => Effect.Effect<unknown>
+
+/** Returns whether a cut discards the entry or the operation with a key. Signals, uses of keys and successes of children stay. */
+export const isDiscardedBy = ({ entries, events }: Recorded, cut: number | undefined): (key: string) => boolean => {
+  if (cut === undefined) return () => false
+  const kept = new Set(events.slice(0, cut).map(({ key }) => key))
+  // A later call replaces the entry of a cancelled one. A deferred keeps its first value.
+  for (const { key, mark } of events.slice(cut)) {
+    if (mark[1] !== "cancelled" && !entries.get(key)?.isOwn) kept.delete(key)
+  }
+  return (key: string): boolean => {
+    const [kind, name] = Layout.fromEventKey(key)
+    const entry = entries.get(key)
+    // A clock with an ordinal was set from outside.
+    if (kind === "clock") return entry?.ordinal === undefined && !kept.has(Layout.toEventKey(["deferred", name]))
+    const isInput = kind === "deferred" ? !entry?.isOwn && !isQueueResult(key) : kind === "payload" || kind === "use"
+    const isResult = (kind === "child" || isQueueResult(key)) && causeOf(entry) === undefined
+    return !kept.has(key) && !isInput && !isResult
+  }
+}
+
+/** Returns the names of the signals that have arrived since the step `from` began, except those that a kept event has received. */
+export const listLaterSignals = ({ entries, events }: Recorded, from: string, cut?: number): ReadonlyArray<string> => {
+  const kept = events.slice(0, cut).filter((event) => !isCancellation(event))
+  const received = new Set(kept.map(({ key }) => key))
+  const fitted = Layout.fitToKey(from)
+  const starts = [...entries].flatMap(([key, { at, startedAt }]) => nameOf(key) === fitted ? [startedAt ?? at] : [])
+  // A step without an entry began after the last kept event.
+  const keptTimes = kept.map(({ mark }) => mark[1]).filter((fact) => typeof fact === "number")
+  const since = starts.sort((a, b) => a - b)[0] ?? keptTimes.at(-1) ?? entries.get(Layout.START)!.at
+  return [...entries].flatMap(([key, { at, isOwn }]) => {
+    const isSignal = kindOf(key) === "deferred" && !isOwn && !isQueueResult(key) && !isTimer(key)
+    return isSignal && at >= since && !received.has(key) ? [nameOf(key)!] : []
+  })
+}
+
+/** A row of the inbox that announces one of the signals stays, and a run ignores it. */
+export const discardSignals = (tx: Attempt, address: Layout.Address, names: ReadonlyArray<string>): void => {
+  for (const name of names) Chunks.clear(tx, Layout.keyOf(tx, address, "history", ["deferred", name]))
+}
+
+/** Adds a step unless there are `max` others. Of two with one name, the one with the greater effect stays. */
+export const addRepeated = (steps: Map<string, RepeatedStep>, step: RepeatedStep, max = Infinity): void => {
+  const key = `${step.kind} ${step.name}`
+  const earlier = steps.get(key)
+  const shouldSet = earlier === undefined ? steps.size < max : step.isTransaction || !earlier.hasSucceeded
+  if (shouldSet) steps.set(key, step)
+}
+
+const toRepeatedStep = (type: Layout.Path[0], name: string, entry: Layout.Entry | undefined): RepeatedStep => {
+  const isTransaction = entry?.isTransaction === true
+  if (type === "value") return { kind: "operation", name, hasSucceeded: true, isTransaction }
+  if (type === "clock") return { kind: "sleep", name, hasSucceeded: entry?.end?.hasFired === true, isTransaction }
+  return { kind: "activity", name, hasSucceeded: hasSucceeded(entry), isTransaction }
+}
+
+/** `lost` has the names of the activities that were in progress in a lost run. */
+export const listRepeated = (
+  history: Recorded,
+  cut: number | undefined,
+  lost: ReadonlyArray<string>
+): ReadonlyArray<RepeatedStep> => {
+  const { entries, events } = history
+  const isDiscarded = isDiscardedBy(history, cut)
+  const repeated = new Map<string, RepeatedStep>()
+  const later = events.slice(cut).map(({ key }) => isTimer(key) ? key.replace("deferred", "clock") : key)
+  for (const key of new Set([...later, ...entries.keys()].filter(isDiscarded))) {
+    const [type, raw] = Layout.fromEventKey(key)
+    const entry = entries.get(key)
+    // The rest of an operation's name can identify another execution.
+    const name = type === "value" ? OUTWARD_OPERATION.exec(raw)?.[1] : nameOf(key)
+    if (name === undefined || name.startsWith(BACKOFF_PREFIX)) continue
+    if (type !== "child" && !entry?.isOwn) addRepeated(repeated, toRepeatedStep(type, name, entry))
+  }
+  for (const name of lost) addRepeated(repeated, { kind: "activity", name, hasSucceeded: false, isTransaction: false })
+  return [...repeated.values()]
+}
+
+/**
+ * Makes a parent read a child's current result, which it has missed while it was finished, or which a retry of the child
+ * has changed. If the child no longer exists, the parent keeps its copy, or gets a defect. The child never starts again.
+ */
+const awaitChildAgain = Effect.fnUntraced(function*(tx: Attempt, parent: Layout.Address, path: Layout.Path) {
+  const child = { workflow: path[1] as string, id: path[2] as string }
+  Executions.announce(tx, parent, path, 0)
+  if ((yield* Layout.readState(tx, child)) === undefined) return
+  Chunks.clear(tx, Layout.keyOf(tx, parent, "history", path))
+  Executions.linkChild(tx, parent, child, {})
+})
+
+/**
+ * Lets the next runs offer a failed element again. Its job is erased, because its worker may not have completed it yet, and
+ * the queue ignores an offer until then.
+ */
+const offerAgain = (tx: Attempt, address: Layout.Address, name: string, offer: Layout.Entry | undefined) => {
+  const job = toQueueJob(name)
+  const key = Layout.keyOf(tx, address, "history", Layout.offerOf(name))
+  if (offer !== undefined) Layout.writeEntry(tx, key, { ...offer, isRetried: true })
+  return job === undefined ? Effect.void : eraseJob(genericJobScope(tx, job.type), job.id)
+}
+
+/** Keeps the marks before the cut. A last mark discards the open waits, and a timer that starts again is then measured from the real time. */
+const truncateMarks = (tx: Attempt, address: Layout.Address, { events, stored }: Recorded, cut: number): void => {
+  const dropped = new Set(events.slice(cut))
+  const { index, turn } = stored.find((event) => dropped.has(event)) ??
+    { index: Infinity, turn: stored.at(-1)?.turn ?? 0 }
+  // A position refers to an index before the cut, so only later marks about the whole run can be removed.
+  const value = stored.filter((event) =>
+    event.turn >= turn && !dropped.has(event) && (event.index < index || event.key !== "")
+  )
+  const key = Layout.keyOf(tx, address, "history", ["turn", turn])
+  tx.clearRange(key, Ranges.endOf(Layout.keyOf(tx, address, "history", ["turn"])))
+  Layout.writeEntry(tx, key, { at: tx.timeMillis, value: [...value.map(({ mark }) => mark), CUT] })
+}
+
+/** Returns the writes of a cut, in pages of one transaction each. There is at least one page. */
+const toPages = (address: Layout.Address, history: Recorded, cut: number): ReadonlyArray<Write> => {
+  const isDiscarded = isDiscardedBy(history, cut)
+  const writes = [...history.entries].flatMap(([key, { value }]): ReadonlyArray<Write> => {
+    const path = Layout.fromEventKey(key)
+    if (!isDiscarded(key) && value !== undefined) return []
+    if (path[0] === "child") return [(tx) => awaitChildAgain(tx, address, path)]
+    const clear: Write = (tx) => Effect.sync(() => Chunks.clear(tx, Layout.keyOf(tx, address, "history", path)))
+    if (!isQueueResult(key)) return isDiscarded(key) ? [clear] : []
+    const name = path[1] as string
+    const offerKey = Layout.toEventKey(Layout.offerOf(path[1] as string))
+    const offer = isDiscarded(offerKey) ? undefined : history.entries.get(offerKey)
+    return [(tx) => Effect.andThen(clear(tx), offerAgain(tx, address, name, offer))]
+  })
+  const truncate: Write = (tx) => Effect.sync(() => truncateMarks(tx, address, history, cut))
+  return Arr.chunksOf([...writes, truncate], Executions.PAGE_ROWS).map(
+    (page) => (tx) => allReads(page.map((write) => write(tx)))
+  )
+}
+
+/** Stores the states of the execution's idempotency keys. They commit with the retry, even if its cut is applied later. */
+export const writeKeys = (
+  tx: Attempt,
+  address: Layout.Address,
+  { entries }: Recorded,
+  keys: ReadonlyArray<Layout.KeyState>
+): void => {
+  const payload = entries.get(Layout.START)
+  if (payload === undefined || Equal.equals(payload.keys ?? [], keys)) return
+  const key = Layout.keyOf(tx, address, "history", ["payload"])
+  Chunks.clear(tx, key)
+  Layout.writeEntry(tx, key, { ...payload, keys })
+}
+
+/** Discards what follows the cut, if there is one, and queues the execution. With `isStart`, it waits like a new one. */
+export const retry = Effect.fnUntraced(function*(
+  tx: Attempt,
+  address: Layout.Address,
+  state: Layout.State,
+  history: Recorded,
+  cut: number | undefined,
+  isStart: boolean
+) {
+  const pages = cut === undefined ? [] : toPages(address, history, cut)
+  if (pages.length === 1) yield* pages[0]!(tx)
+  const change = { cut: pages.length > 1 ? cut : undefined, cachedRun: undefined, canRunAgain: false, isResumed: true }
+  yield* Executions.wake(tx, address, state, { ...change, mismatch: undefined }, isStart ? "new" : "woken")
+})
+
+/** Makes the writes of a cut that the state row stores. */
+export const finishRetry = Effect.fnUntraced(function*(lease: Lease, address: Layout.Address, state: Layout.State) {
+  const history = yield* lease.commit((tx) => readHistory(tx, address, state), (_, history) => Effect.succeed(history))
+  const pages = toPages(address, history, state.cut!)
+  for (const page of pages) {
+    yield* lease.commit((tx) => Layout.readState(tx, address), (tx, current) => {
+      if (page === pages.at(-1)) Executions.writeState(tx, address, current, { cut: undefined })
+      return page(tx)
+    })
+  }
+})

@@ -1,0 +1,107 @@
+/**
+ * Replays an unfinished execution to find out whether its next run would stop.
+ *
+ * Owner: the caller of `checkReplay`, which drops the run before it returns.
+ *
+ * 1. The run has no lease, starts no call and commits nothing. It begins no compensations that an earlier run has not begun.
+ * 2. It follows the history by the same functions as the driver (`divergence.ts`). It then receives the signals that have
+ *    arrived, because their values must decode too.
+ */
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Logger from "effect/Logger"
+import type * as Workflow from "effect/workflow/Workflow"
+import type { BackendError } from "../../../BackendError.ts"
+import { tryOr } from "../../base/diagnostics/formatValue.ts"
+import type { TenantRuntime } from "../../store/tenant/service.ts"
+import { runTransaction } from "../../store/transaction/retries/retryLoop.ts"
+import { recordOffers } from "../durableQueue/offers.ts"
+import { History } from "../run/history.ts"
+import { Run } from "../run/runState.ts"
+import { type Execute, startFunction } from "../run/workflowFunction.ts"
+import { START } from "../storage/layout.ts"
+import { computeExecutionId } from "../storage/payloadsAndExits.ts"
+import * as Replay from "./divergence.ts"
+
+/** What `startWorkflowWorker` would get: the workflow, its function, and the context of the fiber that registers it. */
+export interface RegisteredWorkflow<E = unknown> {
+  readonly workflow: Workflow.Any
+  readonly execute: Execute<E>
+  readonly context: Context.Context<never>
+}
+
+export interface ReplayProblem {
+  /** After a `timeout` the outcome is unknown: the function has waited too long for something that is not an event. */
+  readonly kind: "divergence" | "undecodable" | "timeout" | "changedKey"
+  /** It does not name the execution, so that executions with one cause can be grouped. */
+  readonly message: string
+}
+
+const follow = Effect.fnUntraced(function*(run: Run): Effect.fn.Return<ReplayProblem | undefined> {
+  const { history, loop } = run
+  let deliveredAt = run.now
+  for (let turns = 1;; turns++) {
+    run.isChanged = true
+    const progress = loop.run()
+    if (run.mismatch !== undefined) return { kind: "undecodable", message: run.mismatch }
+    if (progress === "spinning") return { kind: "divergence", message: Replay.SPINNING }
+    const limit = deliveredAt + Replay.HOLD_TIMEOUT_MILLIS
+    if (progress === "yielded" || turns % Replay.TURNS_PER_SLICE === 0) yield* Effect.yieldNow
+    else if (!loop.fibers.isBusy && Replay.deliver(run)) deliveredAt = run.now
+    else if (loop.fibers.isBusy || (Replay.isBehind(run) && Replay.mayCatchUp(run, { isPatient: false }))) {
+      if (run.now >= limit) return { kind: "timeout", message: Replay.BLOCKED }
+      yield* run.sleepUntil(limit)
+    } else if (Replay.isBehind(run)) return { kind: "divergence", message: Replay.describeDivergence(run) }
+    else {
+      loop.catchUp()
+      const next = loop.nextArrival(history.readAt)
+      if (next === undefined || (run.isFinalizing && next.wait.key !== START)) return undefined
+      loop.record([next], run.now)
+    }
+  }
+})
+
+const CHANGED_KEY: ReplayProblem = {
+  kind: "changedKey",
+  message: "the payload now has another idempotency key, so executing it again would start a second execution"
+}
+
+/** A function that returns a new key on each call has never prevented a second execution, so it does not count. */
+const hasChangedKey = (workflow: Workflow.Any, payload: object, id: string): boolean => {
+  const readKey = () => tryOr(() => `${workflow.idempotencyKey(payload)}`, undefined)
+  const key = readKey()
+  return key !== undefined && computeExecutionId(workflow._tag, key) !== id && key === readKey()
+}
+
+/**
+ * Returns why the next run of an execution would stop, or else that its payload no longer leads to it. Returns `undefined`
+ * if neither holds, or if the execution has finished or does not exist. A damaged row is a defect.
+ */
+export const checkReplay = Effect.fnUntraced(function*<E>(
+  tenant: TenantRuntime,
+  { context, execute, workflow }: RegisteredWorkflow<E>,
+  id: string
+): Effect.fn.Return<ReplayProblem | undefined, BackendError> {
+  const address = { workflow: workflow._tag, id }
+  const history = yield* runTransaction(tenant, (tx) => new History(tenant, address).peek(tx))
+  if (history === undefined) return undefined
+  const owner = {
+    tenant,
+    workflow,
+    isReadOnly: true,
+    isStopping: () => false,
+    hasSpareSlot: () => false,
+    reportActivity: () => Effect.never
+  }
+  let keyProblem: ReplayProblem | undefined
+  const checkAndExecute: Execute<E> = (payload) => {
+    if (hasChangedKey(workflow, payload, id)) keyProblem = CHANGED_KEY
+    return execute(payload, id)
+  }
+  const start = Effect.sync(() => {
+    const run = new Run(owner, address, history, Context.add(context, Logger.CurrentLoggers, new Set()))
+    startFunction(run, checkAndExecute, recordOffers(run.services.context, { isResumed: false }))
+    return run
+  })
+  return (yield* Effect.acquireUseRelease(start, follow, (run) => run.close)) ?? keyProblem
+})

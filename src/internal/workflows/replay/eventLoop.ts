@@ -1,0 +1,462 @@
+/**
+ * The deterministic event loop of a workflow's function. It knows events only by their keys, and knows
+ * nothing of storage: it takes the marks of earlier runs, and returns new ones.
+ *
+ * Owner: one run, whose driver (`driver.ts`) calls `run`, `deliver` and `record`.
+ *
+ * 1. The function's fibers run in one queue of tasks. An event is delivered only when that queue is empty, so the same
+ *    events in the same order have the same effect.
+ * 2. Only recorded events are delivered, in the order of their marks (`marks.ts`). A first run and a replay thus take one path.
+ * 3. A wait that loses its last waiter is marked as cancelled, and is never started or delivered afterwards. A later wait
+ *    for its key belongs to the next generation, which has its own marks.
+ * 4. No event is delivered while the next one of an earlier run is not awaited.
+ * 5. The waits of activities are unordered. They are only noted, and change nothing that the function can see.
+ * 6. After `drop`, every wait ends with interruption, and no mark is added. A loop that catches the interruption would
+ *    spin, so waits block for good once there have been far more of them than the finalizers of the run can need.
+ * 7. A wait is marked as awaited if it is open at a suspension, or at an event or a commit of another wait. So is a timer
+ *    whose deadline is stored. A single call is not, because that would cost a commit.
+ */
+import * as Arr from "effect/Array"
+import * as Effect from "effect/Effect"
+import type * as Scheduler from "effect/Scheduler"
+import { SortedQueue } from "../../base/collections/sortedQueue.ts"
+import { opCountOf } from "../../base/platform/effectInternals.ts"
+import { EVENT, FiberStates } from "./fiberStates.ts"
+import { CUT, type Ending, keyOfId, type Mark, Marks, type RecordedEvent } from "./marks.ts"
+
+/** Number of operations after which the function yields to the process. */
+const SLICE_OPS = 20_000
+
+/** Number of operations without an event after which the function counts as never waiting. */
+export const MAX_OPS = 5_000_000
+
+/** A fiber's own count restarts at each promise, so a loop of promises yields whenever the total has grown by this number. */
+const TOTAL_SLICE_OPS = MAX_OPS / 20
+
+/** What it costs to read a delivered event again. A loop that does so is unlikely ever to end. */
+const REPEAT_OPS = 100
+
+/** Number of waits that a dropped run may begin, for each event that it has received or awaited. */
+const DROPPED_WAITS_PER_EVENT = 20
+
+/** Orders unrecorded events. `ordinal` orders those of one millisecond. */
+export interface Arrival {
+  readonly at: number
+  readonly ordinal?: number | undefined
+}
+
+export const compareArrivals = (a: Arrival, b: Arrival): number =>
+  a.at - b.at || (a.ordinal ?? Number.MAX_SAFE_INTEGER) - (b.ordinal ?? Number.MAX_SAFE_INTEGER)
+
+export interface Source {
+  /** A `signal` arrives, a `timer` also has a deadline, and a `call` is started. Only the driver records a `manual` one. */
+  readonly kind: "signal" | "timer" | "call" | "manual"
+  readonly isOrdered: boolean
+  /** The key of the activity that waits. */
+  readonly within?: string | undefined
+  /** Whether starting the call has no effect before the next commit. */
+  readonly isStaged?: boolean
+  /** The deadline of a timer that is not stored. */
+  readonly deadline?: number
+  readonly start?: (wait: Wait) => void
+  onRecord?: ((arrival: Arrival) => void) | undefined
+  onCancel?: (() => void) | undefined
+}
+
+/** The fibers that await one event. */
+export interface Wait extends Source {
+  readonly key: string
+  readonly generation: number
+  readonly id: string
+  readonly waiters: Set<(effect: Effect.Effect<void>) => void>
+  isRecorded: boolean
+  /** Whether an earlier run has cancelled it. */
+  readonly wasCancelled: boolean
+  /** The index of the latest event at its opening. */
+  readonly openedAfter: number
+}
+
+export interface Candidate extends Arrival {
+  readonly wait: Wait
+}
+
+const isUndecided = ({ wait }: Candidate): boolean => wait.waiters.size > 0 && !wait.isRecorded
+
+const countOf = ({ kind, wasCancelled }: Wait) => wasCancelled ? "cancelled" : kind
+
+const unorderedSlot = (key: string): string => `~${key}`
+
+/** Returns the key in `waits`. The function and an activity that await the same event have separate waits. */
+const toSlot = (key: string, { isOrdered }: Source): string => isOrdered ? key : unorderedSlot(key)
+
+export class EventLoop {
+  /** The time of the latest event. */
+  timeMillis = 0
+  isDropped = false
+  /** Whether an event has been recorded since `takeMarks`. Cancellations follow from events, so they can wait. */
+  hasNewEvents = false
+  /** Whether the function has got as far as the earlier runs. */
+  isCaughtUp = false
+  readonly marks: Marks
+  readonly fibers: FiberStates
+  readonly scheduler: Scheduler.Scheduler
+  /** The open waits, and the calls among them that have not started. */
+  readonly waits = new Map<string, Wait>()
+  readonly unstarted = new Set<Wait>()
+  /** Number of open waits of each kind. One that an earlier run has cancelled counts only as that. */
+  readonly counts = { signal: 0, timer: 0, call: 0, manual: 0, cancelled: 0 }
+  /** The key of the latest event that each activity has received. That of the function is under `undefined`. */
+  readonly latestKeys = new Map<string | undefined, string>()
+  readonly #onChange: () => void
+  readonly #tasks: Array<() => void> = []
+  #ops = 0
+  #droppedWaitsLeft = 0
+  /** The latest event that was delivered. */
+  #current: RecordedEvent = { id: "", index: -1, at: 0, isQueued: false }
+  /** The index of the event after which the function has ended. */
+  #endedAfter = Infinity
+  /** The open waits that have no mark. */
+  readonly #unmarked = new Set<Wait>()
+  /** The delivered events by key, and those among them that have cancelled a wait. */
+  readonly #delivered = new Map<string, RecordedEvent>()
+  readonly #deciding = new Set<RecordedEvent>()
+  readonly #generations = new Map<string, number>()
+  readonly #ordinals = new Map<string, number>()
+  readonly #arrivals = new Map<string, Arrival>()
+  readonly #deadlines = new Map<string, number>()
+  readonly #deliverable = new SortedQueue<{ readonly index: number; readonly wait: Wait }>(
+    (a, b) => a.index - b.index,
+    ({ wait }) => wait.waiters.size > 0
+  )
+  readonly #signals = new SortedQueue<Candidate>(compareArrivals, isUndecided)
+  readonly #timers = new SortedQueue<Candidate>(compareArrivals, isUndecided)
+  readonly #ended = new SortedQueue<Candidate>(compareArrivals, isUndecided)
+
+  /** `onChange` reports that the driver may have work. `afterDrop` runs the tasks of a loop that has no driver. */
+  constructor(marks: ReadonlyArray<Mark>, onChange: () => void, afterDrop: Scheduler.SchedulerDispatcher) {
+    this.#onChange = onChange
+    this.fibers = new FiberStates(onChange)
+    this.marks = new Marks(marks)
+    const dispatcher: Scheduler.SchedulerDispatcher = {
+      scheduleTask: (task) => {
+        if (!this.isDropped) {
+          this.#tasks.push(task)
+          onChange()
+          return
+        }
+        if (this.#ops < MAX_OPS) afterDrop.scheduleTask(task, 0)
+      },
+      flush: () => {}
+    }
+    this.scheduler = {
+      executionMode: "async",
+      shouldYield: (fiber) => {
+        this.#ops++
+        return this.#ops % TOTAL_SLICE_OPS === 0 || this.#ops >= MAX_OPS || opCountOf(fiber) >= SLICE_OPS
+      },
+      makeDispatcher: () => dispatcher
+    }
+  }
+
+  // --- the function's side ---
+
+  /** Whether an earlier run has already run the code that follows the latest event. */
+  get isReplaying(): boolean {
+    return this.#current.index < this.marks.loadedCount - 1
+  }
+
+  /** Whether this run has recorded the latest event. */
+  get isPastHistory(): boolean {
+    return this.#current.index >= this.marks.loadedCount
+  }
+
+  /** The index of the latest event among the marks. */
+  get position(): number {
+    return this.#current.index
+  }
+
+  /** Counts the uses of a name, from 1. */
+  nextOrdinal(name: string): number {
+    const ordinal = (this.#ordinals.get(name) ?? 0) + 1
+    this.#ordinals.set(name, ordinal)
+    return ordinal
+  }
+
+  /** Whether the function has received an event, or awaits it. */
+  isKnown(key: string): boolean {
+    return this.#delivered.has(key) || this.waits.has(key)
+  }
+
+  /** Adds a note, unless this run or an earlier one has. */
+  note(key: string, place?: string | number): void {
+    if (this.marks.noted.has(key) || this.isDropped) return
+    this.marks.add(place === undefined ? [key, "noted"] : [key, "noted", place])
+  }
+
+  /** Blocks the current fiber until an event is delivered. Fibers that await the same key share the first one's source. */
+  wait(key: string, source: Source): Effect.Effect<void> {
+    return Effect.callback((resume) => {
+      if (this.isDropped) {
+        // A loop that catches the interruption would spin, so its waits finally block for good.
+        if (this.#droppedWaitsLeft === 0) return
+        this.#droppedWaitsLeft--
+        return resume(Effect.interrupt)
+      }
+      if (source.isOrdered && this.#delivered.has(key)) {
+        this.#ops += REPEAT_OPS
+        return resume(Effect.void)
+      }
+      const wait = this.waits.get(toSlot(key, source)) ?? this.#open(key, source)
+      wait.waiters.add(resume)
+      this.#onChange()
+      return Effect.sync(() => {
+        const wasWaiting = wait.waiters.delete(resume)
+        if (wasWaiting && wait.waiters.size === 0) this.#cancel(wait)
+      })
+    }, { blockedOn: EVENT })
+  }
+
+  /** Marks that the function has ended, unless an earlier run has. */
+  end(ending: Ending): void {
+    this.#endedAfter = this.#current.index
+    if (this.marks.end === undefined) this.marks.add(["", ending, this.#current.id])
+    this.marks.end = undefined
+  }
+
+  // --- the world's side ---
+
+  /** Reports that a signal is complete, whether or not a fiber awaits it. */
+  arrive(key: string, arrival: Arrival): void {
+    this.#arrivals.set(key, arrival)
+    for (const wait of this.#waitsFor(key)) this.#signals.add({ at: arrival.at, ordinal: arrival.ordinal, wait })
+  }
+
+  setDeadline(key: string, at: number): void {
+    if (this.#deadlines.has(key)) return
+    this.#deadlines.set(key, at)
+    for (const wait of this.#waitsFor(key)) this.#timers.add({ at, wait })
+  }
+
+  /** Reports that a call has ended. */
+  complete(wait: Wait, at: number): void {
+    this.#ended.add({ at, wait })
+    this.#onChange()
+  }
+
+  // --- the driver's side ---
+
+  /** Runs the function's tasks. After `yielded`, more of them remain. */
+  run(): "idle" | "yielded" | "spinning" {
+    for (const end = this.#ops + SLICE_OPS; this.#tasks.length > 0; this.#ops++) {
+      if (this.#ops >= MAX_OPS) return "spinning"
+      if (this.#ops >= end) return "yielded"
+      this.#tasks.shift()!()
+    }
+    return "idle"
+  }
+
+  /** Number of open waits that an event can end, apart from the manual ones. */
+  get openCount(): number {
+    return this.counts.call + this.counts.signal + this.counts.timer
+  }
+
+  get nextDeadline(): number {
+    return this.#timers.first?.at ?? Infinity
+  }
+
+  get nextEnded(): Candidate | undefined {
+    return this.#ended.first
+  }
+
+  /** Returns the earliest awaited signal, or timer that is due by `dueBy`, that is not recorded. */
+  nextArrival(dueBy: number): Candidate | undefined {
+    const signal = this.#signals.first
+    const timer = this.#timers.first
+    if (timer === undefined || timer.at > dueBy) return signal
+    return signal !== undefined && compareArrivals(signal, timer) <= 0 ? signal : timer
+  }
+
+  /** Returns the mark that `record` would add after `earlier` others, for an event that is stored before it is recorded. */
+  markOf(wait: Wait, nowMillis: number, earlier = 0): Mark {
+    if (wait.within !== undefined) return [wait.key, "noted", wait.within]
+    const at = Math.max(nowMillis, this.timeMillis)
+    const isNext = earlier === 0 && !this.fibers.isBusy && this.#deliverable.first === undefined
+    return isNext ? [wait.id, at] : [wait.id, at, true]
+  }
+
+  /** Gives events the next positions in the order. `stored` is the mark of a single event, if it is already durable. */
+  record(candidates: ReadonlyArray<Candidate>, nowMillis: number, stored?: Mark): void {
+    if (stored === undefined && this.openCount > 1) this.#markAwaited()
+    const marks = candidates.map(({ wait }, index) => stored ?? this.markOf(wait, nowMillis, index))
+    for (const [index, candidate] of candidates.entries()) {
+      const { wait } = candidate
+      if (wait.isRecorded) continue
+      wait.isRecorded = true
+      wait.onRecord?.(candidate)
+      if (stored !== undefined) this.marks.apply(stored)
+      else if (wait.isOrdered) this.marks.add(marks[index]!)
+      else if (wait.within !== undefined) this.note(wait.key, wait.within)
+      if (wait.isOrdered && stored === undefined) this.hasNewEvents = true
+      this.#deliverable.add({ index: this.marks.pending.get(wait.id)?.index ?? -1, wait })
+    }
+  }
+
+  /** Returns the calls that have ended, and leaves them to the caller to record. */
+  takeEnded(): ReadonlyArray<Candidate> {
+    return this.#ended.takeAll()
+  }
+
+  /** Delivers the next recorded event. Returns `false` if there is none, or if no fiber awaits it. */
+  deliver(): boolean {
+    const wait = this.#deliverable.first?.wait
+    const { next, pending } = this.marks
+    if (wait === undefined || (next !== undefined && next.id !== wait.id)) return false
+    if (wait.isOrdered || wait.within !== undefined) this.latestKeys.set(wait.within, wait.key)
+    if (wait.isOrdered) {
+      this.#current = pending.get(wait.id)!
+      pending.delete(wait.id)
+      this.#delivered.set(wait.key, this.#current)
+      this.timeMillis = Math.max(this.timeMillis, this.#current.at)
+      this.#ops = 0
+    }
+    for (const resume of this.#close(wait)) resume(Effect.void)
+    return true
+  }
+
+  /** Ends an unordered wait without an event. Returns `false` if it is not open. */
+  release(key: string): boolean {
+    const wait = this.waits.get(unorderedSlot(key))
+    if (wait === undefined) return false
+    for (const resume of this.#close(wait)) resume(Effect.void)
+    return true
+  }
+
+  /** Ends the replay. Later replays need not open the waits that this one was allowed to leave out. */
+  catchUp(): void {
+    this.isCaughtUp = true
+    for (const id of this.marks.missing) this.marks.add([id, "discarded"])
+  }
+
+  /** Marks that the function has run up to its waits, so that a replay knows that none of that code is new. */
+  seal(): void {
+    // A single call that a shutdown has kept from starting may still be changed freely.
+    if (this.openCount > 1 || this.unstarted.size === 0) this.#markAwaited()
+    if (!this.marks.isSealed) this.marks.add(["", "sealed", this.fibers.blockedCount])
+  }
+
+  /** Lets the next run begin the cancelled waits again. */
+  discardCancellations(): void {
+    for (const id of this.marks.cancelled) this.marks.add([id, "discarded"])
+  }
+
+  /**
+   * Discards the events of the finalizers, and all events from the first for which `hasDied` holds. It
+   * keeps the events up to the latest one that has decided a race, because the race could otherwise end differently.
+   */
+  rewind(hasDied: (key: string) => boolean): void {
+    const events = [...this.#delivered.values()]
+    const decided = events.findLastIndex((event) =>
+      this.#deciding.has(event) && event.index < this.#endedAfter && !hasDied(keyOfId(event.id))
+    )
+    const isKept = ({ id, index }: RecordedEvent) => index <= this.#endedAfter && !hasDied(keyOfId(id))
+    const discarded = Arr.dropWhile(events.slice(decided + 1), isKept)
+    const ids = [...discarded.map(({ id }) => id), ...this.marks.pending.keys()]
+    this.discardCancellations()
+    for (const id of ids) {
+      this.#delivered.delete(keyOfId(id))
+      this.marks.add([id, "discarded"])
+    }
+    this.marks.add(CUT)
+  }
+
+  /** Returns the marks that were added since the last call. */
+  takeMarks(): ReadonlyArray<Mark> {
+    if (this.openCount > 1 || this.counts.timer > 0) this.#markAwaited()
+    this.hasNewEvents = false
+    const { added } = this.marks
+    // The end of the function matters only if something follows it, so it needs no row beside the result.
+    const isOnlyEnd = this.openCount === 0 && added.every(([, fact]) => fact === "succeeded" || fact === "failed")
+    return isOnlyEnd ? [] : added.splice(0)
+  }
+
+  /** Abandons the run. `interrupt` interrupts the function, and the waits that it leaves then end with interruption. */
+  drop(interrupt: () => void): void {
+    if (this.isDropped) return
+    this.isDropped = true
+    this.#droppedWaitsLeft = DROPPED_WAITS_PER_EVENT * (1 + this.#delivered.size + this.waits.size)
+    this.#ops = 0
+    for (const task of this.#tasks.splice(0)) this.scheduler.makeDispatcher().scheduleTask(task, 0)
+    interrupt()
+    for (const wait of this.waits.values()) {
+      wait.onCancel?.()
+      for (const resume of this.#close(wait)) resume(Effect.interrupt)
+    }
+  }
+
+  // --- internal ---
+
+  /** Marks the open waits as awaited, so that a replay must open them too. */
+  #markAwaited(): void {
+    for (const { id, isRecorded } of this.#unmarked) if (!isRecorded) this.marks.add([id, "awaited"])
+    this.#unmarked.clear()
+  }
+
+  #waitsFor(key: string): ReadonlyArray<Wait> {
+    return [key, unorderedSlot(key)].flatMap((slot) => this.waits.get(slot) ?? [])
+      .filter(({ wasCancelled }) => !wasCancelled)
+  }
+
+  #open(key: string, source: Source): Wait {
+    const slot = toSlot(key, source)
+    const generation = this.#generations.get(slot) ?? 0
+    const id = `${slot}${generation}`
+    const recorded = this.marks.pending.get(id)
+    const wait: Wait = {
+      ...source,
+      key,
+      generation,
+      id,
+      waiters: new Set(),
+      isRecorded: recorded !== undefined,
+      wasCancelled: this.marks.cancelled.has(id),
+      openedAfter: this.#current.index
+    }
+    this.waits.set(slot, wait)
+    this.counts[countOf(wait)]++
+    this.marks.missing.delete(id)
+    if (wait.wasCancelled) return wait
+    if (wait.isOrdered && wait.kind !== "manual" && !this.marks.awaited.has(id)) this.#unmarked.add(wait)
+    const arrival = this.#arrivals.get(key)
+    const deadline = source.deadline ?? this.#deadlines.get(key)
+    if (recorded !== undefined) this.#deliverable.add({ index: recorded.index, wait })
+    else if (wait.kind === "call") this.unstarted.add(wait)
+    else if (arrival !== undefined) this.#signals.add({ at: arrival.at, ordinal: arrival.ordinal, wait })
+    if (recorded === undefined && deadline !== undefined) this.#timers.add({ at: deadline, wait })
+    return wait
+  }
+
+  /** Returns the waiters. */
+  #close(wait: Wait): ReadonlyArray<(effect: Effect.Effect<void>) => void> {
+    const waiters = [...wait.waiters]
+    wait.waiters.clear()
+    this.waits.delete(toSlot(wait.key, wait))
+    this.unstarted.delete(wait)
+    this.#unmarked.delete(wait)
+    this.counts[countOf(wait)]--
+    return waiters
+  }
+
+  /** Cancels a wait that has lost its last waiter. */
+  #cancel(wait: Wait): void {
+    this.#close(wait)
+    const isCancellable = wait.isOrdered && wait.kind !== "manual" && !this.isDropped
+    if (isCancellable) {
+      this.#generations.set(wait.key, wait.generation + 1)
+      this.#deciding.add(this.#current)
+    }
+    if (wait.wasCancelled) return
+    if (isCancellable && this.isCaughtUp) this.marks.add([wait.id, "cancelled"])
+    else if (isCancellable) this.marks.cancelInReplay(wait.id, wait.openedAfter, this.#current)
+    wait.onCancel?.()
+  }
+}

@@ -1,0 +1,24 @@
+/** Notes in the history that compensations run, for retries and idempotency keys. */
+import * as Effect from "effect/Effect"
+import * as Scope from "effect/Scope"
+import type { WorkflowInstance } from "effect/workflow/WorkflowEngine"
+import type { KeyScope } from "../activities/idempotencyKeys.ts"
+import type { Run } from "./runState.ts"
+
+/**
+ * Returns the effect to run when the function or activity of `instance` has failed. Its finalizer is added last, so the note
+ * precedes the compensations, and is durable before their first activity.
+ */
+export const noteCompensations = (
+  { loop }: Run,
+  instance: WorkflowInstance["Service"],
+  keys: KeyScope
+): Effect.Effect<void> => {
+  const note = Effect.sync(() => {
+    if (instance.abandoned) return
+    keys.role = "finalizer"
+    loop.note(keys.compensationNote)
+    loop.hasNewEvents = true
+  })
+  return instance.scope.state._tag === "Empty" ? Effect.void : Scope.addFinalizer(instance.scope, note)
+}

@@ -1,0 +1,389 @@
+/**
+ * The driver, which connects a run's event loop to its history.
+ *
+ * Owner: the job handler (`workflows/worker/worker.ts`), while the run has a lease.
+ *
+ * 1. The driver takes one turn at a time: it runs the function until it waits, and then delivers one event, commits or
+ *    sleeps. It records a new event, or starts a call, only when no recorded event can be delivered. It never yields between
+ *    a delivery and the tasks that follow, because a promise of the function would then overtake them in only some runs.
+ * 2. The end of a call commits before its delivery. The marks of other events commit before the next call has an effect.
+ * 3. A timer fires only after the inbox has been read at or after its deadline, so an earlier signal goes first.
+ * 4. Events are held back while the function does asynchronous work, because it is not yet where it will receive them.
+ * 5. An interrupt first reaches the children, which the run takes from the history, and is then recorded. Until its
+ *    delivery, the function starts no call.
+ * 6. A run watches its signal key only while it sleeps with a wait, so a run of only activities costs no watch.
+ * 7. A run that is behind its history (`divergence.ts`) starts no call, records no event and commits none of its staged writes.
+ *    If it stops, the code that fits finds the history unchanged.
+ * 8. In Effect, what follows a race or a timeout starts after the loser's finalizers. The function therefore starts no call
+ *    while a cancelled one is ending, for at most `LINGER_MILLIS`.
+ */
+import * as Arr from "effect/Array"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import * as Tracer from "effect/Tracer"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import { logWarning } from "../../base/telemetry/logging.ts"
+import * as Replay from "../replay/divergence.ts"
+import { compareArrivals, type Wait } from "../replay/eventLoop.ts"
+import { CUT } from "../replay/marks.ts"
+import * as Layout from "../storage/layout.ts"
+import { interruptChild, PAGE_ROWS, writeState } from "../storage/stateMachine.ts"
+import { logForkFailures } from "../worker/failureLog.ts"
+import type { Lease } from "./lease.ts"
+import { type Idle, LINGER_MILLIS, type Run } from "./runState.ts"
+
+/** Age after which a run reads the state row again before it starts an activity, in milliseconds. */
+const MAX_STATE_AGE_MILLIS = 100
+
+/** Time after which a replay that may be deadlocked ends as in a shutdown, which frees its permits and queues it again. */
+const DEADLOCK_MILLIS = 30_000
+
+type Outcome =
+  | { readonly _tag: "Complete"; readonly exit: Exit.Exit<unknown, unknown> }
+  | Idle
+  | { readonly _tag: "Mismatch"; readonly message: string }
+  | { readonly _tag: "Shutdown" }
+
+const SHUTDOWN: Outcome = { _tag: "Shutdown" }
+
+/** Ends an execution that is given up, if its function cannot be interrupted. */
+const ABANDONED: Outcome = { _tag: "Complete", exit: Exit.interrupt() }
+
+/** The next thing that the driver does: return an outcome, run an effect, or take another turn. */
+type Turn = Outcome | Effect.Effect<unknown> | undefined
+
+/** Drives a run until it has an outcome. Ends with interruption if the run is abandoned. */
+export const advance = Effect.fnUntraced(function*(run: Run, lease: Lease) {
+  const { tenant } = run.owner
+  const signalKey = Layout.keyOf(tenant, run.address, "signal")
+  const notify = () => {
+    run.history.isNotified = true
+    run.onChange()
+  }
+  run.idle = undefined
+  run.lease = lease
+  run.services.span = yield* Effect.serviceOption(Tracer.ParentSpan)
+  const stopListening = tenant.backend.notifier.listen(Bytes.toLatin1(signalKey), notify)
+  let stopWatching: (() => void) | undefined
+  yield* Effect.addFinalizer(() =>
+    Effect.sync(() => {
+      stopListening()
+      stopWatching?.()
+    })
+  )
+  const driver = new Driver(run, lease, () => {
+    stopWatching ??= tenant.keyWatcher.listen(signalKey, notify)
+  })
+  for (;;) {
+    const turn = driver.takeTurn()
+    if (Effect.isEffect(turn)) yield* turn
+    else if (turn !== undefined) return turn
+  }
+}, Effect.scoped)
+
+class Driver {
+  readonly #run: Run
+  readonly #lease: Lease
+  /** Starts to watch the signal key, which only a run that sleeps with a wait needs. */
+  readonly #watch: () => void
+  #deliveredAt: number
+  /** The waits that were open when the run left its history. */
+  #abandonedWaits: ReadonlyArray<Wait> = []
+  #isReportedBlocked = false
+  /** Whether the next turn begins with the delivery of the interrupt. */
+  #isInterruptDue = false
+  #turns = 0
+
+  constructor(run: Run, lease: Lease, watch: () => void) {
+    this.#run = run
+    this.#lease = lease
+    this.#watch = watch
+    this.#deliveredAt = run.now
+  }
+
+  #commit(): Effect.Effect<void> {
+    this.#run.stageMarks()
+    return this.#run.history.flush(this.#lease)
+  }
+
+  /** Returns the function's wait for an interrupt, if one has been requested. */
+  #findInterrupt(): Wait | undefined {
+    return this.#lease.state?.interrupt === "none" ? undefined : this.#run.loop.waits.get(Layout.INTERRUPT)
+  }
+
+  /** Whether an interrupt need not wait for code that fits: an operator gives the execution up, or it has no steps. */
+  get #isForced(): boolean {
+    return this.#findInterrupt() !== undefined && (this.#run.isUnsafe || this.#run.history.hasOnlyPayload)
+  }
+
+  get #patientUntil(): number {
+    return this.#deliveredAt + Replay.HOLD_TIMEOUT_MILLIS
+  }
+
+  /** Whether the latest event is recent, so that the function's other work is not yet a problem. */
+  #isPatient(now: number): boolean {
+    return now < this.#patientUntil
+  }
+
+  /** Whether new calls wait for a cancelled one, as the code after a race waits for the loser's finalizers in Effect. */
+  #holdsCalls(now: number): boolean {
+    const { cancelled, cancelledAt } = this.#run.calls
+    return cancelled.size > 0 && now < cancelledAt + LINGER_MILLIS
+  }
+
+  takeTurn(): Turn {
+    const run = this.#run
+    const { calls, history, loop } = run
+    if (loop.isDropped || this.#lease.isLost) return Effect.interrupt
+    run.isChanged = true
+    if (this.#isInterruptDue) {
+      this.#deliver()
+      this.#isInterruptDue = false
+    }
+    const progress = loop.run()
+    if (progress === "yielded") {
+      return run.owner.isStopping() && !calls.isInProgress
+        ? this.#leave(SHUTDOWN)
+        : Effect.yieldNow
+    }
+    this.#turns++
+    if (this.#turns % Replay.TURNS_PER_SLICE === 0) return Effect.yieldNow
+    if (run.services.forkFailures.causes.size > 0) return logForkFailures(run)
+    const { exit, now } = run
+    if (run.mismatch !== undefined && exit === undefined && !this.#isForced) return this.#stop(run.mismatch)
+    if (this.#isReportedBlocked && this.#isPatient(now)) return this.#reportBlocked({ isBlocked: false })
+    if (Replay.isBehind(run)) return progress === "spinning" ? this.#replaySpinning() : this.#replay(now)
+    if (!loop.isCaughtUp && !loop.fibers.isBusy) loop.catchUp()
+    if (exit !== undefined && !this.#holdsCalls(now)) {
+      const awaitsFinalizers = calls.cancelled.size > 0 && calls.isInProgress
+      if (!awaitsFinalizers) return { _tag: "Complete", exit }
+    }
+    if (progress === "spinning") {
+      const interrupt = this.#findInterrupt()
+      return interrupt ? this.#interrupt(interrupt) : this.#stop(Replay.SPINNING)
+    }
+    if (history.hasUnread) return this.#commit()
+    if (!loop.fibers.isBusy && this.#deliver()) return undefined
+    return this.#goBeyondHistory(now)
+  }
+
+  /** Takes a turn of a run that is behind its history. It leaves the history unchanged, in case the code does not fit. */
+  #replay(now: number): Turn {
+    const run = this.#run
+    const { isBusy } = run.loop.fibers
+    const isPatient = this.#isPatient(now)
+    // As in a first run, an interrupt does not wait forever for asynchronous work.
+    const mayDeliver = !isBusy || (!isPatient && this.#findInterrupt() !== undefined)
+    if (mayDeliver && this.#deliver()) return undefined
+    if (isBusy || Replay.mayCatchUp(run, { isPatient })) {
+      if (run.owner.isStopping()) return this.#leave(SHUTDOWN)
+      if (isPatient) return run.sleepUntil(this.#patientUntil)
+      if (run.isUnsafe) return this.#giveUp()
+      if (!this.#isReportedBlocked) return this.#reportBlocked({ isBlocked: true })
+      // A branch that awaits a later event may hold the permit that another replay needs, and the other way round.
+      const mayDeadlock = run.loop.fibers.counts.semaphore > 0 && run.loop.openCount > 0
+      const leaveAt = mayDeadlock ? this.#deliveredAt + DEADLOCK_MILLIS : Infinity
+      return now < leaveAt ? run.sleepUntil(leaveAt) : this.#leave(SHUTDOWN)
+    }
+    // An operator who has not seen the divergence may prefer a rollback, which compensates every step.
+    const isKnown = run.mismatch !== undefined || run.patches.findMismatch() !== undefined || run.history.hasOnlyPayload
+    if (run.isGivenUp || (isKnown && this.#isForced)) return this.#giveUp()
+    return this.#stop(Replay.describeDivergence(run))
+  }
+
+  #replaySpinning(): Turn {
+    if (this.#findInterrupt() !== undefined && this.#deliver()) return undefined
+    return this.#isForced ? this.#giveUp() : this.#stop(Replay.SPINNING)
+  }
+
+  /** Discards the next part of the history that the function does not reach, so that the interrupt can follow. */
+  #giveUp(): Turn {
+    const run = this.#run
+    const { marks, unstarted, waits } = run.loop
+    run.isGivenUp = true
+    run.mayLackCompensations = true
+    // Finalizers have begun, and this code could repeat them under other names.
+    if (run.isFinalizing || marks.end !== undefined) return ABANDONED
+    // An uninterruptible region would go on with these calls, which may be recorded steps under other names.
+    unstarted.clear()
+    if (marks.next !== undefined) marks.add([marks.next.id, "discarded"])
+    else {
+      marks.add(CUT)
+      run.hasLeftHistory = true
+      this.#abandonedWaits = [...waits.values()]
+    }
+    return undefined
+  }
+
+  /** Records a new event, starts calls or waits, when no recorded event can be delivered. */
+  #goBeyondHistory(now: number): Turn {
+    const { calls, history, loop } = this.#run
+    const isHeld = loop.fibers.isBusy
+    const takesSignals = !isHeld && (!this.#run.hasLeftHistory || this.#run.isFinalizing)
+    const next = takesSignals ? loop.nextArrival(Math.min(now, history.readAt)) : undefined
+    const ended = loop.nextEnded
+    if (ended !== undefined && (next === undefined || ended.at < next.at)) {
+      // The staged writes may take several transactions, and an operation must not commit before its causes.
+      if (loop.hasNewEvents) this.#run.stageMarks()
+      loop.record(loop.takeEnded(), now)
+      return history.hasStaged ? this.#commit() : undefined
+    }
+    const interrupt = this.#findInterrupt()
+    if (interrupt !== undefined && ended === undefined && this.#mayInterrupt(now)) {
+      const isFirst = next === undefined || compareArrivals(this.#lease.state!.interruptedAt!, next) <= 0
+      if (isFirst) return this.#interrupt(interrupt)
+    }
+    if (next !== undefined) {
+      loop.record([next], now)
+      return
+    }
+    const started = this.#startCalls(now)
+    if (started !== undefined) return started
+    const [grantTurn] = calls.turnRequests
+    if (grantTurn !== undefined && !isHeld) {
+      this.#run.stageMarks()
+      return history.isFull ? this.#commit() : grantTurn
+    }
+    const isTimerDue = !isHeld && loop.nextDeadline <= now
+    return history.isNotified || isTimerDue ? this.#commit() : this.#wait(now)
+  }
+
+  /** Whether a requested interrupt can take effect at this point of the function. */
+  #mayInterrupt(now: number): boolean {
+    const { calls, isUnsafe, loop } = this.#run
+    // An activity that waits for a call of its own is in progress, even before that call starts.
+    const hasActivities = calls.isInProgress || [...loop.unstarted].some(({ isOrdered }) => !isOrdered)
+    const awaitsAsyncWork = loop.fibers.isBusy && this.#isPatient(now)
+    return (isUnsafe || !hasActivities) && !awaitsAsyncWork
+  }
+
+  /** Sleeps until there is work, or returns the outcome of a run that has none. */
+  #wait(now: number): Turn {
+    const { calls, loop } = this.#run
+    const { isInProgress } = calls
+    const { blockedCount, counts, isBusy: isHeld } = loop.fibers
+    const holdsCalls = this.#holdsCalls(now)
+    const isPatient = this.#isPatient(now)
+    // A primitive that no event can release belongs to others. So, usually, does a semaphore.
+    const isBlockedByOthers = blockedCount > 0 && loop.openCount === 0
+    const awaitsPermit = counts.semaphore > 0 && isPatient
+    const isBlocked = isHeld || isBlockedByOthers || awaitsPermit
+    const hasRunningCalls = isInProgress || holdsCalls
+    const isBusy = hasRunningCalls || isBlocked
+    const cannotSuspend = isBlocked || loop.unstarted.size > 0
+    if (this.#run.owner.isStopping() && !hasRunningCalls && cannotSuspend) {
+      if (!isHeld) loop.seal()
+      this.#run.stageMarks()
+      return this.#leave(SHUTDOWN)
+    }
+    if (isBlocked && !isPatient && !this.#isReportedBlocked) return this.#reportBlocked({ isBlocked: true })
+    const deadline = isHeld ? Infinity : loop.nextDeadline
+    if (isBusy || (deadline <= now + LINGER_MILLIS && this.#run.owner.hasSpareSlot())) {
+      const isWorking = isInProgress || (isHeld && isPatient)
+      if (loop.counts.signal > 0 || !isWorking) this.#watch()
+      const reportAt = isBlocked && isPatient ? this.#patientUntil : Infinity
+      const releaseCallsAt = holdsCalls ? calls.cancelledAt + LINGER_MILLIS : Infinity
+      return this.#run.sleepUntil(Math.min(deadline, reportAt, releaseCallsAt))
+    }
+    if (this.#abandonedWaits.some(({ waiters }) => waiters.size > 0)) return ABANDONED
+    this.#run.isChanged = false
+    // If the primitive belongs to others and the run is dropped, nothing would wake the execution.
+    const retryAt = blockedCount > 0 ? now + Math.max(Replay.HOLD_TIMEOUT_MILLIS, now - loop.timeMillis) : Infinity
+    const suspended = this.#run.suspended ?? [...calls.open].find((call) => call.suspended)?.suspended
+    this.#run.idle = { _tag: "Idle", wakeAt: Math.min(deadline, retryAt), suspended }
+    return this.#run.idle
+  }
+
+  #deliver(): boolean {
+    const run = this.#run
+    const { isFinalizing, mismatch } = run
+    if (!Replay.deliver(run)) return false
+    this.#deliveredAt = run.now
+    // The interrupt ends the branch that could not decode its value.
+    if (mismatch !== undefined && run.isFinalizing !== isFinalizing) {
+      run.mismatch = undefined
+      run.mayLackCompensations = true
+    }
+    return true
+  }
+
+  /** Returns the calls that may start. Those of the function wait for a requested interrupt and for cancelled calls. */
+  #findCalls(now: number): ReadonlyArray<Wait> {
+    const { loop, owner } = this.#run
+    if (owner.isStopping() || loop.unstarted.size === 0) return []
+    const isBarred = this.#holdsCalls(now) || this.#findInterrupt() !== undefined
+    return [...loop.unstarted].filter(({ isOrdered }) => !isOrdered || !isBarred)
+  }
+
+  /** Starts calls once the events that have led to them are durable. Returns `undefined` if no call may start. */
+  #startCalls(now: number): Effect.Effect<void> | undefined {
+    const { history, loop } = this.#run
+    const calls = this.#findCalls(now)
+    if (calls.length === 0) return undefined
+    const start = (waits: ReadonlyArray<Wait>) =>
+      Effect.sync(() => {
+        for (const wait of waits) {
+          const wasUnstarted = loop.unstarted.delete(wait)
+          if (wasUnstarted) wait.start!(wait)
+        }
+      })
+    const isCurrent = !loop.hasNewEvents && !history.isNotified && now - history.readAt <= MAX_STATE_AGE_MILLIS
+    if (isCurrent || calls.every(({ isStaged }) => isStaged)) return start(calls)
+    return Effect.flatMap(this.#commit(), () => {
+      // A signal that the commit finds may cancel the calls, and a promise may have led to a patch in the meantime.
+      const isStale = loop.hasNewEvents || loop.nextArrival(-Infinity) !== undefined
+      return start(isStale ? [] : this.#findCalls(now))
+    })
+  }
+
+  /** Interrupts the children that the history names, and then records the interrupt. */
+  #interrupt(wait: Wait): Effect.Effect<void> {
+    const entries = wait.isRecorded ? [] : [...this.#run.history.entries]
+    const children = entries.flatMap(([key, { value }]) => {
+      const path = Layout.fromEventKey(key)
+      return path[0] === "child" && value === undefined ? [{ workflow: path[1], id: path[2] }] : []
+    })
+    const interruptPage = (page: ReadonlyArray<Layout.Address>) =>
+      this.#lease.commit(() => Effect.void, (tx) => allReads(page.map((child) => interruptChild(tx, child))))
+    return Effect.map(Effect.forEach(Arr.chunksOf(children, PAGE_ROWS), interruptPage), () => {
+      this.#run.loop.record([{ wait, at: this.#run.now }], this.#run.now)
+      this.#isInterruptDue = true
+    })
+  }
+
+  #reportBlocked({ isBlocked }: { readonly isBlocked: boolean }): Effect.Effect<void> {
+    this.#isReportedBlocked = isBlocked
+    this.#lease.revision++
+    const message = Replay.BLOCKED
+    const problem = isBlocked ? { kind: "blocked" as const, message } : undefined
+    return Effect.andThen(
+      isBlocked ? logWarning(`${Layout.formatAddress(this.#run.address)}: ${message}`) : Effect.void,
+      this.#lease.commit(
+        (tx) => Layout.readState(tx, this.#run.address),
+        (tx, state) =>
+          Effect.sync(() => {
+            writeState(tx, this.#run.address, state, { problem })
+          })
+      )
+    )
+  }
+
+  #stop(message: string): Turn {
+    if (this.#run.isGivenUp && this.#run.isFinalizing) return this.#giveUp()
+    return this.#leave({ _tag: "Mismatch", message })
+  }
+
+  /** Gives the activities in progress time to end, and stores their results without marks. */
+  #leave(outcome: Outcome): Turn {
+    const { calls, history, loop } = this.#run
+    const results = loop.takeEnded().filter(({ wait }) => !wait.isStaged)
+    for (const ended of results) ended.wait.onRecord?.(ended)
+    // Without results, code that does not fit stores nothing, not even the deadlines of its timers.
+    const mayStore = results.length > 0 || (outcome === SHUTDOWN && !Replay.isBehind(this.#run))
+    if (history.hasStaged && mayStore) return history.flush(this.#lease)
+    const until = this.#patientUntil
+    const isAwaited = calls.isInProgress && calls.transactionCount < calls.open.size && this.#run.now < until
+    return isAwaited ? this.#run.sleepUntil(until) : outcome
+  }
+}

@@ -1,0 +1,120 @@
+/**
+ * The services that a workflow's function gets in place of the process's own: replayed time and chance, and
+ * telemetry that is silent during a replay. Activities get the real ones back.
+ */
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
+import { WebCrypto } from "effect/crypto/WebCrypto"
+import * as Duration from "effect/Duration"
+import * as Effect from "effect/Effect"
+import * as Logger from "effect/Logger"
+import * as Metric from "effect/Metric"
+import * as Option from "effect/Option"
+import * as Random from "effect/Random"
+import * as Scheduler from "effect/Scheduler"
+import * as Supervisor from "effect/Supervisor"
+import * as Tracer from "effect/Tracer"
+import * as DurableClock from "effect/workflow/DurableClock"
+import { runForkClean } from "../../base/platform/asyncContext.ts"
+import { makeWebCrypto } from "../../base/platform/webCrypto.ts"
+import { seededRandom } from "../../base/runtime/seededRandom.ts"
+import { logWarning } from "../../base/telemetry/logging.ts"
+import { makeClock } from "../../base/time/clock.ts"
+import type { EventLoop } from "../replay/eventLoop.ts"
+import { ForkFailures } from "./forkFailures.ts"
+
+/** Its digests take the same number of microtasks, so they complete in request order. */
+const orderedCrypto = makeWebCrypto((task) => task())
+
+/** A span that no tracer sees. The span of the current run takes its place as a parent. */
+class SilentSpan extends Tracer.NativeSpan {}
+
+export class FunctionContext {
+  readonly context: Context.Context<never>
+  readonly forkFailures: ForkFailures
+  /** The span of the current run. A run that is kept in memory continues under another. */
+  span: Option.Option<Tracer.AnySpan> = Option.none()
+  readonly #real: Context.Context<never>
+  readonly #loop: EventLoop
+  readonly #replaced: Array<Context.Reference<any>> = []
+
+  constructor(real: Context.Context<never>, loop: EventLoop, seed: string, sleep: Clock.Clock["sleep"]) {
+    const services = new Map(real.mapUnsafe)
+    const replace = <A>(reference: Context.Reference<A>, make: (original: A) => A) => {
+      this.#replaced.push(reference)
+      services.set(reference.key, make(Context.get(real, reference)))
+    }
+    const nanos = () => BigInt(Math.floor(loop.timeMillis)) * 1_000_000n
+    replace(Clock.Clock, () => makeClock(() => loop.timeMillis, nanos, sleep))
+    replace(Scheduler.Scheduler, () => loop.scheduler)
+    replace(Random.Random, () => seededRandom(() => seed))
+    replace(WebCrypto, () => orderedCrypto)
+    this.forkFailures = new ForkFailures(() => loop.isReplaying)
+    const supervisor = Supervisor.combine(loop.fibers, this.forkFailures)
+    replace(Supervisor.Supervisor, (outer) => outer ? Supervisor.combine(outer, supervisor) : supervisor)
+    replace(
+      Logger.CurrentLoggers,
+      (loggers) =>
+        new Set([Logger.make((options) => {
+          if (!loop.isReplaying) loggers.forEach((logger) => logger.log(options))
+        })])
+    )
+    replace(Metric.MetricRegistry, (registry) =>
+      new Proxy(registry, {
+        get: (_, name) => {
+          const target = loop.isReplaying ? new Map() : registry
+          const member: unknown = Reflect.get(target, name)
+          return typeof member === "function" ? member.bind(target) : member
+        }
+      }))
+    replace(Tracer.Tracer, (tracer) => ({
+      ...tracer.context && { context: tracer.context.bind(tracer) },
+      span: (options) => {
+        const parent = Option.getOrUndefined(options.parent)
+        const isRunSpan = parent instanceof SilentSpan || parent === services.get(Tracer.ParentSpan.key)
+        const linked = isRunSpan && !options.root ? { ...options, parent: this.span } : options
+        return loop.isReplaying ? new SilentSpan(linked) : tracer.span(linked)
+      }
+    }))
+    services.set(DurableClock.InMemoryThreshold.key, Duration.zero)
+    this.#real = real
+    this.#loop = loop
+    this.context = Context.makeUnsafe(services)
+  }
+
+  /** Returns the context of one of the function's fibers with the real services, except for those that it has replaced. */
+  leave(context: Context.Context<never>, fibers?: Supervisor.Supervisor): Context.Context<never> {
+    const services = new Map<string, unknown>()
+    for (const reference of this.#replaced) {
+      if (Context.get(context, reference) !== this.context.mapUnsafe.get(reference.key)) continue
+      services.set(reference.key, Context.get(this.#real, reference))
+    }
+    const outer = Context.get(this.#real, Supervisor.Supervisor)
+    services.set(Supervisor.Supervisor.key, outer && fibers ? Supervisor.combine(outer, fibers) : outer ?? fibers)
+    if (isSilent(context)) services.set(Tracer.ParentSpan.key, Option.getOrUndefined(this.span))
+    return Context.merge(context, Context.makeUnsafe(services))
+  }
+
+  /** Logs from the function, except during a replay. It uses the real loggers, so that all executions share one count of repeats. */
+  warn(...entry: Parameters<typeof logWarning>): Effect.Effect<void> {
+    return Effect.withFiber(({ context }) =>
+      this.#loop.isReplaying ? Effect.void : Effect.sync(() => {
+        runForkClean(this.leave(context))(logWarning(...entry))
+      })
+    )
+  }
+
+  /** Runs an effect with the real services. For the function, it is asynchronous work, and a replay repeats it. */
+  outside<A, E, R>(effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> {
+    return Effect.flatMap(Effect.context<R>(), (context) =>
+      Effect.callback<A, E>((resume) => {
+        const fiber = runForkClean(this.leave(context) as Context.Context<R>)(effect)
+        fiber.addObserver(resume)
+        return Effect.sync(() => fiber.interruptUnsafe())
+      }))
+  }
+}
+
+/** Returns whether the current span was created during a replay. */
+export const isSilent = (context: Context.Context<never>): boolean =>
+  Context.getOrUndefined(context, Tracer.ParentSpan) instanceof SilentSpan

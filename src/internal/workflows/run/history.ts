@@ -1,0 +1,392 @@
+/**
+ * A run's copy of its execution's history, and the writes that it has not committed yet.
+ *
+ * Owner: the run. Only its driver writes, or a transaction for which the driver waits, so the writes of a history never overlap.
+ *
+ * 1. Only the lease owner writes steps and turns, so the history that was loaded stays complete. What other processes add
+ *    is also in the inbox, which the commit of every step reads.
+ * 2. Staged writes commit in their order, and the entry of an event is staged before its mark. Whatever prefix of them is
+ *    durable is therefore a valid history. Each is idempotent.
+ * 3. A row of the inbox is cleared by a later commit than the one that has read it. The run thus has the row even if it
+ *    never learns the result of that commit.
+ */
+import * as Arr from "effect/Array"
+import * as Effect from "effect/Effect"
+import * as Tuple from "../../../Tuple.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { packValue } from "../../base/encoding/codec.ts"
+import * as Ranges from "../../base/encoding/tuple/ranges.ts"
+import { valueBytes } from "../../base/memory/valueSize.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import type { TenantRuntime } from "../../store/tenant/service.ts"
+import type { Attempt, ReadMode } from "../../store/transaction/attempt/attempt.ts"
+import * as Chunks from "../../store/transaction/chunks.ts"
+import { readResumably } from "../../store/transaction/reads/resumableRead.ts"
+import { speculate } from "../../store/transaction/reads/speculation.ts"
+import type { Transaction } from "../../store/transaction/service.ts"
+import type { Mark } from "../replay/marks.ts"
+import * as Layout from "../storage/layout.ts"
+import { defectExit } from "../storage/payloadsAndExits.ts"
+import { markRunning, writeState } from "../storage/stateMachine.ts"
+import type { Lease, Transactor } from "./lease.ts"
+
+/** Number of history rows and of inbox rows per transaction. A retry reads fewer, in case the rows are large. */
+const HISTORY_PAGE_ROWS = 2_048
+const INBOX_PAGE_ROWS = 64
+
+/** More than the number of chunks of the largest entry. */
+const MIN_PAGE_ROWS = 64
+
+/** A transaction takes staged writes until they have this many bytes. One entry can exceed it. */
+export const MAX_COMMIT_BYTES = 1_000_000
+
+/** What a write counts besides its value. It covers the keys, and limits a transaction to 500 writes. */
+const WRITE_BYTES = 2_000
+
+const MARKS_PER_TURN = 256
+
+type Write = (tx: Attempt, lease: Lease) => Effect.Effect<unknown>
+
+interface InboxRow {
+  readonly key: Uint8Array
+  readonly path: Layout.Path
+  /** `undefined` if the run has the entry. */
+  readonly entry: Layout.Entry | undefined
+}
+
+interface Inbox {
+  readonly rows: ReadonlyArray<InboxRow>
+  readonly hasMore: boolean
+  readonly readAt: number
+}
+
+/** What a commit has found: the state as the lease knows it, and whether the inbox has new rows. */
+interface Found {
+  readonly state: Layout.State | undefined
+  readonly hasNews: boolean
+}
+
+export interface CommitOptions<B, A, E> {
+  readonly read?: (tx: Attempt) => Effect.Effect<B>
+  readonly write: (tx: Attempt, value: B, found: Found) => Effect.Effect<A, E, Transaction>
+  /** With `conflict`, the transaction fails if a row is added to the inbox. */
+  readonly inbox: "conflict" | "snapshot" | "unread"
+  /** Runs user code before the staged writes are chosen. It must end by making the driver wait for the commit. */
+  readonly prepare?: (value: B) => Effect.Effect<unknown, E, Transaction>
+  readonly transactor?: Transactor<E> | undefined
+}
+
+const UNREAD_INBOX = Effect.succeed<Inbox>({ rows: [], hasMore: false, readAt: -Infinity })
+
+export class History {
+  readonly entries = new Map<string, Layout.Entry>()
+  /** The estimated memory of `entries`. */
+  heapBytes = 0
+  /** The marks of earlier runs. */
+  readonly marks: Array<Mark> = []
+  /** The time by which every signal has been read, unless `hasUnread`. */
+  readAt = -Infinity
+  hasUnread = false
+  /** Whether a signal has been reported since the latest commit began. */
+  isNotified = false
+  /** Called with each entry that is added. */
+  onEntry: (key: string, entry: Layout.Entry) => void = () => {}
+  readonly #tenant: TenantRuntime
+  readonly #address: Layout.Address
+  readonly #inbox: Tuple.KeyRange
+  readonly #staged: Array<{ readonly bytes: number; readonly write: Write; readonly isOperation: boolean }> = []
+  /** The rows of the inbox that have been read and not yet cleared. */
+  readonly #consumed = new Set<string>()
+  #turns = 0
+
+  constructor(tenant: TenantRuntime, address: Layout.Address) {
+    this.#tenant = tenant
+    this.#address = address
+    const inbox = Layout.keyOf(tenant, address, "inbox")
+    this.#inbox = { begin: Bytes.intern(inbox), end: Bytes.intern(Ranges.endOf(inbox)) }
+  }
+
+  get hasOnlyPayload(): boolean {
+    return this.entries.size === 1
+  }
+
+  get hasStaged(): boolean {
+    return this.#staged.length > 0
+  }
+
+  /** Whether the staged writes leave no room for others in one transaction. */
+  get isFull(): boolean {
+    return this.#countPage() < this.#staged.length
+  }
+
+  get(path: Layout.Path): Layout.Entry | undefined {
+    return this.entries.get(Layout.toEventKey(path))
+  }
+
+  /** Adds an entry that is stored or staged. */
+  remember(path: Layout.Path, entry: Layout.Entry): void {
+    const key = Layout.toEventKey(path)
+    this.heapBytes += valueBytes(entry) - valueBytes(this.entries.get(key))
+    this.entries.set(key, entry)
+    this.onEntry(key, entry)
+  }
+
+  keyOf(path: Layout.Path): Uint8Array {
+    return Layout.keyOf(this.#tenant, this.#address, "history", path)
+  }
+
+  /** Stages an operation of the function, such as the start of a child. Its commit hooks must not be lost. */
+  stageOperation(bytes: number, write: Write): void {
+    this.#staged.push({ bytes: bytes + WRITE_BYTES, write, isOperation: true })
+  }
+
+  /** Stages a change of this execution's own rows, which a retry can repeat together with its commit hooks. */
+  stageUpdate(write: Write, bytes = 0): void {
+    this.#staged.push({ bytes: bytes + WRITE_BYTES, write, isOperation: false })
+  }
+
+  /** Adds or replaces an entry, and stages its write. */
+  put(path: Layout.Path, entry: Layout.Entry): void {
+    // A clock always has one chunk, which the write replaces.
+    const mustClear = path[0] !== "clock" && this.get(path) !== undefined
+    this.#stageEntry(path, entry, mustClear ? "clearFirst" : "write")
+    this.remember(path, entry)
+  }
+
+  /** Returns the path for the marks of one commit. Paths that are never written leave harmless holes. */
+  nextTurn(): Layout.Path {
+    const turn = this.#turns
+    this.#turns++
+    return ["turn", turn]
+  }
+
+  stageMarks(marks: ReadonlyArray<Mark>, at: number): void {
+    for (const value of Arr.chunksOf(marks, MARKS_PER_TURN)) this.#stageEntry(this.nextTurn(), { at, value }, "write")
+  }
+
+  /** Commits only the staged writes, and reads the inbox. */
+  flush(lease: Lease): Effect.Effect<void> {
+    const write = (tx: Attempt) =>
+      Effect.sync(() => {
+        tx.isIdempotent = !this.#staged.some(({ isOperation }) => isOperation)
+      })
+    return this.commit(lease, { inbox: "snapshot", write })
+  }
+
+  /** Commits the staged writes in their order. The last transaction also runs `options.write`. */
+  commit<B, A, E = never>(lease: Lease, options: CommitOptions<B, A, E>): Effect.Effect<A, E> {
+    return Effect.suspend(() => {
+      const { prepare, transactor } = options
+      const apply = (tx: Attempt) =>
+        Effect.forEach(this.#staged.slice(0, this.#countPage()), ({ write }) => write(tx, lease))
+      // An activity can stage a write between two attempts, and the earlier one can be the one that commits.
+      const unstage = (applied: ReadonlyArray<unknown>) => {
+        this.#staged.splice(0, applied.length)
+      }
+      if (prepare === undefined && this.isFull) {
+        return Effect.flatMap(
+          Effect.map(lease.commit(() => Effect.void, apply), unstage),
+          () => this.commit(lease, options)
+        )
+      }
+      const readsInbox = options.inbox !== "unread"
+      const isExpectedEmpty = readsInbox && !this.isNotified && this.#consumed.size === 0
+      // The driver does not wait for user code, so it must read the signals itself.
+      if (prepare === undefined) this.isNotified = false
+      const committed = lease.commit(
+        (tx) => {
+          if (isExpectedEmpty) speculate(tx, this.#inbox, undefined)
+          const read = options.read?.(tx) ?? Effect.undefined as Effect.Effect<B>
+          return allReads([options.inbox === "unread" ? UNREAD_INBOX : this.#readInbox(tx, options.inbox), read])
+        },
+        (tx, [inbox, value], state) =>
+          Effect.flatMap(
+            prepare ? Effect.flatMap(prepare(value), () => apply(tx)) : apply(tx),
+            (applied) =>
+              Effect.map(
+                options.write(tx, value, { state, hasNews: inbox.rows.length > 0 }),
+                (result) => ({ applied, inbox, result })
+              )
+          ),
+        prepare !== undefined,
+        transactor
+      )
+      return Effect.map(committed, ({ applied, inbox, result }) => {
+        unstage(applied)
+        this.#receive(inbox)
+        return result
+      })
+    })
+  }
+
+  /** Returns whether this history is still current, because no other run has begun since `cachedRun`. */
+  continueFrom(lease: Lease, cachedRun: string): Effect.Effect<boolean> {
+    const current = lease.commit(
+      (tx) => allReads([this.#readInbox(tx, "snapshot"), Layout.readState(tx, this.#address)]),
+      (tx, [inbox, state]) => {
+        if (state?.cachedRun !== cachedRun || state.isResumed) return Effect.undefined
+        // A deadline makes the job due without a change to the state row.
+        if (state.status !== "running") markRunning(tx, this.#address, state)
+        return Effect.succeed<Inbox | undefined>(inbox)
+      }
+    )
+    return Effect.map(current, (inbox) => {
+      if (inbox === undefined) return false
+      this.#receive(inbox)
+      return true
+    })
+  }
+
+  /** Reads the whole history. Returns the state in which the run found the execution, unless there is nothing to run. */
+  load(lease: Lease): Effect.Effect<Layout.State | undefined> {
+    return Effect.gen({ self: this }, function*() {
+      const prefix = Layout.keyOf(this.#tenant, this.#address, "history")
+      // The run must see a `resume` that has arrived since it tried to continue from the cache.
+      lease.forgetRows()
+      let cursor = prefix
+      let first: Layout.State | undefined
+      for (;;) {
+        const [{ isEnd, values }, inbox, revision] = yield* lease.commit((tx) => {
+          const limit = Math.max(MIN_PAGE_ROWS, tx.pageSize(HISTORY_PAGE_ROWS))
+          const page = Effect.map(tx.getRange(cursor, Ranges.endOf(prefix), { limit, snapshot: true }), (rows) => {
+            const isEnd = rows.length < limit
+            return { isEnd, values: Chunks.assemble(rows, isEnd ? "complete" : "partial") }
+          })
+          return allReads([page, this.#readInbox(tx, "snapshot")])
+        }, (tx, read, state) => Effect.sync(() => [...read, first === undefined ? this.#begin(tx, state) : 0] as const))
+        if (first === undefined) {
+          lease.revision = revision
+          first = lease.state
+        }
+        if (!this.#mayRun(first)) return undefined
+        yield* this.#addStored(values, prefix)
+        if (isEnd) {
+          this.#receive(inbox)
+          return first
+        }
+        cursor = Bytes.keyAfter(values.at(-1)!.keys.at(-1)!)
+      }
+    })
+  }
+
+  /** Reads the whole history without a lease. Returns `undefined` unless the next run would have to follow it. */
+  peek(tx: Attempt): Effect.Effect<History | undefined> {
+    return Effect.gen({ self: this }, function*() {
+      const prefix = Layout.keyOf(tx, this.#address, "history")
+      const turns = Layout.keyOf(tx, this.#address, "history", ["turn"])
+      const [state, [lastTurn], inbox] = yield* allReads([
+        Layout.readState(tx, this.#address),
+        tx.getRange(turns, Ranges.endOf(turns), { limit: 1, reverse: true, snapshot: true }),
+        this.#readInbox(tx, "snapshot")
+      ])
+      if (!Layout.isUnfinished(state) || state.cut !== undefined || Layout.isGivenUp(state)) return undefined
+      const values = yield* readResumably(tx, { begin: prefix, end: Ranges.endOf(prefix) }, {
+        // A run adds turns without changing the state row.
+        identity: [state.startedAt, state.revision, lastTurn && Bytes.toLatin1(lastTurn.key)],
+        decode: (rows) => Effect.succeed(Chunks.assemble(rows))
+      })
+      yield* this.#addStored(values, prefix)
+      this.#receive(inbox)
+      return this
+    })
+  }
+
+  // --- internal ---
+
+  #mayRun(state: Layout.State | undefined): state is Layout.State {
+    return Layout.isUnfinished(state) && !Layout.isLeftToOthers(this.#tenant, state)
+  }
+
+  #addStored(values: ReadonlyArray<Chunks.ChunkedValue>, prefix: Uint8Array): Effect.Effect<void> {
+    return Effect.forEach(values, (value) =>
+      Effect.map(Layout.requireEntry(this.#address, value), (entry) => {
+        const path = Tuple.unpack(Chunks.keyOf(value), prefix.length) as unknown as Layout.Path
+        if (path[0] !== "turn") return this.remember(path, entry)
+        this.marks.push(...entry.value as ReadonlyArray<Mark>)
+        this.#turns = path[1] + 1
+      }), { discard: true })
+  }
+
+  /** Returns the number of staged writes that the next transaction takes. */
+  #countPage(): number {
+    let count = 0
+    let bytes = 0
+    while (count < this.#staged.length && bytes < MAX_COMMIT_BYTES) {
+      bytes += this.#staged[count]!.bytes
+      count++
+    }
+    return count
+  }
+
+  /** Removes from the state row what earlier runs have left there, and returns its revision. */
+  #begin(tx: Attempt, state: Layout.State | undefined): number {
+    if (!this.#mayRun(state)) return 0
+    const isWaiting = state.status !== "running"
+    if (!isWaiting && state.cachedRun === undefined && state.problem === undefined) return state.revision
+    const change = { cachedRun: undefined, problem: undefined }
+    tx.addReadConflict(Bytes.singleKeyRange(Layout.keyOf(tx, this.#address, "state")))
+    if (isWaiting) return markRunning(tx, this.#address, state, change).revision
+    return writeState(tx, this.#address, state, change).revision
+  }
+
+  #stageEntry(path: Layout.Path, entry: Layout.Entry, mode: "write" | "clearFirst"): void {
+    const key = this.keyOf(path)
+    const bytes = packValue(entry)
+    const write = (tx: Attempt) =>
+      Effect.sync(() => {
+        if (mode === "clearFirst") Chunks.clear(tx, key)
+        Chunks.write(tx, key, bytes)
+      })
+    this.stageUpdate(write, key.length + bytes.length)
+  }
+
+  #readInbox(tx: Attempt, mode: ReadMode): Effect.Effect<Inbox> {
+    const { begin: prefix, end } = this.#inbox
+    const readAt = tx.timeMillis
+    const limit = tx.pageSize(INBOX_PAGE_ROWS) + this.#consumed.size
+    return Effect.flatMapEager(tx.getRange(prefix, end, { limit, snapshot: mode === "snapshot" }), (found) => {
+      const rows = found.filter(({ key }) => !this.#consumed.has(Bytes.toLatin1(key))).map(({ key }) => {
+        const [ordinal, packed] = Tuple.unpack(key, prefix.length) as [number, Uint8Array]
+        const path = Tuple.unpack(packed) as unknown as Layout.Path
+        const announced = this.#readAnnounced(tx, path)
+        return Effect.map(announced, (entry) => ({ key, path, entry: entry && { ...entry, ordinal } }))
+      })
+      return Effect.mapEager(allReads(rows), (rows) => ({ rows, hasMore: found.length === limit, readAt }))
+    })
+  }
+
+  /** Reads the entry that a row of the inbox announces. That of a child is its result. */
+  #readAnnounced(tx: Attempt, path: Layout.Path): Effect.Effect<Layout.Entry | undefined> {
+    if (this.get(path)?.value !== undefined) return Effect.undefined
+    const own = Layout.readEntry(tx, this.#address, "history", path)
+    if (path[0] !== "child") return own
+    const child = { workflow: path[1], id: path[2] }
+    const reads = allReads([own, Layout.readState(tx, child), Layout.readEntry(tx, child, "result")])
+    return Effect.map(reads, ([copy, state, result]) => {
+      // Without an entry, the child is that of an earlier execution with this id.
+      if (copy === undefined || copy.value !== undefined) return copy
+      // A child that has been resumed ends again.
+      if (state !== undefined) return Layout.isFinished(state) ? result : undefined
+      return { at: tx.timeMillis, value: defectExit(Layout.missingExecution(child)) }
+    })
+  }
+
+  #receive({ hasMore, readAt, rows }: Inbox): void {
+    this.hasUnread = hasMore
+    this.readAt = readAt
+    for (const { entry, key, path } of rows) {
+      if (entry !== undefined && this.get(path)?.value === undefined) {
+        if (path[0] === "child") this.put(path, entry)
+        else this.remember(path, entry)
+      }
+      const mapKey = Bytes.toLatin1(key)
+      this.#consumed.add(mapKey)
+      this.stageUpdate((tx) =>
+        Effect.sync(() => {
+          tx.clear(key)
+          tx.onCommit.push(() => this.#consumed.delete(mapKey))
+        })
+      )
+    }
+  }
+}

@@ -1,0 +1,148 @@
+/**
+ * The transactions of a run, under the lease of its job.
+ *
+ * Owner: the job handler (`workflows/worker/worker.ts`). A run that is kept in memory continues under another lease.
+ *
+ * 1. Every transaction first checks the fencing token. If the lease is lost or the store has changed, the
+ *    transaction ends with interruption, and so does every later one.
+ * 2. A failure of the store is retried, or loses the lease. The workflow's code never sees it.
+ * 3. A transaction predicts that the job row is as the run last saw it. The store validates that with the commit, so a step
+ *    is one round trip.
+ * 4. The state row is read again only after the job row has changed or the run has written it. An interrupt therefore also
+ *    changes the job row. `resume` does not, so a transaction that must keep `isResumed` reads the state itself.
+ */
+import * as Effect from "effect/Effect"
+import * as Tuple from "../../../Tuple.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import { getJobKeys } from "../../jobs/definition/model.ts"
+import { isLeasedWith } from "../../jobs/storage/indexes.ts"
+import { decodeRow, type StoredJobRow, writeRow } from "../../jobs/storage/row.ts"
+import type { TenantRuntime } from "../../store/tenant/service.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import { speculate } from "../../store/transaction/reads/speculation.ts"
+import type { Transaction } from "../../store/transaction/service.ts"
+import { type Address, keyOf, requireState, type State } from "../storage/layout.ts"
+import { persist } from "../storage/persist.ts"
+import { jobScopeOf, jobTypeOf } from "../storage/stateMachine.ts"
+
+/** Runs `body` once, in a transaction other than the store's own (`sqlActivities.ts`). It fails unless that has committed. */
+export type Transactor<E> = <A, E2>(body: (tx: Attempt) => Effect.Effect<A, E2, Transaction>) => Effect.Effect<A, E>
+
+const LEASE_LOST = Symbol.for("effect-dgen/workflows/leaseLost")
+
+/** The stored job row of a running execution, and its state. */
+export interface LeasedRows {
+  readonly jobRow: Uint8Array
+  readonly state: State | undefined
+}
+
+export class Lease {
+  readonly token: Uint8Array
+  readonly epoch: number
+  /** The state that the latest transaction has read. */
+  state: State | undefined
+  /** The revision of the state row, if the run has loaded its history and has made every later write itself. */
+  revision = 0
+  isLost = false
+  /** Number of runs whose lease has expired since the latest step. */
+  lostRuns = 0
+  readonly #tenant: TenantRuntime
+  readonly #address: Address
+  readonly #jobKey: Tuple.KeyRange
+  readonly #stateKey: Uint8Array
+  /** The rows as the run last saw them. The commit validates them, which saves a step the round trip of a read. */
+  #rows: LeasedRows | undefined
+
+  constructor(tenant: TenantRuntime, address: Address, token: Uint8Array, rows: LeasedRows | undefined) {
+    this.token = token
+    this.epoch = tenant.backend.timeline.epoch
+    this.state = rows?.state
+    this.#tenant = tenant
+    this.#address = address
+    const jobKey = getJobKeys(tenant.prefix, jobTypeOf(address.workflow)).job(address.id)
+    this.#jobKey = { begin: jobKey, end: Bytes.keyAfter(jobKey) }
+    this.#stateKey = Bytes.intern(keyOf(tenant, address, "state"))
+    this.#rows = rows
+  }
+
+  /** Makes the next transaction read the state row. */
+  forgetRows(): void {
+    this.#rows = undefined
+  }
+
+  /** Resets `lostRuns`, in the transaction that records a step. */
+  recordProgress(tx: Attempt): Effect.Effect<void> {
+    return this.lostRuns > 0 ? this.#updateJob(tx, () => ({ expiredLeases: 0 })) : Effect.void
+  }
+
+  /** Changes the job row, so that the commit of an interrupted transaction has been applied or never will be. */
+  get fence(): Effect.Effect<void> {
+    const write = (tx: Attempt) => this.#updateJob(tx, ({ revision }) => ({ revision: revision + 1 }))
+    return this.commit(() => Effect.void, write)
+  }
+
+  #readState(tx: Attempt): Effect.Effect<State | undefined> {
+    return Effect.flatMapEager(tx.get(this.#stateKey, "snapshot"), (row) => requireState(this.#address, row))
+  }
+
+  /** Returns whether the lease is held. If it is, `tx` conflicts with whatever ends the lease. */
+  isHeldIn(tx: Attempt): Effect.Effect<boolean> {
+    return Effect.map(
+      tx.get(this.#jobKey.begin),
+      (row) => !this.isLost && tx.epoch === this.epoch && isLeasedWith(row && decodeRow(row), this.token)
+    )
+  }
+
+  /** Reads the job row again, because user code in `tx` may have changed it, as by interrupting this execution. */
+  #updateJob(tx: Attempt, change: (job: StoredJobRow) => Partial<StoredJobRow>): Effect.Effect<void> {
+    const { keys } = jobScopeOf(tx, this.#address)
+    return Effect.map(tx.get(this.#jobKey.begin), (row) => {
+      const job = row && decodeRow(row)
+      if (job !== undefined) writeRow(tx, keys, this.#address.id, job, { ...job, ...change(job) })
+    })
+  }
+
+  /** Runs a transaction under the lease. `read` shares the round trip that checks the lease. */
+  commit<B, A, E = never>(
+    read: (tx: Attempt) => Effect.Effect<B>,
+    write: (tx: Attempt, value: B, state: State | undefined) => Effect.Effect<A, E, Transaction>,
+    runsUserCode = false,
+    transactor?: Transactor<E>
+  ): Effect.Effect<A, E> {
+    const body = (tx: Attempt) => {
+      const known = this.#rows
+      if (known !== undefined) speculate(tx, this.#jobKey, known.jobRow)
+      const stateRow = known === undefined ? tx.prefetch(() => [this.#stateKey]) : Effect.void
+      return Effect.flatMap(
+        // The lease key is not read, so that a heartbeat causes no conflict.
+        allReads([tx.get(this.#jobKey.begin), read(tx), stateRow]),
+        ([jobRow, value]): Effect.Effect<A, E | typeof LEASE_LOST, Transaction> => {
+          if (this.isLost || tx.epoch !== this.epoch || jobRow === undefined) return Effect.fail(LEASE_LOST)
+          const isKnown = known !== undefined && Tuple.equalsBytes(jobRow, known.jobRow)
+          if (!isKnown) {
+            const job = decodeRow(jobRow)
+            if (!isLeasedWith(job, this.token)) return Effect.fail(LEASE_LOST)
+            this.lostRuns = job.expiredLeases
+          }
+          return Effect.flatMapEager(isKnown ? Effect.succeed(known.state) : this.#readState(tx), (state) => {
+            tx.onCommit.push(() => {
+              this.state = state
+              const isChanged = tx.hasSet(this.#stateKey) || tx.hasSet(this.#jobKey.begin)
+              this.#rows = isChanged ? undefined : { jobRow, state }
+            })
+            return write(tx, value, state)
+          })
+        }
+      )
+    }
+    const lose = Effect.suspend(() => {
+      this.isLost = true
+      return Effect.interrupt
+    })
+    return Effect.catch(
+      transactor?.(body) ?? persist(this.#tenant, this.#address, body, lose, { runsUserCode }),
+      (error) => error === LEASE_LOST ? lose : Effect.fail(error as E)
+    )
+  }
+}

@@ -1,0 +1,158 @@
+/**
+ * Starts a workflow's function in a run's event loop, and decides what its exit means before Effect compensates.
+ *
+ * Owner: the run. Dropping it interrupts these fibers.
+ *
+ * 1. An interrupt applies only to the function. Its wait ends with the function, so no interrupt reaches a compensation.
+ * 2. A function that suspends itself, or fails under `SuspendOnFailure`, is still open to an interrupt.
+ * 3. A dropped run releases its resources, and runs no compensation or workflow finalizer.
+ * 4. A function that ends on a path that does not fit its history runs no compensation either.
+ */
+import * as Cause from "effect/Cause"
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import * as Fiber from "effect/Fiber"
+import * as Scope from "effect/Scope"
+import * as Workflow from "effect/workflow/Workflow"
+import { WorkflowInstance } from "effect/workflow/WorkflowEngine"
+import { runForkClean } from "../../base/platform/asyncContext.ts"
+import { suspendUserEffect } from "../../base/telemetry/defects.ts"
+import { END, endingOf, mayEnd } from "../replay/divergence.ts"
+import { formatAddress, INTERRUPT, problemOf, START } from "../storage/layout.ts"
+import * as Values from "../storage/payloadsAndExits.ts"
+import { noteCompensations } from "./compensations.ts"
+import type { Run } from "./runState.ts"
+
+export type Instance = WorkflowInstance["Service"]
+
+/** The workflow's function, with all its services except the instance. */
+export type Execute<E> = (payload: object, executionId: string) => Effect.Effect<unknown, E, WorkflowInstance>
+
+/**
+ * Counts the calls of `DurableDeferred.await` that have not reached the engine, which tells them from a plain lookup. The
+ * engine removes each count, so Effect's own removal at the end of a race must not make it negative.
+ */
+class AwaitCounts extends Map<string, number> {
+  override set(name: string, count: number): this {
+    if (count > 0) return super.set(name, count)
+    this.delete(name)
+    return this
+  }
+}
+
+const ABANDONMENT = Symbol.for("effect-dgen/workflows/abandonment")
+
+interface Abandonable {
+  readonly [ABANDONMENT]: { assigned: boolean; readonly loop: Run["loop"] }
+}
+
+/** All instances share these functions. V8 keeps accessors, and whatever they close over, until a major collection. */
+const ABANDONED_ACCESSORS: PropertyDescriptor & ThisType<Abandonable> = {
+  enumerable: true,
+  get() {
+    return this[ABANDONMENT].assigned || this[ABANDONMENT].loop.isDropped
+  },
+  set(value: boolean) {
+    this[ABANDONMENT].assigned = value
+  }
+}
+
+/** Returns an instance that counts as abandoned once the run is dropped, whatever Effect assigns to it. */
+export const makeInstance = ({ address, loop, owner }: Run): Instance => {
+  const options = { awaitedDeferreds: new AwaitCounts() }
+  // The field is left out, because turning it into an accessor would make V8 store the instance as a hash table.
+  const { abandoned: assigned, ...fields } = WorkflowInstance.initial(owner.workflow, address.id, options)
+  Object.assign(fields, { [ABANDONMENT]: { assigned, loop } })
+  return Object.defineProperty(fields, "abandoned", ABANDONED_ACCESSORS) as Instance
+}
+
+/** Closes the scope of an instance as abandoned. If it is already closing, its remaining compensations are skipped. */
+export const releaseInstance = ({ address, services }: Run, instance: Instance): Effect.Effect<void> =>
+  Effect.suspend(() => {
+    // `intoResult` is the only public way to mark a scope as abandoned, which the copies of an instance rely on.
+    instance.abandoned = true
+    const abandoned = { ...instance, interrupted: false, suspended: false }
+    const close = Effect.provideService(Workflow.intoResult(Effect.interrupt), WorkflowInstance, abandoned)
+    return Effect.catchCause(Effect.asVoid(close), (cause) =>
+      Cause.hasInterruptsOnly(cause)
+        ? Effect.void
+        : services.warn(`${formatAddress(address)}: a finalizer failed during a suspension`, cause))
+  })
+
+/** Whether an interrupt was accepted before the end of the function, for example during its last activity. */
+const hasPendingInterrupt = (run: Run): boolean =>
+  !run.owner.isReadOnly && run.loop.marks.end === undefined && run.lease.state?.interrupt !== "none"
+
+const runFunction = Effect.fnUntraced(function*<E>(run: Run, instance: Instance, execute: Execute<E>) {
+  const { address, history, loop, owner: { workflow } } = run
+  yield* loop.wait(START, { kind: "signal", isOrdered: true })
+  const stored = history.get(["payload"])?.value
+  const body = yield* Values.decodeValue({ address, name: "the payload" }, workflow.payloadSchema, stored).pipe(
+    Effect.catch((error) => run.reportMismatch(problemOf(address, error))),
+    Effect.flatMap((payload) => suspendUserEffect(() => execute(payload as object, address.id))),
+    Effect.forkChild
+  )
+  let isInterrupted = false
+  const interrupt = yield* loop.wait(INTERRUPT, { kind: "manual", isOrdered: true }).pipe(
+    Effect.map(() => {
+      isInterrupted = true
+      if (run.functionExit !== undefined) run.functionExit = Exit.interrupt()
+      body.interruptUnsafe()
+    }),
+    Effect.forkChild({ startImmediately: true })
+  )
+  const exit = yield* Fiber.await(body)
+  run.functionExit = isInterrupted ? Exit.interrupt() : exit
+  // The driver delivers the interrupt or stops the run.
+  if (loop.waits.get(INTERRUPT)?.isRecorded || (Exit.isSuccess(exit) && hasPendingInterrupt(run))) {
+    yield* Fiber.await(interrupt)
+  }
+  let cause = Exit.isFailure(exit) ? exit.cause : Cause.interrupt()
+  const suspends = instance.suspended || Context.get(workflow.annotations, Workflow.SuspendOnFailure)
+  const hasFailed = Exit.isFailure(exit) && !isInterrupted
+  // An execution that has begun to compensate goes on with it, even if `SuspendOnFailure` was added since.
+  if (hasFailed && suspends && loop.marks.end === undefined) {
+    const failure = { cause: Cause.die(Cause.squash(cause)), failed: true }
+    run.suspended = new Workflow.Suspended(Cause.hasInterruptsOnly(cause) ? {} : failure)
+    yield* Fiber.await(interrupt)
+    cause = Cause.interrupt()
+  }
+  if (!mayEnd(run)) yield* loop.wait(END, { kind: "manual", isOrdered: false })
+  loop.end(endingOf(run)!)
+  if (Exit.isSuccess(exit) && !isInterrupted) {
+    // The success must be durable before a finalizer acts on it, or a replay could apply a later interrupt.
+    loop.hasNewEvents = true
+    return exit.value
+  }
+  if (run.mayLackCompensations) cause = Cause.interrupt()
+  // As on Effect's engines, the function's own finalizers have not seen the interrupt on the instance.
+  run.suspended = undefined
+  Object.assign(instance, { interrupted: isInterrupted, suspended: false })
+  return yield* Effect.failCause(cause)
+})
+
+export const startFunction = <E>(run: Run, execute: Execute<E>, context: Context.Context<never>): void => {
+  const instance = makeInstance(run)
+  const release = releaseInstance(run, instance)
+  // This finalizer is added last, so it runs before the compensations.
+  const guard = Scope.addFinalizer(instance.scope, Effect.suspend(() => run.loop.isDropped ? release : Effect.void))
+  const fork = runForkClean(Context.add(context, WorkflowInstance, instance))
+  const body = Effect.onError(runFunction(run, instance, execute), () => noteCompensations(run, instance, run.keys))
+  const fiber = fork(Effect.onExit(
+    Workflow.intoResult(Effect.ensuring(body, guard)),
+    (exit) => Exit.isSuccess(exit) && exit.value._tag === "Suspended" ? release : Effect.void
+  ))
+  const beforeDrop = () => {
+    if (run.idle !== undefined) Object.assign(instance, { suspended: true, cause: run.idle.suspended?.cause })
+    if (run.exit === undefined && instance.scope.state._tag === "Closed") fork(release)
+  }
+  run.root = { fiber, beforeDrop }
+  fiber.addObserver((exit) => {
+    const result = Exit.isSuccess(exit) ? exit.value : undefined
+    if (result?._tag === "Complete" && !instance.suspended) run.exit = result.exit
+    // A finalizer has called `Workflow.suspend`.
+    else if (instance.suspended) run.suspended = new Workflow.Suspended({})
+    else run.exit = exit
+  })
+}

@@ -1,0 +1,111 @@
+/**
+ * Spares the first run of an execution the queue and all reads. If the starting process runs the workflow, and its worker
+ * has a free slot, no backlog and no shared limit, the starting transaction also leases the job (`jobs/worker/eagerStart.ts`).
+ *
+ * Owner: the worker owns its `EagerStarter`. An `EagerRun` lives as long as its job value and its caller.
+ *
+ * 1. The history of an eager run is just its payload. Only an execution with neither a state row nor a job starts eagerly.
+ * 2. `EagerRun.ended` always opens after a commit, whatever becomes of the run. A caller that gets no status reads the store.
+ * 3. A short run usually ends with its first heartbeat and without a parent. Its last transaction predicts both.
+ */
+import type * as Effect from "effect/Effect"
+import * as Latch from "effect/Latch"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import type { TraceContext } from "../../base/telemetry/traceContext.ts"
+import type { JobTypeModel } from "../../jobs/definition/model.ts"
+import type { Job } from "../../jobs/storage/job.ts"
+import { leaseRecords, ownLease } from "../../jobs/storage/leaseRecords.ts"
+import { StoredSettings } from "../../jobs/storage/settings.ts"
+import { startEagerly } from "../../jobs/worker/eagerStart.ts"
+import type { Worker } from "../../jobs/worker/worker.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import { MIN_HIT_STREAK, speculate } from "../../store/transaction/reads/speculation.ts"
+import { allowLateNotification } from "../../store/watches/watch.ts"
+import type { LeasedRows } from "../run/lease.ts"
+import { type Address, type Entry, expectEmpty, keyOf, type State } from "../storage/layout.ts"
+import type { StoredPayload } from "../storage/payloadsAndExits.ts"
+import * as Executions from "../storage/stateMachine.ts"
+import type { Queueing } from "./limitsAndOptions.ts"
+
+/** The state of an execution, and its stored exit or the cause of its suspension. */
+export interface Status {
+  readonly state?: State | undefined
+  readonly result?: unknown
+}
+
+/** Age up to which a run is unlikely to have had a heartbeat, in milliseconds. */
+const SHORT_RUN_MILLIS = 1_000
+
+/** What the first run of an execution and the transaction that has leased its job tell each other. */
+export interface EagerRun {
+  readonly epoch: number
+  readonly rows: LeasedRows
+  readonly payload: Entry
+  readonly ended: Latch.Latch
+  /** The value of the job's lease key, if it is known and the execution had no parent. */
+  lease?: Uint8Array | undefined
+  /** Set if the run has durably finished the execution. */
+  finished?: Status
+}
+
+/** Predicts the remaining reads of the transaction that ends a run. */
+export const predictEnd = (tx: Attempt, address: Address, eager: EagerRun | undefined): void => {
+  if (eager?.lease === undefined || tx.timeMillis - eager.payload.at > SHORT_RUN_MILLIS) return
+  speculate(tx, Bytes.singleKeyRange(Executions.jobScopeOf(tx, address).keys.ownLease(address.id)), eager.lease)
+  expectEmpty(tx, keyOf(tx, address, "parent"))
+}
+
+export class EagerStarter {
+  /** Set once the job worker has started. */
+  jobWorker: Worker<unknown> | undefined
+  readonly #model: JobTypeModel
+  readonly #runs = new WeakMap<Job<unknown>, EagerRun>()
+  /** Number of consecutive starts that found none of the keys that they read. */
+  #hitStreak = 0
+
+  constructor(model: JobTypeModel) {
+    this.#model = model
+  }
+
+  get(job: Job<unknown>): EagerRun | undefined {
+    return this.#runs.get(job)
+  }
+
+  /** Starts an execution eagerly. Writes nothing and returns `undefined` if it exists or must be queued. */
+  *start(
+    tx: Attempt,
+    address: Address,
+    payload: StoredPayload,
+    trace: TraceContext | undefined,
+    queueing: Queueing
+  ): Effect.fn.Return<EagerRun | undefined> {
+    const { jobWorker } = this
+    if (jobWorker?.canStartEagerly !== true) return undefined
+    const jobScope = { ...Executions.jobScopeOf(tx, address), model: this.#model }
+    const rowKeys = [jobScope.keys.job(address.id), keyOf(tx, address, "state")] as const
+    const keys = [...rowKeys, StoredSettings.prefixOf(jobScope.keys)]
+    if (this.#hitStreak >= MIN_HIT_STREAK) keys.forEach((key) => speculate(tx, Bytes.singleKeyRange(key), undefined))
+    const [jobRow, stateRow, settings] = yield* allReads(keys.map((key) => tx.get(key)))
+    const exists = jobRow !== undefined || stateRow !== undefined
+    this.#hitStreak = exists || settings !== undefined ? 0 : this.#hitStreak + 1
+    if (exists) return undefined
+    const ended = Latch.makeUnsafe(false)
+    const row = Executions.newJobRow(tx, trace, queueing)
+    const job = yield* startEagerly(jobWorker, jobScope, address.id, row, () => ended.openUnsafe())
+    if (job === undefined) return undefined
+    // The start is delivered at once, so its time needs no mark.
+    const entry = { at: tx.timeMillis, startedAt: tx.timeMillis, ...payload }
+    const state = yield* Executions.create(tx, address, entry, trace, queueing)
+    const rows = { jobRow: (yield* tx.get(rowKeys[0]))!, state }
+    allowLateNotification(tx)
+    const run: EagerRun = { epoch: tx.epoch, rows, payload: entry, ended }
+    this.#runs.set(job, run)
+    if (!payload.isChild) {
+      tx.onCommit.push(() => {
+        run.lease = leaseRecords(tx).committedValue(jobScope.keys, ownLease(job.id))
+      })
+    }
+    return run
+  }
+}

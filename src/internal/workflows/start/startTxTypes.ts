@@ -1,0 +1,67 @@
+/** The types of `startTx`. They import no unstable module of Effect, so the stable promise clients can use them. */
+import type * as Duration from "effect/Duration"
+import type * as Effect from "effect/Effect"
+import { optionalReference } from "../../base/runtime/optionalReference.ts"
+import type { Continuation } from "../../jobs/definition/continuation.ts"
+import type { Transaction } from "../../store/transaction/service.ts"
+
+/**
+ * The end of the execution `id`, whose workflow returns `A` or fails with `E`. `Died` has the messages of the defects, and takes
+ * precedence over an error, so that a compensation that has died is not hidden. `Removed` means that an operator has deleted
+ * the unfinished execution, and no compensation has run.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface ExecutionEnd<out A, out E> {
+  readonly id: string
+  readonly outcome:
+    | { readonly _tag: "Succeeded"; readonly value: A }
+    | { readonly _tag: "Failed"; readonly error: E }
+    | { readonly _tag: "Died"; readonly message: string }
+    | { readonly _tag: "Interrupted" }
+    | { readonly _tag: "Removed" }
+}
+
+/**
+ * The options of `startTx`.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface StartOptions<A = unknown, E = unknown> {
+  /** The time from now until the execution may begin. An interrupt or a `resume` ends the delay, and a signal does not. */
+  readonly delay?: Duration.Input | undefined
+  /** An integer from -100 to 100, which replaces the priority of the workflow's `Limits`. */
+  readonly priority?: number | undefined
+  /**
+   * The cast that a server receives when the execution ends, from the `continuation` method of its definition. The payload
+   * must be `Ended` of this workflow. A stopped execution has not ended, and one that is retried ends again.
+   */
+  readonly onEnd?: Continuation<ExecutionEnd<A, E>> | undefined
+}
+
+/**
+ * The result of `startTx`.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface StartResult {
+  /** The id that `workflow.executionId` returns, from which tokens can be derived. */
+  readonly executionId: string
+  /** `false` if the execution already existed, finished or not. The options, including `onEnd`, then had no effect. */
+  readonly started: boolean
+}
+
+export type StartTx = (
+  workflow: any,
+  payload: any,
+  options: StartOptions
+) => Effect.Effect<StartResult, never, Transaction>
+
+/** `DgenWorkflow.layer` provides `startTx`, so that a promise client does not load the engine into every application. */
+export const CurrentStartTx = optionalReference<StartTx>("workflows/CurrentStartTx")

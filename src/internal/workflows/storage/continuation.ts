@@ -1,0 +1,80 @@
+/**
+ * The cast that tells a server how an execution has ended. The recipient is in the state row, because a suspended execution
+ * may have no job. Each end is sent once, because the transaction that sends it also ends the lease, if there is one.
+ */
+import * as Effect from "effect/Effect"
+import * as Schema from "effect/Schema"
+import type * as Workflow from "effect/workflow/Workflow"
+import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
+import { tryOr } from "../../base/diagnostics/formatValue.ts"
+import { deriveIdentity } from "../../base/encoding/identity.ts"
+import { decodeTraceContext } from "../../base/telemetry/traceContext.ts"
+import { type ContinuationSource, decodeTarget, encodeTarget } from "../../jobs/definition/continuation.ts"
+import { pushContinuation } from "../../jobs/storage/continuations.ts"
+import { truncateError } from "../../jobs/storage/row.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import { invalidOption } from "../start/limitsAndOptions.ts"
+import type { ExecutionEnd } from "../start/startTxTypes.ts"
+import type { Address, State } from "./layout.ts"
+import { decodeDefect, type StoredExit } from "./payloadsAndExits.ts"
+
+type Outcome = ExecutionEnd<unknown, unknown>["outcome"]
+
+export const executionEndSchema = <A, E>(success: Schema.Codec<A, unknown>, error: Schema.Codec<E, unknown>) =>
+  Schema.Struct({
+    id: Schema.String,
+    outcome: Schema.Union([
+      Schema.TaggedStruct("Succeeded", { value: success }),
+      Schema.TaggedStruct("Failed", { error }),
+      Schema.TaggedStruct("Died", { message: Schema.String }),
+      Schema.TaggedStruct("Interrupted", {}),
+      Schema.TaggedStruct("Removed", {})
+    ])
+  })
+
+const died = (message: string): Outcome => ({ _tag: "Died", message: truncateError(message) })
+
+/** The outcomes against which a recipient can be checked before the execution has a result. */
+const OUTCOMES_WITHOUT_VALUE: ReadonlyArray<Outcome> = [{ _tag: "Interrupted" }, { _tag: "Removed" }, died("")]
+
+/** Returns the stored form of the recipient. One that does not accept the end of an execution is a defect. */
+export const resolveRecipient = Effect.fnUntraced(
+  function*(tx: Attempt, workflow: Workflow.Any, id: string, source: ContinuationSource) {
+    const target = yield* source.resolve(tx)
+    for (const outcome of OUTCOMES_WITHOUT_VALUE) {
+      const reason = source.validate({ id, outcome })
+      if (reason === undefined) continue
+      const problem = `requires that the message "${target.tag}" of ${target.name} is DgenWorkflow.Ended: ${reason}`
+      return yield* Effect.die(invalidOption(workflow, { option: "onEnd", problem }))
+    }
+    return encodeTarget(target)
+  }
+)
+
+const toOutcome = (exit: StoredExit): Outcome => {
+  if (exit._tag === "Success") return { _tag: "Succeeded", value: exit.value }
+  const defects = exit.cause.filter((reason) => reason._tag === "Die")
+  const messages = defects.map(({ defect }) => formatThrownMessage(tryOr(() => decodeDefect(defect), defect)))
+  if (messages.length > 0) return died(messages.join("; "))
+  const failure = exit.cause.find((reason) => reason._tag === "Fail")
+  return failure === undefined ? { _tag: "Interrupted" } : { _tag: "Failed", error: failure.error }
+}
+
+/** Sends the continuation of an execution that ends, if it has one. */
+export const sendEnd = (
+  tx: Attempt,
+  { id }: Address,
+  { ends = 0, onEnd, salt = "", trace }: Pick<State, "ends" | "onEnd" | "salt" | "trace">,
+  end: StoredExit | "removed"
+): void => {
+  const target = decodeTarget(onEnd)
+  if (target === undefined) return
+  pushContinuation(tx, target, {
+    // A removal needs no number, which a damaged state row would not show.
+    identity: deriveIdentity(salt, "end", end === "removed" ? end : ends),
+    id,
+    trace: decodeTraceContext(trace),
+    outcome: end === "removed" ? { _tag: "Removed" } : toOutcome(end),
+    ifUnstorable: (problem) => died(`the execution finished, but its result cannot be sent: ${problem}`)
+  })
+}

@@ -1,0 +1,509 @@
+/**
+ * The state transitions of an execution. Each runs within a transaction, and needs no definition of the workflow.
+ *
+ * 1. A running execution has a job that is due or leased. A suspended one has a job that is due at its earliest
+ *    deadline, or no job if it has no deadline. A finished one has a finished job, whose retention removes its rows. So
+ *    do the deferreds of an execution that does not exist.
+ * 2. Whatever ends a wait is added to the execution's inbox, by a transaction that reads the state row. The transaction
+ *    that suspends a run reads the inbox and writes the state row. One of the two therefore sees the other.
+ * 3. Only `start`, `suspend` and `postpone` set a due time in the future, for a new or a leased job. A wake-up is therefore never postponed.
+ * 4. A step, a deferred and a clock are written once. The first value stays.
+ * 5. A transaction handles at most `PAGE_ROWS` parents. If an execution finishes with more, its job stays due,
+ *    and the next run wakes them.
+ * 6. The job leaves the lane `new` once the execution has been claimed or interrupted. `retryAll` queues it as a start again.
+ * 7. `isResumed` stays set until a run ends its job, so a lost run does not lose it. If a client has written the state row
+ *    since that run loaded its history, the request may be newer than the run, and another run follows.
+ * 8. Several fibers of one transaction can change the same execution. After it has waited for the store, a transition therefore
+ *    reads a row again just before it writes that row. The attempt's cache answers the second read.
+ */
+import * as Effect from "effect/Effect"
+import * as Predicate from "effect/Predicate"
+import * as Record from "effect/Record"
+import * as Struct from "effect/Struct"
+import type * as Workflow from "effect/workflow/Workflow"
+import * as Tuple from "../../../Tuple.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { packValue } from "../../base/encoding/codec.ts"
+import * as Counters from "../../base/encoding/counters.ts"
+import * as Ranges from "../../base/encoding/tuple/ranges.ts"
+import { unpackOrEmpty } from "../../base/encoding/unpackOrEmpty.ts"
+import { DURABLE_QUEUE_PREFIX } from "../../base/platform/effectInternals.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import { decodeTraceContext, encodeTraceContext, type TraceContext } from "../../base/telemetry/traceContext.ts"
+import type { Lane } from "../../jobs/definition/lanes.ts"
+import { genericJobScope, type JobScope, MAX_TIME_MILLIS } from "../../jobs/definition/model.ts"
+import { currentOrder } from "../../jobs/storage/commitOrder.ts"
+import { deferredWrites } from "../../jobs/storage/deferredWrites.ts"
+import * as Indexes from "../../jobs/storage/indexes.ts"
+import { declareSecrets } from "../../jobs/storage/manifest.ts"
+import { recordJobActivity } from "../../jobs/storage/metrics.ts"
+import { decodeRow, type StoredJobRow, writeRow } from "../../jobs/storage/row.ts"
+import { newRow } from "../../jobs/storage/stateMachine.ts"
+import type { Attempt, ReadMode } from "../../store/transaction/attempt/attempt.ts"
+import * as Chunks from "../../store/transaction/chunks.ts"
+import { readExistence, removeRow } from "../../store/transaction/reads/existence.ts"
+import { notifySubscribers } from "../../store/watches/keyWatcher.ts"
+import { recordMetric } from "../metrics.ts"
+import type { Queueing } from "../start/limitsAndOptions.ts"
+import { sendEnd } from "./continuation.ts"
+import {
+  type Address,
+  decodeState,
+  type Entry,
+  fitToKey,
+  isFinished,
+  isUnfinished,
+  keyOf,
+  type Origin,
+  originRows,
+  type Path,
+  readEntry,
+  readState,
+  requireState,
+  type State,
+  statusKey,
+  statusPrefix,
+  writeEntry
+} from "./layout.ts"
+import { maskOfWorkflow, type StoredExit, type StoredPayload } from "./payloadsAndExits.ts"
+import { nextStartTime, retireStartTime } from "./startTimes.ts"
+
+const EMPTY = new Uint8Array(0)
+
+/** The job has no data. The payload is in the history, because a suspended execution may have no job. */
+const NO_DATA = packValue(null)
+
+/** Maximum number of parents or children that one transaction handles. */
+export const PAGE_ROWS = 256
+
+export const JOB_TYPE_PREFIX = "effect-dgen/workflow"
+
+export const jobTypeOf = (workflow: string): Tuple.Element => [JOB_TYPE_PREFIX, workflow]
+
+export const jobScopeOf = (tx: Attempt, { workflow }: Address): JobScope => genericJobScope(tx, jobTypeOf(workflow))
+
+/** Adds the secrets of a workflow to its manifest. A process that starts executions may be newer than every worker. */
+export const declareWorkflowSecrets = (tx: Attempt, workflow: Workflow.Any): Effect.Effect<void> =>
+  declareSecrets(tx, { type: jobTypeOf(workflow._tag), mask: maskOfWorkflow(workflow) })
+
+/** What the job of an execution becomes: due now, due at a time, finished, or removed. */
+type JobTarget = "due" | number | "finished" | "none"
+
+/** Returns the row of a job that is due now. */
+export const newJobRow = (
+  tx: Attempt,
+  trace: TraceContext | undefined,
+  { concurrencyKey, priority = 0 }: Pick<State, "concurrencyKey" | "priority">,
+  lane: Lane = "new"
+): StoredJobRow =>
+  newRow({
+    data: NO_DATA,
+    lane,
+    priority,
+    concurrencyKey: concurrencyKey && Tuple.unpack(concurrencyKey)[0],
+    scheduledAt: tx.timeMillis,
+    addedAt: tx.timeMillis,
+    order: undefined,
+    sequence: tx.nextUserVersion(),
+    trace
+  })
+
+/** Replaces the job of an execution. This ends its lease, if it has one, and frees its slot. */
+const setJob = Effect.fnUntraced(function*(
+  tx: Attempt,
+  address: Address,
+  target: JobTarget,
+  state: State | undefined,
+  lane: Lane = "woken"
+) {
+  const jobScope = jobScopeOf(tx, address)
+  yield* Indexes.load(jobScope, address.id)
+  const order = target === "due" ? yield* currentOrder(tx) : undefined
+  // Another fiber of this transaction may have changed the job during the reads.
+  const before = yield* Indexes.load(jobScope, address.id)
+  const row: StoredJobRow = {
+    ...newJobRow(tx, before?.trace ?? decodeTraceContext(state?.trace), state ?? {}, lane),
+    scheduledAt: typeof target === "number" ? target : tx.timeMillis,
+    addedAt: before?.addedAt ?? tx.timeMillis,
+    order,
+    revision: before === undefined ? 0 : before.revision + 1
+  }
+  let after: StoredJobRow | undefined = row
+  if (target === "none") after = undefined
+  else if (target === "finished") {
+    after = { ...row, state: "finished", lane: "new", endedAt: tx.timeMillis, concurrencyKey: undefined }
+  }
+  yield* Indexes.writeJobAndResumeKey(jobScope, address.id, before, after)
+  // The cleaner may be idle, and a new job does not notify it.
+  if (target === "finished") deferredWrites(tx).notify(jobScope.keys.changedWatchKey)
+})
+
+export const writeState = (tx: Attempt, address: Address, before: State | undefined, change: Partial<State>): State => {
+  const after = Record.filter({
+    ...before ?? { status: "running", startedAt: nextStartTime(tx, address), interrupt: "none", isResumed: false },
+    ...change,
+    updatedAt: tx.timeMillis,
+    revision: (before?.revision ?? 0) + 1
+  } as Record<string, unknown>, Predicate.isNotUndefined) as State
+  const key = keyOf(tx, address, "state")
+  tx.set(key, packValue(after))
+  notifySubscribers(tx, key)
+  if (before?.status === after.status) return after
+  if (before !== undefined) tx.clear(statusKey(tx, address, before))
+  tx.set(statusKey(tx, address, after), EMPTY)
+  return after
+}
+
+/** Reads the ordinal of the next signal. Concurrent signals get the same one. */
+const readOrdinal = (tx: Attempt, address: Address): Effect.Effect<number> =>
+  Effect.mapEager(tx.get(keyOf(tx, address, "signal"), "snapshot"), Counters.decode)
+
+/** Counts a signal, and tells the current run of it. */
+const signal = (tx: Attempt, address: Address, state: State | undefined): void => {
+  const key = keyOf(tx, address, "signal")
+  tx.add(key, Counters.PLUS_ONE)
+  if (state?.status === "running") notifySubscribers(tx, key)
+}
+
+/** Marks a suspended or stopped execution as running. */
+export const markRunning = (tx: Attempt, address: Address, state: State, change?: Partial<State>): State => {
+  Chunks.clear(tx, keyOf(tx, address, "waits"))
+  Chunks.clear(tx, keyOf(tx, address, "result"))
+  return writeState(tx, address, state, { ...change, status: "running", problem: undefined })
+}
+
+export const wake = (tx: Attempt, address: Address, state: State, change?: Partial<State>, lane: Lane = "woken") =>
+  setJob(tx, address, "due", markRunning(tx, address, state, change), lane)
+
+/** Writes the rows of a new execution, whose job the caller adds. */
+export const create = (
+  tx: Attempt,
+  address: Address,
+  payload: StoredPayload,
+  trace: TraceContext | undefined,
+  { concurrencyKey, priority }: Queueing
+): Effect.Effect<State> => {
+  writeEntry(tx, keyOf(tx, address, "history", ["payload"]), { at: tx.timeMillis, ...payload })
+  const origin: Origin = Struct.pick(payload, ["key", "starter", "isChild", "onEnd"])
+  const state = writeState(tx, address, undefined, {
+    ...origin,
+    ...payload.onEnd !== undefined && { salt: payload.salt },
+    priority,
+    concurrencyKey,
+    trace: trace && encodeTraceContext(trace)
+  })
+  for (const key of originRows(tx, address, state)) tx.set(key, EMPTY)
+  return Effect.as(recordMetric(tx, address.workflow, "started"), state)
+}
+
+/** Starts an execution unless it exists, and returns its state and whether it is new. */
+export const start = Effect.fnUntraced(function*(
+  tx: Attempt,
+  address: Address,
+  payload: StoredPayload,
+  trace: TraceContext | undefined,
+  queueing: Queueing
+) {
+  const [stored] = yield* allReads([
+    readState(tx, address),
+    Indexes.prefetchRows(jobScopeOf(tx, address), () => [address.id])
+  ])
+  // Another fiber of this transaction may have started the execution during the read.
+  const existing = tx.hasSet(keyOf(tx, address, "state")) ? yield* readState(tx, address) : stored
+  if (existing !== undefined) return { state: existing, started: false }
+  const state = yield* create(tx, address, payload, trace, queueing)
+  const { delayMillis } = queueing
+  yield* setJob(tx, address, delayMillis > 0 ? Math.ceil(tx.timeMillis + delayMillis) : "due", state, "new")
+  return { state, started: true }
+})
+
+/** Like `start`, for a caller that only asks whether the execution is new, and so does not conflict with its runs. */
+export const startIfAbsent = (...[tx, address, ...rest]: Parameters<typeof start>): Effect.Effect<boolean> =>
+  Effect.flatMap(
+    allReads([
+      Effect.flatMapEager(readExistence(tx, keyOf(tx, address, "state")), (bytes) => requireState(address, bytes)),
+      Indexes.prefetchRows(jobScopeOf(tx, address), () => [address.id])
+    ]),
+    ([stored]) => stored ? Effect.succeed(false) : Effect.map(start(tx, address, ...rest), ({ started }) => started)
+  )
+
+/** Gives a leased execution a concurrency key, and returns it to the queue. */
+export const requeueWithKey = (tx: Attempt, address: Address, state: State, change: Partial<State>, lane: Lane) =>
+  setJob(tx, address, "due", writeState(tx, address, state, change), lane)
+
+/** Records a child of `parent`. The entry must fit one chunk, because it can replace one that does. */
+export const linkChild = (tx: Attempt, parent: Address, child: Address, link: Omit<Entry, "at">): Entry => {
+  tx.set(keyOf(tx, child, "parent", [parent.workflow, parent.id]), EMPTY)
+  const key = keyOf(tx, parent, "history", ["child", child.workflow, child.id])
+  return writeEntry(tx, key, { at: tx.timeMillis, ...link })
+}
+
+/** Adds a row to the inbox, without a wake-up. */
+export const announce = (tx: Attempt, address: Address, path: Path, ordinal: number): void =>
+  tx.set(keyOf(tx, address, "inbox", [ordinal, Tuple.pack(path.map(fitToKey))]), EMPTY)
+
+/** Records the end of a wait. A run reads the inbox when it suspends, so one of the two transactions sees the other. */
+const addToInbox = (tx: Attempt, address: Address, state: State, path: Path, ordinal: number): Effect.Effect<void> => {
+  announce(tx, address, path, ordinal)
+  signal(tx, address, state)
+  return state.status === "suspended" ? wake(tx, address, state) : Effect.void
+}
+
+/**
+ * Writes a deferred or a clock unless it exists, wakes the execution, and returns the entry that stays.
+ * Returns `undefined` if the execution has finished for good. A failed one keeps the entry, because it may be retried.
+ * The execution's own run needs no signal.
+ */
+export const writeOnce = Effect.fnUntraced(function*(
+  tx: Attempt,
+  address: Address,
+  path: Path,
+  value: unknown,
+  writer: "client" | "ownRun" = "client"
+) {
+  const isOwn = writer === "ownRun"
+  const [storedState, storedEntry, ordinal] = yield* allReads([
+    tx.get(keyOf(tx, address, "state"), "snapshot"),
+    readEntry(tx, address, "history", path),
+    readOrdinal(tx, address)
+  ])
+  // A repeated write does not depend on the state, and so does not conflict with the execution's runs.
+  if (storedEntry !== undefined) return storedEntry
+  if (storedState === undefined) yield* Indexes.load(jobScopeOf(tx, address), address.id)
+  // Another fiber of this transaction may have changed the execution during the reads.
+  const existing = yield* readEntry(tx, address, "history", path)
+  const state = yield* readState(tx, address)
+  if (existing !== undefined || state?.status === "succeeded" || state?.status === "interrupted") return existing
+  // The result of a queue element cannot precede its execution, so that execution was removed.
+  if (state === undefined && String(path[1]).startsWith(DURABLE_QUEUE_PREFIX)) return undefined
+  const entry: Entry = { at: tx.timeMillis, ordinal, value, ...isOwn && { isOwn } }
+  writeEntry(tx, keyOf(tx, address, "history", path), entry)
+  // The first run reads the whole history.
+  if (state === undefined) {
+    signal(tx, address, state)
+    yield* setJob(tx, address, "finished", state)
+  } else if (!isOwn) yield* addToInbox(tx, address, state, path, ordinal)
+  return entry
+})
+
+export const interrupt = Effect.fnUntraced(function*(tx: Attempt, address: Address, mode: "safe" | "unsafe") {
+  const { keys } = jobScopeOf(tx, address)
+  const jobKey = keys.job(fitToKey(address.id))
+  const [ordinal] = yield* allReads([readOrdinal(tx, address), readState(tx, address), tx.get(jobKey)])
+  // Another fiber of this transaction may have changed the state or the job during the reads.
+  const state = yield* readState(tx, address)
+  const interrupt = state?.interrupt === "unsafe" ? "unsafe" : mode
+  // The engine can stop an execution before it has delivered an earlier request.
+  if (!isUnfinished(state) || (state.interrupt === interrupt && state.status !== "stopped")) return
+  // Together with an unsafe interrupt, the flag gives the execution up, which an earlier `resume` has not asked for.
+  const isResumed = mode === "unsafe" ? state.status === "stopped" : state.isResumed
+  const change = { interrupt, interruptedAt: state.interruptedAt ?? { at: tx.timeMillis, ordinal }, isResumed }
+  signal(tx, address, state)
+  if (state.status !== "running") return yield* wake(tx, address, state, change)
+  writeState(tx, address, state, change)
+  const jobRow = yield* tx.get(jobKey)
+  const job = jobRow && decodeRow(jobRow)
+  const isBehindBacklog = job?.state === "pending" && job.lane !== "woken"
+  if (mode === "unsafe" || isBehindBacklog) yield* setJob(tx, address, "due", state)
+  // A run reads the state row again only when its job row has changed.
+  else if (job?.state === "running") writeRow(tx, keys, address.id, job, { ...job, revision: job.revision + 1 })
+  // A run that only runs activities watches no signal, so its lease is revoked. The replay delivers the interrupt.
+  if (mode === "unsafe") deferredWrites(tx).notify(keys.revokedWatchKey)
+})
+
+/** Returns whether `parent` has started `child`. A link outlives its parent, whose id a new execution may have taken. */
+export const isParentOf = (
+  tx: Attempt,
+  parent: Address,
+  child: Address,
+  mode: ReadMode = "conflict"
+): Effect.Effect<boolean> => {
+  const key = keyOf(tx, parent, "history", ["child", child.workflow, child.id])
+  return Effect.mapEager(
+    tx.getRange(key, Ranges.endOf(key), { limit: 1, snapshot: mode === "snapshot" }),
+    (rows) => rows.length > 0
+  )
+}
+
+export const readParentState = (tx: Attempt, parent: Address, child: Address): Effect.Effect<State | undefined> =>
+  Effect.map(
+    allReads([readState(tx, parent), isParentOf(tx, parent, child)]),
+    ([state, isParent]) => isParent ? state : undefined
+  )
+
+/** Interrupts the child of an interrupted parent, unless it has another parent that is neither finished nor interrupted. */
+export const interruptChild = Effect.fnUntraced(function*(tx: Attempt, child: Address) {
+  let from: Uint8Array | undefined
+  do {
+    const { next, parents } = yield* readParents(tx, child, from)
+    const states = yield* allReads(parents.map((parent) => readParentState(tx, parent, child)))
+    if (states.some((state) => state?.interrupt === "none" && !isFinished(state))) return
+    from = next
+  } while (from !== undefined)
+  yield* interrupt(tx, child, "safe")
+})
+
+/** Runs an execution now. Returns `false` if it does not exist, or has finished for good. */
+export const resume = Effect.fnUntraced(function*(tx: Attempt, address: Address) {
+  const state = yield* readState(tx, address)
+  if (state === undefined || (isFinished(state) && state.canRunAgain !== true)) return false
+  const change = { canRunAgain: false, isResumed: true }
+  if (state.status !== "running") {
+    yield* wake(tx, address, state, change)
+    return true
+  }
+  writeState(tx, address, state, { isResumed: true })
+  const job = yield* Indexes.load(jobScopeOf(tx, address), address.id)
+  if (job?.state === "running") return true
+  // An operator may have removed the job.
+  if (job?.state !== "pending") yield* setJob(tx, address, "due", state)
+  // The job waits for a retry or a delay.
+  else if (job.order === undefined) {
+    yield* setJob(tx, address, "due", state, job.lane === "new" ? "new" : "woken")
+  }
+  return true
+})
+
+/** Prefetches the job and its lease for the transaction that ends a run. */
+export const prefetchJob = (tx: Attempt, address: Address): Effect.Effect<void> =>
+  tx.prefetch(() => Indexes.leasedKeys(jobScopeOf(tx, address).keys, address.id))
+
+/** Like `prefetchJob`, and reads the state row, which a leased job always has. */
+export const readToEndRun = (tx: Attempt, address: Address): Effect.Effect<State> =>
+  Effect.mapEager(allReads([readState(tx, address), prefetchJob(tx, address)]), ([state]) => state!)
+
+export interface Suspension extends Pick<State, "cachedRun" | "problem" | "revision"> {
+  readonly status: "suspended" | "stopped"
+  /** What the execution waits for, or the activities of its lost runs, for tools. */
+  readonly waits: ReadonlyArray<Tuple.Tuple>
+  readonly wakeAt: number
+  /** Whether the run at `wakeAt` follows a failed activity. */
+  readonly isRetry?: boolean
+  readonly cause?: StoredExit | undefined
+}
+
+/** Replaces what an execution waits for, or its report of activities (`activityReports.ts`). */
+export const writeWaits = (tx: Attempt, address: Address, value: ReadonlyArray<Tuple.Tuple>): void => {
+  Chunks.clear(tx, keyOf(tx, address, "waits"))
+  if (value.length > 0) writeEntry(tx, keyOf(tx, address, "waits"), { at: tx.timeMillis, value })
+}
+
+const targetAt = (wakeAt: number, now: number): JobTarget => {
+  if (wakeAt <= now) return "due"
+  return wakeAt < MAX_TIME_MILLIS ? wakeAt : "none"
+}
+
+/** Ends a run that must wait. The caller has found the inbox empty, so a concurrent signal causes a conflict. */
+export const suspend = Effect.fnUntraced(function*(tx: Attempt, address: Address, state: State, run: Suspension) {
+  if (state.isResumed && state.revision !== run.revision) return yield* setJob(tx, address, "due", state)
+  const { cachedRun, cause, problem, status, wakeAt } = run
+  yield* setJob(tx, address, targetAt(wakeAt, tx.timeMillis), state, run.isRetry ? "retried" : "woken")
+  const mismatch = problem?.kind === "mismatch" ? state.mismatch : undefined
+  writeState(tx, address, state, { status, cachedRun, problem, mismatch, isResumed: false })
+  writeWaits(tx, address, run.waits)
+  if (cause !== undefined) writeEntry(tx, keyOf(tx, address, "result"), { at: tx.timeMillis, value: cause })
+})
+
+/** Stops an execution for an operator. A run in progress loses its lease, and so ends without compensating, as in a crash. */
+export const stop = Effect.fnUntraced(function*(tx: Attempt, address: Address, state: State, message: string) {
+  const problem = { kind: "operator", message } as const
+  const cleared = { cachedRun: undefined, mismatch: undefined, isResumed: false }
+  writeState(tx, address, state, { status: "stopped", problem, ...cleared })
+  yield* setJob(tx, address, "none", state)
+  if (state.status === "running") deferredWrites(tx).notify(jobScopeOf(tx, address).keys.revokedWatchKey)
+})
+
+/** Ends the lease of an execution that stays stopped. */
+export const postpone = (tx: Attempt, address: Address, state: State, until: number): Effect.Effect<void> =>
+  setJob(tx, address, targetAt(until, tx.timeMillis), state)
+
+/** Wakes a page of the executions whose history did not fit the code. Returns the key at which more may follow. */
+export const retryMismatched = Effect.fnUntraced(function*(tx: Attempt, workflow: string, from?: Uint8Array) {
+  const prefix = statusPrefix(tx, workflow, "stopped")
+  const rows = yield* tx.getRange(from ?? prefix, Ranges.endOf(prefix), { limit: PAGE_ROWS, snapshot: true })
+  yield* allReads(rows.map(({ key }) => {
+    const address = { workflow, id: String(unpackOrEmpty(key, prefix)[1]) }
+    return Effect.flatMap(tx.get(keyOf(tx, address, "state")), (bytes) => {
+      const state = bytes && decodeState(bytes)
+      return state?.problem?.kind === "mismatch" ? wake(tx, address, state) : Effect.void
+    })
+  }))
+  return rows.length < PAGE_ROWS ? undefined : Bytes.keyAfter(rows.at(-1)!.key)
+})
+
+/** Some parents of an execution, and the key at which more may follow. */
+interface ParentPage {
+  readonly parents: ReadonlyArray<Address>
+  readonly next: Uint8Array | undefined
+}
+
+export const readParents = (
+  tx: Attempt,
+  address: Address,
+  from?: Uint8Array,
+  limit = PAGE_ROWS
+): Effect.Effect<ParentPage> => {
+  const prefix = keyOf(tx, address, "parent")
+  return Effect.mapEager(tx.getRange(from ?? prefix, Ranges.endOf(prefix), { limit }), (rows) => ({
+    parents: rows.map(({ key }): Address => {
+      const [workflow, id] = Tuple.unpack(key, prefix.length) as [string, string]
+      return { workflow, id }
+    }),
+    next: rows.length < limit ? undefined : Bytes.keyAfter(rows.at(-1)!.key)
+  }))
+}
+
+/** Tells parents that a child has ended. */
+export const wakeParents = (tx: Attempt, child: Address, parents: ReadonlyArray<Address>): Effect.Effect<unknown> =>
+  allReads(parents.map(Effect.fnUntraced(function*(parent) {
+    const [state, ordinal] = yield* allReads([readState(tx, parent), readOrdinal(tx, parent)])
+    if (isUnfinished(state)) yield* addToInbox(tx, parent, state, ["child", child.workflow, child.id], ordinal)
+  })))
+
+const statusOf = (exit: StoredExit) => {
+  if (exit._tag === "Success") return "succeeded"
+  return exit.cause.every(({ _tag }) => _tag === "Interrupt") ? "interrupted" : "failed"
+}
+
+/** Records the exit of an execution, wakes its parents and sends its continuation. Returns the new state. */
+export const finish = Effect.fnUntraced(function*(
+  tx: Attempt,
+  address: Address,
+  state: State,
+  page: ParentPage,
+  exit: StoredExit,
+  canRunAgain: boolean
+) {
+  yield* setJob(tx, address, page.next === undefined ? "finished" : "due", state)
+  if (page.next === undefined && page.parents.length > 0) yield* wakeParents(tx, address, page.parents)
+  const status = statusOf(exit)
+  const field = status === "succeeded" ? "workflowsSucceeded" : "workflowsFailed"
+  tx.onCommit.push(() => recordJobActivity(tx.keyspace, jobTypeOf(address.workflow), field, 1))
+  writeEntry(tx, keyOf(tx, address, "result"), { at: tx.timeMillis, value: exit })
+  sendEnd(tx, address, state, exit)
+  yield* recordMetric(tx, address.workflow, status)
+  yield* recordMetric(tx, address.workflow, "durationMillis", Math.max(0, tx.timeMillis - state.startedAt))
+  const ends = state.onEnd === undefined ? undefined : (state.ends ?? 0) + 1
+  const ended = {
+    status,
+    ends,
+    cachedRun: undefined,
+    problem: undefined,
+    mismatch: undefined,
+    isResumed: false
+  } as const
+  return writeState(tx, address, state, canRunAgain ? { ...ended, canRunAgain } : ended)
+})
+
+/** Clears the rows of an execution, but not its job. */
+export const clearRows = (tx: Attempt, address: Address, state: State | undefined): void => {
+  for (const kind of ["signal", "inbox", "parent", "result", "waits", "history"] as const) {
+    Chunks.clear(tx, keyOf(tx, address, kind))
+  }
+  removeRow(tx, keyOf(tx, address, "state"))
+  if (state !== undefined) {
+    retireStartTime(tx, address, state.startedAt)
+    for (const key of [statusKey(tx, address, state), ...originRows(tx, address, state)]) tx.clear(key)
+  }
+  notifySubscribers(tx, keyOf(tx, address, "state"))
+}

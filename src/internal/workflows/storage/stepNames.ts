@@ -1,0 +1,26 @@
+/** The names under which tools and errors show steps, and by which an operator selects one for a retry. */
+import { SLEEP_PREFIX } from "../../base/platform/effectInternals.ts"
+
+const UNITS = [["day", 86_400_000], ["hour", 3_600_000], ["minute", 60_000], ["second", 1_000]] as const
+
+/** Nothing is rounded, so different timers keep different names. */
+const spellDuration = (millis: number): string => {
+  const parts: Array<string> = []
+  let rest = millis
+  for (const [unit, size] of UNITS) {
+    const count = Math.floor(rest / size)
+    if (count > 0) parts.push(`${count} ${unit}${count === 1 ? "" : "s"}`)
+    rest %= size
+  }
+  if (rest > 0 || parts.length === 0) parts.push(`${rest} ms`)
+  return parts.join(" ")
+}
+
+/** A timer without a name is shown as "30 minutes", and the second of that length as "30 minutes (2)". */
+export const toStepName = (storedName: string): string => {
+  if (!storedName.startsWith(SLEEP_PREFIX)) return storedName
+  const name = storedName.slice(SLEEP_PREFIX.length)
+  const [, millis, ordinal] = /^(\d+(?:\.\d+)?) ms #(\d+)$/.exec(name) ?? []
+  if (millis === undefined) return name
+  return spellDuration(Number(millis)) + (ordinal === "1" ? "" : ` (${ordinal})`)
+}

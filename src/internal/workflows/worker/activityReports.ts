@@ -1,0 +1,87 @@
+/**
+ * Stores the activities in progress, for tools. The commit of a step cannot name the next activity, because the
+ * function sees a result only after that commit.
+ *
+ * Owner: the worker's scope.
+ *
+ * 1. An activity that ends within `REPORT_MILLIS` is not reported, and so costs nothing. The reports of all runs of a worker
+ *    share one commit in that time, and no run waits for it.
+ * 2. A run that follows a lost run reports each activity before it begins, because that activity may crash the process.
+ * 3. A report checks the run's lease, and whatever ends a run clears the row. A report therefore never outlives its execution.
+ *    A stop after lost runs keeps the report, so that a retry can name those activities.
+ * 4. The end of an activity is not reported. Readers leave out an activity whose step has been recorded.
+ */
+import * as Arr from "effect/Array"
+import * as Effect from "effect/Effect"
+import * as Latch from "effect/Latch"
+import { forkScopedClean } from "../../base/platform/asyncContext.ts"
+import { backgroundLoop, whenRequested } from "../../base/runtime/backgroundLoop.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import type { TenantRuntime } from "../../store/tenant/service.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import { runTransaction } from "../../store/transaction/retries/retryLoop.ts"
+import type { Lease } from "../run/lease.ts"
+import type { Run, RunOwner } from "../run/runState.ts"
+import { type Address, fromEventKey, Steps, Waits } from "../storage/layout.ts"
+import { writeWaits } from "../storage/stateMachine.ts"
+
+const REPORT_MILLIS = 1_000
+
+/** With the longest names, these limits keep a transaction below its size limit. */
+const MAX_ACTIVITIES = 50
+const RUNS_PER_COMMIT = 50
+
+type Report = readonly ["step", name: string, attempt: number, startedAt: number]
+
+const isReport = (value: unknown): value is Report =>
+  Array.isArray(value) && value.map((element) => typeof element).join() === "string,string,number,number"
+
+/** Reads the reported activities of an execution that have not ended. */
+export const readActivities = Effect.fnUntraced(function*(tx: Attempt, address: Address) {
+  const { value } = (yield* Waits.in(tx.prefix, [address.workflow]).get(tx, [address.id], "snapshot")) ?? {}
+  const reports = Array.isArray(value) ? value.filter(isReport) : []
+  const steps = Steps.in(tx.prefix, [address.workflow, address.id])
+  const hasEnded = yield* allReads(reports.map(([, name, attempt]) => steps.has(tx, [name, attempt], "snapshot")))
+  return reports.filter((_, index) => !hasEnded[index])
+})
+
+/** Reports the activities of the `active` runs until the scope closes. Returns the wrapper of an activity's body. */
+export const startReports = Effect.fnUntraced(function*(tenant: TenantRuntime, active: ReadonlySet<Run>) {
+  const request = yield* Latch.make()
+  const stored = new WeakMap<Lease, ReadonlyArray<Report>>()
+  const collect = ({ calls, lease, now }: Run): ReadonlyArray<Report> =>
+    [...calls.open].flatMap(({ startedAt, wait }): Array<Report> => {
+      const path = fromEventKey(wait.key)
+      if (path[0] !== "step") return []
+      if (lease.lostRuns > 0 || now - startedAt >= REPORT_MILLIS) return [[...path, startedAt]]
+      request.openUnsafe()
+      return []
+    }).slice(0, MAX_ACTIVITIES)
+  const isOutdated = (run: Run): boolean => {
+    const shown = stored.get(run.lease)?.filter(([kind, name, attempt]) => !run.history.get([kind, name, attempt]))
+    return JSON.stringify(shown ?? []) !== JSON.stringify(collect(run))
+  }
+  const writeOne = Effect.fnUntraced(function*(tx: Attempt, run: Run) {
+    const { lease } = run
+    const isHeld = yield* lease.isHeldIn(tx)
+    const reports = collect(run)
+    run.hasReported = true
+    if (isHeld) writeWaits(tx, run.address, reports)
+    tx.onCommit.push(() => stored.set(lease, reports))
+  })
+  const write = (runs: ReadonlyArray<Run>) =>
+    runTransaction(tenant, (tx) => allReads(runs.map((run) => writeOne(tx, run))))
+  const pass = Effect.suspend(() =>
+    Effect.forEach(Arr.chunksOf([...active].filter(isOutdated), RUNS_PER_COMMIT), write)
+  )
+  const step = Effect.andThen(request.await, Effect.delay(whenRequested(request, pass), REPORT_MILLIS))
+  yield* forkScopedClean(backgroundLoop({ component: "jobs", name: "the report of activities in progress" }, step))
+  const onCancel = () => Effect.asVoid(request.open)
+  const report: RunOwner["reportActivity"] = (run, body) =>
+    Effect.suspend(() => {
+      request.openUnsafe()
+      const reported = run.lease.lostRuns > 0 ? Effect.andThen(Effect.ignore(write([run])), body) : body
+      return Effect.onInterrupt(reported, onCancel)
+    })
+  return report
+})

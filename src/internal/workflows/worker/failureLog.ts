@@ -1,0 +1,67 @@
+/**
+ * Logs the failures that no caller is known to receive. The process that commits a failure logs it, once. It
+ * knows its own callers and the suspended parents. Other callers leave no row, because that would cost each a commit.
+ */
+import * as Cause from "effect/Cause"
+import * as Effect from "effect/Effect"
+import { formatElement } from "../../base/diagnostics/formatElement.ts"
+import { hasSecret } from "../../base/redaction/deriveMask.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import { logError, logWarning } from "../../base/telemetry/logging.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import { type Frame, type Run, withFrame } from "../run/runState.ts"
+import { type Address, formatAddress, toEventKey, Waits } from "../storage/layout.ts"
+
+const childKey = ({ id, workflow }: Address): string => toEventKey(["child", workflow, id])
+
+/** The calls of `execute` that wait in one engine, including those of parents. */
+export class Callers {
+  readonly #callers = new Map<string, Set<{ readonly frame: Frame | undefined }>>()
+
+  during<A, E, R>(address: Address, wait: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> {
+    return withFrame((frame) => {
+      const key = childKey(address)
+      const caller = { frame }
+      const add = () => {
+        const all = this.#callers.get(key) ?? new Set()
+        all.add(caller)
+        this.#callers.set(key, all)
+        return all
+      }
+      const remove = (all: Set<object>) => {
+        const wasWaiting = all.delete(caller)
+        if (wasWaiting && all.size === 0) this.#callers.delete(key)
+      }
+      return Effect.acquireUseRelease(Effect.sync(add), () => wait, (all) => Effect.sync(() => remove(all)))
+    })
+  }
+
+  /** Whether a caller or a parent awaits the result. It must run before `tx` wakes the parents, which clears their waits. */
+  isAwaited(tx: Attempt, address: Address, parents: ReadonlyArray<Address>): Effect.Effect<boolean> {
+    const key = childKey(address)
+    // A parent that is being replayed may be about to repeat the timeout with which it gave the child up.
+    const hasCaller = [...this.#callers.get(key) ?? []].some(({ frame }) => frame?.run.loop.marks.next === undefined)
+    if (hasCaller) return Effect.succeed(true)
+    return Effect.map(
+      allReads(parents.map(({ id, workflow }) => Waits.in(tx.prefix, [workflow]).get(tx, [id], "snapshot"))),
+      (entries) => entries.some((entry) => JSON.stringify(entry?.value ?? []).includes(key))
+    )
+  }
+}
+
+/** `cause` must hold decoded errors, whose redacted parts hide themselves. */
+export const logFailure = ({ address, lease, owner }: Run, text: string, cause: Cause.Cause<unknown>) => {
+  const key = hasSecret(owner.workflow.payloadSchema) ? undefined : lease.state?.key
+  return logError(`${formatAddress(address)}${key === undefined ? "" : `, key ${formatElement(key)}`}: ${text}`, cause)
+}
+
+/** An error is only a warning, because the function may still join the branch and handle it. */
+export const logForkFailures = (run: Run): Effect.Effect<void> => {
+  const { causes } = run.services.forkFailures
+  const logs = Array.from(causes.values(), (cause) =>
+    Cause.hasDies(cause)
+      ? logFailure(run, "a forked branch has died", cause)
+      : logWarning(`${formatAddress(run.address)}: a forked branch has failed before it was joined`, cause))
+  causes.clear()
+  return Effect.all(logs, { discard: true })
+}

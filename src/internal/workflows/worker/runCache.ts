@@ -1,0 +1,67 @@
+/**
+ * The suspended runs that an engine keeps in memory.
+ *
+ * Owner: the engine. Each worker drops its runs when its scope closes.
+ *
+ * 1. A run that leaves the cache is either returned to the caller or dropped. The earliest suspended one leaves first.
+ * 2. A run may be outdated. Its `token` is in the state row only until another run begins (`workflows/run/history.ts`).
+ * 3. A run counts in the process's budget by the size of its history. What else its function holds cannot be measured, so the
+ *    number of runs has a limit too.
+ */
+import * as Effect from "effect/Effect"
+import { CacheEntry } from "../../base/memory/cacheBudget.ts"
+import type { Run, RunOwner } from "../run/runState.ts"
+import { type Address, toAddressKey } from "../storage/layout.ts"
+
+interface CachedRun {
+  readonly run: Run
+  readonly token: string
+  /** The epoch of the store in which the run was suspended. */
+  readonly epoch: number
+}
+
+/** The assumed memory of a run's fibers and services, and of what the event loop keeps for each entry of its history. */
+const RUN_BYTES = 30_000
+const EVENT_BYTES = 300
+
+/** The function can hold a decoded copy of each entry. */
+const estimateBytes = ({ history }: Run): number =>
+  RUN_BYTES + EVENT_BYTES * history.entries.size + 2 * history.heapBytes
+
+export class RunCache {
+  readonly capacity: number
+  readonly #runs = new Map<string, CachedRun & { readonly entry: CacheEntry<Address> }>()
+
+  constructor(capacity: number) {
+    this.capacity = capacity
+  }
+
+  add(cached: CachedRun): void {
+    this.take(cached.run.address)?.run.drop()
+    const entry = new CacheEntry(cached.run.address, (address) => this.take(address)?.run.dropLater())
+    this.#runs.set(toAddressKey(cached.run.address), { ...cached, entry })
+    entry.use(estimateBytes(cached.run))
+    if (this.#runs.size <= this.capacity) return
+    const [earliest] = this.#runs.values()
+    this.take(earliest!.run.address)!.run.drop()
+  }
+
+  has(run: Run): boolean {
+    return this.#runs.get(toAddressKey(run.address))?.run === run
+  }
+
+  take(address: Address): CachedRun | undefined {
+    const cached = this.#runs.get(toAddressKey(address))
+    this.#runs.delete(toAddressKey(address))
+    cached?.entry.remove()
+    return cached
+  }
+
+  dropAll(owner: RunOwner): Effect.Effect<void> {
+    return Effect.suspend(() => {
+      const runs = [...this.#runs.values()].filter(({ run }) => run.owner === owner)
+      for (const { run } of runs) this.take(run.address)
+      return Effect.forEach(runs, ({ run }) => run.close, { concurrency: "unbounded", discard: true })
+    })
+  }
+}

@@ -1,0 +1,213 @@
+/**
+ * The transactions that end a run: they finish, suspend or stop its execution.
+ *
+ * Owner: the job handler (`worker.ts`), whose lease each of them ends.
+ *
+ * 1. A suspension commits only if no signal or interrupt has arrived that the run has not seen. Otherwise the run continues.
+ * 2. A run enters the cache only after its suspension has committed.
+ */
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Equal from "effect/Equal"
+import * as Exit from "effect/Exit"
+import * as Iterable from "effect/Iterable"
+import * as Num from "effect/Number"
+import * as Workflow from "effect/workflow/Workflow"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { packValue } from "../../base/encoding/codec.ts"
+import { runForkClean } from "../../base/platform/asyncContext.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import { logError, logWarning } from "../../base/telemetry/logging.ts"
+import { trackLocalCompletion } from "../../jobs/storage/job.ts"
+import { hasLostRoles, readRegistered, type Registered } from "../../store/processes/processHeartbeat.ts"
+import type { TenantRuntime } from "../../store/tenant/service.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import * as Chunks from "../../store/transaction/chunks.ts"
+import { allowLateNotification } from "../../store/watches/watch.ts"
+import { MAX_COMMIT_BYTES } from "../run/history.ts"
+import type { Lease } from "../run/lease.ts"
+import type { Idle, Run } from "../run/runState.ts"
+import { type EagerRun, predictEnd } from "../start/eagerStart.ts"
+import { type Address, formatAddress, fromEventKey, hasTried, readState, type State } from "../storage/layout.ts"
+import * as Values from "../storage/payloadsAndExits.ts"
+import { persist } from "../storage/persist.ts"
+import * as Executions from "../storage/stateMachine.ts"
+import { type Callers, logFailure } from "./failureLog.ts"
+import type { RunCache } from "./runCache.ts"
+
+/** Maximum number of waits that are stored for tools. */
+const MAX_STORED_WAITS = 100
+
+/** Limits on the time after which a stopped execution is offered again to the workers that have not tried it. */
+const OFFER_DELAY_MILLIS = { minimum: 20_000, maximum: 5 * 60_000 }
+
+const GIVEN_UP = "the execution was interrupted although the code does not fit its history, so compensations may be " +
+  "missing. Review its steps with `workflows get`"
+
+const encodeResult = ({ address, owner }: Run, exit: Values.AnyExit) =>
+  Values.orDefectExit(Values.encodeExit({ address, name: "the result" }, owner.workflow, exit))
+
+const hasCompensated = ({ loop }: Run): boolean =>
+  [...loop.marks.noted].some((key) => key.startsWith(`["compensation"`))
+
+/**
+ * Lets `resume` repeat the activities that have died, and those that their defects have cancelled. It also repeats the
+ * starts of children, because a finished parent neither keeps an unfinished child nor learns of its end.
+ */
+const discardDefects = ({ history, loop, patches }: Run): void => {
+  patches.retireAll()
+  const hasDied = (key: string) =>
+    fromEventKey(key)[0] === "step" && Exit.hasDies(Values.fromStoredExit(history.entries.get(key)!.value))
+  loop.rewind(hasDied)
+  for (const [key, { value }] of history.entries) {
+    const path = fromEventKey(key)
+    if (value !== undefined && (!hasDied(key) || loop.isKnown(key))) continue
+    history.stageUpdate((tx) => Effect.sync(() => Chunks.clear(tx, history.keyOf(path))))
+  }
+}
+
+export const commitResult = Effect.fnUntraced(
+  function*(callers: Callers, run: Run, exit: Values.AnyExit, eager?: EagerRun) {
+    const { address, history, lease, owner: { workflow } } = run
+    const result = yield* encodeResult(run, exit)
+    // After a compensation, the recorded steps may have been undone, so only an operator's retry may run the execution again.
+    const canRunAgain = !Context.get(workflow.annotations, Workflow.CaptureDefects) &&
+      Exit.hasDies(Values.fromStoredExit(result)) && !hasCompensated(run)
+    if (canRunAgain) discardDefects(run)
+    run.stageMarks()
+    // A run that is not eager can follow a lost one, and a call that is still open can be reported during the commit.
+    const mayHaveReport = eager === undefined || run.hasReported || run.calls.open.size > 0
+    // A continuation is a second copy of the result, and two large copies leave no room for a large step.
+    if (lease.state?.onEnd !== undefined && packValue(result).length > MAX_COMMIT_BYTES) {
+      yield* history.flush(lease)
+    }
+    const [state, isAwaited] = yield* history.commit(lease, {
+      inbox: "unread",
+      read: (tx) => {
+        predictEnd(tx, address, eager)
+        return allReads([Executions.readParents(tx, address), Executions.prefetchJob(tx, address)])
+      },
+      write: Effect.fnUntraced(function*(tx, [page], { state }) {
+        if (mayHaveReport) Executions.writeWaits(tx, address, [])
+        const isAwaited = result._tag === "Failure" && (yield* callers.isAwaited(tx, address, page.parents))
+        const finished = yield* Executions.finish(tx, address, state!, page, result, canRunAgain)
+        trackLocalCompletion(tx, lease.token)
+        if (eager !== undefined && page.parents.length === 0) allowLateNotification(tx)
+        return [finished, isAwaited] as const
+      })
+    })
+    if (eager !== undefined) eager.finished = { state, result }
+    if (run.mayLackCompensations) yield* logWarning(`${formatAddress(address)}: ${GIVEN_UP}`)
+    if (state.status !== "failed" || isAwaited) return
+    // A success fails if it cannot be stored.
+    const failure = Exit.isFailure(exit) ? exit : Values.fromStoredExit(result, Values.decodeDefect)
+    yield* logFailure(run, "the execution has failed", (failure as Exit.Failure<never, unknown>).cause)
+  }
+)
+
+/** Returns `false` if the run must continue, because a signal or an interrupt has arrived. */
+export const commitSuspension = Effect.fnUntraced(function*(cache: RunCache, run: Run, idle: Idle) {
+  const { address, history, lease, loop } = run
+  const { suspended, wakeAt } = idle
+  const isCached = suspended === undefined && cache.capacity > 0 && !run.owner.isStopping()
+  const signals = Iterable.filter(loop.waits.values(), ({ key }) => /^\["(deferred|child)"/.test(key))
+  const suspension: Executions.Suspension = {
+    status: suspended?.failed ? "stopped" : "suspended",
+    waits: Array.from(Iterable.take(signals, MAX_STORED_WAITS), ({ key }) => fromEventKey(key)),
+    wakeAt: suspended?.failed ? Infinity : wakeAt,
+    isRetry: run.calls.hasLastActivityFailed,
+    cause: suspended?.cause && (yield* encodeResult(run, Exit.failCause(suspended.cause))),
+    revision: lease.revision,
+    cachedRun: isCached ? Bytes.toHex(lease.token) : undefined
+  }
+  // The end of the function has cancelled its branches, which a repaired function awaits.
+  if (run.suspended !== undefined) loop.discardCancellations()
+  loop.seal()
+  run.stageMarks()
+  const { interrupt } = lease.state!
+  const isSuspended = yield* history.commit(lease, {
+    inbox: "conflict",
+    read: (tx) => Executions.readToEndRun(tx, address),
+    write: (tx, state, { hasNews }) => {
+      if (hasNews || state.interrupt !== interrupt) return Effect.succeed(false)
+      trackLocalCompletion(tx, lease.token)
+      return Effect.as(Executions.suspend(tx, address, state, suspension), true)
+    }
+  })
+  // Its callers keep waiting, so none of them receives the failure.
+  if (isSuspended && suspended?.failed && suspended.cause) {
+    yield* logFailure(run, "the execution has failed and is stopped", suspended.cause)
+  }
+  if (!isSuspended || !isCached) return isSuspended
+  const wakeIfSuspended = Effect.fnUntraced(function*(tx: Attempt) {
+    const state = yield* readState(tx, address)
+    if (state?.status === "suspended") yield* Executions.wake(tx, address, state)
+  })
+  const fork = runForkClean(yield* Effect.context<never>())
+  const onWake = () => {
+    run.onWake = undefined
+    fork(persist(run.owner.tenant, address, wakeIfSuspended))
+  }
+  run.onWake = onWake
+  cache.add({ run, token: suspension.cachedRun!, epoch: lease.epoch })
+  if (run.isChanged) run.onWake?.()
+  return true
+})
+
+/** Reads the tenant layers that run the workflow. One that has crashed counts until its roles expire, as it may only be cut off. */
+const readWorkers = (tx: Attempt, { workflow }: Address): Effect.Effect<ReadonlyArray<Registered>> => {
+  const isWorker = Equal.equals(["worker", Executions.jobTypeOf(workflow)])
+  return Effect.map(
+    readRegistered(tx),
+    ({ layers }) => layers.filter(({ record, roles }) => !hasLostRoles(tx, record) && roles.some(isWorker))
+  )
+}
+
+/** Records that this tenant layer cannot run an execution, and forgets the layers that are gone. */
+export const recordMismatch = Effect.fnUntraced(function*(lease: Lease, address: Address, tenant: TenantRuntime) {
+  if (hasTried(tenant, lease.state!)) return
+  lease.revision++
+  yield* lease.commit((tx) => allReads([readState(tx, address), readWorkers(tx, address)]), (tx, [state, workers]) => {
+    const layers = [...workers.filter((worker) => hasTried(worker, state!)), tenant]
+    const triedBy = layers.map(({ instance }) => Bytes.toHex(instance))
+    const mismatch = { since: state!.mismatch?.since ?? tx.timeMillis, triedBy }
+    return Effect.sync(() => Executions.writeState(tx, address, state, { mismatch }))
+  })
+})
+
+/** Returns when the job of an execution that does not fit is due again. The delay doubles, until every worker has tried it. */
+const readNextOffer = (tx: Attempt, address: Address, state: State): Effect.Effect<number> =>
+  Effect.map(readWorkers(tx, address), (workers) => {
+    const starts = workers.filter((worker) => !hasTried(worker, state)).map(({ record }) => record!.startedMillis)
+    if (starts.length === 0) return Infinity
+    const waitedMillis = tx.timeMillis - Math.max(state.mismatch!.since, ...starts)
+    return tx.timeMillis + Num.clamp(waitedMillis, OFFER_DELAY_MILLIS)
+  })
+
+/** Ends the lease of a stopped execution that this process has tried. Its state does not change, and nothing is logged. */
+export const commitPostponement = (lease: Lease, address: Address): Effect.Effect<void> =>
+  lease.commit((tx) => Executions.readToEndRun(tx, address), (tx, state) => {
+    trackLocalCompletion(tx, lease.token)
+    return Effect.flatMap(readNextOffer(tx, address, state), (at) => Executions.postpone(tx, address, state, at))
+  })
+
+/** Stops an execution without compensating it. */
+export const commitStop = Effect.fnUntraced(function*(
+  lease: Lease,
+  address: Address,
+  problem: State["problem"] & {},
+  waits: Executions.Suspension["waits"]
+) {
+  const { interrupt } = lease.state!
+  const cause = Values.defectExit(new Error(problem.message))
+  const stop = Effect.fnUntraced(function*(tx: Attempt, state: State) {
+    trackLocalCompletion(tx, lease.token)
+    // The next run may be able to deliver a new interrupt.
+    if (state.interrupt !== interrupt) return yield* Executions.wake(tx, address, state)
+    const wakeAt = problem.kind === "mismatch" ? yield* readNextOffer(tx, address, state) : Infinity
+    const { revision } = lease
+    yield* Executions.suspend(tx, address, state, { status: "stopped", waits, wakeAt, cause, problem, revision })
+  })
+  yield* lease.commit((tx) => Executions.readToEndRun(tx, address), stop)
+  yield* logError(`${problem.message}. The execution is stopped`)
+})

@@ -1,0 +1,282 @@
+/**
+ * Runs the executions of one workflow, as the handler of a job worker.
+ *
+ * Owner: the scope in which the workflow was registered.
+ *
+ * 1. A run ends its own job, in the transaction that suspends, stops or finishes the execution. A run that ends in any
+ *    other way is abandoned, and its job runs again. The job has no limit on attempts.
+ * 2. A handler leaves its run either in the cache or dropped.
+ * 3. A shutdown abandons a run as soon as none of its activities is in progress, and at the latest after the grace period.
+ *    A closed work gate does the same, without a time limit.
+ * 4. An execution whose history does not fit the code is released once, and retried once, so that other versions can claim
+ *    it. Then it is stopped, until a registration of the workflow or a `resume`. While any worker has not tried it, its job
+ *    also becomes due with a backoff, because that worker may only have been busy. The others postpone that job without a run.
+ * 5. An execution that was started without a concurrency key, for example by an earlier version, gets its key before it runs.
+ *    A key is never replaced, so two versions cannot keep returning an execution to the queue.
+ */
+import * as Cause from "effect/Cause"
+import * as Clock from "effect/Clock"
+import * as Effect from "effect/Effect"
+import * as Schema from "effect/Schema"
+import type * as Workflow from "effect/workflow/Workflow"
+import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
+import { forkScopedClean } from "../../base/platform/asyncContext.ts"
+import { cappedBackoff } from "../../base/runtime/backgroundLoop.ts"
+import { logWarning } from "../../base/telemetry/logging.ts"
+import { declineJob } from "../../jobs/claim/declinedJobs.ts"
+import { Halt } from "../../jobs/definition/errors.ts"
+import * as Jobs from "../../jobs/definition/model.ts"
+import { acquireTypeRuntime } from "../../jobs/maintenance/typeRuntime.ts"
+import { release } from "../../jobs/operations/operations.ts"
+import { getFencingToken, type Job, trackLocalCompletion } from "../../jobs/storage/job.ts"
+import { COMPLETED } from "../../jobs/worker/completer.ts"
+import { startWorker } from "../../jobs/worker/layer.ts"
+import { addIdleCheck, NOW } from "../../store/tenant/idleChecks.ts"
+import { CurrentTenant, type TenantRuntime } from "../../store/tenant/service.ts"
+import { transact } from "../../store/transaction/retries/retryLoop.ts"
+import { recordOffers } from "../durableQueue/offers.ts"
+import { expiryOptions } from "../maintenance/cleaner.ts"
+import { finishRetry } from "../maintenance/retryFromStep.ts"
+import { recordMetric } from "../metrics.ts"
+import { advance } from "../run/driver.ts"
+import { History } from "../run/history.ts"
+import { Lease } from "../run/lease.ts"
+import { Run, type RunOwner } from "../run/runState.ts"
+import { type Execute, startFunction } from "../run/workflowFunction.ts"
+import { type EagerRun, EagerStarter } from "../start/eagerStart.ts"
+import { concurrencyKeyOf, limitsOf } from "../start/limitsAndOptions.ts"
+import { type Address, formatAddress, isFinished, isGivenUp, type State } from "../storage/layout.ts"
+import * as Values from "../storage/payloadsAndExits.ts"
+import { persist } from "../storage/persist.ts"
+import * as Executions from "../storage/stateMachine.ts"
+import { readActivities, startReports } from "./activityReports.ts"
+import type { Callers } from "./failureLog.ts"
+import type { RunCache } from "./runCache.ts"
+import { commitPostponement, commitResult, commitStop, commitSuspension, recordMismatch } from "./runEnd.ts"
+
+export interface Settings {
+  readonly concurrency: number
+  readonly retentionMillis: number
+  readonly leaseTimeoutMillis: number
+  readonly shutdownGraceMillis: number
+  readonly maxCachedRuns: number
+  readonly maxLostRuns: number
+}
+
+interface WorkflowWorker<E> extends RunOwner {
+  readonly model: Jobs.JobTypeModel
+  readonly maxLostRuns: number
+  readonly cache: RunCache
+  readonly callers: Callers
+  readonly execute: Execute<E>
+  /** The runs that have a lease. */
+  readonly active: Set<Run>
+}
+
+/** Runs `page` from the start, and then from the key that it returns, until there is none. */
+const forEachPage = Effect.fnUntraced(function*(page: (from?: Uint8Array) => Effect.Effect<Uint8Array | undefined>) {
+  let from = yield* page()
+  while (from !== undefined) from = yield* page(from)
+})
+
+/** Wakes the parents of a finished execution, one page per transaction. */
+const wakeAllParents = (lease: Lease, address: Address): Effect.Effect<void> =>
+  forEachPage((from) =>
+    lease.commit(
+      (tx) => Executions.readParents(tx, address, from),
+      (tx, { next, parents }) => Effect.as(Executions.wakeParents(tx, address, parents), next)
+    )
+  )
+
+/** Returns whether the execution has received a concurrency key, and must therefore be claimed again. */
+const assignKey = Effect.fnUntraced(
+  function*(workflow: Workflow.Any, lease: Lease, address: Address, history: History, state: State) {
+    if (state.concurrencyKey !== undefined || limitsOf(workflow).concurrencyKey === undefined) return false
+    const { startedAt, value } = history.get(["payload"]) ?? {}
+    const payload = Values.decodeValue({ address, name: "the payload" }, workflow.payloadSchema, value)
+    const warning = `${formatAddress(address)}: the execution runs without a concurrency key`
+    const concurrencyKey = yield* payload.pipe(
+      // The run reports a payload that does not decode.
+      Effect.match({ onFailure: () => undefined, onSuccess: (decoded) => concurrencyKeyOf(workflow, decoded) }),
+      Effect.catchDefect((defect) => Effect.as(logWarning(warning, defect), undefined))
+    )
+    if (concurrencyKey === undefined) return false
+    const isStart = startedAt === undefined && history.marks.length === 0
+    yield* lease.commit((tx) => Executions.readToEndRun(tx, address), (tx, current) => {
+      trackLocalCompletion(tx, lease.token)
+      const lane = isStart && current.interrupt === "none" ? "new" : "woken"
+      return Executions.requeueWithKey(tx, address, current, { concurrencyKey }, lane)
+    })
+    return true
+  }
+)
+
+/** Continues the cached run or starts another. Returns `undefined` if the execution has finished, or its job has ended. */
+const acquireRun = Effect.fnUntraced(
+  function*<E>(worker: WorkflowWorker<E>, lease: Lease, address: Address, eager?: EagerRun) {
+    const cached = worker.cache.take(address)
+    if (cached !== undefined) {
+      cached.run.onWake = undefined
+      if (eager === undefined && cached.epoch === lease.epoch && cached.run.owner === worker) {
+        const isCurrent = yield* Effect.onError(
+          cached.run.history.continueFrom(lease, cached.token),
+          () => cached.run.close
+        )
+        if (isCurrent && lease.lostRuns === 0) return cached.run
+      }
+      yield* cached.run.close
+    }
+    let history = new History(worker.tenant, address)
+    if (eager !== undefined) {
+      history.remember(["payload"], eager.payload)
+      history.readAt = eager.payload.at
+    }
+    let state = eager === undefined ? yield* history.load(lease) : eager.rows.state
+    if (state?.cut !== undefined) {
+      yield* finishRetry(lease, address, state)
+      history = new History(worker.tenant, address)
+      state = yield* history.load(lease)
+    }
+    if (state === undefined && lease.state?.status === "stopped") {
+      // This gives the other workers a head start the next time.
+      declineJob(worker.model, address.id, yield* Clock.currentTimeMillis)
+      yield* commitPostponement(lease, address)
+      return undefined
+    }
+    if (state === undefined) {
+      yield* wakeAllParents(lease, address)
+      return undefined
+    }
+    if (lease.lostRuns >= worker.maxLostRuns) {
+      const reports = yield* persist(worker.tenant, address, (tx) => readActivities(tx, address))
+      const names = reports.map(([, name]) => `"${name}"`).join(" or ")
+      const message = `${formatAddress(address)}: ${lease.lostRuns} runs in a row were lost without completing an ` +
+        `activity. The ${names ? `activity ${sanitizeText(names, 500)}` : "next activity"} may crash its process`
+      yield* commitStop(lease, address, { kind: "lostRuns", message }, reports)
+      return undefined
+    }
+    if (eager === undefined && (yield* assignKey(worker.workflow, lease, address, history, state))) return undefined
+    if (history.entries.size > 1 || history.marks.length > 0) {
+      yield* recordMetric(undefined, address.workflow, "replays")
+    }
+    const run = new Run(worker, address, history, yield* Effect.context<never>())
+    run.isEager = eager !== undefined
+    run.isGivenUp = isGivenUp(state)
+    startFunction(run, worker.execute, recordOffers(run.services.context, state))
+    return run
+  }
+)
+
+/** Advances a run until it has committed its result or its suspension, or cannot go on in this process. */
+const drive = Effect.fnUntraced(function*<E>(worker: WorkflowWorker<E>, run: Run, lease: Lease, eager?: EagerRun) {
+  for (;;) {
+    const outcome = yield* advance(run, lease)
+    if (outcome._tag === "Complete") yield* commitResult(worker.callers, run, outcome.exit, eager)
+    if (outcome._tag !== "Idle") return outcome
+    const isSuspended = yield* commitSuspension(worker.cache, run, outcome)
+    if (isSuspended) return outcome
+  }
+})
+
+/** Returns `COMPLETED` if the run has ended its job, and `undefined` if the job worker must finish it. */
+const runJob = Effect.fnUntraced(
+  function*<E>(worker: WorkflowWorker<E>, job: Job<unknown>, lease: Lease, eager?: EagerRun) {
+    const address = { workflow: worker.workflow._tag, id: String(job.id) }
+    const run = yield* acquireRun(worker, lease, address, eager)
+    if (run === undefined) return lease.state === undefined || isFinished(lease.state) ? undefined : COMPLETED
+    worker.active.add(run)
+    const leave = () => {
+      worker.active.delete(run)
+      return worker.cache.has(run) ? Effect.void : run.close
+    }
+    const outcome = yield* Effect.onExit(drive(worker, run, lease, eager), leave)
+    if (outcome._tag === "Complete" || outcome._tag === "Idle") return COMPLETED
+    if (outcome._tag === "Mismatch") yield* recordMismatch(lease, address, worker.tenant)
+    // Another process, whose code may fit the history, continues a released job at once.
+    if (outcome._tag === "Shutdown" || declineJob(worker.model, job.id, run.now)) {
+      yield* Effect.ignore(transact(worker.tenant, release(worker.model, job)))
+      return yield* Effect.interrupt
+    }
+    const message = `${formatAddress(address)}: ${outcome.message}`
+    // One retry gives the other versions a further chance before the execution is stopped.
+    if (job.attempt < 2) return yield* Effect.die(new Error(message))
+    yield* commitStop(lease, address, { kind: "mismatch", message }, [])
+    return COMPLETED
+  }
+)
+
+const handleJob = <E>(worker: WorkflowWorker<E>, job: Job<unknown>, eager: EagerRun | undefined) =>
+  Effect.suspend(() => {
+    const current = eager?.epoch === worker.tenant.backend.timeline.epoch ? eager : undefined
+    const address = { workflow: worker.workflow._tag, id: String(job.id) }
+    const lease = new Lease(worker.tenant, address, getFencingToken(job)!, current?.rows)
+    // A job that is still leased is retried with a backoff.
+    const halt = () => Effect.fail(new Halt({ type: job.type, id: job.id }))
+    return Effect.catchCauseIf(runJob(worker, job, lease, current), Cause.hasInterruptsOnly, halt)
+  })
+
+/** Wakes the executions that other code has stopped, one page per transaction. */
+const retryStopped = (tenant: TenantRuntime, workflow: string): Effect.Effect<void> =>
+  forEachPage((from) => persist(tenant, { workflow, id: "*" }, (tx) => Executions.retryMismatched(tx, workflow, from)))
+
+/** Runs the executions of a workflow until the scope closes. */
+export const startWorkflowWorker = Effect.fnUntraced(function*<E>(
+  tenant: TenantRuntime,
+  settings: Settings,
+  cache: RunCache,
+  callers: Callers,
+  workflow: Workflow.Any,
+  execute: Execute<E>
+) {
+  const { concurrency, leaseTimeoutMillis, maxLostRuns, retentionMillis, shutdownGraceMillis } = settings
+  const model: Jobs.JobTypeModel = {
+    ...Jobs.make(Executions.jobTypeOf(workflow._tag), {
+      data: Schema.Null,
+      leaseTimeout: limitsOf(workflow).leaseTimeoutMillis ?? leaseTimeoutMillis,
+      retry: cappedBackoff("1 second", "30 seconds")
+    }),
+    ...expiryOptions(workflow._tag, retentionMillis),
+    ...limitsOf(workflow).flow,
+    isResumable: true,
+    maxExpiredLeases: maxLostRuns,
+    mask: Values.maskOfWorkflow(workflow)
+  }
+  let isStopping = false
+  const eagerStarter = new EagerStarter(model)
+  const active = new Set<Run>()
+  const worker: WorkflowWorker<E> = {
+    tenant,
+    workflow,
+    model,
+    maxLostRuns,
+    cache,
+    callers,
+    execute,
+    active,
+    reportActivity: yield* startReports(tenant, active),
+    isReadOnly: false,
+    isStopping: () => isStopping || !tenant.gate.isOpen,
+    hasSpareSlot: () => eagerStarter.jobWorker?.hasSpareSlot === true
+  }
+  // Finalizers run in reverse order: the runs learn of the shutdown, the worker drains, and the cache is emptied.
+  yield* Effect.addFinalizer(() => cache.dropAll(worker))
+  eagerStarter.jobWorker = yield* startWorker<unknown, never>(
+    yield* Effect.provideService(acquireTypeRuntime(model), CurrentTenant, tenant),
+    model,
+    { model, concurrency, graceMillis: shutdownGraceMillis },
+    { jobs: () => concurrency, isBatched: false, startsEagerly: true },
+    () => (job) => handleJob(worker, job, eagerStarter.get(job))
+  )
+  yield* tenant.gate.listen(() => active.forEach((run) => run.onChange()))
+  const stop = Effect.sync(() => {
+    isStopping = true
+    worker.active.forEach((run) => run.onChange())
+  })
+  yield* forkScopedClean(Effect.interruptible(Effect.andThen(eagerStarter.jobWorker.stopping, stop)))
+  yield* Effect.addFinalizer(() => stop)
+  // A short run must not end before the stopped executions have been woken.
+  const keepDue = addIdleCheck(tenant, Effect.succeed([]), () => Effect.succeed(NOW))
+  const retry = Effect.scoped(Effect.andThen(keepDue, retryStopped(tenant, workflow._tag)))
+  yield* forkScopedClean(Effect.interruptible(retry))
+  return eagerStarter
+})
