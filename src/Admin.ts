@@ -90,7 +90,7 @@ export type { DurableAction, DurableCounts, DurableListOptions, DurableState } f
 export type { AuditRow } from "./internal/tools/admin/audit/operations.ts"
 export type { CheckProgress, Finding, FindingKind } from "./internal/tools/admin/check/finding.ts"
 export type { KeyListOptions, KeyRow, WaitReason } from "./internal/tools/admin/concurrencyKeys/keyList.ts"
-export type { LimitsRow } from "./internal/tools/admin/concurrencyKeys/limits.ts"
+export type { LimitsRow } from "./internal/tools/admin/concurrencyKeys/limitFormat.ts"
 export type { Tuid } from "./internal/tools/admin/display/tupleSyntax.ts"
 export type { Value } from "./internal/tools/admin/display/values.ts"
 export type { JobTypeRow } from "./internal/tools/admin/jobs/jobTypes.ts"
@@ -138,8 +138,8 @@ export { type RetryAllOptions, type RetryAllResult, type RetryOptions } from "./
 export type { RetryPlan } from "./internal/tools/admin/workflows/retryPlan.ts"
 export type { ExitRow, StepRow } from "./internal/tools/admin/workflows/steps.ts"
 export type { StopAllOptions } from "./internal/tools/admin/workflows/stop.ts"
-export type { RepeatedStep } from "./internal/workflows/maintenance/retryFromStep.ts"
-export type { CompensationStep, RetryKey } from "./internal/workflows/maintenance/retryKeys.ts"
+export type { RepeatedStep } from "./internal/workflows/retry/fromStep.ts"
+export type { CompensationStep, RetryKey } from "./internal/workflows/retry/retryKeys.ts"
 
 /**
  * Parses a tuid in the format of `formatTuid`: a JSON array, with extra literals for elements that JSON cannot

@@ -34,7 +34,7 @@ import { type DecodeFailure, HandlerCrash, type IncomingMessage } from "../dispa
 import { decodeHeaderOrUnreadable, likelyStateReads } from "../dispatch/record.ts"
 import { prefetchHistory } from "../history/storage.ts"
 import { clearQueuedKey } from "../idempotency/queuedKeys.ts"
-import { awaitOrBreakLock } from "../locks/lockWait.ts"
+import { awaitOrBreakLock } from "../locks/lockExpiry.ts"
 import { applyMessages } from "../pipeline/apply.ts"
 import { idempotencyPrefetchKeys } from "../pipeline/deduplicate.ts"
 import { finishTransaction } from "../pipeline/finish.ts"

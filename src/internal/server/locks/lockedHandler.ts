@@ -45,8 +45,8 @@ import { reportDeadLetter } from "../recovery/attempts.ts"
 import type { ServerLock } from "../storage/header.ts"
 import * as Header from "../storage/header.ts"
 import { serverIdentity } from "../storage/layout.ts"
+import { awaitOwnExpiry, breakOwnLock, inSection } from "./lockExpiry.ts"
 import { finishLockedRun, type LockedSectionResult, MAX_RERUNS } from "./lockRelease.ts"
-import { awaitOwnExpiry, breakOwnLock, inSection } from "./lockWait.ts"
 
 /** Runs the locked handler, releases the lock and its permit, and then runs the message's actions. */
 export const runLocked = (

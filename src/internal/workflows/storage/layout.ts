@@ -164,7 +164,7 @@ const State = Schema.Struct({
   mismatch: Schema.optional(Schema.Struct({ since: Schema.Finite, triedBy: Schema.Array(Schema.String) })),
   /** Whether the execution has failed with a defect that its workflow does not capture. `resume` then runs it again. */
   canRunAgain: Schema.optionalKey(Schema.Boolean),
-  /** The cut of a retry whose writes did not fit one transaction. The next run makes them (`retryFromStep.ts`). */
+  /** The cut of a retry whose writes did not fit one transaction. The next run makes them (`fromStep.ts`). */
   cut: Schema.optional(Schema.Int),
   /** The priority and the packed concurrency key of the execution's jobs. */
   priority: Schema.optional(Schema.Int),

@@ -29,7 +29,7 @@ import {
   readQueue,
   readQueues
 } from "./keyScan.ts"
-import { type LimitsRow, toLimitsRow } from "./limits.ts"
+import { type LimitsRow, toLimitsRow } from "./limitFormat.ts"
 
 /** The most batches that one page reads. */
 const MAX_BATCHES = 16

@@ -21,7 +21,7 @@ import { type Subject, toElementRow } from "../problems/problem.ts"
 import { MAX_COUNT } from "../tenants/stats.ts"
 import { mayShowKeys, nameField, requireWorkflow } from "../workflows/list.ts"
 import { type KeyListOptions, type KeyRow, type KeyScan, listKeys } from "./keyList.ts"
-import { LIMIT_OPTIONS, type LimitsRow, toLimitsRow } from "./limits.ts"
+import { LIMIT_OPTIONS, type LimitsRow, toLimitsRow } from "./limitFormat.ts"
 
 /** The operations of `Admin.jobs` and `Admin.workflows` on keys and limits. `Name` is a job type, or the name of a workflow. */
 export interface KeyAdmin<Name> {

@@ -1,7 +1,7 @@
 /** The plan of a retry, and its description for an operator: what it repeats, keeps and changes. */
 import { closestNames } from "../../../base/diagnostics/closestNames.ts"
-import type { RepeatedStep } from "../../../workflows/maintenance/retryFromStep.ts"
-import type { CompensationStep, RetryKey } from "../../../workflows/maintenance/retryKeys.ts"
+import type { RepeatedStep } from "../../../workflows/retry/fromStep.ts"
+import type { CompensationStep, RetryKey } from "../../../workflows/retry/retryKeys.ts"
 import { formatElement } from "../display/tupleSyntax.ts"
 
 /**

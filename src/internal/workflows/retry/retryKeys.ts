@@ -5,7 +5,7 @@
  * used successfully. A provider would otherwise answer the next refund with the receipt of the last one.
  */
 import * as Layout from "../storage/layout.ts"
-import { hasSucceeded, isDiscardedBy, isWork, nameOf, type Recorded, withinOf } from "./retryFromStep.ts"
+import { hasSucceeded, isDiscardedBy, isWork, nameOf, type Recorded, withinOf } from "./fromStep.ts"
 
 /**
  * A name that an execution has passed to `DgenWorkflow.idempotencyKey`, and what a retry does with its key.
