@@ -143,6 +143,7 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
     context: captured,
     tasks: new KeyedTasks(scope)
   })
+  yield* recovery.addStep(Effect.asVoid(tenant.gate.confirm))
   yield* Scope.provide(reportTenantDelay(tenant), scope)
   return tenant
 })

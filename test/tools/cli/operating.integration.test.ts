@@ -278,6 +278,26 @@ describe("the CLI on a store in use", () => {
     240_000
   )
 
+  it.live("tenants pause holds an application's jobs until tenants resume", () =>
+    Effect.gen(function*() {
+      const Held = Jobs.make("held", { data: Schema.String })
+      const command = (name: string) => run(["tenants", name, "--store", store, "--tenant", "paused"])
+      const finished = Effect.map(Effect.andThen(Tenant.runUntilIdle(), Tenant.transact(Held.counts)), (counts) =>
+        counts.finished)
+      yield* Layer.build(Held.layerWorker(() =>
+        Effect.void
+      ))
+      assert.deepInclude(yield* command("pause"), { code: 0, err: "" })
+      yield* Tenant.transact(Held.add("job", "job"))
+      assert.strictEqual(yield* finished, 0)
+      assert.deepInclude(yield* command("resume"), { code: 0, err: "" })
+      assert.strictEqual(yield* finished, 1)
+    }).pipe(
+      Effect.scoped,
+      Effect.provide(Layer.provide(Tenant.layer(["paused"]), SqliteBackend.layer({ filename }))),
+      quiet
+    ))
+
   it.live("the check command prints its findings and exits with code 5", () =>
     Effect.gen(function*() {
       const context = yield* Layer.build(Layer.fresh(

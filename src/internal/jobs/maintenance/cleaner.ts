@@ -147,7 +147,10 @@ export const clean = Effect.fnUntraced(function*(
       const body = withAttempt((tx) => {
         // The clock may have been wrong when the cleaner began.
         request.upTo = Math.min(request.upTo, Math.floor(tx.timeMillis - getRetentionMillis(model, state)))
-        return tenant.gate.isClosed ? Effect.undefined : takeRange({ keys, tx }, state, request)
+        return Effect.flatMapEager(
+          tenant.gate.isOpenIn(tx),
+          (isOpen) => isOpen ? takeRange({ keys, tx }, state, request) : Effect.undefined
+        )
       })
       return transactReportingFailures(tenant, body, onStoreFailure)
     })

@@ -53,5 +53,7 @@ export const sweep = (
     tenant,
     { ...loopOptions(model.type, "a maintenance batch"), onStoreFailure },
     { skip: 0 },
-    (tx, { skip }, limit) => tenant.gate.isClosed ? Effect.undefined : batch({ model, tx, keys }, limit, skip)
+    (tx, { skip }, limit) =>
+      Effect.flatMapEager(tenant.gate.isOpenIn(tx), (isOpen) =>
+        isOpen ? batch({ model, tx, keys }, limit, skip) : Effect.undefined)
   )

@@ -130,7 +130,8 @@ export class ClaimLoop {
     yield* startMaintenance(runtime)
     yield* this.#addIdleCheck()
     const loop = backgroundLoop(this.leases.retryOptions("completing or claiming jobs"), step)
-    yield* forkScopedClean(Effect.andThen(Effect.interruptible(runtime.tenant.gate.follow), loop))
+    // Until the gate has read the pause, every claimed job would be released again at once.
+    yield* forkScopedClean(Effect.interruptible(runtime.tenant.gate.whenOpen(loop)))
     yield* forkScopedClean(this.leases.heartbeatLoop)
   }
 

@@ -468,6 +468,8 @@ export class Host implements LocalHost {
       this.#onMembershipChange()
       yield* this.#watcher.start
       yield* this.tenant.gate.listen(() => this.#onGateChange())
+      // The gate may have opened since a local send has queued a server.
+      this.#startTurns()
       yield* forkScopedClean(Effect.raceFirst(this.#alarms.run, this.#closing.await))
       yield* forkScopedClean(
         backgroundLoop(

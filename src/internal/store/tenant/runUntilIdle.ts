@@ -7,6 +7,7 @@
  * 1. The layer is idle after `IDLE_ROUNDS` rounds without due work in which its backend has written nothing. Unrelated
  *    transactions can write all the time, so `MAX_IDLE_ROUNDS` rounds without due work suffice too.
  * 2. A failed round is repeated. At the timeout, the call fails if the last round has failed.
+ * 3. No component is asked until the work gate agrees with the stored pause, whose change a frozen process can have missed.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -27,6 +28,13 @@ const MAX_PAUSE_MILLIS = 128
 export const runUntilIdle = Effect.fnUntraced(function*(tenant: TenantRuntime, timeoutMillis: number) {
   const clock = yield* Clock.Clock
   let round: Result.Result<ReadonlyArray<number>, BackendError> = Result.succeed([])
+  let isGateCurrent = false
+  const askComponents = Effect.fnUntraced(function*(run: Scope.Scope) {
+    isGateCurrent ||= yield* transact(tenant, tenant.gate.confirm)
+    if (!isGateCurrent) return [NOW]
+    const checks = getIdleChecks(tenant).filter((entry) => entry.tenant.instance === tenant.instance)
+    return yield* Effect.forEach(checks, ({ due }) => due(run), { concurrency: 16 })
+  })
   const wait = Effect.fnUntraced(function*(run: Scope.Scope) {
     let pauseMillis = 1
     // The consecutive rounds without due work, and those that also had no write.
@@ -35,11 +43,10 @@ export const runUntilIdle = Effect.fnUntraced(function*(tenant: TenantRuntime, t
     while (true) {
       const hasWritten = observeWrites(tenant.backend)
       yield* sleepLive(clock, pauseMillis)
-      const checks = getIdleChecks(tenant).filter((entry) => entry.tenant.instance === tenant.instance)
       // A layer that has stopped has no checks, and this transaction then fails with the reason.
       if (tenant.recovery.isStopped) yield* transact(tenant, Effect.void)
       yield* tenant.gate.requireClock
-      round = yield* Effect.result(Effect.forEach(checks, ({ due }) => due(run), { concurrency: 16 }))
+      round = yield* Effect.result(askComponents(run))
       const dueMillis = Result.isSuccess(round) ? Math.min(...round.success) : NOW
       const isIdle = dueMillis > clock.currentTimeMillisUnsafe()
       idleRounds = isIdle ? idleRounds + 1 : 0

@@ -6,7 +6,7 @@
  * that only reads and sends has no watch.
  *
  * 1. The gate is not open until the pause has been read. The same holds after this process has changed the pause, which
- *    therefore takes effect here with its commit.
+ *    therefore takes effect here with its commit, and after `confirm` has found a change.
  * 2. The gate only keeps work from starting. It interrupts nothing, and no transaction waits for it.
  */
 import * as Clock from "effect/Clock"
@@ -27,6 +27,7 @@ import type { Attempt } from "../transaction/attempt/attempt.ts"
 import { GATE_CLOSED } from "../transaction/failures.ts"
 import { runTransaction } from "../transaction/retries/retryLoop.ts"
 import type { TransactionTarget } from "../transaction/retries/transactionState.ts"
+import { type Transaction, withAttempt } from "../transaction/service.ts"
 import { clockCheckOf } from "../transaction/storeTime.ts"
 import { signalKey } from "../watches/watch.ts"
 import { type WatchLoop, withWatchLoop } from "../watches/watchLoop.ts"
@@ -62,7 +63,8 @@ export class WorkGate {
   #firstRead: Latch.Latch | undefined
   /** `undefined` while the pause must be read. */
   #isPaused: boolean | undefined
-  #localChanges = 0
+  #invalidations = 0
+  #loop: WatchLoop | undefined
 
   constructor(target: TransactionTarget, context: Context.Context<never>, scope: Scope.Scope) {
     // A read needs no commit marker.
@@ -115,6 +117,19 @@ export class WorkGate {
     return this.isClosed ? CLOSED : Effect.mapEager(isPausedIn(tx), (isPaused) => !isPaused)
   }
 
+  /**
+   * Returns whether the gate is unused or agrees with the stored pause, and otherwise makes it catch up. The watch is late
+   * after the process was frozen or the store was replaced.
+   */
+  get confirm(): Effect.Effect<boolean, never, Transaction> {
+    return withAttempt((tx) =>
+      this.#firstRead === undefined ? Effect.succeed(true) : Effect.map(isPausedIn(tx), (isPaused) => {
+        if (this.#isPaused === !isPaused) this.#invalidate()
+        return this.#isPaused === isPaused
+      })
+    )
+  }
+
   /** Calls `listener` when the pause or the verdict on the clock has changed, until the scope closes. */
   listen(listener: () => void): Effect.Effect<void, never, Scope.Scope> {
     return addScoped(this.#listeners, listener)
@@ -130,12 +145,8 @@ export class WorkGate {
     const stopClock = this.#clockCheck?.listen(() => this.#publish())
     let stopNotifier: (() => void) | undefined
     const run = withWatchLoop(this.#target, (loop) => {
-      stopNotifier = backend.notifier.listen(Bytes.toLatin1(pauseKey(prefix)), () => {
-        this.#localChanges++
-        this.#isPaused = undefined
-        this.#opened.closeUnsafe()
-        loop.wake()
-      })
+      this.#loop = loop
+      stopNotifier = backend.notifier.listen(Bytes.toLatin1(pauseKey(prefix)), () => this.#invalidate())
       const step = loop.iterate(Effect.ensuring(this.#read(loop), firstRead.open))
       return backgroundLoop({ component: "hosts", name: "following the tenant's pause", workClass: "delivery" }, step)
     })
@@ -148,14 +159,21 @@ export class WorkGate {
     return firstRead
   }
 
+  #invalidate(): void {
+    this.#invalidations++
+    this.#isPaused = undefined
+    this.#opened.closeUnsafe()
+    this.#loop?.wake()
+  }
+
   #read(loop: WatchLoop) {
     return Effect.gen({ self: this }, function*() {
-      const localChanges = this.#localChanges
+      const invalidations = this.#invalidations
       const isPaused = yield* runTransaction(this.#target, (tx) => {
         loop.watch(tx, pauseKey(tx.prefix))
         return isPausedIn(tx)
       })
-      if (localChanges !== this.#localChanges || isPaused === this.#isPaused) return
+      if (invalidations !== this.#invalidations || isPaused === this.#isPaused) return
       this.#isPaused = isPaused
       this.#publish()
       if (isPaused) yield* logWarning(PAUSED)
