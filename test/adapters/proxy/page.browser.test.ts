@@ -43,8 +43,8 @@ describe("a definition in a browser", () => {
       .map((id) => path.relative(path.join(root, "src"), id).replaceAll(path.sep, "/"))
     assert.includeMembers(libraryModules, ["Protocol.ts", "DgenProxy.ts"])
     const unexpected = libraryModules.filter((id) =>
-      !/^internal\/base\/runtime\/(?:acrossCopies|effectInternals|realms|version)\.ts$/.test(id) &&
-      !/^(?:Protocol|DgenProxy)\.ts$|^internal\/(?:base\/(?:encoding|diagnostics)|(?:adapters\/proxy|server)\/definition)\//
+      !/^internal\/base\/platform\/(?:acrossCopies|effectInternals|realms|version)\.ts$/.test(id) &&
+      !/^(?:Protocol|DgenProxy)\.ts$|^internal\/(?:base\/(?:encoding|diagnostics|options|redaction)|adapters\/proxy\/definition|server\/(?:definition|errors))\//
         .test(
           id
         )
