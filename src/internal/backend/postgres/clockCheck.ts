@@ -42,14 +42,19 @@ const readOrigin = (): number => systemClock.currentTimeMillisUnsafe() - perform
 
 const hasJumpedSince = (originMillis: number): boolean => Math.abs(readOrigin() - originMillis) >= MIN_JUMP_MILLIS
 
-export const measureClock = async (database: Database): Promise<Measurement> => {
+const measureOnce = async (database: Database): Promise<Measurement> => {
   const originMillis = readOrigin()
   const monotonicMillis = performance.now()
   const [row] = await database.execute([READ_TIME])
-  if (hasJumpedSince(originMillis)) return measureClock(database)
   const halfTripMillis = (performance.now() - monotonicMillis) / 2
   const offsetMillis = Math.round(originMillis + monotonicMillis + halfTripMillis - Number(row![0]))
   return { offsetMillis, skewMillis: Math.abs(offsetMillis) - halfTripMillis, originMillis, monotonicMillis }
+}
+
+/** Measures again after a jump during the query, but only once, because a clock that stands still always seems to jump. */
+export const measureClock = async (database: Database): Promise<Measurement> => {
+  const first = await measureOnce(database)
+  return hasJumpedSince(first.originMillis) ? measureOnce(database) : first
 }
 
 const describe = ({ offsetMillis }: Measurement): string => {
