@@ -8,12 +8,12 @@ import { exportsOf } from "./exports.ts"
 const UNSTABLE_MEMBERS = [
   {
     name: "layerProjectionSql",
-    files: /\/(?:definition\/projections|projections\/(?:layer|sqlDelivery)|sqlTransaction|statementGuard)\.ts$/,
+    files: /\/(?:types\/projections|projections\/(?:layer|sqlDelivery)|sqlTransaction|statementGuard)\.ts$/,
     uses: "effect/sql/"
   },
   {
     name: "workflow",
-    files: /\/(?:promise\/(?:DgenPromise|clients|types)|workflows\/tokens)\.ts$/,
+    files: /\/(?:promise\/(?:DgenPromise|clients|types)|client\/deferredTokens)\.ts$/,
     uses: "effect/workflow/"
   }
 ]
