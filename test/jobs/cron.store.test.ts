@@ -5,6 +5,7 @@ import { Admin, Jobs, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { hostileValues } from "../support/hostileValues.ts"
 import { until, untilTrue } from "../support/until.ts"
+import { jumpTo } from "../support/virtualTime.ts"
 import { type ListedSchedule, listSchedules } from "./schedules.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, allKeys, Data, data, inOtherProcess, openLayer, pass } from "./support.ts"
@@ -200,7 +201,7 @@ jobsSuite("schedules", ({ timed }) => {
       Effect.gen(function*() {
         const close = yield* started({ ...everyHour, missed })
         yield* close
-        yield* TestClock.setTime(hour(17) + lateMillis)
+        yield* jumpTo(hour(17) + lateMillis)
         // The next occurrence runs on time. All missed occurrences have been handled by then.
         yield* started({ ...everyHour, missed })
         const found: Array<number> = []
@@ -266,7 +267,7 @@ jobsSuite("schedules", ({ timed }) => {
         Effect.gen(function*() {
           const close = yield* started({ cron: "0 9 * * *", missed, data: everyHour.data })
           yield* close
-          yield* TestClock.setTime(Date.UTC(2030, 0, 15, 15))
+          yield* jumpTo(Date.UTC(2030, 0, 15, 15))
           yield* openLayer(Work.layerCron("c", { ...options, missed, data: everyHour.data }))
           yield* untilSchedule((schedule) => schedule?.nextMillis === expected)
           yield* TestClock.setTime(expected)
@@ -281,7 +282,7 @@ jobsSuite("schedules", ({ timed }) => {
       Effect.gen(function*() {
         const close = yield* started({ ...everyHour, missed })
         yield* close
-        yield* TestClock.setTime(Date.UTC(2030, 3, 15, 12, 10))
+        yield* jumpTo(Date.UTC(2030, 3, 15, 12, 10))
         yield* started({ ...everyHour, missed })
         yield* untilSchedule((schedule) => schedule?.nextMillis === Date.UTC(2030, 3, 15, 13))
         yield* TestClock.setTime(Date.UTC(2030, 3, 15, 13))
@@ -296,7 +297,7 @@ jobsSuite("schedules", ({ timed }) => {
         Effect.gen(function*() {
           const options = { ...everyHour, missed }
           yield* yield* started(options)
-          yield* TestClock.setTime(Date.UTC(2032, 0, 15, 12, 57))
+          yield* jumpTo(Date.UTC(2032, 0, 15, 12, 57))
           const close = yield* started(options)
           yield* untilSchedule((schedule) => schedule?.nextMillis === Date.UTC(2032, 0, 15, 13))
           yield* TestClock.setTime(Date.UTC(2032, 0, 15, 13))
@@ -304,7 +305,7 @@ jobsSuite("schedules", ({ timed }) => {
           yield* TestClock.setTime(Date.UTC(2032, 0, 15, 13, 2))
           yield* untilSchedule((schedule) => schedule?.nextMillis === Date.UTC(2032, 0, 15, 14))
           yield* close
-          yield* TestClock.setTime(START + 5 * MINUTE)
+          yield* jumpTo(START + 5 * MINUTE)
           yield* started(options)
           yield* untilSchedule((schedule) => schedule?.nextMillis === hour(13))
           yield* untilTrue(() =>
@@ -369,7 +370,7 @@ jobsSuite("schedules", ({ timed }) => {
             const makeData = (occurrence: number) => occurrence === hour(14) ? badData() : data(occurrence)
             const close = yield* started({ cron: "0 * * * *", missed, data: makeData })
             if (missed === "all") yield* close
-            yield* TestClock.setTime(hour(13))
+            yield* jumpTo(hour(13))
             if (missed === "latest") assert.strictEqual(yield* runNextOccurrence, hour(13))
             yield* TestClock.setTime(hour(14))
             yield* pass("1 minute")
@@ -414,7 +415,7 @@ jobsSuite("schedules", ({ timed }) => {
       Effect.gen(function*() {
         const options = { cron: "*/30 0-2 * * *", timeZone: "Europe/Rome", missed, data: everyHour.data }
         yield* yield* started(options)
-        yield* TestClock.setTime(Date.UTC(2027, 2, 28, 1, 0, 20))
+        yield* jumpTo(Date.UTC(2027, 2, 28, 1, 0, 20))
         yield* started(options)
         assert.strictEqual(yield* runNextOccurrence, Date.UTC(2027, 2, 28, 1))
         assert.isUndefined(yield* acceptNow(Work))
@@ -497,7 +498,7 @@ jobsSuite("schedules", ({ timed }) => {
     START,
     Effect.gen(function*() {
       yield* yield* started({ ...everyHour, missed: "all" })
-      yield* TestClock.setTime(hour(15) + MINUTE)
+      yield* jumpTo(hour(15) + MINUTE)
       yield* transact(Admin.schedules.reset("work", "c"))
       yield* openLayer(Work.layerCron("c", { ...everyHour, missed: "all" }))
       yield* untilSchedule((schedule) => schedule?.nextMillis === hour(16))

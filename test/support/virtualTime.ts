@@ -99,6 +99,10 @@ export const withVirtualTime = <A, E, R>(
     )
   })
 
+interface ManualClock extends Clock.Clock, Pick<TestClock.TestClock, "adjust" | "setTime" | "withLive"> {
+  readonly timeline: Timeline
+}
+
 /** The longest backoff of the transaction retry loop. */
 const BACKOFF_LIMIT_MILLIS = 200
 
@@ -117,8 +121,9 @@ export const withManualTime = (startMillis: number) => <A, E, R>(test: Effect.Ef
         yield* idle
       } while (timeline.nowMillis < millis)
     })
-    const clock: Clock.Clock & Pick<TestClock.TestClock, "adjust" | "setTime" | "withLive"> = {
+    const clock: ManualClock = {
       ...timeline.toClock(),
+      timeline,
       sleep: (duration) =>
         Effect.withFiber((fiber) =>
           isRetrying(fiber) && Duration.toMillis(duration) <= BACKOFF_LIMIT_MILLIS
@@ -139,3 +144,9 @@ export const withManualTime = (startMillis: number) => <A, E, R>(test: Effect.Ef
  */
 export const pass = (duration: Duration.Input): Effect.Effect<void> =>
   idle.pipe(Effect.andThen(TestClock.adjust(duration)), Effect.andThen(idle))
+
+/** Sets the clock of `withManualTime` in one step, as after a downtime. An open tenant layer would poll through all of it. */
+export const jumpTo = (millis: number): Effect.Effect<void> => {
+  const jump = Clock.clockWith((clock) => Effect.sync(() => (clock as ManualClock).timeline.moveTo(millis)))
+  return idle.pipe(Effect.andThen(jump), Effect.andThen(idle))
+}
