@@ -145,15 +145,20 @@ export type Outcome<C extends Any, Tag extends keyof Messages<C>> = ProtocolType
  * ```ts import.meta.vitest
  * import { Effect, Schema } from "effect"
  * import { DgenServer } from "effect-dgen"
+ * import { DgenTest } from "effect-dgen/testing"
  *
  * class Counter extends DgenServer.Service<Counter>()("Counter", {
  *   state: Schema.Int,
- *   messages: { Add: DgenServer.cast({ payload: Schema.Int }) }
+ *   messages: { Add: DgenServer.call({ payload: Schema.Int, success: Schema.Int }) }
  * }) {}
  *
- * const add: DgenServer.Handlers<typeof Counter>["Add"] = (by, count) => DgenServer.noReply(count + by)
+ * const add: DgenServer.Handlers<typeof Counter>["Add"] = (by, count) => DgenServer.reply(count + by, count + by)
  *
  * const behaviour = Counter.behaviour({ init: Effect.succeed(0), handlers: { Add: add } })
+ *
+ * const program = Effect.flatMap(Counter, (counter) => counter.call("Add", 2))
+ * await Effect.runPromise(program.pipe(Effect.provide(Counter.layer(behaviour)), Effect.provide(DgenTest.layer())))
+ * // => 2
  * ```
  *
  * @since 0.1.0
