@@ -23,7 +23,7 @@ import { PersistedQueue } from "effect/persistence"
 import { TestClock } from "effect/testing"
 import { allKeys, harness } from "../../jobs/support.ts"
 import { inTenant, interceptedTenant, otherTenantLayer } from "../../server/support.ts"
-import { idle } from "../../support/idle.ts"
+import { idle, tracked } from "../../support/idle.ts"
 import { interruptAtEveryStep } from "../../support/interrupting.ts"
 import { itVirtual } from "../../support/itVirtual.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
@@ -308,7 +308,7 @@ storeSuite((name, backend) => {
           yield* latch.open
         },
         Effect.scoped,
-        Effect.provide(Layer.merge(Layer.provideMerge(Tenant.layer(["outage"]), backend), Logger.layer([])))
+        Effect.provide(Layer.merge(Layer.provideMerge(Tenant.layer(["outage"]), tracked(backend)), Logger.layer([])))
       ),
       "5 minutes"
     )

@@ -3,6 +3,7 @@ import { assert, it } from "@effect/vitest"
 import { Effect, Fiber } from "effect"
 import { afterEach, vi } from "vitest"
 import { get, put, withDriver, write } from "../../support/driver.ts"
+import { idle } from "../../support/idle.ts"
 import { NIGHTLY } from "../../support/tier.ts"
 import { untilTrue } from "../../support/until.ts"
 import { scopedProxy } from "./proxy.ts"
@@ -34,6 +35,8 @@ it.live("a connection that has survived a freeze is used again", () =>
   Effect.gen(function*() {
     const { proxy, read } = yield* open
     yield* read
+    // The read returns its connection after its result. The comparison of the clocks would otherwise find it still in use.
+    yield* idle
     let opened = 0
     proxy.onConnection(() => opened++)
     freeze()
