@@ -77,6 +77,8 @@ const assertCallsLeakNothing = (count: number, route: "queue" | "handle") => {
     const start = (consumeK: number) => Counter.start(counterBehaviour(waiting), { tuid: ["Counter"], consumeK })
     const callerContext = route === "queue" ? caller : yield* Effect.context<Tenant.Tenant>()
     const handle = route === "queue" ? yield* inTenant(callerContext)(Counter.client()) : yield* start(1)
+    // The watch of the tenant's pause belongs to the tenant layer, and begins with its first work.
+    yield* (yield* CurrentTenant).gate.follow
     yield* idle
     const before = { ...open }
     const calls = yield* Effect.forEach(

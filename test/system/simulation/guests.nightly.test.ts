@@ -72,7 +72,7 @@ const counting = (counts: { attempts: number }) =>
     begin: Effect.tap(backend.begin, Effect.sync(() => counts.attempts++))
   }))
 
-it.live("a process with layerInline does not use the store while it is idle", () =>
+it.live("an idle process with layerInline uses the store only for its watch of the pause", () =>
   simulate(Effect.fnUntraced(function*(world) {
     yield* world.spawn("host", Layer.launch(Layer.provide(layerHost(), tenant)))
     const counts = { attempts: 0 }
@@ -86,7 +86,8 @@ it.live("a process with layerInline does not use the store while it is idle", ()
       yield* Effect.sleep("2 minutes")
       counts.attempts = 0
       yield* Effect.sleep("3 hours")
-      assert.strictEqual(counts.attempts, 0)
+      // The watch is polled once after the tenant's last commit.
+      assert.isAtMost(counts.attempts, 1)
     })
     yield* runIn(world, "guest", counting(counts)(asGuest(program)))
   })))
