@@ -197,7 +197,7 @@ interface HostOperations<Self, Name extends string, State, M, A, Event, Tuid> {
   ) => Layer.Layer<Hosted<Name>, StartError, Tenant | Requirements<M, A, Name>>
   /**
    * Lets this process run its own calls without hosting any server. A call then normally takes one read and one commit.
-   * The layer starts no background work, so it suits API frontends and short-lived functions.
+   * In the background, the layer only watches for a pause of its tenant, so it suits API frontends and short-lived functions.
    *
    * Some process must still run `layerHost`. The hosts handle casts, timers, durable actions and the calls that cannot run
    * inline: for example, those to a busy server, and all calls of a definition with ordinary actions or locked handlers.
