@@ -14,25 +14,26 @@ const EXIT_GRACE_MILLIS = 1_000
 const abort = new AbortController()
 for (const signal of ["SIGINT", "SIGTERM"] as const) process.once(signal, () => abort.abort())
 
-// A reader such as `head` may close the pipe early. That is not a failure.
-let isPipeClosed = false
+// A reader such as `head` may close the pipe early. The command goes on, because its exit code must still say whether a
+// check has passed or a change is complete.
+let isOutClosed = false
 for (const stream of [process.stdout, process.stderr]) {
   stream.on("error", (error: NodeJS.ErrnoException) => {
     if (error.code !== "EPIPE") throw error
-    isPipeClosed = true
-    abort.abort()
+    if (stream === process.stdout) isOutClosed = true
   })
 }
 
 const output = {
   out: process.stdout,
   err: process.stderr,
+  isOutClosed: () => isOutClosed,
   input: process.stdin.isTTY && process.stderr.isTTY ? process.stdin : undefined,
   shutdown: { succeedsOnSignal: false }
 }
 
 Effect.runPromiseExit(runTo(process.argv.slice(2), output), { signal: abort.signal }).then((exit) => {
-  if (Exit.isSuccess(exit) || isPipeClosed) return
+  if (Exit.isSuccess(exit)) return
   const error = Cause.squash(exit.cause)
   const interrupted = Cause.hasInterruptsOnly(exit.cause)
   if (interrupted && output.shutdown.succeedsOnSignal) return

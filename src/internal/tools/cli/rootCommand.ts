@@ -7,6 +7,7 @@ import * as GlobalFlag from "effect/cli/GlobalFlag"
 import * as Console from "effect/Console"
 import * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"
+import * as References from "effect/References"
 import { OPERATIONS } from "../admin/allOperations.ts"
 import { toUsageError, withoutCredentials } from "./argumentErrors.ts"
 import { activityCommand } from "./commands/activity.ts"
@@ -105,6 +106,7 @@ export const runTo = (args: ReadonlyArray<string>, output: Output): Effect.Effec
     ),
     Effect.provideService(CurrentOutput, output),
     Effect.provideService(Console.Console, makeConsole(output)),
+    Effect.provideService(References.LogToStderr, true),
     Effect.provide(Layer.mergeAll(
       environment,
       CliConfig.layer({ builtIns: [GlobalFlag.Help, GlobalFlag.Version, GlobalFlag.Completions] }),

@@ -16,7 +16,16 @@ import { collect, runTransaction, type ScanPage } from "../../admin/operation/sc
 import * as Arguments from "../arguments.ts"
 import { failUsage } from "../errors.ts"
 import { inTenant } from "../stores.ts"
-import { confirm, type Output, progress, write, writeJson, writeLine, writeNote } from "../terminal/output.ts"
+import {
+  confirm,
+  CurrentOutput,
+  type Output,
+  progress,
+  write,
+  writeJson,
+  writeLine,
+  writeNote
+} from "../terminal/output.ts"
 import { writeTable } from "../terminal/values.ts"
 
 /** The flags that are not part of an operation's input. */
@@ -78,10 +87,12 @@ const MAX_TABLE_ROWS = 500
 const printList = Effect.fnUntraced(function*(list: Operation.List, input: any, { json, limit }: Flags) {
   const source = Operation.pages(list, input)
   const bar = yield* progress
+  const { isOutClosed } = yield* CurrentOutput
   let cursor = input.cursor as string | undefined
   let scanned = 0
   let shown = 0
   do {
+    if (isOutClosed?.()) return yield* bar.end
     const bounds = { limit: Math.min(limit - shown, MAX_TABLE_ROWS), timeLimitMillis: FLUSH_INTERVAL_MILLIS, cursor }
     const page: ScanPage<unknown> = yield* collect(source, bounds)
     scanned += page.scanned

@@ -3,7 +3,7 @@
  * escaped.
  *
  * 1. On a terminal, the widest columns are truncated until the table fits. In a pipe, nothing is truncated.
- * 2. If the reader closes the pipe, the CLI exits successfully (main.ts).
+ * 2. If the reader closes the pipe, a list stops successfully. Any other command runs to its end (main.ts).
  */
 import { displayWidth } from "effect/cli/CliOutput"
 import * as Context from "effect/Context"
@@ -24,6 +24,8 @@ export interface OutputStream {
 export interface Output {
   readonly out: OutputStream
   readonly err: OutputStream
+  /** Whether the reader of `out` has closed the pipe. */
+  readonly isOutClosed?: (() => boolean) | undefined
   /** The stream from which confirmations are read. Undefined if the CLI is not interactive. */
   readonly input?: NodeJS.ReadableStream | undefined
   /** A command that runs until it is stopped sets this flag, so that SIGINT and SIGTERM count as success. */
