@@ -1,7 +1,7 @@
 /** A scenario whose processes stop or crash one after another. It leaves the rows that a running process would soon delete. */
 import { Deferred, Effect, Exit, HashMap, Layer, Random, Schema, type Scope } from "effect"
 import { Admin, Backend, DgenServer, DgenWorkflow, Jobs, StateCodec, Tenant, Transaction } from "effect-dgen"
-import { DurableClock, DurableDeferred, Workflow } from "effect/workflow"
+import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workflow"
 import { CleanerCursor } from "../../../src/internal/jobs/maintenance/cleaner.ts"
 import { ReconcilerCursor } from "../../../src/internal/server/host/reconciler.ts"
 import { Backoff, ServerKeys } from "../../../src/internal/server/storage/layout.ts"
@@ -11,9 +11,7 @@ import { auditOperations } from "../../../src/internal/tools/admin/audit/operati
 import { serverOperations } from "../../../src/internal/tools/admin/servers/operations.ts"
 import { copy } from "../../../src/internal/tools/cli/maintenance/copy.ts"
 import { nameOf, tableOf } from "./dump.ts"
-import { accept, settle, workflow } from "./scenario.ts"
-
-const { transact } = Tenant
+import { accept, settle, transact, workflow } from "./scenario.ts"
 
 export const PATH = ["crashes"]
 
@@ -83,6 +81,36 @@ const workflows = Effect.andThen(
     Effect.flatMap(Review.executionId({ n: 3 }), (id) => transact(Admin.workflows.interrupt("Review", id)))
   ),
   inProcess(decide(1, Exit.succeed("approved")))
+)
+
+export const Quote = Workflow.make("Quote", { ...workflow, success: Schema.String })
+
+const acceptance = DurableDeferred.make("acceptance")
+
+/** One application version of `Quote`, whose result is what its step has recorded. */
+export const quoteWorker = (name: string, price: string) =>
+  Quote.toLayer(() =>
+    Effect.tap(
+      Activity.make({ name, success: Schema.String, execute: Effect.succeed(price) }),
+      DurableDeferred.await(acceptance)
+    )
+  ).pipe(Layer.provideMerge(DgenWorkflow.layer()))
+
+const acceptQuote = (n: number) =>
+  Effect.flatMap(
+    DurableDeferred.tokenFromPayload(acceptance, { workflow: Quote, payload: { n } }),
+    (token) => transact(DgenWorkflow.completeTx(acceptance, { token, exit: Exit.void }))
+  )
+
+/** An operator stops the first execution, and a version with a renamed step stops the second. */
+const stoppedExecutions = Effect.andThen(
+  inProcess(
+    Layer.build(quoteWorker("price", "old")),
+    transact(DgenWorkflow.startTx(Quote, { n: 1 })),
+    Admin.workflows.stopAll("Quote", "price"),
+    transact(DgenWorkflow.startTx(Quote, { n: 2 }))
+  ),
+  inProcess(Layer.build(quoteWorker("renamed", "old")), acceptQuote(1), acceptQuote(2), Effect.sleep("1 minute"))
 )
 
 // --- servers ---
@@ -249,4 +277,14 @@ const hints = inProcess(transact(Effect.map(CurrentAttempt, (tx) => {
   CleanerCursor.in(tx.prefix, ["parts"]).set(tx, ["dead"], { position: Uint8Array.of(0x14), passStartMillis: 1 })
 })))
 
-export const scenario = Effect.all([workflows, boards, indexes, jobs, tools, hints, auditTrail, schedules])
+export const scenario = Effect.all([
+  workflows,
+  boards,
+  indexes,
+  jobs,
+  tools,
+  hints,
+  auditTrail,
+  schedules,
+  stoppedExecutions
+])

@@ -65,7 +65,7 @@ const PROCESS = escape(PROCESS_ID)
 const VARIABLE_PARTS = [
   // Ids of transactions and attempts: as a string, as bytes, as a tuple element, and in hexadecimal.
   ["id", `(%A7version)%B.${PROCESS}.*(?=%A5error)`],
-  ["id", `()${PROCESS}%00%00${BYTE}{2}(?:%00%0[1-9])?`],
+  ["id", `()${PROCESS}%00(?!%FF)${BYTE}{3}(?:%00%0[1-9])?`],
   ["id", `()${PROCESS}${TUPLE_BYTE}{4}(?:%00%FF%0[1-9])?`],
   ["id", `()${PROCESS_ID.toString("hex")}[0-9a-f]{8}`],
   // Versions: in a versionstamp, as a tuple element, as a float64, as a counter, in hexadecimal and in decimal.
@@ -99,6 +99,7 @@ const VARIABLE_PARTS = [
   ["time", `(%02checkpoint%00\t.*<version>%CB)${BYTE}{8}`],
   ["text", "(%02problem%00.*\t%02\\w+%00%02).*?(?=%00)"],
   ["text", "(%02unloadable%00.*%A5error).*(?=%ABfirstMillis)"],
+  ["text", "(%A7problem%82%A4kind%A8\\w+%A7message).*"],
   // The slot of a commit marker, and the id of a probe.
   ["number", `(%02commit%00)(?:%14|%15${BYTE})`],
   ["random", "(^%15%01%02p%00%01).*(?=%00%02probe)"]

@@ -61,6 +61,11 @@ const finishCrashed = Effect.gen(function*() {
     assert.strictEqual(yield* Crashes.Review.execute({ n: 1 }), "approved true")
     assert.strictEqual(yield* Effect.flip(Crashes.Review.execute({ n: 2 })), "rejected")
   }).pipe(Effect.provide(Crashes.reviewWorker))
+  yield* Effect.gen(function*() {
+    assert.strictEqual(yield* Crashes.Quote.execute({ n: 2 }), "old")
+    yield* Admin.workflows.retryAll("Quote", { stopped: true, from: "price" })
+    assert.strictEqual(yield* Crashes.Quote.execute({ n: 1 }), "new")
+  }).pipe(Effect.provide(Crashes.quoteWorker("price", "new")))
   yield* eventually(Effect.sync(() => parts.toSorted((a, b) => a - b)), Crashes.DEPENDENTS)
   yield* eventually(
     Effect.map(

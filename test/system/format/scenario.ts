@@ -1,10 +1,34 @@
 /** A scenario that leaves a tenant with rows of every feature, while its process runs. It must run in a simulation, on virtual time. */
-import { type Duration, Effect, Layer, Option, Redacted, Schedule, Schema } from "effect"
-import { Admin, DgenPersistence, DgenQueue, DgenServer, DgenWorkflow, Jobs, Tenant, Transaction } from "effect-dgen"
+import { type Duration, Effect, flow, Layer, Option, Redacted, Schedule, Schema } from "effect"
+import {
+  Admin,
+  Backend,
+  DgenPersistence,
+  DgenQueue,
+  DgenServer,
+  DgenWorkflow,
+  Jobs,
+  Tenant,
+  Transaction
+} from "effect-dgen"
 import { PersistedQueue } from "effect/persistence"
 import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workflow"
+import { transactionCounter } from "../../../src/internal/store/transaction/retries/transactionState.ts"
 
-const { transact } = Tenant
+const BLOCK = 2 ** 16
+
+/**
+ * Starts a new block of transaction numbers. New work derives its identity from the number of its transaction, which
+ * would otherwise change with every background transaction that the library gains or loses.
+ */
+const inNewBlock = <A, E, R>(effect: Effect.Effect<A, E, R>) =>
+  Effect.flatMap(Backend.Backend, ({ processId }) => {
+    const counter = transactionCounter(processId)
+    counter.next += BLOCK - counter.next % BLOCK
+    return effect
+  })
+
+export const transact = flow(Tenant.transact, inNewBlock)
 
 export const PATH = ["format"]
 
@@ -80,10 +104,10 @@ const hostedServers = Effect.gen(function*() {
   yield* ada.call("Echo", 1, { idempotencyKey: "short" })
   yield* ada.call("Echo", LARGE.length, { idempotencyKey: "long" })
   yield* Effect.forkScoped(ada.call("Defer", undefined, { idempotencyKey: "open", timeout: "1 hour" }))
-  yield* ada.castLater("Add", "reminder", { delay: "1 hour", id: "once" })
-  yield* ada.castLater("Add", "daily", { cron: "0 3 * * *", id: "daily" })
+  yield* inNewBlock(ada.castLater("Add", "reminder", { delay: "1 hour", id: "once" }))
+  yield* inNewBlock(ada.castLater("Add", "daily", { cron: "0 3 * * *", id: "daily" }))
   // These split the agenda. That of the locked server stays packed.
-  for (const id of ["a", "b", "c"]) yield* ada.castLater("Add", id, { delay: "300 days", id })
+  for (const id of ["a", "b", "c"]) yield* inNewBlock(ada.castLater("Add", id, { delay: "300 days", id }))
   yield* Effect.all([ada.emit("placed"), settle, ada.emit(LARGE)])
   yield* (yield* order("blocked")).cast("Confirm", ["sent", "receipt", "survey", LARGE])
   const closed = yield* order("closed")
@@ -94,7 +118,7 @@ const hostedServers = Effect.gen(function*() {
   yield* locked.cast("Audit")
   yield* settle
   yield* locked.cast("Add", LARGE, { idempotencyKey: "queued", timeToLive: "1 day" })
-  yield* locked.castLater("Add", "tick", { every: "50 seconds", id: "tick" })
+  yield* inNewBlock(locked.castLater("Add", "tick", { every: "50 seconds", id: "tick" }))
 })
 
 const counterOptions = { state: Schema.Int, messages: { Add: DgenServer.cast({ payload: Schema.Int }) } } as const
@@ -248,7 +272,7 @@ export const stores = Layer.provide(PersistedQueue.layer, DgenPersistence.layerP
 export const openQueue = PersistedQueue.make({ name: "work", schema: Schema.Int })
 
 const persistence = Effect.gen(function*() {
-  yield* (yield* openQueue).offer(42, { id: "answer" })
+  yield* inNewBlock((yield* openQueue).offer(42, { id: "answer" }))
 }).pipe(Effect.scoped, Effect.provide(stores))
 
 /** Writes the rows. The hosts and workers run until the scope closes, so that their own rows exist too. */
