@@ -9,7 +9,7 @@
  *    Its rows and entries hold a placeholder until its body has ended, so that the body can still read and change them.
  */
 import * as Effect from "effect/Effect"
-import * as Tuple from "../../../Tuple.ts"
+import { sameValue } from "../../backend/shared/values.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 
@@ -29,8 +29,7 @@ export const currentOrder = (tx: Attempt): Effect.Effect<Uint8Array> =>
     return order
   })
 
-export const isSameOrder = (a: Uint8Array | undefined, b: Uint8Array | undefined): boolean =>
-  a === undefined || b === undefined ? a === b : Tuple.equalsBytes(a, b)
+export const isSameOrder = sameValue
 
 export const isPlaceholder = (order: Uint8Array | undefined): boolean => isSameOrder(order, PLACEHOLDER)
 

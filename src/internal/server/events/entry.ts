@@ -16,7 +16,7 @@
 import * as DateTime from "effect/DateTime"
 import * as Result from "effect/Result"
 import type { KeyValue } from "../../../Backend.ts"
-import * as Tuple from "../../../Tuple.ts"
+import { sameValue } from "../../backend/shared/values.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { type CodecProblem, getCodec, tryPackValue, unpackValue } from "../../base/encoding/codec.ts"
 import { hash } from "../../queue/readyIndex.ts"
@@ -158,8 +158,7 @@ export const decodeCursor = (log: EventLogKeys, cursor: string): EventId | undef
   return withChecksum(log, id) === cursor ? id : undefined
 }
 
-export const isSameEvent = (a: EventId | undefined, b: EventId | undefined): boolean =>
-  a === undefined || b === undefined ? a === b : Tuple.equalsBytes(a, b)
+export const isSameEvent: (a: EventId | undefined, b: EventId | undefined) => boolean = sameValue
 
 // --- contents ---
 
