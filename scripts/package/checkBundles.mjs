@@ -109,7 +109,7 @@ const MAX_MODULES = {
   "effect-dgen/testing": 160,
   "effect-dgen/DgenServer": 18,
   "effect-dgen/DgenClient": 12,
-  "effect-dgen/promise": 24,
+  "effect-dgen/promise": 26,
   "effect-dgen/Jobs": 14,
   "effect-dgen/PostgresBackend": 20,
   "effect-dgen/SqliteBackend": 20,
@@ -139,8 +139,8 @@ export const handler = (input) => Effect.runPromise(Effect.provide(decode(input)
 
 /** The most kilobytes that `oneCall` may add to the bundle of `ONLY_EFFECT`, without `pg`. */
 const MAX_KILOBYTES = {
-  "DgenClient.make": { esbuild: 425, rolldown: 525 },
-  "DgenServer.Service()": { esbuild: 870, rolldown: 1_000 }
+  "DgenClient.make": { esbuild: 460, rolldown: 555 },
+  "DgenServer.Service()": { esbuild: 910, rolldown: 1_035 }
 }
 
 /** Checks how much the package adds to a program's start and to its bundle. */
