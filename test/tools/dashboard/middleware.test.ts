@@ -1,7 +1,7 @@
 /** The dashboard in a Node server whose earlier middleware has read the body. `test/docs/nestjs.nightly.test.ts` uses the real Express. */
 import * as NodeHttpServer from "@effect/platform-node/NodeHttpServer"
 import { Effect, Layer, Logger, Scope } from "effect"
-import { Admin, Dashboard, MemoryBackend, Tenant } from "effect-dgen"
+import { Admin, Backend, Dashboard, MemoryBackend, Tenant } from "effect-dgen"
 import { DgenPromise } from "effect-dgen/promise"
 import { DgenTest } from "effect-dgen/testing"
 import { HttpRouter } from "effect/http"
@@ -85,6 +85,26 @@ describe.each(Object.entries(MOUNTS))("%s", (_, mount) => {
     expect(await (await remove()).text()).toContain("mount the dashboard before that middleware")
     expect((await remove({ "x-user": "eve" })).status).toBe(401)
   })
+})
+
+it("the middleware logs an internal error through the application's logger", async () => {
+  const lines: Array<string> = []
+  const logger = Logger.make(({ message }) => lines.push(String(message)))
+  let isBroken = false
+  const breakable = Effect.map(Effect.service(Backend.Backend), (backend) => ({
+    ...backend,
+    begin: Effect.suspend(() => isBroken ? Effect.die("a bug in the driver") : backend.begin)
+  }))
+  const store = Layer.provide(Layer.effect(Backend.Backend, breakable), MemoryBackend.layer)
+  const dgen = await DgenPromise.make(
+    Layer.provideMerge(Tenant.layer(["app"]), Layer.merge(store, Logger.layer([logger])))
+  )
+  const { remove } = await serve(MOUNTS["Dashboard.middleware"], undefined, dgen)
+  isBroken = true
+  const { status } = await remove()
+  isBroken = false
+  expect(status).toBe(500)
+  expect(lines.join()).toContain("internal error in a dashboard request")
 })
 
 it("the middleware records the user and the address of a change", async () => {

@@ -4,6 +4,7 @@
  * Owner: the tenant layer. The first request builds the routes in its scope, and so does the first after a hot reload.
  */
 // @effect-diagnostics asyncFunction:off
+import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
 import * as HttpEffect from "effect/http/HttpEffect"
@@ -17,6 +18,7 @@ import type { Runtime } from "../../../promise/DgenPromise.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import { runClean } from "../../base/platform/asyncContext.ts"
 import { logError } from "../../base/telemetry/logging.ts"
+import { telemetrySettings } from "../../base/telemetry/settings.ts"
 import { CurrentTenant, type TenantRuntime } from "../../store/tenant/service.ts"
 import { forward, type WebHandler } from "./nodeRequests.ts"
 
@@ -43,7 +45,11 @@ export const makeMiddleware = (
   const build = Effect.fnUntraced(
     function*(tenant: TenantRuntime): Effect.fn.Return<WebHandler, never, Tenant> {
       const app = yield* Scope.provide(HttpRouter.toHttpEffect(routes), tenant.scope)
-      return HttpEffect.toWebHandler(Effect.updateService(app, HttpServerRequest, withAddress))
+      // Each request runs in a new fiber, which would otherwise lack the application's logger.
+      const telemetry = Context.makeUnsafe<never>(telemetrySettings(yield* Effect.context<never>()))
+      return HttpEffect.toWebHandlerWith<never, Scope.Scope | HttpServerRequest>(telemetry)(
+        Effect.updateService(app, HttpServerRequest, withAddress)
+      )
     },
     Effect.tapDefect((defect) => logError("the dashboard cannot start", defect))
   )
