@@ -8,10 +8,13 @@
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"
+import * as Result from "effect/Result"
 import { Backend } from "./Backend.ts"
 import { make, makeStore } from "./internal/backend/memory/memory.ts"
-import { type Faults, withFaults } from "./internal/backend/memory/simulation/faults.ts"
+import { FAULT_RULES, type Faults, withFaults } from "./internal/backend/memory/simulation/faults.ts"
 import { SeededRandom } from "./internal/backend/memory/simulation/random.ts"
+import { InvalidOption } from "./internal/base/diagnostics/invalidOption.ts"
+import { parseExact } from "./internal/base/options/options.ts"
 
 export type { Faults } from "./internal/backend/memory/simulation/faults.ts"
 
@@ -55,7 +58,8 @@ export const layer: Layer.Layer<Backend> = Layer.effect(Backend, Effect.suspend(
 /**
  * Provides an empty in-memory store that injects faults, for single-process tests. The faults are conflicts, commits
  * with an unknown result, expired snapshots, lost watches, delays and temporary outages. `faults` sets the probability
- * of each. Under a `TestClock`, the same `seed` always produces the same run.
+ * of each. Under a `TestClock`, the same `seed` always produces the same run. An unknown fault or an invalid rate is
+ * an `InvalidOption` defect.
  *
  * To simulate several processes and their crashes, use `Simulation` from `effect-dgen/testing`.
  *
@@ -68,6 +72,8 @@ export const layerSimulation = (
   Layer.effect(
     Backend,
     Effect.gen(function*() {
+      const parsed = parseExact(FAULT_RULES, options.faults)
+      if (Result.isFailure(parsed)) return yield* Effect.die(new InvalidOption(parsed.failure))
       const clock = yield* Clock.Clock
       const context = yield* Effect.context<never>()
       const random = new SeededRandom(options.seed)

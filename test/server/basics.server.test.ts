@@ -19,10 +19,13 @@ storeSuite((name, backend) => {
   const live = makeTests(backend, "server")
 
   const start = (
-    options: DgenServer.Options & { readonly runs?: (item: string) => void; readonly onAction?: any } = {}
+    { onAction, runs, ...options }: DgenServer.Options & {
+      readonly runs?: (item: string) => void
+      readonly onAction?: any
+    } = {}
   ) =>
-    Ledger.start(ledger(options.runs), { ...fast, tuid: ["Ledger"], ...options }).pipe(
-      Effect.provide(ledgerActions(options.onAction))
+    Ledger.start(ledger(runs), { ...fast, tuid: ["Ledger"], ...options }).pipe(
+      Effect.provide(ledgerActions(onAction))
     )
 
   describe(name, () => {

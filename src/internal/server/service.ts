@@ -50,7 +50,14 @@ import { serverQueueRef } from "./storage/layout.ts"
 import { checkTuidSchema } from "./storage/tuid.ts"
 import { cancelTimerTx, castLaterTx, splitCastArguments } from "./timers/client.ts"
 import { callTx } from "./transactional/callTx.ts"
-import { checkBehaviour, checkHandlers, checkHostOptions, checkStartOptions, resolveTuid } from "./validation.ts"
+import {
+  checkBehaviour,
+  checkHandlers,
+  checkHostOptions,
+  checkOptionNames,
+  checkStartOptions,
+  resolveTuid
+} from "./validation.ts"
 
 type ServiceKey = Context.ServiceClass<Erased.Self, string, Erased.Handle>
 
@@ -142,6 +149,7 @@ const assembleClient = (target: ClientTarget): Erased.Client | Erased.KillableCl
 export const startServer = Effect.fnUntraced(
   function*(definition: Model.Definition, input: unknown, options: StartOptions) {
     const behaviour = yield* checkBehaviour(definition, input)
+    yield* checkOptionNames(definition.name, "start", options)
     const validated = yield* checkStartOptions(definition.name, options)
     const handlers = yield* makeHandlerServices(definition).effects
     return toPublicHandle(definition, yield* Runtime.start(behaviour, handlers, validated))
@@ -219,8 +227,10 @@ const makeStartMethods = (definition: Model.Definition, key: ServiceKey): Pick<E
   }
   return {
     start,
-    layer: (behaviour, options = {}) =>
-      Layer.effect(key, start(behaviour, Predicate.isObject(options) ? { ...options, tuid: [name] } : options as never))
+    layer: (behaviour, options = {}) => {
+      const started = start(behaviour, Predicate.isObject(options) ? { ...options, tuid: [name] } : options as never)
+      return Layer.effect(key, Effect.andThen(checkOptionNames(name, "layer", options), started))
+    }
   }
 }
 
@@ -235,6 +245,7 @@ const makeHostMethods = (
         HostService,
         Effect.gen(function*() {
           const behaviour = yield* checkBehaviour(definition, input)
+          yield* checkOptionNames(name, "layerHost", options)
           const validated = yield* checkHostOptions(name, options)
           return yield* startHost(behaviour, yield* makeHandlerServices(definition).effects, validated)
         })
@@ -242,6 +253,7 @@ const makeHostMethods = (
     layerInline: (input, options) =>
       Layer.effectDiscard(Effect.gen(function*() {
         const behaviour = yield* checkBehaviour(definition, input)
+        yield* checkOptionNames(name, "layerInline", options)
         const validated = yield* checkHostOptions(name, { ...GUEST_OPTIONS, maxCacheBytes: options?.maxCacheBytes })
         yield* startGuest(behaviour, validated)
       })),

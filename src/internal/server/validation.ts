@@ -7,15 +7,32 @@ import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
 import type * as Tuple from "../../Tuple.ts"
 import * as Cursor from "../base/encoding/cursor.ts"
+import { namesOf } from "../base/options/options.ts"
 import { resolveTuidUnchecked } from "./client/arguments.ts"
 import type * as Model from "./definition/model.ts"
 import { HOST_RULES, START_RULES } from "./definition/optionRules.ts"
 import type { Address, HostOptions, Options } from "./definition/options.ts"
-import { invalidOption, parseOptions } from "./definition/parse.ts"
+import { invalidOption, parseOptions, rejectUnknownOptions } from "./definition/parse.ts"
 import type { InvalidOption, InvalidTuid } from "./errors/errors.ts"
 import { PAGE_RULES } from "./indexes/find.ts"
 import { type ListQuery } from "./lifecycle/list.ts"
 import { encodePrefix, encodeTuid } from "./storage/tuid.ts"
+
+const OPTION_NAMES = {
+  layer: namesOf(START_RULES),
+  start: ["tuid", ...namesOf(START_RULES)],
+  layerHost: namesOf(HOST_RULES).filter((name) => name !== "consume" && name !== "reset"),
+  layerInline: ["maxCacheBytes"]
+}
+
+const OPTION_PLACES = {
+  "in layerHost, which needs a hosted definition": OPTION_NAMES.layerHost,
+  "in start, which needs a definition that is not hosted": OPTION_NAMES.start
+}
+
+/** Fails if `options` has a property that `method` does not take. */
+export const checkOptionNames = (server: string, method: keyof typeof OPTION_NAMES, options: unknown) =>
+  rejectUnknownOptions(server, options, OPTION_NAMES[method], OPTION_PLACES)
 
 /** Validates the options of `start` and `layer`, and applies the defaults. */
 export const checkStartOptions = (
@@ -32,10 +49,6 @@ export const checkStartOptions = (
 export const checkHostOptions = Effect.fnUntraced(function*(server: string, input: HostOptions | undefined) {
   const options = input ?? {}
   const parsed = yield* parseOptions(server, HOST_RULES, options)
-  const unsupported = ["consume", "reset", "tuid"].find((option) => option in options)
-  if (unsupported !== undefined) {
-    return yield* invalidOption(server, unsupported, "is not supported by layerHost; remove it")
-  }
   return { ...parsed, isAdaptive: options.consumeK === undefined } satisfies Model.HostOptions
 })
 

@@ -29,8 +29,8 @@ const plain = (first: ReadonlyArray<string> = []) =>
     }
   })
 
-const start = (options: DgenServer.Options & { readonly first?: ReadonlyArray<string> } = {}) =>
-  Plain.start(plain(options.first), { tuid: ["Plain"], ...options })
+const start = ({ first, ...options }: DgenServer.Options & { readonly first?: ReadonlyArray<string> } = {}) =>
+  Plain.start(plain(first), { tuid: ["Plain"], ...options })
 
 const invalidValues: { readonly [option: string]: ReadonlyArray<unknown> } = {
   consume: ["yes", 1, {}],

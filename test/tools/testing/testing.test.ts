@@ -283,6 +283,16 @@ describe("StrictMode", () => {
 })
 
 describe("MemoryBackend.layerSimulation", () => {
+  it.effect("layerSimulation refuses an unknown fault and an invalid rate", () =>
+    Effect.gen(function*() {
+      const build = (faults: object) => Layer.build(MemoryBackend.layerSimulation({ seed: 1, faults }))
+      for (const faults of [{ conflicts: 0.1 }, { conflict: 10 }, { tooOld: NaN }, { latencyMillis: -1 }]) {
+        const defect = yield* Effect.catchDefect(build(faults), Effect.succeed)
+        assert.deepInclude(defect, { _tag: "InvalidOption", option: Object.keys(faults)[0] })
+      }
+      yield* build({ conflict: 1, tooOld: 0, slowRead: undefined, latencyMillis: 20 })
+    }))
+
   const increment = Effect.gen(function*() {
     const value = (yield* Transaction.get(["n"]))?.[0] ?? 0
     yield* Transaction.set(["n"], Uint8Array.of(value + 1))

@@ -2,7 +2,7 @@
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Options from "../../base/options/options.ts"
-import type { OptionPlaces } from "../../base/options/unknownOptions.ts"
+import { findUnknownOption, type OptionPlaces } from "../../base/options/unknownOptions.ts"
 import { InvalidOption } from "../errors/errors.ts"
 
 export const invalidOption = (server: string, option: string, problem: string): Effect.Effect<never, InvalidOption> =>
@@ -12,6 +12,17 @@ export const parseOptions = <Rules extends Options.Rules>(server: string, rules:
   Effect.fromResult(
     Result.mapError(Options.parse(rules, options), (problem) => new InvalidOption({ server, ...problem }))
   )
+
+/** Fails if `options` has a property that is not among `names`. */
+export const rejectUnknownOptions = (
+  server: string,
+  options: unknown,
+  names: ReadonlyArray<string>,
+  places?: OptionPlaces
+): Effect.Effect<void, InvalidOption> => {
+  const unknown = findUnknownOption(options, names, places)
+  return unknown === undefined ? Effect.void : invalidOption(server, unknown.option, unknown.problem)
+}
 
 /** Like `parseOptions`, but refuses other options than those of `rules`. */
 export const parseExactOptions = <Rules extends Options.Rules>(

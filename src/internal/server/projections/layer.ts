@@ -22,7 +22,7 @@ import { withAttempt } from "../../store/transaction/service.ts"
 import { subscribeToKey } from "../../store/watches/keyWatcher.ts"
 import { CurrentExecution } from "../client/reentrancy.ts"
 import type { Definition } from "../definition/model.ts"
-import { invalidOption, parseOptions } from "../definition/parse.ts"
+import { invalidOption, parseExactOptions, parseOptions } from "../definition/parse.ts"
 import { RegisteredProjections } from "../definition/registries.ts"
 import type { ProjectedDeletion, ProjectionOperations } from "../definition/types/projections.ts"
 import { startEventMaintenance } from "../events/maintenance.ts"
@@ -43,7 +43,7 @@ const RULES = {
   shutdownGraceMillis: Options.optional(Options.duration, 1_000)
 }
 
-const SQL_RULES = { timeoutMillis: Options.optional(Options.positiveDuration, 60_000) }
+const SQL_RULES = { ...RULES, timeoutMillis: Options.optional(Options.positiveDuration, 60_000) }
 
 /**
  * Registers a projection unless it is registered, and returns a unique id for its runner. Removing a projection and
@@ -75,7 +75,8 @@ const lacksOnDelete: OnDelete = () =>
 const makeLayer = <E, R>(
   definition: Definition,
   [name, handler, input]: readonly [name: string, handler: unknown, options: unknown],
-  makeDelivery: (handler: Handler<never>, tenant: TenantRuntime) => Effect.Effect<Delivery, E, R>
+  makeDelivery: (handler: Handler<never>, tenant: TenantRuntime) => Effect.Effect<Delivery, E, R>,
+  rules = RULES
 ) =>
   Layer.effectDiscard(Effect.gen(function*() {
     const { events, name: server } = definition
@@ -86,7 +87,7 @@ const makeLayer = <E, R>(
     if (!Predicate.isFunction(handler)) {
       return yield* invalidOption(server, "handler", `must be a function, not ${formatValue(handler)}`)
     }
-    const options = yield* parseOptions(server, RULES, input)
+    const options = yield* parseExactOptions(server, rules, input)
     const tenant = yield* CurrentTenant
     const problem =
       `${formatValue(name)} is used by another projection in this tenant layer, and each would get only a ` +
@@ -132,6 +133,7 @@ export const makeProjectionMethods = (definition: Definition): ProjectionOperati
         const { timeoutMillis } = yield* parseOptions(definition.name, SQL_RULES, options)
         const label = formatProjection(definition.name, name)
         return yield* makeSqlDelivery(tenant, label, yield* SqlClient, handle, timeoutMillis)
-      })
+      }),
+      SQL_RULES
     )
 })

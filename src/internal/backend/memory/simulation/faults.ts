@@ -16,8 +16,10 @@
 import type * as Clock from "effect/Clock"
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
+import * as Schema from "effect/Schema"
 import type { Backend, CommitRequest, DriverTransaction, WatchRequest } from "../../../../Backend.ts"
 import type { BackendError } from "../../../../BackendError.ts"
+import * as Options from "../../../base/options/options.ts"
 import { backendError, type ReasonTag } from "../../shared/errors.ts"
 import { StoreTimeline } from "../../shared/timeline.ts"
 import type { SeededRandom } from "./random.ts"
@@ -52,6 +54,25 @@ export interface Faults {
   readonly spuriousWatch?: number | undefined
   /** Maximum network delay of every read and commit, in milliseconds. This is a duration, not a rate. Default: 0. */
   readonly latencyMillis?: number | undefined
+}
+
+const rate = Options.optional(
+  Options.rule(Schema.Finite.check(Schema.isBetween({ minimum: 0, maximum: 1 })), "a probability from 0 to 1")
+)
+
+export const FAULT_RULES = {
+  conflict: rate,
+  commitUnknown: rate,
+  tooOld: rate,
+  unavailable: rate,
+  slowCommit: rate,
+  slowRead: rate,
+  lostWatch: rate,
+  spuriousWatch: rate,
+  // The parser drops one `Millis` from the name of a rule.
+  latencyMillisMillis: Options.optional(
+    Options.rule(Schema.Finite.check(Schema.isGreaterThanOrEqualTo(0)), "a finite number of at least 0")
+  )
 }
 
 const SLOW_COMMIT_MILLIS = 1_000
