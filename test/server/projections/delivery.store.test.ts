@@ -258,6 +258,7 @@ storeSuite((store, backend) => {
         yield* emit([0])
         yield* run(Feed.layerProjectionTx("p", (batch) => Effect.delay(appendToList(batch), 1)))
         assert.include((yield* untilAttempts(1)).message, "\"p\" waited for something outside its transaction")
+        assert.include((yield* untilAttempts(1)).message, "handler of layerProjection")
         assert.deepStrictEqual(yield* storedList, [])
       })
     )

@@ -72,8 +72,8 @@ const HINTS: Readonly<Record<string, string>> = {
   "3D000": "the database does not exist. Create it or correct its name",
   "42501": "the role lacks a privilege. It needs USAGE on the schema, ALL on its tables and sequence, and EXECUTE " +
     "on its functions. To create these objects, it needs CREATE on the database",
-  "42P01": "a table of the store is missing. Build the layer with migrate, or run the schema creation script",
-  "42883": "a function of the store is missing. Build the layer with migrate, or run the schema creation script",
+  "42P01": "a table of the store is missing. Restore the store, or wait for its restore",
+  "42883": "a function of the store is missing. Restore the store, or wait for its restore",
   "42P07": "the schema already has a table with a name that the store needs. Choose another schema",
   "25001": "the connection did not use the requested isolation level"
 }

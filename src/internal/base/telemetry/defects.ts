@@ -67,5 +67,11 @@ export const suspendUserEffect = <A, E, R>(
     const effect = run()
     return tryOr(() => Effect.isEffect(effect), false)
       ? effect
-      : Effect.die(wrap(new TypeError("a handler must return an Effect. Wrap a promise with Effect.promise")))
+      : Effect.die(
+        wrap(
+          new TypeError(
+            "a handler must return an Effect. Wrap a promise with Effect.promise, except in a transaction or a workflow's function"
+          )
+        )
+      )
   })

@@ -114,7 +114,7 @@ export class UndecodableData
     const location = this.field === "" ? "" : ` at "${this.field}"`
     return `${
       formatJob(this)
-    }: the stored data${location} cannot be decoded: ${this.problem}. Resubmit the job with new data`
+    }: the stored data${location} cannot be decoded: ${this.problem}. Make the schema accept it. A resubmit with new data runs even a finished job again`
   }
 }
 

@@ -234,7 +234,7 @@ const dequeue = (
 }
 
 const formatTooManyKeys = ({ definition: { maxIdempotencyKeys } }: ServerInstance): string =>
-  `the server already has ${maxIdempotencyKeys} idempotency keys. Send the message again later, or shorten idempotencyRetention`
+  `the server already has ${maxIdempotencyKeys} idempotency keys. Requeue the message when older keys have expired`
 
 /** Handles an undecodable message at the head of the queue. */
 const handleUndecodable = Effect.fnUntraced(function*(

@@ -96,7 +96,9 @@ export class LockFenced extends Schema.TaggedError<LockFenced>("effect-dgen/Dgen
 ) {
   override get message(): string {
     return `${this.server} ${this.tuid}: the lock for "${this.tag}" was broken before its handler finished, so the outcome was discarded` +
-      (this.requeued ? ". The message was requeued" : ". Send it again if it must be handled")
+      (this.requeued
+        ? ". The message was requeued"
+        : ". Its side effects remain, so check them before you send it again")
   }
 }
 
@@ -235,6 +237,11 @@ export class ActionTimeout extends Schema.TaggedError<ActionTimeout>("effect-dge
   }
 }
 
+/** The `tuid` in the errors of a transactional projection's handler, which has no server, actions or timers. */
+export const PROJECTION_TUID = "projection"
+
+const USE_PLAIN_PROJECTION = "move this work to a job, or to an idempotent handler of layerProjection"
+
 /**
  * The defect raised when a handler is still computing at the end of its transaction's time limit (5 seconds).
  */
@@ -244,7 +251,10 @@ export class HandlerTimeout extends Schema.TaggedError<HandlerTimeout>("effect-d
 ) {
   override get message(): string {
     return `${this.server} ${this.tuid}: the handler of "${this.tag}" had run for ${this.elapsedMillis} ms when its transaction reached ` +
-      `the limit of ${this.limitMillis} ms, and was interrupted. Do less work per message, or move it to an action or a locked handler`
+      `the limit of ${this.limitMillis} ms, and was interrupted. ` +
+      (this.tuid === PROJECTION_TUID
+        ? `Do less work per event, or ${USE_PLAIN_PROJECTION}`
+        : "Do less work per message, or move it to an action or a locked handler")
   }
 }
 
@@ -263,6 +273,10 @@ export class ImpureHandler extends Schema.TaggedError<ImpureHandler>("effect-dge
 ) {
   override get message(): string {
     const handler = `${this.server} ${this.tuid}: the handler of "${this.tag}"`
+    if (this.tuid === PROJECTION_TUID) {
+      const mistake = this.operation === undefined ? "waited for something" : `used ${this.operation}, which acts`
+      return `${handler} ${mistake} outside its transaction. Handlers can run more than once; ${USE_PLAIN_PROJECTION}`
+    }
     return this.operation === undefined
       ? `${handler} waited for something outside its transaction, such as a promise, a callback or a sleep. Handlers can run ` +
         "more than once; move this work to an action: declare it in `actions` with DgenServer.durable, request it in the " +
@@ -340,6 +354,6 @@ export class TooManyIdempotencyKeys
 {
   override get message(): string {
     return `${this.server} ${this.tuid}: message "${this.tag}" was rejected because the limit of ${this.limit} idempotency keys is reached. ` +
-      "Retry later, or shorten idempotencyRetention"
+      "Retry when older keys have expired. A shorter idempotencyRetention applies only to new keys"
   }
 }

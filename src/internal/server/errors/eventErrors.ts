@@ -18,7 +18,7 @@ export class CursorExpired
   })
 {
   override get message(): string {
-    return `${this.server} ${this.tuid}: the event cursor has expired, because events were trimmed, deleted or lost in a restore. Read the log again without a cursor`
+    return `${this.server} ${this.tuid}: the event cursor has expired, because events were trimmed, deleted or lost in a restore. Discard what you derived from the log, and read it again without a cursor`
   }
 }
 

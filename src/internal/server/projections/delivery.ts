@@ -12,7 +12,7 @@ import { isConflict } from "../../store/transaction/failures.ts"
 import { runTransaction, transact } from "../../store/transaction/retries/retryLoop.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
 import { PureRunner } from "../dispatch/purity.ts"
-import { HandlerTimeout } from "../errors/errors.ts"
+import { HandlerTimeout, PROJECTION_TUID } from "../errors/errors.ts"
 import type { Batch, NoBatch, ProjectionCursor } from "./cursor.ts"
 import { conflictWithKills } from "./log.ts"
 
@@ -80,7 +80,7 @@ const exceedsLimits = (error: unknown): boolean =>
 export const deliverInTransaction = (handler: Handler<Transaction>): Delivery => (cursor, size, onRead) =>
   Effect.suspend(() => {
     const { keys, tenant } = cursor
-    const subject = { definition: keys.events, keys: { tuid: [], tuidText: "projection" } }
+    const subject = { definition: keys.events, keys: { tuid: [], tuidText: PROJECTION_TUID } }
     /** The batch and the handler's sandbox of the latest attempt that has read a batch. */
     let latest: { readonly batch: Batch; readonly runner: PureRunner } | undefined
     const body = withAttempt(Effect.fnUntraced(function*(tx, context) {

@@ -39,7 +39,8 @@ Effect.runPromiseExit(runTo(process.argv.slice(2), output), { signal: abort.sign
   if (interrupted && output.shutdown.succeedsOnSignal) return
   process.stderr.write(
     interrupted
-      ? "\ninterrupted: run the same command again to continue\n"
+      ? "\ninterrupted: a change may have been made, so check before you repeat it. " +
+        "To continue a copy, run it again without --restart\n"
       : `effect-dgen: ${formatThrownMessage(error).split("\n").map(escapeLine).join("\n")}\n`
   )
   if (error instanceof UsageError) process.stderr.write(`\n${USAGE}`)

@@ -42,7 +42,8 @@ export class StoreUnavailable extends Schema.TaggedError<StoreUnavailable>("effe
   loggedErrorFields
 ) {
   override get message(): string {
-    return `${this.server}: the request for "${this.tag}" failed because the store is unavailable. Retry later. ` +
+    return `${this.server}: the request for "${this.tag}" failed because the store is unavailable. ` +
+      "A message may still have taken effect, so retry it only with the same idempotency key. " +
       `Search the serving process's log for ${this.id}`
   }
 }
@@ -163,7 +164,11 @@ export const subscriptionErrors = [
   ...streamErrors
 ] as const
 
-export const cursorExpired = withStatus(410, CursorExpired, "The cursor has expired. Subscribe again without one.")
+export const cursorExpired = withStatus(
+  410,
+  CursorExpired,
+  "The cursor has expired. Discard what you derived from the events, and subscribe again without one."
+)
 
 /** The errors of a subscription to an event log. */
 export const eventErrors = [

@@ -305,7 +305,7 @@ export const jobOperations = {
   }),
   requeue: Operation.mutation("jobs.requeue", {
     ...onOne,
-    description: "Run a job again, or run a pending job now",
+    description: "Run a pending job now, or any other job once more, even a running or finished one",
     run: requeueJob,
     report: (_, { id }) => `Requeued the job ${formatElement(id)}.`
   }),

@@ -162,12 +162,13 @@ const unloadableState: Rule = ({ loadFailure }) =>
     error: sanitizeText(loadFailure.error)
   }
 
-const crashing: Rule = ({ head }) =>
+const crashing: Rule = ({ head, hosted }) =>
   head !== undefined && head.item.attempts > 0 && {
     _tag: "crashing",
     description: `The ${head.name} has ${plural(head.item.attempts, "failed attempt")} and blocks the queue.`,
     startedAt: head.sentAt,
-    remedy: `Fix the handler or init, then use \`messages retry\`. ${REPAIR_MESSAGE}`,
+    remedy: `Fix the handler or init, then use \`messages retry\`. ${REPAIR_MESSAGE}` +
+      (hosted ? "" : " If its restart schedule has ended, also start the server again."),
     error: head.item.failure && sanitizeText(head.item.failure.stack),
     messageId: head.id
   }
@@ -198,6 +199,9 @@ const undecodable: Rule = ({ head }) =>
 /** Time in which a live consumer breaks an expired lock. */
 const LOCK_EXPIRY_GRACE_MILLIS = 1_000
 
+const UNLOCK = "`servers unlock` requeues the message, so its side effects can happen again. " +
+  "It drops a priority or info message."
+
 const abandonedLock: Rule = ({ lock, nowMillis }) => {
   if (lock === undefined) return undefined
   const isExpired = (lock.expiresAt?.epochMilliseconds ?? Infinity) + LOCK_EXPIRY_GRACE_MILLIS < nowMillis
@@ -207,8 +211,7 @@ const abandonedLock: Rule = ({ lock, nowMillis }) => {
     _tag: "abandonedLock",
     description: `The lock of "${lock.tag}" ${isExpired ? "has expired" : `belongs to ${owner}`}.`,
     startedAt: isExpired ? lock.expiresAt : lock.acquiredAt,
-    remedy:
-      "Use `servers unlock` to requeue its message, and check with `processes list` that a process runs the server."
+    remedy: "Check with `processes list` that a process runs the server. " + UNLOCK
   }
 }
 
@@ -219,7 +222,7 @@ const longLock: Rule = (facts) =>
       facts.lock.process === undefined ? "" : `, in ${facts.lock.process.name}`
     }.`,
     startedAt: facts.lock.acquiredAt,
-    remedy: "Check the logs of that process. Use `servers unlock` to requeue the message, and set lockTimeout."
+    remedy: "Check the logs of that process, and set or shorten lockTimeout. " + UNLOCK
   }
 
 /** These problems name a host and a pid. A viewer who may not list the processes gets the following texts instead. */
@@ -240,13 +243,14 @@ const explainBlockingAction = (job: StoredJobRow | undefined) => {
   if (job === undefined) {
     return {
       status: "has a missing or damaged job",
-      remedy: "Run `tenants check`. To skip the action, use `jobs remove`."
+      remedy: "Run `tenants check`. A worker skips an action without a job. To skip a damaged one, use `jobs remove`."
     }
   }
   if (job.error !== "") {
     return {
       status: `has failed after ${plural(job.attempts, "attempt")}`,
-      remedy: "Fix the cause, then use `jobs requeue` to retry it now. To skip the action, use `jobs remove`."
+      // The next attempt can start at any time, and a requeue would then repeat it even if it succeeds.
+      remedy: "Fix the cause, and wait for its next attempt. To skip the action, use `jobs remove`."
     }
   }
   if (job.state === "running") {

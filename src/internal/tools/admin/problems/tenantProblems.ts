@@ -199,7 +199,7 @@ const projectionProblems = (row: ProjectionRow, context: Context): ReadonlyArray
       startedAt: startedAt ?? lastError.at,
       // A damaged cursor is the only failure without attempts.
       remedy: attempts === 0
-        ? "Run `projections reset` or `projections remove`."
+        ? "Delete what it has derived and run `projections reset`, which delivers the events again. Or run `projections remove`."
         : `Fix the cause of the error, and ${resume}.${skip}`,
       error: sanitizeText((source ?? "") + message),
       errorSubjects: event && [{ _tag: "Server", definition, tuid: event.tuid }]
@@ -362,7 +362,7 @@ const pauseProblems = (tx: Attempt) =>
       subject: { _tag: "Store" },
       description: "The tenant is paused, so no process starts any of its work.",
       startedAt: row.value && toDateTime(row.value.sinceMillis),
-      remedy: "Run `tenants resume` when the work may continue."
+      remedy: "Run `tenants resume` when the work may continue. Until then, ignore the advice about overdue work."
     }])
 
 /** Adapts a list, so that a scan counts the problems that `find` derives from its rows. */

@@ -123,7 +123,8 @@ const planKeys = Effect.fnUntraced(
     }
     const states = Keys.toKeyStates(plan.keys)
     if (packValue(states).length <= MAX_KEY_STATE_BYTES) return { ...plan, states }
-    const problem = "concerns keys whose names exceed 1 MB in total. Remove the execution and start it again"
+    const problem = "concerns keys whose names exceed 1 MB in total. " +
+      "You can remove the execution and start it again, but that repeats every step with new keys"
     return yield* new InvalidOption({ option: "undone", problem })
   }
 )

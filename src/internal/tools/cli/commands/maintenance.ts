@@ -65,7 +65,7 @@ const copyCommand = Command.make(
 ).pipe(
   Command.withDescription(
     "Copy a tenant to another store, and verify the row count and checksum. Stop all processes that use the tenant first. " +
-      "To resume an interrupted copy, run the same command again"
+      "To resume an interrupted copy, run it again without --restart"
   ),
   Command.withShortDescription("Copy a tenant to another store and verify it")
 )

@@ -27,7 +27,9 @@ export const formatValueInline = (value: Admin.Value | undefined): string => {
 export const formatValueBlock = (value: Admin.Value): string => {
   if (value._tag === "Shown") return `${formatJson(value.value, 2)}${value.isTruncated ? "\n(truncated)" : ""}`
   if (value._tag === "TooLarge") {
-    return `(${value.bytes.toLocaleString("en")} bytes: \`servers state\` shows it in parts, and --full as a whole)`
+    return `(${
+      value.bytes.toLocaleString("en")
+    } bytes: \`get --full\` shows all, and \`servers state\` shows a state in parts)`
   }
   return value._tag === "Hidden" ? `(hidden: ${value.reason})` : formatValueInline(value)
 }

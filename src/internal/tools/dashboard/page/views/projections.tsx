@@ -130,7 +130,7 @@ const Buttons = ({ row: { definition, hasExpiredEvents, lastError, name } }: { r
     >
       <code>{name}</code>{" "}
       will lose its cursor and its pending deletions, and receive no more events, and retention will no longer wait for
-      it. A process that starts it again begins at the oldest retained event.
+      it. A process that starts it again begins where its option <code>from</code> says.
     </MutationButton>
   </span>
 )

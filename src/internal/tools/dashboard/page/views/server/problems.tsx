@@ -124,8 +124,9 @@ export const UnlockButton = (
     body={{ operation: "servers.unlock", ...addressOf(data) }}
   >
     The lock of <ServerName data={data} />{" "}
-    will be broken. The locked message will be requeued, and this counts as a failed attempt. If the locked handler is
-    still running, it will be interrupted and cannot commit.
+    will be broken. The locked message will be requeued with a failed attempt, so its side effects can happen again. A
+    priority or info message will be dropped. If the locked handler is still running, it will be interrupted and cannot
+    commit.
   </MutationButton>
 )
 
