@@ -80,11 +80,22 @@ const without = (...tags: Array<string>) => (project: Project) => ({
 
 const QUICK_TIER = [unit, onStore("memory")].map(without("slow", "nightly"))
 
+/** The store suites that depend most on how a store orders, rejects and reports concurrent commits. */
+const CORE_SUITES = [
+  "{backend,store,queue}/**/*",
+  "server/{consumer,idempotency,outbox,timers,transactional}/**/*",
+  "server/{basics,roundTrips,client/calls,host/delegation,host/placement}",
+  "jobs/{concurrency,lifecycle,workers}",
+  "workflows/{engine,runs,starts,transactions}"
+].map((files) => `test/${files}.{store,server}.test.ts`)
+
+const coreOnStore = (store: Store): Project => ({ ...onStore(store), include: CORE_SUITES })
+
 /** What the gate adds to the quick tier. It runs the slow tests of the store suites on the default store, SQLite. */
 const GATE = [
   ...[slow, hostedOnStore("memory"), onStore("sqlite"), isolated("integration"), isolated("browser")]
     .map(without("nightly")),
-  ...[onStore("postgres"), onStore("foundationdb-fake")].map(without("slow", "nightly"))
+  ...[coreOnStore("postgres"), coreOnStore("foundationdb-fake")].map(without("slow", "nightly"))
 ]
 
 /** For `npm test -- <path>`: every test, and the store suites on the stores that need no database server. */

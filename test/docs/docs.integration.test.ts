@@ -8,6 +8,7 @@ import { pathToFileURL } from "node:url"
 import { promisify } from "node:util"
 import { afterAll, assert, beforeAll, describe, it } from "vitest"
 import { temporaryFolder } from "../support/temporary.ts"
+import { NIGHTLY } from "../support/tier.ts"
 import { MISTAKES, MISTAKES_SOURCE } from "./compilerMessages.ts"
 import { type Block, markdown, read, root, sources, tests, withAssertions } from "./documents.ts"
 import {
@@ -151,7 +152,8 @@ describe("output of documented programs", () => {
   for (const name of programs) {
     const blocks = named("ts", name)
     if (blocks.some((block) => block.whyNotRun !== undefined)) continue
-    it(`the program ${name} prints the documented output`, async () => {
+    const tier = documentOf(blocks[0]!) === "README.md" || name === "howToErasure" ? {} : NIGHTLY
+    it(`the program ${name} prints the documented output`, tier, async () => {
       const file = write(path.join(folder, "run", `${name}.ts`), programSource(name))
       const cwd = fs.mkdtempSync(path.join(workingFolders, "program-"))
       const { stderr, stdout } = await run(process.execPath, [file], { cwd, timeout: 100_000 })

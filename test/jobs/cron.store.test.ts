@@ -1,3 +1,4 @@
+// @module-tag slow
 /** Tests cron schedules. */
 import { assert } from "@effect/vitest"
 import { Cause, Cron, Effect, Logger, Option } from "effect"
@@ -397,7 +398,7 @@ jobsSuite("schedules", ({ timed }) => {
           const everySecond = { cron: "* * * * * *", missed: "all", missedLimit, data: everyHour.data } as const
           yield* yield* started(everySecond)
           const now = START + 7 * 24 * HOUR
-          yield* TestClock.setTime(now)
+          yield* jumpTo(now)
           yield* started(everySecond)
           yield* untilSchedule((schedule) => schedule?.lastMillis === now)
           const expected = Array.from({ length: count }, (_, i) => now - (count - 1 - i) * 1_000)

@@ -1,3 +1,4 @@
+// @module-tag slow
 /** Tests prefetching and poison-job isolation. */
 import { assert } from "@effect/vitest"
 import { Deferred, Effect, Option } from "effect"

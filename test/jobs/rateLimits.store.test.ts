@@ -1,3 +1,4 @@
+// @module-tag slow
 /** Tests rate limits, which bound the number of job starts per time window across all processes. */
 import { assert } from "@effect/vitest"
 import { Clock, Effect, Fiber, Layer, Schedule } from "effect"

@@ -1,3 +1,4 @@
+// @module-tag slow
 /**
  * Tests schedules whose stored row is corrupt, or was written under another clock, for another expression or by an
  * admin operation.

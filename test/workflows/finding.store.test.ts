@@ -1,3 +1,4 @@
+// @module-tag slow
 /** Tests how an operator finds an execution: by key, by time and from a server, and through its logs and stacks. */
 import { assert } from "@effect/vitest"
 import { Cause, Clock, Effect, Fiber, Latch, Layer, Logger, Redacted, Schema, Stream } from "effect"

@@ -1,3 +1,4 @@
+// @module-tag slow
 /** Tests the modules of Effect that build on the engine: `WorkflowProxy`, `DurableQueue` and `TestClock`. */
 import { assert, it } from "@effect/vitest"
 import { Clock, Duration, Effect, Fiber, Layer, Option, Schema } from "effect"

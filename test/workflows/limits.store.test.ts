@@ -1,3 +1,4 @@
+// @module-tag slow
 /** Tests the flow control of workflows. */
 import { assert } from "@effect/vitest"
 import { Clock, Effect, Exit, Latch, Layer, Redacted, Schedule, Schema } from "effect"

@@ -1,3 +1,4 @@
+// @module-tag slow
 /** Tests `patched` and `deprecatePatch` through deploys, rollbacks, crashes and retries (rule W14). */
 import { assert } from "@effect/vitest"
 import { Array, Effect, Latch, Semaphore } from "effect"

@@ -1,3 +1,4 @@
+// @module-tag slow
 /** Tests `Admin.workflows.retry`. */
 import { assert } from "@effect/vitest"
 import { Clock, Effect, Fiber, Layer, Schedule, Schema } from "effect"

@@ -1,3 +1,4 @@
+// @module-tag slow
 /** Tests retries together with patches, limits, queues, lost runs and the indexes of executions. */
 import { assert } from "@effect/vitest"
 import { Array, Clock, Effect, Latch, Layer, Schema } from "effect"

@@ -1,3 +1,4 @@
+// @module-tag slow
 /** Tests Effect's `PersistedQueue` on jobs. */
 import { assert, describe, it } from "@effect/vitest"
 import {

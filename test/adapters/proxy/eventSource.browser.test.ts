@@ -6,6 +6,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect } from "effect"
 import { inChromium, startBrowser } from "../../support/chromium.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
+import { NIGHTLY } from "../../support/tier.ts"
 import { until } from "../../support/until.ts"
 import { isNginxInstalled, startNginx } from "./nginx.ts"
 import { startRooms } from "./roomsProcess.ts"
@@ -45,6 +46,8 @@ describe("streams in a browser", () =>
       const folder = temporaryFolder()
       const live = isSkipped ? it.live.skip : it.live
       const note = isSkipped ? " (nginx is not installed)" : ""
+      // The last set-up includes the other two.
+      const tier = name === "nginx with gzip" ? {} : NIGHTLY
       live(`a browser behind ${name} receives each element at once, and resumes without a gap${note}`, () =>
         Effect.gen(function*() {
           const { post, url } = yield* startRooms()
@@ -73,6 +76,6 @@ describe("streams in a browser", () =>
             opened: 6,
             view: ["old", "missed", "live", "last"]
           })
-        }))
+        }), tier)
     }
   }))

@@ -15,6 +15,7 @@ import { DirectoryStat, SETTLE_MILLIS } from "../../../src/internal/backend/sqli
 import { bytes, commit, get, outcome, put, withDriver, write } from "../../support/driver.ts"
 import { skipUnless } from "../../support/skipUnless.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
+import { NIGHTLY } from "../../support/tier.ts"
 import type { CommitReport } from "./fileIdentityChild.ts"
 import { countKeyPrefix, withBackend, writeKeys } from "./support.ts"
 
@@ -128,6 +129,8 @@ describe("SqliteBackend with files that change while they are open", () => {
   beforeEach(() => skipUnless("removal of open files"))
 
   for (const [name, { preservesCommits, pattern, tamper }] of Object.entries(tamperings)) {
+    // The tests of the identity check below cover each tampering without a child process.
+    const tier = /^the (database|WAL) is (deleted|truncated)$/.test(name) ? {} : NIGHTLY
     it.live(`after ${name}, every commit fails immediately and reads fail soon`, () =>
       Effect.gen(function*() {
         const filename = makeDatabasePath(name)
@@ -151,7 +154,7 @@ describe("SqliteBackend with files that change while they are open", () => {
           Effect.gen(function*() {
             assert.strictEqual(yield* countKeyPrefix(backend, acknowledged), acknowledged)
           }))
-      }).pipe(Effect.scoped))
+      }).pipe(Effect.scoped), tier)
   }
 
   it.live("commits and reads fail after the open database is overwritten with an older copy", () =>

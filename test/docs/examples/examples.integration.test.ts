@@ -4,6 +4,7 @@ import * as path from "node:path"
 import { promisify } from "node:util"
 import { assert, describe, it } from "vitest"
 import { temporaryFolder } from "../../support/temporary.ts"
+import { NIGHTLY } from "../../support/tier.ts"
 import { markdownBlocks, root } from "../documents.ts"
 
 /** Runs an example with the current Node.js executable, and returns its output lines. */
@@ -43,7 +44,7 @@ describe("examples/counter/main.ts", () => {
   })
 })
 
-describe("examples/mails/main.ts", () => {
+describe("examples/mails/main.ts", NIGHTLY, () => {
   it("the mails example sends every email in order after a kill, and lets a small customer pass a large one", async () => {
     const lines = await runExample(path.join("mails", "main.ts"))
     assert.deepStrictEqual(lines.slice(0, -1), [
@@ -61,7 +62,7 @@ describe("examples/mails/main.ts", () => {
   })
 })
 
-describe("examples/workflow/main.ts", () => {
+describe("examples/workflow/main.ts", NIGHTLY, () => {
   it("the workflow example repeats no step after its worker is killed, as documented", async () => {
     assert.deepStrictEqual(await runExample(path.join("workflow", "main.ts")), documentedOutput("saga"))
   })

@@ -39,9 +39,6 @@ describe("in a fresh clone", () => {
     ...["README.md", "examples/README.md"].flatMap(inlineScriptsOf)
   ])
 
-  /** These install from npm's registry, or take longer than a few seconds. */
-  const isSlow = (command: string) => /example:(agent|cluster|mails|workflow)|postgres:|npm test/.test(command)
-
   const adapt = (command: string) =>
     command
       .replace("postgres://USER:PASSWORD@HOST/DATABASE", () => `'${database.url}'`)
@@ -55,7 +52,7 @@ describe("in a fresh clone", () => {
   })
 
   for (const command of commands) {
-    it(`${command} works as the first command in a clone`, isSlow(command) ? NIGHTLY : {}, async () => {
+    it(`${command} works as the first command in a clone`, command === "npm start" ? {} : NIGHTLY, async () => {
       await runCommands(makeClone(newFolder()), [adapt(command)])
     })
   }

@@ -190,7 +190,7 @@ describe("the tickets example", () => {
     testSellOut("in three processes on PostgreSQL", temporaryDatabase().url, 3)
   })
 
-  browserTest(
+  browserTest.nightly(
     "the page of the tickets example marks only the user's own seats, and lists the orders",
     Effect.gen(function*() {
       const { processes } = yield* startExample(path.join(temporaryFolder(), "tickets.db"), 1, "1 hour")

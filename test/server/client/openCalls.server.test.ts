@@ -4,6 +4,7 @@ import { Context, Effect, Fiber, Layer, Logger, Schema } from "effect"
 import { Backend, Tenant } from "effect-dgen"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
+import { byTier } from "../../support/tier.ts"
 import { until } from "../../support/until.ts"
 import * as DgenServer from "../hostable.ts"
 
@@ -33,7 +34,8 @@ const counting = (backend: Backend.Backend["Service"], armed: { count: number })
 })
 
 storeSuite((name, backend) => {
-  const count = ["postgres", "foundationdb"].includes(inject("store")) && !inject("hosted") ? 20_000 : 2_000
+  const full = ["postgres", "foundationdb"].includes(inject("store")) && !inject("hosted") ? 20_000 : 2_000
+  const count = byTier({ quick: 200, full })
   describe(`${name}: open calls`, () => {
     const armed = { count: 0 }
     const counted = Layer.effect(

@@ -1,3 +1,4 @@
+// @module-tag slow
 /**
  * Tests that, for any two distinct names, no operation on one name reads, lists, skips or changes the other.
  */

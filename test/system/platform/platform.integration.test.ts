@@ -5,6 +5,7 @@ import { promisify } from "node:util"
 import { expect, it } from "vitest"
 import { freshSchema, server } from "../../backend/postgres/support.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
+import { NIGHTLY } from "../../support/tier.ts"
 
 const folder = temporaryFolder()
 
@@ -33,6 +34,6 @@ it(
   120_000
 )
 
-it("the library works if the built-in objects are frozen", async () => {
+it("the library works if the built-in objects are frozen", NIGHTLY, async () => {
   expect(await runApplication("frozen", "--frozen-intrinsics")).toEqual({ results })
-}, 120_000)
+})

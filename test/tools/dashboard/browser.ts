@@ -52,16 +52,18 @@ export const useBrowser = (): void => {
   })
 }
 
-/** Defines a test that needs a browser. If none is available, skips the test and adds the reason to its title. */
-export const browserTest = (title: string, body: Effect.Effect<void, unknown, DashboardTestServices>) =>
+const tagged = (tags: Array<string>) => (title: string, body: Effect.Effect<void, unknown, DashboardTestServices>) =>
   skipReason === undefined
     ? it.live(title, () =>
       body.pipe(
         Effect.scoped,
         Effect.provide(Tenant.layer(["shop", "live"]).pipe(Layer.provideMerge(MemoryBackend.layer))),
         Effect.provide(Logger.layer([]))
-      ), TEST_TIMEOUT_MILLIS)
+      ), { tags, timeout: TEST_TIMEOUT_MILLIS })
     : it.skip(`${title}: ${skipReason}`, () => {})
+
+/** Defines a test that needs a browser. If none is available, skips the test and adds the reason to its title. */
+export const browserTest = Object.assign(tagged([]), { nightly: tagged(["nightly"]) })
 
 /** Runs Playwright calls as an effect. */
 export const browse = <A>(use: () => Promise<A>) => Effect.promise(use)

@@ -1,3 +1,4 @@
+// @module-tag nightly
 /** Follows an operator through an incident in a real browser. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer } from "effect"

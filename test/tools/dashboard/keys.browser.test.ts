@@ -1,3 +1,4 @@
+// @module-tag nightly
 /** Tests the view of concurrency keys in a real browser. */
 import { assert, describe } from "@effect/vitest"
 import { Effect } from "effect"

@@ -6,6 +6,7 @@ import { Admin, Jobs, Tenant } from "effect-dgen"
 import * as http from "node:http"
 import type { AddressInfo } from "node:net"
 import type { Page } from "playwright-core"
+import { byTier } from "../../support/tier.ts"
 import { browse, browserTest, changeRoute, newIsolatedPage, newPage, openPage, useBrowser } from "./browser.ts"
 import { orderRoute, seedIncident } from "./incident.ts"
 import {
@@ -89,7 +90,7 @@ describe("the dashboard in a browser", () => {
     })
   )
 
-  browserTest(
+  browserTest.nightly(
     "the server list paginates 100,000 servers and finds a server by its tuid",
     Effect.gen(function*() {
       const serverCount = 100_000
@@ -129,7 +130,7 @@ describe("the dashboard in a browser", () => {
     })
   )
 
-  browserTest(
+  browserTest.nightly(
     "a server's queue and dead letters paginate by keyboard and stay on their page after a refresh",
     Effect.gen(function*() {
       const count = 60
@@ -203,7 +204,7 @@ describe("the dashboard in a browser", () => {
     })
   )
 
-  browserTest(
+  browserTest.nightly(
     "unlocking a server from the page requeues its locked message",
     Effect.gen(function*() {
       yield* seedShop()
@@ -245,7 +246,7 @@ describe("the dashboard in a browser", () => {
     })
   )
 
-  browserTest(
+  browserTest.nightly(
     "the cast form sends a hand-written message and disables its button for invalid JSON",
     Effect.gen(function*() {
       yield* seedShop()
@@ -264,7 +265,7 @@ describe("the dashboard in a browser", () => {
     })
   )
 
-  browserTest(
+  browserTest.nightly(
     "the page requeues and removes jobs, and pauses and resumes a job type",
     Effect.gen(function*() {
       yield* seedShop()
@@ -293,7 +294,7 @@ describe("the dashboard in a browser", () => {
     })
   )
 
-  browserTest(
+  browserTest.nightly(
     "the page lists, pauses, resumes and resets a schedule",
     Effect.gen(function*() {
       yield* Layer.build(Letters.layerCron("daily", { cron: "0 3 * * *", data: () => ({ text: "daily" }) }))
@@ -312,7 +313,7 @@ describe("the dashboard in a browser", () => {
     })
   )
 
-  browserTest(
+  browserTest.nightly(
     "the page refreshes automatically and sends no requests while it is hidden",
     Effect.gen(function*() {
       yield* cast("Add", "one", ["cart", 7])
@@ -353,7 +354,7 @@ describe("the dashboard in a browser", () => {
     })
   )
 
-  browserTest(
+  browserTest.nightly(
     "the page is usable in a window 360 pixels wide",
     Effect.gen(function*() {
       yield* Effect.andThen(seedShop(), seedIncident)
@@ -439,6 +440,7 @@ describe("the dashboard in a browser", () => {
     Effect.gen(function*() {
       yield* Effect.andThen(seedShop(), seedIncident)
       const { navigate, page } = yield* openPage()
+      const views = byTier({ quick: ["overview"], full: ALL_VIEWS })
       const check = (label: string) =>
         browse(async () => {
           await page.evaluate(axe.source)
@@ -449,7 +451,7 @@ describe("the dashboard in a browser", () => {
       for (const colorScheme of ["light", "dark"] as const) {
         yield* browse(() => page.emulateMedia({ colorScheme, reducedMotion: "reduce" }))
         // The narrow views below are checked in dark mode.
-        for (const view of colorScheme === "light" ? ALL_VIEWS : ["overview"]) {
+        for (const view of colorScheme === "light" ? views : ["overview"]) {
           yield* navigate(view)
           yield* check(`${view}, ${colorScheme}`)
         }
@@ -462,7 +464,7 @@ describe("the dashboard in a browser", () => {
         yield* browse(() => page.keyboard.press("Escape"))
       }
       yield* browse(() => page.setViewportSize({ width: 360, height: 740 }))
-      for (const view of ALL_VIEWS) {
+      for (const view of views) {
         yield* navigate(view)
         yield* check(`${view}, narrow`)
       }

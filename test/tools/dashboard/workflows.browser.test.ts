@@ -6,7 +6,7 @@ import { seedInvoices, seedOrder, seedPayments, untilStatus } from "./workflowFi
 
 useBrowser()
 
-browserTest(
+browserTest.nightly(
   "an operator follows an execution to its child and back, interrupts it and removes it",
   Effect.gen(function*() {
     const { id } = yield* seedOrder
@@ -35,7 +35,7 @@ browserTest(
   })
 )
 
-browserTest(
+browserTest.nightly(
   "an operator finds an execution by its key, goes to its server and to a failed one, and filters by time",
   Effect.gen(function*() {
     const { failed, hanging } = yield* seedPayments
