@@ -2,8 +2,11 @@
 /** Tests executions whose code does not fit their history, and executions that lose their processes (rule W13). */
 import { assert } from "@effect/vitest"
 import { Array, Effect, Fiber, Latch, Option, Schema } from "effect"
-import { Admin, DgenServer, DgenWorkflow, Tenant } from "effect-dgen"
+import { Admin, DgenServer, DgenWorkflow, Tenant, Tuple } from "effect-dgen"
 import { Activity, DurableDeferred, Workflow } from "effect/workflow"
+import { Records, Roles } from "../../src/internal/store/processes/processTables.ts"
+import { registryPrefix } from "../../src/internal/store/tenant/layout.ts"
+import { withAttempt } from "../../src/internal/store/transaction/service.ts"
 import { captureLogs } from "../server/support.ts"
 import { accountOptions, at, makeBank } from "../server/transactional/bank.ts"
 import { virtualOnly } from "../support/suiteTime.ts"
@@ -279,6 +282,40 @@ workflowSuite("a canary", (test) => {
       })
     )
   }
+
+  virtualOnly(test.nightly)(
+    "a stopped execution is offered to a worker that is beyond the first page of the process registry",
+    Effect.gen(function*() {
+      const good = yield* startFlow(inOrder(step([], "quote"), awaitGate))
+      yield* Effect.andThen(start(), untilWaiting("gate"))
+      good.store.isDown = true
+      const canary = yield* startFlow(step([], "renamed"))
+      const other = new Uint8Array(1)
+      yield* Tenant.transact(withAttempt((tx) =>
+        Effect.sync(() => {
+          const record = { hostname: "", pid: 0, startedMillis: tx.timeMillis, renewedMillis: tx.timeMillis }
+          Records.in(tx.prefix, [other]).set(tx, [], record)
+          for (let n = 0; n < 10_000; n++) {
+            tx.set(Tuple.pack([other, "host", `${n}`], registryPrefix(tx.prefix)), new Uint8Array(0))
+          }
+        })
+      ))
+      yield* Effect.all([openGate(Flow, 1), untilStatus("stopped"), canary.stop])
+      yield* Tenant.transact(withAttempt((tx) => Effect.sync(() => Roles.in(tx.prefix, []).clear(tx, [other]))))
+      good.store.isDown = false
+      assert.strictEqual(yield* within(60_000, Flow.execute({ n: 1 })), "open")
+    })
+  )
+
+  test.slow(
+    "an execution in which a canary has recorded a new step continues after a retry from that step",
+    Effect.gen(function*() {
+      yield* replayAtGate(inOrder(step([], "added"), awaitGate), Effect.void, awaitGate)
+      yield* Effect.all([openGate(Flow, 1), untilStatus("stopped"), Admin.workflows.stopAll("Flow", "added")])
+      yield* Admin.workflows.retryAll("Flow", { stopped: true, from: "added" })
+      assert.strictEqual(yield* Flow.execute({ n: 1 }), "open")
+    })
+  )
 
   virtualOnly(test.slow)(
     "executions that no process can run stay stopped while one is busy, and cost nothing once each has tried them",

@@ -1,6 +1,6 @@
 /**
  * The process registry, which tells tools what each tenant layer runs and whether it is alive. No guarantee depends on
- * it (`docs/decisions/0028-administration.md`).
+ * it (`docs/decisions/0028-administration.md`), but a stopped execution is offered again only while it lists a worker that has not tried it.
  *
  * Owner: the tenant layer. Its first role attaches it to the heartbeat of its backend layer. `processHeartbeat.ts` deletes the
  * roles of closed and expired layers.

@@ -155,13 +155,13 @@ export const commitSuspension = Effect.fnUntraced(function*(cache: RunCache, run
 })
 
 /** Reads the tenant layers that run the workflow. One that has crashed counts until its roles expire, as it may only be cut off. */
-const readWorkers = (tx: Attempt, { workflow }: Address): Effect.Effect<ReadonlyArray<Registered>> => {
-  const isWorker = Equal.equals(["worker", Executions.jobTypeOf(workflow)])
-  return Effect.map(
-    readRegistered(tx),
-    ({ layers }) => layers.filter(({ record, roles }) => !hasLostRoles(tx, record) && roles.some(isWorker))
-  )
-}
+const readWorkers = (tx: Attempt, address: Address, from?: Uint8Array): Effect.Effect<ReadonlyArray<Registered>> =>
+  Effect.flatMap(readRegistered(tx, from), ({ layers, next }) => {
+    const isWorker = Equal.equals(["worker", Executions.jobTypeOf(address.workflow)])
+    const workers = layers.filter(({ record, roles }) => !hasLostRoles(tx, record) && roles.some(isWorker))
+    if (next === undefined) return Effect.succeed(workers)
+    return Effect.map(readWorkers(tx, address, next), (others) => [...workers, ...others])
+  })
 
 /** Records that this tenant layer cannot run an execution, and forgets the layers that are gone. */
 export const recordMismatch = Effect.fnUntraced(function*(lease: Lease, address: Address, tenant: TenantRuntime) {
