@@ -79,6 +79,7 @@ workflowSuite("retry", (test) => {
         from: "charge",
         repeated: [{ kind: "activity", name: "charge", hasSucceeded: false, isTransaction: false }],
         kept: ["reserve"],
+        startedLater: [],
         discardedSignals: [],
         keys: [{ name: "charge", generation: 0, isChanged: false, isSpent: false }],
         isCompensated: false,

@@ -1,12 +1,14 @@
 /** An operator stops the executions in which a step has recorded a wrong result, and retries them from that step. */
 import { assert } from "@effect/vitest"
-import { Array, Clock, Effect, Fiber, Schema } from "effect"
-import { Admin, Tenant } from "effect-dgen"
-import { Activity, Workflow } from "effect/workflow"
-import { untilTrue } from "../support/until.ts"
+import { Array, Clock, Effect, Fiber, Layer, Schema } from "effect"
+import { Admin, DgenPersistence, Tenant } from "effect-dgen"
+import { PersistedQueue } from "effect/persistence"
+import { Activity, DurableQueue, Workflow } from "effect/workflow"
+import { until, untilTrue } from "../support/until.ts"
 import {
   awaitGate,
   awaitSignal,
+  Child,
   concurrently,
   detailOf,
   finish,
@@ -20,7 +22,7 @@ import {
   untilStatus,
   untilWaiting
 } from "./observe.ts"
-import { type Body, openGate, startProcess, step, workflowSuite } from "./support.ts"
+import { type Body, define, openGate, startProcess, step, workflowSuite } from "./support.ts"
 
 const { retryAll, stopAll } = Admin.workflows
 
@@ -97,6 +99,85 @@ workflowSuite("a step has recorded a wrong result", (test) => {
       assert.include(yield* retryAll("Flow", FROM_QUOTE), { retried: 0, refused: 1 })
       yield* stopAll("Flow", "quote")
       assert.include(yield* retryAll("Flow", FROM_QUOTE), { retried: 1, refused: 0 })
+    })
+  )
+
+  test(
+    "the stop of an execution that is compensating can be taken back",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const refund = Effect.ignore(inOrder(awaitGate, step(log, "refund")))
+      yield* startFlow(inOrder(Flow.withCompensation(step(log, "quote"), () => refund), Effect.fail("down")))
+      yield* Effect.all([start(), untilWaiting("gate"), stopAll("Flow", "quote")])
+      assert.include(yield* retryAll("Flow", FROM_QUOTE), { retried: 0, refused: 1 })
+      assert.include(yield* retryAll("Flow", { stopped: true }), { retried: 1, refused: 0 })
+      assert.deepStrictEqual([yield* Effect.flip(finish()), log], ["down", ["quote", "refund"]])
+    })
+  )
+
+  for (const activities of [["quote", "tax"], ["tax", "quote"]]) {
+    test(
+      `after stops for ${activities.join(" and ")}, retryAll refuses to keep the wrong result of the earlier step`,
+      Effect.gen(function*() {
+        const shop = yield* startShop((log) => inOrder(step(log, "tax"), awaitGate))
+        yield* order()
+        const counts = yield* Effect.forEach(activities, (activity) => stopAll("Flow", activity))
+        const { refusals } = yield* retryAll("Flow", { stopped: true, from: "tax" })
+        assert.include(refusals[0]?.message, `it would keep the result of "quote"`)
+        shop.price = 100
+        yield* retryAll("Flow", FROM_QUOTE)
+        assert.deepStrictEqual([counts, yield* finish()], [[1, 1], "charge 100"])
+      })
+    )
+  }
+
+  test(
+    "the plan of retryAll names the executions in which a later step has succeeded",
+    Effect.gen(function*() {
+      yield* startShop((log) => inOrder(awaitGate, step(log, "deposit"), awaitSignal("delivery")))
+      const [, [id]] = yield* Effect.all([order(1), order(2), openGate(Flow, 2), untilWaiting("delivery", 2)])
+      yield* stopAll("Flow", "quote")
+      const { affected } = yield* retryAll("Flow", { ...FROM_QUOTE, dryRun: true })
+      assert.deepStrictEqual(affected, [{ name: "deposit", count: 1, ids: [id] }])
+    })
+  )
+
+  test(
+    "the plan of retryAll names the executions that were started after the step, which keep their payloads",
+    Effect.gen(function*() {
+      const begin = (name: string, detached = false) => define(name).execute({ n: 1 }, { discard: true, detached })
+      const earlier = inOrder(begin("Earlier"), begin("EarlierDetached", true))
+      const later = inOrder(begin("Detached", true), step([], "outer", begin("Inner")), Child.execute({ n: 1 }))
+      yield* startFlow(inOrder(earlier, step([], "quote"), later))
+      const [id] = yield* Effect.all([start(), untilWaiting("Child"), stopAll("Flow", "quote")])
+      const { affected, startedLater } = yield* retryAll("Flow", { ...FROM_QUOTE, dryRun: true })
+      assert.deepStrictEqual(startedLater, ["Child", "Inner", "Detached"])
+      assert.deepInclude(affected, { name: "Child", count: 1, ids: [id] })
+    })
+  )
+
+  test(
+    "a retry names a later element of a queue, and does not process it again although its job is gone",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const Charges = DurableQueue.make({ name: "charges", payload: {}, idempotencyKey: () => "" })
+      const charge = DurableQueue.process(Charges, {})
+      const layers = Layer.mergeAll(
+        Flow.toLayer(() => Effect.andThen(Effect.all([step(log, "quote"), charge]), awaitGate)),
+        DurableQueue.worker(Charges, () => Effect.sync(() => void log.push("charge")))
+      )
+      yield* startProcess(
+        Layer.provide(layers, Layer.provide(PersistedQueue.layer, DgenPersistence.layerPersistedQueue))
+      )
+      yield* Effect.all([start(), untilWaiting("gate"), stopAll("Flow", "quote")])
+      const type = ["PersistedQueue", "DurableQueue/charges"]
+      const jobs = Effect.map(Tenant.transact(Admin.jobs.list(type)), ({ items }) => items)
+      yield* until(jobs, ([first]) => first?.state === "finished")
+      yield* Admin.jobs.removeAll(type, { state: "finished" })
+      const { startedLater } = yield* retryAll("Flow", FROM_QUOTE)
+      yield* finish()
+      assert.deepStrictEqual([log, yield* jobs], [["quote", "charge", "quote"], []])
+      assert.deepStrictEqual(startedLater, ["DurableQueue/charges"])
     })
   )
 

@@ -181,6 +181,8 @@ it.live("the documented recipe for wrong results charges the right amount, after
     const [id] = yield* Effect.forEach([1, 2], (n) => Flow.execute({ n }, { discard: true }))
     for (const n of [1, 2]) yield* untilResult(Flow, n, "Suspended")
     yield* Effect.andThen(cliFor(filename)(...pause!), openGate(Flow, 1, "old"))
+    const misspelt = yield* cliFor(filename)("workflows", "stop-all", "Flow", "qoute", "--yes")
+    assert.include(misspelt, "check the activity's name")
     const [stopped, , plan] = yield* Effect.forEach(repair, (args) => cliFor(filename)(...args))
     assert.strictEqual(stopped, "Stopped 2 executions.\n")
     assert.include(plan, `a second time: activity "quote". Would discard 1 signal. Signals: "gate" of "${id}".`)

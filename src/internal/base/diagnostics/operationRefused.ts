@@ -13,7 +13,7 @@ import * as Schema from "effect/Schema"
  * - `committed`: an execution was not retried, because that would repeat a committed `activityTx` or `activitySql`, and
  *   `force` is not set.
  * - `ambiguous`: an execution was not retried, because `from` is not set, and its history does not show which step has
- *   made it fail.
+ *   made it fail, or because `retryAll` would keep the step for which `stopAll` has stopped it.
  * - `eventsExpired`: a projection was not reset, because retention has deleted events that it has consumed.
  * - `notFailing`: an event was not skipped, because the projection is not failing at it.
  * - `noManifest`: a server cannot be notified, because its definition has no manifest to say whether it is hosted.

@@ -348,7 +348,11 @@ export const workflowOperations = {
       ),
     run: stopAll,
     count: (stopped) => stopped,
-    report: (stopped, { dryRun }) => `${dryRun ? "Would stop" : "Stopped"} ${plural(stopped, "execution")}.`
+    report: (stopped, { dryRun }) =>
+      `${dryRun ? "Would stop" : "Stopped"} ${plural(stopped, "execution")}.` +
+      (stopped === 0
+        ? " Unless they are already stopped, check the activity's name and the times with `workflows get`."
+        : "")
   }),
   retryAll: Operation.mutation("workflows.retryAll", {
     description: "Retry the failed executions of a workflow, or those that stop-all has stopped",
@@ -366,11 +370,15 @@ export const workflowOperations = {
     count: ({ retried }) => retried,
     redact: (result, mayRead, { workflow }) => {
       const isReadable = ({ id }: { readonly id: string }) => mayRead(executionSubject({ workflow, id }))
-      return Effect.zipWith(
-        Effect.filter(result.refusals, isReadable),
-        Effect.filter(result.discardedSignals, isReadable),
-        (refusals, discardedSignals) => ({ ...result, refusals, discardedSignals })
-      )
+      const readable = Effect.all({
+        refusals: Effect.filter(result.refusals, isReadable),
+        discardedSignals: Effect.filter(result.discardedSignals, isReadable),
+        affected: Effect.forEach(
+          result.affected,
+          (row) => Effect.map(Effect.filter(row.ids, (id) => isReadable({ id })), (ids) => ({ ...row, ids }))
+        )
+      })
+      return Effect.map(readable, (lists) => ({ ...result, ...lists }))
     },
     report: Retry.formatRetryAll
   }),

@@ -18,7 +18,15 @@ import * as Input from "../operation/input.ts"
 import { failNotAmong } from "../operation/nameLookup.ts"
 import { plural } from "../problems/problem.ts"
 import * as List from "./list.ts"
-import { formatRepeated, formatUndoing, formatUnknownKey, type RetryPlan, sentence } from "./retryPlan.ts"
+import {
+  formatRepeated,
+  formatStartedLater,
+  formatUndoing,
+  formatUnknownKey,
+  type RetryPlan,
+  sentence
+} from "./retryPlan.ts"
+import { isStoppedFor } from "./stop.ts"
 
 /** With a payload of the largest size, the states of its keys must still fit one page of a history. */
 const MAX_KEY_STATE_BYTES = 1_000_000
@@ -29,8 +37,7 @@ const REFUSALS = {
     "its compensations or workflow finalizers have run. Name the first step to do again with --from, and the " +
     `keys whose requests were undone, such as a refunded charge, with --undone NAMES or --undone "" for none. ` +
     "In code, pass { from, undone }. Do not name a request that may still be in effect, because it would happen twice",
-  committed:
-    "an activityTx or activitySql that follows the failed step has committed, and would write a second time. " +
+  committed: "an activityTx or activitySql that the retry discards has committed, and would write a second time. " +
     "A dry run of this execution lists it. To repeat it, pass --force or { force: true }",
   ambiguous: "the function went on after its latest failed step, and ended with another error. " +
     "Name the step to start from with --from or { from }"
@@ -39,6 +46,10 @@ const REFUSALS = {
 const keepsUndone = ({ key, step }: Keys.KeyPlan["keptUse"] & {}): string =>
   `it would keep the result of ${formatElement(step)}, which may have used the undone key ${formatElement(key)}. ` +
   "Name that step or an earlier one with --from or { from }"
+
+const keepsWrong = (step: string): string =>
+  `it would keep the result of ${formatElement(step)}, because of which it was stopped. ` +
+  "Name that step with --from or { from }, or keep its result with --force or { force: true }"
 
 const retryRefused = (
   address: Layout.Address,
@@ -164,6 +175,7 @@ const retryAs = Effect.fnUntraced(function*({ dryRun, id, workflow, ...options }
     from,
     repeated: Retry.listRepeated(history, cut, lost),
     kept: Keys.listKept(history, cut),
+    startedLater: Retry.listStartedLater(history, cut),
     discardedSignals: options.discardSignals ? Retry.listLaterSignals(history, from!, cut) : [],
     keys,
     isCompensated,
@@ -171,7 +183,14 @@ const retryAs = Effect.fnUntraced(function*({ dryRun, id, workflow, ...options }
     isSeenByParent
   }
   if (dryRun && !isBulk) return plan
-  const refusal = findRefusal(plan, options, mode)
+  // Taking a stop back discards nothing, so it needs no decision.
+  const onlyContinues = isStoppedByOperator && from === undefined && options.undone === undefined
+  const refusal = onlyContinues ? undefined : findRefusal(plan, options, mode)
+  // A bulk retry also selects the executions that were stopped because of another activity.
+  const wrong = plan.kept.find((name) => isStoppedFor(state, name))
+  if (isBulk && !onlyContinues && !options.force && wrong !== undefined) {
+    return yield* refuse("ambiguous", keepsWrong(wrong))
+  }
   const refuseUndoing = (why: string) => refuse("compensated", `${why}. ${formatUndoing(plan).slice(0, -2)}`)
   if (refusal === "compensated") return yield* refuseUndoing(REFUSALS.compensated)
   if (keptUse !== undefined) return yield* refuseUndoing(keepsUndone(keptUse))
@@ -191,7 +210,10 @@ const retryAs = Effect.fnUntraced(function*({ dryRun, id, workflow, ...options }
  * @category models
  */
 export interface RetryAllOptions extends RetryOptions {
-  /** Retries the executions that `stopAll` has stopped instead of the failed ones. Without `from`, they only continue. */
+  /**
+   * Retries the executions that `stopAll` has stopped instead of the failed ones. Without `from`, they only continue. A `from`
+   * that keeps the result of an activity because of which an execution was stopped needs `force`.
+   */
   readonly stopped?: boolean | undefined
   /** Selects only the executions that started at or after this time. */
   readonly startedAfter?: DateTime.DateTime.Input
@@ -213,6 +235,15 @@ export interface RetryAllResult {
   readonly refusals: ReadonlyArray<{ readonly id: string; readonly message: string }>
   /** The work that is repeated in any execution. It has up to 1,000 names, and as many again of transactions. */
   readonly repeated: ReadonlyArray<Retry.RepeatedStep>
+  /** The `startedLater` of all plans, with up to 1,000 names. */
+  readonly startedLater: ReadonlyArray<string>
+  /**
+   * The executions to review: for each of those names, and each repeated step after the first that has succeeded, their number
+   * and the first 100 ids. It has up to 1,000 names.
+   */
+  readonly affected: ReadonlyArray<
+    { readonly name: string; readonly count: number; readonly ids: ReadonlyArray<string> }
+  >
   /** The number of signals that `discardSignals` discards. */
   readonly discarded: number
   /** The first 1,000 of them, each with the id of its execution. */
@@ -228,6 +259,21 @@ export const RETRY_ALL_OPTIONS = {
 
 const MAX_RESULT_ROWS = 1_000
 
+/** Each name has its own limit, so that a step of every execution cannot hide the charges of a few. */
+const MAX_AFFECTED_IDS = 100
+
+type Affected = Map<string, { readonly name: string; count: number; readonly ids: Array<string> }>
+
+const addAffected = (affected: Affected, id: string, { from, repeated, startedLater }: RetryPlan): void => {
+  const succeeded = repeated.filter(({ hasSucceeded, kind, name }) => hasSucceeded && kind !== "sleep" && name !== from)
+  for (const name of new Set([...startedLater, ...succeeded.map((step) => step.name)])) {
+    const row = affected.get(name) ?? { name, count: 0, ids: [] }
+    row.count++
+    if (row.count <= MAX_AFFECTED_IDS) row.ids.push(id)
+    if (affected.size < MAX_RESULT_ROWS) affected.set(name, row)
+  }
+}
+
 export const retryAll = Effect.fnUntraced(function*(
   input: Input.Decoded<typeof RETRY_ALL_OPTIONS> & { readonly workflow: string }
 ) {
@@ -235,6 +281,8 @@ export const retryAll = Effect.fnUntraced(function*(
   const tenant = yield* CurrentTenant
   const result = { retried: 0, refused: 0, discarded: 0, refusals: [] as Array<RetryAllResult["refusals"][number]> }
   const repeated = new Map<string, Retry.RepeatedStep>()
+  const startedLater = new Set<string>()
+  const affected: Affected = new Map()
   const discardedSignals: Array<RetryAllResult["discardedSignals"][number]> = []
   const retryOne = ({ id }: Layout.Address) => {
     const refuse = (error: unknown) =>
@@ -245,6 +293,8 @@ export const retryAll = Effect.fnUntraced(function*(
     return transact(tenant, retryAs({ ...input, id }, "bulk")).pipe(
       Effect.map((plan) => {
         result.retried++
+        addAffected(affected, id, plan)
+        for (const name of plan.startedLater) if (startedLater.size < MAX_RESULT_ROWS) startedLater.add(name)
         for (const name of plan.discardedSignals) {
           result.discarded++
           if (result.discarded <= MAX_RESULT_ROWS) discardedSignals.push({ id, name })
@@ -259,16 +309,30 @@ export const retryAll = Effect.fnUntraced(function*(
     )
   }
   yield* List.forEachExecution({ ...input, status: input.stopped ? "stopped" : "failed" }, retryOne)
-  return { ...result, repeated: [...repeated.values()], discardedSignals } as RetryAllResult
+  return {
+    ...result,
+    repeated: [...repeated.values()],
+    startedLater: [...startedLater],
+    affected: [...affected.values()],
+    discardedSignals
+  } as RetryAllResult
 })
 
+const formatAffected = ({ count, ids, name }: RetryAllResult["affected"][number]): string => {
+  const shown = ids.slice(0, 3).map((id) => formatElement(id))
+  const more = count > shown.length ? [`${count - shown.length} more`] : []
+  return `${formatElement(name)} in ${[...shown, ...more].join(", ")}`
+}
+
 export const formatRetryAll = (
-  { discarded, discardedSignals, refusals, refused, repeated, retried }: RetryAllResult,
+  { affected, discarded, discardedSignals, refusals, refused, repeated, retried, startedLater }: RetryAllResult,
   { dryRun }: RetryOptions
 ) =>
   [
     `${dryRun ? "Would retry" : "Retried"} ${plural(retried, "execution")}. `,
     dryRun && retried > 0 ? formatRepeated(repeated) : "",
+    formatStartedLater(startedLater),
+    dryRun ? sentence("Executions to review", affected.map(formatAffected)) : "",
     discarded > 0 ? `${dryRun ? "Would discard" : "Discarded"} ${plural(discarded, "signal")}. ` : "",
     sentence("Signals", discardedSignals.map(({ id, name }) => `${formatElement(name)} of ${formatElement(id)}`)),
     refused > 0 && refusals.length === 0 ? `Refused ${refused}.` : "",

@@ -18,6 +18,11 @@ export interface RetryPlan {
   readonly repeated: ReadonlyArray<RepeatedStep>
   /** The activities, children and elements of queues that have succeeded and do not run again. They count as still in effect. */
   readonly kept: ReadonlyArray<string>
+  /**
+   * The workflows and `DurableQueue`s in which the discarded steps have started work. That work goes on with its payload, and
+   * the retry starts more beside it if its idempotency key turns out different.
+   */
+  readonly startedLater: ReadonlyArray<string>
   /** The names of the signals that `discardSignals` discards. */
   readonly discardedSignals: ReadonlyArray<string>
   /** The execution's idempotency keys, in order of name. Those of a child belong to the child's own retry. */
@@ -44,6 +49,12 @@ export const formatRepeated = (repeated: ReadonlyArray<RepeatedStep>): string =>
     sentence("Has committed its transaction, and writes a second time", select((step) => step.isTransaction))
   ].join("")
 }
+
+export const formatStartedLater = (names: ReadonlyArray<string>): string =>
+  sentence(
+    "Was started after that step, is not stopped, and keeps its payload",
+    names.map((name) => formatElement(name))
+  )
 
 const formatNames = (items: ReadonlyArray<{ readonly name: string }>) => items.map(({ name }) => formatElement(name))
 
@@ -84,6 +95,7 @@ export const formatPlan = (plan: RetryPlan): string => {
   const { isCompensated, isSeenByParent, keys, repeated } = plan
   return [
     formatRepeated(repeated),
+    formatStartedLater(plan.startedLater),
     sentence("Signals that are discarded", plan.discardedSignals.map((name) => formatElement(name))),
     isCompensated ? "Compensations have run, so the retry needs both from and undone. " : "",
     isCompensated || keys.length > 0 ? formatUndoing(plan) : "",

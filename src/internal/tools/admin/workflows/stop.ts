@@ -42,6 +42,12 @@ export const STOP_ALL_OPTIONS = {
 
 type StopInput = Input.Decoded<typeof STOP_ALL_OPTIONS> & { readonly workflow: string; readonly activity: string }
 
+const formatActivity = (activity: string): string => `the activity ${formatElement(activity)}`
+
+/** The problem's message names the activity of every stop since the last run. Names are quoted, so none contains another. */
+export const isStoppedFor = ({ problem }: Layout.State, activity: string): boolean =>
+  problem?.kind === "operator" && problem.message.includes(formatActivity(activity))
+
 /** Returns whether the execution is selected. */
 const stopIfSelected = Effect.fnUntraced(function*(address: Layout.Address, input: StopInput) {
   const { dryRun, endedAfter = -Infinity, endedBefore = Infinity } = input
@@ -52,10 +58,12 @@ const stopIfSelected = Effect.fnUntraced(function*(address: Layout.Address, inpu
     Layout.Steps.in(tx.prefix, [address.workflow, address.id]).range(tx, { within: [activity] })
   ])
   // An interrupted execution starts no further step, and a stop would only keep it from compensating.
-  if (!Layout.isUnfinished(state) || state.interrupt !== "none" || state.problem?.kind === "operator") return false
+  if (!Layout.isUnfinished(state) || state.interrupt !== "none" || isStoppedFor(state, activity)) return false
   if (!attempts.some(({ value }) => value && value.at >= endedAfter && value.at < endedBefore)) return false
-  const reason = `an operator has stopped it because of the activity ${formatElement(activity)}`
-  if (!dryRun) yield* Executions.stop(tx, address, state, `${Layout.formatAddress(address)}: ${reason}`)
+  const start = state.problem?.kind === "operator"
+    ? `${state.problem.message} and`
+    : `${Layout.formatAddress(address)}: an operator has stopped it because of`
+  if (!dryRun) yield* Executions.stop(tx, address, state, `${start} ${formatActivity(activity)}`)
   return true
 })
 
