@@ -578,8 +578,9 @@ export const jobs: KeyAdmin<Tuple.Element> & {
    * Runs a job again and returns its new state.
    *
    * A dead or finished job becomes pending, a pending job becomes due immediately, and a running job runs once more
-   * after its current attempt. A dead or finished durable action moves to the end of its server's outbox. A job that
-   * has failed with a parent that is still dead is rejected with `InvalidOption`, and `requeueAll` leaves it out.
+   * after its current attempt. A dead or finished durable action moves to the end of its server's outbox, and a running
+   * one is rejected with `InvalidOption`. So is a job that has failed with a parent that is still dead, which `requeueAll`
+   * leaves out.
    */
   readonly requeue: (
     type: Tuple.Element,

@@ -380,8 +380,11 @@ storeSuite((name, backend) => {
           yield* until(Effect.sync(() => recordedItems(recorder).includes("wait")), (hasRun) => hasRun)
           isFixed = true
           assert.strictEqual(yield* Tenant.transact(Admin.jobs.requeue(jobType("Send"), dead!.id)), "pending")
-          // Removing the running action lets the next action start.
           const running = (yield* Tenant.transact(Admin.durableActions.list(definition, { state: "running" }))).items
+          // A requeue would repeat the running action even if it succeeds.
+          const refusal = yield* Effect.flip(Tenant.transact(Admin.jobs.requeue(jobType("Send"), running[0]!.id)))
+          assert.include(refusal.message, "is running")
+          // Removing the running action lets the next action start.
           yield* Tenant.transact(Admin.jobs.remove(jobType("Send"), running[0]!.id))
           yield* untilDrained(definition)
           assert.deepStrictEqual(recordedItems(recorder).slice(-3), ["gone", "last", "bad"])

@@ -161,6 +161,12 @@ const requeueJob = onJob(Effect.fnUntraced(function*(jobScope: JobScope, { id, t
   if (requeueInOutbox && hasEnded(row.state)) {
     return yield* Effect.as(requeueInOutbox(jobScope, id, row), "pending" as State)
   }
+  if (requeueInOutbox && row.state === "running") {
+    return yield* Pagination.refusedByTarget(
+      "id",
+      "refers to a durable action that is running, and could then succeed twice. Wait for the end of its attempt"
+    )
+  }
   if (row.state === "dead") {
     if (yield* Operations.requeue(model, id)) return "pending"
     return yield* Pagination.refusedByTarget(
