@@ -99,7 +99,7 @@ const VARIABLE_PARTS = [
   ["time", `(%02checkpoint%00\t.*<version>%CB)${BYTE}{8}`],
   ["text", "(%02problem%00.*\t%02\\w+%00%02).*?(?=%00)"],
   ["text", "(%02unloadable%00.*%A5error).*(?=%ABfirstMillis)"],
-  ["text", "(%A7problem%82%A4kind%A8\\w+%A7message).*"],
+  ["text", "(%A7problem%8.%A4kind.*?%A7message).*"],
   // The slot of a commit marker, and the id of a probe.
   ["number", `(%02commit%00)(?:%14|%15${BYTE})`],
   ["random", "(^%15%01%02p%00%01).*(?=%00%02probe)"]

@@ -154,9 +154,12 @@ const State = Schema.Struct({
   /** Identifies the suspended run that a process keeps in memory. Any other run removes it when it begins. */
   cachedRun: Schema.optional(Schema.String),
   /** Why the engine or an operator has stopped the execution, or why its run makes no progress. */
-  problem: Schema.optional(
-    Schema.Struct({ kind: Schema.Literals(["mismatch", "lostRuns", "operator", "blocked"]), message: Schema.String })
-  ),
+  problem: Schema.optional(Schema.Struct({
+    kind: Schema.Literals(["mismatch", "lostRuns", "operator", "blocked"]),
+    /** The activities because of which an operator has stopped it since its last run. */
+    activities: Schema.optionalKey(Schema.Array(Schema.String)),
+    message: Schema.String
+  })),
   /**
    * Since when the code has not fitted the history, and the ids, in hexadecimal, of the tenant layers that have tried it.
    * Unlike the problem, it stays during further tries.

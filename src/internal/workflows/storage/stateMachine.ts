@@ -405,8 +405,7 @@ export const suspend = Effect.fnUntraced(function*(tx: Attempt, address: Address
 })
 
 /** Stops an execution for an operator. A run in progress loses its lease, and so ends without compensating, as in a crash. */
-export const stop = Effect.fnUntraced(function*(tx: Attempt, address: Address, state: State, message: string) {
-  const problem = { kind: "operator", message } as const
+export const stop = Effect.fnUntraced(function*(tx: Attempt, address: Address, state: State, problem: State["problem"]) {
   const cleared = { cachedRun: undefined, mismatch: undefined, isResumed: false }
   writeState(tx, address, state, { status: "stopped", problem, ...cleared })
   yield* setJob(tx, address, "none", state)

@@ -42,11 +42,8 @@ export const STOP_ALL_OPTIONS = {
 
 type StopInput = Input.Decoded<typeof STOP_ALL_OPTIONS> & { readonly workflow: string; readonly activity: string }
 
-const formatActivity = (activity: string): string => `the activity ${formatElement(activity)}`
-
-/** The problem's message names the activity of every stop since the last run. Names are quoted, so none contains another. */
 export const isStoppedFor = ({ problem }: Layout.State, activity: string): boolean =>
-  problem?.kind === "operator" && problem.message.includes(formatActivity(activity))
+  problem?.activities?.includes(activity) === true
 
 /** Returns whether the execution is selected. */
 const stopIfSelected = Effect.fnUntraced(function*(address: Layout.Address, input: StopInput) {
@@ -60,10 +57,10 @@ const stopIfSelected = Effect.fnUntraced(function*(address: Layout.Address, inpu
   // An interrupted execution starts no further step, and a stop would only keep it from compensating.
   if (!Layout.isUnfinished(state) || state.interrupt !== "none" || isStoppedFor(state, activity)) return false
   if (!attempts.some(({ value }) => value && value.at >= endedAfter && value.at < endedBefore)) return false
-  const start = state.problem?.kind === "operator"
-    ? `${state.problem.message} and`
-    : `${Layout.formatAddress(address)}: an operator has stopped it because of`
-  if (!dryRun) yield* Executions.stop(tx, address, state, `${start} ${formatActivity(activity)}`)
+  const activities = [...state.problem?.activities ?? [], activity]
+  const causes = activities.map((name) => `the activity ${formatElement(name)}`).join(" and ")
+  const message = `${Layout.formatAddress(address)}: an operator has stopped it because of ${causes}`
+  if (!dryRun) yield* Executions.stop(tx, address, state, { kind: "operator", activities, message })
   return true
 })
 
