@@ -48,7 +48,7 @@ jobs:
           postgres=$(find /usr/lib/postgresql -name postgres -type f)
           "$postgres" --version
           echo "EFFECT_DGEN_POSTGRES=$(dirname "$postgres")" >> "$GITHUB_ENV"
-      - run: npm run test:gate -- --project postgres
+      - run: npm run test:all -- --project postgres
       - run: npm run test:gate -- --project integration test/backend/postgres test/store/userTransaction
 
   foundationdb:
