@@ -134,7 +134,8 @@ export const sql = (schema: string = DEFAULT_SCHEMA): string => {
 
 /**
  * Vacuums the store's tables immediately, instead of waiting for autovacuum. Applications can keep running in the
- * meantime. Fails with `BackendError`, whose reason is `InvalidArgument` if the role may not vacuum the tables.
+ * meantime. Fails with `BackendError`, whose reason is `InvalidArgument` if the role may not vacuum the tables, and
+ * `ReadOnly` on a standby or with `readOnly`.
  *
  * @since 0.1.0
  * @category migrations

@@ -82,6 +82,13 @@ describe("the CLI on PostgreSQL", () => {
       assert.deepStrictEqual(yield* allRows, before)
     }).pipe(Effect.provide(PostgresBackend.layer({ url: server.url, schema: "names" }))))
 
+  it.live("PostgresBackend.vacuum refuses options that allow only reading", () =>
+    Effect.gen(function*() {
+      yield* Effect.scoped(backends(1, "only_read"))
+      const error = yield* Effect.flip(PostgresBackend.vacuum({ url: server.url, schema: "only_read", readOnly: true }))
+      assert.strictEqual(error.reason._tag, "ReadOnly")
+    }))
+
   it.live("the vacuum command fails for a role whose VACUUM PostgreSQL would skip", () =>
     Effect.gen(function*() {
       yield* Effect.scoped(backends(1, "foreign_owner"))

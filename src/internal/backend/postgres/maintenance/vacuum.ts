@@ -5,6 +5,7 @@
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../../BackendError.ts"
 import { makeDriverLog } from "../../shared/driverLog.ts"
+import { backendError } from "../../shared/errors.ts"
 import { Connector } from "../connections/connector.ts"
 import { importPg, load } from "../connections/pgModule.ts"
 import { invalidArgumentError, toBackendError } from "../errors.ts"
@@ -23,8 +24,11 @@ const SKIPPED_TABLES = `SELECT c.relname FROM pg_class c JOIN pg_namespace n ON 
 
 /** Vacuums the store's tables in a schema. */
 export const vacuum = Effect.fnUntraced(function*<R>(
-  { connectTimeoutMillis: timeoutMillis, connection: target, schema }: PostgresSettings<R>
+  { connectTimeoutMillis: timeoutMillis, connection: target, readOnly, schema }: PostgresSettings<R>
 ): Effect.fn.Return<void, BackendError, R> {
+  if (readOnly) {
+    return yield* backendError("ReadOnly", "PostgresBackend.vacuum changes the tables. Remove the option readOnly")
+  }
   const pg = yield* load(importPg)
   const log = yield* makeDriverLog("PostgresBackend")
   const connector = new Connector({ pg, target, timeoutMillis, context: yield* Effect.context<R>(), log })
