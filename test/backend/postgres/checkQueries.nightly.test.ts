@@ -51,3 +51,32 @@ it.live(
     }),
   180_000
 )
+
+class Shelf extends DgenServer.Service<Shelf>()("Shelf", {
+  hosted: true,
+  state: Schema.Struct({ books: Schema.Array(Schema.Int) }),
+  messages: { Fill: DgenServer.call({}) },
+  indexes: { book: DgenServer.index(({ books }) => books.map((book) => [book])) }
+}) {}
+
+it.live("the consistency check reads the index entries of a server together", () =>
+  Effect.gen(function*() {
+    const proxy = yield* countingProxy(server)
+    const url = Object.assign(new URL(server.url), { port: proxy.port }).href
+    const store = Layer.provide(Tenant.layer(["shop"]), PostgresBackend.layer({ url, schema: freshSchema() }))
+    const host = Shelf.layerHost(Shelf.behaviour({
+      init: Effect.succeed({ books: [] }),
+      handlers: { Fill: () => DgenServer.reply(undefined, { books: Array.range(1, 100) }) }
+    }))
+    yield* Effect.flatMap(
+      Shelf.client({ tuid: [0] }),
+      (shelf) => shelf.call("Fill", undefined, { timeout: "1 minute" })
+    ).pipe(
+      Effect.provide(Layer.provideMerge(host, store))
+    )
+    const reports: Array<{ readonly servers: number; readonly queries: number }> = []
+    const onProgress = ({ servers }: Admin.CheckProgress) => void reports.push({ servers, queries: proxy.roundTrips() })
+    yield* Effect.provide(Stream.runDrain(Admin.tenants.check({ onProgress })), store)
+    const page = reports.findIndex(({ servers }) => servers === 1)
+    assert.isAtMost(reports[page]!.queries - reports[page - 1]!.queries, 8)
+  }))

@@ -119,6 +119,10 @@ export const decodeEventRow = (log: EventLogKeys, position: Position, value: Uin
   return { log, id, timeMillis, version: Bytes.readUint32(value, VERSION_OFFSET), size, contents }
 }
 
+/** Returns the size of the contents that an event's row states, or 0 if the row is damaged. */
+export const decodeEventSize = (value: Uint8Array): number =>
+  decodeTime(value) === undefined ? 0 : Bytes.readUint32(value, SIZE_OFFSET)
+
 /**
  * Returns a decoder of order rows to events without contents. Rows of one server share their `EventLogKeys`. A damaged
  * row gets the empty tuid, which no server has. It thus has a cursor, and can be skipped like any undecodable event.

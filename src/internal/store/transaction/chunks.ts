@@ -106,7 +106,7 @@ export const isSuffix = (elements: Tuple.Tuple): boolean =>
   elements.length === 2 && elements.every((n) => Number.isInteger(n) && Number(n) >= 1 && Number(n) <= 255)
 
 /** Returns the key at which a value was written. For a row that is not a chunk, returns the row's key. */
-export const keyOf = ({ keys: [key] }: ChunkedValue): Uint8Array =>
+export const keyOf = ({ keys: [key] }: Pick<ChunkedValue, "keys">): Uint8Array =>
   isChunkKey(key!) ? key!.subarray(0, -SUFFIX_BYTES) : key!
 
 const isSameValue = (first: Uint8Array, key: Uint8Array): boolean => {

@@ -8,6 +8,7 @@ import type * as Tuple from "../../../../Tuple.ts"
 import { unpackValue } from "../../../base/encoding/codec.ts"
 import {
   decodeEventRow,
+  decodeEventSize,
   encodeCursor,
   eventId,
   isDamagedOrderRow,
@@ -56,7 +57,8 @@ const eventRule = rule(
     const order = yield* EventOrder.of(log.shared).get(tx, key, "snapshot")
     if (isSameEvent(order && eventId(position, order), event.id)) return
     report("missing", `${subject} is not in the order index, so projections and retention miss it`)
-  })
+  }),
+  decodeEventSize
 )
 
 export const EVENT_RULES = [

@@ -20,6 +20,7 @@ import {
 import * as Table from "../../../store/table/table.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { formatElement } from "../display/tupleSyntax.ts"
+import { ROWS_PER_READ } from "./rows.ts"
 import { rule } from "./rule.ts"
 import type { ServerSnapshot } from "./serverSnapshot.ts"
 
@@ -38,7 +39,7 @@ export const checkServerIndexes = Effect.fnUntraced(function*(
       Effect.map(IndexEntries.in(tx.prefix, [keys.ref.name, id]).has(tx, [key, keys.tuid], "snapshot"), (exists) => {
         if (!exists) findings.add("missing", `a key of the server has no entry in the index ${id}`)
       }),
-    { concurrency: 16, discard: true }
+    { concurrency: ROWS_PER_READ, discard: true }
   )
   if (header === undefined) return
   const catalog = yield* readCatalog(tx, keys.ref.name, "snapshot")

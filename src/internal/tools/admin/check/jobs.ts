@@ -23,10 +23,11 @@ import { isIntact, type Table } from "../../../store/table/table.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { formatElement } from "../display/tupleSyntax.ts"
 import { type Finding, Findings } from "./finding.ts"
+import { countValues, MAX_COUNTED_ROWS } from "./rows.ts"
 import { rule } from "./rule.ts"
 
-/** Maximum number of index entries counted per range. */
-const MAX_COUNTED_ROWS = 100_000
+/** Index entries are small, so one read counts many. */
+const ENTRIES_PER_READ = 10_000
 
 /** Maximum number of running jobs that are read to check the concurrency counters. */
 const MAX_RUNNING_JOBS = 2_000
@@ -113,7 +114,8 @@ export const JOB_RULES = [
       }
       const problem = `${name} is running without a lease record, so its lease cannot expire`
       yield* expect(isNamedByLease(tx, keys, id, row.token!), "missing", problem)
-    })
+    }),
+    ({ body }) => sizeOf(body)
   ),
   ...[Immediate, Scheduled, Waiting, Ended].map((index) =>
     belongsToJob(
@@ -190,10 +192,10 @@ export const checkJobCounters = Effect.fnUntraced(function*(
   const storedCounts = yield* countStates(jobScope.model)
   for (const state of Layout.STATES.filter((state) => state !== "running")) {
     let actualCount = 0
-    for (const [, { begin, end }] of indexesOf(jobScope.keys, state)) {
-      actualCount += (yield* tx.getRange(begin, end, { limit: MAX_COUNTED_ROWS, snapshot: true })).length
+    for (const [, range] of indexesOf(jobScope.keys, state)) {
+      actualCount += yield* countValues(tx, range, ENTRIES_PER_READ)
     }
-    if (actualCount >= MAX_COUNTED_ROWS) findings.add("skipped", `too many ${state} jobs to count in one transaction`)
+    if (actualCount === Infinity) findings.add("skipped", `too many ${state} jobs to count in one transaction`)
     else if (actualCount !== storedCounts[state]) {
       findings.add("counter", `the counters show ${storedCounts[state]} ${state} jobs, but found ${actualCount}`)
     }
@@ -208,7 +210,9 @@ const checkRunningCounters = Effect.fnUntraced(function*(jobScope: JobScope, sto
   const named = (yield* readLeases(jobScope)).flatMap(({ value }) => value.jobIds)
   if (named.length >= MAX_RUNNING_JOBS) return findings.add("skipped", "too many running jobs to count")
   const ids = new Map(named.map((id) => [elementToMapKey(id), id])).values()
-  const rows = yield* Effect.forEach(ids, (id) => JobRows.of(keys).read(tx, [id], "snapshot"), { concurrency: 16 })
+  const rows = yield* Effect.forEach(ids, (id) => JobRows.of(keys).read(tx, [id], "snapshot"), {
+    concurrency: "unbounded"
+  })
   const jobs = rows.filter((row) => row !== undefined && (!isIntact(row) || row.value.state === "running"))
   if (jobs.length !== storedCount) {
     findings.add("counter", `the counters show ${storedCount} running jobs, but found ${jobs.length}`)

@@ -6,16 +6,15 @@ import * as Effect from "effect/Effect"
 import * as Tuple from "../../../../Tuple.ts"
 import { getJobKeys } from "../../../jobs/definition/model.ts"
 import { hasEnded } from "../../../jobs/storage/parents.ts"
-import { JobRows, readData } from "../../../jobs/storage/row.ts"
+import { JobRows, readData, sizeOf } from "../../../jobs/storage/row.ts"
 import { Heads, NextSequences, Tags, WaitingActions, WaitingCount } from "../../../server/outbox/layout.ts"
 import { actionJobScope, parseActionJobType, unpackActionTuid } from "../../../server/outbox/storage.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import * as Chunks from "../../../store/transaction/chunks.ts"
 import { formatElement } from "../display/tupleSyntax.ts"
 import { Findings } from "./finding.ts"
+import { countValues, ROWS_PER_READ } from "./rows.ts"
 import { rule } from "./rule.ts"
-
-/** Maximum number of rows counted in one transaction. */
-const MAX_COUNTED_ROWS = 100_000
 
 const isRequestedBy = (data: Uint8Array, tuid: Tuple.Tuple): boolean =>
   Tuple.compare(unpackActionTuid(data) ?? [], tuid) === 0
@@ -32,8 +31,7 @@ export const OUTBOX_RULES = [
         if (hasEnded(job.value.state)) {
           report("orphan", `${action} has ended but is still the head, so the outbox is blocked`)
         }
-        const { data } = yield* readData(tx, keys, id, job.value)
-        if (!isRequestedBy(data, key[0])) {
+        if (Tuple.compare(job.value.requester ?? [], key[0]) !== 0) {
           report("orphan", `${action} does not belong to this server`)
         }
       }
@@ -73,19 +71,18 @@ export const OUTBOX_RULES = [
       if (head?.id !== id || head.tag !== owner.tag) {
         report("orphan", `${job} of ${formatElement(tuid)}, but not the outbox head`)
       }
-    })
+    }),
+    ({ body, requester }) => requester === undefined ? 0 : sizeOf(body)
   )
 ]
 
 /** Checks a definition's counter of waiting durable actions. */
 export const checkOutboxCounter = Effect.fnUntraced(function*(tx: Attempt, name: string) {
   const findings = new Findings("definition", name)
-  const waiting = WaitingActions.in(tx.prefix, [name])
-  const { begin, end } = waiting.bounds()
+  const waiting = WaitingActions.in(tx.prefix, [name]).bounds()
   const storedCount = yield* WaitingCount.in(tx.prefix, [name]).get(tx, [], "snapshot")
-  const stored = yield* tx.getRange(begin, end, { limit: MAX_COUNTED_ROWS, snapshot: true })
-  if (stored.length < MAX_COUNTED_ROWS) {
-    findings.compareCount("waiting durable actions", storedCount, waiting.decode(stored).length)
-  } else findings.add("skipped", "too many waiting durable actions to count in one transaction")
+  const actualCount = yield* countValues(tx, waiting, ROWS_PER_READ, (key) => Chunks.keyOf({ keys: [key] }))
+  if (actualCount < Infinity) findings.compareCount("waiting durable actions", storedCount, actualCount)
+  else findings.add("skipped", "too many waiting durable actions to count in one transaction")
   return findings.all
 })

@@ -21,10 +21,15 @@ export const hasKey = (tx: Attempt, key: Uint8Array) =>
 export interface Rule {
   readonly table: Table.AnyTable
   readonly apply: (tx: Attempt, row: CheckedRow<any, any, any>) => Effect.Effect<void>
+  readonly bytesRead: (value: any) => number
 }
 
-/** Declares a rule. `apply` must use only snapshot reads. */
+/**
+ * Declares a rule. `apply` must use only snapshot reads. If it reads a long value that the row refers to, `bytesRead` gives
+ * that size, because the rules of a page run at the same time.
+ */
 export const rule = <S extends Table.AnySpace, K extends Tuple.Tuple, V>(
   table: Table.Table<S, K, V>,
-  apply: (tx: Attempt, row: CheckedRow<Table.PathOf<S>, K, V>) => Effect.Effect<void> | undefined
-): Rule => ({ table, apply: (tx, row) => apply(tx, row) ?? Effect.void })
+  apply: (tx: Attempt, row: CheckedRow<Table.PathOf<S>, K, V>) => Effect.Effect<void> | undefined,
+  bytesRead: (value: V) => number = () => 0
+): Rule => ({ table, bytesRead, apply: (tx, row) => apply(tx, row) ?? Effect.void })

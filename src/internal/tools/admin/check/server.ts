@@ -9,6 +9,7 @@ import type { KeyValue } from "../../../../Backend.ts"
 import * as Tuple from "../../../../Tuple.ts"
 import { formatThrownMessage } from "../../../base/diagnostics/formatError.ts"
 import { inSubtree } from "../../../base/encoding/tuple/ranges.ts"
+import { allReads } from "../../../base/runtime/eager.ts"
 import * as Envelopes from "../../../queue/envelope.ts"
 import { formatStamp } from "../../../queue/ids.ts"
 import { DeadLetterCount, DeadLetterRows, Dequeued, Enqueued, QueueItems } from "../../../queue/layout.ts"
@@ -177,24 +178,29 @@ const checkIndexes = Effect.fnUntraced(function*(
   { agenda, findings, header, keys, rowsOf }: ServerSnapshot
 ): Effect.fn.Return<void> {
   const { indexes, name, tuid } = keys.ref
-  if (rowsOf(Headers).length > 0 && !(yield* ServerList.of(indexes).has(tx, [tuid], "snapshot"))) {
+  const millis = alarmOf(agenda)
+  const [isListed, manifest, hasReadyMarker, isAlarmIndexed] = yield* allReads([
+    ServerList.of(indexes).has(tx, [tuid], "snapshot"),
+    readManifest(tx, name),
+    hasKey(tx, keys.ref.readyKey),
+    millis === undefined ? Effect.succeed(true) : hasKey(tx, alarmKey(keys.ref, millis))
+  ])
+  if (rowsOf(Headers).length > 0 && !isListed) {
     findings.add("missing", "the server is missing from its definition's server list")
   }
-  if ((yield* readManifest(tx, name))?.hosted !== true) return
-  const hasReadyMarker = yield* hasKey(tx, keys.ref.readyKey)
+  if (manifest?.hosted !== true) return
   const hasLockedMessage = header !== undefined && Header.countLockedMessages(header) > 0
   const hasMessages = rowsOf(QueueItems).length > 0 || hasLockedMessage
   if (hasMessages && !hasReadyMarker) {
     findings.add("missing", "the server has messages but no ready marker, so hosts cannot find it")
   }
-  const millis = alarmOf(agenda)
   if (hasReadyMarker) return
   const due = Math.min(agenda.timers[0]?.due ?? Infinity, rowsOf(Timers)[0]?.key?.[0] ?? Infinity)
   const hasTimers = due < Infinity
   const isAlarmInTime = millis !== undefined && millis <= due
   if (hasTimers && !isAlarmInTime) {
     findings.add("missing", "the server has timers but no alarm for the earliest one")
-  } else if (millis !== undefined && !(yield* hasKey(tx, alarmKey(keys.ref, millis)))) {
+  } else if (!isAlarmIndexed) {
     findings.add("missing", "the server's alarm is missing from the alarm index")
   }
 })

@@ -17,7 +17,7 @@ import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { formatAddress, formatElement } from "../display/tupleSyntax.ts"
 import { RULES, TABLES } from "./catalog.ts"
 import type { CheckPage, Finding, FindingKind } from "./finding.ts"
-import { sizeOfRows } from "./rows.ts"
+import { PAGE_BYTES, sizeOfRows } from "./rows.ts"
 
 const locate = makeLocator(TABLES)
 
@@ -86,7 +86,7 @@ const decodeLastRun = Effect.fnUntraced(function*(tx: Attempt, { rows, table }: 
   return [decoded, next] as const
 })
 
-/** Checks one page of the library's keys. */
+/** Checks one page of the library's keys. The page ends early once its rules have `PAGE_BYTES` to read. */
 export const checkTables = Effect.fnUntraced(function*(
   tx: Attempt,
   from: Uint8Array | undefined,
@@ -107,17 +107,19 @@ export const checkTables = Effect.fnUntraced(function*(
     }
   }
   const checks: Array<Effect.Effect<void>> = []
+  let bytesOfRules = 0
   const checkRow = ({ path, table }: Location, row: Table.Row<Tuple.Tuple, unknown>) => {
     const report = reporter(row.rawKey)
     if (row.damage) return report(row.damage.kind, (key) => `the row ${key} is damaged: ${row.damage.problem}`)
     const expect = (holds: Effect.Effect<boolean>, kind: FindingKind, problem: string) =>
       Effect.map(holds, (isTrue) => isTrue ? undefined : report(kind, problem))
-    for (const { apply } of rulesByTable.get(table) ?? []) {
+    for (const { apply, bytesRead } of rulesByTable.get(table) ?? []) {
+      bytesOfRules += bytesRead(row.value)
       checks.push(Effect.suspend(() => apply(tx, { ...row, path, report, expect })))
     }
   }
   const runs = splitIntoRuns(tx.prefix, stored)
-  for (const run of runs) {
+  page: for (const run of runs) {
     const { location } = run
     if (location === undefined) {
       reporter(run.stored[0]!.key)("unknown", (key) => `unknown key ${key}`)
@@ -127,7 +129,13 @@ export const checkTables = Effect.fnUntraced(function*(
       ? yield* decodeLastRun(tx, location, run.stored)
       : [location.rows.decode(run.stored), next]
     next = after
-    for (const row of rows) checkRow(location, row)
+    for (const row of rows) {
+      if (bytesOfRules > PAGE_BYTES) {
+        next = row.rawKey
+        break page
+      }
+      checkRow(location, row)
+    }
   }
   yield* Effect.all(checks, { concurrency: "unbounded", discard: true })
   const passed = stored.filter(({ key }) => next === undefined || Tuple.compareBytes(key, next) < 0)

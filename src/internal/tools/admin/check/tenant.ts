@@ -28,6 +28,7 @@ import { checkActivity } from "./activity.ts"
 import type { CheckPage, CheckProgress, Finding } from "./finding.ts"
 import { checkJobCounters } from "./jobs.ts"
 import { checkOutboxCounter } from "./outbox.ts"
+import { PAGE_BYTES } from "./rows.ts"
 import { checkServer, checkServerPage } from "./server.ts"
 import { checkTables } from "./tables.ts"
 
@@ -37,7 +38,6 @@ type Phase = (from: Uint8Array | undefined, pageSize: BatchSize) => Effect.Effec
 /** The size of a row is not known before it arrives, so pages grow only while they stay below `PAGE_BYTES`. */
 const FIRST_PAGE_ROWS = 200
 const MAX_PAGE_ROWS = 1_000
-const PAGE_BYTES = 4_000_000
 
 /**
  * Maximum number of transaction attempts for a step that needs a single snapshot, such as the check of one server.
