@@ -108,7 +108,6 @@ export type { SearchResult } from "./internal/tools/admin/search/search.ts"
 export type {
   DeadLetterRow,
   DefinitionInfo,
-  GetOptions,
   IdempotencyKeyRow,
   MessageRow,
   PageOptions,
@@ -311,7 +310,7 @@ export const servers: {
   readonly get: (
     definition: string,
     tuid: Tuple.Tuple,
-    options?: ServerDetail.GetOptions
+    options?: ServerDetail.ReadOptions
   ) => Effect.Effect<ServerDetail.ServerDetail, LookupError, Transaction>
 
   /**
@@ -335,7 +334,7 @@ export const servers: {
   readonly idempotencyKeys: (
     definition: string,
     tuid: Tuple.Tuple,
-    options?: Omit<ServerDetail.PageOptions, "values">
+    options?: Omit<ServerDetail.PageOptions, "values" | "full">
   ) => Effect.Effect<Page<ServerDetail.IdempotencyKeyRow>, LookupError, Transaction>
 
   /**
@@ -355,7 +354,7 @@ export const servers: {
   readonly history: (
     definition: string,
     tuid: Tuple.Tuple,
-    options?: ServerDetail.PageOptions
+    options?: Omit<ServerDetail.PageOptions, "full">
   ) => Effect.Effect<Page<HistoryRow>, LookupError, Transaction>
 
   /**
@@ -571,7 +570,7 @@ export const jobs: KeyAdmin<Tuple.Element> & {
   readonly get: (
     type: Tuple.Element,
     id: Tuple.Element,
-    options?: ServerDetail.GetOptions
+    options?: ServerDetail.ReadOptions
   ) => Effect.Effect<JobAdmin.JobRow, LookupError | JobNotFound, Transaction>
 
   /**

@@ -45,6 +45,7 @@ describe("admin operations in the dashboard", () => {
         assert.isTrue((yield* send(operation, {})).isStoreUsed)
         assert.deepStrictEqual(yield* send(operation, { isAllowed: false }), refused(401))
         assert.deepStrictEqual(yield* send(operation, { extra: { unknown: "1" } }), refused(400))
+        assert.deepStrictEqual(yield* send(operation, { extra: { full: "true" } }), refused(400))
         const readOnly = yield* send(operation, { readOnly: true })
         if (operation.kind === "mutation") assert.deepStrictEqual(readOnly, refused(403))
         else assert.isTrue(readOnly.isStoreUsed)

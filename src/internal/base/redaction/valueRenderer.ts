@@ -6,7 +6,7 @@ import { child, type Mask, match } from "./mask.ts"
 
 const REDACTED = "<redacted>"
 
-const MAX_DEPTH = 50
+const DEFAULT_MAX_DEPTH = 50
 
 const QUOTE_CHARS = 2
 
@@ -18,9 +18,14 @@ export interface RenderLimits {
   readonly valueChars: number
   /** Maximum number of characters of one string, so that it does not crowd out other fields. */
   readonly stringChars: number
+  readonly maxDepth?: number
 }
 
-export const renderValue = (root: unknown, rootMask: Mask, { stringChars, valueChars }: RenderLimits) => {
+export const renderValue = (
+  root: unknown,
+  rootMask: Mask,
+  { maxDepth = DEFAULT_MAX_DEPTH, stringChars, valueChars }: RenderLimits
+) => {
   let isTruncated = false
   let remainingChars = valueChars
 
@@ -77,7 +82,7 @@ export const renderValue = (root: unknown, rootMask: Mask, { stringChars, valueC
       // JSON cannot represent non-finite numbers or `undefined`.
       return typeof data === "number" && !Number.isFinite(data) ? String(data) : data ?? null
     }
-    if (depth >= MAX_DEPTH || remainingChars <= 0) return emitTruncated("…")
+    if (depth >= maxDepth || remainingChars <= 0) return emitTruncated("…")
     return Array.isArray(data) ? renderArray(data, mask, depth) : renderObject(data, mask, depth)
   }
 

@@ -5,6 +5,7 @@
 import type * as DateTime from "effect/DateTime"
 import * as Result from "effect/Result"
 import { unpackValue } from "../../../base/encoding/codec.ts"
+import { MAX_DEPTH } from "../../../base/encoding/codecError.ts"
 import { ANY, type Mask, match } from "../../../base/redaction/mask.ts"
 import { renderValue } from "../../../base/redaction/valueRenderer.ts"
 import { toDateTime } from "../../../jobs/definition/model.ts"
@@ -38,15 +39,20 @@ const NOT_DESCRIBED = "the manifest of its definition does not describe it. Run 
 /** These limits keep a page of values small. */
 const DISPLAY_LIMITS = { valueChars: 20_000, stringChars: 4_000 }
 
-const NO_LIMITS = { valueChars: Infinity, stringChars: Infinity }
+/** Only a damaged value is deeper than the codec allows. */
+const NO_LIMITS = { valueChars: Infinity, stringChars: Infinity, maxDepth: MAX_DEPTH + 1 }
 
-export interface DisplayOptions {
-  /** The redaction mask, or `undefined` if the definition has no manifest. */
-  readonly mask: Mask | undefined
+/** How the caller wants to see values. */
+export interface Display {
   /** Whether to show a value that has no redaction mask. */
   readonly values: boolean
   /** Whether to show a long value without shortening it. */
   readonly full?: boolean | undefined
+}
+
+interface DisplayOptions extends Display {
+  /** The redaction mask, or `undefined` if the definition has no manifest. */
+  readonly mask: Mask | undefined
 }
 
 /** Prepares a decoded value for display. `bytes` is its stored size. */

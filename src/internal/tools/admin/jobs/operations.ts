@@ -21,7 +21,7 @@ import { CurrentAttempt, withAttempt } from "../../../store/transaction/service.
 import { jobKeyOperations } from "../concurrencyKeys/operations.ts"
 import { firstLine, formatAgo } from "../display/format.ts"
 import { formatElement, toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
-import { decodeDisplayValue, type DisplayOptions, type Value } from "../display/values.ts"
+import { decodeDisplayValue, type Display, type Value } from "../display/values.ts"
 import type { InvalidOption } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
 import * as Pagination from "../operation/listOptions.ts"
@@ -116,16 +116,18 @@ interface Job extends OfType {
   readonly id: Tuple.Element
 }
 
-type Shown = Pick<DisplayOptions, "values">
-
-const listJobs = Effect.fnUntraced(function*({ type, values, ...options }: OfType & Listing.ListOptions & Shown) {
-  const tx = yield* CurrentAttempt
-  yield* requireJobType(tx, type)
-  const mask = yield* readJobManifest(tx, type)
-  const { cursor, rows, scanned } = yield* Listing.readPage(makeAdminModel(type), options)
-  const items = rows.map(({ data, id, row }) => toJobRow(type, id, row, decodeDisplayValue(data, { mask, values })))
-  return { scanned, cursor, items }
-})
+const listJobs = Effect.fnUntraced(
+  function*({ full, type, values, ...options }: OfType & Listing.ListOptions & Display) {
+    const tx = yield* CurrentAttempt
+    yield* requireJobType(tx, type)
+    const mask = yield* readJobManifest(tx, type)
+    const { cursor, rows, scanned } = yield* Listing.readPage(makeAdminModel(type), options)
+    const items = rows.map(({ data, id, row }) =>
+      toJobRow(type, id, row, decodeDisplayValue(data, { mask, values, full }))
+    )
+    return { scanned, cursor, items }
+  }
+)
 
 /** Runs an operation on a valid id of a job type that exists. */
 const onJob =
@@ -140,7 +142,7 @@ const onJob =
     )
 
 const getJob = onJob(
-  Effect.fnUntraced(function*({ keys, tx }: JobScope, { full, id, type, values }: Job & Omit<DisplayOptions, "mask">) {
+  Effect.fnUntraced(function*({ keys, tx }: JobScope, { full, id, type, values }: Job & Display) {
     const stored = yield* JobRows.of(keys).read(tx, [id], "snapshot")
     if (stored === undefined) return yield* new JobNotFound({ type, id })
     if (stored.damage) return yield* Pagination.refusedByTarget("id", DAMAGED_JOB_PROBLEM)
@@ -287,7 +289,7 @@ export const jobOperations = {
   list: Operation.list("jobs.list", {
     ...onType,
     description: "List the jobs of a type",
-    options: { state: Input.optional(jobState), values: Input.values },
+    options: { state: Input.optional(jobState), ...Input.display },
     limit: { default: 100, max: Listing.PAGE_LIMIT },
     run: listJobs,
     ...disclosure,
@@ -305,7 +307,7 @@ export const jobOperations = {
   get: Operation.query("jobs.get", {
     ...onOne,
     description: "Show one job",
-    options: { values: Input.values, full: Input.full },
+    options: Input.display,
     run: getJob,
     ...disclosure
   }),

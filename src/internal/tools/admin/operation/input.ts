@@ -104,7 +104,8 @@ export const cursor = optional(text("Continue from the cursor that a previous pa
 /** The dashboard sets this option itself, and rejects a request that has it. */
 export const values = flag("Show values that have no redaction mask (they may contain secrets)")
 
-export const full = flag("Show long values without shortening them")
+/** The options of an operation that shows stored values. */
+export const display = { values, full: flag("Show long values without shortening them") }
 
 /** The CLI passes this option itself, to show a progress indicator. */
 export const onProgress = optional(fromValidator<(count: number) => void>(
@@ -233,4 +234,5 @@ export type ServerPage = Server & {
   readonly limit: number
   readonly cursor: string | undefined
   readonly values: boolean
+  readonly full?: boolean | undefined
 }

@@ -45,17 +45,7 @@ const MAX_EXAMINED_MESSAGES = 50
 export interface ReadOptions {
   /** Shows values whose definition has no manifest. They may contain secrets. Default: `false`. */
   readonly values?: boolean | undefined
-}
-
-/**
- * Options of the queries that return one server or one job.
- *
- * @stability unstable
- * @since 0.1.0
- * @category models
- */
-export interface GetOptions extends ReadOptions {
-  /** Returns all of a long state or of a job's data, up to a depth of 50. Redacted parts stay hidden. Default: `false`. */
+  /** Returns long values without shortening them. Redacted parts stay hidden. Default: `false`. */
   readonly full?: boolean | undefined
 }
 
@@ -224,12 +214,13 @@ export const payloadMask = (manifest: ServerManifest | undefined, tag: string) =
   manifest && (manifest.messages.find((message) => message.tag === tag)?.mask ?? UNKNOWN)
 
 /** Returns the fields that a message has wherever it is stored. */
-const decodeMessage = ({ manifest, values }: ReadContext, bytes: Uint8Array) => {
+const decodeMessage = ({ full, manifest, values }: ReadContext, bytes: Uint8Array) => {
   const decoded = Envelopes.decode(bytes)
   const envelope = Result.getOrUndefined(decoded)
   const payload = Result.match(decoded, {
     onFailure: (problem): Value => ({ _tag: "Unreadable", problem, bytes: bytes.length }),
-    onSuccess: ({ payload, tag }) => toDisplayValue(payload, bytes.length, { mask: payloadMask(manifest, tag), values })
+    onSuccess: ({ payload, tag }) =>
+      toDisplayValue(payload, bytes.length, { mask: payloadMask(manifest, tag), values, full })
   })
   return {
     lastError: undefined,
@@ -325,7 +316,7 @@ const readLockedMessage = (context: ReadContext, { attempts = 0, token }: Header
   )
 
 export const getServer = Effect.fnUntraced(function*(
-  input: Input.Server & GetOptions
+  input: Input.Server & ReadOptions
 ): Effect.fn.Return<ServerDetail, LookupError, Transaction> {
   const context = yield* makeReadContext(input)
   const { keys, manifest, tx } = context
@@ -337,7 +328,7 @@ export const getServer = Effect.fnUntraced(function*(
   return {
     ...summary.row,
     failingMessage: failing && toMessageRow(context, failing),
-    state: header && (yield* readWholeState(context, header, input.full)),
+    state: header && (yield* readWholeState(context, header)),
     stateSizeLimit: STATE_LIMIT_BYTES,
     stateVersion: header?.stateVersion,
     lockedMessage: header?.lock && (yield* readLockedMessage(context, header.lock)),

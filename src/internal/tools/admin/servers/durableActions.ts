@@ -19,7 +19,7 @@ import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { CurrentAttempt, withAttempt } from "../../../store/transaction/service.ts"
 import { firstLine } from "../display/format.ts"
 import { toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
-import { toDisplayValue, type Value } from "../display/values.ts"
+import { type Display, toDisplayValue, type Value } from "../display/values.ts"
 import { jobState, withoutDeniedPayload } from "../jobs/operations.ts"
 import type { LookupError } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
@@ -73,7 +73,7 @@ const payloadMaskOf = (dataMask: Mask, data: unknown): Mask => {
   return matched === undefined ? UNKNOWN : child(matched, String(PAYLOAD_INDEX))
 }
 
-const toRow = (tx: Attempt, name: string, action: OutboxAdmin.StoredAction, values: boolean) => {
+const toRow = (tx: Attempt, name: string, action: OutboxAdmin.StoredAction, display: Display) => {
   const { data, tuid, ...fields } = action
   const type = actionJobType(name, action.tag)
   return Effect.map(readJobManifest(tx, type), (dataMask): DurableActionRow => {
@@ -85,7 +85,7 @@ const toRow = (tx: Attempt, name: string, action: OutboxAdmin.StoredAction, valu
       error: sanitizeText(action.error),
       tuid: toTuidRow(tuid),
       payload: Array.isArray(decoded)
-        ? toDisplayValue(decoded[PAYLOAD_INDEX], data.length, { mask, values })
+        ? toDisplayValue(decoded[PAYLOAD_INDEX], data.length, { ...display, mask })
         : { _tag: "Unreadable", problem: "the stored action cannot be decoded", bytes: data.length },
       job: action.scheduledAt && { type: toElementRow(type), id: toElementRow(action.id) }
     }
@@ -93,17 +93,16 @@ const toRow = (tx: Attempt, name: string, action: OutboxAdmin.StoredAction, valu
 }
 
 const listActions = Effect.fnUntraced(function*(
-  { cursor: start, definition, limit, state, tuid, values }: OutboxAdmin.DurableListOptions & {
+  { cursor: start, definition, full, limit, state, tuid, values }: OutboxAdmin.DurableListOptions & Display & {
     readonly definition: string
     readonly tuid?: Tuple.Tuple
-    readonly values: boolean
   }
 ): Effect.fn.Return<Page<DurableActionRow>, LookupError, Transaction> {
   const tx = yield* CurrentAttempt
   yield* requireDefinition(tx, definition)
   const { cursor, items } = yield* OutboxAdmin.listStored(definition, { cursor: start, limit, state }, tuid)
   return {
-    items: yield* Effect.forEach(items, (item) => toRow(tx, definition, item, values), { concurrency: 16 }),
+    items: yield* Effect.forEach(items, (item) => toRow(tx, definition, item, { values, full }), { concurrency: 16 }),
     cursor
   }
 })
@@ -136,7 +135,7 @@ export const serverActions = Operation.list("servers.durableActions", {
   ...actionList,
   description: "List the durable actions of a server, with their jobs",
   arguments: Input.server,
-  options: { values: Input.values },
+  options: Input.display,
   target: ({ definition, tuid }) => ({ definition, tuid })
 })
 
@@ -163,7 +162,7 @@ export const durableActionOperations = {
     ...onAll,
     ...actionList,
     description: "List the durable actions of a definition, with their servers and jobs",
-    options: { state: Input.optional(jobState), values: Input.values },
+    options: { state: Input.optional(jobState), ...Input.display },
     redact: (row, mayRead, { definition }) =>
       Effect.map(
         withoutDeniedPayload(row.payload, { definition, tuid: row.tuid }, mayRead),

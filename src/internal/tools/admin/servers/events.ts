@@ -42,7 +42,7 @@ export interface EventPageOptions extends PageOptions {
 }
 
 export const listEvents = Effect.fnUntraced(function*(options: Input.ServerPage & { readonly reverse: boolean }) {
-  const { definition, limit, reverse, tuid, values } = options
+  const { definition, full, limit, reverse, tuid, values } = options
   const { tx } = yield* findServer(options)
   const log = getEventLogKeys(tx.prefix, definition, tuid)
   const { events, hasMore } = yield* readLog(tx, log, { limit, reverse, after: yield* checkCursor(log, options) })
@@ -55,7 +55,8 @@ export const listEvents = Effect.fnUntraced(function*(options: Input.ServerPage 
       ? { _tag: "Unreadable", problem: "its stored rows are damaged or missing", bytes: stored.size }
       : decodeDisplayValue(stored.contents, {
         mask: manifest && maskOfVersion(manifest.events, stored.version),
-        values
+        values,
+        full
       })
   }))
   return { items, cursor: hasMore ? items.at(-1)!.cursor : undefined }

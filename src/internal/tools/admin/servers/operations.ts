@@ -59,7 +59,7 @@ export const redactServerDetail = Effect.fnUntraced(function*(
 /** The pages are small, because each message can be large. */
 const serverList = {
   ...onServer,
-  options: { values: Input.values },
+  options: Input.display,
   limit: { default: 50, max: 200 },
   reveals: Operation.onlyTarget
 }
@@ -131,7 +131,7 @@ export const serverOperations = {
   get: Operation.query("servers.get", {
     ...onServer,
     description: "Show one server, including its queue length, lock and state",
-    options: { values: Input.values, full: Input.full },
+    options: Input.display,
     run: ServerDetail.getServer,
     reveals: Operation.onlyTarget,
     redact: redactServerDetail
@@ -185,7 +185,7 @@ export const serverOperations = {
   events: Operation.list("servers.events", {
     ...serverList,
     description: "List the events in a server's log",
-    options: { values: Input.values, reverse: Input.flag("List the newest events first") },
+    options: { ...Input.display, reverse: Input.flag("List the newest events first") },
     limit: { default: 100, max: 1_000 },
     run: listEvents,
     hasOwnCursors: true,
@@ -194,6 +194,8 @@ export const serverOperations = {
   history: Operation.list("servers.history", {
     ...serverList,
     description: "List a server's latest handled messages, if its definition sets the history option",
+    // The history stores its payloads already shortened.
+    options: { values: Input.values },
     run: listHistory,
     columns: (row) => ({
       TIME: row.endedAt,

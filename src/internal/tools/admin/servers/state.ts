@@ -18,7 +18,7 @@ import type { ServerManifest } from "../../../server/storage/manifest.ts"
 import { loadResumably } from "../../../server/storage/state.ts"
 import { STATE_LIMIT_BYTES } from "../../../server/storage/stateSize.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import { NO_MANIFEST, toDisplayValue, type Value } from "../display/values.ts"
+import { type Display, NO_MANIFEST, toDisplayValue, type Value } from "../display/values.ts"
 import type { InvalidOption, LookupError } from "../operation/errors.ts"
 import type * as Input from "../operation/input.ts"
 import * as Pagination from "../operation/listOptions.ts"
@@ -98,12 +98,21 @@ export interface ReadContext {
   readonly keys: ServerKeys
   readonly manifest: ServerManifest | undefined
   readonly values: boolean
+  readonly full: boolean
 }
 
-export const makeReadContext = Effect.fnUntraced(function*(input: Input.Server & Pick<StateOptions, "values">) {
-  const { keys, tx } = yield* findServer(input)
-  return { tx, keys, manifest: yield* readManifest(tx, input.definition), values: input.values === true }
-})
+export const makeReadContext = Effect.fnUntraced(
+  function*(input: Input.Server & Pick<StateOptions, "values"> & Pick<Display, "full">) {
+    const { keys, tx } = yield* findServer(input)
+    return {
+      tx,
+      keys,
+      manifest: yield* readManifest(tx, input.definition),
+      values: input.values === true,
+      full: input.full === true
+    }
+  }
+)
 
 interface Part {
   readonly data: unknown
@@ -144,10 +153,10 @@ const readJson = Effect.fnUntraced(function*(
 })
 
 /** Reads a whole state for display. Its `bytes` is the state's size. */
-export const readWholeState = (source: ReadContext, header: Header.ServerHeader, full = false): Effect.Effect<Value> =>
+export const readWholeState = (source: ReadContext, header: Header.ServerHeader): Effect.Effect<Value> =>
   Effect.map(
-    readJson(source, header, full ? MAX_READ_BYTES : MAX_WHOLE_BYTES),
-    (read) => Result.merge(Result.map(read, (part) => display(part, header.stateSize ?? 0, full)))
+    readJson(source, header, source.full ? MAX_READ_BYTES : MAX_WHOLE_BYTES),
+    (read) => Result.merge(Result.map(read, (part) => display(part, header.stateSize ?? 0, source.full)))
   )
 
 const display = ({ data, mask }: Part, bytes: number, full = false): Value =>

@@ -23,7 +23,7 @@ import { readActivities } from "../../../workflows/worker/activityReports.ts"
 import { displayKey, readObstacle } from "../concurrencyKeys/keyList.ts"
 import { readKeyState } from "../concurrencyKeys/keyScan.ts"
 import { formatElement, toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
-import type { Value } from "../display/values.ts"
+import type { Display, Value } from "../display/values.ts"
 import { toTaggedServer } from "../jobs/operations.ts"
 import type { InvalidOption, NameNotFound } from "../operation/errors.ts"
 import type { Subject } from "../problems/problem.ts"
@@ -235,26 +235,25 @@ export const readStopCause = Effect.fnUntraced(function*(tx: Attempt, address: A
   return defect ?? (value?._tag === "Shown" ? sanitizeText(JSON.stringify(value.value)) : undefined)
 })
 
-interface StepsInput extends Address {
+interface StepsInput extends Address, Display {
   readonly limit: number
   readonly cursor: string | undefined
-  readonly values: boolean
 }
 
-export const listSteps = Effect.fnUntraced(function*({ cursor, id, limit, values, workflow }: StepsInput) {
+export const listSteps = Effect.fnUntraced(function*({ cursor, full, id, limit, values, workflow }: StepsInput) {
   const tx = yield* CurrentAttempt
   const address = { workflow, id }
   yield* List.requireExecution(tx, address, "snapshot")
-  return yield* readSteps({ tx, address, values }, limit, cursor)
+  return yield* readSteps({ tx, address, values, full }, limit, cursor)
 })
 
 export const getExecution = Effect.fnUntraced(function*(
-  { cursor, id, limit, values, workflow }: StepsInput
+  { cursor, full, id, limit, values, workflow }: StepsInput
 ): Effect.fn.Return<ExecutionDetail, InvalidOption | NameNotFound, Transaction> {
   const tx = yield* CurrentAttempt
   const address = { workflow, id }
   const state = yield* Effect.flatMap(List.requireExecution(tx, address, "snapshot"), List.requireIntact)
-  const reader: Reader = { tx, address, values }
+  const reader: Reader = { tx, address, values, full }
   const [showsKey, manifest, payload, result, waits, parents, reports] = yield* allReads([
     List.mayShowKeys(tx, workflow),
     readJobManifest(tx, jobTypeOf(workflow)),

@@ -299,7 +299,7 @@ export const workflowOperations = {
   get: Operation.query("workflows.get", {
     ...onOne,
     description: "Show an execution with its steps, what it waits for, and its parents and children",
-    options: { values: Input.values, limit: Input.limit(MAX_STEPS_PER_PAGE, MAX_STEPS_PER_PAGE), cursor: Input.cursor },
+    options: { ...Input.display, limit: Input.limit(MAX_STEPS_PER_PAGE, MAX_STEPS_PER_PAGE), cursor: Input.cursor },
     run: getExecution,
     reveals: Operation.onlyTarget,
     redact: redactExecution
@@ -397,7 +397,7 @@ export const workflowOperations = {
 export const executionSteps = Operation.list("workflows.steps", {
   ...onOne,
   description: "List the steps of an execution",
-  options: { values: Input.values },
+  options: Input.display,
   limit: { default: MAX_STEPS_PER_PAGE, max: MAX_STEPS_PER_PAGE },
   run: listSteps,
   reveals: childOf,

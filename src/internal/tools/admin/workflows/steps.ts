@@ -21,7 +21,7 @@ import { type Address, decodeEntry, type Entry, keyOf } from "../../../workflows
 import type { StoredExit } from "../../../workflows/storage/payloadsAndExits.ts"
 import { jobTypeOf } from "../../../workflows/storage/stateMachine.ts"
 import { toStepName } from "../../../workflows/storage/stepNames.ts"
-import { toDisplayValue, toOptionalDateTime, type Value } from "../display/values.ts"
+import { type Display, toDisplayValue, toOptionalDateTime, type Value } from "../display/values.ts"
 import * as Pagination from "../operation/listOptions.ts"
 import * as List from "./list.ts"
 
@@ -80,10 +80,9 @@ export interface StepRow {
   readonly exit: ExitRow | undefined
 }
 
-export interface Reader {
+export interface Reader extends Display {
   readonly tx: Attempt
   readonly address: Address
-  readonly values: boolean
 }
 
 /** An entry and its stored size. The entry is `undefined` if it is damaged. */
@@ -107,7 +106,7 @@ const writerMask = (data: unknown, stored: unknown): Mask => {
 
 /** A part is hidden if the writer's mask marks it as secret, or if `declared`, the mask of the workers, does. */
 export const display = (
-  { values }: Reader,
+  { full, values }: Reader,
   data: unknown,
   stored: unknown,
   bytes: number,
@@ -115,7 +114,7 @@ export const display = (
 ): Value => {
   const mask = mergeMasks(writerMask(data, stored), declared)
   const hasNoMask = stored === undefined && mask.length === 0
-  return toDisplayValue(data, bytes, { mask: hasNoMask ? undefined : mask, values })
+  return toDisplayValue(data, bytes, { mask: hasNoMask ? undefined : mask, values, full })
 }
 
 /** Formats an encoded defect. */

@@ -98,7 +98,7 @@ const printList = Effect.fnUntraced(function*(list: Operation.List, input: any, 
     scanned += page.scanned
     cursor = page.cursor
     if (page.items.length > 0) yield* bar.end
-    yield* writeTable(page.items, list.columns, { json })
+    yield* writeTable(page.items, list.columns, { json, full: input.full })
     shown += page.items.length
     bar.show(`scanned ${scanned.toLocaleString("en")}, found ${shown.toLocaleString("en")}`)
   } while (cursor !== undefined && shown < limit)

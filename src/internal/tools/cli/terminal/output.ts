@@ -42,7 +42,7 @@ export const write = (text: string): Effect.Effect<void, never, Output> =>
 
 /** Escapes line breaks, control characters and invisible characters, so that a string prints safely on one line. */
 export const escapeLine = (text: string): string =>
-  escapeMatches(sanitizeText(text.replace(/[\r\n\t]/g, (character) => ESCAPES[character]!)), INVISIBLE)
+  escapeMatches(sanitizeText(text.replace(/[\r\n\t]/g, (character) => ESCAPES[character]!), Infinity), INVISIBLE)
 
 const ESCAPES: Readonly<Record<string, string>> = { "\r": "\\r", "\n": "\\n", "\t": "\\t" }
 

@@ -46,14 +46,14 @@ const formatCell = (cell: Cell): string | number | undefined => {
 export const writeTable = Effect.fnUntraced(function*<Row>(
   rows: ReadonlyArray<Row>,
   columns: (row: Row, nowMillis: number) => Readonly<Record<string, Cell>>,
-  { json = false }: { readonly json?: boolean } = {}
+  { full = false, json = false }: { readonly full?: boolean; readonly json?: boolean } = {}
 ) {
   if (json || rows.length === 0) return yield* writeJsonLines(rows)
   const { out } = yield* CurrentOutput
   const now = yield* Clock.currentTimeMillis
   const cells = rows.map((row) => columns(row, now))
   const titles = [...new Set(cells.flatMap(Object.keys))]
-  const width = out.isTTY === true ? out.columns : undefined
+  const width = out.isTTY === true && !full ? out.columns : undefined
   const lines = formatTable(cells, titles.map((title) => [title, (row) => formatCell(row[title])]), width)
   yield* write(`${lines.join("\n")}\n`)
 })

@@ -46,7 +46,9 @@ export const executionView = view(
       ...detail.parents.map((parent) => ["parent", `${parent.workflow} ${parent.id} (${parent.status})`] as const)
     ]
     yield* writeFields(10, fields.flatMap(([title, text]) => toLines(title, text?.trimEnd())))
-    if (steps.length > 0) yield* Effect.andThen(write("\n"), writeTable(steps, executionSteps.columns))
+    if (steps.length > 0) {
+      yield* Effect.andThen(write("\n"), writeTable(steps, executionSteps.columns, { full: input.full }))
+    }
     if (cursor !== undefined) yield* writeNote(`there are more steps: pass --all, or --cursor ${cursor}`)
   })
 )

@@ -60,6 +60,8 @@ const toPlan = <A>(
   if ("values" in fields) {
     return Effect.fail(badRequest("\"values\" is an option of the dashboard, and not of a request."))
   }
+  // A page of whole values could exhaust the memory of the application that mounts the dashboard.
+  if ("full" in fields) return Effect.fail(badRequest("\"full\" is an option of the CLI and of Admin."))
   const isWrite = operation.kind === "mutation"
   return Effect.mapBoth(Input.decodeNamed(operation, fields, isWrite), {
     onFailure: ({ message }) => badRequest(message),

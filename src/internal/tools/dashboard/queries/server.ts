@@ -56,7 +56,7 @@ const readPage = Effect.fnUntraced(function*({ definition, tuid }: Input.Server,
     history: ifShown("history", Admin.servers.history(definition, tuid, page("history", MAX_HISTORY)))
   }))
   // The job of an action can be denied. The rows and cursors of the other lists reveal only the server itself.
-  const input = { ...display, definition, tuid }
+  const input = { ...display, full: false, definition, tuid }
   const { cursor, items } = yield* ifShown(
     "actions",
     readVisiblePage(serverActions, input, page("actions", MAX_MESSAGES), context)
