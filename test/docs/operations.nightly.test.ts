@@ -1,37 +1,54 @@
 /** Runs the documented commands for backups, restores and maintenance, under traffic where the pages allow it. */
 import { assert, it } from "@effect/vitest"
 import { Effect, Fiber, Layer, Schema, Stream } from "effect"
-import { Admin, type Backend, DgenServer, PostgresBackend, SqliteBackend, Tenant } from "effect-dgen"
-import { execFile } from "node:child_process"
+import {
+  Admin,
+  type Backend,
+  DgenServer,
+  FoundationDbBackend,
+  PostgresBackend,
+  SqliteBackend,
+  Tenant
+} from "effect-dgen"
+import { execFile, spawn } from "node:child_process"
+import * as fs from "node:fs"
 import * as path from "node:path"
 import { promisify } from "node:util"
+import { findFoundationDb } from "../../scripts/foundationDb.mjs"
+import { scopedCluster, whyNoOwnCluster } from "../backend/foundationdb/throwawayCluster.ts"
 import { program } from "../backend/postgres/programs.ts"
 import { run, uniqueName, urlOfDatabase } from "../backend/postgres/support.ts"
+import { scopedServer, startServer } from "../backend/postgres/throwawayServer.ts"
 import { skipUnless } from "../support/skipUnless.ts"
 import { temporaryFolder } from "../support/temporary.ts"
-import { markdownBlocks, root } from "./documents.ts"
+import { until } from "../support/until.ts"
+import { markdownBlocks, read, root } from "./documents.ts"
 
 const TIMEOUT_MILLIS = 180_000
 
 const blocksOf = (page: string, language = "sh") =>
   markdownBlocks(`docs/${page}.md`).filter((block) => block.language === language).map(({ code }) => code)
 
-const [sqliteBackup, sqliteRestore, dump, restore, move, ...otherBackups] = blocksOf("operations/backups")
+const [sqliteBackup, sqliteRestore, dump, restore, fdbBackup, fdbRestore, move, ...otherBackups] = blocksOf(
+  "operations/backups"
+)
 const [restoreCopy, restoreTenant, ...otherRestores] = blocksOf("how-to/partial-restore")
 const [vacuum, ...otherSqlite] = blocksOf("operations/sqlite")
 const [grantApp, grantReaders, reindex, diagnose, ...otherSql] = blocksOf("operations/postgresql", "sql")
+const [subscribe, switchOver, ...otherPostgres] = blocksOf("operations/postgresql")
+const [pause, check, resume, ...otherSteps] = read("docs/operations/backups.md").match(/(?<=^\d\. Run `)[^`]+/gm)!
 
 const makeShell = (variables: NodeJS.ProcessEnv = {}) => {
   skipUnless("bash")
   const cwd = temporaryFolder()
-  const PATH = `${path.dirname(program("pg_dump"))}${path.delimiter}${process.env.PATH}`
+  const PATH = `${path.dirname(program("pg_dump"))}${path.delimiter}${variables.PATH ?? process.env.PATH}`
   const npx = `npx() { shift; "${process.execPath}" "${root}/src/internal/tools/cli/main.ts" "$@"; }`
   const env = { ...process.env, ...variables, PATH }
   const shell = (script: string) =>
     Effect.promise((signal) =>
       promisify(execFile)("bash", ["--norc", "-euc", `${npx}\n${script}`], { cwd, env, signal })
     )
-  return { shell, sqlite: (name: string) => SqliteBackend.layer({ filename: path.join(cwd, name) }) }
+  return { cwd, shell, sqlite: (name: string) => SqliteBackend.layer({ filename: path.join(cwd, name) }) }
 }
 
 const createDatabase = (name: string) =>
@@ -40,14 +57,20 @@ const createDatabase = (name: string) =>
 class Counter extends DgenServer.Service<Counter>()("Counter", {
   hosted: true,
   state: Schema.Struct({ count: Schema.Int, padding: Schema.String }),
-  messages: { Add: DgenServer.call({ success: Schema.Int }) }
+  messages: { Add: DgenServer.call({ success: Schema.Int }), AddLater: DgenServer.cast({}) }
 }) {}
 
 const behaviour = Counter.behaviour({
   // A backup of a small database could end between two commits.
   init: Effect.succeed({ count: 0, padding: "x".repeat(2_000_000) }),
-  handlers: { Add: (_, state) => DgenServer.reply(state.count + 1, { ...state, count: state.count + 1 }) }
+  handlers: {
+    Add: (_, state) => DgenServer.reply(state.count + 1, { ...state, count: state.count + 1 }),
+    AddLater: (_, state) => DgenServer.noReply({ ...state, count: state.count + 1 })
+  }
 })
+
+const application = (backend: Layer.Layer<Backend.Backend, unknown>, tenant = "tickets") =>
+  Layer.provideMerge(Counter.layerHost(behaviour), Layer.provide(Tenant.layer([tenant]), backend))
 
 /** Starts an application, calls it for as long as `procedure` runs, checks its tenant and stops it. Returns the counts. */
 const underTraffic = (
@@ -67,12 +90,43 @@ const underTraffic = (
     assert.strictEqual(yield* add, ++last)
     assert.deepStrictEqual(yield* Stream.runCollect(Admin.tenants.check()), [])
     return { found: first - 1, last }
-  }).pipe(
-    Effect.provide(Layer.provideMerge(Counter.layerHost(behaviour), Layer.provide(Tenant.layer([tenant]), backend)))
-  )
+  }).pipe(Effect.provide(application(backend, tenant)))
+
+/** Follows the steps after a restore. Sends one message during the pause, and returns the restored count. */
+const startPaused = Effect.fnUntraced(function*(backend: Layer.Layer<Backend.Backend, unknown>, store: string) {
+  const { shell } = makeShell({ EFFECT_DGEN_STORE: store, EFFECT_DGEN_TENANT: "tickets" })
+  yield* shell(pause!)
+  return yield* Effect.gen(function*() {
+    const client = yield* Counter.client({ tuid: [0] })
+    const count = Effect.map(client.state, (state) => state!.count)
+    const restored = yield* count
+    yield* client.cast("AddLater")
+    assert.include((yield* shell(check!)).stdout, "no problems found")
+    assert.strictEqual(yield* count, restored)
+    yield* shell(resume!)
+    yield* until(count, (current) => current === restored + 1)
+    return restored
+  }).pipe(Effect.provide(application(backend)))
+})
+
+/** Sends a message while no host runs. Returns the ids of all queued messages. */
+const enqueue = (backend: Layer.Layer<Backend.Backend, unknown>) =>
+  Effect.gen(function*() {
+    const client = yield* Counter.client({ tuid: [0] })
+    yield* client.cast("AddLater")
+    const { items } = yield* Tenant.transact(Admin.servers.queue("Counter", [0]))
+    return items.map(({ id }) => id)
+  }).pipe(Effect.provide(Layer.provide(Tenant.layer(["tickets"]), backend)))
 
 it("every command block for backups, restores and maintenance has a test", () => {
-  assert.deepStrictEqual([...otherBackups, ...otherRestores, ...otherSqlite, ...otherSql], [])
+  assert.deepStrictEqual([
+    ...otherBackups,
+    ...otherRestores,
+    ...otherSqlite,
+    ...otherSql,
+    ...otherPostgres,
+    ...otherSteps
+  ], [])
 })
 
 it.live(
@@ -80,10 +134,14 @@ it.live(
   () =>
     Effect.gen(function*() {
       skipUnless("sqlite3")
-      const { shell, sqlite } = makeShell()
+      const { cwd, shell, sqlite } = makeShell()
       const { last } = yield* underTraffic(sqlite("app.db"), shell(sqliteBackup!))
       yield* shell(sqliteRestore!)
-      const { found } = yield* underTraffic(sqlite("app.db"), shell(vacuum!))
+      const found = yield* startPaused(sqlite("app.db"), `sqlite:${path.join(cwd, "app.db")}`)
+      assert.include((yield* shell(`! ${sqliteBackup}`)).stderr, "already exists")
+      // A restore without a backup leaves the database alone, also in a shell that continues after an error.
+      yield* shell(`set +e\nrm backup.db\n${sqliteRestore}true`)
+      assert.strictEqual((yield* underTraffic(sqlite("app.db"), shell(vacuum!))).found, found + 1)
       assert.isAbove(found, 0)
       assert.isBelow(found, last)
     }),
@@ -94,12 +152,16 @@ it.live(
   "the documented dump under traffic restores the whole store, or one tenant while another keeps running",
   () =>
     Effect.gen(function*() {
-      const url = yield* createDatabase("live")
+      // As in the set-up guide, the role owns its database and is no superuser.
+      const owner = uniqueName("owner")
+      const url = Object.assign(new URL(yield* createDatabase("live")), { username: owner }).href
+      yield* run(`CREATE ROLE ${owner} LOGIN; ALTER DATABASE ${uniqueName("live")} OWNER TO ${owner}`)
       const { shell } = makeShell({ DATABASE_URL: url, COPY_URL: yield* createDatabase("copy") })
       const backend = PostgresBackend.layer({ url })
       const { last } = yield* underTraffic(backend, shell(dump!))
       yield* shell(restore!)
-      const { found } = yield* underTraffic(backend, shell(restoreCopy!))
+      const found = yield* startPaused(backend, url)
+      yield* underTraffic(backend, shell(restoreCopy!))
       assert.isAbove(found, 0)
       assert.isBelow(found, last)
       yield* underTraffic(backend, shell(restoreTenant!), "other")
@@ -123,13 +185,14 @@ it.live(
         )
       const urlOf = (role: string) => Object.assign(new URL(url), { username: uniqueName(role) }).href
       const { last } = yield* underTraffic(sqlite("tickets.db"), Effect.void)
+      yield* shell(`npx effect-dgen sql | psql -v ON_ERROR_STOP=1 "$DATABASE_URL"`)
       yield* shell(move!)
       yield* sql(
         `CREATE ROLE app LOGIN; CREATE ROLE grafana LOGIN; CREATE ROLE support LOGIN;\n${grantApp}\n${grantReaders}`
       )
       const { found } = yield* underTraffic(
-        PostgresBackend.layer({ url: urlOf("app") }),
-        sql(`${reindex}\n${diagnose}`)
+        PostgresBackend.layer({ url: urlOf("app"), migrate: false }),
+        Effect.andThen(shell(`npx effect-dgen vacuum --store "$DATABASE_URL"`), sql(`${reindex}\n${diagnose}`))
       )
       assert.strictEqual(found, last)
       assert.include((yield* shell(`psql "${urlOf("grafana")}" -c "TABLE effect_dgen.servers"`)).stdout, "Counter")
@@ -139,4 +202,62 @@ it.live(
       )
     }),
   TIMEOUT_MILLIS
+)
+
+it.live(
+  "the documented logical replication under traffic moves every commit, and later messages follow the queued ones",
+  () =>
+    Effect.gen(function*() {
+      const { url } = yield* scopedServer(() => startServer(["wal_level=logical"]))
+      const NEW_URL = yield* createDatabase("subscriber")
+      const { shell } = makeShell({ DATABASE_URL: url, NEW_URL })
+      const [before, after] = [PostgresBackend.layer({ url }), PostgresBackend.layer({ url: NEW_URL })]
+      const { last } = yield* underTraffic(before, shell(subscribe!))
+      const [queued] = yield* enqueue(before)
+      yield* shell(switchOver!)
+      assert.strictEqual((yield* enqueue(after))[0], queued)
+      assert.strictEqual((yield* underTraffic(after, Effect.void)).found, last + 2)
+    }),
+  TIMEOUT_MILLIS
+)
+
+const FDB_PATH = [path.dirname(findFoundationDb().fdbcli ?? ""), "/usr/lib/foundationdb/backup_agent"]
+
+const findFdbProgram = (name: string) =>
+  FDB_PATH.map((folder) => path.join(folder, name)).find((file) => fs.existsSync(file))
+
+/** Starts a cluster with a backup agent. Both stop with the scope. */
+const clusterWithAgent = Effect.fnUntraced(function*(variables: NodeJS.ProcessEnv) {
+  const { clusterFile, command } = yield* scopedCluster()
+  yield* Effect.acquireRelease(
+    Effect.sync(() => spawn(findFdbProgram("backup_agent")!, ["-C", clusterFile], { stdio: "ignore" })),
+    (agent) => Effect.sync(() => agent.kill("SIGKILL"))
+  )
+  const PATH = [...FDB_PATH, process.env.PATH].join(path.delimiter)
+  const { shell } = makeShell({ ...variables, PATH, FDB_CLUSTER_FILE: clusterFile })
+  return { shell, command, backend: FoundationDbBackend.layer({ clusterFile }), store: `foundationdb:${clusterFile}` }
+})
+
+it.live(
+  "the documented FoundationDB backup ends under traffic, and the application continues from it on a new cluster",
+  (context) =>
+    Effect.gen(function*() {
+      const missing = ["fdbbackup", "fdbrestore", "backup_agent"].find((name) => findFdbProgram(name) === undefined)
+      const reason = whyNoOwnCluster() ?? (missing && `needs ${missing}`)
+      if (reason !== undefined) context.skip(reason)
+      const old = yield* clusterWithAgent({ BACKUP: temporaryFolder() })
+      // The new cluster begins at lower versions than the backup has.
+      yield* Effect.promise(() => old.command("advanceversion 1000000000000"))
+      const backup = yield* Effect.cached(old.shell(fdbBackup!))
+      const { last } = yield* underTraffic(old.backend, backup)
+      const BACKUP_URL = (yield* backup).stdout.trim().split("\n").at(-1)
+      const { backend, command, shell, store } = yield* clusterWithAgent({ BACKUP_URL })
+      yield* shell(fdbRestore!)
+      assert.match(yield* Effect.promise(() => command("getversion")), /^\d{13,}$/m)
+      const found = yield* startPaused(backend, store)
+      assert.isAbove(found, 0)
+      assert.isBelow(found, last)
+      assert.strictEqual((yield* underTraffic(backend, Effect.void)).found, found + 1)
+    }),
+  2 * TIMEOUT_MILLIS
 )
