@@ -19,6 +19,13 @@ it.live("init writes a project through a symbolic link to an empty folder", () =
     assert.includeMembers(fs.readdirSync(path.join(root, "target")), ["package.json", ".gitignore", "src"])
   }))
 
+it.live("the project tells npm to refuse a Node that the library does not support", () =>
+  Effect.gen(function*() {
+    yield* init("engines")
+    const { devEngines, engines } = JSON.parse(fs.readFileSync(path.join(root, "engines", "package.json"), "utf8"))
+    assert.deepStrictEqual(devEngines, { runtime: { name: "node", version: engines.node } })
+  }))
+
 it.live("init refuses a folder that has only a hidden file, and writes nothing", () =>
   Effect.gen(function*() {
     fs.mkdirSync(path.join(root, "used"))

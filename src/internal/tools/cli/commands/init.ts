@@ -19,6 +19,8 @@ const makePackageJson = (folder: string): object => {
     private: true,
     type: "module",
     engines,
+    // npm only warns about `engines`, and an older Node finds no TypeScript test and reports success.
+    devEngines: { runtime: { name: "node", version: engines["node"] } },
     scripts: {
       start: "node src/main.ts",
       // On Linux, `node --watch` stops watching a file once an editor or Git has replaced it.
@@ -77,6 +79,6 @@ export const initCommand = Command.make(
         message: `${name} is not empty. Nothing was written. Choose a new or empty folder`
       })
     }
-    yield* write(`Created a project in ${name}. In that folder, run:\n\n  npm install\n  npm test\n  npm run dev\n`)
+    yield* write(`Created a project in ${name}. Its README.md says how to install and run it.\n`)
   })
 ).pipe(Command.withDescription("Create a project with a hosted server, a job, an HTTP API, a test and a Dockerfile"))
