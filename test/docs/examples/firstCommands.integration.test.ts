@@ -71,6 +71,7 @@ describe("with the packed package in place of the published one", NIGHTLY, () =>
 
   const adapt = (command: string) =>
     command
+      .replace(`./${path.basename(tarball)}`, "effect-dgen")
       .replace(/^npm install( effect-dgen)?/, `npm install ${tarball}`)
       .replace(/^npx effect-dgen init/, `npx --yes --package ${tarball} effect-dgen init`)
       .replace(`"$DATABASE_URL"`, "sqlite:app.db")
