@@ -405,12 +405,14 @@ export const suspend = Effect.fnUntraced(function*(tx: Attempt, address: Address
 })
 
 /** Stops an execution for an operator. A run in progress loses its lease, and so ends without compensating, as in a crash. */
-export const stop = Effect.fnUntraced(function*(tx: Attempt, address: Address, state: State, problem: State["problem"]) {
-  const cleared = { cachedRun: undefined, mismatch: undefined, isResumed: false }
-  writeState(tx, address, state, { status: "stopped", problem, ...cleared })
-  yield* setJob(tx, address, "none", state)
-  if (state.status === "running") deferredWrites(tx).notify(jobScopeOf(tx, address).keys.revokedWatchKey)
-})
+export const stop = Effect.fnUntraced(
+  function*(tx: Attempt, address: Address, state: State, problem: State["problem"]) {
+    const cleared = { cachedRun: undefined, mismatch: undefined, isResumed: false }
+    writeState(tx, address, state, { status: "stopped", problem, ...cleared })
+    yield* setJob(tx, address, "none", state)
+    if (state.status === "running") deferredWrites(tx).notify(jobScopeOf(tx, address).keys.revokedWatchKey)
+  }
+)
 
 /** Ends the lease of an execution that stays stopped. */
 export const postpone = (tx: Attempt, address: Address, state: State, until: number): Effect.Effect<void> =>

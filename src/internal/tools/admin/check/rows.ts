@@ -22,7 +22,7 @@ export const sizeOfRows = (rows: ReadonlyArray<KeyValue>): number =>
   rows.reduce((sum, { key, value }) => sum + key.length + value.length, 0)
 
 /**
- * Reads or counts all rows under a prefix. Returns `undefined` if they exceed the limits. If a page ends inside `skippable`, the rest
+ * Reads all rows under a prefix. Returns `undefined` if they exceed the limits. If a page ends inside `skippable`, the rest
  * of that range is left out, and `hasSkipped` is true.
  */
 export const readAllRows = Effect.fnUntraced(function*(
