@@ -1,12 +1,13 @@
 /** Tests the workers of `effect-dgen/promise`, whose handlers are async functions. */
 import { Context, Duration, Effect, Layer, Logger, ManagedRuntime, Schedule, Schema } from "effect"
-import { Backend, Jobs, MemoryBackend, Tenant } from "effect-dgen"
+import { Admin, Backend, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { DgenPromise } from "effect-dgen/promise"
 import { AsyncLocalStorage } from "node:async_hooks"
 import { once } from "node:events"
 import { setTimeout } from "node:timers/promises"
 import { expect, it, onTestFinished } from "vitest"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
+import { Desk, makeApplication } from "../../store/tenant/everyWork.ts"
 
 const Mails = Jobs.make("mails", { data: Schema.String, maxAttempts: 1 })
 const Receipts = Jobs.make("receipts", { data: Schema.String })
@@ -282,4 +283,24 @@ it("an operation without options refuses them, so a pause for one key does not p
     await expect(refused()).rejects.toMatchObject({ _tag: "InvalidOption", option: "concurrencyKey" })
   }
   expect([await mails.isPaused(), await mails.getState(1)]).toEqual([false, "pending"])
+})
+
+it("the call of an async handler outlasts a pause, unlike that of a request", async () => {
+  const dgen = await DgenPromise.make(Layer.provideMerge(makeApplication(() => {}).host, (await setUp()).layer))
+  onTestFinished(() => dgen.dispose())
+  const desk = dgen.client(Desk, { tuid: ["desk"] })
+  const called = gate()
+  let isSettled = false
+  await dgen.jobs(Mails).work(async () => {
+    await dgen.run(Tenant.transact(Admin.tenants.pause()))
+    const call = desk.call("Ask", "call", { timeout: 500 })
+    called.resolve()
+    await Promise.allSettled([call])
+    isSettled = true
+  })
+  await Promise.all([dgen.jobs(Mails).add(1, ""), called.promise])
+  await expect(desk.call("Ask", "call", { timeout: 600 })).rejects.toThrow("timed out")
+  expect(isSettled).toBe(false)
+  await dgen.run(Tenant.transact(Admin.tenants.resume()))
+  expect(await dgen.jobs(Mails).awaitEnd(1)).toMatchObject({ state: "finished" })
 })

@@ -1,17 +1,20 @@
-/** The processes whose clock is not compared with the database's. */
+/** What a process with a wrong clock may still do, and the processes whose clock is not compared with the database's. */
 import { assert, it } from "@effect/vitest"
-import { Effect } from "effect"
-import { PostgresBackend, Tenant } from "effect-dgen"
+import { Effect, Layer } from "effect"
+import { Admin, PostgresBackend, Tenant } from "effect-dgen"
 import { afterEach, beforeEach, vi } from "vitest"
-import { Tasks } from "../../store/tenant/everyWork.ts"
+import { cleanQueue, Desk, queue, Tasks } from "../../store/tenant/everyWork.ts"
 import { withClockOffset } from "../../support/setClock.ts"
 import { freshSchema, server } from "./support.ts"
 
 const HOUR = 3_600_000
 
+const realNow = Date.now
+let offsetMillis = 0
+
 beforeEach(() => {
-  const realNow = Date.now
-  vi.spyOn(Date, "now").mockImplementation(() => realNow() + HOUR)
+  offsetMillis = HOUR
+  vi.spyOn(Date, "now").mockImplementation(() => realNow() + offsetMillis)
 })
 afterEach(() => void vi.restoreAllMocks())
 
@@ -33,3 +36,24 @@ it.live("a provided Clock is exempt", () => withClockOffset({ aheadMillis: HOUR 
 
 it.live("a Clock that is provided only to the tenant is exempt", () =>
   Effect.provide(withClockOffset({ aheadMillis: HOUR }, work), backend()))
+
+for (const [direction, millis] of Object.entries({ ahead: 9_000 * HOUR, behind: -9_000 * HOUR })) {
+  it.live(`tools, sends and cleanups use the database's time after the clock has jumped ${direction}`, () =>
+    Effect.gen(function*() {
+      offsetMillis = 0
+      yield* Tenant.transact(Tasks.add("job", "job"))
+      const elements = yield* queue
+      yield* Effect.andThen(elements.offer("element"), elements.take(() => Effect.void))
+
+      offsetMillis = millis
+      assert.strictEqual(yield* cleanQueue(HOUR), 1)
+      const desk = yield* Desk.client({ tuid: ["desk"] })
+      yield* desk.castLater("Note", "timer", { delay: HOUR / 2 })
+      yield* Tenant.transact(Admin.tenants.pause())
+      const { at, items } = yield* Admin.tenants.problems({ olderThan: HOUR })
+      assert.deepStrictEqual(items.map(({ _tag }) => _tag), ["pausedTenant"])
+      for (const time of [at, items[0]!.startedAt!, (yield* desk.timers)[0]!.due]) {
+        assert.closeTo(time.epochMilliseconds, realNow(), HOUR)
+      }
+    }).pipe(Effect.scoped, Effect.provide(Layer.provide(Tenant.layer(["clock"]), backend()))))
+}

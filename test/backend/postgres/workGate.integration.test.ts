@@ -1,21 +1,25 @@
 /** A process with a wrong clock, or in a paused tenant, does no work until that ends. */
 import { assert, describe, it } from "@effect/vitest"
-import { Effect, Layer, type Scope } from "effect"
+import { Effect, Latch, Layer, type Scope } from "effect"
 import { Admin, DgenWorkflow, PostgresBackend, Tenant } from "effect-dgen"
 import { spawn } from "node:child_process"
 import * as path from "node:path"
 import { createInterface } from "node:readline"
 import { addWork, Approval, Desk, makeApplication, Tasks, WORK } from "../../store/tenant/everyWork.ts"
 import { until } from "../../support/until.ts"
+import { dump, restoreDump } from "./dump.ts"
+import { temporaryDatabase } from "./sharedServer.ts"
 import { freshSchema, server } from "./support.ts"
 
 const { transact } = Tenant
 const HOUR = 3_600_000
 const YEAR = 365 * 24 * HOUR
 
-const startProcess = Effect.fnUntraced(function*(schema: string, offsetMillis: number) {
+const staging = temporaryDatabase()
+
+const startProcess = Effect.fnUntraced(function*(schema: string, offsetMillis: number, url = server.url) {
   const file = path.join(import.meta.dirname, "workGateChild.ts")
-  const child = spawn(process.execPath, [file, server.url, schema, String(offsetMillis)])
+  const child = spawn(process.execPath, [file, url, schema, String(offsetMillis)])
   yield* Effect.addFinalizer(() => Effect.sync(() => child.kill("SIGKILL")))
   const lines: Array<string> = []
   for (const stream of [child.stdout, child.stderr]) createInterface(stream).on("line", (line) => lines.push(line))
@@ -79,8 +83,38 @@ describe("the work gate with several processes", () => {
     const child = yield* startProcess(schema, -YEAR)
     yield* child.untilPrinted(/^unready: .*behind/, 10)
     assert.deepStrictEqual(child.work(), [])
+    const unready = Effect.map(
+      Admin.tenants.problems(),
+      ({ items }) => items.filter(({ _tag }) => _tag === "unreadyProcess")
+    )
+    yield* until(unready, ([problem]) => problem?.description.includes("its clock") === true)
     child.setClock(-60_000)
+    yield* until(unready, (problems) => problems.length === 0)
     yield* Effect.andThen(child.untilPrinted(/1m behind.*Synchronize/), child.untilPrinted(/^ran cast/))
+  })
+
+  test("a dump that is restored to another database and paused has no effect until the resume", function*(schema) {
+    // This leaves a durable action pending, whose handler has been interrupted.
+    const started = Latch.makeUnsafe()
+    const host = Layer.provide(
+      Desk.layerHost(makeApplication(() => {}).desk, { lockTimeout: HOUR, shutdownGrace: 1 }),
+      [
+        Desk.layerActions({ Mail: () => Effect.andThen(started.open, Effect.never) }),
+        Desk.layerLocked({ Lock: () => Effect.never })
+      ]
+    )
+    yield* (yield* Desk.client({ tuid: ["sender"] })).cast("Send")
+    yield* Effect.andThen(Effect.provide(started.await, host), addWork)
+    const { url } = staging
+    yield* restoreDump(yield* dump(schema), `--dbname=${url}`)
+    const copy = yield* Layer.build(Layer.provide(Tenant.layer(["gate"]), PostgresBackend.layer({ url, schema })))
+    yield* Effect.provide(transact(Admin.tenants.pause()), copy)
+
+    const child = yield* startProcess(schema, 0, url)
+    yield* child.untilPrinted(/^ready/, 10)
+    assert.deepStrictEqual(child.work(), [])
+    yield* Effect.provide(transact(Admin.tenants.resume()), copy)
+    yield* Effect.andThen(child.untilAllRan, child.untilPrinted(/^ran durable action/, 2))
   })
 
   test("a process that starts on a paused store is ready, and follows a resume and a pause", function*(schema) {

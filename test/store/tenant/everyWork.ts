@@ -1,6 +1,6 @@
 /** An application with every kind of work, each of which reports that it has run. */
-import { Effect, Layer, Schema } from "effect"
-import { DgenPersistence, DgenServer, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
+import { Duration, Effect, Layer, Schema } from "effect"
+import { Admin, DgenPersistence, DgenServer, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
 import { PersistedQueue } from "effect/persistence"
 import { Activity, DurableClock, Workflow } from "effect/workflow"
 
@@ -32,10 +32,18 @@ export const Approval = Workflow.make("Approval", {
   idempotencyKey: ({ name }) => name
 })
 
-const queue = Effect.flatMap(
+export const queue = Effect.flatMap(
   Layer.build(Layer.provide(PersistedQueue.layer, DgenPersistence.layerPersistedQueue)),
   (context) => Effect.provide(PersistedQueue.make({ name: "work", schema: Schema.String }), context)
 )
+
+/** Removes the finished elements of `queue` that are older than `millis`, and returns the number of the others. */
+export const cleanQueue = (millis: number) =>
+  Effect.gen(function*() {
+    const store = yield* PersistedQueue.PersistedQueueStore
+    yield* store.cleanup({ timeToLive: Duration.millis(millis), failedTimeToLive: undefined })
+    return (yield* Tenant.transact(Admin.jobs.list(["PersistedQueue", "work"], { state: "finished" }))).items.length
+  }).pipe(Effect.provide(DgenPersistence.layerPersistedQueue))
 
 export const makeApplication = (report: (work: string) => void) => {
   const run = (work: string) => Effect.sync(() => void report(work))
@@ -75,7 +83,7 @@ export const makeApplication = (report: (work: string) => void) => {
     yield* Effect.forkScoped((yield* queue).take(run))
     return yield* Clerk.start(Clerk.behaviour({ init, handlers }), { tuid: ["clerk"] })
   })
-  return { desk, start }
+  return { desk, host, start }
 }
 
 /** What the work of `addWork` reports. */

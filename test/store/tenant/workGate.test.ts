@@ -9,7 +9,7 @@ import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { itVirtual } from "../../support/itVirtual.ts"
 import { isPauseWatch } from "../../support/pauseWatch.ts"
 import { until, untilTrue } from "../../support/until.ts"
-import { Desk, makeApplication, Tasks } from "./everyWork.ts"
+import { cleanQueue, Desk, makeApplication, queue, Tasks } from "./everyWork.ts"
 
 const { transact } = Tenant
 const pause = transact(Admin.tenants.pause())
@@ -126,4 +126,11 @@ test("a paused process renews the lease of a running job", function*({ link, run
   yield* Effect.all([run(startLongWorker()), Effect.sleep(100), pause])
   yield* until(transact(Admin.jobs.get("tasks", "job")), ({ state }) => state === "finished")
   assert.deepStrictEqual(attempts, [1])
+})
+
+test("the cleanup of a persisted queue removes nothing during a pause", function*({ run }) {
+  const elements = yield* queue
+  yield* Effect.all([elements.offer("element"), elements.take(() => Effect.void), pause])
+  assert.strictEqual(yield* run(cleanQueue(0)), 1)
+  assert.strictEqual(yield* Effect.andThen(resume, cleanQueue(0)), 0)
 })

@@ -70,7 +70,7 @@ const clickDialogButton = (page: Page, name: string) =>
 
 describe("the dashboard in a browser", () => {
   browserTest(
-    "the page shows servers, dead letters and dead jobs without console output or requests to other origins",
+    "the page shows servers, dead letters, dead jobs and a pause without console output or requests to other origins",
     Effect.gen(function*() {
       yield* seedShop()
       const { requestedUrls, navigate, origin, page, consoleMessages } = yield* openPage()
@@ -82,7 +82,15 @@ describe("the dashboard in a browser", () => {
         await page.getByText("the gateway refused first").first().waitFor({ state: "attached" })
         assert.strictEqual(await page.title(), "[\"cart\",1] · effect-dgen")
       })
-      for (const view of VIEWS) yield* navigate(view)
+      yield* Tenant.transact(Admin.tenants.pause())
+      const banner = page.getByRole("alert").filter({ hasText: "This tenant is paused." })
+      for (const view of [...VIEWS, "workflows"]) yield* Effect.andThen(navigate(view), browse(() => banner.waitFor()))
+      yield* navigate("overview")
+      yield* browse(async () => {
+        await banner.getByRole("button").click()
+        await clickDialogButton(page, "Resume")
+        await banner.waitFor({ state: "detached" })
+      })
       yield* navigate(`jobs?type=${encodeURIComponent("\"letters\"")}&state=dead`)
       yield* browse(() => page.getByRole("cell", { name: "dead", exact: true }).waitFor())
       assert.deepStrictEqual(consoleMessages, [])

@@ -4,7 +4,6 @@
  *
  * The types have no manifest. The store does not know which parts of an element are redacted, so admin tools hide it.
  */
-import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
@@ -116,20 +115,24 @@ const offer = (
     }))
 
 /**
- * Removes the jobs that entered `state` at or before `cutoffMillis`. Damaged jobs are skipped. The caller of `cleanup` must
- * receive a failure of the store, which `runBatches` would retry forever.
+ * Removes the jobs that entered `state` at least `ageMillis` ago, unless the work gate is closed. Damaged jobs are skipped.
+ * The caller of `cleanup` must receive a failure of the store, which `runBatches` would retry forever.
  */
 const removeEndedJobs = Effect.fnUntraced(function*(
   tenant: TenantRuntime,
   model: Model.JobTypeModel,
   state: "finished" | "dead",
-  cutoffMillis: number
+  ageMillis: number
 ): Effect.fn.Return<void, BackendError> {
-  if (cutoffMillis < -Model.MAX_TIME_MILLIS) return
-  const before = [state, Math.floor(Math.min(cutoffMillis, Model.MAX_TIME_MILLIS)) + 1] as const
+  if (ageMillis > Model.MAX_TIME_MILLIS) return
+  // The cutoff never advances, so that a steady stream of jobs cannot keep the removal from ending.
+  let cutoffMillis = Model.MAX_TIME_MILLIS
   const removeBatch = (begin?: Uint8Array) =>
     Model.withJobScope(model, (jobScope) =>
       Effect.gen(function*() {
+        if (!(yield* tenant.gate.isOpenIn(jobScope.tx))) return undefined
+        cutoffMillis = Math.min(cutoffMillis, jobScope.tx.timeMillis - ageMillis)
+        const before = [state, Math.floor(cutoffMillis) + 1] as const
         const limit = jobScope.tx.pageSize(CLEANUP_BATCH_JOBS)
         const entries = yield* readEnded(jobScope, state, { begin, before, limit, snapshot: true })
         yield* prefetchRows(jobScope, () => entries.map(({ id }) => id))
@@ -187,11 +190,10 @@ export const makeQueueStore: Effect.Effect<Store, never, Tenant | Scope.Scope> =
     }, (take) => forbidInHandler("PersistedQueue.take", take)),
     cleanup: Effect.fnUntraced(function*({ failedTimeToLive = Duration.infinity, timeToLive }) {
       if ((yield* CurrentDryRun) !== undefined) return
-      const now = yield* Clock.currentTimeMillis
       for (const name of yield* listTypeNames(tenant, QUEUE_TYPE_PREFIX)) {
         const type = [QUEUE_TYPE_PREFIX, name]
-        yield* removeEndedJobs(tenant, { ...template, type }, "finished", now - Duration.toMillis(timeToLive))
-        yield* removeEndedJobs(tenant, { ...template, type }, "dead", now - Duration.toMillis(failedTimeToLive))
+        yield* removeEndedJobs(tenant, { ...template, type }, "finished", Duration.toMillis(timeToLive))
+        yield* removeEndedJobs(tenant, { ...template, type }, "dead", Duration.toMillis(failedTimeToLive))
       }
     }, Effect.mapError((error) => failure("PersistedQueue: cleanup", error)))
   })

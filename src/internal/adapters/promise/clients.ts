@@ -30,6 +30,7 @@ import { CurrentStartTx } from "../../workflows/start/startTxTypes.ts"
 import { inHandler, type Runner } from "./runner.ts"
 import { declaredStatus, withStatus } from "./statuses.ts"
 import type { HandlerContext, JobsClient, ServerClient, WorkflowClient } from "./types.ts"
+import { CurrentWorkGate, type WorkGate } from "../../store/tenant/workGate.ts"
 
 /** The kind of definition whose client has the most members. */
 interface HostedDefinition extends HasServerTypes<unknown, Erased.Messages> {
@@ -97,8 +98,8 @@ const toPromiseContext = ({ run }: Runner, context: Jobs.HandlerContext<unknown>
 
 const makeWork = (runner: Runner, type: Jobs.JobType<any>): JobsClient<any>["work"] => async (handler, options) => {
   check(Predicate.isFunction(handler), "jobs().work", "an async function", handler)
-  const handle = async (job: Jobs.Job<unknown>, context: Jobs.HandlerContext<unknown>) => {
-    const result = inHandler.run(true, handler, job, toPromiseContext(runner, context))
+  const handle = async (job: Jobs.Job<unknown>, context: Jobs.HandlerContext<unknown>, gate?: WorkGate) => {
+    const result = inHandler.run(gate, handler, job, toPromiseContext(runner, context))
     // An effect that nobody runs would finish the job without its work.
     check(!Effect.isEffect(result), "jobs().work", "an async function. Use layerWorker for effects", handler)
     return result
@@ -106,7 +107,7 @@ const makeWork = (runner: Runner, type: Jobs.JobType<any>): JobsClient<any>["wor
   const { signal: _, ...workerOptions } = options ?? {}
   // A promise cannot be interrupted. The worker aborts the signal, and gives the handler the time that finalizers get.
   const layer = type.layerWorker(
-    (job, context) => Effect.uninterruptible(Effect.tryPromise({ try: () => handle(job, context), catch: identity })),
+    (job, context) => Effect.flatMap(CurrentWorkGate, (gate) => Effect.uninterruptible(Effect.tryPromise({ try: () => handle(job, context, gate), catch: identity }))),
     workerOptions
   )
   const stop = await runner.start(layer, options)

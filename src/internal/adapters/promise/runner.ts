@@ -30,6 +30,7 @@ import { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
 import { sharedValue } from "../../base/platform/acrossCopies.ts"
 import { runForkClean } from "../../base/platform/asyncContext.ts"
 import { IsAcceptedWork } from "../../base/scheduling/workClass.ts"
+import { CurrentWorkGate, type WorkGate } from "../../store/tenant/workGate.ts"
 
 /**
  * An operation ended without a result, because the runtime was disposed or the awaited workflow execution was interrupted.
@@ -63,8 +64,8 @@ export const signalOf = (options: unknown = {}): AbortSignal | undefined => {
   return signal
 }
 
-/** Set in a job's async handler. It has no fiber, so nothing else tells its operations from new requests. */
-export const inHandler = sharedValue("promise/inHandler", () => new AsyncLocalStorage<true>())
+/** The work gate of a job's async handler. That has no fiber, so nothing else tells its operations from new requests. */
+export const inHandler = sharedValue("promise/inHandler", () => new AsyncLocalStorage<WorkGate | undefined>())
 
 export type Runner = ReturnType<typeof makeRunner>
 
@@ -75,7 +76,10 @@ export const makeRunner = (runtime: ManagedRuntime.ManagedRuntime<any, unknown>,
   const isDisposed = () => operations.state._tag === "Closed"
   const runInOperations = Fiber.runIn(operations)
   const handlerContext = Context.add(context, IsAcceptedWork, true)
-  const callerContext = () => inHandler.getStore() ? handlerContext : context
+  const callerContext = () => {
+    const gate = inHandler.getStore()
+    return gate === undefined ? context : Context.add(handlerContext, CurrentWorkGate, gate)
+  }
 
   /** Returns the signal of an operation that may proceed, and throws otherwise. */
   const checkSignal = (options: unknown): AbortSignal | undefined => {

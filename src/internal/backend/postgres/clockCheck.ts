@@ -8,6 +8,9 @@
  *    The jump alone proves nothing, because the monotonic clock stands still while a machine is suspended.
  * 3. Otherwise, transactions cause a measurement once a minute and do not wait for it. An unused layer sends no query,
  *    unless its clock has jumped or is wrong.
+ *
+ * The pool detects something else: a gap in which the process has not run. A stopped process has such a gap without a jump,
+ * because both clocks advance, and a clock that is set back jumps without a gap.
  */
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"

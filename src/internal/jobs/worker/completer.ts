@@ -8,6 +8,7 @@ import { findWrapped } from "../../base/diagnostics/findWrapped.ts"
 import { formatCause, sanitizeThrown } from "../../base/diagnostics/formatError.ts"
 import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
 import { BatchSize } from "../../base/runtime/batchSize.ts"
+import type { WorkGate } from "../../store/tenant/workGate.ts"
 import { isConflict, isGateClosed, isStoreFailure, isUnstorable } from "../../store/transaction/failures.ts"
 import { lookAheadOnMiss } from "../../store/transaction/reads/lookAhead.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
@@ -52,6 +53,14 @@ const estimateCompletionBytes = ({ leased, outcome }: Completion): number => {
 /** The reason of the signals that a shutdown aborts. */
 export const SHUTDOWN_REASON = new Error("the worker is shutting down")
 
+/** The defect of a claimed job whose handler the work gate has kept from starting. */
+export const NOT_STARTED = new Error("the tenant's work has stopped")
+
+/** While the job's own gate is open, a refusal is that of another tenant, and a released job would run again at once. */
+export const wasRefusedBy = (gate: WorkGate, cause: Cause.Cause<unknown>): boolean =>
+  !gate.isOpen && findRetryError(cause) === undefined &&
+  findWrapped(cause, (value): value is BackendError => isGateClosed(value)) !== undefined
+
 /** Returns whether a handler has ended early because it was told of a shutdown. */
 const hasObeyedStop = (cause: Cause.Cause<unknown>): boolean =>
   Cause.hasInterruptsOnly(cause) ||
@@ -81,13 +90,14 @@ export const toHandlerOutcome = (
   model: JobTypeModel,
   leased: LeasedJob,
   exit: Exit.Exit<unknown, unknown>,
-  isStopping: boolean
+  isStopping: boolean,
+  gate: WorkGate
 ): HandlerOutcome => {
   if (Exit.isFailure(exit)) {
     const { cause } = exit
     const error = Cause.squash(cause)
     const isStopped = leased.interruptReason !== undefined || (isStopping && hasObeyedStop(cause))
-    if (isStopped || isConflict(error) || isGateClosed(error)) return { _tag: "Release" }
+    if (isStopped || isConflict(error) || error === NOT_STARTED || wasRefusedBy(gate, cause)) return { _tag: "Release" }
     return { _tag: "Fail", failure: findRetryError(cause) ?? error, message: formatCause(cause) }
   }
   if (exit.value === undefined) return { _tag: "Finish", data: undefined }

@@ -21,12 +21,13 @@ import { byClass, CurrentWorkClass, CurrentWorkSource, type SharedClass } from "
 import { recordMetricSync } from "../../base/telemetry/metrics.ts"
 import type { TraceContext } from "../../base/telemetry/traceContext.ts"
 import { preciseMonotonicMillis } from "../../base/time/clock.ts"
+import { CurrentWorkGate } from "../../store/tenant/workGate.ts"
 import { NO_SLOTS } from "../definition/lanes.ts"
 import { compareClaimOrder, elementToMapKey, type JobTypeModel } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { type Job, wasCompletedLocally } from "../storage/job.ts"
 import { getJobMetrics, type JobMetrics, recordJobActivity } from "../storage/metrics.ts"
-import { COMPLETED, type HandlerOutcome, SHUTDOWN_REASON, toHandlerOutcome } from "./completer.ts"
+import { COMPLETED, type HandlerOutcome, NOT_STARTED, SHUTDOWN_REASON, toHandlerOutcome } from "./completer.ts"
 import type { LeasedJob, LeaseLoss } from "./leases.ts"
 import { PrefetchController, prefetchLimit } from "./prefetch.ts"
 
@@ -111,7 +112,8 @@ export class HandlerPool<E> {
     const scheduler = getScheduler(this.#clock)
     this.scheduler = scheduler && new HandlerScheduler(scheduler, services)
     const scheduled = this.scheduler ? Context.add(services, Scheduler.Scheduler, this.scheduler) : services
-    const attributed = Context.add(scheduled, CurrentWorkSource, this)
+    const gated = Context.add(scheduled, CurrentWorkGate, setup.runtime.tenant.gate)
+    const attributed = Context.add(gated, CurrentWorkSource, this)
     this.#contexts = byClass((workClass) => Context.add(attributed, CurrentWorkClass, workClass))
   }
 
@@ -221,7 +223,7 @@ export class HandlerPool<E> {
       leased.interruptReason ??= this.stopping.isOpen() ? "shutdown" : "unrenewed"
       return Effect.interrupt
     }
-    if (!runtime.tenant.gate.isOpen) return Effect.die(runtime.tenant.gate.refusal)
+    if (!runtime.tenant.gate.isOpen) return Effect.die(NOT_STARTED)
     leased.startedAtMillis = now
     const waited = Math.max(0, this.#clock.currentTimeMillisUnsafe() - leased.job.scheduledAt.epochMilliseconds)
     recordMetricSync(this.#metrics.waitingMillis, waited, services)
@@ -237,6 +239,7 @@ export class HandlerPool<E> {
   }
 
   #onExit(leased: LeasedJob, exit: Exit.Exit<unknown, unknown>): void {
+    const { model, runtime } = this.#setup
     if (leased.startedAtMillis !== undefined) {
       const runMillis = this.now - leased.startedAtMillis
       this.prefetch.recordRun(runMillis)
@@ -247,7 +250,7 @@ export class HandlerPool<E> {
     // The job was abandoned, but a batch handler frees its capacity only now.
     if (leased.isDone) this.#owner.wake()
     else if (Exit.isSuccess(exit) && exit.value === COMPLETED) this.#leave(leased, undefined)
-    else this.#leave(leased, toHandlerOutcome(this.#setup.model, leased, exit, this.stopping.isOpen()))
+    else this.#leave(leased, toHandlerOutcome(model, leased, exit, this.stopping.isOpen(), runtime.tenant.gate))
     leased.fiber = undefined
     this.#startHandlers()
   }

@@ -30,7 +30,7 @@ import { acquireTypeRuntime, type JobTypeRuntime } from "../maintenance/typeRunt
 import { getEarlierEnds, type Job } from "../storage/job.ts"
 import { writeJobManifest } from "../storage/manifest.ts"
 import { type BatchResult, JobBatcher, type RunBatch } from "./batchWorker.ts"
-import { SHUTDOWN_REASON } from "./completer.ts"
+import { NOT_STARTED, SHUTDOWN_REASON } from "./completer.ts"
 import { type HandlerContext, makeHandlerContext } from "./context.ts"
 import type { HandlerSignals, RunHandler, WorkerCapacity } from "./handlerPool.ts"
 import { Worker } from "./worker.ts"
@@ -248,7 +248,7 @@ export const layerBatchWorker = <A, E, R>(
     if (yield* RegisteredWorkers.addIfDryRun(runtime.tenant, model.type, model)) return
     let stopping: Effect.Effect<void> = Effect.never
     const run = (jobs: ReadonlyArray<Job<A>>) => {
-      if (!runtime.tenant.gate.isOpen) return Effect.die(runtime.tenant.gate.refusal)
+      if (!runtime.tenant.gate.isOpen) return Effect.die(NOT_STARTED)
       // The batch inherits the log annotations of its first job, so override `job`.
       const job = formatElement(jobs[0]!.id) + (jobs.length === 1 ? "" : ` and ${jobs.length - 1} more`)
       const handled = causedBy(jobs, callWithBatchContext((context) => handler(jobs, context), stopping))

@@ -37,7 +37,7 @@ import { recordOverload } from "../../store/overload/overloadReport.ts"
 import { getStoreLoad } from "../../store/overload/storeLoad.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { lastStoreError } from "../../store/transaction/storeErrors.ts"
-import type { CancelSignal } from "../client/cancellation.ts"
+import { type CancelSignal, withCancellation } from "../client/cancellation.ts"
 import { CurrentExecution } from "../client/reentrancy.ts"
 import type { ClientTarget } from "../client/target.ts"
 import type { Definition, Message } from "../definition/model.ts"
@@ -184,10 +184,11 @@ export const withAdmission = <A, E>(
       message.locks
     )
     const node = line.join(call)
-    setFinalizer(() => {
+    const leave = (): undefined => {
       line.leave(node)
       call.ticket?.abandon()
-    })
+    }
+    setFinalizer(leave)
     if (call.ticket !== undefined) return send(call.ticket, timeoutMillis)
 
     const maxWaitMillis = Math.ceil(call.timeoutMillis * MAX_WAIT_FRACTION)
@@ -198,6 +199,12 @@ export const withAdmission = <A, E>(
       // The timers of a busy process are late, so the ticket can come after the end of the wait.
       if (call.ticket !== undefined && waitedMillis <= maxWaitMillis) {
         return admission.patience.observe(send(call.ticket, timeoutMillis - waitedMillis), startMillis)
+      }
+      if (target.tenant.gate.hasClosedBehind(fiber.context)) {
+        setFinalizer(() => undefined)
+        leave()
+        const again = target.tenant.gate.whenOpen(withAdmission(target, message, timeoutMillis, send, onStop))
+        return onStop === undefined ? again : withCancellation(again, onStop)
       }
       admission.patience.onRejected()
       recordOverload(target.tenant, target.definition.name, fiber.context)

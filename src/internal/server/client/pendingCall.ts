@@ -6,6 +6,7 @@
  * 1. A call is registered with the tenant layer before anything is written, so that it misses no reply.
  * 2. A call ends when it gets its reply, when it times out, when the tenant layer's scope closes, or when its handle
  *    stops. If it ends without a reply, its waiting marker is cleared.
+ * 3. If the timeout of running work ends behind a closed work gate, it begins again when the gate opens.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
@@ -73,12 +74,26 @@ export const runCall = (
 const timeoutSignal = (target: ClientTarget, call: OutgoingCall): CancelSignal<unknown> => (cancel, context) => {
   const { checked, remainingMillis, timeoutMillis } = call
   const clock = Context.get(context, Clock.Clock)
+  const { gate } = target.tenant
+  let stopTimer: () => void
+  let reopening: Fiber.Fiber<void> | undefined
+  const startTimer = (millis: number): void => {
+    stopTimer = setSharedTimeout(clock, context, millis, EXACT_RESOLUTION, onTimeout)
+  }
   const onTimeout = () => {
+    if (gate.hasClosedBehind(context)) {
+      reopening = Effect.runForkWith(context)(gate.whenOpen(Effect.sync(() => startTimer(timeoutMillis))))
+      return
+    }
     const fields = { ...serverIdentity(target), tag: checked.message.tag, timeoutMillis }
     const storeError = lastStoreError(target.tenant.backend, clock, timeoutMillis)
     cancel(Effect.succeed(new CallTimeout(storeError === undefined ? fields : { ...fields, storeError })))
   }
-  return setSharedTimeout(clock, context, remainingMillis, EXACT_RESOLUTION, onTimeout)
+  startTimer(remainingMillis)
+  return () => {
+    reopening?.interruptUnsafe()
+    stopTimer()
+  }
 }
 
 const whileRegistered = (target: ClientTarget, { checked, remainingMillis, ticket }: OutgoingCall, deliver: Deliver) =>

@@ -271,7 +271,7 @@ export interface SendOptions {
  * @category models
  */
 export interface PriorityCallOptions {
-  /** How long to wait for the reply. The maximum is 24 hours. */
+  /** How long to wait for the reply. The maximum is 24 hours. Work that is running when its tenant is paused waits for the resume. */
   readonly timeout?: Duration.Input | undefined
 }
 
@@ -282,7 +282,7 @@ export interface PriorityCallOptions {
  * @category models
  */
 export interface CallOptions extends SendOptions {
-  /** How long to wait for the reply. The maximum is 24 hours. */
+  /** How long to wait for the reply. The maximum is 24 hours. Work that is running when its tenant is paused waits for the resume. */
   readonly timeout?: Duration.Input | undefined
 }
 

@@ -20,6 +20,7 @@ import * as Fiber from "effect/Fiber"
 import { runForkClean } from "../../base/platform/asyncContext.ts"
 import { IsAcceptedWork } from "../../base/scheduling/workClass.ts"
 import { completesWithin } from "../../base/time/clock.ts"
+import { CurrentWorkGate } from "../../store/tenant/workGate.ts"
 import { CurrentExecution, type ServerExecution, withExecution } from "../client/reentrancy.ts"
 import type { ServerInstance } from "./instance.ts"
 import type { Limit } from "./limit.ts"
@@ -68,9 +69,8 @@ export const runSideEffect = Effect.fnUntraced(function*<A, E>(
     execution.isFinished = true
     execution.excludeFromLimit?.()
   }
-  const fiber = runForkClean(Context.add(yield* Effect.context<never>(), IsAcceptedWork, true))(
-    withExecution(execution, run)
-  )
+  const accepted = Context.add(yield* Effect.context<never>(), IsAcceptedWork, true)
+  const fiber = runForkClean(Context.add(accepted, CurrentWorkGate, server.tenant.gate))(withExecution(execution, run))
   const exit = fiber.pollUnsafe()
   if (exit !== undefined) {
     finish()

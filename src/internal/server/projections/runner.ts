@@ -34,6 +34,7 @@ import { logError, logWarning } from "../../base/telemetry/logging.ts"
 import { allSeries, counter, recordMetricSync } from "../../base/telemetry/metrics.ts"
 import { monotonicTimeMillis } from "../../base/time/clock.ts"
 import { addIdleCheck } from "../../store/tenant/idleChecks.ts"
+import { CurrentWorkGate } from "../../store/tenant/workGate.ts"
 import { isConflict, isStoreFailure } from "../../store/transaction/failures.ts"
 import { runTransaction } from "../../store/transaction/retries/retryLoop.ts"
 import { awaitDuringShutdown, awaitStoreDuringShutdown } from "../../store/transaction/storeWaits.ts"
@@ -140,9 +141,10 @@ export class Runner {
         Effect.raceFirst(this.#deliverBatches(), this.#lease.hold)
       )
     )
+    const { gate } = this.#cursor.tenant
     const loop = backgroundLoop(
       { component: "projections", name: this.#cursor.label },
-      this.#cursor.tenant.gate.whenOpen(turn)
+      Effect.provideService(gate.whenOpen(turn), CurrentWorkGate, gate)
     )
     const idleCheck = Effect.map(
       Effect.suspend(() => this.#lease.hasDueEvents(this.#backoff)),

@@ -27,6 +27,7 @@ import { allReads } from "../../base/runtime/eager.ts"
 import { isNewRequest } from "../../base/scheduling/workClass.ts"
 import { telemetrySettings } from "../../base/telemetry/settings.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
+import { CurrentWorkGate } from "../../store/tenant/workGate.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { exclusiveSection } from "../../store/transaction/attempt/exclusiveSection.ts"
 import { abortBody, SPLIT_ADVICE } from "../../store/transaction/failures.ts"
@@ -69,10 +70,14 @@ const refuseCallees = (tx: Attempt, { name }: Behaviour["definition"]): Effect.E
   return abortBody(tx)
 }
 
-/** Fails a new request while the work gate is closed. A call from work that is already running is part of its result. */
+/**
+ * Fails a new request while the work gate is closed. A call from work that is already running is part of its result, unless
+ * that work belongs to another tenant, which keeps starting more.
+ */
 const passGate = (tx: Attempt, fiber: Fiber.Fiber<unknown, unknown>): Effect.Effect<void> => {
   const { gate } = tx.keyspace as TenantRuntime
-  if (fiber.getRef(CurrentRunner) !== undefined || gate.isOpen || !isNewRequest(fiber)) return Effect.void
+  if (fiber.getRef(CurrentRunner) !== undefined || gate.isOpen) return Effect.void
+  if (!isNewRequest(fiber) && fiber.getRef(CurrentWorkGate)?.isOpen !== true) return Effect.void
   return Effect.flatMapEager(gate.isOpenIn(tx), (isOpen) => {
     if (isOpen) return Effect.void
     tx.fail(gate.refusal.reason)

@@ -19,6 +19,7 @@
  *    that no user wants: after a failed deletion, and after a change of the store. Its users then write their rows again.
  * 6. Heartbeats are polls (`base/time/polling.ts`). Under a `TestClock`, all layers pause them together, once a layer that
  *    had failed at the time of the last write would have expired. A paused layer counts as alive.
+ * 7. While the clock is wrong, the row says that the layer is unready, and is written every `RETRY_MILLIS`.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
@@ -41,6 +42,7 @@ import type { Attempt } from "../transaction/attempt/attempt.ts"
 import { runTransaction, transact } from "../transaction/retries/retryLoop.ts"
 import type { TransactionTarget } from "../transaction/retries/transactionState.ts"
 import { withAttempt } from "../transaction/service.ts"
+import { clockCheckOf } from "../transaction/storeTime.ts"
 import { awaitStoreDuringShutdown } from "../transaction/storeWaits.ts"
 import { type WatchLoop, withWatchLoop } from "../watches/watchLoop.ts"
 import { Heartbeats, identifyProcess } from "./processTables.ts"
@@ -155,6 +157,8 @@ export class BackendHeartbeat {
   /** The id under which the store may have this layer's row. */
   #storedId: string | undefined
   #sequence = 0
+  /** Set while the row reports a wrong clock. */
+  #wrongSinceMillis: number | undefined
   #intervalMillis = Infinity
   /** The monotonic times of the last renewal and sweep. */
   #renewedMillis = 0
@@ -244,6 +248,10 @@ export class BackendHeartbeat {
 
   // --- internal ---
 
+  get #isClockWrong(): boolean {
+    return clockCheckOf(this.#target.backend, this.#clock)?.problem !== undefined
+  }
+
   #now(): number {
     return monotonicMillis(this.#clock)
   }
@@ -265,6 +273,7 @@ export class BackendHeartbeat {
     this.#takeNewId()
     this.#renewedMillis = this.#now()
     const stopListening = backend.timeline.listen(() => this.#takeNewId())
+    const stopClock = backend.clockCheck?.listen(() => this.#loop?.wake())
     const fiber = runForkClean(context)(withWatchLoop(this.#target, (loop) => {
       this.#loop = loop
       // `wake` resumes the fiber synchronously, and its caller may be in the middle of a change.
@@ -274,6 +283,7 @@ export class BackendHeartbeat {
     this.#stop = Effect.suspend(() => {
       const id = this.#storedId
       stopListening()
+      stopClock?.()
       // The interruption cancels the watches of a commit in flight.
       fiber.interruptUnsafe()
       this.#keepPeers(new Set())
@@ -314,7 +324,8 @@ export class BackendHeartbeat {
     const isRenewal = this.#now() - this.#renewedMillis >= RENEWAL_MILLIS
     const paused = pausedUntil(this.#clock)
     if (paused.get(this.id) === Infinity) paused.set(this.id, this.#clock.currentTimeMillisUnsafe())
-    return Effect.matchEffect(hasPeers || isRenewal ? this.#beat(successors) : Effect.void, {
+    const reportsClock = this.#isClockWrong || this.#wrongSinceMillis !== undefined
+    return Effect.matchEffect(hasPeers || isRenewal || reportsClock ? this.#beat(successors) : Effect.void, {
       onFailure: (error) => {
         loop.pollAfter(Math.min(intervalMillis, RETRY_MILLIS), LIVENESS_MILLIS)
         return logDebug("failed to write the heartbeat", error)
@@ -327,6 +338,7 @@ export class BackendHeartbeat {
           }
           const pending = [...this.#peers].filter(([, peer]) => !peer.isLive)
           const delays = pending.map(([id]) => Math.max(INITIAL_INTERVAL_MILLIS, this.silenceOf(id)))
+          if (reportsClock) delays.push(RETRY_MILLIS)
           const renewalMillis = Math.ceil(this.#renewedMillis + RENEWAL_MILLIS - this.#now())
           if (arePollsPaused(this.#clock, lingerMillis)) paused.set(this.id, Infinity)
           loop.pollAfter(Math.min(hasPeers ? intervalMillis : Infinity, renewalMillis, ...delays), lingerMillis)
@@ -385,7 +397,9 @@ export class BackendHeartbeat {
   }
 
   #write(tx: Attempt): void {
-    const { id, unreadySinceMillis: sinceMillis } = this
+    this.#wrongSinceMillis = this.#isClockWrong ? this.#wrongSinceMillis ?? tx.timeMillis : undefined
+    const sinceMillis = this.#wrongSinceMillis ?? this.unreadySinceMillis
+    const { id } = this
     const previous = this.#storedId
     if (previous !== undefined && previous !== id) rows.clear(tx, [Bytes.fromLatin1(previous)])
     this.#storedId = id

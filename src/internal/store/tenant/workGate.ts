@@ -22,6 +22,7 @@ import * as Bytes from "../../base/encoding/bytes.ts"
 import { runForkClean } from "../../base/platform/asyncContext.ts"
 import { addScoped } from "../../base/runtime/addScoped.ts"
 import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
+import { optionalReference } from "../../base/runtime/optionalReference.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import type { Attempt } from "../transaction/attempt/attempt.ts"
 import { GATE_CLOSED } from "../transaction/failures.ts"
@@ -51,6 +52,9 @@ export const setPaused = (tx: Attempt, isPaused: boolean): Effect.Effect<void> =
     else tx.clear(pauseKey(tx.prefix))
     signalKey(tx.keyspace, tx, pauseKey(tx.prefix))
   })
+
+/** The gate that the current job, activity, action, locked handler or projection has passed. */
+export const CurrentWorkGate = optionalReference<WorkGate>("tenant/WorkGate")
 
 export class WorkGate {
   readonly #target: TransactionTarget
@@ -100,6 +104,14 @@ export class WorkGate {
   /** Starts to follow the pause, and waits until the first read has succeeded or failed. */
   get follow(): Effect.Effect<void> {
     return Effect.suspend(() => this.#start().await)
+  }
+
+  /**
+   * Returns whether the gate has closed behind the work that runs in `context`. The calls of such work wait beyond their
+   * timeout. A failure would use an attempt or become its result, and a retry would send a queued call again.
+   */
+  hasClosedBehind(context: Context.Context<never>): boolean {
+    return this.isClosed && Context.get(context, CurrentWorkGate) === this
   }
 
   /** Runs `work` as soon as the gate is open. */

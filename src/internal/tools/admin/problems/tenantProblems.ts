@@ -20,6 +20,7 @@ import { Pause } from "../../../store/tenant/layout.ts"
 import { CurrentTenant, type Tenant, type TenantRuntime } from "../../../store/tenant/service.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { CurrentAttempt, withAttempt } from "../../../store/transaction/service.ts"
+import { storeTimeMillis } from "../../../store/transaction/storeTime.ts"
 import { type Address, peekState, type State, Statuses } from "../../../workflows/storage/layout.ts"
 import { jobTypeOf } from "../../../workflows/storage/stateMachine.ts"
 import { type JobTypeRow, readJobTypeRow, workflowOf } from "../jobs/jobTypes.ts"
@@ -45,7 +46,7 @@ import { readUnreadyProblems } from "./unreadyProblems.ts"
  * - `pausedTenant`: `tenants.pause` has stopped all work.
  * - `blockedVacuum`: on PostgreSQL, a session, a prepared transaction, a standby or a replication slot has kept vacuum from
  *   removing dead rows for longer than `olderThan`. Every 100 later transactions also count as a second.
- * - `unreadyProcess`: a process of the store fails `Tenant.ping`, because it keeps losing queries while its heartbeats succeed.
+ * - `unreadyProcess`: a process of the store fails `Tenant.ping`, because its clock is wrong or it keeps losing queries.
  * - `noHost`: a definition has overdue timers, and no live process hosts it.
  * - `overloaded`: a process has rejected calls to a definition with `Overloaded` within the last ten seconds. If the subject is
  *   the store, its transactions, reads or casts have waited for too long or were rejected.
@@ -436,8 +437,8 @@ export const findProblems = Effect.fnUntraced(function*(
   { limit, olderThan }: { readonly limit: number; readonly olderThan: number },
   mayRead: MayRead
 ): Effect.fn.Return<ProblemReport, BackendError, Tenant> {
-  const nowMillis = yield* Clock.currentTimeMillis
   const registry = yield* runTransaction(readRegistry)
+  const nowMillis = storeTimeMillis((yield* CurrentTenant).backend, yield* Clock.Clock)
   const { isTruncated, names } = yield* runTransaction((tx) => readDefinitionNames(tx, MAX_DEFINITIONS))
   const cutoffMillis = Math.max(-Number.MAX_SAFE_INTEGER, nowMillis - olderThan)
   const context: Context = { registry, cutoffMillis, olderThan, limit, mayRead, isTruncated }

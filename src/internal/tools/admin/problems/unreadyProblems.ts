@@ -1,11 +1,11 @@
-/** Finds the processes that keep losing queries (`store/processes/readiness.ts`). */
+/** Finds the processes that have a wrong clock or keep losing queries (`store/processes/readiness.ts`). */
 import * as Effect from "effect/Effect"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import { toDateTime } from "../../../jobs/definition/model.ts"
 import { readHeartbeats } from "../../../store/processes/backendHeartbeat.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 
-/** An unready process sends a heartbeat each second. This allows for one that stalls, and for clock skew. */
+/** An unready process sends a heartbeat at least every 10 seconds. This allows for one that stalls, and for clock skew. */
 const EXPIRY_MILLIS = 30_000
 
 export const readUnreadyProblems = (tx: Attempt) =>
@@ -16,9 +16,10 @@ export const readUnreadyProblems = (tx: Attempt) =>
       return [{
         _tag: "unreadyProcess" as const,
         subject: { _tag: "Store" as const },
-        description: `The process ${sanitizeText(hostname, 255)}:${pid} is not ready, because its queries keep ` +
-          "timing out or losing their connection while its heartbeats succeed.",
+        description: `The process ${sanitizeText(hostname, 255)}:${pid} is not ready, because its clock is far ` +
+          "from the database's, or its queries keep timing out or losing their connection while its heartbeats succeed.",
         startedAt: toDateTime(sinceMillis),
-        remedy: "Check the network between it and the store, such as the MTU, or stop it so that others take its work."
+        remedy: "Its log says which. Correct the clock, or check the network between it and the store, " +
+          "such as the MTU, or stop it so that others take its work."
       }]
     }))
