@@ -1,10 +1,12 @@
 /** What a process with a wrong clock may still do, and the processes whose clock is not compared with the database's. */
 import { assert, it } from "@effect/vitest"
-import { Effect, Layer } from "effect"
-import { Admin, PostgresBackend, Tenant } from "effect-dgen"
+import { Clock, Effect, Layer } from "effect"
+import { Admin, DgenWorkflow, PostgresBackend, Tenant } from "effect-dgen"
+import { Activity } from "effect/workflow"
 import { afterEach, beforeEach, vi } from "vitest"
-import { cleanQueue, Desk, queue, Tasks } from "../../store/tenant/everyWork.ts"
+import { Approval, cleanQueue, Desk, queue, Tasks } from "../../store/tenant/everyWork.ts"
 import { withClockOffset } from "../../support/setClock.ts"
+import { untilTrue } from "../../support/until.ts"
 import { freshSchema, server } from "./support.ts"
 
 const HOUR = 3_600_000
@@ -57,3 +59,18 @@ for (const [direction, millis] of Object.entries({ ahead: 9_000 * HOUR, behind: 
       }
     }).pipe(Effect.scoped, Effect.provide(Layer.provide(Tenant.layer(["clock"]), backend()))))
 }
+
+it.live("a workflow keeps the right time if its activity ends directly after a jump of the clock", () =>
+  Effect.gen(function*() {
+    offsetMillis = 0
+    const times: Array<number> = []
+    const execute = Effect.sync(() => {
+      offsetMillis = 9_000 * HOUR
+    })
+    const readTime = Effect.map(Clock.currentTimeMillis, (millis) => void times.push(millis))
+    const worker = Approval.toLayer(() => Effect.andThen(Activity.make({ name: "jump", execute }), readTime))
+    yield* Layer.build(Layer.provide(worker, DgenWorkflow.layer()))
+    yield* Tenant.transact(DgenWorkflow.startTx(Approval, { name: "a", waitMillis: 0 }))
+    yield* untilTrue(() => times.length > 0)
+    assert.closeTo(times[0]!, realNow(), HOUR)
+  }).pipe(Effect.scoped, Effect.provide(Layer.provide(Tenant.layer(["clock"]), backend()))))

@@ -45,10 +45,13 @@ const STARTS: Record<string, Start> = {
       transact(DgenWorkflow.startTx(Approval, { name: "a", waitMillis: 0 }))
     ),
   "an action": (work) =>
-    Caller.start(Caller.behaviour({
-      init: Effect.succeed(0),
-      handlers: { Act: (_, state) => DgenServer.noReply(state, [Caller.action("Call")]) }
-    }), { tuid: [1] }).pipe(Effect.flatMap((caller) => caller.cast("Act")), Effect.provide(Caller.layerActions({ Call: () => work }))),
+    Caller.start(
+      Caller.behaviour({
+        init: Effect.succeed(0),
+        handlers: { Act: (_, state) => DgenServer.noReply(state, [Caller.action("Call")]) }
+      }),
+      { tuid: [1] }
+    ).pipe(Effect.flatMap((caller) => caller.cast("Act")), Effect.provide(Caller.layerActions({ Call: () => work }))),
   "a projection": (work) =>
     Effect.andThen(
       Layer.build(Desk.layerProjection("ask", () => work)),

@@ -2,9 +2,12 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Layer, Logger, Option, Schedule, Schema, type Scope } from "effect"
 import { Admin, Backend, DgenServer, Jobs, Tenant, Transaction } from "effect-dgen"
+import { vi } from "vitest"
+import { StateEntry } from "../../../src/internal/server/dispatch/stateCache.ts"
 import { manifestKey } from "../../../src/internal/server/storage/manifest.ts"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { run, type World } from "../../../src/testing/Simulation.ts"
+import { makeApplication } from "../../store/tenant/everyWork.ts"
 import { cronLayer, Hosted, hostLayer, readCounts, serve, start, Started, tenant, Tick, Work } from "./rewind.ts"
 
 type Program = Effect.Effect<void, unknown, Backend.Backend | Scope.Scope>
@@ -151,6 +154,24 @@ describe("servers after a restore", () => {
             yield* Tenant.transact(Effect.flatMap(CurrentAttempt, (tx) => tx.get(manifestKey(tx.prefix, name))))
           )
         }
+      })
+  )
+
+  tenantTest(
+    "an init can use callTx in a recovery, and leaves no state in a cache without an owner",
+    (world) =>
+      Effect.gen(function*() {
+        class Member extends DgenServer.Service<Member>()("Member", { state: Schema.Int, messages: {} }) {}
+        const book = makeApplication(() => {}).desk.callTx("Book", "callTx", { tuid: ["desk"] })
+        yield* Tenant.transact(book)
+        const restore = yield* world.backup
+        const member = yield* Member.start(Member.behaviour({ init: Effect.orDie(book), handlers: {} }), { tuid: [1] })
+        const opened = vi.spyOn(StateEntry.prototype, "open")
+        yield* Effect.addFinalizer(() => Effect.sync(() => opened.mockRestore()))
+        yield* Effect.delay(restore, "1 second")
+        assert.strictEqual(yield* member.state, 1)
+        assert.strictEqual(opened.mock.calls.length, 0)
+        assert.strictEqual(yield* Tenant.transact(book), 2)
       })
   )
 

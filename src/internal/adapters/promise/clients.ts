@@ -25,12 +25,12 @@ import { getModel, requireOptions } from "../../jobs/definition/model.ts"
 import { describeMismatch } from "../../server/client/payloadErrors.ts"
 import { type HasServerTypes, ProtocolTypeId } from "../../server/definition/protocol.ts"
 import type * as Erased from "../../server/definition/types/erased.ts"
+import { CurrentWorkGate, type WorkGate } from "../../store/tenant/workGate.ts"
 import { parseToken } from "../../workflows/client/deferredTokens.ts"
 import { CurrentStartTx } from "../../workflows/start/startTxTypes.ts"
 import { inHandler, type Runner } from "./runner.ts"
 import { declaredStatus, withStatus } from "./statuses.ts"
 import type { HandlerContext, JobsClient, ServerClient, WorkflowClient } from "./types.ts"
-import { CurrentWorkGate, type WorkGate } from "../../store/tenant/workGate.ts"
 
 /** The kind of definition whose client has the most members. */
 interface HostedDefinition extends HasServerTypes<unknown, Erased.Messages> {
@@ -107,7 +107,11 @@ const makeWork = (runner: Runner, type: Jobs.JobType<any>): JobsClient<any>["wor
   const { signal: _, ...workerOptions } = options ?? {}
   // A promise cannot be interrupted. The worker aborts the signal, and gives the handler the time that finalizers get.
   const layer = type.layerWorker(
-    (job, context) => Effect.flatMap(CurrentWorkGate, (gate) => Effect.uninterruptible(Effect.tryPromise({ try: () => handle(job, context, gate), catch: identity }))),
+    (job, context) =>
+      Effect.flatMap(
+        CurrentWorkGate,
+        (gate) => Effect.uninterruptible(Effect.tryPromise({ try: () => handle(job, context, gate), catch: identity }))
+      ),
     workerOptions
   )
   const stop = await runner.start(layer, options)

@@ -127,7 +127,9 @@ export class StateCache {
     if (caches.has(services)) return caches.get(services)!
     const cache = new StateCache()
     caches.set(services, cache)
-    Effect.runFork(Scope.addFinalizer(scope, Effect.sync(() => cache.#close())))
+    // The transactions of a recovery have no scope that would empty their cache, so it keeps nothing.
+    if (scope === undefined) cache.#close()
+    else Effect.runFork(Scope.addFinalizer(scope, Effect.sync(() => cache.#close())))
     return cache
   }
 

@@ -77,8 +77,12 @@ export const advance = Effect.fnUntraced(function*(run: Run, lease: Lease) {
   })
   for (;;) {
     const turn = driver.takeTurn()
-    if (Effect.isEffect(turn)) yield* turn
-    else if (turn !== undefined) return turn
+    if (turn === undefined) continue
+    if (!Effect.isEffect(turn)) return turn
+    yield* turn
+    // The function's time never goes back, so an event with the time of a wrong clock would delay all later timers.
+    const comparison = tenant.backend.clockCheck?.confirm()
+    if (comparison !== undefined) yield* Effect.ignore(comparison)
   }
 }, Effect.scoped)
 
