@@ -1,7 +1,7 @@
 /** Tests that a call does not keep waiting for admission after its handle or layer has closed, nor for work that is stuck. */
 import { assert, it } from "@effect/vitest"
 import { Clock, Effect, Exit, Fiber, Latch, Layer, Schema, Scope } from "effect"
-import { type Backend, DgenServer, Tenant, Transaction } from "effect-dgen"
+import { Admin, type Backend, DgenServer, Jobs, Tenant, Transaction } from "effect-dgen"
 import { addEventLoop } from "../../../src/internal/base/scheduling/scheduler.ts"
 import { makeClock } from "../../../src/internal/base/time/clock.ts"
 import { memoryWithCommitHook } from "../../support/driver.ts"
@@ -104,5 +104,21 @@ for (const [title, [stuck, other]] of Object.entries(NEIGHBOURS)) {
       Effect.sleep(100)
     ])
     assert.deepStrictEqual(yield* Effect.timeout(Effect.provide(burst(1, () => other), tenant), 500), { answered: 1 })
+  })
+}
+
+for (const [name, servers] of Object.entries({ "one server": 1, "many servers": 300 })) {
+  test(`a job's calls to ${name} wait throughout a pause, and keep out no other tenant`, function*() {
+    const Orders = Jobs.make("orders", { data: Schema.Int, maxAttempts: 1 })
+    const open = (path: string) =>
+      Layer.build(Layer.provideMerge(Cart.layerHost(Cart.behaviour(behaviour)), Tenant.layer([path])))
+    const buy = (n: number) => Effect.flatMap(Cart.client({ tuid: [n % servers] }), (cart) => cart.call("Buy"))
+    const buyAll = Effect.forEach(Array(300).keys(), buy, { concurrency: "unbounded", discard: true })
+    const [paused, other] = [yield* open("paused"), yield* open("other")]
+    const worker = Orders.layerWorker(() => Effect.andThen(Tenant.transact(Admin.tenants.pause()), buyAll))
+    yield* Effect.provide(Effect.andThen(Layer.build(worker), Tenant.transact(Orders.add(1, 0))), paused)
+    yield* Effect.provide(Effect.delay(buyAll, "10 seconds"), other)
+    yield* Effect.provide(Tenant.transact(Admin.tenants.resume()), paused)
+    assert.strictEqual((yield* Effect.provide(Orders.awaitEnd(1), paused)).state, "finished")
   })
 }

@@ -4,7 +4,7 @@ import { Effect, Exit, Latch, Layer, Logger, Schema, type Scope } from "effect"
 import { Admin, type Backend, DgenServer, DgenWorkflow, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { Activity } from "effect/workflow"
 import { itVirtual } from "../../support/itVirtual.ts"
-import { until, untilTrue } from "../../support/until.ts"
+import { until } from "../../support/until.ts"
 import { Approval, Desk, makeApplication, queue, Tasks } from "./everyWork.ts"
 
 const { transact } = Tenant
@@ -48,7 +48,7 @@ const STARTS: Record<string, Start> = {
     Caller.start(
       Caller.behaviour({
         init: Effect.succeed(0),
-        handlers: { Act: (_, state) => DgenServer.noReply(state, [Caller.action("Call")]) }
+        handlers: { Act: (_, state) => DgenServer.noReply(state, [Caller.action("Call", undefined)]) }
       }),
       { tuid: [1] }
     ).pipe(Effect.flatMap((caller) => caller.cast("Act")), Effect.provide(Caller.layerActions({ Call: () => work }))),
@@ -78,15 +78,6 @@ for (const [name, start] of Object.entries(STARTS)) {
     assert.strictEqual(yield* ask, 1)
   })
 }
-
-test("the calls of a job that wait for admission outlast a pause, and keep out no other tenant", function*() {
-  yield* Layer.build(host)
-  const exits = yield* callInPause(startJob, Effect.replicateEffect(ask, 1_500, { concurrency: "unbounded" }))
-  yield* Effect.provide(Effect.delay(ask, "10 seconds"), Layer.provideMerge(Layer.fresh(host), Tenant.layer(["other"])))
-  yield* Effect.andThen(resumeLater, untilTrue(() => exits.length > 0))
-  assert.lengthOf(yield* exits[0]!, 1_500)
-  assert.strictEqual(yield* ask, 1_500)
-})
 
 test("a job's call that nobody handles times out after the resume", function*() {
   const exits = yield* callInPause(startJob, ask)
