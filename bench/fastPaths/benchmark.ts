@@ -1,14 +1,6 @@
 /** Each fast path on and off, in the situation that it exists for (`docs/decisions/0077-fast-paths.md`). */
 import { Client } from "pg"
-import { CARTS } from "../carts/cart.ts"
-import {
-  type Benchmark,
-  type Case,
-  type Contender,
-  EFFECT_DGEN,
-  type Environment,
-  WARM_UP_SECONDS
-} from "../support/benchmark.ts"
+import { type Benchmark, type Case, type Contender, EFFECT_DGEN, type Environment } from "../support/benchmark.ts"
 import { startProcesses } from "../support/processes.ts"
 import type { Patch } from "./patch.ts"
 import type { Settings } from "./servers.ts"
@@ -40,12 +32,6 @@ export const FAST_PATHS: Record<string, FastPath> = {
     title: "Look-ahead",
     patch: { file: "store/transaction/reads/lookAhead.ts", replacements: { "tx.keyspace.backend.isRemote": "false" } },
     load: servers("addJob", { callers: 32 })
-  },
-  groupedReads: {
-    title: "One fiber for a group of reads",
-    patch: { file: "base/runtime/eager.ts", replacements: { "all.every(isCallbackRead)": "false" } },
-    load: { module: import.meta.resolve("../carts/effectDgen.ts"), carts: CARTS, callers: 64, processes: 2 },
-    warmUpSeconds: WARM_UP_SECONDS
   },
   drain: {
     title: "Wait for a draining queue",

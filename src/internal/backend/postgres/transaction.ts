@@ -17,13 +17,11 @@
  *    is (`commits/durability.ts`). A commit with writes needs no such wait, because it follows that data in the WAL.
  */
 import * as Effect from "effect/Effect"
-import * as Exit from "effect/Exit"
-import { identity } from "effect/Function"
 import type { CommitRequest, DriverTransaction, KeyRange, KeyValue, SpeculativeReads } from "../../../Backend.ts"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
-import { callbackRead, suspendEager } from "../../base/runtime/eager.ts"
+import { suspendEager } from "../../base/runtime/eager.ts"
 import type { DriverLog } from "../shared/driverLog.ts"
 import { closedError, removedError } from "../shared/errors.ts"
 import { findSpeculativeRead, isAssumedEmpty, type SpeculativeRead } from "../shared/speculation.ts"
@@ -49,8 +47,6 @@ import { MAX_INDEXED_KEY_BYTES, type Partition, partitionOf } from "./partitions
 import type { Snapshot, SnapshotManager } from "./reads/snapshots.ts"
 import type { VersionCache } from "./reads/versionCache.ts"
 import type { PendingCommits } from "./userTransaction/pendingCommits.ts"
-
-const firstValue = (rows: ReadonlyArray<KeyValue>): Uint8Array | undefined => rows[0]?.value
 
 /** The state that all transactions of a backend layer share. */
 export interface PostgresContext {
@@ -156,7 +152,7 @@ class PostgresTransaction implements DriverTransaction, SpeculativeReads {
   get(key: Uint8Array): Effect.Effect<Uint8Array | undefined, BackendError> {
     const speculativeRead = findSpeculativeRead(this.#speculativeReads, key)
     if (speculativeRead !== undefined) return Effect.succeed(speculativeRead.value)
-    return this.#read(firstValue, key, undefined)
+    return Effect.map(this.#read(key, undefined), (rows) => rows[0]?.value)
   }
 
   getRange(
@@ -165,7 +161,7 @@ class PostgresTransaction implements DriverTransaction, SpeculativeReads {
     { limit, reverse }: { readonly limit: number; readonly reverse: boolean }
   ): Effect.Effect<ReadonlyArray<KeyValue>, BackendError> {
     if (isAssumedEmpty(this.#speculativeReads, { begin, end })) return Effect.succeed([])
-    return this.#read(identity, undefined, { begin, end }, limit, reverse)
+    return this.#read(undefined, { begin, end }, limit, reverse)
   }
 
   commit(request: CommitRequest): Effect.Effect<Uint8Array, BackendError> {
@@ -221,18 +217,17 @@ class PostgresTransaction implements DriverTransaction, SpeculativeReads {
 
   /** Sends a read without keys, after which the version is known and the speculative reads are validated. */
   #awaitSnapshot(): Effect.Effect<unknown, BackendError> {
-    return this.#read(identity, undefined, undefined)
+    return this.#read(undefined, undefined)
   }
 
-  #read<A>(
-    toResult: (rows: ReadonlyArray<KeyValue>) => A,
+  #read(
     key: Uint8Array | undefined,
     range: KeyRange | undefined,
     limit = Infinity,
     reverse = false
-  ): Effect.Effect<A, BackendError> {
-    return callbackRead((respond) => {
-      const onFailure = (error: BackendError) => respond(Exit.fail(error))
+  ): Effect.Effect<ReadonlyArray<KeyValue>, BackendError> {
+    return Effect.callback((resume) => {
+      const onFailure = (error: BackendError) => resume(Effect.fail(error))
       const failure = this.#failure()
       if (failure !== undefined) return onFailure(failure)
       if (this.#ended) return onFailure(closedError())
@@ -240,7 +235,7 @@ class PostgresTransaction implements DriverTransaction, SpeculativeReads {
       this.#snapshot ??= this.#join(this.#partition)
       const onSuccess = (rows: ReadonlyArray<KeyValue>, isUnconfirmed: boolean) => {
         this.#hasUnconfirmedReads ||= isUnconfirmed
-        respond(this.#speculationFailed ? Exit.fail(conflictError()) : Exit.succeed(toResult(rows)))
+        resume(this.#speculationFailed ? Effect.fail(conflictError()) : Effect.succeed(rows))
       }
       this.#snapshot.read({ key, range, limit, reverse, onSuccess, onFailure })
     })

@@ -42,45 +42,6 @@ export const isResolved = <A, E>(read: Effect.Effect<A, E>): read is Exit.Succes
 export const awaitEager = <A, E>(deferred: Deferred.Deferred<A, E>): Effect.Effect<A, E> =>
   pollDeferred(deferred) ?? Deferred.await(deferred)
 
-type Send<A, E> = (respond: (response: Exit.Exit<A, E>) => void) => void
-
-class CallbackRead<A, E> extends Effectable.Class<A, E> {
-  readonly send: Send<A, E>
-
-  constructor(send: Send<A, E>) {
-    super()
-    this.send = send
-  }
-
-  asEffect(): Effect.Effect<A, E> {
-    return Effect.callback((resume) => {
-      this.send(resume)
-    })
-  }
-}
-
-/**
- * Like `Effect.callback`, for a read that responds once and cannot be cancelled. It needs no fiber of its own in `allReads`,
- * unless a combinator has wrapped it.
- */
-export const callbackRead = <A, E>(send: Send<A, E>): Effect.Effect<A, E> => new CallbackRead(send)
-
-const isCallbackRead = <A, E>(read: Effect.Effect<A, E>): read is CallbackRead<A, E> => read instanceof CallbackRead
-
-const sendAll = <A, E>(reads: ReadonlyArray<CallbackRead<A, E>>): Effect.Effect<Array<A>, E> =>
-  Effect.callback((resume) => {
-    const values = Array<A>(reads.length)
-    let remaining = reads.length
-    reads.forEach((read, index) =>
-      read.send((response) => {
-        if (response._tag === "Failure") return resume(Effect.failCause(response.cause))
-        values[index] = response.value
-        remaining--
-        if (remaining === 0) resume(Effect.succeed(values))
-      })
-    )
-  })
-
 type ReadResults<Reads> = { -readonly [K in keyof Reads]: Effect.Success<Reads[K]> }
 
 /** Collects the results of several reads. Pending reads run concurrently, and resolved reads need no fiber. */
@@ -88,9 +49,6 @@ export const allReads = <const Reads extends ReadonlyArray<Effect.Effect<unknown
   reads: Reads
 ): Effect.Effect<ReadResults<Reads>, Effect.Error<Reads[number]>> => {
   const all = reads as ReadonlyArray<Effect.Effect<unknown, Effect.Error<Reads[number]>>>
-  if (all.length > 0 && all.every(isCallbackRead)) {
-    return sendAll(all) as Effect.Effect<ReadResults<Reads>, Effect.Error<Reads[number]>>
-  }
   const values = Array<unknown>(reads.length) as ReadResults<Reads> & Array<unknown>
   let pending: Array<(typeof all)[number]> | undefined
   for (let index = 0; index < all.length; index++) {
