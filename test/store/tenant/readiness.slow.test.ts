@@ -91,7 +91,7 @@ for (const role of ["host", "client"] as const) {
           yield* inHealthy(Tenant.ping)
           const found = yield* problems
           assert.deepStrictEqual(found.map(({ _tag }) => _tag), ["unreadyProcess"])
-          assert.include(found[0]!.description, `${hostname()}:${process.pid}`)
+          assert.include(found[0]!.description, `${hostname()}:${process.pid} is not ready, because its queries`)
 
           network.fault = none
           assert.deepStrictEqual(yield* observe(20), ["unready", "ready"])

@@ -111,7 +111,11 @@ const VECTORS: Record<string, ReadonlyArray<unknown>> = {
   })],
   "failures of a job": [encodeHistory([{ attempt: 1, millis: 2, error: "a" }, { attempt: 3, millis: 7, error: "a" }])],
   "unready heartbeat": [
-    Heartbeats.value.encode({ sequence: 1, renewedMillis: 2, unready: { hostname: "host", pid: 3, sinceMillis: 4 } })
+    Heartbeats.value.encode({
+      sequence: 1,
+      renewedMillis: 2,
+      unready: { hostname: "host", pid: 3, sinceMillis: 4, cause: "clock" }
+    })
   ],
   "statuses of an execution": [STATUSES],
   "long name in a history": [fitToKey("n".repeat(1_001))]

@@ -404,7 +404,8 @@ export class BackendHeartbeat {
     if (previous !== undefined && previous !== id) rows.clear(tx, [Bytes.fromLatin1(previous)])
     this.#storedId = id
     this.#sequence++
-    const unready = sinceMillis === undefined ? undefined : { unready: { ...identifyProcess(), sinceMillis } }
+    const cause = this.#wrongSinceMillis === undefined ? "queries" as const : "clock" as const
+    const unready = sinceMillis === undefined ? undefined : { unready: { ...identifyProcess(), sinceMillis, cause } }
     rows.set(tx, [Bytes.fromLatin1(id)], { sequence: this.#sequence, renewedMillis: tx.timeMillis, ...unready })
     tx.isAwaited = this.#peers.size > 0
   }

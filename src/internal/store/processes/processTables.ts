@@ -44,7 +44,12 @@ export const Heartbeats = Table.make(Table.Library, "heartbeat", {
     sequence: Schema.Int,
     renewedMillis: Value.Time,
     /** Names its process, because one without roles is not in the registry. */
-    unready: Schema.optionalKey(Schema.Struct({ hostname: Schema.String, pid: Schema.Int, sinceMillis: Value.Time }))
+    unready: Schema.optionalKey(Schema.Struct({
+      hostname: Schema.String,
+      pid: Schema.Int,
+      sinceMillis: Value.Time,
+      cause: Schema.Literals(["clock", "queries"])
+    }))
   })),
   about:
     "The heartbeat of a backend layer, and whether it is unready. These rows are in the reserved directory, and not in a tenant."

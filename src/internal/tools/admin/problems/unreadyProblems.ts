@@ -8,18 +8,29 @@ import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 /** An unready process sends a heartbeat at least every 10 seconds. This allows for one that stalls, and for clock skew. */
 const EXPIRY_MILLIS = 30_000
 
+const CAUSES = {
+  clock: {
+    reason: "its clock is far from the database's",
+    remedy:
+      "Correct the clock of its machine, or that of the database. Its log has the difference. It needs no restart."
+  },
+  queries: {
+    reason: "its queries keep timing out or losing their connection while its heartbeats succeed",
+    remedy: "Check the network between it and the store, such as the MTU, or stop it so that others take its work."
+  }
+}
+
 export const readUnreadyProblems = (tx: Attempt) =>
   Effect.map(readHeartbeats(tx), (rows) =>
     rows.flatMap(({ value }) => {
       if (value?.unready === undefined || tx.timeMillis - value.renewedMillis >= EXPIRY_MILLIS) return []
-      const { hostname, pid, sinceMillis } = value.unready
+      const { cause, hostname, pid, sinceMillis } = value.unready
+      const { reason, remedy } = CAUSES[cause]
       return [{
         _tag: "unreadyProcess" as const,
         subject: { _tag: "Store" as const },
-        description: `The process ${sanitizeText(hostname, 255)}:${pid} is not ready, because its clock is far ` +
-          "from the database's, or its queries keep timing out or losing their connection while its heartbeats succeed.",
+        description: `The process ${sanitizeText(hostname, 255)}:${pid} is not ready, because ${reason}.`,
         startedAt: toDateTime(sinceMillis),
-        remedy: "Its log says which. Correct the clock, or check the network between it and the store, " +
-          "such as the MTU, or stop it so that others take its work."
+        remedy
       }]
     }))
