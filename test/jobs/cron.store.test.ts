@@ -1,7 +1,7 @@
 // @module-tag slow
 /** Tests cron schedules. */
 import { assert } from "@effect/vitest"
-import { Cause, Cron, Effect, Logger, Option } from "effect"
+import { Cause, Clock, Cron, Effect, Logger, Option } from "effect"
 import { Admin, Jobs, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { hostileValues } from "../support/hostileValues.ts"
@@ -64,10 +64,19 @@ const runNextOccurrence = Effect.gen(function*() {
 
 const hour = (hourOfDay: number) => Date.UTC(2030, 0, 15, hourOfDay)
 
+const HOP = 10 * MINUTE
+
+/** Advances the clock in hops that land on every full hour. Running each poll of these days would be slow on a real store. */
+const advanceTo = Effect.fnUntraced(function*(millis: number) {
+  const now = yield* Clock.currentTimeMillis
+  for (let next = now - now % HOP + HOP; next <= millis; next += HOP) yield* jumpTo(next)
+  yield* TestClock.setTime(millis)
+})
+
 /** Moves the clock to an occurrence of an hourly schedule, and waits until it is handled. */
 const reach = (hourOfDay: number) =>
   Effect.andThen(
-    TestClock.setTime(hour(hourOfDay)),
+    advanceTo(hour(hourOfDay)),
     untilSchedule((schedule) => schedule?.nextMillis === hour(hourOfDay + 1))
   )
 
@@ -97,7 +106,7 @@ jobsSuite("schedules", ({ timed }) => {
         Effect.all(all.slice(1)),
         Effect.gen(function*() {
           for (let hourOfDay = 13; hourOfDay < 20; hourOfDay++) {
-            yield* TestClock.adjust(HOUR)
+            yield* advanceTo(hour(hourOfDay))
             assert.strictEqual(yield* runNextOccurrence, hour(hourOfDay))
           }
         })
@@ -154,14 +163,14 @@ jobsSuite("schedules", ({ timed }) => {
     Effect.gen(function*() {
       yield* started({ ...everyHour, overlap: "skip" })
       const [, first] = yield* transact(Admin.schedules.run("work", "c"))
-      yield* TestClock.setTime(hour(13))
+      yield* advanceTo(hour(13))
       yield* untilSchedule((schedule) => schedule?.nextMillis === hour(14))
       const [, second] = yield* transact(Admin.schedules.run("work", "c"))
       yield* pass("1 minute")
       assert.deepStrictEqual(yield* occurrencesWithJobs, [first])
       assert.strictEqual(yield* runNextOccurrence, first)
       assert.strictEqual(yield* runNextOccurrence, second)
-      yield* TestClock.setTime(hour(14))
+      yield* advanceTo(hour(14))
       assert.strictEqual(yield* runNextOccurrence, hour(14))
     })
   )
@@ -208,7 +217,7 @@ jobsSuite("schedules", ({ timed }) => {
         const found: Array<number> = []
         for (let i = 0; i < expected.length; i++) found.push(yield* runNextOccurrence)
         assert.deepStrictEqual(found, [...expected])
-        yield* TestClock.setTime(hour(18))
+        yield* advanceTo(hour(18))
         assert.strictEqual(yield* runNextOccurrence, hour(18))
         assert.isUndefined(yield* acceptNow(Work))
       })
@@ -220,12 +229,12 @@ jobsSuite("schedules", ({ timed }) => {
     START,
     Effect.gen(function*() {
       const close = yield* started(everyHour)
-      yield* TestClock.setTime(hour(13))
+      yield* advanceTo(hour(13))
       assert.strictEqual(yield* runNextOccurrence, hour(13))
       yield* transact(Work.remove(["c", hour(13)]))
       yield* close
       yield* started({ ...everyHour, missed: "all" })
-      yield* TestClock.setTime(hour(14))
+      yield* advanceTo(hour(14))
       assert.strictEqual(yield* runNextOccurrence, hour(14))
       assert.deepInclude(yield* transact(Work.counts), { pending: 0, running: 0, finished: 1, dead: 0 })
     })
@@ -239,7 +248,7 @@ jobsSuite("schedules", ({ timed }) => {
       yield* started(nineInBerlin)
       // Daylight saving time begins on March 31.
       for (const [day, utcHour] of [[30, 8], [31, 7], [32, 7]] as const) {
-        yield* TestClock.setTime(Date.UTC(2030, 2, day, utcHour))
+        yield* advanceTo(Date.UTC(2030, 2, day, utcHour))
         assert.strictEqual(yield* runNextOccurrence, Date.UTC(2030, 2, day, utcHour))
       }
     })
@@ -271,7 +280,7 @@ jobsSuite("schedules", ({ timed }) => {
           yield* jumpTo(Date.UTC(2030, 0, 15, 15))
           yield* openLayer(Work.layerCron("c", { ...options, missed, data: everyHour.data }))
           yield* untilSchedule((schedule) => schedule?.nextMillis === expected)
-          yield* TestClock.setTime(expected)
+          yield* advanceTo(expected)
           assert.strictEqual(yield* runNextOccurrence, expected)
           assert.isUndefined(yield* acceptNow(Work))
         })
@@ -286,7 +295,7 @@ jobsSuite("schedules", ({ timed }) => {
         yield* jumpTo(Date.UTC(2030, 3, 15, 12, 10))
         yield* started({ ...everyHour, missed })
         yield* untilSchedule((schedule) => schedule?.nextMillis === Date.UTC(2030, 3, 15, 13))
-        yield* TestClock.setTime(Date.UTC(2030, 3, 15, 13))
+        yield* advanceTo(Date.UTC(2030, 3, 15, 13))
         assert.strictEqual(yield* runNextOccurrence, Date.UTC(2030, 3, 15, 13))
         assert.isUndefined(yield* acceptNow(Work))
       })
@@ -301,9 +310,9 @@ jobsSuite("schedules", ({ timed }) => {
           yield* jumpTo(Date.UTC(2032, 0, 15, 12, 57))
           const close = yield* started(options)
           yield* untilSchedule((schedule) => schedule?.nextMillis === Date.UTC(2032, 0, 15, 13))
-          yield* TestClock.setTime(Date.UTC(2032, 0, 15, 13))
+          yield* advanceTo(Date.UTC(2032, 0, 15, 13))
           assert.strictEqual(yield* runNextOccurrence, Date.UTC(2032, 0, 15, 13))
-          yield* TestClock.setTime(Date.UTC(2032, 0, 15, 13, 2))
+          yield* advanceTo(Date.UTC(2032, 0, 15, 13, 2))
           yield* untilSchedule((schedule) => schedule?.nextMillis === Date.UTC(2032, 0, 15, 14))
           yield* close
           yield* jumpTo(START + 5 * MINUTE)
@@ -312,7 +321,7 @@ jobsSuite("schedules", ({ timed }) => {
           yield* untilTrue(() =>
             lines.some((line) => line.includes("a clock was wrong") && line.includes("2032-01-15T14:00"))
           )
-          yield* TestClock.setTime(hour(13))
+          yield* advanceTo(hour(13))
           assert.strictEqual(yield* runNextOccurrence, hour(13))
           assert.deepStrictEqual(yield* occurrencesWithJobs, [hour(13), Date.UTC(2032, 0, 15, 13)])
         })
@@ -325,14 +334,14 @@ jobsSuite("schedules", ({ timed }) => {
     START,
     Effect.gen(function*() {
       yield* started(everyHour)
-      yield* TestClock.setTime(Date.UTC(2030, 0, 16, 12, 57))
+      yield* advanceTo(Date.UTC(2030, 0, 16, 12, 57))
       yield* untilSchedule((schedule) => schedule?.nextMillis === Date.UTC(2030, 0, 16, 13))
       yield* TestClock.setTime(START)
       // The test clock sleeps until an absolute time, whereas a real sleep would elapse. A manual run wakes the
       // schedule.
       yield* transact(Admin.schedules.run("work", "c"))
       yield* untilSchedule((schedule) => schedule?.nextMillis === hour(13))
-      yield* TestClock.setTime(hour(13))
+      yield* advanceTo(hour(13))
       yield* untilSchedule((schedule) => schedule?.lastMillis === hour(13))
     })
   )
@@ -347,7 +356,7 @@ jobsSuite("schedules", ({ timed }) => {
         yield* openLayer(Later)
         yield* untilSchedule((schedule) => schedule?.cron === "30 * * * *")
         for (const hourOfDay of [12.5, 13, 13.5, 14, 14.5, 15]) {
-          yield* TestClock.setTime(START + (hourOfDay - 12) * HOUR)
+          yield* advanceTo(START + (hourOfDay - 12) * HOUR)
           assert.strictEqual(yield* runNextOccurrence, Date.UTC(2030, 0, 15) + hourOfDay * HOUR)
         }
       }))
@@ -373,10 +382,10 @@ jobsSuite("schedules", ({ timed }) => {
             if (missed === "all") yield* close
             yield* jumpTo(hour(13))
             if (missed === "latest") assert.strictEqual(yield* runNextOccurrence, hour(13))
-            yield* TestClock.setTime(hour(14))
+            yield* advanceTo(hour(14))
             yield* pass("1 minute")
             if (missed === "latest") yield* untilSchedule((schedule) => schedule?.lastMillis === hour(14))
-            yield* TestClock.setTime(hour(15))
+            yield* advanceTo(hour(15))
             if (missed === "all") yield* started({ cron: "0 * * * *", missed, data: makeData })
             yield* untilSchedule((schedule) => schedule?.lastMillis === hour(15))
             assert.deepStrictEqual(yield* occurrencesWithJobs, [hour(13), hour(15)])
@@ -433,7 +442,7 @@ jobsSuite("schedules", ({ timed }) => {
       yield* started({ ...everyHour, cron: "@hourly", timeZone: "Europe/Rome" })
       const schedule = { name: "c", cron: "@hourly", timeZone: "Europe/Rome", isPaused: false }
       assert.deepStrictEqual(yield* listedSchedule, { ...schedule, lastMillis: undefined, nextMillis: hour(13) })
-      yield* TestClock.setTime(hour(13))
+      yield* advanceTo(hour(13))
       assert.strictEqual(yield* runNextOccurrence, hour(13))
       assert.deepStrictEqual(yield* listedSchedule, { ...schedule, lastMillis: hour(13), nextMillis: hour(14) })
     })
@@ -445,17 +454,17 @@ jobsSuite("schedules", ({ timed }) => {
     Effect.gen(function*() {
       const close = yield* started({ ...everyHour, missed: "all" })
       yield* transact(Admin.schedules.pause("work", "c"))
-      yield* TestClock.setTime(hour(14))
+      yield* advanceTo(hour(14))
       yield* close
       yield* started({ ...everyHour, missed: "all" })
       yield* pass("1 minute")
       const paused = yield* listedSchedule
       assert.deepStrictEqual([paused?.isPaused, paused?.nextMillis], [true, undefined])
-      yield* TestClock.setTime(hour(15) + MINUTE)
+      yield* advanceTo(hour(15) + MINUTE)
       yield* transact(Admin.schedules.resume("work", "c"))
       yield* untilSchedule((schedule) => schedule?.nextMillis === hour(16))
       assert.deepStrictEqual(yield* occurrencesWithJobs, [])
-      yield* TestClock.setTime(hour(16))
+      yield* advanceTo(hour(16))
       assert.strictEqual(yield* runNextOccurrence, hour(16))
     })
   )
@@ -477,7 +486,7 @@ jobsSuite("schedules", ({ timed }) => {
       }
       yield* transact(Admin.schedules.resume("work", "c"))
       yield* untilSchedule((schedule) => schedule?.nextMillis === hour(13))
-      yield* TestClock.setTime(hour(13))
+      yield* advanceTo(hour(13))
       assert.strictEqual(yield* runNextOccurrence, hour(13))
     })
   )
@@ -514,14 +523,14 @@ jobsSuite("schedules", ({ timed }) => {
       yield* started(everyHour)
       yield* transact(Admin.schedules.remove("work", "c"))
       assert.isUndefined(yield* listedSchedule)
-      yield* TestClock.setTime(hour(14))
+      yield* advanceTo(hour(14))
       yield* pass("2 minutes")
       assert.deepStrictEqual(yield* occurrencesWithJobs, [])
       assert.isUndefined(yield* listedSchedule)
       yield* inOtherProcess(Effect.gen(function*() {
         yield* started(everyHour)
         yield* untilSchedule((schedule) => schedule?.nextMillis === hour(15))
-        yield* TestClock.setTime(hour(15))
+        yield* advanceTo(hour(15))
         assert.strictEqual(yield* runNextOccurrence, hour(15))
       }))
     })
