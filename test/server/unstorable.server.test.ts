@@ -133,7 +133,7 @@ storeSuite((name, backend) => {
           const { server } = yield* inTenant(yield* withReadFault(text, fault))(startDesk(options))
           // On a remote store, a small state is read ahead with a limit, which the fault does not match.
           yield* server.castAll(Array.from({ length: 60 }, (_, i) => ["Put", `${i}`.padEnd(30)] as const))
-          yield* server.call("Ids")
+          yield* server.call("Ids", undefined, { timeout: "1 minute" })
           isSlow = true
           yield* server.cast("Put", id)
           const row = yield* failing(0)

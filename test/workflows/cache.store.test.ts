@@ -10,6 +10,7 @@ import { DurableQueue, Workflow } from "effect/workflow"
 import { setFlagsFromString } from "node:v8"
 import { runInNewContext } from "node:vm"
 import { captureLogs } from "../server/support.ts"
+import { hasRemoteWatches } from "../support/suiteTime.ts"
 import { byStore, byTier } from "../support/tier.ts"
 import { until, untilTrue } from "../support/until.ts"
 import {
@@ -225,8 +226,8 @@ workflowSuite("costs", (test) => {
         const { counts } = yield* startFlow(inOrder(...Array.makeBy(40, (n) => makeStep(`${n}`))))
         const before = counts.commits
         yield* Flow.execute({ n: 1 })
-        // The rest is for the claim, the result and the worker's background loops.
-        assert.isAtMost(counts.commits - before, 40 + 8)
+        // The rest is for the claim, the result and the worker's background loops, which run more often on the live clock.
+        assert.isAtMost(counts.commits - before, 40 + (hasRemoteWatches() ? 16 : 8))
       })
     )
   }

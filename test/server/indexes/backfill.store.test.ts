@@ -2,6 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Layer, Schema, Scope, Stream } from "effect"
 import { Admin, Deployment, DgenServer, Tenant } from "effect-dgen"
+import { chunksOf } from "effect/Array"
 import { withoutFallbackTimers } from "../../support/fallbackTimers.ts"
 import { idle } from "../../support/idle.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
@@ -11,10 +12,14 @@ import { Current, emailIndex, findings, LowerCase, makeUsers, Newer, Unindexed, 
 const { client, emailsWhenReady, status } = Current
 
 const populate = (count: number) =>
-  Tenant.transact(Effect.forEach(
-    Array.from({ length: count }, (_, i) => `user${1_000 + i}`),
-    (user) => Effect.as(Unindexed.behaviour.callTx("SetEmail", `${user}@`, { tuid: [user] }), `${user}@ ${user}`)
-  ))
+  Effect.forEach(
+    chunksOf(Array.from({ length: count }, (_, i) => `user${1_000 + i}`), 50),
+    (users) =>
+      Tenant.transact(Effect.forEach(
+        users,
+        (user) => Effect.as(Unindexed.behaviour.callTx("SetEmail", `${user}@`, { tuid: [user] }), `${user}@ ${user}`)
+      ))
+  ).pipe(Effect.map((batches) => batches.flat()))
 
 const untilStatus = (expected: string) => until(status, (found) => found === expected)
 

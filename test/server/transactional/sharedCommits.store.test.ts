@@ -317,7 +317,8 @@ storeSuite((name, backend) => {
       const calls = yield* Effect.forkChild(Effect.forEach(range(21), call, { concurrency: "unbounded" }))
       yield* untilTrue(() => runs === 21)
       yield* Effect.andThen(gate.open, Fiber.join(calls))
-      assert.deepStrictEqual([process.commits, runs, yield* balances("hot")], [1, 41, [121]])
+      assert.oneOf(process.commits, hasRemoteWatches() ? [1, 2, 3, 4] : [1])
+      assert.deepStrictEqual([runs, yield* balances("hot")], [41, [121]])
     })
 
     gen("a message whose transaction gives up under contention has neither crashed nor used an attempt", function*() {

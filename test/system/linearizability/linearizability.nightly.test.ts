@@ -73,6 +73,12 @@ const KINDS: Record<string, (operation: Recorded) => boolean> = {
 }
 const MIN_REPLIES_PER_KIND = 20
 
+const findRareKinds = ({ operations }: History): Array<string> =>
+  Object.keys(KINDS).filter((kind) =>
+    operations.filter((operation) => operation.reply !== undefined && KINDS[kind]!(operation)).length <
+      MIN_REPLIES_PER_KIND
+  )
+
 const suspend = Effect.fnUntraced(function*(host: Child, millis: number) {
   yield* host.signal("SIGSTOP")
   yield* Effect.sleep(millis / 2)
@@ -113,7 +119,8 @@ const record = Effect.fnUntraced(function*(history: History, store: string, root
       children.splice(index, 0, yield* fault === "kill" ? start("host", 2) : start("guest", index === HOSTS ? 1 : 2))
     }
   }
-  yield* awaitProgress
+  // On a slow store the queues are seldom empty, so a guest handles few calls.
+  yield* Effect.repeat(awaitProgress, { times: 10, while: () => findRareKinds(history).length > 0 })
   yield* Fiber.interruptAll(callers)
   for (let server = FIRST_VERSIONED; server < SERVERS; server++) {
     const { state } = yield* VersionedList.client({ tuid: [server] })
@@ -146,10 +153,7 @@ const testLinearizability = (store: string) => {
       operations.some(({ response, value }) => !response && value !== undefined),
       "every append got a response"
     )
-    for (const [kind, matches] of Object.entries(KINDS)) {
-      const replies = operations.filter((operation) => operation.reply !== undefined && matches(operation))
-      assert.isAtLeast(replies.length, MIN_REPLIES_PER_KIND, kind)
-    }
+    assert.deepStrictEqual(findRareKinds(history), [])
     if ((yield* Backend.Backend).isRemote) {
       const lookedAhead = operations.filter(({ response }) => response && "list" in response && response.wasLookedAhead)
       assert.isAtLeast(lookedAhead.length, MIN_REPLIES_PER_KIND, "appends that a look-ahead has run")
