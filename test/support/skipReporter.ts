@@ -12,7 +12,8 @@ export const skipReporter: Reporter = {
       if (result.state === "skipped" && result.note !== undefined) return result.note
       const missing = missingPrograms.find((why) => test.name.endsWith(why))
       if (missing !== undefined) return missing
-      const isOfLaterTier = test.tags.includes("slow") || test.tags.includes("nightly")
+      const isSlow = test.tags.includes("slow") || test.tags.includes("nightly")
+      const isOfLaterTier = isSlow && !test.project.getProvidedContext().fullTier
       return isOfLaterTier ? "They are slow. npm run test:all runs them." : undefined
     }
     const skipped = modules.flatMap((module) => [...module.children.allTests("skipped")])
