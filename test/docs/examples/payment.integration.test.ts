@@ -111,7 +111,7 @@ describe("examples/payment/server.ts", () => {
   /** Each row has a script, and the errors that the buyer sees before a payment succeeds. */
   const RELOADS = [
     ["the lock times out", [["lost"]], ["CallTimeout"]],
-    ["the locked handler crashes after the charge", [["garbled"]], ["HandlerCrashed"]],
+    ["the locked handler crashes after the charge", [["garbled"]], ["DeadLettered"]],
     ["the card is declined", [["declined"]], ["Declined"]],
     ["the card is declined, and then the lock times out", [["declined"], ["lost"]], ["Declined", "CallTimeout"]],
     ["the answer that declines the card is lost", [["declined", "lost"]], ["CallTimeout", "Declined"]]

@@ -1,5 +1,5 @@
 /**
- * Tests locked handlers that crash. The message is either retried like any crashed message, or lost with a log line.
+ * Tests locked handlers that crash. The message is retried like any crashed message, or dead-lettered at once.
  */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Schedule } from "effect"
@@ -33,6 +33,7 @@ const crashes: { readonly [how: string]: Effect.Effect<never> } = {
   "throws": Effect.sync(() => {
     throw new Error("connection reset")
   }),
+  "awaits a rejected promise": Effect.promise(() => Promise.reject(new Error("connection reset"))),
   "interrupts itself": Effect.interrupt
 }
 
@@ -141,19 +142,25 @@ storeSuite((name, backend) => {
         assert.deepStrictEqual([...new Set(counts)], [1])
       })
     )
-    live(
-      "without a threshold, a crashed locked handler is not retried and the loss of its message is logged",
-      Effect.gen(function*() {
-        const { attempts, locked } = crashingHandler(1)
-        const logs = captureLogs()
-        const server = yield* startLockServer(locked).pipe(Effect.provide(logs.layer))
-        yield* server.cast("WorkCast", { item: "a" })
-        yield* until(server.queueLength, (length) => length === 0)
-        assert.strictEqual(yield* server.call("Work", { item: "b" }), "b 1")
-        assert.deepStrictEqual(attempts, [1, 1])
-        assert.strictEqual(logs.count("the message is lost"), 1)
-      })
-    )
+    for (const [how, crash] of Object.entries(crashes)) {
+      live(
+        `without a threshold, a cast whose locked handler ${how} is not retried, and can be requeued as a dead letter`,
+        Effect.gen(function*() {
+          const { attempts, locked } = crashingHandler(1, crash)
+          const logs = captureLogs()
+          const server = yield* startLockServer(locked).pipe(Effect.provide(logs.layer))
+          yield* server.cast("WorkCast", { item: "a" }, { idempotencyKey: "a" })
+          yield* until(server.queueLength, (length) => length === 0)
+          assert.deepStrictEqual(attempts, [1])
+          const kept = yield* letters
+          assert.deepStrictEqual(kept.map(({ payload, tag }) => [tag, payload]), [["WorkCast", { item: "a" }]])
+          assert.strictEqual(logs.count("dead-lettering the message"), 1)
+
+          yield* Tenant.transact(DgenQueue.requeue(LockServer.queue(), kept[0]!.id))
+          assert.deepStrictEqual(yield* server.call("Log"), ["lock a", "lock a", "done a"])
+        })
+      )
+    }
     for (const operation of ["priorityCall", "priorityCast", "info"] as const) {
       live(
         `an out-of-band message (${operation}) whose locked handler crashes is dropped, and its sender gets HandlerCrashed`,

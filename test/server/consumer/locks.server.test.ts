@@ -103,8 +103,9 @@ storeSuite((name, backend) => {
             assert.deepStrictEqual(yield* server.call("Log"), ["lock a"])
           })
         )
+        const crashError = operation === "priorityCall" ? "HandlerCrashed" : "DeadLettered"
         live(
-          "a locked handler that throws is not rerun, and its caller gets HandlerCrashed",
+          `a locked handler that throws is not rerun, and its caller gets ${crashError}`,
           Effect.gen(function*() {
             let runs = 0
             const server = yield* startLockServer(() => {
@@ -112,7 +113,7 @@ storeSuite((name, backend) => {
               throw new Error("locked handler failed")
             }, options)
             const error = yield* Effect.flip(server[operation]("Work", { item: "a" }))
-            assert.strictEqual(error._tag, "HandlerCrashed")
+            assert.strictEqual(error._tag, crashError)
             assert.include(error.message, "locked handler failed")
             assert.isFalse(yield* server.locked)
             assert.deepStrictEqual(yield* server.call("Log"), ["lock a"])
@@ -129,7 +130,7 @@ storeSuite((name, backend) => {
               return Effect.interrupt
             }, options)
             const error = yield* Effect.flip(server[operation]("Work", { item: "a" }))
-            assert.strictEqual(error._tag, "HandlerCrashed")
+            assert.strictEqual(error._tag, crashError)
             assert.deepStrictEqual(yield* server.call("Log"), ["lock a"])
             assert.strictEqual(runs, 1)
           })
@@ -163,7 +164,7 @@ storeSuite((name, backend) => {
               })), options)
             assert.strictEqual((yield* Effect.flip(server[operation]("Work", { item: "a" })))._tag, "Refused")
             const crashed = yield* Effect.flip(server[operation]("Work", { item: "dies" }))
-            assert.strictEqual(crashed._tag, "HandlerCrashed")
+            assert.strictEqual(crashed._tag, crashError)
             assert.include(crashed.message, "no update")
             assert.isFalse(yield* server.locked)
             assert.deepStrictEqual(yield* server.call("Log"), ["lock a", "lock dies"])
@@ -181,7 +182,7 @@ storeSuite((name, backend) => {
             for (const item of Object.keys(outcomes)) {
               assert.strictEqual(
                 (yield* Effect.flip(server[operation]("Work", { item })))._tag,
-                item === "value" && operation !== "priorityCall" ? "DeadLettered" : "HandlerCrashed",
+                crashError,
                 item
               )
               assert.isFalse(yield* server.locked)

@@ -120,11 +120,11 @@ storeSuite((name, backend) => {
         `a hostile value thrown by an out-of-band or locked handler is logged and reported to the sender (${mode})`,
         mode === "queued locked" ? { consumeK: 5 } : {},
         Effect.fnUntraced(function*(kind, server, count) {
-          const before = count("crashed")
+          const before = count("crashed;")
           const error: any = yield* Effect.flip(send(server, kind) as Effect.Effect<unknown, unknown>)
-          assert.strictEqual(error._tag, "HandlerCrashed", kind)
+          assert.strictEqual(error._tag, mode.endsWith("locked") ? "DeadLettered" : "HandlerCrashed", kind)
           assert.isTrue(isPresentable(error.cause), kind)
-          assert.strictEqual(count("crashed") - before, 1, kind)
+          assert.strictEqual(count("crashed;") - before, 1, kind)
           assert.isFalse(yield* server.locked, kind)
         })
       )

@@ -227,8 +227,7 @@ storeSuite((name, backend) => {
               calls.push(yield* Effect.forkChild(checkout.call("Work", pay, { idempotencyKey: key })))
               // The second call stays in the queue until the lock is released.
               yield* release(Effect.die(new Error("the locked handler crashed")))
-              const expected = threshold === 1 ? "DeadLettered" : "HandlerCrashed"
-              for (const call of calls) assert.strictEqual(yield* errorTag(call), expected)
+              for (const call of calls) assert.strictEqual(yield* errorTag(call), "DeadLettered")
               assert.notStrictEqual((yield* checkout.result(key))._tag, "Waiting")
             })
           )

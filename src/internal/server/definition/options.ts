@@ -21,7 +21,8 @@ export interface Options {
   readonly reset?: boolean | undefined
   /**
    * Number of failed delivery attempts after which a message is dead-lettered. Default: `Infinity`, which retries
-   * forever. A message whose handler is impure is not retried: with any finite threshold, it is dead-lettered at once.
+   * forever, except that the first crash of a locked handler dead-letters its message. A message whose handler is
+   * impure is not retried: with any finite threshold, it is dead-lettered at once.
    */
   readonly deadLetterThreshold?: number | undefined
   /**

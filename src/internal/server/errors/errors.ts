@@ -52,8 +52,8 @@ export class Overloaded extends Schema.TaggedError<Overloaded>("effect-dgen/Dgen
 }
 
 /**
- * A handler crashed and the message will not be retried. This applies to out-of-band messages, to locked handlers when
- * no `deadLetterThreshold` is set, to replies that do not match their schema, and to deferred replies that are too large.
+ * A handler crashed and the message will not be retried. This applies to out-of-band messages, to replies that do not
+ * match their schema, and to deferred replies that are too large.
  *
  * @since 0.1.0
  * @category errors
@@ -69,7 +69,8 @@ export class HandlerCrashed extends Schema.TaggedError<HandlerCrashed>("effect-d
 
 /**
  * The message was moved from the queue to the dead letters: it failed `deadLetterThreshold` delivery attempts, its
- * writes can never be stored, or an operator moved it. Requeue it after fixing the cause.
+ * locked handler crashed on a server without a threshold, its writes can never be stored, or an operator moved it.
+ * Requeue it after fixing the cause.
  *
  * @since 0.1.0
  * @category errors

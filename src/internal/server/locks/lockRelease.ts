@@ -46,7 +46,7 @@ export const MAX_RERUNS = 5
 
 /** The result of a locked section. */
 export type LockedSectionResult =
-  /** The message is finished. `crashCause` is set if the locked handler crashed and is not retried. */
+  /** The message is finished. `crashCause` is set if the locked handler of an out-of-band message crashed. */
   | {
     readonly _tag: "Completed"
     readonly reply: Uint8Array | undefined
@@ -117,7 +117,7 @@ export const finishLockedRun = (
     )
   const releaseAfterCrash = (cause: Cause.Cause<unknown>) => {
     progress.logs.flush()
-    const staysQueued = acquired.lock.attempts !== undefined && thresholdFor(server, cause) > 1
+    const staysQueued = acquired.lock.attempts !== undefined && crashThreshold(server, cause) > 1
     if (staysQueued && isImpure(cause)) rememberImpure(server, acquired.input, cause)
     return Effect.andThen(
       logCrash(server, acquired, cause, isBlameless),
@@ -168,7 +168,7 @@ const logCrash = (
   }
   const pause = lock.attempts === undefined ? undefined : findPause(cause)
   return pause === undefined
-    ? logError(`${subject} crashed; ${describeCrashConsequence(lock, thresholdFor(server, cause), cause)}`, cause)
+    ? logError(`${subject} crashed; ${describeCrashConsequence(lock, crashThreshold(server, cause))}`, cause)
     : logWarning(`${subject} is blocked by ${pause.blockedBy}; requeuing the message:`, pause.error.message)
 }
 
@@ -191,18 +191,16 @@ const withoutFailures = (cause: Cause.Cause<unknown>): Cause.Cause<unknown> =>
   Cause.hasFails(cause) ? Cause.die(Cause.squash(cause)) : cause
 
 /**
- * Returns whether a message is retried after its locked handler crashed. That requires a stored message and a finite
- * `deadLetterThreshold`. An impure message needs no threshold, because it waits in the queue for a fix.
+ * Returns the number of failed delivery attempts at which a crash of the locked handler dead-letters its message. Without
+ * a `deadLetterThreshold`, the first crash does, because endless retries would repeat the handler's side effects. An
+ * impure message does not run again in this process, so it can wait in the queue for a fix.
  */
-const isRetriedAfterCrash = ({ attempts }: ServerLock, threshold: number, cause: Cause.Cause<unknown>): boolean =>
-  attempts !== undefined && (threshold < Infinity || isImpure(cause))
+const crashThreshold = (server: ServerInstance, cause: Cause.Cause<unknown>): number =>
+  server.options.deadLetterThreshold === Infinity && !isImpure(cause) ? 1 : thresholdFor(server, cause)
 
 /** Describes, for a log line, what happens to the message of a crashed handler. */
-const describeCrashConsequence = (lock: ServerLock, threshold: number, cause: Cause.Cause<unknown>): string => {
+const describeCrashConsequence = (lock: ServerLock, threshold: number): string => {
   if (lock.attempts === undefined) return "the out-of-band message is lost"
-  if (!isRetriedAfterCrash(lock, threshold, cause)) {
-    return "the message is lost. Set deadLetterThreshold to retry such messages"
-  }
   return lock.attempts + 1 < threshold ? "requeuing the message" : "dead-lettering the message"
 }
 
@@ -230,7 +228,7 @@ const releaseBody = Effect.fnUntraced(function*(
   const header = yield* decodeHeaderOrUnreadable(headerBytes)
   const fenced = { _tag: "Fenced", requeued: lock.attempts !== undefined } as const
   if (!holdsLock(header, lock)) return { _tag: "Finished", result: fenced }
-  const threshold = Exit.isFailure(run.exit) ? thresholdFor(server, run.exit.cause) : options.deadLetterThreshold
+  const threshold = Exit.isFailure(run.exit) ? crashThreshold(server, run.exit.cause) : options.deadLetterThreshold
   /** Releases the lock and requeues its message. */
   const releaseAndRequeue = (
     result: LockedSectionResult,
@@ -245,11 +243,9 @@ const releaseBody = Effect.fnUntraced(function*(
     const { cause } = run.exit
     if (Cause.hasInterruptsOnly(cause)) return yield* releaseAndRequeue({ _tag: "Interrupted" })
     const isMessageStored = lock.attempts !== undefined
-    if (isMessageStored && hasOutsideCause(run, cause)) {
-      return yield* releaseAndRequeue({ _tag: "Crashed", cause }, describeCause(cause), { isCounted: false })
-    }
-    if (isRetriedAfterCrash(lock, threshold, cause)) {
-      return yield* releaseAndRequeue({ _tag: "Crashed", cause }, describeCause(cause))
+    if (isMessageStored) {
+      const isCounted = !hasOutsideCause(run, cause)
+      return yield* releaseAndRequeue({ _tag: "Crashed", cause }, describeCause(cause), { isCounted })
     }
   }
   const loaded = yield* loadRecord(server, header)

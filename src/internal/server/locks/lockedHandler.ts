@@ -13,10 +13,10 @@
  * 3. Changes that other transactions make while the lock is held are preserved. The handler's changes are merged with
  *    them entry by entry. If both changed the same entry, the handler runs again on the current state, within the same
  *    `lockTimeout`. After `MAX_RERUNS` reruns, the section gives up and commits nothing.
- * 4. A crash of the handler releases the lock. With a `deadLetterThreshold`, the same commit records a failed delivery
- *    attempt and requeues or dead-letters the message. Without one, the message is not retried, and its caller receives
- *    an error. If the crash pauses the message, or is an error of a store that also fails the release, the message is
- *    requeued without a delivery attempt. After an impure `update`, it is dead-lettered at once, or waits in the queue.
+ * 4. A crash of the handler releases the lock. The same commit records a failed delivery attempt and requeues or
+ *    dead-letters the message. Without a `deadLetterThreshold`, the first crash dead-letters it. If the crash pauses
+ *    the message, or is an error of a store that also fails the release, the message is requeued without a delivery
+ *    attempt. After an impure `update`, it is dead-lettered at once, or waits in the queue.
  * 5. An unreadable state does not count as a failed delivery attempt of the message. The lock is released as if the
  *    scope had closed, and the handle stops. During a deploy, a host delegates the server instead.
  */

@@ -82,10 +82,7 @@ export const deduplicate = Effect.fnUntracedEager(function*(
   return FRESH
 })
 
-/**
- * Updates a message's idempotency record after its handler has run: completes it, leaves it open, or frees it after a
- * crash.
- */
+/** Completes a message's idempotency record after its handler has run, or leaves it open until the reply is known. */
 export const updateIdempotencyRecord = (
   server: ServerInstance,
   tx: Attempt,
@@ -95,10 +92,6 @@ export const updateIdempotencyRecord = (
 ): Effect.Effect<void> => {
   const { id, key, message } = input
   if (key === undefined) return Effect.void
-  if (result.crashCause !== undefined) {
-    const error = Replies.crashed(result.crashCause)
-    return IdempotencyRecords.free(tx, server.keys, { key, messageId: id, tag: message.tag, reply: error })
-  }
   const isDeferred = message.kind === "call" && reply === undefined
   if (result.locks || isDeferred) return IdempotencyRecords.leaveOpen(tx, server.keys, key, id)
   const outcome = { key, storeKey: input.recordKey, messageId: id, tag: message.tag, reply }
