@@ -204,8 +204,6 @@ export interface Limits<in Payload = any> {
    * is woken or interrupted takes turns with starts of any priority. Defaults to 0.
    */
   readonly priority?: number | ((payload: Payload) => number) | undefined
-  /** The wait for a slot after which an execution gains one priority level. By default, executions do not age. */
-  readonly aging?: Duration.Input | undefined
   /** The time without a heartbeat after which another process takes over an execution. Defaults to that of `layer`. */
   readonly leaseTimeout?: Duration.Input | undefined
 }

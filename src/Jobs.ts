@@ -145,12 +145,6 @@ export interface Options<S extends Schema.Codec<any, any, never, never>> {
   /** Maximum number of running jobs with the same `concurrencyKey`, across all processes. The default is `Infinity`. */
   readonly maxRunningPerConcurrencyKey?: number | undefined
   /**
-   * Prevents starvation of low priorities: the effective priority of a due job rises by one each time it has waited for
-   * this duration. The minimum is 1 ms; by default jobs do not age. The value is not stored, so each process orders
-   * jobs by its own setting.
-   */
-  readonly aging?: Duration.Input | undefined
-  /**
    * Limits how many attempts of this type start per time window, across all processes. There is no limit by default.
    */
   readonly rateLimit?: RateLimit | undefined

@@ -41,7 +41,6 @@ describe("the lanes of the queue", () => {
   for (
     const [name, limits, concurrency] of [
       ["worker", {}, 1],
-      ["type with aging", { aging: "1 second" }, 1],
       ["concurrency key", { maxRunningPerConcurrencyKey: 1 }, 5]
     ] as const
   ) {

@@ -1,6 +1,6 @@
 /** Tests that the cost of a claim depends neither on a backlog nor on the number of concurrency keys. */
 import { assert } from "@effect/vitest"
-import { Array, Effect } from "effect"
+import { Effect } from "effect"
 import { Tenant } from "effect-dgen"
 import { addJobs, customers, makeWork, memoryTest as test, NO_KEY, Runs, StoreCounts, type Work } from "./queues.ts"
 import { acceptNow, inOtherProcess } from "./support.ts"
@@ -40,22 +40,12 @@ for (
   })
 }
 
-for (const aging of [undefined, "1 minute"] as const) {
-  test(`claims among 1,000 keys cost no more than among 50, ${aging ? "with" : "without"} aging`, function*() {
-    const work = makeWork({ aging })
-    const among = (keys: number) => measure(`${keys}`, work, 20, addJobs(work, customers(keys), 2))
-    const [few, many] = [yield* among(50), yield* among(1_000)]
-    assert.strictEqual(many.commits, few.commits)
-    assert.isAtMost(many.reads, 1.1 * few.reads)
-  })
-}
-
-test("with aging, a claim among 200 priorities visits a few keys of each", function*() {
-  const work = makeWork({ aging: "1 minute" })
-  const add = (n: number) => work.add(n, "", { concurrencyKey: n, priority: n % 200 - 100 })
-  const { reads } = yield* measure("aging", work, 1, transact(Effect.forEach(Array.range(1, 2_000), add)))
-  // A visit of a key with one job takes about eight reads.
-  assert.isAtMost(reads, 200 * 4 * 8)
+test("claims among 1,000 keys cost no more than among 50", function*() {
+  const work = makeWork()
+  const among = (keys: number) => measure(`${keys}`, work, 20, addJobs(work, customers(keys), 2))
+  const [few, many] = [yield* among(50), yield* among(1_000)]
+  assert.strictEqual(many.commits, few.commits)
+  assert.isAtMost(many.reads, 1.1 * few.reads)
 })
 
 test("keys that are held, or whose jobs are not due, cost later claims nothing", function*() {

@@ -177,16 +177,16 @@ describe("priorities between concurrency keys", () => {
     assert.deepStrictEqual(started, expected)
   })
 
-  test("with aging, a key's urgent job does not bring its other jobs ahead of a higher priority", function*() {
-    const [work, runs] = [makeWork({ aging: "1 hour" }), new Runs(() => "1 minute")]
+  test("a key's urgent job does not bring its other jobs ahead of a higher priority", function*() {
+    const [work, runs] = [makeWork(), new Runs(() => "1 minute")]
     yield* addJobs(work, "urgent", 20, { priority: 5 })
     yield* Effect.all([addJobs(work, "mixed", 1, { priority: 5 }), addJobs(work, "mixed", 20)])
     yield* Effect.andThen(runs.startWorker(work, 20), Effect.sleep("1 second"))
     assert.isAtMost(runs.running("mixed"), 1)
   })
 
-  test("with aging, an urgent backlog with one other job does not take the turns of other keys", function*() {
-    const work = makeWork({ aging: "1 hour" })
+  test("an urgent backlog with one other job does not take the turns of other keys", function*() {
+    const work = makeWork()
     yield* Effect.all([addJobs(work, "large", 100, { priority: 5 }), addJobs(work, "large")])
     yield* Effect.delay(addJobs(work, customers(40), 2, { priority: 5 }), "1 second")
     const jobs = yield* Effect.replicateEffect(acceptNow(work), 41)
@@ -198,16 +198,4 @@ describe("priorities between concurrency keys", () => {
     yield* Effect.all([addJobs(work, "urgent", 5, { priority: 1 }), addJobs(work, "other")])
     assert.deepStrictEqual((yield* acceptAll(work)).map(({ data }) => data), ["urgent", "other"])
   })
-
-  for (const [old, young] of [["old", "young"], [NO_KEY, "young"], ["old", NO_KEY]] as const) {
-    test(`with aging, a job of "${old}" passes a higher priority of "${young}" once it has waited enough`, function*() {
-      const work = makeWork({ aging: "1 minute" })
-      const now = yield* Clock.currentTimeMillis
-      yield* addJobs(work, old, 1, { scheduledAt: now - 150_000 })
-      yield* addJobs(work, young, 1, { priority: 2 })
-      yield* addJobs(work, young, 1, { priority: 3 })
-      const jobs = yield* Effect.replicateEffect(acceptNow(work), 3)
-      assert.deepStrictEqual(jobs.map((job) => job?.priority), [3, 0, 2])
-    })
-  }
 })

@@ -73,11 +73,6 @@ describe("adding jobs", () => {
 })
 
 describe("job type options", () => {
-  it("Jobs.make accepts a duration as aging", () => {
-    expect(Jobs.make).type.toBeCallableWith("a", { data: Schema.Number, aging: "1 hour" })
-    expect(Jobs.make).type.not.toBeCallableWith("a", { data: Schema.Number, aging: true })
-  })
-
   it("a rate limit requires a limit and a window", () => {
     const data = Schema.Number
     expect(Jobs.make).type.toBeCallableWith("a", { data, rateLimit: { limit: 1, window: "1 second" } })

@@ -114,9 +114,9 @@ workflowSuite("limits", (test) => {
   )
 
   test(
-    "an execution that sleeps holds no slot, and its timer goes before a backlog that has aged",
+    "an execution that sleeps holds no slot, and its timer goes before an older backlog",
     Effect.gen(function*() {
-      const [log, flow] = [[] as Array<string>, limited({ maxRunning: 1, aging: 1 })]
+      const [log, flow] = [[] as Array<string>, limited({ maxRunning: 1 })]
       yield* enqueue(flow, range(0, 4))
       yield* serve(
         flow,

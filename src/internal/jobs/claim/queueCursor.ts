@@ -7,9 +7,6 @@
  * due time than a job of the same priority that was committed after it, the cursor uses the earlier time for both. A
  * producer whose clock is ahead therefore delays neither its own job nor the jobs behind it.
  *
- * With aging, a job's effective priority rises while it waits. Each priority is then read as a separate range, and the
- * ranges are merged by effective priority.
- *
  * Owner: one claim, which discards the cursor when its transaction ends.
  */
 import * as Arr from "effect/Array"
@@ -61,7 +58,7 @@ const makeRange = (index: JobIndex, lane: Lane, { begin, end }: Tuple.KeyRange):
 
 const queueIndexes = (keys: JobKeys): ReadonlyArray<JobIndex> => [Immediate.of(keys), Scheduled.of(keys)]
 
-/** Returns the reads with which a cursor without aging begins. */
+/** Returns the reads with which a cursor begins. */
 export const firstReads = (
   keys: JobKeys,
   concurrencyKey: Tuple.Element | undefined,
@@ -77,16 +74,16 @@ export const firstReads = (
 const nextPriorityStart = (index: JobIndex, key: Tuple.Tuple): Uint8Array =>
   index.bounds({ within: key.slice(0, 4) }).end
 
-/** Returns the first entry and the range of each level in use in one index of a queue, at the cost of one read each. */
+/** Returns the first entry of each level in use in one index of a queue, at the cost of one read each. */
 const readLevelsOf = Effect.fnUntraced(function*({ tx }: JobScope, index: JobIndex, queue: Tuple.Tuple) {
-  const levels: Array<Tuple.KeyRange & { readonly index: JobIndex; readonly first: Position }> = []
+  const levels: Array<{ readonly index: JobIndex; readonly first: Position }> = []
   let { begin, end } = index.bounds({ within: queue })
   for (;;) {
     const [row] = yield* index.range(tx, { begin, end, limit: 1, snapshot: true })
     if (row === undefined) return levels
     const first: Position | undefined = row.key && toPosition(row.key)
     begin = first === undefined ? Bytes.keyAfter(row.rawKey) : nextPriorityStart(index, row.key)
-    if (first !== undefined) levels.push({ index, first, begin: row.rawKey, end: begin })
+    if (first !== undefined) levels.push({ index, first })
   }
 })
 
@@ -122,9 +119,7 @@ export class QueueCursor {
   readonly laterEntries: Array<QueueEntry> = []
   readonly #jobScope: JobScope
   readonly #queue: Tuple.Tuple
-  readonly #concurrencyKey: Tuple.Element | undefined
   readonly #fixedDueAt: number | undefined
-  readonly #compare: (a: Position, b: Position) => number
   /** The ranges that may have entries. It is `undefined` before the first `fill`. */
   #ranges: ReadonlyArray<SortedRange> | undefined
   /** The entries that `spread` has taken out of the ranges. They precede the other entries of their lane. */
@@ -138,10 +133,8 @@ export class QueueCursor {
    */
   constructor(jobScope: JobScope, concurrencyKey: Tuple.Element | undefined, fixedDueAt: number | undefined) {
     this.#jobScope = jobScope
-    this.#concurrencyKey = concurrencyKey
     this.#queue = queueColumns(concurrencyKey)
     this.#fixedDueAt = fixedDueAt
-    this.#compare = compareClaimOrder(jobScope.model)
   }
 
   /** Whether `fill` must be called before the next `head`. */
@@ -231,7 +224,7 @@ export class QueueCursor {
     for (const range of this.#ranges!) {
       const entry = range.entries[range.offset]
       if (range.lane !== lane || entry === undefined) continue
-      if (first === undefined || this.#compare(entry, first) < 0) first = entry
+      if (first === undefined || compareClaimOrder(entry, first) < 0) first = entry
     }
     return first
   }
@@ -242,14 +235,8 @@ export class QueueCursor {
   }
 
   #findRanges(limit: number): Effect.Effect<ReadonlyArray<SortedRange>> {
-    const { keys, model } = this.#jobScope
-    if (model.agingMillis === Infinity) {
-      return Effect.mapEager(allReads(queueIndexes(keys).map((index) => this.#readLanes(index, limit))), Arr.flatten)
-    }
-    return Effect.map(
-      readLevels(this.#jobScope, this.#concurrencyKey),
-      (levels) => levels.map((range) => makeRange(range.index, range.first.lane, range))
-    )
+    const reads = queueIndexes(this.#jobScope.keys).map((index) => this.#readLanes(index, limit))
+    return Effect.mapEager(allReads(reads), Arr.flatten)
   }
 
   /** Divides the first page of an index among its lanes. Only the lanes beyond a full page then need reads of their own. */

@@ -3,8 +3,7 @@
  *
  * Owner: the claim, which discards the selection when its transaction ends.
  *
- * 1. For each slot, every lane proposes a job of its highest priority, and `LaneShares` chooses among the lanes. With aging,
- *    every priority proposes one, and the longest wait counts.
+ * 1. For each slot, every lane proposes a job of its highest priority, and `LaneShares` chooses among the lanes.
  * 2. Within a level, the slot goes to the queue with the fewest running jobs among those that the claim has visited, and among
  *    equal ones to the first in the ring. With plain turns, a key with slow jobs would come to hold every slot.
  * 3. A few slots go by turn instead, or a key would wait for as long as one of its jobs runs while other keys have none.
@@ -29,9 +28,6 @@ export const VISITS = 8
 
 /** The number of keys after which a claim ends, so that it stays short. */
 const MAX_VISITS = 512
-
-/** With aging, a claim reads every level. If there are many, it divides this number of visits among them. */
-const SHARED_VISITS = 16 * VISITS
 
 /** A slot goes by turn with this probability for each further queue that competes for it. */
 const TURN_PROBABILITY = 1 / 32
@@ -82,7 +78,6 @@ export class Selection {
   readonly #rules: SelectionRules
   readonly #unkeyed: QueueVisit
   readonly #lanes: ReadonlyArray<LaneRings>
-  readonly #compare: ReturnType<typeof compareClaimOrder>
   #unopened: Array<QueueVisit> = []
   #hasUnkeyedCount = false
   #turnSlots: number
@@ -96,7 +91,6 @@ export class Selection {
     this.#jobScope = jobScope
     this.#rules = rules
     this.#unkeyed = unkeyed
-    this.#compare = compareClaimOrder(jobScope.model)
     this.#turnSlots = rules.turnSlots
     this.#lanes = LANES.map((lane, number) => ({
       lane,
@@ -117,7 +111,7 @@ export class Selection {
         yield* this.#readMarkers(unread, wanted)
         continue
       }
-      const proposals = lanes.flatMap((lane) => this.#propose(lane) ?? []).sort(this.#compare)
+      const proposals = lanes.flatMap((lane) => this.#propose(lane) ?? []).sort(compareClaimOrder)
       const proposal = this.#rules.shares.choose(proposals)
       if (proposal === undefined) return undefined
       const choice = this.#take(proposal)
@@ -139,22 +133,18 @@ export class Selection {
 
   // --- choosing ---
 
-  get #isAging(): boolean {
-    return this.#jobScope.model.agingMillis < Infinity
-  }
-
   /** Returns whether a queue can start a job for a level. Its first job may have a higher priority than the marker. */
   #competes({ marker, visit }: Stop, { lane, priority }: Level): boolean {
     const head = visit.cursor.head(lane)
     if (head === undefined || visit.room(lane) === 0) return false
-    return marker === undefined ? head.priority === priority : this.#isAging || head.priority >= priority
+    return marker === undefined ? head.priority === priority : head.priority >= priority
   }
 
   #propose({ lane, rings }: LaneRings): Proposal | undefined {
     const proposals: Array<Proposal> = []
     const add = (ring: KeyRing | undefined, stops: ReadonlyArray<Stop>) => {
       const heads = stops.map(({ visit }) => visit.cursor.head(lane)!)
-      const { priority, scheduledAt } = heads.reduce((a, b) => this.#compare(b, a) < 0 ? b : a)
+      const { priority, scheduledAt } = heads.reduce((a, b) => compareClaimOrder(b, a) < 0 ? b : a)
       proposals.push({
         lane,
         priority,
@@ -172,7 +162,7 @@ export class Selection {
     if (head !== undefined && !rings.some(({ priority }) => priority === head.priority)) {
       add(undefined, [{ visit: this.#unkeyed, marker: undefined, isServed: false }])
     }
-    const [first] = proposals.sort(this.#compare)
+    const [first] = proposals.sort(compareClaimOrder)
     // A key is in the ring of each of its priorities, but takes its turns in that of its first job.
     return proposals.find(({ priority, ring }) => priority === first!.priority && ring?.priority === priority) ?? first
   }
@@ -213,7 +203,7 @@ export class Selection {
     const { history, isLaneOpen, random } = this.#rules
     if (visit.room(lane) > 1) return visit.cursor.head(lane)!
     const heads = LANES.flatMap((lane) => isLaneOpen(lane) && visit.room(lane) > 0 && visit.cursor.head(lane) || [])
-    const own = heads.filter(({ priority }) => priority >= visit.cursor.head(lane)!.priority).sort(this.#compare)
+    const own = heads.filter(({ priority }) => priority >= visit.cursor.head(lane)!.priority).sort(compareClaimOrder)
     if (own.length === 1) return own[0]!
     const lastLane = history.lastLaneOf(visit.concurrencyKey!) ??
       own[Math.floor(random.nextDoubleUnsafe() * own.length)]!.lane
@@ -231,7 +221,7 @@ export class Selection {
   #needsLevel({ begin, lane, rings }: LaneRings): boolean {
     const last = rings.at(-1)
     if (begin === undefined) return false
-    if (last === undefined || this.#isAging) return true
+    if (last === undefined) return true
     if ((this.#unkeyed.cursor.head(lane)?.priority ?? -Infinity) >= last.priority) return false
     return last.isComplete && !last.stops.some((stop) => this.#competes(stop, last))
   }
@@ -246,7 +236,7 @@ export class Selection {
     const rings = lanes.flatMap((lane) => this.#findShortRings(lane))
     const unplaced = rings.filter((ring) => ring.stops.length === 0 && !this.#rules.history.getPosition(ring))
     const visitOf = (key: Tuple.Element | undefined) => this.#visitOf(key)
-    yield* allReads(rings.map((ring) => ring.extend(this.#countVisits(ring, wanted, rings.length), visitOf)))
+    yield* allReads(rings.map((ring) => ring.extend(this.#countVisits(ring, wanted), visitOf)))
     for (const ring of unplaced) ring.rotate(this.#rules.random.nextDoubleUnsafe())
     const visits = this.#unopened
     this.#unopened = []
@@ -280,8 +270,8 @@ export class Selection {
   }
 
   /** Returns the number of keys that probably have `wanted` more jobs, judging by those that the ring has visited. */
-  #countVisits({ stops, taken }: KeyRing, wanted: number, ringCount: number): number {
-    if (stops.length === 0) return Math.max(2, Math.min(VISITS, Math.floor(SHARED_VISITS / ringCount)))
+  #countVisits({ stops, taken }: KeyRing, wanted: number): number {
+    if (stops.length === 0) return VISITS
     const estimate = taken === 0 ? stops.length : Math.ceil(wanted * stops.length / taken)
     return Math.max(VISITS / 2, Math.min(estimate, MAX_VISITS - this.visits.size))
   }

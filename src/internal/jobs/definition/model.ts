@@ -87,8 +87,6 @@ export interface JobTypeModel {
   readonly undecodableGraceMillis: number
   readonly maxRunning: number
   readonly maxRunningPerConcurrencyKey: number
-  /** The wait after which a due job gains one priority level, in milliseconds. `Infinity` disables aging. */
-  readonly agingMillis: number
   readonly rateLimit: Rate | undefined
   readonly rateLimitPerConcurrencyKey: Rate | undefined
   /** Whether a job that has been claimed before continues its work, instead of starting again. Set for workflows. */
@@ -120,7 +118,6 @@ export interface JobTypeOptions {
   readonly undecodableGrace?: Duration.Input | undefined
   readonly maxRunning?: number | undefined
   readonly maxRunningPerConcurrencyKey?: number | undefined
-  readonly aging?: Duration.Input | undefined
   readonly rateLimit?: RateLimit | undefined
   readonly rateLimitPerConcurrencyKey?: RateLimit | undefined
 }
@@ -152,17 +149,9 @@ interface Prioritized {
   readonly scheduledAt: number
 }
 
-/**
- * Returns a comparator that sorts due jobs in claim order. With aging, waiting `agingMillis` longer is worth one
- * priority level. All jobs age at the same rate, so their relative order does not change over time.
- */
-export const compareClaimOrder = ({ agingMillis }: JobTypeModel) => (a: Prioritized, b: Prioritized): number => {
-  const byPriority = b.priority - a.priority
-  if (byPriority === 0) return a.scheduledAt - b.scheduledAt
-  if (agingMillis === Infinity) return byPriority
-  const byAgedTime = (a.scheduledAt - a.priority * agingMillis) - (b.scheduledAt - b.priority * agingMillis)
-  return byAgedTime || byPriority
-}
+/** Sorts due jobs in claim order: the highest priority first, and within a priority the earliest due time. */
+export const compareClaimOrder = (a: Prioritized, b: Prioritized): number =>
+  b.priority - a.priority || a.scheduledAt - b.scheduledAt
 
 /** Returns whether the claims of a lane are starts, to which rate limits apply. */
 export const isRateLimited = ({ isResumable }: JobTypeModel, lane: Lane): boolean => lane === "new" || !isResumable
@@ -181,7 +170,6 @@ export const RATE = Options.optional(Options.rule(
 
 /** The options of a job type that a workflow has too. */
 export const FLOW_RULES = {
-  agingMillis: Options.optional(Options.rule(Options.MillisBetween(1), "a duration of at least 1 ms"), Infinity),
   rateLimit: RATE,
   rateLimitPerConcurrencyKey: RATE,
   maxRunning: Options.optional(Options.limit, Infinity),

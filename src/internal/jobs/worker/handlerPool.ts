@@ -23,7 +23,7 @@ import type { TraceContext } from "../../base/telemetry/traceContext.ts"
 import { preciseMonotonicMillis } from "../../base/time/clock.ts"
 import { CurrentWorkGate } from "../../store/tenant/workGate.ts"
 import { NO_SLOTS } from "../definition/lanes.ts"
-import { compareClaimOrder, elementToMapKey, type JobTypeModel } from "../definition/model.ts"
+import { elementToMapKey, type JobTypeModel } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { type Job, wasCompletedLocally } from "../storage/job.ts"
 import { getJobMetrics, type JobMetrics, recordJobActivity } from "../storage/metrics.ts"
@@ -78,8 +78,6 @@ const getInterruptController = (leased: LeasedJob): AbortController => {
   leased.interruptController ??= new AbortController()
   return leased.interruptController
 }
-
-const positionOf = ({ job }: LeasedJob) => ({ priority: job.priority, scheduledAt: job.scheduledAt.epochMilliseconds })
 
 export class HandlerPool<E> {
   readonly prefetch: PrefetchController
@@ -152,8 +150,7 @@ export class HandlerPool<E> {
   start(): void {
     if (this.stopping.isOpen()) return this.releasePrefetched()
     // Within a priority, the order of the claims stays, which has shared the slots among the keys.
-    const compare = compareClaimOrder(this.#setup.model)
-    this.#prefetched.sort((a, b) => a.job.priority === b.job.priority ? 0 : compare(positionOf(a), positionOf(b)))
+    this.#prefetched.sort((a, b) => b.job.priority - a.job.priority)
     this.#startHandlers()
   }
 

@@ -19,10 +19,9 @@ type Work = Jobs.JobType<Data>
 
 const toRateLimit = (rate: Rate | undefined) => rate && { limit: rate.limit, window: rate.windowMillis }
 
-export const makeWork = ({ perKey, type }: Definition, aging?: number): Work =>
+export const makeWork = ({ perKey, type }: Definition): Work =>
   Jobs.make(TYPE, {
     data: Data,
-    aging,
     leaseTimeout: LEASE_MILLIS,
     retry: Schedule.spaced(700),
     maxAttempts: 3,

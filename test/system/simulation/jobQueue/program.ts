@@ -61,7 +61,6 @@ class Run {
   readonly #world: World
   readonly #generator: Generator
   readonly #now: () => number
-  readonly #aging: number | undefined
   readonly #workers: Array<Worker> = []
   #definition: Definition
   #spawned = 0
@@ -71,7 +70,6 @@ class Run {
     this.#world = world
     this.#generator = generator
     this.#now = now
-    this.#aging = generator.pick([undefined, undefined, 1_000])
     this.#definition = generator.definition()
   }
 
@@ -82,7 +80,7 @@ class Run {
     restart = false
   ) {
     const layer = Layer.provide(Tenant.layer([TENANT]), this.log.layer(this.#definition))
-    const run = Effect.provide(program(makeWork(this.#definition, this.#aging)), layer)
+    const run = Effect.provide(program(makeWork(this.#definition)), layer)
     return this.#world.spawn(`${role} ${++this.#spawned}`, Effect.retry(run, retryOnBackendError), { restart })
   }
 
