@@ -2,6 +2,9 @@
 import { assert, describe } from "@effect/vitest"
 import { Clock, Effect, Stream } from "effect"
 import { Admin, MemoryBackend, Tenant } from "effect-dgen"
+import { KEEP_ONLY_ALARM } from "../../../src/internal/server/agenda/row.ts"
+import { ServerKeys } from "../../../src/internal/server/storage/layout.ts"
+import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { makeRandom } from "../../support/seed.ts"
 import { withVirtualTime } from "../../support/virtualTime.ts"
 import { inTenant, interceptedTenant, makeTests, otherTenantLayer, until } from "../support.ts"
@@ -96,6 +99,27 @@ describe.each([true, false])("the forms of an agenda (hosted: %s)", (hosted) => 
       yield* assertConsistent
     })
   )
+
+  for (const change of ["cut off after its alarm", "damaged"]) {
+    test(
+      `a split agenda whose row was ${change} fires its timers, and is deleted with the last one`,
+      Effect.gen(function*() {
+        const outside = yield* client
+        const set = (id: string) => outside.castLater("Ring", { text: id }, { id, delay: 1_000 })
+        yield* Effect.forEach("abcde", set)
+        yield* Tenant.transact(Effect.map(CurrentAttempt, (tx) => {
+          const { agenda } = new ServerKeys(tx.prefix, address.tuid, { name: "Reminders", hosted })
+          if (change === "damaged") tx.set(agenda, Uint8Array.of(0))
+          else tx.add(agenda, KEEP_ONLY_ALARM)
+        }))
+        yield* set("f")
+        const server = yield* run
+        yield* assertConsistent
+        yield* until(server.state, (state) => state?.rung.join("") === "abcdef")
+        yield* until(storedAgenda, ({ form }) => form === "none")
+      })
+    )
+  }
 
   test(
     "a call writes the agenda only if it changes, and replaces a timer with rows of its own by one clear",

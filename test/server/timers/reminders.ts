@@ -57,5 +57,5 @@ export const storedAgenda = Effect.gen(function*() {
   const { prefix } = yield* CurrentTenant
   const [row] = yield* rowsUnder(new ServerKeys(prefix, address.tuid, { name: "Reminders", hosted: true }).agenda)
   if (row === undefined) return { form: "none", bytes: 0 }
-  return { form: toRow(row.value).splits > 0 ? "split" : "packed", bytes: row.key.length + row.value.length }
+  return { form: toRow(row.value).isSplit ? "split" : "packed", bytes: row.key.length + row.value.length }
 })

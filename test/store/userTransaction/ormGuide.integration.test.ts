@@ -8,7 +8,7 @@ import { markdownBlocks, root } from "../../docs/documents.ts"
 
 const blocks = markdownBlocks(path.join("docs", "how-to", "sql-transactions.md"))
 
-it.each(["Loyalty", "Relay"])(
+it.each(["Loyalty", "Invoice", "Relay"])(
   "the ORM guide's program with the server %s prints the documented output",
   async (name) => {
     const [program, output] = blocks.slice(blocks.findIndex(({ code }) => code.includes(`class ${name} `)))

@@ -1,8 +1,8 @@
 /** Library operations in a caller-managed transaction commit together with the application's tables, or not at all. */
 import { PgClient } from "@effect/sql-pg"
 import { assert, describe } from "@effect/vitest"
-import { Deferred, Effect, Exit, Fiber, Layer, Redacted, Schema } from "effect"
-import { DgenServer, Jobs, MemoryBackend, PostgresBackend, Tenant, Transaction, Tuple } from "effect-dgen"
+import { Deferred, Effect, Exit, Fiber, Layer, Redacted, Schema, Stream } from "effect"
+import { Admin, DgenServer, Jobs, MemoryBackend, PostgresBackend, Tenant, Transaction, Tuple } from "effect-dgen"
 import { type Client, Pool } from "pg"
 import { ServerKeys } from "../../../src/internal/server/storage/layout.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
@@ -340,24 +340,46 @@ describe("PostgresBackend.transactWith", () => {
       })
   )
 
-  for (const hosted of [true, false]) {
+  for (const kind of ["hosted", "started"]) {
+    for (const [age, ids] of [["a new", ""], ["an existing", "a"]] as const) {
+      live(
+        `${age} ${kind} server that overtakes a caller-managed timer does not overtake all its retries`,
+        () =>
+          Effect.gen(function*() {
+            const { code, pg, run } = yield* client
+            const { Reminders, run: runServer } = makeReminders({ hosted: kind === "hosted" })
+            const server = yield* runServer
+            for (const id of ids) yield* server.call("Postpone", { id, delay: HOUR })
+            let calls = 0
+            const setTimer = Effect.gen(function*() {
+              yield* run("BEGIN")
+              yield* transactWith(pg, Reminders.castLaterTx("Ring", { text: "a" }, { ...address, id: "a", delay: 0 }))
+              yield* server.call("Postpone", { id: "own", delay: HOUR }, { idempotencyKey: `${++calls}` })
+              return yield* code("COMMIT")
+            })
+            assert.strictEqual(yield* setTimer, "40001")
+            assert.strictEqual(yield* until(setTimer, (result) => result !== "40001"), "none")
+            yield* until(server.state, (state) => state?.rung.join() === "a")
+            assert.deepStrictEqual((yield* server.timers).map(({ id }) => id), ["own"])
+            assert.deepStrictEqual(yield* Stream.runCollect(Admin.tenants.check()), [])
+          })
+      )
+    }
+
     live(
-      `a caller-managed transaction replaces a packed timer beside a call of its server (hosted: ${hosted})`,
+      `consecutive caller-managed transactions that set the timers of an idle ${kind} server all commit`,
       () =>
         Effect.gen(function*() {
           const { code, pg, run } = yield* client
-          const reminders = makeReminders({ hosted })
-          const server = yield* reminders.run
-          yield* server.call("Postpone", { id: "a", delay: HOUR })
-          for (const [id, delay] of [["a", 2 * HOUR], ["b", 0]] as const) {
+          const { Reminders, run: runServer } = makeReminders({ hosted: kind === "hosted" })
+          yield* runServer
+          for (let round = 0; round < 10; round++) {
             yield* run("BEGIN")
-            yield* transactWith(pg, reminders.Reminders.castLaterTx("Ring", { text: id }, { ...address, id, delay }))
-            yield* server.call("Postpone", { id: "own", delay: 3 * HOUR }, { idempotencyKey: id })
+            for (const id of "ab") {
+              yield* transactWith(pg, Reminders.castLaterTx("Tick", { ...address, id, delay: HOUR }))
+            }
             assert.strictEqual(yield* code("COMMIT"), "none")
-            const timers = (yield* server.timers).filter(({ id }) => id !== "b")
-            assert.deepStrictEqual(timers.map(({ id, tag }) => `${id} ${tag}`), ["a Ring", "own Tick"])
           }
-          yield* until(server.state, (state) => state?.rung.join() === "b")
         })
     )
   }
@@ -378,25 +400,6 @@ describe("PostgresBackend.transactWith", () => {
         })
         yield* until(cancel, (result) => result === "none")
         assert.deepStrictEqual((yield* server.timers).map(({ id }) => id), ["own"])
-      })
-  )
-
-  live(
-    "a caller-managed transaction sets a timer while the host takes note of the previous one",
-    () =>
-      Effect.gen(function*() {
-        const { code, pg, run } = yield* client
-        const reminders = makeReminders()
-        const outside = yield* reminders.client
-        const setTimer = (id: string, delay: number) =>
-          transactWith(pg, reminders.Reminders.castLaterTx("Ring", { text: id }, { ...address, id, delay }))
-        yield* outside.castLater("Tick", { id: "a", delay: HOUR })
-        yield* Effect.all([run("BEGIN"), setTimer("b", 0), run("COMMIT")])
-        yield* Effect.all([run("BEGIN"), setTimer("c", 2 * HOUR)])
-        yield* reminders.run
-        yield* until(outside.state, (state) => state?.rung.join() === "b")
-        assert.strictEqual(yield* code("COMMIT"), "none")
-        assert.deepStrictEqual((yield* outside.timers).map(({ id }) => id), ["a", "c"])
       })
   )
 

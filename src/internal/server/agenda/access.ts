@@ -5,7 +5,7 @@ import { logWarning } from "../../base/telemetry/logging.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { Agenda, type AgendaKeys, fenceKey } from "./agenda.ts"
 import { splitIfOvertaken } from "./overtaken.ts"
-import { DAMAGED, isSplitComplete } from "./row.ts"
+import { DAMAGED } from "./row.ts"
 
 /** The agenda that the attempt has loaded last. Several loads of one agenda agree, because no change is kept in it. */
 const LOADED = Symbol.for("effect-dgen/server/agenda")
@@ -30,29 +30,25 @@ export const openAgenda = (tx: Attempt, keys: AgendaKeys): Effect.Effect<Agenda>
 const open = (agenda: Agenda): Effect.Effect<Agenda> => {
   const { keys, row, tx } = agenda
   tx.contendFor(keys, "write")
-  if (!tx.isLookAhead) keys.wasSplit = row.splits > 0
-  if (isSplitComplete(row)) {
-    // A caller-managed transaction is validated by comparing values, and the fence has none.
-    if (tx.isCallerManaged) agenda.addReadConflict()
-    else tx.addReadConflict(Bytes.singleKeyRange(fenceKey(keys)))
-    return Effect.succeed(agenda)
-  }
-  agenda.addReadConflict()
+  if (!tx.isLookAhead) keys.wasSplit = row.isSplit
   if (row === DAMAGED) {
+    agenda.split()
     const warning = `${keys.ref.name}: a server's agenda could not be decoded. Any timers in its row were deleted`
-    return Effect.flatMap(agenda.split(), () => Effect.as(logWarning(warning), agenda))
+    return Effect.as(logWarning(warning), agenda)
   }
-  if (tx.isCallerManaged && agenda.stored !== undefined) splitIfOvertaken(agenda)
-  return row.splits > 0 ? Effect.as(agenda.split(), agenda) : Effect.succeed(agenda)
+  // A caller-managed transaction is validated by comparing values, and the fence has none.
+  if (row.isSplit && !tx.isCallerManaged) tx.addReadConflict(Bytes.singleKeyRange(fenceKey(keys)))
+  else agenda.addReadConflict()
+  if (tx.isCallerManaged && !row.isSplit && agenda.stored !== undefined) splitIfOvertaken(agenda)
+  return Effect.succeed(agenda)
 }
 
 /**
  * Like `open`, for a change of one timer. An existing id record serves a caller-managed transaction as the fence, because
  * packing and deleting the agenda clear it. The transaction then does not depend on the row, which changes with the alarm.
- * While a recheck is pending, the record can be a blind write of this transaction, which proves nothing.
  */
 export const openForTimer = (agenda: Agenda, id: string): Effect.Effect<Agenda> =>
-  agenda.tx.isCallerManaged && agenda.isSplitAndSettled
+  agenda.tx.isCallerManaged && agenda.isSplit && agenda.row !== DAMAGED
     ? Effect.flatMap(agenda.findTimer(id), (record) => record === undefined ? open(agenda) : Effect.succeed(agenda))
     : open(agenda)
 

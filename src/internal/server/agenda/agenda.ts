@@ -1,22 +1,19 @@
 /**
- * A server's agenda: its timers, its alarm and the number of its idempotency records. This class hides its forms:
+ * A server's agenda: its timers, its alarm and the number of its idempotency records. This class hides its two forms:
  *
  * - *Packed*: everything is in one row (`row.ts`).
- * - *Split requested* (`isSplit`): new timers get rows of their own, but the earlier ones are still in the agenda's row.
- * - *Split* (also `isSplitComplete`): the row keeps only the alarm. Each timer and each count has rows of its own
- *   (`timers/storage.ts`), so that their writers do not conflict.
+ * - *Split*: the row keeps only the alarm. Each timer and each count has rows of its own (`timers/storage.ts`), so that
+ *   their writers do not conflict.
  *
  * Owner: a transaction attempt, whose operations share it (`access.ts`). It holds only what is stored. The changed row is a
  * typed row in the attempt's buffer, so operations can interleave or be rolled back, and the commit encodes the row once.
  *
  * 1. The stored row decides the form. A missing row is an empty packed agenda.
  * 2. An agenda is split when its timers do not fit, or for a caller-managed transaction, which cannot wait for its turn
- *    (`blindWrite.ts`, `overtaken.ts`). It is packed again only while it has no timers.
- * 3. A request to split is a blind write, which leaves the packed timers in the row. The next writer moves them out before
- *    it changes anything. Until then, an id record is newer than a packed timer with that id, and replaces it.
- * 4. Every other write of the row has a read conflict on it, and takes place only if something changes.
- * 5. The writers of a split agenda have a read conflict on its fence, which packing and deleting it clear.
- * 6. An operation writes only on the basis of reads during which no other fiber of the transaction has written.
+ *    (`timers/set.ts`, `overtaken.ts`). It is packed again only while it has no timers.
+ * 3. Every write of the row has a read conflict on it, and takes place only if something changes.
+ * 4. The writers of a split agenda have a read conflict on its fence, which packing and deleting it clear.
+ * 5. An operation writes only on the basis of reads during which no other fiber of the transaction has written.
  */
 import * as Effect from "effect/Effect"
 import * as Bytes from "../../base/encoding/bytes.ts"
@@ -61,18 +58,6 @@ export const fenceKey = (keys: AgendaKeys): Uint8Array => Bytes.keyAfter(keys.ag
 const withoutId = <Timer extends FiredTimer>(timers: ReadonlyArray<Timer>, id: string): Array<Timer> =>
   timers.filter((timer) => timer.id !== id)
 
-/**
- * Repeats a read until no other fiber of the transaction has written during it. A repetition finds its rows in the
- * attempt's cache. This is a generator and not an effect, so that no other fiber can run before the caller continues.
- */
-export function* readCurrent<A>(tx: Attempt, read: () => Effect.Effect<A>): Effect.fn.Return<A> {
-  while (true) {
-    const { writeCount } = tx
-    const result = yield* read()
-    if (tx.writeCount === writeCount) return result
-  }
-}
-
 export class Agenda {
   readonly tx: Attempt
   readonly keys: AgendaKeys
@@ -101,11 +86,6 @@ export class Agenda {
     this.tx.addReadConflict(Bytes.singleKeyRange(this.#key))
   }
 
-  /** Adds to the row's request counters, without a read conflict. */
-  addRequests(requests: Partial<Row.Requests>): void {
-    this.tx.add(this.#key, Row.toOperand(requests, this.#key, this.stored))
-  }
-
   /** Writes the changed row, or splits the agenda if its timers no longer fit. */
   #write(row: AgendaRow): void {
     this.addReadConflict()
@@ -125,9 +105,9 @@ export class Agenda {
     const { keys, row, tx } = this
     const indexedMillis = dueMillis === Infinity ? undefined : dueMillis
     this.addReadConflict()
-    if (indexedMillis === row.indexedMillis && row.rechecks === 0) return
+    if (indexedMillis === row.indexedMillis && !row.hasAlarmFired) return
     if (row.indexedMillis !== undefined) tx.clear(alarmKey(keys.ref, row.indexedMillis))
-    this.#write({ ...row, indexedMillis, rechecks: 0 })
+    this.#write({ ...row, indexedMillis, hasAlarmFired: false })
     if (indexedMillis === undefined) return
     tx.set(alarmKey(keys.ref, indexedMillis), tx.attemptId)
     if (keys.isHosted) notifyAlarm(tx, keys.ref, indexedMillis)
@@ -141,30 +121,29 @@ export class Agenda {
   /** Replaces a hosted server's entry in the alarm index with a ready marker, so that its next turn checks its timers. */
   fireAlarm(): void {
     this.setAlarm(Infinity)
-    this.#write({ ...this.row, rechecks: 1 })
+    this.#write({ ...this.row, hasAlarmFired: true })
     markReady(this.tx, this.keys.ref)
   }
 
   // --- Counts, which are read without a read conflict ---
 
   countRecords(): Effect.Effect<number> {
-    const { recordCount, splits } = this.row
-    return splits > 0 ? this.#addCounter(recordCount, RecordCount) : Effect.succeed(recordCount)
+    const { isSplit, recordCount } = this.row
+    return isSplit ? this.#readCounter(RecordCount) : Effect.succeed(recordCount)
   }
 
   countTimers(): Effect.Effect<number> {
-    const { splits, timers } = this.row
-    if (splits === 0) return Effect.succeed(timers.length)
-    return Effect.flatMapEager(this.packedTimers(), ({ length }) => this.#addCounter(length, TimerCount))
+    const { isSplit, timers } = this.row
+    return isSplit ? this.#readCounter(TimerCount) : Effect.succeed(timers.length)
   }
 
-  #addCounter(packed: number, counter: typeof TimerCount): Effect.Effect<number> {
-    return Effect.mapEager(counter.of(this.keys).get(this.tx, [], "snapshot"), (count = 0) => packed + count)
+  #readCounter(counter: typeof TimerCount): Effect.Effect<number> {
+    return Effect.mapEager(counter.of(this.keys).get(this.tx, [], "snapshot"), (count) => count ?? 0)
   }
 
   addRecords(amount: number): void {
     const { row } = this
-    if (row.splits > 0) RecordCount.of(this.keys).add(this.tx, [], amount)
+    if (row.isSplit) RecordCount.of(this.keys).add(this.tx, [], amount)
     else this.#write({ ...row, recordCount: Math.max(0, row.recordCount + amount) })
   }
 
@@ -172,7 +151,7 @@ export class Agenda {
 
   findTimer(id: string): Effect.Effect<TimerIdRecord | undefined> {
     const { row } = this
-    if (row.splits > 0) return TimerIds.of(this.keys).get(this.tx, [id])
+    if (row.isSplit) return TimerIds.of(this.keys).get(this.tx, [id])
     const timer = row.timers.find((timer) => timer.id === id)
     if (timer !== undefined) return Effect.succeed(TimerStorage.toIdRecord(timer))
     const fired = row.fired.find((timer) => timer.id === id)
@@ -184,8 +163,8 @@ export class Agenda {
     const { keys, row, tx } = this
     TimerStorage.untrackMessage(tx, keys, previous, timer.generation)
     const isTooLarge = timer.message.length > Row.MAX_VALUE_BYTES
-    if (row.splits === 0 && isTooLarge) this.#moveToOwnRows(row)
-    if (row.splits > 0 || isTooLarge) return TimerStorage.write(tx, keys, timer, previous)
+    if (!row.isSplit && isTooLarge) this.#moveToOwnRows(row)
+    if (row.isSplit || isTooLarge) return TimerStorage.write(tx, keys, timer, previous)
     const timers = withoutId(row.timers, timer.id).concat(timer)
     this.#write({ ...row, timers: timers.sort(TimerStorage.compare), fired: withoutId(row.fired, timer.id) })
   }
@@ -204,6 +183,7 @@ export class Agenda {
     const { keys, row, tx } = this
     if (this.isSplit) {
       for (const table of [Timers, TimerIds, TimerMessageKeys, TimerCount]) table.of(keys).clear(tx, [])
+      return
     }
     for (const timer of row.timers) TimerStorage.untrackMessage(tx, keys, TimerStorage.toIdRecord(timer))
     if (row.timers.length + row.fired.length > 0) this.#write({ ...row, timers: [], fired: [] })
@@ -216,55 +196,16 @@ export class Agenda {
     return Effect.void
   }
 
-  /** Returns the packed timers. If the agenda is split, `Timers` has the others. */
-  packedTimers(): Effect.Effect<ReadonlyArray<StoredTimer>> {
-    return Effect.mapEager(this.#withoutReplacedTimers(), ({ timers }) => timers)
-  }
-
   // --- Changing the form ---
 
-  /** Whether a split was requested or is complete. */
   get isSplit(): boolean {
-    return this.row.splits > 0
+    return this.row.isSplit
   }
 
-  /** Whether the agenda is split, and nothing has to move out of its row. */
-  get isSplitComplete(): boolean {
-    return Row.isSplitComplete(this.row)
-  }
-
-  /** Whether the split is complete, and no recheck of the alarm is pending. */
-  get isSplitAndSettled(): boolean {
-    return this.isSplitComplete && this.row.rechecks === 0
-  }
-
-  get #isSplitPending(): boolean {
-    return this.isSplit && !this.isSplitComplete
-  }
-
-  /** Returns the row without the packed timers whose ids were set again after a split was requested. */
-  #withoutReplacedTimers(): Effect.Effect<AgendaRow> {
-    const { keys, row, tx } = this
-    if (!this.#isSplitPending) return Effect.succeed(row)
-    const all = [...row.timers, ...row.fired]
-    return Effect.mapEager(allReads(all.map(({ id }) => TimerIds.of(keys).has(tx, [id], "snapshot"))), (isReplaced) => {
-      const isValid = (timer: FiredTimer) => !isReplaced[all.indexOf(timer)]
-      return { ...row, timers: row.timers.filter(isValid), fired: row.fired.filter(isValid) }
-    })
-  }
-
-  /** Splits a packed agenda, or carries out a requested split. */
-  split(): Effect.Effect<void> {
-    return Effect.gen({ self: this }, function*() {
-      const valid = yield* readCurrent(this.tx, () => this.#withoutReplacedTimers())
-      // Another fiber of the transaction can have changed the form during the reads.
-      if (this.isSplitComplete) return
-      for (const timer of this.row.timers) {
-        const isReplaced = !valid.timers.some(({ id }) => id === timer.id)
-        if (isReplaced) TimerStorage.untrackMessage(this.tx, this.keys, TimerStorage.toIdRecord(timer))
-      }
-      this.#moveToOwnRows(valid)
-    })
+  /** Splits a packed agenda, or replaces a damaged row with that of a split agenda. */
+  split(): void {
+    const { row } = this
+    if (!row.isSplit || row === Row.DAMAGED) this.#moveToOwnRows(row)
   }
 
   #moveToOwnRows({ fired, recordCount, timers }: AgendaRow): void {
@@ -274,7 +215,7 @@ export class Agenda {
     if (recordCount > 0) RecordCount.of(keys).add(tx, [], recordCount)
     this.#write({
       ...this.row,
-      splits: 1,
+      isSplit: true,
       splitUntilMillis: tx.timeMillis + MIN_SPLIT_MILLIS,
       recordCount: 0,
       timers: [],
@@ -284,7 +225,7 @@ export class Agenda {
 
   /** Packs a split agenda, unless it has a timer or too many fired ones. An empty agenda leaves no row. */
   tryPack(): Effect.Effect<void> {
-    if (!this.isSplitComplete) return Effect.void
+    if (!this.isSplit) return Effect.void
     const { keys, tx } = this
     const { writeCount } = tx
     const ids = TimerIds.of(keys)
@@ -301,13 +242,13 @@ export class Agenda {
       tx.clear(RecordCount.prefixOf(keys))
       tx.clear(fenceKey(keys))
       const fired = rows.filter(Table.isIntact).map(({ key: [id], value: { generation } }) => ({ id, generation }))
-      this.#write({ ...this.row, splits: 0, splitUntilMillis: 0, recordCount: Math.max(0, recordCount), fired })
+      this.#write({ ...this.row, isSplit: false, splitUntilMillis: 0, recordCount: Math.max(0, recordCount), fired })
     })
   }
 
   /** Postpones the next try to pack an agenda that is in use. */
   staySplit(): void {
-    if (this.isSplitComplete) this.#write({ ...this.row, splitUntilMillis: this.tx.timeMillis + MIN_SPLIT_MILLIS })
+    if (this.isSplit) this.#write({ ...this.row, splitUntilMillis: this.tx.timeMillis + MIN_SPLIT_MILLIS })
   }
 
   /** Like `tryPack`, for an agenda without an alarm, which no background work would visit again. */

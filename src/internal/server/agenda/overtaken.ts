@@ -1,9 +1,12 @@
 /**
- * Keeps a busy server from starving a caller-managed transaction that depends on a packed agenda, which the server can write
- * with every message. The library does not learn the result of such a transaction. It therefore splits the agendas of a
- * call if somebody else changes one of them first, so that the application's retry succeeds.
+ * Keeps a busy server from starving a caller-managed transaction that depends on a packed agenda.
  *
- * Owner: a task of the tenant layer, of which at most one runs for the first agenda of a call.
+ * For example, the application sets a timer with `transactWith`. Before its `COMMIT`, the server handles a call with an
+ * idempotency key, which changes the agenda's row. The `COMMIT` fails, and so would every retry. The library does not learn
+ * the result of a `COMMIT`, so this module polls the rows on which a `transactWith` depends. If another transaction changes
+ * one first, it splits these agendas. A row then changes only with its alarm, so that the application's retry succeeds.
+ *
+ * Owner: a task of the tenant layer, of which at most one runs for the first agenda of a `transactWith`.
  *
  * 1. A split changes only who commits first. One that is lost, late or needless costs nothing but time.
  */
@@ -18,7 +21,6 @@ import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { runTransaction } from "../../store/transaction/retries/retryLoop.ts"
 import { Agenda, type AgendaKeys } from "./agenda.ts"
-import { toRow } from "./row.ts"
 
 /** The delays between the checks of the rows, in milliseconds. */
 const CHECK_DELAYS_MILLIS = [10, 40, 150, 600, 2_400]
@@ -53,7 +55,9 @@ const startWatching = (tx: Attempt, id: string, agendas: ReadonlyArray<Agenda>):
     ))
 }
 
-const toComparable = (bytes: Uint8Array | undefined): string => bytes === undefined ? "" : Bytes.toHex(bytes)
+const MISSING = ""
+
+const toComparable = (bytes: Uint8Array | undefined): string => bytes === undefined ? MISSING : Bytes.toHex(bytes)
 
 /** Polls the rows until one changes. Unless the change is the transaction's own commit, it splits all of them. */
 const watchRows = Effect.fnUntraced(function*(tenant: TenantRuntime, agendas: ReadonlyArray<Agenda>) {
@@ -62,14 +66,14 @@ const watchRows = Effect.fnUntraced(function*(tenant: TenantRuntime, agendas: Re
     (rows) => rows.map(toComparable)
   )
   const written = agendas.map(({ keys, stored, tx }) => toComparable(tx.applyWrites(keys.agenda, stored)))
-  // A request in a row can come from an earlier call of the same transaction, and is then not in the store.
-  const hasRequest = agendas.some(({ stored }) => toRow(stored).splits > 0)
-  const before = hasRequest ? yield* read : agendas.map(({ stored }) => toComparable(stored))
+  const before = agendas.map(({ stored }) => toComparable(stored))
+  // A row is missing in the store if an earlier `transactWith` of the same transaction has created it.
+  const hasChanged = (row: string, index: number) => row !== MISSING && row !== before[index]
   for (const millis of CHECK_DELAYS_MILLIS) {
     yield* Effect.sleep(millis)
     const rows = yield* read
-    if (rows.every((row, index) => row === before[index])) continue
-    const hasCommitted = rows.some((row, index) => row !== before[index] && row === written[index])
+    if (!rows.some(hasChanged)) continue
+    const hasCommitted = rows.some((row, index) => hasChanged(row, index) && row === written[index])
     if (hasCommitted) return
     yield* Effect.forEach(agendas, ({ keys }) => runTransaction(tenant, (tx) => split(tx, keys)), {
       concurrency: CONCURRENT_SPLITS
@@ -80,8 +84,7 @@ const watchRows = Effect.fnUntraced(function*(tenant: TenantRuntime, agendas: Re
 
 const split = (tx: Attempt, keys: AgendaKeys): Effect.Effect<void> => {
   tx.contendFor(keys, "write")
-  return Effect.flatMap(
-    tx.get(keys.agenda),
-    (row) => row === undefined ? Effect.void : new Agenda(tx, keys, row).split()
-  )
+  return Effect.map(tx.get(keys.agenda), (row) => {
+    if (row !== undefined) new Agenda(tx, keys, row).split()
+  })
 }

@@ -1,10 +1,4 @@
-/**
- * The row of a server's agenda (`agenda.ts`): a head of fixed length, followed by the packed timers as MessagePack.
- *
- * The head begins with little-endian counters, so that a caller-managed transaction can change them by atomic addition, without a read
- * conflict. An addition pads or cuts the row to the length of its operand, and makes zeros of a missing row. Zeros are
- * therefore an empty agenda, and bytes after the timers are ignored.
- */
+/** The row of a server's agenda (`agenda.ts`): a head of fixed length, followed by the packed timers as MessagePack. */
 import * as Result from "effect/Result"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { packValue, unpackZeroCopy } from "../../base/encoding/codec.ts"
@@ -16,21 +10,17 @@ import * as Value from "../../store/table/value.ts"
 import type { RowEncoder } from "../../store/transaction/attempt/overlay.ts"
 import { decodePosition, encodePosition, isRecurrence, type StoredTimer } from "../timers/storage.ts"
 
-/** The fields that can be changed by atomic addition. */
-export interface Requests {
-  /** Above zero if the agenda is split, or a split was requested. */
-  readonly splits: number
-  /** Above zero if the alarm counts as overdue, so that the server's next turn checks its timers and sets it again. */
-  readonly rechecks: number
-}
-
 /** A timer that has fired for the last time, and whose message has not been handled. */
 export type FiredTimer = Pick<StoredTimer, "id" | "generation">
 
-export interface AgendaRow extends Requests {
+export interface AgendaRow {
+  /** Whether the timers and the counts have rows of their own. If so, this row holds none of them. */
+  readonly isSplit: boolean
+  /** Whether the alarm has fired, and the server has yet to check its timers and set the alarm again. */
+  readonly hasAlarmFired: boolean
   /** The time of the server's entry in the alarm index. */
   readonly indexedMillis: number | undefined
-  /** The time until which a split agenda stays split. It is zero until the contents of this row have moved out. */
+  /** The time until which a split agenda that is in use stays split, or 0. */
   readonly splitUntilMillis: number
   /** The number of open and done idempotency records. */
   readonly recordCount: number
@@ -40,8 +30,8 @@ export interface AgendaRow extends Requests {
 }
 
 export const EMPTY: AgendaRow = {
-  splits: 0,
-  rechecks: 0,
+  isSplit: false,
+  hasAlarmFired: false,
   indexedMillis: undefined,
   splitUntilMillis: 0,
   recordCount: 0,
@@ -51,8 +41,8 @@ export const EMPTY: AgendaRow = {
 
 /** The positions in the row. `timerCount` is for the SQL view of the servers (`backend/postgres/sql/views.ts`). */
 const OFFSET = {
-  splits: 0,
-  rechecks: 4,
+  isSplit: 0,
+  hasAlarmFired: 4,
   hasAlarm: 8,
   indexedMillis: 9,
   splitUntilMillis: 17,
@@ -62,7 +52,7 @@ const OFFSET = {
   body: 34
 }
 
-/** Maximum size of the row without its key. It is part of the format, because a request cuts a longer row. */
+/** Maximum size of the row without its key. */
 export const MAX_VALUE_BYTES = 1_200
 
 /** Maximum number of packed timers, including the fired ones. Every change of the row writes them all. */
@@ -70,8 +60,6 @@ export const MAX_PACKED_TIMERS = 4
 
 /** Above about this size, with its key, PostgreSQL compresses a row or stores it out of line. */
 const MAX_ROW_BYTES = 1_800
-
-const LITTLE_ENDIAN = true
 
 const NO_BYTES = new Uint8Array(0)
 
@@ -112,8 +100,9 @@ const decodeBody = (body: Uint8Array): Pick<AgendaRow, "timers" | "fired"> | und
 
 const encode = (row: AgendaRow): Uint8Array => {
   const body = encodeBody(row)
-  head.setUint32(OFFSET.splits, row.splits, LITTLE_ENDIAN)
-  head.setUint32(OFFSET.rechecks, row.rechecks, LITTLE_ENDIAN)
+  headBytes.fill(0)
+  head.setUint8(OFFSET.isSplit, row.isSplit ? 1 : 0)
+  head.setUint8(OFFSET.hasAlarmFired, row.hasAlarmFired ? 1 : 0)
   head.setUint8(OFFSET.hasAlarm, row.indexedMillis === undefined ? 0 : 1)
   head.setFloat64(OFFSET.indexedMillis, row.indexedMillis ?? 0)
   head.setFloat64(OFFSET.splitUntilMillis, row.splitUntilMillis)
@@ -149,9 +138,11 @@ const decode = (bytes: Uint8Array): AgendaRow | undefined => {
   const indexedMillis = head.getFloat64(OFFSET.indexedMillis)
   const splitUntilMillis = head.getFloat64(OFFSET.splitUntilMillis)
   if (contents === undefined || !isTime(indexedMillis) || !isTime(splitUntilMillis)) return undefined
+  const isSplit = head.getUint8(OFFSET.isSplit) !== 0
+  if (isSplit && bodyLength > 0) return undefined
   return {
-    splits: head.getUint32(OFFSET.splits, LITTLE_ENDIAN),
-    rechecks: head.getUint32(OFFSET.rechecks, LITTLE_ENDIAN),
+    isSplit,
+    hasAlarmFired: head.getUint8(OFFSET.hasAlarmFired) !== 0,
     indexedMillis: head.getUint8(OFFSET.hasAlarm) === 0 ? undefined : indexedMillis,
     splitUntilMillis,
     recordCount: head.getUint32(OFFSET.recordCount),
@@ -175,43 +166,30 @@ export const RecordCount = Table.make(ServerSpace, "idemCount", {
 })
 
 /** A damaged row counts as split, so that it hides no timer that has rows of its own. */
-export const DAMAGED: AgendaRow = { ...EMPTY, splits: 1 }
+export const DAMAGED: AgendaRow = { ...EMPTY, isSplit: true }
 
 export const toRow = (bytes: Uint8Array | undefined): AgendaRow =>
   bytes === undefined ? EMPTY : decode(bytes) ?? DAMAGED
 
 /** Returns the time at which a server's alarm is due. Time 0 is overdue on any clock. */
-export const alarmOf = (row: AgendaRow): number | undefined => row.rechecks > 0 ? 0 : row.indexedMillis
+export const alarmOf = (row: AgendaRow): number | undefined => row.hasAlarmFired ? 0 : row.indexedMillis
 
 export const decodeAlarm = (bytes: Uint8Array | undefined): number | undefined => alarmOf(toRow(bytes))
 
-/** Returns whether an agenda is split, and nothing has to move out of its row. */
-export const isSplitComplete = (row: AgendaRow): boolean => row.splits > 0 && row.splitUntilMillis !== 0
-
 /** Returns whether a row is an empty agenda, which need not be stored. */
-export const isEmpty = ({ fired, indexedMillis, rechecks, recordCount, splits, timers }: AgendaRow): boolean =>
-  indexedMillis === undefined && splits + rechecks + recordCount + timers.length + fired.length === 0
-
-/** Returns the size that a row with timers may have under a key. */
-const maxValueBytes = (key: Uint8Array): number => Math.min(MAX_VALUE_BYTES, MAX_ROW_BYTES - 1 - key.length)
+export const isEmpty = (row: AgendaRow): boolean =>
+  !row.isSplit && alarmOf(row) === undefined && row.recordCount + row.timers.length + row.fired.length === 0
 
 /** Returns whether a row can hold its timers. */
 export const fits = (row: AgendaRow, key: Uint8Array): boolean => {
   const count = row.timers.length + row.fired.length
   if (count === 0) return true
-  const limit = maxValueBytes(key)
+  const limit = Math.min(MAX_VALUE_BYTES, MAX_ROW_BYTES - 1 - key.length)
   return count <= MAX_PACKED_TIMERS && (maxBytes(row) <= limit || encode(row).length <= limit)
 }
 
 /**
- * Returns the operand that adds requests to a row. It must cut nothing off, so it covers any row that a concurrent
- * transaction can write, and the `stored` one, which can have been copied from a tenant with a shorter prefix.
+ * Lets a kill cut a row off after its alarm without reading it: an atomic addition cuts or pads a value to the length of its
+ * operand. The fields that were cut off decode as zeros.
  */
-export const toOperand = (requests: Partial<Requests>, key: Uint8Array, stored: Uint8Array | undefined): Uint8Array => {
-  const operand = new Uint8Array(Math.max(OFFSET.body, maxValueBytes(key), stored?.length ?? 0))
-  operand.set(encode({ ...EMPTY, ...requests }))
-  return operand
-}
-
-/** The operand that cuts a row off after its alarm. */
 export const KEEP_ONLY_ALARM = new Uint8Array(OFFSET.splitUntilMillis)

@@ -19,8 +19,8 @@ export interface SomeTimers {
 }
 
 /**
- * Returns the packed timers, and those in the first or the last `limit` rows. A timer whose chunks are not all among
- * those rows appears as damaged.
+ * Returns all timers of a packed agenda, or those in the first or the last `limit` rows of a split one. A timer whose chunks
+ * are not all among those rows appears as damaged.
  */
 export const readSomeTimers = (
   agenda: Agenda,
@@ -31,14 +31,10 @@ export const readSomeTimers = (
   if (!agenda.isSplit) return Effect.succeed({ rows: agenda.row.timers.map(fromPacked), isComplete: true })
   const timers = Timers.of(agenda.keys)
   const { begin, end } = timers.bounds()
-  const reads = allReads([agenda.packedTimers(), agenda.tx.getRange(begin, end, { limit, reverse, snapshot: true })])
-  return Effect.mapEager(reads, ([packed, stored]) => {
-    const rows = timers.decode(reverse ? stored.toReversed() : stored).map(toTimerRow)
-    return {
-      rows: packed.length === 0 ? rows : [...packed.map(fromPacked), ...rows].sort((a, b) => a.due - b.due),
-      isComplete: stored.length < limit
-    }
-  })
+  return Effect.mapEager(agenda.tx.getRange(begin, end, { limit, reverse, snapshot: true }), (stored) => ({
+    rows: timers.decode(reverse ? stored.toReversed() : stored).map(toTimerRow),
+    isComplete: stored.length < limit
+  }))
 }
 
 /** Returns the due time of a server's earliest timer, or `Infinity`. */
@@ -55,19 +51,11 @@ export const readTimerPage = Effect.fnUntraced(function*(
   { cursor, limit }: { readonly cursor?: string | undefined; readonly limit: number }
 ): Effect.fn.Return<Page<TimerRow>> {
   const timers = Timers.of(keys)
-  const [packed, page] = yield* allReads([
-    Effect.flatMap(readAgenda(tx, keys), (agenda) => agenda.packedTimers()),
-    timers.page(tx, { cursor, limit })
-  ])
+  const [agenda, page] = yield* allReads([readAgenda(tx, keys), timers.page(tx, { cursor, limit })])
+  if (agenda.isSplit) return { items: page.items.map(toTimerRow), cursor: page.cursor }
+  const keyOf = (timer: StoredTimer) => Chunks.chunkKey(timers.pack(toKey(timer)), 1, 1)
   const { begin } = Cursor.narrow(timers.bounds(), timers.prefix, cursor)
-  const { end } = Cursor.narrow(timers.bounds(), timers.prefix, page.cursor, { reverse: true })
-  const rows = page.items.map(toTimerRow)
-  for (const timer of packed) {
-    const key = Chunks.chunkKey(timers.pack(toKey(timer)), 1, 1)
-    const isInPage = Tuple.compareBytes(begin, key) <= 0 && Tuple.compareBytes(key, end) < 0
-    if (isInPage) rows.push({ timer, due: timer.due, keys: [key] })
-  }
-  rows.sort((a, b) => Tuple.compareBytes(a.keys[0]!, b.keys[0]!))
-  const next = rows[limit]?.keys[0]
-  return { items: rows.slice(0, limit), cursor: next === undefined ? page.cursor : Cursor.encode(next, timers.prefix) }
+  const remaining = agenda.row.timers.filter((timer) => Tuple.compareBytes(begin, keyOf(timer)) <= 0)
+  const next = remaining[limit]
+  return { items: remaining.slice(0, limit).map(fromPacked), cursor: next && Cursor.encode(keyOf(next), timers.prefix) }
 })

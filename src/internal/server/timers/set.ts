@@ -13,8 +13,7 @@ import * as Queue from "../../queue/queue.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { signalKey } from "../../store/watches/watch.ts"
 import { openForTimer, readAgenda } from "../agenda/access.ts"
-import { type Agenda, readCurrent } from "../agenda/agenda.ts"
-import { tryPrepareBlindly } from "../agenda/blindWrite.ts"
+import type { Agenda } from "../agenda/agenda.ts"
 import { MAX_VALUE_BYTES } from "../agenda/row.ts"
 import { checkPayloadSize } from "../client/payloadErrors.ts"
 import { areCurrentKeys } from "../client/serverAccess.ts"
@@ -25,7 +24,7 @@ import { setAlarmToNextExpiry } from "../idempotency/records.ts"
 import { serverIdentity, type ServerKeys } from "../storage/layout.ts"
 import type { TimerSpec } from "./options.ts"
 import { readFirstDue } from "./read.ts"
-import { type StoredTimer, TimerCount, TimerIds, Timers } from "./storage.ts"
+import { type StoredTimer, TimerCount, type TimerIdRecord, TimerIds, Timers } from "./storage.ts"
 
 /**
  * Maximum size of the message of a repeating timer. The transaction that fires it writes the message twice, after the
@@ -56,14 +55,11 @@ export const setTimer = Effect.fnUntracedEager(function*(
   const agenda = yield* readAgenda(tx, keys)
   const version = yield* tx.readVersion
   const count = yield* agenda.countTimers()
-  const isFull = count >= definition.maxTimers
-  const dependsOnOtherTimers = isFull || spec.ifExists === "ignore"
-  const isBlind = !isOwn && !dependsOnOtherTimers && tryPrepareBlindly(agenda, due)
-  if (!isBlind) yield* openForTimer(agenda, id)
+  yield* openForTimer(agenda, id)
   let previous = spec.id === undefined ? undefined : yield* findTimer(agenda, id)
   if (previous !== undefined && spec.ifExists === "ignore") return id
   const isReplacement = previous?.position !== undefined
-  if (isFull && !isReplacement) {
+  if (count >= definition.maxTimers && !isReplacement) {
     return yield* new TooManyTimers({ ...serverIdentity({ definition, keys }), limit: definition.maxTimers })
   }
   const timer = { due, version, index, id, generation, recurrence, message }
@@ -74,17 +70,29 @@ export const setTimer = Effect.fnUntracedEager(function*(
     agenda.staySplit()
     previous = yield* findTimer(agenda, id)
   }
+  // Caller-managed transactions never pause for the server. If they kept writing a packed row, its calls could not commit.
+  if (tx.isCallerManaged && !isOwn && agenda.stored !== undefined) agenda.split()
   agenda.putTimer(timer, previous)
   if (!keys.isHosted) wakeConsumers(tx, keys)
-  else if (!isBlind) agenda.ensureAlarmDueBy(due)
+  else agenda.ensureAlarmDueBy(due)
   return id
 })
 
-const findTimer = (agenda: Agenda, id: string) => readCurrent(agenda.tx, () => agenda.findTimer(id))
+/**
+ * Looks a timer up until no other fiber of the transaction has written during the read. A repetition finds its row in the
+ * attempt's cache. This is a generator and not an effect, so that no other fiber can run before the caller continues.
+ */
+function* findTimer(agenda: Agenda, id: string): Effect.fn.Return<TimerIdRecord | undefined> {
+  while (true) {
+    const { writeCount } = agenda.tx
+    const record = yield* agenda.findTimer(id)
+    if (agenda.tx.writeCount === writeCount) return record
+  }
+}
 
 /** Returns whether a split agenda is worth packing for its only timer. */
 const shouldPackFor = ({ keys, row, tx }: Agenda, { id, message }: StoredTimer): boolean => {
-  if (row.splits === 0 || tx.isCallerManaged) return false
+  if (!row.isSplit || tx.isCallerManaged) return false
   const isSmall = keys.agenda.length + id.length + message.length < MAX_VALUE_BYTES / 2
   return isSmall && tx.timeMillis >= row.splitUntilMillis
 }

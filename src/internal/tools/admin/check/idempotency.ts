@@ -50,6 +50,6 @@ export const checkIdempotencyRecords = ({ agenda, findings, messages, rowsOf }: 
     if (!messageKeys.has(key)) findings.add("orphan", `${label(key)} is listed as queued, but its message is missing`)
   }
   const actualCount = [...records.values()].filter(({ _tag }) => _tag !== "Free").length
-  const splitCount = agenda.splits > 0 ? rowsOf(RecordCount)[0]?.value ?? 0 : 0
-  findings.compareCount("idempotency keys", agenda.recordCount + splitCount, actualCount)
+  const storedCount = agenda.isSplit ? rowsOf(RecordCount)[0]?.value ?? 0 : agenda.recordCount
+  findings.compareCount("idempotency keys", storedCount, actualCount)
 }

@@ -9,7 +9,7 @@ import type { ServerSnapshot } from "./serverSnapshot.ts"
 export const checkTimers = ({ agenda, findings, rowsOf }: ServerSnapshot): void => {
   const ids = new Map(rowsOf(TimerIds).filter(Table.isIntact).map(({ key: [id], value }) => [id, value]))
   const rows = rowsOf(Timers)
-  if (agenda.splits === 0 && rows.length + ids.size > 0) {
+  if (!agenda.isSplit && rows.length + ids.size > 0) {
     findings.add("orphan", "the server has rows of timers, but its agenda is not split")
   }
   const timers = rows.filter(Table.isIntact).map((row) => toTimerRow(row).timer)
