@@ -116,11 +116,13 @@ export interface Options<S extends Schema.Codec<any, any, never, never>> {
    *
    * The `Schedule` sees the real times of the failures, as in `Effect.retry`. Each failure replays its earlier steps, with small
    * copies of their errors. A handler overrides it with `PermanentFailure` or `RetryAfter`.
+   *
+   * It receives an expired lease as a plain `Error`. If it ends there, the job is dead only from the fifth expiry in a row.
    */
   readonly retry?: Schedule.Schedule<unknown, unknown> | undefined
   /**
    * Maximum number of attempts. A job is dead when its last attempt fails or loses its lease. The default is
-   * `Infinity`.
+   * `Infinity`. Use 1 for a job that must not run again after a crash.
    */
   readonly maxAttempts?: number | undefined
   /**

@@ -127,16 +127,56 @@ timed(
   })
 )
 
-timed(
-  "a job that is dead after an expired lease says whether its retry schedule has refused another attempt",
-  0,
-  Effect.gen(function*() {
-    const retry = Schedule.while(Schedule.forever, ({ input }) => input === "busy")
-    for (const maxAttempts of [1, 5]) {
-      const Picky = Jobs.make(maxAttempts, { data: Schema.Int, leaseTimeout: "1 second", maxAttempts, retry })
-      yield* Effect.all([transact(Picky.add(1, 1)), acceptNow(Picky), passSeconds(3)])
-      const { items } = yield* transact(Picky.list({ state: "dead" }))
-      assert.strictEqual(items[0]!.error.includes("retry schedule"), maxAttempts === 5)
-    }
-  })
-)
+describe("a retry schedule that refuses an expired lease", () => {
+  const onlyBusy = Schedule.while(Schedule.forever, ({ input }) => input === "busy")
+  const define = (retry: Schedule.Schedule<unknown, unknown>, maxAttempts = Infinity) =>
+    Jobs.make(`at most ${maxAttempts}`, { data: Schema.Int, leaseTimeout: "1 second", maxAttempts, retry })
+  const crash = (Type: Jobs.JobType<number>, times: number) =>
+    Effect.replicateEffect(Effect.andThen(acceptNow(Type), passSeconds(3)), times)
+  const fail = (Type: Jobs.JobType<number>) =>
+    Effect.flatMap(acceptNow(Type), (job) => transact(Type.fail(job!, "busy")))
+  const schedules = {
+    "knows only other errors": onlyBusy,
+    "has no step left": Schedule.recurs(0),
+    "throws": Schedule.while(Schedule.forever, ({ input }) => (input as any).response.status === 503)
+  }
+
+  for (const [how, retry] of Object.entries(schedules)) {
+    timed(
+      `one that ${how} ends a job at the fifth expiry, unless maxAttempts does so earlier`,
+      0,
+      Effect.gen(function*() {
+        for (const maxAttempts of [1, 3, Infinity]) {
+          const Picky = define(retry, maxAttempts)
+          yield* Effect.andThen(transact(Picky.add(1, 1)), crash(Picky, 5))
+          const [job] = (yield* transact(Picky.list())).items
+          assert.deepInclude(job, { state: "dead", attempts: Math.min(5, maxAttempts) })
+          assert.strictEqual(job!.error.includes("retry schedule"), maxAttempts === Infinity)
+        }
+      })
+    )
+  }
+
+  timed(
+    "after one crash, all 20 jobs run again at the same time",
+    0,
+    Effect.gen(function*() {
+      const Picky = define(onlyBusy)
+      for (let id = 0; id < 20; id++) yield* Effect.andThen(transact(Picky.add(id, id)), acceptNow(Picky))
+      yield* openLayer(Picky.layerWorker(() => Effect.sleep("2 seconds"), { concurrency: 20 }))
+      yield* passSeconds(5)
+      assert.deepInclude(yield* transact(Picky.counts), { finished: 20, dead: 0 })
+    })
+  )
+
+  timed(
+    "only expiries in a row count, and the schedule keeps the time of the first failure",
+    0,
+    Effect.gen(function*() {
+      const Picky = define(Schedule.upTo(onlyBusy, { duration: "20 seconds" }))
+      yield* Effect.andThen(transact(Picky.add(1, 1)), fail(Picky))
+      assert.strictEqual(yield* Effect.andThen(crash(Picky, 4), fail(Picky)), "pending")
+      assert.strictEqual(yield* Effect.andThen(crash(Picky, 4), fail(Picky)), "dead")
+    })
+  )
+})

@@ -247,7 +247,7 @@ export class Scan {
     // A caller with a future `maxScheduledTime` must still respect the delay of an undecodable job.
     if (row.undecodableSince !== undefined && row.scheduledAt > tx.timeMillis) return "left"
     if (this.#declined.leaveDeclined(key, id, row)) return passed("left")
-    if (isolator && !isolator.admit(id, yield* stageOf(model, row, tx.timeMillis), this.#claimed.length)) {
+    if (isolator && !isolator.admit(id, stageOf(model, row), this.#claimed.length)) {
       return this.#holdBack(id, row) ? passed("dequeued") : "left"
     }
     const { data } = yield* readData(tx, keys, id, row)

@@ -31,6 +31,12 @@ const DEFAULT_RETRY_STEPS = 10
 /** The age of a transaction at which it stops waiting for schedules, in milliseconds. It must commit within five seconds. */
 const MAX_WAIT_MILLIS = 2_000
 
+/**
+ * Number of lease expiries in a row that a job survives even if its schedule refuses them. A crash ends the leases of all jobs in the
+ * process. Only after this many does a job run alone, so that the next crash is likely its own fault.
+ */
+export const TOLERATED_EXPIRIES = 4
+
 /** The fields of a job's row on which its retries depend. `attempts` includes the attempt that has failed. */
 interface Attempts {
   readonly attempts: number
@@ -130,7 +136,7 @@ export const nextRetry = (
     onFailure: (cause) => {
       // A `Schedule` signals its end with a failure.
       if (!Cause.hasDies(cause)) return Effect.undefined
-      const problem = "the retry Schedule threw a defect, so the job will not be retried"
+      const problem = "the retry Schedule threw a defect, which counts as its end"
       return Effect.as(logError(`jobs of type ${formatElement(model.type)}: ${problem}`, cause), undefined)
     }
   })

@@ -16,7 +16,7 @@ import type { ContinuationTarget } from "../definition/continuation.ts"
 import type { Lane } from "../definition/lanes.ts"
 import type { State } from "../definition/layout.ts"
 import { DATA_LIMIT_BYTES, decodeData, type JobScope } from "../definition/model.ts"
-import { nextRetry } from "../definition/retry.ts"
+import { nextRetry, TOLERATED_EXPIRIES } from "../definition/retry.ts"
 import { recordRequeue } from "../schedules/row.ts"
 import { currentOrder } from "./commitOrder.ts"
 import { deferredWrites } from "./deferredWrites.ts"
@@ -284,19 +284,23 @@ export const release = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow
   return write({ ...withoutLease(row, "pending"), lane, attempts: Math.max(0, row.attempts - 1) })
 }
 
-/** Revokes an expired lease and fails the attempt. If the retry policy allows another, it has no delay. */
+/**
+ * Revokes an expired lease and fails the attempt. The next attempt has no delay. The job is dead if it has reached `maxAttempts`, or if
+ * its schedule refuses an expiry beyond the tolerated ones.
+ */
 export const expire = Effect.fnUntraced(function*(jobScope: JobScope, id: Tuple.Element, row: StoredJobRow) {
   const { keys, model, tx } = jobScope
   const cause = new Error(`job ${formatElement(id)}: the lease expired`)
   const retry = yield* nextRetry(model, row, tx.timeMillis, cause)
   deferredWrites(tx).notify(keys.revokedWatchKey)
-  const isRefused = retry === undefined && row.attempts < model.maxAttempts
+  const hasAttemptsLeft = row.attempts < model.maxAttempts
+  const isRefused = hasAttemptsLeft && retry === undefined && row.expiredLeases >= TOLERATED_EXPIRIES
   const error = `the lease expired: no heartbeat within the lease timeout (attempt ${row.attempts})` +
-    (isRefused ? ". The retry schedule, which receives an expiry as a plain Error, has ended" : "")
+    (isRefused ? `. That makes ${row.expiredLeases + 1} expiries in a row, and the retry schedule has ended` : "")
   yield* failAttempt(jobScope, id, row, {
     error,
-    retryAt: retry && row.scheduledAt,
-    failures: retry?.failures,
+    retryAt: hasAttemptsLeft && !isRefused ? row.scheduledAt : undefined,
+    failures: retry?.failures ?? row.failures,
     isLeaseExpired: true
   })
 })

@@ -24,12 +24,9 @@ import { addScoped } from "../../base/runtime/addScoped.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { JobTypeModel } from "../definition/model.ts"
-import { nextRetry } from "../definition/retry.ts"
+import { TOLERATED_EXPIRIES } from "../definition/retry.ts"
 import type { Job } from "../storage/job.ts"
 import type { StoredJobRow } from "../storage/row.ts"
-
-/** Number of lease expiries in a row after which a job runs alone, regardless of its remaining attempts. */
-const ALONE_EXPIRED_LEASES = 4
 
 /** Length of the cooldown after a drain times out, as a multiple of the drain timeout. */
 const COOLDOWN_FACTOR = 4
@@ -44,21 +41,14 @@ const PAUSE_SHARE = 0.1
 export type Stage = "free" | "exposed" | "largeGroup" | "smallGroup" | "alone"
 
 /** Returns the stage of a pending job. */
-export const stageOf = (model: JobTypeModel, row: StoredJobRow, nowMillis: number): Effect.Effect<Stage> => {
-  const { attempts, expiredLeases } = row
-  if (expiredLeases === 0) return Effect.succeed(attempts + 1 < model.maxAttempts ? "free" : "exposed")
-  const isFinal = (attempt: number) =>
-    Effect.map(
-      nextRetry(model, { ...row, attempts: attempt }, nowMillis, new Error("the lease expired")),
-      (retry) => !retry
-    )
-  return Effect.gen(function*() {
-    if (yield* isFinal(attempts + 1)) return "alone"
-    if (expiredLeases === 1) return "exposed"
-    const groupStages = Math.min(ALONE_EXPIRED_LEASES, (model.maxExpiredLeases ?? Infinity) - 1) - expiredLeases
-    if (groupStages <= 0) return "alone"
-    return groupStages === 1 || (yield* isFinal(attempts + 2)) ? "smallGroup" : "largeGroup"
-  })
+export const stageOf = (model: JobTypeModel, { attempts, expiredLeases }: StoredJobRow): Stage => {
+  const attemptsLeft = model.maxAttempts - attempts
+  if (expiredLeases === 0) return attemptsLeft > 1 ? "free" : "exposed"
+  if (attemptsLeft <= 1) return "alone"
+  if (expiredLeases === 1) return "exposed"
+  const groupStages = Math.min(TOLERATED_EXPIRIES, (model.maxExpiredLeases ?? Infinity) - 1) - expiredLeases
+  if (groupStages <= 0) return "alone"
+  return groupStages === 1 || attemptsLeft === 2 ? "smallGroup" : "largeGroup"
 }
 
 /** The view that an isolator has of its worker. */

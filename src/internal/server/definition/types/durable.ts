@@ -43,7 +43,8 @@ export interface DurableOptions {
   /**
    * The backoff between attempts. Its input is the handler's error. When the schedule ends, the action is dead.
    * Default: exponential with jitter, from 1 second up to 5 minutes, without end. A handler overrides it with
-   * `Jobs.PermanentFailure` or `Jobs.RetryAfter`.
+   * `Jobs.PermanentFailure` or `Jobs.RetryAfter`. If the process crashes, the schedule can end the action only from the
+   * fifth crash in a row.
    */
   readonly retry?: Schedule.Schedule<unknown, unknown> | undefined
   /**
