@@ -94,7 +94,12 @@ export type { LimitsRow } from "./internal/tools/admin/concurrencyKeys/limitForm
 export type { Tuid } from "./internal/tools/admin/display/tupleSyntax.ts"
 export type { Value } from "./internal/tools/admin/display/values.ts"
 export type { JobTypeRow } from "./internal/tools/admin/jobs/jobTypes.ts"
-export type { BulkJobOptions, JobListOptions, JobRow } from "./internal/tools/admin/jobs/operations.ts"
+export type {
+  BulkJobOptions,
+  JobListOptions,
+  JobRow,
+  RequeueJobOptions
+} from "./internal/tools/admin/jobs/operations.ts"
 export type { ScheduleRow } from "./internal/tools/admin/jobs/schedules.ts"
 export type { LookupError } from "./internal/tools/admin/operation/errors.ts"
 export type { ListOptions } from "./internal/tools/admin/operation/listOptions.ts"
@@ -574,16 +579,18 @@ export const jobs: KeyAdmin<Tuple.Element> & {
   ) => Effect.Effect<JobAdmin.JobRow, LookupError | JobNotFound, Transaction>
 
   /**
-   * Runs a job again and returns its new state.
+   * Makes a pending job due immediately, or a dead job pending, and returns its new state. The job keeps its idempotency key.
    *
-   * A dead or finished job becomes pending, a pending job becomes due immediately, and a running job runs once more
-   * after its current attempt. A dead or finished durable action moves to the end of its server's outbox, and a running
-   * one is rejected with `InvalidOption`. So is a job that has failed with a parent that is still dead, which `requeueAll`
-   * leaves out.
+   * A running or finished job is requeued only if `state` names that state. It then runs once more, with a new idempotency key.
+   * A durable action that has ended moves to the end of its server's outbox.
+   *
+   * Fails with `InvalidOption` if the job is in another state than expected, is a running durable action, or has failed with a
+   * parent that is still dead. `requeueAll` leaves out the jobs with such a parent.
    */
   readonly requeue: (
     type: Tuple.Element,
-    id: Tuple.Element
+    id: Tuple.Element,
+    options?: JobAdmin.RequeueJobOptions
   ) => Effect.Effect<State, LookupError | JobNotFound, Transaction>
 
   /**

@@ -417,7 +417,7 @@ workflowSuite("admin", (test) => {
       assert.include((yield* Effect.flip(Admin.jobs.removeAll(type))).message, "belongs to a workflow")
       for (const id of [sleeping, finished]) {
         assert.include((yield* Effect.flip(transact(Admin.jobs.remove(type, id)))).message, "belongs to a workflow")
-        yield* transact(Admin.jobs.requeue(type, id))
+        yield* transact(Admin.jobs.requeue(type, id, { state: id === finished ? "finished" : "pending" }))
       }
       yield* until(transact(Admin.jobs.get(type, finished)), ({ state }) => state === "finished")
       yield* untilDetail("Flow", sleeping, ({ isLeased, status }) => status === "suspended" && !isLeased)

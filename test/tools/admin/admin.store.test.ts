@@ -1,7 +1,7 @@
 // @module-tag slow
 /** Tests the `Admin` operations, which inspect and repair a tenant without access to the application's definitions. */
 import { assert, describe } from "@effect/vitest"
-import { Deferred, Effect, Layer, Redacted, Schema, Stream } from "effect"
+import { Deferred, Effect, Layer, Option, Redacted, Schema, Stream } from "effect"
 import { Admin, DgenServer, Jobs, Tenant, type Transaction, Tuple } from "effect-dgen"
 import { manifestKey } from "../../../src/internal/server/storage/manifest.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
@@ -522,6 +522,27 @@ storeSuite((store, backend) => {
         assert.deepStrictEqual(yield* transact(Admin.jobs.get("emails", ["b", 1], { values: true })), b)
         assert.strictEqual((yield* Effect.flip(transact(Admin.jobs.get("emails", "c"))))._tag, "JobNotFound")
         assert.strictEqual((yield* Stream.runCollect(Admin.jobs.listAll("emails", { limit: 1 }))).length, 2)
+      })
+    )
+    test(
+      "Admin requeues a running or finished job only if that state is named",
+      Effect.gen(function*() {
+        const requeue = (state?: Jobs.JobState) => transact(Admin.jobs.requeue("emails", "a", { state }))
+        const accept = Effect.map(Emails.accept(), Option.getOrThrow)
+        const assertRefused = Effect.fnUntraced(function*(actual: Jobs.JobState) {
+          for (const seen of [undefined, "pending", "dead"] as const) {
+            assert.include((yield* Effect.flip(requeue(seen))).message, `is ${actual}`)
+          }
+        })
+        const first = yield* Effect.andThen(add("a"), accept)
+        yield* assertRefused("running")
+        yield* transact(Emails.finish(first))
+        yield* assertRefused("finished")
+        assert.strictEqual(yield* requeue("finished"), "pending")
+        const second = yield* accept
+        assert.include((yield* Effect.flip(requeue("finished"))).message, "is running")
+        yield* Effect.andThen(requeue("running"), transact(Emails.finish(second)))
+        assert.strictEqual(yield* transact(Emails.getState("a")), "pending")
       })
     )
     test(

@@ -89,7 +89,7 @@ export const CASES: Record<MutationOperation, Fields | Effect.Effect<Fields, unk
   "jobs.pause": letters,
   "jobs.resume": letters,
   "jobs.setLimits": { ...letters, ...limits },
-  "jobs.requeue": { ...letters, id: `"ends"` },
+  "jobs.requeue": { ...letters, id: `"ends"`, state: "finished" },
   "jobs.requeueAll": letters,
   "jobs.remove": { ...letters, id: `"ends"` },
   "jobs.removeAll": { ...letters, state: "pending" },

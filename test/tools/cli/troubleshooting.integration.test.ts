@@ -127,16 +127,12 @@ it.live("the CLI shows a tenant's problems, processes and durable actions, and f
   }).pipe(application(filename))
 })
 
-it.live("the guide's steps for retrying a pending job now give a delayed action one attempt, after the resume", () => {
+it.live("jobs requeue gives a delayed action one attempt now", () => {
   const filename = path.join(folder, "retry.db")
   return Effect.gen(function*() {
     const { ACTION_ID, ACTION_TYPE } = yield* causeProblems
     const actions = cli(filename, "servers", "durable-actions", "Cart", "ann")
-    yield* cli(filename, "jobs", "pause", ACTION_TYPE!)
-    assert.match(yield* cli(filename, "jobs", "get", ACTION_TYPE!, ACTION_ID!), /state +pending/)
-    yield* cli(filename, "jobs", "requeue", ACTION_TYPE!, ACTION_ID!)
-    assert.match(yield* actions, /Send +pending +1 /)
-    yield* cli(filename, "jobs", "resume", ACTION_TYPE!)
+    yield* cli(filename, "jobs", "requeue", ACTION_TYPE!, ACTION_ID!, "--state", "pending")
     // Without the requeue, the second attempt would be an hour away.
     yield* until(actions, (text) => /Send +pending +2 /.test(text))
   }).pipe(application(filename))

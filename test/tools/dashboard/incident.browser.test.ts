@@ -1,8 +1,8 @@
 // @module-tag nightly
 /** Follows an operator through an incident in a real browser. */
 import { assert, describe } from "@effect/vitest"
-import { Effect, Layer } from "effect"
-import { Admin, Tenant } from "effect-dgen"
+import { Effect, Layer, Option, Schema } from "effect"
+import { Admin, Jobs, Tenant } from "effect-dgen"
 import type { Page } from "playwright-core"
 import { Brief, emit, status } from "../../server/projections/feed.ts"
 import { browse, browserTest, openPage, useBrowser } from "./browser.ts"
@@ -109,6 +109,28 @@ describe("an incident in the dashboard", () => {
         await repair(page, "Run now", "the blocked Email")
         await page.getByText("healthy").waitFor()
       })
+    })
+  )
+
+  browserTest(
+    "a job that succeeds while the operator confirms Run now is repeated only by a requeue of the finished job",
+    Effect.gen(function*() {
+      const Charges = Jobs.make("charges", { data: Schema.Null })
+      const state = Tenant.transact(Charges.getState(1))
+      yield* Tenant.transact(Charges.add(1, null))
+      const { navigate, page } = yield* openPage()
+      const dialog = page.getByRole("dialog")
+      yield* navigate("job?type=%22charges%22&id=1")
+      yield* browse(() => page.getByRole("button", { name: /^Run now/ }).click())
+      yield* Tenant.transact(Charges.finish(Option.getOrThrow(yield* Charges.accept())))
+      yield* browse(async () => {
+        await dialog.getByRole("button", { name: "Run now" }).click()
+        await dialog.getByText("is finished, not pending, so").waitFor()
+        await page.reload()
+      })
+      assert.strictEqual(yield* state, "finished")
+      yield* browse(() => repair(page, "Requeue", "1"))
+      assert.strictEqual(yield* state, "pending")
     })
   )
 

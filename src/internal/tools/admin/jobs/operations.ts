@@ -154,20 +154,47 @@ const getJob = onJob(
 
 const DAMAGED_JOB_PROBLEM = "refers to a job whose stored row is damaged. Remove the job"
 
+/**
+ * Options of `Admin.jobs.requeue`.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface RequeueJobOptions {
+  /** The state that the job must be in. Default: pending or dead. */
+  readonly state?: State | undefined
+}
+
+/** A job can start or succeed while an operator confirms its requeue, which would then repeat its work. */
+const requireState = (actual: State, named: State | undefined): Effect.Effect<void, InvalidOption> => {
+  const repeatsWork = actual === "running" || actual === "finished"
+  if (named === undefined ? !repeatsWork : named === actual) return Effect.void
+  const advice = repeatsWork
+    ? `To repeat its work even after a success, requeue it with the state "${actual}" (--state ${actual})`
+    : "Check the job again"
+  const problem = `refers to a job that is ${actual}, not ${named ?? "pending or dead"}, so nothing was changed`
+  return Pagination.refusedByTarget("id", `${problem}. ${advice}`)
+}
+
 /** Resubmits a job. A durable action that has ended is requeued through its outbox instead. */
-const requeueJob = onJob(Effect.fnUntraced(function*(jobScope: JobScope, { id, type }: Job) {
+const requeueJob = onJob(Effect.fnUntraced(function*(
+  jobScope: JobScope,
+  { id, state, type }: Job & { readonly state: State | undefined }
+) {
   const { model, tx } = jobScope
   const row = yield* tryLoad(jobScope, id)
   if (typeof row !== "object") return yield* Operations.resubmit(model, id)
   const requeueInOutbox = outboxRequeueFor(type)
-  if (requeueInOutbox && hasEnded(row.state)) {
-    return yield* Effect.as(requeueInOutbox(jobScope, id, row), "pending" as State)
-  }
   if (requeueInOutbox && row.state === "running") {
     return yield* Pagination.refusedByTarget(
       "id",
       "refers to a durable action that is running, and could then succeed twice. Wait for the end of its attempt"
     )
+  }
+  yield* requireState(row.state, state)
+  if (requeueInOutbox && hasEnded(row.state)) {
+    return yield* Effect.as(requeueInOutbox(jobScope, id, row), "pending" as State)
   }
   if (row.state === "dead") {
     if (yield* Operations.requeue(model, id)) return "pending"
@@ -313,7 +340,8 @@ export const jobOperations = {
   }),
   requeue: Operation.mutation("jobs.requeue", {
     ...onOne,
-    description: "Run a pending job now, or any other job once more, even a running or finished one",
+    description: "Run a pending job now, or a dead job again. A running or finished job needs --state",
+    options: { state: Input.optional(Input.oneOf(STATES, "The state that the job must be in")) },
     run: requeueJob,
     report: (_, { id }) => `Requeued the job ${formatElement(id)}.`
   }),

@@ -249,8 +249,8 @@ const explainBlockingAction = (job: StoredJobRow | undefined) => {
   if (job.error !== "") {
     return {
       status: `has failed after ${plural(job.attempts, "attempt")}`,
-      // The next attempt can start at any time, and a requeue would then repeat it even if it succeeds.
-      remedy: "Fix the cause, and wait for its next attempt. To skip the action, use `jobs remove`."
+      remedy:
+        "Fix the cause, and wait for its next attempt or use `jobs requeue`. To skip the action, use `jobs remove`."
     }
   }
   if (job.state === "running") {

@@ -22,10 +22,11 @@ export const JobButtons = ({ job: { id, type }, large = false, name, noun, state
             {...shared}
             verb={verb}
             question={state === "pending" ? `Run this ${noun} now?` : `Requeue this ${noun}?`}
-            body={{ operation: "jobs.requeue", type, id }}
+            body={{ operation: "jobs.requeue", type, id, state }}
           >
             <code>{name}</code>{" "}
             {isLast ? "will run again, after the other durable actions of its server." : "will be due immediately."}
+            {state === "finished" ? " It has already succeeded, so its work will be done again." : ""}
           </MutationButton>
         )}
       <MutationButton
