@@ -118,6 +118,7 @@ export interface Options<S extends Schema.Codec<any, any, never, never>> {
    * copies of their errors. A handler overrides it with `PermanentFailure` or `RetryAfter`.
    *
    * It receives an expired lease as a plain `Error`. If it ends there, the job is dead only from the fifth expiry in a row.
+   * After `NewerVersion` or `IndexNotReady`, which rolling deploys cause, the delay is at least one minute.
    */
   readonly retry?: Schedule.Schedule<unknown, unknown> | undefined
   /**
@@ -508,7 +509,7 @@ export interface JobType<in out A> {
    *
    * - If the handler succeeds, the job is finished. A returned value replaces the job's data. If that value cannot be stored, the
    *   job finishes without it, and the reason is logged and kept as the job's `error`.
-   * - If the handler fails, the attempt fails. `PermanentFailure` ends the retries, and `RetryAfter` sets the next delay.
+   * - If the handler fails, the attempt fails. `PermanentFailure` ends the retries, and `RetryAfter` sets a minimum delay.
    * - If the lease is lost, the handler is interrupted.
    *
    * When the layer's scope closes, running handlers have `shutdownGrace` to complete. Their jobs are released after

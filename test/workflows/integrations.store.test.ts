@@ -16,6 +16,7 @@ import {
   WorkflowProxy,
   WorkflowProxyServer
 } from "effect/workflow"
+import { newerState } from "../support/newerVersion.ts"
 import { storeSuite } from "../support/storeSuite.ts"
 import { hasRemoteWatches } from "../support/suiteTime.ts"
 import { until, untilTrue } from "../support/until.ts"
@@ -105,6 +106,23 @@ workflowSuite("integrations", (test) => {
       yield* openGate(Flow, 1)
       assert.strictEqual(yield* Flow.execute({ n: 1 }), "open")
       assert.deepStrictEqual(log.toSorted(), [1, 2])
+    })
+  )
+
+  test(
+    "the NewerVersion of an old DurableQueue worker does not become the result of its element",
+    Effect.gen(function*() {
+      const log: Array<number> = []
+      const type = ["PersistedQueue", `DurableQueue/${Labels.name}`]
+      yield* startProcess(labelling)
+      yield* startProcess(labelWorker(log, () => log.length === 1 ? Effect.die(newerState) : Effect.succeed("label")))
+      yield* Effect.andThen(Flow.execute({ n: 1 }, { discard: true }), untilTrue(() => log.length === 1))
+      const { items } = yield* until(
+        Tenant.transact(Admin.jobs.list(type)),
+        ({ items }) => items[0]!.state !== "running"
+      )
+      yield* Tenant.transact(Admin.jobs.requeue(type, items[0]!.id.json as string))
+      assert.strictEqual(yield* Flow.execute({ n: 1 }), "label")
     })
   )
 

@@ -27,6 +27,7 @@ import { inTenant, interceptedTenant, otherTenantLayer } from "../../server/supp
 import { idle, tracked } from "../../support/idle.ts"
 import { interruptAtEveryStep } from "../../support/interrupting.ts"
 import { itVirtual } from "../../support/itVirtual.ts"
+import { newerState } from "../../support/newerVersion.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { hasRemoteWatches, virtualOnly } from "../../support/suiteTime.ts"
 import { until } from "../../support/until.ts"
@@ -34,7 +35,11 @@ import { until } from "../../support/until.ts"
 type StoreLayer = Layer.Layer<PersistedQueue.PersistedQueueStore, never, Tenant.Tenant>
 
 const open = Effect.fnUntraced(function*(
-  options: { readonly name?: string; readonly maxAttempts?: number } = {},
+  options: {
+    readonly name?: string
+    readonly maxAttempts?: number
+    readonly retrySchedule?: Schedule.Schedule<unknown>
+  } = {},
   layer: StoreLayer = DgenPersistence.layerPersistedQueue
 ) {
   const context = yield* Layer.build(Layer.fresh(Layer.provideMerge(PersistedQueue.layer, layer)))
@@ -134,6 +139,19 @@ storeSuite((name, backend) => {
         assert.isUndefined(yield* poll)
         yield* failWith(new Jobs.PermanentFailure({ cause: "no mailbox" }))
         assert.strictEqual((yield* counts).dead, 1)
+      })
+    )
+
+    virtual(
+      "an element waits for a minute after NewerVersion, and RetryAfter does not shorten its schedule's delay",
+      Effect.gen(function*() {
+        const { poll, queue } = yield* open({ retrySchedule: Schedule.spaced("10 seconds") })
+        yield* queue.offer("mail")
+        for (const [error, millis] of [[new Jobs.RetryAfter({ delay: 1 }), 5_000], [newerState, 55_000]] as const) {
+          yield* Effect.andThen(Effect.exit(queue.take(() => Effect.die(error))), Effect.sleep(millis))
+          assert.isUndefined(yield* poll)
+        }
+        assert.strictEqual(yield* queue.take((_, { attempts }) => Effect.succeed(attempts)), 3)
       })
     )
 

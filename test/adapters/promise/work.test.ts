@@ -8,6 +8,7 @@ import { setTimeout } from "node:timers/promises"
 import { expect, it, onTestFinished } from "vitest"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { Desk, makeApplication } from "../../store/tenant/everyWork.ts"
+import { newerState } from "../../support/newerVersion.ts"
 
 const Mails = Jobs.make("mails", { data: Schema.String, maxAttempts: 1 })
 const Receipts = Jobs.make("receipts", { data: Schema.String })
@@ -172,18 +173,32 @@ it("a handler that throws the reason of its stopSignal keeps its only attempt", 
 })
 
 it("an async handler overrides the retry schedule by throwing, and is not repeated for a result of another type", async () => {
-  const receipts = (await setUp()).dgen.jobs(Receipts)
+  const receipts = (await setUp()).dgen.jobs(Jobs.make("receipts", { data: Schema.String, retry: Schedule.forever }))
   await receipts.work(async ({ attempt, id }) => {
     if (attempt === 1) throw new Jobs.RetryAfter({ delay: 1 })
     if (id === 1) throw new Jobs.PermanentFailure({ cause: new Error("no such customer") })
     return { messageId: 7 } as any
-  }, { retry: Schedule.spaced("1 hour") })
+  })
   await receipts.addAll([{ id: 1, data: "" }, { id: 2, data: "" }])
   await Promise.all([receipts.awaitEnd(1), receipts.awaitEnd(2)])
   expect((await receipts.list()).items).toMatchObject([
     { state: "dead", attempts: 2, error: expect.stringContaining("no such customer") },
     { state: "finished", attempts: 2, error: expect.stringContaining("succeeded") }
   ])
+})
+
+it("an async handler that throws RetryAfter, or awaits a read of a newer state, waits for at least that minute", async () => {
+  const { dgen } = await setUp()
+  const receipts = dgen.jobs(Receipts)
+  const start = Date.now()
+  await receipts.work(async ({ id }) => {
+    if (id === 1) throw new Jobs.RetryAfter({ delay: "1 minute" })
+    await dgen.run(id === 2 ? Effect.fail(newerState) : Effect.die(newerState))
+  })
+  await receipts.addAll([1, 2, 3].map((id) => ({ id, data: "" })))
+  const waiting = async () =>
+    (await receipts.list()).items.filter(({ scheduledAt }) => scheduledAt.epochMilliseconds >= start + 60_000)
+  await expect.poll(waiting, { timeout: 5_000 }).toHaveLength(3)
 })
 
 it("a PermanentFailure that is made like any other error ends the job, and keeps its reason", async () => {

@@ -1,7 +1,8 @@
 /** Tests when failed work runs again, in jobs, durable actions and activities. */
 import { assert } from "@effect/vitest"
-import { Clock, Duration, Effect, Schedule, Schema } from "effect"
-import { Jobs, Tenant } from "effect-dgen"
+import { Cause, Clock, Duration, Effect, Schedule, Schema } from "effect"
+import { DgenServer, Jobs, Tenant } from "effect-dgen"
+import { newerEvent, newerState } from "../../support/newerVersion.ts"
 import { makeRandom } from "../../support/seed.ts"
 import { byTier } from "../../support/tier.ts"
 import { jobsSuite } from "../suite.ts"
@@ -24,6 +25,12 @@ const deliveries: Record<string, (error: unknown) => Effect.Effect<never, unknow
   "lets tryPromise wrap": (error) => Effect.tryPromise(throwing(error)),
   "throws an error that is caused by": (cause) => Effect.die(new Error("outer", { cause }))
 }
+
+const rolloutErrors = [
+  newerState,
+  newerEvent,
+  new DgenServer.IndexNotReady({ server: "Cart", index: "owner", version: 2, reason: "backfill" })
+]
 
 /** Stands for the class in another copy of the library. */
 class CopiedFailure
@@ -96,8 +103,44 @@ jobsSuite("retries", ({ timed }) => {
           assert.include(status.error, "no mailbox")
         })
       )
+
+      timed(
+        `${kind}: a handler that ${how} an error of a rolling deploy runs again after a minute`,
+        0,
+        Effect.gen(function*() {
+          const { handler, starts } = scripted(rolloutErrors.map((error) => ({ error })))
+          const work = { maxAttempts: 4, handler: () => Effect.catch(handler(), deliver) }
+          const { state } = yield* runFor(runner("work", work), 180_000)
+          assert.deepStrictEqual([state, starts], ["finished", [0, 60_000, 120_000, 180_000]])
+        })
+      )
     }
   }
+
+  timed(
+    "NewerVersion uses an attempt, also beside another error, and does not override a PermanentFailure",
+    0,
+    Effect.gen(function*() {
+      const both = () => Effect.failCause(Cause.combine(Cause.fail("other"), Cause.die(newerState)))
+      const runner = worker("both", { maxAttempts: 2, handler: both })
+      assert.deepInclude(yield* runFor(runner, 30_000), { state: "pending", attempts: 1 })
+      assert.deepInclude(yield* runFor({ ...runner, add: Effect.void }, 30_000), { state: "dead", attempts: 2 })
+      const { handler } = scripted([{ error: new Jobs.PermanentFailure({ cause: newerState }) }])
+      assert.strictEqual((yield* runFor(worker("permanent", { handler }), 1)).state, "dead")
+    })
+  )
+
+  timed(
+    "neither RetryAfter nor NewerVersion shortens the delay of the schedule, which receives the handler's error",
+    0,
+    Effect.gen(function*() {
+      const errors: Array<unknown> = [new Jobs.RetryAfter({ delay: 1_000 }), new Error("outer", { cause: newerState })]
+      const retry = Schedule.while(Schedule.spaced("2 minutes"), ({ input }) => errors.includes(input))
+      const { handler, starts } = scripted(errors.map((error) => ({ error })))
+      yield* runFor(worker("work", { retry, handler }), 240_000)
+      assert.deepStrictEqual(starts, [0, 120_000, 240_000])
+    })
+  )
 
   timed(
     "RetryAfter uses an attempt, leaves a delay that is not positive and finite to the schedule, and does not outlast the schedule",

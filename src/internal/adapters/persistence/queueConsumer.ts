@@ -30,7 +30,7 @@ import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
 import { WaitGroup } from "../../base/runtime/waitGroup.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { type JobTypeModel, withJobScope } from "../../jobs/definition/model.ts"
-import { findRetryError, requestedDelayMillis } from "../../jobs/definition/retryErrors.ts"
+import { findRetryError, minimumDelayMillis } from "../../jobs/definition/retryErrors.ts"
 import { acquireTypeRuntime, type JobTypeRuntime } from "../../jobs/maintenance/typeRuntime.ts"
 import { ClaimLoop, MAX_CLAIMS_PER_ITERATION } from "../../jobs/worker/claimLoop.ts"
 import { completeJobs, type HandlerOutcome, wasRefusedBy } from "../../jobs/worker/completer.ts"
@@ -80,10 +80,8 @@ const outcomeOf = (
   const request = findRetryError(exit.cause)
   if (request === undefined && wasStoppedBy(gate, exit.cause)) return Effect.succeed(RELEASE)
   if (job.attempt >= model.maxAttempts || request?._tag === "PermanentFailure") return Effect.succeed(fail(error))
-  const requested = request && requestedDelayMillis(request)
-  if (requested !== undefined) return Effect.succeed(fail(error, requested))
   return Effect.matchCause(Effect.suspend(() => retryDelay(job.attempt)), {
-    onSuccess: (delay) => fail(error, Duration.toMillis(delay)),
+    onSuccess: (delay) => fail(error, Math.max(minimumDelayMillis(exit.cause), Duration.toMillis(delay))),
     onFailure: (cause) => fail(`the retry schedule failed: ${formatCause(cause)}\n${error}`)
   })
 }

@@ -20,7 +20,7 @@ import { logError, logWarning } from "../../base/telemetry/logging.ts"
 import { type ErrorSnapshot, restoreSnapshot, takeSnapshot } from "./errorSnapshots.ts"
 import { decodeHistory, encodeHistory, estimateFailure, type Failure } from "./failureHistory.ts"
 import { DEFAULT_RETRY, elementToMapKey, type JobTypeModel, MAX_TIME_MILLIS } from "./model.ts"
-import { findRetryError, requestedDelayMillis } from "./retryErrors.ts"
+import { findRetryError, minimumDelayMillis } from "./retryErrors.ts"
 
 /** Maximum number of steps of a replay. After that many attempts, a schedule sees time pass, but stops counting. */
 const MAX_STEPS = 10_000
@@ -117,8 +117,7 @@ export const nextRetry = (
   nowMillis: number,
   error: unknown
 ): Effect.Effect<Retry | undefined> => {
-  const request = findRetryError(error)
-  if (attempts >= model.maxAttempts || request?._tag === "PermanentFailure") return Effect.undefined
+  if (attempts >= model.maxAttempts || findRetryError(error)?._tag === "PermanentFailure") return Effect.undefined
   const hasHistory = model.retry !== DEFAULT_RETRY
   const pack = () => Bytes.toLatin1(packValue(takeSnapshot(elementToMapKey(model.type), error)))
   const snapshot = hasHistory ? tryOr(pack, "") : ""
@@ -128,7 +127,7 @@ export const nextRetry = (
   ]
   return Effect.matchCauseEffect(replayInTime(model, history, error, nowMillis), {
     onSuccess: (scheduled) => {
-      const delayMillis = (request && requestedDelayMillis(request)) ?? Math.ceil(scheduled)
+      const delayMillis = Math.max(minimumDelayMillis(error), Math.ceil(scheduled))
       return nowMillis + delayMillis <= MAX_TIME_MILLIS
         ? Effect.succeed({ delayMillis, failures: hasHistory ? encodeHistory(history) : failures })
         : Effect.undefined

@@ -1,15 +1,16 @@
 /**
- * The errors with which a handler overrides the retry policy of its job.
+ * The errors with which a handler overrides the retry policy of its job, and those of a rolling deploy, which delay a retry.
  *
- * Their constructors never throw. The exception would replace the handler's decision, and be retried like any other error.
+ * The constructors never throw. The exception would replace the handler's decision, and be retried like any other error.
  */
 // Each constructor passes valid fields on unchanged, so decoding still works.
 // @effect-diagnostics overriddenSchemaConstructor:off
 import type * as Duration from "effect/Duration"
+import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
 import { findWrapped } from "../../base/diagnostics/findWrapped.ts"
 import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
-import { formatArgument, isInstanceOf } from "../../base/diagnostics/formatValue.ts"
+import { formatArgument, isInstanceOf, tryOr } from "../../base/diagnostics/formatValue.ts"
 import { durationToMillis } from "../../base/options/timeInput.ts"
 import { isPlainObject } from "../../base/platform/realms.ts"
 
@@ -60,8 +61,9 @@ export class PermanentFailure
 }
 
 /**
- * Fails an attempt of a job or a durable action, and replaces the delay before the next one with `delay`, a `Duration.Input`.
- * A handler uses it like `PermanentFailure`. A workflow's activity waits, and starts again within the same attempt.
+ * Fails an attempt of a job or a durable action, and makes the next one wait for at least `delay`, a `Duration.Input`. A longer
+ * delay of the `retry` schedule still applies. A handler uses this error like `PermanentFailure`.
+ * A workflow's activity waits, and starts again within the same attempt.
  *
  * The attempt counts like any other failure of a job, so `maxAttempts` and the end of the `retry` schedule still make the job dead. A
  * delay that is not a positive, finite duration, such as the 0 or `NaN` of a missing header, a `Date` or the text `"120"`, leaves the
@@ -110,7 +112,7 @@ export class RetryAfter extends Schema.TaggedError<RetryAfter>("effect-dgen/Jobs
 }
 
 /** Returns `undefined` unless the delay is positive and finite. A missing header must not cause retries without any pause. */
-export const requestedDelayMillis = ({ delay }: RetryAfter): number | undefined => {
+const requestedDelayMillis = ({ delay }: RetryAfter): number | undefined => {
   const millis = durationToMillis(delay)
   return Number.isFinite(millis) && millis > 0 ? Math.ceil(millis) : undefined
 }
@@ -118,3 +120,24 @@ export const requestedDelayMillis = ({ delay }: RetryAfter): number | undefined 
 /** Returns the outermost `PermanentFailure` or `RetryAfter` in an error or a `Cause`. */
 export const findRetryError = (failure: unknown): PermanentFailure | RetryAfter | undefined =>
   findWrapped(failure, (value) => isInstanceOf(value, PermanentFailure) || isInstanceOf(value, RetryAfter))
+
+/** Minimum delay after an error of a rolling deploy. Quick retries would use up all attempts while old processes still run. */
+export const ROLLOUT_DELAY_MILLIS = 60_000
+
+/** The classes of these errors belong to the server layer, which this layer cannot import. */
+const isRolloutError = (value: unknown): value is Error =>
+  tryOr(() => {
+    if (Predicate.isTagged(value, "IndexNotReady")) return true
+    const isUnreadable = Predicate.isTagged(value, "StateError") || Predicate.isTagged(value, "UndecodableEvent")
+    return isUnreadable && Predicate.hasProperty(value, "reason") && value.reason === "NewerVersion"
+  }, false)
+
+/** Finds an error that usually ends with a rolling deploy: a state or an event of a newer version, or an index that is not ready. */
+export const findRolloutError = (failure: unknown): Error | undefined => findWrapped(failure, isRolloutError)
+
+/** Returns the time that must pass between an error or a `Cause` and the next attempt, whatever the schedule says. */
+export const minimumDelayMillis = (failure: unknown): number => {
+  const request = findRetryError(failure)
+  const requested = request?._tag === "RetryAfter" ? requestedDelayMillis(request) : undefined
+  return Math.max(requested ?? 0, findRolloutError(failure) === undefined ? 0 : ROLLOUT_DELAY_MILLIS)
+}

@@ -13,7 +13,7 @@ import { isConflict, isGateClosed, isStoreFailure, isUnstorable } from "../../st
 import { lookAheadOnMiss } from "../../store/transaction/reads/lookAhead.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
 import { encodeData, type JobScope, type JobTypeModel, MAX_TIME_MILLIS } from "../definition/model.ts"
-import { findRetryError, PermanentFailure } from "../definition/retryErrors.ts"
+import { findRetryError, findRolloutError, PermanentFailure } from "../definition/retryErrors.ts"
 import { isPermanentFailure, MAX_BATCH_BYTES, MAX_BATCH_JOBS } from "../storage/batchLimits.ts"
 import { reportDroppedResult } from "../storage/failureEvents.ts"
 import { isLeasedWith, leasedKeys, tryLoad } from "../storage/indexes.ts"
@@ -85,6 +85,12 @@ const withoutResult = (model: JobTypeModel, problem: unknown): HandlerOutcome =>
     : { _tag: "Fail", failure: new PermanentFailure({ cause: error }), message: error }
 }
 
+/** Returns the error that decides on the retry. A cause can have several, such as those of concurrent requests. */
+const decisiveError = (cause: Cause.Cause<unknown>): unknown => {
+  const errors = cause.reasons.map((reason) => Cause.squash(Cause.fromReasons([reason])))
+  return findRetryError(cause) ?? errors.find(findRolloutError) ?? Cause.squash(cause)
+}
+
 /** Converts a handler's exit to an outcome. If the worker has interrupted or stopped the handler, the job is released. */
 export const toHandlerOutcome = (
   model: JobTypeModel,
@@ -98,7 +104,7 @@ export const toHandlerOutcome = (
     const error = Cause.squash(cause)
     const isStopped = leased.interruptReason !== undefined || (isStopping && hasObeyedStop(cause))
     if (isStopped || isConflict(error) || error === NOT_STARTED || wasRefusedBy(gate, cause)) return { _tag: "Release" }
-    return { _tag: "Fail", failure: findRetryError(cause) ?? error, message: formatCause(cause) }
+    return { _tag: "Fail", failure: decisiveError(cause), message: formatCause(cause) }
   }
   if (exit.value === undefined) return { _tag: "Finish", data: undefined }
   if (isInstanceOf(exit.value, UnstorableResult)) return withoutResult(model, exit.value.problem)

@@ -34,6 +34,7 @@ import { equalsBytes } from "../../../Tuple.ts"
 import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
 import { cappedBackoff, retryUntilSuccess } from "../../base/runtime/backgroundLoop.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
+import { findRolloutError, ROLLOUT_DELAY_MILLIS } from "../../jobs/definition/retryErrors.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import type * as Queue from "../../queue/queue.ts"
 import { isStoreFailure } from "../../store/transaction/failures.ts"
@@ -192,9 +193,12 @@ export class Supervisor {
       // Several requeued messages fail in turn, so only the first failure of each delivery attempt advances the schedule.
       const isRepeated = pause === undefined && input.attempt <= this.#lockedAttempt
       if (pause === undefined) this.#lockedAttempt = Math.max(this.#lockedAttempt, input.attempt)
-      const delay = isRepeated
+      const scheduled = isRepeated
         ? delayOf(this.#lastDelayMillis)
         : yield* this.#nextDelay(crash, exhaustion)
+      // Unless the message is paused, quick retries would dead-letter it before a rolling deploy has ended.
+      const awaitsRollout = pause === undefined && findRolloutError(cause) !== undefined
+      const delay = awaitsRollout && scheduled.millis < ROLLOUT_DELAY_MILLIS ? delayOf(ROLLOUT_DELAY_MILLIS) : scheduled
       const run = isInstanceOf(pause?.error, Locked) ? Effect.andThen(delay.run, jitter) : delay.run
       yield* this.#delayUntil({ ...delay, run }, endOfRequeuedDelay(this.#server.keys, input.id, delay.millis))
     })

@@ -17,15 +17,20 @@ import { ReplyTooLarge } from "../client/replyCodec.ts"
 import { IndexNotReady, InvalidIndexKeys, UniqueViolation } from "../definition/indexes.ts"
 import type { Message } from "../definition/model.ts"
 import { InvalidOption, InvalidTuid, Locked, PayloadTooLarge, QueueFull, TooManyTimers } from "../errors/errors.ts"
+import { UndecodableEvent } from "../errors/eventErrors.ts"
 import { isTransactionError } from "../errors/transactionError.ts"
 
 /** The errors for the unreadable states of servers that were called with `callTx`, or read with `stateTx`. */
 export const calleeStateErrors = sharedValue("calleeStateErrors", () => new WeakSet<object>())
 
+export const isNewerEvent = (error: unknown): boolean =>
+  isInstanceOf(error, UndecodableEvent) && error.reason === "NewerVersion"
+
 /** The errors that pause a message. `blockedBy` completes the log line "the handler is blocked by". */
 const PAUSING_ERRORS: ReadonlyArray<{ readonly matches: (error: unknown) => boolean; readonly blockedBy: string }> = [
   { matches: (error) => isInstanceOf(error, Locked) && error.operation === "callTx", blockedBy: "a locked server" },
   { matches: (error) => calleeStateErrors.has(error as object), blockedBy: "the unreadable state of another server" },
+  { matches: isNewerEvent, blockedBy: "an event of a newer version" },
   { matches: (error) => isInstanceOf(error, IndexNotReady), blockedBy: "an index that is not ready" },
   { matches: (error) => isInstanceOf(error, QueueFull), blockedBy: "a full queue" },
   { matches: isConflict, blockedBy: "other transactions" }

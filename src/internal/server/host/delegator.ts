@@ -26,7 +26,7 @@ import { getIndexKeys, hash } from "../../queue/readyIndex.ts"
 import { runTransaction } from "../../store/transaction/retries/retryLoop.ts"
 import type { BatchResult } from "../consumer/consumerState.ts"
 import type { Behaviour } from "../definition/model.ts"
-import { findPause } from "../dispatch/backpressure.ts"
+import { findPause, isNewerEvent } from "../dispatch/backpressure.ts"
 import { getServerMetrics, record } from "../metrics.ts"
 import type { Activation, HostConfig, ResidentServer } from "./activation.ts"
 import type { Membership, PeerHost } from "./membership.ts"
@@ -77,11 +77,11 @@ const planRoute = (
 const headItemId = ({ consumer: { items }, server }: ResidentServer): string | undefined =>
   items[0] && formatId(server.keys.items, items[0])
 
-/** Returns whether a turn crashed on a message that stayed undecodable, or on the newer state of a `callTx` callee. */
+/** Returns whether a turn crashed on a message that stayed undecodable, on a newer event, or on the newer state of a `callTx` callee. */
 export const needsOtherVersion = (resident: ResidentServer, cause: Cause.Cause<unknown>): boolean => {
   const { undecodableWait } = resident.consumer
   const error = findPause(cause)?.error
-  if (isInstanceOf(error, StateError) && error.reason === "NewerVersion") return true
+  if (isNewerEvent(error) || (isInstanceOf(error, StateError) && error.reason === "NewerVersion")) return true
   return undecodableWait !== undefined && undecodableWait.itemId === headItemId(resident)
 }
 

@@ -18,7 +18,7 @@ import { yieldInHandler } from "../../base/scheduling/handlerScheduler.ts"
 import { CurrentWorkClass } from "../../base/scheduling/workClass.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { Halt } from "../../jobs/definition/errors.ts"
-import { findRetryError, requestedDelayMillis } from "../../jobs/definition/retryErrors.ts"
+import { findRetryError, findRolloutError, minimumDelayMillis } from "../../jobs/definition/retryErrors.ts"
 import { findPause, type Pause } from "../../server/dispatch/backpressure.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import type { Patches } from "../replay/patches.ts"
@@ -104,15 +104,20 @@ const waitInActivity = (run: Run, millis: number) => {
   return run.loop.wait(key, { kind: "timer", isOrdered: false, deadline: run.now + millis })
 }
 
-/** Runs an activity's body, again after each `RetryAfter`. A `PermanentFailure` becomes a defect, which nothing retries. */
+/**
+ * Runs an activity's body, again after each `RetryAfter` or error of a rolling deploy. A `PermanentFailure` becomes a defect, which
+ * nothing retries.
+ */
 const obeyRetryErrors = Effect.fnUntraced(function*<A, E, R>(run: Run, execute: Effect.Effect<A, E, R>) {
   for (let waits = 0;; waits++) {
     const exit = yield* Effect.exit(execute)
-    const request = Exit.isFailure(exit) ? findRetryError(exit.cause) : undefined
-    if (request === undefined) return yield* exit
-    if (request._tag === "PermanentFailure") return yield* Effect.die(request)
-    if (waits === 0) yield* logWarning(`${formatAddress(run.address)}: an activity waits for a retry`, request)
-    yield* waitInActivity(run, Math.max(requestedDelayMillis(request) ?? 0, yield* backoffMillis(waits)))
+    if (Exit.isSuccess(exit)) return exit.value
+    const request = findRetryError(exit.cause)
+    if (request?._tag === "PermanentFailure") return yield* Effect.die(request)
+    const reason = request ?? findRolloutError(exit.cause)
+    if (reason === undefined) return yield* exit
+    if (waits === 0) yield* logWarning(`${formatAddress(run.address)}: an activity waits for a retry`, reason)
+    yield* waitInActivity(run, Math.max(minimumDelayMillis(exit.cause), yield* backoffMillis(waits)))
   }
 })
 

@@ -24,6 +24,7 @@ import { CurrentDryRun, Registry } from "../../base/runtime/dryRun.ts"
 import { IsAcceptedWork } from "../../base/scheduling/workClass.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { MAX_TIME_MILLIS } from "../../jobs/definition/model.ts"
+import { findRetryError, findRolloutError } from "../../jobs/definition/retryErrors.ts"
 import { withTenantScope } from "../../store/tenant/lifetime.ts"
 import { claimName } from "../../store/tenant/names.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
@@ -212,6 +213,10 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
           Effect.provideService(base.deferredDone(deferred, { ...options, exit }), CurrentDeferred, deferred)
         )
       if (!options.deferredName.startsWith(DURABLE_QUEUE_PREFIX)) return done(options.exit)
+      const cause = Exit.isFailure(options.exit) ? options.exit.cause : undefined
+      const rolloutError = findRetryError(cause)?._tag === "PermanentFailure" ? undefined : findRolloutError(cause)
+      // The defect fails the worker's attempt, so the queue delivers the element again after the rolling deploy.
+      if (rolloutError !== undefined) return Effect.die(rolloutError)
       // A worker whose result cannot be encoded would repeat its work, and the execution would wait forever.
       const address = { workflow: options.workflowName, id: options.executionId }
       const subject = { address, name: `the result of "${deferred.name}"` }
