@@ -76,24 +76,6 @@ describe("several definitions of one job type", () => {
       assert.strictEqual((yield* transact(Quick.list())).items[0]!.attempts, 2)
     })
   )
-
-  timed(
-    "when one of three workers stops, the options of the most recently started worker still apply",
-    Effect.gen(function*() {
-      const Work = Jobs.make("work", { data: Data, leaseTimeout: "10 seconds" })
-      yield* transact(Work.add("x", { n: 1 }))
-      yield* Work.accept()
-      const plain = Work.layerWorker(() => Effect.never, { shutdownGrace: 0 })
-      const closeFirst = yield* openLayer(plain)
-      yield* openLayer(Work.layerWorker(() => Effect.never, { shutdownGrace: 0, maxAttempts: 1 }))
-      yield* openLayer(plain)
-      yield* closeFirst
-      for (let i = 0; i < 6; i++) yield* pass("5 seconds")
-      // The first lease expired. Under the second worker's options the job would be dead.
-      assert.strictEqual((yield* transact(Work.counts)).dead, 0)
-      assert.strictEqual((yield* transact(Work.list())).items[0]!.attempts, 2)
-    })
-  )
 })
 
 class JobRemover extends DgenServer.Service<JobRemover>()("JobRemover", {

@@ -1,6 +1,6 @@
 /** Checks that building and closing workers leaks nothing that grows with the number of workers. */
 import { assert, describe } from "@effect/vitest"
-import { Context, Deferred, Effect, Layer, Logger, Option, Schedule, Schema } from "effect"
+import { Context, Deferred, Effect, Layer, Logger, Option, Schema } from "effect"
 import { Backend, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { idle } from "../support/idle.ts"
 import { itVirtual } from "../support/itVirtual.ts"
@@ -44,8 +44,6 @@ const runWorkerOnce = Effect.fnUntraced(
 
 const layers: { readonly [name: string]: (run: () => Effect.Effect<void>) => Layer.Layer<never, any, any> } = {
   "that share a definition": (run) => Work.layerWorker(run),
-  "that have their own retry and maxAttempts": (run) =>
-    Work.layerWorker(run, { retry: Schedule.spaced("1 second"), maxAttempts: 5 }),
   "that each have their own definition": (run) => Jobs.make("work", { data: Data, retention: "1 day" }).layerWorker(run)
 }
 

@@ -202,13 +202,14 @@ jobsSuite("workers", ({ live, timed }) => {
     Effect.gen(function*() {
       const signals: Array<AbortSignal> = []
       const seen: Array<ReadonlyArray<boolean>> = []
-      yield* openLayer(Work.layerWorker(({ attempt }, { signal }) => {
+      const Retried = Jobs.make("work", { data: Data, retry: Schedule.forever })
+      yield* openLayer(Retried.layerWorker(({ attempt }, { signal }) => {
         signals.push(signal)
         seen.push(signals.map(({ aborted }) => aborted))
         return attempt === 1 ? Effect.timeout(Effect.never, 1) : Effect.void
-      }, { retry: Schedule.forever }))
-      yield* transact(Work.add("one", data(1)))
-      yield* untilState(Work, "one", "finished")
+      }))
+      yield* transact(Retried.add("one", data(1)))
+      yield* untilState(Retried, "one", "finished")
       assert.deepStrictEqual(seen, [[false], [true, false]])
       assert.isFalse(signals[1]!.aborted)
     })
@@ -441,29 +442,6 @@ jobsSuite("workers", ({ live, timed }) => {
       )
       assert.strictEqual((yield* Effect.flip(transact(ShortLease.finish(late, data(99)))))._tag, "Halt")
       assert.deepStrictEqual(yield* stateAndData(ShortLease, "one"), ["finished", data(2)])
-    })
-  )
-
-  live(
-    "an expired lease counts against the running worker's maxAttempts, or the definition's if no worker runs",
-    Effect.gen(function*() {
-      const ShortLease = Jobs.make("short lease", { data: Data, leaseTimeout: "1 second" })
-      const busy = yield* Deferred.make<void>()
-      const close = yield* openLayer(
-        ShortLease.layerWorker(() => Effect.andThen(Deferred.succeed(busy, undefined), Effect.never), {
-          maxAttempts: 1,
-          shutdownGrace: 0
-        })
-      )
-      yield* transact(ShortLease.add("busy", data(1)))
-      yield* Deferred.await(busy)
-      yield* transact(ShortLease.add("stalled", data(1)))
-      assert.strictEqual((yield* acceptNow(ShortLease))!.id, "stalled")
-      yield* untilState(ShortLease, "stalled", "dead")
-      yield* close
-      yield* transact(Effect.andThen(ShortLease.remove("busy"), ShortLease.resubmit("stalled")))
-      assert.strictEqual((yield* acceptNow(ShortLease))!.attempt, 1)
-      yield* untilState(ShortLease, "stalled", "pending")
     })
   )
 })

@@ -45,13 +45,14 @@ it("an async handler reads its parents, reports progress and returns a result, a
 })
 
 it("the retry schedule receives a thrown error itself, and the job stores its message, stack and cause", async () => {
-  const { mails } = await setUp()
+  const { dgen } = await setUp()
   const thrown = new RangeError("mailbox is full", { cause: new Error("status 552") })
   const inputs = new Set<unknown>()
   const retry = Schedule.tap(Schedule.recurs(1), ({ input }) => Effect.sync(() => inputs.add(input)))
+  const mails = dgen.jobs(Jobs.make("mails", { data: Schema.String, retry }))
   await mails.work(() => {
     throw thrown
-  }, { retry, maxAttempts: 5 })
+  })
   await mails.add(1, "hello")
   await mails.awaitEnd(1)
   expect([inputs.size, inputs.has(thrown)]).toEqual([1, true])
@@ -207,7 +208,7 @@ it("a PermanentFailure that is made like any other error ends the job, and keeps
   const inputs: Array<any> = [reason, new Error(reason), new Error(reason, { cause: 404 }), { message: reason }]
   await receipts.work(async ({ id }) => {
     throw new Jobs.PermanentFailure(inputs[id as number])
-  }, { retry: Schedule.recurs(1) })
+  })
   await receipts.addAll(inputs.map((_, id) => ({ id, data: "" })))
   await Promise.all(inputs.map((_, id) => receipts.awaitEnd(id)))
   const dead = { state: "dead", attempts: 1, error: expect.stringContaining(`not retried: ${reason}`) }

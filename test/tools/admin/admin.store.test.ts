@@ -107,7 +107,8 @@ const assertSerializable = <A>(value: A): A => {
 }
 
 const Emails = Jobs.make("emails", {
-  data: Schema.Struct({ to: Schema.String, code: Schema.Redacted(Schema.String) })
+  data: Schema.Struct({ to: Schema.String, code: Schema.Redacted(Schema.String) }),
+  maxAttempts: 1
 })
 
 storeSuite((store, backend) => {
@@ -490,7 +491,7 @@ storeSuite((store, backend) => {
   describe(`${store}: admin operations on jobs`, () => {
     const add = (id: Tuple.Element, at?: number) =>
       transact(Emails.add(id, { to: `${String(id)}@b`, code: Redacted.make("top") }, { scheduledAt: at }))
-    const failingWorker = Emails.layerWorker(() => Effect.die(new Error("delivery failed")), { maxAttempts: 1 })
+    const failingWorker = Emails.layerWorker(() => Effect.die(new Error("delivery failed")))
     test(
       "Admin lists job types and jobs, and hides redacted values",
       Effect.gen(function*() {

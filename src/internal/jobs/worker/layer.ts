@@ -3,7 +3,6 @@ import * as Cause from "effect/Cause"
 import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"
-import type * as Schedule from "effect/Schedule"
 import type * as Scope from "effect/Scope"
 import * as Tracer from "effect/Tracer"
 import type { Tenant } from "../../../Tenant.ts"
@@ -41,9 +40,7 @@ const MAX_CONCURRENCY = 10_000
 const RULES = {
   concurrency: Options.optional(Options.integer(1, MAX_CONCURRENCY), 1),
   // The default is shorter than the usual kill timeout of process supervisors.
-  shutdownGraceMillis: Options.optional(Options.duration, 10_000),
-  maxAttempts: Options.optional(Options.limit),
-  retry: Options.optional(Options.schedule)
+  shutdownGraceMillis: Options.optional(Options.duration, 10_000)
 }
 
 const BATCH_RULES = {
@@ -64,14 +61,6 @@ export interface WorkerOptions {
   readonly concurrency?: number | undefined
   /** Time that running handlers have to end after the layer's scope closes. Defaults to 10 seconds. */
   readonly shutdownGrace?: Duration.Input | undefined
-  /** Overrides the definition's `retry` for the jobs that this worker runs. */
-  readonly retry?: Schedule.Schedule<unknown, unknown> | undefined
-  /**
-   * Overrides the definition's `maxAttempts` for the jobs that this worker runs. It also applies to expired leases that
-   * this process detects while the worker is running. If several workers are running, the one that started last
-   * decides.
-   */
-  readonly maxAttempts?: number | undefined
 }
 
 /**
@@ -106,26 +95,12 @@ export interface BatchContext {
   readonly stopping: Effect.Effect<void>
 }
 
-interface WorkerConfig {
-  readonly model: JobTypeModel
-  readonly concurrency: number
-  readonly graceMillis: number
-}
-
 /** Validates the handler of a worker's layer, and claims its job type until the scope closes. */
-const configureWorker = Effect.fnUntraced(function*(
-  model: JobTypeModel,
-  handler: unknown,
-  { concurrency, maxAttempts, retry, shutdownGraceMillis }: Options.Parsed<typeof RULES>
-) {
+const claimJobType = Effect.fnUntraced(function*(model: JobTypeModel, handler: unknown) {
   yield* requireHandler(model, handler)
   // Workers of one definition share its jobs. Those of two definitions would run each other's jobs.
   const problem = "has a worker from another Jobs.make in this tenant layer. Give each job type its own name"
   yield* claimName(yield* CurrentTenant, ["job type", model.type], invalidOption(model, "type", problem), [model])
-  const workerModel = retry === undefined && maxAttempts === undefined
-    ? model
-    : { ...model, maxAttempts: maxAttempts ?? model.maxAttempts, retry: retry ?? model.retry }
-  return { model: workerModel, concurrency, graceMillis: shutdownGraceMillis }
 })
 
 /**
@@ -135,15 +110,14 @@ const configureWorker = Effect.fnUntraced(function*(
 export const startWorker = Effect.fnUntraced(function*<E, R>(
   runtime: JobTypeRuntime,
   model: JobTypeModel,
-  config: WorkerConfig,
+  shutdownGraceMillis: number,
   capacity: WorkerCapacity,
   makeRun: (stopping: Effect.Effect<void>) => (job: Job<any>, signals: HandlerSignals) => Effect.Effect<unknown, E, R>
 ) {
-  const workerModel = config.model
-  const jobType = formatElement(workerModel.type)
+  const jobType = formatElement(model.type)
   const writeManifest = (storeRole: Effect.Effect<void, never, Transaction>) =>
     Effect.catchCauseIf(
-      transact(runtime.tenant, Effect.andThen(writeJobManifest(workerModel), storeRole)),
+      transact(runtime.tenant, Effect.andThen(writeJobManifest(model), storeRole)),
       (cause) => !Cause.hasInterruptsOnly(cause),
       (cause) =>
         logWarning(`jobs of type ${jobType}: writing the manifest failed, so admin tools may hide the job data`, cause)
@@ -154,10 +128,10 @@ export const startWorker = Effect.fnUntraced(function*<E, R>(
     ["worker", model.type],
     (role) => forkScopedClean(Effect.interruptible(writeManifest(role)))
   )
-  yield* runtime.tenant.recovery.addStep(writeJobManifest(workerModel))
+  yield* runtime.tenant.recovery.addStep(writeJobManifest(model))
   const run: RunHandler<E> = (job, trace, signals) => {
     const id = formatElement(job.id)
-    const origin = workerModel.describeOrigin?.(job.data)
+    const origin = model.describeOrigin?.(job.data)
     const logged = Effect.annotateLogs(runOne(job, signals) as Effect.Effect<unknown, E>, {
       job: id,
       jobType,
@@ -170,10 +144,10 @@ export const startWorker = Effect.fnUntraced(function*<E, R>(
     }))
   }
   const services = guardContext(captureContext(yield* Effect.context<R>()))
-  const worker = new Worker({ runtime, model: workerModel, run, capacity, services })
+  const worker = new Worker({ runtime, model, run, capacity, services })
   const runOne = makeRun(worker.stopping)
   runtime.setDefaultModel(model)
-  yield* worker.start(config.graceMillis)
+  yield* worker.start(shutdownGraceMillis)
   return worker
 }, (effect, runtime) => withTenantScope(runtime.tenant, effect))
 
@@ -217,12 +191,13 @@ export const layerWorker = <A, E, R>(
   input?: WorkerOptions
 ): Layer.Layer<never, InvalidOption, Tenant | Exclude<R, Scope.Scope>> =>
   Layer.effectDiscard(Effect.gen(function*() {
-    const config = yield* configureWorker(model, handler, yield* parseOptions(model, RULES, input))
-    const runtime = yield* acquireTypeRuntime(config.model)
+    const options = yield* parseOptions(model, RULES, input)
+    yield* claimJobType(model, handler)
+    const runtime = yield* acquireTypeRuntime(model)
     if (yield* RegisteredWorkers.addIfDryRun(runtime.tenant, model.type, model)) return
-    const capacity: WorkerCapacity = { jobs: () => config.concurrency, isBatched: false }
-    yield* startWorker(runtime, model, config, capacity, (stopping) => (job: Job<A>, signals) => {
-      const context = makeHandlerContext(runtime, config.model, job, signals, stopping)
+    const capacity: WorkerCapacity = { jobs: () => options.concurrency, isBatched: false }
+    yield* startWorker(runtime, model, options.shutdownGraceMillis, capacity, (stopping) => (job: Job<A>, signals) => {
+      const context = makeHandlerContext(runtime, model, job, signals, stopping)
       return causedBy([job], callHandler(() => handler(job, context)))
     })
   }))
@@ -238,13 +213,13 @@ export const layerBatchWorker = <A, E, R>(
 ): Layer.Layer<never, InvalidOption, Tenant | Exclude<R, Scope.Scope>> =>
   Layer.effectDiscard(Effect.gen(function*() {
     const options = yield* parseOptions(model, BATCH_RULES, input)
-    const config = yield* configureWorker(model, handler, options)
-    const limits = { maxJobs: options.maxJobs, maxWaitMillis: options.maxWaitMillis, maxBatches: config.concurrency }
+    yield* claimJobType(model, handler)
+    const limits = { maxJobs: options.maxJobs, maxWaitMillis: options.maxWaitMillis, maxBatches: options.concurrency }
     if (limits.maxJobs * limits.maxBatches > MAX_CONCURRENCY) {
       const problem = `must be lower, because maxJobs * concurrency must not exceed ${MAX_CONCURRENCY}`
       return yield* invalidOption(model, "maxJobs", problem)
     }
-    const runtime = yield* acquireTypeRuntime(config.model)
+    const runtime = yield* acquireTypeRuntime(model)
     if (yield* RegisteredWorkers.addIfDryRun(runtime.tenant, model.type, model)) return
     let stopping: Effect.Effect<void> = Effect.never
     const run = (jobs: ReadonlyArray<Job<A>>) => {
@@ -255,7 +230,10 @@ export const layerBatchWorker = <A, E, R>(
       return Effect.annotateLogs(handled, { job }) as ReturnType<RunBatch<A, E>>
     }
     const batcher = new JobBatcher(run, limits, Effect.suspend(() => stopping))
-    yield* startWorker(runtime, model, config, { jobs: () => batcher.capacity, isBatched: true }, (workerStopping) => {
+    yield* startWorker(runtime, model, options.shutdownGraceMillis, {
+      jobs: () => batcher.capacity,
+      isBatched: true
+    }, (workerStopping) => {
       stopping = workerStopping
       return (job: Job<A>) => batcher.run(job)
     })

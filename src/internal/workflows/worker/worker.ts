@@ -263,7 +263,7 @@ export const startWorkflowWorker = Effect.fnUntraced(function*<E>(
   eagerStarter.jobWorker = yield* startWorker<unknown, never>(
     yield* Effect.provideService(acquireTypeRuntime(model), CurrentTenant, tenant),
     model,
-    { model, concurrency, graceMillis: shutdownGraceMillis },
+    shutdownGraceMillis,
     { jobs: () => concurrency, isBatched: false, startsEagerly: true },
     () => (job) => handleJob(worker, job, eagerStarter.get(job))
   )
