@@ -252,7 +252,7 @@ storeSuite((store, backend) => {
         yield* untilStuck("Cart [\"ada\"] blockedActions")
         const detail = yield* until(transact(Admin.servers.get("Cart", ["ada"])), ({ hasState }) => !hasState)
         const { description, error, job, remedy } = detail.problems[0]!
-        assert.notInclude(remedy, "requeue", "a requeue during the next attempt would repeat the action")
+        assert.include(remedy, "`jobs requeue`")
         assert.strictEqual(detail.pendingActions, 3)
         assert.include(description, "blocks 2 later actions")
         assert.include(error, "card declined")
