@@ -1,9 +1,10 @@
 /** Tests the idempotency keys that executions pass to other systems. */
 import { assert } from "@effect/vitest"
-import { Effect, Random } from "effect"
-import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
+import { Effect, Random, Schema } from "effect"
+import { Admin, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
+import { until } from "../support/until.ts"
 import { awaitGate, concurrently, finish, Flow, inOrder, note, replayAtGate, startFlow } from "./observe.ts"
 import { startProcess, step, workflowSuite } from "./support.ts"
 
@@ -48,6 +49,20 @@ workflowSuite("keys for other systems", (test) => {
       yield* Tenant.transact(Admin.workflows.remove("Flow", yield* Flow.executionId({ n: 1 })))
       assert.strictEqual(yield* execute, "ship")
       assert.deepStrictEqual(ledger(), ["charge", "refund", "charge"])
+    })
+  )
+
+  test(
+    "an execution that a retry of the same job starts after its removal keeps its keys",
+    Effect.gen(function*() {
+      const [{ ledger, order }, results] = [makeShop(), [] as Array<string>]
+      const Orders = Jobs.make("orders", { data: Schema.Null })
+      const removing = Effect.tapError(execute, () => Tenant.transact(DgenWorkflow.removeTx(Flow, "1")))
+      yield* startFlow(order)
+      yield* startProcess(Orders.layerWorker(() => Effect.map(removing, (result) => void results.push(result))))
+      yield* Tenant.transact(Orders.add("a", null))
+      yield* until(Effect.succeed(results), ({ length }) => length > 0)
+      assert.deepStrictEqual([results, ledger()], [["ship"], ["charge", "refund"]])
     })
   )
 

@@ -80,6 +80,7 @@ workflowSuite("retry", (test) => {
         repeated: [{ kind: "activity", name: "charge", hasSucceeded: false, isTransaction: false }],
         kept: ["reserve"],
         startedLater: [],
+        needsForce: [],
         discardedSignals: [],
         keys: [{ name: "charge", generation: 0, isChanged: false, isSpent: false }],
         isCompensated: false,

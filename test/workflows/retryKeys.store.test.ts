@@ -212,7 +212,7 @@ workflowSuite("the keys of a retry", (test) => {
       )
       const hold = compensated(Child.execute({ n: 1 }), Effect.succeed(""))
       yield* Effect.all([startFlow(inOrder(hold, compensated(request("charge"), refund), request("ship"))), result])
-      assert.deepStrictEqual((yield* retry({ from: "Child", undone: ["charge"] })).kept, ["Child"])
+      assert.deepStrictEqual((yield* retry({ from: "Child", undone: ["charge"], force: true })).kept, ["Child"])
       yield* result
       assert.lengthOf(refunds, 2)
     })

@@ -123,7 +123,7 @@ workflowSuite("a step has recorded a wrong result", (test) => {
         yield* order()
         const counts = yield* Effect.forEach(activities, (activity) => stopAll("Flow", activity))
         const { refusals } = yield* retryAll("Flow", { stopped: true, from: "tax" })
-        assert.include(refusals[0]?.message, `it would keep the result of "quote"`)
+        assert.include(refusals[0]?.message, `because of which the execution was stopped: "quote"`)
         shop.price = 100
         yield* retryAll("Flow", FROM_QUOTE)
         assert.deepStrictEqual([counts, yield* finish()], [[1, 1], "charge 100"])
@@ -150,7 +150,7 @@ workflowSuite("a step has recorded a wrong result", (test) => {
       const later = inOrder(begin("Detached", true), step([], "outer", begin("Inner")), Child.execute({ n: 1 }))
       yield* startFlow(inOrder(earlier, step([], "quote"), later))
       const [id] = yield* Effect.all([start(), untilWaiting("Child"), stopAll("Flow", "quote")])
-      const { affected, startedLater } = yield* retryAll("Flow", { ...FROM_QUOTE, dryRun: true })
+      const { affected, startedLater } = yield* retryAll("Flow", { ...FROM_QUOTE, dryRun: true, force: true })
       assert.deepStrictEqual(startedLater, ["Child", "Inner", "Detached"])
       assert.deepInclude(affected, { name: "Child", count: 1, ids: [id] })
     })

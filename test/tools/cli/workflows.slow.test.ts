@@ -66,7 +66,7 @@ it.live("the CLI lists and shows executions, and interrupts or removes one only 
     yield* cli("workflows", "interrupt", "Flow", id, "--yes")
     assert.isTrue(Exit.hasInterrupts(yield* Effect.exit(Flow.execute({ n: 1 }))))
     assert.include(yield* cli("workflows", "resume", "Flow", id), "already finished")
-    yield* cli("workflows", "remove", "Flow", id, "--yes")
+    assert.include(yield* cli("workflows", "remove", "Flow", id, "--yes"), "would repeat its idempotency keys")
     assert.notInclude(yield* cli("workflows", "list", "--json"), id)
   }).pipe(application(filename, () => Effect.as(body, "")))
 })

@@ -21,7 +21,7 @@ import { type Watch, watchKey } from "../../store/watches/watch.ts"
 import { POLL_INTERVAL_MILLIS } from "../../store/watches/watchLoop.ts"
 import { decodeStored } from "../activities/activities.ts"
 import { placeOf } from "../activities/calls.ts"
-import { type Frame, withFrame } from "../run/runState.ts"
+import { type Frame, noteStart, withFrame } from "../run/runState.ts"
 import type { EagerRun, Status } from "../start/eagerStart.ts"
 import { queueingOf } from "../start/limitsAndOptions.ts"
 import { chooseSalt, describeStart } from "../start/salt.ts"
@@ -177,6 +177,7 @@ const startChild = (frame: Frame, child: Address, start: Start): Effect.Effect<v
       return isFinished(state!) ? Effect.asVoid(Executions.wakeParents(tx, child, [parent])) : Effect.void
     })
   const bytes = packValue(start.payload).length + OPERATION_BYTES
+  noteStart(frame, `startChild/${child.workflow}/${child.id}`)
   return Effect.map(calls.stage(frame.call, operation, bytes, link), () => {
     if (history.get(path) !== undefined) return
     // The parent runs again after a defect, and has forgotten this child, which may have ended in the meantime.

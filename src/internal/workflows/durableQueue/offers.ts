@@ -9,7 +9,7 @@ import { DURABLE_QUEUE_PREFIX } from "../../base/platform/effectInternals.ts"
 import { retryUntilSuccess } from "../../base/runtime/backgroundLoop.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { decodeStored } from "../activities/activities.ts"
-import { type Frame, withFrame } from "../run/runState.ts"
+import { type Frame, noteStart, withFrame } from "../run/runState.ts"
 import { formatAddress } from "../storage/layout.ts"
 import * as Values from "../storage/payloadsAndExits.ts"
 
@@ -47,7 +47,9 @@ export const recordOffers = (
         offer: (value, settings) =>
           withFrame((frame) => {
             const offer = queue.offer(value, settings)
-            if (frame === undefined || frame.call !== undefined) return offer
+            if (frame === undefined) return offer
+            if (options.name.startsWith(DURABLE_QUEUE_PREFIX)) noteStart(frame, `offer/${options.name}/${settings?.id}`)
+            if (frame.call !== undefined) return offer
             const checked = Effect.catchTag(offer, "SchemaError", Effect.die) as Effect.Effect<string, never>
             return record(frame, options.name, settings?.id ?? "", checked)
           })

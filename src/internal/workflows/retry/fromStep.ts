@@ -257,26 +257,6 @@ export const listLaterSignals = ({ entries, events }: Recorded, from: string, cu
   })
 }
 
-/** An operation that starts work elsewhere, other than a child. The group is the name of the workflow or the queue. */
-const START_OPERATION = new RegExp(`^(?:execute/|offer/(?=${DURABLE_QUEUE_PREFIX}))(.*)/`, "s")
-
-/**
- * Returns the names of the workflows and queues in which the discarded events have started work. A start
- * within an activity has no mark, so that child is listed unless a kept event has received its result.
- */
-export const listStartedLater = ({ entries, events }: Recorded, cut: number | undefined): ReadonlyArray<string> => {
-  if (cut === undefined) return []
-  const kept = new Set(events.slice(0, cut).map(({ key }) => key))
-  const names = [...entries.keys()].flatMap((key) => {
-    const path = Layout.fromEventKey(key)
-    if (kept.has(key)) return []
-    if (path[0] === "value") return START_OPERATION.exec(path[1])?.[1] ?? []
-    if (path[0] !== "child") return []
-    return kept.has(Layout.toEventKey(["value", `startChild/${path[1]}/${path[2]}#1`])) ? [] : path[1]
-  })
-  return [...new Set(names)]
-}
-
 /** A row of the inbox that announces one of the signals stays, and a run ignores it. */
 export const discardSignals = (tx: Attempt, address: Layout.Address, names: ReadonlyArray<string>): void => {
   for (const name of names) Chunks.clear(tx, Layout.keyOf(tx, address, "history", ["deferred", name]))

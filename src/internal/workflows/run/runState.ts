@@ -68,6 +68,11 @@ export const withFrame = <A, E, R>(use: (frame: Frame | undefined) => Effect.Eff
     return use(frame?.call?.hasEnded === true ? undefined : frame)
   })
 
+/** The operations of an activity have no marks. This note tells a retry which activity has started a child or an element. */
+export const noteStart = ({ call, run }: Frame, operation: string): void => {
+  if (call !== undefined) run.loop.note(Layout.toEventKey(["value", `${operation}#0`]), call.wait.key)
+}
+
 export class Run {
   readonly owner: RunOwner
   readonly address: Layout.Address

@@ -28,7 +28,7 @@ import type { PageOptions } from "../servers/detail.ts"
 import { type ExecutionDetail, getExecution, listSteps } from "./detail.ts"
 import * as List from "./list.ts"
 import * as Retry from "./retry.ts"
-import { formatPlan, type RetryPlan } from "./retryPlan.ts"
+import { formatPlan, RESTART_ADVICE, type RetryPlan } from "./retryPlan.ts"
 import { MAX_STEPS_PER_PAGE, type StepRow } from "./steps.ts"
 import { STOP_ALL_OPTIONS, stopAll, type StopAllOptions } from "./stop.ts"
 
@@ -103,7 +103,8 @@ export interface WorkflowAdmin extends KeyAdmin<string> {
    *
    * Fails with `NameNotFound` for an unknown step, and with `InvalidOption` for an unknown key. Fails with `OperationRefused` for
    * any other status, or if a kept step has used an undone key. Without `force`, it is also refused if it would repeat a committed
-   * transaction, unless `from` is a step that has succeeded and no compensation has run.
+   * transaction, unless `from` is a step that has succeeded and no compensation has run. It also needs `force` to keep a child, a
+   * detached execution or a queue's element that was started at or after `from`, if that is unfinished or a compensation has run.
    */
   readonly retry: (
     workflow: string,
@@ -135,7 +136,8 @@ export interface WorkflowAdmin extends KeyAdmin<string> {
 
   /**
    * Permanently deletes an execution with its history and its job. Its id can then start a new execution. Its children
-   * remain, and so does the copy of its result in the history of a parent.
+   * remain, and so does the copy of its result in the history of a parent. If a retry of the job that started it starts
+   * it again, it has the same idempotency keys, so a refunded charge is not made again.
    *
    * Fails with `OperationRefused` if the execution has not finished, or an unfinished parent has not received its result.
    * With `force: true`, it is deleted anyway and no compensation runs. A run in progress is abandoned and can write
@@ -247,6 +249,8 @@ const formatElapsed = ({ endedAt, kind, startedAt }: StepRow): string => {
 const report = (address: Layout.Address, outcome: string): string => `${Layout.formatAddress(address)}: ${outcome}.`
 
 const FINISHED = "it had already finished, so nothing was changed"
+
+const REMOVAL_WARNING = `If the execution is to repeat its work, remove its children too. ${RESTART_ADVICE}`
 
 const EXECUTION_ROWS = {
   reveals: (row: List.ExecutionRow) => [executionSubject(row)],
@@ -387,9 +391,10 @@ export const workflowOperations = {
     description: "Delete an execution with its history",
     options: { force: Input.flag("Remove an unfinished execution too, without running its compensations") },
     confirm: (input) =>
+      `${REMOVAL_WARNING} ` +
       `Permanently remove ${Layout.formatAddress(input)}${input.force ? ", without running its compensations" : ""}?`,
     run: remove,
-    report: (_, address) => report(address, "removed")
+    report: (_, address) => `${report(address, "removed")} ${REMOVAL_WARNING}`
   })
 }
 

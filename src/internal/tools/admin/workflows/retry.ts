@@ -1,6 +1,7 @@
 /** Retries executions of workflows, unless that needs a decision that the operator has not made. */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
+import * as Struct from "effect/Struct"
 import { formatThrownMessage } from "../../../base/diagnostics/formatError.ts"
 import { OperationRefused } from "../../../base/diagnostics/operationRefused.ts"
 import { packValue } from "../../../base/encoding/codec.ts"
@@ -10,6 +11,7 @@ import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { readParentLinks } from "../../../workflows/maintenance/removal.ts"
 import * as Retry from "../../../workflows/retry/fromStep.ts"
 import * as Keys from "../../../workflows/retry/retryKeys.ts"
+import * as Started from "../../../workflows/retry/startedWork.ts"
 import * as Layout from "../../../workflows/storage/layout.ts"
 import { readActivities } from "../../../workflows/worker/activityReports.ts"
 import { formatElement } from "../display/tupleSyntax.ts"
@@ -19,10 +21,12 @@ import { failNotAmong } from "../operation/nameLookup.ts"
 import { plural } from "../problems/problem.ts"
 import * as List from "./list.ts"
 import {
+  formatNeedsForce,
   formatRepeated,
   formatStartedLater,
   formatUndoing,
   formatUnknownKey,
+  RESTART_ADVICE,
   type RetryPlan,
   sentence
 } from "./retryPlan.ts"
@@ -37,8 +41,6 @@ const REFUSALS = {
     "its compensations or workflow finalizers have run. Name the first step to do again with --from, and the " +
     `keys whose requests were undone, such as a refunded charge, with --undone NAMES or --undone "" for none. ` +
     "In code, pass { from, undone }. Do not name a request that may still be in effect, because it would happen twice",
-  committed: "an activityTx or activitySql that the retry discards has committed, and would write a second time. " +
-    "A dry run of this execution lists it. To repeat it, pass --force or { force: true }",
   ambiguous: "the function went on after its latest failed step, and ended with another error. " +
     "Name the step to start from with --from or { from }"
 }
@@ -47,15 +49,43 @@ const keepsUndone = ({ key, step }: Keys.KeyPlan["keptUse"] & {}): string =>
   `it would keep the result of ${formatElement(step)}, which may have used the undone key ${formatElement(key)}. ` +
   "Name that step or an earlier one with --from or { from }"
 
-const keepsWrong = (step: string): string =>
-  `it would keep the result of ${formatElement(step)}, because of which it was stopped. ` +
-  "Name that step with --from or { from }, or keep its result with --force or { force: true }"
+/** The texts of what `force` overrides. The names of the steps go between the problem and the advice. */
+const RISKS = {
+  wrong: {
+    reason: "ambiguous",
+    problem: "It would keep the results because of which the execution was stopped",
+    advice: "To discard them, name the first with --from or { from }."
+  },
+  committed: {
+    reason: "committed",
+    problem: "An activityTx or activitySql has committed, and would write a second time",
+    advice: ""
+  },
+  undone: {
+    reason: "startedLater",
+    problem: "Children or elements of queues would not run again, although a compensation may have undone them",
+    advice: "If their charge was refunded, do not force the retry. Remove the execution with DgenWorkflow.removeTx, " +
+      "which removes them too, except for detached or shared executions. `workflows remove` leaves them all, " +
+      `so remove each of them and their own children as well. ${RESTART_ADVICE}`
+  },
+  unfinished: {
+    reason: "startedLater",
+    problem: "Children or elements of queues have not finished, and would go on with their old payloads",
+    advice: "Wait for them, or check that their payloads are still right."
+  }
+} as const
+
+const listRisks = (names: Record<keyof typeof RISKS, ReadonlyArray<string>>) =>
+  Struct.keys(RISKS).filter((kind) => names[kind].length > 0).map((kind) => {
+    const { advice, problem, reason } = RISKS[kind]
+    return { reason, text: (sentence(problem, names[kind].map((name) => formatElement(name))) + advice).trimEnd() }
+  })
 
 const retryRefused = (
   address: Layout.Address,
   status: string,
-  reason: keyof typeof REFUSALS,
-  why = REFUSALS[reason]
+  reason: OperationRefused["reason"],
+  why: string
 ): OperationRefused => {
   const execution = Layout.formatAddress(address)
   const message = `${execution} has the status ${status}, and cannot be retried: ${why}`
@@ -84,7 +114,10 @@ export interface RetryOptions {
    * execution waits for them again, with the same tokens. It requires `from`.
    */
   readonly discardSignals?: boolean | undefined
-  /** Retries even if that repeats a committed `activityTx` or `activitySql`. */
+  /**
+   * Retries despite everything in the plan's `needsForce`. The retry may then repeat a committed `activityTx` or `activitySql`.
+   * It may also keep work of `startedLater` that is unfinished, or that a compensation may have undone.
+   */
   readonly force?: boolean | undefined
   /** Changes nothing, and returns what a retry would do. It needs no `force`, `from` or `undone`. */
   readonly dryRun?: boolean | undefined
@@ -98,7 +131,7 @@ export const RETRY_OPTIONS = {
     )
   ),
   discardSignals: Input.flag("Also discard the signals that have arrived since the step of --from began"),
-  force: Input.flag("Retry even if a committed transaction is repeated"),
+  force: Input.flag("Retry even if a committed transaction is repeated, or an unfinished or undone child is kept"),
   dryRun: Input.flag("Only show what would be repeated")
 }
 
@@ -111,15 +144,27 @@ const checkOptions = ({ discardSignals, from }: RetryOptions): Effect.Effect<voi
 
 export const retryExecution = (input: RetryInput) => Effect.andThen(checkOptions(input), retryAs(input, "single"))
 
-/** Returns why a plan needs a decision that the operator has not made. */
-const findRefusal = (plan: RetryPlan, { force, from, undone }: RetryOptions, mode: "single" | "bulk") => {
+/** Returns the committed transactions that a retry repeats, except if it repeats the successful step `requested`. */
+const listCommitted = (repeated: RetryPlan["repeated"], requested: string | undefined): ReadonlyArray<string> =>
+  repeated.some(({ hasSucceeded, name }) => hasSucceeded && name === requested)
+    ? []
+    : repeated.filter(({ isTransaction }) => isTransaction).map(({ name }) => name)
+
+/** Returns why a plan needs a decision that the operator has not made. Each refusal lists all that `force` would override. */
+const findRefusal = (
+  plan: RetryPlan,
+  { force, from, undone }: RetryOptions,
+  keptUse: Keys.KeyPlan["keptUse"],
+  forceReason: OperationRefused["reason"] | undefined
+) => {
   // Effect does not tell an engine what a compensation undoes.
-  if (plan.isCompensated && (from === undefined || undone === undefined)) return "compensated"
-  // Whoever chooses to name a successful step of one execution asks for finished work to be done again.
-  const isRequested = mode === "single" && !plan.isCompensated &&
-    plan.repeated.some(({ hasSucceeded, name }) => hasSucceeded && name === from)
-  if (force || isRequested) return undefined
-  return plan.repeated.some(({ isTransaction }) => isTransaction) ? "committed" : undefined
+  const isUndecided = plan.isCompensated && (from === undefined || undone === undefined)
+  const why = isUndecided ? REFUSALS.compensated : keptUse && keepsUndone(keptUse)
+  if (why !== undefined) {
+    return { reason: "compensated" as const, sentences: `${why}. ${formatUndoing(plan)}${formatNeedsForce(plan)}` }
+  }
+  if (force || forceReason === undefined) return undefined
+  return { reason: forceReason, sentences: `it could lose or repeat work. ${formatNeedsForce(plan)}` }
 }
 
 /** Fails for an unknown name, because the misspelt key would stay the same, and a refunded order would count as paid. */
@@ -135,7 +180,7 @@ const planKeys = Effect.fnUntraced(
     const states = Keys.toKeyStates(plan.keys)
     if (packValue(states).length <= MAX_KEY_STATE_BYTES) return { ...plan, states }
     const problem = "concerns keys whose names exceed 1 MB in total. " +
-      "You can remove the execution and start it again, but that repeats every step with new keys"
+      "You can remove the execution and start it from outside, but that repeats every step with new keys"
     return yield* new InvalidOption({ option: "undone", problem })
   }
 )
@@ -149,8 +194,8 @@ const retryAs = Effect.fnUntraced(function*({ dryRun, id, workflow, ...options }
   const tx = yield* CurrentAttempt
   const address = { workflow, id }
   const state = yield* Effect.flatMap(List.requireExecution(tx, address, "conflict"), List.requireIntact)
-  const refuse = (reason: keyof typeof REFUSALS, why?: string) => retryRefused(address, state.status, reason, why)
-  if (state.status !== "failed" && state.status !== "stopped") return yield* refuse("status")
+  const refuse = (reason: OperationRefused["reason"], why: string) => retryRefused(address, state.status, reason, why)
+  if (state.status !== "failed" && state.status !== "stopped") return yield* refuse("status", REFUSALS.status)
   const isStoppedByOperator = state.problem?.kind === "operator"
   if (options.stopped && !isStoppedByOperator) return yield* refuse("status", "`workflows stop-all` has not stopped it")
   const history = yield* Retry.readHistory(tx, address, state)
@@ -158,7 +203,9 @@ const retryAs = Effect.fnUntraced(function*({ dryRun, id, workflow, ...options }
   const failed = options.from === undefined && !isStoppedByOperator ? Retry.findFailedStep(history, result) : undefined
   const isCompensated = Retry.isCompensated(history)
   // A deployment can fix a defect of the function. An error would only be returned again.
-  if (failed?.isCause === false && Retry.hasError(result) && !isCompensated) return yield* refuse("ambiguous")
+  if (failed?.isCause === false && Retry.hasError(result) && !isCompensated) {
+    return yield* refuse("ambiguous", REFUSALS.ambiguous)
+  }
   const from = failed?.isCause ? failed.name : options.from
   const atEnd = state.status === "failed" ? Retry.cutAtEnd(history) : undefined
   const chosen = from === undefined ? atEnd : Retry.cutBefore(history, from)
@@ -171,30 +218,34 @@ const retryAs = Effect.fnUntraced(function*({ dryRun, id, workflow, ...options }
   const cut = state.cut === undefined ? chosen : Math.min(state.cut, chosen ?? Infinity)
   const isSeenByParent = (yield* readParentLinks(tx, address)).parents.some(({ hasCopy }) => hasCopy)
   const { keptUse, keys, states } = yield* planKeys(history, cut, options)
+  const repeated = Retry.listRepeated(history, cut, lost)
+  const kept = Keys.listKept(history, cut)
+  const started = Started.listStartedLater(history, from, cut)
+  // Taking a stop back discards nothing, so it needs no decision.
+  const onlyContinues = isStoppedByOperator && from === undefined && options.undone === undefined
+  const risks = onlyContinues ? [] : listRisks({
+    // A bulk retry also selects the executions that were stopped because of another activity.
+    wrong: isBulk ? kept.filter((name) => isStoppedFor(state, name)) : [],
+    // Whoever chooses to name a successful step of one execution asks for finished work to be done again.
+    committed: listCommitted(repeated, isBulk || isCompensated ? undefined : options.from),
+    undone: isCompensated ? Started.namesOf(started) : [],
+    unfinished: Started.namesOf(yield* Started.selectUnfinished(tx, history, started))
+  })
   const plan: RetryPlan = {
     from,
-    repeated: Retry.listRepeated(history, cut, lost),
-    kept: Keys.listKept(history, cut),
-    startedLater: Retry.listStartedLater(history, cut),
+    repeated,
+    kept,
+    startedLater: Started.namesOf(started),
     discardedSignals: options.discardSignals ? Retry.listLaterSignals(history, from!, cut) : [],
     keys,
     isCompensated,
     compensations: Keys.listCompensations(history),
-    isSeenByParent
+    isSeenByParent,
+    needsForce: risks.map(({ text }) => text)
   }
   if (dryRun && !isBulk) return plan
-  // Taking a stop back discards nothing, so it needs no decision.
-  const onlyContinues = isStoppedByOperator && from === undefined && options.undone === undefined
-  const refusal = onlyContinues ? undefined : findRefusal(plan, options, mode)
-  // A bulk retry also selects the executions that were stopped because of another activity.
-  const wrong = plan.kept.find((name) => isStoppedFor(state, name))
-  if (isBulk && !onlyContinues && !options.force && wrong !== undefined) {
-    return yield* refuse("ambiguous", keepsWrong(wrong))
-  }
-  const refuseUndoing = (why: string) => refuse("compensated", `${why}. ${formatUndoing(plan).slice(0, -2)}`)
-  if (refusal === "compensated") return yield* refuseUndoing(REFUSALS.compensated)
-  if (keptUse !== undefined) return yield* refuseUndoing(keepsUndone(keptUse))
-  if (refusal !== undefined) return yield* refuse(refusal)
+  const refusal = onlyContinues ? undefined : findRefusal(plan, options, keptUse, risks[0]?.reason)
+  if (refusal !== undefined) return yield* refuse(refusal.reason, refusal.sentences.slice(0, -". ".length))
   if (dryRun) return plan
   Retry.writeKeys(tx, address, history, states)
   Retry.discardSignals(tx, address, plan.discardedSignals)

@@ -19,7 +19,7 @@ export interface RetryPlan {
   /** The activities, children and elements of queues that have succeeded and do not run again. They count as still in effect. */
   readonly kept: ReadonlyArray<string>
   /**
-   * The workflows and `DurableQueue`s in which the discarded steps have started work. That work goes on with its payload, and
+   * The workflows and `DurableQueue`s in which work was started at or after `from`. That work goes on with its payload, and
    * the retry starts more beside it if its idempotency key turns out different.
    */
   readonly startedLater: ReadonlyArray<string>
@@ -33,7 +33,13 @@ export interface RetryPlan {
   readonly compensations: ReadonlyArray<CompensationStep>
   /** Whether a parent has received the failure. It keeps that result unless it is retried too. */
   readonly isSeenByParent: boolean
+  /** Describes everything for which the retry needs `force`. It is empty if the retry needs none. */
+  readonly needsForce: ReadonlyArray<string>
 }
+
+/** An execution's keys derive from the identity of the work that starts it, which a job keeps across its attempts. */
+export const RESTART_ADVICE = "Start it again from outside, and not through a retry of the job that started it: " +
+  "that would repeat its idempotency keys, so a provider would not charge again."
 
 /** Returns a sentence with the first `max` items, or nothing if there are none. */
 export const sentence = (start: string, items: ReadonlyArray<string>, max = 30): string =>
@@ -52,7 +58,7 @@ export const formatRepeated = (repeated: ReadonlyArray<RepeatedStep>): string =>
 
 export const formatStartedLater = (names: ReadonlyArray<string>): string =>
   sentence(
-    "Was started after that step, is not stopped, and keeps its payload",
+    "Was started at or after that step, is not stopped, and keeps its payload",
     names.map((name) => formatElement(name))
   )
 
@@ -91,6 +97,11 @@ export const formatUndoing = ({ compensations, from, kept, keys }: RetryPlan): s
     "tenants, after a removal, or with undone. "
   ].join("")
 
+export const formatNeedsForce = ({ needsForce }: RetryPlan): string =>
+  needsForce.length === 0
+    ? ""
+    : `The retry needs --force or { force: true }, which overrides all of the following. ${needsForce.join(" ")} `
+
 export const formatPlan = (plan: RetryPlan): string => {
   const { isCompensated, isSeenByParent, keys, repeated } = plan
   return [
@@ -99,6 +110,7 @@ export const formatPlan = (plan: RetryPlan): string => {
     sentence("Signals that are discarded", plan.discardedSignals.map((name) => formatElement(name))),
     isCompensated ? "Compensations have run, so the retry needs both from and undone. " : "",
     isCompensated || keys.length > 0 ? formatUndoing(plan) : "",
+    formatNeedsForce(plan),
     isSeenByParent ? "A parent has received the failure, and gets the new result only if it is retried too." : ""
   ].join("").trimEnd()
 }

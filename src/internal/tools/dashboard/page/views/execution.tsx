@@ -281,7 +281,9 @@ const Actions = ({ data }: { readonly data: ExecutionPage }) => {
           ? "It has not finished. It will be permanently deleted, and its compensations will not run. Its callers and " +
             "parents will get a defect. To run the compensations, interrupt it instead."
           : "It will be permanently deleted with its history. Executing the same payload will then start a new execution." +
-            (hasOpenParent ? " A parent that has not received its result will get a defect." : "")}
+            (hasOpenParent ? " A parent that has not received its result will get a defect." : "")}{" "}
+        Its children keep their results. If a retry of the same job starts it again, it repeats its idempotency keys, so
+        a provider does not charge again.
       </MutationButton>
     </>
   )

@@ -1,0 +1,87 @@
+/** Finds the children, other executions and elements of queues that a retry keeps, although it repeats the steps that led to them. */
+import * as Effect from "effect/Effect"
+import { DURABLE_QUEUE_PREFIX } from "../../base/platform/effectInternals.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import * as Layout from "../storage/layout.ts"
+import { hasSucceeded, isCompensated, nameOf, type Recorded } from "./fromStep.ts"
+
+/** The name of an operation that starts work elsewhere. The groups are its kind, the workflow or the queue, and the id. */
+const START_OPERATION = new RegExp(`^(execute|offer(?=/${DURABLE_QUEUE_PREFIX}))/(.*)/(.*)#\\d+$`, "s")
+
+/** Maximum number of states that a retry reads, so that it fits one transaction. Further executions count as unfinished. */
+const MAX_STATE_READS = 5_000
+
+export interface StartedWork {
+  /** The name of the workflow or the queue. */
+  readonly name: string
+  /** The keys of the events that can have started it. */
+  readonly starts: ReadonlyArray<string>
+  /** The key of its result. An execution that is not a child has none. */
+  readonly result?: string
+  readonly execution?: Layout.Address
+}
+
+/** The function's first operation has the ordinal 1, and the note of an activity has 0. */
+const startsOf = (operation: string) => [0, 1].map((ordinal) => Layout.toEventKey(["value", `${operation}#${ordinal}`]))
+
+const toStartedWork = ({ entries }: Recorded, key: string): StartedWork | undefined => {
+  const path = Layout.fromEventKey(key)
+  if (path[0] === "child") {
+    const [, workflow, id] = path
+    return {
+      name: workflow,
+      starts: startsOf(`startChild/${workflow}/${id}`),
+      result: key,
+      execution: { workflow, id }
+    }
+  }
+  const [, kind, name, id] = (path[0] === "value" && START_OPERATION.exec(path[1])) || []
+  if (name === undefined || id === undefined) return undefined
+  const starts = startsOf(`${kind}/${name}/${id}`)
+  if (kind === "execute") return { name, starts, execution: { workflow: name, id } }
+  const result = Layout.toEventKey(["deferred", `${name}/${id}`])
+  // A retry offers a failed element again.
+  return entries.has(result) && !hasSucceeded(entries.get(result)) ? undefined : { name, starts, result }
+}
+
+/**
+ * Returns the work that was started at or after the step `from`. The cut lies before the end of that step, so a start can
+ * precede the cut: that of `from` itself if it is a child, and one in a parallel branch. The latter cannot depend on the
+ * result of `from`, so it counts only if a compensation may have undone it.
+ */
+export const listStartedLater = (
+  history: Recorded,
+  from: string | undefined,
+  cut: number | undefined
+): ReadonlyArray<StartedWork> => {
+  if (cut === undefined) return []
+  const { entries, events, stored } = history
+  const keys = new Set([...entries.keys(), ...events.map(({ key }) => key)])
+  const all = [...keys].flatMap((key) => toStartedWork(history, key) ?? [])
+  const isFrom = (key = "") => from !== undefined && key !== "" && nameOf(key) === Layout.fitToKey(from)
+  const ownStarts = new Set(all.flatMap(({ result, starts }) => isFrom(result) ? starts : []))
+  const countsParallel = isCompensated(history)
+  const begin = stored.find(({ key }) => ownStarts.has(key) || (countsParallel && isFrom(key)))?.index ?? Infinity
+  const earlier = new Set(events.slice(0, cut).filter(({ index }) => index < begin).map(({ key }) => key))
+  return all.filter(({ starts }) => !starts.some((key) => earlier.has(key)))
+}
+
+/** A parent that has failed is not told of the end of its children, so their own states decide. */
+export const selectUnfinished = Effect.fnUntraced(
+  function*(tx: Attempt, { entries }: Recorded, work: ReadonlyArray<StartedWork>) {
+    const open = work.filter(({ result }) => result === undefined || !hasSucceeded(entries.get(result)))
+    const isUnfinished = yield* allReads(
+      open.map(({ execution }, index) =>
+        execution === undefined || index >= MAX_STATE_READS
+          ? Effect.succeed(true)
+          : Effect.map(Layout.peekState(tx, execution), Layout.isUnfinished)
+      )
+    )
+    return open.filter((_, index) => isUnfinished[index])
+  }
+)
+
+export const namesOf = (
+  work: ReadonlyArray<StartedWork>
+): ReadonlyArray<string> => [...new Set(work.map(({ name }) => name))]
