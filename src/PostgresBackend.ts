@@ -38,7 +38,7 @@ import { formatValue } from "./internal/base/diagnostics/formatValue.ts"
 import { withCleanContext } from "./internal/base/platform/asyncContext.ts"
 import { forbidInDryRun } from "./internal/base/runtime/dryRun.ts"
 import { CurrentTenant } from "./internal/store/tenant/service.ts"
-import { forbidInHandler } from "./internal/store/transaction/handlerGuard.ts"
+import { guardOperation } from "./internal/store/transaction/operationGuard.ts"
 import type { UserClient } from "./internal/store/userTransaction/clientAdapter.ts"
 import { runInUserTransaction } from "./internal/store/userTransaction/transactWith.ts"
 import type { Tenant } from "./Tenant.ts"
@@ -296,7 +296,7 @@ export const transactWith = <A, E>(
 ): Effect.Effect<A, E | BackendError, Tenant> =>
   Effect.flatMap(CurrentTenant, (tenant) =>
     Effect.isEffect(effect)
-      ? forbidInHandler("PostgresBackend.transactWith", runInUserTransaction(tenant, client, effect))
+      ? guardOperation("PostgresBackend.transactWith", runInUserTransaction(tenant, client, effect))
       : Effect.fail(
         backendError(
           "InvalidArgument",

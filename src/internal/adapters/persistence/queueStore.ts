@@ -29,7 +29,7 @@ import { eraseJob, removeEnded } from "../../jobs/storage/removal.ts"
 import { listTypeNames } from "../../jobs/storage/typeFamilies.ts"
 import { CurrentTenant, type TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
-import { forbidInHandler } from "../../store/transaction/handlerGuard.ts"
+import { guardOperation } from "../../store/transaction/operationGuard.ts"
 import { transact } from "../../store/transaction/retries/retryLoop.ts"
 import { AS_REQUEST } from "../../store/transaction/retries/transactionState.ts"
 import { readHasOffered, takenElements } from "../../workflows/durableQueue/elementOwnership.ts"
@@ -187,7 +187,7 @@ export const makeQueueStore: Effect.Effect<Store, never, Tenant | Scope.Scope> =
         takenElements.set(yield* Effect.fiber, { tenant, name: `${name}/${id}`, addedAt })
       }
       return { id, attempts: job.attempt, element }
-    }, (take) => forbidInHandler("PersistedQueue.take", take)),
+    }, (take) => guardOperation("PersistedQueue.take", take)),
     cleanup: Effect.fnUntraced(function*({ failedTimeToLive = Duration.infinity, timeToLive }) {
       if ((yield* CurrentDryRun) !== undefined) return
       for (const name of yield* listTypeNames(tenant, QUEUE_TYPE_PREFIX)) {

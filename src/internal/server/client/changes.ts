@@ -9,7 +9,7 @@ import * as Stream from "effect/Stream"
 import type { BackendError } from "../../../BackendError.ts"
 import type { StateError } from "../../../StateCodec.ts"
 import { allSeries, counter, gauge, recordMetricSync } from "../../base/telemetry/metrics.ts"
-import { forbidInHandler } from "../../store/transaction/handlerGuard.ts"
+import { guardOperation } from "../../store/transaction/operationGuard.ts"
 import * as Feed from "../../store/watches/feed.ts"
 import type { Definition } from "../definition/model.ts"
 import { tryDecode } from "../storage/header.ts"
@@ -68,7 +68,7 @@ const endWithRemoval = (target: ClientTarget) => {
 
 /** Returns the stream of a server's states. */
 export const changes = (target: ClientTarget): Stream.Stream<unknown, StateError | BackendError> =>
-  Stream.unwrap(forbidInHandler(
+  Stream.unwrap(guardOperation(
     "changes",
     Effect.suspend(() => Effect.as(countSubscription(target), endWithRemoval(target)))
   ))

@@ -11,7 +11,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import { newIdentity } from "../../base/encoding/identity.ts"
 import * as Queue from "../../queue/queue.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
-import { forbidInHandler } from "../../store/transaction/handlerGuard.ts"
+import { guardOperation } from "../../store/transaction/operationGuard.ts"
 import { runTransaction, transact } from "../../store/transaction/retries/retryLoop.ts"
 import { AS_REQUEST } from "../../store/transaction/retries/transactionState.ts"
 import { withAdmission } from "../admission/admission.ts"
@@ -81,7 +81,7 @@ export const sendCasts = (target: ClientTarget, operation: string, messages: Rea
     return Result.isFailure(items) ? Effect.fail(items.failure) : enqueueCasts(target, items.success)
   })
   const tag = operation === "castAll" ? undefined : messages[0]![0]
-  return forbidInHandler(operation, inSendSpan(send, target, operation, tag))
+  return guardOperation(operation, inSendSpan(send, target, operation, tag))
 }
 
 /** Validates a tuid of the application and returns the server's keys. */

@@ -12,7 +12,7 @@ import * as Result from "effect/Result"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import { newIdentity } from "../../base/encoding/identity.ts"
 import type * as Envelopes from "../../queue/envelope.ts"
-import { forbidInHandler } from "../../store/transaction/handlerGuard.ts"
+import { guardOperation } from "../../store/transaction/operationGuard.ts"
 import { INTERRUPTED_WAIT_MILLIS, observeWrites } from "../../store/transaction/storeWaits.ts"
 import * as Clients from "../client/client.ts"
 import {
@@ -59,7 +59,7 @@ export const make = (server: ServerInstance): Erased.WithRawCalls<Erased.Handle>
     priorityCast: makeOneWayMethod(server, "cast", "priorityCast"),
     info: makeOneWayMethod(server, "info", "info"),
     stop: (reason?: unknown) =>
-      forbidInHandler("stop", shutDown(server, reason === undefined ? "stop was called" : formatValue(reason))),
+      guardOperation("stop", shutDown(server, reason === undefined ? "stop was called" : formatValue(reason))),
     kill: Effect.suspend(() => Effect.andThen(kill(server), shutDown(server, "the server was killed")))
   }
 }
@@ -134,7 +134,7 @@ const makeOneWayMethod = (server: ServerInstance, kind: MessageKind, operation: 
 ) => {
   const checked = Effect.fromResult(checkMessage(server, [kind], operation, tag, payload))
   const send = Effect.flatMap(checked, (message) => sendOneWay(server, message))
-  return forbidInHandler(operation, failIfEnded(server, inSendSpan(send, server, operation, tag)))
+  return guardOperation(operation, failIfEnded(server, inSendSpan(send, server, operation, tag)))
 }
 
 /** Sends an out-of-band message that has no reply. It is enqueued only if another host must handle it. */

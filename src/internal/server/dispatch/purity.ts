@@ -6,7 +6,7 @@
  * Owner: the transaction attempt. All fibers of a handler, also detached ones, end before the attempt continues.
  *
  * 1. An asynchronous effect is refused before it starts (`base/runtime/asyncGuard.ts`), and so is an operation that is not
- *    transactional (`store/transaction/handlerGuard.ts`). The first refusal is the result of the handler and of those that
+ *    transactional (`store/transaction/operationGuard.ts`). The first refusal is the result of the handler and of those that
  *    called it, whichever fiber it hits and whoever catches it. In a look-ahead, it only aborts the look-ahead.
  * 2. A handler can still wait for a sleep, or for a `Deferred` that other code completes. A suspended handler is therefore
  *    impure unless it has a pending read or a pending scheduler task. The sandbox checks this after the handler starts,
@@ -44,8 +44,8 @@ import { telemetrySettings } from "../../base/telemetry/settings.ts"
 import { guardedTracer, isTraced } from "../../base/telemetry/tracing.ts"
 import { monotonicMillis } from "../../base/time/clock.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
-import { HandlerGuard } from "../../store/transaction/handlerGuard.ts"
 import { identitiesOf } from "../../store/transaction/identities.ts"
+import { OperationGuard } from "../../store/transaction/operationGuard.ts"
 import { CurrentAttempt } from "../../store/transaction/service.ts"
 import { StrictMode } from "../../store/transaction/strictMode.ts"
 import { HandlerTimeout, ImpureHandler } from "../errors/errors.ts"
@@ -289,7 +289,7 @@ export class PureRunner {
       .set(CurrentAttempt.key, this.#tx)
       .set(CurrentRunner.key, this)
       .set(StrictMode.key, this.isStrict)
-      .set(HandlerGuard.key, refuse)
+      .set(OperationGuard.key, refuse)
       .set(Supervisor.Supervisor.key, run)
       .set(Clock.Clock.key, new FrozenClock(this.#tx.timeMillis))
       .set(Random.Random.key, seededRandom(() => JSON.stringify([source.cause, source.run, this.#attempt])))

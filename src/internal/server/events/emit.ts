@@ -7,7 +7,7 @@ import { traced } from "../../base/telemetry/tracing.ts"
 import { CurrentTenantStarter } from "../../store/tenant/lifetime.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { dieIfAborted } from "../../store/transaction/failures.ts"
-import { forbidInHandler } from "../../store/transaction/handlerGuard.ts"
+import { guardOperation } from "../../store/transaction/operationGuard.ts"
 import { MAX_MESSAGE_BYTES } from "../client/enqueue.ts"
 import { checkPayloadSize, invalidPayload } from "../client/payloadErrors.ts"
 import { hasGuest } from "../client/route.ts"
@@ -84,5 +84,5 @@ export const emit = (target: ClientTarget, event: unknown) => {
   const run = Effect.contextWith((context: Context.Context<never>) =>
     Effect.flatMap(encode(target, event), (encoded) => commit(encoded, context))
   )
-  return forbidInHandler("emit", traced(run, "DgenServer.emit", () => ({ attributes: serverIdentity(target) })))
+  return guardOperation("emit", traced(run, "DgenServer.emit", () => ({ attributes: serverIdentity(target) })))
 }

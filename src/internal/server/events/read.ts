@@ -10,7 +10,7 @@ import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import { dieOnMistake } from "../../base/diagnostics/mistakes.ts"
 import type { Page } from "../../base/encoding/page.ts"
 import * as Options from "../../base/options/options.ts"
-import { forbidInHandler } from "../../store/transaction/handlerGuard.ts"
+import { guardOperation } from "../../store/transaction/operationGuard.ts"
 import { CurrentAttempt } from "../../store/transaction/service.ts"
 import type { AccessPeriod } from "../client/accessPeriod.ts"
 import type { ClientTarget } from "../client/target.ts"
@@ -137,7 +137,7 @@ export const makeEventReader = Effect.fnUntraced(function*(
 
 /** Implements a client's `events`. */
 export const streamEvents = (target: ClientTarget, options: unknown) =>
-  Stream.unwrap(forbidInHandler(
+  Stream.unwrap(guardOperation(
     "events",
     Effect.map(makeEventReader(target, options, "client"), (read) =>
       Stream.paginate(undefined, () =>

@@ -29,7 +29,7 @@ import * as Table from "../../store/table/table.ts"
 import { CurrentTenant, type Tenant, type TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { exceedsStoreLimits } from "../../store/transaction/failures.ts"
-import { forbidInHandler } from "../../store/transaction/handlerGuard.ts"
+import { guardOperation } from "../../store/transaction/operationGuard.ts"
 import { runTransaction } from "../../store/transaction/retries/retryLoop.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
 import type { AnyCodec } from "../definition/model.ts"
@@ -239,7 +239,7 @@ export const purge = (
   })
   // The span omits the prefix, because it identifies the data that is being erased.
   const span = () => ({ attributes: { server: name } })
-  return forbidInHandler(
+  return guardOperation(
     "purge",
     Effect.flatMap(CurrentTenant, (tenant) => traced(run(tenant), "DgenServer.purge", span))
   )

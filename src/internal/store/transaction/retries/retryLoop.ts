@@ -24,7 +24,7 @@ import type { EndWait, WaitingRequests } from "../../overload/waitingRequests.ts
 import type { Attempt } from "../attempt/attempt.ts"
 import type { RunSeparately } from "../contention/pauseRequest.ts"
 import { isConflict, isGateClosed, isStoreFailure } from "../failures.ts"
-import { dieIfInHandler } from "../handlerGuard.ts"
+import { dieIfInHandler } from "../operationGuard.ts"
 import { type Transaction, withAttempt } from "../service.ts"
 import { recordStoreError } from "../storeErrors.ts"
 import { decideRetry, RETRY_BUDGET_MILLIS } from "./retryPolicy.ts"
@@ -39,7 +39,7 @@ import {
 /** Number of attempts after which a request that conflicts without turns gives way to those that wait. */
 const ATTEMPTS_BEFORE_GIVING_WAY = 3
 
-/** Runs `body` as one transaction. Dies if it is called from a handler or another pure callback (`handlerGuard.ts`). */
+/** Runs `body` as one transaction. Dies if it is called from a handler or another pure callback (`operationGuard.ts`). */
 export const transact = <A, E>(
   target: TransactionTarget,
   body: Effect.Effect<A, E, Transaction>,

@@ -8,10 +8,10 @@ import type * as Fiber from "effect/Fiber"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
 
 /** Set while a pure callback runs. Its value creates the defect for a forbidden operation. */
-export const HandlerGuard = optionalReference<(operation: string) => unknown>("transaction/HandlerGuard")
+export const OperationGuard = optionalReference<(operation: string) => unknown>("transaction/OperationGuard")
 
 /** Wraps an operation so that it dies when it is used in a pure callback. */
-export const forbidInHandler = <A, E, R>(operation: string, effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
+export const guardOperation = <A, E, R>(operation: string, effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
   Effect.withFiber((fiber) => dieIfInHandler(fiber, operation) ?? effect)
 
 /** Returns an effect that dies if `fiber` is running a pure callback, and `undefined` otherwise. */
@@ -19,6 +19,6 @@ export const dieIfInHandler = (
   fiber: Fiber.Fiber<unknown, unknown>,
   operation: string
 ): Effect.Effect<never> | undefined => {
-  const makeDefect = fiber.getRef(HandlerGuard)
+  const makeDefect = fiber.getRef(OperationGuard)
   return makeDefect && Effect.die(makeDefect(operation))
 }
