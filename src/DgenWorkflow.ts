@@ -124,6 +124,9 @@ const RULES = {
  * can start, await, signal and interrupt any other workflow of the tenant. Failures of the store are retried. An invalid or
  * unknown option is a defect, and so is a second workflow or function with a name that is already registered.
  *
+ * A call, a cast, a read or a transaction of this library belongs in an activity. In a workflow's function, it has no effect
+ * and stops the execution. In a compensation or a workflow's finalizer, it runs with a warning.
+ *
  * If the store is fenced for a migration, closed or corrupt, or the tenant was removed, `execute` and the other operations
  * fail with that `BackendError`. Effect's signatures cannot declare it, so test for it with `BackendError.isBackendError`
  * in a handler of all errors. It says nothing about the execution, which may still succeed. In an overloaded process they can also

@@ -49,7 +49,7 @@ import { checkPath } from "./internal/store/tenant/path.ts"
 import * as ShortRun from "./internal/store/tenant/runUntilIdle.ts"
 import { CurrentTenant, type Tenant, type TenantRuntime } from "./internal/store/tenant/service.ts"
 import { WorkGate } from "./internal/store/tenant/workGate.ts"
-import { dieIfInHandler } from "./internal/store/transaction/operationGuard.ts"
+import { guardOperation, OperationGuard } from "./internal/store/transaction/operationGuard.ts"
 import { Recovery } from "./internal/store/transaction/recovery.ts"
 import { CommitMarkerPool } from "./internal/store/transaction/retries/commitMarkers.ts"
 import { runTransaction, transactIn } from "./internal/store/transaction/retries/retryLoop.ts"
@@ -187,7 +187,7 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
  * @category layers
  */
 export const layer = (path: ReadonlyArray<string>): Layer.Layer<Tenant, BackendError, Backend> =>
-  Layer.effect(CurrentTenant, makeTenant(path))
+  Layer.effect(CurrentTenant, guardOperation("Tenant.layer", makeTenant(path)))
 
 /**
  * Runs a transaction effect and commits its writes atomically and durably. Requires a `Tenant`.
@@ -235,7 +235,7 @@ export const transact = <A, E>(
     if (!Effect.isEffect(effect)) {
       return failInvalidArgument(`Tenant.transact: a transaction must be an Effect, not ${formatValue(effect)}`)
     }
-    return dieIfInHandler(fiber, "Tenant.transact") ??
+    return fiber.getRef(OperationGuard)?.("Tenant.transact", transact(effect)) ??
       transactIn(fiber, tenant, effect, { runsUserCode: true, hasFixedSize: true, isRequest: true })
   })
 
@@ -315,9 +315,9 @@ export const ping: Effect.Effect<void, BackendError, Tenant> = Effect.withFiber(
 export const runUntilIdle = (
   options?: { readonly timeout?: Duration.Input | undefined }
 ): Effect.Effect<Option.Option<DateTime.Utc>, InvalidOption | BackendError, Tenant> =>
-  Effect.withFiber((fiber): Effect.Effect<Option.Option<DateTime.Utc>, InvalidOption | BackendError> => {
-    const defect = dieIfInHandler(fiber, "Tenant.runUntilIdle")
-    if (defect !== undefined) return defect
+  Effect.withFiber((fiber): Effect.Effect<Option.Option<DateTime.Utc>, InvalidOption | BackendError, Tenant> => {
+    const guard = fiber.getRef(OperationGuard)
+    if (guard !== undefined) return guard("Tenant.runUntilIdle", runUntilIdle(options))
     const settings = Options.parse({ timeoutMillis: Options.optional(Options.finiteDuration(1), 30_000) }, options)
     if (Result.isFailure(settings)) return Effect.fail(new InvalidOption(settings.failure))
     const tenant = Context.getUnsafe(fiber.context, CurrentTenant)
@@ -355,5 +355,5 @@ export const runUntilIdle = (
 export const remove = (path: ReadonlyArray<string>): Effect.Effect<boolean, BackendError, Backend> =>
   Effect.flatMap(
     checkPath("Tenant.remove", path),
-    () => Effect.flatMap(Backend, (backend) => backend.directory.remove(path))
+    () => guardOperation("Tenant.remove", Effect.flatMap(Backend, (backend) => backend.directory.remove(path)))
   )

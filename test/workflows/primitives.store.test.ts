@@ -151,12 +151,13 @@ workflowSuite("primitives in the function", (test) => {
   )
 
   test(
-    "a transaction in the function uses the real clock, and leaves no timer in the history",
+    "a transaction in a finalizer uses the real clock, and leaves no timer in the history",
     Effect.gen(function*() {
       const tenant = yield* Tenant.Tenant
       // The transactions conflict, so they sleep before their retries.
       const count = Tenant.transact(increment("count")).pipe(Effect.provideService(Tenant.Tenant, tenant), Effect.orDie)
-      yield* startFlow(concurrently(...Array.from({ length: 8 }, () => Effect.as(count, ""))))
+      const countAll = Effect.replicateEffect(count, 8, { concurrency: "unbounded", discard: true })
+      yield* startFlow(Effect.as(Effect.addFinalizer(() => countAll), ""))
       yield* within(2_000, Flow.execute({ n: 1 }))
       assert.strictEqual(yield* Tenant.transact(readCounter("count")), 8)
       assert.deepStrictEqual((yield* detailOf()).steps.items, [])

@@ -34,6 +34,7 @@ import { transact } from "../../store/transaction/retries/retryLoop.ts"
 import { AS_REQUEST } from "../../store/transaction/retries/transactionState.ts"
 import { readHasOffered, takenElements } from "../../workflows/durableQueue/elementOwnership.ts"
 import { nameToElement, QUEUE_TYPE_PREFIX, queueJobType } from "../../workflows/durableQueue/jobNames.ts"
+import { recordOffer } from "../../workflows/durableQueue/offers.ts"
 import { CurrentFrame, type Run } from "../../workflows/run/runState.ts"
 import { formatAddress, isFinished, readEntry, readState } from "../../workflows/storage/layout.ts"
 import { QueueConsumer } from "./queueConsumer.ts"
@@ -162,17 +163,21 @@ export const makeQueueStore: Effect.Effect<Store, never, Tenant | Scope.Scope> =
   })
   return PersistedQueueStore.of({
     offer: (options) =>
-      CurrentFrame.pipe(
-        Effect.flatMap((frame) =>
-          transact(tenant, offer(modelOf(template, options.name), options, frame?.run), AS_REQUEST)
-        ),
-        Effect.catch((cause) => {
-          const error = failure(`PersistedQueue ${formatName(options.name)}: offer`, cause)
-          // A `DurableQueue` would retry the failure forever.
-          const isFinal = cause._tag === "JobTooLarge" && options.name.startsWith(DURABLE_QUEUE_PREFIX)
-          return isFinal ? Effect.die(error) : Effect.fail(error)
-        })
-      ),
+      Effect.withFiber((fiber) => {
+        const frame = fiber.getRef(CurrentFrame)
+        const commit = transact(tenant, offer(modelOf(template, options.name), options, frame?.run), AS_REQUEST).pipe(
+          Effect.catch((cause) => {
+            const error = failure(`PersistedQueue ${formatName(options.name)}: offer`, cause)
+            // A `DurableQueue` would retry the failure forever.
+            const isFinal = cause._tag === "JobTooLarge" && options.name.startsWith(DURABLE_QUEUE_PREFIX)
+            return isFinal ? Effect.die(error) : Effect.fail(error)
+          })
+        )
+        if (frame?.run.loop.fibers.has(fiber) !== true) return commit
+        // A workflow's function offers to a queue that the engine has not wrapped, such as one that a layer has made.
+        const { id, isCustomId, name } = options
+        return Effect.asVoid(recordOffer(frame, name, isCustomId ? id : "", Effect.as(commit, id)))
+      }),
     take: Effect.fnUntraced(function*({ maxAttempts, name, retryDelay }) {
       if (!(maxAttempts >= 1)) {
         const message = `PersistedQueue ${formatName(name)}: maxAttempts must be at least 1, not ${maxAttempts}`

@@ -11,6 +11,7 @@ import type { Tenant } from "../../../Tenant.ts"
 import { runForkClean } from "../../base/platform/asyncContext.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import { monotonicTimeMillis } from "../../base/time/clock.ts"
+import { guardOperation } from "../../store/transaction/operationGuard.ts"
 import { transact } from "../../store/transaction/retries/retryLoop.ts"
 import { awaitInterruptedWrite, withinWait } from "../../store/transaction/storeWaits.ts"
 import { awaitClaimable, claimJobs, type ClaimResult, transactClaim } from "../claim/claim.ts"
@@ -86,7 +87,7 @@ export const accept = (
   model: JobTypeModel,
   input: AcceptOptions | undefined
 ): Effect.Effect<Option.Option<Job<any>>, InvalidOption | BackendError, Tenant> =>
-  Effect.scoped(Effect.gen(function*() {
+  Effect.gen(function*() {
     const runtime = yield* acquireTypeRuntime(model)
     const options = yield* requireOptions(model, ["maxScheduledTime", "timeout"], input)
     const maxScheduledTime = yield* parseTimeOption(model, "maxScheduledTime", options.maxScheduledTime)
@@ -97,4 +98,4 @@ export const accept = (
     runtime.setDefaultModel(model)
     yield* startMaintenance(runtime)
     return yield* acceptOne(runtime, model, maxScheduledTime, timeoutMillis)
-  }))
+  }).pipe(Effect.scoped, (claim) => guardOperation("accept", claim))

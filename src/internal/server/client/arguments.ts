@@ -8,7 +8,7 @@ import { validateFilterOptions } from "../../base/options/filterOptions.ts"
 import { durationToMillis } from "../../base/options/timeInput.ts"
 import { isResolved } from "../../base/runtime/eager.ts"
 import { MAX_CALL_TIMEOUT_MILLIS } from "../../store/table/limits.ts"
-import { dieIfInHandler } from "../../store/transaction/operationGuard.ts"
+import { OperationGuard } from "../../store/transaction/operationGuard.ts"
 import type * as Model from "../definition/model.ts"
 import type { Address } from "../definition/options.ts"
 import { invalidOption } from "../definition/parse.ts"
@@ -57,9 +57,9 @@ export const withCallOptions = (definition: Model.Definition, operation: string,
   const hasOptionsFirst = !takesPayload && args.length === 1 && isCallOptions(args[0])
   const [payload, options = {}] = hasOptionsFirst ? [undefined, args[0]] : args
   const timeout = checkCallTimeout(definition.name, options as CallOptions)
-  return Effect.withFiber((fiber) => {
-    const defect = dieIfInHandler(fiber, operation)
-    if (defect !== undefined) return defect
+  const call: Effect.Effect<any, any> = Effect.withFiber((fiber) => {
+    const guard = fiber.getRef(OperationGuard)
+    if (guard !== undefined) return guard(operation, call)
     if (!isResolved(timeout)) return timeout
     const terms: Effect.Effect<Model.SendTerms | undefined, InvalidOption> = operation === "call"
       ? Effect.fromResult(
@@ -68,6 +68,7 @@ export const withCallOptions = (definition: Model.Definition, operation: string,
       : rejectSendOptions(definition, options, `is not supported by ${operation}; use call instead`)
     return isResolved(terms) ? run(tag, payload, timeout.value, terms.value) : terms
   })
+  return call
 }
 
 /** Fails if `options` has an option of a queued message, where it would have no effect. */

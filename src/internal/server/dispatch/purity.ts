@@ -289,7 +289,7 @@ export class PureRunner {
       .set(CurrentAttempt.key, this.#tx)
       .set(CurrentRunner.key, this)
       .set(StrictMode.key, this.isStrict)
-      .set(OperationGuard.key, refuse)
+      .set(OperationGuard.key, (operation: string) => Effect.die(refuse(operation)))
       .set(Supervisor.Supervisor.key, run)
       .set(Clock.Clock.key, new FrozenClock(this.#tx.timeMillis))
       .set(Random.Random.key, seededRandom(() => JSON.stringify([source.cause, source.run, this.#attempt])))

@@ -1,24 +1,17 @@
 /**
- * Rejects side effects in pure callbacks: handlers, `init` and the function passed to `update`. These run inside a
- * transaction, so a side effect would be repeated on every attempt. The operation is rejected before it starts, on
- * every store, whether or not the callback awaits it.
+ * Rejects the library's operations in code that runs more than once. Pure callbacks (handlers, `init` and the function passed
+ * to `update`) run in every attempt of their transaction, and a workflow's function runs in every replay. The operation is
+ * rejected before it starts, on every store, whether or not that code awaits it.
  */
 import * as Effect from "effect/Effect"
-import type * as Fiber from "effect/Fiber"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
 
-/** Set while a pure callback runs. Its value creates the defect for a forbidden operation. */
-export const OperationGuard = optionalReference<(operation: string) => unknown>("transaction/OperationGuard")
+/** Returns what runs in place of an operation. A guard that allows `effect` must run it in a context without the guard. */
+export type OperationGuard = <A, E, R>(operation: string, effect: Effect.Effect<A, E, R>) => Effect.Effect<A, E, R>
 
-/** Wraps an operation so that it dies when it is used in a pure callback. */
-export const guardOperation = <A, E, R>(operation: string, effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
-  Effect.withFiber((fiber) => dieIfInHandler(fiber, operation) ?? effect)
+/** Set while a pure callback or a workflow's function runs. Hot paths read it themselves, in place of `guardOperation`. */
+export const OperationGuard = optionalReference<OperationGuard>("transaction/OperationGuard")
 
-/** Returns an effect that dies if `fiber` is running a pure callback, and `undefined` otherwise. */
-export const dieIfInHandler = (
-  fiber: Fiber.Fiber<unknown, unknown>,
-  operation: string
-): Effect.Effect<never> | undefined => {
-  const makeDefect = fiber.getRef(OperationGuard)
-  return makeDefect && Effect.die(makeDefect(operation))
-}
+/** Passes an operation to the guard of the current fiber, or runs it if there is none. */
+export const guardOperation: OperationGuard = (operation, effect) =>
+  Effect.withFiber((fiber) => fiber.getRef(OperationGuard)?.(operation, effect) ?? effect)

@@ -15,30 +15,38 @@ import * as Values from "../storage/payloadsAndExits.ts"
 
 const OFFER_SCHEMAS = { successSchema: Schema.String, errorSchema: PersistedQueueError }
 
+/** Runs an offer of a workflow's function as a recorded call. `id` is empty unless the application has chosen it. */
+export const recordOffer = (
+  frame: Frame,
+  queue: string,
+  id: string,
+  offer: Effect.Effect<string, PersistedQueueError>,
+  { isResumed } = { isResumed: false }
+) => {
+  const { address, calls, history, loop, owner, services } = frame.run
+  const subject = { address, name: `the offer to "${queue}"` }
+  const path = ["value", `offer/${queue}/${id}#${loop.nextOrdinal(`offer/${queue}/${id}`)}`] as const
+  const exit = Effect.flatMap(Effect.exit(offer), (exit) => Values.encodeExit(subject, OFFER_SCHEMAS, exit))
+  const recorded = history.get(path)
+  // A resume adds the element of a `DurableQueue` again, in case an operator has removed it.
+  const mayBeRemoved = queue.startsWith(DURABLE_QUEUE_PREFIX) && recorded && (isResumed || recorded.isRetried)
+  const isRepeated = mayBeRemoved && !owner.isReadOnly && history.get(["deferred", `${queue}/${id}`]) === undefined
+  // The function sees only the recorded exit, so it would not retry a failure. A retry would not cure a defect.
+  const name = `${formatAddress(address)}: ${subject.name}`
+  const attempt = Effect.catchDefect(offer, (defect) => logWarning(`${name} cannot be repeated`, Cause.die(defect)))
+  return calls.perform(frame.call, path, Values.orDefectExit(exit)).pipe(
+    Effect.tap(isRepeated ? services.outside(retryUntilSuccess({ component: "jobs", name }, attempt)) : Effect.void),
+    Effect.flatMap((stored) => decodeStored(subject, OFFER_SCHEMAS, stored)),
+    Effect.flatMap((exit) => exit as Exit.Exit<string, PersistedQueueError>)
+  )
+}
+
 /** Records the offers that a workflow's function makes to the context's queues, so that a replay does not repeat them. */
 export const recordOffers = (
   context: Context.Context<never>,
   { isResumed }: { readonly isResumed: boolean }
 ): Context.Context<never> => {
   const factory = Context.getOrUndefined(context, PersistedQueueFactory)
-  const record = (frame: Frame, queue: string, id: string, offer: Effect.Effect<string, PersistedQueueError>) => {
-    const { address, calls, history, loop, owner, services } = frame.run
-    const subject = { address, name: `the offer to "${queue}"` }
-    const path = ["value", `offer/${queue}/${id}#${loop.nextOrdinal(`offer/${queue}/${id}`)}`] as const
-    const exit = Effect.flatMap(Effect.exit(offer), (exit) => Values.encodeExit(subject, OFFER_SCHEMAS, exit))
-    const recorded = history.get(path)
-    // A resume adds the element of a `DurableQueue` again, in case an operator has removed it.
-    const mayBeRemoved = queue.startsWith(DURABLE_QUEUE_PREFIX) && recorded && (isResumed || recorded.isRetried)
-    const isRepeated = mayBeRemoved && !owner.isReadOnly && history.get(["deferred", `${queue}/${id}`]) === undefined
-    // The function sees only the recorded exit, so it would not retry a failure. A retry would not cure a defect.
-    const name = `${formatAddress(address)}: ${subject.name}`
-    const attempt = Effect.catchDefect(offer, (defect) => logWarning(`${name} cannot be repeated`, Cause.die(defect)))
-    return calls.perform(frame.call, path, Values.orDefectExit(exit)).pipe(
-      Effect.tap(isRepeated ? services.outside(retryUntilSuccess({ component: "jobs", name }, attempt)) : Effect.void),
-      Effect.flatMap((stored) => decodeStored(subject, OFFER_SCHEMAS, stored)),
-      Effect.flatMap((exit) => exit as Exit.Exit<string, PersistedQueueError>)
-    )
-  }
   if (factory === undefined) return context
   return Context.add(context, PersistedQueueFactory, {
     make: (options) =>
@@ -51,7 +59,7 @@ export const recordOffers = (
             if (options.name.startsWith(DURABLE_QUEUE_PREFIX)) noteStart(frame, `offer/${options.name}/${settings?.id}`)
             if (frame.call !== undefined) return offer
             const checked = Effect.catchTag(offer, "SchemaError", Effect.die) as Effect.Effect<string, never>
-            return record(frame, options.name, settings?.id ?? "", checked)
+            return recordOffer(frame, options.name, settings?.id ?? "", checked, { isResumed })
           })
       }))
   })

@@ -54,7 +54,8 @@ export const isBehind = (run: Run, asker?: "function"): boolean => {
 export const mayEnd = (run: Run): boolean => {
   const { end, pending } = run.loop.marks
   if (end !== undefined) return end.ending === endingOf(run) && !pending.has(end.afterId)
-  const awaitsInterrupt = run.isGivenUp && !run.isFinalizing
+  // A function can end although one of its branches has stopped the run.
+  const awaitsInterrupt = (run.isGivenUp || run.mismatch !== undefined) && !run.isFinalizing
   return !run.owner.isReadOnly && !awaitsInterrupt && !isBehind(run, "function")
 }
 

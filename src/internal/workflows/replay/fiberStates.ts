@@ -40,6 +40,10 @@ export class FiberStates implements Supervisor {
     return this.counts.semaphore + this.counts.shared
   }
 
+  has(fiber: unknown): boolean {
+    return this.#states.has(fiber)
+  }
+
   onStart(fiber: unknown): void {
     this.#set(fiber, "running")
   }

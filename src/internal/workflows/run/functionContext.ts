@@ -1,6 +1,6 @@
 /**
- * The services that a workflow's function gets in place of the process's own: replayed time and chance, and
- * telemetry that is silent during a replay. Activities get the real ones back.
+ * The services that a workflow's function gets in place of the process's own: replayed time and chance, a guard
+ * against operations on the store, and telemetry that is silent during a replay. Activities get the real ones back.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
@@ -20,6 +20,7 @@ import { makeWebCrypto } from "../../base/platform/webCrypto.ts"
 import { seededRandom } from "../../base/runtime/seededRandom.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { makeClock } from "../../base/time/clock.ts"
+import { OperationGuard } from "../../store/transaction/operationGuard.ts"
 import type { EventLoop } from "../replay/eventLoop.ts"
 import { ForkFailures } from "./forkFailures.ts"
 
@@ -38,7 +39,13 @@ export class FunctionContext {
   readonly #loop: EventLoop
   readonly #replaced: Array<Context.Reference<any>> = []
 
-  constructor(real: Context.Context<never>, loop: EventLoop, seed: string, sleep: Clock.Clock["sleep"]) {
+  constructor(
+    real: Context.Context<never>,
+    loop: EventLoop,
+    seed: string,
+    sleep: Clock.Clock["sleep"],
+    guard: OperationGuard
+  ) {
     const services = new Map(real.mapUnsafe)
     const replace = <A>(reference: Context.Reference<A>, make: (original: A) => A) => {
       this.#replaced.push(reference)
@@ -48,6 +55,7 @@ export class FunctionContext {
     replace(Clock.Clock, () => makeClock(() => loop.timeMillis, nanos, sleep))
     replace(Scheduler.Scheduler, () => loop.scheduler)
     replace(Random.Random, () => seededRandom(() => seed))
+    replace(OperationGuard, () => guard)
     replace(WebCrypto, () => orderedCrypto)
     this.forkFailures = new ForkFailures(() => loop.isReplaying)
     const supervisor = Supervisor.combine(loop.fibers, this.forkFailures)

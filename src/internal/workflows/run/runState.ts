@@ -31,6 +31,10 @@ import type { Lease } from "./lease.ts"
 /** A run keeps its lease for a timer that is due within this time, and waits this long for a cancelled call to end. */
 export const LINGER_MILLIS = 1_000
 
+const ACTIVITY_ADVICE = "A replay would repeat it. Move it into an activity, such as " +
+  `Activity.make({ name: "charge", execute: Effect.orDie(client.call("Charge")) }), ` +
+  "or DgenWorkflow.activityTx({ name, execute }) for a transaction"
+
 /** The function waits for events. With `suspended`, only a replay can continue it. */
 export interface Idle {
   readonly _tag: "Idle"
@@ -92,7 +96,7 @@ export class Run {
   suspended: Workflow.Suspended | undefined
   /** The latest outcome, until the driver continues. */
   idle: Idle | undefined
-  /** Why this code cannot use a stored value or run a step. */
+  /** Why this code cannot use a stored value or run a step, or which operation it has used outside an activity. */
   mismatch: string | undefined
   /** Whether the run began in the transaction that started the execution. */
   isEager = false
@@ -126,7 +130,7 @@ export class Run {
     this.keys = new KeyScope(this)
     const real = context.pipe(Context.add(CurrentFrame, { run: this }), Context.add(CurrentKeyScope, this.keys))
     const seed = JSON.stringify([this.salt, address.workflow, address.id])
-    this.services = new FunctionContext(real, this.loop, seed, (duration) => this.#sleep(duration))
+    this.services = new FunctionContext(real, this.loop, seed, this.#sleep.bind(this), this.#guard.bind(this))
     this.patches = new Patches(this)
     history.onEntry = this.#onEntry.bind(this)
     for (const [key, entry] of history.entries) this.#onEntry(key, entry)
@@ -260,6 +264,31 @@ export class Run {
     const previous = this.loop.isReplaying ? this.history.get(["clock", `${prefix}${ordinal - 1}`]) : undefined
     const mayBeDisplaced = previous !== undefined && previous.end === undefined && previous.at >= this.loop.timeMillis
     return { name: `${prefix}${ordinal}`, ...mayBeDisplaced && { startedAt: previous.at } }
+  }
+
+  /**
+   * Stops the run at an operation on the store outside an activity. Reads count too, because a replay could get another
+   * answer. A finalizer only gets a warning, because a stop would leave the execution half compensated.
+   */
+  #guard<A, E, R>(operation: string, effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> {
+    const { address, loop, services } = this
+    return Effect.withFiber((fiber) => {
+      // An activity can have a value that has captured the function's context.
+      if (!loop.fibers.has(fiber)) return services.outside(effect)
+      const latest = loop.latestKeys.get(undefined) ?? Layout.START
+      const place = latest === Layout.START ? "" : `, after ${Layout.formatEvent(latest)}`
+      const problem = `uses ${operation} outside an activity${place}. ${ACTIVITY_ADVICE}`
+      // A stopped function can catch the interruption of its drop, and must not get to its operation that way.
+      const isAllowed = loop.isDropped ? this.mismatch === undefined : this.isFinalizing
+      if (!isAllowed) {
+        // A fiber with a pending interruption skips the effect below, and must stop the run all the same.
+        this.mismatch ??= `the function ${problem}`
+        // An operator must be able to give the execution up, even in an uninterruptible region.
+        return Effect.interruptible(this.reportMismatch(this.mismatch))
+      }
+      const warning = `${Layout.formatAddress(address)}: a compensation or finalizer ${problem}`
+      return Effect.andThen(services.warn(warning), services.outside(effect))
+    })
   }
 
   /** The sleep of the function's clock. */

@@ -24,7 +24,7 @@ import type { EndWait, WaitingRequests } from "../../overload/waitingRequests.ts
 import type { Attempt } from "../attempt/attempt.ts"
 import type { RunSeparately } from "../contention/pauseRequest.ts"
 import { isConflict, isGateClosed, isStoreFailure } from "../failures.ts"
-import { dieIfInHandler } from "../operationGuard.ts"
+import { OperationGuard } from "../operationGuard.ts"
 import { type Transaction, withAttempt } from "../service.ts"
 import { recordStoreError } from "../storeErrors.ts"
 import { decideRetry, RETRY_BUDGET_MILLIS } from "./retryPolicy.ts"
@@ -39,14 +39,15 @@ import {
 /** Number of attempts after which a request that conflicts without turns gives way to those that wait. */
 const ATTEMPTS_BEFORE_GIVING_WAY = 3
 
-/** Runs `body` as one transaction. Dies if it is called from a handler or another pure callback (`operationGuard.ts`). */
+/** Runs `body` as one transaction. It is rejected in a pure callback and in a workflow's function (`operationGuard.ts`). */
 export const transact = <A, E>(
   target: TransactionTarget,
   body: Effect.Effect<A, E, Transaction>,
   options: TransactionOptions<A> = {}
 ): Effect.Effect<A, E | BackendError> =>
   Effect.withFiber((fiber) =>
-    dieIfInHandler(fiber, "a separate transaction") ?? transactIn(fiber, target, body, options)
+    fiber.getRef(OperationGuard)?.("a separate transaction", transact(target, body, options)) ??
+      transactIn(fiber, target, body, options)
   )
 
 /** Like `transact`, for a body that is a function of the attempt. */
@@ -73,7 +74,7 @@ export const transactReportingFailures = <A>(
 }
 
 /**
- * Like `transact`, for a caller that already has the current fiber and has checked that it is not in a pure callback.
+ * Like `transact`, for a caller that already has the current fiber and has checked that it has no `OperationGuard`.
  */
 export const transactIn = <A, E>(
   fiber: Fiber.Fiber<unknown, unknown>,
