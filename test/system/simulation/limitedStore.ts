@@ -17,6 +17,7 @@ export class LimitedStore {
   isAway = false
   requestCount = 0
   #busyUntilMillis = 0
+  #stallMillis = 0
 
   constructor(keysPerSecond: number) {
     this.keysPerSecond = keysPerSecond
@@ -30,6 +31,11 @@ export class LimitedStore {
         begin: Effect.map(backend.begin, (driver) => this.#limit(driver, clock))
       })))
 
+  /** Delays the next request, and thereby all later ones. */
+  stall(millis: number): Effect.Effect<void> {
+    return Effect.sync(() => void (this.#stallMillis = millis))
+  }
+
   #limit(driver: Backend.DriverTransaction, clock: Clock.Clock): Backend.DriverTransaction {
     const request = <A>(cost: number, run: () => Effect.Effect<A, BackendError.BackendError>) =>
       Effect.suspend(() => {
@@ -37,7 +43,9 @@ export class LimitedStore {
         this.requestCount++
         if (this.keysPerSecond === Infinity && this.roundTripMillis === 0) return run()
         const now = monotonicMillis(clock)
-        this.#busyUntilMillis = Math.max(now, this.#busyUntilMillis) + 1_000 * cost / this.keysPerSecond
+        this.#busyUntilMillis = Math.max(now, this.#busyUntilMillis) + this.#stallMillis +
+          1_000 * cost / this.keysPerSecond
+        this.#stallMillis = 0
         return Effect.flatMap(clock.sleep(Duration.millis(this.#busyUntilMillis - now + this.roundTripMillis)), run)
       })
     // A speculative read has its result at once, and does not reach the store.

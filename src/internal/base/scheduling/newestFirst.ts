@@ -5,34 +5,39 @@
  * Owner: the queue.
  *
  * 1. A queue that is not standing is served in order.
- * 2. In a standing queue, each caller that leaves gives the newest one round of turns.
- * 3. While the oldest entry is late, all rounds go to the newest, because a caller can leave without interrupting its request.
- * 4. The last turn of each round goes to the oldest entry, so none starves.
+ * 2. In a standing queue, each caller that leaves gives the newest two turns. The oldest wait longer for each such turn, so more
+ *    turns would make more callers leave.
+ * 3. Once the oldest entry has waited for ten seconds, the newest get all turns, because a caller can leave without
+ *    interrupting its request.
+ * 4. Every 16th turn of the newest goes to the oldest entry instead, so none starves.
  */
 
 /** A queue is standing once its oldest entry has waited for this long. */
 export const STANDING_MILLIS = 500
 
-/** A request is late after the time at which a call with the default timeout is rejected. */
-export const LATE_MILLIS = 2_500
+/** Longer than usual timeouts. After the store has stalled for 3 seconds, callers who stay for 5 are all in time in order. */
+const PRESUMED_GONE_MILLIS = 10_000
+
+const TURNS_PER_LEAVING = 2
 
 const ROUND_TURNS = 16
 
 export class NewestFirst {
-  /** The turns that remain of all rounds. */
+  /** The turns that the newest still get for the callers that have left. */
   #turns = 0
+  #positionInRound = 0
 
   /** Records that the caller of a request that had to wait has left, before or after the request's start. */
   recordLeaving(): void {
-    this.#turns += ROUND_TURNS
+    this.#turns += TURNS_PER_LEAVING
   }
 
   /** Takes one turn, and returns whether it goes to the newest entry. `oldestMillis` is the wait of the oldest so far. */
   isTurnOfNewest(oldestMillis: number): boolean {
     if (oldestMillis <= STANDING_MILLIS) this.#turns = 0
-    else if (oldestMillis > LATE_MILLIS) this.#turns ||= ROUND_TURNS
-    if (this.#turns === 0) return false
-    this.#turns--
-    return this.#turns % ROUND_TURNS !== 0
+    if (this.#turns > 0) this.#turns--
+    else if (oldestMillis <= PRESUMED_GONE_MILLIS) return false
+    this.#positionInRound = (this.#positionInRound + 1) % ROUND_TURNS
+    return this.#positionInRound !== 0
   }
 }

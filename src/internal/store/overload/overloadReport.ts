@@ -78,7 +78,7 @@ const log = (text: string) => logWarning(text, undefined, { firstEntries: Infini
 
 const describeStart = (name: Subject): string =>
   name === null
-    ? "the process is overloaded: transactions, reads or casts wait too long for the store, so the newest go first. " +
+    ? "the process is overloaded: transactions, reads or casts wait too long for the store. " +
       "Add capacity or reduce the load"
     : `${name}: the process is overloaded, and has begun to reject calls with Overloaded. ` +
       "Add capacity or reduce the load, or look for a blocked server with `tenants problems`"

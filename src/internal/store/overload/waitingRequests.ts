@@ -14,9 +14,12 @@ import { backendError } from "../../backend/shared/errors.ts"
 import { withoutStackTrace } from "../../base/diagnostics/withoutStackTrace.ts"
 import { readOldGenerationBytes } from "../../base/memory/heapLimit.ts"
 import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
-import { LATE_MILLIS, STANDING_MILLIS } from "../../base/scheduling/newestFirst.ts"
+import { STANDING_MILLIS } from "../../base/scheduling/newestFirst.ts"
 import { getScheduler } from "../../base/scheduling/scheduler.ts"
 import { monotonicMillis } from "../../base/time/clock.ts"
+
+/** A request is late after the time at which a call with the default timeout is rejected. */
+const LATE_MILLIS = 2_500
 
 /** Caches take another quarter. The rest is for the application, and for what it keeps with each request. */
 const HEAP_SHARE = 1 / 4

@@ -96,6 +96,19 @@ for (const [kind, request] of Object.entries(REQUESTS)) {
     assertAllAnswered(yield* burst(exits.length, (id) => exits[id]!))
   })
 
+  test(
+    `no ${kind} time out after the store has stalled for 3 seconds at 0.8 of its capacity`,
+    "gate",
+    function*(fleet) {
+      const { context } = yield* fleet.spawn(Layer.empty)
+      fleet.store.keysPerSecond = 1_000
+      const send: Request = (id) => runIn(context, Effect.timeout(request(id), "5 seconds"))
+      const capacity = yield* measureCapacity(send)
+      yield* fleet.store.stall(3_000)
+      yield* assertServes(0.8 * capacity, 10, send)
+    }
+  )
+
   for (const [callers, leave] of Object.entries(LEAVING)) {
     test(`${kind} are answered in an overload whose callers ${callers}`, "gate", function*(fleet) {
       const { context } = yield* fleet.spawn(Layer.empty)
@@ -104,9 +117,10 @@ for (const [kind, request] of Object.entries(REQUESTS)) {
       const capacity = yield* measureCapacity(send)
       const overload = (seconds: number, firstId: number) =>
         offer(2 * capacity, seconds, (id) => leave(send(firstId + id)))
-      yield* Effect.asVoid(overload(6, 10_000))
-      const spike = yield* overload(3, 20_000)
-      yield* Effect.asVoid(overload(2, 30_000))
+      // At twice the capacity, the oldest request has waited for ten seconds after twenty.
+      yield* Effect.asVoid(overload(callers.includes("without") ? 22 : 6, 10_000))
+      const spike = yield* overload(3, 30_000)
+      yield* Effect.asVoid(overload(2, 40_000))
       assert.isAtLeast((yield* spike).answered ?? 0, 0.7 * capacity * 3)
     })
   }
@@ -177,11 +191,11 @@ test("calls and the casts of a job overtake a standing queue of casts", "gate", 
 
 test("the casts to a server keep their order in a standing queue", "gate", function*(fleet) {
   yield* fleet.start("1x")
-  fleet.store.keysPerSecond = 1_000
+  fleet.store.keysPerSecond = 250
   const written: Array<number> = []
   const send: Request = (id) => fleet.run(Effect.map(log(id % 200, id), () => written.push(id)))
   assertAllAnswered(yield* Effect.flatten(offer(1_000, 2, send)))
-  yield* Effect.sleep("1 minute")
+  yield* Effect.sleep("2 minutes")
   assert.notDeepEqual(written, Array.range(0, 1_999))
   assert.strictEqual(fleet.logged.size, 2_000)
   for (const ids of Map.groupBy(fleet.logged, (id) => id % 200).values()) {
