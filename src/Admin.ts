@@ -894,8 +894,9 @@ export const tenants: {
 
   /**
    * Stops all work of the tenant until `resume`: no handler, timer, job, further activity, projection or deletion of old
-   * data starts. Reads, sends, the tools and the results of running work still commit. Other processes follow within
-   * seconds, and one that starts later does no work at all.
+   * data starts. Reads, casts, the tools and the results of running work still commit. Other processes follow within
+   * seconds, and one that starts later does no work at all. In a process that runs work, new calls fail without effect,
+   * and those of running work wait.
    */
   readonly pause: () => Effect.Effect<void, InvalidOption, Transaction>
 

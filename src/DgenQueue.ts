@@ -23,7 +23,7 @@ import { NameNotFound } from "./internal/base/diagnostics/nameNotFound.ts"
 import type { Page } from "./internal/base/encoding/page.ts"
 import { isBytes } from "./internal/base/platform/realms.ts"
 import { allReads } from "./internal/base/runtime/eager.ts"
-import { IsAcceptedWork } from "./internal/base/scheduling/workClass.ts"
+import { CurrentWork } from "./internal/base/scheduling/workClass.ts"
 import * as DeadLetters from "./internal/queue/deadLetters.ts"
 import { discardDeadLetter, discardDeadLetters, discardQueue, releaseTimer } from "./internal/queue/discard.ts"
 import * as Envelopes from "./internal/queue/envelope.ts"
@@ -38,6 +38,7 @@ import {
   type RedactPayload
 } from "./internal/queue/layout.ts"
 import * as Queue from "./internal/queue/queue.ts"
+import { CurrentTenant } from "./internal/store/tenant/service.ts"
 import type { Attempt } from "./internal/store/transaction/attempt/attempt.ts"
 import { oneAtATime } from "./internal/store/transaction/attempt/oneAtATime.ts"
 import { abortBody, dieIfAborted } from "./internal/store/transaction/failures.ts"
@@ -368,7 +369,10 @@ export const requeue = (
 
 /** Runs one of an operation's transactions. None may be rejected, because that error says that nothing has changed. */
 const runStep = <A>(queue: DgenQueue, body: (tx: Attempt, keys: QueueKeys) => Effect.Effect<A>) =>
-  Effect.provideService(transact(withQueue(queue, body)), IsAcceptedWork, true)
+  Effect.flatMap(
+    CurrentTenant,
+    ({ gate }) => Effect.provideService(transact(withQueue(queue, body)), CurrentWork, { gate })
+  )
 
 /**
  * Moves every dead letter that exists when the operation starts to the end of the queue, and returns their number. A

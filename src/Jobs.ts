@@ -441,7 +441,7 @@ export interface JobType<in out A> {
    * A slow store gets at least one second, or five with a `timeout` of zero. A job that is claimed too late is released.
    *
    * The caller becomes the lease owner. It must call `update` at least once per lease timeout, and end the attempt with
-   * `finish`, `fail` or `release`.
+   * `finish`, `fail` or `release`. While the tenant is paused, its calls to servers fail without effect, like those of a request.
    */
   accept(options?: {
     readonly maxScheduledTime?: DateTime.DateTime.Input | undefined

@@ -13,6 +13,7 @@ import type { Transaction } from "../../Transaction.ts"
 import type * as Tuple from "../../Tuple.ts"
 import { formatValue } from "../base/diagnostics/formatValue.ts"
 import { dieOnMistake } from "../base/diagnostics/mistakes.ts"
+import { CurrentWork } from "../base/scheduling/workClass.ts"
 import { captureContext, withCapturedContext } from "../base/telemetry/userContext.ts"
 import { CurrentTenant } from "../store/tenant/service.ts"
 import { endSubscriptions } from "./client/accessPeriod.ts"
@@ -82,12 +83,12 @@ const makeHandlerServices = memoize((definition: Model.Definition) => {
 })
 
 /**
- * Captures the current services for handlers that run later. `CurrentExecution` is omitted. Otherwise, handlers whose
- * layer is built inside another server's handler would be attributed to that server.
+ * Captures the current services for handlers that run later. `CurrentExecution` and `CurrentWork` are omitted. Otherwise,
+ * handlers whose layer is built inside another server's handler would be attributed to that server.
  */
 const captureServices = Effect.map(
   Effect.context<never>(),
-  (context) => captureContext(Context.omit(CurrentExecution)(context)) as Context.Context<unknown>
+  (context) => captureContext(Context.omit(CurrentExecution, CurrentWork)(context)) as Context.Context<unknown>
 )
 
 /** Returns a layer that provides `handlers`, bound to the services that are available when the layer is built. */

@@ -299,7 +299,8 @@ it("the call of an async handler outlasts a pause, unlike that of a request", as
     isSettled = true
   })
   await Promise.all([dgen.jobs(Mails).add(1, ""), called.promise])
-  await expect(desk.call("Ask", "call", { timeout: 600 })).rejects.toThrow("timed out")
+  await expect(desk.call("Ask", "call")).rejects.toThrow("the tenant is paused")
+  expect(await desk.queueLength()).toBe(0)
   expect(isSettled).toBe(false)
   await dgen.run(Tenant.transact(Admin.tenants.resume()))
   expect(await dgen.jobs(Mails).awaitEnd(1)).toMatchObject({ state: "finished" })

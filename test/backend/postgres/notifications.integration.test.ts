@@ -12,7 +12,7 @@ import { channelName } from "../../../src/internal/backend/postgres/notification
 import { CommitNotifier } from "../../../src/internal/backend/postgres/notifications/notifier.ts"
 import { PartitionWatches, WatchRegistry } from "../../../src/internal/backend/postgres/notifications/watches.ts"
 import { partitionLockId } from "../../../src/internal/backend/postgres/partitions.ts"
-import { IsAcceptedWork } from "../../../src/internal/base/scheduling/workClass.ts"
+import { CurrentWork } from "../../../src/internal/base/scheduling/workClass.ts"
 import { between, bytes, commit, get, outcome, point, put, withDriver, write } from "../../support/driver.ts"
 import { withoutFallbackTimers, withoutListenerChecks, withoutTimersFrom } from "../../support/fallbackTimers.ts"
 import { skipUnless } from "../../support/skipUnless.ts"
@@ -135,7 +135,7 @@ describe("PostgreSQL notifications", () => {
       )
       // A new request would make the writer watch the pause of its tenant.
       yield* Effect.provide(Effect.replicateEffect(Tenant.transact(increment), 20), tenant).pipe(
-        Effect.provideService(IsAcceptedWork, true)
+        Effect.provideService(CurrentWork, { gate: { isOpen: false } })
       )
       assert.deepStrictEqual(shouldNotify.mock.calls.filter(([isAwaited]) => isAwaited).length, 20)
     }))

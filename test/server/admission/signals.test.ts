@@ -165,6 +165,24 @@ it.live(
 )
 
 it.live(
+  "a call in a pause has no effect, and HTTP and RPC clients are told of the pause",
+  withFixture(Effect.fnUntraced(function*() {
+    yield* Layer.build(Layer.provide(Shop.layerHost(shop), Shop.layerActions({ Wait: () => Effect.void })))
+    yield* Tenant.transact(Admin.tenants.pause())
+    const { call, queueLength } = yield* client
+    assert.strictEqual(DgenPromise.httpStatus(yield* Effect.flip(call("Buy"))), 503)
+    const response = yield* Effect.provide(HttpClient.post("/buy/public"), yield* Layer.build(HttpLive))
+    assert.deepStrictEqual([response.status, response.headers["retry-after"]], [503, "1"])
+    assert.deepInclude(yield* response.json, { _tag: "StoreUnavailable", isPaused: true })
+
+    const Rpcs = DgenProxy.toRpcGroup(Shop, exposure)
+    const rpc = yield* Effect.provide(RpcTest.makeClient(Rpcs), DgenProxyServer.layerRpcHandlers(Shop))
+    assert.include((yield* Effect.flip(rpc["Shop.Buy"]({ tuid: "public" }))).message, "the tenant is paused")
+    assert.strictEqual(yield* queueLength, 0)
+  }))
+)
+
+it.live(
   "a call is not sent if its client has left before a busy process accepted the connection",
   withFixture(Effect.fnUntraced(function*() {
     const server = yield* Layer.build(HttpLive)

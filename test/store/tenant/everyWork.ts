@@ -73,6 +73,7 @@ export const makeApplication = (report: (work: string) => void) => {
     if (waitMillis > 0) yield* DurableClock.sleep({ name: "deadline", duration: waitMillis })
     yield* Activity.make({ name: "act", execute: run(name) })
   }))
+  const startClerk = Clerk.start(Clerk.behaviour({ init, handlers }), { tuid: ["clerk"] })
   const start = Effect.gen(function*() {
     yield* Layer.build(Layer.mergeAll(
       host,
@@ -81,9 +82,9 @@ export const makeApplication = (report: (work: string) => void) => {
       Layer.provide(approvals, DgenWorkflow.layer())
     ))
     yield* Effect.forkScoped((yield* queue).take(run))
-    return yield* Clerk.start(Clerk.behaviour({ init, handlers }), { tuid: ["clerk"] })
+    return yield* startClerk
   })
-  return { desk, host, start }
+  return { desk, host, start, startClerk }
 }
 
 /** What the work of `addWork` reports. */

@@ -5,18 +5,22 @@ import { Admin, type Backend, DgenServer, DgenWorkflow, Jobs, Tenant } from "eff
 import { Activity } from "effect/workflow"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { until, untilTrue } from "../../support/until.ts"
-import { addWork, Approval, Desk, makeApplication, Tasks, WORK } from "./everyWork.ts"
+import { addWork, Approval, Clerk, Desk, makeApplication, Tasks, WORK } from "./everyWork.ts"
 
 const { transact } = Tenant
 const pause = transact(Admin.tenants.pause())
 const resume = transact(Admin.tenants.resume())
 const problems = Effect.map(Admin.tenants.problems(), ({ items }) => items.map(({ _tag }) => _tag))
 
-/** A call that nobody handles. Its timeout gives other work the time to start. */
+/** A call from a process that only sends, and so does not know of the pause. Its timeout gives other work the time to start. */
 const assertCallTimesOut = Effect.gen(function*() {
-  const desk = yield* Desk.client({ tuid: ["other"] })
+  const sender = yield* Layer.build(Tenant.layer((yield* Tenant.Tenant).path))
+  const desk = yield* Effect.provide(Desk.client({ tuid: ["other"] }), sender)
   assert.strictEqual((yield* Effect.flip(desk.call("Ask", "call", { timeout: 200 })))._tag, "CallTimeout")
 })
+
+const assertRefused = <R>(call: Effect.Effect<unknown, Error, R>) =>
+  Effect.map(Effect.flip(call), ({ message }) => assert.include(message, "the tenant is paused"))
 
 class Diary extends DgenServer.Service<Diary>()("Diary", {
   hosted: true,
@@ -46,10 +50,7 @@ storeSuite((store, backend) => {
       const clerk = yield* makeApplication((work) => ran.add(work)).start
       yield* pause
       yield* addWork
-      const calls = yield* Effect.forkChild(Effect.all([
-        clerk.call("Ask", "inline", { timeout: "1 minute" }),
-        clerk.priorityCall("Ask", "priority", { timeout: "1 minute" })
-      ], { concurrency: 2 }))
+      const priority = yield* Effect.forkChild(clerk.priorityCast("Note", "priority"))
       yield* assertCallTimesOut
       yield* Tenant.ping
       assert.deepStrictEqual(yield* Tenant.runUntilIdle(), Option.none())
@@ -57,11 +58,26 @@ storeSuite((store, backend) => {
       assert.deepStrictEqual(yield* problems, ["pausedTenant"])
 
       yield* resume
-      yield* Fiber.join(calls)
+      yield* Fiber.join(priority)
       yield* until(Effect.succeed(ran), () => WORK.every((work) => ran.has(work)))
       assert.deepStrictEqual(yield* problems, [])
     })
   }
+
+  test("new calls fail without effect from the commit of a pause to that of the resume", function*() {
+    const { host, startClerk } = makeApplication(() => {})
+    const clerk = yield* startClerk
+    const desk = yield* Effect.provide(Desk.hosted({ tuid: ["desk"] }), yield* Layer.build(host))
+    const calls = [
+      clerk.call("Ask", "inline"),
+      clerk.priorityCall("Ask", "priority"),
+      (yield* Clerk.client({ tuid: ["clerk"] })).call("Ask", "queued"),
+      desk.call("Ask", "hosted"),
+      desk.priorityCall("Ask", "hosted priority")
+    ]
+    for (const call of calls) yield* Effect.all([pause, assertRefused(call), assertRefused(call), resume, call])
+    assert.deepStrictEqual([yield* clerk.state, yield* desk.state], [3, 2])
+  })
 
   test("callTx, a guest and accept start nothing in a process without background work", function*(ran) {
     const { desk } = makeApplication((work) => ran.add(work))
@@ -71,7 +87,9 @@ storeSuite((store, backend) => {
     yield* Effect.andThen(pause, transact(Tasks.add("job", "job")))
     assert.include((yield* Effect.flip(book)).message, "the tenant is paused")
     const accepted = yield* Effect.forkChild(Tasks.accept({ timeout: "1 minute" }))
-    yield* Effect.provide(assertCallTimesOut, Desk.layerInline(desk))
+    yield* assertCallTimesOut
+    const ask = Effect.flatMap(Desk.client({ tuid: ["idle"] }), (server) => server.call("Ask", "guest"))
+    yield* assertRefused(Effect.provide(ask, Desk.layerInline(desk)))
     assert.deepStrictEqual([...ran], [])
     assert.isUndefined(accepted.pollUnsafe())
 

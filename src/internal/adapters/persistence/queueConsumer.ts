@@ -23,10 +23,8 @@ import * as Latch from "effect/Latch"
 import { isDeadLetterCause, PersistedQueueError } from "effect/persistence/PersistedQueue"
 import type * as Scope from "effect/Scope"
 import type { Tenant } from "../../../Tenant.ts"
-import { findWrapped } from "../../base/diagnostics/findWrapped.ts"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { formatCause } from "../../base/diagnostics/formatError.ts"
-import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
 import { WaitGroup } from "../../base/runtime/waitGroup.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { type JobTypeModel, withJobScope } from "../../jobs/definition/model.ts"
@@ -35,7 +33,6 @@ import { acquireTypeRuntime, type JobTypeRuntime } from "../../jobs/maintenance/
 import { ClaimLoop, MAX_CLAIMS_PER_ITERATION } from "../../jobs/worker/claimLoop.ts"
 import { completeJobs, type HandlerOutcome, wasRefusedBy } from "../../jobs/worker/completer.ts"
 import type { LeasedJob } from "../../jobs/worker/leases.ts"
-import { CallTimeout, Overloaded } from "../../server/errors/errors.ts"
 import { withTenantScope } from "../../store/tenant/lifetime.ts"
 import type { WorkGate } from "../../store/tenant/workGate.ts"
 import { transact } from "../../store/transaction/retries/retryLoop.ts"
@@ -57,12 +54,6 @@ const RELEASE: HandlerOutcome = { _tag: "Release" }
 /** Fails an attempt. Without a delay, the job is dead. */
 const fail = (message: string, delayMillis?: number): HandlerOutcome => ({ _tag: "FailDecided", message, delayMillis })
 
-/** A taker is a fiber of the application, so a closed gate treats its calls as new requests, and they fail. */
-const wasStoppedBy = (gate: WorkGate, cause: Cause.Cause<unknown>): boolean => {
-  const isUnanswered = (value: unknown) => isInstanceOf(value, CallTimeout) || isInstanceOf(value, Overloaded)
-  return wasRefusedBy(gate, cause) || (gate.isClosed && findWrapped(cause, isUnanswered) !== undefined)
-}
-
 /** Returns the outcome for the exit of a taker's scope. */
 const outcomeOf = (
   gate: WorkGate,
@@ -78,7 +69,7 @@ const outcomeOf = (
   if (Cause.hasInterruptsOnly(exit.cause)) return Effect.succeed(RELEASE)
   const error = formatCause(exit.cause)
   const request = findRetryError(exit.cause)
-  if (request === undefined && wasStoppedBy(gate, exit.cause)) return Effect.succeed(RELEASE)
+  if (request === undefined && wasRefusedBy(gate, exit.cause)) return Effect.succeed(RELEASE)
   if (job.attempt >= model.maxAttempts || request?._tag === "PermanentFailure") return Effect.succeed(fail(error))
   const requested = request && requestedDelayMillis(request)
   if (requested !== undefined) return Effect.succeed(fail(error, requested))

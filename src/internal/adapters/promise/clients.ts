@@ -21,11 +21,11 @@ import {
   isUnreadableSecretError,
   UNREADABLE_SECRET
 } from "../../base/redaction/unreadableSecret.ts"
+import { CurrentWork, type RunningWork } from "../../base/scheduling/workClass.ts"
 import { getModel, requireOptions } from "../../jobs/definition/model.ts"
 import { describeMismatch } from "../../server/client/payloadErrors.ts"
 import { type HasServerTypes, ProtocolTypeId } from "../../server/definition/protocol.ts"
 import type * as Erased from "../../server/definition/types/erased.ts"
-import { CurrentWorkGate, type WorkGate } from "../../store/tenant/workGate.ts"
 import { parseToken } from "../../workflows/client/deferredTokens.ts"
 import { CurrentStartTx } from "../../workflows/start/startTxTypes.ts"
 import { inHandler, type Runner } from "./runner.ts"
@@ -98,8 +98,8 @@ const toPromiseContext = ({ run }: Runner, context: Jobs.HandlerContext<unknown>
 
 const makeWork = (runner: Runner, type: Jobs.JobType<any>): JobsClient<any>["work"] => async (handler, options) => {
   check(Predicate.isFunction(handler), "jobs().work", "an async function", handler)
-  const handle = async (job: Jobs.Job<unknown>, context: Jobs.HandlerContext<unknown>, gate?: WorkGate) => {
-    const result = inHandler.run(gate, handler, job, toPromiseContext(runner, context))
+  const handle = async (job: Jobs.Job<unknown>, context: Jobs.HandlerContext<unknown>, work?: RunningWork) => {
+    const result = inHandler.run(work, handler, job, toPromiseContext(runner, context))
     // An effect that nobody runs would finish the job without its work.
     check(!Effect.isEffect(result), "jobs().work", "an async function. Use layerWorker for effects", handler)
     return result
@@ -109,8 +109,8 @@ const makeWork = (runner: Runner, type: Jobs.JobType<any>): JobsClient<any>["wor
   const layer = type.layerWorker(
     (job, context) =>
       Effect.flatMap(
-        CurrentWorkGate,
-        (gate) => Effect.uninterruptible(Effect.tryPromise({ try: () => handle(job, context, gate), catch: identity }))
+        CurrentWork,
+        (work) => Effect.uninterruptible(Effect.tryPromise({ try: () => handle(job, context, work), catch: identity }))
       ),
     workerOptions
   )

@@ -29,8 +29,7 @@ import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
 import { sharedValue } from "../../base/platform/acrossCopies.ts"
 import { runForkClean } from "../../base/platform/asyncContext.ts"
-import { IsAcceptedWork } from "../../base/scheduling/workClass.ts"
-import { CurrentWorkGate, type WorkGate } from "../../store/tenant/workGate.ts"
+import { CurrentWork, type RunningWork } from "../../base/scheduling/workClass.ts"
 
 /**
  * An operation ended without a result, because the runtime was disposed or the awaited workflow execution was interrupted.
@@ -64,8 +63,8 @@ export const signalOf = (options: unknown = {}): AbortSignal | undefined => {
   return signal
 }
 
-/** The work gate of a job's async handler. That has no fiber, so nothing else tells its operations from new requests. */
-export const inHandler = sharedValue("promise/inHandler", () => new AsyncLocalStorage<WorkGate | undefined>())
+/** The `CurrentWork` of a job's async handler. That has no fiber, so nothing else tells its operations from new requests. */
+export const inHandler = sharedValue("promise/inHandler", () => new AsyncLocalStorage<RunningWork | undefined>())
 
 export type Runner = ReturnType<typeof makeRunner>
 
@@ -75,10 +74,9 @@ export const makeRunner = (runtime: ManagedRuntime.ManagedRuntime<any, unknown>,
   const startedLayers = Scope.forkUnsafe(runtime.scope, "parallel")
   const isDisposed = () => operations.state._tag === "Closed"
   const runInOperations = Fiber.runIn(operations)
-  const handlerContext = Context.add(context, IsAcceptedWork, true)
   const callerContext = () => {
-    const gate = inHandler.getStore()
-    return gate === undefined ? context : Context.add(handlerContext, CurrentWorkGate, gate)
+    const work = inHandler.getStore()
+    return work === undefined ? context : Context.add(context, CurrentWork, work)
   }
 
   /** Returns the signal of an operation that may proceed, and throws otherwise. */

@@ -50,15 +50,23 @@ export const CurrentWorkClass = Context.Reference<SharedClass>("effect-dgen/Work
   defaultValue: () => "interactive"
 })
 
-/** Whether the current fiber continues work that has begun, as an action or a locked handler does. */
-export const IsAcceptedWork = Context.Reference<boolean>("effect-dgen/IsAcceptedWork", { defaultValue: () => false })
+/** Work that has begun, such as a job, an activity, an action, a locked handler or a projection. */
+export interface RunningWork {
+  /** The work gate of its tenant layer (`store/tenant/workGate.ts`). */
+  readonly gate: { readonly isOpen: boolean }
+  /** Whether nothing runs the work again after a shutdown has interrupted it, as is the case for an action. */
+  readonly isAtMostOnce?: boolean
+}
+
+/** The running work that the current fiber is a part of. Neither an overload nor a pause rejects its requests. */
+export const CurrentWork = optionalReference<RunningWork>("RunningWork")
 
 /**
  * Returns whether what a fiber asks of the store is a new request of the application. Only those can be overtaken or
- * rejected in an overload. The fibers of jobs, activities and projections are not `interactive`.
+ * rejected in an overload. The library's background loops are not `interactive`.
  */
 export const isNewRequest = (fiber: Fiber.Fiber<unknown, unknown>): boolean =>
-  fiber.getRef(CurrentWorkClass) === "interactive" && !fiber.getRef(IsAcceptedWork)
+  fiber.getRef(CurrentWorkClass) === "interactive" && fiber.getRef(CurrentWork) === undefined
 
 /** The worker whose handler or activity the current fiber runs. It has its own share of permits, as a tenant does (`permitPool.ts`). */
 export const CurrentWorkSource = optionalReference<object>("WorkSource")

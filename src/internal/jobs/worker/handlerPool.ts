@@ -17,11 +17,16 @@ import * as Scheduler from "effect/Scheduler"
 import { runForkClean } from "../../base/platform/asyncContext.ts"
 import { HandlerScheduler } from "../../base/scheduling/handlerScheduler.ts"
 import { getScheduler } from "../../base/scheduling/scheduler.ts"
-import { byClass, CurrentWorkClass, CurrentWorkSource, type SharedClass } from "../../base/scheduling/workClass.ts"
+import {
+  byClass,
+  CurrentWork,
+  CurrentWorkClass,
+  CurrentWorkSource,
+  type SharedClass
+} from "../../base/scheduling/workClass.ts"
 import { recordMetricSync } from "../../base/telemetry/metrics.ts"
 import type { TraceContext } from "../../base/telemetry/traceContext.ts"
 import { preciseMonotonicMillis } from "../../base/time/clock.ts"
-import { CurrentWorkGate } from "../../store/tenant/workGate.ts"
 import { NO_SLOTS } from "../definition/lanes.ts"
 import { compareClaimOrder, elementToMapKey, type JobTypeModel } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
@@ -112,7 +117,7 @@ export class HandlerPool<E> {
     const scheduler = getScheduler(this.#clock)
     this.scheduler = scheduler && new HandlerScheduler(scheduler, services)
     const scheduled = this.scheduler ? Context.add(services, Scheduler.Scheduler, this.scheduler) : services
-    const gated = Context.add(scheduled, CurrentWorkGate, setup.runtime.tenant.gate)
+    const gated = Context.add(scheduled, CurrentWork, { gate: setup.runtime.tenant.gate })
     const attributed = Context.add(gated, CurrentWorkSource, this)
     this.#contexts = byClass((workClass) => Context.add(attributed, CurrentWorkClass, workClass))
   }

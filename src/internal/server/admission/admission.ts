@@ -21,6 +21,7 @@ import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
 import { memoize } from "effect/Function"
+import type { BackendError } from "../../../BackendError.ts"
 import { LinkedList, type ListNode } from "../../base/collections/linkedList.ts"
 import { withoutStackTrace } from "../../base/diagnostics/withoutStackTrace.ts"
 import { sharedValue } from "../../base/platform/acrossCopies.ts"
@@ -37,15 +38,16 @@ import { recordOverload } from "../../store/overload/overloadReport.ts"
 import { getStoreLoad } from "../../store/overload/storeLoad.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { lastStoreError } from "../../store/transaction/storeErrors.ts"
-import { type CancelSignal, withCancellation } from "../client/cancellation.ts"
+import type { CancelSignal } from "../client/cancellation.ts"
 import { CurrentExecution } from "../client/reentrancy.ts"
 import type { ClientTarget } from "../client/target.ts"
 import type { Definition, Message } from "../definition/model.ts"
-import { Overloaded } from "../errors/errors.ts"
+import { Overloaded, type ServerStopped } from "../errors/errors.ts"
 import { type AddressedServer, serverIdentity, type ServerKeys } from "../storage/layout.ts"
 import { Applicant } from "./applicant.ts"
 import { CALL_POLICY, HostLoad } from "./hostLoad.ts"
 import { Patience } from "./patience.ts"
+import { isHeldByGate, passGate } from "./pausedCalls.ts"
 import { releaseAbandoned, reviewWhileContended } from "./queuedCalls.ts"
 import { type LineGroup, ServerLine } from "./serverLine.ts"
 import type { ProcessLoad, Ticket } from "./ticket.ts"
@@ -166,6 +168,8 @@ const getAdmission = (fiber: Fiber.Fiber<unknown, unknown>, { definition, tenant
   return admissionsOfStore(tenant)(definition)
 }
 
+type AdmissionError = Overloaded | BackendError | ServerStopped
+
 /** Runs `send` once the call is admitted, with its ticket and the rest of its timeout. `onStop` ends its wait. */
 export const withAdmission = <A, E>(
   target: ClientTarget,
@@ -173,8 +177,8 @@ export const withAdmission = <A, E>(
   timeoutMillis: number,
   send: (ticket: Ticket, remainingMillis: number) => Effect.Effect<A, E>,
   onStop: CancelSignal<E> | undefined
-): Effect.Effect<A, E | Overloaded> =>
-  withFinalizer((setFinalizer, fiber): Effect.Effect<A, E | Overloaded> => {
+): Effect.Effect<A, E | AdmissionError> =>
+  withFinalizer((setFinalizer, fiber): Effect.Effect<A, E | AdmissionError> => {
     const admission = getAdmission(fiber, target)
     const line = admission.lineOf(target.keys)
     const call = new Applicant(
@@ -194,17 +198,19 @@ export const withAdmission = <A, E>(
     const maxWaitMillis = Math.ceil(call.timeoutMillis * MAX_WAIT_FRACTION)
     const startMillis = admission.process.now()
     const wait = awaitTicket(admission, call, maxWaitMillis, fiber, onStop)
-    return Effect.flatMap(wait, (): Effect.Effect<A, E | Overloaded> => {
+    return Effect.flatMap(wait, (): Effect.Effect<A, E | AdmissionError> => {
       const waitedMillis = Math.floor(admission.process.now() - startMillis)
+      const { gate } = target.tenant
+      const isHeld = gate.isClosed && isHeldByGate(target, fiber)
       // The timers of a busy process are late, so the ticket can come after the end of the wait.
-      if (call.ticket !== undefined && waitedMillis <= maxWaitMillis) {
+      if (!isHeld && call.ticket !== undefined && waitedMillis <= maxWaitMillis) {
         return admission.patience.observe(send(call.ticket, timeoutMillis - waitedMillis), startMillis)
       }
-      if (target.tenant.gate.hasClosedBehind(fiber.context)) {
+      if (isHeld || gate.hasClosedBehind(fiber.context)) {
         setFinalizer(() => undefined)
         leave()
-        const again = target.tenant.gate.whenOpen(withAdmission(target, message, timeoutMillis, send, onStop))
-        return onStop === undefined ? again : withCancellation(again, onStop)
+        const again = (remainingMillis: number) => withAdmission(target, message, remainingMillis, send, onStop)
+        return Effect.flatMap(passGate(target, message.tag, timeoutMillis, onStop), again)
       }
       admission.patience.onRejected()
       recordOverload(target.tenant, target.definition.name, fiber.context)

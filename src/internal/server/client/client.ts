@@ -1,8 +1,8 @@
 /**
  * The server client: calls, casts and reads that work from any process, without the server's behaviour.
  *
- * Every call begins in `makeCallMethod`. It is validated, waits for admission, and is sent on the route that
- * `chooseRoute` picks. `queuedCall.ts` has the queued route, and `consumer/handle.ts` has the others.
+ * Every call begins in `makeCallMethod`. It is validated, passes the work gate and admission, and is sent on the route
+ * that `chooseRoute` picks. `queuedCall.ts` has the queued route, and `consumer/handle.ts` has the others.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -15,6 +15,7 @@ import { forbidInHandler } from "../../store/transaction/handlerGuard.ts"
 import { runTransaction, transact } from "../../store/transaction/retries/retryLoop.ts"
 import { AS_REQUEST } from "../../store/transaction/retries/transactionState.ts"
 import { withAdmission } from "../admission/admission.ts"
+import { isHeldByGate, passGate } from "../admission/pausedCalls.ts"
 import type { Ticket } from "../admission/ticket.ts"
 import type { CallMethod, CastInput, Definition, SendTerms } from "../definition/model.ts"
 import type { CastError } from "../definition/types/api.ts"
@@ -51,9 +52,15 @@ export const makeCallMethod =
     if (Result.isFailure(checked)) return inSendSpan(Effect.fail(checked.failure), target, "call", tag)
     const send = (ticket: Ticket | undefined, remainingMillis: number) =>
       sendCall(target, operation, { checked: checked.success, timeoutMillis, remainingMillis, ticket }, handle)
-    const reply = operation === "priorityCall"
-      ? send(undefined, timeoutMillis)
-      : withAdmission(target, checked.success.message, timeoutMillis, send, handle?.onStop)
+    const admit = (remainingMillis: number) =>
+      operation === "priorityCall"
+        ? send(undefined, remainingMillis)
+        : withAdmission(target, checked.success.message, remainingMillis, send, handle?.onStop)
+    const reply = Effect.withFiber((fiber) =>
+      isHeldByGate(target, fiber)
+        ? Effect.flatMap(passGate(target, tag, timeoutMillis, handle?.onStop), admit)
+        : admit(timeoutMillis)
+    )
     return inSendSpan(reply, target, "call", tag)
   }
 

@@ -161,11 +161,18 @@ export const awaitReply = (
 export const awaitOriginalReply = (
   target: ClientTarget,
   key: string
-): Effect.Effect<Uint8Array, BackendError | ServerStopped> =>
+): Effect.Effect<Uint8Array, BackendError | ServerStopped> => untilTenantCloses(target, awaitResult(target, key))
+
+/** Runs a wait of a call, and fails if the tenant layer closes first. */
+export const untilTenantCloses = <A, E>(
+  target: ClientTarget,
+  wait: Effect.Effect<A, E>
+): Effect.Effect<A, E | BackendError | ServerStopped> =>
   withFinalizer((setFinalizer) => {
     const registration = target.tenant.pendingReplies.register()
     setFinalizer(() => {
       registration.unregister()
     })
-    return Effect.raceFirst(awaitResult(target, key), awaitReply(target, registration))
+    // No message has the id of this registration, so it can only fail.
+    return Effect.raceFirst(wait, Effect.andThen(awaitReply(target, registration), Effect.never))
   })

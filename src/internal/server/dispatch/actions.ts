@@ -47,6 +47,7 @@ export const runAfterCommit = <A>(
   run: Effect.Effect<A>
 ): Effect.Effect<Exit.Exit<A>> => {
   const options = {
+    isAtMostOnce: true,
     timeoutMillis: server.options.actionTimeoutMillis,
     limit: server.host?.actionLimit,
     monitor: warnWhileRunning(server, description)

@@ -18,9 +18,8 @@ import * as Effect from "effect/Effect"
 import type * as Exit from "effect/Exit"
 import * as Fiber from "effect/Fiber"
 import { runForkClean } from "../../base/platform/asyncContext.ts"
-import { IsAcceptedWork } from "../../base/scheduling/workClass.ts"
+import { CurrentWork } from "../../base/scheduling/workClass.ts"
 import { completesWithin } from "../../base/time/clock.ts"
-import { CurrentWorkGate } from "../../store/tenant/workGate.ts"
 import { CurrentExecution, type ServerExecution, withExecution } from "../client/reentrancy.ts"
 import type { ServerInstance } from "./instance.ts"
 import type { Limit } from "./limit.ts"
@@ -43,6 +42,8 @@ export interface SideEffectOptions {
    * runs the side effect blocks it, as the consumer does.
    */
   readonly blocksQueue?: boolean
+  /** Whether nothing runs the side effect again after an interruption. */
+  readonly isAtMostOnce?: boolean
   readonly timeoutMillis?: number
   /** The limit that counts the side effect while it runs. */
   readonly limit?: Limit | undefined
@@ -56,7 +57,8 @@ export interface SideEffectOptions {
 export const runSideEffect = Effect.fnUntraced(function*<A, E>(
   server: ServerInstance,
   run: Effect.Effect<A, E>,
-  { limit, monitor, blocksQueue = false, timeoutMillis = Infinity, abandonWhen }: SideEffectOptions
+  { limit, monitor, blocksQueue = false, isAtMostOnce = false, timeoutMillis = Infinity, abandonWhen }:
+    SideEffectOptions
 ): Effect.fn.Return<SideEffectResult<A, E>> {
   const parent = yield* CurrentExecution
   const execution: ServerExecution = {
@@ -69,8 +71,8 @@ export const runSideEffect = Effect.fnUntraced(function*<A, E>(
     execution.isFinished = true
     execution.excludeFromLimit?.()
   }
-  const accepted = Context.add(yield* Effect.context<never>(), IsAcceptedWork, true)
-  const fiber = runForkClean(Context.add(accepted, CurrentWorkGate, server.tenant.gate))(withExecution(execution, run))
+  const context = Context.add(yield* Effect.context<never>(), CurrentWork, { gate: server.tenant.gate, isAtMostOnce })
+  const fiber = runForkClean(context)(withExecution(execution, run))
   const exit = fiber.pollUnsafe()
   if (exit !== undefined) {
     finish()

@@ -29,12 +29,12 @@ import { withCleanContext } from "../../base/platform/asyncContext.ts"
 import { isError } from "../../base/platform/realms.ts"
 import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
 import { BatchSize } from "../../base/runtime/batchSize.ts"
+import { CurrentWork } from "../../base/scheduling/workClass.ts"
 import { ageSince, CombinedGauge } from "../../base/telemetry/combinedGauge.ts"
 import { logError, logWarning } from "../../base/telemetry/logging.ts"
 import { allSeries, counter, recordMetricSync } from "../../base/telemetry/metrics.ts"
 import { monotonicTimeMillis } from "../../base/time/clock.ts"
 import { addIdleCheck } from "../../store/tenant/idleChecks.ts"
-import { CurrentWorkGate } from "../../store/tenant/workGate.ts"
 import { isConflict, isStoreFailure } from "../../store/transaction/failures.ts"
 import { runTransaction } from "../../store/transaction/retries/retryLoop.ts"
 import { awaitDuringShutdown, awaitStoreDuringShutdown } from "../../store/transaction/storeWaits.ts"
@@ -144,7 +144,7 @@ export class Runner {
     const { gate } = this.#cursor.tenant
     const loop = backgroundLoop(
       { component: "projections", name: this.#cursor.label },
-      Effect.provideService(gate.whenOpen(turn), CurrentWorkGate, gate)
+      Effect.provideService(gate.whenOpen(turn), CurrentWork, { gate })
     )
     const idleCheck = Effect.map(
       Effect.suspend(() => this.#lease.hasDueEvents(this.#backoff)),

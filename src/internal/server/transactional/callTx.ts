@@ -24,10 +24,9 @@ import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
 import { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
 import { withoutAsyncGuard } from "../../base/runtime/asyncGuard.ts"
 import { allReads } from "../../base/runtime/eager.ts"
-import { isNewRequest } from "../../base/scheduling/workClass.ts"
+import { CurrentWork, isNewRequest } from "../../base/scheduling/workClass.ts"
 import { telemetrySettings } from "../../base/telemetry/settings.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
-import { CurrentWorkGate } from "../../store/tenant/workGate.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { exclusiveSection } from "../../store/transaction/attempt/exclusiveSection.ts"
 import { abortBody, SPLIT_ADVICE } from "../../store/transaction/failures.ts"
@@ -77,7 +76,7 @@ const refuseCallees = (tx: Attempt, { name }: Behaviour["definition"]): Effect.E
 const passGate = (tx: Attempt, fiber: Fiber.Fiber<unknown, unknown>): Effect.Effect<void> => {
   const { gate } = tx.keyspace as TenantRuntime
   if (fiber.getRef(CurrentRunner) !== undefined || gate.isOpen) return Effect.void
-  if (!isNewRequest(fiber) && fiber.getRef(CurrentWorkGate)?.isOpen !== true) return Effect.void
+  if (!isNewRequest(fiber) && fiber.getRef(CurrentWork)?.gate.isOpen !== true) return Effect.void
   return Effect.flatMapEager(gate.isOpenIn(tx), (isOpen) => {
     if (isOpen) return Effect.void
     tx.fail(gate.refusal.reason)

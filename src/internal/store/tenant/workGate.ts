@@ -22,7 +22,7 @@ import * as Bytes from "../../base/encoding/bytes.ts"
 import { runForkClean } from "../../base/platform/asyncContext.ts"
 import { addScoped } from "../../base/runtime/addScoped.ts"
 import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
-import { optionalReference } from "../../base/runtime/optionalReference.ts"
+import { CurrentWork } from "../../base/scheduling/workClass.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import type { Attempt } from "../transaction/attempt/attempt.ts"
 import { GATE_CLOSED } from "../transaction/failures.ts"
@@ -53,9 +53,6 @@ export const setPaused = (tx: Attempt, isPaused: boolean): Effect.Effect<void> =
     signalKey(tx.keyspace, tx, pauseKey(tx.prefix))
   })
 
-/** The gate that the current job, activity, action, locked handler or projection has passed. */
-export const CurrentWorkGate = optionalReference<WorkGate>("tenant/WorkGate")
-
 export class WorkGate {
   readonly #target: TransactionTarget
   readonly #context: Context.Context<never>
@@ -63,6 +60,8 @@ export class WorkGate {
   readonly #clockCheck: ClockCheck | undefined
   readonly #listeners = new Set<() => void>()
   readonly #opened = Latch.makeUnsafe(false)
+  /** Closed from a change of the pause until the fiber has read it. */
+  readonly #upToDate = Latch.makeUnsafe(true)
   /** Exists once the fiber has started, and opens when its first read has ended. */
   #firstRead: Latch.Latch | undefined
   /** `undefined` while the pause must be read. */
@@ -84,7 +83,17 @@ export class WorkGate {
 
   /** Whether the gate is known to be closed. Until the pause has been read, it is neither open nor closed. */
   get isClosed(): boolean {
-    return this.#isPaused === true || this.isClockWrong
+    return this.isPaused || this.isClockWrong
+  }
+
+  /** Whether the tenant is known to be paused. */
+  get isPaused(): boolean {
+    return this.#isPaused === true
+  }
+
+  /** If the pause has just changed, an effect that waits until the gate has read it. */
+  get pendingRead(): Effect.Effect<void> | undefined {
+    return this.#upToDate.isOpen() ? undefined : this.#upToDate.await
   }
 
   get isClockWrong(): boolean {
@@ -107,11 +116,11 @@ export class WorkGate {
   }
 
   /**
-   * Returns whether the gate has closed behind the work that runs in `context`. The calls of such work wait beyond their
+   * Returns whether the gate has closed behind the work that runs in `context`. Calls that it has sent wait beyond their
    * timeout. A failure would use an attempt or become its result, and a retry would send a queued call again.
    */
   hasClosedBehind(context: Context.Context<never>): boolean {
-    return this.isClosed && Context.get(context, CurrentWorkGate) === this
+    return this.isClosed && Context.get(context, CurrentWork)?.gate === this
   }
 
   /** Runs `work` as soon as the gate is open. */
@@ -167,6 +176,7 @@ export class WorkGate {
       stopClock?.()
       stopNotifier?.()
       firstRead.openUnsafe()
+      this.#upToDate.openUnsafe()
     })
     return firstRead
   }
@@ -175,6 +185,7 @@ export class WorkGate {
     this.#invalidations++
     this.#isPaused = undefined
     this.#opened.closeUnsafe()
+    this.#upToDate.closeUnsafe()
     this.#loop?.wake()
   }
 
@@ -187,6 +198,7 @@ export class WorkGate {
       })
       if (invalidations !== this.#invalidations || isPaused === this.#isPaused) return
       this.#isPaused = isPaused
+      this.#upToDate.openUnsafe()
       this.#publish()
       if (isPaused) yield* logWarning(PAUSED)
     })

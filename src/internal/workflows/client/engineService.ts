@@ -21,7 +21,6 @@ import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { packValue } from "../../base/encoding/codec.ts"
 import { DURABLE_QUEUE_PREFIX, RACE_PREFIX } from "../../base/platform/effectInternals.ts"
 import { CurrentDryRun, Registry } from "../../base/runtime/dryRun.ts"
-import { IsAcceptedWork } from "../../base/scheduling/workClass.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { MAX_TIME_MILLIS } from "../../jobs/definition/model.ts"
 import { withTenantScope } from "../../store/tenant/lifetime.ts"
@@ -218,7 +217,7 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
       return Effect.matchEffect(Values.encodeExitValues(subject, deferred, options.exit), {
         onSuccess: () => done(options.exit),
         onFailure: (error) => done(Exit.die(error))
-      }).pipe(Effect.provideService(IsAcceptedWork, true))
+      })
     }
   }
   return service

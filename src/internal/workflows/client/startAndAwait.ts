@@ -13,7 +13,7 @@ import { packValue } from "../../base/encoding/codec.ts"
 import type { Creation } from "../../base/encoding/identity.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
-import { IsAcceptedWork } from "../../base/scheduling/workClass.ts"
+import { CurrentWork } from "../../base/scheduling/workClass.ts"
 import { currentTraceContext } from "../../base/telemetry/traceContext.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { subscribeToKey } from "../../store/watches/keyWatcher.ts"
@@ -205,7 +205,9 @@ const executeRoot = Effect.fnUntraced(function*(
     )
   }
   const started = query(engine, "start", address, begin)
-  const status = yield* call.epoch === undefined ? started : Effect.provideService(started, IsAcceptedWork, true)
+  const status = yield* call.epoch === undefined
+    ? started
+    : Effect.provideService(started, CurrentWork, { gate: engine.tenant.gate })
   call.epoch = epoch
   if (isDone === undefined) return undefined
   const settled = yield* awaitStarted(engine, address, status, isDone)

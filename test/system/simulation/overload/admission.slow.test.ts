@@ -1,7 +1,7 @@
 /** Tests what a call can rely on while it waits for admission. */
 import { assert, it } from "@effect/vitest"
 import { Array, Duration, Effect, Fiber, Layer } from "effect"
-import { MemoryBackend, Tenant } from "effect-dgen"
+import { Admin, MemoryBackend, Tenant } from "effect-dgen"
 import { LimitedStore } from "../limitedStore.ts"
 import { burst, offer } from "../traffic.ts"
 import {
@@ -11,6 +11,7 @@ import {
   client,
   gateIf,
   Hosted,
+  inJob,
   PATIENT,
   runIn,
   Started,
@@ -58,6 +59,22 @@ test("a call is rejected after half of its timeout, without a query", "gate", fu
   assert.deepStrictEqual(counts, { Overloaded: 1_000 })
   assert.approximately(Duration.toMillis(duration), 2_500, 20)
   assert.isBelow(fleet.store.requestCount - before, 100)
+})
+
+test("calls that wait for admission when a pause begins are not sent in the pause", "gate", function*(fleet) {
+  yield* fleet.start("1x")
+  const server = yield* fleet.run(Started.client({ tuid: [0] }))
+  const send = (size: number, timeout: number) => burst(size, () => server.call("Add", -1, { timeout }))
+  // These calls use up the limit of a server that has not started yet.
+  yield* Effect.forkChild(fleet.run(send(128, 1_000)))
+  yield* Effect.sleep(100)
+  const ofJob = yield* Effect.forkChild(inJob(fleet, "job", send(10, 5_000)))
+  const ofRequests = yield* Effect.forkChild(fleet.run(send(10, 5_000)))
+  yield* Effect.delay(fleet.run(Tenant.transact(Admin.tenants.pause())), 500)
+  assert.deepStrictEqual(yield* Fiber.join(ofRequests), { BackendError: 10 })
+  assert.strictEqual(yield* Effect.delay(fleet.run(server.queueLength), "10 seconds"), 128)
+  yield* fleet.run(Effect.andThen(Started.start(fleet.started, { tuid: [0] }), Tenant.transact(Admin.tenants.resume())))
+  assertAllAnswered(yield* Fiber.join(ofJob))
 })
 
 test("priority messages, info messages and health checks pass the calls that wait", "gate", function*(fleet) {

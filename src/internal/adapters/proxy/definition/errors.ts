@@ -33,15 +33,20 @@ export class InternalError
  * The store did not respond or reported an error. The process that served the request logs the cause with the same
  * `id`. The message may or may not have been processed; it is safe to retry with the same idempotency key.
  *
+ * With `isPaused`, the store is healthy, but the tenant is paused. The call was not sent, and had no effect.
+ *
  * @stability unstable
  * @since 0.1.0
  * @category errors
  */
 export class StoreUnavailable extends Schema.TaggedError<StoreUnavailable>("effect-dgen/DgenProxy/StoreUnavailable")(
   "StoreUnavailable",
-  loggedErrorFields
+  { ...loggedErrorFields, isPaused: Schema.optionalKey(Schema.Boolean) }
 ) {
   override get message(): string {
+    if (this.isPaused === true) {
+      return `${this.server}: the request for "${this.tag}" had no effect, because the tenant is paused. Retry it later`
+    }
     return `${this.server}: the request for "${this.tag}" failed because the store is unavailable. ` +
       "A message may still have taken effect, so retry it only with the same idempotency key. " +
       `Search the serving process's log for ${this.id}`

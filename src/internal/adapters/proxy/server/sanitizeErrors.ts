@@ -14,6 +14,7 @@ import { UniqueViolation } from "../../../server/definition/indexes.ts"
 import * as Errors from "../../../server/errors/errors.ts"
 import { CursorExpired } from "../../../server/errors/eventErrors.ts"
 import { MessageExpired, MessageRemoved } from "../../../server/errors/messageErrors.ts"
+import { isGateClosed } from "../../../store/transaction/failures.ts"
 import {
   bodyErrors,
   callErrors,
@@ -116,6 +117,9 @@ const ERRORS_WITH_TUID: ReadonlyArray<ErrorClass> = [
 
 const sanitizeError = (request: FailedRequest, error: unknown, cause: Cause.Cause<unknown>): Effect.Effect<unknown> => {
   const tuid = formatValue(request.address)
+  if (isGateClosed(error)) {
+    return logWithId(request, cause, (fields) => new StoreUnavailable({ ...fields, isPaused: true }))
+  }
   if (isInstanceOf(error, BackendError)) return logWithId(request, cause, (fields) => new StoreUnavailable(fields))
   if (isInternalError(error)) return toInternalError(request, cause)
   const withCause = ERRORS_WITH_CAUSE.find(([type]) => isInstanceOf(error, type))

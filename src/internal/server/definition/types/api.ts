@@ -84,7 +84,8 @@ export type PriorityError =
   | UniqueViolation
 
 /**
- * The errors of a call, in addition to its declared error.
+ * The errors of a call, in addition to its declared error. A `BackendError` with the code `WorkStopped` means that the tenant is
+ * paused, and that the call had no effect.
  *
  * @since 0.1.0
  * @category errors
