@@ -4,6 +4,7 @@ import { Context, Effect, Layer, Logger, Option, Schema, type Scope } from "effe
 import { Admin, Backend, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { backendError } from "../../../src/internal/backend/shared/errors.ts"
 import { LocalNotifier } from "../../../src/internal/backend/shared/localNotifier.ts"
+import { CurrentWork } from "../../../src/internal/base/scheduling/workClass.ts"
 import { CurrentLocalHosts } from "../../../src/internal/store/messaging/localHosts.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { itVirtual } from "../../support/itVirtual.ts"
@@ -133,4 +134,14 @@ test("the cleanup of a persisted queue removes nothing during a pause", function
   yield* Effect.all([elements.offer("element"), elements.take(() => Effect.void), pause])
   assert.strictEqual(yield* run(cleanQueue(0)), 1)
   assert.strictEqual(yield* Effect.andThen(resume, cleanQueue(0)), 0)
+})
+
+test("a projection does not deliver a batch that it was reading when the pause began", function*({ link, run }, ran) {
+  yield* run(Layer.build(Desk.layerProjection("report", () => Effect.sync(() => void ran.push("batch")))))
+  yield* Effect.sleep(100)
+  link.beforeBegin = Effect.flatMap(CurrentWork, (work) => work === undefined ? Effect.void : Effect.sleep("2 seconds"))
+  yield* (yield* Desk.client({ tuid: ["desk"] })).emit("event")
+  yield* Effect.all([Effect.sleep("1 second"), pause, Effect.sleep("10 seconds")])
+  assert.lengthOf(ran, 0)
+  yield* Effect.andThen(resume, untilTrue(() => ran.length === 1))
 })

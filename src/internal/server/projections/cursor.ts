@@ -34,8 +34,8 @@ export interface Batch extends LogPage {
   readonly failure: ProjectionRow["failure"]
 }
 
-/** Why there is no batch: every event is consumed, or the runner no longer has the lease. */
-export type NoBatch = "idle" | "lost"
+/** Why there is no batch: every event is consumed, the runner no longer has the lease, or the work gate has closed. */
+export type NoBatch = "idle" | "lost" | "paused"
 
 /** Identifies a projection in log lines and errors. */
 export const formatProjection = (definition: string, name: string): string =>
@@ -101,6 +101,7 @@ export class ProjectionCursor {
       const { failure, position } = row
       const size = failure?.isolated.length ? 1 : limit
       const page = yield* readLogPage(tx, this.keys.events, this.#definition, position, deletions, size)
+      if (!this.tenant.gate.isOpen) return "paused"
       return failure === null && Tuple.equalsBytes(page.end, position)
         ? "idle"
         : { ...page, start: position, epoch: tx.epoch, failure }

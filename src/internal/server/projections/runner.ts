@@ -167,6 +167,7 @@ export class Runner {
         if (!tenant.gate.isOpen) return yield* runTransaction(tenant, (tx) => this.#cursor.release(tx))
         this.#betweenBatches.closeUnsafe()
         const outcome = yield* Effect.ensuring(this.#deliverBatch(), this.#betweenBatches.open)
+        if (outcome === "paused") continue
         if (outcome === "lost" || (outcome !== "idle" && outcome._tag === "Failed")) return
         if (outcome === "idle" || (outcome._tag === "Committed" && !outcome.batch.hasMore)) {
           this.#setOldest(Infinity)
@@ -193,7 +194,7 @@ export class Runner {
         (exit) =>
           Effect.map(monotonicTimeMillis, (nowMillis) => {
             const result = exit._tag === "Success" ? exit.value : "lost"
-            if (result === "idle") return
+            if (result === "idle" || result === "paused") return
             if (nowMillis - startMillis < leaseTimeoutMillis) lease.timeoutMillis = leaseTimeoutMillis
             else if (result === "lost" || result._tag === "Stale") {
               lease.timeoutMillis = Math.min(2 * lease.timeoutMillis, MAX_TIMEOUT_FACTOR * leaseTimeoutMillis)
