@@ -11,8 +11,7 @@
  *    is shorter while most callers leave before their timeout (`patience.ts`).
  * 3. A call that waits for something other than a busy host keeps no call to another server out (`queuedCalls.ts`).
  * 4. Calls from actions and locked handlers have limits of their own, so they do not wait behind the calls that wait for them.
- * 5. Calls with a long timeout, such as those of an import, do not keep out calls with a shorter one (`applicant.ts`).
- * 6. The limit of the process is separate from the store's slots (`store/overload/storeLoad.ts`). An admitted call can wait for
+ * 5. The limit of the process is separate from the store's slots (`store/overload/storeLoad.ts`). An admitted call can wait for
  *    its server's current turn, and that turn for a slot, so one pool for both can deadlock.
  */
 import * as Cause from "effect/Cause"
@@ -71,7 +70,6 @@ class Admission implements LineGroup {
   readonly #host: HostLoad
   /** Messages that lock also wait for the host's `maxLocked`, which does not concern the others. */
   readonly #lockingHost: HostLoad
-  readonly bulkHost: HostLoad
   #lastRejection: Overloaded | undefined
 
   constructor(process: ProcessLoad, tenant: TenantRuntime) {
@@ -80,11 +78,10 @@ class Admission implements LineGroup {
     this.tenant = tenant
     this.#host = new HostLoad(process.now)
     this.#lockingHost = new HostLoad(process.now)
-    this.bulkHost = new HostLoad(process.now, "bulk")
   }
 
   get hosts(): ReadonlyArray<HostLoad> {
-    return [this.#host, this.#lockingHost, this.bulkHost]
+    return [this.#host, this.#lockingHost]
   }
 
   get delayMillis(): number {

@@ -13,9 +13,6 @@ import type { SharedClass } from "../../base/scheduling/workClass.ts"
 /** A queued call takes about ten round trips, which must count as fast on a store that is 20 ms away. */
 export const CALL_POLICY: LimitPolicy = { min: 8, initial: 128, max: 1_024, fastFraction: 0.4 }
 
-/** An import begins slowly, because its first calls are sent before anything is known, and ordinary calls wait behind them. */
-const BULK_POLICY: LimitPolicy = { ...CALL_POLICY, initial: 32 }
-
 /** Time without an answer to any call but a probe, after which probes are sent. */
 const STALL_MILLIS = 100
 
@@ -29,18 +26,15 @@ const noProgress = (): Progress => ({ answeredMillis: -Infinity, sentMillis: -In
 
 export class HostLoad {
   readonly pool: PermitPool
-  /** Whether these are bulk calls (`applicant.ts`). */
-  readonly isBulk: boolean
   readonly #now: () => number
   readonly #overall = noProgress()
   readonly #byShard: Array<Progress | undefined> = []
   /** The time of the latest answer to a call that was sent in its turn. */
   #advancedMillis = -Infinity
 
-  constructor(now: () => number, kind?: "bulk") {
-    this.isBulk = kind === "bulk"
+  constructor(now: () => number) {
     this.#now = now
-    this.pool = new PermitPool(this.isBulk ? BULK_POLICY : CALL_POLICY, now)
+    this.pool = new PermitPool(CALL_POLICY, now)
   }
 
   probeIfStalled(workClass: SharedClass): void {

@@ -7,7 +7,9 @@
  */
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
-import { IMPORT_TIMEOUT_MILLIS } from "./applicant.ts"
+
+/** A call with a longer timeout is likely to be part of an import. */
+const IMPORT_TIMEOUT_MILLIS = 30_000
 
 /** The interrupted calls must outnumber the others by this count, and for this time. */
 const MIN_EXCESS = 16

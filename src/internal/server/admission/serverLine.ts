@@ -6,8 +6,7 @@
  * 1. Calls are admitted in order. Only the line waits for the shared limits, so busy and quiet servers take turns.
  * 2. The line keeps its place if its first call gives up. A busy server would otherwise never reach the front.
  * 3. When it is the line's turn, all calls that the server's own limit allows are sent, because they can share a batch.
- *    Bulk calls are sent `BULK_CALLS_PER_TURN` at a time.
- * 4. The line waits in the tier and the class of its most urgent call, which would otherwise wait for the backlog of others.
+ * 4. The line waits in the class of its most urgent call, which would otherwise wait for the backlog of others.
  */
 import { LinkedList, type ListNode } from "../../base/collections/linkedList.ts"
 import { AdaptiveLimit, type LimitPolicy } from "../../base/scheduling/adaptiveLimit.ts"
@@ -20,6 +19,9 @@ import { type Permits, type ProcessLoad, Ticket, type TicketIssuer } from "./tic
 
 /** The maximum lets one full batch wait while another runs. */
 const SERVER_POLICY: LimitPolicy = { ...CALL_POLICY, min: 2, max: 2_048 }
+
+/** The limit of a server is made for calls with the default timeout. */
+const ORDINARY_TIMEOUT_MILLIS = 5_000
 
 /** From this many concurrent calls to one server, a further call takes no part of a shared limit. */
 const FIRST_WEIGHTLESS_POSITION = 64
@@ -35,9 +37,6 @@ const weightAt = (position: number): number => {
   return position >= 4 ? 1 / 2 : 1
 }
 
-/** Enough to make a batch cheap, and few compared with the limit that they can exceed. */
-const BULK_CALLS_PER_TURN = 32
-
 /** What the lines of one definition share. */
 export interface LineGroup {
   readonly process: ProcessLoad
@@ -47,9 +46,8 @@ export interface LineGroup {
   readonly queuedLines: Set<ServerLine>
   readonly waitingCount: number
   readonly isReviewing: boolean
-  readonly bulkHost: HostLoad
   readonly hosts: ReadonlyArray<HostLoad>
-  /** Returns the load that a call is part of, unless it is a bulk call. */
+  /** Returns the load that a call is part of. */
   hostOf(call: Applicant): HostLoad
 }
 
@@ -135,20 +133,16 @@ export class ServerLine implements TicketIssuer {
 
   #admitAll(): void {
     let hostInTurn: HostLoad | undefined
-    let restOfTurn = 0
     for (;;) {
       const call = this.#nextCall()
-      const host = call && this.#hostOf(call)
+      const host = call && this.#group.hostOf(call)
       if (this.#isRequestOutdated(host)) {
         this.#withdrawRequest()
         continue
       }
       if (call === undefined || host === undefined) return
-      const isInTurn = host === hostInTurn && restOfTurn > 0
-      const permits = isInTurn ? this.#takePermits(call, host) : this.#requestPermits(call, host)
+      const permits = host === hostInTurn ? this.#takePermits(call, host) : this.#requestPermits(call, host)
       if (permits === undefined) return
-      if (!isInTurn) restOfTurn = host.isBulk ? BULK_CALLS_PER_TURN : Infinity
-      restOfTurn--
       hostInTurn = host
       this.#waiting.shift()
       if (this.#mostUrgent === call) this.#mostUrgent = undefined
@@ -156,12 +150,6 @@ export class ServerLine implements TicketIssuer {
       this.#limit.add(1, ticket.sentMillis)
       call.admit(ticket)
     }
-  }
-
-  /** A call that exceeds the server's limit, as its timeout allows it to, is always a bulk call. */
-  #hostOf(call: Applicant): HostLoad {
-    const isBulk = !this.#limit.hasRoom || call.isBulkAt(this.#limit.used + 1)
-    return isBulk ? this.#group.bulkHost : this.#group.hostOf(call)
   }
 
   /** Returns whether the line has requested permits that the next call cannot use, or with too little urgency. */
@@ -174,31 +162,32 @@ export class ServerLine implements TicketIssuer {
   #nextCall(): Applicant | undefined {
     const call = this.#waiting.first
     if (call === undefined) return undefined
-    return this.#limit.used < Math.min(SERVER_POLICY.max, this.#limit.value * call.scale) ? call : undefined
+    const scale = Math.max(1, call.timeoutMillis / ORDINARY_TIMEOUT_MILLIS)
+    return this.#limit.used < Math.min(SERVER_POLICY.max, this.#limit.value * scale) ? call : undefined
   }
 
   /** Returns both permits once they are held. That of the process comes last, so that none is held during a wait. */
   #requestPermits(call: Applicant, host: HostLoad): Permits | undefined {
-    const { share, urgency, workClass } = this.#mostUrgent ?? call
+    const { source, urgency, workClass } = this.#mostUrgent ?? call
     const weight = weightAt(this.#limit.used + 1)
     this.#request ??= {
       host,
       urgency,
-      hostPermit: host.pool.request(share, workClass, host.isBulk ? 1 : weight, this.#advance),
+      hostPermit: host.pool.request(source, workClass, weight, this.#advance),
       processPermit: undefined
     }
     const request = this.#request
     if (request.hostPermit.status !== "held") return undefined
-    request.processPermit ??= this.process.pool.request(share, workClass, weight, this.#advance)
+    request.processPermit ??= this.process.pool.request(source, workClass, weight, this.#advance)
     if (request.processPermit.status !== "held") return undefined
     this.#request = undefined
     return request as Permits
   }
 
-  #takePermits({ share, workClass }: Applicant, host: HostLoad): Permits {
+  #takePermits({ source, workClass }: Applicant, host: HostLoad): Permits {
     const weight = weightAt(this.#limit.used + 1)
-    const hostPermit = host.pool.overdraw(share, workClass, host.isBulk ? 1 : weight)
-    return { host, hostPermit, processPermit: this.process.pool.overdraw(share, workClass, weight) }
+    const hostPermit = host.pool.overdraw(source, workClass, weight)
+    return { host, hostPermit, processPermit: this.process.pool.overdraw(source, workClass, weight) }
   }
 
   #withdrawRequest(): void {

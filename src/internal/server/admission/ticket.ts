@@ -12,7 +12,7 @@ import type { HostLoad } from "./hostLoad.ts"
 /** A caller with a tiny timeout must not make a healthy store look slow. */
 const MIN_SLOW_MILLIS = 250
 
-/** A call beyond this position may be slow merely because of its server's other calls, so it lowers no shared limit but that of bulk calls. */
+/** A call beyond this position may be slow merely because of its server's other calls, so it lowers no shared limit. */
 const MAX_TELLING_POSITION = 4
 
 /** `slowness` is the time of a call, divided by the time from which it counts as slow. */
@@ -153,12 +153,12 @@ export class Ticket {
     this.isReleased = true
     const { host, hostPermit, processPermit } = this.#permits
     this.#releasePermit(this.#line.process.pool, processPermit, slowness)
-    this.#releasePermit(host.pool, hostPermit, slowness, host.isBulk)
+    this.#releasePermit(host.pool, hostPermit, slowness)
     this.#line.remove(this, slowness)
   }
 
-  #releasePermit(pool: PermitPool, permit: PoolPermit, slowness: number | undefined, isBulk = false): void {
-    const mayBeDueToServer = !isBulk && isSlow(slowness) && this.position > MAX_TELLING_POSITION
+  #releasePermit(pool: PermitPool, permit: PoolPermit, slowness: number | undefined): void {
+    const mayBeDueToServer = isSlow(slowness) && this.position > MAX_TELLING_POSITION
     if (slowness !== undefined && !mayBeDueToServer) pool.adapt(permit, slowness)
     pool.release(permit)
   }

@@ -34,7 +34,7 @@ export class CallTimeout extends Schema.TaggedError<CallTimeout>("effect-dgen/Dg
 /**
  * A call was not sent, because this process already had as many calls in progress as can be answered in time, and the call
  * has waited for up to half of its `timeout` (`waitedMillis`). It has had no effect and will have none, so it is safe to retry
- * without an idempotency key. Retry with backoff and jitter.
+ * without an idempotency key. Retry with backoff and jitter. If an import causes the error, limit its concurrency, for example to 64.
  * `storeError` is the message of the store's last error, if the store was failing during the wait. A proxy omits it.
  *
  * @since 0.1.0
@@ -47,7 +47,8 @@ export class Overloaded extends Schema.TaggedError<Overloaded>("effect-dgen/Dgen
   override get message(): string {
     const reason = this.storeError === undefined ? "" : `. The store's last error was ${this.storeError}`
     return `${this.server} ${this.tuid}: call "${this.tag}" was not sent after waiting for ${this.waitedMillis} ms, because too many ` +
-      `earlier calls are unanswered. It had no effect. Retry later with backoff, or pass a longer timeout${reason}`
+      "earlier calls are unanswered. It had no effect. Retry later with backoff. " +
+      `If an import makes these calls, limit it, for example with { concurrency: 64 }${reason}`
   }
 }
 

@@ -100,9 +100,7 @@ for (const shape of ["1x", "1+1"] as const) {
     const spikes: Record<string, Request<Tenant.Tenant>> = {
       casts: (index) => cast(index, "Note"),
       transactions: write,
-      "transactions that sleep": () => Tenant.transact(Effect.sleep("3 seconds")),
-      "calls with a long timeout": (index) =>
-        Effect.flatMap(client(OTHER + index), (target) => target.call("Add", -1, PATIENT))
+      "transactions that sleep": () => Tenant.transact(Effect.sleep("3 seconds"))
     }
     for (const [kind, request] of Object.entries(spikes)) {
       test(

@@ -38,11 +38,12 @@ test("a job's call is not rejected behind calls with a long timeout", "gate", fu
   assert.isBelow(fleet.added.size, SIZE)
 })
 
-test("a call takes along its server's earlier call with a long timeout", "gate", function*(fleet) {
+test("a call takes along its server's earlier call from a job", "gate", function*(fleet) {
   yield* fleet.start("1x")
-  yield* startImport(fleet)
+  const add = (id: number) => Effect.flatMap(client(id), (server) => server.call("Add", 1 + id, PATIENT))
+  yield* startSpike(inJob(fleet, "importer", burst(SIZE, add)))
   yield* fleet.addTo(client(SIZE - 1))
-  assert.deepStrictEqual([...fleet.added].filter((id) => id >= SIZE - 1), [SIZE - 1, SIZE])
+  assert.deepStrictEqual([...fleet.added].filter((id) => id % SIZE === 0), [SIZE, 0])
 })
 
 test("the delay includes the casts that wait to be written", "nightly", function*(fleet) {
