@@ -29,12 +29,12 @@ import { withCleanContext } from "../../base/platform/asyncContext.ts"
 import { isError } from "../../base/platform/realms.ts"
 import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
 import { BatchSize } from "../../base/runtime/batchSize.ts"
+import { CurrentWork } from "../../base/scheduling/workClass.ts"
 import { ageSince, CombinedGauge } from "../../base/telemetry/combinedGauge.ts"
 import { logError, logWarning } from "../../base/telemetry/logging.ts"
 import { allSeries, counter, recordMetricSync } from "../../base/telemetry/metrics.ts"
 import { monotonicTimeMillis } from "../../base/time/clock.ts"
 import { addIdleCheck } from "../../store/tenant/idleChecks.ts"
-import { CurrentWorkGate } from "../../store/tenant/workGate.ts"
 import { isConflict, isStoreFailure } from "../../store/transaction/failures.ts"
 import { runTransaction } from "../../store/transaction/retries/retryLoop.ts"
 import { awaitDuringShutdown, awaitStoreDuringShutdown } from "../../store/transaction/storeWaits.ts"
@@ -144,7 +144,7 @@ export class Runner {
     const { gate } = this.#cursor.tenant
     const loop = backgroundLoop(
       { component: "projections", name: this.#cursor.label },
-      Effect.provideService(gate.whenOpen(turn), CurrentWorkGate, gate)
+      Effect.provideService(gate.whenOpen(turn), CurrentWork, { gate })
     )
     const idleCheck = Effect.map(
       Effect.suspend(() => this.#lease.hasDueEvents(this.#backoff)),
@@ -167,6 +167,7 @@ export class Runner {
         if (!tenant.gate.isOpen) return yield* runTransaction(tenant, (tx) => this.#cursor.release(tx))
         this.#betweenBatches.closeUnsafe()
         const outcome = yield* Effect.ensuring(this.#deliverBatch(), this.#betweenBatches.open)
+        if (outcome === "paused") continue
         if (outcome === "lost" || (outcome !== "idle" && outcome._tag === "Failed")) return
         if (outcome === "idle" || (outcome._tag === "Committed" && !outcome.batch.hasMore)) {
           this.#setOldest(Infinity)
@@ -193,7 +194,7 @@ export class Runner {
         (exit) =>
           Effect.map(monotonicTimeMillis, (nowMillis) => {
             const result = exit._tag === "Success" ? exit.value : "lost"
-            if (result === "idle") return
+            if (result === "idle" || result === "paused") return
             if (nowMillis - startMillis < leaseTimeoutMillis) lease.timeoutMillis = leaseTimeoutMillis
             else if (result === "lost" || result._tag === "Stale") {
               lease.timeoutMillis = Math.min(2 * lease.timeoutMillis, MAX_TIMEOUT_FACTOR * leaseTimeoutMillis)
