@@ -2,7 +2,7 @@
 /** Tests the modules of Effect that build on the engine: `WorkflowProxy`, `DurableQueue` and `TestClock`. */
 import { assert, it } from "@effect/vitest"
 import { Clock, Duration, Effect, Fiber, Layer, Option, Schema } from "effect"
-import { Admin, DgenPersistence, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
+import { Admin, DgenPersistence, DgenWorkflow, Jobs, StateCodec, Tenant } from "effect-dgen"
 import { HttpServer } from "effect/http"
 import { HttpApi, HttpApiTest } from "effect/http-api"
 import { PersistedQueue } from "effect/persistence"
@@ -123,6 +123,17 @@ workflowSuite("integrations", (test) => {
       )
       yield* Tenant.transact(Admin.jobs.requeue(type, items[0]!.id.json as string))
       assert.strictEqual(yield* Flow.execute({ n: 1 }), "label")
+    })
+  )
+
+  test(
+    "a NewerVersion that a DurableQueue declares reaches the workflow",
+    Effect.gen(function*() {
+      const Reads = DurableQueue.make({ ...options, name: "reads", error: StateCodec.StateError })
+      const results = [Effect.fail(newerState), Effect.succeed("repeated")]
+      const flow = Flow.toLayer((payload) => Effect.orElseSucceed(DurableQueue.process(Reads, payload), () => "caught"))
+      yield* startProcess(Layer.provide(Layer.merge(flow, DurableQueue.worker(Reads, () => results.shift()!)), Queues))
+      assert.strictEqual(yield* Flow.execute({ n: 1 }), "caught")
     })
   )
 

@@ -118,6 +118,22 @@ jobsSuite("retries", ({ timed }) => {
   }
 
   timed(
+    "an activity that declares an error of a rolling deploy fails with it, and its next attempt waits for a minute",
+    0,
+    Effect.gen(function*() {
+      const error = Schema.Union([DgenServer.IndexNotReady, Schema.Struct({ cause: Schema.Defect() })])
+      for (const [i, failure] of [rolloutErrors[2], { cause: newerState }].entries()) {
+        const script = Array.from({ length: 3 }, () => ({ error: failure }))
+        const once = activity(`once${i}`, { error, maxAttempts: 1, handler: scripted(script).handler })
+        assert.strictEqual((yield* runFor(once, 1)).state, "dead")
+        const { handler, starts } = scripted(script)
+        const { state } = yield* runFor(activity(`thrice${i}`, { error, maxAttempts: 3, handler }), 180_000)
+        assert.deepStrictEqual([state, starts.map((millis) => millis - starts[0]!)], ["dead", [0, 60_000, 120_000]])
+      }
+    })
+  )
+
+  timed(
     "NewerVersion uses an attempt, also beside another error, and does not override a PermanentFailure",
     0,
     Effect.gen(function*() {

@@ -105,10 +105,16 @@ const waitInActivity = (run: Run, millis: number) => {
 }
 
 /**
- * Runs an activity's body, again after each `RetryAfter` or error of a rolling deploy. A `PermanentFailure` becomes a defect, which
- * nothing retries.
+ * Runs an activity's body, again after each `RetryAfter` or undeclared error of a rolling deploy. A declared one is for the workflow
+ * to handle, and only delays the next attempt. A `PermanentFailure` becomes a defect, which nothing retries.
  */
-const obeyRetryErrors = Effect.fnUntraced(function*<A, E, R>(run: Run, execute: Effect.Effect<A, E, R>) {
+const obeyRetryErrors = Effect.fnUntraced(function*<A, E, R>(
+  run: Run,
+  activity: Activity.Any & Values.ExitSchemas,
+  execute: Effect.Effect<A, E, R>
+) {
+  const retryAt = run.retryTimes.get(activity.name)
+  if (retryAt !== undefined && retryAt > run.now) yield* waitInActivity(run, retryAt - run.now)
   for (let waits = 0;; waits++) {
     const exit = yield* Effect.exit(execute)
     if (Exit.isSuccess(exit)) return exit.value
@@ -116,6 +122,10 @@ const obeyRetryErrors = Effect.fnUntraced(function*<A, E, R>(run: Run, execute: 
     if (request?._tag === "PermanentFailure") return yield* Effect.die(request)
     const reason = request ?? findRolloutError(exit.cause)
     if (reason === undefined) return yield* exit
+    if (request === undefined && Values.hasDeclaredError(activity, exit.cause)) {
+      run.retryTimes.set(activity.name, run.now + minimumDelayMillis(exit.cause))
+      return yield* exit
+    }
     if (waits === 0) yield* logWarning(`${formatAddress(run.address)}: an activity waits for a retry`, reason)
     yield* waitInActivity(run, Math.max(minimumDelayMillis(exit.cause), yield* backoffMillis(waits)))
   }
@@ -125,15 +135,15 @@ const obeyRetryErrors = Effect.fnUntraced(function*<A, E, R>(run: Run, execute: 
 const executeEncoded = <E>(
   run: Run,
   subject: Values.Subject,
-  { errorSchema, successSchema }: Values.ExitSchemas,
+  activity: Activity.Any & Values.ExitSchemas,
   execute: Effect.Effect<unknown, E>
 ) =>
-  Effect.matchEffect(obeyRetryErrors(run, execute), {
+  Effect.matchEffect(obeyRetryErrors(run, activity, execute), {
     onFailure: (error) =>
-      Effect.flatMap(Effect.orDie(Values.encodeValue(subject, errorSchema, error)), (json) =>
+      Effect.flatMap(Effect.orDie(Values.encodeValue(subject, activity.errorSchema, error)), (json) =>
         Effect.fail(json as Schema.Json)),
     onSuccess: (value) =>
-      Effect.orDie(Values.encodeValue(subject, successSchema, value))
+      Effect.orDie(Values.encodeValue(subject, activity.successSchema, value))
   })
 
 export const executeActivity = Effect.fnUntraced(function*(

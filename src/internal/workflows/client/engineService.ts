@@ -4,6 +4,7 @@
  *
  * Owner: the layer's scope. When it closes, callers that still wait for an execution are interrupted.
  */
+import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Duration from "effect/Duration"
@@ -212,10 +213,10 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
           Effect.provideService(base.deferredDone(deferred, { ...options, exit }), CurrentDeferred, deferred)
         )
       if (!options.deferredName.startsWith(DURABLE_QUEUE_PREFIX)) return done(options.exit)
-      const cause = Exit.isFailure(options.exit) ? options.exit.cause : undefined
+      const cause = Exit.isFailure(options.exit) ? options.exit.cause : Cause.empty
       const rolloutError = findRetryError(cause)?._tag === "PermanentFailure" ? undefined : findRolloutError(cause)
       // The defect fails the worker's attempt, so the queue delivers the element again after the rolling deploy.
-      if (rolloutError !== undefined) return Effect.die(rolloutError)
+      if (rolloutError !== undefined && !Values.hasDeclaredError(deferred, cause)) return Effect.die(rolloutError)
       // A worker whose result cannot be encoded would repeat its work, and the execution would wait forever.
       const address = { workflow: options.workflowName, id: options.executionId }
       const subject = { address, name: `the result of "${deferred.name}"` }

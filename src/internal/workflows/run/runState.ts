@@ -86,6 +86,8 @@ export class Run {
   readonly patches: Patches
   readonly keys: KeyScope
   readonly services: FunctionContext
+  /** By name, the earliest next attempt of each activity that has failed with an error of a rolling deploy. */
+  readonly retryTimes = new Map<string, number>()
   /** The latest lease, which the driver sets. */
   lease!: Lease
   /** The exit of the function, before its finalizers. */

@@ -181,6 +181,9 @@ export interface ExitSchemas {
   readonly errorSchema: Schema.Constraint
 }
 
+export const hasDeclaredError = ({ errorSchema }: ExitSchemas, cause: Cause.Cause<unknown>): boolean =>
+  cause.reasons.some((reason) => reason._tag === "Fail" && Schema.is(errorSchema as Schema.Top)(reason.error))
+
 const storedMaskOf = memoize((schema: Schema.Constraint) =>
   hasSecret(schema as Schema.Top) && encodeMask(getMask(schema as Schema.Top))
 )
