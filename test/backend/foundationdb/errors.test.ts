@@ -4,6 +4,7 @@ import { type BackendError, FoundationDbBackend } from "effect-dgen"
 import * as fs from "node:fs"
 import * as net from "node:net"
 import * as path from "node:path"
+import { pathToFileURL } from "node:url"
 import { toBackendError } from "../../../src/internal/backend/foundationdb/errors.ts"
 import type { FdbModule } from "../../../src/internal/backend/foundationdb/fdbModule.ts"
 import { make } from "../../../src/internal/backend/foundationdb/layer.ts"
@@ -32,7 +33,7 @@ const failureWithOptions = (options: object): Effect.Effect<BackendError.Reason>
 describe("FoundationDbBackend.layer", () => {
   it.live("the FoundationDB layer says what to install when the npm package is missing", () =>
     Effect.gen(function*() {
-      const nowhere: string = path.join(folder, "foundationdb", "index.mjs")
+      const nowhere = pathToFileURL(path.join(folder, "foundationdb", "index.mjs")).href
       const reason = yield* failureWithModule(() => import(nowhere))
       assert.strictEqual(reason._tag, "ClientMissing")
       assert.match(reason.message, /npm install foundationdb/)
@@ -44,7 +45,10 @@ describe("FoundationDbBackend.layer", () => {
         new Promise(() => process.dlopen({ exports: {} }, path.join(folder, "libfdb_c.so")))
       )
       assert.strictEqual(reason._tag, "ClientMissing")
-      assert.match(reason.message, /libfdb_c\.so: cannot open/)
+      // Each system words this error in its own way.
+      const cause = reason.cause as NodeJS.ErrnoException
+      assert.strictEqual(cause.code, "ERR_DLOPEN_FAILED")
+      assert.include(reason.message, `cannot be loaded: ${cause.message.split(/\r?\n/)[0]}`)
       assert.match(reason.message, /foundationdb-clients.*LD_LIBRARY_PATH/)
     }))
 

@@ -9,10 +9,11 @@ import {
   Tenant,
   Transaction
 } from "effect-dgen"
-import * as fs from "node:fs"
-import * as os from "node:os"
 import * as path from "node:path"
 import { inspect } from "node:util"
+import { temporaryFolder } from "../../support/temporary.ts"
+
+const folder = temporaryFolder()
 
 const withEnv = (env: Record<string, string>) => Effect.provide(ConfigProvider.layer(ConfigProvider.fromEnv({ env })))
 
@@ -31,11 +32,7 @@ const foundationDb = FoundationDbBackend.layerConfig(Config.all({ clusterFile: C
 describe("layerConfig", () => {
   it.live("SqliteBackend.layerConfig opens the configured file", () =>
     Effect.gen(function*() {
-      const directory = yield* Effect.acquireRelease(
-        Effect.sync(() => fs.mkdtempSync(path.join(os.tmpdir(), "layer-config-"))),
-        (directory) => Effect.sync(() => fs.rmSync(directory, { recursive: true }))
-      )
-      const filename = path.join(directory, "app.db")
+      const filename = path.join(folder, "app.db")
       yield* Tenant.transact(Transaction.set(["k"], Uint8Array.of(1))).pipe(
         Effect.provide(Tenant.layer(["config"]).pipe(Layer.provide(sqlite))),
         withEnv({ DATABASE_FILE: filename })
@@ -66,6 +63,6 @@ describe("layerConfig", () => {
   it.live("FoundationDbBackend.layerConfig validates the configured cluster file", () =>
     Effect.gen(function*() {
       const error = yield* buildError(foundationDb, { CLUSTER_FILE: "/missing/fdb.cluster" })
-      assert.include(invalidArgumentMessage(error), "/missing/fdb.cluster")
+      assert.include(invalidArgumentMessage(error), path.resolve("/missing/fdb.cluster"))
     }))
 })

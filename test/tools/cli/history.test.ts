@@ -7,7 +7,8 @@ import { till } from "../../server/history/till.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { run } from "./run.ts"
 
-const cli = (line: string) => run(line.split(" "), { write: () => {} })
+/** `args` are not split, because the path of the temporary folder can contain spaces. */
+const cli = (line: string, ...args: Array<string>) => run([...line.split(" "), ...args], { write: () => {} })
 
 describe("history and activity on the command line", () => {
   it.live("history and activity show what an ended process has handled, also in a copy of its tenant", () =>
@@ -18,11 +19,11 @@ describe("history and activity on the command line", () => {
         Effect.forEach([1, 2, 3], (amount) => Tenant.transact(addTx(amount))),
         Layer.provide(Tenant.layer(["app"]), SqliteBackend.layer({ filename: from }))
       )
-      yield* cli(`copy --from sqlite:${from} --to sqlite:${to} --tenant app --quiet`)
-      const store = `--store sqlite:${to} --tenant app`
-      assert.match(yield* cli(`servers history Till ada ${store}`), /^TIME .*\n.* Add +reply +1 .* 3\n.* 2\n$/)
-      assert.match(yield* cli(`tenants activity ${store}`), /^FROM +MESSAGES\n(.*\n){25}$/)
-      const lines = (yield* cli(`tenants activity ${store} --definition Till --json`)).trim().split("\n")
+      yield* cli("copy --tenant app --quiet", "--from", `sqlite:${from}`, "--to", `sqlite:${to}`)
+      const store = ["--store", `sqlite:${to}`, "--tenant", "app"]
+      assert.match(yield* cli("servers history Till ada", ...store), /^TIME .*\n.* Add +reply +1 .* 3\n.* 2\n$/)
+      assert.match(yield* cli("tenants activity", ...store), /^FROM +MESSAGES\n(.*\n){25}$/)
+      const lines = (yield* cli("tenants activity --definition Till --json", ...store)).trim().split("\n")
       assert.strictEqual(lines.reduce((sum, line) => sum + JSON.parse(line).messages, 0), 3)
     }))
 })

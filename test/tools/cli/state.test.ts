@@ -25,7 +25,7 @@ describe("states on the command line", () => {
         Effect.provide(Layer.provide(Tenant.layer(["app"]), SqliteBackend.layer({ filename })))
       )
       const cli = (line: string) =>
-        run(`${line} --store sqlite:${filename} --tenant app`.split(" "), { write: () => {} })
+        run([...line.split(" "), "--store", `sqlite:${filename}`, "--tenant", "app"], { write: () => {} })
       assert.match(yield* cli("servers get Book b"), /3,00\d,\d+ of at most 8,000,000 bytes/)
       assert.match(yield* cli("servers state Book b"), /pages +\(array with 300 entries\)\ntitle +"cut \\ud83d"/)
       assert.match(yield* cli("servers state Book b pages 299"), /^"299 +"\n$/)
@@ -47,8 +47,8 @@ describe("states on the command line", () => {
       yield* Tenant.transact(Prints.add("a", { text, pin: Redacted.make("1234") })).pipe(
         Effect.provide(Layer.provide(Tenant.layer(["app"]), SqliteBackend.layer({ filename })))
       )
-      const line = `jobs get prints a --json --full --store sqlite:${filename} --tenant app`
-      const { data } = JSON.parse(yield* run(line.split(" "), { write: () => {} }))
+      const args = [..."jobs get prints a --json --full --tenant app".split(" "), "--store", `sqlite:${filename}`]
+      const { data } = JSON.parse(yield* run(args, { write: () => {} }))
       assert.deepStrictEqual(data.value, { text, pin: "<redacted>" })
     }))
 })
