@@ -9,6 +9,9 @@ import { scenarios } from "./scenarios.ts"
 
 const SEEDS = byTier({ quick: 1, full: 5 })
 
+/** A run of the job queue's scenarios generates only some of its operations, so the gate needs several. */
+const QUEUE_SEEDS = 5
+
 const quiet = Effect.provide(Logger.layer([]))
 
 /**
@@ -59,7 +62,7 @@ for (const scenario of scenarios) {
   // A variant, such as "journal-no-crashes", runs the program of another scenario with other faults or options.
   const isVariant = scenarios.some(({ name }) => scenario.name.startsWith(`${name}-`))
   describe(`simulation scenario ${scenario.name}`, isVariant ? NIGHTLY : {}, () => {
-    for (const seed of seeds(SEEDS)) {
+    for (const seed of seeds(scenario.name.startsWith("queue-") ? QUEUE_SEEDS : SEEDS)) {
       it.live(`nothing is lost and nothing happens twice under simulated faults (seed ${seed})`, () =>
         Effect.gen(function*() {
           const { history, problems } = yield* scenario.run(seed)
