@@ -42,15 +42,28 @@ jobs:
       - run: npm run simulate -- --seeds 500 --from "$((GITHUB_RUN_NUMBER * 500))"
 
   newest:
-    name: Newest patch of Effect, and newest TypeScript
+    name: Newest ${{ matrix.effect }} of Effect, and newest pg and TypeScript
     runs-on: ubuntu-24.04
-    timeout-minutes: 20
+    timeout-minutes: 45
+    strategy:
+      fail-fast: false
+      matrix:
+        # The newest release can be outside the supported range. Its result says whether that range can be widened.
+        effect: [patch, release]
     steps:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/setup
+      - run: sudo apt-get update && sudo apt-get install --yes postgresql pgbouncer
       - name: Install the newest versions
+        env:
+          EFFECT: ${{ matrix.effect }}
         run: |
-          newest=$(npm view "effect@$(npm pkg get peerDependencies.effect | tr -d '"')" version --json | jq -r '[.] | flatten | .[]' | sort -V | tail -n 1)
-          npm install --no-save typescript@latest {effect,@effect/platform-node,@effect/sql-pg,@effect/vitest}"@$newest"
+          range=latest
+          if [ "$EFFECT" = patch ]; then range=$(npm pkg get peerDependencies.effect | tr -d '"'); fi
+          newest=$(npm view "effect@$range" version --json | jq -r '[.] | flatten | .[]' | sort -V | tail -n 1)
+          npm install --no-save --force {typescript,pg,@types/pg}@latest {effect,@effect/platform-node,@effect/sql-pg,@effect/vitest}"@$newest"
+          test "$(jq -r .version node_modules/effect/package.json)" = "$newest"
       - run: npm run check:types
       - run: npm test
+      - run: npm run test:gate -- --project postgres
+      - run: npm run test:gate -- --project integration test/backend/postgres test/store/userTransaction
