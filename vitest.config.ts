@@ -2,6 +2,8 @@
  * A file's suffix selects its projects, and the mode selects the tier: `npm test`, `npm run test:gate` or
  * `npm run test:all`. `test/README.md` describes both.
  */
+import { randomUUID } from "node:crypto"
+import * as os from "node:os"
 import * as path from "node:path"
 import { pathToFileURL } from "node:url"
 import type { ProvidedContext } from "vitest"
@@ -10,6 +12,7 @@ import { parseCLI } from "vitest/node"
 import { whySkipped, withLibrary } from "./scripts/foundationDb.mjs"
 import { seed } from "./test/support/seed.ts"
 import { skipReporter } from "./test/support/skipReporter.ts"
+import { isHostable, type Suffix, withSuffix } from "./test/support/testFiles.ts"
 
 const src = path.join(import.meta.dirname, "src")
 
@@ -26,7 +29,7 @@ process.env.NODE_OPTIONS = `${process.env.NODE_OPTIONS ?? ""} --conditions=effec
 if (process.versions.node.startsWith("22.")) process.env.NODE_OPTIONS += " --disable-warning=ExperimentalWarning"
 // The compile cache halves the start-up time of those processes.
 process.env.NODE_COMPILE_CACHE ??= path.join(import.meta.dirname, "node_modules", ".cache", "node")
-for (const name of ["resolutionCache.ts", "seedProcess.ts"]) {
+for (const name of ["resolutionCache.ts", "seedProcess.ts", "useBundle.ts"]) {
   process.env.NODE_OPTIONS += ` --import=${pathToFileURL(path.join(import.meta.dirname, "test/support", name))}`
 }
 process.env.SEED = String(seed)
@@ -34,88 +37,111 @@ process.env.SEED = String(seed)
 type Store = ProvidedContext["store"]
 type Project = NonNullable<TestProjectInlineConfiguration["test"]>
 
-const withSuffix = (...suffixes: Array<string>) => suffixes.map((suffix) => `test/**/*.${suffix}.test.ts`)
+const POSTGRES_SETUP = "test/backend/postgres/globalSetup.ts"
 
-/** Runs the store suites on one store. Files share a worker, so the library loads once. */
-const onStore = (store: Store): Project => ({
-  name: store,
-  provide: { store, hosted: false },
-  include: store === "memory" ? withSuffix("store", "server", "memory") : withSuffix("store", "server"),
-  isolate: false,
-  ...store === "postgres" ? { globalSetup: "test/backend/postgres/globalSetup.ts" } : {},
-  // A real cluster needs the live clock, on which some tests sleep for two minutes.
-  ...store === "foundationdb" ? { globalSetup: "test/backend/foundationdb/globalSetup.ts", testTimeout: 300_000 } : {}
-})
+const LONG_TIMEOUT_MILLIS = 300_000
 
-/** Runs the server suites again, with hosted servers in place of started ones. */
-const hostedOnStore = (store: Store): Project => ({
-  ...onStore(store),
-  name: `${store}-hosted`,
-  provide: { store, hosted: true },
-  include: store === "memory" ? withSuffix("server", "memory") : withSuffix("server")
-})
-
-/** Runs each file in a process of its own. */
-const isolated = (suffix: string): Project => ({
-  name: suffix,
+/** Files share a worker, so the library loads once. */
+const inProcess = (name: string, suffix: Suffix): Project => ({
+  name,
   include: withSuffix(suffix),
-  globalSetup: "test/backend/postgres/globalSetup.ts",
-  testTimeout: 300_000
-})
-
-const unit: Project = {
-  name: "unit",
-  include: ["test/**/*.test.ts"],
-  exclude: withSuffix("*"),
   isolate: false,
   setupFiles: "test/support/resetModules.ts"
-}
-
-const slow: Project = { ...unit, name: "slow", include: withSuffix("slow"), exclude: [] }
-
-const without = (...tags: Array<string>) => (project: Project) => ({
-  ...project,
-  tagsFilter: [tags.map((tag) => `!${tag}`).join(" && ")]
 })
 
-const QUICK_TIER = [unit, onStore("memory")].map(without("slow", "nightly"))
+const unit = inProcess("unit", "")
+const slow = inProcess("slow", ".slow")
+
+/** Runs each file in a process of its own. */
+const isolated = (name: "integration" | "nightly"): Project => ({
+  name,
+  include: withSuffix(`.${name}`),
+  globalSetup: POSTGRES_SETUP,
+  testTimeout: LONG_TIMEOUT_MILLIS
+})
+
+const bundle = path.join(os.tmpdir(), `effect-dgen-bundle-${randomUUID()}`)
+
+/** The integration tests start hundreds of processes. The nightly tests need the sources, to measure or change them. */
+const bundledIntegration: Project = {
+  ...isolated("integration"),
+  globalSetup: [POSTGRES_SETUP, "test/support/buildBundle.ts"],
+  // The compile cache knows a file by its path, so a lasting one would grow with each bundle.
+  env: { EFFECT_DGEN_TEST_BUNDLE: bundle, NODE_COMPILE_CACHE: path.join(bundle, "cache") }
+}
+
+const QUICK_SUITES = withSuffix(".store")
+const GATE_SUITES = withSuffix(".store", ".store.slow")
+const ALL_SUITES = withSuffix(".store", ".store.slow", ".store.nightly")
+
+const suitesIn = (...patterns: Array<string>) =>
+  QUICK_SUITES.filter((file) => patterns.some((pattern) => path.matchesGlob(file, `test/${pattern}.store.test.ts`)))
+
+const DRIVER_SUITES = suitesIn("{backend,store}/**/*")
 
 /** The store suites that depend most on how a store orders, rejects and reports concurrent commits. */
-const CORE_SUITES = [
+const CORE_SUITES = suitesIn(
   "{backend,store,queue}/**/*",
   "server/{consumer,idempotency,outbox,timers,transactional}/**/*",
   "server/{basics,roundTrips,client/calls,host/delegation,host/placement}",
   "jobs/{concurrency,lifecycle,workers}",
   "workflows/{engine,runs,starts,transactions}"
-].map((files) => `test/${files}.{store,server}.test.ts`)
+)
 
-const coreOnStore = (store: Store): Project => ({ ...onStore(store), include: CORE_SUITES })
+/** Runs store suites on one store. */
+const onStore = (store: Store, include: Array<string>): Project => ({
+  name: store,
+  provide: { store },
+  include,
+  isolate: false,
+  // Nightly suites take minutes, and so do some tests on the live clock, which a real FoundationDB cluster needs.
+  ...include === ALL_SUITES ? { testTimeout: LONG_TIMEOUT_MILLIS } : {},
+  ...store === "postgres" ? { globalSetup: POSTGRES_SETUP } : {},
+  ...store === "foundationdb" ? { globalSetup: "test/backend/foundationdb/globalSetup.ts" } : {}
+})
 
-/** What the gate adds to the quick tier. It runs the slow tests of the store suites on the default store, SQLite. */
+/** Runs the suites that allow it again, with hosted servers in place of started ones. */
+const hostedOnStore = (store: Store, suites: Array<string>): Project => ({
+  ...onStore(store, suites),
+  name: `${store}-hosted`,
+  provide: { store, hosted: true },
+  include: [...suites, ...store === "memory" ? withSuffix("", ".slow") : []].filter(isHostable)
+})
+
+const withoutNightly = (project: Project) => ({ ...project, tagsFilter: ["!nightly"] })
+const onlyQuick = (project: Project) => ({ ...project, tagsFilter: ["!slow && !nightly"] })
+
+const QUICK_TIER = [unit, onStore("memory", QUICK_SUITES)].map(onlyQuick)
+
 const GATE = [
-  ...[slow, hostedOnStore("memory"), onStore("sqlite"), isolated("integration"), isolated("browser")]
-    .map(without("nightly")),
-  ...[coreOnStore("postgres"), coreOnStore("foundationdb-fake")].map(without("slow", "nightly"))
+  ...[unit, slow, bundledIntegration].map(withoutNightly),
+  ...[onStore("memory", GATE_SUITES), hostedOnStore("memory", GATE_SUITES)].map(withoutNightly),
+  onlyQuick(onStore("postgres", QUICK_SUITES)),
+  onlyQuick(onStore("sqlite", CORE_SUITES)),
+  onlyQuick(onStore("foundationdb-fake", DRIVER_SUITES))
 ]
 
-/** For `npm test -- <path>`: every test, and the store suites on the stores that need no database server. */
-const BY_PATH = [
+/** Every test but the integration tests, with the store suites on the stores that need no database server. */
+const UNFILTERED = [
   unit,
   slow,
-  onStore("memory"),
-  hostedOnStore("memory"),
-  onStore("sqlite"),
-  ...["integration", "browser", "nightly"].map(isolated)
+  isolated("nightly"),
+  onStore("memory", ALL_SUITES),
+  hostedOnStore("memory", ALL_SUITES),
+  onStore("sqlite", ALL_SUITES)
 ]
 
+/** For `npm test -- <path>`. It uses no bundle, so that stack traces name the sources. */
+const BY_PATH = [...UNFILTERED, isolated("integration")]
+
 const FULL_TIER = [
-  ...BY_PATH,
-  hostedOnStore("sqlite"),
-  { ...onStore("sqlite-darwin"), include: ["test/backend/*.store.test.ts"] },
-  onStore("postgres"),
-  hostedOnStore("postgres"),
-  onStore("foundationdb-fake"),
-  ...whySkipped() === undefined ? [onStore("foundationdb"), hostedOnStore("foundationdb")] : []
+  ...UNFILTERED,
+  bundledIntegration,
+  onStore("sqlite-darwin", suitesIn("backend/*")),
+  onStore("postgres", ALL_SUITES),
+  onlyQuick(hostedOnStore("postgres", QUICK_SUITES)),
+  onStore("foundationdb-fake", DRIVER_SUITES),
+  ...whySkipped() === undefined ? [onStore("foundationdb", ALL_SUITES), hostedOnStore("foundationdb", ALL_SUITES)] : []
 ]
 
 const projectsOf = (mode: string): Array<Project> => {
@@ -137,13 +163,13 @@ export default defineConfig(({ mode }) => {
     },
     test: {
       projects: projects.map((test) => ({ extends: true, test })),
-      provide: { fullTier: mode === "all" },
+      provide: { fullTier: mode === "all", store: "memory" as const, hosted: false },
       globalSetup: "test/support/page.ts",
       setupFiles: ["test/support/seedTests.ts"],
       tags: [
         { name: "own-postgres", description: "The file does not share its PostgreSQL server." },
-        { name: "slow", description: "The quick tier leaves out this test of a store suite." },
-        { name: "nightly", description: "Only the full tier runs this test.", timeout: 300_000 }
+        { name: "slow", description: "The quick tier leaves out this test, and the gate runs it only on memory." },
+        { name: "nightly", description: "Only the full tier runs this test.", timeout: LONG_TIMEOUT_MILLIS }
       ],
       fsModuleCache: true,
       // Node.js loads the library itself, so a worker evaluates and optimizes it once, and not once per file.

@@ -38,7 +38,7 @@ jobs:
       - uses: ./.github/actions/setup
       - run: npm test
       # PowerShell would remove the "--".
-      - run: npm run test:gate -- --project sqlite
+      - run: npm run test:all -- --project sqlite
         shell: bash
       - run: npm run check
 

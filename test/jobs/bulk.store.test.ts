@@ -6,7 +6,7 @@ import { getModel } from "../../src/internal/jobs/definition/model.ts"
 import * as Bulk from "../../src/internal/jobs/operations/bulk.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { remoteTenant } from "../support/remoteLink.ts"
-import { byStore, byTier } from "../support/tier.ts"
+import { byTier } from "../support/tier.ts"
 import { until } from "../support/until.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, Data, data, openLayer } from "./support.ts"
@@ -86,7 +86,7 @@ jobsSuite("bulk operations", ({ live }) => {
     Effect.gen(function*() {
       const Steps = Jobs.make("steps", { data: Data, maxAttempts: 1 })
       // Each job depends on all earlier ones, so the full size needs several transactions.
-      const length = byTier({ quick: 5, full: byStore({ full: 50, reduced: 5 }) })
+      const length = byTier({ quick: 5, full: 50 })
       const ids = Array.from({ length }, (_, i) => length - i)
       for (const [index, id] of ids.entries()) {
         yield* transact(Steps.add(id, data(0), { dependsOn: ids.slice(0, index).map((id) => ({ job: Steps, id })) }))
@@ -135,7 +135,7 @@ jobsSuite("bulk operations", ({ live }) => {
     Effect.gen(function*() {
       const Roots = Jobs.make("roots", { data: Data, maxAttempts: 1 })
       const Steps = Jobs.make("steps", { data: Data })
-      const length = byStore({ full: 1_500, reduced: 20 })
+      const length = byTier({ quick: 20, full: 1_500 })
       yield* transact(Roots.add(0, data(0)))
       yield* transact(Roots.fail((yield* acceptNow(Roots))!, "down"))
       for (let id = 1; id <= length; id++) {

@@ -1,4 +1,3 @@
-// @module-tag slow
 /** Tests cron schedules. */
 import { assert } from "@effect/vitest"
 import { Cause, Clock, Cron, Effect, Logger, Option } from "effect"

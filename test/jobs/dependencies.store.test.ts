@@ -4,7 +4,7 @@ import { Effect, Latch, Layer, Option, Schema } from "effect"
 import { Admin, Jobs, Tenant, Transaction } from "effect-dgen"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { failWithDefect } from "../support/defects.ts"
-import { byStore } from "../support/tier.ts"
+import { byTier } from "../support/tier.ts"
 import { until } from "../support/until.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, allKeys, Data, data, type Harness, inOtherProcess, openLayer, pass, untyped } from "./support.ts"
@@ -354,7 +354,7 @@ const limitTests = ({ live }: Harness) => {
     "a failure propagates through a long dependency chain, and each error has a bounded length",
     Effect.gen(function*() {
       const { Parts: Parents } = definitions("line")
-      const LENGTH = byStore({ full: 2_500, reduced: 600 })
+      const LENGTH = byTier({ quick: 600, full: 2_500 })
       for (const from of range(LENGTH / 100)) {
         yield* transact(Effect.forEach(range(100), (i) => {
           const id = 100 * from + i

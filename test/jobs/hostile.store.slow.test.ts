@@ -1,4 +1,3 @@
-// @module-tag slow
 /** Tests corrupt job rows and index entries. Each must affect only its own job. */
 import { assert } from "@effect/vitest"
 import { Clock, Deferred, Duration, Effect, Exit, Fiber, Option } from "effect"

@@ -1,4 +1,3 @@
-// @module-tag slow
 /** Tests prefetching and poison-job isolation. */
 import { assert } from "@effect/vitest"
 import { Deferred, Effect, Option } from "effect"

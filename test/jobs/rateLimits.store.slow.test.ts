@@ -1,4 +1,3 @@
-// @module-tag slow
 /** Tests rate limits, which bound the number of job starts per time window across all processes. */
 import { assert } from "@effect/vitest"
 import { Clock, Effect, Fiber, Layer, Schedule } from "effect"

@@ -1,4 +1,3 @@
-// @module-tag slow
 /**
  * Tests schedules whose stored row is corrupt, or was written under another clock, for another expression or by an
  * admin operation.

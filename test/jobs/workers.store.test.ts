@@ -11,7 +11,7 @@ import { acquireTypeRuntime } from "../../src/internal/jobs/maintenance/typeRunt
 import { Heartbeats } from "../../src/internal/jobs/storage/leaseRecords.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { CurrentAttempt } from "../../src/internal/store/transaction/service.ts"
-import { byStore } from "../support/tier.ts"
+import { byTier } from "../support/tier.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, Data, data, inOtherProcess, openLayer, SHORT_LEASE } from "./support.ts"
 
@@ -382,7 +382,7 @@ jobsSuite("workers", ({ live, timed }) => {
   live.nightly(
     "thousands of jobs with expired leases are rescued in bounded batches, and 1,000 live leases are unaffected",
     Effect.gen(function*() {
-      const expired = byStore({ full: 20_000, reduced: 3_000 })
+      const expired = byTier({ quick: 3_000, full: 20_000 })
       // The timeout is longer than claiming these jobs takes on a busy machine.
       const options = { data: Data, leaseTimeout: "20 seconds" } as const
       const Mass = Jobs.make("mass", options)

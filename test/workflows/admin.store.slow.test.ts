@@ -1,4 +1,3 @@
-// @module-tag slow
 /** Tests `Admin.workflows`, and the admin operations on the jobs of workflows. */
 import { assert } from "@effect/vitest"
 import { Effect, Exit, Fiber, Latch, Layer, Redacted, Schema, Stream } from "effect"

@@ -11,7 +11,7 @@ import { setFlagsFromString } from "node:v8"
 import { runInNewContext } from "node:vm"
 import { captureLogs } from "../server/support.ts"
 import { hasRemoteWatches } from "../support/suiteTime.ts"
-import { byStore, byTier } from "../support/tier.ts"
+import { byTier } from "../support/tier.ts"
 import { until, untilTrue } from "../support/until.ts"
 import {
   aroundCommits,
@@ -286,7 +286,7 @@ workflowSuite("costs", (test) => {
       Effect.gen(function*() {
         const count = options.maxCachedRuns === 0
           ? 30
-          : byTier({ quick: 60, full: byStore({ full: 400, reduced: 120 }) })
+          : byTier({ quick: 60, full: 400 })
         const Tasks = DurableQueue.make({
           name: "tasks",
           payload: { n: Schema.Int },

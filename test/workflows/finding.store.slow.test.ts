@@ -1,4 +1,3 @@
-// @module-tag slow
 /** Tests how an operator finds an execution: by key, by time and from a server, and through its logs and stacks. */
 import { assert } from "@effect/vitest"
 import { Cause, Clock, Effect, Fiber, Latch, Layer, Logger, Redacted, Schema, Stream } from "effect"
@@ -314,7 +313,7 @@ workflowSuite("failures", (test) => {
       const { result, steps } = yield* untilStatus("failed")
       for (const exit of [result!, steps.items[0]!.exit!]) {
         assert.strictEqual(exit.defect, "Error: the card was refused")
-        assert.match(exit.stack!, /^Error: the card was refused\n +at explode .*finding\.store\.test\.ts/)
+        assert.match(exit.stack!, /^Error: the card was refused\n +at explode .*finding\.store\.slow\.test\.ts/)
         assert.match(exit.stack!, /\nCaused by: RangeError: timeout\n +at explode [^]*\nCaused by: .*token.*<redacted>/)
       }
       assert.strictEqual(yield* countRowsWith("hunter2"), 0)

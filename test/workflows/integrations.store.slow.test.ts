@@ -1,4 +1,3 @@
-// @module-tag slow
 /** Tests the modules of Effect that build on the engine: `WorkflowProxy`, `DurableQueue` and `TestClock`. */
 import { assert, it } from "@effect/vitest"
 import { Clock, Duration, Effect, Fiber, Layer, Option, Schema } from "effect"

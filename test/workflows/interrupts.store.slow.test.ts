@@ -1,4 +1,3 @@
-// @module-tag slow
 /** Tests interrupts that meet failures, finalizers, children and deployments, and stopped executions. */
 import { assert } from "@effect/vitest"
 import { Effect, Exit, Latch, Layer, Redacted, Schema } from "effect"

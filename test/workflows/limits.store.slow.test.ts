@@ -1,4 +1,3 @@
-// @module-tag slow
 /** Tests the flow control of workflows. */
 import { assert } from "@effect/vitest"
 import { Clock, Effect, Exit, Latch, Layer, Redacted, Schedule, Schema } from "effect"

@@ -1,4 +1,3 @@
-// @module-tag slow
 /** Tests that a replay sees the events of an execution in the order in which they first happened (rule W9). */
 import { assert } from "@effect/vitest"
 import { Cause, Effect, Exit, Latch, Layer, Option, Schema } from "effect"

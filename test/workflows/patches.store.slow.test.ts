@@ -1,4 +1,3 @@
-// @module-tag slow
 /** Tests `patched` and `deprecatePatch` through deploys, rollbacks, crashes and retries (rule W14). */
 import { assert } from "@effect/vitest"
 import { Array, Effect, Latch, Semaphore } from "effect"

@@ -1,4 +1,3 @@
-// @module-tag slow
 /** Tests Effect's own concurrency tools in a workflow's function, around durable waits (rules W9 and W11). */
 import { assert } from "@effect/vitest"
 import { Cache, Effect, Fiber, FiberSet, Latch, PubSub, Queue, Semaphore, Stream, SubscriptionRef, TxRef } from "effect"

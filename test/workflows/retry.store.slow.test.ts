@@ -1,4 +1,3 @@
-// @module-tag slow
 /** Tests `Admin.workflows.retry`. */
 import { assert } from "@effect/vitest"
 import { Clock, Effect, Fiber, Layer, Schedule, Schema } from "effect"

@@ -1,4 +1,3 @@
-// @module-tag slow
 /** Tests retries together with patches, limits, queues, lost runs and the indexes of executions. */
 import { assert } from "@effect/vitest"
 import { Array, Clock, Effect, Latch, Layer, Schema } from "effect"

@@ -1,4 +1,3 @@
-// @module-tag slow
 /** Tests which idempotency keys an operator's retry changes, with a provider that acts once for each key (rule W15). */
 import { assert } from "@effect/vitest"
 import { Array, Effect, Schedule } from "effect"

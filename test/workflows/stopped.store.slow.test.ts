@@ -1,4 +1,3 @@
-// @module-tag slow
 /** Tests executions whose code does not fit their history, and executions that lose their processes (rule W13). */
 import { assert } from "@effect/vitest"
 import { Array, Effect, Fiber, Latch, Option, Schema } from "effect"

@@ -1,4 +1,3 @@
-// @module-tag slow
 /** Tests the clock, the timers and the random numbers of a workflow's function (rule W10). */
 import { assert } from "@effect/vitest"
 import { Clock, DateTime, Duration, Effect, Random, Schedule, Schema } from "effect"

@@ -1,4 +1,3 @@
-// @module-tag slow
 /** Tests that a wait blocks only its own fiber, when an execution is suspended, and how interrupts end waits (rule W11). */
 import { assert } from "@effect/vitest"
 import { Array, Clock, Deferred, Effect, Latch, Option, Schedule, Schema, Semaphore } from "effect"

@@ -1,4 +1,3 @@
-// @module-tag slow
 /** Tests Effect's `PersistedQueue` on jobs. */
 import { assert, describe, it } from "@effect/vitest"
 import {

@@ -1,4 +1,3 @@
-// @module-tag nightly
 /** Runs the code blocks of `docs/operations/postgresql-procedures.md`, while an application uses the store. */
 import { assert, beforeEach, describe, it } from "@effect/vitest"
 import { ConfigProvider, Effect, Fiber, Layer, Logger, Schedule, type Scope } from "effect"

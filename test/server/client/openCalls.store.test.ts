@@ -34,8 +34,9 @@ const counting = (backend: Backend.Backend["Service"], armed: { count: number })
 })
 
 storeSuite((name, backend) => {
-  const full = ["postgres", "foundationdb"].includes(inject("store")) && !inject("hosted") ? 20_000 : 2_000
-  const count = byTier({ quick: 200, full })
+  // The limits on watches and notifications show only on a database server.
+  const isRemote = ["postgres", "foundationdb"].includes(inject("store")) && !inject("hosted")
+  const count = isRemote && inject("fullTier") ? 20_000 : byTier({ quick: 200, full: 2_000 })
   describe(`${name}: open calls`, () => {
     const armed = { count: 0 }
     const counted = Layer.effect(

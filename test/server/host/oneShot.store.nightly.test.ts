@@ -1,4 +1,3 @@
-// @module-tag nightly
 /** Tests real processes that live for one request, with `layerInline`, or for one cron entry, with `runUntilIdle`. */
 import { assert, beforeEach, it } from "@effect/vitest"
 import { Effect } from "effect"

@@ -6,7 +6,7 @@ import { pack, unpack } from "../../../src/internal/server/state/packs.ts"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { STRINGS } from "../../support/strings.ts"
-import { byStore, byTier } from "../../support/tier.ts"
+import { byTier } from "../../support/tier.ts"
 import { inTenant, makeTests, otherTenantLayer, serverKeys } from "../support.ts"
 
 const Tags = Schema.Record(Schema.String, Schema.Int)
@@ -145,7 +145,7 @@ storeSuite((name, backend) => {
   const test = makeTests(backend, "packed")
 
   describe(`${name}: packed states`, () => {
-    for (let run = 1; run <= byTier({ quick: 2, full: byStore({ full: 8, reduced: 3 }) }); run++) {
+    for (let run = 1; run <= byTier({ quick: 2, full: 8 }); run++) {
       test.slow(
         `random changes, rollbacks, merges, restarts and migrations lose no data (${run})`,
         Effect.gen(function*() {

@@ -1,4 +1,3 @@
-// @module-tag nightly
 /** Tests hosts in separate processes that shut down, are killed, or are suspended for longer than any lease. */
 import { assert, beforeEach, describe, inject, it } from "@effect/vitest"
 import { Effect, Fiber, Logger, Schedule } from "effect"

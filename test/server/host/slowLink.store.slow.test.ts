@@ -1,4 +1,3 @@
-// @module-tag slow
 /** Loads of large rows make progress on a link that delivers only a part of them within a transaction's time limit. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Schema, Stream } from "effect"

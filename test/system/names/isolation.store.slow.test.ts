@@ -1,4 +1,3 @@
-// @module-tag slow
 /**
  * Tests that, for any two distinct names, no operation on one name reads, lists, skips or changes the other.
  */

@@ -1,4 +1,3 @@
-// @module-tag slow
 /** Tests the `Admin` operations, which inspect and repair a tenant without access to the application's definitions. */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Layer, Redacted, Schema, Stream } from "effect"

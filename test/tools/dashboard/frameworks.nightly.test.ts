@@ -1,4 +1,3 @@
-// @module-tag nightly
 /** The dashboard behind fetch-style handlers that remove a prefix, normalise slashes and drop `content-encoding`. */
 import { assert } from "@effect/vitest"
 import { serve } from "@hono/node-server"

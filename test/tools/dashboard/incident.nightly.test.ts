@@ -1,4 +1,3 @@
-// @module-tag nightly
 /** Follows an operator through an incident in a real browser. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer } from "effect"

@@ -1,4 +1,3 @@
-// @module-tag nightly
 /** Tests the view of concurrency keys in a real browser. */
 import { assert, describe } from "@effect/vitest"
 import { Effect } from "effect"

@@ -1,4 +1,3 @@
-// @module-tag slow
 import { assert, describe, it } from "@effect/vitest"
 import { Array as Arr, Effect, HashMap, Layer, Logger, Option, Redacted, Schema, SchemaGetter } from "effect"
 import { Deployment, DgenServer, DgenWorkflow, Jobs, StateCodec, Tenant } from "effect-dgen"

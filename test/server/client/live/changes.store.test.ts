@@ -4,7 +4,7 @@ import { type Context, Deferred, Effect, Exit, Fiber, Latch, Layer, Queue, Schem
 import { Admin, Backend, BackendError, DgenServer, StateCodec, Tenant, Tuple } from "effect-dgen"
 import { idle } from "../../../support/idle.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
-import { byStore } from "../../../support/tier.ts"
+import { byTier } from "../../../support/tier.ts"
 import { untilTrue } from "../../../support/until.ts"
 import { startConsumer } from "../../startConsumer.ts"
 import {
@@ -448,7 +448,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const { maxWatches } = yield* Backend.Backend
         const { armed, tenant } = yield* observedTenant({ maxWatches: maxWatches && 10_000 })
-        const servers = byStore({ full: 50_000, reduced: 12_000 })
+        const servers = byTier({ quick: 12_000, full: 50_000 })
         const counts = yield* followMany(tenant, range(servers))
         const changed = range(100).map((n) => n * (servers / 100 - 1))
         yield* Effect.forEach(changed, (n) => add(n), { concurrency: 10 })
