@@ -226,9 +226,9 @@ describe("redaction across versions", () => {
     Effect.gen(function*() {
       yield* writeAndUpgrade([Hidden])
       const tenant = (yield* CurrentTenant).path.join("/")
-      const line = `servers events Account ada --store sqlite:${filename} --tenant ${tenant} --values`
+      const line = `servers events Account ada --tenant ${tenant} --values`
       for (const flags of [[], ["--json"]]) {
-        assertHidden(yield* run([...line.split(" "), ...flags], { write: () => {} }))
+        assertHidden(yield* run([...line.split(" "), "--store", `sqlite:${filename}`, ...flags], { write: () => {} }))
       }
       const { query } = yield* serveAndSignIn({ values: true })
       const { json } = yield* query(`server?definition=Account&tuid=${tuidParam(...tuid)}`)
