@@ -12,7 +12,7 @@ import { parseCLI } from "vitest/node"
 import { whySkipped, withLibrary } from "./scripts/foundationDb.mjs"
 import { seed } from "./test/support/seed.ts"
 import { skipReporter } from "./test/support/skipReporter.ts"
-import { isHostable, type Suffix, withSuffix } from "./test/support/testFiles.ts"
+import { declaresSuite, isHostable, withSuffix } from "./test/support/testFiles.ts"
 
 const src = path.join(import.meta.dirname, "src")
 
@@ -42,15 +42,21 @@ const POSTGRES_SETUP = "test/backend/postgres/globalSetup.ts"
 const LONG_TIMEOUT_MILLIS = 300_000
 
 /** Files share a worker, so the library loads once. */
-const inProcess = (name: string, suffix: Suffix): Project => ({
+const inProcess = (name: string, include: Array<string>): Project => ({
   name,
-  include: withSuffix(suffix),
+  include,
   isolate: false,
   setupFiles: "test/support/resetModules.ts"
 })
 
-const unit = inProcess("unit", "")
-const slow = inProcess("slow", ".slow")
+/**
+ * Suites that do not depend on the store. They share the workers of the store suites, because they would use up the 100
+ * values that a process allows for a label of its metrics, and unit tests read those metrics.
+ */
+const MEMORY_SUITES = withSuffix("").filter(declaresSuite)
+
+const unit = inProcess("unit", withSuffix("").filter((file) => !MEMORY_SUITES.includes(file)))
+const slow = inProcess("slow", withSuffix(".slow"))
 
 /** Runs each file in a process of its own. */
 const isolated = (name: "integration" | "nightly"): Project => ({
@@ -89,13 +95,13 @@ const CORE_SUITES = suitesIn(
 )
 
 /** Runs store suites on one store. */
-const onStore = (store: Store, include: Array<string>): Project => ({
+const onStore = (store: Store, suites: Array<string>): Project => ({
   name: store,
   provide: { store },
-  include,
+  include: store === "memory" ? [...suites, ...MEMORY_SUITES] : suites,
   isolate: false,
   // Nightly suites take minutes, and so do some tests on the live clock, which a real FoundationDB cluster needs.
-  ...include === ALL_SUITES ? { testTimeout: LONG_TIMEOUT_MILLIS } : {},
+  ...suites === ALL_SUITES ? { testTimeout: LONG_TIMEOUT_MILLIS } : {},
   ...store === "postgres" ? { globalSetup: POSTGRES_SETUP } : {},
   ...store === "foundationdb" ? { globalSetup: "test/backend/foundationdb/globalSetup.ts" } : {}
 })
@@ -105,7 +111,7 @@ const hostedOnStore = (store: Store, suites: Array<string>): Project => ({
   ...onStore(store, suites),
   name: `${store}-hosted`,
   provide: { store, hosted: true },
-  include: [...suites, ...store === "memory" ? withSuffix("", ".slow") : []].filter(isHostable)
+  include: onStore(store, suites).include!.filter(isHostable)
 })
 
 const withoutNightly = (project: Project) => ({ ...project, tagsFilter: ["!nightly"] })

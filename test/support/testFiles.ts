@@ -6,7 +6,7 @@ const root = path.join(import.meta.dirname, "../..")
 
 const SUFFIXES = ["", ".slow", ".nightly", ".store", ".store.slow", ".store.nightly", ".integration"] as const
 
-export type Suffix = typeof SUFFIXES[number]
+type Suffix = typeof SUFFIXES[number]
 
 const suffixOf = (file: string) => path.basename(file, ".test.ts").replace(/^[^.]*/, "") as Suffix
 
@@ -18,12 +18,17 @@ if (misnamed.length > 0) throw new Error(`No tier runs ${misnamed.join(", ")}. U
 export const withSuffix = (...suffixes: ReadonlyArray<Suffix>): Array<string> =>
   FILES.filter((file) => suffixes.includes(suffixOf(file)))
 
+const read = (file: string) => fs.readFileSync(path.join(root, file), "utf8")
+
+/** Returns whether a file calls `storeSuite` or a wrapper of it, such as `jobsSuite`. */
+export const declaresSuite = (file: string): boolean => /^\w+Suite\(/m.test(read(file))
+
 const importsByFile = new Map<string, Array<string>>()
 
 /** Returns the files in `test/` that a file imports. */
 const importsOf = (file: string): Array<string> => {
   if (!importsByFile.has(file)) {
-    const statements = fs.readFileSync(path.join(root, file), "utf8").matchAll(
+    const statements = read(file).matchAll(
       /^(?:import|export|\}).* from "(\..*)"/gm
     )
     const files = Array.from(statements, ([, name]) => path.posix.join(file, "..", name!))
@@ -32,9 +37,9 @@ const importsOf = (file: string): Array<string> => {
   return importsByFile.get(file)!
 }
 
-/** Returns whether a file is a suite whose servers come from `hostable.ts`, directly or through a helper. */
+/** Returns whether the servers of a suite come from `hostable.ts`, directly or through a helper. */
 export const isHostable = (file: string): boolean => {
   const reached = new Set([file])
   for (const importer of reached) for (const imported of importsOf(importer)) reached.add(imported)
-  return reached.has("test/support/storeSuite.ts") && reached.has("test/server/hostable.ts")
+  return reached.has("test/server/hostable.ts")
 }
