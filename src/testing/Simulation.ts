@@ -34,7 +34,7 @@ import { StoreHistory } from "../internal/backend/memory/simulation/storeHistory
 import { ProcessRuntime, VirtualTime } from "../internal/backend/memory/simulation/virtualTime.ts"
 import { formatThrownMessage } from "../internal/base/diagnostics/formatError.ts"
 import * as Bytes from "../internal/base/encoding/bytes.ts"
-import { deriveIdentity } from "../internal/base/encoding/identity.ts"
+import { deriveIdentity, seedIds } from "../internal/base/encoding/identity.ts"
 import { makeWebCrypto } from "../internal/base/platform/webCrypto.ts"
 import { seededRandom } from "../internal/base/runtime/seededRandom.ts"
 
@@ -390,6 +390,7 @@ export const run = <A, E>(
     }
     // The identities of the program's messages come from its process id, so that must follow from the seed too.
     const processId = Bytes.fromHex(deriveIdentity("simulation", options.seed))
+    seedIds(processId)
     const main = Effect.scoped(
       Effect.flatMap(makeBackend(state.store), (backend) =>
         Effect.provideService(program(world), Backend, { ...backend, processId }))

@@ -1,9 +1,10 @@
 /** Tests the quality of the `Random` services that the library provides. */
 import { assert, describe, it } from "@effect/vitest"
-import { Effect, Layer, Random, Schema } from "effect"
-import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
+import { Effect, Layer, Option, Random, Schema } from "effect"
+import { Backend, DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { Simulation } from "effect-dgen/testing"
 import * as Bytes from "../../../src/internal/base/encoding/bytes.ts"
+import { newIdentity } from "../../../src/internal/base/encoding/identity.ts"
 import { itVirtual } from "../../support/itVirtual.ts"
 
 const Numbers = Schema.Array(Schema.Number)
@@ -13,6 +14,7 @@ class Dice extends DgenServer.Service<Dice>()("Dice", {
   state: Numbers,
   messages: {
     Code: DgenServer.call({ success: Schema.String, transactional: true }),
+    Id: DgenServer.call({ success: Schema.String, transactional: true }),
     LowBits: DgenServer.call({ success: Numbers, transactional: true }),
     State: DgenServer.call({ success: Numbers, transactional: true })
   }
@@ -35,6 +37,7 @@ const makeDice = (init: Effect.Effect<ReadonlyArray<number>> = Effect.succeed([]
     handlers: {
       Code: (_, state) =>
         Effect.map(Effect.replicateEffect(Random.nextInt, 4), (code) => DgenServer.reply(code.join(), state)),
+      Id: (_, state, { id }) => DgenServer.reply(id, state),
       LowBits: (_, state) => Effect.map(countLowBits, (counts) => DgenServer.reply(counts, state)),
       State: (_, state) => DgenServer.reply(state, state)
     }
@@ -79,4 +82,54 @@ describe("Random", () => {
         assert.strictEqual(new Set(codes).size, names.length)
       }).pipe(inMemory)
   )
+})
+
+const Throws = Jobs.make("throws", { data: Schema.Int })
+
+/** Returns the ids of messages and of a job that enter from outside, and the numbers that handlers draw. */
+const collectIds = Effect.gen(function*() {
+  const address = { tuid: ["a"] }
+  const dice = yield* Dice.client(address)
+  yield* Tenant.transact(Throws.add("a", 1))
+  return [
+    ...yield* Effect.replicateEffect(dice.call("Id"), 3),
+    yield* dice.call("Code"),
+    yield* Tenant.transact(makeDice().callTx("Id", undefined, address)),
+    yield* Tenant.transact(makeDice().callTx("Code", undefined, address)),
+    Option.getOrThrow(yield* Throws.accept()).idempotencyKey
+  ]
+}).pipe(Effect.provide(Layer.provideMerge(Dice.layerHost(makeDice()), Tenant.layer(["random"]))))
+
+describe("ids from outside", () => {
+  it("a process never repeats an id", () => {
+    const backend = { processId: new Uint8Array(16) }
+    assert.strictEqual(new Set(Array.from({ length: 2_000 }, () => newIdentity(backend))).size, 2_000)
+  })
+
+  itVirtual("the ids of consecutive messages have no part in common", () =>
+    Effect.gen(function*() {
+      const ids = (yield* collectIds).slice(0, 3)
+      assert.strictEqual(new Set(ids.flatMap((id) => id.match(/[0-9a-f]{16}/g)!)).size, 6)
+    }).pipe(Effect.provide(MemoryBackend.layer)))
+
+  itVirtual(
+    "the id of a process, which tools show, does not determine its ids and random numbers",
+    () =>
+      Effect.gen(function*() {
+        const inProcess = collectIds.pipe(
+          Effect.updateService(Backend.Backend, (backend) => ({ ...backend, processId: new Uint8Array(16) })),
+          Effect.provide(MemoryBackend.layer)
+        )
+        const [first, second] = [yield* inProcess, yield* inProcess]
+        assert.deepStrictEqual(first.filter((id) => second.includes(id)), [])
+      })
+  )
+
+  it.live("the seed of a simulation determines its ids and random numbers", () =>
+    Effect.gen(function*() {
+      const simulate = (seed: number) => Effect.map(Simulation.run({ seed }, () => collectIds), ({ value }) => value)
+      const first = yield* simulate(1)
+      assert.deepStrictEqual(yield* simulate(1), first)
+      assert.deepStrictEqual((yield* simulate(2)).filter((id) => first.includes(id)), [])
+    }))
 })

@@ -2,10 +2,19 @@
 import { Effect, Layer, Logger, Random } from "effect"
 import { Backend, Tenant } from "effect-dgen"
 import { Simulation } from "effect-dgen/testing"
+import { idGeneratorOf } from "../../../src/internal/base/encoding/identity.ts"
 import { between, put, withDriver, write } from "../../support/driver.ts"
 import * as Crashes from "./crashes.ts"
 import * as Dump from "./dump.ts"
 import * as Scenario from "./scenario.ts"
+
+/** New ids are arbitrary, and only what is derived from them is part of the format. These are easy to find in a row. */
+const useReadableIds = (processId: Uint8Array): void => {
+  const generator = idGeneratorOf(processId)
+  let count = 0
+  generator.toId = (unique) => unique
+  generator.nextId = () => Dump.PROCESS_ID.toString("hex", 0, 10) + (count++).toString(16).padStart(12, "0")
+}
 
 /** Runs on virtual time and without jitter, so that the stored times do not depend on other transactions. */
 const simulate = <A, E>(program: Effect.Effect<A, E, Backend.Backend>) =>
@@ -13,6 +22,7 @@ const simulate = <A, E>(program: Effect.Effect<A, E, Backend.Backend>) =>
     { seed: 1 },
     Effect.fnUntraced(function*() {
       const backend = { ...yield* Backend.Backend, processId: Uint8Array.from(Dump.PROCESS_ID) }
+      useReadableIds(backend.processId)
       yield* backend.advanceVersion!(BigInt(Dump.FIRST_VERSION))
       return yield* program.pipe(
         Effect.provideService(Backend.Backend, backend),

@@ -6,10 +6,11 @@
  *    that of its cause, so it gets the same one when a restore makes the cause run again.
  * 2. Neither a versionstamp nor a name is enough for an identity. A restore can repeat the one, and the application the other.
  * 3. Work in a backup derives its identities again after a deploy, so the algorithm is part of the stored format.
+ * 4. An identity seeds `Random`, and a client may see it. A new one therefore comes from a secret that never leaves the process.
  */
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
-import { hash } from "node:crypto"
+import { createCipheriv, hash, randomBytes } from "node:crypto"
 import * as Tuple from "../../../Tuple.ts"
 import { tryOr } from "../diagnostics/formatValue.ts"
 import { memoizeAcrossCopies } from "../platform/acrossCopies.ts"
@@ -20,19 +21,44 @@ import { omitDefaults } from "./omitDefaults.ts"
 
 export const IDENTITY_LENGTH = 32
 
-/** The rest of a new identity is a counter. */
-const RANDOM_BYTES = 10
+const IDENTITY_BYTES = IDENTITY_LENGTH / 2
+const IDS_PER_BATCH = 256
 
-const sequenceOf = memoizeAcrossCopies(
-  "identitySequence",
-  (processId: Uint8Array) => ({ prefix: Bytes.toHex(processId, RANDOM_BYTES), next: 0 })
-)
+/** Makes the ids of one process. */
+class IdGenerator {
+  /** The process id cannot serve as the secret, because tools and fencing tokens show it. */
+  secret = randomBytes(16).toString("hex")
+  #count = 0
+  #batch: Buffer = Buffer.alloc(0)
 
-/** Returns an identity for work that enters from outside. It is as random as the id of the process, which a simulation seeds. */
-export const newIdentity = ({ processId }: { readonly processId: Uint8Array }): string => {
-  const sequence = sequenceOf(processId)
-  return sequence.prefix + (sequence.next++).toString(16).padStart(IDENTITY_LENGTH - 2 * RANDOM_BYTES, "0")
+  /** Turns a value that is unique but predictable, such as a counter, into an id that says nothing about any other. */
+  toId(unique: string): string {
+    return hash("sha256", `${this.secret} ${unique}`, "hex").slice(0, IDENTITY_LENGTH)
+  }
+
+  /** Returns a new id. Every call needs one, so they are cut from a key stream, which costs much less than a hash each. */
+  nextId(): string {
+    const offset = (this.#count % IDS_PER_BATCH) * IDENTITY_BYTES
+    if (offset === 0) {
+      const key = Bytes.fromHex(this.toId(`batch ${this.#count}`))
+      const cipher = createCipheriv("aes-128-ctr", key, Buffer.alloc(16))
+      this.#batch = cipher.update(Buffer.alloc(IDS_PER_BATCH * IDENTITY_BYTES))
+    }
+    this.#count++
+    return this.#batch.toString("hex", offset, offset + IDENTITY_BYTES)
+  }
 }
+
+export const idGeneratorOf = memoizeAcrossCopies("idGenerator", (_processId: Uint8Array) => new IdGenerator())
+
+/** Makes the ids of a simulated process follow from its process id, so that a seed repeats them. */
+export const seedIds = (processId: Uint8Array): void => {
+  idGeneratorOf(processId).secret = Bytes.toHex(processId)
+}
+
+/** Returns an identity for work that enters from outside. */
+export const newIdentity = ({ processId }: { readonly processId: Uint8Array }): string =>
+  idGeneratorOf(processId).nextId()
 
 /** Returns the identity of the work that `parts` tell from all other work with the same cause. */
 export const deriveIdentity = (cause: string, ...parts: ReadonlyArray<string | number>): string =>

@@ -19,6 +19,7 @@ import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
 import type { Backend, CommitRequest, DriverTransaction, WatchRequest } from "../../../../Backend.ts"
 import type { BackendError } from "../../../../BackendError.ts"
+import { seedIds } from "../../../base/encoding/identity.ts"
 import * as Options from "../../../base/options/options.ts"
 import { backendError, type ReasonTag } from "../../shared/errors.ts"
 import { StoreTimeline } from "../../shared/timeline.ts"
@@ -112,6 +113,7 @@ export const withFaults = (
   environment: FaultEnvironment,
   processId: Uint8Array
 ): Backend["Service"] => {
+  seedIds(processId)
   let outageUntilMillis = -Infinity
   const { clock, nowMillis, random, rewindCount, step } = environment
   const timeline = new StoreTimeline()

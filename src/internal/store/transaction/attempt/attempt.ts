@@ -28,7 +28,7 @@ import type {
 import * as BackendError from "../../../../BackendError.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { addBytes } from "../../../base/encoding/counters.ts"
-import type { IdentitySource } from "../../../base/encoding/identity.ts"
+import { type IdentitySource, idGeneratorOf } from "../../../base/encoding/identity.ts"
 import { isBytes } from "../../../base/platform/realms.ts"
 import type { CountingScheduler } from "../../../base/scheduling/countingScheduler.ts"
 import type { WorkClass } from "../../../base/scheduling/workClass.ts"
@@ -177,9 +177,9 @@ export class Attempt extends AttemptHooks implements ReadingAttempt {
     this.timeMillis = options.timeMillis
   }
 
-  /** Unique id of the transaction, in hexadecimal. It is the same for all attempts. */
+  /** Unique and unpredictable id of the transaction, in hexadecimal. It is the same for all attempts. */
   get transactionId(): string {
-    return Bytes.toHex(this.attemptId, TRANSACTION_ID_BYTES)
+    return idGeneratorOf(this.keyspace.backend.processId).toId(Bytes.toHex(this.attemptId, TRANSACTION_ID_BYTES))
   }
 
   get isCallerManaged(): boolean {
