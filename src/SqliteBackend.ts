@@ -119,7 +119,8 @@ const release = (database: OpenDatabase): Effect.Effect<void> =>
   })
 
 /**
- * Provides the backend for a SQLite file, and creates the file if it does not exist.
+ * Provides the backend for a SQLite file, and creates the file if it does not exist. Only their owner can access a new
+ * file and the files next to it (mode 600). An existing file keeps its mode.
  *
  * Within a thread, all layers for the same file share one connection, even if they use different paths. The last layer
  * closes the connection once its commits are durable. Each worker thread and each process has its own connection.

@@ -9,7 +9,7 @@ import * as path from "node:path"
 import { behaviour, Counter, MAX_COUNT } from "./server.ts"
 
 const filename = process.argv[2] ?? path.join(".data", "counter.db")
-fs.mkdirSync(path.dirname(filename), { recursive: true })
+fs.mkdirSync(path.dirname(filename), { recursive: true, mode: 0o700 })
 
 // Actions are side effects. They run after the commit and can use any service.
 const CounterActions = Counter.layerActions({

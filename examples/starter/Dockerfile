@@ -2,7 +2,7 @@ FROM node:24-slim
 WORKDIR /app
 # A dependency that you installed from a .tgz file must be in this folder.
 COPY package*.json *.tgz ./
-RUN npm install --omit=dev && mkdir /data && chown node /data
+RUN npm install --omit=dev && mkdir -m 700 /data && chown node /data
 COPY src ./src
 # With SQLite, mount a volume at /data. With DATABASE_URL, the container stores nothing.
 ENV HOST=0.0.0.0 SQLITE_FILE=/data/app.db

@@ -6,6 +6,6 @@ import * as path from "node:path"
 /** Returns the backend for a PostgreSQL URL or a SQLite file. The SQLite backend creates the file, but not its folder. */
 export const backendAt = (store: string) => {
   if (/^postgres(ql)?:/.test(store)) return PostgresBackend.layer({ url: store })
-  fs.mkdirSync(path.dirname(store), { recursive: true })
+  fs.mkdirSync(path.dirname(store), { recursive: true, mode: 0o700 })
   return SqliteBackend.layer({ filename: store })
 }

@@ -83,7 +83,7 @@ const program = Effect.gen(function*() {
   yield* Console.log(`${thumbnails.length} thumbnails created`)
 })
 
-fs.mkdirSync(".data", { recursive: true })
+fs.mkdirSync(".data", { recursive: true, mode: 0o700 })
 await Effect.runPromise(program.pipe(Effect.provide(
   Tenant.layer(["demo", "thumbnails"]).pipe(
     Layer.provide(SqliteBackend.layer({ filename: process.argv[3] ?? ".data/thumbnails.db" }))

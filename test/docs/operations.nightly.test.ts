@@ -137,6 +137,7 @@ it.live(
       const { cwd, shell, sqlite } = makeShell()
       const { last } = yield* underTraffic(sqlite("app.db"), shell(sqliteBackup!))
       yield* shell(sqliteRestore!)
+      assert.strictEqual((yield* shell("find backup.db app.db -perm 600")).stdout, "backup.db\napp.db\n")
       const found = yield* startPaused(sqlite("app.db"), `sqlite:${path.join(cwd, "app.db")}`)
       assert.include((yield* shell(`! ${sqliteBackup}`)).stderr, "already exists")
       // A restore without a backup leaves the database alone, also in a shell that continues after an error.

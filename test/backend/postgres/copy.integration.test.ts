@@ -2,6 +2,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { PostgresBackend, SqliteBackend, Tenant, Transaction } from "effect-dgen"
+import { statSync } from "node:fs"
 import * as path from "node:path"
 import { Ledger, ledger, ledgerActions } from "../../server/ledger.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
@@ -31,6 +32,7 @@ describe("the copy and sql commands on PostgreSQL", () => {
         ["copy", "--from", `${url}?dgen_schema=copied`, "--to", `sqlite:${last}`, "--tenant", "app", "--quiet"],
         silent
       )
+      if (process.platform !== "win32") assert.strictEqual(statSync(last).mode & 0o777, 0o600)
       // The first copy has added its audit record.
       const verifiedRows = (output: string) => Number(/^copied and verified (\d+) rows/.exec(output)![1])
       assert.strictEqual(verifiedRows(exportOutput), verifiedRows(importOutput) + 1)

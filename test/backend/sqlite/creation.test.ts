@@ -1,4 +1,4 @@
-/** Opening a database that another process is still creating, or was creating when it crashed. */
+/** The modes of a new database, and opening one that another process is still creating, or was creating when it crashed. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect } from "effect"
 import * as fs from "node:fs"
@@ -45,4 +45,34 @@ describe("SqliteBackend database creation", () => {
     assert.isAtLeast(copies.length, 5)
     for (const copy of copies) assert.strictEqual(await open(copy), "1")
   })
+})
+
+describe.skipIf(process.platform === "win32")("SqliteBackend file modes", () => {
+  /** Opens a database, and returns the mode of each file in `folder` after a commit. */
+  const modesInUse = (filename: string, folder = path.dirname(filename)) =>
+    withBackend(
+      filename,
+      (backend) =>
+        Effect.map(write(backend, put("a", "1")), () =>
+          fs.readdirSync(folder).sort().map((name) => [name, fs.statSync(path.join(folder, name)).mode & 0o777]))
+    )
+
+  const allWith = (mode: number) => ["app.db", "app.db-shm", "app.db-version", "app.db-wal"].map((name) => [name, mode])
+
+  it.live("only its owner can read a new database and its side files, also behind a symbolic link", () =>
+    Effect.gen(function*() {
+      assert.deepStrictEqual(yield* modesInUse(path.join(temporaryFolder(), "app.db")), allWith(0o600))
+      const [link, folder] = [path.join(temporaryFolder(), "link.db"), temporaryFolder()]
+      fs.symlinkSync(path.join(folder, "app.db"), link)
+      assert.deepStrictEqual(yield* modesInUse(link, folder), allWith(0o600))
+    }))
+
+  it.live("an existing file keeps its mode, whether it is empty or a database, and its side files get that mode", () =>
+    Effect.gen(function*() {
+      const filename = path.join(temporaryFolder(), "app.db")
+      fs.writeFileSync(filename, "")
+      fs.chmodSync(filename, 0o660)
+      assert.deepStrictEqual(yield* modesInUse(filename), allWith(0o660))
+      assert.deepStrictEqual(yield* modesInUse(filename), allWith(0o660))
+    }))
 })

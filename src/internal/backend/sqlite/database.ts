@@ -30,6 +30,7 @@ import {
   checkFile,
   checkVersion,
   checkWal,
+  ensureFile,
   ensureTables,
   prepareVersionQuery,
   readSignedVersion
@@ -134,6 +135,7 @@ export class SqliteFile {
   }
 
   static #connect(filename: string, versionFile: VersionFile): SqliteFile {
+    ensureFile(filename)
     const db = new DatabaseSync(filename, { timeout: 0 })
     try {
       ensureTables(filename, db)

@@ -10,9 +10,12 @@
  * 3. The WAL is validated through a read-only connection. If a writable connection were the last to close, SQLite would
  *    checkpoint and delete the WAL of a rejected file.
  */
+import { randomUUID } from "node:crypto"
 import * as fs from "node:fs"
+import * as path from "node:path"
 import { DatabaseSync, type StatementSync } from "node:sqlite"
 import { pathToFileURL } from "node:url"
+import { tryOr } from "../../base/diagnostics/formatValue.ts"
 import { FORMAT_VERSION, formatMismatch } from "../shared/format.ts"
 import {
   corruptFileError,
@@ -168,6 +171,25 @@ export const readSignedVersion = (filename: string, statement: StatementSync): n
 
 export const readVersion = (filename: string, statement: StatementSync): number =>
   Math.abs(readSignedVersion(filename, statement))
+
+/**
+ * Creates a missing database as an empty file that only its owner can access. The side files get the database's mode.
+ *
+ * The file is closed under a temporary name, because closing it under its own could release a lock that another thread has
+ * just taken. A `chmod` after SQLite has created it would leave time for another user to open it.
+ */
+export const ensureFile = (filename: string): void => {
+  if (fs.existsSync(filename)) return
+  const temporary = path.join(path.dirname(filename), `new-${randomUUID()}`)
+  try {
+    fs.writeFileSync(temporary, "", { flag: "wx", mode: 0o600 })
+    fs.linkSync(temporary, filename)
+  } catch {
+    // Another process was first, or the file system has no hard links. SQLite meets and reports any other problem.
+  } finally {
+    tryOr(() => fs.unlinkSync(temporary), undefined)
+  }
+}
 
 /**
  * Creates the tables of a new database in one transaction, so other processes see either an empty file or a valid
