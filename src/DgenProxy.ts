@@ -38,13 +38,20 @@ import * as Schema from "effect/Schema"
 import * as SchemaAST from "effect/SchemaAST"
 import * as SchemaGetter from "effect/SchemaGetter"
 import type * as Stream from "effect/Stream"
-import { bodyErrors, callErrors, castErrors, declaredErrors } from "./internal/adapters/proxy/definition/errors.ts"
+import {
+  callErrors,
+  castErrors,
+  CrossOriginRequest,
+  declaredErrors,
+  httpGuardErrors
+} from "./internal/adapters/proxy/definition/errors.ts"
 import { type EventsEndpoint, type EventsRpc, resolveEvents } from "./internal/adapters/proxy/definition/events.ts"
 import * as Follow from "./internal/adapters/proxy/definition/follow.ts"
 import type { FromRequest, PublicPayload, Request } from "./internal/adapters/proxy/definition/fromRequest.ts"
 import {
   Exposed,
   type ExposedMessage,
+  OriginGuard,
   PATH_SEGMENT,
   PUBLIC,
   type ResolvedGroup,
@@ -64,6 +71,7 @@ import type * as Tuple from "./Tuple.ts"
 
 export {
   BodyTimeout,
+  CrossOriginRequest,
   InternalError,
   ServerNotFound,
   StoreUnavailable,
@@ -170,6 +178,12 @@ export interface Options<
    */
   readonly authorization: Authorization
   /**
+   * The other origins whose pages may send requests with a visitor's cookie or HTTP authentication, such as
+   * `["https://app.example.com"]`. Such a request from any other origin, even from another port of the same host, fails with
+   * `CrossOriginRequest` before `authorization` runs. This option sets no CORS headers. Default: none.
+   */
+  readonly allowedOrigins?: ReadonlyArray<string> | undefined
+  /**
    * The payload fields that come from the authenticated request, such as `{ user: CurrentUser }`. Each is an effect that can
    * use the services of the authorization middleware, or a function of the request. It applies to every exposed message
    * whose payload has a field with that name. The field is absent from the public schema, so a client cannot set it.
@@ -264,14 +278,16 @@ export type ConvertRpcs<
   : never
 
 /**
- * The outermost middleware of each procedure, which runs before `authorization`. It prevents defects from reaching
- * clients. `DgenProxyServer.layerRpcHandlers` provides it.
+ * The outermost middleware of each procedure, which runs before `authorization`. It enforces `allowedOrigins`, and
+ * prevents defects from reaching clients. `DgenProxyServer.layerRpcHandlers` provides it.
  *
  * @stability unstable
  * @since 0.1.0
  * @category models
  */
-export class RpcGuard extends RpcMiddleware.Service<RpcGuard>()("effect-dgen/DgenProxy/RpcGuard") {}
+export class RpcGuard extends RpcMiddleware.Service<RpcGuard>()("effect-dgen/DgenProxy/RpcGuard", {
+  error: CrossOriginRequest
+}) {}
 
 /**
  * Creates an RPC group from a server definition or protocol, with one procedure per exposed message. A procedure is
@@ -509,7 +525,7 @@ const KEY_DIGEST_BYTES = 16
  * @category models
  */
 export class HttpGuard extends HttpApiMiddleware.Service<HttpGuard>()("effect-dgen/DgenProxy/HttpGuard", {
-  error: bodyErrors
+  error: httpGuardErrors
 }) {}
 
 /**
@@ -652,14 +668,14 @@ export const toHttpApiGroup = <
   requireDistinct(group, "endpoints have the name", [...posts, ...gets].map(({ identifier }) => identifier))
   return [...posts, ...gets].reduce((result, plain) => {
     const endpoint = plain.annotate(OpenApi.Transform, withRetryAfter)
-    if (options.authorization === PUBLIC) return result.add(endpoint.middleware(HttpGuard))
+    if (options.authorization === PUBLIC) return result.add(endpoint.middleware(HttpGuard).middleware(OriginGuard))
     // The guard repeats the authorization of a subscription, so there it is the outer middleware. Elsewhere it is the
     // inner one, so that it reads only the bodies of authorized requests.
     const isSubscription = Context.getUnsafe(plain.annotations, Exposed).kind === "subscription"
     const [inner, outer]: Array<any> = isSubscription
       ? [options.authorization, HttpGuard]
       : [HttpGuard, options.authorization]
-    return result.add(endpoint.middleware(inner).middleware(outer))
+    return result.add(endpoint.middleware(inner).middleware(outer).middleware(OriginGuard))
   }, HttpApiGroup.make(name) as any)
 }
 

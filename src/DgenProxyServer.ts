@@ -22,7 +22,7 @@ import type * as Rpc from "effect/rpc/Rpc"
 import type * as Stream from "effect/Stream"
 import { HttpGuard, RpcGuard, type Tags } from "./DgenProxy.ts"
 import { EVENTS } from "./internal/adapters/proxy/definition/events.ts"
-import { Exposed, type Exposure } from "./internal/adapters/proxy/definition/options.ts"
+import { Exposed, type Exposure, OriginGuard } from "./internal/adapters/proxy/definition/options.ts"
 import { subscriptionName } from "./internal/adapters/proxy/definition/views.ts"
 import {
   checkEventMapper,
@@ -31,7 +31,7 @@ import {
   openEvents
 } from "./internal/adapters/proxy/server/events.ts"
 import { forward, type IncomingRequest, type Serving } from "./internal/adapters/proxy/server/forward.ts"
-import { httpMiddleware } from "./internal/adapters/proxy/server/httpMiddleware.ts"
+import { httpMiddleware, originMiddleware } from "./internal/adapters/proxy/server/httpMiddleware.ts"
 import { rpcMiddleware } from "./internal/adapters/proxy/server/rpcMiddleware.ts"
 import { withShutdownSignal } from "./internal/adapters/proxy/server/shutdown.ts"
 import { CurrentAdmission, subscribe } from "./internal/adapters/proxy/server/subscriptions.ts"
@@ -367,7 +367,12 @@ export const layerHttpApi = <
       }
       return handlers as HttpApiBuilder.Handlers<never>
     })
-  ).pipe(Layer.provide(Layer.succeed(HttpGuard, httpMiddleware as any))) as any
+  ).pipe(
+    Layer.provide([
+      Layer.succeed(HttpGuard, httpMiddleware as any),
+      Layer.succeed(OriginGuard, originMiddleware as any)
+    ])
+  ) as any
 
 /**
  * Wraps the layer that serves HTTP, so that its subscriptions end as soon as it begins to close. They end normally, and

@@ -24,6 +24,7 @@ layer(layerTestServer(), { excludeTestServices: true })("the OpenAPI document", 
           "202",
           "400",
           "401",
+          "403",
           "408",
           "413",
           "429",
@@ -32,7 +33,23 @@ layer(layerTestServer(), { excludeTestServices: true })("the OpenAPI document", 
         ])
         assert.deepStrictEqual(statuses("/accounts/freeze/{tuid}").slice(0, 2), ["204", "400"])
         const { post: withdraw } = body.paths["/accounts/withdraw/{tuid}"]
-        const all = ["200", "400", "401", "402", "408", "409", "410", "413", "422", "423", "429", "500", "503", "504"]
+        const all = [
+          "200",
+          "400",
+          "401",
+          "402",
+          "403",
+          "408",
+          "409",
+          "410",
+          "413",
+          "422",
+          "423",
+          "429",
+          "500",
+          "503",
+          "504"
+        ]
         assert.deepStrictEqual(Object.keys(withdraw.responses), all)
         assert.property(withdraw.responses["429"].headers, "Retry-After")
         assert.include(withdraw.responses["400"].description, "The payload does not match its schema.")

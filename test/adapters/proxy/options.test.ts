@@ -77,6 +77,9 @@ const invalidOptions: ReadonlyArray<readonly [title: string, options: unknown, p
     /Cart: fromReqest is not a known option. Did you mean fromRequest\?/
   ],
   ["a negative timeout", { ...validOptions, timeout: -1 }, /timeout must be a positive duration, not -1/],
+  ...["*", "null", "https://*.example.com", "https://example.com/", "example.com"].map((origin) =>
+    [`the allowed origin ${origin}`, { ...validOptions, allowedOrigins: [origin] }, /allowedOrigins must be/] as const
+  ),
   ["a maxBodyBytes of zero", { ...validOptions, maxBodyBytes: 0 }, /maxBodyBytes must be a positive integer, not 0/],
   [
     "a bodyTimeout that is not a duration",

@@ -1,5 +1,6 @@
 /** Checks each assumption about private parts of Effect, and that no other module copies Effect's private names. */
 import * as NodeHttpServer from "@effect/platform-node/NodeHttpServer"
+import * as NodeSocketServer from "@effect/platform-node/NodeSocketServer"
 import { assert, describe, it } from "@effect/vitest"
 import {
   Clock,
@@ -154,6 +155,10 @@ describe("HTTP and RPC", () => {
 
   it("the handler of an RPC has the expected context key", () => {
     assert.strictEqual(Rpc.make("Cart.Add").key, Internals.rpcHandlerKey("Cart.Add"))
+  })
+
+  it("the handshake of a NodeSocketServer has the expected context key", () => {
+    assert.strictEqual<string>(NodeSocketServer.IncomingMessage.key, Internals.SocketServerRequest.key)
   })
 
   it.live("a request of NodeHttpServer holds Node's response", () =>

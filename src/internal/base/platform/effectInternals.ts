@@ -151,6 +151,11 @@ export const nodeResponseOf = (request: object): NodeResponse | undefined => {
   return typeof response === "object" ? response : undefined
 }
 
+/** The handshake of a WebSocket that `NodeSocketServer` has accepted. The library does not depend on that package. */
+export const SocketServerRequest = Context.Service<{ readonly headers: Readonly<Record<string, string | undefined>> }>(
+  "@effect/platform-node-shared/NodeSocketServer/IncomingMessage"
+)
+
 // --- SQL ---
 
 /**

@@ -65,6 +65,27 @@ export class BodyTimeout extends Schema.TaggedError<BodyTimeout>("effect-dgen/Dg
 }
 
 /**
+ * A page of another origin sent the request with a cookie or with HTTP authentication, and the group's `allowedOrigins`
+ * does not list it. The request had no effect. `origin` is `"null"` if the browser has not named the origin.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category errors
+ */
+export class CrossOriginRequest
+  extends Schema.TaggedError<CrossOriginRequest>("effect-dgen/DgenProxy/CrossOriginRequest")(
+    "CrossOriginRequest",
+    { ...requestFields, origin: Schema.String }
+  )
+{
+  override get message(): string {
+    return `${this.server}: the request for "${this.tag}" was refused, because it has the browser's credentials and comes ` +
+      `from another origin, ${this.origin}. If you trust that origin, add it to allowedOrigins. ` +
+      "A reverse proxy must pass on the Host header, with its port"
+  }
+}
+
+/**
  * A view was read, but its server does not exist. `tuid` is the address in the request, and `tag` is the view.
  *
  * @stability unstable
@@ -177,8 +198,9 @@ export const eventErrors = [
   cursorExpired
 ] as const
 
-/** The errors of reading an HTTP request body. */
-export const bodyErrors = [
+/** The errors of checking the origin of an HTTP request, and of reading its body. */
+export const httpGuardErrors = [
+  withStatus(403, CrossOriginRequest, "The request has a browser's credentials, and its origin is not allowed."),
   withStatus(408, BodyTimeout, "The request body was not received in time."),
   payloadTooLarge
 ] as const

@@ -4,10 +4,18 @@
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
+import * as HttpApiMiddleware from "effect/http-api/HttpApiMiddleware"
 import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
-import { formatValue } from "../../../base/diagnostics/formatValue.ts"
-import { namesOf, optional, type Parsed, positiveDuration, positiveInteger } from "../../../base/options/options.ts"
+import { formatValue, tryOr } from "../../../base/diagnostics/formatValue.ts"
+import {
+  namesOf,
+  optional,
+  type Parsed,
+  positiveDuration,
+  positiveInteger,
+  rule
+} from "../../../base/options/options.ts"
 import { findUnknownOption } from "../../../base/options/unknownOptions.ts"
 import { isError } from "../../../base/platform/realms.ts"
 import { isProtocol } from "../../../server/definition/compile.ts"
@@ -47,6 +55,12 @@ export interface Exposure {
 /** The annotation that attaches an `Exposure` to a procedure or endpoint. */
 export class Exposed extends Context.Service<Exposed, Exposure>()("effect-dgen/DgenProxy/Exposed") {}
 
+/**
+ * The outermost middleware of each endpoint. It checks the origin, so that a forged request does not reach the
+ * authorization, which may charge the visitor's rate limit. `DgenProxy.HttpGuard` declares its error.
+ */
+export class OriginGuard extends HttpApiMiddleware.Service<OriginGuard>()("effect-dgen/DgenProxy/OriginGuard") {}
+
 /** An exposed message and its schemas. */
 export interface ExposedMessage {
   readonly exposure: Exposure
@@ -77,8 +91,19 @@ export interface ResolvedGroup {
   readonly invalid: (problem: string) => TypeError
 }
 
+/** An origin as a browser sends it. Any other spelling, or a wildcard, would never match a request. */
+const Origin = Schema.String.check(Schema.makeFilter((text) =>
+  tryOr(() => {
+    const { host, protocol } = new URL(text)
+    return text === `${protocol}//${host}` && !text.includes("*")
+  }, false)
+))
+
 /** The rules of a group's limits, with their defaults. */
 const LIMIT_RULES = {
+  allowedOrigins: optional(
+    rule(Schema.Array(Origin), `an array of origins without a path or a wildcard, such as ["https://app.example.com"]`)
+  ),
   // The client applies the defaults of these two.
   timeout: optional(positiveDuration),
   timeToLive: optional(positiveDuration),

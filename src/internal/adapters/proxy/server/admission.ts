@@ -8,17 +8,17 @@
  */
 import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"
-import type { Exposure } from "../definition/options.ts"
+import { type Exposure, OriginGuard } from "../definition/options.ts"
 import { type Admission, CurrentAdmission } from "./subscriptions.ts"
 
-/** Runs a handler with its authorization. `middlewares` are those of the request, which include the guard. */
+/** Runs a handler with its authorization. `middlewares` are those of the request, which include the library's guards. */
 export const admit = <A, E, R>(
   { kind }: Exposure,
   middlewares: ReadonlySet<unknown>,
   handler: Effect.Effect<A, E, R>
 ): Effect.Effect<A, E, R | Scope.Scope> => {
-  const hasOnlyGuard = middlewares.size === 1
-  if (kind !== "subscription" || hasOnlyGuard) return handler
+  const hasOnlyGuards = middlewares.size === (middlewares.has(OriginGuard) ? 2 : 1)
+  if (kind !== "subscription" || hasOnlyGuards) return handler
   return Effect.flatMap(Effect.scope, (scope) => {
     const admission: Admission = { scope, results: new Map() }
     const pass = Effect.provideService(handler, CurrentAdmission, admission)

@@ -28,6 +28,7 @@ import { MessageExpired } from "../../../server/errors/messageErrors.ts"
 import { BodyTimeout, StoreUnavailable, TooManySubscriptions } from "../definition/errors.ts"
 import { Exposed, type Exposure } from "../definition/options.ts"
 import { admit } from "./admission.ts"
+import { requireAllowedOrigin } from "./origins.ts"
 import { sanitizeCause } from "./sanitizeErrors.ts"
 
 /** Default `Retry-After` in seconds. A full queue or an unavailable store usually recovers within this time. */
@@ -127,6 +128,15 @@ export const httpMiddleware = <A, E, R>(
       (cause) => Effect.flatMap(Effect.tap(toResponseError(exposure, address, cause), setRetryAfter), Effect.fail)
     ) as Effect.Effect<A, any, R | HttpServerRequest>
   })
+}
+
+/** The implementation of `OriginGuard`. */
+export const originMiddleware = <A, E, R>(
+  handler: Effect.Effect<A, E, R>,
+  { endpoint }: { readonly endpoint: HttpApiEndpoint.Top }
+) => {
+  const exposure = Context.getUnsafe(endpoint.annotations as Context.Context<Exposed>, Exposed)
+  return requireAllowedOrigin(exposure).pipe(Effect.tapError(() => forbidCaching), Effect.andThen(handler))
 }
 
 /** A response depends on the user, so no cache may store it. A stream has set the header itself. */

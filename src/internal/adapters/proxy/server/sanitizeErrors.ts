@@ -15,10 +15,10 @@ import * as Errors from "../../../server/errors/errors.ts"
 import { CursorExpired } from "../../../server/errors/eventErrors.ts"
 import { MessageExpired, MessageRemoved } from "../../../server/errors/messageErrors.ts"
 import {
-  bodyErrors,
   callErrors,
   eventErrors,
   findStatus,
+  httpGuardErrors,
   InternalError,
   readErrors,
   StoreUnavailable
@@ -84,7 +84,7 @@ const isInternalError = (error: unknown): boolean => {
 /** Returns the status of the error that `sanitizeCause` makes of one of the library's errors. */
 export const libraryStatus = (error: unknown): number | undefined => {
   const fields = { server: "", tag: "", id: "" }
-  const schemas = [...callErrors, ...readErrors, ...eventErrors, ...bodyErrors]
+  const schemas = [...callErrors, ...readErrors, ...eventErrors, ...httpGuardErrors]
   if (isInstanceOf(error, BackendError)) return findStatus(schemas, new StoreUnavailable(fields))
   if (isInternalError(error)) return findStatus(schemas, new InternalError(fields))
   return findStatus(schemas, error)

@@ -11,6 +11,7 @@
 import * as Effect from "effect/Effect"
 import type { HttpServerRequest } from "effect/http/HttpServerRequest"
 import * as Schema from "effect/Schema"
+import { isCrossOrigin, requestHost } from "../../../adapters/proxy/server/origins.ts"
 import { runInChildFiber } from "../../../base/telemetry/defects.ts"
 import { logError } from "../../../base/telemetry/logging.ts"
 import type { Operator } from "../../admin/audit/auditedMutation.ts"
@@ -91,26 +92,7 @@ const reject = (status: number, message: string) => Effect.fail(new RequestError
 const WRITE_HEADER = "x-effect-dgen"
 const WRITE_VALUE = "dashboard"
 
-/** Returns the host of an `Origin` header, or `undefined` if the origin is `null` or invalid. */
-const originHost = (origin: string): string | undefined => URL.canParse(origin) ? new URL(origin).host : undefined
-
-/** Returns the host to which a request was sent. A `Request` of the Fetch API may have it only in its URL. */
-const requestHost = ({ headers, originalUrl }: HttpServerRequest): string | undefined =>
-  (headers["host"] ?? headers[":authority"] ?? originHost(originalUrl))?.toLowerCase()
-
 type RequestKind = "page" | "read" | "write"
-
-/** Returns whether the browser's headers mark a request as cross-origin. */
-const isCrossOrigin = (request: HttpServerRequest, kind: RequestKind): boolean => {
-  const { origin, "sec-fetch-mode": mode, "sec-fetch-site": site } = request.headers
-  // A proxy that replaces `Host` passes on the original, which counts only if the browser vouches for the request.
-  const forwardedHost = site === "same-origin" ? request.headers["x-forwarded-host"]?.split(",", 1)[0] : undefined
-  const ownHosts = [requestHost(request), forwardedHost]
-  if (origin !== undefined && !ownHosts.includes(originHost(origin) ?? origin)) return true
-  // Following a link to the page is safe: it changes nothing, and only an authorized user sees data.
-  if (kind === "page" && mode === "navigate") return false
-  return site !== undefined && site !== "same-origin" && site !== "none"
-}
 
 /** Checks a request's host, origin and write header. */
 export const checkOrigin = (
@@ -121,7 +103,10 @@ export const checkOrigin = (
   if (hosts !== undefined && !hosts.has(requestHost(request) ?? "")) {
     return reject(403, "This host name is not allowed. Open the URL that was printed at startup.")
   }
-  if (isCrossOrigin(request, kind)) {
+  // Following a link to the page is safe: it changes nothing, and only an authorized user sees data.
+  const { origin, "sec-fetch-mode": mode } = request.headers
+  const isLink = kind === "page" && mode === "navigate" && origin === undefined
+  if (!isLink && isCrossOrigin(request)) {
     return reject(403, "Cross-origin requests are not allowed. A proxy must pass on the Host header, with its port.")
   }
   if (kind === "write" && request.headers[WRITE_HEADER] !== WRITE_VALUE) {
