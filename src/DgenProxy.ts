@@ -226,7 +226,7 @@ export interface HttpOptions<
   Event = never,
   Tuid = Tuple.Tuple
 > extends Options<ExposedTags, Address, Authorization, R, Sources, Views, Event, Tuid> {
-  /** Maximum size of a request body in bytes. Default: 10,000,000. */
+  /** Maximum size of a request body in bytes. A larger one fails with `PayloadTooLarge`. Default: 1,000,000. */
   readonly maxBodyBytes?: number | undefined
   /** Timeout for receiving a request body. Default: 10 seconds. */
   readonly bodyTimeout?: Duration.Input | undefined

@@ -214,11 +214,15 @@ const handle = (
  * This layer does not know the group, so the compiler cannot check that its middleware provides the services which those
  * functions use. A missing service is an `InternalError`.
  *
+ * The transport reads a request before this layer sees it, so limit its size there: with `MaxBodySize` for HTTP, and with
+ * `maxPayload` and the `maxBufferSize` of the serialization for WebSockets.
+ *
  * **Example** (Serving RPC over HTTP)
  *
  * ```ts
- * import { Effect, Layer, Schema } from "effect"
+ * import { ByteSize, Layer, Schema } from "effect"
  * import { DgenProxy, DgenProxyServer, DgenServer } from "effect-dgen"
+ * import { HttpIncomingMessage, HttpRouter } from "effect/http"
  * import { RpcSerialization, RpcServer } from "effect/rpc"
  *
  * class Cart extends DgenServer.Service<Cart>()("Cart", {
@@ -233,11 +237,13 @@ const handle = (
  *   authorization: "public"
  * }) {}
  *
- * // requires a tenant and an HttpRouter
+ * // requires a tenant and an HttpServer
  * const CartRpcLive = RpcServer.layer(CartRpcs).pipe(
  *   Layer.provide(DgenProxyServer.layerRpcHandlers(Cart)),
  *   Layer.provide(RpcServer.layerProtocolHttp({ path: "/rpc" })),
- *   Layer.provide(RpcSerialization.layerNdjson)
+ *   Layer.provide(RpcSerialization.layerNdjson),
+ *   HttpRouter.serve,
+ *   Layer.provide(Layer.succeed(HttpIncomingMessage.MaxBodySize, ByteSize.bytes(1_000_000)))
  * )
  * ```
  *

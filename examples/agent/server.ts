@@ -27,7 +27,9 @@ const Routes = RpcServer.layerHttp({ group: Rpcs, path: "/rpc", protocol: "webso
 
 HttpRouter.serve(Routes, { disableLogger: true, disableListenLog: true }).pipe(
   DgenProxyServer.endSubscriptionsFirst,
-  Layer.provide(NodeHttpServer.layer(createServer, { host: "127.0.0.1", port: Number(PORT) })),
+  Layer.provide(
+    NodeHttpServer.layer(createServer, { host: "127.0.0.1", port: Number(PORT), websocket: { maxPayload: 1_000_000 } })
+  ),
   Layer.provide([Conversation.layerHost(conversation), AnswerWorker]),
   Layer.provide([DgenWorkflow.layer(), OPENAI_API_KEY ? OpenAiModel : ScriptedModel]),
   Layer.provide(Tenant.layer(["demo", "agent"])),

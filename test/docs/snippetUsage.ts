@@ -15,7 +15,36 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
       await live.cancel()
       if (statuses !== "200,409,400") throw new Error(statuses)`
   },
-  "docs/guides/rpc-and-http.md": { RoomsLive: "await $start(Layer.provide(RoomsLive, LoginLive))" },
+  "docs/guides/rpc-and-http.md": {
+    RoomsLive: "await $start(Layer.provide(RoomsLive, LoginLive))",
+    RpcLive: `const request = (bytes: number) => {
+        const payload = { tuid: 1, payload: { sku: "x".repeat(bytes) } }
+        return JSON.stringify({ _tag: "Request", id: "1", tag: "Cart.Add", payload, headers: [] }) + "\\n"
+      }
+      const overHttp = (url: string, body: string | ReadableStream) =>
+        fetch(url + "/rpc", { method: "POST", body, duplex: "half" } as RequestInit).then((r) => r.text(), String)
+      const overSocket = (url: string, ...parts: Array<string>) =>
+        new Promise<string>((resolve) => {
+          const socket = new WebSocket(url + "/ws")
+          socket.onopen = () => parts.forEach((part) => socket.send(part))
+          socket.onmessage = ({ data }) => (resolve(data), socket.close())
+          socket.onclose = () => resolve("closed")
+        })
+      await $run(HttpServer.addressFormattedWith((address) => Effect.promise(async () => {
+        const url = "http://127.0.0.1:" + new URL(address).port
+        // The last text is too large only as a whole.
+        for (const text of [request(10), request(1_000_000), request(600_000).repeat(2)]) {
+          const replies = [
+            await overHttp(url, text),
+            await overHttp(url, new Blob([text]).stream()),
+            await overSocket(url, text)
+          ]
+          if (replies.some((reply) => reply.includes("Success") !== text.length < 1_000)) throw new Error(replies.join())
+        }
+        const spread = await overSocket(url, ...request(1_100_000).match(/.{1,100000}/gs)!)
+        if (spread.includes("Success")) throw new Error(spread)
+      })), RpcLive)`
+  },
   "docs/guides/live-state.md": {
     tallyAtom: `const first = Stream.runHead(Stream.filter(tallies, ({ status }) => status === "connected"))
       await Effect.runPromise(Effect.provide(first, AppLive))`

@@ -25,6 +25,19 @@ layer(layerTestServer(), { excludeTestServices: true })("hostile HTTP clients", 
   const getState = (name: string) =>
     Effect.flatMap(Account.client({ tuid: ["account", name] }), (account) => account.state)
 
+  it.effect("a cross-origin request gets 403 if it has credentials that a browser adds by itself", () =>
+    Effect.gen(function*() {
+      const statusWith = (headers: Record<string, string>) =>
+        Effect.map(post("/small/echo/1", { json: "a", headers }), ({ status }) => status)
+      for (const page of [{ origin: "https://evil.example" }, { origin: "null" }, { "sec-fetch-site": "same-site" }]) {
+        assert.strictEqual(yield* statusWith({ ...page, cookie: "session=ada" }), 403)
+        assert.strictEqual(yield* statusWith({ ...page, authorization: "Basic YTpi" }), 403)
+        assert.strictEqual(yield* statusWith({ ...page, authorization: "Bearer token-of-ada" }), 200)
+      }
+      // This client is not a browser.
+      assert.strictEqual(yield* statusWith({ cookie: "session=ada" }), 200)
+    }))
+
   describe("bodies", () => {
     it.effect("an oversized body gets 413, with or without Content-Length", () =>
       Effect.gen(function*() {
@@ -41,6 +54,14 @@ layer(layerTestServer(), { excludeTestServices: true })("hostile HTTP clients", 
         )
         assert.strictEqual(parseStatus(unknown), 413)
         assert.strictEqual((yield* post("/small/echo/1", { json: "a".repeat(98) })).status, 200)
+      }))
+    it.effect("a body can have 1 MB by default, with or without Content-Length", () =>
+      Effect.gen(function*() {
+        const echo = (bytes: number) => post("/accounts/echo/large", { json: "a".repeat(bytes - 2) })
+        assert.strictEqual((yield* echo(1_000_000)).status, 200)
+        assert.deepInclude((yield* echo(1_000_001)).body, { _tag: "PayloadTooLarge", limitBytes: 1_000_000 })
+        const head = requestHead("/accounts/echo/large", JSON_TYPE, "Transfer-Encoding: chunked")
+        assert.strictEqual(parseStatus(yield* sendRaw(head, `3e8\r\n${" ".repeat(1_000)}\r\n`.repeat(1_001))), 413)
       }))
     it.effect("a body that arrives too slowly gets 408", () =>
       Effect.gen(function*() {

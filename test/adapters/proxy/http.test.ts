@@ -134,7 +134,7 @@ layer(layerTestServer(store), { excludeTestServices: true })("the HTTP proxy", (
       }))
     it.effect("a message that is too large for the store gets 413", () =>
       Effect.gen(function*() {
-        const { body, status } = yield* post("/accounts/put/large", { json: { note: "a".repeat(6_000_000) } })
+        const { body, status } = yield* post("/large/put/large", { json: { note: "a".repeat(6_000_000) } })
         assert.deepStrictEqual([status, body._tag, body.tuid], [413, "PayloadTooLarge", "large"])
         assert.isAbove(body.bytes, body.limitBytes)
       }))

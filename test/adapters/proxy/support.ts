@@ -152,6 +152,13 @@ export class Api extends HttpApi.make("accounts").add(
     maxBodyBytes: 100,
     bodyTimeout: "10 minutes"
   }).prefix("/small"),
+  // A body limit above the store's limit for a message.
+  DgenProxy.toHttpApiGroup("large", Account, {
+    messages: ["Put"],
+    tuid: accountAddress,
+    authorization: "public",
+    maxBodyBytes: 10_000_000
+  }).prefix("/large"),
   DgenProxy.toHttpApiGroup("full", Full, {
     messages: ["Push", "Ask"],
     tuid: { schema: Schema.String, toTuid: (name) => name === "throws" ? throws() : ["full", name] },
@@ -189,6 +196,7 @@ const Handlers = Layer.mergeAll(
     Layer.provide(DgenProxyServer.layerHttpApi(Api, "accounts", Account)),
     Layer.provide(DgenProxyServer.layerHttpApi(Api, "quick", Account)),
     Layer.provide(DgenProxyServer.layerHttpApi(Api, "small", Account)),
+    Layer.provide(DgenProxyServer.layerHttpApi(Api, "large", Account)),
     Layer.provide(DgenProxyServer.layerHttpApi(Api, "full", Full)),
     Layer.provide(DgenProxyServer.layerHttpApi(Api, "siblings", Sibling))
   ),

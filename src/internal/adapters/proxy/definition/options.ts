@@ -109,8 +109,8 @@ const LIMIT_RULES = {
   timeToLive: optional(positiveDuration),
   // It is long enough for a slow connection, and limits slow-body denial-of-service attacks.
   bodyTimeoutMillis: optional(positiveDuration, 10_000),
-  // It exceeds the message size limit, because JSON is larger than the stored encoding.
-  maxBodyBytes: optional(positiveInteger, 10_000_000),
+  // Decoding blocks the process, and takes seconds for a few megabytes of `Schema.Json`.
+  maxBodyBytes: optional(positiveInteger, 1_000_000),
   maxSubscriptions: optional(positiveInteger, 10_000),
   maxSubscriptionBytes: optional(positiveInteger, 32_000_000),
   // It limits how long a client keeps its access after losing its authorization.
