@@ -22,7 +22,7 @@ import type * as Rpc from "effect/rpc/Rpc"
 import type * as Stream from "effect/Stream"
 import { HttpGuard, RpcGuard, type Tags } from "./DgenProxy.ts"
 import { EVENTS } from "./internal/adapters/proxy/definition/events.ts"
-import { Exposed, type Exposure } from "./internal/adapters/proxy/definition/options.ts"
+import { Exposed, type Exposure, OriginGuard } from "./internal/adapters/proxy/definition/options.ts"
 import { subscriptionName } from "./internal/adapters/proxy/definition/views.ts"
 import {
   checkEventMapper,
@@ -31,7 +31,7 @@ import {
   openEvents
 } from "./internal/adapters/proxy/server/events.ts"
 import { forward, type IncomingRequest, type Serving } from "./internal/adapters/proxy/server/forward.ts"
-import { httpMiddleware } from "./internal/adapters/proxy/server/httpMiddleware.ts"
+import { httpMiddleware, originMiddleware } from "./internal/adapters/proxy/server/httpMiddleware.ts"
 import { rpcMiddleware } from "./internal/adapters/proxy/server/rpcMiddleware.ts"
 import { withShutdownSignal } from "./internal/adapters/proxy/server/shutdown.ts"
 import { CurrentAdmission, subscribe } from "./internal/adapters/proxy/server/subscriptions.ts"
@@ -214,11 +214,15 @@ const handle = (
  * This layer does not know the group, so the compiler cannot check that its middleware provides the services which those
  * functions use. A missing service is an `InternalError`.
  *
+ * The transport reads a request before this layer sees it, so limit its size there: with `MaxBodySize` for HTTP, and with
+ * `maxPayload` and the `maxBufferSize` of the serialization for WebSockets.
+ *
  * **Example** (Serving RPC over HTTP)
  *
  * ```ts
- * import { Effect, Layer, Schema } from "effect"
+ * import { ByteSize, Layer, Schema } from "effect"
  * import { DgenProxy, DgenProxyServer, DgenServer } from "effect-dgen"
+ * import { HttpIncomingMessage, HttpRouter } from "effect/http"
  * import { RpcSerialization, RpcServer } from "effect/rpc"
  *
  * class Cart extends DgenServer.Service<Cart>()("Cart", {
@@ -233,11 +237,13 @@ const handle = (
  *   authorization: "public"
  * }) {}
  *
- * // requires a tenant and an HttpRouter
+ * // requires a tenant and an HttpServer
  * const CartRpcLive = RpcServer.layer(CartRpcs).pipe(
  *   Layer.provide(DgenProxyServer.layerRpcHandlers(Cart)),
  *   Layer.provide(RpcServer.layerProtocolHttp({ path: "/rpc" })),
- *   Layer.provide(RpcSerialization.layerNdjson)
+ *   Layer.provide(RpcSerialization.layerNdjson),
+ *   HttpRouter.serve,
+ *   Layer.provide(Layer.succeed(HttpIncomingMessage.MaxBodySize, ByteSize.bytes(1_000_000)))
  * )
  * ```
  *
@@ -367,7 +373,12 @@ export const layerHttpApi = <
       }
       return handlers as HttpApiBuilder.Handlers<never>
     })
-  ).pipe(Layer.provide(Layer.succeed(HttpGuard, httpMiddleware as any))) as any
+  ).pipe(
+    Layer.provide([
+      Layer.succeed(HttpGuard, httpMiddleware as any),
+      Layer.succeed(OriginGuard, originMiddleware as any)
+    ])
+  ) as any
 
 /**
  * Wraps the layer that serves HTTP, so that its subscriptions end as soon as it begins to close. They end normally, and
