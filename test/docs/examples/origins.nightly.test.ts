@@ -1,4 +1,3 @@
-// @module-tag nightly
 /** Uses the development server of each example from its own origin and from another port, in a browser that has a cookie. */
 import { assert } from "@effect/vitest"
 import { Effect } from "effect"
