@@ -101,13 +101,6 @@ const KINDS: Record<string, Kind> = {
       Effect.andThen(Workflow.withCompensation(Effect.void, () => activity(work)), Effect.die("no"))
     )
   ),
-  "a DurableQueue's handler": inWorkflow((work) =>
-    Layer.merge(Approval.toLayer(() => DurableQueue.process(Errands, {})), DurableQueue.worker(Errands, () => work))
-  ),
-  "a fiber of a persisted queue's handler": {
-    serve: (work) => Effect.flatMap(queue, ({ take }) => Effect.forkScoped(take(() => Effect.timeout(work, "1 hour")))),
-    add: Effect.flatMap(queue, ({ offer }) => offer("element"))
-  },
   "an action": inCaller("Act"),
   "a durable action": inCaller("ActDurably"),
   "a locked handler": inCaller("Lock"),
@@ -163,20 +156,25 @@ test("a waiting call that cannot be interrupted ends with its tenant layer", fun
   assert.include(String(exits[0]), "ServerStopped")
 })
 
-test("the taker of a persisted queue is running work only during its handler", function*() {
-  const elements = yield* queue
-  yield* elements.offer("element")
-  assert.strictEqual(yield* elements.take(() => Effect.andThen(pause, book)), 0)
-  assert.include(String(yield* Effect.exit(ask)), "the tenant is paused")
-})
+const askWithOwnError = Effect.catchCause(ask, () => Effect.die("no answer"))
 
-for (const [name, call] of Object.entries({ call: ask, callTx: book })) {
-  test(`an element of a persisted queue keeps its attempt if its detached ${name} fails in a pause`, function*() {
-    const run = Effect.runPromiseWith(yield* Effect.context<Tenant.Tenant>())
+for (const [name, call] of Object.entries({ call: ask, callTx: book, "wrapped call": askWithOwnError })) {
+  test(`a workflow succeeds although the ${name} of its DurableQueue's handler fails in a pause`, function*() {
+    yield* Layer.build(host)
+    const succeeded = Latch.makeUnsafe()
+    const workflow = Approval.toLayer(() =>
+      Effect.andThen(DurableQueue.process(Errands, {}), activity(Effect.asVoid(succeeded.open)))
+    )
+    yield* callInPause(inWorkflow((work) => Layer.merge(workflow, DurableQueue.worker(Errands, () => work))), call)
+    yield* Effect.andThen(resumeLater, Effect.timeout(succeeded.await, "10 seconds"))
+    assert.strictEqual(yield* ask, 1)
+  })
+
+  test(`an element of a persisted queue keeps its attempt if its ${name} fails in a pause`, function*() {
+    yield* Layer.build(host)
     const elements = yield* queue
     yield* elements.offer("element")
-    const exit = yield* Effect.exit(elements.take(() => Effect.andThen(pause, Effect.promise(() => run(call)))))
-    assert.isTrue(Exit.isFailure(exit))
+    assert.isTrue(Exit.isFailure(yield* Effect.exit(elements.take(() => Effect.andThen(pause, call)))))
     yield* resume
     assert.strictEqual(yield* elements.take((_, { attempts }) => Effect.succeed(attempts)), 1)
   })

@@ -31,7 +31,7 @@ import { type JobTypeModel, withJobScope } from "../../jobs/definition/model.ts"
 import { findRetryError, minimumDelayMillis } from "../../jobs/definition/retryErrors.ts"
 import { acquireTypeRuntime, type JobTypeRuntime } from "../../jobs/maintenance/typeRuntime.ts"
 import { ClaimLoop, MAX_CLAIMS_PER_ITERATION } from "../../jobs/worker/claimLoop.ts"
-import { completeJobs, type HandlerOutcome, wasRefusedBy } from "../../jobs/worker/completer.ts"
+import { completeJobs, type HandlerOutcome } from "../../jobs/worker/completer.ts"
 import type { LeasedJob } from "../../jobs/worker/leases.ts"
 import { withTenantScope } from "../../store/tenant/lifetime.ts"
 import type { WorkGate } from "../../store/tenant/workGate.ts"
@@ -69,7 +69,8 @@ const outcomeOf = (
   if (Cause.hasInterruptsOnly(exit.cause)) return Effect.succeed(RELEASE)
   const error = formatCause(exit.cause)
   const request = findRetryError(exit.cause)
-  if (request === undefined && wasRefusedBy(gate, exit.cause)) return Effect.succeed(RELEASE)
+  // In a pause, a taker's calls fail like those of a request. The taker may have replaced their error with its own.
+  if (request === undefined && !gate.isOpen) return Effect.succeed(RELEASE)
   if (job.attempt >= model.maxAttempts || request?._tag === "PermanentFailure") return Effect.succeed(fail(error))
   return Effect.matchCause(Effect.suspend(() => retryDelay(job.attempt)), {
     onSuccess: (delay) => fail(error, Math.max(minimumDelayMillis(exit.cause), Duration.toMillis(delay))),

@@ -19,7 +19,6 @@ import * as Bytes from "../../base/encoding/bytes.ts"
 import { DURABLE_QUEUE_PREFIX } from "../../base/platform/effectInternals.ts"
 import { CurrentDryRun } from "../../base/runtime/dryRun.ts"
 import { allReads } from "../../base/runtime/eager.ts"
-import { CurrentWork } from "../../base/scheduling/workClass.ts"
 import { captureContext } from "../../base/telemetry/userContext.ts"
 import * as Model from "../../jobs/definition/model.ts"
 import { RegisteredWorkers } from "../../jobs/definition/registries.ts"
@@ -148,36 +147,6 @@ const removeEndedJobs = Effect.fnUntraced(function*(
   while (next !== undefined) next = yield* transact(tenant, removeBatch(next))
 })
 
-/**
- * Makes the handler of a taken item running work until the item's scope closes, so that its calls wait during a pause. A
- * `DurableQueue` would store their failure as its result.
- *
- * A store cannot wrap the handler, and Effect restores the fiber's context when the store's `take` returns. The context is
- * therefore changed when Effect reads `element`, which it does next.
- */
-const asRunningWork = Effect.fnUntraced(
-  function*({ gate }: TenantRuntime, item: Effect.Success<ReturnType<Store["take"]>>) {
-    const fiber = yield* Effect.fiber
-    const outerWork = yield* CurrentWork
-    let work: typeof outerWork = { gate }
-    const updateContext = () => fiber.setContext(Context.add(fiber.context, CurrentWork, work))
-    yield* Scope.addFinalizer(
-      yield* Scope.Scope,
-      Effect.sync(() => {
-        work = outerWork
-        updateContext()
-      })
-    )
-    return {
-      ...item,
-      get element() {
-        updateContext()
-        return item.element
-      }
-    }
-  }
-)
-
 export const makeQueueStore: Effect.Effect<Store, never, Tenant | Scope.Scope> = Effect.gen(function*() {
   const tenant = yield* CurrentTenant
   const context = captureContext(yield* Effect.context<Tenant>())
@@ -222,7 +191,7 @@ export const makeQueueStore: Effect.Effect<Store, never, Tenant | Scope.Scope> =
       if (name.startsWith(DURABLE_QUEUE_PREFIX)) {
         takenElements.set(yield* Effect.fiber, { tenant, name: `${name}/${id}`, addedAt })
       }
-      return yield* asRunningWork(tenant, { id, attempts: job.attempt, element })
+      return { id, attempts: job.attempt, element }
     }, (take) => guardOperation("PersistedQueue.take", take)),
     cleanup: Effect.fnUntraced(function*({ failedTimeToLive = Duration.infinity, timeToLive }) {
       if ((yield* CurrentDryRun) !== undefined) return

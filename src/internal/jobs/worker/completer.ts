@@ -57,7 +57,7 @@ export const SHUTDOWN_REASON = new Error("the worker is shutting down")
 export const NOT_STARTED = new Error("the tenant's work has stopped")
 
 /** While the job's own gate is open, a refusal is that of another tenant, and a released job would run again at once. */
-export const wasRefusedBy = (gate: WorkGate, cause: Cause.Cause<unknown>): boolean =>
+const wasRefusedBy = (gate: WorkGate, cause: Cause.Cause<unknown>): boolean =>
   !gate.isOpen && findRetryError(cause) === undefined &&
   findWrapped(cause, (value): value is BackendError => isGateClosed(value)) !== undefined
 

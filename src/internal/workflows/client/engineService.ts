@@ -86,6 +86,11 @@ const deferredDone = Effect.fnUntraced(function*(
       if (frame !== undefined) tx.onCommit.push(() => frame.run.history.remember(path, entry!))
     })
   const taken = takenElements.get(yield* Effect.fiber)
+  // In a pause, the calls of a `DurableQueue`'s handler fail, and that must not become its result. The defect makes the
+  // queue release the element.
+  if (taken?.name === deferredName && exit._tag === "Failure" && !taken.tenant.gate.isOpen) {
+    return yield* Effect.die(taken.tenant.gate.refusal)
+  }
   const write = (tx: Attempt) =>
     taken?.name === deferredName ? Effect.asVoid(Effect.when(store(tx), acceptsResult(tx, address, taken))) : store(tx)
   const kind = `signal/${deferredName}`
