@@ -69,6 +69,7 @@ workflowSuite("retries that keep children", (test) => {
     ["refunded", "a child of an activity", step([], "pay", child), "pay", "Child"],
     ["refunded", "a grandchild", inOrder(reserve, Middle.execute({ n: 1 })), "reserve", "Middle"],
     ["refunded", "a detached execution", inOrder(reserve, detached), "reserve", "Child"],
+    ["refunded", "a detached execution of an activity", step([], "pay", detached), "pay", "Child"],
     ["refunded", "a queue's element", inOrder(reserve, element), "reserve", QUEUE],
     ["refunded", "an element of an activity", step([], "pay", element), "pay", QUEUE],
     ["unfinished", "a discarded child", inOrder(reserve, discarded), "reserve", "Child"],
@@ -86,6 +87,7 @@ workflowSuite("retries that keep children", (test) => {
 
   const accepted = [
     ["paid", "later work that has finished", inOrder(reserve, discarded, element)],
+    ["unfinished", "a detached execution of an earlier activity", inOrder(step([], "pay", detached), reserve)],
     ["refunded", "earlier work", inOrder(child, element, reserve)],
     ["unfinished", "an unfinished child of an earlier activity", inOrder(step([], "pay", discarded), reserve)]
   ] as const

@@ -227,6 +227,7 @@ export const execute = Effect.fnUntraced(function*(
   const frame = yield* withFrame(Effect.succeed)
   const isChild = parent !== undefined && detached !== true && ownFrame(engine, frame, addressOf(parent)) !== undefined
   if (!isChild || ownFrame(engine, frame, address) !== undefined) {
+    if (frame !== undefined) noteStart(frame, `execute/${address.workflow}/${id}`)
     // A parent of another tenant or engine must not suspend, because nothing would wake it.
     const isDone = parent === undefined ? isSettled : isFinished
     const status = yield* recorded(
