@@ -124,6 +124,19 @@ workflowSuite("operations outside activities", (test) => {
   )
 
   test(
+    "the refusal of a call in Effect.onError names that place, and an activity there calls once",
+    Effect.gen(function*() {
+      const till = yield* startTill
+      const refund = asBody(till.call("Charge"))
+      const failWith = (cleanup: Body) => Effect.onError(Effect.fail("failed"), () => Effect.ignore(cleanup))
+      yield* (yield* assertStopped([failWith(refund)])).stop
+      assert.include((yield* detailOf(0)).problem!.message, "Effect.onError")
+      yield* Effect.andThen(startFlow(failWith(step([], "refund", refund))), untilStatus("failed", 0))
+      assert.strictEqual(yield* till.state, 1)
+    })
+  )
+
+  test(
     "compensations and finalizers use the store with a warning",
     Effect.gen(function*() {
       const [till, lines] = [yield* startTill, [] as Array<string>]

@@ -33,7 +33,8 @@ export const LINGER_MILLIS = 1_000
 
 const ACTIVITY_ADVICE = "A replay would repeat it. Move it into an activity, such as " +
   `Activity.make({ name: "charge", execute: Effect.orDie(client.call("Charge")) }), ` +
-  "or DgenWorkflow.activityTx({ name, execute }) for a transaction"
+  "or DgenWorkflow.activityTx({ name, execute }) for a transaction. " +
+  "Effect.ensuring, Effect.onError and other finalizers can run activities too"
 
 /** The function waits for events. With `suspended`, only a replay can continue it. */
 export interface Idle {
@@ -72,7 +73,7 @@ export const withFrame = <A, E, R>(use: (frame: Frame | undefined) => Effect.Eff
     return use(frame?.call?.hasEnded === true ? undefined : frame)
   })
 
-/** The operations of an activity have no marks. This note tells a retry which activity has started a child or an element. */
+/** The operations of an activity have no marks. This note tells a retry which activity has started an execution or an element. */
 export const noteStart = ({ call, run }: Frame, operation: string): void => {
   if (call !== undefined) run.loop.note(Layout.toEventKey(["value", `${operation}#0`]), call.wait.key)
 }
@@ -270,7 +271,8 @@ export class Run {
 
   /**
    * Stops the run at an operation on the store outside an activity. Reads count too, because a replay could get another
-   * answer. A finalizer only gets a warning, because a stop would leave the execution half compensated.
+   * answer. After the function's end, a finalizer only gets a warning, because a stop would leave the execution half compensated.
+   * An earlier finalizer is refused, because it looks like any uninterruptible region, such as the acquisition of a resource.
    */
   #guard<A, E, R>(operation: string, effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> {
     const { address, loop, services } = this
