@@ -71,6 +71,30 @@ it.live("the CLI lists and shows executions, and interrupts or removes one only 
   }).pipe(application(filename, () => Effect.as(body, "")))
 })
 
+it.live("an operator who follows the refusal of a retry has a refunded order charged again before it ships", () => {
+  const filename = path.join(temporaryFolder(), "app.db")
+  const cli = cliFor(filename)
+  const [log, keys] = [[] as Array<string>, new Set<string>()]
+  const order = Effect.andThen(
+    Flow.withCompensation(Flow.execute({ n: 1 }), () => Effect.ignore(step(log, "refund"))),
+    step(log, "ship", Effect.suspend(() => log.includes("refund") ? Effect.void : Effect.fail("down")))
+  )
+  const charge = step(log, "charge", Effect.map(DgenWorkflow.idempotencyKey("charge"), (key) => keys.add(key)))
+  const bodies: ReadonlyArray<Body> = [order, step([], "pay", Flow.execute({ n: 2 })), charge]
+  return Effect.gen(function*() {
+    yield* Effect.flip(Flow.execute({ n: 0 }))
+    const ids = [yield* Flow.executionId({ n: 0 })]
+    const retry = cli("workflows", "retry", "Flow", ids[0]!, "--from", "Flow", "--undone", "", "--yes")
+    assert.match((yield* Effect.flip(retry)).message, /`workflows get`.*`workflows remove`.*from outside/)
+    for (const id of ids) {
+      ids.push(.../child +Flow (\w+)/.exec(yield* cli("workflows", "get", "Flow", id))?.slice(1) ?? [])
+    }
+    for (const id of ids.toReversed()) yield* cli("workflows", "remove", "Flow", id, "--yes")
+    yield* Flow.execute({ n: 0 })
+    assert.deepStrictEqual([log, keys.size], [["charge", "ship", "refund", "charge", "ship"], 2])
+  }).pipe(application(filename, ({ n }) => bodies[n]!))
+})
+
 it.live("the CLI shows why an execution that does not fit the code is stopped, and what continues it", () => {
   const filename = path.join(temporaryFolder(), "app.db")
   const cli = cliFor(filename)

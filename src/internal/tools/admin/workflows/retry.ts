@@ -64,9 +64,11 @@ const RISKS = {
   undone: {
     reason: "startedLater",
     problem: "Children or elements of queues would not run again, although a compensation may have undone them",
-    advice: "If their charge was refunded, do not force the retry. Remove the execution with DgenWorkflow.removeTx, " +
-      "which removes them too, except for detached or shared executions. `workflows remove` leaves them all, " +
-      `so remove each of them and their own children as well. ${RESTART_ADVICE}`
+    advice: "If their charge was refunded, do not force the retry, but remove the execution and its children. " +
+      "First note the ids of its children and of theirs, which `workflows get` shows. " +
+      "Then run `workflows remove` for each of them and for the execution, because a child that stays counts as paid. " +
+      "In code, DgenWorkflow.removeTx also removes the children that no other execution shares. " +
+      `In both cases, find detached executions with \`workflows list\`, and remove them too. ${RESTART_ADVICE}`
   },
   unfinished: {
     reason: "startedLater",
