@@ -88,8 +88,8 @@ const DRIVER_SUITES = suitesIn("{backend,store}/**/*")
 /** The store suites that depend most on how a store orders, rejects and reports concurrent commits. */
 const CORE_SUITES = suitesIn(
   "{backend,store,queue}/**/*",
-  "server/{consumer,idempotency,outbox,timers,transactional}/**/*",
-  "server/{basics,roundTrips,client/calls,host/delegation,host/placement}",
+  "server/{core/consumer,core/locks,storage,features/outbox,extensions/transactional}/**/*",
+  "server/{basics,roundTrips,core/client/calls,hosting/delegation,hosting/placement}",
   "jobs/{concurrency,lifecycle,workers}",
   "workflows/{engine,runs,starts,transactions}"
 )

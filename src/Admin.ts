@@ -38,11 +38,11 @@ import type { OperationRefused } from "./internal/base/diagnostics/operationRefu
 import type { Page } from "./internal/base/encoding/page.ts"
 import type { JobNotFound } from "./internal/jobs/definition/errors.ts"
 import type { State } from "./internal/jobs/definition/layout.ts"
+import type { CursorExpired } from "./internal/server/definition/errors/eventErrors.ts"
 import type { ActionPayload, HasServerTypes } from "./internal/server/definition/protocol.ts"
 import type { DurableTag } from "./internal/server/definition/types/durable.ts"
 import type { PurgeOptions } from "./internal/server/definition/types/purge.ts"
-import type { CursorExpired } from "./internal/server/errors/eventErrors.ts"
-import type * as OutboxAdmin from "./internal/server/outbox/admin.ts"
+import type * as OutboxAdmin from "./internal/server/features/outbox/admin.ts"
 import { type AuditAdmin, auditOperations } from "./internal/tools/admin/audit/operations.ts"
 import type { CheckProgress, Finding } from "./internal/tools/admin/check/finding.ts"
 import * as TenantCheck from "./internal/tools/admin/check/tenant.ts"
@@ -85,8 +85,13 @@ export { InvalidOption } from "./internal/base/diagnostics/invalidOption.ts"
 export { NameNotFound } from "./internal/base/diagnostics/nameNotFound.ts"
 export { OperationRefused } from "./internal/base/diagnostics/operationRefused.ts"
 export type { Page } from "./internal/base/encoding/page.ts"
-export type { HistoryOutcome } from "./internal/server/history/storage.ts"
-export type { DurableAction, DurableCounts, DurableListOptions, DurableState } from "./internal/server/outbox/admin.ts"
+export type { HistoryOutcome } from "./internal/server/features/history/storage.ts"
+export type {
+  DurableAction,
+  DurableCounts,
+  DurableListOptions,
+  DurableState
+} from "./internal/server/features/outbox/admin.ts"
 export type { AuditRow } from "./internal/tools/admin/audit/operations.ts"
 export type { CheckProgress, Finding, FindingKind } from "./internal/tools/admin/check/finding.ts"
 export type { KeyListOptions, KeyRow, WaitReason } from "./internal/tools/admin/concurrencyKeys/keyList.ts"

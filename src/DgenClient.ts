@@ -8,8 +8,8 @@
  */
 import * as Effect from "effect/Effect"
 import type { Client as ServerClient, InvalidTuid } from "./DgenServer.ts"
-import { resolveTuidUnchecked, withCallOptions } from "./internal/server/client/arguments.ts"
-import { makeCallMethod, makeServerKeys, sendCasts } from "./internal/server/client/client.ts"
+import { resolveTuidUnchecked, withCallOptions } from "./internal/server/api/arguments.ts"
+import { makeCallMethod, makeServerKeys, sendCasts } from "./internal/server/core/client/client.ts"
 import { compileDefinition, compileProtocol, resolveNameAndOptions } from "./internal/server/definition/compile.ts"
 import type { CastInput } from "./internal/server/definition/model.ts"
 import type { Address, AddressArgs } from "./internal/server/definition/options.ts"

@@ -21,6 +21,7 @@
 import type * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
 import { type ActionEnd, actionEndSchema } from "./internal/jobs/definition/continuation.ts"
+import * as Services from "./internal/server/api/service.ts"
 import type { CheckActionEnds } from "./internal/server/definition/continuations.ts"
 import { From as FromSchema } from "./internal/server/definition/from.ts"
 import * as Indexes from "./internal/server/definition/indexes.ts"
@@ -30,8 +31,7 @@ import type * as DurableTypes from "./internal/server/definition/types/durable.t
 import type { DefinitionOptions, ServiceClass } from "./internal/server/definition/types/serviceClass.ts"
 import type { StateVersions } from "./internal/server/definition/versions.ts"
 import * as Versions from "./internal/server/definition/versions.ts"
-import * as OutboxDefinition from "./internal/server/outbox/definition.ts"
-import * as Services from "./internal/server/service.ts"
+import * as OutboxDefinition from "./internal/server/features/outbox/definition.ts"
 import type { Transaction } from "./Transaction.ts"
 import type * as Tuple from "./Tuple.ts"
 
@@ -40,6 +40,28 @@ export type { Page } from "./internal/base/encoding/page.ts"
 export type { CronExpressionOptions } from "./internal/base/recurrence/cronExpression.ts"
 export type { MissedPolicy } from "./internal/base/recurrence/missed.ts"
 export type { ActionEnd } from "./internal/jobs/definition/continuation.ts"
+export {
+  CallTimeout,
+  DeadLettered,
+  HandlerCrashed,
+  IdempotencyKeyReused,
+  ImpureHandler,
+  InvalidPayload,
+  InvalidTuid,
+  Locked,
+  LockFenced,
+  Overloaded,
+  PayloadTooLarge,
+  QueueFull,
+  ServerKilled,
+  ServerStopped,
+  TooManyIdempotencyKeys,
+  TooManyTimers,
+  WouldDeadlock
+} from "./internal/server/definition/errors/errors.ts"
+export { CursorExpired, UndecodableEvent } from "./internal/server/definition/errors/eventErrors.ts"
+export { MessageExpired, MessageRemoved } from "./internal/server/definition/errors/messageErrors.ts"
+export type { TransactionError } from "./internal/server/definition/errors/transactionError.ts"
 export type {
   EmitError,
   EventEntry,
@@ -150,28 +172,6 @@ export type { FindOptions, Found, IndexEntry, Listed, ListOptions } from "./inte
 export type { ServiceClass } from "./internal/server/definition/types/serviceClass.ts"
 export type { StateKeys } from "./internal/server/definition/types/stateKeys.ts"
 export type { CallTxError, HostedMessages } from "./internal/server/definition/types/transactional.ts"
-export {
-  CallTimeout,
-  DeadLettered,
-  HandlerCrashed,
-  IdempotencyKeyReused,
-  ImpureHandler,
-  InvalidPayload,
-  InvalidTuid,
-  Locked,
-  LockFenced,
-  Overloaded,
-  PayloadTooLarge,
-  QueueFull,
-  ServerKilled,
-  ServerStopped,
-  TooManyIdempotencyKeys,
-  TooManyTimers,
-  WouldDeadlock
-} from "./internal/server/errors/errors.ts"
-export { CursorExpired, UndecodableEvent } from "./internal/server/errors/eventErrors.ts"
-export { MessageExpired, MessageRemoved } from "./internal/server/errors/messageErrors.ts"
-export type { TransactionError } from "./internal/server/errors/transactionError.ts"
 export { STATE_LIMIT_BYTES } from "./internal/server/storage/stateSize.ts"
 
 export type { StateVersions } from "./internal/server/definition/versions.ts"

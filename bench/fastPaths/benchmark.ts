@@ -35,7 +35,7 @@ export const FAST_PATHS: Record<string, FastPath> = {
   },
   drain: {
     title: "Wait for a draining queue",
-    patch: { file: "server/direct/inlineCalls.ts", replacements: { ">= MANY_CALLS": ">= Infinity" } },
+    patch: { file: "server/core/inline/inlineCalls.ts", replacements: { ">= MANY_CALLS": ">= Infinity" } },
     load: servers("started", { callers: 32 })
   },
   scanHints: {

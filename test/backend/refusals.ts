@@ -4,7 +4,7 @@ import { Cause, Effect, Exit, Fiber, Layer, Record, Schema, Stream } from "effec
 import { Admin, BackendError, DgenPersistence, DgenQueue, DgenWorkflow, Tenant, Transaction } from "effect-dgen"
 import { PersistedQueue } from "effect/persistence"
 import { Activity, DurableDeferred, Workflow } from "effect/workflow"
-import { chats } from "../server/events/support.ts"
+import { chats } from "../server/features/events/support.ts"
 import { untilTrue } from "../support/until.ts"
 import { address, behaviour, Hosted, Mail } from "./operations.ts"
 

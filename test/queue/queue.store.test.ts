@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Exit, Fiber } from "effect"
 import { DgenQueue, Tenant } from "effect-dgen"
-import { FailureServer } from "../server/recovery/failureServer.ts"
+import { FailureServer } from "../server/core/deadLetters/failureServer.ts"
 import { inTenant, makeTests, otherTenantLayer, scan } from "../server/support.ts"
 import { storeSuite } from "../support/storeSuite.ts"
 

@@ -11,19 +11,19 @@ import { MAX_CALL_TIMEOUT_MILLIS } from "../../src/internal/store/table/limits.t
 import { idle } from "../support/idle.ts"
 import { pass } from "../support/virtualTime.ts"
 import {
-  finishWork,
-  type LockedHandler,
-  LockServer,
-  makeBlockingHandler,
-  startLockServer
-} from "./consumer/lockServer.ts"
-import {
   failureBehaviour,
   FailureServer,
   type Run,
   startFailureServer,
   submitMessages
-} from "./recovery/failureServer.ts"
+} from "./core/deadLetters/failureServer.ts"
+import {
+  finishWork,
+  type LockedHandler,
+  LockServer,
+  makeBlockingHandler,
+  startLockServer
+} from "./core/locks/lockServer.ts"
 import {
   failureOf,
   inTenant,

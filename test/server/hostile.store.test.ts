@@ -3,8 +3,8 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Schema, SchemaGetter } from "effect"
 import { DgenQueue, Tenant } from "effect-dgen"
 import { storeSuite } from "../support/storeSuite.ts"
+import { type Run, startFailureServer } from "./core/deadLetters/failureServer.ts"
 import * as DgenServer from "./hostable.ts"
-import { type Run, startFailureServer } from "./recovery/failureServer.ts"
 import { failureOf, fastRestart, makeTests } from "./support.ts"
 
 /** Returns an integer schema that throws when it encodes the value `encode` or decodes the value `decode`. */

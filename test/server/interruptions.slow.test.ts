@@ -4,7 +4,7 @@ import { Effect, Layer, Schema } from "effect"
 import { Backend, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { afterEach, vi } from "vitest"
 import { LinkedList } from "../../src/internal/base/collections/linkedList.ts"
-import { ActivationTable } from "../../src/internal/server/host/activationTable.ts"
+import { ActivationTable } from "../../src/internal/server/hosting/activationTable.ts"
 import { PendingReplies } from "../../src/internal/store/messaging/pendingReplies.ts"
 import { interruptAtEveryStep } from "../support/interrupting.ts"
 

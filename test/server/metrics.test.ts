@@ -4,7 +4,7 @@ import { Effect, Layer, Logger, Metric, Schedule, Schema } from "effect"
 import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { idle } from "../support/idle.ts"
-import { startFailureServer, submitMessages } from "./recovery/failureServer.ts"
+import { startFailureServer, submitMessages } from "./core/deadLetters/failureServer.ts"
 import { conflict, inTenant, interceptedTenant, serverKeys, type TestServices, touches, until } from "./support.ts"
 
 const itInMemory = (title: string, test: Effect.Effect<void, unknown, TestServices>) =>

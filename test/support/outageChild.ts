@@ -5,7 +5,7 @@
 import { Effect, Exit, Layer, Logger, Scope } from "effect"
 import { Tenant } from "effect-dgen"
 import { once } from "node:events"
-import { backendOf } from "../server/host/shared.ts"
+import { backendOf } from "../server/hosting/shared.ts"
 import { BUSY_HANDLERS, measure, startBusyApplication, startOperations } from "./outage.ts"
 import { untilTrue } from "./until.ts"
 

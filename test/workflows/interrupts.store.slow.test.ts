@@ -3,7 +3,7 @@ import { assert } from "@effect/vitest"
 import { Effect, Exit, Latch, Layer, Redacted, Schema } from "effect"
 import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, DurableDeferred, Workflow } from "effect/workflow"
-import { Account, makeBank, Overdrawn } from "../server/transactional/bank.ts"
+import { Account, makeBank, Overdrawn } from "../server/extensions/transactional/bank.ts"
 import { until, untilTrue } from "../support/until.ts"
 import { define, Gate, openGate, startProcess, step, UNCACHED, untilResult, workflowSuite } from "./support.ts"
 

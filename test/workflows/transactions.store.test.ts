@@ -4,7 +4,7 @@ import { Effect, Exit, Option, Schema } from "effect"
 import { Admin, DgenServer, DgenWorkflow, Jobs, Tenant, type Transaction } from "effect-dgen"
 import { StrictMode } from "effect-dgen/testing"
 import { Activity, DurableDeferred, Workflow } from "effect/workflow"
-import { Account, at, balances, makeBank, Overdrawn } from "../server/transactional/bank.ts"
+import { Account, at, balances, makeBank, Overdrawn } from "../server/extensions/transactional/bank.ts"
 import { untilTrue } from "../support/until.ts"
 import {
   defectOf,

@@ -17,7 +17,7 @@ export interface Caller {
   readonly instance: Uint8Array
   readonly id: number
   readonly millis: number
-  /** The server that is blocked until the call ends. Only the waiting marker stores it (`server/client/callCycles.ts`). */
+  /** The server that is blocked until the call ends. Only the waiting marker stores it (`server/core/client/callCycles.ts`). */
   readonly origin?: Uint8Array | undefined
 }
 

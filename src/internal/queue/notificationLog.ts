@@ -103,7 +103,7 @@ interface Notification {
   readonly awaitedUntilMillis: number
 }
 
-/** A request to run a server, for the first host of `route` (`host/delegator.ts`). */
+/** A request to run a server, for the first host of `route` (`hosting/delegator.ts`). */
 export interface DelegationRequest {
   readonly packedTuid: Uint8Array
   readonly route: ReadonlyArray<string>

@@ -6,7 +6,7 @@ import { DgenProxy, DgenProxyServer, DgenServer, MemoryBackend, Tenant } from "e
 import { FetchHttpClient, HttpRouter, HttpServer } from "effect/http"
 import { HttpApi, HttpApiBuilder, HttpApiClient, OpenApi } from "effect/http-api"
 import { RpcTest } from "effect/rpc"
-import { chats, errorTag, follow } from "../../server/events/support.ts"
+import { chats, errorTag, follow } from "../../server/features/events/support.ts"
 import { captureLogs } from "../../server/support.ts"
 import { createImpatientServer, get, read as getBody } from "./serverSentEvents.ts"
 import { Bearer, BearerLive, CurrentUser, Url } from "./support.ts"

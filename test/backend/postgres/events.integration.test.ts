@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect } from "effect"
 import { PostgresBackend } from "effect-dgen"
-import { chats, eventsOf, follow, tuid } from "../../server/events/support.ts"
+import { chats, eventsOf, follow, tuid } from "../../server/features/events/support.ts"
 import { client, ISOLATION_LEVELS, live } from "../../store/userTransaction/userClient.ts"
 
 const { append, Chat, client: chat } = chats()

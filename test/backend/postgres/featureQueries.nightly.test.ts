@@ -4,7 +4,7 @@ import { Effect, Layer } from "effect"
 import { PostgresBackend } from "effect-dgen"
 import { Client } from "pg"
 import { afterEach, vi } from "vitest"
-import { callAll, FEATURES, layerHosts } from "../../server/host/features.ts"
+import { callAll, FEATURES, layerHosts } from "../../server/hosting/features.ts"
 import { makeTests } from "../../server/support.ts"
 import { freshSchema, server } from "./support.ts"
 

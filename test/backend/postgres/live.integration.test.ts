@@ -3,7 +3,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Queue, Stream } from "effect"
 import { PostgresBackend, Tenant } from "effect-dgen"
-import { chats, errorTag, follow } from "../../server/events/support.ts"
+import { chats, errorTag, follow } from "../../server/features/events/support.ts"
 import { client, ISOLATION_LEVELS, live } from "../../store/userTransaction/userClient.ts"
 import { Counter, increment, tuid } from "./counter.ts"
 import { ownServer } from "./support.ts"

@@ -2,7 +2,7 @@
 import { PgClient } from "@effect/sql-pg"
 import { Effect, Layer, Redacted } from "effect"
 import { SqlClient } from "effect/sql"
-import type { Batch } from "../../server/projections/feed.ts"
+import type { Batch } from "../../server/extensions/projections/feed.ts"
 
 export const sqlLayer = (url: string) => Layer.fresh(PgClient.layer({ url: Redacted.make(url) }))
 

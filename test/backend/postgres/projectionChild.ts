@@ -4,7 +4,7 @@
  */
 import { Effect, Layer } from "effect"
 import { PostgresBackend, Tenant } from "effect-dgen"
-import { Feed } from "../../server/projections/feed.ts"
+import { Feed } from "../../server/extensions/projections/feed.ts"
 import { insertEvents, sqlLayer } from "./projectedTable.ts"
 
 const [url, schema, signal] = process.argv.slice(2) as [string, string, NodeJS.Signals]

@@ -6,7 +6,16 @@ import { Admin, type DgenServer, MemoryBackend, PostgresBackend, Tenant } from "
 import { SqlClient } from "effect/sql"
 import { spawn } from "node:child_process"
 import * as path from "node:path"
-import { type Batch, caughtUp, emit, Feed, range, run, status, untilAttempts } from "../../server/projections/feed.ts"
+import {
+  type Batch,
+  caughtUp,
+  emit,
+  Feed,
+  range,
+  run,
+  status,
+  untilAttempts
+} from "../../server/extensions/projections/feed.ts"
 import { live, tenantLayer } from "../../store/userTransaction/userClient.ts"
 import { skipUnless } from "../../support/skipUnless.ts"
 import { untilStopped } from "../../support/stoppedProcess.ts"

@@ -4,7 +4,7 @@ import { Deferred, Effect, Layer, Schema } from "effect"
 import { Admin, DgenServer, Jobs, PostgresBackend, Tenant } from "effect-dgen"
 import { Client } from "pg"
 import { afterAll } from "vitest"
-import { Account, at, balances, makeBank } from "../../server/transactional/bank.ts"
+import { Account, at, balances, makeBank } from "../../server/extensions/transactional/bank.ts"
 import { freezeTime } from "../../support/frozenTime.ts"
 import { COMMIT_QUERY, freshSchema, server } from "./support.ts"
 

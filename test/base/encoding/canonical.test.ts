@@ -7,7 +7,7 @@ import { Check } from "effect-dgen/testing"
 import { TestClock } from "effect/testing"
 import { getCodec } from "../../../src/internal/base/encoding/codec.ts"
 import type { Message } from "../../../src/internal/server/definition/model.ts"
-import { computeFingerprint, isSameMessage } from "../../../src/internal/server/idempotency/fingerprint.ts"
+import { computeFingerprint, isSameMessage } from "../../../src/internal/server/storage/idempotency/fingerprint.ts"
 import { seed } from "../../support/seed.ts"
 
 type AnySchema = Schema.Codec<any, any>

@@ -5,8 +5,8 @@
 import { Effect, Exit, Layer, References } from "effect"
 import { SqliteBackend, Tenant, Tuple } from "effect-dgen"
 import { hash } from "../../../src/internal/queue/readyIndex.ts"
-import { Membership } from "../../../src/internal/server/host/membership.ts"
-import { place } from "../../../src/internal/server/host/placement.ts"
+import { Membership } from "../../../src/internal/server/hosting/membership.ts"
+import { place } from "../../../src/internal/server/hosting/placement.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { recipes } from "./definitions.ts"
 

@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Schedule, Schema, Stream } from "effect"
 import { Admin, DgenServer, Tenant } from "effect-dgen"
-import { actionJobType } from "../../../src/internal/server/outbox/storage.ts"
+import { actionJobType } from "../../../src/internal/server/features/outbox/storage.ts"
 import { makeTests, until } from "../../server/support.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { openLayer } from "../support.ts"

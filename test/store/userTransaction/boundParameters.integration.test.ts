@@ -7,7 +7,7 @@ import { Workflow } from "effect/workflow"
 import { sqlLayer } from "../../backend/postgres/projectedTable.ts"
 import { scopedProxy } from "../../backend/postgres/proxy.ts"
 import { freshSchema, server } from "../../backend/postgres/support.ts"
-import { caughtUp, emit, Feed, run } from "../../server/projections/feed.ts"
+import { caughtUp, emit, Feed, run } from "../../server/extensions/projections/feed.ts"
 import { client, clientOf, live, set, tenantLayer } from "./userClient.ts"
 
 const SECRET = "confidential"

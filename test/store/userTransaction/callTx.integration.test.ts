@@ -2,8 +2,8 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect } from "effect"
 import { PostgresBackend, Tenant } from "effect-dgen"
-import { emailIndex, makeUsers } from "../../server/indexes/users.ts"
-import { Account, at, balances, makeBank } from "../../server/transactional/bank.ts"
+import { Account, at, balances, makeBank } from "../../server/extensions/transactional/bank.ts"
+import { emailIndex, makeUsers } from "../../server/features/indexes/users.ts"
 import { until } from "../../support/until.ts"
 import { client, ISOLATION_LEVELS, live } from "./userClient.ts"
 

@@ -3,7 +3,7 @@ import { Deferred, Effect, Exit, HashMap, Layer, Random, Schema, type Scope } fr
 import { Admin, Backend, DgenServer, DgenWorkflow, Jobs, StateCodec, Tenant, Transaction } from "effect-dgen"
 import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workflow"
 import { CleanerCursor } from "../../../src/internal/jobs/maintenance/cleaner.ts"
-import { ReconcilerCursor } from "../../../src/internal/server/host/reconciler.ts"
+import { ReconcilerCursor } from "../../../src/internal/server/hosting/reconciler.ts"
 import { Backoff, ServerKeys } from "../../../src/internal/server/storage/layout.ts"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { recordDenial, runMutation } from "../../../src/internal/tools/admin/audit/auditedMutation.ts"

@@ -2,7 +2,7 @@
 import { Cause, Effect, FiberSet, Layer, Logger, Option, Stream } from "effect"
 import { Tenant } from "effect-dgen"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
-import { backendOf } from "../../server/host/shared.ts"
+import { backendOf } from "../../server/hosting/shared.ts"
 import { prefixOf } from "./checker.ts"
 import * as Lists from "./lists.ts"
 import { behaviour, HostedList, type Request, type Response, StartedList } from "./lists.ts"

@@ -54,7 +54,7 @@ bool mayNeedPoll
 #define h hosts[me]
 #define FAULT faults < FAULTS -> faults++
 
-/* `server/host/placement.ts` (place) */
+/* `server/hosting/placement.ts` (place) */
 #define IS_PREFERRED (h.life == OPEN && (!h.seesPeer || winner == me))
 
 #ifdef WITHOUT_HEADER_CONFLICT
@@ -86,7 +86,7 @@ inline append(entry) { hosts[0].unread = (hosts[0].life == OPEN -> APPENDED(0, e
 #define BEGIN hasLateCommit = hasLateCommit && me != 0
 #endif
 
-/* `server/host/host.ts` (#offer, #notify) */
+/* `server/hosting/host.ts` (#offer, #notify) */
 inline offer(value) {
 #ifndef WITHOUT_WAS_NOTIFIED
   h.wasNotified = h.wasNotified || h.status == RUNNING && h.seenMarker != value
@@ -94,7 +94,7 @@ inline offer(value) {
   h.status = (h.status == IDLE && h.seenMarker != value -> QUEUED : h.status); h.seenMarker = value
 }
 
-/* `server/host/readyWatcher.ts` (notify). A full run queue refuses only a server without an activation. */
+/* `server/hosting/readyWatcher.ts` (notify). A full run queue refuses only a server without an activation. */
 inline notify(value, isLocalCommit) {
   if
   :: offer(value)
@@ -121,7 +121,7 @@ proctype client(byte me) {
     fi
   }
   atomic {
-    if /* `server/host/host.ts` (wake), `server/host/readyWatcher.ts` (handOver, #forkHandOver) */
+    if /* `server/hosting/host.ts` (wake), `server/hosting/readyWatcher.ts` (handOver, #forkHandOver) */
     :: h.life == OPEN -> notify(CLIENT, true)
 #ifndef WITHOUT_LATE_HAND_OVER
     :: h.life == CLOSED -> h.needsHandOver = true
@@ -133,7 +133,7 @@ done:
   }
 }
 
-/* `server/direct/directReads.ts` (readServer). A guest makes one attempt, and otherwise enqueues its call. */
+/* `server/core/inline/directReads.ts` (readServer). A guest makes one attempt, and otherwise enqueues its call. */
 proctype guest() {
   byte seenState
   atomic {
@@ -149,7 +149,7 @@ send:
   }
 }
 
-/* `server/host/readyWatcher.ts` (#followLog, #onEntries, #scan, setHosts), `server/host/membership.ts` (#reconcile, #setPeers) */
+/* `server/hosting/readyWatcher.ts` (#followLog, #onEntries, #scan, setHosts), `server/hosting/membership.ts` (#reconcile, #setPeers) */
 proctype watcher(byte me) {
 end:
   do
@@ -170,14 +170,14 @@ end:
   od
 }
 
-/* A turn handles one message: `server/consumer/batch.ts` (runBatch), `server/consumer/readyMarker.ts` (tryClearReadyMarker). */
+/* A turn handles one message: `server/core/consumer/batch.ts` (runBatch), `server/core/steps/readyMarker.ts` (tryClearReadyMarker). */
 proctype turns(byte me) {
   byte seenState
   bool hasMessage, clears
 end:
   atomic {
     h.status == QUEUED
-    if /* `server/host/host.ts` (#startTurns, #handOver, #leave) */
+    if /* `server/hosting/host.ts` (#startTurns, #handOver, #leave) */
     :: IS_PREFERRED -> BEGIN; h.status = RUNNING
     :: else -> h.status = IDLE
 #ifndef WITHOUT_MOVED_HAND_OVER
@@ -208,7 +208,7 @@ reply:
   }
   atomic {
     skip
-reschedule: /* `server/host/host.ts` (#reschedule) */
+reschedule: /* `server/hosting/host.ts` (#reschedule) */
     h.status = (clears && !h.wasNotified || h.life != OPEN -> IDLE : QUEUED); h.wasNotified = false; clears = false; goto end
   }
 }
@@ -242,7 +242,7 @@ init {
       h.life == OPEN && FAULT; stop(CRASHED); h.needsHandOver = false; h.hasRefusedLocal = false
       mayNeedPoll = mayNeedPoll || !hosts[1].seesPeer
     }
-  :: atomic { /* `server/host/host.ts` (close) */
+  :: atomic { /* `server/hosting/host.ts` (close) */
       h.life == OPEN -> handOverRefused()
 #ifndef WITHOUT_CLOSE_HAND_OVER
       h.needsHandOver = h.needsHandOver || h.status != IDLE
@@ -252,7 +252,7 @@ init {
   :: atomic { sent == 2 && IS_IDLE(0) && IS_IDLE(1) -> faults = FAULTS; hasLateCommit = false; break }
   od
 end:
-  atomic { /* `store/watches/watchLoop.ts` (#startTimer), `server/host/readyWatcher.ts` (scheduleScan) */
+  atomic { /* `store/watches/watchLoop.ts` (#startTimer), `server/hosting/readyWatcher.ts` (scheduleScan) */
     timeout && marker -> assert(mayNeedPoll); hosts[1].isWatchLost = false
 #ifndef WITHOUT_PERIODIC_SCAN
     hosts[0].needsScan = hosts[0].life == OPEN; hosts[1].needsScan = true

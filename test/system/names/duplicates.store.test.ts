@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Schema } from "effect"
 import { DgenServer, Jobs, type Tenant } from "effect-dgen"
-import { Feed, feedOptions, run } from "../../server/projections/feed.ts"
+import { Feed, feedOptions, run } from "../../server/extensions/projections/feed.ts"
 import { inTenant, makeTests, otherTenantLayer } from "../../server/support.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 

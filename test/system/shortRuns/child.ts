@@ -4,7 +4,7 @@
  */
 import { Effect, Layer, Logger } from "effect"
 import { DgenPromise } from "effect-dgen/promise"
-import { backendOf } from "../../server/host/shared.ts"
+import { backendOf } from "../../server/hosting/shared.ts"
 import { behaviour, Emails, Order, type Perform, tenant, workers } from "./shop.ts"
 
 const [, , store, root, role] = process.argv

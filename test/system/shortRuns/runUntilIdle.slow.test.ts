@@ -4,7 +4,7 @@ import { Clock, DateTime, Deferred, Duration, Effect, Layer, Logger, Option, Sch
 import { Admin, Backend, BackendError, DgenServer, DgenWorkflow, Jobs, Tenant, Transaction } from "effect-dgen"
 import { DgenTest, Simulation } from "effect-dgen/testing"
 import { Activity } from "effect/workflow"
-import { Members } from "../../../src/internal/server/host/membership.ts"
+import { Members } from "../../../src/internal/server/hosting/membership.ts"
 import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { seeds } from "../../support/seed.ts"
 import { byTier } from "../../support/tier.ts"

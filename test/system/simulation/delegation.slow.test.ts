@@ -16,7 +16,7 @@ import {
 } from "effect"
 import { Admin, type Backend, DgenServer, Jobs, Tenant } from "effect-dgen"
 import { run, type World } from "../../../src/testing/Simulation.ts"
-import { makeVersion, type Version } from "../../server/host/versions.ts"
+import { makeVersion, type Version } from "../../server/hosting/versions.ts"
 
 const SERVERS = 24
 

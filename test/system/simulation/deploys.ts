@@ -7,7 +7,7 @@ import { Effect, Exit, Layer, Random } from "effect"
 import { Admin, Tenant } from "effect-dgen"
 import * as Check from "../../../src/testing/Check.ts"
 import type { World } from "../../../src/testing/Simulation.ts"
-import { makeVersion, type Version } from "../../server/host/versions.ts"
+import { makeVersion, type Version } from "../../server/hosting/versions.ts"
 import { retryOnBackendError } from "./retry.ts"
 
 const IDS = ["a", "b", "c", "d", "e"]

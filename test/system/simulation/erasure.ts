@@ -2,7 +2,7 @@
 import { Effect, Layer, Random } from "effect"
 import { Tenant } from "effect-dgen"
 import type { World } from "../../../src/testing/Simulation.ts"
-import { layerTickets, rowsContaining, Ticket } from "../../server/lifecycle/tickets.ts"
+import { layerTickets, rowsContaining, Ticket } from "../../server/api/tickets.ts"
 import { retryOnBackendError } from "./retry.ts"
 
 export const ERASED = "customer-ada"

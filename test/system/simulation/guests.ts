@@ -10,7 +10,7 @@ import { Effect, Exit, Option, Random, Stream } from "effect"
 import { Admin, Tenant } from "effect-dgen"
 import * as Check from "../../../src/testing/Check.ts"
 import type { World } from "../../../src/testing/Simulation.ts"
-import { makeNotebooks } from "../../server/host/notebooks.ts"
+import { makeNotebooks } from "../../server/hosting/notebooks.ts"
 import { retryOnBackendError } from "./retry.ts"
 
 const IDS = [0, 1, 2]

@@ -9,7 +9,7 @@ import { DateTime, Effect, Exit, Layer, Option, Random, Result, Schema } from "e
 import { BackendError, DgenServer, Tenant, Transaction, Tuple } from "effect-dgen"
 import * as Ranges from "../../../src/internal/base/encoding/tuple/ranges.ts"
 import { IndexKeys, ReadyMarkers, ServerRef } from "../../../src/internal/queue/readyIndex.ts"
-import { decodeAlarm, toRow } from "../../../src/internal/server/agenda/row.ts"
+import { decodeAlarm, toRow } from "../../../src/internal/server/storage/agenda/row.ts"
 import { alarmKey, Alarms } from "../../../src/internal/server/storage/alarmIndex.ts"
 import * as Header from "../../../src/internal/server/storage/header.ts"
 import { ServerKeys, serversPrefix } from "../../../src/internal/server/storage/layout.ts"

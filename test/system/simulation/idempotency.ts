@@ -7,7 +7,7 @@
  */
 import { Effect, Exit, Fiber, Layer, Option, Random, Schedule, Schema } from "effect"
 import { Admin, DgenServer, Tenant, Transaction } from "effect-dgen"
-import { Outboxes, WaitingCount } from "../../../src/internal/server/outbox/layout.ts"
+import { Outboxes, WaitingCount } from "../../../src/internal/server/features/outbox/layout.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
 import * as Check from "../../../src/testing/Check.ts"

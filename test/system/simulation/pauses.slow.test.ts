@@ -3,7 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Clock, Effect, Latch, Layer, Schema } from "effect"
 import { Backend, DgenServer, Jobs } from "effect-dgen"
 import type { World } from "../../../src/testing/Simulation.ts"
-import { Current, Unindexed } from "../../server/indexes/users.ts"
+import { Current, Unindexed } from "../../server/features/indexes/users.ts"
 import { tenant, test } from "./counters.ts"
 
 /** Runs a program whose backend runs `onRead` before each read. */

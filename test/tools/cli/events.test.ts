@@ -3,7 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { SqliteBackend, Tenant } from "effect-dgen"
 import * as path from "node:path"
-import { chats, eventRows, numbered } from "../../server/events/support.ts"
+import { chats, eventRows, numbered } from "../../server/features/events/support.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { run } from "./run.ts"
 

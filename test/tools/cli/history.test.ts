@@ -3,7 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { SqliteBackend, Tenant } from "effect-dgen"
 import * as path from "node:path"
-import { till } from "../../server/history/till.ts"
+import { till } from "../../server/features/history/till.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { run } from "./run.ts"
 

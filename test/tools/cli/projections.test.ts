@@ -13,7 +13,7 @@ import {
   status,
   storedList,
   untilAttempts
-} from "../../server/projections/feed.ts"
+} from "../../server/extensions/projections/feed.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { until } from "../../support/until.ts"
 import { run as runCli } from "./run.ts"

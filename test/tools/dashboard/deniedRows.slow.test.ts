@@ -5,7 +5,7 @@ import { Admin, type Dashboard, DgenServer, DgenWorkflow, Jobs, Tenant, Tuple } 
 import { Workflow } from "effect/workflow"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { linkChild } from "../../../src/internal/workflows/storage/stateMachine.ts"
-import { Current, Unindexed } from "../../server/indexes/users.ts"
+import { Current, Unindexed } from "../../server/features/indexes/users.ts"
 import { Order, orderDetail, orderHostLayer, orderRoute, seedBlockedAction } from "./incident.ts"
 import { cartHostLayer, cast, Letters, mountDashboard, seedJobs, test, until } from "./support.ts"
 import { seedOrder, seedPayments, untilStatus } from "./workflowFixture.ts"

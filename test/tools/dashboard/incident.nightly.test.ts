@@ -3,7 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Option, Schema } from "effect"
 import { Admin, Jobs, Tenant } from "effect-dgen"
 import type { Page } from "playwright-core"
-import { Brief, emit, status } from "../../server/projections/feed.ts"
+import { Brief, emit, status } from "../../server/extensions/projections/feed.ts"
 import { browse, browserTest, openPage, useBrowser } from "./browser.ts"
 import {
   bank,

@@ -4,7 +4,7 @@ import { Cause, Effect, Layer, Logger, Schema, Stream } from "effect"
 import { DgenServer, Tenant, Transaction } from "effect-dgen"
 import { DgenTest } from "effect-dgen/testing"
 import { TestClock } from "effect/testing"
-import { writes } from "../../server/indexes/users.ts"
+import { writes } from "../../server/features/indexes/users.ts"
 import { conflict, inTenant, interceptedTenant } from "../../server/support.ts"
 import { countSleeps, inOwnTenantLayer } from "./application.ts"
 

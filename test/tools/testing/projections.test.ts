@@ -3,7 +3,7 @@ import { assert, it } from "@effect/vitest"
 import { Effect, Layer, Logger } from "effect"
 import { DgenTest } from "effect-dgen/testing"
 import { TestClock } from "effect/testing"
-import { appendToList, emit, Feed, run, status, storedList } from "../../server/projections/feed.ts"
+import { appendToList, emit, Feed, run, status, storedList } from "../../server/extensions/projections/feed.ts"
 import { inTenant, otherTenantLayer } from "../../server/support.ts"
 
 it.effect("awaitIdle waits for projections but not for their retries, and an idle projection has no timer", () =>

@@ -5,7 +5,7 @@ import type * as Tuple from "../../../Tuple.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import * as Options from "../../base/options/options.ts"
 import { findUnknownOption } from "../../base/options/unknownOptions.ts"
-import { serverFields } from "../errors/errors.ts"
+import { serverFields } from "./errors/errors.ts"
 import { parseOrThrow } from "./parse.ts"
 
 const TypeId = "~effect-dgen/DgenServer/Index"

@@ -8,7 +8,7 @@ import type * as Exit from "effect/Exit"
 import type * as Schema from "effect/Schema"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import type { TransactionError } from "../errors/transactionError.ts"
+import type { TransactionError } from "./errors/transactionError.ts"
 import type * as Model from "./model.ts"
 import type {
   ActionRequest,

@@ -2,7 +2,7 @@
  * The alarm index of a definition: the servers of each shard, ordered by the time at which each next needs attention.
  *
  * A hosted server's alarm is due when its next timer fires, or its next idempotency record or waiting marker expires. A
- * started server's alarm covers only the expiries that its consumer does not handle (see lifecycle/expiry.ts).
+ * started server's alarm covers only the expiries that its consumer does not handle (see storage/agenda/expiry.ts).
  */
 import * as Array from "effect/Array"
 import * as Effect from "effect/Effect"

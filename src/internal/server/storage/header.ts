@@ -61,10 +61,10 @@ export interface ServerHeader {
   readonly incarnation?: number | undefined
   /**
    * The ids of the secondary indexes that cover the state. It is absent if the server has never had an entry, a mark or
-   * a problem in any index (`indexes/storage.ts`).
+   * a problem in any index (`features/indexes/storage.ts`).
    */
   readonly indexes?: ReadonlyArray<string> | undefined
-  /** The number of entries that the history keeps. It is absent if the server has no history (`history/storage.ts`). */
+  /** The number of entries that the history keeps. It is absent if the server has no history (`features/history/storage.ts`). */
   readonly historyLength?: number | undefined
   /** The state, unless it is split into rows of its own (`stateWrite.ts`). */
   readonly packedState?: PackedState | undefined

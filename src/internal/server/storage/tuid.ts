@@ -15,8 +15,8 @@ import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import { catchProblems, type CodecProblem } from "../../base/encoding/codec.ts"
 import { declarationId, isEffectId, UINT8_ARRAY_SCHEMA_ID } from "../../base/platform/effectInternals.ts"
 import { hasSecret } from "../../base/redaction/deriveMask.ts"
+import { InvalidTuid } from "../definition/errors/errors.ts"
 import type { AnyCodec, Definition } from "../definition/model.ts"
-import { InvalidTuid } from "../errors/errors.ts"
 
 type Addressing = Pick<Definition, "name" | "hosted" | "tuid">
 

@@ -1,9 +1,9 @@
 /** Finds the server on whose behalf an execution is started, so that tools can link the two. */
 import * as Context from "effect/Context"
 import * as Tuple from "../../../Tuple.ts"
-import { CurrentExecution } from "../../server/client/reentrancy.ts"
-import { CurrentRunner } from "../../server/dispatch/purity.ts"
-import { CurrentRequester } from "../../server/outbox/worker.ts"
+import { CurrentExecution } from "../../server/core/client/reentrancy.ts"
+import { CurrentRunner } from "../../server/core/handlers/purity.ts"
+import { CurrentRequester } from "../../server/features/outbox/worker.ts"
 
 export const packStarter = (definition: string, tuid: Tuple.Tuple): Uint8Array => Tuple.pack([definition, tuid])
 

@@ -2,7 +2,7 @@
 import { Clock, Effect, Exit, Layer, Random, Schedule, Schema, SchemaGetter } from "effect"
 import { DgenServer, DgenWorkflow, Jobs, Tenant, type Transaction } from "effect-dgen"
 import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workflow"
-import { readAgenda } from "../../../../src/internal/server/agenda/access.ts"
+import { readAgenda } from "../../../../src/internal/server/storage/agenda/access.ts"
 import { ServerKeys } from "../../../../src/internal/server/storage/layout.ts"
 import { withAttempt } from "../../../../src/internal/store/transaction/service.ts"
 import { computeExecutionId } from "../../../../src/internal/workflows/storage/payloadsAndExits.ts"

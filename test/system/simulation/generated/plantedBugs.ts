@@ -17,7 +17,7 @@ export interface PlantedBug {
 export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
   {
     name: "a timer ignores its id, so nothing replaces or cancels it",
-    file: "server/timers/set.ts",
+    file: "server/storage/timers/set.ts",
     text: "spec.id ?? identity",
     replacement: "identity",
     seeds: [315, 1111],
@@ -26,7 +26,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
   },
   {
     name: "an idempotency record is ignored",
-    file: "server/pipeline/deduplicate.ts",
+    file: "server/core/steps/deduplicate.ts",
     text: "IdempotencyRecords.isLive(record, tx.timeMillis)",
     replacement: "false",
     seeds: [928, 101],
@@ -35,7 +35,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
   },
   {
     name: "an index keeps the entry of a former key",
-    file: "server/indexes/storage.ts",
+    file: "server/features/indexes/storage.ts",
     text: "this.#tx.clear(this.entryKey(key))",
     replacement: "",
     seeds: [797, 1594],
@@ -44,7 +44,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
   },
   {
     name: "a termination does not mark the event log, which therefore never disappears",
-    file: "server/lifecycle/terminate.ts",
+    file: "server/core/steps/terminate.ts",
     text: "if (events !== undefined)",
     replacement: "if (false)",
     seeds: [1344, 1163],
@@ -53,7 +53,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
   },
   {
     name: "the history records only the last message of a batch",
-    file: "server/pipeline/history.ts",
+    file: "server/core/steps/history.ts",
     text: "applied.flatMap(",
     replacement: "applied.slice(-1).flatMap(",
     seeds: [1759, 628],
@@ -62,7 +62,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
   },
   {
     name: "the newest durable action of an outbox runs first",
-    file: "server/outbox/storage.ts",
+    file: "server/features/outbox/storage.ts",
     text: "{ within: [tuid], limit: 1 }",
     replacement: "{ within: [tuid], limit: 1, reverse: true }",
     seeds: [1077, 280],
@@ -80,7 +80,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
   },
   {
     name: "callTx ignores the lock of its callee",
-    file: "server/transactional/callTx.ts",
+    file: "server/extensions/transactional/callTx.ts",
     text: "if (header?.lock !== undefined)",
     replacement: "if (false)",
     seeds: [579, 1194],
@@ -89,7 +89,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
   },
   {
     name: "a lock that ends without an outcome loses its message",
-    file: "server/recovery/requeue.ts",
+    file: "server/core/deadLetters/requeue.ts",
     text: "if (!isCounted || attempts < threshold) {",
     replacement: "if (!isCounted || attempts < threshold) {\nreturn Effect.undefined",
     seeds: [227, 429],
@@ -107,7 +107,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
   },
   {
     name: "a subscription keeps the first state that it has loaded",
-    file: "server/client/changes.ts",
+    file: "server/extensions/changes/changes.ts",
     text: "if (header.version === previous?.version)",
     replacement: "if (previous?.value !== undefined)",
     seeds: [1572, 24],
@@ -116,7 +116,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
   },
   {
     name: "a purge leaves the durable actions of its server",
-    file: "server/lifecycle/purge.ts",
+    file: "server/api/purge.ts",
     text: "purgeOutbox(tx, name, jobScopes, keys.tuid, tx.pageSize(limit))",
     replacement: "Effect.succeed(true)",
     seeds: [570, 1124],

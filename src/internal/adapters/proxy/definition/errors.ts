@@ -4,10 +4,10 @@
  */
 import * as Schema from "effect/Schema"
 import * as SchemaAST from "effect/SchemaAST"
+import * as Errors from "../../../server/definition/errors/errors.ts"
+import { CursorExpired } from "../../../server/definition/errors/eventErrors.ts"
+import { MessageExpired, MessageRemoved } from "../../../server/definition/errors/messageErrors.ts"
 import { UniqueViolation } from "../../../server/definition/indexes.ts"
-import * as Errors from "../../../server/errors/errors.ts"
-import { CursorExpired } from "../../../server/errors/eventErrors.ts"
-import { MessageExpired, MessageRemoved } from "../../../server/errors/messageErrors.ts"
 
 const requestFields = { server: Schema.String, tag: Schema.String } as const
 const loggedErrorFields = { ...requestFields, id: Schema.String }

@@ -10,10 +10,10 @@ import { formatValue, isInstanceOf } from "../../../base/diagnostics/formatValue
 import { withoutStackTrace } from "../../../base/diagnostics/withoutStackTrace.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { logUnlessRepeated } from "../../../base/telemetry/logging.ts"
+import * as Errors from "../../../server/definition/errors/errors.ts"
+import { CursorExpired } from "../../../server/definition/errors/eventErrors.ts"
+import { MessageExpired, MessageRemoved } from "../../../server/definition/errors/messageErrors.ts"
 import { UniqueViolation } from "../../../server/definition/indexes.ts"
-import * as Errors from "../../../server/errors/errors.ts"
-import { CursorExpired } from "../../../server/errors/eventErrors.ts"
-import { MessageExpired, MessageRemoved } from "../../../server/errors/messageErrors.ts"
 import { isGateClosed } from "../../../store/transaction/failures.ts"
 import {
   callErrors,

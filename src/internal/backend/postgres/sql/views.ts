@@ -94,7 +94,7 @@ const serversQuery = (s: string): string => {
   const counterOf = (name: string) => counter(key("c.prefix", name))
   const head = `(SELECT ${s}.decode_message((SELECT string_agg(r.value, '' ORDER BY r.key) FROM ${subtree("i.prefix")}))
     FROM ${children(key("c.prefix", "item"))} i LIMIT 1)`
-  // One byte of the agenda counts its packed timers (`server/agenda/row.ts`).
+  // One byte of the agenda counts its packed timers (`server/storage/agenda/row.ts`).
   const packedTimers = `COALESCE(get_byte(substr(${get(key("c.prefix", "agenda"))}, 30, 1) || ${ZERO}, 0), 0)`
   const header = `substr(${get(key("c.prefix", "header"))}, 23)`
   const lock = `(${fields("h.v", 3)}).rest`

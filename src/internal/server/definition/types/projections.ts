@@ -10,7 +10,7 @@ import type { BackendError } from "../../../../BackendError.ts"
 import type { Tenant } from "../../../../Tenant.ts"
 import type { Transaction } from "../../../../Transaction.ts"
 import type * as Tuple from "../../../../Tuple.ts"
-import type { InvalidOption } from "../../errors/errors.ts"
+import type { InvalidOption } from "../errors/errors.ts"
 
 /**
  * An event that a projection receives, with the tuid of its server. `cursor` is the event's cursor in that server's

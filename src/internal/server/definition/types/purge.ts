@@ -3,7 +3,7 @@ import type * as Effect from "effect/Effect"
 import type { BackendError } from "../../../../BackendError.ts"
 import type { Tenant } from "../../../../Tenant.ts"
 import type * as Tuple from "../../../../Tuple.ts"
-import type { InvalidOption } from "../../errors/errors.ts"
+import type { InvalidOption } from "../errors/errors.ts"
 import type { TuidPrefix } from "../options.ts"
 
 /**

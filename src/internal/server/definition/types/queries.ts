@@ -7,7 +7,7 @@ import type { Tenant } from "../../../../Tenant.ts"
 import type { Transaction } from "../../../../Transaction.ts"
 import type * as Tuple from "../../../../Tuple.ts"
 import type { Page } from "../../../base/encoding/page.ts"
-import type { InvalidOption } from "../../errors/errors.ts"
+import type { InvalidOption } from "../errors/errors.ts"
 import type { IndexNotReady } from "../indexes.ts"
 import type { TuidPrefix } from "../options.ts"
 

@@ -2,7 +2,7 @@
 import type * as Effect from "effect/Effect"
 import type { StateError } from "../../../../StateCodec.ts"
 import type { Transaction } from "../../../../Transaction.ts"
-import type * as Errors from "../../errors/errors.ts"
+import type * as Errors from "../errors/errors.ts"
 import type { IndexNotReady, UniqueViolation } from "../indexes.ts"
 import type { HostedAddress } from "../options.ts"
 import type { OnlyDurableActions } from "../outcome.ts"

@@ -1,5 +1,5 @@
 /**
- * Checks the event logs (`server/events/layout.ts`). Each event has a readable row, a complete body and an order
+ * Checks the event logs (`server/features/events/layout.ts`). Each event has a readable row, a complete body and an order
  * row, and every other row of a log belongs to an event or to the log's head.
  */
 import * as Effect from "effect/Effect"
@@ -15,7 +15,7 @@ import {
   isSameEvent,
   makeOrderRowDecoder,
   MAX_INLINE_BYTES
-} from "../../../server/events/entry.ts"
+} from "../../../server/features/events/entry.ts"
 import {
   EventBodies,
   EventOrder,
@@ -26,7 +26,7 @@ import {
   LogHeads,
   positionOf,
   Terminated
-} from "../../../server/events/layout.ts"
+} from "../../../server/features/events/layout.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { formatElement } from "../display/tupleSyntax.ts"
 import { type CheckedRow, rule } from "./rule.ts"

@@ -1,11 +1,11 @@
 /** Checks that a server's idempotency records, expiry entries, reply chunks and counter are consistent. */
-import { RecordCount } from "../../../server/agenda/row.ts"
-import { QueuedKeys } from "../../../server/idempotency/queuedKeys.ts"
-import { LongReplies, OpenRecords, RecordExpiries, Records } from "../../../server/idempotency/records.ts"
+import { RecordCount } from "../../../server/storage/agenda/row.ts"
+import { QueuedKeys } from "../../../server/storage/idempotency/queuedKeys.ts"
+import { LongReplies, OpenRecords, RecordExpiries, Records } from "../../../server/storage/idempotency/records.ts"
 import * as Table from "../../../store/table/table.ts"
 import type { ServerSnapshot } from "./serverSnapshot.ts"
 
-/** Checks the layout described in `server/idempotency/records.ts`. */
+/** Checks the layout described in `server/storage/idempotency/records.ts`. */
 export const checkIdempotencyRecords = ({ agenda, findings, messages, rowsOf }: ServerSnapshot): void => {
   const keysOf = (rows: ReadonlyArray<Table.Row<readonly [string], unknown>>) =>
     new Set(rows.flatMap(({ key }) => key ?? []))

@@ -1,5 +1,5 @@
 /**
- * Checks the invariants of secondary indexes (`server/indexes/storage.ts`). Without the application's code it cannot
+ * Checks the invariants of secondary indexes (`server/features/indexes/storage.ts`). Without the application's code it cannot
  * compare the keys with the states. No finding contains an index key, because keys can be secret.
  */
 import * as Effect from "effect/Effect"
@@ -16,7 +16,7 @@ import {
   readCatalog,
   ServerIndexKeys,
   SkippedServers
-} from "../../../server/indexes/storage.ts"
+} from "../../../server/features/indexes/storage.ts"
 import * as Table from "../../../store/table/table.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { formatElement } from "../display/tupleSyntax.ts"

@@ -1,5 +1,5 @@
 /**
- * The rules of outboxes, whose invariants `server/outbox/storage.ts` states. Each head refers to a job. The waiting actions
+ * The rules of outboxes, whose invariants `server/features/outbox/storage.ts` states. Each head refers to a job. The waiting actions
  * have sequence numbers below the next one. No action waits in an outbox without a head, where it would never run.
  */
 import * as Effect from "effect/Effect"
@@ -7,8 +7,8 @@ import * as Tuple from "../../../../Tuple.ts"
 import { getJobKeys } from "../../../jobs/definition/model.ts"
 import { hasEnded } from "../../../jobs/storage/parents.ts"
 import { JobRows, readData, sizeOf } from "../../../jobs/storage/row.ts"
-import { Heads, NextSequences, Tags, WaitingActions, WaitingCount } from "../../../server/outbox/layout.ts"
-import { actionJobScope, parseActionJobType, unpackActionTuid } from "../../../server/outbox/storage.ts"
+import { Heads, NextSequences, Tags, WaitingActions, WaitingCount } from "../../../server/features/outbox/layout.ts"
+import { actionJobScope, parseActionJobType, unpackActionTuid } from "../../../server/features/outbox/storage.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../../../store/transaction/chunks.ts"
 import { formatElement } from "../display/tupleSyntax.ts"

@@ -1,7 +1,7 @@
 /**
  * Checks that the rows of one server are consistent, in a single snapshot. The invariants are defined by the modules
- * that write the rows: `queue/queue.ts`, `server/storage/header.ts`, `server/idempotency/records.ts` and
- * `server/timers/storage.ts`.
+ * that write the rows: `queue/queue.ts`, `server/storage/header.ts`, `server/storage/idempotency/records.ts` and
+ * `server/storage/timers/storage.ts`.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -16,14 +16,14 @@ import { DeadLetterCount, DeadLetterRows, Dequeued, Enqueued, QueueItems } from 
 import * as Queue from "../../../queue/queue.ts"
 import { ServerList } from "../../../queue/readyIndex.ts"
 import { ServerSpace } from "../../../queue/spaces.ts"
-import { Agendas, alarmOf, DAMAGED, EMPTY } from "../../../server/agenda/row.ts"
-import { History } from "../../../server/history/storage.ts"
+import { History } from "../../../server/features/history/storage.ts"
 import { parseRows, rowSize, toJson } from "../../../server/state/read.ts"
+import { Agendas, alarmOf, DAMAGED, EMPTY } from "../../../server/storage/agenda/row.ts"
 import { alarmKey } from "../../../server/storage/alarmIndex.ts"
 import * as Header from "../../../server/storage/header.ts"
 import { type Address, Headers, LockedMessages } from "../../../server/storage/layout.ts"
 import { loadResumably } from "../../../server/storage/state.ts"
-import { Timers } from "../../../server/timers/storage.ts"
+import { Timers } from "../../../server/storage/timers/storage.ts"
 import * as Key from "../../../store/table/key.ts"
 import * as Table from "../../../store/table/table.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"

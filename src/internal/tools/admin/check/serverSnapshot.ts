@@ -2,7 +2,7 @@
 import type * as Tuple from "../../../../Tuple.ts"
 import type * as Envelopes from "../../../queue/envelope.ts"
 import type { ServerSpace } from "../../../queue/spaces.ts"
-import type { AgendaRow } from "../../../server/agenda/row.ts"
+import type { AgendaRow } from "../../../server/storage/agenda/row.ts"
 import type * as Header from "../../../server/storage/header.ts"
 import type { ServerKeys } from "../../../server/storage/layout.ts"
 import type * as Table from "../../../store/table/table.ts"

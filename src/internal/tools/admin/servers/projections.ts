@@ -10,10 +10,10 @@ import * as Cursor from "../../../base/encoding/cursor.ts"
 import type { Page } from "../../../base/encoding/page.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
-import { encodeCursor, positionOfId } from "../../../server/events/entry.ts"
-import { EventSpace, eventsPrefix } from "../../../server/events/layout.ts"
-import { formatProjection } from "../../../server/projections/cursor.ts"
-import { readBacklog, readIsolated } from "../../../server/projections/log.ts"
+import { formatProjection } from "../../../server/extensions/projections/cursor.ts"
+import { readBacklog, readIsolated } from "../../../server/extensions/projections/log.ts"
+import { encodeCursor, positionOfId } from "../../../server/features/events/entry.ts"
+import { EventSpace, eventsPrefix } from "../../../server/features/events/layout.ts"
 import {
   INITIAL_ROW,
   isProjectionName,
@@ -22,7 +22,7 @@ import {
   type ProjectionRow as StoredRow,
   Projections,
   readTrimmedPosition
-} from "../../../server/projections/rows.ts"
+} from "../../../server/features/events/projectionRows.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { firstLine, formatDuration } from "../display/format.ts"

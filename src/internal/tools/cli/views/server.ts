@@ -1,7 +1,7 @@
 /** The hand-written output of the commands on servers. */
 import * as Effect from "effect/Effect"
 import type * as Admin from "../../../../Admin.ts"
-import { cleanKilledEvents } from "../../../server/events/maintenance.ts"
+import { cleanKilledEvents } from "../../../server/features/events/maintenance.ts"
 import { CurrentTenant } from "../../../store/tenant/service.ts"
 import { formatAge, formatAgo, formatTime } from "../../admin/display/format.ts"
 import { serverOperations } from "../../admin/servers/operations.ts"

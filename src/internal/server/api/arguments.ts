@@ -1,0 +1,84 @@
+/** Validates the address of a client and the options of its calls, because untyped callers can pass anything. */
+import * as Clock from "effect/Clock"
+import * as Duration from "effect/Duration"
+import * as Effect from "effect/Effect"
+import * as Predicate from "effect/Predicate"
+import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import { validateFilterOptions } from "../../base/options/filterOptions.ts"
+import { durationToMillis } from "../../base/options/timeInput.ts"
+import { isResolved } from "../../base/runtime/eager.ts"
+import { MAX_CALL_TIMEOUT_MILLIS } from "../../store/table/limits.ts"
+import { OperationGuard } from "../../store/transaction/operationGuard.ts"
+import { checkSendOptions, SEND_OPTIONS } from "../core/client/sendOptions.ts"
+import type { InvalidOption } from "../definition/errors/errors.ts"
+import type * as Model from "../definition/model.ts"
+import type { Address } from "../definition/options.ts"
+import { invalidOption } from "../definition/parse.ts"
+import type { CallOptions } from "../definition/protocol.ts"
+
+/**
+ * Returns the tuid of an address, without validating or encoding it. A malformed address must not select the default server, so this function
+ * returns an invalid tuid for it, and the tuid is rejected when it is used. An address is malformed if it is not an
+ * object, or if it has no tuid but has an unknown option. For a hosted server, `tuid: undefined` is also malformed.
+ */
+export const resolveTuidUnchecked = (
+  { hosted, name }: Model.Definition,
+  address: Address<unknown> | undefined
+): unknown => {
+  if (address === undefined) return [name]
+  if (Predicate.isObject(address) && address.tuid !== undefined) return address.tuid
+  const problem = validateFilterOptions(address, hosted ? SEND_OPTIONS : [...SEND_OPTIONS, "tuid"])
+  return problem === undefined ? [name] : undefined
+}
+
+/** Default timeout of a call, the same as in Erlang. */
+const DEFAULT_CALL_TIMEOUT = Duration.seconds(5)
+
+/** Validates the `timeout` option of a call and returns it in milliseconds. */
+const checkCallTimeout = (
+  server: string,
+  options: { readonly timeout?: Duration.Input | undefined }
+): Effect.Effect<number, InvalidOption> => {
+  if (!Predicate.isObject(options)) {
+    return invalidOption(server, "timeout", `must be passed in an options object, not as ${formatValue(options)}`)
+  }
+  const { timeout = DEFAULT_CALL_TIMEOUT } = options
+  const millis = durationToMillis(timeout)
+  return millis > 0 && millis <= MAX_CALL_TIMEOUT_MILLIS
+    ? Effect.succeed(millis)
+    : invalidOption(server, "timeout", `must be a positive duration of at most 24 hours, not ${formatValue(timeout)}`)
+}
+
+/** Converts a call of the runtime to a public one, which takes options. */
+export const withCallOptions = (definition: Model.Definition, operation: string, run: Model.CallMethod) =>
+// The public types derive the reply and its error from the tag, and the schemas check both when the reply is decoded.
+(tag: string, ...args: ReadonlyArray<unknown>): Effect.Effect<any, any> => {
+  const takesPayload = definition.messages.get(tag)?.payload !== undefined
+  const hasOptionsFirst = !takesPayload && args.length === 1 && isCallOptions(args[0])
+  const [payload, options = {}] = hasOptionsFirst ? [undefined, args[0]] : args
+  const timeout = checkCallTimeout(definition.name, options as CallOptions)
+  const call: Effect.Effect<any, any> = Effect.withFiber((fiber) => {
+    const guard = fiber.getRef(OperationGuard)
+    if (guard !== undefined) return guard(operation, call)
+    if (!isResolved(timeout)) return timeout
+    const terms: Effect.Effect<Model.SendTerms | undefined, InvalidOption> = operation === "call"
+      ? Effect.fromResult(
+        checkSendOptions(definition.name, options, fiber.getRef(Clock.Clock).currentTimeMillisUnsafe())
+      )
+      : rejectSendOptions(definition, options, `is not supported by ${operation}; use call instead`)
+    return isResolved(terms) ? run(tag, payload, timeout.value, terms.value) : terms
+  })
+  return call
+}
+
+/** Fails if `options` has an option of a queued message, where it would have no effect. */
+export const rejectSendOptions = ({ name }: Model.Definition, options: unknown, problem: string) => {
+  const option = SEND_OPTIONS.find((option) => Predicate.isObject(options) && options[option] !== undefined)
+  return option === undefined ? Effect.undefined : invalidOption(name, option, problem)
+}
+
+const CALL_OPTIONS: ReadonlySet<string> = new Set(["timeout", ...SEND_OPTIONS])
+
+/** Returns whether `value` contains only call options. A call without a payload can pass its options first. */
+const isCallOptions = (value: unknown): boolean =>
+  Predicate.isObject(value) && Object.keys(value).every((name) => CALL_OPTIONS.has(name))

@@ -1,0 +1,169 @@
+/**
+ * Kills a server. One commit deletes its state, queue, dead letters, lock and waiting markers. The cost does
+ * not depend on the number of messages. The commit also hides the server's events, which are deleted in the background,
+ * and records the deletion for the projections that receive deletions.
+ *
+ * 1. That commit clears the server's whole prefix and replies to all waiting calls. The kill is therefore atomic, and a
+ *    process crash cannot leave it half done.
+ * 2. Every batch, inline call and lock release reads the header. If the kill commits after that read, the reader's
+ *    commit conflicts. If the kill commits before it, the reader finds no header. In both cases the reader writes
+ *    nothing.
+ * 3. The waiting markers are read with a read conflict. A concurrent call either gets `ServerKilled` too, or waits for
+ *    the next incarnation.
+ * 4. Each new call writes a waiting marker, so a steady stream of calls could make the kill conflict forever. After
+ *    `MAX_CONFLICTS` conflicts, the kill therefore takes two transactions. The first reads only index keys. It
+ *    deletes all of the server's keys except the alarm and the waiting markers, so new callers find no server. The
+ *    second is the usual commit, which deletes the remaining keys. Until then the server stays in its
+ *    definition's list, so that a purge finds it after a crash and the projections still receive its deletion.
+ */
+import * as Effect from "effect/Effect"
+import type { BackendError } from "../../../BackendError.ts"
+import type { Transaction } from "../../../Transaction.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import * as Ranges from "../../base/encoding/tuple/ranges.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import { yieldToScheduler } from "../../base/scheduling/scheduler.ts"
+import { logWarning } from "../../base/telemetry/logging.ts"
+import { ServerList } from "../../queue/readyIndex.ts"
+import type { TenantRuntime } from "../../store/tenant/service.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import { isConflict } from "../../store/transaction/failures.ts"
+import { transact } from "../../store/transaction/retries/retryLoop.ts"
+import { CurrentAttempt, withAttempt } from "../../store/transaction/service.ts"
+import { recordChange } from "../../store/watches/keyWatcher.ts"
+import { signalKey } from "../../store/watches/watch.ts"
+import * as Replies from "../core/client/replyCodec.ts"
+import { CallerSet } from "../core/client/replyDelivery.ts"
+import { type ServerInstance, stopKilled } from "../core/instance/instance.ts"
+import { getEventLogKeys } from "../features/events/layout.ts"
+import { requestEventCleanup } from "../features/events/maintenance.ts"
+import { appendDeletion, readNonReceivers, readReceivers } from "../features/events/projectionRows.ts"
+import { killLog, readLastPosition } from "../features/events/removal.ts"
+import { deleteIndexRows } from "../features/indexes/storage.ts"
+import { openAgenda } from "../storage/agenda/access.ts"
+import { KEEP_ONLY_ALARM } from "../storage/agenda/row.ts"
+import { type ServerKeys, WaitingMarkers } from "../storage/layout.ts"
+import { loadFailureKey } from "../storage/loadFailure.ts"
+
+interface KillTarget {
+  readonly definition: { readonly name: string; readonly hosted: boolean }
+  readonly tenant: TenantRuntime
+  readonly keys: ServerKeys
+}
+
+/** Number of waiting markers per range read. */
+const PAGE_SIZE = 1_000
+
+/**
+ * Maximum number of conflicts before the kill falls back to `blindDelete`. A few concurrent
+ * callers are unlikely to cause this many conflicts in a row, and each attempt takes only milliseconds.
+ */
+const MAX_CONFLICTS = 16
+
+/** Deletes a server that runs in this process, and stops its handle. */
+export const kill = (server: ServerInstance): Effect.Effect<void, BackendError> =>
+  Effect.andThen(remove(server), Effect.sync(() => stopKilled(server)))
+
+/** Deletes a server from the store, and warns if a projection loses events without being told. */
+export const remove = Effect.fnUntraced(function*(server: KillTarget): Effect.fn.Return<void, BackendError> {
+  const { definition: { name }, keys, tenant } = server
+  const log = getEventLogKeys(tenant.prefix, name, keys.tuid)
+  const readLagging = withAttempt(Effect.fnUntraced(function*(tx) {
+    // `killLog` changes the head only if it hides events.
+    const last = tx.hasSet(log.head) ? yield* readLastPosition(tx, log) : undefined
+    return last === undefined ? [] : yield* readNonReceivers(tx, log.shared, last)
+  }))
+  const [withEvents, lagging] = yield* removeAll(tenant, [server], readLagging)
+  if (withEvents.length > 0) requestEventCleanup(tenant, name)
+  if (lagging.length === 0) return
+  yield* logWarning(
+    `${name}: a kill has deleted events that the projections ${JSON.stringify(lagging)} had not consumed, and they ` +
+      "have no onDelete. Give each that option, or end the server with DgenServer.terminate, which keeps its events"
+  )
+})
+
+/**
+ * Deletes several servers in one commit, which also contains the writes of `body`. Returns the servers whose events are
+ * hidden but not yet deleted, and the result of `body`.
+ */
+export const removeAll = <A>(
+  tenant: TenantRuntime,
+  servers: ReadonlyArray<KillTarget>,
+  body: Effect.Effect<A, never, Transaction>
+): Effect.Effect<readonly [ReadonlyArray<KillTarget>, A], BackendError> =>
+  Effect.gen(function*() {
+    const deletion = Effect.zip(Effect.filter(servers, deleteServer, { concurrency: "unbounded" }), body)
+    let conflicts = 0
+    // `maxAttempts` would also count outages, and has no effect after a commit with an unknown result.
+    const atomic = transact(tenant, Effect.when(deletion, Effect.sync(() => conflicts < MAX_CONFLICTS)), {
+      onRetry: (error) => {
+        if (isConflict(error)) conflicts++
+      }
+    })
+    const result = yield* Effect.catchIf(atomic, isConflict, () => Effect.succeedNone)
+    if (result._tag === "Some") return result.value
+    yield* transact(tenant, Effect.forEach(servers, blindDelete))
+    return yield* transact(tenant, deletion)
+  })
+
+/**
+ * Deletes all keys of a server except its alarm and its waiting markers, which `deleteServer` must read. Only a change of
+ * the server's index keys conflicts with it. The cleared ranges assume that the agenda sorts before the waiting
+ * markers.
+ */
+const blindDelete = Effect.fnUntraced(function*(server: KillTarget) {
+  const { keys } = server
+  const tx = yield* CurrentAttempt
+  yield* deleteIndexRows(tx, keys)
+  for (const key of [loadFailureKey(keys), keys.deadIndexKey]) tx.clear(key)
+  tx.clearRange(keys.prefix, keys.agenda)
+  tx.add(keys.agenda, KEEP_ONLY_ALARM)
+  tx.clearRange(Bytes.keyAfter(keys.agenda), keys.waiting)
+  tx.clearRange(Ranges.endOf(keys.waiting), Ranges.endOf(keys.prefix))
+  notifyDeleted(server, tx)
+})
+
+/** Notifies the server's consumers, callers and subscribers that it was deleted. */
+export const notifyDeleted = ({ keys, tenant }: KillTarget, tx: Attempt): void => {
+  for (const key of [keys.header, keys.push]) signalKey(tenant, tx, key)
+  recordChange(tx, keys.header)
+}
+
+/** Deletes a server and replies `ServerKilled` to its waiting calls. Returns whether it had an event log. */
+const deleteServer = Effect.fnUntraced(function*(server: KillTarget): Effect.fn.Return<boolean, never, Transaction> {
+  const { definition, keys } = server
+  const tx = yield* CurrentAttempt
+  const log = getEventLogKeys(tx.prefix, definition.name, keys.tuid)
+  const [events, receivers] = yield* allReads([
+    killLog(tx, log),
+    readReceivers(tx, log.shared),
+    Effect.map(openAgenda(tx, keys), (agenda) => agenda.setAlarm(Infinity)),
+    deleteIndexRows(tx, keys)
+  ])
+  const list = ServerList.of(keys.ref.indexes)
+  if (receivers.length > 0) {
+    const hasExisted = events === "hidden" || (yield* list.has(tx, [keys.tuid], "snapshot"))
+    if (hasExisted) appendDeletion(tx, log, receivers)
+  }
+  const callers = yield* readWaitingCallers(tx, keys)
+  tx.clearRange(keys.prefix, Ranges.endOf(keys.prefix))
+  callers.send(tx, Replies.killed)
+  list.clear(tx, [keys.tuid])
+  for (const key of [loadFailureKey(keys), keys.deadIndexKey]) tx.clear(key)
+  if (definition.hosted) tx.clear(keys.ref.readyKey)
+  notifyDeleted(server, tx)
+  return events !== "none"
+})
+
+/** Reads the callers of all waiting markers, in pages. */
+const readWaitingCallers = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys) {
+  const callers = new CallerSet()
+  let begin: Uint8Array | undefined
+  while (true) {
+    const rows = yield* WaitingMarkers.of(keys).range(tx, { begin, limit: PAGE_SIZE })
+    for (const { key } of rows) if (key !== undefined) callers.add({ instance: key[1], id: key[2] })
+    if (rows.length < PAGE_SIZE) return callers
+    begin = Bytes.keyAfter(rows.at(-1)!.rawKey)
+    yield* yieldToScheduler
+  }
+})

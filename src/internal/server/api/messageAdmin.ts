@@ -1,0 +1,126 @@
+/**
+ * An operator's changes to one message: retrying it, dead-lettering it and deleting it. They need no
+ * definition.
+ *
+ * 1. The message is read with a read conflict, and a consumer has one on each message that it takes. Of an operator and a
+ *    consumer that both remove a message, exactly one commits.
+ * 2. The message that holds the lock has the lock's token as its id. Removing it ends the lock, which fences the owner. The
+ *    id that it had in the queue no longer finds it, so an operator never interrupts a locked handler unknowingly.
+ * 3. Each change writes the key that a supervisor watches during its delay (`core/consumer/delayEnd.ts`), and notifies the
+ *    server's host.
+ */
+import * as Effect from "effect/Effect"
+import { equalsBytes } from "../../../Tuple.ts"
+import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import * as Counters from "../../base/encoding/counters.ts"
+import { releaseTimer } from "../../queue/discard.ts"
+import * as Envelopes from "../../queue/envelope.ts"
+import { formatStamp } from "../../queue/ids.ts"
+import { isFailing } from "../../queue/itemHeader.ts"
+import * as Queue from "../../queue/queue.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import * as Chunks from "../../store/transaction/chunks.ts"
+import { signalKey } from "../../store/watches/watch.ts"
+import * as Replies from "../core/client/replyCodec.ts"
+import { abandonMessage, clearLock, clearLockedMessage, writeDeadLetter } from "../core/deadLetters/requeue.ts"
+import { recordUnhandled } from "../core/steps/unhandled.ts"
+import { CONSUME_K_LIMIT } from "../definition/optionRules.ts"
+import * as Header from "../storage/header.ts"
+import type { ServerKeys } from "../storage/layout.ts"
+
+/** A queued message, or the message that holds the lock. */
+export type FoundMessage =
+  & { readonly message: Uint8Array; readonly attempts: number }
+  & (
+    | { readonly item: Queue.Item }
+    | { readonly item: undefined; readonly header: Header.ServerHeader; readonly token: Uint8Array }
+  )
+
+/** Reads the message with an id. */
+export const findMessage = Effect.fnUntraced(function*(
+  tx: Attempt,
+  keys: ServerKeys,
+  id: string
+): Effect.fn.Return<FoundMessage | undefined> {
+  tx.contendFor(keys, "write")
+  const item = yield* Queue.find(tx, keys, id)
+  if (item !== undefined) return { item, message: item.message, attempts: item.attempts }
+  const header = Header.tryDecode(yield* tx.get(keys.header))
+  if (header?.lock === undefined || Bytes.toHex(header.lock.token) !== id) return undefined
+  const { attempts = 0, token } = header.lock
+  const stored = yield* Chunks.read(tx, keys.lockMessage(token))
+  return stored && { item, header, token, message: stored.bytes, attempts }
+})
+
+const requestRetry = (tx: Attempt, item: Queue.Item): Effect.Effect<boolean> => {
+  signalKey(tx.keyspace, tx, item.keys[0]!)
+  return Queue.updateHeader(tx, item, ({ failure, retryRequests = 0 }) => ({
+    retryRequests: retryRequests + 1,
+    failure: failure && { ...failure, nextRetryMillis: tx.timeMillis }
+  }))
+}
+
+const isHead = (tx: Attempt, keys: ServerKeys, item: Queue.Item): Effect.Effect<boolean> =>
+  Effect.map(Queue.peek(tx, keys, 1), ([head]) => head === undefined || equalsBytes(head.keys[0]!, item.keys[0]!))
+
+/** Ends the server's restart delay if the message is failing, and returns whether it is. */
+export const retryMessage = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys, { item }: FoundMessage) {
+  if (item === undefined) return false
+  // This also ends the backoff of a host that cannot read the state.
+  keys.notify(tx)
+  if (!isFailing(item)) return false
+  // The head runs first, so the delay may be its own. If it ran without a failure this time, but a later message
+  // crashed and rolled back their batch, the head keeps its old error and the delay is that message's.
+  const { items } = yield* Queue.peekBatch(tx, keys, CONSUME_K_LIMIT)
+  for (const [index, other] of items.entries()) {
+    const mayCauseDelay = index === 0 || isFailing(other)
+    if (mayCauseDelay && !equalsBytes(other.keys[0]!, item.keys[0]!)) yield* requestRetry(tx, other)
+  }
+  yield* requestRetry(tx, item)
+  if (Envelopes.tryDecode(item.message)?.lockCount !== undefined) {
+    // The message may have returned from the lock. Its supervisor then watches the counter of dequeued messages.
+    for (const counter of [keys.push, keys.pop]) tx.add(counter, Counters.PLUS_ONE)
+  }
+  return true
+})
+
+/** Takes a message out of the queue or the lock, and returns the id under which its idempotency record knows it. */
+const detach = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys, found: FoundMessage) {
+  const { id, lockCount } = Envelopes.tryDecode(found.message) ?? {}
+  keys.notify(tx)
+  if (found.item === undefined) {
+    clearLock(tx, keys, found.header)
+    clearLockedMessage(tx, keys, found.token)
+    return id ?? Bytes.toHex(found.token)
+  }
+  const { item } = found
+  const wasHead = yield* isHead(tx, keys, item)
+  if (wasHead && lockCount !== undefined) {
+    // The delay may belong to the next message, if the locked handlers of both have crashed.
+    const [next] = yield* Queue.peek(tx, keys, 1, Bytes.keyAfter(item.keys.at(-1)!))
+    if (next !== undefined && isFailing(next)) yield* requestRetry(tx, next)
+  }
+  Queue.take(tx, keys, [item])
+  signalKey(tx.keyspace, tx, item.keys[0]!)
+  keys.onRemove(tx, item.message)
+  yield* keys.afterConsume(tx)
+  return id ?? formatStamp(item.stamp)
+})
+
+const OPERATOR_CAUSE = "an operator dead-lettered the message"
+
+export const deadLetterMessage = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys, found: FoundMessage) {
+  const id = yield* detach(tx, keys, found)
+  const stack = found.item?.failure?.stack
+  const cause = stack === undefined ? OPERATOR_CAUSE : sanitizeText(`${OPERATOR_CAUSE}. Its last error: ${stack}`)
+  yield* writeDeadLetter(tx, keys, { id, message: found.message, attempts: found.attempts, cause })
+})
+
+export const removeMessage = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys, found: FoundMessage) {
+  const id = yield* detach(tx, keys, found)
+  yield* releaseTimer(tx, keys, found.message)
+  yield* keys.timers.afterRelease(tx)
+  yield* abandonMessage(tx, keys, { id, message: found.message }, Replies.removed)
+  yield* recordUnhandled(tx, keys, { ...found, id }, "removed")
+})

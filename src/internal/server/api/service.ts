@@ -1,0 +1,366 @@
+/**
+ * Builds the service class for a definition. Its methods validate their arguments, because untyped callers can pass
+ * anything, and then delegate to the runtime. The class has the methods of every feature, although its public type
+ * offers only those that the definition can use, so that an untyped caller gets an error that names the mistake.
+ */
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import { memoize } from "effect/Function"
+import * as Layer from "effect/Layer"
+import * as Option from "effect/Option"
+import * as Predicate from "effect/Predicate"
+import type { Transaction } from "../../../Transaction.ts"
+import type * as Tuple from "../../../Tuple.ts"
+import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import { dieOnMistake } from "../../base/diagnostics/mistakes.ts"
+import { CurrentWork } from "../../base/scheduling/workClass.ts"
+import { captureContext, withCapturedContext } from "../../base/telemetry/userContext.ts"
+import { CurrentTenant } from "../../store/tenant/service.ts"
+import * as Clients from "../core/client/client.ts"
+import { replyTo } from "../core/client/deferredReply.ts"
+import { castAllTx } from "../core/client/enqueue.ts"
+import { CurrentExecution } from "../core/client/reentrancy.ts"
+import * as Runtime from "../core/consumer/start.ts"
+import { compileDefinition, compileProtocol, resolveNameAndOptions } from "../definition/compile.ts"
+import { checkActionEnds } from "../definition/continuations.ts"
+import * as Model from "../definition/model.ts"
+import { DURABLE_RULES } from "../definition/optionRules.ts"
+import type { Address, HostOptions, Options } from "../definition/options.ts"
+import { invalidOption, parseExactOptions } from "../definition/parse.ts"
+import type { Messages, Protocol } from "../definition/protocol.ts"
+import type { ActionsOf, DeadLettersOf, Hosted, LockedOf } from "../definition/requirements.ts"
+import type { Behaviour } from "../definition/types/api.ts"
+import type * as Erased from "../definition/types/erased.ts"
+import type { CastOperations } from "../definition/types/serviceClass.ts"
+import { makeProjectionMethods } from "../extensions/projections/layer.ts"
+import { callTx } from "../extensions/transactional/callTx.ts"
+import { endSubscriptions } from "../features/events/accessPeriod.ts"
+import { emitTx } from "../features/events/emit.ts"
+import { addressOfRead, readEvents } from "../features/events/read.ts"
+import { OPTION_PLACES } from "../features/outbox/definition.ts"
+import { startOutboxWorker } from "../features/outbox/worker.ts"
+import type { Host } from "../hosting/host.ts"
+import { makeHostedClient, startGuest, startHost } from "../hosting/start.ts"
+import { serverQueueRef } from "../storage/layout.ts"
+import { type ServerAccess, type ServerOperation, withCurrentServer, withServer } from "../storage/serverAccess.ts"
+import type { ClientTarget } from "../storage/target.ts"
+import { checkTuidSchema } from "../storage/tuid.ts"
+import { rejectSendOptions, resolveTuidUnchecked, withCallOptions } from "./arguments.ts"
+import { makeContinuation } from "./continuation.ts"
+import { remove } from "./kill.ts"
+import { purge } from "./purge.ts"
+import { makeQueryMethods } from "./queries.ts"
+import { cancelTimerTx, castLaterTx, splitCastArguments } from "./timers.ts"
+import {
+  checkBehaviour,
+  checkHandlers,
+  checkHostOptions,
+  checkOptionNames,
+  checkStartOptions,
+  resolveTuid
+} from "./validation.ts"
+
+type ServiceKey = Context.ServiceClass<Erased.Self, string, Erased.Handle>
+
+type StartOptions = Options & { readonly tuid: unknown }
+
+/** A guest's cache saves no round trip for most calls, so it is smaller than a host's. */
+const GUEST_OPTIONS: HostOptions = { maxResident: 1_000 }
+
+/** Creates the service keys of a definition's side-effect handlers, and an effect that looks the handlers up. */
+const makeHandlerServices = memoize((definition: Model.Definition) => {
+  const { actions, lockingTags, name } = definition
+  const key = (suffix: string) => `effect-dgen/server/${name}/${suffix}`
+  const Actions = Context.Service<ActionsOf<string>, Model.SideEffectHandlers["actions"]>(key("actions"))
+  const Locked = Context.Service<LockedOf<string>, Model.SideEffectHandlers["locked"]>(key("locked"))
+  const DeadLetters = Context.Service<DeadLettersOf<string>, Model.DeadLetterHandler>(key("deadLetters"))
+  const effects: Effect.Effect<Model.SideEffectHandlers, never, ActionsOf<string> | LockedOf<string>> = Effect.all({
+    actions: actions.size > 0 ? Effect.service(Actions) : Effect.succeed(new Map()),
+    locked: lockingTags.length > 0 ? Effect.service(Locked) : Effect.succeed(new Map()),
+    deadLetter: Effect.map(Effect.serviceOption(DeadLetters), Option.getOrUndefined)
+  })
+  return { Actions, Locked, DeadLetters, effects }
+})
+
+/**
+ * Captures the current services for handlers that run later. `CurrentExecution` and `CurrentWork` are omitted. Otherwise,
+ * handlers whose layer is built inside another server's handler would be attributed to that server.
+ */
+const captureServices = Effect.map(
+  Effect.context<never>(),
+  (context) => captureContext(Context.omit(CurrentExecution, CurrentWork)(context)) as Context.Context<unknown>
+)
+
+/** Returns a layer that provides `handlers`, bound to the services that are available when the layer is built. */
+const handlersLayer = <Identifier>(
+  service: Context.Service<Identifier, any>,
+  server: string,
+  label: string,
+  tags: ReadonlyArray<string>,
+  handlers: Record<string, (...args: ReadonlyArray<any>) => unknown>
+) => {
+  checkHandlers(server, label, tags, handlers)
+  const bind = (tag: string, context: Context.Context<unknown>) => (...args: ReadonlyArray<unknown>) => {
+    const result = handlers[tag]!(...args)
+    return Effect.isEffect(result) ? withCapturedContext(result, context) : result
+  }
+  const bindAll = (context: Context.Context<unknown>) => new Map(tags.map((tag) => [tag, bind(tag, context)]))
+  return Layer.effect(service, Effect.map(captureServices, bindAll))
+}
+
+/** Runs a public transaction effect on the server at `address`. */
+const withTuid = <A, E>(
+  definition: Model.Definition,
+  address: Address<unknown> | undefined,
+  use: (tuid: Tuple.Tuple) => Effect.Effect<A, E, Transaction>
+) => dieOnMistake(Effect.suspend(() => Effect.flatMap(resolveTuid(definition, address), use)))
+
+/** Like `withTuid`, for an operation that uses the server's keys. */
+const onServer = <A, E>(
+  definition: Model.Definition,
+  address: Address<unknown> | undefined,
+  use: ServerOperation<A, E>
+) => withTuid(definition, address, (tuid) => withServer(definition, tuid, use))
+
+/** Runs a public transaction effect on the server whose handler is running. */
+const onOwnServer = <A, E>(definition: Model.Definition, operation: string, use: ServerOperation<A, E>) =>
+  dieOnMistake(withCurrentServer(definition, operation, use))
+
+const addressFromTimerOptions = (options: unknown): Address | undefined =>
+  Predicate.hasProperty(options, "tuid") ? { tuid: (options as Address).tuid } : undefined
+
+const makeClient = (definition: Model.Definition, tuid: unknown) =>
+  Effect.flatMap(CurrentTenant, (tenant) => {
+    const validated = Clients.makeServerKeys(definition, tenant, tuid)
+    return Effect.mapEager(validated, (keys) => assembleClient({ definition, tenant, keys }))
+  })
+
+/** Creates a client whose calls take options. The client of a hosted server also has `kill`. */
+const assembleClient = (target: ClientTarget): Erased.Client | Erased.KillableClient => {
+  // Applications make a client for each request, even under overload, and spreading would cost several times as much.
+  const client = Clients.make(target)
+  const call = withCallOptions(target.definition, "call", client.call)
+  return Object.assign(
+    client,
+    target.definition.hosted ? { call, kill: Effect.suspend(() => remove(target)) } : { call }
+  )
+}
+
+/** Runs one server with a consumer of its own until the scope closes, and returns its handle. */
+export const startServer = Effect.fnUntraced(
+  function*(definition: Model.Definition, input: unknown, options: StartOptions) {
+    const behaviour = yield* checkBehaviour(definition, input)
+    yield* checkOptionNames(definition.name, "start", options)
+    const validated = yield* checkStartOptions(definition.name, options)
+    const handlers = yield* makeHandlerServices(definition).effects
+    return toPublicHandle(definition, yield* Runtime.start(behaviour, handlers, validated))
+  }
+)
+
+/** Implements `DgenServer.Service`. Throws a `TypeError` if the definition is invalid. */
+export const define = (
+  nameOrProtocol: string | Protocol<string, Messages>,
+  options: unknown
+): ServiceKey & Erased.Members => {
+  const [name, definitionOptions] = resolveNameAndOptions(nameOrProtocol, options)
+  const definition = compileDefinition(name, definitionOptions)
+  checkActionEnds(name, definition.messages, definition.actions.values())
+  checkTuidSchema(definition)
+  const key: ServiceKey = Context.Service<Erased.Self, Erased.Handle>()(`effect-dgen/server/${name}` as string)
+  const members: Erased.Members = {
+    ...compileProtocol(name, definitionOptions) as Protocol<string, Erased.Messages>,
+    ...makeHandlerMethods(definition),
+    ...makeStartMethods(definition, key),
+    ...makeHostMethods(definition),
+    ...makeCastMethods(definition),
+    ...makeEventMethods(definition),
+    ...makeProjectionMethods(definition),
+    ...makeQueryMethods(definition),
+    behaviour: (input) => toPublicBehaviour(makeBehaviour(definition, input)),
+    client: (address?: Address<unknown>) => makeClient(definition, resolveTuidUnchecked(definition, address)),
+    purge: (options) => purge(name, options, definition.tuid),
+    continuation: (tag, address?) => makeContinuation(definition, tag, resolveTuidUnchecked(definition, address)),
+    replyTo: (from, exit) => replyTo(definition, from, exit),
+    queue: (address?) => serverQueueRef(definition, resolveTuidUnchecked(definition, address)),
+    endSubscriptionsTx: (address?) => onServer(definition, address, endSubscriptionsTx),
+    endSubscriptionsSelfTx: onOwnServer(definition, "endSubscriptionsSelfTx", endSubscriptionsTx)
+  }
+  return Object.assign(key, members, { [Model.DefinitionKey]: definition })
+}
+
+const endSubscriptionsTx = ({ server, tx }: ServerAccess) => Effect.sync(() => endSubscriptions(tx, server.keys))
+
+/** The methods that request side effects, and provide and run their handlers. */
+const makeHandlerMethods = (
+  definition: Model.Definition
+): Pick<Erased.Members, "action" | "layerActions" | "layerLocked" | "layerDeadLetter" | "layerDurable"> => {
+  const { lockingTags, name } = definition
+  const { Actions, DeadLetters, Locked } = makeHandlerServices(definition)
+  return {
+    action: (tag, payload) => ({ server: name, tag, payload }),
+    layerActions: (handlers) =>
+      handlersLayer(Actions, name, "action handler", [...definition.actions.keys()], handlers),
+    layerLocked: (handlers) => handlersLayer(Locked, name, "locked handler", lockingTags, handlers),
+    layerDeadLetter: (handler) => {
+      if (!Predicate.isFunction(handler)) throw new TypeError(`${name}: the dead-letter handler must be a function`)
+      const bind = (context: Context.Context<unknown>): Model.DeadLetterHandler => (deadLetter) =>
+        withCapturedContext(handler(deadLetter), context)
+      return Layer.effect(DeadLetters, Effect.map(captureServices, bind))
+    },
+    layerDurable: (options) =>
+      Layer.effectDiscard(Effect.gen(function*() {
+        if (!definition.hasDurableActions) {
+          return yield* invalidOption(name, "actions", "must include a DgenServer.durable action to use layerDurable")
+        }
+        const validated = yield* parseExactOptions(name, DURABLE_RULES, options, OPTION_PLACES)
+        yield* Runtime.registerDefinition(definition, yield* CurrentTenant)
+        yield* startOutboxWorker(definition, yield* Actions, validated)
+      }))
+  }
+}
+
+const makeStartMethods = (definition: Model.Definition, key: ServiceKey): Pick<Erased.Members, "start" | "layer"> => {
+  const { hosted, name } = definition
+  const start: Erased.Members["start"] = (behaviour, options) => {
+    if (!hosted) return startServer(definition, behaviour, options)
+    const problem = "is true in the definition, so use layerHost and client instead of start or layer"
+    return invalidOption(name, "hosted", problem)
+  }
+  return {
+    start,
+    layer: (behaviour, options = {}) => {
+      const started = start(behaviour, Predicate.isObject(options) ? { ...options, tuid: [name] } : options as never)
+      return Layer.effect(key, Effect.andThen(checkOptionNames(name, "layer", options), started))
+    }
+  }
+}
+
+const makeHostMethods = (
+  definition: Model.Definition
+): Pick<Erased.Members, "layerHost" | "layerInline" | "hosted"> => {
+  const { name } = definition
+  const HostService = Context.Service<Hosted<string>, Host>(`effect-dgen/server/${name}/host`)
+  return {
+    layerHost: (input, options) =>
+      Layer.effect(
+        HostService,
+        Effect.gen(function*() {
+          const behaviour = yield* checkBehaviour(definition, input)
+          yield* checkOptionNames(name, "layerHost", options)
+          const validated = yield* checkHostOptions(name, options)
+          return yield* startHost(behaviour, yield* makeHandlerServices(definition).effects, validated)
+        })
+      ),
+    layerInline: (input, options) =>
+      Layer.effectDiscard(Effect.gen(function*() {
+        const behaviour = yield* checkBehaviour(definition, input)
+        yield* checkOptionNames(name, "layerInline", options)
+        const validated = yield* checkHostOptions(name, { ...GUEST_OPTIONS, maxCacheBytes: options?.maxCacheBytes })
+        yield* startGuest(behaviour, validated)
+      })),
+    hosted: Effect.fnUntraced(function*(address) {
+      const client = yield* makeHostedClient(yield* HostService, resolveTuidUnchecked(definition, address))
+      return toPublicHandle(definition, client)
+    })
+  }
+}
+
+/** The methods that send casts, and set or cancel timers, in the current transaction. */
+const makeCastMethods = (
+  definition: Model.Definition
+): Erased.Methods<CastOperations<Erased.Messages, boolean, unknown>> => ({
+  castSelfTx: (tag: string, payload?: unknown, options?: unknown) =>
+    onOwnServer(
+      definition,
+      "castSelfTx",
+      (access) =>
+        // A server's own casts are exempt from `maxQueueLength`.
+        Effect.catchTag(castAllTx(access, "castSelfTx", [[tag, payload, options]]), "QueueFull", Effect.die)
+    ),
+  castLaterTx: (tag: string, ...args: ReadonlyArray<unknown>) => {
+    const [, options] = splitCastArguments(definition, tag, args)
+    const address = addressFromTimerOptions(options)
+    return onServer(definition, address, (access) => castLaterTx(access, "castLaterTx", tag, args))
+  },
+  castLaterSelfTx: (tag: string, ...args: ReadonlyArray<unknown>) =>
+    onOwnServer(definition, "castLaterSelfTx", (access) => castLaterTx(access, "castLaterSelfTx", tag, args)),
+  cancelTimerTx: (id: unknown, address?) => onServer(definition, address, (access) => cancelTimerTx(access, id)),
+  cancelTimerSelfTx: (id: unknown) =>
+    onOwnServer(definition, "cancelTimerSelfTx", (access) => cancelTimerTx(access, id)),
+  castTx: (tag: string, ...args: ReadonlyArray<unknown>) => {
+    const mayNeedAddress = definition.hosted || definition.tuid !== undefined
+    const [payload, options] = mayNeedAddress ? splitCastArguments(definition, tag, args) : args
+    const address = options as Address | undefined
+    return onServer(definition, address, (access) => castAllTx(access, "castTx", [[tag, payload, address]]))
+  },
+  castAllTx: (messages, address?) =>
+    onServer(definition, address, (access) => {
+      const problem = "is not part of the address of castAllTx; give it to each message instead"
+      const checked = rejectSendOptions(definition, address, problem)
+      return Effect.flatMapEager(checked, () => castAllTx(access, "castAllTx", messages))
+    })
+})
+
+const makeEventMethods = (
+  definition: Model.Definition
+): Pick<Erased.Members, "emitTx" | "emitSelfTx" | "readEvents"> => ({
+  emitTx: (event: unknown, address?) => onServer(definition, address, (access) => emitTx(access, event)),
+  emitSelfTx: (event: unknown) => onOwnServer(definition, "emitSelfTx", (access) => emitTx(access, event)),
+  readEvents: (options?: unknown) =>
+    Effect.flatMap(
+      dieOnMistake(Effect.suspend(() => resolveTuid(definition, addressOfRead(options)))),
+      (tuid) => readEvents(definition, tuid, options)
+    )
+})
+
+type RuntimeBehaviour = Model.Behaviour & Omit<Behaviour<Erased.Self>, `~${string}`>
+
+const makeBehaviour = (
+  definition: Model.Definition,
+  input: { readonly init: unknown; readonly handlers: object }
+): RuntimeBehaviour => {
+  if (!Predicate.isObject(input)) {
+    throw new TypeError(`${definition.name}: a behaviour must be an object with init and handlers`)
+  }
+  checkHandlers(definition.name, "handler", definition.messages.keys(), input.handlers)
+  if (!Effect.isEffect(input.init) && !Predicate.isFunction(input.init)) {
+    throw new TypeError(`${definition.name}: init must be an Effect, or a function that returns one`)
+  }
+  const init = (options: { readonly tuid: unknown }): Effect.Effect<Model.InitialState, unknown, Transaction> => {
+    const effect: unknown = Predicate.isFunction(input.init) ? input.init(options) : input.init
+    if (!Effect.isEffect(effect)) {
+      throw new TypeError(`${definition.name}: init must return an Effect, not ${formatValue(effect)}`)
+    }
+    return Effect.mapEager(
+      effect as Effect.Effect<any, unknown, Transaction>,
+      (initial: any) => Predicate.isTagged(initial, "At") ? initial as any : { tuid: undefined, state: initial }
+    )
+  }
+  const behaviour: RuntimeBehaviour = {
+    definition,
+    init,
+    handlers: new Map(Object.entries(input.handlers)),
+    callTx: (tag: string, ...args: ReadonlyArray<unknown>): Effect.Effect<unknown, unknown, Transaction> => {
+      const [payload, address] = splitCastArguments(definition, tag, args)
+      // A missing address must not select the default tuid.
+      return withTuid(definition, { tuid: (address as Address | undefined)?.tuid ?? [] }, (tuid) =>
+        Effect.flatMapEager(
+          rejectSendOptions(definition, address, "is not supported by callTx; use call instead"),
+          () => callTx(behaviour, tuid, tag, payload)
+        ))
+    }
+  }
+  return behaviour
+}
+
+/** Adds the member that exists only in the public type. */
+const toPublicBehaviour = (behaviour: RuntimeBehaviour) => behaviour as RuntimeBehaviour & Behaviour<Erased.Self>
+
+const toPublicHandle = <A extends Record<"call" | "priorityCall", Model.CallMethod>>(
+  definition: Model.Definition,
+  handle: A
+) => ({
+  ...handle,
+  call: withCallOptions(definition, "call", handle.call),
+  priorityCall: withCallOptions(definition, "priorityCall", handle.priorityCall)
+})

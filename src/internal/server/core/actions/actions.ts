@@ -1,0 +1,106 @@
+/**
+ * Runs actions. An action is a side effect that a handler requests, and it runs after the handler's transaction
+ * commits. Actions run in order. If an action crashes, exceeds `actionTimeout` or returns `halt`, the remaining actions
+ * of its message are skipped. Other messages are not affected. A crash is logged and not retried.
+ */
+import * as Cause from "effect/Cause"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import type * as Tracer from "effect/Tracer"
+import { IdentitySource } from "../../../base/encoding/identity.ts"
+import { doublingIntervals } from "../../../base/runtime/backgroundLoop.ts"
+import { logError, logWarning } from "../../../base/telemetry/logging.ts"
+import { parentOption, traced } from "../../../base/telemetry/tracing.ts"
+import { monotonicTimeMillis } from "../../../base/time/clock.ts"
+import { SideEffectIdentities } from "../../../store/transaction/identities.ts"
+import { ActionTimeout } from "../../definition/errors/errors.ts"
+import type { ActionRequest } from "../../definition/model.ts"
+import { isHalt } from "../../definition/outcome.ts"
+import { serverIdentity } from "../../storage/layout.ts"
+import { detectStateMutation } from "../handlers/freezeState.ts"
+import type { ServerInstance } from "../instance/instance.ts"
+import { runSideEffect, type SideEffectResult } from "./sideEffectRunner.ts"
+
+/** Delay before the first warning about a slow action, in milliseconds. The interval doubles after each warning. */
+const SLOW_WARNING_MILLIS = 30_000
+
+const MAX_WARNING_INTERVAL_MILLIS = 60 * 60_000
+
+const WARNING_SCHEDULE = doublingIntervals(SLOW_WARNING_MILLIS, MAX_WARNING_INTERVAL_MILLIS)
+
+/** Logs warnings at increasing intervals until interrupted. */
+const warnWhileRunning = (server: ServerInstance, description: string): Effect.Effect<never> =>
+  Effect.flatMap(monotonicTimeMillis, (startMillis) => {
+    const warn = Effect.flatMap(monotonicTimeMillis, (now) => {
+      const seconds = Math.round((now - startMillis) / 1_000)
+      return logWarning(
+        `${server.name}: ${description} has been running for ${seconds} s and is blocking subsequent work`
+      )
+    })
+    return Effect.andThen(Effect.schedule(warn, WARNING_SCHEDULE), Effect.never)
+  })
+
+/** Runs application code after a commit, with `actionTimeout` and slowness warnings. Returns its exit. */
+export const runAfterCommit = <A>(
+  server: ServerInstance,
+  description: string,
+  run: Effect.Effect<A>
+): Effect.Effect<Exit.Exit<A>> => {
+  const options = {
+    isAtMostOnce: true,
+    timeoutMillis: server.options.actionTimeoutMillis,
+    limit: server.host?.actionLimit,
+    monitor: warnWhileRunning(server, description)
+  }
+  return Effect.map(runSideEffect(server, run, options), (result) => toExit(server, description, result))
+}
+
+const toExit = <A>(
+  server: ServerInstance,
+  description: string,
+  { cancelReason, exit }: SideEffectResult<A, never>
+): Exit.Exit<A> => {
+  if (cancelReason === "timeout") {
+    const timeoutMillis = server.options.actionTimeoutMillis
+    return Exit.die(new ActionTimeout({ ...serverIdentity(server), description, timeoutMillis }))
+  }
+  const wasCancelled = cancelReason !== undefined && exit?._tag === "Failure" && Cause.hasInterruptsOnly(exit.cause)
+  if (exit !== undefined && !wasCancelled) return exit
+  const outcome = exit === undefined ? "could not be interrupted and was abandoned" : "was interrupted"
+  return Exit.die(
+    new Error(`${description} ${outcome}: the server has stopped in this process, and shutdownGrace has elapsed`)
+  )
+}
+
+/** The actions that one message requested, with the message's id and the span of its handler. */
+export interface MessageActions {
+  readonly id: string
+  readonly span: Tracer.AnySpan | undefined
+  readonly requests: ReadonlyArray<ActionRequest>
+}
+
+/** Runs the actions of one message. */
+export const runActions = (server: ServerInstance, message: MessageActions, state: unknown): Effect.Effect<void> =>
+  message.requests.length === 0
+    ? Effect.void
+    : traced(runMessageActions(server, message, state), "DgenServer.actions", () => ({
+      ...parentOption(message.span),
+      attributes: { ...serverIdentity(server), messageId: message.id }
+    }))
+
+const runMessageActions = Effect.fnUntraced(
+  function*(server: ServerInstance, { id, requests }: MessageActions, state: unknown) {
+    const context = { tuid: server.tuid, id }
+    const identities = new IdentitySource(id, "actions")
+    for (const request of requests) {
+      const handler = server.effects.actions.get(request.tag)!
+      const description = `the action "${request.tag}"`
+      const run = Effect.suspend(() => handler(request.payload, state, context)).pipe(
+        Effect.provideService(SideEffectIdentities, identities)
+      )
+      const exit = yield* runAfterCommit(server, description, detectStateMutation(server, description, state, run))
+      if (Exit.isFailure(exit)) return yield* logError(`${server.name}: ${description} crashed`, exit.cause)
+      if (isHalt(exit.value)) return
+    }
+  }
+)

@@ -1,0 +1,47 @@
+/**
+ * Deferred replies. A call handler returns `noReply` and stores its `from`, and a later transaction sends the reply.
+ */
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import * as Result from "effect/Result"
+import { formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { getValidator } from "../../../base/encoding/codec.ts"
+import { CurrentAttempt } from "../../../store/transaction/service.ts"
+import { From as FromSchema } from "../../definition/from.ts"
+import type { Definition, From, ReplyExit } from "../../definition/model.ts"
+import { complete } from "../../storage/idempotency/records.ts"
+import { ServerKeys } from "../../storage/layout.ts"
+import { validateTuid } from "../../storage/tuid.ts"
+import * as Replies from "./replyCodec.ts"
+import { replyIfWaiting } from "./replyDelivery.ts"
+
+const checkFrom = getValidator(FromSchema)
+
+const isFrom = (value: From): boolean => Result.isSuccess(checkFrom(value)) && validateTuid(value.tuid) === undefined
+
+/**
+ * Replies to a call if its caller is still waiting. Dies if `from` belongs to another definition or the reply does not
+ * match its schema.
+ */
+export const replyTo = Effect.fnUntraced(function*(definition: Definition, from: From, exit: ReplyExit) {
+  const tx = yield* CurrentAttempt
+  const invalid = (problem: string) => Effect.die(new TypeError(`${definition.name}.replyTo: ${problem}`))
+  if (!isFrom(from)) {
+    return yield* invalid(
+      `from must be the value that a call handler receives as context.from, not ${formatValue(from)}`
+    )
+  }
+  if (!Exit.isExit(exit)) return yield* invalid(`the reply must be an Exit, not ${formatValue(exit)}`)
+  const message = from.server === definition.name ? definition.messages.get(from.tag) : undefined
+  if (message === undefined || message.kind !== "call") {
+    return yield* invalid(`from belongs to "${from.tag}" of ${from.server}, which is not a call of this definition`)
+  }
+  const { bytes, problem } = Replies.encodeChecked(message, exit)
+  if (problem !== undefined) return yield* invalid(problem)
+  const caller = { instance: from.process, id: from.id, millis: from.sentAtMillis }
+  const keys = new ServerKeys(tx.prefix, from.tuid, definition)
+  yield* replyIfWaiting(keys, tx, caller, bytes)
+  const { idempotencyKey: key, messageId, tag } = from
+  if (key === undefined || messageId === undefined) return
+  yield* complete(tx, definition, keys, { key, messageId, tag, reply: bytes })
+})

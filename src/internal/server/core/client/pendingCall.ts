@@ -1,0 +1,178 @@
+/**
+ * A call from the time that it is sent until it ends, on any route.
+ *
+ * Owner: the caller's fiber.
+ *
+ * 1. A call is registered with the tenant layer before anything is written, so that it misses no reply.
+ * 2. A call ends when it gets its reply, when it times out, when the tenant layer's scope closes, or when its handle
+ *    stops. If it ends without a reply, its waiting marker is cleared.
+ * 3. If the timeout of running work ends behind a closed work gate, it begins again when the gate opens.
+ */
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import type * as Fiber from "effect/Fiber"
+import type { BackendError } from "../../../../BackendError.ts"
+import { isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
+import { newIdentity } from "../../../base/encoding/identity.ts"
+import { withFinalizer } from "../../../base/runtime/withFinalizer.ts"
+import { EXACT_RESOLUTION, setSharedTimeout } from "../../../base/time/sharedTimers.ts"
+import type { Caller } from "../../../queue/envelope.ts"
+import type { TenantRuntime } from "../../../store/tenant/service.ts"
+import { lastStoreError } from "../../../store/transaction/storeErrors.ts"
+import { storeTimeMillis } from "../../../store/transaction/storeTime.ts"
+import { observeWrites } from "../../../store/transaction/storeWaits.ts"
+import { CallTimeout, QueueFull, ServerStopped } from "../../definition/errors/errors.ts"
+import type { Ticket } from "../../extensions/admission/ticket.ts"
+import type { ServerKeys } from "../../storage/layout.ts"
+import { serverIdentity } from "../../storage/layout.ts"
+import type { ClientTarget } from "../../storage/target.ts"
+import { awaitResult } from "../steps/awaitResult.ts"
+import { encodeOrigin, monitorCall } from "./callCycles.ts"
+import { type CancelSignal, eitherSignal, withCancellation } from "./cancellation.ts"
+import type { CheckedMessage } from "./enqueue.ts"
+import { CurrentExecution } from "./reentrancy.ts"
+import * as Replies from "./replyCodec.ts"
+
+/** A validated call that may be sent. */
+export interface OutgoingCall {
+  readonly checked: CheckedMessage
+  readonly timeoutMillis: number
+  /** What the wait for admission has left of the timeout. */
+  readonly remainingMillis: number
+  /** Absent for a priority call, which needs no admission. */
+  readonly ticket: Ticket | undefined
+}
+
+/** A call that is registered with its tenant layer. */
+export interface PendingCall extends Omit<OutgoingCall, "timeoutMillis"> {
+  /** The identity of the message, on whichever routes it travels. */
+  readonly id: string
+  readonly caller: Caller
+  readonly reply: Effect.Effect<Uint8Array, "stopped">
+}
+
+/** Delivers a call on one route, and returns its encoded reply. */
+type Deliver = (call: PendingCall) => Effect.Effect<Uint8Array, unknown>
+
+/** Registers a call, delivers it and decodes its reply, unless it times out or `onStop` fires first. */
+export const runCall = (
+  target: ClientTarget,
+  call: OutgoingCall,
+  deliver: Deliver,
+  onStop?: CancelSignal<unknown>
+): Effect.Effect<unknown, unknown> => {
+  const reply = Effect.flatMap(whileRegistered(target, call, deliver), (bytes) => {
+    call.ticket?.onHandled()
+    return Replies.decode(target, call.checked.message, bytes)
+  })
+  const onTimeout = timeoutSignal(target, call)
+  return withCancellation(reply, onStop === undefined ? onTimeout : eitherSignal(onTimeout, onStop))
+}
+
+const timeoutSignal = (target: ClientTarget, call: OutgoingCall): CancelSignal<unknown> => (cancel, context) => {
+  const { checked, remainingMillis, timeoutMillis } = call
+  const clock = Context.get(context, Clock.Clock)
+  const { gate } = target.tenant
+  let stopTimer: () => void
+  let reopening: Fiber.Fiber<void> | undefined
+  const startTimer = (millis: number): void => {
+    stopTimer = setSharedTimeout(clock, context, millis, EXACT_RESOLUTION, onTimeout)
+  }
+  const onTimeout = () => {
+    if (gate.hasClosedBehind(context)) {
+      reopening = Effect.runForkWith(context)(gate.whenOpen(Effect.sync(() => startTimer(timeoutMillis))))
+      return
+    }
+    const fields = { ...serverIdentity(target), tag: checked.message.tag, timeoutMillis }
+    const storeError = lastStoreError(target.tenant.backend, clock, timeoutMillis)
+    cancel(Effect.succeed(new CallTimeout(storeError === undefined ? fields : { ...fields, storeError })))
+  }
+  startTimer(remainingMillis)
+  return () => {
+    reopening?.interruptUnsafe()
+    stopTimer()
+  }
+}
+
+const whileRegistered = (target: ClientTarget, { checked, remainingMillis, ticket }: OutgoingCall, deliver: Deliver) =>
+  withFinalizer((setFinalizer, fiber) => {
+    const { keys, tenant } = target
+    const nested = enterNestedCall(fiber, target, checked.message.tag, remainingMillis)
+    const { id, reply, unregister } = tenant.pendingReplies.register()
+    // A test clock can return fractions, but envelopes store whole milliseconds.
+    const millis = Math.floor(storeTimeMillis(tenant.backend, fiber.getRef(Clock.Clock)))
+    const caller = { instance: tenant.instance, id, millis, origin: nested?.origin }
+    const hasWritten = observeWrites(tenant.backend)
+    setFinalizer((exit) => {
+      unregister()
+      nested?.leave()
+      if (Exit.isSuccess(exit) || wasNeverEnqueued(exit)) return undefined
+      const isStoreSlow = !hasWritten()
+      return clearWaitingMarker(tenant, keys, caller, isStoreSlow)
+    })
+    return deliver({ id: newIdentity(tenant.backend), checked, remainingMillis, ticket, caller, reply })
+  })
+
+/**
+ * Keeps a call from an action or a locked handler from deadlocking. The call is watched for a cycle, and the waiting code
+ * does not count towards the limits of its host. Returns `undefined` for any other call.
+ */
+const enterNestedCall = (fiber: Fiber.Fiber<unknown, unknown>, target: ClientTarget, tag: string, millis: number) => {
+  const execution = fiber.getRef(CurrentExecution)
+  if (execution === undefined) return undefined
+  const origin = encodeOrigin(execution, target, tag)
+  const fork = Effect.runForkWith(fiber.context)
+  const monitor = origin === undefined ? undefined : fork(monitorCall(execution.server, millis))
+  const includeInLimit = execution.excludeFromLimit?.()
+  const leave = () => {
+    monitor?.interruptUnsafe()
+    includeInLimit?.()
+  }
+  return { origin, leave }
+}
+
+/** Returns whether a call was rejected before anything was written, so that it has no waiting marker to clear. */
+const wasNeverEnqueued = ({ cause }: Exit.Failure<unknown, unknown>): boolean =>
+  cause.reasons.every((reason) => reason._tag === "Fail" && isInstanceOf(reason.error, QueueFull))
+
+/** Clears the waiting marker of a call, if there is one, in the background. */
+export const clearWaitingMarker = (
+  tenant: TenantRuntime,
+  keys: ServerKeys,
+  caller: Caller,
+  isStoreSlow = false
+): Effect.Effect<void> =>
+  tenant.cleanupQueue.clear(keys.waitingKey(caller.millis, caller.instance, caller.id), isStoreSlow)
+
+/** Waits for the encoded reply to a call. Fails if the tenant layer closes first. */
+export const awaitReply = (
+  target: ClientTarget,
+  call: Pick<PendingCall, "reply">
+): Effect.Effect<Uint8Array, ServerStopped | BackendError> =>
+  Effect.mapError(call.reply, () => {
+    const { recovery } = target.tenant
+    if (recovery.wasRefused) return recovery.finalError!
+    return new ServerStopped({ ...serverIdentity(target), reason: "the scope of this process's tenant layer closed" })
+  })
+
+/** Waits for the reply to the earlier message with the same idempotency key. Fails if the tenant layer closes first. */
+export const awaitOriginalReply = (
+  target: ClientTarget,
+  key: string
+): Effect.Effect<Uint8Array, BackendError | ServerStopped> => untilTenantCloses(target, awaitResult(target, key))
+
+/** Runs a wait of a call, and fails if the tenant layer closes first. */
+export const untilTenantCloses = <A, E>(
+  target: ClientTarget,
+  wait: Effect.Effect<A, E>
+): Effect.Effect<A, E | BackendError | ServerStopped> =>
+  withFinalizer((setFinalizer) => {
+    const registration = target.tenant.pendingReplies.register()
+    setFinalizer(() => {
+      registration.unregister()
+    })
+    // No message has the id of this registration, so it can only fail.
+    return Effect.raceFirst(wait, Effect.andThen(awaitReply(target, registration), Effect.never))
+  })

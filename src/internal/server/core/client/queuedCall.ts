@@ -1,0 +1,104 @@
+/** The queued route: one transaction enqueues a call with its waiting marker, and the caller waits for the reply. */
+import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
+import type { BackendError } from "../../../../BackendError.ts"
+import { committedId } from "../../../queue/ids.ts"
+import type { ItemHeader } from "../../../queue/itemHeader.ts"
+import * as Queue from "../../../queue/queue.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import type { QueueFull, ServerStopped } from "../../definition/errors/errors.ts"
+import { type InvalidPayload, type PayloadTooLarge, type WouldDeadlock } from "../../definition/errors/errors.ts"
+import type { ClientTarget } from "../../storage/target.ts"
+import { withdrawAfterDeadline } from "../steps/expiredMessages.ts"
+import { awaitDequeue, type Resent } from "../steps/resent.ts"
+import { encodeMessage, getSendMetadata, makeCallPrecheck } from "./enqueue.ts"
+import { Occupancy } from "./occupancy.ts"
+import { awaitOriginalReply, awaitReply, type PendingCall } from "./pendingCall.ts"
+import { detectDeadlock } from "./reentrancy.ts"
+import * as Replies from "./replyCodec.ts"
+import { markWaiting } from "./replyDelivery.ts"
+
+type Reply = Effect.Effect<
+  Uint8Array,
+  BackendError | InvalidPayload | PayloadTooLarge | QueueFull | ServerStopped | WouldDeadlock
+>
+
+/** What happened to a call before it came to the queue. */
+export interface InlineHistory {
+  /** Whether the call's handler may have run inline. Such a call was accepted, and is exempt from `maxQueueLength`. */
+  readonly wasAttempted: boolean
+  /** Describes the crash of the inline attempt. */
+  readonly header?: ItemHeader
+}
+
+/** Delivers a new call through the queue, and returns its encoded reply. */
+export const deliverQueued = (target: ClientTarget, call: PendingCall): Reply => {
+  const send = enqueueAndAwaitReply(target, call, { wasAttempted: false })
+  const { key } = call.checked
+  if (key === undefined) return send
+  // A resent call must not be rejected. The store cannot recognize it while its original is a direct call in progress.
+  const awaitOriginal = Occupancy.find(target.tenant, target)?.awaitOriginal(key)
+  if (awaitOriginal === undefined) return send
+  return Effect.catchTag(send, "QueueFull", () => {
+    call.ticket?.release()
+    return Effect.andThen(awaitOriginal, send)
+  })
+}
+
+export const enqueueAndAwaitReply = (target: ClientTarget, call: PendingCall, history: InlineHistory): Reply => {
+  const reply = Effect.matchEffect(enqueue(target, call, history), {
+    onSuccess: (expiringId) => awaitQueuedReply(target, call, expiringId),
+    onFailure: (error) => error._tag === "Resent" ? followOriginal(target, call, history, error) : Effect.fail(error)
+  })
+  const { key } = call.checked
+  if (key === undefined) return reply
+  return Effect.filterOrElse(reply, (bytes) => !Replies.isInProgress(bytes), () => awaitOriginalReply(target, key))
+}
+
+/** Returns the wall-clock time at which a call times out. */
+const deadlineMillis = ({ caller, remainingMillis }: PendingCall): number => caller.millis + remainingMillis
+
+/** Commits a call to the queue. Returns the id of its message if that can expire before the call times out. */
+const enqueue = (target: ClientTarget, call: PendingCall, { header, wasAttempted }: InlineHistory) =>
+  Effect.withFiber((fiber): Effect.Effect<string | undefined, Effect.Error<Reply> | Resent> => {
+    const { keys, tenant } = target
+    const { caller, checked } = call
+    const deadlock = detectDeadlock(fiber, target, checked.message.tag)
+    if (deadlock !== undefined) return Effect.fail(deadlock)
+    const item = encodeMessage(target, call.id, checked, caller, getSendMetadata(target, fiber))
+    if (Result.isFailure(item)) return Effect.fail(item.failure)
+
+    const canExpire = (checked.expiresMillis ?? Infinity) < deadlineMillis(call)
+    let expiringId: string | undefined
+    const write = (tx: Attempt) => {
+      markWaiting(tx, keys, caller)
+      const itemKey = Queue.push(tx, keys, item.success, header)
+      keys.notify(tx, Math.ceil(deadlineMillis(call)))
+      tx.onCommit.push(() => {
+        if (canExpire) expiringId = committedId(tx, itemKey)
+        // A slow commit can outlast the call, and then writes the marker after the call has cleared it.
+        const hasEnded = !tenant.pendingReplies.has(caller.instance, caller.id)
+        if (hasEnded) tenant.cleanupQueue.add(keys.waitingKey(caller.millis, caller.instance, caller.id))
+      })
+    }
+    const bytes = item.success.length + (caller.origin?.length ?? 0)
+    const precheck = makeCallPrecheck(target, checked, wasAttempted)
+    return Effect.map(tenant.enqueueBatcher.enqueue(bytes, write, precheck), () => expiringId)
+  })
+
+const awaitQueuedReply = (target: ClientTarget, call: PendingCall, expiringId: string | undefined): Reply => {
+  call.ticket?.onEnqueued()
+  if (expiringId === undefined) return awaitReply(target, call)
+  // The withdrawal of an expired message sends the reply, even if no consumer runs.
+  const withdraw = withdrawAfterDeadline(target, expiringId, call.checked.expiresMillis!, deadlineMillis(call))
+  return Effect.raceFirst(awaitReply(target, call), Effect.andThen(withdraw, Effect.never))
+}
+
+/** Returns the reply to the original of a resent call. If the original is still queued, tries again when it has left. */
+const followOriginal = (target: ClientTarget, call: PendingCall, history: InlineHistory, original: Resent): Reply => {
+  call.ticket?.release()
+  if (original.reply !== undefined) return Effect.succeed(original.reply)
+  // This call is in no queue, so `awaitReply` only notices that the tenant layer closes.
+  const dequeued = Effect.raceFirst(awaitDequeue(target, call.checked.key!), awaitReply(target, call))
+  return Effect.flatMap(dequeued, () => enqueueAndAwaitReply(target, call, history))
+}

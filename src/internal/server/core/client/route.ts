@@ -1,0 +1,76 @@
+/**
+ * Chooses the route of a call, from what this process can run.
+ *
+ * Owner: the tenant layer owns the list of its hosts and guests. Each adds itself when it starts, and removes itself when
+ * it stops.
+ */
+import type * as Effect from "effect/Effect"
+import { memoizeAcrossCopies } from "../../../base/platform/acrossCopies.ts"
+import type { ServerRef } from "../../../queue/readyIndex.ts"
+import type { Keyspace } from "../../../store/transaction/attempt/attempt.ts"
+import type { Recipient } from "../../storage/target.ts"
+import type { OutgoingCall } from "./pendingCall.ts"
+
+/**
+ * - `queued`: one transaction enqueues the call, and a consumer handles it in another.
+ * - `inline`: the process that runs the server handles the call in a single transaction.
+ * - `guest`: the same, in a process that has the handlers but is not the server's host.
+ * - `priority`: the call is handled in a single transaction, ahead of the queue.
+ *
+ * An inline call and a guest's call fall back to the queue if the server turns out to be busy.
+ */
+export type Route = "queued" | "inline" | "guest" | "priority"
+
+export type CallOperation = "call" | "priorityCall"
+
+/** A part of this process that has the handlers of a definition: a handle, a host or a `layerInline`. */
+export interface CallRunner {
+  readonly role: "handle" | "host" | "guest"
+  readonly definition: Recipient["definition"]
+  /** Returns whether the server runs here, and not on another host. */
+  owns(server: ServerRef): boolean
+  /** Returns whether calls may bypass the queue. They may not without a consumer, or with a `consumeK` above 1. */
+  mayRunInline(): boolean
+  /** Sends a call, and returns its decoded reply. */
+  send(server: ServerRef, route: Route, call: OutgoingCall): Effect.Effect<unknown, unknown>
+}
+
+/** Returns the route of a call, and the runner that sends it. Without a runner, the client enqueues the call itself. */
+export const chooseRoute = (
+  { keys }: Recipient,
+  operation: CallOperation,
+  runners: ReadonlyArray<CallRunner>
+): { readonly route: Route; readonly runner: CallRunner | undefined } => {
+  const owner = runners.find((runner) => runner.owns(keys.ref))
+  if (owner !== undefined) {
+    if (operation === "priorityCall") return { route: "priority", runner: owner }
+    return { route: owner.mayRunInline() ? "inline" : "queued", runner: owner }
+  }
+  // A host is a guest for the servers of other hosts.
+  const guest = runners.find((runner) => runner.mayRunInline())
+  if (guest?.definition.allowsGuests === true) return { route: "guest", runner: guest }
+  return { route: "queued", runner: undefined }
+}
+
+const runnersByName = memoizeAcrossCopies(
+  "callRunners",
+  (_services: Keyspace["services"]) => new Map<string, ReadonlyArray<CallRunner>>()
+)
+
+/** Returns the host and the guests that a tenant layer has for a definition. */
+export const getRunners = ({ services }: Keyspace, name: string): ReadonlyArray<CallRunner> =>
+  runnersByName(services).get(name) ?? []
+
+/** Lets a host or a guest run the calls to a definition. Returns a function that ends this. */
+export const addRunner = (tenant: Keyspace, name: string, runner: CallRunner): () => void => {
+  const byName = runnersByName(tenant.services)
+  const others = getRunners(tenant, name)
+  // The host goes first, so that a process with both caches each state once.
+  byName.set(name, runner.role === "host" ? [runner, ...others] : [...others, runner])
+  return () => {
+    byName.set(name, getRunners(tenant, name).filter((other) => other !== runner))
+  }
+}
+
+export const hasGuest = (tenant: Keyspace, name: string): boolean =>
+  getRunners(tenant, name).some((runner) => runner.role === "guest")

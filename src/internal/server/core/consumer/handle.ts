@@ -1,0 +1,188 @@
+/**
+ * The handle through which the application sends messages to a server that runs in this process.
+ *
+ * 1. Inline calls and out-of-band messages run in fibers that the server's scope waits for. The caller only awaits the
+ *    result, which is reported once per message.
+ * 2. When the handle stops, every waiting call fails. A reply that commits together with the stop takes precedence.
+ * 3. A guest's call is like that of a client: it needs only the tenant layer, and does not fail when the guest stops.
+ */
+import * as Effect from "effect/Effect"
+import * as Option from "effect/Option"
+import * as Result from "effect/Result"
+import { formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { newIdentity } from "../../../base/encoding/identity.ts"
+import type * as Envelopes from "../../../queue/envelope.ts"
+import { guardOperation } from "../../../store/transaction/operationGuard.ts"
+import { INTERRUPTED_WAIT_MILLIS, observeWrites } from "../../../store/transaction/storeWaits.ts"
+import { kill } from "../../api/kill.ts"
+import { CallTimeout, type InvalidPayload, type PayloadTooLarge, ServerKilled } from "../../definition/errors/errors.ts"
+import type { MessageKind } from "../../definition/model.ts"
+import type { PriorityError } from "../../definition/types/api.ts"
+import type * as Erased from "../../definition/types/erased.ts"
+import { guestCallsOf } from "../../hosting/guestCalls.ts"
+import { serverIdentity } from "../../storage/layout.ts"
+import * as Clients from "../client/client.ts"
+import {
+  type CheckedMessage,
+  checkMessage,
+  currentSendMetadata,
+  encodeMessage,
+  enqueueCasts,
+  roundTripPayload
+} from "../client/enqueue.ts"
+import { awaitOriginalReply, awaitReply, type OutgoingCall, type PendingCall, runCall } from "../client/pendingCall.ts"
+import { deliverQueued, enqueueAndAwaitReply } from "../client/queuedCall.ts"
+import * as Replies from "../client/replyCodec.ts"
+import type { Route } from "../client/route.ts"
+import { inSendSpan } from "../client/sendSpan.ts"
+import type { DirectBatcher } from "../inline/directBatch.ts"
+import type { DirectMessage, MessageProgress } from "../inline/directResult.ts"
+import { inlineCallsOf } from "../inline/inlineCalls.ts"
+import { outOfBandMessagesOf } from "../inline/outOfBandMessages.ts"
+import { isEnded, type ServerInstance, stopKilled } from "../instance/instance.ts"
+import { failWithStop, onServerEnd, shutDown } from "./shutdown.ts"
+
+/** Creates the handle of a server. */
+export const make = (server: ServerInstance): Erased.WithRawCalls<Erased.Handle> => {
+  const runner: Clients.HandleRunner = {
+    role: "handle",
+    definition: server.definition,
+    owns: () => true,
+    mayRunInline: () => server.options.consume && server.options.consumeK === 1,
+    send: (_, route, call) => sendOnRoute(server, route, call),
+    onStop: onServerEnd(server)
+  }
+  return {
+    ...Clients.make(server, runner),
+    tuid: server.tuid,
+    priorityCall: Clients.makeCallMethod(server, "priorityCall", runner),
+    priorityCast: makeOneWayMethod(server, "cast", "priorityCast"),
+    info: makeOneWayMethod(server, "info", "info"),
+    stop: (reason?: unknown) =>
+      guardOperation("stop", shutDown(server, reason === undefined ? "stop was called" : formatValue(reason))),
+    kill: Effect.suspend(() => Effect.andThen(kill(server), shutDown(server, "the server was killed")))
+  }
+}
+
+/** Sends a call to a server that has an instance in this process, and returns its decoded reply. */
+export const sendOnRoute = (
+  server: ServerInstance,
+  route: Route,
+  call: OutgoingCall
+): Effect.Effect<unknown, unknown> => {
+  const sendDirect = (batcher: DirectBatcher) => runCall(server, call, (pending) => deliverDirect(batcher, pending))
+  switch (route) {
+    case "queued": {
+      // A queued call fails as soon as the handle stops, whereas a direct call lets its running handler finish.
+      const reply = runCall(server, call, (pending) => deliverQueued(server, pending), onServerEnd(server))
+      return failIfEnded(server, detectKillOnTimeout(server, reply))
+    }
+    case "inline":
+      return failIfEnded(server, sendDirect(inlineCallsOf(server)))
+    case "guest":
+      if (call.ticket !== undefined) call.ticket.isGuest = true
+      return sendDirect(guestCallsOf(server))
+    case "priority":
+      return failIfEnded(server, detectKillOnTimeout(server, sendDirect(outOfBandMessagesOf(server))))
+  }
+}
+
+type EncodedReply = Effect.Effect<Uint8Array, unknown>
+
+/** Passes a call to a batcher, and waits for its reply wherever that comes from. */
+const deliverDirect = (batcher: DirectBatcher, call: PendingCall): EncodedReply => {
+  const { server } = batcher
+  const { caller, checked, id, ticket } = call
+  if (batcher.skipsAttempt(checked.key)) return batcher.awaitQueued(deliverQueued(server, call))
+
+  const message = toDirectMessage(server, id, checked, caller)
+  if (Result.isFailure(message)) return Effect.fail(message.failure)
+  let reply = Effect.flatMap(batcher.send(message.success, ticket), (progress) => replyAfter(batcher, call, progress))
+  if (checked.message.locks) reply = Effect.raceFirst(awaitEarlyReply(server, call), reply)
+  if (server.occupancy !== undefined) reply = server.occupancy.whileInProgress(checked.key, reply)
+  return reply
+}
+
+/** Continues a call for which its batcher has a result. */
+const replyAfter = (batcher: DirectBatcher, call: PendingCall, progress: MessageProgress): EncodedReply => {
+  const { server } = batcher
+  switch (progress._tag) {
+    case "Enqueue":
+      return batcher.awaitQueued(enqueueAndAwaitReply(server, call, progress))
+    case "ReplyPending":
+      return batcher.awaitReply(awaitReply(server, call))
+    case "Handled": {
+      const { key } = call.checked
+      if (key === undefined || !Replies.isInProgress(progress.reply!)) return Effect.succeed(progress.reply!)
+      return batcher.awaitReply(awaitOriginalReply(server, key))
+    }
+  }
+}
+
+/**
+ * Waits for a reply that arrives while the call's locked handler still runs. An interim "in progress" reply is ignored,
+ * because the queued route handles it by waiting for the original message's reply.
+ */
+const awaitEarlyReply = (server: ServerInstance, call: PendingCall): EncodedReply =>
+  Effect.filterOrElse(awaitReply(server, call), (reply) => !Replies.isInProgress(reply), () => Effect.never)
+
+/** Builds `priorityCast` or `info`, which handle a message out of band and return no reply. */
+const makeOneWayMethod = (server: ServerInstance, kind: MessageKind, operation: string) =>
+(
+  tag: string,
+  payload?: unknown
+) => {
+  const checked = Effect.fromResult(checkMessage(server, [kind], operation, tag, payload))
+  const send = Effect.flatMap(checked, (message) => sendOneWay(server, message))
+  return guardOperation(operation, failIfEnded(server, inSendSpan(send, server, operation, tag)))
+}
+
+/** Sends an out-of-band message that has no reply. It is enqueued only if another host must handle it. */
+const sendOneWay = Effect.fnUntraced(function*(server: ServerInstance, checked: CheckedMessage) {
+  const id = newIdentity(server.tenant.backend)
+  const message = yield* Effect.fromResult(toDirectMessage(server, id, checked, undefined))
+  const progress = yield* outOfBandMessagesOf(server).send(message)
+  if (progress._tag !== "Enqueue") return
+  const bytes = yield* Effect.fromResult(
+    encodeMessage(server, id, checked, undefined, yield* currentSendMetadata(server))
+  )
+  yield* enqueueCasts(server, [{ ...checked, bytes, payload: checked.data, tag: checked.message.tag }])
+})
+
+/** Builds the handler's input for a direct message. */
+const toDirectMessage = (
+  server: ServerInstance,
+  id: string,
+  checked: CheckedMessage,
+  caller: Envelopes.Caller | undefined
+): Result.Result<DirectMessage, InvalidPayload | PayloadTooLarge> =>
+  Result.map(roundTripPayload(server, checked, caller), ({ data, message, payload }) => {
+    const { expiresMillis, key } = checked
+    const input = { id, message, payload, caller, attempt: 1, trace: undefined, timer: undefined, key, expiresMillis }
+    return { input, data }
+  })
+
+/** Runs `effect`, or fails immediately if the handle has stopped. */
+const failIfEnded = <A, E>(server: ServerInstance, effect: Effect.Effect<A, E>) =>
+  Effect.suspend((): Effect.Effect<A, E | PriorityError> => isEnded(server) ? failWithStop(server) : effect)
+
+/**
+ * Checks whether the server still exists when a call times out. A handle without a consumer has no other way to notice
+ * that the server was killed. The call is already over, so it waits only briefly, for a store that responds.
+ */
+const detectKillOnTimeout = (server: ServerInstance, effect: Effect.Effect<unknown, unknown>) => {
+  if (server.options.consume) return effect
+  return Effect.suspend(() => {
+    const hasWritten = observeWrites(server.tenant.backend)
+    return Effect.catchIf(
+      effect,
+      (error) => error instanceof CallTimeout && hasWritten(),
+      Effect.fnUntraced(function*(error) {
+        const exists = yield* Effect.option(Effect.timeout(Clients.exists(server), INTERRUPTED_WAIT_MILLIS))
+        if (Option.getOrElse(exists, () => true)) return yield* Effect.fail(error)
+        stopKilled(server)
+        return yield* new ServerKilled(serverIdentity(server))
+      })
+    )
+  })
+}

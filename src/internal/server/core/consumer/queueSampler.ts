@@ -1,0 +1,56 @@
+/**
+ * Chooses the queues of started servers to sample: those whose consumers are busy or blocked, by an action, a lock or a crash.
+ *
+ * Each server has its own reading, because its batches also update it, and because two consumers of one queue must count once.
+ * A host cannot do that for servers that it has not loaded, and estimates one total instead (`hosting/backlogSampler.ts`).
+ *
+ * Owner: the consumers of a tenant layer.
+ */
+import * as Effect from "effect/Effect"
+import * as Latch from "effect/Latch"
+import { startSampler } from "../../../store/monitoring/sampler.ts"
+import type { TenantRuntime } from "../../../store/tenant/service.ts"
+import { acquireShared } from "../../../store/tenant/sharedResources.ts"
+import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
+import { measureQueues, resetGauges, SAMPLED_QUEUES, setGauges } from "../instance/gauges.ts"
+import { isEnded, type ServerInstance } from "../instance/instance.ts"
+
+/** A consumer reports the start of each turn, and that it has found its queue empty or has ended. */
+export interface QueueSampler {
+  readonly add: (server: ServerInstance) => void
+  readonly remove: (server: ServerInstance) => void
+}
+
+const makeSampler = Effect.fnUntraced(function*(tenant: TenantRuntime) {
+  /** From least to most recently measured. */
+  const busy = new Set<ServerInstance>()
+  const request = yield* Latch.make()
+  const sample = Effect.gen(function*() {
+    const servers = [...busy].slice(0, SAMPLED_QUEUES)
+    const { reads, samples } = yield* runTransaction(tenant, (tx) => measureQueues(tx, servers.map(({ keys }) => keys)))
+    servers.forEach((server, index) => {
+      const isStillBusy = busy.delete(server)
+      if (!isStillBusy || isEnded(server)) return
+      busy.add(server)
+      const { oldestMillis, queueLength } = samples[index]!
+      const isAgeUnknown = queueLength > 0 && oldestMillis === 0
+      setGauges(server, isAgeUnknown ? { queueLength } : { queueLength, oldestMillis })
+    })
+    return reads
+  })
+  const mayHaveBacklog = () => busy.size > 0
+  yield* startSampler(tenant, { component: "consumer", name: "sampling the queues", request, sample, mayHaveBacklog })
+  return {
+    add: (server) => {
+      busy.add(server)
+      request.openUnsafe()
+    },
+    remove: (server) => {
+      busy.delete(server)
+      resetGauges(server)
+    }
+  } satisfies QueueSampler
+})
+
+export const acquireQueueSampler = (tenant: TenantRuntime) =>
+  acquireShared(tenant, "queue sampler", makeSampler(tenant))

@@ -1,0 +1,302 @@
+/**
+ * The restart supervisor of started and hosted servers. It runs a server's turns and delays the turn after a failure.
+ *
+ * Owner: the server's consumer, or its activation on a host. The owner runs one turn or recovery at a time.
+ *
+ * 1. Each failed turn advances the restart schedule. A turn also fails if its locked handler crashed and the message
+ *    was requeued.
+ * 2. A successful turn resets the schedule.
+ * 3. When the message that failed leaves the queue, the schedule is reset and the delay ends. This covers a message
+ *    that any consumer dead-letters or handles, and one that an operator removes. New messages do not end the delay.
+ * 4. The delay ends when the server stops.
+ * 5. A message whose locked handler crashed returns to the tail of the queue, so several such messages fail in turn.
+ *    Only the first failure of each delivery attempt advances the schedule. The others repeat its delay.
+ * 6. Two locked servers that call each other with `callTx` both release their locks. A random addition to the delay
+ *    keeps them from locking at the same time repeatedly.
+ * 7. An operator's retry ends the delay, but does not reset the schedule (`delayEnd.ts`).
+ * 8. The delay ends when the message that failed expires, so that the next turn drops it.
+ * 9. The delay ends when the store's epoch changes. The store may have lost the record of the failure, without which no
+ *    operator would see why the server waits.
+ * 10. After an impure handler, the delay has no end of its own, and the schedule does not advance.
+ */
+import * as Cause from "effect/Cause"
+import * as Clock from "effect/Clock"
+import * as Deferred from "effect/Deferred"
+import * as Duration from "effect/Duration"
+import * as Effect from "effect/Effect"
+import * as Latch from "effect/Latch"
+import * as Option from "effect/Option"
+import * as Random from "effect/Random"
+import * as Schedule from "effect/Schedule"
+import * as Semaphore from "effect/Semaphore"
+import type { BackendError } from "../../../../BackendError.ts"
+import { equalsBytes } from "../../../../Tuple.ts"
+import { isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
+import { cappedBackoff, retryUntilSuccess } from "../../../base/runtime/backgroundLoop.ts"
+import { withFinalizer } from "../../../base/runtime/withFinalizer.ts"
+import { findRolloutError, ROLLOUT_DELAY_MILLIS } from "../../../jobs/definition/retryErrors.ts"
+import * as Envelopes from "../../../queue/envelope.ts"
+import type * as Queue from "../../../queue/queue.ts"
+import { isStoreFailure } from "../../../store/transaction/failures.ts"
+import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
+import { waitUntil } from "../../../store/watches/watchLoop.ts"
+import { Locked } from "../../definition/errors/errors.ts"
+import { forgetImpure, isImpure } from "../deadLetters/impureMessages.ts"
+import { findPause } from "../handlers/backpressure.ts"
+import { HandlerCrash, type IncomingMessage } from "../handlers/invoke.ts"
+import type { ServerInstance, UnreadableState } from "../instance/instance.ts"
+import { runLocked } from "../locks/lockedHandler.ts"
+import type { AcquiredLock } from "../pipeline/model.ts"
+import type { BatchResult, ConsumerState } from "./consumerState.ts"
+import { type DelayEnd, endOfItemDelay, endOfRequeuedDelay } from "./delayEnd.ts"
+import { recordRetryTime, retryTimes } from "./pendingWork.ts"
+import { failedItem, handleTurnFailure, runTurn } from "./turn.ts"
+
+/** Maximum delay after a failure of the store. It may concern no message, and then no operator could end a longer one. */
+const MAX_STORE_FAILURE_DELAY_MILLIS = 60_000
+
+/** Delay before the crash of an impure handler is recorded again, if the store has failed to record it. */
+const RECORD_RETRY_MILLIS = 1_000
+
+const DEFAULT_RESTART = cappedBackoff("50 millis", "30 seconds")
+
+/** A random delay, so that two servers that call each other with `callTx` do not keep locking at the same time. */
+const jitter = Effect.flatMap(Random.nextBetween(0, 100), (millis) => Effect.sleep(millis))
+
+/**
+ * Limits the watches of hosted servers on failed messages, because FoundationDB allows 10,000 watches per process. A
+ * server without a permit reads its message whenever its host is notified, which an operator's change causes.
+ */
+const watchPermits = Semaphore.makeUnsafe(1_000)
+
+/** A locked handler crashed and its message was requeued. The crash has already been logged and counted. */
+class LockedHandlerCrash {
+  readonly _tag = "LockedHandlerCrash"
+  readonly cause: Cause.Cause<unknown>
+  readonly input: IncomingMessage
+  constructor(cause: Cause.Cause<unknown>, input: IncomingMessage) {
+    this.cause = cause
+    this.input = input
+  }
+}
+
+export type TurnError = HandlerCrash | LockedHandlerCrash | UnreadableState | BackendError
+
+/** What happens when the restart schedule is exhausted: `report` runs, and the schedule starts again after a delay. */
+export interface Exhaustion {
+  readonly report: Effect.Effect<void>
+  readonly delayMillis: number
+}
+
+interface Delay {
+  readonly millis: number
+  /** Waits for `millis`. */
+  readonly run: Effect.Effect<void>
+}
+
+const delayOf = (millis: number): Delay => ({ millis, run: Effect.sleep(millis) })
+
+const NO_RETRY: Delay = { millis: Infinity, run: Effect.never }
+
+type Step = (nowMillis: number, input: unknown) => Effect.Effect<readonly [unknown, Duration.Duration], unknown>
+
+export class Supervisor {
+  /** Runs one turn, including its actions and its locked section. */
+  readonly turn: Effect.Effect<BatchResult, TurnError>
+  readonly #server: ServerInstance
+  readonly #consumer: ConsumerState
+  /** Returns the schedule's next delay. `undefined` after a reset. */
+  #step: Step | undefined
+  /** The queue key of the message that failed last. */
+  #failedKey: Uint8Array | undefined
+  /** Whether a turn has been started early to drop that message, although it had already expired. */
+  #hasSkippedDelay = false
+  /** The highest delivery attempt whose locked handler has crashed since the reset. */
+  #lockedAttempt = 0
+  #lastDelayMillis = 0
+  /** The store's epoch when the latest turn failed. */
+  #epoch = 0
+  /** Exists during a delay that has no watch. */
+  #notified: Latch.Latch | undefined
+
+  constructor(server: ServerInstance, consumer: ConsumerState) {
+    this.#server = server
+    this.#consumer = consumer
+    const runSection = (acquired: AcquiredLock) =>
+      Effect.flatMap(
+        runLocked(server, acquired, consumer.lockPermit),
+        (result) =>
+          result._tag === "Crashed" && !result.isDeadLettered
+            ? Effect.fail(new LockedHandlerCrash(result.cause, acquired.input))
+            : Effect.void
+      )
+    this.turn = Effect.map(Effect.suspend(() => runTurn(server, consumer, runSection)), (batch) => {
+      this.#reset()
+      return batch
+    })
+  }
+
+  /** Whether the latest turn failed and the schedule has not been reset since. */
+  get isRestarting(): boolean {
+    return this.#step !== undefined
+  }
+
+  /** Starts the restart schedule unless it is in progress, and returns its step function. */
+  get prepareSchedule(): Effect.Effect<Step> {
+    return Effect.suspend(() => {
+      if (this.#step !== undefined) return Effect.succeed(this.#step)
+      return Effect.map(Schedule.toStep(this.#server.options.restart ?? DEFAULT_RESTART), (step) => {
+        this.#step = step
+        return step
+      })
+    })
+  }
+
+  /** Reports that the host has received a notification for the server. */
+  onNotified(): void {
+    this.#notified?.openUnsafe()
+  }
+
+  /** Records a failed turn and waits until the next turn may start. */
+  recover(cause: Cause.Cause<TurnError>, exhaustion: Exhaustion): Effect.Effect<void> {
+    const error = Cause.squash(cause)
+    this.#epoch = this.#server.tenant.backend.timeline.epoch
+    if (error instanceof LockedHandlerCrash) {
+      return this.#untilStopped(this.#recoverLocked(error, exhaustion), undefined)
+    }
+    return Effect.gen({ self: this }, function*() {
+      const item = failedItem(this.#consumer)
+      if (item !== undefined) this.#onFailed(item.keys[0]!)
+      const impure = error instanceof HandlerCrash && isImpure(error.cause) ? this.#consumer.input : undefined
+      const scheduled = impure === undefined
+        ? yield* this.#untilStopped(this.#nextDelay(error, exhaustion), NO_RETRY)
+        : NO_RETRY
+      const delay = item === undefined ? scheduled : this.#endAtExpiry(scheduled, item, yield* Clock.currentTimeMillis)
+      const failure = cause as Cause.Cause<Exclude<TurnError, LockedHandlerCrash>>
+      const isRecorded = yield* handleTurnFailure(this.#server, this.#consumer, failure, delay.millis)
+      this.#consumer.releaseAttempt()
+      // Without the record, the message would be neither dead nor reported. The next turn only repeats the remembered crash.
+      if (impure !== undefined && !isRecorded) {
+        return yield* this.#untilStopped(Effect.sleep(RECORD_RETRY_MILLIS), undefined)
+      }
+      const wait = item === undefined ? delay.run : this.#delayUntil(delay, endOfItemDelay(item), impure)
+      const isTooLong = isStoreFailure(error) && delay.millis > MAX_STORE_FAILURE_DELAY_MILLIS
+      const limited = isTooLong ? Effect.asVoid(Effect.timeoutOption(wait, MAX_STORE_FAILURE_DELAY_MILLIS)) : wait
+      yield* this.#untilStopped(limited, undefined)
+    })
+  }
+
+  #recoverLocked(crash: LockedHandlerCrash, exhaustion: Exhaustion): Effect.Effect<void> {
+    const { cause, input } = crash
+    return Effect.gen({ self: this }, function*() {
+      const pause = findPause(cause)
+      // Several requeued messages fail in turn, so only the first failure of each delivery attempt advances the schedule.
+      const isRepeated = pause === undefined && input.attempt <= this.#lockedAttempt
+      if (pause === undefined) this.#lockedAttempt = Math.max(this.#lockedAttempt, input.attempt)
+      const scheduled = isRepeated
+        ? delayOf(this.#lastDelayMillis)
+        : yield* this.#nextDelay(crash, exhaustion)
+      // Unless the message is paused, quick retries would dead-letter it before a rolling deploy has ended.
+      const awaitsRollout = pause === undefined && findRolloutError(cause) !== undefined
+      const delay = awaitsRollout && scheduled.millis < ROLLOUT_DELAY_MILLIS ? delayOf(ROLLOUT_DELAY_MILLIS) : scheduled
+      const run = isInstanceOf(pause?.error, Locked) ? Effect.andThen(delay.run, jitter) : delay.run
+      yield* this.#delayUntil({ ...delay, run }, endOfRequeuedDelay(this.#server.keys, input.id, delay.millis))
+    })
+  }
+
+  #reset(): void {
+    this.#step = undefined
+    this.#failedKey = undefined
+    this.#lockedAttempt = 0
+    this.#hasSkippedDelay = false
+  }
+
+  /** Resets the schedule if another message failed before the one under `key`. */
+  #onFailed(key: Uint8Array): void {
+    const isOtherKey = this.#failedKey !== undefined && !equalsBytes(this.#failedKey, key)
+    if (this.#lockedAttempt > 0 || isOtherKey) this.#reset()
+    this.#failedKey = key
+  }
+
+  /** Runs `wait`, but returns `fallback` as soon as the server stops. */
+  #untilStopped<A>(wait: Effect.Effect<A>, fallback: A): Effect.Effect<A> {
+    return Effect.raceFirst(Effect.as(Deferred.await(this.#server.ended), fallback), wait)
+  }
+
+  /** Advances the schedule. Its exhaustion takes effect only if the delay is run. */
+  #nextDelay(error: unknown, { delayMillis, report }: Exhaustion): Effect.Effect<Delay> {
+    const next = Effect.flatMap(
+      Effect.zip(this.prepareSchedule, Clock.currentTimeMillis),
+      ([step, now]) => step(now, error)
+    )
+    const restart = Effect.andThen(Effect.map(report, () => this.#reset()), Effect.sleep(delayMillis))
+    return Effect.matchCause(next, {
+      onSuccess: ([, duration]) => {
+        this.#lastDelayMillis = Duration.toMillis(duration)
+        return delayOf(this.#lastDelayMillis)
+      },
+      onFailure: () => ({ millis: delayMillis, run: restart })
+    })
+  }
+
+  /** Shortens the delay to the expiry of the failed message, so that the next turn drops that message. */
+  #endAtExpiry(delay: Delay, item: Queue.Item, nowMillis: number): Delay {
+    const lifeMillis = (Envelopes.tryDecode(item.message)?.expiresMillis ?? Infinity) - nowMillis
+    if (lifeMillis >= delay.millis || this.#hasSkippedDelay) return delay
+    this.#hasSkippedDelay = lifeMillis <= 0
+    const early = delayOf(Math.max(0, lifeMillis))
+    return { ...early, run: Effect.raceFirst(delay.run, early.run) }
+  }
+
+  /** Runs a delay, which ends early if its message is removed or retried, or if the store's epoch changes. */
+  #delayUntil(delay: Delay, end: DelayEnd, impure?: IncomingMessage): Effect.Effect<void> {
+    const wait = () =>
+      withFinalizer((setFinalizer, fiber) => {
+        recordRetryTime(this.#server, fiber.getRef(Clock.Clock).currentTimeMillisUnsafe(), delay.millis)
+        const { timeline } = this.#server.tenant.backend
+        const newEpoch = Latch.makeUnsafe(timeline.epoch !== this.#epoch)
+        const stopListening = timeline.listen(() => newEpoch.openUnsafe())
+        setFinalizer(() => {
+          stopListening()
+          retryTimes.delete(this.#server)
+          return undefined
+        })
+        // The driver starts an epoch in the middle of its own work, so the next turn must not begin synchronously.
+        const elapsed = Effect.raceFirst(delay.run, newEpoch.whenOpen(Effect.yieldNow))
+        return Effect.raceFirst(Effect.as(elapsed, undefined), this.#awaitEnd(end))
+      })
+    const ended = Effect.filterOrElse(this.#runCheck(end.begin), (reason) => reason !== undefined, wait)
+    return Effect.map(ended, (reason) => {
+      if (reason === "removed") this.#reset()
+      if (reason !== undefined && impure !== undefined) forgetImpure(this.#server, impure)
+    })
+  }
+
+  /** Waits until the failed message is removed or retried: with a watch if one is free, and otherwise by notifications. */
+  #awaitEnd({ check, key }: DelayEnd) {
+    const { isHosted, name, tenant } = this.#server
+    const watch = retryUntilSuccess(
+      { component: "consumer", name: `${name}: watching a failed message` },
+      waitUntil(tenant, key, check)
+    )
+    if (!isHosted) return watch
+    const awaitNotifications = withFinalizer((setFinalizer) => {
+      const notified = Latch.makeUnsafe(true)
+      this.#notified = notified
+      setFinalizer(() => {
+        this.#notified = undefined
+      })
+      const next = Effect.andThen(notified.whenOpen(notified.close), this.#runCheck(check))
+      return Effect.repeat(next, { until: (reason) => reason !== undefined })
+    })
+    return Effect.flatMap(
+      watchPermits.withPermitsIfAvailable(1)(watch),
+      Option.match({ onSome: Effect.succeed, onNone: () => awaitNotifications })
+    )
+  }
+
+  /** Runs a check. A failure of the store does not end the delay. */
+  #runCheck(check: DelayEnd["check"]) {
+    return Effect.orElseSucceed(runTransaction(this.#server.tenant, check), () => undefined)
+  }
+}

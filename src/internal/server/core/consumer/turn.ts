@@ -1,0 +1,286 @@
+/**
+ * A turn: one batch of a server, followed by the batch's actions and its locked section.
+ *
+ * 1. A batch that crashes writes nothing. The failed delivery attempt is recorded before the next batch reads the
+ *    message (`core/deadLetters/attempts.ts`, `batch.ts`). A message that is paused fails the batch too, but no
+ *    failed delivery attempt is recorded.
+ * 2. A batch that exceeds a limit runs again with fewer messages, and only a message that fails as the first of its
+ *    batch gets a failed delivery attempt. A host without `consumeK` treats every crash in that way. A batch that
+ *    repeatedly conflicts is halved, because shorter batches conflict less. If its transaction gives up, the next turn
+ *    continues, and nothing has failed.
+ */
+import * as Cause from "effect/Cause"
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import type { BackendError } from "../../../../BackendError.ts"
+import { isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
+import { logError, logWarning } from "../../../base/telemetry/logging.ts"
+import { traced } from "../../../base/telemetry/tracing.ts"
+import { describeCause } from "../../../queue/itemHeader.ts"
+import {
+  exceedsStoreLimits,
+  isCausedByTransaction,
+  isConflict,
+  isStoreFailure
+} from "../../../store/transaction/failures.ts"
+import { transact } from "../../../store/transaction/retries/retryLoop.ts"
+import { ImpureTransaction, StrictMode } from "../../../store/transaction/strictMode.ts"
+import { HandlerTimeout } from "../../definition/errors/errors.ts"
+import { record, recordRetry } from "../../definition/metrics.ts"
+import { serverIdentity } from "../../storage/layout.ts"
+import { runActions } from "../actions/actions.ts"
+import { recordDeliveryFailure, reportDeadLetter, thresholdFor } from "../deadLetters/attempts.ts"
+import { isImpure } from "../deadLetters/impureMessages.ts"
+import { isRejection } from "../handlers/backpressure.ts"
+import { HandlerCrash } from "../handlers/invoke.ts"
+import type { ServerInstance, UnreadableState } from "../instance/instance.ts"
+import { runWhileLocked } from "../locks/lockExpiry.ts"
+import { isCausedByMessage, nextBatchSize, shorterBatchSize } from "../pipeline/apply.ts"
+import type { AcquiredLock } from "../pipeline/model.ts"
+import { batchBody } from "./batch.ts"
+import type { BatchResult, ConsumerState } from "./consumerState.ts"
+import { recordWaitingTurn } from "./waitingTurns.ts"
+
+/**
+ * Number of transaction attempts after which each further conflict halves the batch. The server's other writers have paused
+ * by then (`reservation.ts`), so the likely cause is a key that one of the handlers reads.
+ */
+const MAX_CONFLICTS = 6
+
+type TurnFailure = HandlerCrash | BackendError
+
+type IdleResult = Extract<BatchResult, { _tag: "Idle" }>
+
+/** Runs the locked section for a lock that a batch acquired. */
+type RunLockedSection<E> = (acquired: AcquiredLock) => Effect.Effect<void, BackendError | UnreadableState | E>
+
+/** Runs one turn: a batch, then its actions, then its locked section. Returns the result of the batch. */
+export const runTurn = <E = never>(
+  server: ServerInstance,
+  consumer: ConsumerState,
+  runSection: RunLockedSection<E>
+): Effect.Effect<BatchResult, HandlerCrash | UnreadableState | BackendError | E> => {
+  const attempt = transactBatch(server, consumer)
+  const checked = Context.get(server.context, StrictMode) ? crashIfImpure(consumer, attempt) : attempt
+  const batch = Effect.catch(server.permit.run(checked), (error) => shortenBatchOrFail(server, consumer, error))
+  return Effect.flatMap(
+    // A consumer outlives the span in which it started, so it must inherit neither its trace nor its sampling.
+    traced(batch, "DgenServer.consume", () => ({ root: true, attributes: serverIdentity(server) })),
+    (result) => Effect.as(afterCommit(server, consumer, result, runSection), result)
+  )
+}
+
+const transactBatch = (server: ServerInstance, consumer: ConsumerState) => {
+  resetAttempt(consumer)
+  return transact(server.tenant, batchBody(server, consumer), {
+    runsUserCode: true,
+    workClass: consumer.workClass,
+    onWait: (slot) => recordWaitingTurn(server, slot),
+    onRetry: (error, attempts) => prepareRetry(server, consumer, error, attempts)
+  })
+}
+
+const resetAttempt = (consumer: ConsumerState): void => {
+  consumer.items = []
+  consumer.startedCount = 0
+}
+
+/** Makes the next transaction attempt of a batch less likely to fail. */
+const prepareRetry = (server: ServerInstance, consumer: ConsumerState, error: BackendError, attempts: number): void => {
+  const { _tag } = error.reason
+  const keepsConflicting = _tag === "Conflict" && attempts > MAX_CONFLICTS
+  if (_tag === "TransactionTooOld" || keepsConflicting) {
+    consumer.batchLimit = Math.max(1, Math.floor(consumer.startedCount / 2))
+  }
+  resetAttempt(consumer)
+  recordRetry(server, error)
+}
+
+/** Lets the next turn run a failed batch with fewer messages, if that can help. */
+const shortenBatchOrFail = (
+  server: ServerInstance,
+  consumer: ConsumerState,
+  error: TurnFailure | UnreadableState
+): Effect.Effect<BatchResult, TurnFailure | UnreadableState> => {
+  // After a conflict, `prepareRetry` has already chosen the size of the next batch.
+  if (isConflict(error)) return Effect.succeed({ _tag: "Continue", deadLetter: undefined })
+  if (countsAgainstMessage(server, consumer, error)) return Effect.fail(error)
+  const size = shorterBatchSize(consumer, error)
+  if (size === undefined) return Effect.fail(error)
+  consumer.batchLimit = size
+  return Effect.succeed({ _tag: "Continue", deadLetter: undefined })
+}
+
+/** Runs the part of a turn that follows its transaction. */
+const afterCommit = <E>(
+  server: ServerInstance,
+  consumer: ConsumerState,
+  batch: BatchResult,
+  runSection: RunLockedSection<E>
+): Effect.Effect<void, BackendError | UnreadableState | E> => {
+  consumer.hasStoreFailed = false
+  consumer.releaseAttempt()
+  if (batch._tag !== "Processed" || batch.acquired === undefined) consumer.lockPermit?.release()
+  switch (batch._tag) {
+    case "Processed":
+      consumer.batchLimit = nextBatchLimit(server, consumer, batch.applied.length)
+      return runActionsAndLockedSection(server, batch, runSection)
+    case "Continue":
+      return reportDeadLetter(server, batch.deadLetter)
+    case "Idle":
+      return logUndecodableOnce(server, consumer, batch)
+    default:
+      return Effect.void
+  }
+}
+
+/** Makes a violation of strict mode a crash, so that shorter batches find the message that is at fault. */
+const crashIfImpure = <A, E>(consumer: ConsumerState, attempt: Effect.Effect<A, E>) =>
+  Effect.catchDefect(attempt, (defect) =>
+    isInstanceOf(defect, ImpureTransaction)
+      ? Effect.fail(new HandlerCrash(consumer.tag, Cause.die(defect)))
+      : Effect.die(defect))
+
+/** Logs a warning, once per message, when an undecodable message blocks the queue. */
+const logUndecodableOnce = (
+  server: ServerInstance,
+  consumer: ConsumerState,
+  { undecodable }: IdleResult
+): Effect.Effect<void> => {
+  const { undecodableWait } = consumer
+  if (undecodable === undefined || undecodableWait === undefined || undecodableWait.isLogged) return Effect.void
+  undecodableWait.isLogged = true
+  const subject = undecodable.tag === undefined ? "a message" : `"${undecodable.tag}"`
+  return logWarning(
+    `${server.name}: cannot decode ${subject}. The queue waits for a compatible version of the application:`,
+    undecodable.problem
+  )
+}
+
+/** Returns the number of messages to read for the next batch. */
+const nextBatchLimit = ({ options }: ServerInstance, { batchLimit, items }: ConsumerState, count: number): number =>
+  options.isAdaptive ? nextBatchSize(batchLimit, items.length, count) : Math.min(options.consumeK, 2 * batchLimit)
+
+/**
+ * Returns whether a crash in the middle of a batch is recorded at once, which is the meaning of an explicit `consumeK`.
+ * A timeout or a rejection by an index can be due to the earlier messages, and a paused or impure message must not
+ * delay them.
+ */
+const countsAgainstMessage = (
+  server: ServerInstance,
+  { isFinishing }: ConsumerState,
+  error: HandlerCrash | UnreadableState | BackendError
+): boolean => {
+  if (server.options.isAdaptive || isFinishing) return false
+  if (error._tag !== "Crash" || error.pause !== undefined || isImpure(error.cause)) return false
+  return !isInstanceOf(Cause.squash(error.cause), HandlerTimeout) && !isRejection(error.cause)
+}
+
+/** Runs the actions of a committed batch, and then its locked section. Actions receive the state after the batch. */
+const runActionsAndLockedSection = <E>(
+  server: ServerInstance,
+  { acquired, applied, deadLetter }: Extract<BatchResult, { _tag: "Processed" }>,
+  runSection: RunLockedSection<E>
+): Effect.Effect<void, BackendError | UnreadableState | E> => {
+  record(server, server.metrics.batchSize, applied.length)
+  const steps: Array<Effect.Effect<void>> = []
+  for (const { actions, delivery, handled } of applied) {
+    if (actions.ordinary.length === 0) continue
+    const message = { id: delivery.input.id, span: handled!.span, requests: actions.ordinary }
+    steps.push(runActions(server, message, applied.at(-1)!.state))
+  }
+  if (deadLetter !== undefined) steps.push(Effect.suspend(() => reportDeadLetter(server, deadLetter)))
+  if (steps.length === 0) return acquired === undefined ? Effect.void : runSection(acquired)
+  const run = Effect.all(steps, { discard: true })
+  if (acquired === undefined) return run
+  return Effect.flatMap(
+    runWhileLocked(server, acquired, run),
+    (isHeld) => isHeld ? runSection(acquired) : Effect.void
+  )
+}
+
+/** Returns the message that the latest batch started last, or its first message if it failed earlier. */
+export const failedItem = ({ items, startedCount }: ConsumerState) => items.at(Math.max(0, startedCount - 1))
+
+/** Returns the cause of a failed turn if a message is at fault, so that it counts as a delivery attempt. */
+const findFault = (consumer: ConsumerState, error: TurnFailure | undefined): Cause.Cause<unknown> | undefined => {
+  if (error?._tag === "Crash") return error.pause === undefined ? error.cause : undefined
+  return error?._tag === "BackendError" && isCausedByMessage(consumer, error) ? Cause.die(error) : undefined
+}
+
+/**
+ * Stores the error of a failed batch with its message, and counts a delivery attempt if the message is at fault. A
+ * failure of the store is not recorded.
+ */
+const recordFailure = (
+  server: ServerInstance,
+  consumer: ConsumerState,
+  error: TurnFailure,
+  delayMillis: number
+): Effect.Effect<void, BackendError> => {
+  consumer.logs.flush()
+  const item = failedItem(consumer)
+  if (item === undefined) return Effect.void
+  if (error._tag === "BackendError" && !exceedsStoreLimits(error)) return Effect.void
+  const fault = findFault(consumer, error)
+  return recordDeliveryFailure(server, item, {
+    error: describeCause(error._tag === "Crash" ? error.cause : Cause.die(error)),
+    threshold: fault && thresholdFor(server, fault),
+    delayMillis
+  })
+}
+
+/** Logs a failed turn and records the failure. The next turn follows after `delayMillis`. Returns false if recording fails. */
+export const handleTurnFailure = (
+  server: ServerInstance,
+  consumer: ConsumerState,
+  cause: Cause.Cause<HandlerCrash | UnreadableState | BackendError>,
+  delayMillis: number
+): Effect.Effect<boolean> => {
+  const error = cause.reasons.find((reason) => reason._tag === "Fail")?.error as TurnFailure | undefined
+  consumer.hasStoreFailed = isStoreFailure(error)
+  const pause = error instanceof HandlerCrash ? error.pause : undefined
+  const fault = findFault(consumer, error)
+  const isRejected = fault !== undefined && consumer.items.length > 0 && isRejection(fault)
+  if (pause === undefined) record(server, server.metrics.outcome(isRejected ? "rejected" : "crash"), 1)
+  // The dead letter of a rejected message is logged with its cause.
+  const log = isRejected ? Effect.void : logTurnFailure(server, consumer, error, cause)
+  if (error === undefined) return Effect.as(log, true)
+  return Effect.andThen(
+    log,
+    Effect.matchEffect(Effect.uninterruptible(recordFailure(server, consumer, error, delayMillis)), {
+      onSuccess: () => Effect.succeed(true),
+      onFailure: (failure) =>
+        Effect.as(logWarning(`${server.name}: could not record a failed delivery attempt`, failure), false)
+    })
+  )
+}
+
+const logTurnFailure = (
+  server: ServerInstance,
+  consumer: ConsumerState,
+  error: TurnFailure | undefined,
+  cause: Cause.Cause<unknown>
+): Effect.Effect<void> => {
+  const { name } = server
+  const subject = error === undefined ? "consuming" : describeFailedOperation(consumer, error)
+  const crash = error instanceof HandlerCrash ? error : undefined
+  const pause = crash?.pause
+  if (pause !== undefined) {
+    return logWarning(`${name}: ${subject} is blocked by ${pause.blockedBy} and will be retried:`, pause.error.message)
+  }
+  const isWaiting = crash !== undefined && isImpure(crash.cause) && thresholdFor(server, crash.cause) > 1
+  const consequence = isWaiting
+    ? "the message blocks the queue, and is not retried until you deploy a fix or retry it"
+    : "restarting the consumer"
+  return logError(`${name}: ${subject} crashed; ${consequence}`, crash?.cause ?? cause)
+}
+
+/**
+ * Describes the failed operation for a log line. Names the message if its handler crashed or the store rejected its
+ * writes.
+ */
+const describeFailedOperation = (consumer: ConsumerState, error: HandlerCrash | BackendError): string => {
+  if (error instanceof HandlerCrash) return error.description
+  return isCausedByTransaction(error) && consumer.startedCount > 0 ? `handling "${consumer.tag}"` : "consuming"
+}

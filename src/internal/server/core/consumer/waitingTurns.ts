@@ -1,0 +1,53 @@
+/**
+ * Corrects the work class of started servers whose turns wait for the store. A watch does not say what was enqueued, so a
+ * call would otherwise wait behind the casts of all other servers. A host learns of callers from its notifications.
+ *
+ * Owner: the tenant layer. One transaction reads the waiting markers of many servers, and none runs unless turns wait.
+ */
+import * as Effect from "effect/Effect"
+import { memoize } from "effect/Function"
+import { Coalescer } from "../../../base/runtime/coalescer.ts"
+import { allReads } from "../../../base/runtime/eager.ts"
+import type { StoreSlot } from "../../../store/overload/storeLoad.ts"
+import type { TenantRuntime } from "../../../store/tenant/service.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
+import { WaitingMarkers } from "../../storage/layout.ts"
+import type { ServerInstance } from "../instance/instance.ts"
+
+const SERVERS_PER_READ = 512
+
+const classify = Effect.fnUntraced(function*(tenant: TenantRuntime, servers: ReadonlyArray<ServerInstance>) {
+  const turns = servers.flatMap(({ keys, waitingTurn: slot }) => slot?.isWaiting === true ? [{ keys, slot }] : [])
+  if (turns.length === 0) return
+  const read = (tx: Attempt) =>
+    allReads(turns.map(({ keys }) => WaitingMarkers.of(keys).range(tx, { limit: 1, snapshot: true })))
+  // The turns themselves report a store that fails.
+  const markers = yield* Effect.orElseSucceed(
+    runTransaction(tenant, read, { maxAttempts: 1, workClass: "delivery" }),
+    () => []
+  )
+  for (const [index, rows] of markers.entries()) {
+    const { slot } = turns[index]!
+    if (rows.length > 0) slot.raise()
+    else slot.lower()
+  }
+})
+
+const classifierOf = memoize((tenant: TenantRuntime) =>
+  new Coalescer<ServerInstance>({
+    component: "replies",
+    name: "finding the servers for which callers wait",
+    context: tenant.context,
+    scope: tenant.scope,
+    batchSize: SERVERS_PER_READ,
+    isDelayed: true,
+    run: (servers) => classify(tenant, servers)
+  })
+)
+
+/** Records that a server's turn waits for its slot on the store. */
+export const recordWaitingTurn = (server: ServerInstance, slot: StoreSlot): void => {
+  server.waitingTurn = slot
+  if (!server.isHosted && slot.workClass !== "retry") classifierOf(server.tenant).add(server)
+}

@@ -1,0 +1,133 @@
+/**
+ * Records failed delivery attempts of queued messages. Each failure is counted in its own transaction. At
+ * `deadLetterThreshold`, the message is dead-lettered.
+ *
+ * 1. An attempt is counted only if the stored message and its attempt count are unchanged since the failed run read
+ *    them. Two consumers that fail on the same message therefore count one attempt.
+ * 2. One commit dequeues the message, updates the counters, replies to the caller and writes the dead letter.
+ */
+import type * as Cause from "effect/Cause"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import * as Result from "effect/Result"
+import * as Tracer from "effect/Tracer"
+import type { BackendError } from "../../../../BackendError.ts"
+import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
+import { logError, logWarning } from "../../../base/telemetry/logging.ts"
+import { parentOption, traced } from "../../../base/telemetry/tracing.ts"
+import * as Envelopes from "../../../queue/envelope.ts"
+import { formatStamp } from "../../../queue/ids.ts"
+import type { ErrorText } from "../../../queue/itemHeader.ts"
+import * as Queue from "../../../queue/queue.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { runTransaction, transact } from "../../../store/transaction/retries/retryLoop.ts"
+import { withAttempt } from "../../../store/transaction/service.ts"
+import { record } from "../../definition/metrics.ts"
+import { redactPayload, serverIdentity } from "../../storage/layout.ts"
+import { runAfterCommit } from "../actions/actions.ts"
+import { isRejection } from "../handlers/backpressure.ts"
+import { decodeIncoming, makeHandlerContext } from "../handlers/invoke.ts"
+import type { ServerInstance } from "../instance/instance.ts"
+import { isImpure } from "./impureMessages.ts"
+import { type NewDeadLetter, writeDeadLetter } from "./requeue.ts"
+
+/** Returns the number of failed delivery attempts at which a message that crashed with `cause` is dead-lettered. */
+export const thresholdFor = ({ options }: ServerInstance, cause: Cause.Cause<unknown>): number => {
+  const isFinal = isRejection(cause) || (isImpure(cause) && options.deadLetterThreshold < Infinity)
+  return isFinal ? 1 : options.deadLetterThreshold
+}
+
+/** A failure of a queued message. `threshold` is `undefined` if it does not count as a delivery attempt. */
+export interface DeliveryFailure {
+  readonly error: ErrorText
+  readonly threshold: number | undefined
+  /** The time until the next turn, or `Infinity`. */
+  readonly delayMillis: number
+}
+
+/** Stores the error of a queued message, counts the attempt, and dead-letters the message at the threshold. */
+export const recordDeliveryFailure = (
+  server: ServerInstance,
+  item: Queue.Item,
+  { delayMillis, error, threshold }: DeliveryFailure
+): Effect.Effect<void, BackendError> => {
+  const attempts = threshold === undefined ? item.attempts : item.attempts + 1
+  const run = withAttempt((tx) => {
+    const failure = { ...error, millis: tx.timeMillis, nextRetryMillis: tx.timeMillis + delayMillis }
+    return Effect.flatMap(
+      Queue.updateHeader(tx, item, () => ({ attempts, failure })),
+      (isRecorded): Effect.Effect<NewDeadLetter | undefined> => {
+        if (!isRecorded || attempts < (threshold ?? Infinity)) return Effect.undefined
+        Queue.take(tx, server.keys, [item])
+        return deadLetterItem(server, tx, { ...item, attempts }, sanitizeText(error.stack))
+      }
+    )
+  })
+  return Effect.flatMap(transact(server.tenant, run), (deadLetter) => reportDeadLetter(server, deadLetter))
+}
+
+/** Dead-letters a message that this transaction has dequeued. */
+export const deadLetterItem = (
+  server: ServerInstance,
+  tx: Attempt,
+  { attempts, message, stamp }: Queue.Item,
+  cause: string
+): Effect.Effect<NewDeadLetter> => {
+  server.keys.onRemove(tx, message)
+  const id = Envelopes.tryDecode(message)?.id ?? formatStamp(stamp)
+  const deadLetter = { id, message, attempts, cause }
+  return Effect.as(writeDeadLetter(tx, server.keys, deadLetter), deadLetter)
+}
+
+/** Writes a dead letter for a message that was never enqueued. */
+export const deadLetterUnqueued = ({ keys, tenant }: ServerInstance, letter: NewDeadLetter) =>
+  runTransaction(tenant, (tx) => {
+    const deadLetter = { ...letter, cause: sanitizeText(letter.cause) }
+    return Effect.as(writeDeadLetter(tx, keys, deadLetter), deadLetter)
+  })
+
+/** Logs and counts a dead letter, if there is one, and runs the server's dead-letter handler, if it has one. */
+export const reportDeadLetter = (
+  server: ServerInstance,
+  deadLetter: NewDeadLetter | undefined
+): Effect.Effect<void> => {
+  if (deadLetter === undefined) return Effect.void
+  const envelope = Envelopes.tryDecode(deadLetter.message)
+  const tag = envelope?.tag ?? "an undecodable message"
+  record(server, server.metrics.deadLetters, 1)
+  const { attempts, cause } = deadLetter
+  const failures = attempts === 0 ? "" : `failed ${attempts} times and `
+  const logged = logWarning(`${server.name}: "${tag}" ${failures}was dead-lettered`, cause)
+  const handler = server.effects.deadLetter
+  if (handler === undefined) return logged
+  const payload = redactPayload(server.definition, envelope?.tag, envelope?.payload)
+  const letter = { tag, payload, attempts, cause, ...makeDeadLetterContext(server, deadLetter, envelope) }
+  const run = traced(Effect.suspend(() => handler(letter)), "DgenServer.deadLetter", () => ({
+    ...parentOption(envelope?.trace && Tracer.externalSpan(envelope.trace)),
+    attributes: { ...serverIdentity(server), tag, messageId: deadLetter.id, attempts: deadLetter.attempts }
+  }))
+  const logCrash = (exit: Exit.Exit<void>) =>
+    Exit.isSuccess(exit)
+      ? Effect.void
+      : logError(`${server.name}: the dead-letter handler crashed on "${tag}"`, exit.cause)
+  return Effect.andThen(
+    logged,
+    Effect.flatMap(runAfterCommit(server, `the dead-letter handler for "${tag}"`, run), logCrash)
+  )
+}
+
+/**
+ * Builds the message context for the dead-letter handler. It includes the decoded payload if the message can be
+ * decoded.
+ */
+const makeDeadLetterContext = (
+  server: ServerInstance,
+  { attempts: attempt, id }: NewDeadLetter,
+  envelope: Envelopes.Envelope | undefined
+) => {
+  const kind = server.definition.messages.get(envelope?.tag ?? "")?.kind ?? "cast"
+  const input = envelope && Result.getOrUndefined(decodeIncoming(server, envelope, attempt, id))
+  return input === undefined
+    ? { from: undefined, attempt, id, tuid: server.tuid, timer: undefined, kind }
+    : { ...makeHandlerContext(server, input), kind, payload: input.payload }
+}

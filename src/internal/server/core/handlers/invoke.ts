@@ -1,0 +1,399 @@
+/**
+ * Invokes one message handler inside a transaction.
+ *
+ * 1. If a call's handler fails with its declared error, that error is the reply. The state is unchanged, and everything
+ *    that the handler wrote or sent is rolled back.
+ * 2. A defect, an undeclared failure, or a message that cannot be run at all is a crash of that message. The
+ *    transaction then writes nothing.
+ * 3. Replies are sent and actions are run only after the commit.
+ * 4. Some uncaught errors, such as `QueueFull`, pause the message (`backpressure.ts`). This is a crash, but it does not
+ *    count as a failed delivery attempt.
+ */
+import * as Cause from "effect/Cause"
+import * as DateTime from "effect/DateTime"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import * as Predicate from "effect/Predicate"
+import * as Result from "effect/Result"
+import * as Tracer from "effect/Tracer"
+import type { Transaction } from "../../../../Transaction.ts"
+import { formatThrownMessage } from "../../../base/diagnostics/formatError.ts"
+import { formatValue, isInstanceOf, tryOr } from "../../../base/diagnostics/formatValue.ts"
+import { getCodec, getValidator } from "../../../base/encoding/codec.ts"
+import { describeSchema, descriptionChecksum } from "../../../base/encoding/schemaDescription.ts"
+import { isResolved, suspendEager } from "../../../base/runtime/eager.ts"
+import type { TraceContext } from "../../../base/telemetry/traceContext.ts"
+import { parentOption, traced } from "../../../base/telemetry/tracing.ts"
+import { preciseMonotonicMillis } from "../../../base/time/clock.ts"
+import type { Caller, Envelope } from "../../../queue/envelope.ts"
+import { INSTANCE_ID_BYTES } from "../../../store/table/limits.ts"
+import { record } from "../../definition/metrics.ts"
+import type {
+  ActionRequest,
+  FinalOutcome,
+  From,
+  HandlerContext,
+  LockedOutcome,
+  Message,
+  Outcome,
+  ReplyExit
+} from "../../definition/model.ts"
+import { isTerminate } from "../../definition/outcome.ts"
+import { serverIdentity } from "../../storage/layout.ts"
+import { describeMismatch } from "../../storage/payloadErrors.ts"
+import * as Replies from "../client/replyCodec.ts"
+import type { ServerInstance } from "../instance/instance.ts"
+import { findErrorReply, findPause, type Pause } from "./backpressure.ts"
+import { detectStateMutation } from "./freezeState.ts"
+import type { PureRunner } from "./purity.ts"
+
+/** A handler failure that must abort the transaction. */
+export class HandlerCrash {
+  readonly _tag = "Crash"
+  /** The tag of the crashed message, or `undefined` if it cannot be decoded. */
+  readonly tag: string | undefined
+  readonly cause: Cause.Cause<unknown>
+  /** Set if the crash pauses the message, and so does not count as a failed delivery attempt. */
+  readonly pause: Pause | undefined
+  constructor(tag: string | undefined, cause: Cause.Cause<unknown>) {
+    this.tag = tag
+    this.cause = cause
+    this.pause = findPause(cause)
+  }
+
+  /** A description of the crashed operation, for logs. */
+  get description(): string {
+    return `handling ${this.tag === undefined ? "an undecodable message" : `"${this.tag}"`}`
+  }
+}
+
+/** The result of handling one message. */
+export interface HandlerResult {
+  readonly state: unknown
+  readonly reply: ReplyExit | undefined
+  readonly actions: ReadonlyArray<ActionRequest>
+  readonly stopReason: unknown
+  /** Whether the handler requested the lock. */
+  readonly locks: boolean
+  /** Whether the handler terminated the server. If so, `state` is the state before this message. */
+  readonly terminates?: boolean
+  /** The value of the `outcome` metric label. */
+  readonly outcome: "reply" | "noReply" | "error" | "stop" | "lock" | "rejected"
+  /** The handler's span, if tracing is enabled. It is the parent span of the requested actions and locked handler. */
+  readonly span?: Tracer.AnySpan | undefined
+  /** The formatted cause of a crashed locked handler, which is reported to the caller. */
+  readonly crashCause?: string
+}
+
+/** A decoded message, ready for its handler. */
+export interface IncomingMessage {
+  readonly message: Message
+  readonly payload: unknown
+  readonly caller: Caller | undefined
+  readonly attempt: number
+  readonly id: string
+  readonly trace: TraceContext | undefined
+  readonly timer: { readonly id: string; readonly due: number } | undefined
+  readonly key: string | undefined
+  /** The store key of the idempotency record, once it has been packed (`core/steps/deduplicate.ts`). */
+  recordKey?: Uint8Array | undefined
+  readonly expiresMillis?: number | undefined
+}
+
+/** The placeholder caller for a call whose envelope names no caller. */
+const NO_CALLER: Caller = { instance: new Uint8Array(INSTANCE_ID_BYTES), id: 0, millis: 0 }
+
+/** Builds the `from` that the handler of a call receives. */
+const makeFrom = (
+  { definition, keys }: ServerInstance,
+  { caller, id: messageId, key, message }: IncomingMessage
+): From => {
+  const { id, instance: process, millis: sentAtMillis } = caller ?? NO_CALLER
+  const { name: server } = definition
+  const { tuid } = keys
+  const { tag } = message
+  return key === undefined
+    ? { server, tag, tuid, process, id, sentAtMillis }
+    : { server, tag, tuid, process, id, sentAtMillis, idempotencyKey: key, messageId }
+}
+
+/** Builds the context argument of a handler. */
+export const makeHandlerContext = (server: ServerInstance, input: IncomingMessage): HandlerContext => ({
+  from: input.message.kind === "call" ? makeFrom(server, input) : undefined,
+  attempt: input.attempt,
+  id: input.id,
+  tuid: server.tuid,
+  timer: input.timer && { id: input.timer.id, due: DateTime.makeUnsafe(input.timer.due) }
+})
+
+/** The reason why a message cannot be decoded. */
+export interface DecodeFailure {
+  /** `undefined` if the tag cannot be decoded either. */
+  readonly tag: string | undefined
+  readonly problem: string
+  /** Whether another application version might be able to decode the message. */
+  readonly mayBeOtherVersion: boolean
+  /**
+   * Whether no version of the application is expected to decode the message. This is true for an operator's cast whose
+   * payload was validated against the description of this version's schema, but does not decode with the schema itself.
+   */
+  readonly isInvalid?: boolean
+}
+
+/** Finds the message of an envelope in the definition and decodes its payload. */
+export const decodeIncoming = (
+  server: Pick<ServerInstance, "definition" | "behaviour">,
+  envelope: Envelope,
+  attempt: number,
+  id: string
+): Result.Result<IncomingMessage, DecodeFailure> => {
+  const { tag } = envelope
+  const message = server.definition.messages.get(envelope.tag)
+  if (message === undefined || !server.behaviour.handlers.has(envelope.tag)) {
+    const problem = `${server.definition.name} has no handler for "${tag}"`
+    return Result.fail({ tag, problem, mayBeOtherVersion: true })
+  }
+  const schema = message.payload
+  const decoded = schema === undefined ? Result.succeed(undefined) : getCodec(schema).decode(envelope.payload)
+  if (Result.isFailure(decoded)) {
+    // `checkedWith` is the checksum of the schema description against which an operator's cast was validated. If it
+    // matches this version's schema, the cast was not meant for another version.
+    const { checkedWith } = envelope
+    const isInvalid = checkedWith !== undefined && checkedWith === descriptionChecksum(describeSchema(schema!))
+    const problem = describeMismatch(`the payload of "${tag}"`, decoded.failure)
+    return Result.fail({ tag, problem, mayBeOtherVersion: decoded.failure.threw !== true && !isInvalid, isInvalid })
+  }
+  return Result.succeed({
+    message,
+    payload: decoded.success,
+    caller: envelope.caller,
+    attempt,
+    id,
+    trace: envelope.trace,
+    timer: envelope.timer,
+    key: envelope.key,
+    expiresMillis: envelope.expiresMillis
+  })
+}
+
+/** Runs the handler of a message. The handler starts synchronously, before the returned effect is run. */
+export const handle = (
+  server: ServerInstance,
+  runner: PureRunner,
+  input: IncomingMessage,
+  state: unknown
+): Effect.Effect<HandlerResult, HandlerCrash> => {
+  const handler = server.behaviour.handlers.get(input.message.tag)!
+  const context = makeHandlerContext(server, input)
+  return runHandler(server, runner, input, state, suspendEager(() => toEffect(handler(input.payload, state, context))))
+}
+
+/** Converts what a handler returns, which is an outcome or an effect, to an effect. */
+export const toEffect = <A, R>(result: A | Effect.Effect<A, unknown, R>): Effect.Effect<A, unknown, R> =>
+  Effect.isEffect(result) ? result as Effect.Effect<A, unknown, R> : Effect.succeed(result)
+
+/** Runs `handlerEffect` under the purity rules and converts its outcome into a result or a crash. */
+export const runHandler = (
+  server: ServerInstance,
+  runner: PureRunner,
+  input: IncomingMessage,
+  state: unknown,
+  handlerEffect: Effect.Effect<Outcome, unknown, Transaction>
+): Effect.Effect<HandlerResult, HandlerCrash> => {
+  const { message } = input
+  const pure = runner.isStrict
+    ? detectStateMutation(server, `the handler of "${message.tag}"`, state, handlerEffect)
+    : handlerEffect
+  let span: Tracer.AnySpan | undefined
+  const run = runInstrumented(server, runner, input, pure, (handlerSpan) => {
+    span = handlerSpan
+  })
+  return Effect.matchCauseEffectEager(run, {
+    onFailure: (cause) => {
+      const failure = findErrorReply(message, cause)
+      if (failure === undefined) {
+        const crash = new HandlerCrash(message.tag, cause)
+        // The handler may have changed the cached state in place, and the next message would store that change.
+        if (crash.pause === undefined && !runner.isInconclusive) server.cache.drop()
+        return Effect.fail(crash)
+      }
+      runner.rollback()
+      return Effect.succeed({ ...unchangedResult(state), reply: Exit.fail(failure.error) })
+    },
+    onSuccess: (outcome) => {
+      if (isInstanceOf(outcome, Promise)) {
+        return Effect.fail(new HandlerCrash(message.tag, Cause.die(runner.refusePromise(message.tag, outcome))))
+      }
+      const problem = validateOutcome(server, message, outcome)
+      // The outcome can have getters that throw or return a different value on each access.
+      const result = problem === undefined ? tryOr(() => toHandlerResult(outcome, state), undefined) : undefined
+      if (result !== undefined) return Effect.succeed(span === undefined ? result : { ...result, span })
+      const defect = new TypeError(
+        problem ?? `the handler of "${message.tag}" returned a value that throws when it is read`
+      )
+      return Effect.fail(new HandlerCrash(message.tag, Cause.die(defect)))
+    }
+  })
+}
+
+/**
+ * Runs a handler and records its duration. If tracing is enabled, the handler's span is a child of the sender's span.
+ */
+const runInstrumented = <A, E>(
+  server: ServerInstance,
+  runner: PureRunner,
+  input: IncomingMessage,
+  handlerEffect: Effect.Effect<A, E, Transaction>,
+  onSpan: (span: Tracer.AnySpan) => void
+): Effect.Effect<A, E> => {
+  if (!runner.isTraced) return runTimed(server, runner, input, handlerEffect)
+  return traced(Effect.suspend(() => runTimed(server, runner, input, handlerEffect)), "DgenServer.handler", () => ({
+    ...parentOption(input.trace && Tracer.externalSpan(input.trace)),
+    attributes: { ...serverIdentity(server), tag: input.message.tag, messageId: input.id, attempt: input.attempt }
+  }), onSpan)
+}
+
+const runTimed = <A, E>(
+  server: ServerInstance,
+  runner: PureRunner,
+  input: IncomingMessage,
+  handlerEffect: Effect.Effect<A, E, Transaction>
+): Effect.Effect<A, E> => {
+  const startMillis = preciseMonotonicMillis(runner.clock)
+  const run = runner.run(input.message.tag, handlerEffect)
+  if (!isResolved(run)) return Effect.onExitPrimitive(run, () => recordDuration(server, runner, startMillis))
+  recordDuration(server, runner, startMillis)
+  return run
+}
+
+const recordDuration = (server: ServerInstance, runner: PureRunner, startMillis: number): undefined => {
+  runner.handlerMillis = preciseMonotonicMillis(runner.clock) - startMillis
+  record(server, server.metrics.handlerMillis, runner.handlerMillis)
+}
+
+/** Returns a result that leaves the state unchanged and has no reply or actions. */
+export const unchangedResult = (state: unknown): HandlerResult => ({
+  state,
+  reply: undefined,
+  actions: [],
+  stopReason: undefined,
+  locks: false,
+  outcome: "error"
+})
+
+/** Converts an outcome into a result. `state` is the state that the handler received. */
+export const toHandlerResult = (outcome: Outcome, state: unknown): HandlerResult => {
+  const result = convertOutcome(outcome)
+  return isTerminate(outcome.state) ? { ...result, state, terminates: true } : result
+}
+
+const OUTCOME_LABELS = { Reply: "reply", NoReply: "noReply", Stop: "stop", Lock: "lock" } as const
+
+const convertOutcome = (outcome: Outcome): HandlerResult => ({
+  state: outcome.state,
+  reply: outcome._tag === "Reply" ? Exit.succeed(outcome.value) : undefined,
+  actions: outcome._tag === "Lock" ? [] : outcome.actions,
+  stopReason: outcome._tag === "Stop" ? outcome.reason : undefined,
+  locks: outcome._tag === "Lock",
+  outcome: OUTCOME_LABELS[outcome._tag]
+})
+
+/** Validates a handler's outcome, which untyped code can get wrong. Returns a description of the problem, if any. */
+const validateOutcome = (server: ServerInstance, message: Message, outcome: Outcome): string | undefined => {
+  const name = `the handler of "${message.tag}" in ${server.definition.name}`
+  return guardValidation(name, () => {
+    if ((outcome as Outcome | undefined)?._tag !== "Lock") {
+      const problem = validateFinalOutcome(server, message, name, outcome)
+      if (problem !== undefined) return problem
+      return message.transactional ? validateTransactionalOutcome(server, name, outcome) : undefined
+    }
+    if (isTerminate(outcome.state)) return `${name} must pass a state to lock, not DgenServer.terminate`
+    return message.locks ? undefined : `${name} must not lock: "${message.tag}" is not declared with locks: true`
+  })
+}
+
+/** The handler of a transactional call can only reply, with durable actions at most. */
+const validateTransactionalOutcome = ({ definition }: ServerInstance, name: string, outcome: Outcome) => {
+  const reason = "because its call is declared with transactional: true"
+  if (outcome._tag !== "Reply") return `${name} must return DgenServer.reply, ${reason}`
+  if (isTerminate(outcome.state)) return `${name} must not terminate the server, ${reason}`
+  const ordinary = outcome.actions.find(({ tag }) => definition.actions.get(tag)!.durable === undefined)
+  return ordinary && `${name} requested the action "${ordinary.tag}", but may request only durable actions, ${reason}`
+}
+
+/** Validates a locked handler's outcome. Returns a description of the problem, if any. */
+export const validateLockedOutcome = (
+  server: ServerInstance,
+  message: Message,
+  outcome: LockedOutcome
+): string | undefined => {
+  const name = `the locked handler of "${message.tag}" in ${server.definition.name}`
+  return guardValidation(name, () => {
+    if ((outcome as LockedOutcome | undefined)?._tag !== "Update") {
+      return validateFinalOutcome(server, message, name, outcome)
+    }
+    return Predicate.isFunction((outcome as { readonly apply: unknown }).apply)
+      ? undefined
+      : `${name} must pass a function to DgenServer.update`
+  })
+}
+
+/** Runs a validation and reports an exception as a problem. An outcome can have getters that throw. */
+const guardValidation = (name: string, validate: () => string | undefined): string | undefined => {
+  try {
+    return validate()
+  } catch (cause) {
+    return `${name} returned a value that throws when it is read: ${formatThrownMessage(cause)}`
+  }
+}
+
+const validateFinalOutcome = (
+  server: ServerInstance,
+  message: Message,
+  name: string,
+  outcome: Outcome | LockedOutcome
+): string | undefined => {
+  const tag = (outcome as FinalOutcome | undefined)?._tag
+  if (tag !== "Reply" && tag !== "NoReply" && tag !== "Stop") {
+    return `${name} must return an outcome, such as DgenServer.reply or DgenServer.noReply`
+  }
+  if (tag === "Reply" && message.kind !== "call") return `${name} must not reply: "${message.tag}" is not a call`
+  if (tag === "Stop" && isTerminate((outcome as FinalOutcome).state)) {
+    return `${name} must pass a state to stop, not DgenServer.terminate`
+  }
+  const actions: unknown = (outcome as FinalOutcome).actions
+  if (!Array.isArray(actions)) return `${name} must return its actions as an array, not ${formatValue(actions)}`
+  for (const action of actions) {
+    const problem = validateAction(server, action)
+    if (problem !== undefined) return `${name} requested ${problem}`
+  }
+  return undefined
+}
+
+const validateAction = ({ definition }: ServerInstance, action: Partial<ActionRequest> | null | undefined) => {
+  const declared = action?.server === definition.name ? definition.actions.get(action.tag!) : undefined
+  if (declared === undefined) {
+    const tag = formatValue(action?.tag)
+    const server = formatValue(action?.server)
+    return `the action "${tag}" of ${server}, which this definition does not declare`
+  }
+  if (declared.payload === undefined) {
+    return action!.payload === undefined
+      ? undefined
+      : `the action "${declared.tag}" with a payload, but that action takes none`
+  }
+  const checked = getValidator(declared.payload)(action!.payload)
+  // A value that is too deep is a fault of the message, which the encoding of the payload reports.
+  if (Result.isSuccess(checked) || checked.failure.isTooDeep === true) return undefined
+  return describeMismatch(`the action "${declared.tag}" with a payload that`, checked.failure)
+}
+
+/**
+ * Encodes the reply for a handler result. Returns `undefined` if the message is not a call or its reply is deferred.
+ */
+export const encodeResultReply = (message: Message, result: HandlerResult): Uint8Array | undefined => {
+  if (message.kind !== "call") return undefined
+  if (result.crashCause !== undefined) return Replies.crashed(result.crashCause)
+  if (result.outcome === "stop") return Replies.stopped(formatValue(result.stopReason))
+  return result.reply === undefined ? undefined : Replies.encode(message, result.reply)
+}

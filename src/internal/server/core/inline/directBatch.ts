@@ -1,0 +1,315 @@
+/**
+ * Runs direct messages, which bypass the queue. The messages that arrive during a transaction of the server form the
+ * next batch, and a lone message is a batch of one. Three policies extend `DirectBatcher`:
+ *
+ * | Policy              | Messages                       | If the server is busy | After a conflict  |
+ * | ------------------- | ------------------------------ | --------------------- | ----------------- |
+ * | `InlineCalls`       | calls of the server's process  | enqueue               | retry, or enqueue |
+ * | `GuestCalls`        | calls to another host's server | enqueue               | enqueue           |
+ * | `OutOfBandMessages` | priority and info messages     | run                   | retry             |
+ *
+ * Owner: one fiber per batch, which shutdown waits for. A sender only awaits its result, so its timeout or interruption
+ * cannot lose an action or leak a lock.
+ *
+ * 1. The senders of a batcher are in arrival order, and `core/client/occupancy.ts` bounds their number. A batcher has at most
+ *    one batch that runs or waits for the server's permit.
+ * 2. A message stays in its batcher until it has a result or its sender stops waiting. After that no new transaction
+ *    includes it, so it is handled at most once, and a call is never both replied to and enqueued.
+ */
+import * as Cause from "effect/Cause"
+import type * as Context from "effect/Context"
+import * as Deferred from "effect/Deferred"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import type { BackendError } from "../../../../BackendError.ts"
+import type { Transaction } from "../../../../Transaction.ts"
+import { isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
+import { awaitEager } from "../../../base/runtime/eager.ts"
+import { withFinalizer } from "../../../base/runtime/withFinalizer.ts"
+import { withDefaultTelemetry } from "../../../base/telemetry/settings.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { isCausedByTransaction } from "../../../store/transaction/failures.ts"
+import type { Read } from "../../../store/transaction/reads/reads.ts"
+import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
+import type { TransactionOptions } from "../../../store/transaction/retries/transactionState.ts"
+import { ImpureTransaction } from "../../../store/transaction/strictMode.ts"
+import { QueueFull, type ServerKilled } from "../../definition/errors/errors.ts"
+import type { Ticket } from "../../extensions/admission/ticket.ts"
+import { serverIdentity } from "../../storage/layout.ts"
+import type { Limit } from "../actions/limit.ts"
+import { HandlerCrash } from "../handlers/invoke.ts"
+import type { ServerInstance, UnreadableState } from "../instance/instance.ts"
+import { applyMessages, MAX_BATCH_MESSAGES, nextBatchSize, shorterBatchSize } from "../pipeline/apply.ts"
+import { LimitCrash } from "../pipeline/applyMessage.ts"
+import { finishTransaction } from "../pipeline/finish.ts"
+import { BatchProgress, type FinishedBatch, type MessageSource } from "../pipeline/model.ts"
+import { type ReadPolicy, readServer, type ServerStatus } from "./directReads.ts"
+import {
+  type DirectFailure,
+  type DirectMessage,
+  encodeAsQueued,
+  forkInServer,
+  type MessageProgress,
+  report,
+  reportApplied,
+  reportCrash,
+  reportFailure,
+  type Sender
+} from "./directResult.ts"
+
+export type BatchFailure = BackendError | HandlerCrash | UnreadableState | ServerKilled
+
+/** The result of a transaction that found that its messages cannot bypass the queue. */
+export class Blocked {
+  /** Identifies the first queued message, if the queue is the only obstacle. */
+  readonly head: string | undefined
+  constructor(head?: string) {
+    this.head = head
+  }
+}
+
+/** Why the transaction of a batch has failed. */
+export type Diagnosis =
+  /** A later message is at fault, or the batch is too large. */
+  | { readonly _tag: "NeedsShorterBatch"; readonly size: number; readonly error: BatchFailure }
+  /** The locked handler or the actions of the first message would exceed a limit of the host. */
+  | { readonly _tag: "AtLimit"; readonly error: LimitCrash }
+  /** Strict mode found that a handler is not pure. */
+  | { readonly _tag: "Impure"; readonly error: BatchFailure; readonly defect: ImpureTransaction }
+  /** The first message is at fault. */
+  | { readonly _tag: "Crashed"; readonly error: HandlerCrash; readonly logs: BatchProgress["logs"] }
+  /** No message is at fault, nothing was committed, and a consumer of the queue may succeed. */
+  | { readonly _tag: "Recoverable"; readonly error: BackendError }
+  /** The server is gone or unreadable, the store refuses the transaction, or the result of the commit is unknown. */
+  | { readonly _tag: "Fatal"; readonly error: Exclude<BatchFailure, HandlerCrash> }
+
+export abstract class DirectBatcher implements ReadPolicy {
+  readonly server: ServerInstance
+  /** The messages that have no result yet. */
+  protected readonly senders = new Set<Sender>()
+  /** Number of calls that were enqueued instead and have no reply yet. */
+  #queuedCalls = 0
+  #hasBatch = false
+  #batchLimit = MAX_BATCH_MESSAGES
+
+  constructor(server: ServerInstance) {
+    this.server = server
+  }
+
+  // --- What a policy decides ---
+
+  abstract readonly keepsQueueOrder: boolean
+  /** Returns whether a new call goes to the queue at once, because an attempt would be wasted. */
+  abstract skipsAttempt(idempotencyKey: string | undefined): boolean
+  /** Waits for a reply that comes after the call's transaction. */
+  abstract awaitReply<A>(reply: Effect.Effect<A, unknown>): Effect.Effect<A, unknown>
+  /** Runs the next batch, with `transact`, or settles the waiting messages without one. It holds the server's permit. */
+  protected abstract runBatch(): Effect.Effect<void>
+  abstract stateReads(tx: Attempt): ReadonlyArray<Read>
+  /** Returns `Blocked` if the messages must not run on the server as the transaction has found it. */
+  protected abstract findObstacle(tx: Attempt, status: ServerStatus): Effect.Effect<Blocked | undefined>
+  /** Reacts to a commit, before the senders get their results. Blocked messages run again unless this settles them. */
+  protected abstract onCommitted(result: FinishedBatch | Blocked): void
+  /** Reacts to a failure. Messages that are not settled run in the next batch. */
+  protected abstract onFailed(batch: ReadonlyArray<Sender>, diagnosis: Diagnosis): void
+
+  // --- Sending ---
+
+  protected get callsInProgress(): number {
+    return this.senders.size + this.#queuedCalls
+  }
+
+  /** Waits for the reply to a call that went to the queue instead. A priority call does that if this host cannot read the state. */
+  awaitQueued<A>(reply: Effect.Effect<A, unknown>): Effect.Effect<A, unknown> {
+    return withFinalizer((setFinalizer) => {
+      this.#queuedCalls++
+      setFinalizer(() => {
+        this.#queuedCalls--
+      })
+      return this.awaitReply(reply)
+    })
+  }
+
+  /** Sends a message, and returns its progress as soon as that is known. */
+  send({ data, input }: DirectMessage, ticket?: Ticket): Effect.Effect<MessageProgress, DirectFailure | QueueFull> {
+    return withFinalizer((setFinalizer, { context }): Effect.Effect<MessageProgress, DirectFailure | QueueFull> => {
+      const { keepsQueueOrder, server } = this
+      const { definition: { maxQueueLength: limit }, occupancy } = server
+      const length = (keepsQueueOrder ? occupancy?.waiting : occupancy?.outOfBand) ?? 0
+      if (length >= limit) return Effect.fail(new QueueFull({ ...serverIdentity(server), length, limit }))
+      const sender: Sender = {
+        input,
+        data,
+        context: withDefaultTelemetry(context, server.context),
+        toEnvelope: keepsQueueOrder ? (tx) => encodeAsQueued(sender, tx.timeMillis) : undefined,
+        wasAttempted: false,
+        permit: undefined,
+        ticket,
+        holders: 1,
+        leave: occupancy?.enter(keepsQueueOrder ? "inline" : "outOfBand", input.key),
+        result: Deferred.makeUnsafe()
+      }
+      setFinalizer(() => {
+        this.senders.delete(sender)
+        removeHolder(sender)
+      })
+      ticket?.enterTransaction()
+      return this.submit(sender)
+    })
+  }
+
+  /** Adds a message to the next batch, and waits for its result. */
+  protected submit(sender: Sender): Effect.Effect<MessageProgress, DirectFailure> {
+    this.senders.add(sender)
+    this.#startBatch()
+    return awaitEager(sender.result)
+  }
+
+  // --- Batches ---
+
+  #startBatch(): void {
+    if (this.#hasBatch || this.senders.size === 0) return
+    const first = this.senders.values().next().value!
+    this.#hasBatch = true
+    const run = Effect.onExitPrimitive(this.withPermit(Effect.suspend(() => this.runBatch())), () => {
+      this.#hasBatch = false
+      this.#startBatch()
+    })
+    forkInServer(this.server, first, run)
+    this.server.waitingTurn?.raise()
+  }
+
+  /** Senders get their results while the permit is held. Those that send again at once therefore form one batch. */
+  protected withPermit(batch: Effect.Effect<void>): Effect.Effect<void> {
+    return this.server.permit.run(batch)
+  }
+
+  protected nextBatch(): ReadonlyArray<Sender> {
+    return [...this.senders].slice(0, this.#batchLimit)
+  }
+
+  /** Handles a batch in one transaction, and reports to its senders. */
+  protected transact(batch: ReadonlyArray<Sender>, options: TransactionOptions<unknown>): Effect.Effect<void> {
+    if (batch.length === 0) return Effect.void
+    for (const sender of batch) sender.holders++
+    const progress = new BatchProgress()
+    const body = (tx: Attempt, context: Context.Context<never>) =>
+      this.#handle(tx, context, batch.slice(0, tx.pageSize(batch.length)), progress)
+    return Effect.map(Effect.exit(runTransaction(this.server.tenant, body, options)), (exit) => {
+      if (Exit.isSuccess(exit)) this.#reportCommit(batch, exit.value)
+      else this.onFailed(batch, diagnose(batch[0]!, progress, exit.cause))
+      for (const sender of batch) removeHolder(sender)
+    })
+  }
+
+  /** The body of the transaction. */
+  #handle(tx: Attempt, context: Context.Context<never>, batch: ReadonlyArray<Sender>, progress: BatchProgress) {
+    const { server } = this
+    const source: MessageSource = {
+      kind: "direct",
+      next: (index) => batch[index],
+      tryAcquire: (index, limit) => tryAcquire(batch[index]!, limit)
+    }
+    const apply = ({ header }: ServerStatus): Effect.Effect<FinishedBatch | Blocked, BatchFailure, Transaction> =>
+      Effect.flatMapEager(applyMessages(server, tx, context, header, source, progress), finishTransaction)
+    return Effect.flatMapEager(
+      readServer(this, tx, batch),
+      (status) =>
+        Effect.flatMapEager(
+          this.#findGateOrObstacle(tx, status),
+          (blocked) => blocked ? Effect.succeed(blocked) : apply(status)
+        )
+    )
+  }
+
+  #findGateOrObstacle(tx: Attempt, status: ServerStatus): Effect.Effect<Blocked | undefined> {
+    return Effect.flatMapEager(
+      this.server.tenant.gate.isOpenIn(tx),
+      (isOpen) => isOpen ? this.findObstacle(tx, status) : Effect.succeed(new Blocked())
+    )
+  }
+
+  // --- Results ---
+
+  #reportCommit(batch: ReadonlyArray<Sender>, result: FinishedBatch | Blocked): void {
+    this.onCommitted(result)
+    if (result instanceof Blocked) return
+    const { acquired, applied } = result
+    this.#batchLimit = nextBatchSize(this.#batchLimit, batch.length, applied.length)
+    this.settle(batch.slice(0, applied.length), (sender, index) => {
+      // A message that acquires the lock ends its batch.
+      const isLast = index === applied.length - 1
+      reportApplied(this.server, sender, applied[index]!, isLast ? acquired : undefined)
+      // A call that still waits for its locked handler or for a deferred reply is no load.
+      sender.ticket?.onHandled()
+    })
+  }
+
+  /** Handles a failure for which the policy has no remedy of its own. */
+  protected reportDiagnosis(batch: ReadonlyArray<Sender>, diagnosis: Exclude<Diagnosis, { _tag: "AtLimit" }>): void {
+    const { server } = this
+    const first = batch.slice(0, 1)
+    switch (diagnosis._tag) {
+      case "NeedsShorterBatch":
+        this.#batchLimit = diagnosis.size
+        return
+      case "Impure":
+        return this.settle(first, ({ result }) => Deferred.doneUnsafe(result, Exit.die(diagnosis.defect)))
+      case "Crashed":
+        return this.settle(first, (sender) => reportCrash(server, sender, diagnosis.error, diagnosis.logs))
+      case "Recoverable":
+      case "Fatal":
+        return this.settle(batch, (sender) => reportFailure(server, sender, diagnosis.error))
+    }
+  }
+
+  /** Removes senders before any of them resumes, because one that resumes can start the next batch. Then reports to each. */
+  protected settle(senders: ReadonlyArray<Sender>, report: (sender: Sender, index: number) => void): void {
+    for (const sender of senders) {
+      this.senders.delete(sender)
+      sender.leave?.()
+    }
+    senders.forEach(report)
+  }
+
+  /** Tells senders to enqueue their calls, in order. */
+  protected sendToQueue(senders: Iterable<Sender>): void {
+    this.settle([...senders], (sender) => report(sender, { _tag: "Enqueue", wasAttempted: sender.wasAttempted }))
+  }
+}
+
+const diagnose = (first: Sender, progress: BatchProgress, cause: Cause.Cause<BatchFailure>): Diagnosis => {
+  const toCrash = (defect: unknown) => new HandlerCrash(first.input.message.tag, Cause.die(defect))
+  const defect = Cause.squash(cause)
+  const error = cause.reasons.find(Cause.isFailReason)?.error ?? toCrash(defect)
+  const { logs } = progress
+
+  const size = shorterBatchSize(progress, error)
+  if (size !== undefined) return { _tag: "NeedsShorterBatch", size, error }
+  if (error instanceof LimitCrash) return { _tag: "AtLimit", error }
+  if (isInstanceOf(defect, ImpureTransaction)) return { _tag: "Impure", defect, error }
+  if (error._tag === "Crash") return { _tag: "Crashed", error, logs }
+  if (error._tag !== "BackendError") return { _tag: "Fatal", error }
+  if (!isCausedByTransaction(error)) return { _tag: error.isRetryable ? "Recoverable" : "Fatal", error }
+  // The transaction has exceeded a limit of the store, either for the state or for the message.
+  return progress.isInStateTransfer ? { _tag: "Recoverable", error } : { _tag: "Crashed", error: toCrash(error), logs }
+}
+
+/** Releases what a message holds, once its sender has stopped waiting and no transaction includes it. */
+const removeHolder = (sender: Sender): void => {
+  sender.holders--
+  if (sender.holders > 0) return
+  sender.leave?.()
+  sender.permit?.release()
+  sender.ticket?.leaveTransaction()
+}
+
+/** Takes a permit for a message, unless it has one. A new message does not overtake those that wait for a permit. */
+const tryAcquire = (sender: Sender, limit: Limit): boolean => {
+  if (sender.permit?.limit === limit) return true
+  sender.permit?.release()
+  const permit = limit.makePermit()
+  const isAcquired = limit.waiters.size === 0 && permit.tryAcquire()
+  sender.permit = isAcquired ? permit : undefined
+  return isAcquired
+}

@@ -1,0 +1,100 @@
+/**
+ * The policy for priority and info messages, which run ahead of the queue, and also while the server is locked.
+ *
+ * 1. The messages are retried until they commit or the retry loop gives up.
+ * 2. A message whose locked handler or actions would exceed a limit of its host writes nothing. It waits for a permit
+ *    outside the batcher, so that it delays no other message.
+ * 3. Only a closed work gate blocks the messages. Their senders then wait for it in the same way.
+ */
+import * as Context from "effect/Context"
+import * as Deferred from "effect/Deferred"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import { memoize } from "effect/Function"
+import { withFinalizer } from "../../../base/runtime/withFinalizer.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import type { Read } from "../../../store/transaction/reads/reads.ts"
+import { recordRetry } from "../../definition/metrics.ts"
+import type { Limit } from "../actions/limit.ts"
+import { CurrentExecution } from "../client/reentrancy.ts"
+import { cancelOnEnd } from "../consumer/shutdown.ts"
+import type { ServerInstance } from "../instance/instance.ts"
+import { likelyStateReads } from "../instance/record.ts"
+import type { FinishedBatch } from "../pipeline/model.ts"
+import { Blocked, type Diagnosis, DirectBatcher } from "./directBatch.ts"
+import type { DirectFailure, MessageProgress, Sender } from "./directResult.ts"
+
+class OutOfBandMessages extends DirectBatcher {
+  readonly keepsQueueOrder = false
+
+  skipsAttempt(): boolean {
+    return false
+  }
+
+  awaitReply<A>(reply: Effect.Effect<A, unknown>): Effect.Effect<A, unknown> {
+    return cancelOnEnd(this.server, reply)
+  }
+
+  protected runBatch(): Effect.Effect<void> {
+    const { server } = this
+    return this.transact(this.nextBatch(), {
+      runsUserCode: true,
+      // These messages do not wait behind the calls of an overloaded process.
+      workClass: "interactive",
+      onRetry: (error) => recordRetry(server, error)
+    })
+  }
+
+  stateReads(tx: Attempt): ReadonlyArray<Read> {
+    return likelyStateReads(this.server, tx)
+  }
+
+  protected findObstacle(): Effect.Effect<undefined> {
+    return Effect.undefined
+  }
+
+  protected onCommitted(result: FinishedBatch | Blocked): void {
+    if (!(result instanceof Blocked)) return
+    const opened = cancelOnEnd(this.server, this.server.tenant.gate.whenOpen(Effect.void))
+    const senders = [...this.senders]
+    this.senders.clear()
+    for (const sender of senders) {
+      const submitAgain = () => {
+        sender.result = Deferred.makeUnsafe()
+        return this.submit(sender)
+      }
+      Deferred.doneUnsafe(sender.result, Effect.flatMap(opened, submitAgain))
+    }
+  }
+
+  protected onFailed(batch: ReadonlyArray<Sender>, diagnosis: Diagnosis): void {
+    if (diagnosis._tag !== "AtLimit") return this.reportDiagnosis(batch, diagnosis)
+    const sender = batch[0]!
+    const wasWaiting = this.senders.delete(sender)
+    // The sender's own fiber waits for the permit, so that its timeout ends that wait.
+    if (wasWaiting) Deferred.doneUnsafe(sender.result, this.#submitWithPermit(sender, diagnosis.error.limit))
+  }
+
+  /** Waits for a permit, and then adds the message to a batch again. */
+  #submitWithPermit(sender: Sender, limit: Limit): Effect.Effect<MessageProgress, DirectFailure> {
+    return withFinalizer((setFinalizer) => {
+      const permit = limit.makePermit()
+      sender.permit = permit
+      sender.result = Deferred.makeUnsafe()
+      const includeInLimit = Context.get(sender.context, CurrentExecution)?.excludeFromLimit?.()
+      setFinalizer(() => {
+        limit.waiters.delete(permit)
+        includeInLimit?.()
+      })
+      const acquired = Deferred.makeUnsafe<void>()
+      const wake = () => {
+        if (permit.tryAcquire()) Deferred.doneUnsafe(acquired, Exit.void)
+        else limit.addWaiter(permit, wake)
+      }
+      limit.addWaiter(permit, wake)
+      return Effect.flatMap(cancelOnEnd(this.server, Deferred.await(acquired)), () => this.submit(sender))
+    })
+  }
+}
+
+export const outOfBandMessagesOf = memoize((server: ServerInstance): DirectBatcher => new OutOfBandMessages(server))

@@ -1,0 +1,218 @@
+/**
+ * A server instance: the in-memory state of one server that runs in this process.
+ *
+ * Owner: `core/consumer/start.ts` or a host creates the instance, and it stops when their scope closes. The consumer fiber,
+ * inline calls and out-of-band messages share it.
+ *
+ * 1. `cache` holds the server's record as the latest commit left it. Only `record.ts` decides whether it is current.
+ * 2. Transactions that run handlers hold `permit`, so they run one at a time in this process (`permit.ts`).
+ * 3. `ended` completes once. After that, no message is dequeued and no call of this handle keeps waiting.
+ *    `graceExpired` completes when the shutdown grace period is over, and application code that is still running is
+ *    then interrupted (`core/consumer/shutdown.ts`).
+ */
+import type * as Cause from "effect/Cause"
+import type * as Context from "effect/Context"
+import * as Deferred from "effect/Deferred"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import * as Result from "effect/Result"
+import type { BackendError } from "../../../../BackendError.ts"
+import * as StateCodec from "../../../../StateCodec.ts"
+import type { LinkedList } from "../../../base/collections/linkedList.ts"
+import { formatThrownMessage } from "../../../base/diagnostics/formatError.ts"
+import { WaitGroup } from "../../../base/runtime/waitGroup.ts"
+import { logError } from "../../../base/telemetry/logging.ts"
+import type { StoreSlot } from "../../../store/overload/storeLoad.ts"
+import { ServerKilled, ServerStopped } from "../../definition/errors/errors.ts"
+import { getServerMetrics, type ServerMetrics } from "../../definition/metrics.ts"
+import type { Behaviour, Options, SideEffectHandlers } from "../../definition/model.ts"
+import { serverIdentity } from "../../storage/layout.ts"
+import { recordLoadFailure } from "../../storage/loadFailure.ts"
+import { decodeError } from "../../storage/state.ts"
+import type { ClientTarget } from "../../storage/target.ts"
+import { decodeTuid } from "../../storage/tuid.ts"
+import type { Limit } from "../actions/limit.ts"
+import { Occupancy } from "../client/occupancy.ts"
+import { resetGauges } from "./gauges.ts"
+import { Permit } from "./permit.ts"
+import { StateEntry } from "./stateCache.ts"
+
+/** The state shared by the parts of a running server. */
+export interface ServerInstance extends ClientTarget, ShutdownSignal {
+  /** The definition name and the tuid, formatted for logs. */
+  readonly name: string
+  readonly behaviour: Behaviour
+  readonly effects: SideEffectHandlers
+  readonly options: Omit<Options, "tuid">
+  /** The tuid that application code receives, or an `UnreadableState` if `keys.tuid` does not decode. No handler runs then. */
+  readonly tuid: unknown
+  readonly codec: StateCodec.StateCodec<unknown>
+  /**
+   * The running work: the consumer and direct messages. Shutdown waits for this group and not for scoped fibers, because
+   * the wait must be bounded, and because a fiber may close its scope before it first suspends and is attached to it.
+   */
+  readonly inFlight: WaitGroup
+  readonly permit: Permit
+  /** The slot for which a turn waits while it holds `permit`. A caller who waits behind that turn raises it. */
+  waitingTurn: StoreSlot | undefined
+  /** True if the queue had messages or the server was locked when this process last looked. Calls are then enqueued. */
+  hasBacklog: boolean
+  /** `undefined` without a `maxQueueLength`. */
+  readonly occupancy: Occupancy | undefined
+  /** The context in which the server was started, used for metrics. */
+  readonly context: Context.Context<never>
+  /** Whether a host or a guest runs this instance. */
+  readonly isHosted: boolean
+  /** The services of the host that runs this instance, if any. */
+  readonly host?: HostServices | undefined
+  readonly metrics: ServerMetrics
+  readonly graceExpired: Deferred.Deferred<void>
+  /** Whether the shutdown grace period has begun. */
+  isClosing: boolean
+  /** A callee's entry stays private, because its call can be undone (`extensions/transactional/attemptStates.ts`). */
+  readonly cache: StateEntry
+  /** The number of direct batches in a row that found the cached record current, and the server idle. */
+  hitStreak: number
+  /** False once a load has looked for the server's recorded load failure. Only the servers of a host do that. */
+  mayHaveLoadFailure: boolean
+  /** The latest message whose state was too slow to encode, and how often it was (`core/pipeline/slowEncoding.ts`). */
+  slowEncoding: { readonly id: string; readonly attempts: number } | undefined
+  /** The causes of the messages whose handlers must not run again (`core/deadLetters/impureMessages.ts`). */
+  impureMessages: Map<string, Cause.Cause<unknown>> | undefined
+  /** The earliest expiry of a started server's idempotency records, as far as its consumer knows. */
+  nextExpiryMillis: number
+  /** Wakes the consumer while it is idle. */
+  wakeIdle: (() => void) | undefined
+  /** Whether the consumer, which counts as in-flight work, is waiting for messages. */
+  isConsumerIdle: boolean
+}
+
+/** Signals that a handle or a host has stopped, which ends the calls that wait on it. */
+interface ShutdownSignal {
+  readonly ended: Deferred.Deferred<StopInfo>
+  /** The listeners of waiting calls. The list is created for the first call. */
+  onEnd?: LinkedList<() => void> | undefined
+}
+
+/** Completes the signal and runs its listeners. Returns `false` if it was already completed. */
+export const signalShutdown = (signal: ShutdownSignal, info: StopInfo): boolean => {
+  if (!Deferred.doneUnsafe(signal.ended, Exit.succeed(info))) return false
+  signal.onEnd?.values.forEach((listener) => listener())
+  return true
+}
+
+/**
+ * The services that a host provides to its servers. A waiting call is cancelled by the host's shutdown signal and not
+ * by the server's. When a hosted server stops, the host activates it again, so the call can still get its reply.
+ */
+export interface HostServices extends ShutdownSignal {
+  /** Whether the definition has a host with other code, to which a server can be delegated. */
+  readonly hasOtherVersions: Effect.Effect<boolean>
+  /** What the host knows about the recorded load failures of its definition. */
+  readonly loadFailures: { readonly mayExist: boolean; onRecorded(): void }
+  readonly lockLimit: Limit
+  readonly actionLimit: Limit
+}
+
+/** The reason why a handle has stopped. */
+export interface StopInfo {
+  readonly reason: string
+  readonly killed: boolean
+}
+
+/** The side-effect handlers of an instance that neither locks nor runs an action. */
+export const NO_SIDE_EFFECTS: SideEffectHandlers = { actions: new Map(), locked: new Map(), deadLetter: undefined }
+
+/** Creates a server instance. The instance of a `callTx` exists only for that call, and takes no other messages. */
+export const make = (
+  parts: Pick<ServerInstance, keyof ClientTarget | "behaviour" | "effects" | "options" | "context" | "host"> & {
+    readonly isCallee?: boolean
+    readonly isHosted?: boolean
+  }
+): ServerInstance => ({
+  definition: parts.definition,
+  behaviour: parts.behaviour,
+  effects: parts.effects,
+  options: parts.options,
+  tenant: parts.tenant,
+  tuid: Result.getOrElse(decodeTuid(parts.definition, parts.keys.tuid), toUnreadableTuid),
+  keys: parts.keys,
+  context: parts.context,
+  isHosted: parts.isHosted === true,
+  host: parts.host,
+  name: `${parts.definition.name} ${parts.keys.tuidText}`,
+  codec: StateCodec.make(parts.definition.state),
+  inFlight: new WaitGroup(),
+  permit: new Permit(),
+  waitingTurn: undefined,
+  hasBacklog: false,
+  occupancy: parts.isCallee === true ? undefined : Occupancy.acquire(parts),
+  onEnd: undefined,
+  metrics: getServerMetrics(parts.definition.name),
+  ended: Deferred.makeUnsafe<StopInfo>(),
+  graceExpired: Deferred.makeUnsafe<void>(),
+  isClosing: false,
+  cache: new StateEntry(parts.definition, parts.keys),
+  hitStreak: 0,
+  mayHaveLoadFailure: true,
+  slowEncoding: undefined,
+  impureMessages: undefined,
+  nextExpiryMillis: Infinity,
+  isConsumerIdle: false,
+  wakeIdle: undefined
+})
+
+const end = (server: ServerInstance, info: StopInfo): void => {
+  if (!signalShutdown(server, info)) return
+  server.cache.close()
+  server.occupancy?.release(server)
+  resetGauges(server)
+  server.wakeIdle?.()
+}
+
+/** Stops a server's handle. Has no effect if the handle has already stopped. */
+export const stop = (server: ServerInstance, reason: string): void => end(server, { reason, killed: false })
+
+/** Stops the handle of a server that was killed. Has no effect if the handle has already stopped. */
+export const stopKilled = (server: ServerInstance): void =>
+  end(server, { reason: "the server was killed", killed: true })
+
+const recordUnreadable = (server: ServerInstance, failure: UnreadableState): Effect.Effect<void> =>
+  Effect.ensuring(recordLoadFailure(server, failure), Effect.sync(() => server.host?.loadFailures.onRecorded()))
+
+/** Stops the handle of a server whose state cannot be read. No failed delivery attempt is recorded. */
+export const stopUnreadable = (server: ServerInstance, failure: UnreadableState): Effect.Effect<void> =>
+  logError(`${server.name}: stopping, because the state cannot be read`, failure.error).pipe(
+    Effect.andThen(recordUnreadable(server, failure)),
+    Effect.ensuring(Effect.sync(() => stop(server, formatThrownMessage(failure.error))))
+  )
+
+/** Records that a host cannot load a state, and makes the next load delete that record. */
+export const reportUnreadable = (server: ServerInstance, failure: UnreadableState): Effect.Effect<void> => {
+  server.mayHaveLoadFailure = true
+  server.cache.drop()
+  return recordUnreadable(server, failure)
+}
+
+/** Returns whether a server's handle has stopped. */
+export const isEnded = (server: ServerInstance): boolean => Deferred.isDoneUnsafe(server.ended)
+
+/** Returns the error for operations on a stopped handle. */
+export const toStopError = (server: ServerInstance, info: StopInfo): ServerStopped | ServerKilled | BackendError => {
+  if (info.killed) return new ServerKilled(serverIdentity(server))
+  return server.tenant.recovery.finalError ?? new ServerStopped({ ...serverIdentity(server), reason: info.reason })
+}
+
+/** The failure for a stored state that cannot be read or migrated. It stops the server. */
+export class UnreadableState {
+  readonly _tag = "Unreadable"
+  readonly error: StateCodec.StateError
+  /** The version of the stored state, if it is known. */
+  readonly version: string | undefined
+  constructor(error: StateCodec.StateError, version?: string) {
+    this.error = error
+    this.version = version
+  }
+}
+
+const toUnreadableTuid = (problem: string) => new UnreadableState(decodeError("SchemaMismatch", problem))

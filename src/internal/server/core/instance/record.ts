@@ -1,0 +1,224 @@
+/**
+ * Loads and saves the record of a server: its header and its state. A turn loads the record once, and saves it once.
+ *
+ * Owner: the turn, which holds the server's permit. Between turns, the record is in the state cache (`stateCache.ts`).
+ *
+ * 1. The cached state is used only if the stored header still has its version. A version is unique to the transaction
+ *    attempt that wrote it, so a state whose commit failed never matches.
+ * 2. The rest of a cached header only predicts reads, because it can change without a new version.
+ */
+import * as Effect from "effect/Effect"
+import type { StateError, Stored } from "../../../../StateCodec.ts"
+import type { Transaction } from "../../../../Transaction.ts"
+import * as Bytes from "../../../base/encoding/bytes.ts"
+import { suspendEager } from "../../../base/runtime/eager.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import type { Read } from "../../../store/transaction/reads/reads.ts"
+import { withAttempt } from "../../../store/transaction/service.ts"
+import { Catalogs } from "../../features/indexes/storage.ts"
+import { NO_ROWS, toRetained } from "../../state/packedState.ts"
+import * as Header from "../../storage/header.ts"
+import { clearingLoadFailure, loadFailureKey } from "../../storage/loadFailure.ts"
+import {
+  addToList,
+  decodeHeader,
+  firstStateRows,
+  isLikelySplit,
+  OutdatedState,
+  readState,
+  type ServerRecord,
+  splitStates
+} from "../../storage/state.ts"
+import { hasStateRows, writeHeader, writeState } from "../../storage/stateWrite.ts"
+import type { PureRunner } from "../handlers/purity.ts"
+import { type ServerInstance, UnreadableState } from "./instance.ts"
+import { LARGE_STATE_BYTES, reportLargeState } from "./largeStates.ts"
+
+// --- Loading ---
+
+export interface LoadedRecord extends ServerRecord {
+  /** Whether `init` has written. The state must then be stored, or the next message would repeat those writes. */
+  hasInitWrites?: boolean
+}
+
+export const decodeHeaderOrUnreadable = (bytes: Uint8Array): Effect.Effect<Header.ServerHeader, UnreadableState> =>
+  Effect.mapErrorEager(decodeHeader(bytes), (error) => new UnreadableState(error))
+
+const mustCheckLoadFailure = ({ host, mayHaveLoadFailure }: ServerInstance): boolean =>
+  mayHaveLoadFailure && host?.loadFailures.mayExist === true
+
+/** Returns what to read together with the header, in order to load the state. It is nothing if the cache is probably current. */
+export const likelyStateReads = (server: ServerInstance, tx: Attempt): ReadonlyArray<Read> =>
+  server.options.cache && server.cache.record !== undefined && !server.cache.isContended
+    ? []
+    : storedStateReads(server, tx)
+
+/**
+ * Returns the reads of a split state's first rows, and of a load failure that may be recorded. A server that is not cached
+ * may be new, and then needs the catalog of indexes. On a sharded store, that key is read only once the server has proved new.
+ */
+export const storedStateReads = (server: ServerInstance, tx: Attempt): ReadonlyArray<Read> => {
+  const { cache: { record: cached }, definition, keys } = server
+  const isSplit = cached === undefined ? isLikelySplit(tx, definition) : cached.header.packedState === undefined
+  const readsCatalog = cached === undefined && tx.keyspace.backend.isSharded !== true
+  return [
+    ...isSplit ? [firstStateRows(keys)] : [],
+    ...readsCatalog ? [Catalogs.prefixOf(keys.ref.indexes)] : [],
+    ...mustCheckLoadFailure(server) ? [loadFailureKey(keys)] : []
+  ]
+}
+
+/** Loads the record for a header from the cache, or else from the store. */
+export const loadRecord = (
+  server: ServerInstance,
+  header: Header.ServerHeader
+): Effect.Effect<LoadedRecord, UnreadableState, Transaction> => {
+  const { cache: { record: cached }, options } = server
+  const isCached = options.cache && cached?.header.version === header.version
+  server.cache.isContended = !isCached && cached !== undefined
+  const isLarge = (header.stateSize ?? 0) >= LARGE_STATE_BYTES
+  const load = isCached
+    ? Effect.succeed({ header, state: cached.state, stored: cached.stored })
+    : readAndCache(server, header, isLarge)
+  // A large state can have been cached by an attempt that did not commit, and `callTx` deletes no load failure.
+  if (isCached && !isLarge && !server.definition.hasTransactionalCalls) return load
+  if (!mustCheckLoadFailure(server)) return load
+  return withAttempt((tx) => {
+    tx.onCommit.push(() => {
+      server.mayHaveLoadFailure = false
+    })
+    const reads = tx.prefetch(() => isCached ? [] : storedStateReads(server, tx))
+    return Effect.flatMapEager(reads, () => clearingLoadFailure(tx, server.keys, load))
+  })
+}
+
+/** Reads the state. A large state is cached at once, so that a transaction that fails does not cause another load. */
+const readAndCache = (
+  server: ServerInstance,
+  header: Header.ServerHeader,
+  isLarge: boolean
+): Effect.Effect<LoadedRecord, UnreadableState, Transaction> =>
+  withAttempt((tx) =>
+    Effect.mapBoth(readState(server.definition, server.keys, header, "write"), {
+      onSuccess: ({ state, stored }) => {
+        const record = { header, state, stored }
+        if (isLarge && server.options.cache && !tx.hasSpeculated) server.cache.set(record)
+        return record
+      },
+      onFailure: (error) => new UnreadableState(error, header.version)
+    })
+  )
+
+/** Loads the record, or runs `init` if the server has no header. */
+export const loadOrInit = (
+  server: ServerInstance,
+  tx: Attempt,
+  runner: PureRunner,
+  header: Header.ServerHeader | undefined
+): Effect.Effect<LoadedRecord, UnreadableState, Transaction> => {
+  if (header !== undefined) return loadRecord(server, header)
+  if (tx.keyspace.backend.isSharded !== true) return runInit(server, tx, runner)
+  // A read in the middle of the batch would start a look-ahead, which runs the handlers once more.
+  const catalog = tx.prefetch(() => [Catalogs.prefixOf(server.keys.ref.indexes)])
+  return Effect.flatMap(catalog, () => runInit(server, tx, runner))
+}
+
+/** Runs `init` for a server that has no state, such as a hosted server on its first message. */
+const runInit = (
+  server: ServerInstance,
+  tx: Attempt,
+  runner: PureRunner
+): Effect.Effect<LoadedRecord, never> => {
+  const { writeCount } = tx
+  splitStates.record(tx, server.definition, "unneeded")
+  const init = runner.run("init", suspendEager(() => server.behaviour.init({ tuid: server.tuid })))
+  return Effect.map(Effect.orDie(init), ({ state }) => {
+    const header = Header.initialHeader(server.definition)
+    const normalized = server.codec.preview(server.keys.state, undefined, state)
+    const hasInitWrites = tx.writeCount > writeCount
+    return { header, state: normalized === undefined ? state : normalized.value, stored: undefined, hasInitWrites }
+  })
+}
+
+// --- Saving ---
+
+/**
+ * Returns a function that normalizes the state between two messages of a batch. The function returns the value that
+ * would be read back if the state were committed, so batching does not change what handlers see. It returns `undefined`
+ * for a state that does not match the schema.
+ */
+export const makeStateNormalizer = (
+  { codec, keys }: ServerInstance,
+  loaded: LoadedRecord
+): (state: unknown) => Pick<Stored<unknown>, "value" | "size"> | undefined => {
+  let stored = loaded.stored instanceof OutdatedState ? loaded.stored.draft : loaded.stored
+  return (state) => {
+    if (Object.is(state, loaded.state)) return { value: state, size: loaded.header.stateSize ?? 0 }
+    const next = codec.preview(keys.state, stored, state)
+    stored = next ?? stored
+    return next
+  }
+}
+
+/** The header fields, other than those of the state, that a transaction can change. */
+export type HeaderChange = Partial<Pick<Header.ServerHeader, "lock" | "hasIdempotencyRecords" | "indexes">>
+
+/**
+ * Writes what has changed in a record. A changed state gets a new version. The record is cached at pre-commit, when it
+ * becomes visible to other transactions of this process.
+ *
+ * A new server whose state is still the result of `init` is normally not stored. `mustCreate` stores it anyway, for a
+ * transaction that writes other data for the server. A look-ahead only keeps the state, for a later `callTx`.
+ */
+export const saveRecord = (
+  server: ServerInstance,
+  tx: Attempt,
+  loaded: LoadedRecord,
+  state: unknown,
+  change: HeaderChange | undefined,
+  mustCreate: boolean
+): Effect.Effect<ServerRecord, StateError | UnreadableState, Transaction> => {
+  const { definition, keys } = server
+  const changed = change === undefined ? loaded.header : { ...loaded.header, ...change }
+  const keepsStoredState = loaded.state === state || tx.isLookAhead
+  const createsServer = loaded.stored === undefined && mustCreate
+  if (keepsStoredState && !createsServer) {
+    const header = change === undefined ? changed : writeHeader(tx, keys, changed)
+    return Effect.succeed(cacheOnPreCommit(server, tx, header, state, loaded.stored))
+  }
+  const written = Effect.mapErrorEager(writeState(server, tx, loaded, state), (error) => onWriteError(server, error))
+  return Effect.mapEager(written, ({ packedState, stored }) => {
+    const version = Bytes.toLatin1(tx.attemptId)
+    const stateVersion = Header.latestStateVersion(definition)
+    if (loaded.stored === undefined) addToList(tx, keys)
+    if (stored.size >= LARGE_STATE_BYTES) reportLargeState(server, tx, stored.size, loaded.header.stateSize ?? 0)
+    const header = writeHeader(tx, keys, { ...changed, version, stateVersion, stateSize: stored.size, packedState })
+    if (!hasStateRows(loaded) && header.packedState === undefined) splitStates.record(tx, definition, "needed")
+    return cacheOnPreCommit(server, tx, header, stored.value, stored)
+  })
+}
+
+/**
+ * A mismatch can mean that the cached state was mutated in place. The cache is then dropped, because every later write would
+ * fail in the same way. No message is at fault if the result of a migration cannot be stored, so the server stops.
+ */
+const onWriteError = (server: ServerInstance, error: StateError) => {
+  if (error.reason === "SchemaMismatch") server.cache.drop()
+  return error.reason === "MigrationFailed" || error.operation === "decode" ? new UnreadableState(error) : error
+}
+
+// --- The cache ---
+
+const cacheOnPreCommit = (
+  server: ServerInstance,
+  tx: Attempt,
+  header: Header.ServerHeader,
+  state: unknown,
+  stored: ServerRecord["stored"]
+): ServerRecord => {
+  // Only a speculative read needs the bytes of the pack (`server/core/inline/directReads.ts`).
+  const packedState = header.packedState && (server.hitStreak > 0 ? toRetained(header.packedState) : NO_ROWS)
+  const record = { header: { ...header, packedState }, state, stored }
+  if (server.options.cache && stored !== undefined) tx.onPreCommitted.push(() => server.cache.set(record))
+  return record
+}

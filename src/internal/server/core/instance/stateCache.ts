@@ -1,0 +1,162 @@
+/**
+ * The records that a tenant layer keeps between transactions, so that it need not read and decode their states again. The
+ * turns of a server and `callTx` use the same entry.
+ *
+ * Owner: the tenant layer. An instance that holds an entry closes it when it stops.
+ *
+ * 1. A record can be out of date. `record.ts` uses its state only if the stored header has its version.
+ * 2. A record is given only to the definition whose schema has decoded it.
+ * 3. Entries count in the process's budget (`base/memory/cacheBudget.ts`). An eviction closes an entry that no instance holds.
+ * 4. Each instance of a server holds an entry of its own, and `callTx` uses that of the latest.
+ */
+import * as Effect from "effect/Effect"
+import { constVoid } from "effect/Function"
+import * as Scope from "effect/Scope"
+import * as StateCodec from "../../../../StateCodec.ts"
+import { CacheEntry } from "../../../base/memory/cacheBudget.ts"
+import { valueBytes } from "../../../base/memory/valueSize.ts"
+import { sharedWeakMap } from "../../../base/platform/acrossCopies.ts"
+import type { TenantRuntime } from "../../../store/tenant/service.ts"
+import type { Definition } from "../../definition/model.ts"
+import type { ServerKeys } from "../../storage/layout.ts"
+import { OutdatedState, type ServerRecord } from "../../storage/state.ts"
+
+/** What the eviction of a hosted server frees besides its state: its keys and its activation. */
+const ENTRY_BYTES = 5_000
+
+/** The share by which a state's stored size must change before all its parts are measured again. */
+const REMEASURE_SHARE = 1 / 8
+
+/** The assumed ratio of heap to stored size for the encoded result of a migration. */
+const DRAFT_FACTOR = 10
+
+export type CachedState = Readonly<Pick<StateEntry, "definition" | "keys" | "record" | "isContended">>
+
+/** Runs after an eviction has dropped the record of a server. */
+type OnEvicted = (keys: ServerKeys) => void
+
+/** The cached record of one server. Until the entry is opened, it is private and is not counted. */
+export class StateEntry {
+  readonly definition: Definition
+  readonly keys: ServerKeys
+  record: ServerRecord | undefined = undefined
+  /** Whether the latest load found the record out of date. */
+  isContended = false
+  #entries: Entries | undefined
+  #share: CacheEntry<StateEntry> | undefined
+  #onEvicted: OnEvicted | undefined
+  #measuredSize = 0
+  #measuredBytes = 0
+
+  constructor(definition: Definition, keys: ServerKeys) {
+    this.definition = definition
+    this.keys = keys
+  }
+
+  get isHeld(): boolean {
+    return this.#onEvicted !== undefined
+  }
+
+  /** Makes this the server's entry in `entries`. It takes over the record of an entry that no instance holds. */
+  open(entries: Entries, onEvicted?: OnEvicted): void {
+    const previous = entries.get(this.keys.prefixString)
+    if (previous?.isHeld === false) {
+      if (previous.definition === this.definition) this.copy(previous)
+      previous.close()
+    }
+    entries.set(this.keys.prefixString, this)
+    this.#entries = entries
+    this.#onEvicted = onEvicted
+    this.#share = new CacheEntry<StateEntry>(this, StateEntry.#evict)
+  }
+
+  close(): void {
+    this.#share?.remove()
+    this.#share = undefined
+    if (this.#entries?.get(this.keys.prefixString) === this) this.#entries.delete(this.keys.prefixString)
+  }
+
+  copy(source: CachedState | undefined): void {
+    this.record = source?.record
+    this.isContended = source?.isContended === true
+  }
+
+  set(record: ServerRecord): void {
+    this.record = record
+    this.recordUse()
+  }
+
+  drop(): void {
+    this.record = undefined
+  }
+
+  /** Counts the entry in the budget as the most recently used. That can evict it. */
+  recordUse(): void {
+    this.#share?.use(this.#estimateRecord() + (this.keys.isHosted ? ENTRY_BYTES : 0))
+  }
+
+  static #evict(entry: StateEntry): void {
+    entry.drop()
+    if (entry.#onEvicted === undefined) entry.close()
+    else entry.#onEvicted(entry.keys)
+  }
+
+  #estimateRecord(): number {
+    if (this.record?.stored === undefined) return 0
+    const { header, state, stored } = this.record
+    if (Math.abs(stored.size - this.#measuredSize) > REMEASURE_SHARE * this.#measuredSize) {
+      this.#measuredSize = stored.size
+      this.#measuredBytes = stored instanceof OutdatedState
+        ? valueBytes(state, stored.size) + DRAFT_FACTOR * stored.size
+        : StateCodec.heapBytes(stored)
+    }
+    return this.#measuredBytes + (header.packedState?.length ?? 0)
+  }
+}
+
+/** The entries by the key prefixes of their servers. */
+type Entries = Map<string, StateEntry>
+
+const caches = sharedWeakMap<TenantRuntime["services"], StateCache>("stateCaches")
+
+export class StateCache {
+  readonly #entries: Entries = new Map()
+  #isClosed = false
+
+  static of({ scope, services }: TenantRuntime): StateCache {
+    if (caches.has(services)) return caches.get(services)!
+    const cache = new StateCache()
+    caches.set(services, cache)
+    // The transactions of a recovery have no scope that would empty their cache, so it keeps nothing.
+    if (scope === undefined) cache.#close()
+    else Effect.runFork(Scope.addFinalizer(scope, Effect.sync(() => cache.#close())))
+    return cache
+  }
+
+  get(keys: ServerKeys): StateEntry | undefined {
+    return this.#entries.get(keys.prefixString)
+  }
+
+  /** Adds the entry of an instance. */
+  hold(entry: StateEntry, onEvicted: OnEvicted = constVoid): void {
+    entry.open(this.#entries, onEvicted)
+  }
+
+  /** Stores a record in the server's entry, whether or not an instance holds one. */
+  set(state: CachedState): void {
+    if (this.#isClosed) return
+    let entry = this.get(state.keys)
+    if (entry?.definition !== state.definition) {
+      entry = new StateEntry(state.definition, state.keys)
+      entry.open(this.#entries)
+    }
+    entry.copy(state)
+    entry.keys.trim()
+    entry.recordUse()
+  }
+
+  #close(): void {
+    this.#isClosed = true
+    for (const entry of this.#entries.values()) if (!entry.isHeld) entry.close()
+  }
+}

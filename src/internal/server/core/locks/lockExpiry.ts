@@ -1,0 +1,141 @@
+/**
+ * Lock expiry. A batch that finds the server locked waits for the lock, or breaks it once it has expired. The owner of
+ * a lock also breaks it, because the owner may be the only process that runs the server.
+ *
+ * A store that loses commits can bring back a lock that was released, and a transaction that failed with an unknown result
+ * can have acquired one. The owner breaks such a lock at once, because it alone knows that no section is running.
+ */
+import * as Effect from "effect/Effect"
+import * as Fiber from "effect/Fiber"
+import { equalsBytes } from "../../../../Tuple.ts"
+import * as Bytes from "../../../base/encoding/bytes.ts"
+import { sharedValue } from "../../../base/platform/acrossCopies.ts"
+import { withFinalizer } from "../../../base/runtime/withFinalizer.ts"
+import { logWarning } from "../../../base/telemetry/logging.ts"
+import { ChangeTimer, monotonicTimeMillis } from "../../../base/time/clock.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { transact } from "../../../store/transaction/retries/retryLoop.ts"
+import { withAttempt } from "../../../store/transaction/service.ts"
+import { exemptFromComparison } from "../../../store/transaction/strictMode.ts"
+import { holdsLock, type ServerHeader, type ServerLock, tryDecode } from "../../storage/header.ts"
+import { type BatchResult, type ConsumerState, millisUntilNextTimer } from "../consumer/consumerState.ts"
+import { reportDeadLetter } from "../deadLetters/attempts.ts"
+import { endLock, LOCK_BROKEN_CAUSE } from "../deadLetters/requeue.ts"
+import type { ServerInstance } from "../instance/instance.ts"
+import type { AcquiredLock } from "../pipeline/model.ts"
+
+/**
+ * Breaks the lock if it has expired. Otherwise returns an `Idle` result, which makes the consumer wait
+ * until the lock is released or expires.
+ */
+export const awaitOrBreakLock = (
+  server: ServerInstance,
+  tx: Attempt,
+  consumer: ConsumerState,
+  header: ServerHeader,
+  lock: ServerLock
+): Effect.Effect<BatchResult> =>
+  Effect.flatMap(monotonicTimeMillis, (now): Effect.Effect<BatchResult> => {
+    exemptFromComparison(tx)
+    const remainingMillis = remainingLockMillis(server, consumer, lock, now, tx.timeMillis)
+    if (remainingMillis > 0) {
+      // Timers fire even while the server is locked. Setting an earlier timer changes the queue's watch key.
+      consumer.watchLoop?.watch(tx, server.keys.push)
+      consumer.watchLoop?.watch(tx, server.keys.header)
+      const dueMillis = Math.min(remainingMillis, millisUntilNextTimer(server, consumer, tx.timeMillis))
+      return Effect.succeed({ _tag: "Idle", dueMillis })
+    }
+    // A lock that expired while the store was failing does not count against its message.
+    const cause = consumer.hasStoreFailed ? undefined : LOCK_BROKEN_CAUSE
+    const ended = endLock(tx, server.keys, header, server.options.deadLetterThreshold, cause)
+    return Effect.map(ended, (deadLetter) => ({ _tag: "Continue", deadLetter }))
+  })
+
+/** The tokens of the locks whose sections are running in this process. */
+const runningSections = sharedValue("runningSections", () => new Set<string>())
+
+/** Runs a part of a locked section. */
+export const inSection = <A, E>({ lock }: AcquiredLock, effect: Effect.Effect<A, E>): Effect.Effect<A, E> =>
+  withFinalizer((setFinalizer) => {
+    const token = Bytes.toLatin1(lock.token)
+    runningSections.add(token)
+    setFinalizer(() => {
+      runningSections.delete(token)
+    })
+    return effect
+  })
+
+/** The lock whose locked handler each server instance is running. */
+const ownLocks = new WeakMap<ServerInstance, ServerLock>()
+
+/**
+ * Completes when a lock that this instance holds expires. Until then, the instance's consumer does not break the lock,
+ * so that the locked handler is interrupted before its message is handled again.
+ */
+export const awaitOwnExpiry = (server: ServerInstance, { expiryMillis, lock }: AcquiredLock): Effect.Effect<void> =>
+  withFinalizer((setFinalizer) => {
+    ownLocks.set(server, lock)
+    setFinalizer(() => {
+      if (ownLocks.get(server) === lock) ownLocks.delete(server)
+    })
+    return Effect.flatMap(monotonicTimeMillis, (now) => Effect.sleep(Math.max(0, expiryMillis - now)))
+  })
+
+/** Breaks a lock that this process acquired, unless the lock has already ended. */
+export const breakOwnLock = (server: ServerInstance, lock: ServerLock): Effect.Effect<void> => {
+  const body = withAttempt((tx) =>
+    Effect.flatMap(tx.get(server.keys.header), (bytes) => {
+      const header = tryDecode(bytes)
+      if (!holdsLock(header, lock)) return Effect.undefined
+      server.keys.notify(tx)
+      return endLock(tx, server.keys, header, server.options.deadLetterThreshold, LOCK_BROKEN_CAUSE)
+    })
+  )
+  return Effect.matchEffect(transact(server.tenant, body), {
+    onSuccess: (deadLetter) => reportDeadLetter(server, deadLetter),
+    onFailure: (error) => logWarning(`${server.name}: could not break the expired lock of "${lock.tag}"`, error)
+  })
+}
+
+/**
+ * Runs the work that precedes a locked section to its end, and breaks the lock if it expires meanwhile. Returns whether
+ * the work ended in time.
+ */
+export const runWhileLocked = (
+  server: ServerInstance,
+  acquired: AcquiredLock,
+  work: Effect.Effect<void>
+): Effect.Effect<boolean> =>
+  Effect.flatMap(Effect.forkChild(inSection(acquired, work), { startImmediately: true }), (fiber) => {
+    const ended = Effect.as(Fiber.join(fiber), true)
+    const expired = Effect.as(awaitOwnExpiry(server, acquired), false)
+    return Effect.tap(Effect.raceFirst(ended, expired), (isInTime) => {
+      if (isInTime) return Effect.void
+      return Effect.andThen(breakOwnLock(server, acquired.lock), Fiber.join(fiber))
+    })
+  })
+
+/**
+ * Returns the time until the lock expires. The `lockTimeout` counts from the lock's stored timestamp or from when this
+ * consumer first saw the lock, whichever is earlier. A timestamp from a clock that is ahead therefore cannot prolong
+ * the lock.
+ */
+const remainingLockMillis = (
+  server: ServerInstance,
+  consumer: ConsumerState,
+  lock: ServerLock,
+  monotonicMillis: number,
+  nowMillis: number
+): number => {
+  const lockId = Bytes.toLatin1(lock.token)
+  if (server.tenant.recovery.isUncertain(lock.token) && !runningSections.has(lockId)) return 0
+  consumer.lockTimer ??= new ChangeTimer()
+  const seenMillis = consumer.lockTimer.unchangedSince(lockId, monotonicMillis)
+  const { lockTimeoutMillis } = server.options
+  const ownLock = ownLocks.get(server)
+  if (ownLock !== undefined && equalsBytes(ownLock.token, lock.token)) return lockTimeoutMillis
+  return Math.min(
+    lock.millis + lockTimeoutMillis - nowMillis,
+    seenMillis + lockTimeoutMillis - monotonicMillis
+  )
+}

@@ -1,0 +1,309 @@
+/** The transaction that follows a run of a locked handler (`lockedHandler.ts`). It releases the lock, or keeps it for a rerun. */
+import * as Cause from "effect/Cause"
+import * as Deferred from "effect/Deferred"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import * as Option from "effect/Option"
+import type { BackendError } from "../../../../BackendError.ts"
+import type { Transaction } from "../../../../Transaction.ts"
+import { formatCause } from "../../../base/diagnostics/formatError.ts"
+import { isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
+import { cappedBackoff } from "../../../base/runtime/backgroundLoop.ts"
+import { allReads } from "../../../base/runtime/eager.ts"
+import { logError, logWarning } from "../../../base/telemetry/logging.ts"
+import { describeCause, describeProblem, type ErrorText } from "../../../queue/itemHeader.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { exceedsStoreLimits, isStoreFailure } from "../../../store/transaction/failures.ts"
+import { transact } from "../../../store/transaction/retries/retryLoop.ts"
+import { CurrentAttempt } from "../../../store/transaction/service.ts"
+import { signalKey } from "../../../store/watches/watch.ts"
+import { UniqueViolation } from "../../definition/indexes.ts"
+import type { LockedOutcome, Message } from "../../definition/model.ts"
+import { prefetchHistory } from "../../features/history/storage.ts"
+import { holdsLock, type ServerLock } from "../../storage/header.ts"
+import { thresholdFor } from "../deadLetters/attempts.ts"
+import { isImpure, rememberImpure } from "../deadLetters/impureMessages.ts"
+import { clearLockedMessage, endLock, type NewDeadLetter } from "../deadLetters/requeue.ts"
+import { findErrorReply, findPause } from "../handlers/backpressure.ts"
+import {
+  HandlerCrash,
+  type HandlerResult,
+  type IncomingMessage,
+  runHandler,
+  toEffect,
+  toHandlerResult,
+  unchangedResult,
+  validateLockedOutcome
+} from "../handlers/invoke.ts"
+import type { ServerInstance, UnreadableState } from "../instance/instance.ts"
+import { decodeHeaderOrUnreadable, type LoadedRecord, loadRecord } from "../instance/record.ts"
+import { applyMessages, isCausedByMessage } from "../pipeline/apply.ts"
+import { finishTransaction } from "../pipeline/finish.ts"
+import { type AcquiredLock, type AppliedMessage, BatchProgress, type Delivery } from "../pipeline/model.ts"
+
+/** Maximum number of reruns of a locked handler whose changes overlap with concurrent changes to the state. */
+export const MAX_RERUNS = 5
+
+/** The result of a locked section. */
+export type LockedSectionResult =
+  /** The message is finished. `crashCause` is set if the locked handler of an out-of-band message crashed. */
+  | {
+    readonly _tag: "Completed"
+    readonly reply: Uint8Array | undefined
+    readonly crashCause: string | undefined
+    /** Set if the crash is a violation of a unique index. */
+    readonly violation: UniqueViolation | undefined
+  }
+  /**
+   * The lock was lost, and the message was requeued or dead-lettered. `requeued` is false for an out-of-band message.
+   */
+  | { readonly _tag: "Fenced"; readonly requeued: boolean }
+  /** The locked handler crashed, and the message was requeued or dead-lettered. */
+  | { readonly _tag: "Crashed"; readonly cause: Cause.Cause<unknown> }
+  /** The server stopped in this process. The message was requeued, unless it was an out-of-band message. */
+  | { readonly _tag: "Interrupted" }
+  | { readonly _tag: "Killed" }
+
+/** The result of the release transaction. */
+export type ReleaseResult =
+  | { readonly _tag: "Rerun"; readonly state: unknown; readonly version: string }
+  | {
+    readonly _tag: "Finished"
+    readonly result: LockedSectionResult
+    readonly applied?: AppliedMessage
+    readonly deadLetter?: NewDeadLetter | undefined
+    /** Set if the state could not be read. */
+    readonly unreadable?: UnreadableState
+  }
+
+/** One run of a locked handler. */
+export interface LockedRun {
+  readonly exit: Exit.Exit<LockedOutcome, unknown>
+  /** The state that was passed to the handler. */
+  readonly state: unknown
+  readonly version: string
+  readonly isLast: boolean
+  /** Whether the store has failed to commit the release. */
+  readonly hasStoreFailed?: boolean
+  /** Whether the outcome exceeded a limit because of the store or the stored state. */
+  readonly isBlameless?: boolean
+}
+
+/** Commits the outcome of a run. If the outcome cannot be written, releases the lock as if the handler had crashed. */
+export const finishLockedRun = (
+  server: ServerInstance,
+  acquired: AcquiredLock,
+  run: LockedRun
+): Effect.Effect<ReleaseResult, BackendError | UnreadableState> => {
+  const progress = new BatchProgress()
+  let hasStoreFailed = false
+  let isBlameless = false
+  let unknownCommitError: BackendError | undefined
+  const recordFailure = (error: ReleaseError) => {
+    if (isStoreFailure(error)) hasStoreFailed = true
+    if (error._tag === "BackendError" && error.isMaybeCommitted) unknownCommitError = error
+  }
+  // Retry while the store is unavailable. Without a `lockTimeout`, no other process would break the lock, so giving up
+  // would block the queue. A release with an unknown result can be retried too, because it depends on the lock token.
+  const shouldRetry = (error: ReleaseError) =>
+    error._tag === "BackendError" && isTransientFailure(error) && !Deferred.isDoneUnsafe(server.graceExpired)
+  const commitRelease = (exit: LockedRun["exit"]) =>
+    Effect.suspend(() => {
+      const body = releaseBody(server, acquired, { ...run, exit, hasStoreFailed, isBlameless }, progress)
+      return server.permit.run(transact(server.tenant, body, { runsUserCode: true }))
+    }).pipe(
+      Effect.tapError((error) => Effect.sync(() => recordFailure(error))),
+      Effect.retry({ while: shouldRetry, schedule: cappedBackoff(STORE_RETRY_MILLIS) })
+    )
+  const releaseAfterCrash = (cause: Cause.Cause<unknown>) => {
+    progress.logs.flush()
+    const staysQueued = acquired.lock.attempts !== undefined && crashThreshold(server, cause) > 1
+    if (staysQueued && isImpure(cause)) rememberImpure(server, acquired.input, cause)
+    return Effect.andThen(
+      logCrash(server, acquired, cause, isBlameless),
+      dieOnCrash(commitRelease(Exit.failCause(cause)))
+    )
+  }
+  const releaseWithOutcome = () =>
+    commitRelease(run.exit).pipe(
+      Effect.catch((error) => {
+        if (error._tag === "Crash") return releaseAfterCrash(withoutFailures(error.cause))
+        if (error._tag !== "BackendError" || !exceedsStoreLimits(error)) return Effect.fail(error)
+        isBlameless = !isCausedByMessage(progress, error)
+        return releaseAfterCrash(Cause.die(error))
+      }),
+      Effect.catchDefect((defect) => releaseAfterCrash(Cause.die(defect)))
+    )
+
+  const crash = Exit.isFailure(run.exit) ? toCrashCause(acquired.input.message, run.exit.cause) : undefined
+  const release = crash === undefined ? releaseWithOutcome() : releaseAfterCrash(crash)
+  // The message is not at fault if the state is unreadable, so it is requeued as after an interruption.
+  const finished = Effect.catchTag(
+    release,
+    "Unreadable",
+    (unreadable) => Effect.map(dieOnCrash(commitRelease(Exit.interrupt())), (released) => ({ ...released, unreadable }))
+  )
+  // After an unknown result, a missing token does not show that the outcome was discarded.
+  return Effect.tap(finished, (released) => {
+    const isFenced = released._tag === "Finished" && released.result._tag === "Fenced"
+    return isFenced && unknownCommitError !== undefined ? Effect.fail(unknownCommitError) : Effect.void
+  })
+}
+
+type ReleaseError = BackendError | HandlerCrash | UnreadableState
+
+/** A release that applies no outcome of the locked handler cannot crash. */
+const dieOnCrash = <A>(release: Effect.Effect<A, ReleaseError>) =>
+  Effect.catchTag(release, "Crash", (crash) => Effect.die(Cause.squash(crash.cause)))
+
+const logCrash = (
+  server: ServerInstance,
+  { input, lock }: AcquiredLock,
+  cause: Cause.Cause<unknown>,
+  isBlameless: boolean
+): Effect.Effect<void> => {
+  const subject = `${server.name}: the locked handler of "${input.message.tag}"`
+  if (isBlameless && lock.attempts !== undefined) {
+    return logError(`${subject} finished, but its outcome could not be committed; requeuing the message`, cause)
+  }
+  const pause = lock.attempts === undefined ? undefined : findPause(cause)
+  return pause === undefined
+    ? logError(`${subject} crashed; ${describeCrashConsequence(lock, crashThreshold(server, cause))}`, cause)
+    : logWarning(`${subject} is blocked by ${pause.blockedBy}; requeuing the message:`, pause.error.message)
+}
+
+/** Delay between retries while the store is unavailable or full. */
+const STORE_RETRY_MILLIS = 500
+
+/** Returns whether the transaction may succeed once the store is available or has free space. */
+const isTransientFailure = (error: BackendError): boolean =>
+  !exceedsStoreLimits(error) && error.reason._tag !== "Closed"
+
+/**
+ * Returns the cause of a handler's crash, or `undefined` if the handler failed with its call's declared error or was
+ * interrupted.
+ */
+const toCrashCause = (message: Message, cause: Cause.Cause<unknown>): Cause.Cause<unknown> | undefined =>
+  findErrorReply(message, cause) !== undefined || Cause.hasInterruptsOnly(cause) ? undefined : withoutFailures(cause)
+
+/** Turns an undeclared error into a defect, because the release replies with any error in the cause. */
+const withoutFailures = (cause: Cause.Cause<unknown>): Cause.Cause<unknown> =>
+  Cause.hasFails(cause) ? Cause.die(Cause.squash(cause)) : cause
+
+/**
+ * Returns the number of failed delivery attempts at which a crash of the locked handler dead-letters its message. Without
+ * a `deadLetterThreshold`, the first crash does, because endless retries would repeat the handler's side effects. An
+ * impure message does not run again in this process, so it can wait in the queue for a fix.
+ */
+const crashThreshold = (server: ServerInstance, cause: Cause.Cause<unknown>): number =>
+  server.options.deadLetterThreshold === Infinity && !isImpure(cause) ? 1 : thresholdFor(server, cause)
+
+/** Describes, for a log line, what happens to the message of a crashed handler. */
+const describeCrashConsequence = (lock: ServerLock, threshold: number): string => {
+  if (lock.attempts === undefined) return "the out-of-band message is lost"
+  return lock.attempts + 1 < threshold ? "requeuing the message" : "dead-lettering the message"
+}
+
+/** Returns whether a crash is due to the store, the stored state or a pause, and so counts as no delivery attempt. */
+const hasOutsideCause = (run: LockedRun, cause: Cause.Cause<unknown>): boolean => {
+  const isCausedByStore = run.hasStoreFailed === true && isStoreFailure(Cause.squash(cause))
+  return isCausedByStore || run.isBlameless === true || findPause(cause) !== undefined
+}
+
+const releaseBody = Effect.fnUntraced(function*(
+  server: ServerInstance,
+  acquired: AcquiredLock,
+  run: LockedRun,
+  progress: BatchProgress
+): Effect.fn.Return<ReleaseResult, HandlerCrash | UnreadableState, Transaction> {
+  const tx = yield* CurrentAttempt
+  const { keys, options } = server
+  const { input, lock } = acquired
+  const [headerBytes] = yield* allReads([
+    tx.get(keys.header),
+    tx.get(keys.backoff, "snapshot"),
+    prefetchHistory(tx, server)
+  ])
+  if (headerBytes === undefined) return { _tag: "Finished", result: { _tag: "Killed" } }
+  const header = yield* decodeHeaderOrUnreadable(headerBytes)
+  const fenced = { _tag: "Fenced", requeued: lock.attempts !== undefined } as const
+  if (!holdsLock(header, lock)) return { _tag: "Finished", result: fenced }
+  const threshold = Exit.isFailure(run.exit) ? crashThreshold(server, run.exit.cause) : options.deadLetterThreshold
+  /** Releases the lock and requeues its message. */
+  const releaseAndRequeue = (
+    result: LockedSectionResult,
+    error?: ErrorText,
+    { isCounted } = { isCounted: true }
+  ): Effect.Effect<ReleaseResult> => {
+    notifyUnlocked(server, tx)
+    const ended = endLock(tx, keys, header, isCounted ? threshold : undefined, error)
+    return Effect.map(ended, (deadLetter) => ({ _tag: "Finished", result, deadLetter }))
+  }
+  if (Exit.isFailure(run.exit) && !Cause.hasFails(run.exit.cause)) {
+    const { cause } = run.exit
+    if (Cause.hasInterruptsOnly(cause)) return yield* releaseAndRequeue({ _tag: "Interrupted" })
+    const isMessageStored = lock.attempts !== undefined
+    if (isMessageStored) {
+      const isCounted = !hasOutsideCause(run, cause)
+      return yield* releaseAndRequeue({ _tag: "Crashed", cause }, describeCause(cause), { isCounted })
+    }
+  }
+  const loaded = yield* loadRecord(server, header)
+  const outcome = yield* mergeOutcome(server, input, run, loaded)
+  if (outcome === undefined) {
+    if (run.isLast) return yield* releaseAndRequeue(fenced, describeProblem(RERUNS_EXHAUSTED_CAUSE))
+    return { _tag: "Rerun", state: loaded.state, version: header.version }
+  }
+  const delivery = { input, data: acquired.data, run: outcome }
+  const source = { kind: "lock", next: (index: number) => index === 0 ? delivery : undefined } as const
+  const batch = yield* applyMessages(server, tx, yield* Effect.context<never>(), loaded, source, progress)
+  const applied = (yield* finishTransaction(batch)).applied[0]!
+  notifyUnlocked(server, tx)
+  clearLockedMessage(tx, keys, lock.token)
+  const error = Exit.isFailure(run.exit) ? Cause.squash(run.exit.cause) : undefined
+  const violation = isInstanceOf(error, UniqueViolation) ? error : undefined
+  const { handled, reply } = applied
+  return { _tag: "Finished", result: { _tag: "Completed", reply, crashCause: handled!.crashCause, violation }, applied }
+})
+
+const RERUNS_EXHAUSTED_CAUSE = `the locked handler's changes conflicted with concurrent changes to the state ${
+  MAX_RERUNS + 1
+} times in a row`
+
+/** Wakes the consumers and hosts that wait for the lock. */
+const notifyUnlocked = (server: ServerInstance, tx: Attempt): void => {
+  server.hasBacklog = false
+  signalKey(server.tenant, tx, server.keys.header)
+  server.keys.notify(tx)
+}
+
+/**
+ * Returns the step that applies the locked handler's outcome to the current state, or `undefined` if the handler must
+ * run again, because another transaction has changed the same entry of the state.
+ */
+const mergeOutcome = Effect.fnUntraced(function*(
+  server: ServerInstance,
+  input: IncomingMessage,
+  run: LockedRun,
+  loaded: LoadedRecord
+): Effect.fn.Return<Delivery["run"], HandlerCrash> {
+  const ready = (handled: HandlerResult) => () => Effect.succeed(handled)
+  const toCrash = (defect: unknown) => new HandlerCrash(input.message.tag, Cause.die(defect))
+  if (Exit.isFailure(run.exit)) {
+    const failure = run.exit.cause.reasons.find((reason) => reason._tag === "Fail")
+    return failure === undefined
+      ? ready({ ...unchangedResult(loaded.state), crashCause: formatCause(run.exit.cause) })
+      : ready({ ...unchangedResult(loaded.state), reply: Exit.fail(failure.error) })
+  }
+  const outcome = run.exit.value
+  const problem = validateLockedOutcome(server, input.message, outcome)
+  if (problem !== undefined) return yield* Effect.fail(toCrash(new TypeError(problem)))
+  if (outcome._tag === "Update") {
+    const callback = Effect.suspend(() => toEffect(outcome.apply(loaded.state)))
+    return (runner) => runHandler(server, runner, input, loaded.state, callback)
+  }
+  const handled = toHandlerResult(outcome, loaded.state)
+  if (handled.terminates === true || run.version === loaded.header.version) return ready(handled)
+  const merged = yield* Effect.mapError(server.codec.merge(run.state, handled.state, loaded.state), toCrash)
+  return Option.isNone(merged) ? undefined : ready({ ...handled, state: merged.value })
+})

@@ -1,0 +1,141 @@
+/**
+ * The locked section: the code that runs outside any transaction, between the commit that acquires a server's lock and
+ * the commit that releases it.
+ *
+ * Owner: the fiber that committed the lock. The handler runs in its own fiber (`core/actions/sideEffectRunner.ts`).
+ *
+ * 1. The new state, the reply and the release commit together, and only if the header still contains the lock token.
+ *    Breaking a lock therefore fences its owner. The transaction that breaks the lock requeues the message. The owner's
+ *    handler is then interrupted and is not awaited.
+ * 2. A queued message or an inline call is stored under the lock token until it is finished. If the scope closes, the
+ *    message is requeued without a delivery attempt. An out-of-band message is not stored, and its sender receives an
+ *    error instead.
+ * 3. Changes that other transactions make while the lock is held are preserved. The handler's changes are merged with
+ *    them entry by entry. If both changed the same entry, the handler runs again on the current state, within the same
+ *    `lockTimeout`. After `MAX_RERUNS` reruns, the section gives up and commits nothing.
+ * 4. A crash of the handler releases the lock. The same commit records a failed delivery attempt and requeues or
+ *    dead-letters the message. Without a `deadLetterThreshold`, the first crash dead-letters it. If the crash pauses
+ *    the message, or is an error of a store that also fails the release, the message is requeued without a delivery
+ *    attempt. After an impure `update`, it is dead-lettered at once, or waits in the queue.
+ * 5. An unreadable state does not count as a failed delivery attempt of the message. The lock is released as if the
+ *    scope had closed, and the handle stops. During a deploy, a host delegates the server instead.
+ */
+import * as Cause from "effect/Cause"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import type { BackendError } from "../../../../BackendError.ts"
+import { IdentitySource } from "../../../base/encoding/identity.ts"
+import { retryUntilSuccess } from "../../../base/runtime/backgroundLoop.ts"
+import { logWarning } from "../../../base/telemetry/logging.ts"
+import { parentOption, traced } from "../../../base/telemetry/tracing.ts"
+import { monotonicTimeMillis } from "../../../base/time/clock.ts"
+import { SideEffectIdentities } from "../../../store/transaction/identities.ts"
+import { waitUntil } from "../../../store/watches/watchLoop.ts"
+import { record } from "../../definition/metrics.ts"
+import type { LockedOutcome } from "../../definition/model.ts"
+import type { ServerLock } from "../../storage/header.ts"
+import * as Header from "../../storage/header.ts"
+import { serverIdentity } from "../../storage/layout.ts"
+import { runActions } from "../actions/actions.ts"
+import type { LimitPermit } from "../actions/limit.ts"
+import { runSideEffect } from "../actions/sideEffectRunner.ts"
+import { reportDeadLetter } from "../deadLetters/attempts.ts"
+import { findPause } from "../handlers/backpressure.ts"
+import { detectStateMutation } from "../handlers/freezeState.ts"
+import { makeHandlerContext, toEffect } from "../handlers/invoke.ts"
+import { type ServerInstance, stopKilled, stopUnreadable, type UnreadableState } from "../instance/instance.ts"
+import type { AcquiredLock } from "../pipeline/model.ts"
+import { awaitOwnExpiry, breakOwnLock, inSection } from "./lockExpiry.ts"
+import { finishLockedRun, type LockedSectionResult, MAX_RERUNS } from "./lockRelease.ts"
+
+/** Runs the locked handler, releases the lock and its permit, and then runs the message's actions. */
+export const runLocked = (
+  server: ServerInstance,
+  acquired: AcquiredLock,
+  lockPermit: LimitPermit | undefined
+): Effect.Effect<LockedSectionResult & { readonly isDeadLettered: boolean }, BackendError | UnreadableState> =>
+  traced(inSection(acquired, runSection(server, acquired, lockPermit)), "DgenServer.locked", () => ({
+    ...parentOption(acquired.span),
+    attributes: { ...serverIdentity(server), tag: acquired.input.message.tag, messageId: acquired.input.id }
+  }))
+
+const runSection = Effect.fnUntraced(function*(
+  server: ServerInstance,
+  acquired: AcquiredLock,
+  lockPermit: LimitPermit | undefined
+) {
+  let { state, version } = acquired
+  for (let reruns = 0;; reruns++) {
+    const isExpired = reruns > 0 && (yield* monotonicTimeMillis) >= acquired.expiryMillis
+    const exit = yield* isExpired ? abandon(server, acquired.lock) : runHandler(server, acquired, state)
+    const release = yield* finishLockedRun(server, acquired, { exit, state, version, isLast: reruns >= MAX_RERUNS })
+    if (release._tag === "Rerun") {
+      state = release.state
+      version = release.version
+      continue
+    }
+    lockPermit?.release()
+    const { deadLetter, result, applied, unreadable } = release
+    const wasReleasedAsUnreadable = unreadable !== undefined && result._tag === "Interrupted"
+    if (wasReleasedAsUnreadable && server.host !== undefined && (yield* server.host.hasOtherVersions)) {
+      // A host of another version may be able to read the state, so the server does not stop.
+      return { _tag: "Fenced", requeued: acquired.lock.attempts !== undefined, isDeadLettered: false } as const
+    }
+    if (unreadable !== undefined) yield* stopUnreadable(server, unreadable)
+    if (result._tag === "Killed") stopKilled(server)
+    if (result._tag === "Fenced") yield* logFenced(server, acquired, result.requeued)
+    if (result._tag === "Crashed" && findPause(result.cause) === undefined) {
+      record(server, server.metrics.outcome("crash"), 1)
+    }
+    yield* reportDeadLetter(server, deadLetter)
+    if (applied !== undefined) {
+      const actions = { id: acquired.input.id, span: undefined, requests: applied.actions.ordinary }
+      yield* runActions(server, actions, applied.state)
+    }
+    return { ...result, isDeadLettered: deadLetter !== undefined }
+  }
+})
+
+const logFenced = (server: ServerInstance, acquired: AcquiredLock, requeued: boolean) =>
+  logWarning(
+    `${server.name}: the lock of "${acquired.input.message.tag}" was broken. The locked handler's outcome was discarded, ` +
+      (requeued
+        ? "and the message was requeued, unless it was dead-lettered or removed"
+        : "and the sender receives an error")
+  )
+
+/**
+ * Runs the handler until it completes, the shutdown grace period ends, or the lock expires or is broken. A handler
+ * that is cancelled without producing a result is reported as interrupted, even if its fiber is still running.
+ */
+const runHandler = (
+  server: ServerInstance,
+  acquired: AcquiredLock,
+  state: unknown
+): Effect.Effect<Exit.Exit<LockedOutcome, unknown>> => {
+  const { input, lock } = acquired
+  const handler = server.effects.locked.get(input.message.tag)!
+  const context = { ...makeHandlerContext(server, input), kind: lock.kind }
+  const handling = Effect.suspend(() => toEffect(handler(input.payload, state, context))).pipe(
+    Effect.provideService(SideEffectIdentities, new IdentitySource(input.id, "locked"))
+  )
+  const run = detectStateMutation(server, `the locked handler of "${input.message.tag}"`, state, handling)
+  const abandonWhen = Effect.raceFirst(awaitOwnExpiry(server, acquired), awaitLockLoss(server, lock))
+  return Effect.flatMap(runSideEffect(server, run, { blocksQueue: true, abandonWhen }), ({ cancelReason, exit }) => {
+    if (cancelReason === "abandoned") return abandon(server, lock)
+    const hasOwnExit = exit !== undefined && !(Exit.isFailure(exit) && Cause.hasInterruptsOnly(exit.cause))
+    if (hasOwnExit) return Effect.succeed(exit)
+    return Effect.succeed(
+      cancelReason === undefined ? Exit.die(new Error("the locked handler interrupted itself")) : Exit.interrupt()
+    )
+  })
+}
+
+const abandon = (server: ServerInstance, lock: ServerLock) => Effect.as(breakOwnLock(server, lock), Exit.interrupt())
+
+/** Completes when the header no longer contains the lock's token. */
+const awaitLockLoss = ({ keys, name, tenant }: ServerInstance, lock: ServerLock): Effect.Effect<void> => {
+  const isLost = (bytes: Uint8Array | undefined) => Header.holdsLock(Header.tryDecode(bytes), lock) ? undefined : true
+  const lockLoss = waitUntil(tenant, keys.header, (tx) => Effect.map(tx.get(keys.header), isLost))
+  return Effect.asVoid(retryUntilSuccess({ component: "consumer", name: `${name}: watching the lock` }, lockLoss))
+}

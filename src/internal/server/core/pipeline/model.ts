@@ -1,0 +1,128 @@
+/** The inputs and results of the message pipeline. */
+import type * as Context from "effect/Context"
+import type * as Effect from "effect/Effect"
+import type * as Tracer from "effect/Tracer"
+import type { Envelope } from "../../../queue/envelope.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import type { IndexWriter } from "../../features/indexes/writer.ts"
+import type { ServerLock } from "../../storage/header.ts"
+import type { ServerRecord } from "../../storage/state.ts"
+import type { Limit } from "../actions/limit.ts"
+import type { HandlerCrash, HandlerResult, IncomingMessage } from "../handlers/invoke.ts"
+import { LogBuffer, type PureRunner } from "../handlers/purity.ts"
+import type { ServerInstance } from "../instance/instance.ts"
+import type { LoadedRecord } from "../instance/record.ts"
+import type { PreparedActions } from "../steps/outbox.ts"
+
+/** One message as its source passes it to the pipeline. */
+export interface Delivery {
+  readonly input: IncomingMessage
+  /** The encoded payload. */
+  readonly data: unknown
+  /** The number of times that the message has taken the lock before. Default: 0. */
+  readonly lockCount?: number | undefined
+  /** The timer that sent the message. */
+  readonly timer?: Envelope["timer"]
+  /** The sender's context, in which a direct message's handler runs. */
+  readonly context?: Context.Context<never>
+  /** Returns the envelope to store if the message acquires the lock. An out-of-band message is not stored. */
+  readonly toEnvelope?: ((tx: Attempt) => Uint8Array) | undefined
+  /** Replaces the message's handler. It produces the outcome of a locked handler. */
+  readonly run?: (runner: PureRunner, state: unknown) => Effect.Effect<HandlerResult, HandlerCrash>
+}
+
+/** The messages of one transaction. */
+export interface MessageSource {
+  /**
+   * A direct message's reply is returned to its source instead of being sent. The message of a `lock` source already
+   * holds the lock, and releases it. The message of a `transaction` source is a `callTx`, which shares its transaction
+   * with other batches and can be rolled back.
+   */
+  readonly kind: "queue" | "direct" | "lock" | "transaction"
+  /** Returns the message at `index`, or `undefined` to end the batch. */
+  readonly next: (index: number) => Delivery | undefined
+  /** The time for which the attempt has waited for its first reads. It extends the time limit of the batch. */
+  readonly waitedMillis?: number | undefined
+  /** Number of messages that were read from the queue. */
+  readonly queuedCount?: number
+  /** Takes a permit for a message's locked handler or actions. If that fails, the batch fails with `LimitCrash`. */
+  readonly tryAcquire?: (index: number, limit: Limit) => boolean
+}
+
+/** How far the latest transaction attempt got. It outlives the attempt, so that a failure can be attributed. */
+export class BatchProgress {
+  logs = LogBuffer.none
+  /** The message that the attempt started last. */
+  input: IncomingMessage | undefined = undefined
+  /** Number of messages that the attempt has started to apply. */
+  startedCount = 0
+  /** True after the last message, when a failure can no longer be attributed to one message. */
+  isFinishing = false
+  /** True while the attempt loads the stored state or writes a migrated one. No message causes a limit error then. */
+  isInStateTransfer = false
+  /** The runner of the attempt's handlers. */
+  runner: PureRunner | undefined = undefined
+
+  get tag(): string | undefined {
+    return this.input?.message.tag
+  }
+}
+
+/** A message that the transaction has applied. */
+export interface AppliedMessage {
+  readonly delivery: Delivery
+  /** `undefined` if the message was dropped without running its handler. */
+  readonly handled: HandlerResult | undefined
+  readonly outcome: HandlerResult["outcome"] | "crash" | "staleTimer" | "duplicate" | "tooManyKeys" | "expired"
+  /** The encoded reply, unless the message is not a call or its reply comes later. */
+  readonly reply: Uint8Array | undefined
+  readonly actions: PreparedActions
+  /** The state after this message, as it would be read from the store. */
+  state: unknown
+  /** How long applying the message took. It is measured only for a history. */
+  durationMillis?: number
+}
+
+/** One transaction attempt of the pipeline. */
+export interface Batch {
+  readonly server: ServerInstance
+  readonly tx: Attempt
+  readonly runner: PureRunner
+  readonly progress: BatchProgress
+  readonly source: MessageSource
+  readonly loaded: LoadedRecord
+  readonly applied: Array<AppliedMessage>
+  /** Returns a state as it would be read from the store, or `undefined` if it does not match the schema. */
+  readonly normalize: (state: unknown) => { readonly value: unknown; readonly size: number } | undefined
+  /** Created for the first state that can affect an index. */
+  indexWriter: IndexWriter | undefined
+  /** How long the batch may start further messages, in milliseconds. */
+  readonly limitMillis: number
+  /** The number of messages after which the batch ends. It is set when the batch or its look-ahead runs out of time. */
+  maxCount: number
+  /** Whether the current message has waited for a look-ahead, so that the time limit starts again after it. */
+  hasLookedAhead: boolean
+}
+
+/** A lock that this process has just acquired. */
+export interface AcquiredLock {
+  readonly lock: ServerLock
+  readonly input: IncomingMessage
+  /** The encoded payload. */
+  readonly data: unknown
+  /** The span of the message handler that acquired the lock. */
+  readonly span: Tracer.AnySpan | undefined
+  /** The state as of the commit that acquired the lock. */
+  readonly state: unknown
+  readonly version: string
+  /** The monotonic time at which `lockTimeout` ends. It is set when the commit is durable. */
+  expiryMillis: number
+}
+
+/** The result of a transaction of the pipeline. */
+export interface FinishedBatch {
+  readonly applied: ReadonlyArray<AppliedMessage>
+  /** The lock that the last message acquired. */
+  readonly acquired: AcquiredLock | undefined
+  readonly saved: ServerRecord
+}

@@ -1,0 +1,127 @@
+/**
+ * Deduplicates messages by idempotency key at the time they are handled, so that each takes effect once.
+ * `storage/idempotency/records.ts` describes the records.
+ *
+ * 1. The idempotency record is read before the handler runs. A duplicate of a completed message gets the stored reply.
+ *    The caller of a duplicate whose original is in progress waits on the record. A different message with the same key
+ *    is rejected. The handler does not run in any of these cases.
+ * 2. A new message opens the record, and its reply completes the record. This happens in the same transaction or, for a
+ *    later reply, in `replyTo` or in the commit that releases the lock.
+ * 3. A started server notes in its header that it has idempotency records. A hosted server sets its alarm for their
+ *    expiry instead.
+ */
+import * as Effect from "effect/Effect"
+import { logWarning } from "../../../base/telemetry/logging.ts"
+import { isExpired } from "../../../queue/envelope.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { openAgenda } from "../../storage/agenda/access.ts"
+import { RecordCount } from "../../storage/agenda/row.ts"
+import { computeFingerprint, isSameMessage } from "../../storage/idempotency/fingerprint.ts"
+import * as IdempotencyRecords from "../../storage/idempotency/records.ts"
+import * as Replies from "../client/replyCodec.ts"
+import type { HandlerResult, IncomingMessage } from "../handlers/invoke.ts"
+import type { ServerInstance } from "../instance/instance.ts"
+
+/** The result of looking up a message's idempotency key. */
+export type DeduplicationResult =
+  /** The message must be handled. Its record is now open. */
+  | { readonly _tag: "Fresh" }
+  /** The message must not be handled. A call gets `reply`. */
+  | { readonly _tag: "Duplicate"; readonly reply: Uint8Array }
+  /** The server has reached `maxIdempotencyKeys`. */
+  | { readonly _tag: "TooManyKeys" }
+  /** The message is new, but has expired. Its key is not recorded. */
+  | { readonly _tag: "Expired" }
+
+const FRESH: DeduplicationResult = { _tag: "Fresh" }
+
+export const EXPIRED: DeduplicationResult = { _tag: "Expired" }
+
+type Keyed = Pick<IncomingMessage, "key" | "recordKey">
+
+const recordKeyOf = ({ keys }: ServerInstance, message: Keyed): Uint8Array => {
+  message.recordKey ??= IdempotencyRecords.recordKey(keys, message.key!)
+  return message.recordKey
+}
+
+/** Looks up the idempotency key of a message before its handler runs, and opens the record if the message is new. */
+export const deduplicate = Effect.fnUntracedEager(function*(
+  server: ServerInstance,
+  tx: Attempt,
+  input: IncomingMessage,
+  key: string,
+  encodedPayload: unknown
+): Effect.fn.Return<DeduplicationResult> {
+  const { definition, keys } = server
+  const { id, message } = input
+  const storeKey = recordKeyOf(server, input)
+  const record = yield* IdempotencyRecords.readAt(tx, storeKey)
+  const fingerprint = computeFingerprint(message, input.payload, encodedPayload)
+  // The record belongs to this very message, which was requeued from a lock. Its locked handler never committed, so the
+  // message must be handled again, even if its caller already got a reply.
+  if (record !== undefined && record._tag !== "Free" && record.messageId === id) return FRESH
+  if (record !== undefined && IdempotencyRecords.isLive(record, tx.timeMillis)) {
+    if (!isSameMessage(record.fingerprint, fingerprint)) {
+      if (message.kind !== "call") {
+        const reason = `its idempotency key ${JSON.stringify(key)} was already used for a different message`
+        yield* logWarning(`${server.name}: dropped "${message.tag}", because ${reason}`)
+      }
+      return { _tag: "Duplicate", reply: Replies.keyReused(key) }
+    }
+    if (record._tag === "Open") return { _tag: "Duplicate", reply: Replies.inProgress }
+    const reply = yield* IdempotencyRecords.readReply(tx, keys, key, record)
+    return { _tag: "Duplicate", reply: reply ?? Replies.keyReused(key) }
+  }
+  if (isExpired(input, tx.timeMillis)) return EXPIRED
+  const agenda = yield* openAgenda(tx, keys)
+  const addsRecord = record?._tag !== "Done"
+  if (addsRecord && (yield* agenda.countRecords()) >= definition.maxIdempotencyKeys) {
+    return { _tag: "TooManyKeys" }
+  }
+  IdempotencyRecords.open(agenda, keys, { key, storeKey, messageId: id, fingerprint }, record)
+  return FRESH
+})
+
+/** Completes a message's idempotency record after its handler has run, or leaves it open until the reply is known. */
+export const updateIdempotencyRecord = (
+  server: ServerInstance,
+  tx: Attempt,
+  input: IncomingMessage,
+  result: HandlerResult,
+  reply: Uint8Array | undefined
+): Effect.Effect<void> => {
+  const { id, key, message } = input
+  if (key === undefined) return Effect.void
+  const isDeferred = message.kind === "call" && reply === undefined
+  if (result.locks || isDeferred) return IdempotencyRecords.leaveOpen(tx, server.keys, key, id)
+  const outcome = { key, storeKey: input.recordKey, messageId: id, tag: message.tag, reply }
+  return Effect.mapEager(IdempotencyRecords.complete(tx, server.definition, server.keys, outcome), (expiryMillis) => {
+    if (expiryMillis !== undefined) notifyConsumer(server, tx, expiryMillis)
+  })
+}
+
+/** Wakes a started server's idle consumer after the commit if this record is now the first to expire. */
+const notifyConsumer = (server: ServerInstance, tx: Attempt, expiryMillis: number): void => {
+  if (server.definition.hosted) return
+  tx.onCommit.push(() => {
+    if (expiryMillis >= server.nextExpiryMillis) return
+    server.nextExpiryMillis = expiryMillis
+    server.wakeIdle?.()
+  })
+}
+
+/** Returns the store keys that deduplicating a batch will read, for prefetching. */
+export const idempotencyPrefetchKeys = (
+  server: ServerInstance,
+  messages: ReadonlyArray<Keyed>
+): ReadonlyArray<Uint8Array> => {
+  const { keys } = server
+  const storeKeys: Array<Uint8Array> = []
+  for (const message of messages) {
+    if (message.key !== undefined) storeKeys.push(recordKeyOf(server, message))
+  }
+  if (storeKeys.length === 0) return storeKeys
+  storeKeys.push(keys.agenda)
+  if (keys.wasSplit) storeKeys.push(RecordCount.prefixOf(keys))
+  return storeKeys
+}

@@ -1,0 +1,104 @@
+/**
+ * Drops expired messages without loading their server's state. The pipeline drops the others.
+ *
+ * Owner: a waiting call owns its withdrawal, and interrupts it when the call ends.
+ *
+ * 1. A drop has a read conflict on the message. Of a caller and a consumer that both take it, exactly one commits.
+ * 2. A message that may be a duplicate is left to the pipeline, which replies with the outcome of the original.
+ * 3. A caller withdraws its message some time after the deadline, so that a handler that began in time can commit.
+ * 4. A message with a failed delivery attempt has begun. It must not take effect late either, but it is kept as a dead
+ *    letter with its last error.
+ */
+import * as Clock from "effect/Clock"
+import type * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
+import * as DeadLetters from "../../../queue/deadLetters.ts"
+import * as Envelopes from "../../../queue/envelope.ts"
+import { formatStamp } from "../../../queue/ids.ts"
+import * as Queue from "../../../queue/queue.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
+import { storeTimeMillis } from "../../../store/transaction/storeTime.ts"
+import { signalKey } from "../../../store/watches/watch.ts"
+import { getServerMetrics, record } from "../../definition/metrics.ts"
+import * as IdempotencyRecords from "../../storage/idempotency/records.ts"
+import { ServerKeys } from "../../storage/layout.ts"
+import type { ClientTarget } from "../../storage/target.ts"
+import * as Replies from "../client/replyCodec.ts"
+import { replyIfWaiting } from "../client/replyDelivery.ts"
+import { recordUnhandled } from "./unhandled.ts"
+
+/**
+ * How long after the deadline a caller withdraws its message, so that a handler that began in time can commit. The delay
+ * is also at most half of the time from the deadline to the call's timeout.
+ */
+const MAX_WITHDRAWAL_DELAY_MILLIS = 2_000
+
+/** Number of messages at the head of the queue among which a caller looks for its message's original. */
+const MAX_ORIGINALS = 100
+
+const envelopeOf = ({ message }: Queue.Item) => Envelopes.tryDecode(message)
+
+/** Drops a message if it has expired and its idempotency key is unused. Returns `undefined` otherwise. */
+export const dropIfExpired = Effect.fnUntraced(function*(
+  server: ClientTarget & { readonly context: Context.Context<never> },
+  tx: Attempt,
+  item: Queue.Item
+) {
+  const { definition, keys } = server
+  const envelope = envelopeOf(item)
+  if (envelope === undefined || !Envelopes.isExpired(envelope, tx.timeMillis)) return undefined
+  const original = envelope.key === undefined ? undefined : yield* IdempotencyRecords.read(tx, keys, envelope.key)
+  if (original !== undefined && IdempotencyRecords.isLive(original, tx.timeMillis)) return undefined
+  Queue.take(tx, keys, [item])
+  keys.onRemove(tx, item.message)
+  const metrics = getServerMetrics(definition.name)
+  tx.onCommit.push(() => record({ ...server, metrics }, metrics.outcome("expired"), 1))
+  if (envelope.caller !== undefined) yield* replyIfWaiting(keys, tx, envelope.caller, Replies.expired)
+  const id = envelope.id ?? formatStamp(item.stamp)
+  yield* recordUnhandled(tx, keys, { ...item, id }, "expired")
+  if (item.attempts === 0) return { deadLetter: undefined }
+  const cause = sanitizeText(`the timeToLive ended before an attempt succeeded. Last error: ${item.failure?.stack}`)
+  const deadLetter = { id, message: item.message, attempts: item.attempts, cause }
+  DeadLetters.write(tx, keys, deadLetter)
+  return { deadLetter }
+})
+
+const hasQueuedOriginal = (tx: Attempt, keys: ServerKeys, key: string | undefined): Effect.Effect<boolean> => {
+  if (key === undefined) return Effect.succeed(false)
+  const isOriginal = (item: Queue.Item) => {
+    const envelope = envelopeOf(item)
+    return envelope?.key === key && !Envelopes.isExpired(envelope, tx.timeMillis)
+  }
+  return Effect.map(Queue.peekBatch(tx, keys, MAX_ORIGINALS), ({ items }) => items.some(isOriginal))
+}
+
+/**
+ * Drops a call's queued message after its deadline, which replies to the call even if the server is blocked or not
+ * running. `endMillis` is the time at which the call times out.
+ */
+export const withdrawAfterDeadline = Effect.fnUntraced(function*(
+  { definition, keys: { tuid }, tenant }: ClientTarget,
+  id: string,
+  expiresMillis: number,
+  endMillis: number
+) {
+  const delayMillis = Math.min(MAX_WITHDRAWAL_DELAY_MILLIS, Math.ceil((endMillis - expiresMillis) / 2))
+  yield* Effect.sleep(expiresMillis + delayMillis - storeTimeMillis(tenant.backend, yield* Clock.Clock))
+  // These keys omit the definition's `history`, so that the stored length applies. The caller's version may have another.
+  const keys = new ServerKeys(tenant.prefix, tuid, { name: definition.name, hosted: definition.hosted })
+  const server = { definition, keys, tenant, context: yield* Effect.context<never>() }
+  const withdraw = Effect.fnUntraced(function*(tx: Attempt) {
+    const item = yield* Queue.find(tx, keys, id)
+    if (item === undefined) return
+    const mayBeDuplicate = yield* hasQueuedOriginal(tx, keys, envelopeOf(item)?.key)
+    if (mayBeDuplicate) return
+    const dropped = yield* dropIfExpired(server, tx, item)
+    if (dropped === undefined) return
+    signalKey(tx.keyspace, tx, item.keys[0]!)
+    yield* keys.afterConsume(tx)
+  })
+  // After a failure, the server still drops the message when it reaches it.
+  yield* Effect.ignore(runTransaction(tenant, withdraw))
+})

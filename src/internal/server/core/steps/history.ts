@@ -1,0 +1,50 @@
+/** The pipeline's last step: it appends the messages that a batch has handled to the server's history. */
+import * as Effect from "effect/Effect"
+import { getMask } from "../../../base/redaction/deriveMask.ts"
+import { currentTraceContext, spanTraceContext } from "../../../base/telemetry/traceContext.ts"
+import { traceToStore } from "../../../store/transaction/strictMode.ts"
+import { appendHistory, type NewEntry, resizeAndAppend } from "../../features/history/storage.ts"
+import type { AppliedMessage, Batch } from "../pipeline/model.ts"
+
+/** Records a batch, after its state has been written. Also applies a change of the definition's `history`. */
+export const recordHistory = (batch: Batch): Effect.Effect<void> => {
+  const { applied, loaded, server: { definition: { history }, keys }, source, tx } = batch
+  const isResized = (loaded.header.historyLength ?? 0) !== history
+  if (!isResized && history === 0) return Effect.void
+  // A `callTx` that only reads leaves the change to a writer.
+  if (isResized && source.kind === "transaction" && !tx.hasWrites) return Effect.void
+  const entries = applied.flatMap((message) => toEntry(batch, message) ?? [])
+  return isResized ? resizeAndAppend(tx, keys, history, entries) : appendHistory(tx, keys, history, entries)
+}
+
+/** Returns the trace in a message's envelope, or else that of its handler, or else that of its sender in this process. */
+const traceOf = ({ runner, source }: Batch, { delivery, handled }: AppliedMessage) => {
+  if (delivery.input.trace !== undefined) return delivery.input.trace
+  const handlerTrace = handled?.span && spanTraceContext(handled.span)
+  if (handlerTrace !== undefined) return handlerTrace
+  return source.kind === "queue" ? undefined : currentTraceContext(delivery.context ?? runner.context)
+}
+
+const toEntry = (batch: Batch, message: AppliedMessage): NewEntry | undefined => {
+  const { loaded, source, tx } = batch
+  const { delivery: { data, input }, outcome } = message
+  // A message that takes the lock gets its entry when its locked handler ends.
+  if (outcome === "lock") return undefined
+  if (outcome === "duplicate" || outcome === "staleTimer" || outcome === "tooManyKeys") return undefined
+  // Calls beyond the limit of idempotency keys would displace the entries of the handled messages.
+  if (outcome === "rejected" && message.handled === undefined) return undefined
+  const trace = traceOf(batch, message)
+  const millis = source.kind === "lock" ? tx.timeMillis - loaded.header.lock!.millis : message.durationMillis ?? 0
+  const isExpired = outcome === "expired"
+  const durationMillis = isExpired ? undefined : Math.max(0, Math.round(millis * 1_000) / 1_000)
+  return {
+    id: input.id,
+    tag: input.message.tag,
+    outcome,
+    attempts: isExpired ? input.attempt - 1 : input.attempt,
+    payload: data,
+    isCallTx: source.kind === "transaction",
+    mask: getMask(input.message.payload),
+    ...traceToStore(tx, { traceId: trace?.traceId, durationMillis })
+  }
+}

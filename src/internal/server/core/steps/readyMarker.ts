@@ -1,0 +1,48 @@
+/** Clears the ready marker of a hosted server in the batch that empties its queue. */
+import * as Effect from "effect/Effect"
+import type * as Queue from "../../../queue/queue.ts"
+import { clearReady } from "../../../queue/readyIndex.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { openAgenda } from "../../storage/agenda/access.ts"
+import { decodeAlarm } from "../../storage/agenda/row.ts"
+import type { ConsumerState } from "../consumer/consumerState.ts"
+import type { ServerInstance } from "../instance/instance.ts"
+
+/** Returns the time of a hosted server's next timer or idempotency record expiry, or `Infinity`. */
+export const readAlarmMillis = ({ keys }: ServerInstance, tx: Attempt): Effect.Effect<number> =>
+  Effect.mapEager(tx.get(keys.agenda, "snapshot"), (alarm) => decodeAlarm(alarm) ?? Infinity)
+
+/**
+ * Clears the ready marker and the queue counters of a hosted server whose queue is empty after `last`, the batch's last
+ * message. A concurrent enqueue makes the transaction conflict, because it writes the marker. Returns whether the server
+ * is left without a marker.
+ */
+export const tryClearReadyMarker = (
+  server: ServerInstance,
+  tx: Attempt,
+  consumer: ConsumerState,
+  last: Queue.Item | undefined
+): Effect.Effect<boolean> => {
+  // After a conflict the batch leaves the marker, so that a busy producer cannot starve it or its shared commit.
+  const hasConflicted = (tx.history?.conflicts ?? 0) > 0
+  if (!server.isHosted || !consumer.mayClearMarker || hasConflicted) return Effect.succeed(false)
+  const { keys } = server
+  const clear = (): boolean => {
+    if (!clearReady(tx, keys.ref)) return false
+    tx.clear(keys.push)
+    tx.clear(keys.pop)
+    return true
+  }
+  // A turn that finds neither messages nor a marker writes nothing.
+  const clearIfMarked = () => {
+    if (last !== undefined) return Effect.succeed(clear())
+    return Effect.mapEager(tx.get(keys.ref.readyKey), (marker) => marker === undefined ? true : clear())
+  }
+  return Effect.flatMapEager(openAgenda(tx, keys), (agenda) => {
+    // While the alarm is due, the ready marker must stay, so that a later turn fires the timers.
+    agenda.addReadConflict()
+    if ((agenda.alarmMillis ?? Infinity) <= tx.timeMillis) return Effect.succeed(false)
+    // The batch may have handled the last message of a split agenda's timers.
+    return Effect.flatMapEager(agenda.packIfUnused(), clearIfMarked)
+  })
+}

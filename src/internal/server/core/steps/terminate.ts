@@ -1,0 +1,66 @@
+/**
+ * Termination (`DgenServer.terminate`). The commit deletes the server's header, state, timers and list entry.
+ *
+ * 1. A call that awaits a deferred reply can no longer get one. It fails with `ServerKilled`, and its idempotency
+ *    record is freed.
+ * 2. Queued messages, dead letters, durable actions, events and idempotency records remain for the next incarnation. Their
+ *    counters and index entries remain too, but only as long as the items themselves. Once the last item is gone, the
+ *    server has no keys left.
+ */
+import * as Effect from "effect/Effect"
+import type { Transaction } from "../../../../Transaction.ts"
+import { ServerList } from "../../../queue/readyIndex.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { notifyDeleted } from "../../api/kill.ts"
+import { getEventLogKeys } from "../../features/events/layout.ts"
+import { terminateLog } from "../../features/events/removal.ts"
+import { openAgenda } from "../../storage/agenda/access.ts"
+import { notifyExpiry } from "../../storage/agenda/expiry.ts"
+import { initialHeader } from "../../storage/header.ts"
+import { freeOpen, setAlarmToNextExpiry } from "../../storage/idempotency/records.ts"
+import { States, SubscriptionsEnded } from "../../storage/layout.ts"
+import { loadFailureKey } from "../../storage/loadFailure.ts"
+import { clearUnusedCounters } from "../../storage/queueCounters.ts"
+import type { ServerRecord } from "../../storage/state.ts"
+import { hasStateRows } from "../../storage/stateWrite.ts"
+import * as Replies from "../client/replyCodec.ts"
+import { CallerSet, readDeferredCalls } from "../client/replyDelivery.ts"
+import type { ServerInstance } from "../instance/instance.ts"
+
+/**
+ * Terminates a server in this transaction. `state` is the last state before termination, which the batch's actions
+ * receive.
+ */
+export const terminate = Effect.fnUntraced(function*(
+  server: ServerInstance,
+  tx: Attempt,
+  loaded: ServerRecord,
+  state: unknown
+): Effect.fn.Return<ServerRecord, never, Transaction> {
+  const { keys } = server
+  if (hasStateRows(loaded)) States.of(keys).clear(tx, [])
+  const callers = new CallerSet()
+  for (const { key, rawKey } of yield* readDeferredCalls(tx, keys)) {
+    tx.clear(rawKey)
+    if (key !== undefined) callers.add({ instance: key[1], id: key[2] })
+  }
+  callers.send(tx, Replies.killed)
+  yield* freeOpen(tx, keys, Replies.killed)
+  tx.clear(keys.header)
+  SubscriptionsEnded.of(keys).clear(tx, [])
+  const agenda = yield* openAgenda(tx, keys)
+  agenda.removeAllTimers()
+  ServerList.of(keys.ref.indexes).clear(tx, [keys.tuid])
+  tx.clear(loadFailureKey(keys))
+  const { events, name } = server.definition
+  if (events !== undefined) yield* terminateLog(tx, getEventLogKeys(tx.prefix, name, keys.tuid))
+  const hasRecords = yield* setAlarmToNextExpiry(tx, keys)
+  // For a hosted server, the host clears the counters and expires the records.
+  if (!keys.isHosted) {
+    yield* clearUnusedCounters(tx, keys)
+    if (hasRecords) tx.onCommit.push(() => notifyExpiry(server.tenant, name))
+  }
+  notifyDeleted(server, tx)
+  tx.onPreCommitted.push(() => server.cache.drop())
+  return { header: initialHeader(server.definition), state, stored: undefined }
+})

@@ -1,0 +1,77 @@
+/** Decides when a batch looks at its server's timers and idempotency records, and how long an idle consumer may wait. */
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import { capSleep } from "../../../base/time/clock.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { exemptFromComparison } from "../../../store/transaction/strictMode.ts"
+import type { ServerHeader } from "../../storage/header.ts"
+import { fireDueTimers } from "../../storage/timers/fire.ts"
+import { type ConsumerState, millisUntilNextTimer } from "../consumer/consumerState.ts"
+import type { ServerInstance } from "../instance/instance.ts"
+import { readAlarmMillis } from "./readyMarker.ts"
+
+/** Interval at which a busy consumer checks for timers that other transactions have set. */
+const TIMER_CHECK_INTERVAL_MILLIS = 1_000
+
+/** Interval at which an idle consumer checks for idempotency records that other transactions have completed. */
+const EXPIRY_CHECK_INTERVAL_MILLIS = 60 * 60_000
+
+/** Returns whether a known timer is due, or enough time has passed that an earlier timer may have been set. */
+export const shouldCheckTimers = ({ timers }: ConsumerState, nowMillis: number): boolean =>
+  nowMillis >= timers.dueMillis || Math.abs(nowMillis - timers.checkedMillis) >= TIMER_CHECK_INTERVAL_MILLIS
+
+/**
+ * Fires the due timers and deletes expired idempotency records. Returns whether any timer was due. `isBusy` means that
+ * the batch has messages to handle.
+ */
+export const checkTimers = (
+  server: ServerInstance,
+  tx: Attempt,
+  consumer: ConsumerState,
+  header: ServerHeader | undefined,
+  isBusy: boolean
+): Effect.Effect<boolean> => {
+  if (!server.isHosted) return fireTimers(server, tx, consumer, header)
+  // A hosted server's alarm covers all its timers, and was read together with the queue.
+  return Effect.flatMapEager(readAlarmMillis(server, tx), (alarmMillis) => {
+    const canPostpone = isBusy && alarmMillis > tx.timeMillis
+    if (alarmMillis !== Infinity && !canPostpone) return fireTimers(server, tx, consumer, header)
+    consumer.timers = { dueMillis: Infinity, checkedMillis: tx.timeMillis }
+    return Effect.succeed(false)
+  })
+}
+
+const fireTimers = (server: ServerInstance, tx: Attempt, consumer: ConsumerState, header: ServerHeader | undefined) =>
+  Effect.map(
+    fireDueTimers(server, tx, header?.hasIdempotencyRecords === true, consumer),
+    ({ dueMillis, keysDueMillis, processedCount }) => {
+      consumer.timers = { dueMillis: processedCount > 0 ? 0 : dueMillis, checkedMillis: tx.timeMillis }
+      server.nextExpiryMillis = keysDueMillis
+      if (tx.hasWrites) exemptFromComparison(tx)
+      return processedCount > 0
+    }
+  )
+
+/** Returns the time until an idle consumer must run `checkTimers` again. */
+export const millisUntilNextCheck = (
+  server: ServerInstance,
+  consumer: ConsumerState,
+  header: ServerHeader | undefined,
+  nowMillis: number
+): number =>
+  Math.min(millisUntilNextTimer(server, consumer, nowMillis), millisUntilNextExpiry(server, header, nowMillis))
+
+/**
+ * Returns the time until the next check for expired idempotency records. The wait is capped, because other transactions
+ * can complete records whose expiry this consumer does not know. A late check only delays their deletion.
+ */
+const millisUntilNextExpiry = (
+  { context, nextExpiryMillis }: ServerInstance,
+  header: ServerHeader | undefined,
+  nowMillis: number
+): number => {
+  if (nextExpiryMillis === Infinity && header?.hasIdempotencyRecords !== true) return Infinity
+  const millis = Math.max(1, nextExpiryMillis - nowMillis)
+  return capSleep(Context.get(context, Clock.Clock), millis, EXPIRY_CHECK_INTERVAL_MILLIS)
+}

@@ -1,0 +1,28 @@
+/** A call that asks for admission (`admission.ts`). */
+import { type SharedClass, SHARES } from "../../../base/scheduling/workClass.ts"
+import type { Ticket } from "./ticket.ts"
+
+export class Applicant {
+  /** The tenant layer or the worker that makes the call. Each has its own share of the permits. */
+  readonly source: object
+  readonly workClass: SharedClass
+  /** Ranks the calls to one server. The highest is the most urgent. */
+  readonly urgency: number
+  readonly timeoutMillis: number
+  readonly locks: boolean
+  ticket: Ticket | undefined
+  wake: (() => void) | undefined
+
+  constructor(source: object, workClass: SharedClass, timeoutMillis: number, locks: boolean) {
+    this.source = source
+    this.workClass = workClass
+    this.urgency = SHARES[workClass]
+    this.timeoutMillis = timeoutMillis
+    this.locks = locks
+  }
+
+  admit(ticket: Ticket): void {
+    this.ticket = ticket
+    this.wake?.()
+  }
+}

@@ -1,0 +1,119 @@
+/**
+ * Finds the queued calls that are waiting and are not load: for a deferred reply, a lock, a crashing server or an absent
+ * host. To their caller they look like calls to a busy host, so they would keep other calls out.
+ *
+ * Owner: one fiber for each `Admission`, which runs only while calls wait for admission.
+ *
+ * 1. A call that has left its queue counts against no limit.
+ * 2. A call that is stuck in its queue counts only against the limit of its server.
+ * 3. A review reads a few servers, and more only while that finds such calls. Its cost therefore does not depend on the
+ *    number of calls that an overloaded process rejects.
+ */
+import * as Effect from "effect/Effect"
+import { allReads } from "../../../base/runtime/eager.ts"
+import { SHARED_CLASSES } from "../../../base/scheduling/workClass.ts"
+import * as Queue from "../../../queue/queue.ts"
+import type { TenantRuntime } from "../../../store/tenant/service.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
+import * as Header from "../../storage/header.ts"
+import type { LineGroup, ServerLine } from "./serverLine.ts"
+
+/** Time between two reviews. It doubles while they find nothing. */
+const MIN_PAUSE_MILLIS = 25
+const MAX_PAUSE_MILLIS = 200
+
+/** Time for which a call is queued before its server is read. Most calls are answered sooner. */
+const MIN_AGE_MILLIS = 25
+
+/** Number of servers that a review reads. It grows by the factor while most of them have calls to release. */
+const FEW_SERVERS = 8
+const MANY_SERVERS = 256
+const SAMPLE_GROWTH_FACTOR = 4
+
+/** Reviews the queued calls until no call waits for admission. */
+export const reviewWhileContended = Effect.fnUntraced(function*(group: LineGroup) {
+  let pauseMillis = MIN_PAUSE_MILLIS
+  let sampleSize = FEW_SERVERS
+  while (group.waitingCount > 0) {
+    releasePassedOver(group)
+    const lines = takeSample(group, sampleSize)
+    if (lines.length > 0) {
+      const foundCount = yield* examine(group.tenant, lines)
+      const wasFruitful = foundCount > lines.length / 2
+      for (const host of group.hosts) {
+        for (const workClass of SHARED_CLASSES) host.probeIfStalled(workClass)
+      }
+      sampleSize = wasFruitful ? Math.min(MANY_SERVERS, SAMPLE_GROWTH_FACTOR * sampleSize) : FEW_SERVERS
+      pauseMillis = wasFruitful ? MIN_PAUSE_MILLIS : Math.min(MAX_PAUSE_MILLIS, 2 * pauseMillis)
+    }
+    yield* Effect.sleep(pauseMillis)
+  }
+})
+
+/** Stops counting the calls whose callers have left. Without reviews, nothing would notice that they were handled. */
+export const releaseAbandoned = (group: LineGroup): void => {
+  for (const line of Array.from(group.queuedLines)) {
+    for (const ticket of line.queued.values) if (ticket.isAbandoned) ticket.release()
+  }
+}
+
+const releasePassedOver = (group: LineGroup): void => {
+  for (const line of Array.from(group.queuedLines)) {
+    for (const ticket of line.queued.values) {
+      if (ticket.countsForHost && ticket.isPassedOver) ticket.releaseHost()
+      // Such a ticket limits nothing, and their number would grow for as long as a host is absent.
+      if (ticket.isAbandoned && !ticket.countsForHost && !line.hasWaiters) ticket.release()
+    }
+  }
+}
+
+/** Returns lines whose queued calls keep others out, and moves them to the back, so that each gets its turn. */
+const takeSample = ({ process, queuedLines }: LineGroup, size: number): ReadonlyArray<ServerLine> => {
+  const latestMillis = process.now() - MIN_AGE_MILLIS
+  const lines: Array<ServerLine> = []
+  for (const line of queuedLines) {
+    if (lines.length === size) break
+    const isInTheWay = line.hasWaiters || line.queued.values.some((ticket) => ticket.countsForHost)
+    if (isInTheWay && line.queued.first!.queued!.millis <= latestMillis) lines.push(line)
+  }
+  for (const line of lines) {
+    queuedLines.delete(line)
+    queuedLines.add(line)
+  }
+  return lines
+}
+
+const readServer = (tx: Attempt, { keys }: ServerLine) =>
+  Effect.map(
+    allReads([Queue.length(tx, keys), tx.get(keys.header, "snapshot"), Queue.peek(tx, keys, 1)]),
+    ([length, header, [head]]) => ({
+      length,
+      isStuck: Header.tryDecode(header)?.lock !== undefined || (head?.attempts ?? 0) > 0
+    })
+  )
+
+/** Reads the servers, releases their waiting calls, and returns the number of servers that had any. */
+const examine = Effect.fnUntraced(function*(tenant: TenantRuntime, lines: ReadonlyArray<ServerLine>) {
+  // Only these calls are certain to be in the snapshot that is read.
+  const ticketsOfLines = lines.map((line) => line.queued.values)
+  const read = (tx: Attempt) => allReads(lines.map((line) => readServer(tx, line)))
+  // The calls themselves report a store that fails.
+  const servers = yield* Effect.orElseSucceed(
+    runTransaction(tenant, read, { maxAttempts: 1, workClass: "delivery" }),
+    () => []
+  )
+  let foundCount = 0
+  for (const [index, { isStuck, length }] of servers.entries()) {
+    const tickets = ticketsOfLines[index]!
+    // If the queue has fewer messages than this process has tickets, the oldest calls have left it.
+    const dequeuedCount = Math.max(0, tickets.length - length)
+    const dequeued = tickets.slice(0, dequeuedCount).filter((ticket) => !ticket.isReleased)
+    const stuck = isStuck ? tickets.filter((ticket) => ticket.countsForHost) : []
+    if (dequeued.length + stuck.length > 0) foundCount++
+    for (const ticket of dequeued) ticket.onDequeued()
+    for (const ticket of stuck) ticket.releaseHost()
+    if (!isStuck) tickets.forEach((ticket) => ticket.onStillQueued())
+  }
+  return foundCount
+})

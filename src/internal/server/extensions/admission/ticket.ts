@@ -1,0 +1,165 @@
+/**
+ * What an admitted call holds, and when it gives that back (`admission.ts`).
+ *
+ * Owner: the call. If its caller leaves, the ticket stays with the transaction or the queued message that remains, because
+ * that work is still load.
+ */
+import type { ListNode } from "../../../base/collections/linkedList.ts"
+import { SLOW_MILLIS } from "../../../base/scheduling/adaptiveLimit.ts"
+import type { PermitPool, PoolPermit } from "../../../base/scheduling/permitPool.ts"
+import type { HostLoad } from "./hostLoad.ts"
+
+/** A caller with a tiny timeout must not make a healthy store look slow. */
+const MIN_SLOW_MILLIS = 250
+
+/** A call beyond this position may be slow merely because of its server's other calls, so it lowers no shared limit. */
+const MAX_TELLING_POSITION = 4
+
+/** `slowness` is the time of a call, divided by the time from which it counts as slow. */
+const isSlow = (slowness: number | undefined): boolean => slowness !== undefined && slowness > 1
+
+/** What the calls of a process to one store share. */
+export interface ProcessLoad {
+  readonly pool: PermitPool
+  /** Returns monotonic time in milliseconds. */
+  readonly now: () => number
+  /** Absent under a manual clock, where the limits are fixed. */
+  readonly store: { readonly failureMillis: number } | undefined
+}
+
+/** The part of a `ServerLine` that its tickets use. */
+export interface TicketIssuer {
+  readonly process: ProcessLoad
+  readonly shard: number
+  /** Whether the queued calls are reviewed, as they are while calls wait for admission and the tenant layer is open. */
+  readonly isReviewed: boolean
+  addQueued(ticket: Ticket): ListNode<Ticket>
+  remove(ticket: Ticket, slowness: number | undefined): void
+}
+
+export interface Permits {
+  readonly host: HostLoad
+  readonly hostPermit: PoolPermit
+  readonly processPermit: PoolPermit
+}
+
+export class Ticket {
+  readonly sentMillis: number
+  /** Number of calls of this process that the server had when this one was sent, including itself. */
+  readonly position: number
+  /** The ticket's place among the queued calls of its server, once the call is enqueued. */
+  queued: { readonly node: ListNode<Ticket>; readonly millis: number } | undefined
+  /** Whether the call is tried inline by a process that is not its host. */
+  isGuest = false
+  isAbandoned = false
+  isReleased = false
+  readonly #line: TicketIssuer
+  readonly #permits: Permits
+  readonly #slowMillis: number
+  #isInTransaction = false
+  /** The slowness of a call that was already slow when it was seen in a queue that was not stuck. */
+  #queuedSlowness: number | undefined
+
+  constructor(line: TicketIssuer, permits: Permits, position: number, timeoutMillis: number) {
+    this.#line = line
+    this.#permits = permits
+    this.position = position
+    this.sentMillis = line.process.now()
+    this.#slowMillis = Math.max(MIN_SLOW_MILLIS, Math.min(SLOW_MILLIS, timeoutMillis / 2))
+  }
+
+  get countsForHost(): boolean {
+    return this.#permits.hostPermit.status === "held"
+  }
+
+  /** Whether the answers to other calls show that this queued call does not wait for a busy host. */
+  get isPassedOver(): boolean {
+    return this.#permits.host.hasPassedOver(this.#line.shard, this.queued!.millis)
+  }
+
+  /** Records that an inline transaction may include the call, until `leaveTransaction`. */
+  enterTransaction(): void {
+    this.#isInTransaction = true
+  }
+
+  leaveTransaction(): void {
+    this.#isInTransaction = false
+    if (this.isAbandoned && this.queued === undefined) this.#release(this.#slowness())
+  }
+
+  /** Records that the call is in its server's queue, where it is no longer the work of this process. */
+  onEnqueued(): void {
+    const { process } = this.#line
+    // Only time would show whether the call waits for its host, and under a manual clock no time need pass.
+    if (process.store === undefined) return this.release()
+    if (this.isReleased || this.queued !== undefined) return
+    this.queued = { node: this.#line.addQueued(this), millis: process.now() }
+    this.#releasePermit(process.pool, this.#permits.processPermit, this.#slowness())
+  }
+
+  /** Records that the server has handled the call. */
+  onHandled(): void {
+    if (this.isReleased) return
+    const wasOvertaken = this.queued !== undefined &&
+      this.#permits.host.hasAnsweredLater(this.#line.shard, this.queued.millis)
+    // Such a call has waited for something other than its host, so it must not lower the limit of its definition.
+    if (wasOvertaken && isSlow(this.#slowness())) this.releaseHost()
+    const isFromHost = !this.isGuest || this.queued !== undefined
+    if (isFromHost) this.#permits.host.recordAnswer(this.#line.shard, this.sentMillis)
+    const slowness = this.#slowness()
+    this.#release(slowness)
+    this.#permits.host.onHandled(this.#permits.hostPermit, slowness)
+  }
+
+  /** Records that the call was found in its queue. If all calls time out, nothing else shows that they are slow. */
+  onStillQueued(): void {
+    const slowness = this.#slowness()
+    if (isSlow(slowness)) this.#queuedSlowness = slowness
+  }
+
+  /** Records that the call was found to have left the queue. It may have done so long ago. */
+  onDequeued(): void {
+    const slowness = this.#slowness()
+    this.#permits.host.recordAnswer(this.#line.shard, this.sentMillis)
+    this.#release(isSlow(slowness) ? this.#queuedSlowness : slowness)
+  }
+
+  /** Records that the caller has left. Unless the call was handled, it has failed, timed out or been interrupted. */
+  abandon(): void {
+    this.isAbandoned = true
+    const isStillLoad = this.queued === undefined ? this.#isInTransaction : this.#line.isReviewed
+    if (!isStillLoad) this.release()
+  }
+
+  /** Stops counting the call against the limit of its definition. It still counts against that of its server. */
+  releaseHost(): void {
+    this.#permits.host.pool.release(this.#permits.hostPermit)
+  }
+
+  /** Stops counting the call, and learns nothing from it. */
+  release(): void {
+    this.#release(undefined)
+  }
+
+  /** Returns the call's slowness so far, or `undefined` if that says nothing about the load, as after a store failure. */
+  #slowness(): number | undefined {
+    const { now, store } = this.#line.process
+    if (this.isReleased || store === undefined || store.failureMillis >= this.sentMillis) return undefined
+    return (now() - this.sentMillis) / this.#slowMillis
+  }
+
+  #release(slowness: number | undefined): void {
+    if (this.isReleased) return
+    this.isReleased = true
+    const { host, hostPermit, processPermit } = this.#permits
+    this.#releasePermit(this.#line.process.pool, processPermit, slowness)
+    this.#releasePermit(host.pool, hostPermit, slowness)
+    this.#line.remove(this, slowness)
+  }
+
+  #releasePermit(pool: PermitPool, permit: PoolPermit, slowness: number | undefined): void {
+    const mayBeDueToServer = isSlow(slowness) && this.position > MAX_TELLING_POSITION
+    if (slowness !== undefined && !mayBeDueToServer) pool.adapt(permit, slowness)
+    pool.release(permit)
+  }
+}

@@ -1,0 +1,104 @@
+/**
+ * The stream of a server's states (`changes`). Its feed watches the server's header, and reads the state only if the
+ * header has another version. Feeds belong to a definition object, because two definitions with one name can decode a
+ * state differently.
+ */
+import * as Effect from "effect/Effect"
+import { memoize } from "effect/Function"
+import * as Stream from "effect/Stream"
+import type { BackendError } from "../../../../BackendError.ts"
+import type { StateError } from "../../../../StateCodec.ts"
+import { allSeries, counter, gauge, recordMetricSync } from "../../../base/telemetry/metrics.ts"
+import { guardOperation } from "../../../store/transaction/operationGuard.ts"
+import * as Feed from "../../../store/watches/feed.ts"
+import type { Definition } from "../../definition/model.ts"
+import { type AccessPeriod, accessPeriodKeys, readAccessPeriod } from "../../features/events/accessPeriod.ts"
+import { tryDecode } from "../../storage/header.ts"
+import { decodeHeader, readState, withServerIdentity } from "../../storage/state.ts"
+import type { ClientTarget } from "../../storage/target.ts"
+
+const MISSING: Feed.Snapshot<unknown> = { version: "", value: undefined }
+
+const METRICS = {
+  subscriptions: gauge("effect_dgen_subscriptions", "Open subscriptions to the states of servers"),
+  loads: counter("effect_dgen_subscription_loads", "States that were loaded for subscribers")
+}
+
+const metricsOf = memoize(({ name }: Definition) => allSeries(METRICS, { server: name }))
+
+/** Takes the target apart, because a handle's target is its whole server instance, which the feed must not retain. */
+const stateSource = ({ definition, keys, tenant }: ClientTarget): Feed.Source<unknown, StateError> => ({
+  definition,
+  key: keys.header,
+  loadSize: (bytes, previous) => {
+    const header = tryDecode(bytes)
+    return header?.version === previous?.version ? 0 : header?.stateSize ?? 0
+  },
+  load: (tx, bytes, previous) => {
+    if (bytes === undefined) return Effect.succeed(MISSING)
+    const snapshot = Effect.flatMap(decodeHeader(bytes), (header) => {
+      if (header.version === previous?.version) return Effect.succeed(previous)
+      tx.onCommit.push(() => recordMetricSync(metricsOf(definition).loads, 1, tenant.context))
+      const read = readState(definition, keys, header, "feed")
+      return Effect.map(read, ({ state }) => ({ version: header.version, value: state }))
+    })
+    return withServerIdentity({ definition, keys }, snapshot)
+  }
+})
+
+/** Counts a subscription until the scope closes. */
+const countSubscription = ({ definition, tenant }: ClientTarget) => {
+  const count = (change: number) =>
+    Effect.sync(() => metricsOf(definition).subscriptions.modifyUnsafe(change, tenant.context))
+  return Effect.acquireRelease(count(1), () => count(-1))
+}
+
+/** Streams the states. The removal of the tenant deletes the state, so the stream emits `undefined` before it fails. */
+const endWithRemoval = (target: ClientTarget) => {
+  let latest: unknown
+  const states = Stream.map(Feed.stream(target.tenant, stateSource(target)), (state) => {
+    latest = state
+    return state
+  })
+  return Stream.catch(states, (error) => {
+    const isDeleted = latest !== undefined && target.tenant.recovery.finalError?.reason._tag === "Closed"
+    return Stream.concat(isDeleted ? Stream.succeed(undefined) : Stream.empty, Stream.fail(error))
+  })
+}
+
+/** Returns the stream of a server's states. */
+export const changes = (target: ClientTarget): Stream.Stream<unknown, StateError | BackendError> =>
+  Stream.unwrap(guardOperation(
+    "changes",
+    Effect.suspend(() => Effect.as(countSubscription(target), endWithRemoval(target)))
+  ))
+
+export interface StateInPeriod {
+  readonly state: Feed.Snapshot<unknown>
+  readonly period: AccessPeriod
+}
+
+/** Gives the feeds of proxies a definition object of their own. */
+const proxiedDefinition = memoize((_definition: Definition) => ({}))
+
+/** Subscribes a proxy to a server's states, each with the access period in which it was read. */
+export const subscribeInPeriod = (
+  target: ClientTarget,
+  subscriber: (update: Feed.Update<StateInPeriod, StateError>) => void
+) => {
+  const { definition, keys, tenant } = target
+  const { key, load, loadSize } = stateSource(target)
+  const [, subscriptionsEndedKey] = accessPeriodKeys(keys)
+  const source: Feed.Source<StateInPeriod, StateError> = {
+    definition: proxiedDefinition(definition),
+    key,
+    loadSize: (bytes, previous) => loadSize!(bytes, previous?.value.state),
+    otherKey: subscriptionsEndedKey,
+    load: (tx, bytes, previous) =>
+      Effect.zipWith(load(tx, bytes, previous?.value.state), readAccessPeriod(tx, keys), (state, period) => ({
+        version: `${state.version}/${period.lastEnd}`,
+        value: { state, period }
+      }))
+  }
+  return Effect.andThen(countSubscription(target), Feed.subscribe(tenant, source, subscriber))
+}

@@ -1,0 +1,68 @@
+/**
+ * The states that the `callTx` of one attempt have loaded or written. They enter the state cache when the attempt commits.
+ *
+ * Owner: the transaction attempt.
+ *
+ * 1. All states that one attempt writes have the same version. An attempt therefore keeps only the latest state of each
+ *    server, a rollback restores the previous one, and only the final one enters the cache.
+ */
+import { InvalidArgument } from "../../../../BackendError.ts"
+import type { TenantRuntime } from "../../../store/tenant/service.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { UndoLog } from "../../../store/transaction/attempt/undoLog.ts"
+import { type CachedState, StateCache } from "../../core/instance/stateCache.ts"
+import type { Definition } from "../../definition/model.ts"
+import type { ServerKeys } from "../../storage/layout.ts"
+
+const ATTEMPT_STATES = Symbol.for("effect-dgen/server/attemptStates")
+
+export class AttemptStates {
+  /** The key prefixes of the servers for which a `callTx` has begun. */
+  readonly callees = new Set<string>()
+  readonly #cache: StateCache
+  readonly #states = new Map<string, CachedState>()
+  readonly #undoLog: UndoLog
+  /** The states of the attempt that precedes this one in a shared commit. */
+  readonly #earlier: AttemptStates | undefined
+
+  private constructor(tx: Attempt) {
+    this.#earlier = tx.earlier?.getLocal(ATTEMPT_STATES)
+    this.#cache = StateCache.of(tx.keyspace as TenantRuntime)
+    this.#undoLog = new UndoLog(tx)
+    tx.beforeCommit.push(() => {
+      if (tx.scheduler!.isPaused) {
+        tx.fail(new InvalidArgument({ message: "the transaction ended during a callTx. Join the fiber that runs it" }))
+      }
+      tx.onPreCommitted.push(() => this.#states.forEach((state) => this.#cache.set(state)))
+    })
+  }
+
+  static of(tx: Attempt): AttemptStates {
+    const existing = tx.getLocal<AttemptStates>(ATTEMPT_STATES)
+    if (existing !== undefined) return existing
+    const states = new AttemptStates(tx)
+    tx.setLocal(ATTEMPT_STATES, states)
+    return states
+  }
+
+  get(definition: Definition, keys: ServerKeys): CachedState | undefined {
+    const state = this.written(keys.prefixString) ?? this.#cache.get(keys)
+    return state?.definition === definition ? state : undefined
+  }
+
+  set(state: CachedState): void {
+    this.#undoLog.set(this.#states, state.keys.prefixString, state)
+  }
+
+  /** Drops a state that a crashed handler may have changed in place. */
+  evict(keys: ServerKeys): void {
+    this.#states.delete(keys.prefixString)
+    this.#earlier?.evict(keys)
+    this.#cache.get(keys)?.drop()
+  }
+
+  /** Returns the latest state of this attempt, or of those that precede it in a shared commit. */
+  written(id: string): CachedState | undefined {
+    return this.#states.get(id) ?? this.#earlier?.written(id)
+  }
+}

@@ -1,0 +1,291 @@
+/**
+ * `callTx`: handles one call inside the caller's transaction, as a batch of one in the message pipeline.
+ *
+ * Owner: the caller's transaction attempt. The callee's instance exists only for the call.
+ *
+ * 1. The call runs in an exclusive section, so it takes effect completely or not at all, and concurrent calls of one
+ *    transaction run one at a time. Only the reads of the header and the state precede the section, and can overlap.
+ * 2. The section has the context of the transaction, not the sandbox of a calling handler. The callee gets its own sandbox.
+ * 3. The handlers that are running in a transaction form a chain. Their states are not written yet, so a call to one of
+ *    their servers is a defect.
+ * 4. The callee's log lines join those of a calling handler. Otherwise they are written when the transaction has its result.
+ */
+import * as Cause from "effect/Cause"
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import type * as Fiber from "effect/Fiber"
+import * as Result from "effect/Result"
+import * as Tracer from "effect/Tracer"
+import { TransactionTooLarge } from "../../../../BackendError.ts"
+import type { Transaction } from "../../../../Transaction.ts"
+import * as Tuple from "../../../../Tuple.ts"
+import { isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
+import { InvalidOption } from "../../../base/diagnostics/invalidOption.ts"
+import { withoutAsyncGuard } from "../../../base/runtime/asyncGuard.ts"
+import { allReads } from "../../../base/runtime/eager.ts"
+import { CurrentWork, isNewRequest } from "../../../base/scheduling/workClass.ts"
+import { telemetrySettings } from "../../../base/telemetry/settings.ts"
+import type { TenantRuntime } from "../../../store/tenant/service.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { exclusiveSection } from "../../../store/transaction/attempt/exclusiveSection.ts"
+import { abortBody, SPLIT_ADVICE } from "../../../store/transaction/failures.ts"
+import { CurrentAttempt, withAttempt } from "../../../store/transaction/service.ts"
+import { type CheckedMessage, checkMessage, identifyMessage, roundTripPayload } from "../../core/client/enqueue.ts"
+import * as Replies from "../../core/client/replyCodec.ts"
+import { inSendSpan } from "../../core/client/sendSpan.ts"
+import { calleeStateErrors, isRejectedState } from "../../core/handlers/backpressure.ts"
+import type { HandlerCrash } from "../../core/handlers/invoke.ts"
+import { CurrentRunner, type PureRunner } from "../../core/handlers/purity.ts"
+import { make, NO_SIDE_EFFECTS, type ServerInstance, type UnreadableState } from "../../core/instance/instance.ts"
+import { decodeHeaderOrUnreadable, likelyStateReads } from "../../core/instance/record.ts"
+import { applyMessages } from "../../core/pipeline/apply.ts"
+import { finishTransaction } from "../../core/pipeline/finish.ts"
+import { type Batch, BatchProgress, type Delivery } from "../../core/pipeline/model.ts"
+import { recordHistory } from "../../core/steps/history.ts"
+import { HandlerCrashed, Locked } from "../../definition/errors/errors.ts"
+import { record } from "../../definition/metrics.ts"
+import type { Behaviour, Options } from "../../definition/model.ts"
+import { prefetchHistory } from "../../features/history/storage.ts"
+import { serverIdentity, ServerKeys } from "../../storage/layout.ts"
+import { declareSecrets, undeclaredManifestKeys } from "../../storage/manifest.ts"
+import { restoreCurrentServer } from "../../storage/serverAccess.ts"
+import { withServerIdentity } from "../../storage/state.ts"
+import type { Recipient } from "../../storage/target.ts"
+import { AttemptStates } from "./attemptStates.ts"
+
+/** The pipeline reads only these options of a callee, which never locks, stops or runs an action. */
+const CALLEE_OPTIONS = { cache: true, isAdaptive: true } as Options
+
+/**
+ * Maximum number of servers that one transaction calls. More take about its whole time limit. Counting them refuses an import
+ * before the work is done, and also in a caller-managed transaction, which has no such limit.
+ */
+const MAX_CALLEES = 5_000
+
+const refuseCallees = (tx: Attempt, { name }: Behaviour["definition"]): Effect.Effect<never> => {
+  const message = `${name}: a transaction can use callTx on at most ${MAX_CALLEES} servers. ${SPLIT_ADVICE}`
+  tx.fail(new TransactionTooLarge({ message }))
+  return abortBody(tx)
+}
+
+/**
+ * Fails a new request while the work gate is closed. A call from work that is already running is part of its result, unless
+ * that work belongs to another tenant, which keeps starting more.
+ */
+const passGate = (tx: Attempt, fiber: Fiber.Fiber<unknown, unknown>): Effect.Effect<void> => {
+  const { gate } = tx.keyspace as TenantRuntime
+  if (fiber.getRef(CurrentRunner) !== undefined || gate.isOpen) return Effect.void
+  if (!isNewRequest(fiber) && fiber.getRef(CurrentWork)?.gate.isOpen !== true) return Effect.void
+  return Effect.flatMapEager(gate.isOpenIn(tx), (isOpen) => {
+    if (isOpen) return Effect.void
+    tx.fail(gate.refusal.reason)
+    return abortBody(tx)
+  })
+}
+
+/** Implements `behaviour.callTx` for a valid tuid. */
+export const callTx = (
+  behaviour: Behaviour,
+  tuid: Tuple.Tuple,
+  tag: string,
+  payload: unknown
+): Effect.Effect<unknown, unknown, Transaction> =>
+  withAttempt((tx) => {
+    const { definition } = behaviour
+    // The keys are cached, and the caller may change its array.
+    const recipient = { definition, keys: new ServerKeys(tx.prefix, Tuple.unpack(Tuple.pack(tuid)), definition) }
+    const call = Effect.flatMapEager(
+      Effect.fromResult(checkCall(recipient, tag, payload)),
+      (checked) =>
+        Effect.withFiber((fiber) =>
+          Effect.flatMapEager(passGate(tx, fiber), () => runCall(tx, fiber.context, behaviour, recipient.keys, checked))
+        )
+    )
+    return inSendSpan(call, recipient, "callTx", tag)
+  })
+
+type CheckedCall = CheckedMessage & { readonly payload: unknown }
+
+const checkCall = (recipient: Recipient, tag: string, payload: unknown): Result.Result<CheckedCall, unknown> =>
+  Result.flatMap(checkMessage(recipient, ["call"], "callTx", tag, payload), (checked): Result.Result<any, unknown> => {
+    const problem = validateTransactional(recipient, checked)
+    if (problem !== undefined) {
+      return Result.fail(new InvalidOption({ ...serverIdentity(recipient), tag, option: "tag", problem }))
+    }
+    return Result.map(roundTripPayload(recipient, checked, undefined), (decoded) => ({ ...checked, ...decoded }))
+  })
+
+/** Returns the reason why `callTx` cannot send a call, if there is one. */
+const validateTransactional = ({ definition }: Recipient, { message }: CheckedMessage): string | undefined => {
+  if (!definition.hosted) return "callTx needs a hosted definition. Define it with hosted: true"
+  if (!message.transactional) return "callTx cannot send this call. Define it with transactional: true"
+  return undefined
+}
+
+const runCall = (
+  tx: Attempt,
+  callerContext: Context.Context<never>,
+  behaviour: Behaviour,
+  keys: ServerKeys,
+  call: CheckedCall
+): Effect.Effect<unknown, unknown> => {
+  const { definition } = behaviour
+  const caller = Context.get(callerContext, CurrentRunner)
+  const cycle = caller && findCycle(caller, { definition, keys }, "callTx", call.message.tag)
+  if (cycle !== undefined) return Effect.die(cycle)
+  const context = caller === undefined ? callerContext : leaveSandbox(tx, caller, callerContext)
+  const states = AttemptStates.of(tx)
+  if (states.callees.add(keys.prefixString).size > MAX_CALLEES) return refuseCallees(tx, definition)
+  const server = make({
+    definition,
+    behaviour,
+    keys: states.get(definition, keys)?.keys ?? keys,
+    context,
+    tenant: tx.keyspace as TenantRuntime,
+    effects: NO_SIDE_EFFECTS,
+    options: CALLEE_OPTIONS,
+    isCallee: true
+  })
+  server.cache.copy(states.get(definition, keys))
+  const progress = new BatchProgress()
+  let undone: Batch | undefined
+  const section = withAttempt(() => {
+    const restore = restoreCurrentServer(tx)
+    const reply = Effect.catch(handleCall(server, tx, call, progress), (failure) => {
+      if (failure._tag === "ErrorReply") undone = failure.batch
+      return toCallerFailure(server, tx, failure)
+    })
+    return Effect.onExitPrimitive(reply, () => {
+      restore()
+      if (caller === undefined) tx.onResult.push(() => progress.logs.flush())
+      else progress.logs.flush()
+      return undefined
+    })
+  })
+  const prefetch = allReads([
+    tx.prefetch(
+      () => [
+        server.keys.header,
+        server.keys.backoff,
+        ...undeclaredManifestKeys(tx, definition),
+        ...likelyStateReads(server, tx)
+      ]
+    ),
+    prefetchHistory(tx, server)
+  ])
+  return Effect.flatMapEager(prefetch, () => {
+    const scheduler = caller?.scheduler ?? tx.scheduler!
+    const run = exclusiveSection(tx, scheduler, context as Context.Context<Transaction>, section)
+    if (definition.history === 0) return run
+    // The history records an error reply after its rollback, because the caller may catch the error and commit.
+    return Effect.tapError(run, () => undone === undefined ? Effect.void : recordHistory(undone))
+  })
+}
+
+/** Returns the defect for a call to a server whose handler is running, or for a read of its state. */
+export const findCycle = (
+  caller: PureRunner,
+  callee: Recipient,
+  operation: string,
+  tag?: string
+): TypeError | undefined => {
+  const chain: Array<PureRunner> = []
+  for (let runner: PureRunner | undefined = caller; runner !== undefined; runner = runner.caller) {
+    chain.unshift(runner)
+    const { definition, keys } = runner.server
+    if (definition.name !== callee.definition.name) continue
+    if (!Tuple.equalsBytes(Tuple.pack(keys.tuid), callee.keys.ref.packed)) continue
+    const steps = [...chain, { server: callee, tag: tag ?? operation }].map(({ server, tag }) =>
+      `${formatServer(server)} "${tag}"`
+    )
+    const remedy = tag === undefined
+      ? "Use the state that the handler receives"
+      : "Return the new state from that handler, or send a cast"
+    const cause = `a handler of this server is already running in the transaction: ${steps.join(" -> ")}`
+    return new TypeError(`${formatServer(callee)}: ${operation} forms a cycle, because ${cause}. ${remedy}`)
+  }
+  return undefined
+}
+
+const formatServer = (server: PureRunner["server"]): string => Object.values(serverIdentity(server)).join(" ")
+
+/** Returns the transaction's context, with the span and the telemetry of the calling handler. */
+const leaveSandbox = (tx: Attempt, caller: PureRunner, sandbox: Context.Context<never>): Context.Context<never> =>
+  Context.mergeAll(
+    Context.add(caller.context, CurrentAttempt, tx),
+    Context.makeUnsafe<never>(telemetrySettings(sandbox)),
+    Context.make(Tracer.Tracer, withoutAsyncGuard(Context.get(sandbox, Tracer.Tracer))),
+    Context.pick(CurrentRunner, Tracer.ParentSpan)(sandbox as Context.Context<Tracer.ParentSpan>)
+  )
+
+/** A reply that undoes its call. */
+class ErrorReply {
+  readonly _tag = "ErrorReply"
+  readonly error: unknown
+  readonly batch: Batch
+  constructor(error: unknown, batch: Batch) {
+    this.batch = batch
+    this.error = error
+  }
+}
+
+const handleCall = Effect.fnUntraced(function*(
+  server: ServerInstance,
+  tx: Attempt,
+  { data, message, payload }: CheckedCall,
+  progress: BatchProgress
+): Effect.fn.Return<unknown, ErrorReply | Locked | HandlerCrash | UnreadableState, Transaction> {
+  const { definition, keys } = server
+  const states = AttemptStates.of(tx)
+  // A concurrent call may have changed the state since the prefetch.
+  server.cache.copy(states.get(definition, keys))
+  tx.hasTransactionalCalls = true
+  tx.contendFor(keys, "read")
+  const headerBytes = yield* tx.get(keys.header)
+  const header = headerBytes && (yield* decodeHeaderOrUnreadable(headerBytes))
+  if (header?.lock !== undefined) {
+    return yield* new Locked({ ...serverIdentity(server), tag: message.tag, operation: "callTx" })
+  }
+  const id = identifyMessage(tx, server, { data, message })
+  const delivery: Delivery = {
+    input: { id, message, payload, attempt: 1, caller: undefined, trace: undefined, timer: undefined, key: undefined },
+    data
+  }
+  const source = { kind: "transaction", next: (index: number) => index === 0 ? delivery : undefined } as const
+  const batch = yield* applyMessages(server, tx, yield* Effect.context<never>(), header, source, progress)
+  const reply = Replies.decode(server, message, batch.applied[0]!.reply!)
+  if (Exit.isFailure(reply)) return yield* Effect.fail(new ErrorReply(Cause.squash(reply.cause), batch))
+  const { saved } = yield* finishTransaction(batch)
+  if (saved.stored !== undefined) states.set({ definition, keys, record: saved, isContended: server.cache.isContended })
+  if (saved.header.version !== batch.loaded.header.version) yield* declareSecrets(tx, definition)
+  return reply.value
+})
+
+/** Converts the failure of a call into the caller's error, or into the caller's defect if the callee crashed. */
+const toCallerFailure = (
+  server: ServerInstance,
+  tx: Attempt,
+  failure: ErrorReply | Locked | HandlerCrash | UnreadableState
+): Effect.Effect<never, unknown> => {
+  switch (failure._tag) {
+    case "Locked":
+      return Effect.fail(failure)
+    case "ErrorReply":
+      // The reply does not match its schema.
+      if (isInstanceOf(failure.error, HandlerCrashed)) return Effect.die(failure.error)
+      tx.onResult.push(() => record(server, server.metrics.outcome("error"), 1))
+      return Effect.fail(failure.error)
+    case "Unreadable":
+      return Effect.mapError(withServerIdentity(server, Effect.fail(failure.error)), (error) => {
+        calleeStateErrors.add(error)
+        return error
+      })
+    case "Crash":
+      if (failure.pause !== undefined) return Effect.fail(failure.pause.error)
+      if (!tx.isLookAhead) AttemptStates.of(tx).evict(server.keys)
+      return withServerIdentity(server, Effect.fail(Cause.squash(failure.cause))).pipe(
+        Effect.catchIf(isRejectedState, Effect.fail, Effect.die)
+      )
+  }
+}

@@ -1,0 +1,286 @@
+/**
+ * Shares the reads of one event log among its followers in a process.
+ *
+ * Owner: the followers of the log in one tenant layer. The first creates the instance, and the last closes its scope.
+ *
+ * 1. A follower asks for the events after its position. Nothing is pushed, so a slow follower delays no other.
+ * 2. Followers at the same position share one read. Its page stays in a bounded cache, where a follower at any of the
+ *    page's events finds it. A follower that falls behind the cache causes reads of its own.
+ * 3. A follower uses only reads that started after it joined, after the last known kill of one of the definition's
+ *    servers, and in the current epoch. It therefore sees every earlier commit, and no erased event.
+ * 4. A page that reaches the end of the log stands for "no more events" only until the log's head changes.
+ * 5. The cache is emptied when all followers wait, so an idle log holds no events in memory. It also counts in the
+ *    process's budget, because followers that have stopped reading never wait.
+ * 6. The followers of a proxy have an instance of their own. Its pages are small and have the server's access period, and
+ *    only some of its reads run at a time, because clients decide how many followers there are.
+ */
+import * as Deferred from "effect/Deferred"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import * as Fiber from "effect/Fiber"
+import * as Scope from "effect/Scope"
+import * as Semaphore from "effect/Semaphore"
+import type { BackendError } from "../../../../BackendError.ts"
+import { tryOr } from "../../../base/diagnostics/formatValue.ts"
+import * as Bytes from "../../../base/encoding/bytes.ts"
+import { CacheEntry } from "../../../base/memory/cacheBudget.ts"
+import { memoizeAcrossCopies } from "../../../base/platform/acrossCopies.ts"
+import { runForkClean } from "../../../base/platform/asyncContext.ts"
+import { retryUntilSuccess } from "../../../base/runtime/backgroundLoop.ts"
+import type { TenantRuntime } from "../../../store/tenant/service.ts"
+import { acquireShared } from "../../../store/tenant/sharedResources.ts"
+import { isPermanentFailure, isTooManyRequests } from "../../../store/transaction/failures.ts"
+import { transact } from "../../../store/transaction/retries/retryLoop.ts"
+import { withAttempt } from "../../../store/transaction/service.ts"
+import type { CursorExpired } from "../../definition/errors/eventErrors.ts"
+import type { ServerKeys } from "../../storage/layout.ts"
+import { type AccessPeriod, accessPeriodKeys, readAccessPeriod } from "./accessPeriod.ts"
+import { type EventId, isSameEvent, LOG_START } from "./entry.ts"
+import type { EventLogKeys } from "./layout.ts"
+import { type LogPage, type LogQuery, readLog } from "./log.ts"
+import { getEventMetrics } from "./metrics.ts"
+
+/** The size of a stream's page, in events and in bytes. */
+const PAGE = { limit: 256, maxBytes: 1_000_000 }
+const PROXIED_PAGE = { limit: 64, maxBytes: 100_000 }
+
+/** Maximum number of concurrent reads for the followers of proxies, per tenant layer. */
+const MAX_PROXIED_READS = 32
+
+/** Maximum size of a log's cache, in bytes. Each event and each read also counts `OVERHEAD_BYTES`. */
+const MAX_CACHE_BYTES = 4_000_000
+const OVERHEAD_BYTES = 1_000
+
+/** The assumed ratio of memory to stored size. A cached event keeps its decoded form once a follower has read it. */
+const DECODED_FACTOR = 8
+
+const proxiedReads = memoizeAcrossCopies(
+  "proxiedReads",
+  (_tenant: TenantRuntime) => Semaphore.makeUnsafe(MAX_PROXIED_READS)
+)
+
+export type PageError = CursorExpired | BackendError
+
+/** Runs a read of a log. Retries for as long as the store is unavailable and the tenant layer is open. */
+const retryRead = <A>(
+  tenant: TenantRuntime,
+  log: EventLogKeys,
+  read: Effect.Effect<A, PageError>
+): Effect.Effect<A, PageError> =>
+  read.pipe(
+    Effect.matchEffect({
+      onSuccess: (page) => Effect.succeed<Exit.Exit<A, PageError>>(Exit.succeed(page)),
+      onFailure: (error) => {
+        const final = error._tag === "CursorExpired" || isPermanentFailure(error) || isTooManyRequests(error)
+          ? error
+          : tenant.keyWatcher.closedError
+        return final === undefined ? Effect.fail(error) : Effect.succeed(Exit.fail(final))
+      }
+    }),
+    (read) => retryUntilSuccess({ component: "events", name: `${log.shared.name}: reading an event log` }, read),
+    Effect.flatten
+  )
+
+export interface StreamPage extends LogPage {
+  /** The server's access period. Only the pages of a proxy's followers have it. */
+  readonly period?: AccessPeriod
+}
+
+/** Reads one page. A `proxied` page also has the access period of that server. */
+export const readPage = (
+  tenant: TenantRuntime,
+  log: EventLogKeys,
+  { isRequest = false, ...query }: Pick<LogQuery, "after"> & Partial<LogQuery> & { readonly isRequest?: boolean },
+  proxied?: ServerKeys
+): Effect.Effect<StreamPage, PageError> => {
+  const read = (size: typeof PAGE) => withAttempt((tx) => readLog(tx, log, { ...size, ...query }))
+  if (proxied === undefined) return retryRead(tenant, log, transact(tenant, read(PAGE), { isRequest }))
+  const period = withAttempt((tx) => readAccessPeriod(tx, proxied, log))
+  const both = Effect.zipWith(read(PROXIED_PAGE), period, (page, period) => ({ ...page, period }), { concurrent: true })
+  return retryRead(tenant, log, proxiedReads(tenant).withPermit(transact(tenant, both)))
+}
+
+interface Read {
+  readonly result: Deferred.Deferred<StreamPage, PageError>
+  /** Set when the read has succeeded. */
+  page: LogPage | undefined
+  /** The order in which the read started, or `Infinity` before it starts. */
+  number: number
+  /** The epoch, and the number of changes of the head, when the read started. */
+  epoch: number
+  changes: number
+}
+
+/** The read that continues from a position, and the number of its events that precede that position. */
+interface CachedPage {
+  readonly read: Read
+  readonly offset: number
+}
+
+/** Returns the page after a position. If the page is empty, `changed` waits until that may be different. */
+export type NextPage = (
+  after: EventId | undefined
+) => Effect.Effect<StreamPage & { readonly changed?: Effect.Effect<void> }, PageError>
+
+const positionKey = (id: EventId | undefined): string => id === undefined ? "" : Bytes.toLatin1(id)
+
+class FollowedLog {
+  readonly #tenant: TenantRuntime
+  readonly #log: EventLogKeys
+  readonly #proxied: ServerKeys | undefined
+  readonly #scope: Scope.Scope
+  #changed = Deferred.makeUnsafe<void>()
+  readonly #cachedPages = new Map<string, CachedPage>()
+  /** The reads that have ended, oldest first, with their size and the keys of their cached pages. */
+  readonly #cached = new Map<Read, { readonly bytes: number; readonly keys: ReadonlyArray<string> }>()
+  #cachedBytes = 0
+  readonly #cacheEntry = new CacheEntry<FollowedLog>(this, (log) => log.#evict(0))
+  #reads = 0
+  #firstReadAfterKill = 0
+  #changes = 0
+  #followers = 0
+  #waiting = 0
+
+  constructor(tenant: TenantRuntime, log: EventLogKeys, proxied: ServerKeys | undefined, scope: Scope.Scope) {
+    this.#tenant = tenant
+    this.#log = log
+    this.#proxied = proxied
+    this.#scope = scope
+  }
+
+  /** Adds a follower, which must later call `leave`. */
+  join(): NextPage {
+    const firstRead = this.#reads
+    this.#countFollowers(1)
+    return (after) =>
+      Effect.suspend(() => {
+        const { closedError } = this.#tenant.keyWatcher
+        if (closedError !== undefined) return Effect.fail(closedError)
+        const cached = this.#cachedPages.get(positionKey(after))
+        const isUsable = cached !== undefined && this.#isUsable(cached, Math.max(firstRead, this.#firstReadAfterKill))
+        const { offset, read } = isUsable ? cached : this.#startRead(after, cached?.read)
+        return Effect.map(
+          Deferred.await(read.result),
+          (page) => ({ ...page, events: page.events.slice(offset), changed: this.#awaitChange(read.changes) })
+        )
+      })
+  }
+
+  leave(): void {
+    this.#countFollowers(-1)
+    if (this.#followers === this.#waiting) this.#evict(0)
+  }
+
+  /** Wakes the followers, because the head may have changed. */
+  wake(): void {
+    this.#changes++
+    this.#waiting = 0
+    const changed = this.#changed
+    this.#changed = Deferred.makeUnsafe()
+    Deferred.doneUnsafe(changed, Exit.void)
+  }
+
+  /** Discards what was read so far, because the log's server may have been killed. */
+  invalidate(): void {
+    this.#firstReadAfterKill = this.#reads
+    this.#evict(0)
+  }
+
+  #countFollowers(change: number): void {
+    this.#followers += change
+    const { followers } = getEventMetrics(this.#log.shared.name)
+    tryOr(() => followers.modifyUnsafe(change, this.#tenant.context), undefined)
+  }
+
+  /** Whether a cached page is recent enough to miss no earlier commit and to contain no erased event. */
+  #isUsable({ offset, read }: CachedPage, firstRead: number): boolean {
+    const hasStarted = read.number !== Infinity
+    if (!hasStarted) return true
+    if (read.number < firstRead || read.epoch !== this.#tenant.backend.timeline.epoch) return false
+    const isAtEnd = read.page?.events.length === offset
+    return !isAtEnd || read.changes === this.#changes
+  }
+
+  /** Waits for the log to change. The last follower to wait empties the cache, so an idle log holds no events. */
+  #awaitChange(changes: number): Effect.Effect<void> {
+    return Effect.suspend(() => {
+      if (changes !== this.#changes) return Effect.void
+      this.#waiting++
+      if (this.#waiting === this.#followers) this.#evict(0)
+      const stopWaiting = Effect.sync(() => {
+        if (changes === this.#changes) this.#waiting--
+      })
+      return Effect.onInterrupt(Deferred.await(this.#changed), () => stopWaiting)
+    })
+  }
+
+  /** Starts a read after the one that it replaces has ended. The followers that arrive until then share it. */
+  #startRead(after: EventId | undefined, previous: Read | undefined): CachedPage {
+    const read: Read = { result: Deferred.makeUnsafe(), page: undefined, number: Infinity, epoch: 0, changes: 0 }
+    const cached = { read, offset: 0 }
+    this.#cachedPages.set(positionKey(after), cached)
+    const run = Effect.gen({ self: this }, function*() {
+      if (previous !== undefined) yield* Effect.exit(Deferred.await(previous.result))
+      yield* Effect.yieldNow
+      read.number = this.#reads
+      this.#reads++
+      read.epoch = this.#tenant.backend.timeline.epoch
+      read.changes = this.#changes
+      const page = yield* readPage(this.#tenant, this.#log, { after }, this.#proxied)
+      read.page = page
+      // The head exists whenever the log has an event or has had one trimmed.
+      const { keyWatcher } = this.#tenant
+      const hasHead = page.events.length > 0 || !isSameEvent(page.trimmed ?? after ?? LOG_START, LOG_START)
+      if (hasHead) keyWatcher.observe(this.#log.head)
+      if (page.period?.incarnation !== undefined) keyWatcher.observe(this.#proxied!.header)
+      return page
+    })
+    Fiber.runIn(runForkClean(this.#tenant.context)(run), this.#scope).addObserver((exit) => {
+      if (this.#followers > 0) this.#cache(positionKey(after), read)
+      Deferred.doneUnsafe(read.result, exit)
+    })
+    return cached
+  }
+
+  /** Caches a read that has ended. */
+  #cache(key: string, read: Read): void {
+    const { events = [], hasMore = false } = read.page ?? {}
+    const keys = [key, ...events.slice(0, hasMore ? -1 : undefined).map(({ id }) => positionKey(id))]
+    const bytes = events.reduce((sum, { size }) => sum + size + OVERHEAD_BYTES, OVERHEAD_BYTES)
+    this.#evict(MAX_CACHE_BYTES - bytes)
+    keys.forEach((key, offset) => {
+      if ((this.#cachedPages.get(key)?.read.number ?? -1) < read.number) this.#cachedPages.set(key, { read, offset })
+    })
+    this.#cached.set(read, { bytes, keys })
+    this.#cachedBytes += bytes
+    this.#cacheEntry.use(DECODED_FACTOR * this.#cachedBytes)
+  }
+
+  #evict(maxBytes: number): void {
+    for (const [read, { bytes, keys }] of this.#cached) {
+      if (this.#cachedBytes <= maxBytes) return
+      for (const key of keys) if (this.#cachedPages.get(key)?.read === read) this.#cachedPages.delete(key)
+      this.#cached.delete(read)
+      this.#cachedBytes -= bytes
+    }
+    this.#cacheEntry.remove()
+  }
+}
+
+const makeFollowedLog = Effect.fnUntraced(function*(tenant: TenantRuntime, log: EventLogKeys, proxied?: ServerKeys) {
+  const followed = new FollowedLog(tenant, log, proxied, yield* Scope.Scope)
+  const wakeKeys = proxied === undefined ? [log.head] : [log.head, ...accessPeriodKeys(proxied)]
+  const listen = () => [
+    tenant.keyWatcher.listen(log.shared.killWatch, () => followed.invalidate()),
+    ...wakeKeys.map((key) => tenant.keyWatcher.listen(key, () => followed.wake()))
+  ]
+  yield* Effect.acquireRelease(Effect.sync(listen), (stops) => Effect.sync(() => stops.forEach((stop) => stop())))
+  return followed
+})
+
+/** Follows a log until the scope closes. */
+export const followLog = Effect.fnUntraced(function*(tenant: TenantRuntime, log: EventLogKeys, proxied?: ServerKeys) {
+  const key = `${proxied ? "proxied " : ""}events ${Bytes.toLatin1(log.prefix)}`
+  const followed = yield* acquireShared(tenant, key, makeFollowedLog(tenant, log, proxied))
+  return yield* Effect.acquireRelease(Effect.sync(() => followed.join()), () => Effect.sync(() => followed.leave()))
+})

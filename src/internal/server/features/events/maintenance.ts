@@ -1,0 +1,110 @@
+/**
+ * The background work of a definition's event logs: retention, and the cleaner, which deletes the events of killed
+ * servers (`features/events/removal.ts`).
+ *
+ * Owner: the hosts, started servers and projections of the definition share one instance per tenant layer. A layer that
+ * emits events with a retention keeps it until the layer closes, unless it has the definition's `layerInline`.
+ *
+ * 1. The loops wait for a watch key or for the time at which the oldest event expires. They do not poll.
+ * 2. Every process may run them. A process that keeps conflicting with another one pauses, and leaves the work to it.
+ * 3. A process that kills a server runs the cleaner itself, because it may have no definition and no host may be running.
+ */
+import * as Effect from "effect/Effect"
+import type * as Scope from "effect/Scope"
+import type { BackendError } from "../../../../BackendError.ts"
+import { retryUntilSuccess } from "../../../base/runtime/backgroundLoop.ts"
+import { recordMetric } from "../../../base/telemetry/defects.ts"
+import { addIdleCheck } from "../../../store/tenant/idleChecks.ts"
+import { withTenantScope } from "../../../store/tenant/lifetime.ts"
+import type { TenantRuntime } from "../../../store/tenant/service.ts"
+import { acquireShared } from "../../../store/tenant/sharedResources.ts"
+import { makeBatchRunner, type RunBatch, startSweeper } from "../../../store/tenant/sweeper.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
+import type { WatchLoop } from "../../../store/watches/watchLoop.ts"
+import type { Definition } from "../../definition/model.ts"
+import { type DefinitionEventKeys, Floors, getEventKeys } from "./layout.ts"
+import { getEventMetrics } from "./metrics.ts"
+import { cleanKilledLogs, findTrimmable, MAX_EVENTS, trimExpired } from "./removal.ts"
+
+/** The minimum time between two trims, so that a steady stream of events is trimmed in batches. */
+const trimIntervalMillis = (retentionMillis: number): number => Math.min(retentionMillis / 10, 1_000)
+
+/** Runs one transaction of the cleaner, and returns whether it has finished. `loop` then waits for the next kill. */
+const clean = Effect.fnUntraced(function*(batch: RunBatch, keys: DefinitionEventKeys, loop?: WatchLoop) {
+  const { isDone, removed } = yield* batch((tx, limit) =>
+    Effect.mapEager(cleanKilledLogs(tx, keys, limit), (result) => {
+      if (result.isDone) loop?.watch(tx, keys.killWatch)
+      return result
+    })
+  )
+  yield* recordMetric(getEventMetrics(keys.name).removedByKill, removed)
+  return isDone
+})
+
+const trim = Effect.fnUntraced(
+  function*(batch: RunBatch, keys: DefinitionEventKeys, retentionMillis: number, loop: WatchLoop) {
+    const { next, removed } = yield* batch((tx, limit) =>
+      Effect.mapEager(trimExpired(tx, keys, retentionMillis, limit), (result) => {
+        const { next } = result
+        if (typeof next === "string") loop.watch(tx, next === "append" ? keys.appendWatch : keys.progressWatch)
+        return result
+      })
+    )
+    yield* recordMetric(getEventMetrics(keys.name).removedByRetention, removed)
+    return typeof next === "number" ? next : Infinity
+  }
+)
+
+/** Describes the events that are due to be deleted, for a test that waits until everything is idle. */
+const describeDueWork = Effect.fnUntraced(function*(tx: Attempt, keys: DefinitionEventKeys, retentionMillis: number) {
+  const killed = yield* Floors.of(keys).has(tx, [], "snapshot")
+  const expired = (yield* findTrimmable(tx, keys, retentionMillis + trimIntervalMillis(retentionMillis))).rows
+  return [
+    ...killed ? [`${keys.name}: the events of killed servers are being deleted`] : [],
+    ...expired.length > 0 ? [`${keys.name}: expired events are being deleted`] : []
+  ]
+})
+
+const cleanerOptions = (name: string) =>
+  ({ component: "events", name: `${name}: the deletion of killed servers' events` }) as const
+
+/** Runs retention and the cleaner for a definition until the scope closes. Does nothing if it has no events. */
+export const startEventMaintenance = (
+  tenant: TenantRuntime,
+  { events, name }: Definition
+): Effect.Effect<void, never, Scope.Scope> => {
+  if (events === undefined) return Effect.void
+  const keys = getEventKeys(tenant.prefix, name)
+  const start = Effect.gen(function*() {
+    yield* addIdleCheck(tenant, runTransaction(tenant, (tx) => describeDueWork(tx, keys, events.retentionMillis)))
+    yield* startSweeper(tenant, {
+      ...cleanerOptions(name),
+      batchSize: MAX_EVENTS,
+      pass: (batch, loop) => Effect.map(clean(batch, keys, loop), (isDone) => isDone ? Infinity : -Infinity)
+    })
+    if (events.retentionMillis === Infinity) return
+    yield* startSweeper(tenant, {
+      component: "events",
+      name: `${name}: the retention of events`,
+      batchSize: MAX_EVENTS,
+      minPauseMillis: trimIntervalMillis(events.retentionMillis),
+      pass: (batch, loop) => trim(batch, keys, events.retentionMillis, loop)
+    })
+  })
+  return acquireShared(tenant, events, withTenantScope(tenant, start))
+}
+
+/** Deletes the events of a definition's killed servers. */
+export const cleanKilledEvents = (tenant: TenantRuntime, name: string): Effect.Effect<unknown, BackendError> =>
+  Effect.repeat(clean(makeBatchRunner(tenant, MAX_EVENTS), getEventKeys(tenant.prefix, name)), {
+    until: (isDone) => isDone
+  })
+
+/** Runs `cleanKilledEvents` in the background. */
+export const requestEventCleanup = (tenant: TenantRuntime, name: string): void =>
+  tenant.tasks.requestUnsafe(
+    `event cleanup ${name}`,
+    retryUntilSuccess(cleanerOptions(name), cleanKilledEvents(tenant, name)),
+    tenant.context
+  )

@@ -1,0 +1,259 @@
+/**
+ * Deletes events, in bounded transactions: those of killed servers, and those that are older than the retention.
+ *
+ * 1. A kill writes a floor, which hides the log's events at once, whatever their number. The cleaner deletes them, and
+ *    then the floor.
+ * 2. Retention follows the order index, so it deletes the events of each log oldest first. It records the last one.
+ * 3. That record outlives the log's events, so that a reader at the end of the log can continue. The exception is a
+ *    server that has terminated: its log leaves no row once it has no events, unless a projection receives
+ *    deletions. That projection still has the server's data, so a purge must be able to find the server.
+ * 4. The cleaner and retention have read conflicts on the rows that they delete, so any number of processes can run
+ *    them. Appends write only after those rows. A transaction that deletes a whole log conflicts with an append to it.
+ */
+import * as Effect from "effect/Effect"
+import type { KeyValue } from "../../../../Backend.ts"
+import * as Tuple from "../../../../Tuple.ts"
+import * as Bytes from "../../../base/encoding/bytes.ts"
+import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
+import { packStampedTuple } from "../../../base/encoding/tuple/writer.ts"
+import { allReads } from "../../../base/runtime/eager.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { notifySubscribers } from "../../../store/watches/keyWatcher.ts"
+import { ServerKeys } from "../../storage/layout.ts"
+import {
+  decodeEventRow,
+  decodeTime,
+  type EventId,
+  isDamagedOrderRow,
+  makeOrderRowDecoder,
+  positionOfId
+} from "./entry.ts"
+import {
+  type DefinitionEventKeys,
+  EventBodies,
+  EventLogKeys,
+  Events,
+  Floors,
+  isBelowFloor,
+  LastTrimmed,
+  type Position,
+  positionKey,
+  positionOf,
+  Terminated
+} from "./layout.ts"
+import { changeWatchKey, orderRangeAfter } from "./log.ts"
+import { DeletionReceivers, lowestProjectionPosition, NO_POSITION } from "./projectionRows.ts"
+
+/** Maximum number of events that one transaction deletes. */
+export const MAX_EVENTS = 1_000
+
+/** Maximum total size of the events that one transaction deletes, in bytes. It deletes at least one. */
+const MAX_BYTES = 20_000_000
+
+/** Maximum total size of the key prefixes of the logs that retention trims in one transaction, in bytes. */
+const MAX_PREFIX_BYTES = 100_000
+
+/** Maximum number of killed servers that the cleaner handles in one transaction. */
+const MAX_KILLED_LOGS = 16
+
+/** The floor follows all events of the transaction that writes it. */
+const FLOOR = packStampedTuple([Tuple.Versionstamp.incomplete(0xffff)])
+
+const clearLog = (tx: Attempt, log: EventLogKeys): void => {
+  tx.clearRange(log.prefix, Ranges.endOf(log.prefix))
+  notifySubscribers(tx, log.head)
+}
+
+/** Deletes the event rows and bodies of a log up to and including `last`, and from `first` if that is given. */
+const clearThrough = (tx: Attempt, log: EventLogKeys, last: Position, first?: Position): void => {
+  for (const prefix of [log.events, EventBodies.prefixOf(log)]) {
+    tx.clearRange(first ? positionKey(prefix, first) : prefix, Ranges.endOf(positionKey(prefix, last)))
+  }
+}
+
+/** Returns whether a log has any row. The transaction conflicts with an append only if it has none. */
+const exists = (tx: Attempt, log: EventLogKeys): Effect.Effect<boolean> =>
+  Effect.mapEager(tx.get(log.head, "snapshot"), (head) => {
+    if (head === undefined) tx.addReadConflict(Bytes.singleKeyRange(log.head))
+    return head !== undefined
+  })
+
+/** Returns whether the log of a terminated server must remain: it has events, or a projection receives deletions. */
+const isNeeded = (tx: Attempt, log: EventLogKeys): Effect.Effect<boolean> =>
+  Effect.mapEager(
+    allReads([Events.of(log).has(tx, []), DeletionReceivers.of(log.shared).has(tx, [])]),
+    (reasons) => reasons.includes(true)
+  )
+
+// --- kill and terminate ---
+
+/** Returns the position of a log's last event, whether it is stored, hidden or trimmed, with snapshot reads. */
+export const readLastPosition = (tx: Attempt, log: EventLogKeys): Effect.Effect<Position | undefined> =>
+  Effect.mapEager(
+    allReads([
+      Events.of(log).range(tx, { limit: 1, reverse: true, snapshot: true }),
+      LastTrimmed.of(log).get(tx, [], "snapshot")
+    ]),
+    ([[last], trimmed]) => last ? positionOf(last.rawKey) : trimmed && positionOfId(trimmed)
+  )
+
+/**
+ * Hides all events of a log. It writes nothing if the server has no log, or if an earlier kill has hidden
+ * all of it. The transaction then conflicts with an append.
+ */
+export const killLog = Effect.fnUntracedEager(function*(tx: Attempt, log: EventLogKeys) {
+  const [hasRows, floor] = yield* allReads([exists(tx, log), tx.get(log.floor, "snapshot")])
+  if (!hasRows) return "none"
+  if (floor !== undefined && isBelowFloor((yield* readLastPosition(tx, log)) ?? NO_POSITION, floor)) {
+    tx.addReadConflict(Bytes.singleKeyRange(log.head))
+    return "wasHidden"
+  }
+  tx.setVersionstampedValue(log.floor, FLOOR.bytes, FLOOR.position)
+  LastTrimmed.of(log).clear(tx, [])
+  Terminated.of(log).clear(tx, [])
+  changeWatchKey(tx, log.head)
+  changeWatchKey(tx, log.shared.killWatch)
+  return "hidden"
+})
+
+/** Records that a server has terminated, or deletes its log if that has no events. */
+export const terminateLog = Effect.fnUntracedEager(function*(tx: Attempt, log: EventLogKeys) {
+  const hasEmitted = tx.hasSet(log.head)
+  if (!(yield* exists(tx, log))) return
+  if (!hasEmitted && !(yield* isNeeded(tx, log))) return clearLog(tx, log)
+  Terminated.of(log).set(tx, [], tx.attemptId)
+  changeWatchKey(tx, log.head)
+})
+
+// --- the cleaner ---
+
+export interface CleanResult {
+  /** The number of events that the transaction deletes. */
+  readonly removed: number
+  /** Whether nothing is left to delete after this transaction. */
+  readonly isDone: boolean
+}
+
+/** Deletes the next events below a log's floor. With the last of them, it deletes the floor. */
+export const cleanKilledLog = Effect.fnUntracedEager(function*(tx: Attempt, log: EventLogKeys, limit = MAX_EVENTS) {
+  const floor = yield* tx.get(log.floor)
+  if (floor === undefined) return { removed: 0, isDone: true } satisfies CleanResult
+  const prefix = log.events
+  const rows = yield* tx.getRange(prefix, Bytes.keyAfter(positionKey(prefix, positionOf(floor))), { limit })
+  let bytes = 0
+  const positions = rows
+    .filter(({ key, value }, index) => {
+      bytes += decodeEventRow(log, positionOf(key), value).size
+      return bytes <= MAX_BYTES || index === 0
+    })
+    .map(({ key }) => positionOf(key))
+  for (const position of positions) tx.clear(positionKey(log.shared.order, position))
+  const isDone = rows.length < limit && positions.length === rows.length
+  clearThrough(tx, log, isDone ? positionOf(floor) : positions.at(-1)!)
+  if (isDone) {
+    // Retention can have trimmed events on either side of the floor in the meantime.
+    const [trimmed, hasNewEvents] = yield* allReads([LastTrimmed.of(log).get(tx, []), Events.of(log).has(tx, [])])
+    tx.clear(log.floor)
+    if (trimmed === undefined || isBelowFloor(positionOfId(trimmed), floor)) {
+      if (hasNewEvents) LastTrimmed.of(log).clear(tx, [])
+      else clearLog(tx, log)
+    }
+  }
+  return { removed: positions.length, isDone } satisfies CleanResult
+})
+
+/** Deletes the next events of a definition's killed servers. */
+export const cleanKilledLogs = Effect.fnUntracedEager(function*(tx: Attempt, keys: DefinitionEventKeys, limit: number) {
+  const rows = yield* Floors.of(keys).range(tx, { limit: MAX_KILLED_LOGS, snapshot: true })
+  let removed = 0
+  for (const { key, rawKey } of rows) {
+    const log = key && new EventLogKeys(keys, key[0])
+    if (log === undefined || !Tuple.equalsBytes(log.floor, rawKey)) tx.clear(rawKey)
+    else {
+      const result: CleanResult = yield* cleanKilledLog(tx, log, limit - removed)
+      removed += result.removed
+      if (!result.isDone) return { removed, isDone: false } satisfies CleanResult
+    }
+  }
+  return { removed, isDone: rows.length < MAX_KILLED_LOGS } satisfies CleanResult
+})
+
+// --- retention ---
+
+export interface TrimResult {
+  readonly removed: number
+  /**
+   * What the next trim waits for: an append to the empty logs, the progress of a projection, or the time at which the
+   * oldest event expires.
+   */
+  readonly next: "append" | "projection" | number
+}
+
+/** Returns the oldest order rows whose events have expired and were consumed by every projection. */
+export const findTrimmable = Effect.fnUntracedEager(function*(
+  tx: Attempt,
+  keys: DefinitionEventKeys,
+  retentionMillis: number,
+  limit = 1
+): Effect.fn.Return<{ readonly rows: ReadonlyArray<KeyValue>; readonly next: TrimResult["next"] }> {
+  const { begin, end } = orderRangeAfter(keys)
+  const dueMillis = ({ value }: KeyValue) => (decodeTime(value) ?? -Infinity) + retentionMillis
+  const [oldest] = yield* tx.getRange(begin, end, { limit: 1, snapshot: true })
+  if (oldest === undefined) return { rows: [], next: "append" }
+  if (dueMillis(oldest) > tx.timeMillis) return { rows: [], next: dueMillis(oldest) }
+  const consumed = yield* lowestProjectionPosition(tx, keys)
+  const consumedEnd = consumed === undefined ? end : Bytes.keyAfter(positionKey(keys.order, consumed))
+  const rows = yield* tx.getRange(begin, consumedEnd, { limit, snapshot: true })
+  if (rows.length === 0) return { rows, next: "projection" }
+  const firstUnexpired = rows.findIndex((row) => dueMillis(row) > tx.timeMillis)
+  if (firstUnexpired === -1) return { rows, next: -Infinity }
+  return { rows: rows.slice(0, firstUnexpired), next: dueMillis(rows[firstUnexpired]!) }
+})
+
+/** Deletes the first events that `findTrimmable` returns. */
+export const trimExpired = Effect.fnUntracedEager(function*(
+  tx: Attempt,
+  keys: DefinitionEventKeys,
+  retentionMillis: number,
+  limit: number
+): Effect.fn.Return<TrimResult> {
+  const { next, rows } = yield* findTrimmable(tx, keys, retentionMillis, limit)
+  if (rows.length === 0) return { removed: 0, next }
+  const lastByLog = new Map<EventLogKeys, EventId>()
+  let removed = 0
+  let bytes = 0
+  let prefixBytes = 0
+  for (const row of rows.map(makeOrderRowDecoder(keys))) {
+    if (bytes > MAX_BYTES || prefixBytes > MAX_PREFIX_BYTES) break
+    removed++
+    if (isDamagedOrderRow(row)) continue
+    bytes += row.size
+    if (!lastByLog.has(row.log)) prefixBytes += row.log.prefix.length
+    lastByLog.set(row.log, row.id)
+  }
+  const trimmed = { begin: keys.order, end: Bytes.keyAfter(rows[removed - 1]!.key) }
+  tx.addReadConflict(trimmed)
+  tx.clearRange(rows[0]!.key, trimmed.end)
+  tx.set(keys.trimWatch, positionOf(rows[removed - 1]!.key))
+  yield* allReads(Array.from(lastByLog, ([log, last]) => trimLog(tx, log, last)))
+  return { removed, next: removed < rows.length ? -Infinity : next }
+})
+
+/**
+ * Deletes the events of one log up to and including `last`. It begins where the previous trim ended, so
+ * that PostgreSQL does not visit the dead rows of that trim again.
+ */
+const trimLog = Effect.fnUntracedEager(function*(tx: Attempt, log: EventLogKeys, last: EventId) {
+  const [previous, hasTerminated] = yield* allReads([
+    LastTrimmed.of(log).get(tx, [], "snapshot"),
+    Terminated.of(log).has(tx, [])
+  ])
+  const first = previous && positionOfId(previous)
+  const end = positionOfId(last)
+  clearThrough(tx, log, end, first && Tuple.compareBytes(first, end) < 0 ? first : undefined)
+  LastTrimmed.of(log).set(tx, [], last)
+  if (!hasTerminated) return
+  const { header } = new ServerKeys(tx.prefix, log.tuid, { name: log.shared.name, hosted: false })
+  if ((yield* tx.get(header)) !== undefined) Terminated.of(log).clear(tx, [])
+  else if (!(yield* isNeeded(tx, log))) clearLog(tx, log)
+})

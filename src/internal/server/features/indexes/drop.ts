@@ -1,0 +1,65 @@
+/**
+ * Drops one version of an index. Any number of operators can run it at the same time.
+ *
+ * 1. The first transaction flags the index in the catalog. After it, no header gains the index.
+ * 2. Each server then loses the index from its header, and its entries. A later registration of the same
+ *    version can therefore trust every header. The position is stored where a backfill stores its own.
+ * 3. The last transaction deletes the pending rows and the registration. Until then, a server that has not
+ *    been visited can still write entries and marks.
+ */
+import * as Effect from "effect/Effect"
+import type * as Tuple from "../../../../Tuple.ts"
+import * as Bytes from "../../../base/encoding/bytes.ts"
+import { allReads } from "../../../base/runtime/eager.ts"
+import type { TenantRuntime } from "../../../store/tenant/service.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
+import * as Header from "../../storage/header.ts"
+import { ServerKeys } from "../../storage/layout.ts"
+import { writeHeader } from "../../storage/stateWrite.ts"
+import { scanServers } from "./scan.ts"
+import * as Storage from "./storage.ts"
+
+const isDropping = (catalog: Storage.Catalog, id: string): boolean =>
+  catalog.some((index) => index.id === id && index.isDropping)
+
+const begin = (tx: Attempt, name: string, id: string): Effect.Effect<void> =>
+  Effect.map(Storage.readCatalog(tx, name), (catalog) => {
+    if (!Storage.isActive(catalog, id)) return
+    Storage.writeCatalog(tx, name, catalog.map((index) => index.id === id ? { ...index, isDropping: true } : index))
+    Storage.writeBackfill(tx, Storage.IndexSpace.at(tx.prefix, [name, id]), undefined)
+  })
+
+const dropFromServer = (tx: Attempt, name: string, id: string, tuid: Tuple.Tuple): Effect.Effect<void> => {
+  const keys = new ServerKeys(tx.prefix, tuid, { name, hosted: true })
+  const entries = new Storage.ServerEntries(tx, keys, id)
+  const reads = allReads([
+    Storage.readCatalog(tx, name),
+    tx.get(keys.header, "snapshot"),
+    entries.read({ snapshot: true })
+  ])
+  return Effect.map(reads, ([catalog, bytes, stored]) => {
+    if (!isDropping(catalog, id)) return
+    const header = Header.tryDecode(bytes)
+    if (header?.indexes?.includes(id)) {
+      tx.addReadConflict(Bytes.singleKeyRange(keys.header))
+      writeHeader(tx, keys, { ...header, indexes: header.indexes.filter((other) => other !== id) })
+    }
+    for (const key of stored.keys()) entries.remove(key)
+  })
+}
+
+const finish = (tx: Attempt, name: string, id: string, catalog: Storage.Catalog): void => {
+  Storage.IndexSpace.clear(tx, [name, id])
+  Storage.writeCatalog(tx, name, catalog.filter((index) => index.id !== id))
+}
+
+export const dropIndex = Effect.fnUntraced(function*(tenant: TenantRuntime, name: string, id: string) {
+  const drop = (tuid: Tuple.Tuple) => runTransaction(tenant, (tx) => dropFromServer(tx, name, id, tuid))
+  yield* runTransaction(tenant, (tx) => begin(tx, name, id))
+  yield* scanServers(tenant, name, id, {
+    isWanted: (catalog) => isDropping(catalog, id),
+    visit: (tuids) => Effect.as(Effect.forEach(tuids, drop, { concurrency: "unbounded" }), []),
+    onEnd: (tx, catalog) => finish(tx, name, id, catalog)
+  })
+})

@@ -1,0 +1,151 @@
+/**
+ * Reads an index. One round trip reads the catalog, the first pending rows and the page, so the cost does not depend on
+ * the number of servers. The keys of servers that the index does not cover replace their entries (`reader.ts`).
+ */
+import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
+import * as Tuple from "../../../../Tuple.ts"
+import { formatValue } from "../../../base/diagnostics/formatValue.ts"
+import * as Bytes from "../../../base/encoding/bytes.ts"
+import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
+import * as Rules from "../../../base/options/options.ts"
+import { allReads } from "../../../base/runtime/eager.ts"
+import { traced } from "../../../base/telemetry/tracing.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { CurrentAttempt } from "../../../store/transaction/service.ts"
+import type { InvalidOption } from "../../definition/errors/errors.ts"
+import type { CompiledIndex } from "../../definition/indexes.ts"
+import type { Definition } from "../../definition/model.ts"
+import { invalidOption, parseOptions } from "../../definition/parse.ts"
+import type { FindOptions } from "../../definition/types/queries.ts"
+import { MAX_KEY_BYTES } from "./keys.ts"
+import { IndexReader } from "./reader.ts"
+import { IndexEntries, type PackedKey } from "./storage.ts"
+
+/** The options that `find` shares with `list`. */
+export const PAGE_RULES = {
+  limit: Rules.optional(Rules.integer(1, 1_000), 100),
+  states: Rules.optional(Rules.boolean, false)
+}
+
+const FIND_RULES = { ...PAGE_RULES, reverse: Rules.optional(Rules.boolean, false) }
+
+/** A validated query. Its range is relative to the prefix of the index's entries. */
+interface Query extends Tuple.KeyRange {
+  readonly definition: Definition
+  readonly index: CompiledIndex
+  /** The key that equals the `prefix`, if there is one. */
+  readonly key: PackedKey | undefined
+  readonly limit: number
+  readonly reverse: boolean
+  readonly states: boolean
+}
+
+/**
+ * Returns the range of the keys that start with a tuple. No key is longer than `MAX_KEY_BYTES`, so a longer bound
+ * selects the same keys when it is cut after that length.
+ */
+const rangeOf = (tuple: Tuple.Tuple): Tuple.KeyRange => {
+  const { begin, end } = Ranges.nestedSubtree(tuple, new Uint8Array(0))
+  return { begin: begin.subarray(0, MAX_KEY_BYTES + 1), end: end.subarray(0, MAX_KEY_BYTES + 1) }
+}
+
+export const parseQuery = Effect.fnUntracedEager(function*(
+  definition: Definition,
+  name: unknown,
+  options: FindOptions<boolean> = {}
+): Effect.fn.Return<Query, InvalidOption> {
+  const { indexes, name: server } = definition
+  const index = indexes.find((declared) => declared.name === name)
+  if (index === undefined) {
+    const declared = indexes.map((other) => JSON.stringify(other.name)).join(", ") || "none"
+    return yield* invalidOption(server, "index", `${formatValue(name)} is not declared. Declared indexes: ${declared}`)
+  }
+  const parsed = yield* parseOptions(server, FIND_RULES, options)
+  let { begin, end } = rangeOf([])
+  for (const option of ["prefix", "from", "to"] as const) {
+    const tuple = options[option]
+    if (tuple === undefined) continue
+    const packed = Tuple.packResult(tuple)
+    if (Result.isFailure(packed)) {
+      return yield* invalidOption(server, option, `must be a tuple: ${packed.failure.message}`)
+    }
+    const range = rangeOf(tuple)
+    const upper = option === "to" ? range.begin : range.end
+    if (option !== "to" && Tuple.compareBytes(range.begin, begin) > 0) begin = range.begin
+    if (option !== "from" && Tuple.compareBytes(upper, end) < 0) end = upper
+  }
+  const key = options.prefix?.length ? Bytes.toLatin1(Tuple.pack([options.prefix])) : undefined
+  return { ...parsed, definition, index, key, begin, end }
+})
+
+/** A cursor is the position of an entry, and a checksum that binds it to the definition and the index version. */
+const encodeCursor = ({ definition, index }: Query, position: Uint8Array): string => {
+  const checksum = Bytes.hash(Bytes.toLatin1(Tuple.pack([definition.name, index.id, position]))) >>> 0
+  return `${Buffer.from(position).toString("base64url")}.${checksum.toString(36)}`
+}
+
+/** Narrows a query to the entries after a cursor. */
+const resume = (query: Query, cursor: unknown): Effect.Effect<Query, InvalidOption> => {
+  if (cursor === undefined) return Effect.succeed(query)
+  const position = new Uint8Array(Buffer.from(typeof cursor === "string" ? cursor.split(".")[0]! : "", "base64url"))
+  const isInRange = Tuple.compareBytes(query.begin, position) <= 0 && Tuple.compareBytes(position, query.end) < 0
+  if (isInRange && encodeCursor(query, position) === cursor) {
+    return Effect.succeed(query.reverse ? { ...query, end: position } : { ...query, begin: Bytes.keyAfter(position) })
+  }
+  const { name, version } = query.index
+  const problem = `was not returned by this query of version ${version} of the index "${name}". Start again without it`
+  return invalidOption(query.definition.name, "cursor", problem)
+}
+
+const readEntries = Effect.fnUntraced(function*(tx: Attempt, query: Query) {
+  const { definition, index, key, limit, reverse } = query
+  const entries = IndexEntries.in(tx.prefix, [definition.name, index.id])
+  const begin = Bytes.concat(entries.prefix, query.begin)
+  const end = Bytes.concat(entries.prefix, query.end)
+  const reader = new IndexReader(tx, definition, index)
+  const isInRange = (position: Uint8Array) =>
+    Tuple.compareBytes(begin, position) <= 0 && Tuple.compareBytes(position, end) < 0
+  const prefixOf = (packed: PackedKey) => Bytes.concat(entries.prefix, Bytes.fromLatin1(packed))
+  // One extra row shows whether there is a next page.
+  let count = limit + 1
+  const read = Effect.suspend(() => entries.range(tx, { begin, end, limit: count, reverse }))
+  // The entries of the key itself come first, so a page can end after them.
+  const isUniqueLookup = index.unique && key !== undefined && !reverse
+  const uniqueKeys = isUniqueLookup && isInRange(prefixOf(key)) ? [key] : []
+  let [unindexed, stored] = yield* allReads([Effect.result(reader.readUnindexed(uniqueKeys)), read])
+  const { isComplete, servers } = yield* Effect.fromResult(unindexed)
+  const replaced = new Set(servers.map(({ tuid }) => Bytes.toLatin1(Tuple.pack(tuid))))
+  const currentRows = () =>
+    stored.filter(({ key }) => replaced.size === 0 || !key || !replaced.has(Bytes.toLatin1(Tuple.pack(key[1]))))
+  while (stored.length === count && currentRows().length <= limit) {
+    count *= 2
+    stored = yield* read
+  }
+  let rows: Array<Pick<typeof stored[number], "key" | "rawKey">> = currentRows()
+  for (const { keys, tuid, unknown } of servers) {
+    const rawKeys = [...keys].map((packed) => Tuple.pack([tuid], prefixOf(packed))).filter(isInRange)
+    if (unknown === undefined) {
+      rows.push(...rawKeys.map((rawKey) => ({ key: entries.unpack(rawKey), rawKey })))
+    } else if (unknown === "newer") {
+      // A newer state can have any key in a range.
+      if (key === undefined || rawKeys.length > 0) return yield* reader.notReady("problems")
+    } else if (key !== undefined && keys.has(key)) {
+      // A faulty server affects only the lookups of its own keys.
+      return yield* reader.notReady("problems")
+    }
+  }
+  if (servers.length > 0) rows.sort((a, b) => Tuple.compareBytes(a.rawKey, b.rawKey) * (reverse ? -1 : 1))
+  if (!isComplete) rows = rows.filter(({ rawKey }) => Ranges.inSubtree(rawKey, prefixOf(key!)))
+  const page = rows.slice(0, limit)
+  const last = rows.length > limit || !isComplete ? page.at(-1)?.rawKey.subarray(entries.prefix.length) : undefined
+  const items = page.flatMap(({ key }) => key ? [{ tuid: key[1], key: key[0] }] : [])
+  return { items, cursor: last && encodeCursor(query, last) }
+})
+
+/** Reads the page after a cursor. A cursor can come from outside the application, so an invalid one is not a defect. */
+export const readIndexPage = Effect.fnUntraced(function*(query: Query, cursor: unknown) {
+  const read = readEntries(yield* CurrentAttempt, yield* resume(query, cursor))
+  const attributes = { server: query.definition.name, index: query.index.name }
+  return yield* traced(read, "DgenServer.find", () => ({ attributes }))
+})

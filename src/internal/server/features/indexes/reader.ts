@@ -1,0 +1,192 @@
+/**
+ * Completes the entries of an index while it does not cover every server: reads the states of the other servers and
+ * computes their keys. Queries and claims of unique keys both use it.
+ *
+ * Owner: one transaction attempt.
+ *
+ * 1. The servers that an index does not cover are those with a pending row, and those ahead of the backfill
+ *    (`storage.ts`). If there are none, the reader makes one round trip and reads no state.
+ * 2. A result is complete, or it contains the holder of a unique key that was asked for. Otherwise the reader fails.
+ * 3. The entries of the index's other versions only suggest which servers to read. They count by themselves only for a
+ *    server whose keys cannot be computed, so that it does not lose its keys to a newcomer.
+ */
+import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
+import * as Tuple from "../../../../Tuple.ts"
+import * as Bytes from "../../../base/encoding/bytes.ts"
+import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
+import { unpackOrEmpty } from "../../../base/encoding/unpackOrEmpty.ts"
+import { allReads } from "../../../base/runtime/eager.ts"
+import { ServerList } from "../../../queue/readyIndex.ts"
+import type { Attempt, ReadMode } from "../../../store/transaction/attempt/attempt.ts"
+import { CurrentAttempt } from "../../../store/transaction/service.ts"
+import { type CompiledIndex, IndexNotReady } from "../../definition/indexes.ts"
+import type { Definition } from "../../definition/model.ts"
+import * as Header from "../../storage/header.ts"
+import { ServerKeys } from "../../storage/layout.ts"
+import { readState } from "../../storage/state.ts"
+import { isHostedTuid } from "../../storage/tuid.ts"
+import { computeKeys, type KeySet } from "./keys.ts"
+import * as Storage from "./storage.ts"
+
+/** Number of servers that are read without first looking for the holder of a unique key. */
+const FEW_SERVERS = 256
+
+/** Maximum number of servers that one query or claim reads. An attempt that has run out of time reduces it. */
+const MAX_SERVERS = 5_000
+
+/** Number of entries per version that are examined for the holder of a unique key. */
+const MAX_CANDIDATES = 8
+
+/** A server that the index does not cover. */
+export interface UnindexedServer {
+  readonly tuid: Tuple.Tuple
+  readonly keys: KeySet
+  /** Set if the keys cannot be computed. `keys` are then the last known ones. A `newer` state is not at fault. */
+  readonly unknown?: "faulty" | "newer"
+}
+
+/** Returns why an index is incomplete, given the key of its first pending row. */
+const reasonOf = ([table]: Tuple.Tuple): IndexNotReady["reason"] => {
+  if (table === "backfill") return "backfill"
+  return table === "skipped" ? "problems" : "unindexed"
+}
+
+/** Reads the first pending rows of an index. `reason` is `undefined` if the index covers every server. */
+export const readPending = (tx: Attempt, server: string, id: string, limit: number, mode: ReadMode) => {
+  const prefix = Tuple.pack(["pending"], Storage.IndexSpace.prefix(tx.prefix, [server, id]))
+  const reads = allReads([
+    Storage.readCatalog(tx, server),
+    tx.getRange(prefix, Ranges.endOf(prefix), { limit, snapshot: mode === "snapshot" })
+  ])
+  return Effect.mapEager(reads, ([catalog, stored]) => {
+    const rows = stored.map(({ key }) => unpackOrEmpty(key, prefix))
+    const reason: IndexNotReady["reason"] | undefined = Storage.isActive(catalog, id)
+      ? rows[0] && reasonOf(rows[0])
+      : "unregistered"
+    return { catalog, reason, tuids: rows.map(([, tuid]) => tuid) }
+  })
+}
+
+export class IndexReader {
+  readonly #tx: Attempt
+  readonly #definition: Definition
+  readonly #index: CompiledIndex
+  readonly #claimant: Tuple.Tuple | undefined
+
+  /** The reader of a claim leaves out the `claimant`, and makes snapshot reads (`writer.ts`). */
+  constructor(tx: Attempt, definition: Definition, index: CompiledIndex, claimant?: Tuple.Tuple) {
+    this.#tx = tx
+    this.#definition = definition
+    this.#index = index
+    this.#claimant = claimant
+  }
+
+  notReady(reason: IndexNotReady["reason"]): IndexNotReady {
+    const { name, version } = this.#index
+    return new IndexNotReady({ server: this.#definition.name, index: name, version, reason })
+  }
+
+  /** Returns the ids of the index's registered versions. */
+  get versions(): Effect.Effect<ReadonlyArray<string>> {
+    return Effect.mapEager(
+      Storage.readCatalog(this.#tx, this.#definition.name),
+      (catalog) => catalog.filter(({ name }) => name === this.#index.name).map(({ id }) => id)
+    )
+  }
+
+  /** Returns the servers that the index does not cover, or fewer if one of `uniqueKeys` has a holder. */
+  readUnindexed(uniqueKeys: ReadonlyArray<string>) {
+    return Effect.gen({ self: this }, function*() {
+      let list = yield* this.#list(FEW_SERVERS)
+      if (list.tuids === undefined) {
+        const holders = yield* this.#readHolders(uniqueKeys)
+        if (holders.length > 0) return { servers: holders.filter((server) => server !== "indexed"), isComplete: false }
+        list = yield* this.#list(MAX_SERVERS)
+      }
+      if (list.tuids === undefined) return yield* this.notReady(list.reason!)
+      const servers = list.tuids.length === 0
+        ? []
+        : yield* Effect.forEach(list.tuids, (tuid) => this.readServer(tuid), { concurrency: FEW_SERVERS })
+      return { servers: servers.filter((server) => typeof server === "object"), isComplete: true }
+    })
+  }
+
+  /** Reads one server. Returns `undefined` if it does not exist. */
+  readServer(tuid: Tuple.Tuple): Effect.Effect<UnindexedServer | "indexed" | undefined> {
+    return Effect.gen({ self: this }, function*() {
+      const tx = this.#tx
+      const claimant = this.#claimant
+      if (!isHostedTuid(tuid)) return undefined
+      if (claimant !== undefined && Tuple.compare(tuid, claimant) === 0) return undefined
+      const keys = new ServerKeys(tx.prefix, tuid, this.#definition)
+      const bytes = yield* tx.get(keys.header, "snapshot")
+      if (bytes === undefined) return undefined
+      const header = Header.tryDecode(bytes)
+      // The entries or a mark show any change of an indexed server, so its header needs no read conflict.
+      if (header?.indexes?.includes(this.#index.id)) return "indexed"
+      if (claimant === undefined) {
+        tx.addReadConflict(Bytes.singleKeyRange(keys.header))
+        tx.contendFor(keys, "read")
+      }
+      const read = header &&
+        (yield* Effect.result(Effect.provideService(readState(this.#definition, keys, header), CurrentAttempt, tx)))
+      if (read?._tag === "Success") {
+        const computed = computeKeys(this.#index, { definition: this.#definition, keys }, read.success.state)
+        if (Result.isSuccess(computed)) return { tuid, keys: computed.success }
+      }
+      // The keys cannot be computed, so the server's stored entries stand in for them.
+      const versions = yield* this.versions
+      const current = versions.filter((id) => header?.indexes?.includes(id))
+      const known = yield* allReads(
+        (current.length > 0 ? current : versions).map((id) =>
+          new Storage.ServerEntries(tx, keys, id).read({ snapshot: true })
+        )
+      )
+      const unknown = read?._tag === "Failure" && read.failure.reason === "NewerVersion" ? "newer" : "faulty"
+      return { tuid, keys: new Set(known.flatMap((stored) => [...stored.keys()])), unknown }
+    })
+  }
+
+  /** Lists the servers that the index may not cover. `tuids` is `undefined` if they exceed `max`. */
+  #list(max: number) {
+    return Effect.gen({ self: this }, function*() {
+      const tx = this.#tx
+      const { name } = this.#definition
+      const { id } = this.#index
+      const limit = tx.pageSize(max) + 1
+      const snapshot = this.#claimant !== undefined
+      const { reason, tuids } = yield* readPending(tx, name, id, limit, snapshot ? "snapshot" : "conflict")
+      if (reason === "unregistered") {
+        // A changed index that no process has registered yet is like one whose backfill has not begun.
+        const versions = yield* this.versions
+        if (versions.length === 0 || versions.includes(id)) return yield* this.notReady(reason)
+      }
+      if (tuids.length < limit && (reason === "backfill" || reason === "unregistered")) {
+        const last = (yield* Storage.readBackfill(tx, Storage.IndexSpace.at(tx.prefix, [name, id]), "snapshot"))?.last
+        const ahead = yield* ServerList.in(tx.prefix, [name]).range(tx, { after: last && [last], limit, snapshot })
+        tuids.push(...ahead.map(({ key }) => key?.[0]))
+      }
+      const distinct = new Map(tuids.filter(Array.isArray).map((tuid) => [Bytes.toLatin1(Tuple.pack(tuid)), tuid]))
+      return { reason, tuids: tuids.length < limit ? [...distinct.values()] as Array<Tuple.Tuple> : undefined }
+    })
+  }
+
+  /** Returns the servers that have one of the keys, among those with an entry for it in any version. */
+  #readHolders(keys: ReadonlyArray<Storage.PackedKey>) {
+    return Effect.gen({ self: this }, function*() {
+      const holders = new Map<string, UnindexedServer | "indexed">()
+      const examine = Effect.fnUntraced({ self: this }, function*(id: string, key: Storage.PackedKey) {
+        const entries = Storage.IndexEntries.in(this.#tx.prefix, [this.#definition.name, id])
+        const range = Ranges.subtree(Bytes.concat(entries.prefix, Bytes.fromLatin1(key)))
+        for (const row of yield* entries.range(this.#tx, { ...range, limit: MAX_CANDIDATES, snapshot: true })) {
+          const server = row.key && (yield* this.readServer(row.key[1]))
+          const isHolder = server === "indexed" ? id === this.#index.id : server?.keys.has(key)
+          if (isHolder) holders.set(Bytes.toLatin1(Tuple.pack(row.key![1])), server!)
+        }
+      })
+      yield* allReads((yield* this.versions).flatMap((id) => keys.map((key) => examine(id, key))))
+      return [...holders.values()]
+    })
+  }
+}

@@ -1,0 +1,313 @@
+/**
+ * Keeps one server's index entries in step with its state. Every transaction that stores a state uses it, and so does
+ * the backfill. `storage.ts` has the invariants of the stored rows.
+ *
+ * Owner: one transaction attempt that has a read conflict on the server's header, unless it is the backfill's. The
+ * owner stores `indexes` in any header that it writes.
+ *
+ * 1. An update does all its checks before it writes an entry, so a rejected state leaves no entry behind.
+ * 2. An update of an indexed server that changes no key reads and writes nothing.
+ * 3. A server that was not indexed may keep a duplicate or an invalid key that it already had. A new index therefore
+ *    rejects no message that has nothing to do with it. Any other unique key is a claim, which is checked against all
+ *    servers, whether or not the index covers them.
+ * 4. A server is marked for each registered index that this application version lacks. It keeps those
+ *    entries as its last known keys.
+ * 5. Two claims in one version of an index conflict on the entries of their key. Claims in two versions can compute
+ *    different keys from the same value, so they always conflict. A claim needs no other conflict with the servers
+ *    that it reads: a concurrent writer that makes no claim would have succeeded after it too.
+ */
+import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
+import * as Tuple from "../../../../Tuple.ts"
+import * as Bytes from "../../../base/encoding/bytes.ts"
+import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
+import { allReads } from "../../../base/runtime/eager.ts"
+import * as Table from "../../../store/table/table.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { type CompiledIndex, type IndexNotReady, InvalidIndexKeys, UniqueViolation } from "../../definition/indexes.ts"
+import type { Definition } from "../../definition/model.ts"
+import * as Header from "../../storage/header.ts"
+import { serverIdentity, ServerKeys } from "../../storage/layout.ts"
+import { writeHeader, writeInterimHeader } from "../../storage/stateWrite.ts"
+import { computeAllKeys, type StateKeys } from "./keys.ts"
+import { IndexReader } from "./reader.ts"
+import * as Storage from "./storage.ts"
+
+const NO_KEYS: Storage.RankedKeys = new Map()
+
+/** Number of entries per read of one unique key. Only duplicates and out-of-date entries make it more than one. */
+const HOLDER_PAGE_SIZE = 8
+
+/** The reason why a state must not be stored, or not yet. */
+export type Rejection = UniqueViolation | InvalidIndexKeys | IndexNotReady
+
+/** The result of checking a state against one index. */
+interface Plan {
+  readonly index: CompiledIndex
+  readonly rejection?: Rejection | undefined
+  /** A duplicate or invalid key that the server had before it was indexed. With invalid keys, the server remains unindexed. */
+  readonly problem?: Storage.IndexProblem | undefined
+  readonly change?: { readonly stored: Storage.RankedKeys; readonly next: Storage.RankedKeys }
+  /** The servers that the change makes duplicates, because it has an older key than they have. */
+  readonly displaced?: ReadonlyArray<Tuple.Tuple>
+}
+
+const isCovered = ({ problem, rejection }: Plan): boolean => rejection === undefined && problem?.kind !== "invalidKeys"
+
+interface Server {
+  readonly definition: Definition
+  readonly keys: ServerKeys
+}
+
+export class IndexWriter {
+  /** The header's `indexes`. The array is replaced whenever it changes. */
+  indexes: ReadonlyArray<string> | undefined
+  /** Whether the server is not stored, and no update has succeeded. */
+  isNew: boolean
+  readonly #server: Server
+  readonly #tx: Attempt
+  readonly #header: Header.ServerHeader
+  /** The keys of the state before the next update, or `undefined` if there is none or it is unknown. */
+  #previous: StateKeys | undefined
+  /** Whether the entries were computed from another schema version of that state. */
+  #isMigrated: boolean
+  /** The keys that have entries, for each index that this writer has updated. */
+  readonly #written = new Map<string, Storage.RankedKeys>()
+
+  /** `previous` has the stored state, unless the server is new or its state was not read. */
+  constructor(
+    server: Server,
+    tx: Attempt,
+    header: Header.ServerHeader,
+    previous: { readonly state: unknown } | undefined
+  ) {
+    this.#server = server
+    this.#tx = tx
+    this.#header = header
+    this.indexes = header.indexes
+    this.isNew = header.version === ""
+    this.#previous = previous === undefined || this.isNew ? undefined : this.#keysOf(previous.state)
+    this.#isMigrated = header.stateVersion < Header.latestStateVersion(server.definition)
+  }
+
+  /** Updates the entries for a state that matches its schema. Returns the rejection, if there is one. */
+  update(state: unknown): Effect.Effect<Rejection | undefined> {
+    const { definition } = this.#server
+    const indexed = this.indexes ?? []
+    if (!this.isNew && definition.indexes.every(({ id }) => indexed.includes(id))) {
+      return this.#update(definition.indexes, indexed, state)
+    }
+    return Effect.flatMapEager(Storage.registerIndexes(this.#tx, definition), (catalog) =>
+      this.#update(
+        definition.indexes.filter(({ id }) => Storage.isActive(catalog, id)),
+        (this.isNew ? catalog.map(({ id }) => id) : indexed).filter((id) => Storage.isActive(catalog, id)),
+        state
+      ))
+  }
+
+  /**
+   * Indexes the stored state for the registered indexes that do not cover it, and examines it again for the index `id`.
+   * The state is unchanged, so all other indexes remain valid. Returns the problem with that index, if there is one.
+   */
+  backfill(catalog: Storage.Catalog, id: string): Effect.Effect<Storage.IndexProblem | undefined> {
+    const missing = this.#server.definition.indexes.filter((index) =>
+      index.id === id || (Storage.isActive(catalog, index.id) && !this.#isIndexed(index.id))
+    )
+    return Effect.map(allReads(missing.map((index) => this.#plan(index, this.#previous!, "backfill"))), (plans) => {
+      const covered = plans.filter(isCovered).map(({ index }) => index.id)
+      this.#write(plans, [...new Set([...this.indexes ?? [], ...covered])])
+      if (this.indexes !== this.#header.indexes) {
+        writeHeader(this.#tx, this.#server.keys, { ...this.#header, indexes: this.indexes })
+      }
+      return plans.find(({ index }) => index.id === id)!.problem
+    })
+  }
+
+  /** The server must be indexed or marked for each index in `required` afterwards. */
+  #update(indexes: ReadonlyArray<CompiledIndex>, required: ReadonlyArray<string>, state: unknown) {
+    const next = this.#keysOf(state)
+    return Effect.flatMapEager(allReads(indexes.map((index) => this.#plan(index, next, "update"))), (plans) => {
+      const rejection = plans.find((plan) => plan.rejection !== undefined)?.rejection
+      if (rejection !== undefined) return Effect.succeed(rejection)
+      const indexed = plans.filter(isCovered).map(({ index }) => index.id)
+      if (this.indexes !== undefined || plans.length + required.length > 0) this.#write(plans, indexed)
+      this.isNew = false
+      this.#previous = next
+      const lacking = required.filter((id) => !indexed.includes(id))
+      return lacking.length === 0 ? Effect.undefined : Effect.mapEager(this.#newRank, (rank) => {
+        for (const id of lacking) this.#entries(id).mark(rank)
+        return undefined
+      })
+    })
+  }
+
+  #keysOf(state: unknown): StateKeys {
+    return computeAllKeys(this.indexes ?? [], this.#server, state)
+  }
+
+  #isIndexed(id: string): boolean {
+    return this.indexes?.includes(id) === true
+  }
+
+  #entries(id: string, keys = this.#server.keys): Storage.ServerEntries {
+    return new Storage.ServerEntries(this.#tx, keys, id)
+  }
+
+  /** A rank above all committed ones. */
+  get #newRank(): Effect.Effect<number> {
+    return Effect.mapEager(this.#tx.readVersion, (version) => Number(version) + 1)
+  }
+
+  /** Writes the plans. Afterwards the indexes `indexed` cover the server. */
+  #write(plans: ReadonlyArray<Plan>, indexed: ReadonlyArray<string>): void {
+    const tx = this.#tx
+    const { definition, keys } = this.#server
+    const isSame = this.indexes?.length === indexed.length && indexed.every((id) => this.#isIndexed(id))
+    let hasWritten = !isSame
+    for (const { change, displaced = [], index: { id }, problem } of plans) {
+      if (change === undefined) continue
+      const { next, stored } = change
+      const entries = this.#entries(id)
+      const wasIndexed = this.#isIndexed(id)
+      const removed = [...stored.keys()].filter((key) => !next.has(key))
+      // Claims conflict with the entries of a server that becomes indexed, so those are all written.
+      const added = [...next].filter(([key, rank]) => !wasIndexed || stored.get(key) !== rank)
+      for (const key of removed) entries.remove(key)
+      for (const [key, rank] of added) entries.add(key, rank)
+      if (removed.length + added.length > 0) hasWritten = true
+      // Only a key whose rank is above 0 can be a duplicate.
+      const isRepaired = removed.some((key) => stored.get(key)! > 0) && [...next.values()].every((rank) => rank === 0)
+      const mayHaveObsoleteRows = wasIndexed ? isRepaired : !this.isNew
+      if (mayHaveObsoleteRows) entries.clearPending(problem !== undefined)
+      // A host reports the duplicates.
+      if (problem !== undefined && !wasIndexed) entries.mark()
+      for (const tuid of displaced) this.#entries(id, new ServerKeys(tx.prefix, tuid, definition)).mark()
+      this.#written.set(id, next)
+    }
+    if (!isSame) this.indexes = indexed
+    if (!hasWritten || this.isNew) return
+    tx.addReadConflict(Bytes.singleKeyRange(keys.header))
+    // A batch writes the state at its end. Until then, the header tells its readers to trust the entries.
+    if (!isSame && this.#header.version !== "") writeInterimHeader(tx, keys, { ...this.#header, indexes: indexed })
+  }
+
+  /** A backfill checks the stored state, which makes no claim and is never rejected. */
+  #plan(index: CompiledIndex, stateKeys: StateKeys, purpose: "update" | "backfill"): Effect.Effect<Plan> {
+    const isBackfill = purpose === "backfill"
+    const isIndexed = this.#isIndexed(index.id)
+    const computed = stateKeys.get(index)!
+    const written = this.#written.get(index.id)
+    const previous = this.#previous?.get(index)
+    const before = previous && Result.getOrUndefined(previous)
+    if (Result.isFailure(computed)) {
+      const text = computed.failure
+      const { server, tuid } = serverIdentity(this.#server)
+      const wasAlreadyInvalid = !isIndexed && previous !== undefined && Result.isFailure(previous)
+      return Effect.succeed(
+        isBackfill || wasAlreadyInvalid
+          ? { index, problem: { kind: "invalidKeys", text } }
+          : { index, rejection: new InvalidIndexKeys(`${server} ${tuid}: ${text}. The message changed nothing`) }
+      )
+    }
+    const keys = [...computed.success]
+    const isSameSchema = written !== undefined || !this.#isMigrated
+    const entriesMatchBefore = isIndexed && !isBackfill && isSameSchema
+    if (entriesMatchBefore && before?.size === keys.length && keys.every((key) => before.has(key))) {
+      return Effect.succeed({ index })
+    }
+    const known = written ?? (this.indexes === undefined ? NO_KEYS : undefined)
+    // The keys of an indexed server change only together with its header.
+    const read = known === undefined ? this.#entries(index.id).read({ snapshot: isIndexed }) : Effect.succeed(known)
+    return Effect.flatMapEager(read, (stored): Effect.Effect<Plan> => {
+      const next = new Map(keys.map((key) => [key, stored.get(key) ?? 0]))
+      const plan = { index, change: { stored, next } }
+      if (!index.unique) return Effect.succeed(plan)
+      const isNewKey = (key: Storage.PackedKey) => isIndexed ? !stored.has(key) : !before?.has(key)
+      const kept = isBackfill ? keys : keys.filter((key) => !isIndexed && !isNewKey(key))
+      const claimed = isBackfill ? [] : keys.filter(isNewKey)
+      for (const key of claimed) next.set(key, 0)
+      const checks = allReads([this.#claim(index, claimed), this.#rank(index, kept, stored, next)])
+      return Effect.mapEager(checks, ([rejection, ranked]) => ({ ...plan, ...ranked, rejection }))
+    })
+  }
+
+  /** Checks that no other server has one of the keys. */
+  #claim(index: CompiledIndex, claimed: ReadonlyArray<Storage.PackedKey>): Effect.Effect<Rejection | undefined> {
+    if (claimed.length === 0) return Effect.undefined
+    const tx = this.#tx
+    const { definition, keys } = this.#server
+    const reader = new IndexReader(tx, definition, index, keys.tuid)
+    const reads = allReads([
+      reader.versions,
+      Effect.result(reader.readUnindexed(claimed)),
+      allReads(claimed.map((key) => this.#findHolder(index, key, Infinity)))
+    ])
+    return Effect.mapEager(reads, ([versions, unindexed, holders]) => {
+      const isTaken = holders.some(({ holder }) => holder !== undefined) ||
+        Result.getOrUndefined(unindexed)?.servers.some((server) => claimed.some((key) => server.keys.has(key)))
+      if (isTaken) return new UniqueViolation({ ...serverIdentity(this.#server), index: index.name })
+      // An index that is being dropped no longer guarantees uniqueness.
+      if (Result.isFailure(unindexed) && unindexed.failure.reason !== "unregistered") return unindexed.failure
+      // No row has a version's own prefix as its key, so clearing it is only a write conflict.
+      for (const id of versions) {
+        const key = Storage.IndexSpace.prefix(tx.prefix, [definition.name, id])
+        if (id === index.id) tx.clear(key)
+        else tx.addReadConflict(Bytes.singleKeyRange(key))
+      }
+      return undefined
+    })
+  }
+
+  /** Sets in `next` the ranks of the keys that the server already had, and finds duplicates (`storage.ts`). */
+  #rank(
+    index: CompiledIndex,
+    kept: ReadonlyArray<Storage.PackedKey>,
+    stored: Storage.RankedKeys,
+    next: Map<Storage.PackedKey, number>
+  ): Effect.Effect<Pick<Plan, "problem" | "displaced"> | undefined> {
+    return kept.length === 0 ? Effect.undefined : Effect.gen({ self: this }, function*() {
+      const marks = Storage.IndexMarks.of(this.#entries(index.id).layout)
+      const mark = this.indexes && (yield* marks.get(this.#tx, [this.#server.keys.tuid], "snapshot"))
+      const ranks = kept.map((key) => stored.get(key) ?? mark ?? 0)
+      const found = yield* allReads(kept.map((key, i) => this.#findHolder(index, key, ranks[i]!)))
+      // Of two equal ranks, the one that was indexed first remains the lower.
+      for (const [i, key] of kept.entries()) next.set(key, found[i]!.isTie ? yield* this.#newRank : ranks[i]!)
+      const holder = found.find(({ holder }) => holder !== undefined)?.holder
+      const text = `another server has the same key in the unique index "${index.name}"`
+      return {
+        problem: holder && { kind: "duplicate", text, holder },
+        displaced: found.flatMap(({ holder, later }, i) => holder || stored.has(kept[i]!) ? [] : later)
+      }
+    })
+  }
+
+  /**
+   * Returns another server that has an entry for a key with at most `rank`, and still has the key or may have it. If
+   * there is none, `later` has all servers with a higher rank. The read conflict excludes a concurrent claim of the key.
+   */
+  #findHolder(index: CompiledIndex, key: Storage.PackedKey, rank: number) {
+    return Effect.gen({ self: this }, function*() {
+      const tx = this.#tx
+      const { definition, keys } = this.#server
+      const entries = this.#entries(index.id)
+      const reader = new IndexReader(tx, definition, index, keys.tuid)
+      const later: Array<Tuple.Tuple> = []
+      const range = Ranges.subtree(entries.entriesOf(key))
+      const { end } = range
+      let { begin } = range
+      while (true) {
+        const rows = yield* Storage.IndexEntries.of(entries.layout).range(tx, { begin, end, limit: HOLDER_PAGE_SIZE })
+        for (const { key: [, tuid], rawKey, value } of rows.filter(Table.isIntact)) {
+          if (Tuple.equalsBytes(rawKey, entries.entryKey(key))) continue
+          // A server that this attempt creates has its entries before it has a header.
+          const server = tx.hasSet(rawKey) ? "indexed" : yield* reader.readServer(tuid)
+          if (server !== "indexed" && !server?.keys.has(key)) continue
+          if (value <= rank) return { holder: tuid, isTie: value === rank, later }
+          later.push(tuid)
+        }
+        if (rows.length < HOLDER_PAGE_SIZE) return { holder: undefined, isTie: false, later }
+        begin = Bytes.keyAfter(rows.at(-1)!.rawKey)
+      }
+    })
+  }
+}

@@ -1,0 +1,360 @@
+/**
+ * Implements `Admin.durableActions`: counting and listing durable actions with snapshot reads, and requeuing or
+ * removing dead ones.
+ */
+import type * as DateTime from "effect/DateTime"
+import * as Effect from "effect/Effect"
+import * as Predicate from "effect/Predicate"
+import * as Result from "effect/Result"
+import * as Struct from "effect/Struct"
+import type { BackendError } from "../../../../BackendError.ts"
+import type { Tenant } from "../../../../Tenant.ts"
+import type { Transaction } from "../../../../Transaction.ts"
+import type * as Tuple from "../../../../Tuple.ts"
+import { formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { RefusedByTarget } from "../../../base/diagnostics/invalidOption.ts"
+import { NameNotFound } from "../../../base/diagnostics/nameNotFound.ts"
+import { unpackValue } from "../../../base/encoding/codec.ts"
+import * as Cursor from "../../../base/encoding/cursor.ts"
+import type { Page } from "../../../base/encoding/page.ts"
+import { validateFilterOptions } from "../../../base/options/filterOptions.ts"
+import { Requesters, type State } from "../../../jobs/definition/layout.ts"
+import { genericModel, type JobScope } from "../../../jobs/definition/model.ts"
+import * as Bulk from "../../../jobs/operations/bulk.ts"
+import * as Listing from "../../../jobs/operations/list.ts"
+import { tryLoad } from "../../../jobs/storage/indexes.ts"
+import { hasEnded } from "../../../jobs/storage/parents.ts"
+import { removeJob } from "../../../jobs/storage/removal.ts"
+import { JobRows, readData, type StoredJobRow } from "../../../jobs/storage/row.ts"
+import { isIntact } from "../../../store/table/table.ts"
+import { CurrentTenant } from "../../../store/tenant/service.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { runTransaction, transact } from "../../../store/transaction/retries/retryLoop.ts"
+import { CurrentAttempt } from "../../../store/transaction/service.ts"
+import type { InvalidPayload } from "../../definition/errors/errors.ts"
+import { InvalidOption } from "../../definition/errors/errors.ts"
+import { type Definition, DefinitionKey } from "../../definition/model.ts"
+import { invalidOption, parseExactOptions } from "../../definition/parse.ts"
+import { invalidPayload } from "../../storage/payloadErrors.ts"
+import { type DurableActionData, getActionJobModel } from "./jobs.ts"
+import { Heads, WaitingActions, WaitingCount } from "./layout.ts"
+import { readJobScopes } from "./purge.ts"
+import {
+  actionJobScope,
+  actionJobType,
+  appendToOutbox,
+  DAMAGED_TAG,
+  readStoredTags,
+  unpackActionTuid
+} from "./storage.ts"
+
+/** Maximum number of outbox chunks that are read per page, so that one transaction can read the page. */
+const MAX_CHUNKS_PER_PAGE = 100
+
+/**
+ * The state of a durable action:
+ *
+ * - `pending`: it waits for its next attempt, or for earlier actions of its server.
+ * - `running`: its handler is running.
+ * - `finished`: its handler succeeded. Finished actions are retained for one hour.
+ * - `dead`: it will not be retried. Dead actions stay until they are requeued or removed.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export type DurableState = State
+
+/**
+ * The number of durable actions in each state, over all servers of a definition. An action that waits behind an earlier one is `delayed`.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export type DurableCounts = Listing.Counts
+
+/**
+ * A durable action, as returned by `Admin.durableActions.list`.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export interface DurableAction<out Tag extends string, out Payload> {
+  readonly id: string
+  /** The server that requested the action. Empty if the stored action is too damaged to identify it. */
+  readonly tuid: Tuple.Tuple
+  readonly tag: Tag
+  /** The payload decoded with the action's schema, or the decoding error. `Redacted` parts stay wrapped. */
+  readonly payload: Result.Result<Payload, InvalidPayload>
+  readonly state: DurableState
+  readonly attempts: number
+  /** The error of the last attempt, or an empty string if it did not fail. */
+  readonly error: string
+  /** When the action is or was due. `undefined` while it waits for earlier actions of its server. */
+  readonly scheduledAt: DateTime.Utc | undefined
+  /** When the action finished or became dead. */
+  readonly endedAt: DateTime.Utc | undefined
+}
+
+/**
+ * Options of `Admin.durableActions.list`.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export type DurableListOptions = Listing.ListOptions
+
+type Action = DurableAction<string, unknown>
+
+/** Returns the definition of a service class that was created with `DgenServer.Service`. */
+const resolveDefinition = (service: unknown): Effect.Effect<Definition, InvalidOption> => {
+  if (Predicate.hasProperty(service, DefinitionKey)) return Effect.succeed(service[DefinitionKey] as Definition)
+  const problem = "must be a class created with DgenServer.Service, or its name"
+  return Effect.fail(new InvalidOption({ option: "definition", problem }))
+}
+
+/** Returns the name of a definition that is given by its name or its class. */
+const resolveName = (definition: unknown): Effect.Effect<string, InvalidOption> =>
+  typeof definition === "string"
+    ? Effect.succeed(definition)
+    : Effect.map(resolveDefinition(definition), ({ name }) => name)
+
+export const counts = Effect.fnUntraced(
+  function*(service: unknown): Effect.fn.Return<DurableCounts, InvalidOption, Transaction> {
+    const name = yield* resolveName(service)
+    const tx = yield* CurrentAttempt
+    const scopes = yield* readJobScopes(tx, name)
+    const waiting = (yield* WaitingCount.in(tx.prefix, [name]).get(tx, [], "snapshot")) ?? 0
+    const sums = { pending: waiting, due: 0, delayed: waiting, running: 0, finished: 0, dead: 0 }
+    const byTag = yield* Effect.forEach(scopes, ({ model }) => Listing.counts(model), { concurrency: "unbounded" })
+    for (const tagCounts of byTag) {
+      for (const name of Struct.keys(sums)) sums[name] += tagCounts[name]
+    }
+    return sums
+  }
+)
+
+/** A durable action with its encoded job data instead of its payload. */
+export type StoredAction = Omit<Action, "payload"> & { readonly data: Uint8Array }
+
+/** Converts the job of an outbox head or of an action that has ended. */
+const jobToAction = (tag: string, id: Tuple.Element, row: StoredJobRow, data: Uint8Array): StoredAction => {
+  const { attempts, endedAt, error, scheduledAt, state } = Listing.toJobStatus(row)
+  const tuid = unpackActionTuid(data) ?? []
+  return { id: String(id), tuid, tag, data, state, attempts, error, scheduledAt, endedAt }
+}
+
+/** Reads the action of a job, unless its row is missing or damaged. */
+const readJobAction = Effect.fnUntraced(function*(tx: Attempt, name: string, tag: string, id: Tuple.Element) {
+  const { keys } = actionJobScope(tx, name, tag)
+  const row = yield* JobRows.of(keys).get(tx, [id], "snapshot")
+  return row === undefined ? [] : [jobToAction(tag, id, row, (yield* readData(tx, keys, id, row)).data)]
+})
+
+/** A list of actions consists of parts, in the order of their names. The name labels the part's own cursors. */
+type Part = readonly [
+  name: string,
+  read: (limit: number, cursor: string | undefined) => Effect.Effect<Page<StoredAction>, never, Transaction>
+]
+
+/** The status of an action that waits behind the head of its outbox. */
+const WAITING = { state: "pending", attempts: 0, error: "", scheduledAt: undefined, endedAt: undefined } as const
+
+const readWaiting =
+  (tx: Attempt, name: string, within: readonly [] | readonly [Tuple.Tuple]): Part[1] => (limit, cursor) =>
+    Effect.map(
+      WaitingActions.in(tx.prefix, [name]).page(tx, { within, cursor, limit: Math.min(limit, MAX_CHUNKS_PER_PAGE) }),
+      ({ cursor, items }) => ({
+        cursor,
+        items: items.map(({ key, value }): StoredAction => {
+          const tuid = key?.[0] ?? []
+          const { data = new Uint8Array(0), id = "", tag = DAMAGED_TAG } = value ?? {}
+          return { id, tuid, tag, data, ...WAITING }
+        })
+      })
+    )
+
+/** The actions of a definition: those that are jobs, by tag, and then the waiting ones. */
+const definitionParts = (
+  tx: Attempt,
+  name: string,
+  tags: ReadonlyArray<string>,
+  state: State | undefined
+): ReadonlyArray<Part> => [
+  ...tags.map((tag): Part => [`1 ${tag}`, (limit, cursor) =>
+    Effect.map(
+      Effect.orDie(Listing.readPage(genericModel(actionJobType(name, tag)), { state, limit, cursor })),
+      ({ cursor, rows }) => ({ cursor, items: rows.map(({ data, id, row }) => jobToAction(tag, id, row, data)) })
+    )]
+  ),
+  ...state === undefined || state === "pending" ? [["2", readWaiting(tx, name, [])] as const] : []
+]
+
+/** The actions of a server: its head, the waiting ones, and then the ended ones, by tag. */
+const serverParts = (
+  tx: Attempt,
+  name: string,
+  tags: ReadonlyArray<string>,
+  tuid: Tuple.Tuple
+): ReadonlyArray<Part> => [
+  [
+    "1",
+    Effect.fnUntraced(function*() {
+      const head = yield* Heads.in(tx.prefix, [name]).get(tx, [tuid], "snapshot")
+      return { items: head === undefined ? [] : yield* readJobAction(tx, name, head.tag, head.id), cursor: undefined }
+    })
+  ],
+  ["2", readWaiting(tx, name, [tuid])],
+  ...tags.map((tag): Part => [
+    `3 ${tag}`,
+    Effect.fnUntraced(function*(limit, cursor) {
+      const page = yield* Requesters.of(actionJobScope(tx, name, tag).keys).page(tx, { within: [tuid], limit, cursor })
+      const actions = yield* Effect.forEach(
+        page.items.filter(isIntact),
+        ({ key: [, id] }) => readJobAction(tx, name, tag, id),
+        { concurrency: 16 }
+      )
+      return { items: actions.flat().filter(({ state }) => hasEnded(state)), cursor: page.cursor }
+    })
+  ])
+]
+
+/** Lists the actions of a definition, or those of one server in any state. */
+export const listStored = Effect.fnUntraced(function*(
+  name: string,
+  options: DurableListOptions = {},
+  tuid?: Tuple.Tuple
+): Effect.fn.Return<Page<StoredAction>, InvalidOption, Transaction> {
+  const { cursor, limit, state } = yield* parseExactOptions(name, Listing.LIST_RULES, options)
+  const [first, position] = cursor === undefined ? [""] : Cursor.splitLabel(cursor)
+  if (typeof first !== "string") return yield* invalidOption(name, "cursor", `must be ${Cursor.EXPECTED}`)
+  const tx = yield* CurrentAttempt
+  const tags = yield* readStoredTags(tx, name)
+  const items: Array<StoredAction> = []
+  const parts = tuid === undefined ? definitionParts(tx, name, tags, state) : serverParts(tx, name, tags, tuid)
+  for (const [part, read] of parts) {
+    if (part < first) continue
+    if (items.length >= limit) return { items, cursor: Cursor.withLabel(part) }
+    const page = yield* read(limit - items.length, part === first ? position : undefined)
+    items.push(...page.items)
+    if (page.cursor !== undefined) return { items, cursor: Cursor.withLabel(part, page.cursor) }
+  }
+  return { items, cursor: undefined }
+})
+
+/** Decodes the payload of an action with its definition's schema. */
+const decodeAction = (definition: Definition, { data, ...action }: StoredAction): Action => {
+  const { tag, tuid } = action
+  const { codec } = getActionJobModel(definition, tag)
+  const decoded = tag === DAMAGED_TAG
+    ? codec.decode(undefined)
+    : Result.flatMap(Result.mapError(unpackValue(data), (problem) => ({ field: "", problem })), codec.decode)
+  const payload = Result.mapBoth(decoded, {
+    onSuccess: (value) => (value as DurableActionData).payload,
+    onFailure: (problem) => invalidPayload({ definition, keys: { tuid } }, tag, problem)
+  })
+  return { ...action, payload }
+}
+
+export const list = Effect.fnUntraced(function*(
+  service: unknown,
+  options?: DurableListOptions
+): Effect.fn.Return<Page<Action>, InvalidOption, Transaction> {
+  const definition = yield* resolveDefinition(service)
+  const { cursor, items } = yield* listStored(definition.name, options)
+  return { items: items.map((action) => decodeAction(definition, action)), cursor }
+})
+
+/** Finds the job of the dead action with this id. */
+const findDeadAction = Effect.fnUntraced(function*(service: unknown, id: string) {
+  const name = yield* resolveName(service)
+  if (typeof id !== "string" || !isActionId(id)) {
+    return yield* invalidOption(name, "id", `must be the id of a durable action, not ${formatValue(id)}`)
+  }
+  const tx = yield* CurrentAttempt
+  for (const tag of yield* readStoredTags(tx, name)) {
+    const jobScope = actionJobScope(tx, name, tag)
+    const row = yield* tryLoad(jobScope, id)
+    if (row !== undefined && row !== "unreadable" && row.state === "dead") return { jobScope, name, tag, row }
+  }
+  return yield* new NameNotFound({ kind: "dead durable action", definition: name, missing: formatValue(id) })
+})
+
+export const requeue = Effect.fnUntraced(function*(service: unknown, id: string) {
+  const { jobScope, name, row, tag } = yield* findDeadAction(service, id)
+  const problem = "refers to an action that is too damaged to identify its server. Remove the action"
+  const isRequeued = yield* requeueAction(jobScope, name, tag, id, row)
+  if (!isRequeued) return yield* new RefusedByTarget({ server: name, option: "id", problem })
+})
+
+export const remove = (service: unknown, id: string) =>
+  Effect.asVoid(Effect.flatMap(findDeadAction(service, id), ({ jobScope, row }) => removeJob(jobScope, id, row)))
+
+/**
+ * Moves an action that has ended to the end of its server's outbox. Returns `false` if the action's data is too damaged
+ * to identify the server.
+ */
+export const requeueAction = Effect.fnUntraced(
+  function*(jobScope: JobScope, name: string, tag: string, id: string, row: StoredJobRow) {
+    const { keys, tx } = jobScope
+    const { data } = yield* readData(tx, keys, id, row)
+    const tuid = unpackActionTuid(data)
+    if (tuid === undefined) return false
+    yield* removeJob(jobScope, id, row)
+    const { earlierEnds, onEnd, trace } = row
+    yield* appendToOutbox(tx, name, tuid, [{ id, tag, data, trace, onEnd, earlierEnds: earlierEnds + 1 }])
+    return true
+  }
+)
+
+/** Maximum accepted length of an action id in characters. Generated ids are shorter. */
+const MAX_ID_CHARS = 200
+
+const isActionId = (id: string): boolean => id !== "" && id.length <= MAX_ID_CHARS && id.isWellFormed()
+
+/** Removes up to `limit` dead actions in one transaction, the oldest of each tag first, and returns their number. */
+const removeDeadBatch = Effect.fnUntraced(function*(name: string, limit: number) {
+  const tx = yield* CurrentAttempt
+  let count = 0
+  for (const { model } of yield* readJobScopes(tx, name)) {
+    if (count < limit) count += yield* Effect.orDie(Listing.removeOldestDead(model, { limit: limit - count }))
+  }
+  return count
+})
+
+export const removeAll = Effect.fnUntraced(function*(
+  service: unknown,
+  options: unknown = {}
+): Effect.fn.Return<number, InvalidOption | BackendError, Tenant> {
+  const name = yield* resolveName(service)
+  const invalid = validateFilterOptions(options, ["limit"])
+  if (invalid !== undefined) return yield* invalidOption(name, invalid.option, invalid.problem)
+  const { limit = Number.MAX_SAFE_INTEGER } = options as { readonly limit?: number }
+  if (!Number.isInteger(limit) || limit < 1) {
+    return yield* invalidOption(name, "limit", `must be a positive integer, not ${formatValue(limit)}`)
+  }
+  const tenant = yield* CurrentTenant
+  let total = 0
+  while (total < limit) {
+    const count = yield* transact(tenant, removeDeadBatch(name, Math.min(limit - total, Listing.PAGE_LIMIT)))
+    if (count === 0) break
+    total += count
+  }
+  return total
+})
+
+/** Requeues the dead actions of a definition, one tag after another, and returns their number. */
+export const requeueAll = Effect.fnUntraced(function*(service: unknown) {
+  const name = yield* resolveName(service)
+  const tenant = yield* CurrentTenant
+  const tags = yield* runTransaction(tenant, (tx) => readStoredTags(tx, name))
+  let total = 0
+  for (const tag of tags) {
+    const model = genericModel(actionJobType(name, tag))
+    total += yield* Bulk.requeueAll(model, {}, (scope, id, row) => requeueAction(scope, name, tag, String(id), row))
+  }
+  return total
+})

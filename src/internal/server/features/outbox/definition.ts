@@ -1,0 +1,43 @@
+/** The declaration of durable actions in a server definition. */
+import * as Schema from "effect/Schema"
+import * as Options from "../../../base/options/options.ts"
+import { findUnknownOption, type OptionPlaces } from "../../../base/options/unknownOptions.ts"
+import * as Jobs from "../../../jobs/definition/model.ts"
+import { schemaRule, toPayloadSchema } from "../../definition/compile.ts"
+import { DURABLE_RULES } from "../../definition/optionRules.ts"
+import { parseOrThrow } from "../../definition/parse.ts"
+import type { PayloadInput, PureSchema } from "../../definition/protocol.ts"
+import { type AnyDurable, type DurableOptions, DurableTypeId } from "../../definition/types/durable.ts"
+
+const RULES = {
+  ...Jobs.ATTEMPT_RULES,
+  success: Options.optional(schemaRule),
+  onEnd: Options.optional(Options.rule(Schema.String, "the tag of a cast"))
+}
+
+/** Tells where an option of durable actions belongs. */
+export const OPTION_PLACES: OptionPlaces = {
+  "on the action, in DgenServer.durable": Options.namesOf(RULES),
+  "on the worker, in layerDurable": Options.namesOf(DURABLE_RULES)
+}
+
+/** Implements `DgenServer.durable`. Throws a `TypeError` for invalid options. */
+export const durable = (
+  options: DurableOptions & {
+    readonly payload?: PayloadInput
+    readonly success?: PureSchema | undefined
+    readonly onEnd?: string | undefined
+  }
+): AnyDurable => {
+  const operation = "DgenServer.durable"
+  const unknown = findUnknownOption(options, ["payload", ...Options.namesOf(RULES)], OPTION_PLACES)
+  if (unknown !== undefined) throw new TypeError(`${operation}: ${unknown.option} ${unknown.problem}`)
+  parseOrThrow(operation, RULES, options ?? null)
+  const { maxAttempts, onEnd, payload, retry, leaseTimeout, success } = options
+  return {
+    [DurableTypeId]: { maxAttempts, retry, leaseTimeout, success, onEnd },
+    success,
+    onEnd,
+    payload: toPayloadSchema(`${operation}: the payload`, payload)
+  } as AnyDurable
+}

@@ -1,0 +1,119 @@
+/**
+ * Measures the queues of the ready servers that are placed on a host, whether or not the host has loaded them. A counter for
+ * the whole definition would cost every message two writes. Started servers have no ready index, and are all in memory, so they
+ * need no estimate (`core/consumer/queueSampler.ts`).
+ *
+ * Owner: the host's scope.
+ *
+ * 1. A sample reads one page of the ready index, and a bounded number of queues. The others are assumed to be like them.
+ * 2. Successive samples choose different queues. The longest and the oldest that they have found are measured each time and stand
+ *    only for themselves, so one hot server is neither forgotten nor multiplied.
+ * 3. An index of several pages takes a pass of several samples. Until a pass ends, it can only raise the gauges.
+ */
+import * as Effect from "effect/Effect"
+import { sumAll } from "effect/Number"
+import * as Tuple from "../../../Tuple.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { getIndexKeys, hash, ReadyMarkers } from "../../queue/readyIndex.ts"
+import { startSampler } from "../../store/monitoring/sampler.ts"
+import * as Table from "../../store/table/table.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import { runTransaction } from "../../store/transaction/retries/retryLoop.ts"
+import { measureQueues, type QueueSample, resetGauges, SAMPLED_QUEUES, setGauges } from "../core/instance/gauges.ts"
+import { ServerKeys } from "../storage/layout.ts"
+import { isHostedTuid } from "../storage/tuid.ts"
+import type { Host } from "./host.ts"
+
+const PAGE_ROWS = 10_000
+
+/** Number of rows in a range that count as one read. */
+const ROWS_PER_READ = 20
+
+const REMEMBERED_QUEUES = 16
+
+const EMPTY: QueueSample = { queueLength: 0, oldestMillis: 0 }
+
+/** Estimates the total length of `count` queues from some of them. The longest may be an exception. */
+const extrapolate = (lengths: ReadonlyArray<number>, count: number): number => {
+  const sum = sumAll(lengths)
+  if (lengths.length === count) return sum
+  const typical = (sum - Math.max(...lengths)) / (lengths.length - 1)
+  return sum + Math.round(typical * (count - lengths.length))
+}
+
+const readPage = Effect.fnUntraced(function*(tx: Attempt, host: Host, begin: Uint8Array | undefined) {
+  const limit = tx.pageSize(PAGE_ROWS)
+  const markers = ReadyMarkers.of(getIndexKeys(tx.prefix, host.definition.name))
+  const rows = yield* markers.range(tx, { begin, limit, snapshot: true })
+  const servers = rows.filter(Table.isIntact).flatMap(({ key: [, tuid] }) => {
+    const packed = Tuple.pack(tuid)
+    const isOwn = host.isPreferred(hash(packed)) && isHostedTuid(tuid)
+    return isOwn ? [{ id: Bytes.toLatin1(packed), tuid }] : []
+  })
+  return { servers, rowCount: rows.length, next: rows.length < limit ? undefined : Bytes.keyAfter(rows.at(-1)!.rawKey) }
+})
+
+interface Pass {
+  readonly number: number
+  readonly begin: Uint8Array | undefined
+  readonly total: QueueSample
+  /** The oldest queue and the longest ones so far. */
+  readonly outliers: ReadonlyArray<QueueSample & { readonly id: string }>
+}
+
+const startPass = (number: number): Pass => ({ number, begin: undefined, total: EMPTY, outliers: [] })
+
+const keepOutliers = (queues: Pass["outliers"]): Pass["outliers"] => {
+  const byAge = queues.toSorted((a, b) => b.oldestMillis - a.oldestMillis)
+  const oldest = byAge.slice(0, 1)
+  const longest = byAge.slice(1).sort((a, b) => b.queueLength - a.queueLength)
+  return [...oldest, ...longest].slice(0, REMEMBERED_QUEUES)
+}
+
+/** Returns the pass after one more page, and the number of reads. */
+const advance = Effect.fnUntraced(function*(tx: Attempt, host: Host, pass: Pass, previous: Pass) {
+  const { next, rowCount, servers } = yield* readPage(tx, host, pass.begin)
+  const outlierIds = new Set(previous.outliers.map(({ id }) => id))
+  const known = servers.filter(({ id }) => outlierIds.has(id))
+  const others = servers.filter(({ id }) => !outlierIds.has(id))
+  // Each pass draws every n-th of the other servers, from another offset.
+  const stride = Math.ceil(others.length / SAMPLED_QUEUES)
+  const drawn = others.filter((_, index) => index % stride === pass.number % stride)
+  // Only the age of the first few queues is measured, so each pass starts at another one.
+  const first = (pass.number * REMEMBERED_QUEUES) % Math.max(1, drawn.length)
+  const chosen = [...known, ...drawn.slice(first), ...drawn.slice(0, first)]
+
+  const queues = chosen.map(({ tuid }) => new ServerKeys(tx.prefix, tuid, host.definition))
+  const { reads, samples } = yield* measureQueues(tx, queues)
+  const lengths = samples.map(({ queueLength }) => queueLength)
+  const pageLength = sumAll(lengths.slice(0, known.length)) + extrapolate(lengths.slice(known.length), others.length)
+  const outliers = keepOutliers([...pass.outliers, ...chosen.map(({ id }, index) => ({ id, ...samples[index]! }))])
+  const total = { queueLength: pass.total.queueLength + pageLength, oldestMillis: outliers[0]?.oldestMillis ?? 0 }
+  const advanced: Pass = { number: pass.number, begin: next, total, outliers }
+  return { advanced, reads: rowCount / ROWS_PER_READ + reads }
+})
+
+export const startBacklogSampler = Effect.fnUntraced(function*(host: Host) {
+  const { activations, config: { context }, definition, tenant } = host
+  const source = { context, definition, tenant }
+  let previous = startPass(0)
+  let pass = startPass(0)
+  const sample = Effect.map(
+    runTransaction(tenant, (tx) => advance(tx, host, pass, previous)),
+    ({ advanced, reads }) => {
+      const isComplete = advanced.begin === undefined
+      if (isComplete) previous = advanced
+      pass = isComplete ? startPass(advanced.number + 1) : advanced
+      setGauges(source, {
+        queueLength: Math.max(previous.total.queueLength, pass.total.queueLength),
+        oldestMillis: Math.max(previous.total.oldestMillis, pass.total.oldestMillis)
+      })
+      return reads
+    }
+  )
+  const mayHaveBacklog = () => activations.hasWork || previous.total.queueLength > 0 || pass.begin !== undefined
+  const reset = Effect.sync(() => resetGauges(source))
+  yield* Effect.acquireRelease(reset, () => reset)
+  const name = `${definition.name}: sampling the queues`
+  yield* startSampler(tenant, { component: "hosts", name, request: activations.workChanged, sample, mayHaveBacklog })
+})

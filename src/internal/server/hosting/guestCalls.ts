@@ -1,0 +1,100 @@
+/**
+ * The policy for the inline calls of a guest, a process that has a server's behaviour but is not its host.
+ *
+ * 1. The calls run only if the queue is empty, the server is not locked, and `guest.ts` admits its state.
+ * 2. A guest makes one attempt. If that attempt certainly did not commit, all waiting calls are enqueued as if they were
+ *    new: nothing is logged, and `maxQueueLength` applies.
+ */
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import { memoize } from "effect/Function"
+import type { BackendError } from "../../../BackendError.ts"
+import type { Stored } from "../../../StateCodec.ts"
+import { monotonicMillis } from "../../base/time/clock.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import { isConflict } from "../../store/transaction/failures.ts"
+import type { Read } from "../../store/transaction/reads/reads.ts"
+import { Blocked, type Diagnosis, DirectBatcher } from "../core/inline/directBatch.ts"
+import type { ServerStatus } from "../core/inline/directReads.ts"
+import type { Sender } from "../core/inline/directResult.ts"
+import { isEnded, type ServerInstance } from "../core/instance/instance.ts"
+import type { FinishedBatch } from "../core/pipeline/model.ts"
+import { recordRetry } from "../definition/metrics.ts"
+import { admitGuest, guestReads, recordStateSize } from "./guest.ts"
+
+/** A guest leaves a server to its host, which can batch the calls, while it has this many calls or a recent conflict. */
+const SEVERAL_CALLS = 4
+const RECENT_CONFLICT_MILLIS = 250
+
+class GuestCalls extends DirectBatcher {
+  readonly keepsQueueOrder = true
+  /** The monotonic time of the latest conflict. */
+  #conflictMillis: number | undefined = undefined
+
+  skipsAttempt(): boolean {
+    const { definition, occupancy } = this.server
+    // A guest does not see the queue shrink, so it ignores what this process knows of the stored messages.
+    if ((occupancy?.waiting ?? 0) >= definition.maxQueueLength) return true
+    // A call must not overtake those that already wait.
+    return this.senders.size === 0 && this.#isServerBusy()
+  }
+
+  /** The reply comes from the host, so the call goes on when the guest stops. */
+  awaitReply<A>(reply: Effect.Effect<A, unknown>): Effect.Effect<A, unknown> {
+    return reply
+  }
+
+  protected runBatch(): Effect.Effect<void> {
+    if (isEnded(this.server) || this.#isServerBusy()) {
+      this.sendToQueue(this.senders)
+      return Effect.void
+    }
+    return this.transact(this.nextBatch(), { runsUserCode: true, workClass: "call", maxAttempts: 1 })
+  }
+
+  stateReads(tx: Attempt): ReadonlyArray<Read> {
+    return guestReads(this.server, tx)
+  }
+
+  protected findObstacle(tx: Attempt, { header, queueHead }: ServerStatus): Effect.Effect<Blocked | undefined> {
+    if (header?.lock !== undefined || queueHead !== undefined) return Effect.succeed(new Blocked())
+    return Effect.mapEager(admitGuest(this.server, tx, header), (isAdmitted) => {
+      if (!isAdmitted) return new Blocked()
+      this.server.occupancy?.recordStored(0)
+      return undefined
+    })
+  }
+
+  protected onCommitted(result: FinishedBatch | Blocked): void {
+    if (result instanceof Blocked) return this.sendToQueue(this.senders)
+    recordStateSize(this.server, (result.saved.stored as Stored<unknown> | undefined)?.size)
+  }
+
+  protected onFailed(batch: ReadonlyArray<Sender>, { error }: Diagnosis): void {
+    if (error._tag === "BackendError") {
+      // The calls could run twice if they were enqueued.
+      if (error.isMaybeCommitted) return this.reportDiagnosis(batch, { _tag: "Fatal", error })
+      this.#recordFailure(error)
+    }
+    this.sendToQueue(this.senders)
+  }
+
+  #recordFailure(error: BackendError): void {
+    recordRetry(this.server, error)
+    if (isConflict(error)) this.#conflictMillis = this.#now()
+    // On a slow link, the first rows of a large state can keep the header from arriving. The next attempt reads none.
+    if (error.reason._tag === "TransactionTooOld") recordStateSize(this.server, Infinity)
+  }
+
+  #isServerBusy(): boolean {
+    if (this.callsInProgress >= SEVERAL_CALLS) return true
+    return this.#conflictMillis !== undefined && this.#now() - this.#conflictMillis < RECENT_CONFLICT_MILLIS
+  }
+
+  #now(): number {
+    return monotonicMillis(Context.get(this.server.context, Clock.Clock))
+  }
+}
+
+export const guestCallsOf = memoize((server: ServerInstance): DirectBatcher => new GuestCalls(server))

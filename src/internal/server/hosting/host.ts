@@ -1,0 +1,502 @@
+/**
+ * A host schedules and runs the ready servers of one definition in this process.
+ *
+ * Owner: the scope of the host's layer. Each turn runs in its own fiber, as in-flight work of its server. Closing the
+ * scope waits for that work for up to `shutdownGrace`.
+ *
+ * 1. A server has an activation while it has work on this host or its state is cached. An activation has exactly one
+ *    status: queued, running, suspended (waiting for another process or for a lock permit) or idle. It is running
+ *    during a turn, which includes the actions, the locked section and the restart delay after a crash.
+ * 2. A turn needs a slot to start, and frees it when it ends, fails or waits for application code. An
+ *    activation with more work goes to the back of the run queue (`runQueue.ts`). Its work class is `retry` after a crash,
+ *    otherwise `call` while a caller waits for any of its messages, and otherwise `background`.
+ * 3. A suspended activation remembers its ready marker, and resumes when the marker changes or its delay elapses. If a new ready marker arrives while the activation is running, the host records that in `wasNotified` and
+ *    acts on it when the turn ends.
+ * 4. The run queue is bounded. A server that does not fit keeps its ready marker, and the watcher offers it again when
+ *    there is capacity.
+ * 5. At most `maxLocked` locked sections run at a time. If no lock permit is free, a batch ends before a message that
+ *    may lock, and the server waits for a permit (`core/actions/limit.ts`). No turn starts at `maxActions`, or
+ *    while the work gate is closed.
+ * 6. A server that is now placed on another host gets no further turn, unless this host is already waiting for its lock
+ *    to expire. The new host would have to start that wait again if it cannot trust the lock's timestamp.
+ * 7. A turn that needs another version of the application is declined, and the server is delegated to other hosts
+ *    (`delegator.ts`). A server that is delegated to this host gets turns wherever it is placed. Only the last host
+ *    that declines records an unreadable state. A delegate that declines counts no delivery attempt.
+ * 8. During `runUntilIdle`, this host places every server on itself, because its peers may be dead or frozen.
+ */
+import type * as Cause from "effect/Cause"
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
+import * as Deferred from "effect/Deferred"
+import * as Effect from "effect/Effect"
+import * as Latch from "effect/Latch"
+import * as Random from "effect/Random"
+import * as Result from "effect/Result"
+import * as Scope from "effect/Scope"
+import * as Tuple from "../../../Tuple.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { forkScopedClean, runForkClean } from "../../base/platform/asyncContext.ts"
+import { applyJitter, backgroundLoop, jitteredMillis } from "../../base/runtime/backgroundLoop.ts"
+import { trackStackDepth } from "../../base/runtime/stackDepth.ts"
+import { getScheduler } from "../../base/scheduling/scheduler.ts"
+import type { SharedClass } from "../../base/scheduling/workClass.ts"
+import { reportInternalError } from "../../base/telemetry/defects.ts"
+import { logError } from "../../base/telemetry/logging.ts"
+import { guardContext } from "../../base/telemetry/userContext.ts"
+import { capSleep, monotonicMillis, WALL_CLOCK_POLL_MILLIS } from "../../base/time/clock.ts"
+import { EXACT_RESOLUTION, setSharedTimeout } from "../../base/time/sharedTimers.ts"
+import { getIndexKeys } from "../../queue/readyIndex.ts"
+import type { LocalHost } from "../../store/messaging/localHosts.ts"
+import { getStoreLoad } from "../../store/overload/storeLoad.ts"
+import type { TenantRuntime } from "../../store/tenant/service.ts"
+import { Limit } from "../core/actions/limit.ts"
+import { CurrentExecution } from "../core/client/reentrancy.ts"
+import type { BatchResult } from "../core/consumer/consumerState.ts"
+import { recordRetryTime } from "../core/consumer/pendingWork.ts"
+import type { TurnError } from "../core/consumer/supervisor.ts"
+import { type HostServices, reportUnreadable, signalShutdown } from "../core/instance/instance.ts"
+import type { Behaviour } from "../definition/model.ts"
+import { isHostedTuid } from "../storage/tuid.ts"
+import { Activation, type HostConfig, recordRemoteWork, type ResidentServer } from "./activation.ts"
+import { ActivationTable } from "./activationTable.ts"
+import { AlarmWatcher } from "./alarmWatcher.ts"
+import { Delegator, needsOtherVersion } from "./delegator.ts"
+import { makeLimitReporter } from "./limitReporter.ts"
+import { LoadFailureCheck } from "./loadFailureCheck.ts"
+import { Membership } from "./membership.ts"
+import { type Admits, type ReadyServer, ReadyWatcher } from "./readyWatcher.ts"
+import { RunQueue } from "./runQueue.ts"
+
+/**
+ * Maximum size of one class in the run queue. It keeps the host busy while the next page of ready markers is read.
+ */
+const MAX_RUN_QUEUE_SIZE = 4_096
+
+/** Delay before a server is retried after an internal error. With an unreadable state, it doubles for each failure. */
+const RETRY_MILLIS = 1_000
+
+/** Delay after which an exhausted restart schedule starts again. */
+const RESTART_COOLDOWN_MILLIS = 60_000
+
+const CLOSED_REASON = "the host's scope closed"
+
+export class Host implements LocalHost {
+  readonly definition: Behaviour["definition"]
+  readonly tenant: TenantRuntime
+  readonly config: HostConfig
+  readonly activations: ActivationTable
+  readonly #membership: Membership
+  readonly #alarms: AlarmWatcher
+  readonly #watcher: ReadyWatcher
+  readonly #delegator: Delegator
+
+  readonly #runQueue: RunQueue<Activation>
+  readonly #hostServices: HostServices
+  readonly #loadFailures = new LoadFailureCheck()
+  readonly #clock: Clock.Clock
+  readonly #closing = Latch.makeUnsafe(false)
+  /** The scopes of the calls of `runUntilIdle` in progress. */
+  readonly #shortRuns = new Set<Scope.Scope>()
+  #isClosed = false
+
+  constructor(config: HostConfig) {
+    const { behaviour, options, tenant } = config
+    const context = guardContext(config.context)
+    this.config = { ...config, context }
+    this.definition = behaviour.definition
+    this.tenant = tenant
+    this.#clock = Context.get(context, Clock.Clock)
+    const scheduler = getScheduler(this.#clock)
+    const load = scheduler && getStoreLoad(scheduler, tenant.backend)
+    this.#runQueue = new RunQueue(options.concurrency, (workClass) => load?.pools[workClass].hasWaiters !== true)
+    this.#hostServices = {
+      ended: Deferred.makeUnsafe(),
+      hasOtherVersions: Effect.suspend(() => this.#delegator.hasOtherVersions),
+      loadFailures: this.#loadFailures,
+      lockLimit: new Limit(options.maxLocked, makeLimitReporter(this.definition.name, context, "maxLocked")),
+      actionLimit: new Limit(
+        options.maxActions,
+        makeLimitReporter(this.definition.name, context, "maxActions"),
+        () => this.#startTurns()
+      )
+    }
+    this.activations = new ActivationTable(this.config, this.#hostServices)
+    this.#membership = Membership.of(tenant)
+    this.#delegator = new Delegator(this.config, this.#membership, () => this.#now())
+    this.#alarms = new AlarmWatcher(tenant, behaviour.definition, () => this.#watcher.placement)
+    this.#watcher = new ReadyWatcher({
+      tenant,
+      indexes: getIndexKeys(tenant.prefix, this.definition.name),
+      offer: (...args) => this.#offer(...args),
+      accept: (...args) => this.#accept(...args),
+      alarms: this.#alarms
+    })
+  }
+
+  // --- Notifications ---
+
+  isPreferred(tuidHash: number): boolean {
+    return !this.#isClosed && !this.tenant.gate.isClockWrong && this.#watcher.isPreferred(tuidHash)
+  }
+
+  wake(packedTuid: Uint8Array, marker: Uint8Array, awaitedUntilMillis: number): void {
+    if (this.#isClosed) return this.#watcher.handOver()
+    this.#watcher.notify({ packedTuid, readyMarker: Bytes.toLatin1(marker), source: "local", awaitedUntilMillis })
+  }
+
+  wakeAt(alarmMillis: number, shard: number): void {
+    if (this.#isClosed) this.#watcher.handOver()
+    else this.#alarms.wakeAt(alarmMillis, shard)
+  }
+
+  /** Looks for alarms of which this host was not notified. */
+  scanAlarms(): void {
+    this.#alarms.requestScan()
+  }
+
+  /** Schedules a ready server. Returns false if it needs a new activation, and cannot or may not get one. */
+  #offer({ awaitedUntilMillis, packedTuid, readyMarker, source }: ReadyServer, admits: Admits): boolean {
+    const workClass = this.#classUntil(awaitedUntilMillis)
+    const activation = this.activations.get(packedTuid) ??
+      (admits === "any" ? this.#activate(packedTuid, workClass) : "full")
+    if (activation === "full") return false
+    // Offering a damaged marker again would not help.
+    if (activation === "invalid") return true
+    if (source === "remote") recordRemoteWork(activation, this.#now())
+    const isNew = activation.readyMarker !== readyMarker
+    activation.readyMarker = readyMarker
+    activation.awaitedUntilMillis = Math.max(activation.awaitedUntilMillis, awaitedUntilMillis)
+    if (isNew) this.#notify(activation)
+    if (workClass === "call") this.#raise(activation)
+    return true
+  }
+
+  /** Schedules a delegated server. If the run queue is full, the preferred host asks again later. */
+  #accept(packed: Uint8Array, route: ReadonlyArray<string>): void {
+    const activation = this.activations.get(packed) ?? this.#activate(packed, "background")
+    if (activation === "full" || activation === "invalid") return
+    this.#delegator.accept(activation, route)
+    recordRemoteWork(activation, this.#now())
+    this.#notify(activation)
+  }
+
+  /** Returns a new activation, which is not in the table yet. */
+  #activate(packed: Uint8Array, workClass: SharedClass): Activation | "full" | "invalid" {
+    if (this.#runQueue.sizeOf(workClass) >= MAX_RUN_QUEUE_SIZE) return "full"
+    const tuid = Result.getOrUndefined(Tuple.unpackResult(packed))
+    return tuid === undefined || !isHostedTuid(tuid)
+      ? "invalid"
+      : new Activation(packed, tuid)
+  }
+
+  #notify(activation: Activation): void {
+    if (activation.status === "running") {
+      activation.wasNotified = true
+      activation.resident?.supervisor.onNotified()
+    } else if (activation.status !== "queued") this.#enqueue(activation)
+  }
+
+  /** Moves a turn that waits as background work to the class of calls. */
+  #raise(activation: Activation): void {
+    if (activation.status === "queued") this.#enqueue(activation)
+    else activation.server?.waitingTurn?.raise()
+  }
+
+  #classOf({ awaitedUntilMillis, resident }: Activation): SharedClass {
+    return resident?.supervisor.isRestarting === true ? "retry" : this.#classUntil(awaitedUntilMillis)
+  }
+
+  #classUntil(awaitedUntilMillis: number): SharedClass {
+    return awaitedUntilMillis > this.#clock.currentTimeMillisUnsafe() ? "call" : "background"
+  }
+
+  #now(): number {
+    return monotonicMillis(this.#clock)
+  }
+
+  /** Appends an activation to the run queue. */
+  #enqueue(activation: Activation): void {
+    if (this.#isClosed) return
+    activation.cancelTimer?.()
+    activation.cancelTimer = undefined
+    this.activations.markQueued(activation)
+    this.#hostServices.lockLimit.waiters.delete(activation)
+    this.#runQueue.push(activation, this.#classOf(activation), this.#now())
+    this.#startTurns()
+  }
+
+  /**
+   * Passivates idle activations that are now placed on another host, and rescans the ready index for servers that are
+   * now placed on this host. Delegates the declined servers again, because a delegate may have joined or failed.
+   */
+  #onMembershipChange(): void {
+    const { hostIds, selfId } = this.#membership.liveHosts(this.definition.name)
+    this.#watcher.setHosts(selfId, this.#shortRuns.size > 0 ? [selfId] : hostIds)
+    this.activations.passivateIdle((activation) => !this.isPreferred(activation.hash))
+    for (const activation of this.activations.all) {
+      if (activation.declined !== undefined && this.isPreferred(activation.hash)) {
+        this.#delegator.delegate(activation, "allHosts")
+      }
+    }
+    // A waiter that is handed over does not pass its lock permit on, so all waiters try again.
+    const { lockLimit } = this.#hostServices
+    for (let count = lockLimit.waiters.size; count > 0 && lockLimit.waiters.size > 0; count--) lockLimit.wakeNext()
+  }
+
+  /**
+   * Makes the host find its work again after a change of the store, which can bring back ready markers and alarms that
+   * the host has already handled. Cached states need no reset, because their versions never repeat.
+   */
+  get forgetWork(): Effect.Effect<void> {
+    return Effect.sync(() => {
+      for (const activation of this.activations.all) activation.readyMarker = ""
+      this.#watcher.restart()
+    })
+  }
+
+  #onGateChange(): void {
+    this.#membership.requestUpdate()
+    if (this.#isClosed || !this.tenant.gate.isOpen) return
+    this.#watcher.restart()
+    this.scanAlarms()
+    this.#startTurns()
+  }
+
+  // --- Scheduling ---
+
+  readonly delayMillis = (): number => this.tenant.gate.isOpen ? this.#runQueue.delayMillis(this.#now()) : 0
+
+  /** Starts turns from the run queue while slots are free. */
+  #startTurns(): void {
+    while (!this.#isClosed && this.tenant.gate.isOpen && !this.#hostServices.actionLimit.isReached) {
+      const next = this.#runQueue.take()
+      if (next === undefined) break
+      const { item: activation, workClass } = next
+      if (!this.#mayRun(activation)) this.#handOver(activation)
+      else if (workClass === "call" && this.#classOf(activation) === "background") {
+        // The callers have left, so the server must not delay those who still wait.
+        this.#runQueue.release(activation)
+        this.#runQueue.push(activation, "background", this.#now())
+      } else this.#startTurn(activation, workClass)
+    }
+    if (this.#runQueue.sizeOf("background") < MAX_RUN_QUEUE_SIZE / 2) this.#watcher.onCapacity()
+  }
+
+  /** Returns whether a server gets turns on this host. A new host would have to start the wait for a lock again. */
+  #mayRun(activation: Activation): boolean {
+    return this.isPreferred(activation.hash) || activation.isAwaitingLock || activation.delegation !== undefined
+  }
+
+  #startTurn(activation: Activation, workClass: SharedClass): void {
+    activation.status = "running"
+    activation.wasNotified = false
+    const resident = this.activations.getResident(activation)
+    resident.consumer.mayClearMarker = this.#now() >= activation.keepMarkerUntilMillis
+    resident.consumer.workClass = workClass
+    resident.server.inFlight.enter()
+    trackStackDepth(resident.forkTurn ??= this.#makeForkTurn(activation, resident))
+  }
+
+  /** Returns the function that runs one turn of an activation in a new fiber (`core/consumer/turn.ts`). */
+  #makeForkTurn(activation: Activation, resident: ResidentServer): () => void {
+    const { consumer, server, supervisor } = resident
+    consumer.lockPermit = this.#hostServices.lockLimit.makePermit()
+    const endTurn = (result: BatchResult | number) => this.#endTurn(activation, resident, result)
+    const turn = Effect.matchCauseEffect(supervisor.turn, {
+      onSuccess: endTurn,
+      onFailure: (cause) => Effect.flatMap(this.#onTurnFailure(activation, resident, cause), endTurn)
+    })
+    const execution = { server, blocksQueue: true, isFinished: false, onWait: () => this.#releaseSlot(activation) }
+    const fork = runForkClean(Context.add(this.config.context, CurrentExecution, execution))
+    return () => {
+      fork(turn)
+    }
+  }
+
+  /** Frees what a turn holds, and schedules the next one. After a failure, `result` is the delay in milliseconds. */
+  #endTurn(activation: Activation, resident: ResidentServer, result: BatchResult | number): Effect.Effect<void> {
+    resident.server.inFlight.leave()
+    this.#runQueue.release(activation)
+    resident.consumer.lockPermit?.release()
+    const hasFailed = typeof result === "number"
+    const endsDelegation = this.#delegator.endTurn(activation, resident, hasFailed ? undefined : result)
+    if (endsDelegation && !this.isPreferred(activation.hash)) this.#leave(activation)
+    else if (hasFailed) this.#suspend(activation, result)
+    else this.#reschedule(activation, result)
+    this.#startTurns()
+    return Effect.void
+  }
+
+  /** Returns an activation to the run queue after a successful turn, suspends it, or marks it idle. */
+  #reschedule(activation: Activation, batch: BatchResult): void {
+    if (batch._tag !== "Continue") activation.isAwaitingLock = batch._tag === "Idle" && batch.undecodable === undefined
+    switch (batch._tag) {
+      case "Idle":
+        return this.#suspend(activation, batch.dueMillis)
+      case "NoLockPermit":
+        activation.status = "suspended"
+        return this.#hostServices.lockLimit.addWaiter(activation, () => this.#enqueue(activation))
+      case "Processed":
+      case "Empty":
+        if (activation.wasNotified) break
+        if (batch._tag === "Processed" && !batch.isDrained) break
+        activation.awaitedUntilMillis = 0
+        if (batch.isMarkerCleared) return this.activations.markIdle(activation)
+        return this.#suspend(activation, Math.max(0, activation.keepMarkerUntilMillis - this.#now()))
+    }
+    this.#enqueue(activation)
+  }
+
+  /** Frees the slot of a failed turn, and recovers. Returns the time for which the activation is then suspended. */
+  #onTurnFailure(activation: Activation, resident: ResidentServer, cause: Cause.Cause<TurnError>) {
+    activation.isAwaitingLock = false
+    resident.consumer.lockPermit?.release()
+    this.#releaseSlot(activation)
+    return Effect.catchCause(
+      Effect.flatMap(Random.next, (random) => this.#recover(activation, resident, cause, random)),
+      (internal) => {
+        const message = `${resident.server.name}: a turn failed with an internal error and will be retried`
+        return Effect.andThen(reportInternalError("hosts", message, internal), jitteredMillis(RETRY_MILLIS))
+      }
+    )
+  }
+
+  /** Declines a server that needs another version of the application, or restarts it after a crash. */
+  #recover(
+    activation: Activation,
+    resident: ResidentServer,
+    cause: Cause.Cause<TurnError>,
+    random: number
+  ): Effect.Effect<number> {
+    const { server, supervisor } = resident
+    const error = cause.reasons.find((reason) => reason._tag === "Fail")?.error
+    const isDelegate = activation.delegation !== undefined && !this.isPreferred(activation.hash)
+    if (error?._tag === "Unreadable") {
+      const isNewerState = error.error.reason === "NewerVersion"
+      const isLast = this.#delegator.decline(activation, resident, { isNewerState })
+      const millis = applyJitter(
+        Math.min(WALL_CLOCK_POLL_MILLIS, RETRY_MILLIS * 2 ** activation.declined!.repeats),
+        random
+      )
+      recordRetryTime(server, this.#clock.currentTimeMillisUnsafe(), millis)
+      // Only a newer state is normal in a deploy. A failed migration must show while old hosts still run its server.
+      const isExpected = isNewerState || isDelegate
+      if (isExpected && !isLast) return Effect.succeed(millis)
+      const logged = logError(`${server.name}: cannot read the stored state; retrying with backoff`, error.error)
+      return Effect.as(isLast ? Effect.andThen(logged, reportUnreadable(server, error)) : logged, millis)
+    }
+    if (needsOtherVersion(resident, cause)) {
+      this.#delegator.decline(activation, resident)
+      if (isDelegate) return jitteredMillis(RETRY_MILLIS)
+    } else activation.declined = undefined
+    const report = logError(`${server.name}: the restart schedule is exhausted; it starts again in one minute`)
+    return Effect.as(supervisor.recover(cause, { report, delayMillis: RESTART_COOLDOWN_MILLIS }), 0)
+  }
+
+  /** Suspends an activation until `millis` have elapsed or its ready marker changes. */
+  #suspend(activation: Activation, millis: number): void {
+    const resume = () => this.#enqueue(activation)
+    if (activation.wasNotified || millis === 0) return resume()
+    activation.status = "suspended"
+    if (millis === Infinity || this.#isClosed) return
+    const delayMillis = Math.max(1, capSleep(this.#clock, millis))
+    activation.cancelTimer = setSharedTimeout(this.#clock, this.config.context, delayMillis, EXACT_RESOLUTION, resume)
+  }
+
+  /** Leaves a server that is now placed elsewhere to its new host, which will find its ready marker. */
+  #handOver(activation: Activation): void {
+    this.#runQueue.release(activation)
+    this.#watcher.handOver()
+    this.#leave(activation)
+  }
+
+  /** Stops scheduling a server that is placed on another host. */
+  #leave(activation: Activation): void {
+    // The marker must count as new if the server returns to this host.
+    activation.readyMarker = ""
+    activation.declined = undefined
+    activation.isAwaitingLock = false
+    this.activations.markIdle(activation)
+  }
+
+  #releaseSlot(activation: Activation): void {
+    this.#runQueue.release(activation)
+    this.#startTurns()
+  }
+
+  // --- Short runs ---
+
+  /** Places every server on this host until `run` closes, because its peers may be dead or frozen. */
+  placeAll(run: Scope.Scope): Effect.Effect<void> {
+    if (this.#shortRuns.has(run)) return Effect.void
+    const update = (change: "add" | "delete") => {
+      this.#shortRuns[change](run)
+      if (!this.#isClosed) this.#onMembershipChange()
+    }
+    update("add")
+    return Scope.addFinalizer(run, Effect.sync(() => update("delete")))
+  }
+
+  /** Schedules a server with due work. This host may have had no notification, or its timers may have stood still. */
+  resume(packed: Uint8Array, readyMarker: Uint8Array): void {
+    const activation = this.activations.get(packed)
+    if (activation === undefined || activation.status === "idle" || activation.isAwaitingLock) {
+      if (activation !== undefined) activation.readyMarker = ""
+      this.wake(packed, readyMarker, 0)
+    }
+  }
+
+  get isClosed(): boolean {
+    return this.#isClosed
+  }
+
+  // --- Lifecycle ---
+
+  /** Joins the membership and starts the ready watcher and the idle cache eviction. Both end with the scope. */
+  get open(): Effect.Effect<void, never, Scope.Scope> {
+    return Effect.gen({ self: this }, function*() {
+      yield* this.#watcher.seekToEnd
+      yield* this.#loadFailures.start(this.tenant, this.definition)
+      yield* this.#membership.join(this.definition.name, {
+        timeoutMillis: this.config.options.heartbeatTimeoutMillis,
+        checksum: this.#delegator.checksum,
+        onChange: () => {
+          this.#loadFailures.request()
+          this.#onMembershipChange()
+        }
+      })
+      this.#onMembershipChange()
+      yield* this.#watcher.start
+      yield* this.tenant.gate.listen(() => this.#onGateChange())
+      // The gate may have opened since a local send has queued a server.
+      this.#startTurns()
+      yield* forkScopedClean(Effect.raceFirst(this.#alarms.run, this.#closing.await))
+      yield* forkScopedClean(
+        backgroundLoop(
+          { component: "hosts", name: `${this.definition.name}: passivation` },
+          this.activations.evictExpired
+        )
+      )
+    })
+  }
+
+  /** Stops scheduling turns and waits for running work. */
+  get close(): Effect.Effect<void> {
+    return Effect.suspend(() => {
+      this.#isClosed = true
+      this.#closing.openUnsafe()
+      signalShutdown(this.#hostServices, { reason: CLOSED_REASON, killed: false })
+      if (this.#alarms.hasAlarm) this.#watcher.handOver()
+      for (const { cancelTimer, status } of this.activations.all) {
+        cancelTimer?.()
+        if (status !== "idle") this.#watcher.handOver()
+      }
+      const ended = this.activations.close(CLOSED_REASON)
+      // Leave the membership concurrently, so that other hosts take over this host's servers during the grace period.
+      return Effect.all([ended, this.#membership.leave(this.definition.name)], {
+        concurrency: "unbounded",
+        discard: true
+      })
+    })
+  }
+}

@@ -1,0 +1,87 @@
+/** The idle check and the due check of a host (`store/tenant/idleChecks.ts`). */
+import * as Clock from "effect/Clock"
+import * as Effect from "effect/Effect"
+import type { BackendError } from "../../../BackendError.ts"
+import * as Tuple from "../../../Tuple.ts"
+import * as Bytes from "../../base/encoding/bytes.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import { getIndexKeys, ReadyMarkers } from "../../queue/readyIndex.ts"
+import * as Table from "../../store/table/table.ts"
+import { type DueCheck, type IdleCheck, NOW } from "../../store/tenant/idleChecks.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import { runTransaction } from "../../store/transaction/retries/retryLoop.ts"
+import { describeStoredWork, isRunning, readDueMillis, RUNNING_WORK } from "../core/consumer/pendingWork.ts"
+import type { Definition } from "../definition/model.ts"
+import { dueMillisOf, readNextAlarms } from "../storage/alarmIndex.ts"
+import { formatTuid, ServerKeys } from "../storage/layout.ts"
+import type { Host } from "./host.ts"
+
+/** Number of lines after which a check reads no further servers. */
+const MAX_LINES = 20
+
+/** Describes the work of the definition's ready servers, whichever host they are placed on, and a due alarm. */
+const describeReadyServers = Effect.fnUntraced(function*(tx: Attempt, definition: Definition) {
+  const indexes = getIndexKeys(tx.prefix, definition.name)
+  const lines: Array<string> = []
+  const described = new Set<string>()
+  // A ready marker alone is not work, because a busy server keeps its marker for some time.
+  for (const { key } of yield* ReadyMarkers.of(indexes).range(tx, { snapshot: true })) {
+    const tuid = key?.[1]
+    if (tuid === undefined) continue
+    const keys = new ServerKeys(tx.prefix, tuid, definition)
+    const name = `${definition.name} ${formatTuid(tuid)}`
+    const work = yield* describeStoredWork(tx, keys, name)
+    if (work.length > 0) described.add(name)
+    lines.push(...work)
+    if (lines.length >= MAX_LINES) break
+  }
+  const [alarm] = yield* readNextAlarms(tx, indexes)
+  const isDue = alarm !== undefined && dueMillisOf(alarm) <= tx.timeMillis
+  return { described, lines: isDue ? [...lines, `${definition.name}: a timer is due`] : lines }
+})
+
+export const checkHost = ({ activations, definition, tenant }: Host): IdleCheck =>
+  Effect.map(runTransaction(tenant, (tx) => describeReadyServers(tx, definition)), ({ described, lines }) => {
+    const running = activations.servers.filter(({ inFlight, name }) => !inFlight.isIdle && !described.has(name))
+    return [...lines, ...running.map(({ name }) => `${name}: ${RUNNING_WORK}`)]
+  })
+
+/** Number of ready servers that one transaction of a due check reads. */
+const PAGE_ROWS = 32
+
+/** Returns the earliest due time of the alarms and of the ready servers from `begin` on. It stops at work that is due. */
+const findDueMillis = (host: Host, begin?: Uint8Array): Effect.Effect<number, BackendError> => {
+  const read = Effect.fnUntraced(function*(tx: Attempt) {
+    const indexes = getIndexKeys(tx.prefix, host.definition.name)
+    const [[alarm], rows] = yield* allReads([
+      readNextAlarms(tx, indexes),
+      ReadyMarkers.of(indexes).range(tx, { begin, limit: PAGE_ROWS, snapshot: true })
+    ])
+    const alarmMillis = alarm === undefined ? Infinity : dueMillisOf(alarm)
+    if (alarmMillis <= tx.timeMillis) host.scanAlarms()
+    const times = yield* allReads(
+      rows.filter(Table.isIntact).map(({ key: [, tuid], value }) => {
+        const keys = new ServerKeys(tx.prefix, tuid, host.definition)
+        const packed = Tuple.pack(tuid)
+        const server = host.activations.get(packed)?.server
+        return Effect.map(readDueMillis(tx, keys, host.config.options.lockTimeoutMillis, server), (millis) => {
+          if (millis <= tx.timeMillis) host.resume(packed, value)
+          return millis
+        })
+      })
+    )
+    const millis = Math.min(alarmMillis, ...times)
+    return { millis, last: millis > tx.timeMillis ? rows[PAGE_ROWS - 1] : undefined }
+  })
+  return Effect.flatMap(runTransaction(host.tenant, read), ({ last, millis }) =>
+    last === undefined
+      ? Effect.succeed(millis)
+      : Effect.map(findDueMillis(host, Bytes.keyAfter(last.rawKey)), (rest) => Math.min(millis, rest)))
+}
+
+export const dueOfHost = (host: Host): DueCheck => (run) =>
+  Effect.flatMap(
+    Effect.andThen(host.placeAll(run), Clock.currentTimeMillis),
+    (now) =>
+      host.activations.servers.some((server) => isRunning(server, now)) ? Effect.succeed(NOW) : findDueMillis(host)
+  )

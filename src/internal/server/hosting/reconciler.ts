@@ -1,0 +1,253 @@
+/**
+ * A slow background scan for work that no notification would reveal: servers with pending work but no ready marker,
+ * servers with a timer or a waiting marker but no alarm, and skewed alarms. An alarm is skewed if a process whose clock
+ * was ahead set a repeating timer further into the future than its interval or cron expression allows. The scan also deletes
+ * abandoned requests for a pause.
+ *
+ * Owner: one fiber per tenant layer. It starts with the layer's first host, runs in the layer's scope and survives
+ * store failures.
+ *
+ * 1. A pass normally costs a fixed number of reads, whatever the number of servers, and need not run on time. It reads more in
+ *    two cases. If a page of alarms contains a skewed alarm, the pass also reads the next page. If this process's clock
+ *    was set back, the pass reads all alarms.
+ * 2. The scan of the servers continues until it has covered all of them without a commit in the tenant. Layers
+ *    that have written since their last pass share a stored cursor. An idle layer keeps its cursor in memory, because
+ *    storing it would be a commit, and would keep the other layers scanning.
+ * 3. The reconciler does no work of a server, but marks it ready or sets its alarm. Marking a server that has no work
+ *    costs one empty batch.
+ */
+import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import type { Transaction } from "../../../Transaction.ts"
+import * as Tuple from "../../../Tuple.ts"
+import { MAX_CLOCK_SKEW_MILLIS } from "../../base/recurrence/missed.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import { monotonicMillis } from "../../base/time/clock.ts"
+import { readNotificationCounts } from "../../queue/notificationLog.ts"
+import * as Queue from "../../queue/queue.ts"
+import { getIndexKeys, type IndexKeys, markReady, SHARD_COUNT } from "../../queue/readyIndex.ts"
+import { CurrentLocalHosts } from "../../store/messaging/localHosts.ts"
+import * as Table from "../../store/table/table.ts"
+import * as Value from "../../store/table/value.ts"
+import type { TenantRuntime } from "../../store/tenant/service.ts"
+import { runSweeper } from "../../store/tenant/sweeper.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import { runTransaction, transact } from "../../store/transaction/retries/retryLoop.ts"
+import { CurrentAttempt } from "../../store/transaction/service.ts"
+import { ensureAlarmDueBy, openAgenda, readAgenda } from "../storage/agenda/access.ts"
+import { nextMarkerExpiry } from "../storage/agenda/markerExpiry.ts"
+import { alarmKey, type AlarmRow, Alarms, dueMillisOf, readEachShard, shardRange } from "../storage/alarmIndex.ts"
+import * as Header from "../storage/header.ts"
+import { type Address, Backoff, firstServer, ServerKeys, serversPrefix } from "../storage/layout.ts"
+import { findSkewedTimers } from "../storage/timers/fire.ts"
+import { readFirstDue } from "../storage/timers/read.ts"
+
+/** Average interval between a process's passes, and so the time to find a skewed alarm. */
+const PASS_INTERVAL_MILLIS = 60_000
+
+/** Number of servers checked in one pass. */
+const SERVERS_PER_PASS = 10
+
+/** Number of alarms read in one transaction. */
+const ALARMS_PER_PAGE = 10
+
+/** Number of a definition's requests for a pause that one pass checks. */
+const PAUSES_PER_PASS = 100
+
+/** A request for a pause that stays for this long has outlasted the longest pause and the attempt for which it was made. */
+const ABANDONED_PAUSE_MILLIS = 10_000
+
+/**
+ * Starts the tenant layer's reconciler unless it is already running. Passes are skipped while the layer has no hosts.
+ */
+export const startReconciler = (tenant: TenantRuntime): Effect.Effect<void> =>
+  tenant.tasks.request("reconciler", reconcileLoop(tenant))
+
+/** The state of the alarm scans, by definition name. */
+interface AlarmScans {
+  readonly cursors: Map<string, Uint8Array>
+  /** The counts of notifications when the latest alarms were last checked. */
+  readonly counts: Map<string, string>
+}
+
+/** The position of the server scan. `isWhole` says that the scan began at the first server. */
+interface Scan {
+  readonly cursor: Uint8Array | undefined
+  readonly isWhole: boolean
+  readonly isAtEnd: boolean
+}
+
+const reconcileLoop = Effect.fnUntraced(function*(tenant: TenantRuntime): Effect.fn.Return<never> {
+  const alarmScans: AlarmScans = { cursors: new Map(), counts: new Map() }
+  const hosts = Context.get(tenant.services, CurrentLocalHosts)
+  const clock = yield* Clock.Clock
+  let previousOffset = clockOffset(clock)
+  const isClockSetBack = () => previousOffset - clockOffset(clock) > MAX_CLOCK_SKEW_MILLIS
+  let scan: Scan = { cursor: undefined, isWhole: false, isAtEnd: true }
+  let writes = tenant.writes.count
+  const pass = Effect.gen(function*() {
+    const hosted = [...hosts?.keys() ?? []]
+    if (hosted.length === 0) return
+    const offset = clockOffset(clock)
+    const isFullScan = isClockSetBack()
+    const isIdle = writes === tenant.writes.count
+    writes = tenant.writes.count
+    // A pass is idempotent and needs no commit marker.
+    const target = { ...tenant, commitMarkers: undefined }
+    scan = yield* transact(target, reconcileServers(new Set(hosted), scan, { isIdle }), { isPoll: true })
+    for (const name of hosted) yield* reconcileAlarms(target, name, alarmScans, { isFullScan })
+    previousOffset = offset
+    yield* clearAbandonedPauses(target, hosted)
+  })
+  const isCaughtUp = () => {
+    if (hosts === undefined || hosts.size === 0) return true
+    const hasSeenAllServers = scan.isAtEnd && (scan.isWhole || scan.cursor === undefined)
+    return hasSeenAllServers && alarmScans.cursors.size === 0 && !isClockSetBack()
+  }
+  return yield* runSweeper(tenant, {
+    component: "hosts",
+    name: "the reconciler",
+    pollMillis: PASS_INTERVAL_MILLIS,
+    isJittered: true,
+    firstPollMillis: PASS_INTERVAL_MILLIS,
+    isCaughtUp,
+    pass: () => Effect.as(pass, Infinity)
+  })
+})
+
+/**
+ * A transaction that has requested a pause can end without a write, or crash. The server's next writer then clears the request,
+ * but there may be none. Clearing a request that is in use would make its transaction conflict.
+ */
+const clearAbandonedPauses = Effect.fnUntraced(function*(tenant: TenantRuntime, names: ReadonlyArray<string>) {
+  const read = (tx: Attempt) =>
+    allReads(names.map((name) => Backoff.in(tx.prefix, [name]).range(tx, { limit: PAUSES_PER_PASS, snapshot: true })))
+  const requests = (yield* runTransaction(tenant, read)).flat()
+  if (requests.length === 0) return
+  yield* Effect.sleep(ABANDONED_PAUSE_MILLIS)
+  const clearUnchanged = Effect.fnUntraced(function*(tx: Attempt) {
+    const ids = new Set(requests.map(({ value }) => value?.id))
+    // A request is only advice, so clearing one that is written concurrently does less harm than conflicts would.
+    for (const { rawKey, value } of (yield* read(tx)).flat()) if (ids.has(value?.id)) tx.clear(rawKey)
+  })
+  yield* runTransaction(tenant, clearUnchanged)
+})
+
+/** Wall-clock time minus monotonic time. The value changes when the wall clock is adjusted. */
+const clockOffset = (clock: Clock.Clock): number => clock.currentTimeMillisUnsafe() - monotonicMillis(clock)
+
+export const ReconcilerCursor = Table.make(Table.Library, "reconciler", {
+  key: [],
+  value: Value.bytes,
+  about: "The key at which the reconciler's scan of the servers continues."
+})
+
+/** Checks the next `SERVERS_PER_PASS` servers. An idle layer stores no cursor, because that commit would keep others scanning. */
+const reconcileServers = Effect.fnUntraced(
+  function*(
+    hosted: ReadonlySet<string>,
+    scan: Scan,
+    { isIdle }: { readonly isIdle: boolean }
+  ): Effect.fn.Return<Scan, never, Transaction> {
+    const tx = yield* CurrentAttempt
+    const { begin, end } = Tuple.range([], serversPrefix(tx.prefix))
+    const stored = ReconcilerCursor.in(tx.prefix, [])
+    const ownCursor = isIdle ? scan.cursor : undefined
+    const start = ownCursor ?? (yield* stored.get(tx, [])) ?? begin
+    let cursor = start
+    for (let count = 0; count < SERVERS_PER_PASS; count++) {
+      const found = yield* firstServer(tx, { begin: cursor, end })
+      cursor = found?.next ?? begin
+      if (found === undefined) break
+      if (found.address !== undefined && hosted.has(found.address.name)) yield* reconcileServer(tx, found.address)
+    }
+    if (!isIdle && !Tuple.equalsBytes(cursor, start)) stored.set(tx, [], cursor)
+    const continuesWholeScan = scan.isWhole && !scan.isAtEnd
+    const isWhole = Tuple.equalsBytes(start, begin) || continuesWholeScan
+    return { cursor, isWhole, isAtEnd: cursor === begin }
+  }
+)
+
+/** Marks a server ready if it has pending work but no ready marker, or a timer but no alarm. */
+const reconcileServer = Effect.fnUntraced(function*(tx: Attempt, { name, tuid }: Address) {
+  const keys = new ServerKeys(tx.prefix, tuid, { name, hosted: true })
+  const [readyMarker, header, [item], expiryMillis, dueMillis] = yield* Effect.all([
+    tx.get(keys.ref.readyKey, "snapshot"),
+    tx.get(keys.header, "snapshot"),
+    Queue.peek(tx, keys, 1),
+    nextMarkerExpiry(tx, keys),
+    readFirstDue(tx, keys)
+  ], { concurrency: "unbounded" })
+  // The markers of a ready server are normally about to be cleared by their replies.
+  if (readyMarker === undefined || expiryMillis <= tx.timeMillis) yield* ensureAlarmDueBy(tx, keys, expiryMillis)
+  if (readyMarker !== undefined) return
+  if (item !== undefined || Header.countLockedMessages(Header.tryDecode(header)) > 0) return markReady(tx, keys.ref)
+  if (dueMillis === Infinity) return
+  const { alarmMillis = Infinity } = yield* readAgenda(tx, keys)
+  const hasAlarm = alarmMillis <= dueMillis &&
+    (yield* tx.get(alarmKey(keys.ref, alarmMillis), "snapshot")) !== undefined
+  if (!hasAlarm) yield* fireAlarm(tx, keys)
+})
+
+const fireAlarm = (tx: Attempt, keys: ServerKeys) => Effect.map(openAgenda(tx, keys), (agenda) => agenda.fireAlarm())
+
+/**
+ * Finds skewed alarms and marks their servers ready. It continues a backward scan of the alarm index where the previous
+ * pass stopped, and checks the latest alarms, which are the most likely to be skewed.
+ */
+const reconcileAlarms = Effect.fnUntraced(
+  function*(
+    tenant: TenantRuntime,
+    name: string,
+    { counts, cursors }: AlarmScans,
+    { isFullScan }: { readonly isFullScan: boolean }
+  ) {
+    const indexes = getIndexKeys(tenant.prefix, name)
+    const scan = Effect.fnUntraced(function*(start: Uint8Array | undefined) {
+      let page = yield* runTransaction(tenant, (tx) => reconcileAlarmPage(tx, indexes, start))
+      while (page.next !== undefined) {
+        if (!isFullScan && !page.foundSkewed) break
+        const { next } = page
+        page = yield* runTransaction(tenant, (tx) => reconcileAlarmPage(tx, indexes, next))
+      }
+      return page.next
+    })
+    const cursor = isFullScan ? undefined : cursors.get(name)
+    const nextCursor = yield* scan(cursor)
+    if (nextCursor === undefined) cursors.delete(name)
+    else cursors.set(name, nextCursor)
+    const hasSeenAll = cursor === undefined && nextCursor === undefined
+    if (hasSeenAll) return
+    const latest = yield* runTransaction(tenant, (tx) => reconcileLatestAlarms(tx, indexes, counts.get(name)))
+    for (let shard = 0; latest.foundSkewed && shard < SHARD_COUNT; shard++) yield* scan(shardRange(indexes, shard).end)
+    counts.set(name, latest.counts)
+  }
+)
+
+/** Checks the latest alarms. That takes a read of each shard, and is left out unless a host has been notified meanwhile. */
+const reconcileLatestAlarms = Effect.fnUntraced(function*(tx: Attempt, indexes: IndexKeys, known: string | undefined) {
+  const counts = yield* readNotificationCounts(tx, indexes)
+  const shards = counts === known ? [] : yield* readEachShard(tx, indexes, { limit: ALARMS_PER_PAGE, reverse: true })
+  const rows = shards.flat().sort((a, b) => dueMillisOf(b) - dueMillisOf(a)).slice(0, ALARMS_PER_PAGE)
+  return { counts, foundSkewed: yield* fireSkewedAlarms(tx, indexes, rows) }
+})
+
+/** Checks one page of alarms, backwards from `end` or from the end of the index. `next` is the end of the next page. */
+const reconcileAlarmPage = Effect.fnUntraced(function*(tx: Attempt, indexes: IndexKeys, end: Uint8Array | undefined) {
+  const rows = yield* Alarms.of(indexes).range(tx, { end, limit: ALARMS_PER_PAGE, reverse: true, snapshot: true })
+  return { foundSkewed: yield* fireSkewedAlarms(tx, indexes, rows), next: rows[ALARMS_PER_PAGE - 1]?.rawKey }
+})
+
+/** Returns whether any of the alarms was skewed. */
+const fireSkewedAlarms = Effect.fnUntraced(function*(tx: Attempt, { name }: IndexKeys, rows: ReadonlyArray<AlarmRow>) {
+  let foundSkewed = false
+  for (const { key, rawKey } of rows.filter(Table.isIntact)) {
+    const keys = new ServerKeys(tx.prefix, key[2], { name, hosted: true })
+    if ((yield* findSkewedTimers(tx, keys)).length === 0) continue
+    foundSkewed = true
+    // Read the alarm with a read conflict. It no longer exists if the server was killed or another process fired it.
+    if ((yield* tx.get(rawKey)) !== undefined) yield* fireAlarm(tx, keys)
+  }
+  return foundSkewed
+})

@@ -1,0 +1,172 @@
+/**
+ * Starts the host or a guest of a definition in this process, and creates clients that can bypass the queues of its servers.
+ *
+ * 1. There is one host per definition and tenant layer. Senders in this process can find it in `LocalHosts` for its
+ *    whole lifetime.
+ * 2. A hosted client pins its server for the duration of each direct message, which prevents passivation. After the
+ *    host's scope closes, such messages fail with `ServerStopped`.
+ */
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import * as Scope from "effect/Scope"
+import { limitCache } from "../../base/memory/cacheBudget.ts"
+import { guardContext } from "../../base/telemetry/userContext.ts"
+import { CurrentLocalHosts } from "../../store/messaging/localHosts.ts"
+import { reportDelay } from "../../store/overload/delayGauge.ts"
+import { type Role, withRoles } from "../../store/processes/registry.ts"
+import { addIdleCheck } from "../../store/tenant/idleChecks.ts"
+import { addShutdown, forkTenantScope, withTenantScope } from "../../store/tenant/lifetime.ts"
+import { claimName } from "../../store/tenant/names.ts"
+import { CurrentTenant, type TenantRuntime } from "../../store/tenant/service.ts"
+import { transact } from "../../store/transaction/retries/retryLoop.ts"
+import { withAttempt } from "../../store/transaction/service.ts"
+import { remove } from "../api/kill.ts"
+import * as Clients from "../core/client/client.ts"
+import { addRunner, type CallRunner } from "../core/client/route.ts"
+import * as ServerHandle from "../core/consumer/handle.ts"
+import { registerDefinition } from "../core/consumer/start.ts"
+import { NO_SIDE_EFFECTS } from "../core/instance/instance.ts"
+import { ServerStopped } from "../definition/errors/errors.ts"
+import type { Behaviour, CallMethod, HostOptions, SideEffectHandlers } from "../definition/model.ts"
+import { invalidOption } from "../definition/parse.ts"
+import { RegisteredBehaviours, RegisteredOutboxes } from "../definition/registries.ts"
+import type * as Erased from "../definition/types/erased.ts"
+import { startEventMaintenance } from "../features/events/maintenance.ts"
+import { registerHostIndexes, startBackfills } from "../features/indexes/backfill.ts"
+import { acquireOutboxWorker } from "../features/outbox/worker.ts"
+import { serverIdentity } from "../storage/layout.ts"
+import { publishManifest } from "../storage/manifest.ts"
+import { ActivationTable } from "./activationTable.ts"
+import { startBacklogSampler } from "./backlogSampler.ts"
+import { Host } from "./host.ts"
+import { checkHost, dueOfHost } from "./idleCheck.ts"
+import { startReconciler } from "./reconciler.ts"
+
+/** A call runs on the host or on any guest, so they must all have the same handlers. */
+const registerBehaviour = (behaviour: Behaviour, tenant: TenantRuntime) => {
+  const { name } = behaviour.definition
+  const problem =
+    "differs from that of another layerHost or layerInline in this tenant layer. Give them the same behaviour"
+  return claimName(tenant, ["behaviour", name], invalidOption(name, "behaviour", problem), [behaviour])
+}
+
+const runnerOf = (host: Host): CallRunner => ({
+  role: "host",
+  definition: host.definition,
+  owns: (server) => host.isPreferred(server.hash),
+  mayRunInline: () => !host.isClosed && host.config.options.consumeK === 1,
+  send: host.activations.sendCall
+})
+
+/** Hosts the servers of a definition until the scope closes. */
+export const startHost = Effect.fnUntraced(
+  function*(behaviour: Behaviour, effects: SideEffectHandlers, options: HostOptions) {
+    const { definition } = behaviour
+    const { name } = definition
+    if (!definition.hosted) {
+      return yield* invalidOption(name, "hosted", "must be true in the definition to use layerHost")
+    }
+    if (definition.lockingTags.length > 0 && options.lockTimeoutMillis === Infinity) {
+      const problem = "must be set because some messages lock, and the locks of a crashed host must expire"
+      return yield* invalidOption(name, "lockTimeout", problem)
+    }
+    const tenant = yield* CurrentTenant
+    const hosts = Context.get(tenant.services, CurrentLocalHosts)!
+    yield* registerDefinition(definition, tenant)
+    const problem = "was already built for this tenant layer. Build only one host per definition and process"
+    yield* claimName(tenant, ["host", name], invalidOption(name, "layerHost", problem))
+    yield* registerBehaviour(behaviour, tenant)
+    const context = yield* Effect.context<never>()
+    if (yield* RegisteredBehaviours.addIfDryRun(tenant, name, { behaviour, consumes: true })) {
+      yield* RegisteredOutboxes.addIfDryRun(tenant, name, definition)
+      const closed = new Host({ tenant, behaviour, effects, options, context })
+      return yield* Effect.as(closed.close, closed)
+    }
+    const storeManifest = withAttempt((tx) => publishManifest(tx, definition))
+    const register = Effect.andThen(storeManifest, withAttempt((tx) => registerHostIndexes(tx, definition)))
+    const parent = yield* forkTenantScope(tenant)
+    const indexRoles = definition.indexes.map((index): Role => ["index", name, index.name, index.version])
+    yield* Scope.provide(
+      withRoles(tenant, [["host", name], ...indexRoles], (store) => transact(tenant, Effect.andThen(register, store))),
+      parent
+    )
+    yield* Scope.provide(limitCache(options.maxCacheBytes), parent)
+    yield* tenant.gate.follow
+    const host = new Host({ tenant, behaviour, effects, options, context })
+    hosts.set(name, host)
+    const removeRunner = addRunner(tenant, name, runnerOf(host))
+    const unregister = () => {
+      hosts.delete(name)
+      removeRunner()
+    }
+    yield* Scope.addFinalizer(parent, Effect.sync(unregister))
+    yield* Scope.provide(tenant.recovery.addStep(Effect.andThen(storeManifest, host.forgetWork)), parent)
+    yield* Scope.provide(addIdleCheck(tenant, checkHost(host), dueOfHost(host)), parent)
+    yield* Scope.provide(startBacklogSampler(host), parent)
+    yield* Scope.provide(reportDelay(host.delayMillis), parent)
+    yield* startReconciler(tenant)
+    yield* Scope.provide(startEventMaintenance(tenant, definition), parent)
+    yield* Scope.provide(startBackfills(tenant, definition), parent)
+    // Stop the host and the outbox worker concurrently, so that they share one grace period.
+    yield* Effect.uninterruptibleMask((restore) =>
+      Effect.flatMap(acquireOutboxWorker(definition, effects.actions, options.shutdownGraceMillis), (releaseWorker) => {
+        const shutdown = Effect.all([host.close, releaseWorker], { concurrency: "unbounded", discard: true })
+        // Finalizers run in reverse order. The shutdown is added last and therefore runs first, so that no new turn
+        // starts once the scope begins to close.
+        return Effect.ensuring(restore(Scope.provide(host.open, parent)), addShutdown(parent, shutdown))
+      })
+    )
+    return host
+  }
+)
+
+/** Makes this process a guest of a definition's servers until the scope closes. */
+export const startGuest = Effect.fnUntraced(function*(behaviour: Behaviour, options: HostOptions) {
+  const { hosted, name } = behaviour.definition
+  if (!hosted) return yield* invalidOption(name, "hosted", "must be true in the definition to use layerInline")
+  const tenant = yield* CurrentTenant
+  yield* registerDefinition(behaviour.definition, tenant)
+  yield* registerBehaviour(behaviour, tenant)
+  if (yield* RegisteredBehaviours.addIfDryRun(tenant, name, { behaviour, consumes: false })) return
+  const context = guardContext(yield* Effect.context<never>())
+  const activations = new ActivationTable({ tenant, behaviour, effects: NO_SIDE_EFFECTS, options, context })
+  yield* withTenantScope(tenant, limitCache(options.maxCacheBytes))
+  const runner: CallRunner = {
+    role: "guest",
+    definition: behaviour.definition,
+    owns: () => false,
+    mayRunInline: () => options.consumeK === 1,
+    send: activations.sendCall
+  }
+  const open = Effect.sync(() => addRunner(tenant, name, runner))
+  const close = (removeRunner: () => void) => {
+    removeRunner()
+    return activations.close("the guest's scope closed")
+  }
+  yield* withTenantScope(tenant, Effect.acquireRelease(open, close))
+})
+
+/** Creates a client that can send inline calls and out-of-band messages while the host is running. */
+export const makeHostedClient = Effect.fnUntraced(function*(host: Host, tuid: unknown) {
+  const { definition, tenant } = host
+  const keys = yield* Clients.makeServerKeys(definition, tenant, tuid)
+  const target = { definition, tenant, keys }
+  const client = Clients.make(target)
+  const stopped = () =>
+    tenant.recovery.finalError ?? new ServerStopped({ ...serverIdentity(target), reason: "the host's scope closed" })
+  const unlessClosed = <A, E>(send: () => Effect.Effect<A, E>) =>
+    Effect.suspend((): Effect.Effect<A, E | ReturnType<typeof stopped>> =>
+      host.isClosed ? Effect.fail(stopped()) : send()
+    )
+  const withHandle = <A, E>(send: (handle: ReturnType<typeof ServerHandle.make>) => Effect.Effect<A, E>) =>
+    unlessClosed(() => host.activations.withPinned(keys.ref, (server) => send(ServerHandle.make(server))))
+  return {
+    ...client,
+    tuid,
+    kill: remove(target),
+    call: (...args: Parameters<CallMethod>) => unlessClosed(() => client.call(...args)),
+    priorityCall: (...args: Parameters<CallMethod>) => withHandle((handle) => handle.priorityCall(...args)),
+    priorityCast: (tag: "cast", payload?: unknown) => withHandle((handle) => handle.priorityCast(tag, payload)),
+    info: (tag: "info", payload?: unknown) => withHandle((handle) => handle.info(tag, payload))
+  } satisfies Erased.WithRawCalls<Erased.HostedClient>
+})

@@ -1,0 +1,258 @@
+/**
+ * A server's agenda: its timers, its alarm and the number of its idempotency records. This class hides its two forms:
+ *
+ * - *Packed*: everything is in one row (`row.ts`).
+ * - *Split*: the row keeps only the alarm. Each timer and each count has rows of its own (`storage/timers/storage.ts`), so that
+ *   their writers do not conflict.
+ *
+ * Owner: a transaction attempt, whose operations share it (`access.ts`). It holds only what is stored. The changed row is a
+ * typed row in the attempt's buffer, so operations can interleave or be rolled back, and the commit encodes the row once.
+ *
+ * 1. The stored row decides the form. A missing row is an empty packed agenda.
+ * 2. An agenda is split when its timers do not fit, or for a caller-managed transaction, which cannot wait for its turn
+ *    (`storage/timers/set.ts`, `overtaken.ts`). It is packed again only while it has no timers.
+ * 3. Every write of the row has a read conflict on it, and takes place only if something changes.
+ * 4. The writers of a split agenda have a read conflict on its fence, which packing and deleting it clear.
+ * 5. An operation writes only on the basis of reads during which no other fiber of the transaction has written.
+ */
+import * as Effect from "effect/Effect"
+import * as Bytes from "../../../base/encoding/bytes.ts"
+import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
+import { allReads } from "../../../base/runtime/eager.ts"
+import { notifyAlarm } from "../../../queue/notificationLog.ts"
+import { markReady, type ServerRef } from "../../../queue/readyIndex.ts"
+import type { ServerSpace } from "../../../queue/spaces.ts"
+import * as Table from "../../../store/table/table.ts"
+import type { Attempt, ContendedObject } from "../../../store/transaction/attempt/attempt.ts"
+import { alarmKey } from "../alarmIndex.ts"
+import * as TimerStorage from "../timers/storage.ts"
+import {
+  type StoredTimer,
+  TimerCount,
+  type TimerIdRecord,
+  TimerIds,
+  TimerMessageKeys,
+  Timers
+} from "../timers/storage.ts"
+import * as Row from "./row.ts"
+import { type AgendaRow, type FiredTimer, RecordCount } from "./row.ts"
+
+export interface AgendaKeys extends ContendedObject, Table.Instance<typeof ServerSpace> {
+  readonly agenda: Uint8Array
+  readonly header: Uint8Array
+  readonly ref: ServerRef
+  readonly isHosted: boolean
+  /** Whether the agenda was split when these keys last read it. It only decides what is prefetched. */
+  wasSplit: boolean
+}
+
+/** The time for which an agenda in use stays split, so that it does not change its form with every message. */
+const MIN_SPLIT_MILLIS = 60_000
+
+/**
+ * Returns the fence, a key that never has a value. Packing or deleting a split agenda clears it, so a read conflict on it
+ * detects those two changes and no other change of the row.
+ */
+export const fenceKey = (keys: AgendaKeys): Uint8Array => Bytes.keyAfter(keys.agenda)
+
+const withoutId = <Timer extends FiredTimer>(timers: ReadonlyArray<Timer>, id: string): Array<Timer> =>
+  timers.filter((timer) => timer.id !== id)
+
+export class Agenda {
+  readonly tx: Attempt
+  readonly keys: AgendaKeys
+  /** The row in the attempt's snapshot. */
+  readonly stored: Uint8Array | undefined
+  readonly #storedRow: AgendaRow
+  readonly #key: Uint8Array
+
+  constructor(tx: Attempt, keys: AgendaKeys, stored: Uint8Array | undefined) {
+    this.tx = tx
+    this.keys = keys
+    this.stored = stored
+    this.#storedRow = Row.toRow(stored)
+    this.#key = keys.agenda
+  }
+
+  /** The row with this attempt's changes. */
+  get row(): AgendaRow {
+    const written = this.tx.writtenRow(this.#key, Row.ENCODER)
+    if (written !== undefined) return written
+    const bytes = this.tx.applyWrites(this.#key, this.stored)
+    return bytes === this.stored ? this.#storedRow : Row.toRow(bytes)
+  }
+
+  addReadConflict(): void {
+    this.tx.addReadConflict(Bytes.singleKeyRange(this.#key))
+  }
+
+  /** Writes the changed row, or splits the agenda if its timers no longer fit. */
+  #write(row: AgendaRow): void {
+    this.addReadConflict()
+    if (Row.isEmpty(row)) return this.tx.clear(this.#key)
+    if (Row.fits(row, this.#key)) this.tx.setRow(this.#key, row, Row.ENCODER)
+    else this.#moveToOwnRows(row)
+  }
+
+  // --- The alarm ---
+
+  get alarmMillis(): number | undefined {
+    return Row.alarmOf(this.row)
+  }
+
+  /** Moves the alarm, or deletes it if `dueMillis` is `Infinity`. */
+  setAlarm(dueMillis: number): void {
+    const { keys, row, tx } = this
+    const indexedMillis = dueMillis === Infinity ? undefined : dueMillis
+    this.addReadConflict()
+    if (indexedMillis === row.indexedMillis && !row.hasAlarmFired) return
+    if (row.indexedMillis !== undefined) tx.clear(alarmKey(keys.ref, row.indexedMillis))
+    this.#write({ ...row, indexedMillis, hasAlarmFired: false })
+    if (indexedMillis === undefined) return
+    tx.set(alarmKey(keys.ref, indexedMillis), tx.attemptId)
+    if (keys.isHosted) notifyAlarm(tx, keys.ref, indexedMillis)
+  }
+
+  ensureAlarmDueBy(dueMillis: number): void {
+    if (dueMillis < (this.alarmMillis ?? Infinity)) this.setAlarm(dueMillis)
+    else this.addReadConflict()
+  }
+
+  /** Replaces a hosted server's entry in the alarm index with a ready marker, so that its next turn checks its timers. */
+  fireAlarm(): void {
+    this.setAlarm(Infinity)
+    this.#write({ ...this.row, hasAlarmFired: true })
+    markReady(this.tx, this.keys.ref)
+  }
+
+  // --- Counts, which are read without a read conflict ---
+
+  countRecords(): Effect.Effect<number> {
+    const { isSplit, recordCount } = this.row
+    return isSplit ? this.#readCounter(RecordCount) : Effect.succeed(recordCount)
+  }
+
+  countTimers(): Effect.Effect<number> {
+    const { isSplit, timers } = this.row
+    return isSplit ? this.#readCounter(TimerCount) : Effect.succeed(timers.length)
+  }
+
+  #readCounter(counter: typeof TimerCount): Effect.Effect<number> {
+    return Effect.mapEager(counter.of(this.keys).get(this.tx, [], "snapshot"), (count) => count ?? 0)
+  }
+
+  addRecords(amount: number): void {
+    const { row } = this
+    if (row.isSplit) RecordCount.of(this.keys).add(this.tx, [], amount)
+    else this.#write({ ...row, recordCount: Math.max(0, row.recordCount + amount) })
+  }
+
+  // --- Timers ---
+
+  findTimer(id: string): Effect.Effect<TimerIdRecord | undefined> {
+    const { row } = this
+    if (row.isSplit) return TimerIds.of(this.keys).get(this.tx, [id])
+    const timer = row.timers.find((timer) => timer.id === id)
+    if (timer !== undefined) return Effect.succeed(TimerStorage.toIdRecord(timer))
+    const fired = row.fired.find((timer) => timer.id === id)
+    return Effect.succeed(fired && { generation: fired.generation, position: undefined })
+  }
+
+  /** Stores a timer in place of `previous`, which `findTimer` has returned for its id. */
+  putTimer(timer: StoredTimer, previous: TimerIdRecord | undefined): void {
+    const { keys, row, tx } = this
+    TimerStorage.untrackMessage(tx, keys, previous, timer.generation)
+    const isTooLarge = timer.message.length > Row.MAX_VALUE_BYTES
+    if (!row.isSplit && isTooLarge) this.#moveToOwnRows(row)
+    if (row.isSplit || isTooLarge) return TimerStorage.write(tx, keys, timer, previous)
+    const timers = withoutId(row.timers, timer.id).concat(timer)
+    this.#write({ ...row, timers: timers.sort(TimerStorage.compare), fired: withoutId(row.fired, timer.id) })
+  }
+
+  /** Deletes a timer. With `keepsMessage`, a message that it has sent stays valid. */
+  removeTimer(id: string, record: TimerIdRecord, { keepsMessage = false } = {}): void {
+    const { keys, row, tx } = this
+    TimerStorage.untrackMessage(tx, keys, record)
+    if (this.isSplit) return TimerStorage.remove(tx, keys, id, record, keepsMessage)
+    const fired = withoutId(row.fired, id)
+    if (keepsMessage) fired.push({ id, generation: record.generation })
+    this.#write({ ...row, timers: withoutId(row.timers, id), fired })
+  }
+
+  removeAllTimers(): void {
+    const { keys, row, tx } = this
+    if (this.isSplit) {
+      for (const table of [Timers, TimerIds, TimerMessageKeys, TimerCount]) table.of(keys).clear(tx, [])
+      return
+    }
+    for (const timer of row.timers) TimerStorage.untrackMessage(tx, keys, TimerStorage.toIdRecord(timer))
+    if (row.timers.length + row.fired.length > 0) this.#write({ ...row, timers: [], fired: [] })
+  }
+
+  /** Invalidates the messages of all timers that fire no more. */
+  removeFiredTimers(): Effect.Effect<void> {
+    if (this.isSplit) return TimerStorage.removeFired(this.tx, this.keys)
+    if (this.row.fired.length > 0) this.#write({ ...this.row, fired: [] })
+    return Effect.void
+  }
+
+  // --- Changing the form ---
+
+  get isSplit(): boolean {
+    return this.row.isSplit
+  }
+
+  /** Splits a packed agenda, or replaces a damaged row with that of a split agenda. */
+  split(): void {
+    const { row } = this
+    if (!row.isSplit || row === Row.DAMAGED) this.#moveToOwnRows(row)
+  }
+
+  #moveToOwnRows({ fired, recordCount, timers }: AgendaRow): void {
+    const { keys, tx } = this
+    for (const timer of timers) TimerStorage.write(tx, keys, timer, undefined)
+    for (const { generation, id } of fired) TimerIds.of(keys).set(tx, [id], { generation, position: undefined })
+    if (recordCount > 0) RecordCount.of(keys).add(tx, [], recordCount)
+    this.#write({
+      ...this.row,
+      isSplit: true,
+      splitUntilMillis: tx.timeMillis + MIN_SPLIT_MILLIS,
+      recordCount: 0,
+      timers: [],
+      fired: []
+    })
+  }
+
+  /** Packs a split agenda, unless it has a timer or too many fired ones. An empty agenda leaves no row. */
+  tryPack(): Effect.Effect<void> {
+    if (!this.isSplit) return Effect.void
+    const { keys, tx } = this
+    const { writeCount } = tx
+    const ids = TimerIds.of(keys)
+    const reads = allReads([ids.range(tx, { limit: Row.MAX_PACKED_TIMERS, snapshot: true }), this.countRecords()])
+    return Effect.mapEager(reads, ([rows, recordCount]) => {
+      const hasChangedMeanwhile = tx.writeCount !== writeCount
+      const hasTimer = rows.some(({ value }) => value?.position !== undefined)
+      if (hasChangedMeanwhile || hasTimer || rows.length === Row.MAX_PACKED_TIMERS) return
+      // A termination deletes the timers that others set in the meantime too, and caller-managed ones must not starve it.
+      if (!tx.hasCleared(ids.bounds())) tx.addReadConflict(ids.bounds())
+      tx.addReadConflict(Bytes.singleKeyRange(RecordCount.prefixOf(keys)))
+      // The tables of the timers are adjacent.
+      tx.clearRange(Timers.prefixOf(keys), Ranges.endOf(TimerMessageKeys.prefixOf(keys)))
+      tx.clear(RecordCount.prefixOf(keys))
+      tx.clear(fenceKey(keys))
+      const fired = rows.filter(Table.isIntact).map(({ key: [id], value: { generation } }) => ({ id, generation }))
+      this.#write({ ...this.row, isSplit: false, splitUntilMillis: 0, recordCount: Math.max(0, recordCount), fired })
+    })
+  }
+
+  /** Postpones the next try to pack an agenda that is in use. */
+  staySplit(): void {
+    if (this.isSplit) this.#write({ ...this.row, splitUntilMillis: this.tx.timeMillis + MIN_SPLIT_MILLIS })
+  }
+
+  /** Like `tryPack`, for an agenda without an alarm, which no background work would visit again. */
+  packIfUnused(): Effect.Effect<void> {
+    return this.alarmMillis === undefined ? this.tryPack() : Effect.void
+  }
+}

@@ -1,0 +1,51 @@
+/**
+ * The expiry of the waiting markers that crashed callers leave. A marker expires when it is older than the maximum call
+ * timeout plus the clock skew. The server's alarm triggers the deletion, so the server need not run.
+ *
+ * A call sets that alarm when it is deferred, or when it is a priority call and loses its lock. Other calls do not,
+ * because the handling of their message clears the marker.
+ * A slow scan sets the alarm for any marker that stays nevertheless (`hosting/reconciler.ts`, `storage/agenda/expiry.ts`).
+ */
+import * as Effect from "effect/Effect"
+import { allReads } from "../../../base/runtime/eager.ts"
+import { isTime, MAX_CALL_TIMEOUT_MILLIS } from "../../../store/table/limits.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import * as IdempotencyRecords from "../idempotency/records.ts"
+import { type ServerKeys, WaitingMarkers } from "../layout.ts"
+import { ensureAlarmDueBy } from "./access.ts"
+
+/** The maximum call timeout, plus an hour for clock skew. */
+const LIFETIME_MILLIS = MAX_CALL_TIMEOUT_MILLIS + 60 * 60_000
+
+const MAX_MARKERS_PER_SWEEP = 100
+
+/** Reads the oldest markers. One with a malformed key counts as expired, so that it does not hide the others. */
+const readOldest = (tx: Attempt, keys: ServerKeys, limit: number) =>
+  Effect.map(WaitingMarkers.of(keys).range(tx, { limit, snapshot: true }), (rows) =>
+    rows.map(({ key, rawKey }) => {
+      const millis = key?.[0]
+      const dueMillis = isTime(millis) ? Math.max(0, millis + LIFETIME_MILLIS) : 0
+      return { key: rawKey, dueMillis: isTime(dueMillis) ? dueMillis : 0 }
+    }))
+
+/** Returns the time at which the server's oldest marker expires, or `Infinity`. */
+export const nextMarkerExpiry = (tx: Attempt, keys: ServerKeys): Effect.Effect<number> =>
+  Effect.map(readOldest(tx, keys, 1), ([oldest]) => oldest?.dueMillis ?? Infinity)
+
+/** Sets the alarm for the marker of a call that was sent at `sentMillis`. */
+export const scheduleMarkerExpiry = (tx: Attempt, keys: ServerKeys, sentMillis: number): Effect.Effect<void> =>
+  ensureAlarmDueBy(tx, keys, sentMillis + LIFETIME_MILLIS)
+
+/** Deletes a bounded number of expired markers and idempotency records, and returns when the next of each expires. */
+export const sweepExpired = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys) {
+  const [records, firstMillis] = yield* allReads([IdempotencyRecords.sweep(tx, keys), nextMarkerExpiry(tx, keys)])
+  const markers = firstMillis > tx.timeMillis ? [] : yield* readOldest(tx, keys, MAX_MARKERS_PER_SWEEP + 1)
+  const expired = markers.slice(0, MAX_MARKERS_PER_SWEEP).filter(({ dueMillis }) => dueMillis <= tx.timeMillis)
+  for (const { key } of expired) tx.clear(key)
+  const markersMillis = expired.length === 0 ? firstMillis : markers[expired.length]?.dueMillis ?? Infinity
+  return {
+    sweptCount: records.sweptCount + expired.length,
+    dueMillis: Math.min(records.dueMillis, markersMillis),
+    markersMillis
+  }
+})

@@ -1,0 +1,195 @@
+/** The row of a server's agenda (`agenda.ts`): a head of fixed length, followed by the packed timers as MessagePack. */
+import * as Result from "effect/Result"
+import * as Bytes from "../../../base/encoding/bytes.ts"
+import { packValue, unpackZeroCopy } from "../../../base/encoding/codec.ts"
+import { isBytes } from "../../../base/platform/realms.ts"
+import { ServerSpace } from "../../../queue/spaces.ts"
+import { isTime } from "../../../store/table/limits.ts"
+import * as Table from "../../../store/table/table.ts"
+import * as Value from "../../../store/table/value.ts"
+import type { RowEncoder } from "../../../store/transaction/attempt/overlay.ts"
+import { decodePosition, encodePosition, isRecurrence, type StoredTimer } from "../timers/storage.ts"
+
+/** A timer that has fired for the last time, and whose message has not been handled. */
+export type FiredTimer = Pick<StoredTimer, "id" | "generation">
+
+export interface AgendaRow {
+  /** Whether the timers and the counts have rows of their own. If so, this row holds none of them. */
+  readonly isSplit: boolean
+  /** Whether the alarm has fired, and the server has yet to check its timers and set the alarm again. */
+  readonly hasAlarmFired: boolean
+  /** The time of the server's entry in the alarm index. */
+  readonly indexedMillis: number | undefined
+  /** The time until which a split agenda that is in use stays split, or 0. */
+  readonly splitUntilMillis: number
+  /** The number of open and done idempotency records. */
+  readonly recordCount: number
+  /** In the order in which they fire. */
+  readonly timers: ReadonlyArray<StoredTimer>
+  readonly fired: ReadonlyArray<FiredTimer>
+}
+
+export const EMPTY: AgendaRow = {
+  isSplit: false,
+  hasAlarmFired: false,
+  indexedMillis: undefined,
+  splitUntilMillis: 0,
+  recordCount: 0,
+  timers: [],
+  fired: []
+}
+
+/** The positions in the row. `timerCount` is for the SQL view of the servers (`backend/postgres/sql/views.ts`). */
+const OFFSET = {
+  isSplit: 0,
+  hasAlarmFired: 4,
+  hasAlarm: 8,
+  indexedMillis: 9,
+  splitUntilMillis: 17,
+  recordCount: 25,
+  timerCount: 29,
+  bodyLength: 30,
+  body: 34
+}
+
+/** Maximum size of the row without its key. */
+export const MAX_VALUE_BYTES = 1_200
+
+/** Maximum number of packed timers, including the fired ones. Every change of the row writes them all. */
+export const MAX_PACKED_TIMERS = 4
+
+/** Above about this size, with its key, PostgreSQL compresses a row or stores it out of line. */
+const MAX_ROW_BYTES = 1_800
+
+const NO_BYTES = new Uint8Array(0)
+
+/** A scratch buffer for the head that is being encoded or decoded. */
+const headBytes = new Uint8Array(OFFSET.body)
+const head = new DataView(headBytes.buffer)
+
+const encodeTimer = (timer: StoredTimer) => {
+  const { generation, id, message, recurrence = null } = timer
+  return [id, generation, encodePosition(timer), recurrence, message]
+}
+
+const encodeBody = ({ fired, timers }: AgendaRow): Uint8Array => {
+  if (timers.length + fired.length === 0) return NO_BYTES
+  return packValue([...timers.map(encodeTimer), ...fired.map(({ generation, id }) => [id, generation])])
+}
+
+const decodeBody = (body: Uint8Array): Pick<AgendaRow, "timers" | "fired"> | undefined => {
+  if (body.length === 0) return EMPTY
+  const entries = Result.getOrUndefined(unpackZeroCopy(body))
+  if (!Array.isArray(entries) || !entries.every(Array.isArray)) return undefined
+  const timers: Array<StoredTimer> = []
+  const fired: Array<FiredTimer> = []
+  for (const [id, generation, storedPosition, recurrence, message] of entries) {
+    if (typeof id !== "string" || !id.isWellFormed() || !isBytes(generation)) return undefined
+    if (storedPosition === undefined) {
+      fired.push({ id, generation })
+      continue
+    }
+    const position = decodePosition(storedPosition)
+    if (position === undefined || !isBytes(message)) return undefined
+    if (recurrence !== null && !isRecurrence(recurrence)) return undefined
+    const { due, index, version } = position
+    timers.push({ due, version, index, id, generation, recurrence: recurrence ?? undefined, message })
+  }
+  return { timers, fired }
+}
+
+const encode = (row: AgendaRow): Uint8Array => {
+  const body = encodeBody(row)
+  headBytes.fill(0)
+  head.setUint8(OFFSET.isSplit, row.isSplit ? 1 : 0)
+  head.setUint8(OFFSET.hasAlarmFired, row.hasAlarmFired ? 1 : 0)
+  head.setUint8(OFFSET.hasAlarm, row.indexedMillis === undefined ? 0 : 1)
+  head.setFloat64(OFFSET.indexedMillis, row.indexedMillis ?? 0)
+  head.setFloat64(OFFSET.splitUntilMillis, row.splitUntilMillis)
+  head.setUint32(OFFSET.recordCount, row.recordCount)
+  head.setUint8(OFFSET.timerCount, row.timers.length)
+  head.setUint32(OFFSET.bodyLength, body.length)
+  return Bytes.concat(headBytes, body)
+}
+
+/** The most that a timer's position and the MessagePack headers add to its other fields. */
+const TIMER_OVERHEAD_BYTES = 56
+
+const maxTimerBytes = ({ generation, id, message, recurrence }: FiredTimer & Partial<StoredTimer>): number => {
+  const recurrenceBytes = recurrence === undefined ? 0 : packValue(recurrence).length
+  return TIMER_OVERHEAD_BYTES + Buffer.byteLength(id) + generation.length + (message?.length ?? 0) + recurrenceBytes
+}
+
+const maxBytes = ({ fired, timers }: AgendaRow): number => {
+  let bytes = OFFSET.body
+  for (const timer of timers) bytes += maxTimerBytes(timer)
+  for (const timer of fired) bytes += maxTimerBytes(timer)
+  return bytes
+}
+
+export const ENCODER: RowEncoder<AgendaRow> = { encode, maxBytes }
+
+const decode = (bytes: Uint8Array): AgendaRow | undefined => {
+  if (bytes.length < OFFSET.body && bytes.length !== KEEP_ONLY_ALARM.length) return undefined
+  for (let index = 0; index < OFFSET.body; index++) headBytes[index] = bytes[index] ?? 0
+  const bodyLength = head.getUint32(OFFSET.bodyLength)
+  const body = Bytes.readonlySlice(bytes, OFFSET.body, OFFSET.body + bodyLength)
+  const contents = body.length === bodyLength ? decodeBody(body) : undefined
+  const indexedMillis = head.getFloat64(OFFSET.indexedMillis)
+  const splitUntilMillis = head.getFloat64(OFFSET.splitUntilMillis)
+  if (contents === undefined || !isTime(indexedMillis) || !isTime(splitUntilMillis)) return undefined
+  const isSplit = head.getUint8(OFFSET.isSplit) !== 0
+  if (isSplit && bodyLength > 0) return undefined
+  return {
+    isSplit,
+    hasAlarmFired: head.getUint8(OFFSET.hasAlarmFired) !== 0,
+    indexedMillis: head.getUint8(OFFSET.hasAlarm) === 0 ? undefined : indexedMillis,
+    splitUntilMillis,
+    recordCount: head.getUint32(OFFSET.recordCount),
+    timers: contents.timers,
+    fired: contents.fired
+  }
+}
+
+export const Agendas = Table.make(ServerSpace, "agenda", {
+  key: [],
+  value: Value.custom(encode, decode),
+  about:
+    "The due time of the server's alarm. Unless the agenda is split, also the timers and the number of idempotency records.",
+  isHot: true
+})
+
+export const RecordCount = Table.make(ServerSpace, "idemCount", {
+  key: [],
+  value: Value.counter,
+  about: "The number of open and done idempotency records, if the agenda is split."
+})
+
+/** A damaged row counts as split, so that it hides no timer that has rows of its own. */
+export const DAMAGED: AgendaRow = { ...EMPTY, isSplit: true }
+
+export const toRow = (bytes: Uint8Array | undefined): AgendaRow =>
+  bytes === undefined ? EMPTY : decode(bytes) ?? DAMAGED
+
+/** Returns the time at which a server's alarm is due. Time 0 is overdue on any clock. */
+export const alarmOf = (row: AgendaRow): number | undefined => row.hasAlarmFired ? 0 : row.indexedMillis
+
+export const decodeAlarm = (bytes: Uint8Array | undefined): number | undefined => alarmOf(toRow(bytes))
+
+/** Returns whether a row is an empty agenda, which need not be stored. */
+export const isEmpty = (row: AgendaRow): boolean =>
+  !row.isSplit && alarmOf(row) === undefined && row.recordCount + row.timers.length + row.fired.length === 0
+
+/** Returns whether a row can hold its timers. */
+export const fits = (row: AgendaRow, key: Uint8Array): boolean => {
+  const count = row.timers.length + row.fired.length
+  if (count === 0) return true
+  const limit = Math.min(MAX_VALUE_BYTES, MAX_ROW_BYTES - 1 - key.length)
+  return count <= MAX_PACKED_TIMERS && (maxBytes(row) <= limit || encode(row).length <= limit)
+}
+
+/**
+ * Lets a kill cut a row off after its alarm without reading it: an atomic addition cuts or pads a value to the length of its
+ * operand. The fields that were cut off decode as zeros.
+ */
+export const KEEP_ONLY_ALARM = new Uint8Array(OFFSET.splitUntilMillis)

@@ -1,0 +1,21 @@
+/** The errors for a payload of a message, an action or an event that cannot be stored. */
+import * as Result from "effect/Result"
+import { type CodecProblem, reportingProblem } from "../../base/encoding/codec.ts"
+import { InvalidPayload, PayloadTooLarge } from "../definition/errors/errors.ts"
+import { type AddressedServer, serverIdentity } from "./layout.ts"
+
+export const invalidPayload = (server: AddressedServer, tag: string, cause: CodecProblem) =>
+  reportingProblem(
+    cause,
+    new InvalidPayload({ ...serverIdentity(server), tag, field: cause.field, problem: cause.problem })
+  )
+
+/** Fails if an encoded payload exceeds `limitBytes`. */
+export const checkPayloadSize = (server: AddressedServer, tag: string, bytes: Uint8Array, limitBytes: number) =>
+  bytes.length <= limitBytes
+    ? Result.succeed(bytes)
+    : Result.fail(new PayloadTooLarge({ ...serverIdentity(server), tag, bytes: bytes.length, limitBytes }))
+
+/** Describes a value that its schema rejects. */
+export const describeMismatch = (subject: string, { field, problem }: CodecProblem): string =>
+  `${subject} does not match its schema${field === "" ? "" : ` at "${field}"`}: ${problem}`

@@ -1,0 +1,148 @@
+/** Tests the retention of idempotency records on a test clock, and their cost in reads and writes. */
+import { assert, describe, it } from "@effect/vitest"
+import { Effect, Exit, Layer, Logger, Schema } from "effect"
+import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
+import { pass } from "../../../support/virtualTime.ts"
+import { interceptedTenant, serverKeys, until } from "../../support.ts"
+import { keyRows, kinds, tuid } from "./support.ts"
+
+const inMemory = <A, E>(effect: Effect.Effect<A, E, any>): Effect.Effect<A, E> =>
+  effect.pipe(
+    Effect.scoped,
+    Effect.provide(Tenant.layer(["keys"]).pipe(Layer.provideMerge(MemoryBackend.layer))),
+    Effect.provide(Logger.layer([]))
+  ) as Effect.Effect<A, E>
+
+const pay = { item: "pay" }
+
+describe("idempotency retention", () => {
+  for (const [kind, { client, run }] of Object.entries(kinds)) {
+    it.effect(`idempotency records of a ${kind} server are deleted idempotencyRetention after their result`, () =>
+      inMemory(Effect.gen(function*() {
+        yield* run()
+        const server = yield* client
+        yield* server.call("Pay", pay, { idempotencyKey: "a" })
+        yield* pass("30 minutes")
+        yield* server.cast("Note", { item: "b", times: 1 }, { idempotencyKey: "b" })
+        yield* pass("29 minutes")
+        assert.strictEqual(yield* server.call("Pay", pay, { idempotencyKey: "a" }), "pay 1")
+        assert.strictEqual((yield* server.result("a"))._tag, "Done")
+        assert.deepStrictEqual(yield* keyRows, [2, 0, 2, 0, 1])
+        yield* pass("2 minutes")
+        assert.deepStrictEqual(yield* server.result("a"), { _tag: "Unknown" })
+        assert.deepStrictEqual(yield* keyRows, [1, 0, 1, 0, 1])
+        yield* pass("1 hour")
+        yield* pass("1 minute")
+        assert.deepStrictEqual(yield* keyRows, [0, 0, 0, 0, 0])
+        assert.strictEqual(yield* server.call("Pay", pay, { idempotencyKey: "a" }), "pay 3")
+      })))
+    it.effect(`idempotency records of a ${kind} server expire without delaying its timers`, () =>
+      inMemory(Effect.gen(function*() {
+        yield* run()
+        const server = yield* client
+        yield* server.call("Pay", pay, { idempotencyKey: "a" })
+        for (const delay of ["30 minutes", "90 minutes"] as const) {
+          yield* server.castLater("Note", { item: delay, times: 1 }, { delay, id: delay })
+        }
+        yield* pass("31 minutes")
+        assert.deepStrictEqual((yield* server.state)?.done, ["pay", "30 minutes 1"])
+        yield* pass("30 minutes")
+        assert.deepStrictEqual((yield* keyRows)[0], 0)
+        yield* pass("30 minutes")
+        assert.deepStrictEqual((yield* server.state)?.done, ["pay", "30 minutes 1", "90 minutes 1"])
+      })))
+  }
+})
+
+const many = {
+  state: Schema.Int,
+  messages: { Count: DgenServer.cast(), Read: DgenServer.call({ success: Schema.Int }) },
+  idempotencyRetention: "1 hour"
+} as const
+class Many extends DgenServer.Service<Many>()("Many", many) {}
+class ManyHosted extends DgenServer.Service<ManyHosted>()("ManyHosted", { ...many, hosted: true }) {}
+const counting = {
+  Count: (_: void, n: number) => DgenServer.noReply(n + 1),
+  Read: (_: void, n: number) => DgenServer.reply(n, n)
+}
+
+describe("large numbers of idempotency records", () => {
+  const runs = {
+    started: Effect.as(
+      Many.start(Many.behaviour({ init: Effect.succeed(0), handlers: counting }), { tuid, consumeK: 500 }),
+      undefined
+    ),
+    hosted: Effect.asVoid(Layer.build(ManyHosted.layerHost(
+      ManyHosted.behaviour({ init: Effect.succeed(0), handlers: counting }),
+      { consumeK: 500 }
+    )))
+  }
+  for (const [kind, run] of Object.entries(runs)) {
+    it.effect(`1,800 idempotency records of a ${kind} server that expire at the same time are all deleted`, () =>
+      inMemory(Effect.gen(function*() {
+        yield* run
+        const server = kind === "started" ? yield* Many.client({ tuid }) : yield* ManyHosted.client({ tuid })
+        const casts = Array.from({ length: 1_800 }, (_, i) => ["Count", undefined, { idempotencyKey: `${i}` }] as const)
+        yield* server.castAll(casts)
+        yield* server.castAll(casts)
+        yield* until(server.state, (state) => state === 1_800)
+        yield* until(server.queueLength, (length) => length === 0)
+        assert.deepStrictEqual(yield* keyRows, [1_800, 0, 1_800, 0, 1])
+        yield* pass("61 minutes")
+        yield* until(keyRows, ([rows]) => rows === 0)
+        // The scan for expired rows has given the started server an alarm, which keeps its agenda for half an hour.
+        yield* pass("31 minutes")
+        assert.deepStrictEqual(yield* keyRows, [0, 0, 0, 0, 0])
+        assert.strictEqual(yield* server.state, 1_800)
+      })))
+  }
+})
+
+class Plain extends DgenServer.Service<Plain>()("Plain", {
+  state: Schema.Int,
+  messages: { Add: DgenServer.call({ success: Schema.Int }), Count: DgenServer.cast() }
+}) {}
+
+const plain = Plain.behaviour({
+  init: Effect.succeed(0),
+  handlers: { Add: (_, n) => DgenServer.reply(n + 1, n + 1), Count: (_, n) => DgenServer.noReply(n + 1) }
+})
+
+describe("the cost of idempotency keys", () => {
+  for (const consumeK of [1, 5]) {
+    it.effect(`an idempotency key costs three rows, and a message without a key costs none (consumeK ${consumeK})`, () =>
+      inMemory(Effect.gen(function*() {
+        const { prefix } = yield* serverKeys(["Plain"])
+        const seen = { read: [] as Array<string>, written: [] as Array<string> }
+        const keyName = (key: Uint8Array) => Buffer.from(key.subarray(prefix.length)).toString("latin1")
+        const tenant = yield* interceptedTenant({
+          gets: (key) => seen.read.push(keyName(key)),
+          reads: (begin) => seen.read.push(keyName(begin)),
+          before: ({ mutations }) =>
+            Effect.sync(() => {
+              for (const mutation of mutations) {
+                seen.written.push(keyName("key" in mutation ? mutation.key : mutation.begin))
+              }
+            })
+        })
+        const server = yield* Effect.provideContext(Plain.start(plain, { tuid: ["Plain"], consumeK }), tenant)
+        const idempotencyNames = (names: ReadonlyArray<string>) => names.filter((name) => name.includes("\u0002idem"))
+        yield* server.call("Add")
+        yield* server.cast("Count")
+        yield* until(server.queueLength, (length) => length === 0)
+        assert.deepStrictEqual([idempotencyNames(seen.read), idempotencyNames(seen.written)], [[], []])
+        assert.notInclude(seen.written.join(), "agenda")
+        assert.isAbove(seen.written.length, 0)
+        seen.read.length = seen.written.length = 0
+        yield* server.call("Add", { idempotencyKey: "a" })
+        const written = seen.written.filter((name) => /idem|agenda/.test(name)).map((name) =>
+          name.slice(0, name.indexOf("\u0000"))
+        )
+        assert.deepStrictEqual(written.sort(), ["\u0002agenda", "\u0002idem", "\u0002idemExpiry"])
+        seen.written.length = 0
+        assert.strictEqual(yield* server.call("Add", { idempotencyKey: "a" }), 3)
+        assert.deepStrictEqual(idempotencyNames(seen.written), [])
+        assert.deepStrictEqual(yield* server.result("a"), { _tag: "Done", exit: Exit.succeed(3) })
+      })))
+  }
+})

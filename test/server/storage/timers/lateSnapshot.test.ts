@@ -1,0 +1,64 @@
+/** Tests the time that a timer's handler sees if its batch gets a snapshot late, as after a pause of the process. */
+import { assert } from "@effect/vitest"
+import { Clock, Effect, Layer, Schema } from "effect"
+import { Backend, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
+import { itVirtual } from "../../../support/itVirtual.ts"
+
+class Offer extends DgenServer.Service<Offer>()("Offer", {
+  hosted: true,
+  state: Schema.Array(Schema.Number),
+  messages: { RecordTime: DgenServer.cast() }
+}) {}
+
+const behaviour = Offer.behaviour({
+  init: Effect.succeed([]),
+  handlers: {
+    RecordTime: (_, times) => Effect.map(Clock.currentTimeMillis, (now) => DgenServer.noReply([...times, now]))
+  }
+})
+
+/** A store that takes its snapshot at the first read. `pause.millis` delays the next one that begins with a `get`. */
+const lateSnapshots = (backend: Backend.Backend["Service"], pause: { millis: number }) =>
+  Layer.succeed(Backend.Backend, {
+    ...backend,
+    begin: Effect.gen(function*(): Effect.fn.Return<Backend.DriverTransaction> {
+      let delayMillis = 0
+      let opened: Backend.DriverTransaction | undefined
+      const open = yield* Effect.cached(Effect.gen(function*() {
+        yield* Effect.sleep(delayMillis)
+        opened = yield* backend.begin
+        return opened
+      }))
+      return {
+        readVersion: Effect.flatMap(open, (driver) => driver.readVersion),
+        get: (key) => {
+          delayMillis += pause.millis
+          pause.millis = 0
+          return Effect.flatMap(open, (driver) => driver.get(key))
+        },
+        getRange: (...args) => Effect.flatMap(open, (driver) => driver.getRange(...args)),
+        commit: (...args) => Effect.flatMap(open, (driver) => driver.commit(...args)),
+        close: () => opened?.close()
+      }
+    })
+  })
+
+itVirtual(
+  "the handler of a timer that fires after a batch has begun sees no time before the due time",
+  () =>
+    Effect.gen(function*() {
+      const pause = { millis: 0 }
+      const tenant = Layer.provide(Tenant.layer(["offers"]), lateSnapshots(yield* Backend.Backend, pause))
+      yield* Layer.build(Layer.provide(Offer.layerHost(behaviour), tenant))
+      const offer = yield* Offer.client({ tuid: ["a"] })
+      const dueMillis = (yield* Clock.currentTimeMillis) + 1_000
+      yield* offer.castLater("RecordTime", { delay: 1_000 })
+      yield* Effect.sleep(100)
+      pause.millis = 2_000
+      yield* offer.cast("RecordTime")
+      yield* Effect.sleep("5 seconds")
+      const [castMillis, timerMillis] = (yield* offer.state)!
+      assert.isBelow(castMillis!, dueMillis)
+      assert.isAtLeast(timerMillis!, dueMillis)
+    }).pipe(Effect.scoped, Effect.provide(Layer.provideMerge(Tenant.layer(["offers"]), MemoryBackend.layer)))
+)
