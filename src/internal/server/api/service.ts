@@ -2,6 +2,9 @@
  * Builds the service class for a definition. Its methods validate their arguments, because untyped callers can pass
  * anything, and then delegate to the runtime. The class has the methods of every feature, although its public type
  * offers only those that the definition can use, so that an untyped caller gets an error that names the mistake.
+ *
+ * `define` lists the methods. `api/start.ts` runs a server, `api/client.ts` and `api/handle.ts` create the objects that
+ * send messages to it, and `api/call.ts` has the steps of a call.
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -16,11 +19,10 @@ import { dieOnMistake } from "../../base/diagnostics/mistakes.ts"
 import { CurrentWork } from "../../base/scheduling/workClass.ts"
 import { captureContext, withCapturedContext } from "../../base/telemetry/userContext.ts"
 import { CurrentTenant } from "../../store/tenant/service.ts"
-import * as Clients from "../core/client/client.ts"
 import { replyTo } from "../core/client/deferredReply.ts"
 import { castAllTx } from "../core/client/enqueue.ts"
 import { CurrentExecution } from "../core/client/reentrancy.ts"
-import * as Runtime from "../core/consumer/start.ts"
+import { registerDefinition } from "../core/consumer/start.ts"
 import { compileDefinition, compileProtocol, resolveNameAndOptions } from "../definition/compile.ts"
 import { checkActionEnds } from "../definition/continuations.ts"
 import * as Model from "../definition/model.ts"
@@ -40,16 +42,17 @@ import { addressOfRead, readEvents } from "../features/events/read.ts"
 import { OPTION_PLACES } from "../features/outbox/definition.ts"
 import { startOutboxWorker } from "../features/outbox/worker.ts"
 import type { Host } from "../hosting/host.ts"
-import { makeHostedClient, startGuest, startHost } from "../hosting/start.ts"
+import { startGuest, startHost } from "../hosting/start.ts"
 import { serverQueueRef } from "../storage/layout.ts"
 import { type ServerAccess, type ServerOperation, withCurrentServer, withServer } from "../storage/serverAccess.ts"
-import type { ClientTarget } from "../storage/target.ts"
 import { checkTuidSchema } from "../storage/tuid.ts"
-import { rejectSendOptions, resolveTuidUnchecked, withCallOptions } from "./arguments.ts"
+import { rejectSendOptions, resolveTuidUnchecked } from "./arguments.ts"
+import { makeClient } from "./client.ts"
 import { makeContinuation } from "./continuation.ts"
-import { remove } from "./kill.ts"
+import { makeHostedClient, toPublicHandle } from "./handle.ts"
 import { purge } from "./purge.ts"
 import { makeQueryMethods } from "./queries.ts"
+import * as Runtime from "./start.ts"
 import { cancelTimerTx, castLaterTx, splitCastArguments } from "./timers.ts"
 import {
   checkBehaviour,
@@ -129,23 +132,6 @@ const onOwnServer = <A, E>(definition: Model.Definition, operation: string, use:
 const addressFromTimerOptions = (options: unknown): Address | undefined =>
   Predicate.hasProperty(options, "tuid") ? { tuid: (options as Address).tuid } : undefined
 
-const makeClient = (definition: Model.Definition, tuid: unknown) =>
-  Effect.flatMap(CurrentTenant, (tenant) => {
-    const validated = Clients.makeServerKeys(definition, tenant, tuid)
-    return Effect.mapEager(validated, (keys) => assembleClient({ definition, tenant, keys }))
-  })
-
-/** Creates a client whose calls take options. The client of a hosted server also has `kill`. */
-const assembleClient = (target: ClientTarget): Erased.Client | Erased.KillableClient => {
-  // Applications make a client for each request, even under overload, and spreading would cost several times as much.
-  const client = Clients.make(target)
-  const call = withCallOptions(target.definition, "call", client.call)
-  return Object.assign(
-    client,
-    target.definition.hosted ? { call, kill: Effect.suspend(() => remove(target)) } : { call }
-  )
-}
-
 /** Runs one server with a consumer of its own until the scope closes, and returns its handle. */
 export const startServer = Effect.fnUntraced(
   function*(definition: Model.Definition, input: unknown, options: StartOptions) {
@@ -213,7 +199,7 @@ const makeHandlerMethods = (
           return yield* invalidOption(name, "actions", "must include a DgenServer.durable action to use layerDurable")
         }
         const validated = yield* parseExactOptions(name, DURABLE_RULES, options, OPTION_PLACES)
-        yield* Runtime.registerDefinition(definition, yield* CurrentTenant)
+        yield* registerDefinition(definition, yield* CurrentTenant)
         yield* startOutboxWorker(definition, yield* Actions, validated)
       }))
   }
@@ -355,12 +341,3 @@ const makeBehaviour = (
 
 /** Adds the member that exists only in the public type. */
 const toPublicBehaviour = (behaviour: RuntimeBehaviour) => behaviour as RuntimeBehaviour & Behaviour<Erased.Self>
-
-const toPublicHandle = <A extends Record<"call" | "priorityCall", Model.CallMethod>>(
-  definition: Model.Definition,
-  handle: A
-) => ({
-  ...handle,
-  call: withCallOptions(definition, "call", handle.call),
-  priorityCall: withCallOptions(definition, "priorityCall", handle.priorityCall)
-})

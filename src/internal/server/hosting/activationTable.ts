@@ -17,14 +17,15 @@ import * as Bytes from "../../base/encoding/bytes.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import { monotonicMillis } from "../../base/time/clock.ts"
 import type { ServerRef } from "../../queue/readyIndex.ts"
+import { sendOnRoute } from "../core/client/localSend.ts"
 import type { CallRunner } from "../core/client/route.ts"
-import { sendOnRoute } from "../core/consumer/handle.ts"
 import { shutDown } from "../core/consumer/shutdown.ts"
 import { resetGauges } from "../core/instance/gauges.ts"
 import { type HostServices, isEnded, make, type ServerInstance, stop } from "../core/instance/instance.ts"
 import { StateCache } from "../core/instance/stateCache.ts"
 import { ServerKeys } from "../storage/layout.ts"
 import { Activation, type HostConfig, isInUse, makeResident, type ResidentServer } from "./activation.ts"
+import { sendAsGuest } from "./guestCalls.ts"
 
 export type ServerId = Pick<ServerRef, "packed" | "tuid">
 
@@ -184,7 +185,7 @@ export class ActivationTable {
   }
 
   readonly sendCall: CallRunner["send"] = (ref, route, call) =>
-    this.withPinned(ref, (server) => sendOnRoute(server, route, call))
+    this.withPinned(ref, (server) => route === "guest" ? sendAsGuest(server, call) : sendOnRoute(server, route, call))
 
   /** Stops all instances at once. The returned effect waits for their in-flight work. */
   close(reason: string): Effect.Effect<unknown> {

@@ -15,6 +15,8 @@ import { monotonicMillis } from "../../base/time/clock.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { isConflict } from "../../store/transaction/failures.ts"
 import type { Read } from "../../store/transaction/reads/reads.ts"
+import { sendDirect } from "../core/client/localSend.ts"
+import type { OutgoingCall } from "../core/client/pendingCall.ts"
 import { Blocked, type Diagnosis, DirectBatcher } from "../core/inline/directBatch.ts"
 import type { ServerStatus } from "../core/inline/directReads.ts"
 import type { Sender } from "../core/inline/directResult.ts"
@@ -97,4 +99,10 @@ class GuestCalls extends DirectBatcher {
   }
 }
 
-export const guestCallsOf = memoize((server: ServerInstance): DirectBatcher => new GuestCalls(server))
+const guestCallsOf = memoize((server: ServerInstance): DirectBatcher => new GuestCalls(server))
+
+/** Sends a guest's call. Like a client's call, it needs only the tenant layer, and does not fail when the guest stops. */
+export const sendAsGuest = (server: ServerInstance, call: OutgoingCall): Effect.Effect<unknown, unknown> => {
+  if (call.ticket !== undefined) call.ticket.isGuest = true
+  return sendDirect(guestCallsOf(server), call)
+}

@@ -1,10 +1,8 @@
 /**
- * Starts the host or a guest of a definition in this process, and creates clients that can bypass the queues of its servers.
+ * Starts the host or a guest of a definition in this process.
  *
- * 1. There is one host per definition and tenant layer. Senders in this process can find it in `LocalHosts` for its
- *    whole lifetime.
- * 2. A hosted client pins its server for the duration of each direct message, which prevents passivation. After the
- *    host's scope closes, such messages fail with `ServerStopped`.
+ * There is one host per definition and tenant layer. Senders in this process can find it in `LocalHosts` for its whole
+ * lifetime.
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -20,21 +18,15 @@ import { claimName } from "../../store/tenant/names.ts"
 import { CurrentTenant, type TenantRuntime } from "../../store/tenant/service.ts"
 import { transact } from "../../store/transaction/retries/retryLoop.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
-import { remove } from "../api/kill.ts"
-import * as Clients from "../core/client/client.ts"
 import { addRunner, type CallRunner } from "../core/client/route.ts"
-import * as ServerHandle from "../core/consumer/handle.ts"
 import { registerDefinition } from "../core/consumer/start.ts"
 import { NO_SIDE_EFFECTS } from "../core/instance/instance.ts"
-import { ServerStopped } from "../definition/errors/errors.ts"
-import type { Behaviour, CallMethod, HostOptions, SideEffectHandlers } from "../definition/model.ts"
+import type { Behaviour, HostOptions, SideEffectHandlers } from "../definition/model.ts"
 import { invalidOption } from "../definition/parse.ts"
 import { RegisteredBehaviours, RegisteredOutboxes } from "../definition/registries.ts"
-import type * as Erased from "../definition/types/erased.ts"
-import { startEventMaintenance } from "../features/events/maintenance.ts"
+import { leaveRetentionToHosts, startEventMaintenance } from "../features/events/maintenance.ts"
 import { registerHostIndexes, startBackfills } from "../features/indexes/backfill.ts"
 import { acquireOutboxWorker } from "../features/outbox/worker.ts"
-import { serverIdentity } from "../storage/layout.ts"
 import { publishManifest } from "../storage/manifest.ts"
 import { ActivationTable } from "./activationTable.ts"
 import { startBacklogSampler } from "./backlogSampler.ts"
@@ -138,35 +130,10 @@ export const startGuest = Effect.fnUntraced(function*(behaviour: Behaviour, opti
     mayRunInline: () => options.consumeK === 1,
     send: activations.sendCall
   }
-  const open = Effect.sync(() => addRunner(tenant, name, runner))
-  const close = (removeRunner: () => void) => {
-    removeRunner()
+  const open = Effect.sync(() => [addRunner(tenant, name, runner), leaveRetentionToHosts(tenant, name)])
+  const close = (registrations: ReadonlyArray<() => void>) => {
+    for (const unregister of registrations) unregister()
     return activations.close("the guest's scope closed")
   }
   yield* withTenantScope(tenant, Effect.acquireRelease(open, close))
-})
-
-/** Creates a client that can send inline calls and out-of-band messages while the host is running. */
-export const makeHostedClient = Effect.fnUntraced(function*(host: Host, tuid: unknown) {
-  const { definition, tenant } = host
-  const keys = yield* Clients.makeServerKeys(definition, tenant, tuid)
-  const target = { definition, tenant, keys }
-  const client = Clients.make(target)
-  const stopped = () =>
-    tenant.recovery.finalError ?? new ServerStopped({ ...serverIdentity(target), reason: "the host's scope closed" })
-  const unlessClosed = <A, E>(send: () => Effect.Effect<A, E>) =>
-    Effect.suspend((): Effect.Effect<A, E | ReturnType<typeof stopped>> =>
-      host.isClosed ? Effect.fail(stopped()) : send()
-    )
-  const withHandle = <A, E>(send: (handle: ReturnType<typeof ServerHandle.make>) => Effect.Effect<A, E>) =>
-    unlessClosed(() => host.activations.withPinned(keys.ref, (server) => send(ServerHandle.make(server))))
-  return {
-    ...client,
-    tuid,
-    kill: remove(target),
-    call: (...args: Parameters<CallMethod>) => unlessClosed(() => client.call(...args)),
-    priorityCall: (...args: Parameters<CallMethod>) => withHandle((handle) => handle.priorityCall(...args)),
-    priorityCast: (tag: "cast", payload?: unknown) => withHandle((handle) => handle.priorityCast(tag, payload)),
-    info: (tag: "info", payload?: unknown) => withHandle((handle) => handle.info(tag, payload))
-  } satisfies Erased.WithRawCalls<Erased.HostedClient>
 })

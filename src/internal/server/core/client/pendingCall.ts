@@ -24,9 +24,7 @@ import { lastStoreError } from "../../../store/transaction/storeErrors.ts"
 import { storeTimeMillis } from "../../../store/transaction/storeTime.ts"
 import { observeWrites } from "../../../store/transaction/storeWaits.ts"
 import { CallTimeout, QueueFull, ServerStopped } from "../../definition/errors/errors.ts"
-import type { Ticket } from "../../extensions/admission/ticket.ts"
-import type { ServerKeys } from "../../storage/layout.ts"
-import { serverIdentity } from "../../storage/layout.ts"
+import { serverIdentity, type ServerKeys } from "../../storage/layout.ts"
 import type { ClientTarget } from "../../storage/target.ts"
 import { awaitResult } from "../steps/awaitResult.ts"
 import { encodeOrigin, monitorCall } from "./callCycles.ts"
@@ -34,6 +32,24 @@ import { type CancelSignal, eitherSignal, withCancellation } from "./cancellatio
 import type { CheckedMessage } from "./enqueue.ts"
 import { CurrentExecution } from "./reentrancy.ts"
 import * as Replies from "./replyCodec.ts"
+
+/**
+ * A call's place under the limits on calls in progress. Admission issues it (`extensions/admission/ticket.ts`), and the
+ * call's route reports its progress, so that admission knows when the next call may start.
+ */
+export interface Ticket {
+  /** Whether the call is tried inline by a process that is not the server's host. */
+  isGuest: boolean
+  /** Records that an inline transaction may include the call, until `leaveTransaction`. */
+  enterTransaction(): void
+  leaveTransaction(): void
+  /** Records that the call is in its server's queue. */
+  onEnqueued(): void
+  /** Records that the server has handled the call. */
+  onHandled(): void
+  /** Stops counting the call against the limits, although it may still wait for its reply. */
+  release(): void
+}
 
 /** A validated call that may be sent. */
 export interface OutgoingCall {

@@ -21,6 +21,9 @@ import type { OutgoingCall } from "./pendingCall.ts"
  */
 export type Route = "queued" | "inline" | "guest" | "priority"
 
+/** The routes of a call to a server that runs in this process. */
+export type OwnerRoute = Exclude<Route, "guest">
+
 export type CallOperation = "call" | "priorityCall"
 
 /** A part of this process that has the handlers of a definition: a handle, a host or a `layerInline`. */
@@ -71,6 +74,3 @@ export const addRunner = (tenant: Keyspace, name: string, runner: CallRunner): (
     byName.set(name, getRunners(tenant, name).filter((other) => other !== runner))
   }
 }
-
-export const hasGuest = (tenant: Keyspace, name: string): boolean =>
-  getRunners(tenant, name).some((runner) => runner.role === "guest")

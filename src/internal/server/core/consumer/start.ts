@@ -1,39 +1,30 @@
 /**
- * Starts a server in this process: initialises its stored state, forks its consumer and returns its handle.
+ * Initialises a server's stored state and forks its consumer. `api/start.ts` calls both when it starts a server.
  *
  * 1. `init` runs at every start, but its state is used only if no state is stored or `reset` is set. If `init` fails,
  *    nothing is written. An existing state is read, so that an unreadable state fails the start.
- * 2. The handle stops when its scope closes. After that no message is taken, and all calls on the handle complete or
- *    fail.
- * 3. If the store loses the commit that created a server, a handle with a consumer creates the server again. Any other
+ * 2. If the store loses the commit that created a server, a handle with a consumer creates the server again. Any other
  *    handle cannot tell that loss from an earlier kill that it has not noticed.
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
-import * as Scope from "effect/Scope"
+import type * as Scope from "effect/Scope"
 import type * as StateCodec from "../../../../StateCodec.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import * as Counters from "../../../base/encoding/counters.ts"
 import { withCleanContext } from "../../../base/platform/asyncContext.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
-import { logWarning } from "../../../base/telemetry/logging.ts"
 import { withRole } from "../../../store/processes/registry.ts"
-import { addIdleCheck } from "../../../store/tenant/idleChecks.ts"
-import { addShutdown } from "../../../store/tenant/lifetime.ts"
 import { claimName } from "../../../store/tenant/names.ts"
-import { CurrentTenant, type TenantRuntime } from "../../../store/tenant/service.ts"
+import type { TenantRuntime } from "../../../store/tenant/service.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { transact } from "../../../store/transaction/retries/retryLoop.ts"
 import { CurrentAttempt, type Transaction, withAttempt } from "../../../store/transaction/service.ts"
 import type { InvalidOption } from "../../definition/errors/errors.ts"
-import type { Behaviour, Definition, Options, SideEffectHandlers } from "../../definition/model.ts"
+import type { Behaviour, Definition, Options } from "../../definition/model.ts"
 import { invalidOption } from "../../definition/parse.ts"
-import { RegisteredBehaviours, RegisteredOutboxes } from "../../definition/registries.ts"
-import { startEventMaintenance } from "../../features/events/maintenance.ts"
 import { IndexWriter } from "../../features/indexes/writer.ts"
-import { acquireOutboxWorker } from "../../features/outbox/worker.ts"
 import { openAgenda } from "../../storage/agenda/access.ts"
-import { startExpiry } from "../../storage/agenda/expiry.ts"
 import { initialHeader, latestStateVersion, type ServerHeader } from "../../storage/header.ts"
 import { type ServerKeys, States } from "../../storage/layout.ts"
 import { clearingLoadFailure, loadFailureKey, recordLoadFailure } from "../../storage/loadFailure.ts"
@@ -44,13 +35,9 @@ import { writeHeader, writeState } from "../../storage/stateWrite.ts"
 import * as Clients from "../client/client.ts"
 import { type ServerExecution, withExecution } from "../client/reentrancy.ts"
 import { PureRunner } from "../handlers/purity.ts"
-import { isEnded, make, type ServerInstance } from "../instance/instance.ts"
-import { StateCache } from "../instance/stateCache.ts"
+import { isEnded, type ServerInstance } from "../instance/instance.ts"
 import { consume } from "./consumer.ts"
-import * as ServerHandle from "./handle.ts"
-import { checkStartedServer, dueOfStartedServer } from "./pendingWork.ts"
-import { acquireQueueSampler, type QueueSampler } from "./queueSampler.ts"
-import { shutDown } from "./shutdown.ts"
+import type { QueueSampler } from "./queueSampler.ts"
 
 /**
  * Runs `init` and writes the initial state if needed. Returns the server's keys, using the tuid from `init` if it
@@ -135,7 +122,7 @@ export const registerDefinition = (
 }
 
 /** Returns the step that runs after the store has lost commits. It creates a consumer's server again if that is gone. */
-const restoreServer = (server: ServerInstance, options: Options) =>
+export const restoreServer = (server: ServerInstance, options: Options) =>
   withAttempt((tx) => {
     const { behaviour, context, keys, tenant } = server
     const create = Effect.suspend(() => Effect.asVoid(Effect.orDie(initialise(behaviour, options, tenant, keys))))
@@ -147,7 +134,7 @@ const restoreServer = (server: ServerInstance, options: Options) =>
   })
 
 /** Forks the consumer as in-flight work, so that shutdown waits for it. */
-const runConsumer = (server: ServerInstance, sampler: QueueSampler): Effect.Effect<unknown> =>
+export const runConsumer = (server: ServerInstance, sampler: QueueSampler): Effect.Effect<unknown> =>
   Effect.suspend(() => {
     server.inFlight.enter()
     const reentrancy: ServerExecution = { server, blocksQueue: true, isFinished: false }
@@ -161,7 +148,7 @@ const runConsumer = (server: ServerInstance, sampler: QueueSampler): Effect.Effe
   })
 
 /** Commits `initialise` and this process's role, and returns the server's keys. Records a state that cannot be loaded. */
-const commitStart = (behaviour: Behaviour, options: Options, tenant: TenantRuntime, defaultKeys: ServerKeys) => {
+export const commitStart = (behaviour: Behaviour, options: Options, tenant: TenantRuntime, defaultKeys: ServerKeys) => {
   const { definition } = behaviour
   let loadFailure: { readonly error: Error; readonly record: Effect.Effect<void> } | undefined
   const body = initialise(behaviour, options, tenant, defaultKeys, (keys, error, version) => {
@@ -175,46 +162,3 @@ const commitStart = (behaviour: Behaviour, options: Options, tenant: TenantRunti
   )
   return withServerIdentity({ definition, keys: defaultKeys }, commit)
 }
-
-/** Starts a server in the current scope and returns its handle. */
-export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: SideEffectHandlers, options: Options) {
-  const tenant = yield* CurrentTenant
-  const { definition } = behaviour
-  const defaultKeys = yield* Clients.makeServerKeys(definition, tenant, options.tuid)
-  yield* registerDefinition(definition, tenant)
-  const context = yield* Effect.context<never>()
-  const resets = options.reset ? defaultKeys.prefixString : undefined
-  const registration = { behaviour, consumes: options.consume, resets }
-  if (yield* RegisteredBehaviours.addIfDryRun(tenant, definition.name, registration)) {
-    if (options.consume) yield* RegisteredOutboxes.addIfDryRun(tenant, definition.name, definition)
-    const stopped = make({ definition, behaviour, effects, options, tenant, keys: defaultKeys, context })
-    yield* shutDown(stopped, "a deployment check runs no server")
-    return ServerHandle.make(stopped)
-  }
-  const keys: ServerKeys = yield* commitStart(behaviour, options, tenant, defaultKeys)
-  yield* tenant.gate.follow
-  const scope = yield* Scope.fork(yield* Scope.Scope)
-  const server = make({ definition, behaviour, effects, options, tenant, keys, context })
-  const sampler = yield* Scope.provide(acquireQueueSampler(tenant), scope)
-  const shutdown = shutDown(server, "the server's scope closed")
-  const worker = options.consume
-    ? acquireOutboxWorker(definition, effects.actions, options.shutdownGraceMillis)
-    : Effect.succeed(Effect.void)
-  // Stop the server and the outbox worker concurrently, so that they share one grace period.
-  const stopWith = (releaseWorker: Effect.Effect<void>) =>
-    addShutdown(scope, Effect.all([shutdown, releaseWorker], { concurrency: "unbounded", discard: true }))
-  yield* Effect.uninterruptible(Effect.flatMap(worker, stopWith))
-  if (!isEnded(server)) StateCache.of(tenant).hold(server.cache)
-  yield* Scope.provide(tenant.recovery.addStep(restoreServer(server, options)), scope)
-  yield* Scope.provide(addIdleCheck(tenant, checkStartedServer(server), dueOfStartedServer(server)), scope)
-  if (definition.lockingTags.length > 0 && options.lockTimeoutMillis === Infinity) {
-    yield* logWarning(
-      `${server.name}: some messages lock, but lockTimeout is not set. If a process crashes while it holds the lock, ` +
-        "the queue is blocked until an operator unlocks the server. Set lockTimeout"
-    )
-  }
-  yield* startExpiry(tenant, definition)
-  yield* Scope.provide(startEventMaintenance(tenant, definition), scope)
-  if (options.consume) yield* runConsumer(server, sampler)
-  return ServerHandle.make(server)
-})

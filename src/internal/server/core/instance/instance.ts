@@ -1,7 +1,7 @@
 /**
  * A server instance: the in-memory state of one server that runs in this process.
  *
- * Owner: `core/consumer/start.ts` or a host creates the instance, and it stops when their scope closes. The consumer fiber,
+ * Owner: `api/start.ts` or a host creates the instance, and it stops when their scope closes. The consumer fiber,
  * inline calls and out-of-band messages share it.
  *
  * 1. `cache` holds the server's record as the latest commit left it. Only `record.ts` decides whether it is current.

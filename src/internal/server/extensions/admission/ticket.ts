@@ -7,6 +7,7 @@
 import type { ListNode } from "../../../base/collections/linkedList.ts"
 import { SLOW_MILLIS } from "../../../base/scheduling/adaptiveLimit.ts"
 import type { PermitPool, PoolPermit } from "../../../base/scheduling/permitPool.ts"
+import type * as Calls from "../../core/client/pendingCall.ts"
 import type { HostLoad } from "./hostLoad.ts"
 
 /** A caller with a tiny timeout must not make a healthy store look slow. */
@@ -43,13 +44,12 @@ export interface Permits {
   readonly processPermit: PoolPermit
 }
 
-export class Ticket {
+export class Ticket implements Calls.Ticket {
   readonly sentMillis: number
   /** Number of calls of this process that the server had when this one was sent, including itself. */
   readonly position: number
   /** The ticket's place among the queued calls of its server, once the call is enqueued. */
   queued: { readonly node: ListNode<Ticket>; readonly millis: number } | undefined
-  /** Whether the call is tried inline by a process that is not its host. */
   isGuest = false
   isAbandoned = false
   isReleased = false
@@ -77,7 +77,6 @@ export class Ticket {
     return this.#permits.host.hasPassedOver(this.#line.shard, this.queued!.millis)
   }
 
-  /** Records that an inline transaction may include the call, until `leaveTransaction`. */
   enterTransaction(): void {
     this.#isInTransaction = true
   }
@@ -97,7 +96,6 @@ export class Ticket {
     this.#releasePermit(process.pool, this.#permits.processPermit, this.#slowness())
   }
 
-  /** Records that the server has handled the call. */
   onHandled(): void {
     if (this.isReleased) return
     const wasOvertaken = this.queued !== undefined &&

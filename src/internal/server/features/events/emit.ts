@@ -1,15 +1,13 @@
 /** Validates, encodes and appends events. An invalid event is rejected before anything is written. */
-import * as Context from "effect/Context"
+import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import { recordMetricSync } from "../../../base/telemetry/metrics.ts"
 import { traced } from "../../../base/telemetry/tracing.ts"
-import { CurrentTenantStarter } from "../../../store/tenant/lifetime.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { dieIfAborted } from "../../../store/transaction/failures.ts"
 import { guardOperation } from "../../../store/transaction/operationGuard.ts"
 import { MAX_MESSAGE_BYTES } from "../../core/client/enqueue.ts"
-import { hasGuest } from "../../core/client/route.ts"
 import type { InvalidOption, InvalidPayload, PayloadTooLarge } from "../../definition/errors/errors.ts"
 import type { Definition, EventLogDefinition } from "../../definition/model.ts"
 import { invalidOption } from "../../definition/parse.ts"
@@ -20,7 +18,7 @@ import type { ServerAccess } from "../../storage/serverAccess.ts"
 import type { ClientTarget, Recipient } from "../../storage/target.ts"
 import { type EncodedEvent, encodeEvent } from "./entry.ts"
 import { appendEvent } from "./log.ts"
-import { startEventMaintenance } from "./maintenance.ts"
+import { ensureRetention } from "./maintenance.ts"
 import { getEventMetrics } from "./metrics.ts"
 
 /** Estimated transaction size of an append, apart from the event and the tuid, in bytes. */
@@ -54,10 +52,7 @@ const append = (
 ): void => {
   appendEvent(tx, keys.eventLog, encoded)
   tx.onCommit.push(() => recordMetricSync(getEventMetrics(definition.name).emitted, 1, context))
-  const isLeftToHosts = hasGuest(tx.keyspace, definition.name)
-  if (definition.events!.retentionMillis === Infinity || isLeftToHosts) return
-  const startTask = Context.get(tx.keyspace.services, CurrentTenantStarter)
-  startTask?.(definition.events!, (tenant) => startEventMaintenance(tenant, definition))
+  ensureRetention(tx.keyspace, definition)
 }
 
 /** Appends an event in the current transaction. */

@@ -9,17 +9,19 @@
  * 2. Every process may run them. A process that keeps conflicting with another one pauses, and leaves the work to it.
  * 3. A process that kills a server runs the cleaner itself, because it may have no definition and no host may be running.
  */
+import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../../../BackendError.ts"
+import { memoizeAcrossCopies } from "../../../base/platform/acrossCopies.ts"
 import { retryUntilSuccess } from "../../../base/runtime/backgroundLoop.ts"
 import { recordMetric } from "../../../base/telemetry/defects.ts"
 import { addIdleCheck } from "../../../store/tenant/idleChecks.ts"
-import { withTenantScope } from "../../../store/tenant/lifetime.ts"
+import { CurrentTenantStarter, withTenantScope } from "../../../store/tenant/lifetime.ts"
 import type { TenantRuntime } from "../../../store/tenant/service.ts"
 import { acquireShared } from "../../../store/tenant/sharedResources.ts"
 import { makeBatchRunner, type RunBatch, startSweeper } from "../../../store/tenant/sweeper.ts"
-import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import type { Attempt, Keyspace } from "../../../store/transaction/attempt/attempt.ts"
 import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
 import type { WatchLoop } from "../../../store/watches/watchLoop.ts"
 import type { Definition } from "../../definition/model.ts"
@@ -93,6 +95,27 @@ export const startEventMaintenance = (
     })
   })
   return acquireShared(tenant, events, withTenantScope(tenant, start))
+}
+
+/** The number of guests (`layerInline`) that a tenant layer has, by the name of their definition. */
+const guestCounts = memoizeAcrossCopies("guestCounts", (_services: Keyspace["services"]) => new Map<string, number>())
+
+/** Registers a guest, so that its tenant layer's emits start no background work. Returns a function that ends this. */
+export const leaveRetentionToHosts = ({ services }: Keyspace, name: string): () => void => {
+  const counts = guestCounts(services)
+  counts.set(name, (counts.get(name) ?? 0) + 1)
+  return () => {
+    const remaining = counts.get(name)! - 1
+    if (remaining === 0) counts.delete(name)
+    else counts.set(name, remaining)
+  }
+}
+
+/** Starts the background work in a tenant layer that emits an event, because no other process may be there to delete it. */
+export const ensureRetention = ({ services }: Keyspace, definition: Definition): void => {
+  if (definition.events!.retentionMillis === Infinity || guestCounts(services).has(definition.name)) return
+  const startTask = Context.get(services, CurrentTenantStarter)
+  startTask?.(definition.events!, (tenant) => startEventMaintenance(tenant, definition))
 }
 
 /** Deletes the events of a definition's killed servers. */

@@ -1,27 +1,29 @@
 /**
- * The handle through which the application sends messages to a server that runs in this process.
+ * Sends messages to a server that has an instance in this process, for a handle, a host or a guest. A direct message is
+ * one that bypasses the queue: it goes to a batcher (`core/inline/directBatch.ts`), which runs its handler here.
  *
  * 1. Inline calls and out-of-band messages run in fibers that the server's scope waits for. The caller only awaits the
  *    result, which is reported once per message.
- * 2. When the handle stops, every waiting call fails. A reply that commits together with the stop takes precedence.
- * 3. A guest's call is like that of a client: it needs only the tenant layer, and does not fail when the guest stops.
+ * 2. When the server stops, every waiting call fails. A reply that commits together with the stop takes precedence.
  */
 import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
 import * as Result from "effect/Result"
-import { formatValue } from "../../../base/diagnostics/formatValue.ts"
 import { newIdentity } from "../../../base/encoding/identity.ts"
 import type * as Envelopes from "../../../queue/envelope.ts"
 import { guardOperation } from "../../../store/transaction/operationGuard.ts"
 import { INTERRUPTED_WAIT_MILLIS, observeWrites } from "../../../store/transaction/storeWaits.ts"
-import { kill } from "../../api/kill.ts"
 import { CallTimeout, type InvalidPayload, type PayloadTooLarge, ServerKilled } from "../../definition/errors/errors.ts"
 import type { MessageKind } from "../../definition/model.ts"
 import type { PriorityError } from "../../definition/types/api.ts"
-import type * as Erased from "../../definition/types/erased.ts"
-import { guestCallsOf } from "../../hosting/guestCalls.ts"
 import { serverIdentity } from "../../storage/layout.ts"
-import * as Clients from "../client/client.ts"
+import { failWithStop, onServerEnd } from "../consumer/shutdown.ts"
+import type { DirectBatcher } from "../inline/directBatch.ts"
+import type { DirectMessage, MessageProgress } from "../inline/directResult.ts"
+import { inlineCallsOf } from "../inline/inlineCalls.ts"
+import { outOfBandMessagesOf } from "../inline/outOfBandMessages.ts"
+import { isEnded, type ServerInstance, stopKilled } from "../instance/instance.ts"
+import * as Clients from "./client.ts"
 import {
   type CheckedMessage,
   checkMessage,
@@ -29,48 +31,19 @@ import {
   encodeMessage,
   enqueueCasts,
   roundTripPayload
-} from "../client/enqueue.ts"
-import { awaitOriginalReply, awaitReply, type OutgoingCall, type PendingCall, runCall } from "../client/pendingCall.ts"
-import { deliverQueued, enqueueAndAwaitReply } from "../client/queuedCall.ts"
-import * as Replies from "../client/replyCodec.ts"
-import type { Route } from "../client/route.ts"
-import { inSendSpan } from "../client/sendSpan.ts"
-import type { DirectBatcher } from "../inline/directBatch.ts"
-import type { DirectMessage, MessageProgress } from "../inline/directResult.ts"
-import { inlineCallsOf } from "../inline/inlineCalls.ts"
-import { outOfBandMessagesOf } from "../inline/outOfBandMessages.ts"
-import { isEnded, type ServerInstance, stopKilled } from "../instance/instance.ts"
-import { failWithStop, onServerEnd, shutDown } from "./shutdown.ts"
+} from "./enqueue.ts"
+import { awaitOriginalReply, awaitReply, type OutgoingCall, type PendingCall, runCall } from "./pendingCall.ts"
+import { deliverQueued, enqueueAndAwaitReply } from "./queuedCall.ts"
+import * as Replies from "./replyCodec.ts"
+import type { OwnerRoute } from "./route.ts"
+import { inSendSpan } from "./sendSpan.ts"
 
-/** Creates the handle of a server. */
-export const make = (server: ServerInstance): Erased.WithRawCalls<Erased.Handle> => {
-  const runner: Clients.HandleRunner = {
-    role: "handle",
-    definition: server.definition,
-    owns: () => true,
-    mayRunInline: () => server.options.consume && server.options.consumeK === 1,
-    send: (_, route, call) => sendOnRoute(server, route, call),
-    onStop: onServerEnd(server)
-  }
-  return {
-    ...Clients.make(server, runner),
-    tuid: server.tuid,
-    priorityCall: Clients.makeCallMethod(server, "priorityCall", runner),
-    priorityCast: makeOneWayMethod(server, "cast", "priorityCast"),
-    info: makeOneWayMethod(server, "info", "info"),
-    stop: (reason?: unknown) =>
-      guardOperation("stop", shutDown(server, reason === undefined ? "stop was called" : formatValue(reason))),
-    kill: Effect.suspend(() => Effect.andThen(kill(server), shutDown(server, "the server was killed")))
-  }
-}
-
-/** Sends a call to a server that has an instance in this process, and returns its decoded reply. */
+/** Sends a call to a server that runs in this process, and returns its decoded reply. */
 export const sendOnRoute = (
   server: ServerInstance,
-  route: Route,
+  route: OwnerRoute,
   call: OutgoingCall
 ): Effect.Effect<unknown, unknown> => {
-  const sendDirect = (batcher: DirectBatcher) => runCall(server, call, (pending) => deliverDirect(batcher, pending))
   switch (route) {
     case "queued": {
       // A queued call fails as soon as the handle stops, whereas a direct call lets its running handler finish.
@@ -78,14 +51,15 @@ export const sendOnRoute = (
       return failIfEnded(server, detectKillOnTimeout(server, reply))
     }
     case "inline":
-      return failIfEnded(server, sendDirect(inlineCallsOf(server)))
-    case "guest":
-      if (call.ticket !== undefined) call.ticket.isGuest = true
-      return sendDirect(guestCallsOf(server))
+      return failIfEnded(server, sendDirect(inlineCallsOf(server), call))
     case "priority":
-      return failIfEnded(server, detectKillOnTimeout(server, sendDirect(outOfBandMessagesOf(server))))
+      return failIfEnded(server, detectKillOnTimeout(server, sendDirect(outOfBandMessagesOf(server), call)))
   }
 }
+
+/** Sends a call through a batcher, and returns its decoded reply. The batcher may decide to enqueue it after all. */
+export const sendDirect = (batcher: DirectBatcher, call: OutgoingCall): Effect.Effect<unknown, unknown> =>
+  runCall(batcher.server, call, (pending) => deliverDirect(batcher, pending))
 
 type EncodedReply = Effect.Effect<Uint8Array, unknown>
 
@@ -127,7 +101,7 @@ const awaitEarlyReply = (server: ServerInstance, call: PendingCall): EncodedRepl
   Effect.filterOrElse(awaitReply(server, call), (reply) => !Replies.isInProgress(reply), () => Effect.never)
 
 /** Builds `priorityCast` or `info`, which handle a message out of band and return no reply. */
-const makeOneWayMethod = (server: ServerInstance, kind: MessageKind, operation: string) =>
+export const makeOneWayMethod = (server: ServerInstance, kind: MessageKind, operation: string) =>
 (
   tag: string,
   payload?: unknown

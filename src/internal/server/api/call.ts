@@ -1,0 +1,48 @@
+/**
+ * The `call` and `priorityCall` of every client and handle. `withCallOptions` (`api/arguments.ts`) has checked the call's
+ * options, and the call now takes these steps:
+ *
+ * 1. `checkMessage` validates the tag and encodes the payload.
+ * 2. If this process may start no work, for example because the tenant is paused, the call waits or fails in `passGate`.
+ * 3. `withAdmission` delays or refuses the call if too many calls are in progress. A priority call skips this step.
+ * 4. `sendCall` has the call handled in this process or enqueues it, and waits for the reply (`core/client/client.ts`).
+ *
+ * Steps 2 and 3 only decide whether and when the call is sent.
+ */
+import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
+import { type HandleRunner, sendCall } from "../core/client/client.ts"
+import { checkMessage } from "../core/client/enqueue.ts"
+import type { Ticket } from "../core/client/pendingCall.ts"
+import type { CallOperation } from "../core/client/route.ts"
+import { inSendSpan } from "../core/client/sendSpan.ts"
+import type { CallMethod, SendTerms } from "../definition/model.ts"
+import { withAdmission } from "../extensions/admission/admission.ts"
+import { isHeldByGate, passGate } from "../extensions/admission/pausedCalls.ts"
+import type { ClientTarget } from "../storage/target.ts"
+
+/** Creates `call` or `priorityCall`. Without a handle, calls use the host and the guests of the tenant layer. */
+export const makeCallMethod =
+  (target: ClientTarget, operation: CallOperation, handle?: HandleRunner): CallMethod =>
+  (tag, payload, timeoutMillis, terms) => {
+    const checked = checkMessage(target, ["call"], operation, tag, payload, terms && inStoreTime(target, terms))
+    if (Result.isFailure(checked)) return inSendSpan(Effect.fail(checked.failure), target, "call", tag)
+    const send = (ticket: Ticket | undefined, remainingMillis: number) =>
+      sendCall(target, operation, { checked: checked.success, timeoutMillis, remainingMillis, ticket }, handle)
+    const admit = (remainingMillis: number) =>
+      operation === "priorityCall"
+        ? send(undefined, remainingMillis)
+        : withAdmission(target, checked.success.message, remainingMillis, send, handle?.onStop)
+    const reply = Effect.withFiber((fiber) =>
+      isHeldByGate(target, fiber)
+        ? Effect.flatMap(passGate(target, tag, timeoutMillis, handle?.onStop), admit)
+        : admit(timeoutMillis)
+    )
+    return inSendSpan(reply, target, "call", tag)
+  }
+
+/** Corrects a deadline that was computed from a wrong clock. */
+const inStoreTime = ({ tenant }: ClientTarget, terms: SendTerms): SendTerms =>
+  terms.expiresMillis === undefined || !tenant.gate.isClockWrong
+    ? terms
+    : { ...terms, expiresMillis: terms.expiresMillis - tenant.backend.clockCheck!.offsetMillis }

@@ -1,0 +1,78 @@
+/**
+ * The client of one server: calls, casts and reads that work from any process, without the server's handlers. A client
+ * holds no resources. To follow a call, continue in `api/call.ts`. To follow a cast, continue at `sendCasts`.
+ */
+import * as Effect from "effect/Effect"
+import * as Stream from "effect/Stream"
+import * as Queue from "../../queue/queue.ts"
+import { CurrentTenant } from "../../store/tenant/service.ts"
+import { runTransaction, transact } from "../../store/transaction/retries/retryLoop.ts"
+import { AS_REQUEST } from "../../store/transaction/retries/transactionState.ts"
+import { type HandleRunner, makeServerKeys, sendCasts } from "../core/client/client.ts"
+import { checkSendOptions } from "../core/client/sendOptions.ts"
+import { readResult } from "../core/steps/awaitResult.ts"
+import type { CastInput, Definition } from "../definition/model.ts"
+import type * as Erased from "../definition/types/erased.ts"
+import { changes } from "../extensions/changes/changes.ts"
+import { emit } from "../features/events/emit.ts"
+import { streamEvents } from "../features/events/read.ts"
+import type { ServerKeys } from "../storage/layout.ts"
+import { withServer } from "../storage/serverAccess.ts"
+import { readCurrentState, readHeader, withServerIdentity } from "../storage/state.ts"
+import type { ClientTarget } from "../storage/target.ts"
+import { withCallOptions } from "./arguments.ts"
+import { makeCallMethod } from "./call.ts"
+import { remove } from "./kill.ts"
+import { cancelTimerTx, castLater, listTimers } from "./timers.ts"
+
+/** Implements a definition's `client`. It validates the tuid, and does not read the store. */
+export const makeClient = (definition: Definition, tuid: unknown) =>
+  Effect.flatMap(CurrentTenant, (tenant) => {
+    const validated = makeServerKeys(definition, tenant, tuid)
+    return Effect.mapEager(validated, (keys) => assembleClient({ definition, tenant, keys }))
+  })
+
+/** Creates a client whose calls take options. The client of a hosted server also has `kill`. */
+const assembleClient = (target: ClientTarget): Erased.Client | Erased.KillableClient => {
+  // Applications make a client for each request, even under overload, and spreading would cost several times as much.
+  const client = makeClientMethods(target)
+  const call = withCallOptions(target.definition, "call", client.call)
+  return Object.assign(
+    client,
+    target.definition.hosted ? { call, kill: Effect.suspend(() => remove(target)) } : { call }
+  )
+}
+
+/** Creates the methods that clients and handles share. `call` does not take the public options yet. */
+export const makeClientMethods = (
+  target: ClientTarget,
+  handle?: HandleRunner
+): Erased.WithRawCalls<Erased.Client> => {
+  const { definition, keys, tenant } = target
+  return {
+    call: makeCallMethod(target, "call", handle),
+    cast: (tag: string, payload?: unknown, options?: unknown) => sendCasts(target, "cast", [[tag, payload, options]]),
+    castAll: (messages: ReadonlyArray<CastInput>) => sendCasts(target, "castAll", messages),
+    result: (key: string) =>
+      Effect.flatMap(
+        // The check accepts `undefined`, because a message need not have a key. It rejects `null`.
+        Effect.fromResult(checkSendOptions(definition.name, { idempotencyKey: key ?? null }, 0)),
+        (terms) => runTransaction(tenant, (tx) => readResult(target, tx, terms.key!), AS_REQUEST)
+      ),
+    castLater: (tag: string, ...args: ReadonlyArray<unknown>) => castLater(target, tag, args),
+    cancelTimer: (id: unknown) =>
+      transact(tenant, withServer(definition, keys.tuid, (access) => cancelTimerTx(access, id)), AS_REQUEST),
+    emit: (event: unknown) => emit(target, event),
+    events: (options?: unknown) => streamEvents(target, options),
+    // Applications make a client for each request, so these effects are built only when they run.
+    timers: Effect.suspend(() => listTimers(target)),
+    queueLength: Effect.suspend(() => runTransaction(tenant, (tx) => Queue.length(tx, keys), AS_REQUEST)),
+    locked: Effect.suspend(() => withServerIdentity(target, transact(tenant, isLocked(keys), AS_REQUEST))),
+    state: Effect.suspend(() =>
+      withServerIdentity(target, transact(tenant, readCurrentState(definition, keys), AS_REQUEST))
+    ),
+    changes: Stream.suspend(() => changes(target))
+  }
+}
+
+const isLocked = (keys: ServerKeys) => Effect.map(readHeader(keys), (header) => header?.lock !== undefined)

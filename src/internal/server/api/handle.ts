@@ -1,0 +1,84 @@
+/**
+ * The handle of a server that runs in this process, and the hosted client, which is its counterpart for a host's servers.
+ * Both have the methods of a client (`api/client.ts`). Because the handlers are in this process, they can also send
+ * messages that bypass the queue: `priorityCall`, `priorityCast` and `info`.
+ */
+import * as Effect from "effect/Effect"
+import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import { guardOperation } from "../../store/transaction/operationGuard.ts"
+import { type HandleRunner, makeServerKeys } from "../core/client/client.ts"
+import { makeOneWayMethod, sendOnRoute } from "../core/client/localSend.ts"
+import type { OwnerRoute } from "../core/client/route.ts"
+import { onServerEnd, shutDown } from "../core/consumer/shutdown.ts"
+import type { ServerInstance } from "../core/instance/instance.ts"
+import { ServerStopped } from "../definition/errors/errors.ts"
+import type { CallMethod, Definition } from "../definition/model.ts"
+import type * as Erased from "../definition/types/erased.ts"
+import type { Host } from "../hosting/host.ts"
+import { serverIdentity } from "../storage/layout.ts"
+import { withCallOptions } from "./arguments.ts"
+import { makeCallMethod } from "./call.ts"
+import { makeClientMethods } from "./client.ts"
+import { kill, remove } from "./kill.ts"
+
+/** Creates the handle of a server. */
+export const makeHandle = (server: ServerInstance): Erased.WithRawCalls<Erased.Handle> => {
+  const runner: HandleRunner = {
+    role: "handle",
+    definition: server.definition,
+    owns: () => true,
+    mayRunInline: () => server.options.consume && server.options.consumeK === 1,
+    // A handle owns its server, so its calls never take the route of a guest.
+    send: (_, route: OwnerRoute, call) => sendOnRoute(server, route, call),
+    onStop: onServerEnd(server)
+  }
+  return {
+    ...makeClientMethods(server, runner),
+    tuid: server.tuid,
+    priorityCall: makeCallMethod(server, "priorityCall", runner),
+    priorityCast: makeOneWayMethod(server, "cast", "priorityCast"),
+    info: makeOneWayMethod(server, "info", "info"),
+    stop: (reason?: unknown) =>
+      guardOperation("stop", shutDown(server, reason === undefined ? "stop was called" : formatValue(reason))),
+    kill: Effect.suspend(() => Effect.andThen(kill(server), shutDown(server, "the server was killed")))
+  }
+}
+
+/**
+ * Implements a definition's `hosted`. A message that bypasses the queue pins its server, so that the host keeps the server
+ * in memory until the message is handled. After the host's scope closes, such messages and all calls fail with
+ * `ServerStopped`.
+ */
+export const makeHostedClient = Effect.fnUntraced(function*(host: Host, tuid: unknown) {
+  const { definition, tenant } = host
+  const keys = yield* makeServerKeys(definition, tenant, tuid)
+  const target = { definition, tenant, keys }
+  const client = makeClientMethods(target)
+  const stopped = () =>
+    tenant.recovery.finalError ?? new ServerStopped({ ...serverIdentity(target), reason: "the host's scope closed" })
+  const unlessClosed = <A, E>(send: () => Effect.Effect<A, E>) =>
+    Effect.suspend((): Effect.Effect<A, E | ReturnType<typeof stopped>> =>
+      host.isClosed ? Effect.fail(stopped()) : send()
+    )
+  const withHandle = <A, E>(send: (handle: ReturnType<typeof makeHandle>) => Effect.Effect<A, E>) =>
+    unlessClosed(() => host.activations.withPinned(keys.ref, (server) => send(makeHandle(server))))
+  return {
+    ...client,
+    tuid,
+    kill: remove(target),
+    call: (...args: Parameters<CallMethod>) => unlessClosed(() => client.call(...args)),
+    priorityCall: (...args: Parameters<CallMethod>) => withHandle((handle) => handle.priorityCall(...args)),
+    priorityCast: (tag: "cast", payload?: unknown) => withHandle((handle) => handle.priorityCast(tag, payload)),
+    info: (tag: "info", payload?: unknown) => withHandle((handle) => handle.info(tag, payload))
+  } satisfies Erased.WithRawCalls<Erased.HostedClient>
+})
+
+/** Makes the calls of a handle or a hosted client take the public options, such as `timeout`. */
+export const toPublicHandle = <A extends Record<"call" | "priorityCall", CallMethod>>(
+  definition: Definition,
+  handle: A
+) => ({
+  ...handle,
+  call: withCallOptions(definition, "call", handle.call),
+  priorityCall: withCallOptions(definition, "priorityCall", handle.priorityCall)
+})
