@@ -22,6 +22,55 @@ const LAYERS = {
 const layers = Object.keys(LAYERS)
 const pathsOf = (layer) => [`^src/internal/${layer}/`, `^src/(${LAYERS[layer].join("|")})(\\.ts$|/)`]
 
+/** A rule about modules needs a condition on their dependents. This is the widest that the tool accepts. */
+const ANY_DEPENDENTS = { numberOfDependentsLessThan: 100 }
+
+const SERVER = "^src/internal/server"
+
+/** The folders of src/internal/server, lowest first. */
+const SERVER_FOLDERS = ["definition", "state", "storage", "features", "core", "extensions", "hosting", "api"]
+
+/** Declares `Batch`, which carries the index writer from one message to the next. */
+const BATCH_MODEL = `${SERVER}/core/pipeline/model\\.ts$`
+const INDEX_WRITER = `${SERVER}/features/indexes/writer\\.ts$`
+
+const serverRules = [
+  ...SERVER_FOLDERS.slice(0, -1).map((folder, index) => {
+    const higher = SERVER_FOLDERS.slice(index + 1)
+    return {
+      name: `server-${folder}-imports-downward`,
+      comment: `server/${folder} may not import from ${higher.join(", ")}. Move the shared code down.`,
+      from: { path: `${SERVER}/${folder}/` },
+      to: { path: `${SERVER}/(${higher.join("|")})/` }
+    }
+  }),
+  ...["features", "extensions"].map((folder) => ({
+    name: `server-${folder}-are-independent`,
+    comment: `The ${folder} may not import each other. Move the shared code down.`,
+    from: { path: `${SERVER}/${folder}/([^/]+)` },
+    to: { path: `${SERVER}/${folder}/`, pathNot: `${SERVER}/${folder}/$1/` }
+  })),
+  ...[
+    {
+      from: { path: `${SERVER}/core/`, pathNot: [`${SERVER}/core/steps/`, BATCH_MODEL] },
+      to: { path: `${SERVER}/features/` }
+    },
+    // The only exception: the model of a batch may import the index writer, and only as a type.
+    { from: { path: BATCH_MODEL }, to: { path: `${SERVER}/features/`, pathNot: INDEX_WRITER } },
+    { from: { path: BATCH_MODEL }, to: { path: INDEX_WRITER, dependencyTypesNot: ["type-only"] } }
+  ].map((imports) => ({
+    name: "server-core-uses-features-through-steps",
+    comment: "In server/core, only steps/ may import a feature. Call the feature from a named step.",
+    ...imports
+  })),
+  {
+    name: "every-server-module-has-a-folder",
+    comment: `Move the file into one of these folders of server: ${SERVER_FOLDERS.join(", ")}.`,
+    from: {},
+    module: { path: `${SERVER}/`, pathNot: `${SERVER}/(${SERVER_FOLDERS.join("|")})/`, ...ANY_DEPENDENTS }
+  }
+]
+
 const rules = [
   ...layers.slice(0, -1).map((layer, index) => ({
     name: `${layer}-imports-downward`,
@@ -29,6 +78,7 @@ const rules = [
     from: { path: pathsOf(layer) },
     to: { path: layers.slice(index + 1).flatMap(pathsOf) }
   })),
+  ...serverRules,
   {
     name: "no-cycles",
     comment: "Modules may not import each other, not even for types. Move what they share into a third module.",
@@ -39,8 +89,7 @@ const rules = [
     name: "every-module-has-a-layer",
     comment: "Move the file into the folder of a layer. If it is a new public module, add it to LAYERS.",
     from: {},
-    // A rule about modules needs a condition on their dependents. This is the widest that the tool accepts.
-    module: { path: "^src/", pathNot: layers.flatMap(pathsOf), numberOfDependentsLessThan: 100 }
+    module: { path: "^src/", pathNot: layers.flatMap(pathsOf), ...ANY_DEPENDENTS }
   },
   {
     name: "no-self-import",

@@ -8,13 +8,13 @@ import { assert, it, onTestFinished } from "vitest"
 
 const root = path.join(import.meta.dirname, "../..")
 
-const FILES: ReadonlyArray<readonly [file: string, text: string, brokenRule?: string]> = [
+const FILES: ReadonlyArray<readonly [file: string, text: string, ...brokenRules: Array<string>]> = [
   ["internal/base/a.ts", `import { a } from "../backend/a.ts"`, "base-imports-downward"],
   ["internal/backend/a.ts", `import type { A } from "../store/a.ts"`, "backend-imports-downward"],
   ["internal/store/a.ts", `const load = () => import("../queue/a.ts")`, "store-imports-downward"],
   ["internal/queue/a.ts", `type A = import("../jobs/a.ts").A`, "queue-imports-downward"],
-  ["internal/jobs/a.ts", `export * from "../server/a.ts"`, "jobs-imports-downward"],
-  ["internal/server/a.ts", `export type { A } from "../workflows/a.ts"`, "server-imports-downward"],
+  ["internal/jobs/a.ts", `export * from "../server/api/a.ts"`, "jobs-imports-downward"],
+  ["internal/server/api/a.ts", `export type { A } from "../../workflows/a.ts"`, "server-imports-downward"],
   ["internal/workflows/a.ts", `import "../adapters/a.ts"`, "workflows-imports-downward"],
   ["internal/adapters/a.ts", `import "../../Admin.ts"`, "adapters-imports-downward"],
   ["Tuple.ts", `import "./internal/jobs/a.ts"`, "base-imports-downward"],
@@ -23,6 +23,51 @@ const FILES: ReadonlyArray<readonly [file: string, text: string, brokenRule?: st
   ["internal/tools/a.tsx", `import type { B } from "./b.ts"; const a = <p />`, "no-cycles"],
   ["internal/tools/b.ts", `import type { A } from "./a.tsx"`],
   ["internal/tools/self.ts", `import "effect-dgen/Jobs"`, "no-self-import"],
+  ["internal/server/definition/a.ts", `import type { A } from "../state/a.ts"`, "server-definition-imports-downward"],
+  ["internal/server/state/a.ts", `import type { A } from "../storage/a.ts"`, "server-state-imports-downward"],
+  [
+    "internal/server/storage/a.ts",
+    `import type { A } from "../features/events/a.ts"`,
+    "server-storage-imports-downward"
+  ],
+  [
+    "internal/server/features/events/a.ts",
+    `import type { A } from "../../core/a.ts"`,
+    "server-features-imports-downward"
+  ],
+  [
+    "internal/server/core/a.ts",
+    `import type { A } from "../extensions/admission/a.ts"`,
+    "server-core-imports-downward"
+  ],
+  [
+    "internal/server/extensions/admission/a.ts",
+    `import type { A } from "../../hosting/a.ts"`,
+    "server-extensions-imports-downward"
+  ],
+  ["internal/server/hosting/a.ts", `import type { A } from "../api/a.ts"`, "server-hosting-imports-downward"],
+  ["internal/server/api/b.ts", `import "../definition/a.ts"`],
+  ["internal/server/features/events/b.ts", `import "./a.ts"`],
+  [
+    "internal/server/features/indexes/writer.ts",
+    `import type { A } from "../events/a.ts"`,
+    "server-features-are-independent"
+  ],
+  ["internal/server/extensions/changes/a.ts", `import "../admission/a.ts"`, "server-extensions-are-independent"],
+  ["internal/server/core/steps/a.ts", `import "../../features/events/a.ts"`],
+  [
+    "internal/server/core/b.ts",
+    `import type { A } from "../features/indexes/writer.ts"`,
+    "server-core-uses-features-through-steps"
+  ],
+  [
+    "internal/server/core/pipeline/model.ts",
+    `import "../../features/indexes/writer.ts"; import type { A } from "../../features/events/a.ts"`,
+    "server-core-uses-features-through-steps",
+    "server-core-uses-features-through-steps"
+  ],
+  ["internal/server/a.ts", "", "every-server-module-has-a-folder"],
+  ["internal/server/ninth/a.ts", "", "every-server-module-has-a-folder"],
   ["internal/tenth/a.ts", "", "every-module-has-a-layer"],
   ["Unlisted.ts", "", "every-module-has-a-layer"]
 ]
@@ -44,7 +89,7 @@ it("the import rules report each kind of violation, and no other import", () => 
   ], { cwd, encoding: "utf8", env: { ...process.env, FORCE_COLOR: "0" } })
 
   const reported = Array.from(stdout.matchAll(/error (\S+: \S+)/g), (match) => match[1])
-  const expected = FILES.flatMap(([file, , rule]) => rule === undefined ? [] : [`${rule}: src/${file}`])
+  const expected = FILES.flatMap(([file, , ...rules]) => rules.map((rule) => `${rule}: src/${file}`))
   assert.sameMembers(reported, expected, stdout + stderr)
   assert.notStrictEqual(status, 0)
 })
