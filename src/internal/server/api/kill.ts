@@ -30,8 +30,6 @@ import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { isConflict } from "../../store/transaction/failures.ts"
 import { transact } from "../../store/transaction/retries/retryLoop.ts"
 import { CurrentAttempt, withAttempt } from "../../store/transaction/service.ts"
-import { recordChange } from "../../store/watches/keyWatcher.ts"
-import { signalKey } from "../../store/watches/watch.ts"
 import * as Replies from "../core/client/replyCodec.ts"
 import { CallerSet } from "../core/client/replyDelivery.ts"
 import { type ServerInstance, stopKilled } from "../core/instance/instance.ts"
@@ -44,6 +42,7 @@ import { openAgenda } from "../storage/agenda/access.ts"
 import { KEEP_ONLY_ALARM } from "../storage/agenda/row.ts"
 import { type ServerKeys, WaitingMarkers } from "../storage/layout.ts"
 import { loadFailureKey } from "../storage/loadFailure.ts"
+import { notifyDeleted } from "../storage/stateWrite.ts"
 
 interface KillTarget {
   readonly definition: { readonly name: string; readonly hosted: boolean }
@@ -122,12 +121,6 @@ const blindDelete = Effect.fnUntraced(function*(server: KillTarget) {
   tx.clearRange(Ranges.endOf(keys.waiting), Ranges.endOf(keys.prefix))
   notifyDeleted(server, tx)
 })
-
-/** Notifies the server's consumers, callers and subscribers that it was deleted. */
-export const notifyDeleted = ({ keys, tenant }: KillTarget, tx: Attempt): void => {
-  for (const key of [keys.header, keys.push]) signalKey(tenant, tx, key)
-  recordChange(tx, keys.header)
-}
 
 /** Deletes a server and replies `ServerKilled` to its waiting calls. Returns whether it had an event log. */
 const deleteServer = Effect.fnUntraced(function*(server: KillTarget): Effect.fn.Return<boolean, never, Transaction> {

@@ -25,7 +25,6 @@ import * as Table from "../../store/table/table.ts"
 import * as Value from "../../store/table/value.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import * as PauseRequests from "../../store/transaction/contention/pauseRequest.ts"
-import { type EventLogKeys, getEventLogKeys } from "../features/events/layout.ts"
 import { clearUnusedAgenda } from "./agenda/access.ts"
 import { Agendas } from "./agenda/row.ts"
 import * as Header from "./header.ts"
@@ -122,9 +121,10 @@ const internedRange = (prefix: Uint8Array): Tuple.KeyRange => {
 /** The keys of one server. They are computed lazily, because a process can hold many servers that each use few keys. */
 export class ServerKeys extends InboxKeys implements QueueKeys {
   wasSplit = false
+  /** The keys of the server's event log. Only `features/events/emit.ts`, which caches them here, knows their type. */
+  eventLog: unknown = undefined
   #allItems: Tuple.KeyRange | undefined
   #backoff: Uint8Array | undefined
-  #eventLog: EventLogKeys | undefined
   #header: Uint8Array | undefined
   #state: Uint8Array | undefined
   #prefixString: string | undefined
@@ -199,14 +199,9 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
     return this.#tuidText
   }
 
-  get eventLog(): EventLogKeys {
-    this.#eventLog ??= getEventLogKeys(this.tenantPrefix, this.definition.name, this.tuid)
-    return this.#eventLog
-  }
-
   /** Forgets the cached keys if they are more than every turn uses, because each takes about 250 bytes. */
   trim(): void {
-    this.#eventLog = undefined
+    this.eventLog = undefined
     if (this.tablePrefixes === undefined) return
     this.#header = undefined
     this.#state = undefined

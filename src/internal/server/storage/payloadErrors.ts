@@ -1,8 +1,12 @@
 /** The errors for a payload of a message, an action or an event that cannot be stored. */
 import * as Result from "effect/Result"
+import { VALUE_LIMIT_BYTES } from "../../../Backend.ts"
 import { type CodecProblem, reportingProblem } from "../../base/encoding/codec.ts"
 import { InvalidPayload, PayloadTooLarge } from "../definition/errors/errors.ts"
 import { type AddressedServer, serverIdentity } from "./layout.ts"
+
+/** Maximum size of an encoded message, in bytes. The rest of a transaction is reserved for state changes. */
+export const MAX_MESSAGE_BYTES = 50 * VALUE_LIMIT_BYTES
 
 export const invalidPayload = (server: AddressedServer, tag: string, cause: CodecProblem) =>
   reportingProblem(

@@ -13,12 +13,14 @@ import { tryOr } from "../../base/diagnostics/formatValue.ts"
 import { hash } from "../../queue/readyIndex.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { recordChange } from "../../store/watches/keyWatcher.ts"
+import { signalKey } from "../../store/watches/watch.ts"
 import type { Definition } from "../definition/model.ts"
 import { NO_ROWS, unpackState } from "../state/packedState.ts"
 import * as Header from "./header.ts"
 import type { ServerKeys } from "./layout.ts"
 import { mayPack, OutdatedState, type ServerRecord } from "./state.ts"
 import { checkGrowth, writeMigrated } from "./stateSize.ts"
+import type { ClientTarget } from "./target.ts"
 
 /** The limit includes the key. PostgreSQL compresses a row of about 2,000 bytes, or moves its value to another table. */
 const MAX_HEADER_BYTES = 1_800
@@ -80,3 +82,9 @@ export const writeHeader = (tx: Attempt, keys: ServerKeys, next: Header.ServerHe
 /** Writes a header that the transaction replaces before it commits. The state keeps its form, on which that write relies. */
 export const writeInterimHeader = (tx: Attempt, keys: ServerKeys, header: Header.ServerHeader): void =>
   tx.set(keys.header, Header.encode(header))
+
+/** Notifies the server's consumers, callers and subscribers that it was deleted. */
+export const notifyDeleted = ({ keys, tenant }: Pick<ClientTarget, "keys" | "tenant">, tx: Attempt): void => {
+  for (const key of [keys.header, keys.push]) signalKey(tenant, tx, key)
+  recordChange(tx, keys.header)
+}

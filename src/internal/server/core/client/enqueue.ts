@@ -8,7 +8,6 @@ import * as Effect from "effect/Effect"
 import type * as Fiber from "effect/Fiber"
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
-import { VALUE_LIMIT_BYTES } from "../../../../Backend.ts"
 import type { BackendError } from "../../../../BackendError.ts"
 import type { Transaction } from "../../../../Transaction.ts"
 import { formatValue } from "../../../base/diagnostics/formatValue.ts"
@@ -28,12 +27,11 @@ import { nextIdentity } from "../../../store/transaction/identities.ts"
 import { speculate } from "../../../store/transaction/reads/speculation.ts"
 import { storeTimeMillis } from "../../../store/transaction/storeTime.ts"
 import { traceToStore } from "../../../store/transaction/strictMode.ts"
-import type { InvalidPayload } from "../../definition/errors/errors.ts"
-import { InvalidOption, PayloadTooLarge, QueueFull } from "../../definition/errors/errors.ts"
+import { InvalidOption, type InvalidPayload, PayloadTooLarge, QueueFull } from "../../definition/errors/errors.ts"
 import type { CastInput, Definition, Message, MessageKind, SendTerms } from "../../definition/model.ts"
 import { serverIdentity } from "../../storage/layout.ts"
 import { declarePayloadSecrets, hasSecretPayloads } from "../../storage/manifest.ts"
-import { checkPayloadSize, invalidPayload } from "../../storage/payloadErrors.ts"
+import { checkPayloadSize, invalidPayload, MAX_MESSAGE_BYTES } from "../../storage/payloadErrors.ts"
 import { isCurrentServer, type ServerAccess } from "../../storage/serverAccess.ts"
 import type { ClientTarget, Recipient } from "../../storage/target.ts"
 import {
@@ -47,9 +45,6 @@ import {
 } from "../steps/resent.ts"
 import { Occupancy } from "./occupancy.ts"
 import { checkSendOptions, SEND_OPTIONS } from "./sendOptions.ts"
-
-/** Maximum size of an encoded message, in bytes. The rest of a transaction is reserved for state changes. */
-export const MAX_MESSAGE_BYTES = 50 * VALUE_LIMIT_BYTES
 
 /**
  * Maximum total size of the casts that are sent together, in bytes. They share a transaction, which also contains other

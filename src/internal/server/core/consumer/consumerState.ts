@@ -9,9 +9,8 @@ import type { LimitPermit } from "../actions/limit.ts"
 import type { NewDeadLetter } from "../deadLetters/requeue.ts"
 import type { DecodeFailure } from "../handlers/invoke.ts"
 import type { ServerInstance } from "../instance/instance.ts"
-import { MAX_BATCH_MESSAGES } from "../pipeline/apply.ts"
+import { MAX_BATCH_MESSAGES } from "../pipeline/batchSize.ts"
 import { type AcquiredLock, type AppliedMessage, BatchProgress } from "../pipeline/model.ts"
-import type { UndecodableWait } from "./undecodable.ts"
 
 /** The result of a batch transaction. */
 export type BatchResult =
@@ -43,6 +42,16 @@ export type BatchResult =
     /** True if the server has no more work and no longer has a ready marker. */
     readonly isMarkerCleared: boolean
   }
+
+/** The result of a batch that ran no handler and wrote no dead letter. */
+export const CONTINUE: BatchResult = { _tag: "Continue", deadLetter: undefined }
+
+/** A consumer's wait for an undecodable message. Times are monotonic. */
+export interface UndecodableWait {
+  readonly itemId: string
+  readonly firstSeenMillis: number
+  isLogged: boolean
+}
 
 /** The mutable state that a consumer or host carries from one batch of a server to the next. */
 export class ConsumerState extends BatchProgress {

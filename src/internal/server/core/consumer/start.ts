@@ -23,19 +23,18 @@ import { CurrentAttempt, type Transaction, withAttempt } from "../../../store/tr
 import type { InvalidOption } from "../../definition/errors/errors.ts"
 import type { Behaviour, Definition, Options } from "../../definition/model.ts"
 import { invalidOption } from "../../definition/parse.ts"
-import { IndexWriter } from "../../features/indexes/writer.ts"
 import { openAgenda } from "../../storage/agenda/access.ts"
 import { initialHeader, latestStateVersion, type ServerHeader } from "../../storage/header.ts"
 import { type ServerKeys, States } from "../../storage/layout.ts"
 import { clearingLoadFailure, loadFailureKey, recordLoadFailure } from "../../storage/loadFailure.ts"
 import { writeManifest } from "../../storage/manifest.ts"
 import { addToList, decodeHeader, readState, withServerIdentity } from "../../storage/state.ts"
-import { rejectedState } from "../../storage/stateSize.ts"
 import { writeHeader, writeState } from "../../storage/stateWrite.ts"
 import * as Clients from "../client/client.ts"
 import { type ServerExecution, withExecution } from "../client/reentrancy.ts"
 import { PureRunner } from "../handlers/purity.ts"
 import { isEnded, type ServerInstance } from "../instance/instance.ts"
+import { indexInitialState } from "../steps/indexes.ts"
 import { consume } from "./consumer.ts"
 import type { QueueSampler } from "./queueSampler.ts"
 
@@ -82,13 +81,11 @@ const writeInitialState = Effect.fnUntraced(
     // A reset also moves the server to the latest state version.
     const baseHeader = header ??
       { ...initialHeader(definition), hasIdempotencyRecords: yield* adoptIdempotencyRecords(tx, keys) }
-    const writer = new IndexWriter({ definition, keys }, tx, baseHeader, undefined)
-    const rejection = yield* writer.update(stored.value)
-    if (rejection !== undefined) return yield* rejectedState(rejection.message)
+    const indexes = yield* indexInitialState({ definition, keys }, tx, baseHeader, stored.value)
     addToList(tx, keys)
     writeHeader(tx, keys, {
       ...baseHeader,
-      indexes: writer.indexes,
+      indexes,
       version,
       packedState,
       stateSize: stored.size,

@@ -5,6 +5,7 @@
  *    without a failed delivery attempt. The grace period starts when a consumer first sees the message, and that time
  *    is stored in the queue item. Each consumer also limits the period by its own monotonic clock.
  */
+import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import { monotonicTimeMillis } from "../../../base/time/clock.ts"
@@ -13,16 +14,14 @@ import { formatId, formatStamp } from "../../../queue/ids.ts"
 import { describeProblem } from "../../../queue/itemHeader.ts"
 import * as Queue from "../../../queue/queue.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import { type DecodeFailure, decodeIncoming, type IncomingMessage } from "../handlers/invoke.ts"
+import { exemptFromComparison } from "../../../store/transaction/strictMode.ts"
+import { acceptTimerMessage } from "../../storage/timers/validity.ts"
+import { deadLetterItem } from "../deadLetters/attempts.ts"
+import { type DecodeFailure, decodeIncoming, HandlerCrash, type IncomingMessage } from "../handlers/invoke.ts"
 import type { ServerInstance } from "../instance/instance.ts"
+import { dropIfExpired } from "../steps/expiredMessages.ts"
+import { type BatchResult, type ConsumerState, CONTINUE } from "./consumerState.ts"
 import { recordRetryTime } from "./pendingWork.ts"
-
-/** A consumer's wait for an undecodable message. Times are monotonic. */
-export interface UndecodableWait {
-  readonly itemId: string
-  readonly firstSeenMillis: number
-  isLogged: boolean
-}
 
 /**
  * Initial delay before an undecodable message is read again. The delay grows with the time already waited. If the
@@ -31,24 +30,61 @@ export interface UndecodableWait {
 const INITIAL_PAUSE_MILLIS = 1_000
 const MAX_PAUSE_MILLIS = 30_000
 
+/** The envelope of a queued message, or the reason why it cannot be decoded. */
+export type DecodedEnvelope = Result.Result<Envelopes.Envelope, string>
+
 /** Decodes a queue item into a handler's input. */
 export const decodeItem = (
   server: ServerInstance,
   item: Queue.Item,
-  envelope: Result.Result<Envelopes.Envelope, string>
+  envelope: DecodedEnvelope
 ): Result.Result<IncomingMessage, DecodeFailure> =>
   Result.isSuccess(envelope)
     ? decodeIncoming(server, envelope.success, item.attempts + 1, envelope.success.id ?? formatStamp(item.stamp))
     : Result.fail({ tag: undefined, problem: envelope.failure, mayBeOtherVersion: false })
 
+/** Handles an undecodable message at the head of the queue. */
+export const handleUndecodable = Effect.fnUntraced(function*(
+  server: ServerInstance,
+  tx: Attempt,
+  consumer: ConsumerState,
+  envelope: DecodedEnvelope,
+  undecodable: DecodeFailure
+): Effect.fn.Return<BatchResult, HandlerCrash> {
+  const item = consumer.items[0]!
+  const decoded = Result.getOrUndefined(envelope)
+  exemptFromComparison(tx)
+  const dropped = yield* dropIfExpired(server, tx, item)
+  if (dropped !== undefined) return { _tag: "Continue", ...dropped }
+  if (undecodable.isInvalid === true) {
+    Queue.take(tx, server.keys, [item])
+    return { _tag: "Continue", deadLetter: yield* deadLetterItem(server, tx, item, undecodable.problem) }
+  }
+  const pauseMillis = undecodable.mayBeOtherVersion
+    ? yield* nextPauseMillis(server, tx, consumer, item, undecodable.problem)
+    : 0
+  if (pauseMillis > 0) {
+    consumer.watchLoop?.watch(tx, item.keys[0]!)
+    const lifeMillis = (decoded?.expiresMillis ?? Infinity) - tx.timeMillis
+    return { _tag: "Idle", dueMillis: lifeMillis > 0 ? Math.min(pauseMillis, lifeMillis) : pauseMillis, undecodable }
+  }
+  const timer = decoded?.timer
+  const isStaleTimer = timer !== undefined && !(yield* acceptTimerMessage(tx, server.keys, timer))
+  if (!isStaleTimer) {
+    return yield* Effect.fail(new HandlerCrash(undecodable.tag, Cause.die(new Error(undecodable.problem))))
+  }
+  Queue.take(tx, server.keys, [item])
+  return CONTINUE
+})
+
 /**
  * Returns the delay before an undecodable message is read again, or 0 if its grace period has ended. If no consumer has
  * seen the message before, stores the start of the period in the queue item.
  */
-export const nextPauseMillis = (
+const nextPauseMillis = (
   server: ServerInstance,
   tx: Attempt,
-  consumer: { undecodableWait: UndecodableWait | undefined },
+  consumer: ConsumerState,
   item: Queue.Item,
   problem: string
 ): Effect.Effect<number> =>

@@ -15,13 +15,13 @@ import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import type { Read } from "../../../store/transaction/reads/reads.ts"
 import { MIN_HIT_STREAK, speculate } from "../../../store/transaction/reads/speculation.ts"
 import { ServerKilled } from "../../definition/errors/errors.ts"
-import { prefetchHistory } from "../../features/history/storage.ts"
 import * as Header from "../../storage/header.ts"
 import { serverIdentity } from "../../storage/layout.ts"
 import type { ServerInstance, UnreadableState } from "../instance/instance.ts"
 import { decodeHeaderOrUnreadable } from "../instance/record.ts"
 import type { Delivery } from "../pipeline/model.ts"
 import { idempotencyPrefetchKeys } from "../steps/deduplicate.ts"
+import { prefetchHistory } from "../steps/reads.ts"
 
 export interface ServerStatus {
   /** `undefined` for a new hosted server. */

@@ -44,7 +44,7 @@ import type { HandlerCrash } from "../handlers/invoke.ts"
 import type { LogBuffer } from "../handlers/purity.ts"
 import { type ServerInstance, stopKilled, stopUnreadable, type UnreadableState } from "../instance/instance.ts"
 import { runLocked } from "../locks/lockedHandler.ts"
-import { LockedCrash } from "../pipeline/applyMessage.ts"
+import { LockedCrash } from "../pipeline/failures.ts"
 import type { AcquiredLock, AppliedMessage, Delivery } from "../pipeline/model.ts"
 
 /** A decoded direct message and its encoded payload. */

@@ -15,7 +15,6 @@ import { suspendEager } from "../../../base/runtime/eager.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import type { Read } from "../../../store/transaction/reads/reads.ts"
 import { withAttempt } from "../../../store/transaction/service.ts"
-import { Catalogs } from "../../features/indexes/storage.ts"
 import { NO_ROWS, toRetained } from "../../state/packedState.ts"
 import * as Header from "../../storage/header.ts"
 import { clearingLoadFailure, loadFailureKey } from "../../storage/loadFailure.ts"
@@ -31,6 +30,7 @@ import {
 } from "../../storage/state.ts"
 import { hasStateRows, writeHeader, writeState } from "../../storage/stateWrite.ts"
 import type { PureRunner } from "../handlers/purity.ts"
+import { catalogKey } from "../steps/reads.ts"
 import { type ServerInstance, UnreadableState } from "./instance.ts"
 import { LARGE_STATE_BYTES, reportLargeState } from "./largeStates.ts"
 
@@ -63,7 +63,7 @@ export const storedStateReads = (server: ServerInstance, tx: Attempt): ReadonlyA
   const readsCatalog = cached === undefined && tx.keyspace.backend.isSharded !== true
   return [
     ...isSplit ? [firstStateRows(keys)] : [],
-    ...readsCatalog ? [Catalogs.prefixOf(keys.ref.indexes)] : [],
+    ...readsCatalog ? [catalogKey(keys)] : [],
     ...mustCheckLoadFailure(server) ? [loadFailureKey(keys)] : []
   ]
 }
@@ -119,7 +119,7 @@ export const loadOrInit = (
   if (header !== undefined) return loadRecord(server, header)
   if (tx.keyspace.backend.isSharded !== true) return runInit(server, tx, runner)
   // A read in the middle of the batch would start a look-ahead, which runs the handlers once more.
-  const catalog = tx.prefetch(() => [Catalogs.prefixOf(server.keys.ref.indexes)])
+  const catalog = tx.prefetch(() => [catalogKey(server.keys)])
   return Effect.flatMap(catalog, () => runInit(server, tx, runner))
 }
 

@@ -19,7 +19,6 @@ import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { signalKey } from "../../../store/watches/watch.ts"
 import { UniqueViolation } from "../../definition/indexes.ts"
 import type { LockedOutcome, Message } from "../../definition/model.ts"
-import { prefetchHistory } from "../../features/history/storage.ts"
 import { holdsLock, type ServerLock } from "../../storage/header.ts"
 import { thresholdFor } from "../deadLetters/attempts.ts"
 import { isImpure, rememberImpure } from "../deadLetters/impureMessages.ts"
@@ -37,9 +36,11 @@ import {
 } from "../handlers/invoke.ts"
 import type { ServerInstance, UnreadableState } from "../instance/instance.ts"
 import { decodeHeaderOrUnreadable, type LoadedRecord, loadRecord } from "../instance/record.ts"
-import { applyMessages, isCausedByMessage } from "../pipeline/apply.ts"
+import { applyMessages } from "../pipeline/apply.ts"
+import { isCausedByMessage } from "../pipeline/failures.ts"
 import { finishTransaction } from "../pipeline/finish.ts"
 import { type AcquiredLock, type AppliedMessage, BatchProgress, type Delivery } from "../pipeline/model.ts"
+import { prefetchHistory } from "../steps/reads.ts"
 
 /** Maximum number of reruns of a locked handler whose changes overlap with concurrent changes to the state. */
 export const MAX_RERUNS = 5

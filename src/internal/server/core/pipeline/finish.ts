@@ -5,30 +5,28 @@
  * 1. After the commit, the log lines are written, then the metrics are recorded, then a requested stop takes effect,
  *    and only then are replies delivered. A caller that resumes therefore sees all of them.
  */
-import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
-import { StateError } from "../../../../StateCodec.ts"
 import type { Transaction } from "../../../../Transaction.ts"
-import { formatValue, isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
+import { formatValue } from "../../../base/diagnostics/formatValue.ts"
 import { monotonicMillis } from "../../../base/time/clock.ts"
 import { asLocked } from "../../../queue/envelope.ts"
 import { markReady } from "../../../queue/readyIndex.ts"
 import { TRANSACTION_ID_BYTES } from "../../../store/transaction/attempt/attempt.ts"
 import { abortBody } from "../../../store/transaction/failures.ts"
 import { record } from "../../definition/metrics.ts"
-import { clearHistory } from "../../features/history/storage.ts"
-import { deleteIndexRows } from "../../features/indexes/storage.ts"
 import type { ServerLock } from "../../storage/header.ts"
 import { OutdatedState } from "../../storage/state.ts"
 import { storeLockedMessage } from "../deadLetters/requeue.ts"
-import { HandlerCrash } from "../handlers/invoke.ts"
-import { stop, stopKilled, UnreadableState } from "../instance/instance.ts"
-import { type HeaderChange, saveRecord } from "../instance/record.ts"
-import { recordHistory } from "../steps/history.ts"
+import type { HandlerCrash } from "../handlers/invoke.ts"
+import type { UnreadableState } from "../instance/instance.ts"
+import { stop, stopKilled } from "../instance/instance.ts"
+import { saveRecord } from "../instance/record.ts"
+import { hasChangedIndexes, headerChangeOfSteps } from "../steps/headerChange.ts"
+import { deleteHistory, recordHistory } from "../steps/history.ts"
 import { enqueueDurableActions } from "../steps/outbox.ts"
 import { terminate } from "../steps/terminate.ts"
-import { crashOnDefect } from "./apply.ts"
-import type { AcquiredLock, Batch, Delivery, FinishedBatch } from "./model.ts"
+import { crashOnDefect, toSaveFailure } from "./failures.ts"
+import type { AcquiredLock, AppliedMessage, Batch, Delivery, FinishedBatch } from "./model.ts"
 import { timeEncoding } from "./slowEncoding.ts"
 
 /** Writes the result of the applied messages. */
@@ -44,25 +42,17 @@ const writeResult = Effect.fnUntracedEager(function*(
   const last = applied.at(-1)!
   const { delivery, handled } = last
   const lock = handled?.locks === true ? acquireLock(batch, delivery) : undefined
-  const { indexes } = batch.indexWriter ?? loaded.header
-  const change = headerChange(batch, lock)
-  const mustCreate = needsStoredServer(batch, lock)
   if (server.definition.hasDurableActions) {
     yield* enqueueDurableActions(server, tx, applied.flatMap(({ actions }) => actions.durable))
   }
   // The state is written after the messages' other writes, so that a migration is not blamed for those.
   if (tx.failure !== undefined) return yield* abortBody(tx)
   batch.progress.isInStateTransfer = loaded.stored instanceof OutdatedState
-  if (handled?.terminates === true && indexes !== undefined) yield* deleteIndexRows(tx, server.keys)
-  const saved = handled?.terminates === true
-    ? yield* terminate(server, tx, loaded, last.state)
-    : yield* Effect.mapErrorEager(
-      timeEncoding(batch, delivery.input, () => saveRecord(server, tx, loaded, last.state, change, mustCreate)),
-      (error) => toSaveFailure(batch, error)
-    )
+  const saved = yield* handled?.terminates === true ? terminate(batch, last.state) : saveState(batch, last, lock)
   last.state = saved.state
   if (saved.stored !== undefined) yield* recordHistory(batch)
-  else if (loaded.header.historyLength !== undefined) clearHistory(tx, server.keys)
+  else deleteHistory(batch)
+
   const { data, input } = delivery
   const acquired = lock &&
     { lock, input, data, span: handled!.span, state: saved.state, version: saved.header.version, expiryMillis: 0 }
@@ -77,56 +67,6 @@ const writeResult = Effect.fnUntracedEager(function*(
   return { applied, acquired, saved }
 })
 
-/** Returns the fields of the header that a batch changes, if any. `lock` is the lock that the batch has acquired. */
-const headerChange = (batch: Batch, lock: ServerLock | undefined): HeaderChange | undefined => {
-  const { applied, loaded, server, source } = batch
-  let change: HeaderChange | undefined
-  if (hasChangedIndexes(batch)) change = { indexes: batch.indexWriter!.indexes }
-  // This flag tells the consumer of a started server to delete expired records. A hosted server has its alarm for that.
-  const isFirstKey = !server.definition.hosted && !loaded.header.hasIdempotencyRecords &&
-    applied.some(({ delivery, handled }) => handled !== undefined && delivery.input.key !== undefined)
-  if (isFirstKey) change = { hasIdempotencyRecords: true, ...change }
-  const releasesLock = source.kind === "lock"
-  if (lock !== undefined || releasesLock) change = { lock, ...change }
-  return change
-}
-
-const hasChangedIndexes = ({ indexWriter, loaded }: Batch): boolean =>
-  indexWriter !== undefined && indexWriter.indexes !== loaded.header.indexes
-
-/** A lock, an index row, a write of `init` or a deferred reply requires a stored server, even in its initial state. */
-const needsStoredServer = (batch: Batch, lock: ServerLock | undefined): boolean => {
-  if (lock !== undefined || hasChangedIndexes(batch) || batch.loaded.hasInitWrites === true) return true
-  return batch.applied.some(({ delivery, reply }) => reply === undefined && delivery.input.caller !== undefined)
-}
-
-/**
- * Attributes a failed write of the state. If the loaded state cannot be written either, for example because a migration
- * produced an oversized key, no message is at fault.
- */
-const toSaveFailure = (batch: Batch, error: unknown): HandlerCrash | UnreadableState => {
-  // A migration that does not fit beside the writes of several messages can fit in a shorter batch.
-  if (error instanceof UnreadableState && batch.applied.length === 1) return error
-  if (isInstanceOf(error, StateError) && isCausedByLoadedState(batch, error)) return new UnreadableState(error)
-  return new HandlerCrash(batch.progress.tag, Cause.die(error))
-}
-
-const isCausedByLoadedState = ({ loaded: { state, stored }, server }: Batch, error: StateError): boolean => {
-  if (error.reason !== "Rejected" || stored === undefined) return false
-  const mayBeUnstorable = stored instanceof OutdatedState ? stored.draft === undefined : error.field !== ""
-  return mayBeUnstorable && server.codec.preview(server.keys.state, undefined, state) === undefined
-}
-
-/** Runs before the hooks that deliver replies, so that a caller that resumes sees the logs, the metrics and a stop. */
-const afterCommit = ({ applied, runner, server }: Batch, acquired: AcquiredLock | undefined): void => {
-  if (acquired !== undefined) acquired.expiryMillis = monotonicMillis(runner.clock) + server.options.lockTimeoutMillis
-  runner.logs.flush()
-  for (const { outcome } of applied) if (outcome !== "tooManyKeys") record(server, server.metrics.outcome(outcome), 1)
-  const { handled } = applied.at(-1)!
-  if (handled?.outcome === "stop") stop(server, formatValue(handled.stopReason))
-  if (handled?.terminates === true && !server.isHosted) stopKilled(server)
-}
-
 /** Creates a lock, and stores its message under the lock unless it is an out-of-band message. */
 const acquireLock = ({ server, tx }: Batch, { input, toEnvelope }: Delivery): ServerLock => {
   const token = tx.attemptId.slice(0, TRANSACTION_ID_BYTES)
@@ -139,4 +79,31 @@ const acquireLock = ({ server, tx }: Batch, { input, toEnvelope }: Delivery): Se
   const timeoutMillis = lockTimeoutMillis === Infinity ? undefined : lockTimeoutMillis
   const attempts = toEnvelope === undefined ? undefined : input.attempt - 1
   return { token, millis: tx.timeMillis, tag, kind, attempts, timeoutMillis }
+}
+
+/** Writes the state after the last message, and the header. `lock` is the lock that the batch has acquired. */
+const saveState = (batch: Batch, { delivery, state }: AppliedMessage, lock: ServerLock | undefined) => {
+  const { loaded, server, source, tx } = batch
+  const releasesLock = source.kind === "lock"
+  let change = headerChangeOfSteps(batch)
+  if (lock !== undefined || releasesLock) change = { lock, ...change }
+  const mustCreate = needsStoredServer(batch, lock)
+  const saved = timeEncoding(batch, delivery.input, () => saveRecord(server, tx, loaded, state, change, mustCreate))
+  return Effect.mapErrorEager(saved, (error) => toSaveFailure(batch, error))
+}
+
+/** A lock, an index row, a write of `init` or a deferred reply requires a stored server, even in its initial state. */
+const needsStoredServer = (batch: Batch, lock: ServerLock | undefined): boolean => {
+  if (lock !== undefined || hasChangedIndexes(batch) || batch.loaded.hasInitWrites === true) return true
+  return batch.applied.some(({ delivery, reply }) => reply === undefined && delivery.input.caller !== undefined)
+}
+
+/** Runs before the hooks that deliver replies, so that a caller that resumes sees the logs, the metrics and a stop. */
+const afterCommit = ({ applied, runner, server }: Batch, acquired: AcquiredLock | undefined): void => {
+  if (acquired !== undefined) acquired.expiryMillis = monotonicMillis(runner.clock) + server.options.lockTimeoutMillis
+  runner.logs.flush()
+  for (const { outcome } of applied) if (outcome !== "tooManyKeys") record(server, server.metrics.outcome(outcome), 1)
+  const { handled } = applied.at(-1)!
+  if (handled?.outcome === "stop") stop(server, formatValue(handled.stopReason))
+  if (handled?.terminates === true && !server.isHosted) stopKilled(server)
 }

@@ -8,11 +8,11 @@ import type { IndexWriter } from "../../features/indexes/writer.ts"
 import type { ServerLock } from "../../storage/header.ts"
 import type { ServerRecord } from "../../storage/state.ts"
 import type { Limit } from "../actions/limit.ts"
+import type { PreparedActions } from "../actions/prepare.ts"
 import type { HandlerCrash, HandlerResult, IncomingMessage } from "../handlers/invoke.ts"
 import { LogBuffer, type PureRunner } from "../handlers/purity.ts"
 import type { ServerInstance } from "../instance/instance.ts"
 import type { LoadedRecord } from "../instance/record.ts"
-import type { PreparedActions } from "../steps/outbox.ts"
 
 /** One message as its source passes it to the pipeline. */
 export interface Delivery {
@@ -63,6 +63,14 @@ export class BatchProgress {
   /** The runner of the attempt's handlers. */
   runner: PureRunner | undefined = undefined
 
+  beginAttempt(runner: PureRunner, first: IncomingMessage): void {
+    this.logs = runner.logs
+    this.input = first
+    this.startedCount = 0
+    this.isFinishing = false
+    this.runner = runner
+  }
+
   get tag(): string | undefined {
     return this.input?.message.tag
   }
@@ -98,6 +106,8 @@ export interface Batch {
   indexWriter: IndexWriter | undefined
   /** How long the batch may start further messages, in milliseconds. */
   readonly limitMillis: number
+  /** The monotonic time at which `limitMillis` ends. */
+  endMillis: number
   /** The number of messages after which the batch ends. It is set when the batch or its look-ahead runs out of time. */
   maxCount: number
   /** Whether the current message has waited for a look-ahead, so that the time limit starts again after it. */

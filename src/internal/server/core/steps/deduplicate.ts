@@ -35,7 +35,7 @@ export type DeduplicationResult =
 
 const FRESH: DeduplicationResult = { _tag: "Fresh" }
 
-export const EXPIRED: DeduplicationResult = { _tag: "Expired" }
+const EXPIRED: DeduplicationResult = { _tag: "Expired" }
 
 type Keyed = Pick<IncomingMessage, "key" | "recordKey">
 
@@ -125,3 +125,7 @@ export const idempotencyPrefetchKeys = (
   if (keys.wasSplit) storeKeys.push(RecordCount.prefixOf(keys))
   return storeKeys
 }
+
+/** Returns the cause of the dead letter of a cast that exceeds `maxIdempotencyKeys`. */
+export const formatTooManyKeys = ({ definition: { maxIdempotencyKeys } }: ServerInstance): string =>
+  `the server already has ${maxIdempotencyKeys} idempotency keys. Requeue the message when older keys have expired`

@@ -22,6 +22,7 @@ import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
 import { storeTimeMillis } from "../../../store/transaction/storeTime.ts"
 import { signalKey } from "../../../store/watches/watch.ts"
 import { getServerMetrics, record } from "../../definition/metrics.ts"
+import type { ServerHeader } from "../../storage/header.ts"
 import * as IdempotencyRecords from "../../storage/idempotency/records.ts"
 import { ServerKeys } from "../../storage/layout.ts"
 import type { ClientTarget } from "../../storage/target.ts"
@@ -38,11 +39,13 @@ const MAX_WITHDRAWAL_DELAY_MILLIS = 2_000
 /** Number of messages at the head of the queue among which a caller looks for its message's original. */
 const MAX_ORIGINALS = 100
 
+type ServerWithContext = ClientTarget & { readonly context: Context.Context<never> }
+
 const envelopeOf = ({ message }: Queue.Item) => Envelopes.tryDecode(message)
 
 /** Drops a message if it has expired and its idempotency key is unused. Returns `undefined` otherwise. */
 export const dropIfExpired = Effect.fnUntraced(function*(
-  server: ClientTarget & { readonly context: Context.Context<never> },
+  server: ServerWithContext,
   tx: Attempt,
   item: Queue.Item
 ) {
@@ -64,6 +67,26 @@ export const dropIfExpired = Effect.fnUntraced(function*(
   DeadLetters.write(tx, keys, deadLetter)
   return { deadLetter }
 })
+
+/**
+ * Returns whether the first message's expiry must be checked before the pipeline checks it. An expired message must not
+ * run `init`, which may crash, and one that has crashed becomes a dead letter.
+ */
+export const mustCheckExpiry = (header: ServerHeader | undefined, head: Queue.QueueHead): boolean =>
+  header === undefined || head.items[0]!.attempts > 0
+
+/** Drops the expired messages at the start of `items`. Returns `undefined` if the first message has not expired. */
+export const dropExpiredHead = Effect.fnUntracedEager(
+  function*(server: ServerWithContext, tx: Attempt, items: ReadonlyArray<Queue.Item>) {
+    const dropped = yield* dropIfExpired(server, tx, items[0]!)
+    if (dropped === undefined) return undefined
+    for (const item of items.slice(1)) {
+      const alsoDropped = yield* dropIfExpired(server, tx, item)
+      if (alsoDropped === undefined) break
+    }
+    return dropped
+  }
+)
 
 const hasQueuedOriginal = (tx: Attempt, keys: ServerKeys, key: string | undefined): Effect.Effect<boolean> => {
   if (key === undefined) return Effect.succeed(false)

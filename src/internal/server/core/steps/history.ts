@@ -2,8 +2,9 @@
 import * as Effect from "effect/Effect"
 import { getMask } from "../../../base/redaction/deriveMask.ts"
 import { currentTraceContext, spanTraceContext } from "../../../base/telemetry/traceContext.ts"
+import { preciseMonotonicMillis } from "../../../base/time/clock.ts"
 import { traceToStore } from "../../../store/transaction/strictMode.ts"
-import { appendHistory, type NewEntry, resizeAndAppend } from "../../features/history/storage.ts"
+import { appendHistory, clearHistory, type NewEntry, resizeAndAppend } from "../../features/history/storage.ts"
 import type { AppliedMessage, Batch } from "../pipeline/model.ts"
 
 /** Records a batch, after its state has been written. Also applies a change of the definition's `history`. */
@@ -15,6 +16,11 @@ export const recordHistory = (batch: Batch): Effect.Effect<void> => {
   if (isResized && source.kind === "transaction" && !tx.hasWrites) return Effect.void
   const entries = applied.flatMap((message) => toEntry(batch, message) ?? [])
   return isResized ? resizeAndAppend(tx, keys, history, entries) : appendHistory(tx, keys, history, entries)
+}
+
+/** Deletes the stored history of a server that has terminated, even if this version of the definition keeps none. */
+export const deleteHistory = ({ loaded, server, tx }: Batch): void => {
+  if (loaded.header.historyLength !== undefined) clearHistory(tx, server.keys)
 }
 
 /** Returns the trace in a message's envelope, or else that of its handler, or else that of its sender in this process. */
@@ -47,4 +53,12 @@ const toEntry = (batch: Batch, message: AppliedMessage): NewEntry | undefined =>
     mask: getMask(input.message.payload),
     ...traceToStore(tx, { traceId: trace?.traceId, durationMillis })
   }
+}
+
+/** Returns the time at which a message starts, if the server has a history that shows its duration. */
+export const startDuration = ({ runner, server }: Batch): number | undefined =>
+  server.definition.history === 0 ? undefined : preciseMonotonicMillis(runner.clock)
+
+export const endDuration = ({ runner }: Batch, message: AppliedMessage, startMillis: number | undefined): void => {
+  if (startMillis !== undefined) message.durationMillis = preciseMonotonicMillis(runner.clock) - startMillis
 }

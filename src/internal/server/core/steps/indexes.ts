@@ -10,8 +10,12 @@ import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import { isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { UniqueViolation } from "../../definition/indexes.ts"
 import { IndexWriter } from "../../features/indexes/writer.ts"
+import type { ServerHeader } from "../../storage/header.ts"
+import { rejectedState } from "../../storage/stateSize.ts"
+import type { Recipient } from "../../storage/target.ts"
 import { HandlerCrash, type HandlerResult, type IncomingMessage, unchangedResult } from "../handlers/invoke.ts"
 import type { Batch } from "../pipeline/model.ts"
 import { timeEncoding } from "../pipeline/slowEncoding.ts"
@@ -51,3 +55,13 @@ export const updateIndexes = (
     return Effect.succeed({ ...unchangedResult(state), reply: Exit.fail(rejection), outcome: "rejected" })
   })
 }
+
+/** Indexes the state with which `start` creates or resets a server. Returns the new `indexes` field of its header. */
+export const indexInitialState = Effect.fnUntraced(
+  function*(server: Recipient, tx: Attempt, header: ServerHeader, state: unknown) {
+    const writer = new IndexWriter(server, tx, header, undefined)
+    const rejection = yield* writer.update(state)
+    if (rejection !== undefined) return yield* rejectedState(rejection.message)
+    return writer.indexes
+  }
+)

@@ -1,12 +1,10 @@
 /**
- * Prepares the actions that a handler requests. Every payload makes a round trip through its schema, and an invalid
- * payload counts as a handler crash. Durable actions are written in the handler's transaction. Ordinary actions run
- * after the commit (`core/actions/actions.ts`) with the decoded payload.
+ * Encodes the durable actions that a handler requests, and appends them to the server's outbox in the handler's
+ * transaction. A worker runs them later, so they survive a crash after the commit.
  */
-import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import { getCodec, roundTrip } from "../../../base/encoding/codec.ts"
+import { roundTrip } from "../../../base/encoding/codec.ts"
 import { canonicalPayload } from "../../../base/encoding/identity.ts"
 import { spanTraceContext } from "../../../base/telemetry/traceContext.ts"
 import { DATA_LIMIT_BYTES } from "../../../jobs/definition/model.ts"
@@ -19,17 +17,8 @@ import { type DurableActionData, getActionJobModels } from "../../features/outbo
 import type { OutboxEntry } from "../../features/outbox/layout.ts"
 import { appendToOutbox } from "../../features/outbox/storage.ts"
 import { checkPayloadSize, invalidPayload } from "../../storage/payloadErrors.ts"
-import { HandlerCrash, type HandlerResult } from "../handlers/invoke.ts"
+import type { HandlerResult } from "../handlers/invoke.ts"
 import type { ServerInstance } from "../instance/instance.ts"
-
-/** The actions of one message, ready for the commit. */
-export interface PreparedActions {
-  readonly durable: ReadonlyArray<OutboxEntry>
-  /** The actions that are not durable. They run after the commit, at most once. */
-  readonly ordinary: ReadonlyArray<ActionRequest>
-}
-
-export const NO_ACTIONS: PreparedActions = { durable: [], ordinary: [] }
 
 const encodeDurable = (
   server: ServerInstance,
@@ -53,40 +42,29 @@ const continuationOf = ({ definition: { actions, hosted, name }, keys }: ServerI
   return tag === undefined ? undefined : { name, hosted, tuid: keys.tuid, tag }
 }
 
-const decodeOrdinary = (server: ServerInstance, request: ActionRequest): Result.Result<ActionRequest, unknown> => {
-  const schema = server.definition.actions.get(request.tag)!.payload
-  return schema === undefined ? Result.succeed(request) : Result.mapBoth(roundTrip(getCodec(schema), request.payload), {
-    onSuccess: ({ value }) => ({ ...request, payload: value }),
-    onFailure: (problem) => invalidPayload(server, request.tag, problem)
-  })
-}
+export type DurableActions = ReadonlyArray<OutboxEntry>
 
-/** Encodes the actions that a message requests. An invalid or oversized payload counts as a handler crash. */
-export const prepareActions = (
+/** Fails if a payload is invalid or too large. The actions continue the trace of `span`, which is their handler's. */
+export const encodeDurableActions = (
   server: ServerInstance,
   tx: Attempt,
-  tag: string,
-  { actions, span }: HandlerResult
-): Effect.Effect<PreparedActions, HandlerCrash> => {
+  requests: ReadonlyArray<ActionRequest>,
+  span: HandlerResult["span"]
+): Result.Result<DurableActions, unknown> => {
   const trace = span && traceToStore(tx, spanTraceContext(span))
-  const isDurable = (request: ActionRequest) => server.definition.actions.get(request.tag)!.durable !== undefined
-  const toDurable = (request: ActionRequest) =>
+  const toEntry = (request: ActionRequest) =>
     Result.map(
       encodeDurable(server, tx, request),
       (entry) => ({ ...entry, trace, onEnd: continuationOf(server, entry.tag) })
     )
-  const prepared = Result.all({
-    durable: Result.all(actions.filter(isDurable).map(toDurable)),
-    ordinary: Result.all(actions.filter((action) => !isDurable(action)).map((action) => decodeOrdinary(server, action)))
-  })
-  return Effect.fromResult(Result.mapError(prepared, (error) => new HandlerCrash(tag, Cause.die(error))))
+  return Result.all(requests.map(toEntry))
 }
 
 /** Appends durable actions to the outbox. */
 export const enqueueDurableActions = (
   server: ServerInstance,
   tx: Attempt,
-  entries: ReadonlyArray<OutboxEntry>
+  entries: DurableActions
 ): Effect.Effect<void> => {
   if (entries.length === 0) return Effect.void
   const tags = new Set(entries.map(({ tag }) => tag))

@@ -1,5 +1,5 @@
 /**
- * Termination (`DgenServer.terminate`). The commit deletes the server's header, state, timers and list entry.
+ * Termination (`DgenServer.terminate`). The commit deletes the server's header, state, index rows, timers and list entry.
  *
  * 1. A call that awaits a deferred reply can no longer get one. It fails with `ServerKilled`, and its idempotency
  *    record is freed.
@@ -10,10 +10,9 @@
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../../Transaction.ts"
 import { ServerList } from "../../../queue/readyIndex.ts"
-import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import { notifyDeleted } from "../../api/kill.ts"
 import { getEventLogKeys } from "../../features/events/layout.ts"
 import { terminateLog } from "../../features/events/removal.ts"
+import { deleteIndexRows } from "../../features/indexes/storage.ts"
 import { openAgenda } from "../../storage/agenda/access.ts"
 import { notifyExpiry } from "../../storage/agenda/expiry.ts"
 import { initialHeader } from "../../storage/header.ts"
@@ -22,22 +21,21 @@ import { States, SubscriptionsEnded } from "../../storage/layout.ts"
 import { loadFailureKey } from "../../storage/loadFailure.ts"
 import { clearUnusedCounters } from "../../storage/queueCounters.ts"
 import type { ServerRecord } from "../../storage/state.ts"
-import { hasStateRows } from "../../storage/stateWrite.ts"
+import { hasStateRows, notifyDeleted } from "../../storage/stateWrite.ts"
 import * as Replies from "../client/replyCodec.ts"
 import { CallerSet, readDeferredCalls } from "../client/replyDelivery.ts"
-import type { ServerInstance } from "../instance/instance.ts"
+import type { Batch } from "../pipeline/model.ts"
 
 /**
  * Terminates a server in this transaction. `state` is the last state before termination, which the batch's actions
  * receive.
  */
 export const terminate = Effect.fnUntraced(function*(
-  server: ServerInstance,
-  tx: Attempt,
-  loaded: ServerRecord,
+  { indexWriter, loaded, server, tx }: Batch,
   state: unknown
 ): Effect.fn.Return<ServerRecord, never, Transaction> {
   const { keys } = server
+  if ((indexWriter ?? loaded.header).indexes !== undefined) yield* deleteIndexRows(tx, keys)
   if (hasStateRows(loaded)) States.of(keys).clear(tx, [])
   const callers = new CallerSet()
   for (const { key, rawKey } of yield* readDeferredCalls(tx, keys)) {

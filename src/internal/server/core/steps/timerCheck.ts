@@ -2,12 +2,14 @@
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
 import { capSleep } from "../../../base/time/clock.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { exemptFromComparison } from "../../../store/transaction/strictMode.ts"
 import type { ServerHeader } from "../../storage/header.ts"
 import { fireDueTimers } from "../../storage/timers/fire.ts"
 import { type ConsumerState, millisUntilNextTimer } from "../consumer/consumerState.ts"
+import type { DecodedEnvelope } from "../consumer/undecodable.ts"
 import type { ServerInstance } from "../instance/instance.ts"
 import { readAlarmMillis } from "./readyMarker.ts"
 
@@ -18,8 +20,11 @@ const TIMER_CHECK_INTERVAL_MILLIS = 1_000
 const EXPIRY_CHECK_INTERVAL_MILLIS = 60 * 60_000
 
 /** Returns whether a known timer is due, or enough time has passed that an earlier timer may have been set. */
-export const shouldCheckTimers = ({ timers }: ConsumerState, nowMillis: number): boolean =>
-  nowMillis >= timers.dueMillis || Math.abs(nowMillis - timers.checkedMillis) >= TIMER_CHECK_INTERVAL_MILLIS
+export const shouldCheckTimers = ({ hasFiredTimers, timers }: ConsumerState, nowMillis: number): boolean => {
+  // Messages go first after a batch that fired timers, so that timers cannot starve them.
+  if (hasFiredTimers) return false
+  return nowMillis >= timers.dueMillis || Math.abs(nowMillis - timers.checkedMillis) >= TIMER_CHECK_INTERVAL_MILLIS
+}
 
 /**
  * Fires the due timers and deletes expired idempotency records. Returns whether any timer was due. `isBusy` means that
@@ -74,4 +79,24 @@ const millisUntilNextExpiry = (
   if (nextExpiryMillis === Infinity && header?.hasIdempotencyRecords !== true) return Infinity
   const millis = Math.max(1, nextExpiryMillis - nowMillis)
   return capSleep(Context.get(context, Clock.Clock), millis, EXPIRY_CHECK_INTERVAL_MILLIS)
+}
+
+/** Records for `shouldCheckTimers`, once the batch has committed, whether it fired timers. */
+export const recordTimerCheck = (tx: Attempt, consumer: ConsumerState, hasFiredTimers: boolean): void => {
+  if (hasFiredTimers === consumer.hasFiredTimers) return
+  tx.onCommit.push(() => {
+    consumer.hasFiredTimers = hasFiredTimers
+  })
+}
+
+/**
+ * Returns whether a timer's message became due after the batch began. The batch's time is taken before its snapshot, so
+ * the handler would see a time before the due time. The message is left to the next batch.
+ */
+export const becameDueLater = (tx: Attempt, clock: Clock.Clock, envelope: DecodedEnvelope): boolean => {
+  const dueMillis = Result.getOrUndefined(envelope)?.timer?.due
+  if (dueMillis === undefined || dueMillis <= tx.timeMillis) return false
+  exemptFromComparison(tx)
+  // A timer that a faster clock has fired must not block the queue.
+  return dueMillis <= clock.currentTimeMillisUnsafe()
 }

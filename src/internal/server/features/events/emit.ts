@@ -7,16 +7,16 @@ import { traced } from "../../../base/telemetry/tracing.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { dieIfAborted } from "../../../store/transaction/failures.ts"
 import { guardOperation } from "../../../store/transaction/operationGuard.ts"
-import { MAX_MESSAGE_BYTES } from "../../core/client/enqueue.ts"
 import type { InvalidOption, InvalidPayload, PayloadTooLarge } from "../../definition/errors/errors.ts"
 import type { Definition, EventLogDefinition } from "../../definition/model.ts"
 import { invalidOption } from "../../definition/parse.ts"
 import { serverIdentity } from "../../storage/layout.ts"
 import { declareEventSecrets, hasSecretEvents } from "../../storage/manifest.ts"
-import { checkPayloadSize, invalidPayload } from "../../storage/payloadErrors.ts"
+import { checkPayloadSize, invalidPayload, MAX_MESSAGE_BYTES } from "../../storage/payloadErrors.ts"
 import type { ServerAccess } from "../../storage/serverAccess.ts"
 import type { ClientTarget, Recipient } from "../../storage/target.ts"
 import { type EncodedEvent, encodeEvent } from "./entry.ts"
+import { type EventLogKeys, getEventLogKeys } from "./layout.ts"
 import { appendEvent } from "./log.ts"
 import { ensureRetention } from "./maintenance.ts"
 import { getEventMetrics } from "./metrics.ts"
@@ -50,7 +50,8 @@ const append = (
   encoded: EncodedEvent,
   context: Context.Context<never>
 ): void => {
-  appendEvent(tx, keys.eventLog, encoded)
+  keys.eventLog ??= getEventLogKeys(tx.prefix, definition.name, keys.tuid)
+  appendEvent(tx, keys.eventLog as EventLogKeys, encoded)
   tx.onCommit.push(() => recordMetricSync(getEventMetrics(definition.name).emitted, 1, context))
   ensureRetention(tx.keyspace, definition)
 }

@@ -26,12 +26,12 @@ import * as Envelopes from "../../../queue/envelope.ts"
 import * as Queue from "../../../queue/queue.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { storeTimeMillis } from "../../../store/transaction/storeTime.ts"
-import type { ServerInstance } from "../../core/instance/instance.ts"
 import { openAgenda, readAgenda } from "../agenda/access.ts"
 import type { Agenda } from "../agenda/agenda.ts"
 import { sweepExpired } from "../agenda/markerExpiry.ts"
 import { sweep } from "../idempotency/records.ts"
 import type { ServerKeys } from "../layout.ts"
+import type { Recipient } from "../target.ts"
 import * as TimerMessages from "./messages.ts"
 import { toOccurrences } from "./options.ts"
 import { readFirstDue, readSomeTimers, type SomeTimers } from "./read.ts"
@@ -83,7 +83,7 @@ export interface TimerFireResult {
  * if no timer fired and the alarm is set to the next timer.
  */
 export const fireDueTimers = Effect.fnUntraced(function*(
-  server: Pick<ServerInstance, "definition" | "keys" | "name">,
+  server: Recipient & { readonly name: string },
   tx: Attempt,
   hasIdempotencyRecords: boolean = false,
   rescheduleState: RescheduleState = { rescheduledMillis: -Infinity }

@@ -1,0 +1,87 @@
+/**
+ * Decides whether a message is at fault when its batch fails. Only then may the failure count as a delivery attempt:
+ * otherwise a slow store or an unreadable state would turn valid messages into dead letters.
+ */
+import * as Cause from "effect/Cause"
+import * as Effect from "effect/Effect"
+import type { BackendError } from "../../../../BackendError.ts"
+import { StateError } from "../../../../StateCodec.ts"
+import { isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
+import { isResolved } from "../../../base/runtime/eager.ts"
+import { isCausedByTransaction } from "../../../store/transaction/failures.ts"
+import { OutdatedState } from "../../storage/state.ts"
+import type { Limit } from "../actions/limit.ts"
+import { isImpure, recallImpure, rememberImpure } from "../deadLetters/impureMessages.ts"
+import { HandlerCrash, type IncomingMessage } from "../handlers/invoke.ts"
+import { type ServerInstance, UnreadableState } from "../instance/instance.ts"
+import type { BatchProgress } from "./model.ts"
+import { type Batch } from "./model.ts"
+import { rejectIfSlow } from "./slowEncoding.ts"
+
+/** Aborts the transaction of an out-of-band message that would lock or terminate a locked server. */
+export class LockedCrash extends HandlerCrash {
+  constructor(tag: string) {
+    super(tag, Cause.empty)
+  }
+}
+
+/** Aborts the transaction of a direct message whose locked handler or actions would exceed a limit. */
+export class LimitCrash extends HandlerCrash {
+  readonly limit: Limit
+  constructor(tag: string, limit: Limit) {
+    super(tag, Cause.empty)
+    this.limit = limit
+  }
+}
+
+/** Reports a defect as a crash of the message that the attempt started last. */
+export const crashOnDefect = <A, E, R>(
+  progress: BatchProgress,
+  effect: Effect.Effect<A, E, R>
+): Effect.Effect<A, E | HandlerCrash, R> =>
+  isResolved(effect as Effect.Effect<A, E>)
+    ? effect
+    : Effect.catchDefect(effect, (defect) => Effect.fail(new HandlerCrash(progress.tag, Cause.die(defect))))
+
+/** Remembers a message whose handler proves impure, so that its next attempt fails without repeating the side effect. */
+export const rememberingImpure = <A, R>(
+  server: ServerInstance,
+  progress: BatchProgress,
+  effect: Effect.Effect<A, HandlerCrash | UnreadableState, R>
+): Effect.Effect<A, HandlerCrash | UnreadableState, R> => {
+  if (isResolved(effect as Effect.Effect<A>)) return effect
+  return Effect.mapError(effect, (error) => {
+    if (error._tag === "Crash" && isImpure(error.cause)) rememberImpure(server, progress.input!, error.cause)
+    return error
+  })
+}
+
+/** Returns the crash of a message that must not run again: its handler was impure, or its state was too slow to encode. */
+export const recallCrash = (batch: Batch, input: IncomingMessage): HandlerCrash | undefined =>
+  (batch.source.kind === "lock" ? undefined : recallImpure(batch.server, input)) ?? rejectIfSlow(batch, input)
+
+/**
+ * Returns whether the message that ran last caused an error of its transaction. A transaction also takes too long if
+ * the store is slow or the state is large, so that counts only if the handler itself was slow.
+ */
+export const isCausedByMessage = (progress: BatchProgress, error: BackendError): boolean =>
+  error.reason._tag === "TransactionTooOld"
+    ? progress.startedCount > 0 && progress.runner?.isHandlerSlow === true
+    : isCausedByTransaction(error) && !progress.isInStateTransfer
+
+/**
+ * Attributes a failed write of the state. If the loaded state cannot be written either, for example because a migration
+ * produced an oversized key, no message is at fault.
+ */
+export const toSaveFailure = (batch: Batch, error: unknown): HandlerCrash | UnreadableState => {
+  // A migration that does not fit beside the writes of several messages can fit in a shorter batch.
+  if (error instanceof UnreadableState && batch.applied.length === 1) return error
+  if (isInstanceOf(error, StateError) && isCausedByLoadedState(batch, error)) return new UnreadableState(error)
+  return new HandlerCrash(batch.progress.tag, Cause.die(error))
+}
+
+const isCausedByLoadedState = ({ loaded: { state, stored }, server }: Batch, error: StateError): boolean => {
+  if (error.reason !== "Rejected" || stored === undefined) return false
+  const mayBeUnstorable = stored instanceof OutdatedState ? stored.draft === undefined : error.field !== ""
+  return mayBeUnstorable && server.codec.preview(server.keys.state, undefined, state) === undefined
+}

@@ -1,0 +1,40 @@
+/**
+ * A host limits how many locked handlers and actions its servers run at once. These steps take a permit before the commit,
+ * while the message can still be left for later.
+ */
+import * as Envelopes from "../../../queue/envelope.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { exemptFromComparison } from "../../../store/transaction/strictMode.ts"
+import type { PreparedActions } from "../actions/prepare.ts"
+import type { ConsumerState } from "../consumer/consumerState.ts"
+import type { HandlerResult, IncomingMessage } from "../handlers/invoke.ts"
+import type { ServerInstance } from "../instance/instance.ts"
+import { LimitCrash } from "../pipeline/failures.ts"
+import type { Batch } from "../pipeline/model.ts"
+
+/** Returns whether a message may run now. One that may lock takes the host's lock permit, if one is free. */
+export const tryAcquireLockPermit = (tx: Attempt, consumer: ConsumerState, input: IncomingMessage): boolean => {
+  const mayLock = input.message.locks && !Envelopes.isExpired(input, tx.timeMillis)
+  if (!mayLock || consumer.lockPermit === undefined) return true
+  const hasPermit = consumer.lockPermit.tryAcquire()
+  if (!hasPermit) exemptFromComparison(tx)
+  return hasPermit
+}
+
+/** Takes the permit for a direct message's locked handler or actions. Returns the failure of the batch if none is free. */
+export const checkHostLimit = (
+  { applied, server, source }: Batch,
+  tag: string,
+  handled: HandlerResult,
+  actions: PreparedActions
+): LimitCrash | undefined => {
+  const limit = hostLimitFor(server, handled, actions)
+  if (limit === undefined || source.tryAcquire === undefined) return undefined
+  return source.tryAcquire(applied.length, limit) ? undefined : new LimitCrash(tag, limit)
+}
+
+/** Returns the limit of the host against which the side effects of a message count, if any. */
+const hostLimitFor = ({ host }: ServerInstance, { locks }: HandlerResult, actions: PreparedActions) => {
+  if (locks) return host?.lockLimit
+  return actions.ordinary.length > 0 ? host?.actionLimit : undefined
+}

@@ -1,0 +1,100 @@
+/**
+ * Refuses a message before its handler runs, and tells its caller why. The checks have this order:
+ *
+ * 1. The timer that sent the message has been cancelled or replaced.
+ * 2. The message is a duplicate. It gets the reply of its original even if it has expired, because the original took effect.
+ * 3. Its `timeToLive` has ended.
+ * 4. Its idempotency key would exceed `maxIdempotencyKeys`.
+ */
+import * as Effect from "effect/Effect"
+import { isExpired } from "../../../queue/envelope.ts"
+import type { Message } from "../../definition/model.ts"
+import { acceptTimerMessage } from "../../storage/timers/validity.ts"
+import { NO_ACTIONS } from "../actions/prepare.ts"
+import * as Replies from "../client/replyCodec.ts"
+import type { HandlerCrash } from "../handlers/invoke.ts"
+import { unchangedResult } from "../handlers/invoke.ts"
+import type { ServerInstance } from "../instance/instance.ts"
+import type { AppliedMessage, Batch, Delivery } from "../pipeline/model.ts"
+import { sendReply } from "../pipeline/reply.ts"
+import { deduplicate, type DeduplicationResult } from "./deduplicate.ts"
+import { updateIndexes } from "./indexes.ts"
+
+/** Returns the result of a refused message, or `undefined` if its handler must run. Opens the idempotency record of a new key. */
+export const tryRefuse = (
+  batch: Batch,
+  delivery: Delivery,
+  state: unknown
+): Effect.Effect<AppliedMessage | undefined, HandlerCrash> => {
+  if (delivery.timer === undefined) return refuseByKeyOrExpiry(batch, delivery, state)
+  return Effect.flatMapEager(
+    acceptTimerMessage(batch.tx, batch.server.keys, delivery.timer),
+    (isValid) => isValid ? refuseByKeyOrExpiry(batch, delivery, state) : dropStaleTimer(batch, delivery, state)
+  )
+}
+
+/** The indexes are updated although no handler runs, because the writes of `init` can still create the server. */
+const dropStaleTimer = (batch: Batch, delivery: Delivery, state: unknown) =>
+  Effect.mapEager(
+    updateIndexes(batch, delivery.input, state, unchangedResult(state)),
+    () => unhandled(delivery, "staleTimer", state)
+  )
+
+const refuseByKeyOrExpiry = (
+  batch: Batch,
+  delivery: Delivery,
+  state: unknown
+): Effect.Effect<AppliedMessage | undefined> => {
+  const { server, source, tx } = batch
+  const { data, input } = delivery
+  // A message that holds the lock passed these checks when it took the lock.
+  if (source.kind === "lock") return Effect.undefined
+  if (input.key === undefined) {
+    return isExpired(input, tx.timeMillis) ? refuse(batch, delivery, state, { _tag: "Expired" }) : Effect.undefined
+  }
+  return Effect.flatMapEager(
+    deduplicate(server, tx, input, input.key, data),
+    (lookup) => lookup._tag === "Fresh" ? Effect.undefined : refuse(batch, delivery, state, lookup)
+  )
+}
+
+/** The reason why a message does not reach its handler. */
+type Refusal = Exclude<DeduplicationResult, { _tag: "Fresh" }>
+
+const refuse = (batch: Batch, delivery: Delivery, state: unknown, refusal: Refusal): Effect.Effect<AppliedMessage> => {
+  const { caller, message } = delivery.input
+  const reply = refusalReply(batch.server, refusal)
+  const sent = caller === undefined ? Effect.void : sendReply(batch, message, caller, reply)
+  return Effect.mapEager(sent, () => ({ ...unhandled(delivery, refusalOutcome(message, refusal), state), reply }))
+}
+
+const refusalReply = ({ definition }: ServerInstance, refusal: Refusal): Uint8Array => {
+  switch (refusal._tag) {
+    case "Duplicate":
+      return refusal.reply
+    case "Expired":
+      return Replies.expired
+    case "TooManyKeys":
+      return Replies.tooManyKeys(definition.maxIdempotencyKeys)
+  }
+}
+
+const refusalOutcome = (message: Message, refusal: Refusal): AppliedMessage["outcome"] => {
+  if (refusal._tag === "Expired") return "expired"
+  if (refusal._tag === "Duplicate") return "duplicate"
+  // `tooManyKeys` makes the message a dead letter. A call needs none, because its caller gets the error.
+  return message.kind === "call" ? "rejected" : "tooManyKeys"
+}
+
+/** Returns the result of a message whose handler has not run or has not finished. */
+export const unhandled = (delivery: Delivery, outcome: AppliedMessage["outcome"], state: unknown): AppliedMessage => (
+  { delivery, handled: undefined, outcome, reply: undefined, actions: NO_ACTIONS, state }
+)
+
+/** Returns, before a message is applied, whether `changesNothing` can be true of its result. */
+export const mayBeRefused = ({ definition }: ServerInstance, { input }: Delivery): boolean =>
+  definition.indexes.length > 0 || input.key !== undefined || input.expiresMillis !== undefined
+
+/** Returns whether the message has expired, or a unique index or its idempotency key has refused it. */
+export const changesNothing = ({ outcome }: AppliedMessage): boolean =>
+  outcome === "rejected" || outcome === "duplicate" || outcome === "tooManyKeys" || outcome === "expired"
