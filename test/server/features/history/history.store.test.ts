@@ -231,6 +231,22 @@ storeSuite((store, backend) =>
       })
     )
 
+    for (const terminates of [false, true]) {
+      test(
+        `a version without a history deletes the stored one when it ${
+          terminates ? "terminates" : "changes"
+        } the server`,
+        Effect.gen(function*() {
+          yield* Tenant.transact(till(5).addTx(1))
+          assert.isNotEmpty(yield* rows)
+          const client = yield* till(0).host()
+          if (terminates) yield* client.call("Close")
+          else yield* client.call("Add", 1)
+          assert.isEmpty(yield* rows)
+        })
+      )
+    }
+
     test(
       "terminate, kill and purge delete the history, and a message that leaves a server unstored creates none",
       Effect.gen(function*() {

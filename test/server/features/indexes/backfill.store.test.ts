@@ -6,8 +6,16 @@ import { chunksOf } from "effect/Array"
 import { withoutFallbackTimers } from "../../../support/fallbackTimers.ts"
 import { idle } from "../../../support/idle.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
-import { captureLogs, conflict, inTenant, interceptedTenant, makeTests, until } from "../../support.ts"
-import { Current, emailIndex, findings, LowerCase, makeUsers, Newer, Unindexed, writes } from "./users.ts"
+import {
+  captureLogs,
+  conflict,
+  inTenant,
+  interceptedTenant,
+  makeTests,
+  otherTenantLayer,
+  until
+} from "../../support.ts"
+import { Current, emailIndex, findings, LowerCase, makeUsers, Newer, State, Unindexed, writes } from "./users.ts"
 
 const { client, emailsWhenReady, status } = Current
 
@@ -190,6 +198,38 @@ storeSuite((name, backend) => {
         yield* idle
         yield* Unindexed.write("ada", "d@")
         assert.deepStrictEqual(yield* emailsWhenReady, ["b@ bob", "d@ ada"])
+      })
+    )
+
+    for (const reset of [false, true]) {
+      test(
+        `a process that lacks an index marks a server that it ${reset ? "resets" : "creates"} with start`,
+        Effect.gen(function*() {
+          yield* Current.write(reset ? "twin" : "ada", reset ? "old@" : null)
+          assert.strictEqual(yield* status, "ready")
+          const Started = DgenServer.Service<unknown>()("User", { state: State, messages: { Peek: DgenServer.cast() } })
+          const behaviour = Started.behaviour({
+            init: Effect.succeed({ email: "twin@", tags: [], count: 0 }),
+            handlers: { Peek: (_, state) => DgenServer.noReply(state) }
+          })
+          yield* Effect.scoped(inTenant(yield* otherTenantLayer)(Started.start(behaviour, { tuid: ["twin"], reset })))
+          assert.strictEqual(yield* status, "unindexed")
+          yield* Current.startHost
+          assert.deepStrictEqual([yield* emailsWhenReady, yield* findings], [["twin@ twin"], []])
+        })
+      )
+    }
+
+    test(
+      "a host that lacks an index marks a server that it creates for the message of a cancelled timer",
+      Effect.gen(function*() {
+        yield* Current.write("ada", "a@")
+        yield* Layer.build(Unindexed.layer())
+        const twin = yield* Unindexed.client("twin")
+        // `init` cancels this timer, so no handler runs.
+        yield* twin.castLater("CastEmail", "late@", { delay: 0, id: "late" })
+        yield* until(twin.state, (state) => state !== undefined)
+        assert.deepStrictEqual([yield* status, yield* Current.lookUp("twin@")], ["unindexed", "twin"])
       })
     )
 

@@ -3,7 +3,7 @@ import { Effect, Exit, Layer, Schema, Scope, Stream } from "effect"
 import { Admin, DgenQueue, DgenServer, Tenant, Transaction, type Tuple } from "effect-dgen"
 import { inTenant, otherTenantLayer, until } from "../../support.ts"
 
-const State = Schema.Struct({
+export const State = Schema.Struct({
   email: Schema.NullOr(Schema.String),
   tags: Schema.Array(Schema.Tuple([Schema.String, Schema.Int])),
   count: Schema.Int

@@ -126,6 +126,26 @@ storeSuite((name, backend) => {
       })
     )
     test(
+      "a version without maxQueueLength forgets that a key is queued when it handles the message",
+      Effect.gen(function*() {
+        const messages = { Note: DgenServer.cast({ payload: Schema.Int }) }
+        class Unlimited
+          extends DgenServer.Service<Unlimited>()("Till", { hosted: true, state: Schema.Int, messages })
+        {}
+        const unlimited = Unlimited.behaviour({
+          init: Effect.succeed(0),
+          handlers: { Note: (amount, total) => DgenServer.noReply(total + amount) }
+        })
+        const tables = Effect.map(scan(address.tuid), (keys) => keys.map(([kind]) => kind))
+        const client = yield* Till.client(address)
+        yield* client.cast("Note", 1, noted)
+        assert.include(yield* tables, "idemQueued")
+        yield* inTenant(yield* otherTenantLayer)(Layer.build(Unlimited.layerHost(unlimited)))
+        yield* until(client.state, (total) => total === 1)
+        assert.notInclude(yield* tables, "idemQueued")
+      })
+    )
+    test(
       "a resent call whose original holds the lock is not enqueued",
       Effect.gen(function*() {
         const { local, release, remote } = yield* lockAfterPayment
