@@ -38,6 +38,20 @@ layer(layerTestServer(), { excludeTestServices: true })("hostile HTTP clients", 
       assert.strictEqual(yield* statusWith({ cookie: "session=ada" }), 200)
     }))
 
+  it.effect("a reverse proxy may add the default port of the page's scheme to the Host header", () =>
+    Effect.gen(function*() {
+      const statusOf = (origin: string, host: string) => {
+        const headers = [JSON_TYPE, "Content-Length: 3", "Cookie: session=ada", `Origin: ${origin}`]
+        const head = requestHead("/small/echo/1", ...headers).replace(/^Host: .*/m, `Host: ${host}`)
+        return Effect.map(sendRaw(head, `"a"`), parseStatus)
+      }
+      assert.strictEqual(yield* statusOf("https://shop.example", "shop.example:443"), 200)
+      assert.strictEqual(yield* statusOf("http://shop.example", "shop.example:80"), 200)
+      assert.strictEqual(yield* statusOf("http://shop.example", "shop.example:443"), 403)
+      assert.strictEqual(yield* statusOf("https://shop.example", "shop.example:8443"), 403)
+      assert.strictEqual(yield* statusOf("https://shop.example:8443", "shop.example"), 403)
+    }))
+
   describe("bodies", () => {
     it.effect("an oversized body gets 413, with or without Content-Length", () =>
       Effect.gen(function*() {

@@ -28,7 +28,10 @@ export const isCrossOrigin = (request: RequestHead): boolean => {
   // The browser's own verdict holds even if a reverse proxy has replaced `Host`. Plain HTTP and WebSockets can lack it.
   if (site === "same-origin") return false
   if (site !== undefined && site !== "none") return true
-  return origin !== undefined && (hostOf(origin) ?? origin) !== requestHost(request)
+  if (origin === undefined) return false
+  // An origin omits the default port of its scheme, which a reverse proxy may add to `Host`.
+  const defaultPort = origin.startsWith("https:") ? /:443$/ : /:80$/
+  return (hostOf(origin) ?? origin) !== requestHost(request)?.replace(defaultPort, "")
 }
 
 /** Returns whether a request has credentials that a browser adds by itself, whichever page sends the request. */
