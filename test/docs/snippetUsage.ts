@@ -8,12 +8,20 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
   "docs/guides/jobs.md": { ImportsWorker: "await $start(ImportsWorker)" },
   "docs/guides/actions.md": { requeueDeadActions: "await $run(requeueDeadActions, OrdersHost)" },
   "docs/guides/promises.md": {
-    stockOf: `const take = async (body: string) => (await app.request("/stock/plums", { method: "POST", body })).status
-      const statuses = [await take('{"count":1}'), await take('{"count":11}'), await take("{}")].join()
+    stockOf: `const take = async (body: string, headers = {}) =>
+        (await app.request("/stock/plums", { method: "POST", body, headers })).status
+      const statuses = [
+        await take('{"count":1}'),
+        await take('{"count":11}'),
+        await take("{}"),
+        await take('{"count":1}'.padEnd(1_000_001)),
+        await take('{"count":1}', { cookie: "session=ada", origin: "http://localhost:8080" }),
+        await take('{"count":1}', { cookie: "session=ada", origin: "http://localhost" })
+      ].join()
       const live = (await app.request("/stock/plums/live")).body!.getReader()
       await live.read()
       await live.cancel()
-      if (statuses !== "200,409,400") throw new Error(statuses)`
+      if (statuses !== "200,409,400,413,403,200") throw new Error(statuses)`
   },
   "docs/guides/rpc-and-http.md": {
     RoomsLive: "await $start(Layer.provide(RoomsLive, LoginLive))",
