@@ -200,7 +200,7 @@ export const layer = (path: ReadonlyArray<string>): Layer.Layer<Tenant, BackendE
  * take up to 5 seconds. No attempt starts more than 30 seconds after the first; `transact` then fails with the error of
  * the last attempt. An effect that makes thousands of reads and writes and runs out of time gives up sooner, so import data
  * in batches. Time spent waiting for other transactions of this process that call the same servers does not count.
- * In an overloaded process, a transaction waits for its turn, and newer ones can overtake it. If too many wait, it fails with the
+ * In an overloaded process, a transaction waits in a queue, and newer ones can overtake it. If too many wait, it fails with the
  * reason `TooManyRequests`, and has had no effect.
  * Unlike in a handler, a promise in the effect is not refused, and starts again in every attempt.
  *

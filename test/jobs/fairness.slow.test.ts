@@ -77,7 +77,7 @@ describe("the share of a concurrency key", () => {
   })
 
   for (const slots of [1, 7]) {
-    test(`each of 50 keys gets its turn before any key gets a fourth, with a concurrency of ${slots}`, function*() {
+    test(`each of 50 keys gets a slot before any key gets a fourth, with a concurrency of ${slots}`, function*() {
       const runs = new Runs(() => 100)
       yield* addJobs(Work, customers(50), 5)
       yield* runs.startWorker(Work, slots)
@@ -88,7 +88,7 @@ describe("the share of a concurrency key", () => {
     })
   }
 
-  test("keys share the jobs of short-lived processes, which remember no turn", function*() {
+  test("keys share the jobs of short-lived processes, which remember no position in the ring", function*() {
     const claimed: Array<string> = []
     const runOne = Effect.flatMap(
       acceptNow(Work),
@@ -121,7 +121,7 @@ describe("the share of a concurrency key", () => {
     assert.closeTo(yield* meanRunning(runs, NO_KEY, 10), 5, 1)
   })
 
-  test("jobs without a key get one turn per round of many keys", function*() {
+  test("jobs without a key get one slot per round of many keys", function*() {
     const runs = new Runs(() => 100)
     yield* Effect.all([addJobs(Work, NO_KEY, 100), addJobs(Work, customers(19), 20)])
     yield* runs.startWorker(Work, 2)
@@ -185,7 +185,7 @@ describe("priorities between concurrency keys", () => {
     assert.isAtMost(runs.running("mixed"), 1)
   })
 
-  test("an urgent backlog with one other job does not take the turns of other keys", function*() {
+  test("an urgent backlog with one other job does not take the slots of other keys", function*() {
     const work = makeWork()
     yield* Effect.all([addJobs(work, "large", 100, { priority: 5 }), addJobs(work, "large")])
     yield* Effect.delay(addJobs(work, customers(40), 2, { priority: 5 }), "1 second")

@@ -1,4 +1,4 @@
-/** Tests what happens between the commits and the turns of a run: crashes, yields and interrupts (rules W9 and W11). */
+/** Tests what happens between the commits and the iterations of a run: crashes, yields and interrupts (rules W9 and W11). */
 import { assert } from "@effect/vitest"
 import { Array, Clock, Effect, Fiber, Latch } from "effect"
 import { Activity } from "effect/workflow"

@@ -100,15 +100,15 @@ workflowSuite("limits", (test) => {
   }
 
   test.slow(
-    "woken and interrupted executions take turns with the backlog of a process",
+    "woken and interrupted executions alternate with the backlog of a process",
     overtakeBacklog(Flow, { concurrency: 1 })
   )
   test(
-    "woken and interrupted executions take turns with the backlog of maxRunning",
+    "woken and interrupted executions alternate with the backlog of maxRunning",
     overtakeBacklog(limited({ maxRunning: 1 }))
   )
   test.slow(
-    "woken and interrupted executions take turns with the backlog of their key",
+    "woken and interrupted executions alternate with the backlog of their key",
     overtakeBacklog(limited(ONE_PER_KEY))
   )
 

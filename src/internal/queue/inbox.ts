@@ -34,7 +34,7 @@ export class InboxKeys extends Table.Instance<typeof ServerSpace> {
     this.definition = definition
   }
 
-  get isHosted(): boolean {
+  get isDefinitionHosted(): boolean {
     return this.definition.hosted
   }
 

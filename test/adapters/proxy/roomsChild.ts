@@ -11,7 +11,7 @@ import { Room, Rooms, Routes, sayIn } from "./rooms.ts"
 
 const measure = Effect.sync(() => {
   // The second collection frees the buffers that the first one found. No other task may run before the measurement: in
-  // one turn of the event loop, subscriptions can encode and drop more bytes than the budget.
+  // one iteration of the event loop, subscriptions can encode and drop more bytes than the budget.
   for (let n = 0; n < 2; n++) gc!()
   const { arrayBuffers, external, heapUsed } = process.memoryUsage()
   return HttpServerResponse.text(String(heapUsed + Math.max(arrayBuffers, external)))

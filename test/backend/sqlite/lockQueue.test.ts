@@ -4,8 +4,8 @@ import { Effect, Fiber } from "effect"
 import * as path from "node:path"
 import { vi } from "vitest"
 import { SqliteFile } from "../../../src/internal/backend/sqlite/database.ts"
-import { CLAIM_AFTER_MILLIS, CLAIM_MILLIS, LockQueue } from "../../../src/internal/backend/sqlite/lockQueue.ts"
-import { NO_CLAIM } from "../../../src/internal/backend/sqlite/versionFile.ts"
+import { LockQueue, REQUEST_AFTER_MILLIS, REQUEST_MILLIS } from "../../../src/internal/backend/sqlite/lockQueue.ts"
+import { NO_LOCK_REQUEST } from "../../../src/internal/backend/sqlite/versionFile.ts"
 import { put, write } from "../../support/driver.ts"
 import { freezeTime } from "../../support/frozenTime.ts"
 import { skipUnless } from "../../support/skipUnless.ts"
@@ -65,12 +65,12 @@ describe("SQLite's write lock", () => {
     yield* Fiber.join(writer)
   })
 
-  lockTest("a process that has waited long for the write lock claims it", function*(fixture) {
+  lockTest("a process that has waited long for the write lock requests it", function*(fixture) {
     const { advance, other, otherQueue, startWrite } = fixture
     other.execute("BEGIN IMMEDIATE")
     const writer = yield* startWrite
     assert.isTrue(otherQueue.mayAcquire())
-    advance(CLAIM_AFTER_MILLIS + 1)
+    advance(REQUEST_AFTER_MILLIS + 1)
     vi.runOnlyPendingTimers()
     other.execute("COMMIT")
     assert.isFalse(otherQueue.mayAcquire())
@@ -79,14 +79,14 @@ describe("SQLite's write lock", () => {
     assert.isTrue(otherQueue.mayAcquire())
   })
 
-  lockTest("a commit respects the claim of a dead process for a limited time", function*(fixture) {
+  lockTest("a commit respects the request of a dead process for a limited time", function*(fixture) {
     const { advance, isWritten, other, startWrite } = fixture
-    other.versionFile.writeClaim(7)
+    other.versionFile.writeLockRequest(7)
     const writer = yield* startWrite
     assert.isFalse(isWritten())
-    advance(CLAIM_MILLIS + 1)
+    advance(REQUEST_MILLIS + 1)
     vi.runOnlyPendingTimers()
     yield* Fiber.join(writer)
-    assert.strictEqual(other.versionFile.readClaim(), NO_CLAIM)
+    assert.strictEqual(other.versionFile.readLockRequest(), NO_LOCK_REQUEST)
   })
 })

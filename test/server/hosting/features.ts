@@ -49,10 +49,10 @@ const followLinks: Step = Effect.fnUntraced(function*(id) {
   return link
 })
 
-/** What a message can do. `claim`, `action` and `key` act through the state, the outcome and the sender. */
+/** What a message can do. `insert`, `action` and `key` act through the state, the outcome and the sender. */
 const STEPS: Record<string, Step> = {
   plain: () => Effect.void,
-  claim: () => Effect.void,
+  insert: () => Effect.void,
   action: () => Effect.void,
   key: () => Effect.void,
   event: (id) => Effect.asVoid(Entity.emitSelfTx(id)),
@@ -88,7 +88,7 @@ export const FEATURES: ReadonlyArray<{ title: string; before?: string; step: str
   { title: "adds a delayed job that exists", before: "delayJob", step: "delayJob", result: "ignored" },
   { title: "starts a workflow", step: "start", result: "started" },
   { title: "starts a workflow that exists", before: "start", step: "start", result: "started" },
-  { title: "moves a unique key", step: "claim" },
+  { title: "moves a unique key", step: "insert" },
   { title: "reads an index", step: "find", result: 0 },
   { title: "reads three keys that depend on each other", before: "writeLinks", step: "followLinks", result: 3 },
   { title: "reads a range", before: "writeLinks", step: "listLinks", result: 3 },
@@ -100,7 +100,7 @@ export const FEATURES: ReadonlyArray<{ title: string; before?: string; step: str
 
 const handle = Effect.fnUntraced(function*({ id, step }: { id: string; step: string }, { count }: { count: number }) {
   const result = JSON.stringify([yield* Effect.orDie(STEPS[step]!(id, count))])
-  const state = step === "claim" ? { count: count + 1, name: id } : { count: count + 1 }
+  const state = step === "insert" ? { count: count + 1, name: id } : { count: count + 1 }
   return { result, state, actions: step === "action" ? [Entity.action("Send", id)] : [] }
 })
 

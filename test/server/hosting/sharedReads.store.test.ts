@@ -138,7 +138,7 @@ storeSuite((name, backend) => {
           const inHost = <A, E>(effect: Effect.Effect<A, E, Tenant.Tenant>) =>
             inTenant(context)(Effect.provide(effect, hosted))
           const client = yield* Entity.client({ tuid: [0] })
-          yield* inHost(callAll("claim", "warm-up", 1))
+          yield* inHost(callAll("insert", "warm-up", 1))
           if (before !== undefined) {
             for (const prefix of ["direct", "queued"]) yield* inHost(callAll(before, prefix, MESSAGES))
           }

@@ -1,10 +1,14 @@
-/** Tests each rule of the request for a pause on one slow transaction. The test plays the other processes. */
+/** Tests each rule of the backoff request on one slow transaction. The test plays the other processes. */
 import { assert, it } from "@effect/vitest"
 import { Array, Effect, type Scope } from "effect"
 import { type Backend, Tenant, Tuple } from "effect-dgen"
 import { Simulation } from "effect-dgen/testing"
 import type { Attempt } from "../../../src/internal/store/transaction/attempt/attempt.ts"
-import { decode, encode, type PauseRequest } from "../../../src/internal/store/transaction/contention/pauseRequest.ts"
+import {
+  type BackoffRequest,
+  decode,
+  encode
+} from "../../../src/internal/store/transaction/contention/backoffRequest.ts"
 import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { inTenant, interceptedTenant } from "../../server/support.ts"
 import { seed } from "../../support/seed.ts"
@@ -23,10 +27,10 @@ const test = (
 
 /** A transaction with such attempts starves from its first conflict. */
 const ATTEMPT_MILLIS = 400
-const PAUSE_MILLIS = 2_000
+const BACKOFF_MILLIS = 2_000
 
-const OLDER: PauseRequest = { id: "older", ticket: 0n, millis: PAUSE_MILLIS }
-const YOUNGER: PauseRequest = { id: "younger", ticket: 2n ** 62n, millis: PAUSE_MILLIS }
+const OLDER: BackoffRequest = { id: "older", ticket: 0n, millis: BACKOFF_MILLIS }
+const YOUNGER: BackoffRequest = { id: "younger", ticket: 2n ** 62n, millis: BACKOFF_MILLIS }
 
 const keyOf = (tx: Attempt, name: string) => Tuple.pack([name], tx.keyspace.userPrefix)
 
@@ -40,18 +44,18 @@ interface Script {
   readonly access?: "read" | "write"
   readonly conflicts?: number
   /** Their request during the last attempt that conflicts, given that attempt's version of the store. */
-  readonly duringAttempt?: (version: bigint) => PauseRequest
+  readonly duringAttempt?: (version: bigint) => BackoffRequest
   /** Their request just before each commit of the transaction's own, and just after it. */
-  readonly beforeRequest?: PauseRequest
-  readonly afterRequest?: PauseRequest
+  readonly beforeRequest?: BackoffRequest
+  readonly afterRequest?: BackoffRequest
 }
 
 /** Returns the wait before each retry, the request that each retry has found, and the request that is left in the end. */
 const run = Effect.fnUntraced(function*({ access = "write", conflicts = 1, ...script }: Script) {
   const others = yield* Effect.context<Tenant.Tenant>()
   const interfere = (name: string, value: Uint8Array) => Effect.orDie(Effect.setContext(write(name, value), others))
-  const ask = (request?: PauseRequest) => request === undefined ? Effect.void : interfere("backoff", encode(request))
-  const atRequest = (request?: PauseRequest) => ({ mutations }: Backend.CommitRequest) =>
+  const ask = (request?: BackoffRequest) => request === undefined ? Effect.void : interfere("backoff", encode(request))
+  const atRequest = (request?: BackoffRequest) => ({ mutations }: Backend.CommitRequest) =>
     mutations.some((write) => write.op === "set" && Buffer.from(write.key).includes("backoff"))
       ? ask(request)
       : Effect.void
@@ -60,11 +64,11 @@ const run = Effect.fnUntraced(function*({ access = "write", conflicts = 1, ...sc
     after: atRequest(script.afterRequest)
   })
   const starts: Array<number> = []
-  const found: Array<PauseRequest | undefined> = []
+  const found: Array<BackoffRequest | undefined> = []
   yield* inTenant(tenant)(Tenant.transact(withAttempt(Effect.fnUntraced(function*(tx) {
     starts.push(tx.timeMillis)
     found.push(yield* readRequest)
-    // As with `callTx`, even the first attempt takes a turn.
+    // As with `callTx`, even the first attempt uses a reservation.
     tx.hasTransactionalCalls = true
     tx.contendFor({ prefixString: "object", backoff: keyOf(tx, "backoff") }, access)
     tx.set(keyOf(tx, "copy"), (yield* tx.get(keyOf(tx, "row"))) ?? Uint8Array.of(0))
@@ -82,14 +86,14 @@ const run = Effect.fnUntraced(function*({ access = "write", conflicts = 1, ...sc
 const assertWaits = (waits: ReadonlyArray<number>, expected: ReadonlyArray<number>) =>
   assert.deepStrictEqual(waits.map((millis) => 50 * Math.round(Math.abs(millis) / 50)), expected)
 
-const assertIsOwn = (request: PauseRequest | undefined) =>
+const assertIsOwn = (request: BackoffRequest | undefined) =>
   assert.approximately(request?.millis ?? 0, 2 * ATTEMPT_MILLIS, 50)
 
 /** The wait after an own request, in which the attempts of the other processes end. */
 const SHORT_MILLIS = ATTEMPT_MILLIS / 4
 
 for (const access of ["write", "read"] as const) {
-  test(`a starving transaction that ${access}s an object requests a pause, and clears it when it commits`, function*() {
+  test(`a starving transaction that ${access}s an object requests a backoff, and clears it when it commits`, function*() {
     const { found, left, waits } = yield* run({ access })
     assertIsOwn(found[0])
     assertWaits(waits, [SHORT_MILLIS])
@@ -103,7 +107,7 @@ test("a starving transaction neither renews its request nor backs off", function
   assertWaits(waits, [SHORT_MILLIS, 0, 0, 0, 0])
 })
 
-test("a transaction pauses once for an older request, for at most three seconds, and then clears it", function*() {
+test("a transaction backs off once for an older request, for at most three seconds, and then clears it", function*() {
   const { left, waits } = yield* run({ duringAttempt: () => ({ ...OLDER, millis: 60_000 }) })
   assertWaits(waits, [3_000])
   assert.isUndefined(left)
@@ -124,15 +128,15 @@ test("a transaction commits in spite of a younger request, and leaves it", funct
 test("a request does not replace an older one that has arrived during its commit", function*() {
   const { found, waits } = yield* run({ beforeRequest: OLDER })
   assert.deepStrictEqual(found, [OLDER])
-  assertWaits(waits, [PAUSE_MILLIS])
+  assertWaits(waits, [BACKOFF_MILLIS])
 })
 
 test("a request is written although a younger one arrives during each of its commits", function*() {
   assertIsOwn((yield* run({ beforeRequest: YOUNGER })).found[0])
 })
 
-test("a transaction that pauses have not helped in twelve conflicts lets a younger one go first", function*() {
+test("a transaction that backoffs have not helped in twelve conflicts lets a younger one go first", function*() {
   const duringAttempt = (ticket: bigint) => ({ ...YOUNGER, ticket })
-  assert.isBelow((yield* run({ conflicts: 11, duringAttempt })).waits.at(-1)!, PAUSE_MILLIS)
-  assert.isAtLeast((yield* run({ conflicts: 12, duringAttempt })).waits.at(-1)!, PAUSE_MILLIS)
+  assert.isBelow((yield* run({ conflicts: 11, duringAttempt })).waits.at(-1)!, BACKOFF_MILLIS)
+  assert.isAtLeast((yield* run({ conflicts: 12, duringAttempt })).waits.at(-1)!, BACKOFF_MILLIS)
 })

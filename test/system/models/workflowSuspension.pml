@@ -208,7 +208,7 @@ reply:
     sawDeadline = isPastDeadline
 #endif
     isInDoubt[me] = false; free(slot); slot = 0; latestWrites = 0
-    /* `workflows/run/driver.ts` (takeTurn, #goBeyondHistory, #startCalls, #wait) */
+    /* `workflows/run/driver.ts` (iterate, #goBeyondHistory, #startCalls, #wait) */
     if
     :: kind == SUSPEND -> sawDeadline = false; goto end /* `workflows/worker/runCache.ts` (add) */
     :: kind == FINISH -> goto abandon

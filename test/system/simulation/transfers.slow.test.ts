@@ -110,7 +110,7 @@ it.live("a slow transaction needs few attempts while three processes share commi
       assert.isBelow(seen.slowestMillis, 3_000)
     })
     for (const seed of SEEDS) yield* simulate(program, seed, 20)
-    // The first attempt loses, and the second has its pause. A commit that has just missed the request rarely spoils that.
+    // The first attempt loses, and the second has its backoff. A commit that has just missed the request rarely spoils that.
     assert.isBelow(attempts, 4 * SEEDS.length)
   }))
 
@@ -122,7 +122,7 @@ it.live("six processes that change one server back off, so that fewer than three
     assert.isBelow(conflicts.get("all")!, 1.5 * seen.runs)
   })))
 
-it.live("two processes that change the same eight servers take turns as a whole, so few commits conflict", () =>
+it.live("two processes that change the same eight servers alternate as a whole, so few commits conflict", () =>
   simulate(Effect.fnUntraced(function*(world) {
     const conflicts: Conflicts = new Map()
     const add = Effect.map(Random.nextIntBetween(0, 7), (index) => account.callTx("Add", 1, at(index)))
@@ -131,7 +131,7 @@ it.live("two processes that change the same eight servers take turns as a whole,
     assert.isBelow(conflicts.get("all")!, 120)
   })))
 
-it.live("a transaction that waits for something else in its turn delays others for a limited time", () =>
+it.live("a transaction that waits for something else with a granted reservation delays others for a limited time", () =>
   simulate(Effect.fnUntraced(function*(world) {
     const commit = Tenant.transact(transfer(0, 1))
     const program = Effect.gen(function*() {

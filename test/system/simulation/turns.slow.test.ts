@@ -56,7 +56,7 @@ const WRITERS: Record<string, Effect.Effect<unknown, unknown, Tenant.Tenant>> = 
 const SPEEDS = {
   "an equally fast process": { latency: 40, host: 0, writer: 0 },
   "a faster process": { latency: 40, host: 150, writer: 0 },
-  // The host is idle most of the time, so a request for a pause rarely arrives during one of its attempts.
+  // The host is idle most of the time, so a backoff request rarely arrives during one of its attempts.
   "a slower process": { latency: 1, host: 0, writer: 200 }
 }
 

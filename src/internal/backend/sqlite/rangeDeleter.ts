@@ -4,7 +4,7 @@
  * Owner: `store.ts`, one instance per store. Every process that has the database open runs a deleter, so the work
  * continues after a crash. A deleter backs off while another process holds the write lock.
  *
- * 1. The number of rows adapts so that a pass takes about `PASS_MILLIS`. Each pass is followed by a pause of at least
+ * 1. The number of rows adapts so that a pass takes about `PASS_MILLIS`. Each pass is followed by a delay of at least
  *    the same length.
  * 2. A failed pass changes nothing. It is retried for as long as the store is open.
  */
@@ -55,8 +55,8 @@ export class RangeDeleter {
   #schedulePass(millis: number): void {
     this.#timer = setTimeout(() => {
       this.#timer = undefined
-      const pauseMillis = this.#runPass()
-      if (this.#file.hasTombstones) this.#schedulePass(pauseMillis)
+      const delayMillis = this.#runPass()
+      if (this.#file.hasTombstones) this.#schedulePass(delayMillis)
     }, millis)
     // If the process exits, deletion resumes when the database is next opened.
     this.#timer.unref()

@@ -146,9 +146,9 @@ export class SqliteStore {
     })
     this.#lockQueue = new LockQueue(file.versionFile, () => this.#flush())
     this.#checkpoints = new CheckpointPolicy(file, {
-      onRestarting: () => this.#lockQueue.claim(),
+      onRestarting: () => this.#lockQueue.request(),
       onUnblocked: () => {
-        this.#lockQueue.removeClaim()
+        this.#lockQueue.removeRequest()
         this.#flush()
       },
       onSyncFailed: (cause) => this.#walSync.fail(cause)

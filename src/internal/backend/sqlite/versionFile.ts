@@ -10,7 +10,7 @@
  *    until the next commit.
  * 3. The file is read before the database. A commit between the two reads can only make the database newer.
  * 4. The write, which follows the sync, also notifies other processes of the commit (see `changeDetector.ts`).
- *    The file also contains the claim on the write lock (see `lockQueue.ts`).
+ *    The file also contains the request for the write lock (see `lockQueue.ts`).
  * 5. An invalid record is ignored and overwritten. A problem with this file never fails a commit or prevents an intact
  *    database from opening. If the file cannot be read or written, only the check is weakened.
  */
@@ -22,12 +22,12 @@ const MAGIC = Buffer.from("dgenver1", "latin1")
 const VERSION_OFFSET = 8
 const CHECKSUM_OFFSET = 16
 const RECORD_BYTES = 20
-const CLAIM_BYTES = 4
-const FILE_BYTES = RECORD_BYTES + CLAIM_BYTES
+const LOCK_REQUEST_BYTES = 4
+const FILE_BYTES = RECORD_BYTES + LOCK_REQUEST_BYTES
 const LITTLE_ENDIAN = true
 
-/** The stored claim if no process claims the write lock. */
-export const NO_CLAIM = 0
+/** The stored request if no process requests the write lock. */
+export const NO_LOCK_REQUEST = 0
 
 /** Flags that avoid following a symbolic link or blocking on a pipe. Windows has neither flag. */
 const OPEN_FLAGS = (fs.constants.O_NOFOLLOW ?? 0) | (fs.constants.O_NONBLOCK ?? 0)
@@ -92,7 +92,7 @@ export class VersionFile {
   readonly minVersion: number
   readonly #database: string
   readonly #readBuffer = Buffer.alloc(RECORD_BYTES)
-  readonly #claimBuffer = Buffer.alloc(CLAIM_BYTES)
+  readonly #lockRequestBuffer = Buffer.alloc(LOCK_REQUEST_BYTES)
   #fd: number | undefined
 
   /** Reads the version file of `database` without creating or modifying it. */
@@ -149,13 +149,15 @@ export class VersionFile {
     this.#writeAt(encodeRecord(version), 0)
   }
 
-  readClaim(): number {
-    return this.#readAt(this.#claimBuffer, RECORD_BYTES) ? this.#claimBuffer.readUInt32LE() : NO_CLAIM
+  readLockRequest(): number {
+    return this.#readAt(this.#lockRequestBuffer, RECORD_BYTES)
+      ? this.#lockRequestBuffer.readUInt32LE()
+      : NO_LOCK_REQUEST
   }
 
-  writeClaim(claim: number): void {
-    this.#claimBuffer.writeUInt32LE(claim)
-    this.#writeAt(this.#claimBuffer, RECORD_BYTES)
+  writeLockRequest(request: number): void {
+    this.#lockRequestBuffer.writeUInt32LE(request)
+    this.#writeAt(this.#lockRequestBuffer, RECORD_BYTES)
   }
 
   /** Causes a file system event in the processes that watch the file, without changing its contents. */

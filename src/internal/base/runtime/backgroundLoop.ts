@@ -52,7 +52,7 @@ export interface RetryOptions {
 }
 
 /** Returns an effect that sleeps for the schedule's next delay each time it runs, even if the schedule has ended. */
-const makePause = (schedule: Schedule.Schedule<unknown, unknown>): Effect.Effect<Effect.Effect<unknown>> =>
+const makeDelay = (schedule: Schedule.Schedule<unknown, unknown>): Effect.Effect<Effect.Effect<unknown>> =>
   Effect.map(
     Schedule.toStepWithSleep(schedule),
     (step) => Effect.catchCause(Effect.suspend(() => step(undefined)), () => sleepWithJitter(MAX_RETRY_MILLIS))
@@ -73,14 +73,14 @@ export const retryUntilSuccess = <A, E, R>(
   options: RetryOptions,
   effect: Effect.Effect<A, E, R>
 ): Effect.Effect<A, never, R> => {
-  const retry = (cause: Cause.Cause<E>, pause: Effect.Effect<unknown>): Effect.Effect<A, never, R> =>
+  const retry = (cause: Cause.Cause<E>, delay: Effect.Effect<unknown>): Effect.Effect<A, never, R> =>
     Effect.andThen(
-      Effect.andThen(report(options, cause), pause),
-      Effect.catchCause(effect, (next) => retry(next, pause))
+      Effect.andThen(report(options, cause), delay),
+      Effect.catchCause(effect, (next) => retry(next, delay))
     )
   return Effect.catchCause(
     effect,
-    (cause) => Effect.flatMap(makePause(options.retry ?? DEFAULT_RETRY), (pause) => retry(cause, pause))
+    (cause) => Effect.flatMap(makeDelay(options.retry ?? DEFAULT_RETRY), (delay) => retry(cause, delay))
   )
 }
 

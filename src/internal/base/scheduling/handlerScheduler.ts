@@ -7,7 +7,7 @@
  * 1. Once the time slice is used up, a handler waits before it starts, and its fibers wait before they continue after any
  *    wait. An interruption is never delayed. Code that follows an `await` runs outside Effect, and cannot be delayed.
  * 2. Each queue has one place among the waiters of its class. A backlog of handlers therefore delays the other work of
- *    that class by one turn, and not by its length.
+ *    that class by one task, and not by its length.
  * 3. A transaction never waits here between its start and its end, because it has a time limit and can hold locks.
  */
 import * as Context from "effect/Context"
@@ -43,17 +43,17 @@ class TaskQueue {
     return first === undefined ? 0 : this.#scheduler.now() - first.sinceMillis
   }
 
-  /** Completes at once, or in the caller's turn. */
-  readonly turn: Effect.Effect<void> = Effect.suspend(() =>
+  /** Completes at once, or when the caller gets a part of a time slice. */
+  readonly awaitSlice: Effect.Effect<void> = Effect.suspend(() =>
     this.mustWait ? Effect.callback((resume) => this.push(() => resume(Effect.void))) : Effect.void
   )
 
   push(run: () => void): void {
     this.#tasks.append({ run, sinceMillis: this.#scheduler.now() })
-    if (this.#status === "empty") this.#requestTurn()
+    if (this.#status === "empty") this.#requestSlice()
   }
 
-  #requestTurn(): void {
+  #requestSlice(): void {
     this.#status = "waiting"
     Effect.runFork(this.#scheduler.next(this.#workClass)).addObserver(() => this.#runTasks())
   }
@@ -64,7 +64,7 @@ class TaskQueue {
       this.#tasks.shift()!.run()
     } while (this.#tasks.first !== undefined && !this.mustWait)
     if (this.#tasks.first === undefined) this.#status = "empty"
-    else this.#requestTurn()
+    else this.#requestSlice()
   }
 }
 
@@ -125,7 +125,7 @@ export const yieldInHandler = (queue: "starts" | "continuations"): Effect.Effect
   Effect.withFiber((fiber) => {
     const scheduler = fiber.getRef(Scheduler.Scheduler)
     return scheduler instanceof HandlerScheduler
-      ? scheduler[queue][fiber.getRef(CurrentWorkClass)].turn
+      ? scheduler[queue][fiber.getRef(CurrentWorkClass)].awaitSlice
       : Effect.void
   })
 

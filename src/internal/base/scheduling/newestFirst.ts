@@ -5,11 +5,11 @@
  * Owner: the queue.
  *
  * 1. A queue that is not standing is served in order.
- * 2. In a standing queue, each caller that leaves gives the newest two turns. The oldest wait longer for each such turn, so more
- *    turns would make more callers leave.
- * 3. Once the oldest entry has waited for ten seconds, the newest get all turns, because a caller can leave without
+ * 2. In a standing queue, each caller that leaves gives the newest two picks. The oldest wait longer for each such pick, so more
+ *    picks would make more callers leave.
+ * 3. Once the oldest entry has waited for ten seconds, the newest get all picks, because a caller can leave without
  *    interrupting its request.
- * 4. Every 16th turn of the newest goes to the oldest entry instead, so none starves.
+ * 4. Every 16th pick of the newest goes to the oldest entry instead, so none starves.
  */
 
 /** A queue is standing once its oldest entry has waited for this long. */
@@ -18,26 +18,26 @@ export const STANDING_MILLIS = 500
 /** Longer than usual timeouts. After the store has stalled for 3 seconds, callers who stay for 5 are all in time in order. */
 const PRESUMED_GONE_MILLIS = 10_000
 
-const TURNS_PER_LEAVING = 2
+const PICKS_PER_LEAVING = 2
 
-const ROUND_TURNS = 16
+const ROUND_PICKS = 16
 
 export class NewestFirst {
-  /** The turns that the newest still get for the callers that have left. */
-  #turns = 0
+  /** The picks that the newest still get for the callers that have left. */
+  #picks = 0
   #positionInRound = 0
 
   /** Records that the caller of a request that had to wait has left, before or after the request's start. */
   recordLeaving(): void {
-    this.#turns += TURNS_PER_LEAVING
+    this.#picks += PICKS_PER_LEAVING
   }
 
-  /** Takes one turn, and returns whether it goes to the newest entry. `oldestMillis` is the wait of the oldest so far. */
-  isTurnOfNewest(oldestMillis: number): boolean {
-    if (oldestMillis <= STANDING_MILLIS) this.#turns = 0
-    if (this.#turns > 0) this.#turns--
+  /** Counts one pick, and returns whether it serves the newest entry. `oldestMillis` is the wait of the oldest so far. */
+  picksNewest(oldestMillis: number): boolean {
+    if (oldestMillis <= STANDING_MILLIS) this.#picks = 0
+    if (this.#picks > 0) this.#picks--
     else if (oldestMillis <= PRESUMED_GONE_MILLIS) return false
-    this.#positionInRound = (this.#positionInRound + 1) % ROUND_TURNS
+    this.#positionInRound = (this.#positionInRound + 1) % ROUND_PICKS
     return this.#positionInRound !== 0
   }
 }

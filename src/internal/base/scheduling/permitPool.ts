@@ -32,7 +32,7 @@ export interface PoolPermit {
   /** The part of the limit that the permit takes. It must be a binary fraction, so that sums are exact. */
   readonly weight: number
   readonly onGrant: () => void
-  /** Whether the permit was granted out of turn. It then takes no part of the limit, so it delays no waiter. */
+  /** Whether the permit was granted ahead of the queue. It then takes no part of the limit, so it delays no waiter. */
   isProbe: boolean
   status: "waiting" | "held" | "released"
   /** The monotonic time at which the permit began to wait, or was granted. */
@@ -168,19 +168,19 @@ export class PermitPool {
   #nextWaiter(): PoolPermit | undefined {
     for (const account of this.#freedAccounts) {
       const { first, last } = account.waiters
-      if (first !== undefined && this.#isBelowShare(account)) return this.#isTurnOfNewest(first) ? last : first
+      if (first !== undefined && this.#isBelowShare(account)) return this.#picksNewest(first) ? last : first
       this.#freedAccounts.delete(account)
     }
     const oldest = this.#limit.hasRoom ? this.#waiters.peek() : undefined
     if (oldest === undefined) return undefined
-    const permit = this.#isTurnOfNewest(oldest) ? this.#waiters.lastOf(oldest.workClass)! : oldest
+    const permit = this.#picksNewest(oldest) ? this.#waiters.lastOf(oldest.workClass)! : oldest
     this.#waiters.charge(permit.workClass, permit.weight)
     return permit
   }
 
-  /** Decides whether this turn of the oldest waiter goes to the newest instead. */
-  #isTurnOfNewest({ account, sinceMillis }: PoolPermit): boolean {
-    return this.#mayReorder() && account.order.isTurnOfNewest(this.#now() - sinceMillis)
+  /** Decides whether the newest waiter is served instead of the oldest. */
+  #picksNewest({ account, sinceMillis }: PoolPermit): boolean {
+    return this.#mayReorder() && account.order.picksNewest(this.#now() - sinceMillis)
   }
 
   #grantWaiters(): void {

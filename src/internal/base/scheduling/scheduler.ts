@@ -84,7 +84,7 @@ export class WorkScheduler {
     return first === undefined ? 0 : this.now() - first.sinceMillis
   }
 
-  /** Completes when it is the caller's turn, after the earlier waiters of its class. */
+  /** Completes when the caller may run in a time slice, after the earlier waiters of its class. */
   next(workClass: SharedClass): Effect.Effect<void> {
     return Effect.callback((resume) => {
       const node = this.#waiters.append({ workClass, sinceMillis: this.now(), resume })

@@ -4,7 +4,7 @@ import type * as Fiber from "effect/Fiber"
 import { optionalReference } from "../runtime/optionalReference.ts"
 
 /**
- * The classes that wait for their turn:
+ * The classes that wait for their share:
  *
  * - `call`: the batches of servers that have a waiting caller.
  * - `delivery`: enqueues, and the reading of notifications and replies. These few transactions each serve many callers, so

@@ -1,6 +1,6 @@
 /**
  * The ready markers of one level, as a ring that a claim walks from its process's position. The queue of the jobs without a
- * key has its place where the ring closes, so it gets one turn per round, like a key.
+ * key has its place where the ring closes, so it is served once per round, like a key.
  *
  * Owner: one claim. The position outlives it, in the job type's runtime.
  */

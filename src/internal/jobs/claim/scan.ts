@@ -63,10 +63,10 @@ export interface ClaimRequest {
   readonly prefetched?: number
   /** The latest due time to claim, in milliseconds since the epoch. It defaults to the current time. */
   readonly maxScheduledTime: number | undefined
-  /** The slots that the caller's jobs occupy. Without them, the lanes take turns. */
+  /** The slots that the caller's jobs occupy. Without them, the lanes are served round-robin. */
   readonly slots?: LaneSlots
-  /** The number of jobs that may get their slot by turn (`selection.ts`). The default is 1. */
-  readonly turnSlots?: number
+  /** The number of jobs that may get their slot by round-robin (`selection.ts`). The default is 1. */
+  readonly roundRobinSlots?: number
   /** Whether the jobs may share lease records, which the caller then has to renew and to delete. */
   readonly sharesLeases?: boolean
   /** Without an isolator, suspects are claimed like other jobs. */
@@ -88,7 +88,7 @@ export interface ClaimAttempt {
 export interface ClaimedJob {
   readonly job: Job<any>
   readonly row: StoredJobRow
-  readonly isByTurn: boolean
+  readonly isRoundRobin: boolean
 }
 
 /** Returns the number of entries among which a claim of `count` jobs chooses its batch. */
@@ -142,7 +142,7 @@ export class Scan {
         random,
         fixedDueAt: request.maxScheduledTime,
         hasKeyLimits,
-        turnSlots: request.turnSlots ?? 1,
+        roundRobinSlots: request.roundRobinSlots ?? 1,
         pageRows: (count) => pageRows(Math.max(MIN_PAGE_ROWS, count)),
         open: (visit, count) => {
           // Some queues give more than their share, and a second page would cost a round trip.
@@ -257,7 +257,7 @@ export class Scan {
       const token = makeFencingToken(tx, this.#claimed.length, this.#sharesLeases && mayShareLease(id))
       const started = start(jobScope, id, row, token)
       const job = makeJob(model.type, id, token, started, decoded.success)
-      this.#claimed.push({ job, row: started, isByTurn: choice.isByTurn })
+      this.#claimed.push({ job, row: started, isRoundRobin: choice.isRoundRobin })
       return "claimed"
     }
     if (this.#declined.leaveUndecodable(key, row)) return passed("left")

@@ -5,8 +5,8 @@
  *
  * 1. For each slot, every lane proposes a job of its highest priority, and `LaneShares` chooses among the lanes.
  * 2. Within a level, the slot goes to the queue with the fewest running jobs among those that the claim has visited, and among
- *    equal ones to the first in the ring. With plain turns, a key with slow jobs would come to hold every slot.
- * 3. A few slots go by turn instead, or a key would wait for as long as one of its jobs runs while other keys have none.
+ *    equal ones to the first in the ring. With plain round-robin, a key with slow jobs would come to hold every slot.
+ * 3. A few slots go by round-robin instead, or a key would wait for as long as one of its jobs runs while other keys have none.
  * 4. A claim visits `VISITS` keys of a level, and more only if they lack jobs. Its cost therefore depends neither on a backlog
  *    nor on the number of keys, apart from markers that it removes, which no later claim sees again.
  */
@@ -29,15 +29,15 @@ export const VISITS = 8
 /** The number of keys after which a claim ends, so that it stays short. */
 const MAX_VISITS = 512
 
-/** A slot goes by turn with this probability for each further queue that competes for it. */
-const TURN_PROBABILITY = 1 / 32
+/** A slot goes by round-robin with this probability for each further queue that competes for it. */
+const ROUND_ROBIN_PROBABILITY = 1 / 32
 
 /** A job that the selection has chosen. */
 export interface Choice {
   readonly visit: QueueVisit
   readonly entry: QueueEntry
-  /** Whether it has got its slot by turn, although another queue had fewer running jobs. */
-  readonly isByTurn: boolean
+  /** Whether it has got its slot by round-robin, although another queue had fewer running jobs. */
+  readonly isRoundRobin: boolean
 }
 
 /** The jobs that a lane could start next. `priority` and `scheduledAt` are those of the most urgent. */
@@ -54,8 +54,8 @@ export interface SelectionRules {
   readonly random: Random.Random
   readonly fixedDueAt: number | undefined
   readonly hasKeyLimits: boolean
-  /** The number of slots that may go by turn. */
-  readonly turnSlots: number
+  /** The number of slots that may go by round-robin. */
+  readonly roundRobinSlots: number
   /** Reads the first page of a queue from which about `count` jobs will be chosen. */
   readonly open: (visit: QueueVisit, count: number) => Effect.Effect<void>
   /** Returns the page size for finding `count` further jobs. */
@@ -80,7 +80,7 @@ export class Selection {
   readonly #lanes: ReadonlyArray<LaneRings>
   #unopened: Array<QueueVisit> = []
   #hasUnkeyedCount = false
-  #turnSlots: number
+  #roundRobinSlots: number
   #lastVisit: QueueVisit | undefined
   /** Whether the claim has ended because it has visited too many keys. */
   isCutShort = false
@@ -91,7 +91,7 @@ export class Selection {
     this.#jobScope = jobScope
     this.#rules = rules
     this.#unkeyed = unkeyed
-    this.#turnSlots = rules.turnSlots
+    this.#roundRobinSlots = rules.roundRobinSlots
     this.#lanes = LANES.map((lane, number) => ({
       lane,
       rings: [],
@@ -163,18 +163,18 @@ export class Selection {
       add(undefined, [{ visit: this.#unkeyed, marker: undefined, isServed: false }])
     }
     const [first] = proposals.sort(compareClaimOrder)
-    // A key is in the ring of each of its priorities, but takes its turns in that of its first job.
+    // A key is in the ring of each of its priorities, but is served in that of its first job.
     return proposals.find(({ priority, ring }) => priority === first!.priority && ring?.priority === priority) ?? first
   }
 
-  /** Advances the queue whose turn it is. Returns `undefined` if its job is not available to this claim. */
+  /** Advances the queue that is served next. Returns `undefined` if its job is not available to this claim. */
   #take({ lane, ring, stops }: Proposal): Choice | undefined {
     const { isAvailable, random, shares } = this.#rules
     const fewest = stops.reduce((a, b) => b.visit.running < a.visit.running ? b : a)
-    const inTurn = stops.find(({ isServed }) => !isServed) ?? fewest
-    const isByTurn = inTurn.visit.running > fewest.visit.running && this.#turnSlots > 0 &&
-      random.nextDoubleUnsafe() < TURN_PROBABILITY * (Math.min(stops.length, VISITS) - 1)
-    const stop = isByTurn ? inTurn : fewest
+    const nextInRing = stops.find(({ isServed }) => !isServed) ?? fewest
+    const isRoundRobin = nextInRing.visit.running > fewest.visit.running && this.#roundRobinSlots > 0 &&
+      random.nextDoubleUnsafe() < ROUND_ROBIN_PROBABILITY * (Math.min(stops.length, VISITS) - 1)
+    const stop = isRoundRobin ? nextInRing : fewest
     const { visit } = stop
     const entry = this.#chooseEntry(visit, lane)
     visit.cursor.advance(entry)
@@ -184,7 +184,7 @@ export class Selection {
       return undefined
     }
 
-    if (isByTurn) this.#turnSlots--
+    if (isRoundRobin) this.#roundRobinSlots--
     visit.count(entry.lane, 1)
     shares.take(entry.lane)
     stop.isServed = true
@@ -192,7 +192,7 @@ export class Selection {
       ring.taken++
       ring.lastServed = stop
     }
-    return { visit, entry, isByTurn }
+    return { visit, entry, isRoundRobin }
   }
 
   /**

@@ -33,7 +33,7 @@ export class LaneShares {
 
   /**
    * Chooses among the first jobs of the lanes, which must be sorted in claim order. The lane that is furthest below its share wins,
-   * because slow jobs would fill all slots if the lanes only took turns. A lower priority does not compete, unless the job is
+   * because slow jobs would fill all slots with plain round-robin. A lower priority does not compete, unless the job is
    * woken: a signal must not wait behind any backlog of starts.
    */
   choose<Head extends { readonly lane: Lane; readonly priority: number }>(
@@ -42,7 +42,7 @@ export class LaneShares {
     if (heads.length <= 1) return heads[0]
     const competing = heads.filter(({ lane, priority }) => lane === "woken" || priority >= heads[0]!.priority)
     competing.sort((a, b) =>
-      this.#usage(a.lane) - this.#usage(b.lane) || this.#turnsUntil(a.lane) - this.#turnsUntil(b.lane)
+      this.#usage(a.lane) - this.#usage(b.lane) || this.#distanceInRing(a.lane) - this.#distanceInRing(b.lane)
     )
     return competing[0]
   }
@@ -56,7 +56,7 @@ export class LaneShares {
     return this.slots[lane] / WEIGHTS[lane]
   }
 
-  #turnsUntil(lane: Lane): number {
+  #distanceInRing(lane: Lane): number {
     return (LANES.indexOf(lane) - LANES.indexOf(this.lastLane) - 1 + LANES.length) % LANES.length
   }
 }

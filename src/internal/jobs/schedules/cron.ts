@@ -35,7 +35,7 @@ import { logError, logWarning } from "../../base/telemetry/logging.ts"
 import { sleepUntil } from "../../base/time/clock.ts"
 import { addIdleCheck, dueUnlessBusy } from "../../store/tenant/idleChecks.ts"
 import { withTenantScope } from "../../store/tenant/lifetime.ts"
-import { claimName } from "../../store/tenant/names.ts"
+import { registerName } from "../../store/tenant/names.ts"
 import { transact } from "../../store/transaction/retries/retryLoop.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
 import { storeTimeMillis } from "../../store/transaction/storeTime.ts"
@@ -353,7 +353,7 @@ export const layerCron = (
       formatElement(name)
     } is used by another schedule in this tenant layer. Give each schedule its own name`
     const onTaken = invalidOption(model, "name", problem)
-    yield* claimName(runtime.tenant, ["schedule", model.type, name], onTaken, owner, input.data)
+    yield* registerName(runtime.tenant, ["schedule", model.type, name], onTaken, owner, input.data)
     if (yield* RegisteredSchedules.addIfDryRun(runtime.tenant, model.type, name)) return
     yield* withTenantScope(runtime.tenant, startCron(runtime, model, schedule))
   }))

@@ -31,7 +31,7 @@ const MAX_MISSED_HEARTBEATS = 2
 /** Maximum number of displaced expressions in a row. One that has restarted can appear more than once. */
 const MAX_DISPLACED = 8
 
-/** How much longer an expression may be absent if it takes turns with another one, as in a rolling deploy. */
+/** How much longer an expression may be absent if it alternates with another one, as in a rolling deploy. */
 const DEPLOY_GRACE_MILLIS = 3_600_000
 
 /** What a process remembers of its last iteration. */

@@ -39,7 +39,7 @@ export const startEagerly = Effect.fnUntraced(function*(
   const row: StoredJobRow = { ...pending, state: "running", token, attempts: 1, revision: 1, order: FIRST_ORDER }
   const job = makeJob(model.type, id, token, row, null)
   writeJob(jobScope, id, undefined, row)
-  tx.onCommit.push(() => run({ job, row, isByTurn: false }, settings.leaseTimeoutMillis, onDone))
+  tx.onCommit.push(() => run({ job, row, isRoundRobin: false }, settings.leaseTimeoutMillis, onDone))
   yield* countOnCommit(tx, model.type, "claimed", 1)
   return job
 })

@@ -90,8 +90,8 @@ export class HandlerPool<E> {
   readonly stopping = Latch.makeUnsafe(false)
   /** Counts the jobs that are running or prefetched. */
   readonly laneSlots = { ...NO_SLOTS }
-  /** The number of jobs in the pool that have got their slot by turn. */
-  turnSlots = 0
+  /** The number of jobs in the pool that have got their slot by round-robin. */
+  roundRobinSlots = 0
   /** Runs the handlers in time slices. It is `undefined` under a manual clock, such as a `TestClock`. */
   readonly scheduler: HandlerScheduler | undefined
   readonly #setup: WorkerSetup<E>
@@ -147,7 +147,7 @@ export class HandlerPool<E> {
     if (previous !== undefined && !wasCompletedLocally(previous.token)) this.interrupt(previous, "lost")
     this.#latestRunById.set(mapKey, leased)
     this.laneSlots[leased.lane]++
-    if (leased.isByTurn) this.turnSlots++
+    if (leased.isRoundRobin) this.roundRobinSlots++
     this.#prefetched.push(leased)
   }
 
@@ -209,15 +209,15 @@ export class HandlerPool<E> {
 
   #fork(leased: LeasedJob): void {
     const workClass = leased.lane === "retried" || leased.job.attempt > 1 ? "retry" : "background"
-    // The jobs of a batch only join it. The batch waits for its turn.
-    const turn = this.#setup.capacity.isBatched ? undefined : this.scheduler?.starts[workClass].turn
-    const handler = Effect.flatMap(turn ?? Effect.void, () => this.#run(leased))
+    // The jobs of a batch only join it. The batch waits for a time slice.
+    const awaitSlice = this.#setup.capacity.isBatched ? undefined : this.scheduler?.starts[workClass].awaitSlice
+    const handler = Effect.flatMap(awaitSlice ?? Effect.void, () => this.#run(leased))
     this.#runningCount++
     leased.fiber = runForkClean(this.#contexts[workClass])(handler)
     leased.fiber.addObserver((exit) => this.#onExit(leased, exit))
   }
 
-  /** Runs a handler whose turn has come, or releases its job if it is too late for that. */
+  /** Runs a handler that has got its time slice, or releases its job if it is too late for that. */
   #run(leased: LeasedJob): Effect.Effect<unknown, E> {
     const { model, run, runtime, services } = this.#setup
     const { now } = this
@@ -261,7 +261,7 @@ export class HandlerPool<E> {
     leased.isDone = true
     if (leased.fiber !== undefined) this.#runningCount--
     this.laneSlots[leased.lane]--
-    if (leased.isByTurn) this.turnSlots--
+    if (leased.isRoundRobin) this.roundRobinSlots--
     const mapKey = elementToMapKey(leased.job.id)
     if (this.#latestRunById.get(mapKey) === leased) this.#latestRunById.delete(mapKey)
     // The old hash tables of a long-lived map would keep ended jobs alive during minor garbage collections.

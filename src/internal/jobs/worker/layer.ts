@@ -16,7 +16,7 @@ import { traced } from "../../base/telemetry/tracing.ts"
 import { captureContext, guardContext } from "../../base/telemetry/userContext.ts"
 import { withRole } from "../../store/processes/registry.ts"
 import { withTenantScope } from "../../store/tenant/lifetime.ts"
-import { claimName } from "../../store/tenant/names.ts"
+import { registerName } from "../../store/tenant/names.ts"
 import { CurrentTenant } from "../../store/tenant/service.ts"
 import { SideEffectIdentities } from "../../store/transaction/identities.ts"
 import { transact } from "../../store/transaction/retries/retryLoop.ts"
@@ -100,7 +100,7 @@ const claimJobType = Effect.fnUntraced(function*(model: JobTypeModel, handler: u
   yield* requireHandler(model, handler)
   // Workers of one definition share its jobs. Those of two definitions would run each other's jobs.
   const problem = "has a worker from another Jobs.make in this tenant layer. Give each job type its own name"
-  yield* claimName(yield* CurrentTenant, ["job type", model.type], invalidOption(model, "type", problem), [model])
+  yield* registerName(yield* CurrentTenant, ["job type", model.type], invalidOption(model, "type", problem), [model])
 })
 
 /**

@@ -69,8 +69,8 @@ export interface LeasedJob {
   readonly token: Uint8Array
   readonly lane: Lane
   readonly concurrencyKey: Tuple.Element | undefined
-  /** Whether the job has got its slot by turn (`claim/selection.ts`). */
-  readonly isByTurn: boolean
+  /** Whether the job has got its slot by round-robin (`claim/selection.ts`). */
+  readonly isRoundRobin: boolean
   readonly addedAt: number
   /** The span in which the job was added. */
   readonly trace: TraceContext | undefined
@@ -102,7 +102,7 @@ export interface LeasedJob {
 
 /** Wraps a claimed job. `heartbeatAtMillis` is the start of the transaction that has claimed it. */
 export const makeLeasedJob = (
-  { isByTurn, job, row }: ClaimedJob,
+  { isRoundRobin, job, row }: ClaimedJob,
   heartbeatAtMillis: number,
   claimedAtMillis: number,
   onDone?: () => void
@@ -111,7 +111,7 @@ export const makeLeasedJob = (
   token: getFencingToken(job)!,
   lane: row.lane,
   concurrencyKey: row.concurrencyKey,
-  isByTurn,
+  isRoundRobin,
   addedAt: row.addedAt,
   trace: row.trace,
   claimedAtMillis,

@@ -40,8 +40,8 @@ import { type LeasedJob, type LeaseManager, makeLeasedJob } from "./leases.ts"
 import { PoisonIsolator } from "./poisonIsolation.ts"
 import { sampleQueue } from "./queueGauges.ts"
 
-/** The share of a worker's slots that may go to jobs by turn, however many jobs their keys are running. */
-const TURN_SHARE = 1 / 8
+/** The share of a worker's slots that may go to jobs by round-robin, however many jobs their keys are running. */
+const ROUND_ROBIN_SHARE = 1 / 8
 
 /** Time that an interrupted handler has to run its finalizers before its job is released anyway, in milliseconds. */
 const INTERRUPT_TIMEOUT_MILLIS = 1_000
@@ -110,7 +110,7 @@ export class Worker<E> {
   // --- claims ---
 
   #wakeEvents(status: Status): ReadonlyArray<Effect.Effect<void>> {
-    const events = status === "shortOfCpu" ? [this.#handlers.scheduler!.starts.background.turn] : []
+    const events = status === "shortOfCpu" ? [this.#handlers.scheduler!.starts.background.awaitSlice] : []
     const rescanAtMillis = status === "drained" ? this.#isolator.rescanAtMillis ?? Infinity : Infinity
     const timeoutMillis = Math.min(this.#handlers.millisUntilOverdue, rescanAtMillis - this.#handlers.now)
     if (timeoutMillis < Infinity) events.push(Effect.sleep(Math.max(0, Math.ceil(timeoutMillis))))
@@ -135,7 +135,7 @@ export class Worker<E> {
       limit,
       prefetched: Math.min(limit, this.#handlers.prefetch.count),
       maxScheduledTime: undefined,
-      turnSlots: Math.ceil(TURN_SHARE * capacity.jobs()) - this.#handlers.turnSlots,
+      roundRobinSlots: Math.ceil(ROUND_ROBIN_SHARE * capacity.jobs()) - this.#handlers.roundRobinSlots,
       // The run of a workflow ends in a transaction of its own, after which a shared record would need another.
       sharesLeases: model.isResumable !== true,
       slots: this.#handlers.laneSlots,

@@ -62,7 +62,7 @@ const NOT_READY_REASONS = {
 }
 
 /**
- * A query or the claim of a unique key cannot be answered correctly yet. A message that does not catch this error is
+ * A query or the insertion of a unique key cannot be answered correctly yet. A message that does not catch this error is
  * retried after a delay. `reason` is one of:
  *
  * - `unregistered`: no host has registered any version of the index, or this version is being dropped.

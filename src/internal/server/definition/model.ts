@@ -64,7 +64,10 @@ export interface EventLogDefinition extends Versioned {
 /** A compiled server definition. */
 export interface Definition {
   readonly name: string
-  /** Whether a host runs the servers on demand. Otherwise the application starts each server. */
+  /**
+   * Whether a host runs the servers on demand. Otherwise the application starts each server. This decides what every writer
+   * stores, such as ready markers, whether or not its process is a host.
+   */
   readonly hosted: boolean
   /** The schema of the tuids, if the definition declares one (`storage/tuid.ts`). */
   readonly tuid?: AnyCodec | undefined

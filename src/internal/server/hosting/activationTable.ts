@@ -119,7 +119,13 @@ export class ActivationTable {
     }
     const { behaviour: { definition }, tenant } = this.#config
     const keys = new ServerKeys(tenant.prefix, activation.tuid, definition)
-    const server = make({ ...this.#config, definition, keys, host: this.#hostServices, isHosted: true })
+    const server = make({
+      ...this.#config,
+      definition,
+      keys,
+      hostServices: this.#hostServices,
+      runsOnHostOrGuest: true
+    })
     StateCache.of(tenant).hold(server.cache, this.#onEvicted)
     activation.resident = undefined
     activation.server = server

@@ -2,7 +2,7 @@
  * A slow background scan for work that no notification would reveal: servers with pending work but no ready marker,
  * servers with a timer or a waiting marker but no alarm, and skewed alarms. An alarm is skewed if a process whose clock
  * was ahead set a repeating timer further into the future than its interval or cron expression allows. The scan also deletes
- * abandoned requests for a pause.
+ * abandoned backoff requests.
  *
  * Owner: one fiber per tenant layer. It starts with the layer's first host, runs in the layer's scope and survives
  * store failures.
@@ -52,11 +52,11 @@ const SERVERS_PER_PASS = 10
 /** Number of alarms read in one transaction. */
 const ALARMS_PER_PAGE = 10
 
-/** Number of a definition's requests for a pause that one pass checks. */
-const PAUSES_PER_PASS = 100
+/** Number of a definition's backoff requests that one pass checks. */
+const BACKOFFS_PER_PASS = 100
 
-/** A request for a pause that stays for this long has outlasted the longest pause and the attempt for which it was made. */
-const ABANDONED_PAUSE_MILLIS = 10_000
+/** A backoff request that stays for this long has outlasted the longest backoff and the attempt for which it was made. */
+const ABANDONED_BACKOFF_MILLIS = 10_000
 
 /**
  * Starts the tenant layer's reconciler unless it is already running. Passes are skipped while the layer has no hosts.
@@ -98,7 +98,7 @@ const reconcileLoop = Effect.fnUntraced(function*(tenant: TenantRuntime): Effect
     scan = yield* transact(target, reconcileServers(new Set(hosted), scan, { isIdle }), { isPoll: true })
     for (const name of hosted) yield* reconcileAlarms(target, name, alarmScans, { isFullScan })
     previousOffset = offset
-    yield* clearAbandonedPauses(target, hosted)
+    yield* clearAbandonedBackoffs(target, hosted)
   })
   const isCaughtUp = () => {
     if (hosts === undefined || hosts.size === 0) return true
@@ -117,15 +117,15 @@ const reconcileLoop = Effect.fnUntraced(function*(tenant: TenantRuntime): Effect
 })
 
 /**
- * A transaction that has requested a pause can end without a write, or crash. The server's next writer then clears the request,
+ * A transaction that has requested a backoff can end without a write, or crash. The server's next writer then clears the request,
  * but there may be none. Clearing a request that is in use would make its transaction conflict.
  */
-const clearAbandonedPauses = Effect.fnUntraced(function*(tenant: TenantRuntime, names: ReadonlyArray<string>) {
+const clearAbandonedBackoffs = Effect.fnUntraced(function*(tenant: TenantRuntime, names: ReadonlyArray<string>) {
   const read = (tx: Attempt) =>
-    allReads(names.map((name) => Backoff.in(tx.prefix, [name]).range(tx, { limit: PAUSES_PER_PASS, snapshot: true })))
+    allReads(names.map((name) => Backoff.in(tx.prefix, [name]).range(tx, { limit: BACKOFFS_PER_PASS, snapshot: true })))
   const requests = (yield* runTransaction(tenant, read)).flat()
   if (requests.length === 0) return
-  yield* Effect.sleep(ABANDONED_PAUSE_MILLIS)
+  yield* Effect.sleep(ABANDONED_BACKOFF_MILLIS)
   const clearUnchanged = Effect.fnUntraced(function*(tx: Attempt) {
     const ids = new Set(requests.map(({ value }) => value?.id))
     // A request is only advice, so clearing one that is written concurrently does less harm than conflicts would.

@@ -14,7 +14,7 @@ import { reportDelay } from "../../store/overload/delayGauge.ts"
 import { type Role, withRoles } from "../../store/processes/registry.ts"
 import { addIdleCheck } from "../../store/tenant/idleChecks.ts"
 import { addShutdown, forkTenantScope, withTenantScope } from "../../store/tenant/lifetime.ts"
-import { claimName } from "../../store/tenant/names.ts"
+import { registerName } from "../../store/tenant/names.ts"
 import { CurrentTenant, type TenantRuntime } from "../../store/tenant/service.ts"
 import { transact } from "../../store/transaction/retries/retryLoop.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
@@ -39,7 +39,7 @@ const registerBehaviour = (behaviour: Behaviour, tenant: TenantRuntime) => {
   const { name } = behaviour.definition
   const problem =
     "differs from that of another layerHost or layerInline in this tenant layer. Give them the same behaviour"
-  return claimName(tenant, ["behaviour", name], invalidOption(name, "behaviour", problem), [behaviour])
+  return registerName(tenant, ["behaviour", name], invalidOption(name, "behaviour", problem), [behaviour])
 }
 
 const runnerOf = (host: Host): CallRunner => ({
@@ -66,7 +66,7 @@ export const startHost = Effect.fnUntraced(
     const hosts = Context.get(tenant.services, CurrentLocalHosts)!
     yield* registerDefinition(definition, tenant)
     const problem = "was already built for this tenant layer. Build only one host per definition and process"
-    yield* claimName(tenant, ["host", name], invalidOption(name, "layerHost", problem))
+    yield* registerName(tenant, ["host", name], invalidOption(name, "layerHost", problem))
     yield* registerBehaviour(behaviour, tenant)
     const context = yield* Effect.context<never>()
     if (yield* RegisteredBehaviours.addIfDryRun(tenant, name, { behaviour, consumes: true })) {

@@ -24,7 +24,7 @@ import * as Key from "../../store/table/key.ts"
 import * as Table from "../../store/table/table.ts"
 import * as Value from "../../store/table/value.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
-import * as PauseRequests from "../../store/transaction/contention/pauseRequest.ts"
+import * as BackoffRequests from "../../store/transaction/contention/backoffRequest.ts"
 import { clearUnusedAgenda } from "./agenda/access.ts"
 import { Agendas } from "./agenda/row.ts"
 import * as Header from "./header.ts"
@@ -108,8 +108,9 @@ const BACKOFF_SLOTS = 4_096
 
 export const Backoff = Table.make(DefinitionSpace, "backoff", {
   key: [Key.number("slot")],
-  value: Value.custom(PauseRequests.encode, PauseRequests.decode),
-  about: "A starving transaction's request that the other writers of a server pause: its ticket, milliseconds and id.",
+  value: Value.custom(BackoffRequests.encode, BackoffRequests.decode),
+  about:
+    "A starving transaction's request that the other writers of a server back off: its ticket, milliseconds and id.",
   isHot: true
 })
 

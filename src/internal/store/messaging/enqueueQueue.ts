@@ -6,7 +6,7 @@
  * 1. The casts and events for one server leave in the order of their arrival. So do all enqueues within a batch.
  * 2. If more wait than fit in a batch, calls go first, but take at most half of it. Accepted work takes at most half of the
  *    rest. Neither therefore waits behind a spike of new requests, nor shuts those out.
- * 3. The turns of the newest (`base/scheduling/newestFirst.ts`) go to the servers whose requests began to wait last.
+ * 3. The picks of the newest (`base/scheduling/newestFirst.ts`) go to the servers whose requests began to wait last.
  * 4. Every other batch begins with the oldest enqueue, which may be too large to join a batch that has begun.
  */
 import { LinkedList, type ListNode } from "../../base/collections/linkedList.ts"
@@ -110,11 +110,11 @@ export class EnqueueQueue<A extends Enqueue> {
     if (this.#startsWithOldest) fill(1 / maxSize, oldest)
     fill(1 / 2, () => this.#byKind.call.first)
     fill(1 / 2, () => this.#byKind.accepted.first)
-    const turns = Math.min(maxSize - batch.length, this.#size)
-    let newestTurns = 0
-    for (let turn = 0; turn < turns; turn++) if (this.order.isTurnOfNewest(oldestMillis)) newestTurns++
-    if (newestTurns > 0) {
-      fill(1 - newestTurns / turns, oldest)
+    const picks = Math.min(maxSize - batch.length, this.#size)
+    let newestPicks = 0
+    for (let pick = 0; pick < picks; pick++) if (this.order.picksNewest(oldestMillis)) newestPicks++
+    if (newestPicks > 0) {
+      fill(1 - newestPicks / picks, oldest)
       fill(1, () => this.#requestLines.last?.entries.first)
     }
     fill(1, oldest)

@@ -4,7 +4,7 @@
  * Owner: the scope in which the sampler starts.
  *
  * 1. Without a backlog or a request, there is no timer and no read. A backlog without requests is sampled less and less often.
- * 2. The samplers of a backend take turns, and each pauses in proportion to its reads. Their total cost is therefore bounded,
+ * 2. The samplers of a backend run one at a time, and each pauses in proportion to its reads. Their total cost is therefore bounded,
  *    whatever the number of tenants and definitions.
  */
 import * as Effect from "effect/Effect"
@@ -30,7 +30,7 @@ const MAX_QUIET_MILLIS = 15_000
 const PAUSE_MILLIS_PER_SAMPLE = 50
 const PAUSE_MILLIS_PER_READ = 2
 
-const turnsOf = memoizeAcrossCopies("samplerTurns", (_backend: Keyspace["backend"]) => Semaphore.makeUnsafe(1))
+const mutexOf = memoizeAcrossCopies("samplerMutex", (_backend: Keyspace["backend"]) => Semaphore.makeUnsafe(1))
 
 export interface Sampler extends Pick<RetryOptions, "component" | "name"> {
   /** Opens when a backlog may have begun or changed. */
@@ -60,7 +60,7 @@ const sampleBacklog = Effect.fnUntraced(function*({ backend }: Keyspace, sampler
     const nowMillis = yield* monotonicTimeMillis
     if (request.closeUnsafe()) requestedMillis = nowMillis
     if (!mayHaveBacklog()) return
-    yield* turnsOf(backend).withPermit(sampleAndPause)
+    yield* mutexOf(backend).withPermit(sampleAndPause)
     const quietMillis = Math.min(MAX_QUIET_MILLIS, Math.ceil(QUIET_SHARE * (nowMillis - requestedMillis)))
     yield* Effect.raceFirst(request.await, sleepBeforePoll(quietMillis))
   }

@@ -1,5 +1,5 @@
 /**
- * The signal for autoscalers: how long the oldest work of a process has waited for its turn. The queues are read only when
+ * The signal for autoscalers: how long the oldest work of a process has waited to start. The queues are read only when
  * metrics are collected, so the gauge needs no timer, and is 0 as soon as they are empty.
  *
  * Owner: each source is reported until the scope of its tenant layer or its host closes.

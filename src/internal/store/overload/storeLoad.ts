@@ -6,13 +6,13 @@
  *
  * 1. Each work class has its own limit, so no class waits behind another. The limits of background work and retries are
  *    lower, and stop growing at a shorter delay. These classes therefore yield a busy store, and use an idle one.
- * 2. A transaction keeps its slot across its attempts. It can wait for the turns of other transactions, and those have
+ * 2. A transaction keeps its slot across its attempts. It can wait for the reservations of other transactions, and those have
  *    their slots already.
  * 3. A transaction loses its slot if others wait while its body waits for something other than the store.
  * 4. The time of a transaction during which the store has failed changes no limit.
  * 5. Only new requests are served newest first, and not during an outage, in which the oldest must get their error.
  * 6. The exception to 2 is a _contender_: a request that keeps conflicting on the application's keys while other requests wait.
- *    It exchanges its slot for one of the retries. Nobody waits for its turn, so that cannot deadlock.
+ *    It exchanges its slot for one of the retries. Nobody waits for its reservation, so that cannot deadlock.
  */
 import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"

@@ -206,7 +206,7 @@ export class BackendHeartbeat {
     })
   }
 
-  /** Writes the row out of turn, in one attempt. */
+  /** Writes the row ahead of its schedule, in one attempt. */
   get writeNow(): Effect.Effect<void, BackendError> {
     const write = (tx: Attempt) => Effect.sync(() => this.#write(tx))
     return runTransaction(this.#target, write, { workClass: "liveness", isPoll: true, maxAttempts: 1 })

@@ -10,15 +10,15 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import type { TenantRuntime } from "./service.ts"
 
-const claimsOf = memoize((_tenant: TenantRuntime) =>
+const registrationsOf = memoize((_tenant: TenantRuntime) =>
   new Map<string, { owner: ReadonlyArray<unknown>; data: unknown; count: number }>()
 )
 
 /**
- * Claims a name until the scope closes, or runs `onTaken`. Claims share a name if the elements of their `owner` are
- * identical and their `data` is equal by value. Without an `owner`, the claim is exclusive.
+ * Registers a name until the scope closes, or runs `onTaken`. Registrations share a name if the elements of their `owner` are
+ * identical and their `data` is equal by value. Without an `owner`, the registration is exclusive.
  */
-export const claimName = <E>(
+export const registerName = <E>(
   tenant: TenantRuntime,
   name: readonly [kind: string, ...Tuple.Tuple],
   onTaken: Effect.Effect<never, E>,
@@ -26,17 +26,17 @@ export const claimName = <E>(
   data?: unknown
 ): Effect.Effect<void, E, Scope.Scope> =>
   Effect.uninterruptible(Effect.suspend(() => {
-    const claims = claimsOf(tenant)
+    const registrations = registrationsOf(tenant)
     const key = Bytes.toLatin1(Tuple.pack(name))
-    const claim = claims.get(key) ?? { owner, data, count: 0 }
-    if (owner.some((part, i) => !Object.is(part, claim.owner[i]))) return onTaken
-    if (!Equal.equals(data, claim.data)) return onTaken
-    claims.set(key, claim)
-    claim.count++
+    const registration = registrations.get(key) ?? { owner, data, count: 0 }
+    if (owner.some((part, i) => !Object.is(part, registration.owner[i]))) return onTaken
+    if (!Equal.equals(data, registration.data)) return onTaken
+    registrations.set(key, registration)
+    registration.count++
     return Effect.addFinalizer(() =>
       Effect.sync(() => {
-        claim.count--
-        if (claim.count === 0) claims.delete(key)
+        registration.count--
+        if (registration.count === 0) registrations.delete(key)
       })
     )
   }))

@@ -102,7 +102,7 @@ export const runSweeper = (tenant: TenantRuntime, sweeper: Sweeper): Effect.Effe
       if (isPoll) {
         if (intervalMillis <= 0) return
         const mayFindWork = isMidScan || gate.hasChanged
-        if (!mayFindWork || !gate.isTurn(intervalMillis)) return
+        if (!mayFindWork || !gate.tick(intervalMillis)) return
       }
       // A commit during a scan of several passes can lie in the part that the scan has covered.
       if (!isMidScan) gate.mark()

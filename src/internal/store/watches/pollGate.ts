@@ -40,22 +40,22 @@ export class PollGate {
       this.#epoch !== backend.timeline.epoch
   }
 
-  /** Counts one firing of a timer with the given interval, and returns whether it is the tenant's turn. */
-  isTurn(intervalMillis: number): boolean {
+  /** Counts one firing of a timer with the given interval, and returns whether the tenant polls at this one. */
+  tick(intervalMillis: number): boolean {
     const { backend, prefix } = this.#target
     const minutes = Math.ceil(pollingTenants(backend).count / TENANTS_PER_MINUTE)
     if (minutes <= 1) return true
-    // The offset spreads the turns of the tenants over time.
+    // The offset spreads the polls of the tenants over time.
     const offset = Bytes.hash(Bytes.toLatin1(prefix)) >>> 0
-    const ticksPerTurn = Math.ceil(minutes * 60_000 / intervalMillis)
-    const isTurn = (offset + this.#ticks) % ticksPerTurn === 0
+    const ticksPerPoll = Math.ceil(minutes * 60_000 / intervalMillis)
+    const isPollTick = (offset + this.#ticks) % ticksPerPoll === 0
     this.#ticks++
-    return isTurn
+    return isPollTick
   }
 
   /** Returns whether a poll should read now, and records it if so. */
   tryPoll(intervalMillis: number): boolean {
-    const isDue = this.hasChanged && this.isTurn(intervalMillis)
+    const isDue = this.hasChanged && this.tick(intervalMillis)
     if (isDue) this.mark()
     return isDue
   }

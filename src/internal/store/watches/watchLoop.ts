@@ -329,8 +329,8 @@ export class WatchLoop {
 
   #shouldPoll(delayMillis: number): boolean {
     if (!this.#gate.hasChanged) return false
-    // A watch that can be lost must not wait for its tenant's turn.
-    return !this.#isReliable || this.#gate.isTurn(delayMillis)
+    // A watch that can be lost must not wait for its tenant's next poll.
+    return !this.#isReliable || this.#gate.tick(delayMillis)
   }
 
   /** Starts the timer of the deadline or of the fallback, whichever is first. Returns a function that cancels it. */

@@ -19,8 +19,8 @@ import { rejection } from "../../store/transaction/failures.ts"
 import { replaceQueueFactory } from "./queues.ts"
 import { InvalidLayer } from "./report.ts"
 
-/** Number of turns that forked fibers get to register, such as the worker of a `DurableQueue`. */
-const FORK_TURNS = 10
+/** Number of yields in which forked fibers can register, such as the worker of a `DurableQueue`. */
+const FORK_YIELDS = 10
 
 /** The reason is not `ReadOnly`, because the workflow engine would wait for the store to become writable. */
 const rejectWrite = Effect.failSync(() =>
@@ -74,7 +74,7 @@ export const buildDryRun = Effect.fnUntraced(function*<A, E, R>(layer: Layer.Lay
     Effect.provideContext(Context.add(services, CurrentDryRun, dryRun)),
     Effect.catchCause(buildFailure)
   )
-  yield* Effect.replicateEffect(Effect.yieldNow, FORK_TURNS, { discard: true })
+  yield* Effect.replicateEffect(Effect.yieldNow, FORK_YIELDS, { discard: true })
   if (dryRun.registered.size > 0) return dryRun
   return yield* new InvalidLayer({
     message:

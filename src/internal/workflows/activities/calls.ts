@@ -6,10 +6,10 @@
  * 1. A call's entry commits with its mark, before the call is delivered. The caller reads the stored form, so a
  *    first run and a replay behave alike.
  * 2. A call that has an entry does not start, unless it follows a cancelled call of the same name.
- * 3. The body of an `activityTx` or `activitySql` can be cancelled like any call. Before it commits, it asks for the driver's turn.
+ * 3. The body of an `activityTx` or `activitySql` can be cancelled like any call. Before it commits, it asks for the commit permit.
  *    The driver then waits for the commit, and delivers the result next, so no event cancels a call whose transaction has committed.
- *    An enclosing activity can cancel it at any time. The call then keeps the turn until its commit can no longer arrive.
- * 4. A run has one `activityTx` at a time. Otherwise the one that has the turn could wait for a key of another. Two calls
+ *    An enclosing activity can cancel it at any time. The call then keeps the commit permit until its commit can no longer arrive.
+ * 4. A run has one `activityTx` at a time. Otherwise the one that has the commit permit could wait for a key of another. Two calls
  *    never share a commit, because the delivery of the first could cancel the second.
  */
 import type * as Context from "effect/Context"
@@ -77,8 +77,8 @@ export class Calls {
   hasLastActivityFailed = false
   /** Number of open calls that are transactions. */
   transactionCount = 0
-  /** The transactions that ask for the turn. Each effect grants it, and completes when the transaction has ended. */
-  readonly turnRequests = new Set<Effect.Effect<void>>()
+  /** The transactions that ask for the commit permit. Each effect grants it, and completes when the transaction has ended. */
+  readonly commitRequests = new Set<Effect.Effect<void>>()
   #transactions: Semaphore.Semaphore | undefined
   readonly #run: Run
 
@@ -134,12 +134,12 @@ export class Calls {
     const isOwn = call.wait.key === toEventKey(path)
     const granted = Latch.makeUnsafe(false)
     const ended = Latch.makeUnsafe(false)
-    let turn: { readonly path: Path; readonly mark: Mark } | undefined
+    let permit: { readonly path: Path; readonly mark: Mark } | undefined
     const grant: Effect.Effect<void> = Effect.suspend(() => {
-      this.turnRequests.delete(grant)
+      this.commitRequests.delete(grant)
       // A cancelled call may still be rolling back.
       if (!this.open.has(call)) return Effect.void
-      turn = { path: history.nextTurn(), mark: loop.markOf(call.wait, run.now) }
+      permit = { path: history.nextMarkRow(), mark: loop.markOf(call.wait, run.now) }
       return Effect.andThen(granted.open, ended.await)
     })
     let value: unknown
@@ -156,13 +156,13 @@ export class Calls {
         prepare: (existing) =>
           Effect.flatMap(existing ? Effect.void : produce, (produced) => {
             value = produced
-            if (turn === undefined) this.turnRequests.add(grant)
+            if (permit === undefined) this.commitRequests.add(grant)
             run.onChange()
             return granted.await
           }),
         write: (tx, existing) => {
           const at = tx.timeMillis
-          if (isOwn) writeEntry(tx, history.keyOf(turn!.path), { at, value: [turn!.mark] })
+          if (isOwn) writeEntry(tx, history.keyOf(permit!.path), { at, value: [permit!.mark] })
           if (existing) return Effect.succeed(existing)
           const counted = this.#countStep(tx, run.lease)
           return Effect.as(counted, writeEntry(tx, key, { at, startedAt, isTransaction: true, value }))
@@ -171,16 +171,16 @@ export class Calls {
     ).pipe(
       Effect.map((entry) => {
         history.remember(path, entry)
-        if (isOwn) loop.record([{ wait: call.wait, at: entry.at }], run.now, turn!.mark)
+        if (isOwn) loop.record([{ wait: call.wait, at: entry.at }], run.now, permit!.mark)
         return entry
       }),
       // A `transactor` has a fence of its own.
       Effect.onInterrupt(() => {
-        const mayStillCommit = turn !== undefined && transactor === undefined
+        const mayStillCommit = permit !== undefined && transactor === undefined
         return mayStillCommit && !loop.isDropped && !run.lease.isLost ? run.lease.fence : Effect.void
       }),
       Effect.ensuring(Effect.suspend(() => {
-        this.turnRequests.delete(grant)
+        this.commitRequests.delete(grant)
         run.onChange()
         return ended.open
       })),

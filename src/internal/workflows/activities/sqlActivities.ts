@@ -5,9 +5,9 @@
  *
  * 1. The record of the transaction is the run's ordinary commit under its lease. The COMMIT validates its reads, so it fails
  *    once another run has claimed the execution.
- * 2. The record also reads an unused turn row, its fence. If the result of the COMMIT is unknown, a transaction of the store
+ * 2. The record also reads an unused mark row, its fence. If the result of the COMMIT is unknown, a transaction of the store
  *    finds the step or writes the fence, after which that COMMIT can no longer succeed.
- * 3. The call keeps the driver's turn until it knows the result. The run's history therefore has every step that has committed.
+ * 3. The call keeps the driver's commit permit until it knows the result. The run's history therefore has every step that has committed.
  * 4. The body cannot use the run. A step that it recorded would outlive a rollback of the body.
  */
 import * as Cause from "effect/Cause"
@@ -34,7 +34,7 @@ import type { Step, StepFailure } from "./activities.ts"
 /** Number of conflicts that are retried at once. After more, the step pauses. */
 const IMMEDIATE_RETRIES = 16
 
-/** Time in which a step must get the turn and commit. It doubles with the first pauses, in case the COMMIT is just slow. */
+/** Time in which a step must get the commit permit and commit. It doubles with the first pauses, in case the COMMIT is just slow. */
 const COMMIT_MILLIS = 5_000
 const MAX_DOUBLINGS = 6
 
@@ -56,7 +56,7 @@ const attempt = (step: Step<never>, sql: SqlClient): Effect.Effect<Entry, StepFa
   const { call, path, pauses, run } = step
   const { history, owner: { tenant } } = run
   if (history.get(path) !== undefined) return run.calls.transact(call, path, Effect.void)
-  const fence = history.keyOf(history.nextTurn())
+  const fence = history.keyOf(history.nextMarkRow())
   const commitMillis = COMMIT_MILLIS * 2 ** Math.min(pauses, MAX_DOUBLINGS)
   let value: unknown
   const code = Effect.matchEffect(runInChildFiber(Effect.provideService(step.produce, CurrentFrame, undefined)), {

@@ -26,7 +26,7 @@ import { logWarning } from "../../base/telemetry/logging.ts"
 import { MAX_TIME_MILLIS } from "../../jobs/definition/model.ts"
 import { findRetryError, findRolloutError } from "../../jobs/definition/retryErrors.ts"
 import { withTenantScope } from "../../store/tenant/lifetime.ts"
-import { claimName } from "../../store/tenant/names.ts"
+import { registerName } from "../../store/tenant/names.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { decodeStored, executeActivity, warnOfClockReuse } from "../activities/activities.ts"
@@ -120,11 +120,11 @@ const scheduleClock = (engine: Engine, address: Address, { deferred: { name }, d
     })
   })
 
-/** Claims the name of a workflow until the scope closes. Only the same workflow with the same function can share it. */
-const claimWorkflow = (tenant: TenantRuntime, workflow: Workflow.Any, run: unknown) => {
+/** Registers the name of a workflow until the scope closes. Only the same workflow with the same function can share it. */
+const registerWorkflowName = (tenant: TenantRuntime, workflow: Workflow.Any, run: unknown) => {
   const problem = "another workflow or function with this name is already registered. Give each workflow its own name"
   const error = new Error(`workflow ${formatElement(workflow._tag)}: ${problem}`)
-  return claimName(tenant, ["workflow", workflow._tag.toWellFormed()], Effect.die(error), [workflow, run])
+  return registerName(tenant, ["workflow", workflow._tag.toWellFormed()], Effect.die(error), [workflow, run])
 }
 
 const addRegistered = (
@@ -198,7 +198,8 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
   const base = WorkflowEngine.makeUnsafe(encoded as WorkflowEngine.Encoded)
   const service: WorkflowEngine.WorkflowEngine["Service"] = {
     ...base,
-    register: (workflow, run) => Effect.andThen(claimWorkflow(tenant, workflow, run), base.register(workflow, run)),
+    register: (workflow, run) =>
+      Effect.andThen(registerWorkflowName(tenant, workflow, run), base.register(workflow, run)),
     // Effect's versions of these two turn a stored value that no longer decodes into a defect.
     activityExecute: executeActivity as never,
     deferredResult: (deferred) => deferredResult(engine, deferred as never) as never,

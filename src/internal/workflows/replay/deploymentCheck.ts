@@ -40,13 +40,13 @@ export interface ReplayProblem {
 const follow = Effect.fnUntraced(function*(run: Run): Effect.fn.Return<ReplayProblem | undefined> {
   const { history, loop } = run
   let deliveredAt = run.now
-  for (let turns = 1;; turns++) {
+  for (let iterations = 1;; iterations++) {
     run.isChanged = true
     const progress = loop.run()
     if (run.mismatch !== undefined) return { kind: "undecodable", message: run.mismatch }
     if (progress === "spinning") return { kind: "divergence", message: Replay.SPINNING }
     const limit = deliveredAt + Replay.HOLD_TIMEOUT_MILLIS
-    if (progress === "yielded" || turns % Replay.TURNS_PER_SLICE === 0) yield* Effect.yieldNow
+    if (progress === "yielded" || iterations % Replay.ITERATIONS_PER_SLICE === 0) yield* Effect.yieldNow
     else if (!loop.fibers.isBusy && Replay.deliver(run)) deliveredAt = run.now
     else if (loop.fibers.isBusy || (Replay.isBehind(run) && Replay.mayCatchUp(run, { isPatient: false }))) {
       if (run.now >= limit) return { kind: "timeout", message: Replay.BLOCKED }

@@ -18,8 +18,8 @@ import { type Ending, keyOfId } from "./marks.ts"
 /** Time for which a run waits for something other than an event before it reports that. */
 export const HOLD_TIMEOUT_MILLIS = 10_000
 
-/** Number of turns after which a run yields to the process. */
-export const TURNS_PER_SLICE = 256
+/** Number of iterations after which a run yields to the process. */
+export const ITERATIONS_PER_SLICE = 256
 
 /** The key for which a function that has ended waits until its finalizers may run. */
 export const END = "end"

@@ -33,12 +33,12 @@ const OUTWARD_OPERATION = new RegExp(
   `^(signal(?!/${RACE_PREFIX})|offer(?!/${DURABLE_QUEUE_PREFIX})|interrupt|resume|clock)/`
 )
 
-/** A mark, with the number of the turn that stores it. */
+/** A mark, with the number of the mark row that stores it. */
 interface Event {
   readonly mark: Mark
   readonly key: string
   readonly index: number
-  readonly turn: number
+  readonly markRow: number
 }
 
 export interface Recorded {
@@ -65,7 +65,7 @@ const decodeHistory = Effect.fnUntraced(
       // The start of an eager run has the first position, but no stored mark.
       const offset = entries.get(Layout.START)?.startedAt === undefined ? 0 : 1
       for (const mark of entry.value as ReadonlyArray<Mark>) {
-        stored.push({ mark, key: keyOfId(mark[0]), index: stored.length + offset, turn: path[1] })
+        stored.push({ mark, key: keyOfId(mark[0]), index: stored.length + offset, markRow: path[1] })
       }
     }
     const discardedAt = new Map(stored.flatMap(({ index, mark }) => mark[1] === "discarded" ? [[mark[0], index]] : []))
@@ -325,13 +325,13 @@ const offerAgain = (tx: Attempt, address: Layout.Address, name: string, offer: L
 /** Keeps the marks before the cut. A last mark discards the open waits, and a timer that starts again is then measured from the real time. */
 const truncateMarks = (tx: Attempt, address: Layout.Address, { events, stored }: Recorded, cut: number): void => {
   const dropped = new Set(events.slice(cut))
-  const { index, turn } = stored.find((event) => dropped.has(event)) ??
-    { index: Infinity, turn: stored.at(-1)?.turn ?? 0 }
+  const { index, markRow } = stored.find((event) => dropped.has(event)) ??
+    { index: Infinity, markRow: stored.at(-1)?.markRow ?? 0 }
   // A position refers to an index before the cut, so only later marks about the whole run can be removed.
   const value = stored.filter((event) =>
-    event.turn >= turn && !dropped.has(event) && (event.index < index || event.key !== "")
+    event.markRow >= markRow && !dropped.has(event) && (event.index < index || event.key !== "")
   )
-  const key = Layout.keyOf(tx, address, "history", ["turn", turn])
+  const key = Layout.keyOf(tx, address, "history", ["turn", markRow])
   tx.clearRange(key, Ranges.endOf(Layout.keyOf(tx, address, "history", ["turn"])))
   Layout.writeEntry(tx, key, { at: tx.timeMillis, value: [...value.map(({ mark }) => mark), CUT] })
 }

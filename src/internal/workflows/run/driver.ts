@@ -3,7 +3,7 @@
  *
  * Owner: the job handler (`workflows/worker/worker.ts`), while the run has a lease.
  *
- * 1. The driver takes one turn at a time: it runs the function until it waits, and then delivers one event, commits or
+ * 1. The driver runs one iteration at a time: it runs the function until it waits, and then delivers one event, commits or
  *    sleeps. It records a new event, or starts a call, only when no recorded event can be delivered. It never yields between
  *    a delivery and the tasks that follow, because a promise of the function would then overtake them in only some runs.
  * 2. The end of a call commits before its delivery. The marks of other events commit before the next call has an effect.
@@ -50,8 +50,8 @@ const SHUTDOWN: Outcome = { _tag: "Shutdown" }
 /** Ends an execution that is given up, if its function cannot be interrupted. */
 const ABANDONED: Outcome = { _tag: "Complete", exit: Exit.interrupt() }
 
-/** The next thing that the driver does: return an outcome, run an effect, or take another turn. */
-type Turn = Outcome | Effect.Effect<unknown> | undefined
+/** The next thing that the driver does: return an outcome, run an effect, or iterate again. */
+type Next = Outcome | Effect.Effect<unknown> | undefined
 
 /** Drives a run until it has an outcome. Ends with interruption if the run is abandoned. */
 export const advance = Effect.fnUntraced(function*(run: Run, lease: Lease) {
@@ -76,10 +76,10 @@ export const advance = Effect.fnUntraced(function*(run: Run, lease: Lease) {
     stopWatching ??= tenant.keyWatcher.listen(signalKey, notify)
   })
   for (;;) {
-    const turn = driver.takeTurn()
-    if (turn === undefined) continue
-    if (!Effect.isEffect(turn)) return turn
-    yield* turn
+    const next = driver.iterate()
+    if (next === undefined) continue
+    if (!Effect.isEffect(next)) return next
+    yield* next
     // The function's time never goes back, so an event with the time of a wrong clock would delay all later timers.
     const comparison = tenant.backend.clockCheck?.confirm()
     if (comparison !== undefined) yield* Effect.ignore(comparison)
@@ -95,9 +95,9 @@ class Driver {
   /** The waits that were open when the run left its history. */
   #abandonedWaits: ReadonlyArray<Wait> = []
   #isReportedBlocked = false
-  /** Whether the next turn begins with the delivery of the interrupt. */
+  /** Whether the next iteration begins with the delivery of the interrupt. */
   #isInterruptDue = false
-  #turns = 0
+  #iterations = 0
 
   constructor(run: Run, lease: Lease, watch: () => void) {
     this.#run = run
@@ -136,7 +136,7 @@ class Driver {
     return cancelled.size > 0 && now < cancelledAt + LINGER_MILLIS
   }
 
-  takeTurn(): Turn {
+  iterate(): Next {
     const run = this.#run
     const { calls, history, loop } = run
     if (loop.isDropped || this.#lease.isLost) return Effect.interrupt
@@ -151,8 +151,8 @@ class Driver {
         ? this.#leave(SHUTDOWN)
         : Effect.yieldNow
     }
-    this.#turns++
-    if (this.#turns % Replay.TURNS_PER_SLICE === 0) return Effect.yieldNow
+    this.#iterations++
+    if (this.#iterations % Replay.ITERATIONS_PER_SLICE === 0) return Effect.yieldNow
     if (run.services.forkFailures.causes.size > 0) return logForkFailures(run)
     const { exit, now } = run
     if (run.mismatch !== undefined && exit === undefined && !this.#isForced) return this.#stop(run.mismatch)
@@ -172,8 +172,8 @@ class Driver {
     return this.#goBeyondHistory(now)
   }
 
-  /** Takes a turn of a run that is behind its history. It leaves the history unchanged, in case the code does not fit. */
-  #replay(now: number): Turn {
+  /** Runs an iteration of a run that is behind its history. It leaves the history unchanged, in case the code does not fit. */
+  #replay(now: number): Next {
     const run = this.#run
     const { isBusy } = run.loop.fibers
     const isPatient = this.#isPatient(now)
@@ -196,13 +196,13 @@ class Driver {
     return this.#stop(Replay.describeDivergence(run))
   }
 
-  #replaySpinning(): Turn {
+  #replaySpinning(): Next {
     if (this.#findInterrupt() !== undefined && this.#deliver()) return undefined
     return this.#isForced ? this.#giveUp() : this.#stop(Replay.SPINNING)
   }
 
   /** Discards the next part of the history that the function does not reach, so that the interrupt can follow. */
-  #giveUp(): Turn {
+  #giveUp(): Next {
     const run = this.#run
     const { marks, unstarted, waits } = run.loop
     run.isGivenUp = true
@@ -221,7 +221,7 @@ class Driver {
   }
 
   /** Records a new event, starts calls or waits, when no recorded event can be delivered. */
-  #goBeyondHistory(now: number): Turn {
+  #goBeyondHistory(now: number): Next {
     const { calls, history, loop } = this.#run
     const isHeld = loop.fibers.isBusy
     const takesSignals = !isHeld && (!this.#run.hasLeftHistory || this.#run.isFinalizing)
@@ -244,10 +244,10 @@ class Driver {
     }
     const started = this.#startCalls(now)
     if (started !== undefined) return started
-    const [grantTurn] = calls.turnRequests
-    if (grantTurn !== undefined && !isHeld) {
+    const [grantCommit] = calls.commitRequests
+    if (grantCommit !== undefined && !isHeld) {
       this.#run.stageMarks()
-      return history.isFull ? this.#commit() : grantTurn
+      return history.isFull ? this.#commit() : grantCommit
     }
     const isTimerDue = !isHeld && loop.nextDeadline <= now
     return history.isNotified || isTimerDue ? this.#commit() : this.#wait(now)
@@ -263,7 +263,7 @@ class Driver {
   }
 
   /** Sleeps until there is work, or returns the outcome of a run that has none. */
-  #wait(now: number): Turn {
+  #wait(now: number): Next {
     const { calls, loop } = this.#run
     const { isInProgress } = calls
     const { blockedCount, counts, isBusy: isHeld } = loop.fibers
@@ -373,13 +373,13 @@ class Driver {
     )
   }
 
-  #stop(message: string): Turn {
+  #stop(message: string): Next {
     if (this.#run.isGivenUp && this.#run.isFinalizing) return this.#giveUp()
     return this.#leave({ _tag: "Mismatch", message })
   }
 
   /** Gives the activities in progress time to end, and stores their results without marks. */
-  #leave(outcome: Outcome): Turn {
+  #leave(outcome: Outcome): Next {
     const { calls, history, loop } = this.#run
     const results = loop.takeEnded().filter(({ wait }) => !wait.isStaged)
     for (const ended of results) ended.wait.onRecord?.(ended)

@@ -3,7 +3,7 @@
  *
  * Owner: the run. Only its driver writes, or a transaction for which the driver waits, so the writes of a history never overlap.
  *
- * 1. Only the lease owner writes steps and turns, so the history that was loaded stays complete. What other processes add
+ * 1. Only the lease owner writes steps and mark rows, so the history that was loaded stays complete. What other processes add
  *    is also in the inbox, which the commit of every step reads.
  * 2. Staged writes commit in their order, and the entry of an event is staged before its mark. Whatever prefix of them is
  *    durable is therefore a valid history. Each is idempotent.
@@ -43,7 +43,7 @@ export const MAX_COMMIT_BYTES = 1_000_000
 /** What a write counts besides its value. It covers the keys, and limits a transaction to 500 writes. */
 const WRITE_BYTES = 2_000
 
-const MARKS_PER_TURN = 256
+const MARKS_PER_ROW = 256
 
 type Write = (tx: Attempt, lease: Lease) => Effect.Effect<unknown>
 
@@ -97,7 +97,7 @@ export class History {
   readonly #staged: Array<{ readonly bytes: number; readonly write: Write; readonly isOperation: boolean }> = []
   /** The rows of the inbox that have been read and not yet cleared. */
   readonly #consumed = new Set<string>()
-  #turns = 0
+  #markRowCount = 0
 
   constructor(tenant: TenantRuntime, address: Layout.Address) {
     this.#tenant = tenant
@@ -154,14 +154,14 @@ export class History {
   }
 
   /** Returns the path for the marks of one commit. Paths that are never written leave harmless holes. */
-  nextTurn(): Layout.Path {
-    const turn = this.#turns
-    this.#turns++
-    return ["turn", turn]
+  nextMarkRow(): Layout.Path {
+    const number = this.#markRowCount
+    this.#markRowCount++
+    return ["turn", number]
   }
 
   stageMarks(marks: ReadonlyArray<Mark>, at: number): void {
-    for (const value of Arr.chunksOf(marks, MARKS_PER_TURN)) this.#stageEntry(this.nextTurn(), { at, value }, "write")
+    for (const value of Arr.chunksOf(marks, MARKS_PER_ROW)) this.#stageEntry(this.nextMarkRow(), { at, value }, "write")
   }
 
   /** Commits only the staged writes, and reads the inbox. */
@@ -273,16 +273,16 @@ export class History {
   peek(tx: Attempt): Effect.Effect<History | undefined> {
     return Effect.gen({ self: this }, function*() {
       const prefix = Layout.keyOf(tx, this.#address, "history")
-      const turns = Layout.keyOf(tx, this.#address, "history", ["turn"])
-      const [state, [lastTurn], inbox] = yield* allReads([
+      const markRows = Layout.keyOf(tx, this.#address, "history", ["turn"])
+      const [state, [lastMarkRow], inbox] = yield* allReads([
         Layout.readState(tx, this.#address),
-        tx.getRange(turns, Ranges.endOf(turns), { limit: 1, reverse: true, snapshot: true }),
+        tx.getRange(markRows, Ranges.endOf(markRows), { limit: 1, reverse: true, snapshot: true }),
         this.#readInbox(tx, "snapshot")
       ])
       if (!Layout.isUnfinished(state) || state.cut !== undefined || Layout.isGivenUp(state)) return undefined
       const values = yield* readResumably(tx, { begin: prefix, end: Ranges.endOf(prefix) }, {
-        // A run adds turns without changing the state row.
-        identity: [state.startedAt, state.revision, lastTurn && Bytes.toLatin1(lastTurn.key)],
+        // A run adds mark rows without changing the state row.
+        identity: [state.startedAt, state.revision, lastMarkRow && Bytes.toLatin1(lastMarkRow.key)],
         decode: (rows) => Effect.succeed(Chunks.assemble(rows))
       })
       yield* this.#addStored(values, prefix)
@@ -303,7 +303,7 @@ export class History {
         const path = Tuple.unpack(Chunks.keyOf(value), prefix.length) as unknown as Layout.Path
         if (path[0] !== "turn") return this.remember(path, entry)
         this.marks.push(...entry.value as ReadonlyArray<Mark>)
-        this.#turns = path[1] + 1
+        this.#markRowCount = path[1] + 1
       }), { discard: true })
   }
 

@@ -362,7 +362,8 @@ export const Patches = Table.make(History, "patch", {
   about: "The marker of a patch."
 })
 
-export const Turns = Table.make(History, "turn", {
+/** The key element `"turn"` is only the stored name of these rows. They have nothing to do with a server's turns. */
+export const MarkRows = Table.make(History, "turn", {
   key: [Key.integer("number")],
   value: ENTRY,
   about:

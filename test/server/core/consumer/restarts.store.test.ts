@@ -31,7 +31,7 @@ storeSuite((name, backend) => {
       })
     )
     test(
-      "messages whose locked handlers crash in turn advance the restart schedule once per delivery attempt",
+      "messages whose locked handlers crash one after another advance the restart schedule once per delivery attempt",
       Effect.gen(function*() {
         let steps = 0
         const restart = Schedule.tap(Schedule.recurs(2), () => Effect.sync(() => void steps++))

@@ -53,7 +53,7 @@ const makeProcess = Effect.gen(function*() {
     { ...backend, isRemote: true }
   )
   const run = <A, E>(body: Effect.Effect<A, E, Transaction.Transaction>) => inTenant(tenant)(transact(body))
-  /** Each body is told whether it runs for the first time, which is before its turn. */
+  /** Each body is told whether it runs for the first time, which is before its reservation is granted. */
   const line = Effect.fnUntraced(function*(bodies: ReadonlyArray<(isFirst: boolean) => Body>) {
     gate.closeUnsafe()
     const first = yield* Effect.forkChild(run(bank.add("hot", 1)))

@@ -34,8 +34,8 @@ const populate = (users: Users, count: number) =>
       ))
   )
 
-const claim = (users: Users, user: string, email: string) =>
-  Effect.match(users.write(user, email), { onSuccess: () => "claimed", onFailure: ({ _tag }) => _tag })
+const insert = (users: Users, user: string, email: string) =>
+  Effect.match(users.write(user, email), { onSuccess: () => "inserted", onFailure: ({ _tag }) => _tag })
 
 /** Registers the indexes of a version. No host runs their backfill. */
 const register = (users: Users) => users.write("first", null)
@@ -59,12 +59,12 @@ storeSuite((name, backend) => {
   describe(`${name}: changing a unique index`, () => {
     for (const [title, before, after, email] of CHANGES) {
       test(
-        `before the backfill reaches the owner of a key, find returns the owner and no other server can claim the key (${title})`,
+        `before the backfill reaches the owner of a key, find returns the owner and no other server can insert the key (${title})`,
         Effect.gen(function*() {
           yield* Effect.all([populate(before, 5), before.write("zoe", email)])
-          assert.strictEqual(yield* claim(after, "abe", "zoe@"), "UniqueViolation")
-          assert.strictEqual(yield* claim(after, "abe", "abe@"), "claimed")
-          assert.strictEqual(yield* claim(after, "user10000", "zoe@"), "UniqueViolation")
+          assert.strictEqual(yield* insert(after, "abe", "zoe@"), "UniqueViolation")
+          assert.strictEqual(yield* insert(after, "abe", "abe@"), "inserted")
+          assert.strictEqual(yield* insert(after, "user10000", "zoe@"), "UniqueViolation")
           assert.strictEqual(yield* after.status, "backfill")
           assert.deepStrictEqual(yield* Effect.forEach(["zoe@", "abe@", "free@"], after.lookUp), ["zoe", "abe", ""])
           const listed = yield* after.emails
@@ -85,7 +85,7 @@ storeSuite((name, backend) => {
         const versions = [Current, LowerCase, Third]
         for (const users of versions) {
           for (const email of ["Old@", "New@", " Third@"]) {
-            assert.strictEqual(yield* claim(users, "abe", email), "UniqueViolation")
+            assert.strictEqual(yield* insert(users, "abe", email), "UniqueViolation")
           }
         }
         assert.deepStrictEqual(yield* Effect.forEach(versions, (users) => users.emails), [
@@ -94,7 +94,7 @@ storeSuite((name, backend) => {
           ["new@ new", "old@ old", "third@ third"]
         ])
         yield* LowerCase.write("old", "moved@")
-        assert.deepStrictEqual([yield* Current.lookUp("Old@"), yield* claim(Current, "abe", "Old@")], ["", "claimed"])
+        assert.deepStrictEqual([yield* Current.lookUp("Old@"), yield* insert(Current, "abe", "Old@")], ["", "inserted"])
         for (const users of versions) yield* Effect.andThen(users.startHost, users.emailsWhenReady)
         assert.deepStrictEqual(yield* findings, [])
       })
@@ -102,7 +102,7 @@ storeSuite((name, backend) => {
 
     for (const [first, second] of [[Current, LowerCase], [LowerCase, Current]] as const) {
       test(
-        `of two concurrent claims in two versions, one fails (the ${
+        `of two concurrent insertions in two versions, one fails (the ${
           first === Current ? "old" : "new"
         } one commits first)`,
         Effect.gen(function*() {
@@ -114,20 +114,20 @@ storeSuite((name, backend) => {
                 ? Effect.andThen(Deferred.succeed(reached, undefined), Deferred.await(resume))
                 : Effect.void
           })
-          const fiber = yield* Effect.forkChild(inTenant(slow)(claim(second, "abe", "Zoe@")))
+          const fiber = yield* Effect.forkChild(inTenant(slow)(insert(second, "abe", "Zoe@")))
           yield* Effect.all([Deferred.await(reached), first.write("zoe", "Zoe@"), Deferred.succeed(resume, undefined)])
           assert.strictEqual(yield* Fiber.join(fiber), "UniqueViolation")
         })
       )
     }
 
-    for (const owner of ["older than the index", "claimed", "written by an old process"]) {
+    for (const owner of ["older than the index", "inserted", "written by an old process"]) {
       test(
         `if an old process that cannot enforce the index duplicates a key, its server is the duplicate (a key ${owner})`,
         Effect.gen(function*() {
           if (owner === "older than the index") yield* Current.write("zoe", "zoe@")
           yield* register(LowerCase)
-          if (owner !== "older than the index") yield* (owner === "claimed" ? LowerCase : Current).write("zoe", "zoe@")
+          if (owner !== "older than the index") yield* (owner === "inserted" ? LowerCase : Current).write("zoe", "zoe@")
           yield* Current.write("abe", "ZOE@")
           yield* Tenant.transact(LowerCase.behaviour.callTx("SetEmail", "ZOE@", { tuid: ["abe"] }))
           const host = yield* LowerCase.startHost
@@ -192,14 +192,14 @@ storeSuite((name, backend) => {
     if (name !== "MemoryBackend") return
 
     test.nightly(
-      "with too many servers left to read, taken keys are still found and protected, and other claims wait",
+      "with too many servers left to read, taken keys are still found and protected, and other insertions wait",
       Effect.gen(function*() {
         yield* Effect.all([populate(Current, 5_100), Current.write("zoe", "Zoe@"), register(LowerCase)])
         const page = yield* Tenant.transact(LowerCase.User.find("email", { prefix: ["user15000@"] }))
         assert.deepStrictEqual(page.items, [{ key: ["user15000@"], tuid: ["user15000"] }])
-        assert.strictEqual(yield* claim(LowerCase, "abe", "user15000@"), "UniqueViolation")
+        assert.strictEqual(yield* insert(LowerCase, "abe", "user15000@"), "UniqueViolation")
         assert.strictEqual(yield* LowerCase.lookUp("zoe@"), "not ready: backfill")
-        assert.strictEqual(yield* claim(LowerCase, "abe", "zoe@"), "IndexNotReady")
+        assert.strictEqual(yield* insert(LowerCase, "abe", "zoe@"), "IndexNotReady")
         assert.deepStrictEqual([yield* Current.lookUp("Zoe@"), yield* Current.lookUp("free@")], ["zoe", ""])
         const logs = captureLogs()
         const [abe, bob] = [yield* LowerCase.client("abe"), yield* LowerCase.client("bob")]
@@ -246,10 +246,10 @@ storeSuite((name, backend) => {
           yield* Effect.all([Current.write("ada", "a@"), Current.write("bad", "bad@"), fault, after.startHost])
           yield* until(Same.status, (status) => status === "problems")
           assert.match((yield* Same.problems).join(), /^bad (invalidKeys|unreadableState)$/)
-          assert.strictEqual(yield* claim(after, "bob", "b@"), "claimed")
+          assert.strictEqual(yield* insert(after, "bob", "b@"), "inserted")
           const found = yield* Effect.forEach(["a@", "b@", "free@", "bad@"], after.lookUp)
           assert.deepStrictEqual(found, ["ada", "bob", "", "not ready: problems"])
-          if (after === Same) assert.strictEqual(yield* claim(after, "eve", "bad@"), "UniqueViolation")
+          if (after === Same) assert.strictEqual(yield* insert(after, "eve", "bad@"), "UniqueViolation")
           if (title !== "its state is newer") assert.deepStrictEqual(yield* after.emails, ["a@ ada", "b@ bob"])
           yield* (yield* after.client("bad")).kill
           assert.deepStrictEqual([yield* Same.emailsWhenReady, yield* findings], [["a@ ada", "b@ bob"], []])

@@ -160,11 +160,11 @@ storeSuite((name, backend) => {
     )
 
     test(
-      "of many concurrent claims of a unique key in several processes, exactly one succeeds",
+      "of many concurrent insertions of a unique key in several processes, exactly one succeeds",
       Effect.gen(function*() {
         yield* Effect.all([Current.startHost, Current.startHost])
         const tenants = [yield* otherTenantLayer, yield* otherTenantLayer]
-        const claim = (i: number) => {
+        const insert = (i: number) => {
           const [user, email] = [`user${i}`, `${i % 3}@`]
           const call = Effect.flatMap(client(user), (it) => it.call("SetEmail", email, { timeout: "1 minute" }))
           const send: Effect.Effect<void, Effect.Error<typeof call | ReturnType<typeof write>>, Tenant.Tenant> =
@@ -174,7 +174,7 @@ storeSuite((name, backend) => {
             Effect.catchTag("UniqueViolation", () => Effect.succeed([]))
           )
         }
-        const won = yield* Effect.all(Array.from({ length: 30 }, (_, i) => claim(i)), { concurrency: "unbounded" })
+        const won = yield* Effect.all(Array.from({ length: 30 }, (_, i) => insert(i)), { concurrency: "unbounded" })
         assert.lengthOf(won.flat(), 3)
         assert.deepStrictEqual(yield* emails, won.flat().sort())
       })

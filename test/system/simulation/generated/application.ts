@@ -35,7 +35,7 @@ const PaddedId = Schema.String.pipe(Schema.decode({
 const V1 = Schema.Struct({ ids: Schema.Array(PaddedId), key: Schema.NullOr(Schema.Int) })
 
 /** The second version stores its fields under other names, so it can read an old state only by migrating it. */
-const V2 = DgenServer.versions(V1).to(V1.pipe(Schema.encodeKeys({ ids: "handled", key: "claimed" })), (state) => state)
+const V2 = DgenServer.versions(V1).to(V1.pipe(Schema.encodeKeys({ ids: "handled", key: "inserted" })), (state) => state)
 
 const id = { payload: Schema.String }
 
@@ -230,7 +230,7 @@ export class Application {
       for (const step of steps) yield* this.#runStep(server, step)
       // The crash comes last, so that the library has writes to undo.
       if (isBroken && !(yield* isRepaired("message", id))) return yield* Effect.die(`${id} is broken`)
-      const next = { ids: [...state.ids, id], key: steps.find((step) => step.kind === "claim")?.key ?? state.key }
+      const next = { ids: [...state.ids, id], key: steps.find((step) => step.kind === "insert")?.key ?? state.key }
       const Self = this.classOf(server.definition)
       return [
         state.ids.length,

@@ -255,10 +255,10 @@ export class Model {
         return this.#expect(`job finished ${step.next}`)
       case "workflow":
         return this.#expect(`workflow began ${step.next}`)
-      case "claim": {
+      case "insert": {
         const isTaken = this.#certainServers(definition.name).some(({ state }) => state.key === step.key)
         if (isTaken && server.state.key !== step.key && version >= definition.indexedSince) {
-          this.problems.push(`${id} claimed the key of another server`)
+          this.problems.push(`${id} inserted the key of another server`)
         }
         server.state = { ...server.state, key: step.key }
         return

@@ -48,7 +48,7 @@ export type Step =
   | { readonly kind: "action" | "job" | "workflow"; readonly next: string; readonly isBroken: boolean }
   | { readonly kind: "emit"; readonly event: string; readonly isBroken: boolean }
   | { readonly kind: "signal"; readonly workflow: string }
-  | { readonly kind: "claim"; readonly key: number }
+  | { readonly kind: "insert"; readonly key: number }
   | { readonly kind: "cancel" | "terminate" }
 
 /** A message. Its payload is its id, by which the handlers and the model look it up. */
@@ -193,9 +193,9 @@ class Generator {
     ])
     const isQueued = way === "call" || way === "cast"
     // A cast that violates a unique index would be dead-lettered after every requeue.
-    const claims = has(server, "indexes") && (way === "call" || way === "callTx") && this.random.chance(0.6)
-    const claim = claims ? [{ kind: "claim", key: this.random.between(0, 2) } as const] : []
-    const message = this.message(id, server, 0, isQueued && !claims, claim)
+    const inserts = has(server, "indexes") && (way === "call" || way === "callTx") && this.random.chance(0.6)
+    const insert = inserts ? [{ kind: "insert", key: this.random.between(0, 2) } as const] : []
+    const message = this.message(id, server, 0, isQueued && !inserts, insert)
     if (!isQueued || !has(server, "idempotency keys") || this.random.chance(0.4)) return { way, message, copies: 0 }
     // A purge deletes idempotency keys, and the model expects the steps of a message only once.
     const isPurged = this.incidents.some((incident) => incident.kind === "purge" && incident.server === server)

@@ -57,7 +57,7 @@ END $$`
 
 /**
  * Defines `advance_version`, which allocates a version of at least `a_min`. Two callers that both set the sequence could
- * move it backwards, so they take turns.
+ * move it backwards, so they run one at a time.
  */
 const advanceFunction = (s: string): string => `
 CREATE FUNCTION ${s}.advance_version(a_min bigint) RETURNS bigint LANGUAGE plpgsql VOLATILE AS $$

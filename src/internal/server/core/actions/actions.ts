@@ -49,7 +49,7 @@ export const runAfterCommit = <A>(
   const options = {
     isAtMostOnce: true,
     timeoutMillis: server.options.actionTimeoutMillis,
-    limit: server.host?.actionLimit,
+    limit: server.hostServices?.actionLimit,
     monitor: warnWhileRunning(server, description)
   }
   return Effect.map(runSideEffect(server, run, options), (result) => toExit(server, description, result))

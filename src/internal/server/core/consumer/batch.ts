@@ -66,7 +66,7 @@ const runBatch = Effect.fnUntracedEager(function*(
   server.waitingTurn = undefined
   const isTimerCheckDue = shouldCheckTimers(consumer, tx.timeMillis)
   const [headerBytes, head, length] = yield* readHeaderAndQueue(server, tx, consumer, isTimerCheckDue)
-  if (headerBytes === undefined && !server.isHosted) return { _tag: "Killed" }
+  if (headerBytes === undefined && !server.runsOnHostOrGuest) return { _tag: "Killed" }
   if (isEnded(server) || !server.tenant.gate.isOpen) return leaveToNextConsumer(tx)
   server.occupancy?.recordStored(length)
   const header = headerBytes && (yield* decodeHeaderOrUnreadable(headerBytes))
@@ -173,7 +173,9 @@ const becomeIdle = (
   header: ServerHeader | undefined
 ): Effect.Effect<BatchResult> => {
   resetGauges(server)
-  if (server.isHosted) return Effect.mapEager(tryClearReadyMarker(server, tx, consumer, undefined), toEmptyResult)
+  if (server.runsOnHostOrGuest) {
+    return Effect.mapEager(tryClearReadyMarker(server, tx, consumer, undefined), toEmptyResult)
+  }
   consumer.watchLoop?.watch(tx, server.keys.push)
   return Effect.succeed({ _tag: "Idle", dueMillis: millisUntilNextCheck(server, consumer, header, tx.timeMillis) })
 }

@@ -23,13 +23,13 @@ export const readHeaderAndQueue = (
   consumer: ConsumerState,
   isTimerCheckDue: boolean
 ) => {
-  const { isHosted, keys } = server
+  const { runsOnHostOrGuest, keys } = server
   const likelyReads = () => [
     keys.backoff,
     firstWaitingMarkers(keys, consumer.batchLimit),
     // A host runs a server only when it has work. The consumer of a started server also reads an empty queue.
-    ...isHosted ? likelyStateReads(server, tx) : [],
-    ...isHosted && (isTimerCheckDue || consumer.mayClearMarker) ? [keys.agenda] : []
+    ...runsOnHostOrGuest ? likelyStateReads(server, tx) : [],
+    ...runsOnHostOrGuest && (isTimerCheckDue || consumer.mayClearMarker) ? [keys.agenda] : []
   ]
   return allReads([
     tx.get(keys.header),

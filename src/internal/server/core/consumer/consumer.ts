@@ -72,7 +72,7 @@ const consumerLoop = Effect.fnUntraced(function*(server: ServerInstance, loop: W
   const turn = supervisor.turn.pipe(Effect.exit, Effect.uninterruptible, Effect.map(Exit.map(prepareWait)))
   const turnAndWait = Effect.catch(
     loop.iterate(turn),
-    (error) => Effect.as(pauseAfterWatchFailure(server, error), Exit.void)
+    (error) => Effect.as(delayAfterWatchFailure(server, error), Exit.void)
   )
   while (!isEnded(server)) {
     sampler.add(server)
@@ -113,7 +113,7 @@ const stopAfterLastRestart = (server: ServerInstance): Effect.Effect<void> =>
     }))
   )
 
-const pauseAfterWatchFailure = (server: ServerInstance, error: BackendError): Effect.Effect<unknown> =>
+const delayAfterWatchFailure = (server: ServerInstance, error: BackendError): Effect.Effect<unknown> =>
   Effect.andThen(
     logWarning(`${server.name}: a watch on the store failed; polling the queue again`, error),
     Effect.raceFirst(sleepWithJitter(WATCH_RETRY_MILLIS), Deferred.await(server.ended))

@@ -93,7 +93,7 @@ export class ConsumerState extends BatchProgress {
   constructor(server: ServerInstance, nowMillis: number, watchLoop?: WatchLoop) {
     super()
     this.batchLimit = maxBatchSize(server)
-    this.timers = { dueMillis: server.isHosted ? Infinity : 0, checkedMillis: nowMillis }
+    this.timers = { dueMillis: server.runsOnHostOrGuest ? Infinity : 0, checkedMillis: nowMillis }
     this.queueMeasuredMillis = nowMillis
     this.watchLoop = watchLoop
   }

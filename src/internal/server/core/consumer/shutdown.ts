@@ -36,7 +36,7 @@ export const shutDown = (server: ServerInstance, reason: string): Effect.Effect<
 
 /** Returns a cancel signal that fires when the handle stops. For a hosted server it fires when the host stops. */
 export const onServerEnd = (server: ServerInstance): CancelSignal<ReturnType<typeof toStopError>> => (cancel) => {
-  const owner = server.host ?? server
+  const owner = server.hostServices ?? server
   const listener = () =>
     // The call yields before it fails, so that a reply that has committed together with the stop takes precedence.
     cancel(Effect.flatMap(Deferred.await(owner.ended), (end) => Effect.as(Effect.yieldNow, toStopError(server, end))))

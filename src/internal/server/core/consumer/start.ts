@@ -15,7 +15,7 @@ import * as Counters from "../../../base/encoding/counters.ts"
 import { withCleanContext } from "../../../base/platform/asyncContext.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import { withRole } from "../../../store/processes/registry.ts"
-import { claimName } from "../../../store/tenant/names.ts"
+import { registerName } from "../../../store/tenant/names.ts"
 import type { TenantRuntime } from "../../../store/tenant/service.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { transact } from "../../../store/transaction/retries/retryLoop.ts"
@@ -101,13 +101,13 @@ const writeInitialState = Effect.fnUntraced(
  * From now on, the server's consumer deletes expired records. Returns whether such an alarm existed.
  */
 const adoptIdempotencyRecords = (tx: Attempt, keys: ServerKeys): Effect.Effect<boolean> =>
-  keys.isHosted ? Effect.succeed(false) : Effect.map(openAgenda(tx, keys), (agenda) => {
+  keys.isDefinitionHosted ? Effect.succeed(false) : Effect.map(openAgenda(tx, keys), (agenda) => {
     const hasAlarm = agenda.alarmMillis !== undefined
     agenda.setAlarm(Infinity)
     return hasAlarm
   })
 
-/** Claims a definition's name. Two definitions with one name would read each other's messages. */
+/** Registers a definition's name. Two definitions with one name would read each other's messages. */
 export const registerDefinition = (
   definition: Definition,
   tenant: TenantRuntime
@@ -115,7 +115,7 @@ export const registerDefinition = (
   const { name } = definition
   const problem = "is used by another definition in this tenant layer: give each definition its own name"
   const nameTaken = Effect.suspend(() => invalidOption(name, "name", problem))
-  return claimName(tenant, ["definition", name], nameTaken, [definition])
+  return registerName(tenant, ["definition", name], nameTaken, [definition])
 }
 
 /** Returns the step that runs after the store has lost commits. It creates a consumer's server again if that is gone. */

@@ -9,7 +9,7 @@
  * 3. When the message that failed leaves the queue, the schedule is reset and the delay ends. This covers a message
  *    that any consumer dead-letters or handles, and one that an operator removes. New messages do not end the delay.
  * 4. The delay ends when the server stops.
- * 5. A message whose locked handler crashed returns to the tail of the queue, so several such messages fail in turn.
+ * 5. A message whose locked handler crashed returns to the tail of the queue, so several such messages fail one after another.
  *    Only the first failure of each delivery attempt advances the schedule. The others repeat its delay.
  * 6. Two locked servers that call each other with `callTx` both release their locks. A random addition to the delay
  *    keeps them from locking at the same time repeatedly.
@@ -190,7 +190,7 @@ export class Supervisor {
     const { cause, input } = crash
     return Effect.gen({ self: this }, function*() {
       const pause = findPause(cause)
-      // Several requeued messages fail in turn, so only the first failure of each delivery attempt advances the schedule.
+      // Several requeued messages fail one after another, so only the first failure of each delivery attempt advances the schedule.
       const isRepeated = pause === undefined && input.attempt <= this.#lockedAttempt
       if (pause === undefined) this.#lockedAttempt = Math.max(this.#lockedAttempt, input.attempt)
       const scheduled = isRepeated
@@ -274,12 +274,12 @@ export class Supervisor {
 
   /** Waits until the failed message is removed or retried: with a watch if one is free, and otherwise by notifications. */
   #awaitEnd({ check, key }: DelayEnd) {
-    const { isHosted, name, tenant } = this.#server
+    const { runsOnHostOrGuest, name, tenant } = this.#server
     const watch = retryUntilSuccess(
       { component: "consumer", name: `${name}: watching a failed message` },
       waitUntil(tenant, key, check)
     )
-    if (!isHosted) return watch
+    if (!runsOnHostOrGuest) return watch
     const awaitNotifications = withFinalizer((setFinalizer) => {
       const notified = Latch.makeUnsafe(true)
       this.#notified = notified

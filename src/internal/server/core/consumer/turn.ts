@@ -43,7 +43,7 @@ import type { BatchResult, ConsumerState } from "./consumerState.ts"
 import { recordWaitingTurn } from "./waitingTurns.ts"
 
 /**
- * Number of transaction attempts after which each further conflict halves the batch. The server's other writers have paused
+ * Number of transaction attempts after which each further conflict halves the batch. The server's other writers have backed off
  * by then (`reservation.ts`), so the likely cause is a key that one of the handlers reads.
  */
 const MAX_CONFLICTS = 6

@@ -27,8 +27,8 @@ import { recordRetryTime } from "./pendingWork.ts"
  * Initial delay before an undecodable message is read again. The delay grows with the time already waited. If the
  * message is changed or removed, a watch ends the delay early.
  */
-const INITIAL_PAUSE_MILLIS = 1_000
-const MAX_PAUSE_MILLIS = 30_000
+const INITIAL_DELAY_MILLIS = 1_000
+const MAX_DELAY_MILLIS = 30_000
 
 /** The envelope of a queued message, or the reason why it cannot be decoded. */
 export type DecodedEnvelope = Result.Result<Envelopes.Envelope, string>
@@ -60,13 +60,13 @@ export const handleUndecodable = Effect.fnUntraced(function*(
     Queue.take(tx, server.keys, [item])
     return { _tag: "Continue", deadLetter: yield* deadLetterItem(server, tx, item, undecodable.problem) }
   }
-  const pauseMillis = undecodable.mayBeOtherVersion
-    ? yield* nextPauseMillis(server, tx, consumer, item, undecodable.problem)
+  const delayMillis = undecodable.mayBeOtherVersion
+    ? yield* nextDelayMillis(server, tx, consumer, item, undecodable.problem)
     : 0
-  if (pauseMillis > 0) {
+  if (delayMillis > 0) {
     consumer.watchLoop?.watch(tx, item.keys[0]!)
     const lifeMillis = (decoded?.expiresMillis ?? Infinity) - tx.timeMillis
-    return { _tag: "Idle", dueMillis: lifeMillis > 0 ? Math.min(pauseMillis, lifeMillis) : pauseMillis, undecodable }
+    return { _tag: "Idle", dueMillis: lifeMillis > 0 ? Math.min(delayMillis, lifeMillis) : delayMillis, undecodable }
   }
   const timer = decoded?.timer
   const isStaleTimer = timer !== undefined && !(yield* acceptTimerMessage(tx, server.keys, timer))
@@ -81,7 +81,7 @@ export const handleUndecodable = Effect.fnUntraced(function*(
  * Returns the delay before an undecodable message is read again, or 0 if its grace period has ended. If no consumer has
  * seen the message before, stores the start of the period in the queue item.
  */
-const nextPauseMillis = (
+const nextDelayMillis = (
   server: ServerInstance,
   tx: Attempt,
   consumer: ConsumerState,
@@ -98,12 +98,12 @@ const nextPauseMillis = (
     const waitedMillis = now - consumer.undecodableWait.firstSeenMillis
     const remainingMillis = undecodableGraceMillis - Math.max(0, tx.timeMillis - since, waitedMillis)
     if (remainingMillis <= 0) return Effect.succeed(0)
-    const pauseMillis = Math.min(remainingMillis, INITIAL_PAUSE_MILLIS + waitedMillis, MAX_PAUSE_MILLIS)
-    recordRetryTime(server, tx.timeMillis, pauseMillis)
-    if (item.firstSeenMillis !== undefined) return Effect.succeed(pauseMillis)
+    const delayMillis = Math.min(remainingMillis, INITIAL_DELAY_MILLIS + waitedMillis, MAX_DELAY_MILLIS)
+    recordRetryTime(server, tx.timeMillis, delayMillis)
+    if (item.firstSeenMillis !== undefined) return Effect.succeed(delayMillis)
     const failure = { ...describeProblem(problem), millis: tx.timeMillis }
     return Effect.as(
       Queue.updateHeader(tx, item, ({ firstSeenMillis = tx.timeMillis }) => ({ firstSeenMillis, failure })),
-      pauseMillis
+      delayMillis
     )
   })

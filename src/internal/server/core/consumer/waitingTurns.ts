@@ -49,5 +49,5 @@ const classifierOf = memoize((tenant: TenantRuntime) =>
 /** Records that a server's turn waits for its slot on the store. */
 export const recordWaitingTurn = (server: ServerInstance, slot: StoreSlot): void => {
   server.waitingTurn = slot
-  if (!server.isHosted && slot.workClass !== "retry") classifierOf(server.tenant).add(server)
+  if (!server.runsOnHostOrGuest && slot.workClass !== "retry") classifierOf(server.tenant).add(server)
 }

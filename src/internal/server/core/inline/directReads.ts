@@ -80,7 +80,7 @@ const decodeHeader = (
   bytes: Uint8Array | undefined
 ): Effect.Effect<Header.ServerHeader | undefined, UnreadableState | ServerKilled> => {
   if (bytes !== undefined) return decodeHeaderOrUnreadable(bytes)
-  return server.isHosted ? Effect.undefined : Effect.fail(new ServerKilled(serverIdentity(server)))
+  return server.runsOnHostOrGuest ? Effect.undefined : Effect.fail(new ServerKilled(serverIdentity(server)))
 }
 
 const isHit = (

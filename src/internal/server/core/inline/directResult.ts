@@ -211,8 +211,10 @@ const failServer = (server: ServerInstance, error: ServerFailure): Effect.Effect
 
 /** Fails a message, unless the state is unreadable and the message can be enqueued for a host of another version. */
 export const reportFailure = (server: ServerInstance, sender: Sender, error: ServerFailure): void => {
-  const { host } = server
-  const mayDelegate = error._tag === "Unreadable" && host !== undefined ? host.hasOtherVersions : Effect.succeed(false)
+  const { hostServices } = server
+  const mayDelegate = error._tag === "Unreadable" && hostServices !== undefined
+    ? hostServices.hasOtherVersions
+    : Effect.succeed(false)
   const run = Effect.flatMap(
     mayDelegate,
     (isEnqueued) => isEnqueued ? Effect.sync(() => report(sender, ENQUEUE)) : failServer(server, error)
@@ -225,7 +227,7 @@ export const reportFailure = (server: ServerInstance, sender: Sender, error: Ser
  * is enqueued instead, and the host activates the server again.
  */
 export const rejectAfterStop = (server: ServerInstance, sender: Sender): void => {
-  const isHostRunning = server.host !== undefined && !Deferred.isDoneUnsafe(server.host.ended)
+  const isHostRunning = server.hostServices !== undefined && !Deferred.isDoneUnsafe(server.hostServices.ended)
   if (isHostRunning) report(sender, ENQUEUE)
   else forkInServer(server, sender, failWithStop(server))
 }
@@ -236,7 +238,7 @@ export const rejectAfterStop = (server: ServerInstance, sender: Sender): void =>
  */
 export const enqueueUnlessKilled = (server: ServerInstance, sender: Sender): void => {
   // A hosted server is created again by its next message.
-  const check = server.isHosted ? Effect.succeed(true) : Effect.orElseSucceed(exists(server), () => true)
+  const check = server.runsOnHostOrGuest ? Effect.succeed(true) : Effect.orElseSucceed(exists(server), () => true)
   const run = Effect.flatMap(check, (doesExist) =>
     doesExist
       ? Effect.sync(() => report(sender, { ...ENQUEUE, wasAttempted: true }))

@@ -33,10 +33,10 @@ class InlineCalls extends DirectBatcher {
   #drain: { readonly head: string; readonly checks: number; readonly headChecks: number } | undefined = undefined
 
   skipsAttempt(idempotencyKey: string | undefined): boolean {
-    const { hasBacklog, host, occupancy } = this.server
+    const { hasBacklog, hostServices, occupancy } = this.server
     if (hasBacklog && !this.#mayWaitForDrain()) return true
     // A host at `maxActions` starts no handler.
-    if (host?.actionLimit.isReached === true) return true
+    if (hostServices?.actionLimit.isReached === true) return true
     return occupancy?.needsStoreCheck(idempotencyKey) === true
   }
 
@@ -52,7 +52,7 @@ class InlineCalls extends DirectBatcher {
     }
     const batch = this.nextBatch()
     // A lone call that conflicts is enqueued. Several calls are retried, because the queue of a started server would
-    // handle them one by one. So is a call that takes turns with transactional calls (`reservation.ts`).
+    // handle them one by one. So is a call that contends with transactional calls (`reservation.ts`).
     const isRetried = this.senders.size > 1 || server.definition.hasTransactionalCalls
     if (!isRetried) return this.transact(batch, { runsUserCode: true, workClass: "call", maxAttempts: 1 })
     const onRetry = (error: BackendError) => this.#recordAttempt(batch, error)

@@ -46,10 +46,10 @@ export const setGauges = (source: GaugeSource, { oldestMillis, queueLength }: Pa
 
 /** Records what a batch has read. The length of a hosted server's queue is already part of its host's sample. */
 export const recordGauges = (
-  server: GaugeSource & { readonly isHosted: boolean },
+  server: GaugeSource & { readonly runsOnHostOrGuest: boolean },
   sample: Partial<QueueSample>
 ): void => {
-  setGauges(server, server.isHosted ? { ...sample, queueLength: 0 } : sample)
+  setGauges(server, server.runsOnHostOrGuest ? { ...sample, queueLength: 0 } : sample)
   const { definition: { name }, tenant } = server
   recordActivity(tenant, "server", name, "maxQueueLength", sample.queueLength ?? 0)
   recordActivity(tenant, "server", name, "maxQueueWaitMillis", sample.oldestMillis ?? 0)

@@ -61,10 +61,10 @@ export interface ServerInstance extends ClientTarget, ShutdownSignal {
   readonly occupancy: Occupancy | undefined
   /** The context in which the server was started, used for metrics. */
   readonly context: Context.Context<never>
-  /** Whether a host or a guest runs this instance. */
-  readonly isHosted: boolean
-  /** The services of the host that runs this instance, if any. */
-  readonly host?: HostServices | undefined
+  /** Whether a host or a guest runs this instance. False for the instance of a `callTx`, although its definition is hosted. */
+  readonly runsOnHostOrGuest: boolean
+  /** The services of the host that runs this instance. A guest has none. */
+  readonly hostServices?: HostServices | undefined
   readonly metrics: ServerMetrics
   readonly graceExpired: Deferred.Deferred<void>
   /** Whether the shutdown grace period has begun. */
@@ -125,9 +125,9 @@ export const NO_SIDE_EFFECTS: SideEffectHandlers = { actions: new Map(), locked:
 
 /** Creates a server instance. The instance of a `callTx` exists only for that call, and takes no other messages. */
 export const make = (
-  parts: Pick<ServerInstance, keyof ClientTarget | "behaviour" | "effects" | "options" | "context" | "host"> & {
+  parts: Pick<ServerInstance, keyof ClientTarget | "behaviour" | "effects" | "options" | "context" | "hostServices"> & {
     readonly isCallee?: boolean
-    readonly isHosted?: boolean
+    readonly runsOnHostOrGuest?: boolean
   }
 ): ServerInstance => ({
   definition: parts.definition,
@@ -138,8 +138,8 @@ export const make = (
   tuid: Result.getOrElse(decodeTuid(parts.definition, parts.keys.tuid), toUnreadableTuid),
   keys: parts.keys,
   context: parts.context,
-  isHosted: parts.isHosted === true,
-  host: parts.host,
+  runsOnHostOrGuest: parts.runsOnHostOrGuest === true,
+  hostServices: parts.hostServices,
   name: `${parts.definition.name} ${parts.keys.tuidText}`,
   codec: StateCodec.make(parts.definition.state),
   inFlight: new WaitGroup(),
@@ -178,7 +178,7 @@ export const stopKilled = (server: ServerInstance): void =>
   end(server, { reason: "the server was killed", killed: true })
 
 const recordUnreadable = (server: ServerInstance, failure: UnreadableState): Effect.Effect<void> =>
-  Effect.ensuring(recordLoadFailure(server, failure), Effect.sync(() => server.host?.loadFailures.onRecorded()))
+  Effect.ensuring(recordLoadFailure(server, failure), Effect.sync(() => server.hostServices?.loadFailures.onRecorded()))
 
 /** Stops the handle of a server whose state cannot be read. No failed delivery attempt is recorded. */
 export const stopUnreadable = (server: ServerInstance, failure: UnreadableState): Effect.Effect<void> =>

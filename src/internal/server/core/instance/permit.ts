@@ -1,6 +1,6 @@
 /**
  * The right to run a transaction that may change one server's state. The consumer, the direct messages and the release
- * of a lock take turns, so the transactions of one process do not conflict with each other.
+ * of a lock run one at a time, so the transactions of one process do not conflict with each other.
  *
  * This is a mutex. A `PermitPool` would add its classes and shares, over 1 kB, to every server in memory.
  *

@@ -44,8 +44,8 @@ export interface LoadedRecord extends ServerRecord {
 export const decodeHeaderOrUnreadable = (bytes: Uint8Array): Effect.Effect<Header.ServerHeader, UnreadableState> =>
   Effect.mapErrorEager(decodeHeader(bytes), (error) => new UnreadableState(error))
 
-const mustCheckLoadFailure = ({ host, mayHaveLoadFailure }: ServerInstance): boolean =>
-  mayHaveLoadFailure && host?.loadFailures.mayExist === true
+const mustCheckLoadFailure = ({ hostServices, mayHaveLoadFailure }: ServerInstance): boolean =>
+  mayHaveLoadFailure && hostServices?.loadFailures.mayExist === true
 
 /** Returns what to read together with the header, in order to load the state. It is nothing if the cache is probably current. */
 export const likelyStateReads = (server: ServerInstance, tx: Attempt): ReadonlyArray<Read> =>

@@ -92,7 +92,7 @@ export class StateEntry {
 
   /** Counts the entry in the budget as the most recently used. That can evict it. */
   recordUse(): void {
-    this.#share?.use(this.#estimateRecord() + (this.keys.isHosted ? ENTRY_BYTES : 0))
+    this.#share?.use(this.#estimateRecord() + (this.keys.isDefinitionHosted ? ENTRY_BYTES : 0))
   }
 
   static #evict(entry: StateEntry): void {

@@ -77,7 +77,7 @@ const runSection = Effect.fnUntraced(function*(
     lockPermit?.release()
     const { deadLetter, result, applied, unreadable } = release
     const wasReleasedAsUnreadable = unreadable !== undefined && result._tag === "Interrupted"
-    if (wasReleasedAsUnreadable && server.host !== undefined && (yield* server.host.hasOtherVersions)) {
+    if (wasReleasedAsUnreadable && server.hostServices !== undefined && (yield* server.hostServices.hasOtherVersions)) {
       // A host of another version may be able to read the state, so the server does not stop.
       return { _tag: "Fenced", requeued: acquired.lock.attempts !== undefined, isDeadLettered: false } as const
     }

@@ -105,5 +105,5 @@ const afterCommit = ({ applied, runner, server }: Batch, acquired: AcquiredLock 
   for (const { outcome } of applied) if (outcome !== "tooManyKeys") record(server, server.metrics.outcome(outcome), 1)
   const { handled } = applied.at(-1)!
   if (handled?.outcome === "stop") stop(server, formatValue(handled.stopReason))
-  if (handled?.terminates === true && !server.isHosted) stopKilled(server)
+  if (handled?.terminates === true && !server.runsOnHostOrGuest) stopKilled(server)
 }

@@ -27,7 +27,7 @@ export const sendOrDefer = (
 /**
  * Sends a reply if its caller still waits.
  *
- * A caller who times out must not abort a batch with other messages, whose callers would then time out in turn. Such a
+ * A caller who times out must not abort a batch with other messages, whose callers would then time out too. Such a
  * batch therefore reads the waiting marker without a conflict. That is safe, because only the transaction that dequeues
  * a call can reply to it, unless the call has locked the server before.
  */

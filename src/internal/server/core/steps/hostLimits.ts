@@ -34,7 +34,7 @@ export const checkHostLimit = (
 }
 
 /** Returns the limit of the host against which the side effects of a message count, if any. */
-const hostLimitFor = ({ host }: ServerInstance, { locks }: HandlerResult, actions: PreparedActions) => {
-  if (locks) return host?.lockLimit
-  return actions.ordinary.length > 0 ? host?.actionLimit : undefined
+const hostLimitFor = ({ hostServices }: ServerInstance, { locks }: HandlerResult, actions: PreparedActions) => {
+  if (locks) return hostServices?.lockLimit
+  return actions.ordinary.length > 0 ? hostServices?.actionLimit : undefined
 }

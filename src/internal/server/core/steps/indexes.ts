@@ -3,7 +3,7 @@
  * and its `find` see that state's entries.
  *
  * A call that violates a unique index is undone like a call that fails with its declared error. Any other rejected
- * message aborts the transaction, and its source dead-letters it at once or fails its sender. A claim that cannot be
+ * message aborts the transaction, and its source dead-letters it at once or fails its sender. A unique key that cannot be
  * checked yet pauses its message, like an uncaught `IndexNotReady`.
  */
 import * as Cause from "effect/Cause"

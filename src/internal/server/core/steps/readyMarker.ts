@@ -25,7 +25,7 @@ export const tryClearReadyMarker = (
 ): Effect.Effect<boolean> => {
   // After a conflict the batch leaves the marker, so that a busy producer cannot starve it or its shared commit.
   const hasConflicted = (tx.history?.conflicts ?? 0) > 0
-  if (!server.isHosted || !consumer.mayClearMarker || hasConflicted) return Effect.succeed(false)
+  if (!server.runsOnHostOrGuest || !consumer.mayClearMarker || hasConflicted) return Effect.succeed(false)
   const { keys } = server
   const clear = (): boolean => {
     if (!clearReady(tx, keys.ref)) return false

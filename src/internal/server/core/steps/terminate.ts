@@ -54,7 +54,7 @@ export const terminate = Effect.fnUntraced(function*(
   if (events !== undefined) yield* terminateLog(tx, getEventLogKeys(tx.prefix, name, keys.tuid))
   const hasRecords = yield* setAlarmToNextExpiry(tx, keys)
   // For a hosted server, the host clears the counters and expires the records.
-  if (!keys.isHosted) {
+  if (!keys.isDefinitionHosted) {
     yield* clearUnusedCounters(tx, keys)
     if (hasRecords) tx.onCommit.push(() => notifyExpiry(server.tenant, name))
   }

@@ -37,7 +37,7 @@ export const checkTimers = (
   header: ServerHeader | undefined,
   isBusy: boolean
 ): Effect.Effect<boolean> => {
-  if (!server.isHosted) return fireTimers(server, tx, consumer, header)
+  if (!server.runsOnHostOrGuest) return fireTimers(server, tx, consumer, header)
   // A hosted server's alarm covers all its timers, and was read together with the queue.
   return Effect.flatMapEager(readAlarmMillis(server, tx), (alarmMillis) => {
     const canPostpone = isBusy && alarmMillis > tx.timeMillis

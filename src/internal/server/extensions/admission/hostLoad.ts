@@ -29,7 +29,7 @@ export class HostLoad {
   readonly #now: () => number
   readonly #overall = noProgress()
   readonly #byShard: Array<Progress | undefined> = []
-  /** The time of the latest answer to a call that was sent in its turn. */
+  /** The time of the latest answer to a call that was sent in order. */
   #advancedMillis = -Infinity
 
   constructor(now: () => number) {

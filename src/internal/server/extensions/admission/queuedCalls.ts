@@ -20,8 +20,8 @@ import * as Header from "../../storage/header.ts"
 import type { LineGroup, ServerLine } from "./serverLine.ts"
 
 /** Time between two reviews. It doubles while they find nothing. */
-const MIN_PAUSE_MILLIS = 25
-const MAX_PAUSE_MILLIS = 200
+const MIN_DELAY_MILLIS = 25
+const MAX_DELAY_MILLIS = 200
 
 /** Time for which a call is queued before its server is read. Most calls are answered sooner. */
 const MIN_AGE_MILLIS = 25
@@ -33,7 +33,7 @@ const SAMPLE_GROWTH_FACTOR = 4
 
 /** Reviews the queued calls until no call waits for admission. */
 export const reviewWhileContended = Effect.fnUntraced(function*(group: LineGroup) {
-  let pauseMillis = MIN_PAUSE_MILLIS
+  let delayMillis = MIN_DELAY_MILLIS
   let sampleSize = FEW_SERVERS
   while (group.waitingCount > 0) {
     releasePassedOver(group)
@@ -45,9 +45,9 @@ export const reviewWhileContended = Effect.fnUntraced(function*(group: LineGroup
         for (const workClass of SHARED_CLASSES) host.probeIfStalled(workClass)
       }
       sampleSize = wasFruitful ? Math.min(MANY_SERVERS, SAMPLE_GROWTH_FACTOR * sampleSize) : FEW_SERVERS
-      pauseMillis = wasFruitful ? MIN_PAUSE_MILLIS : Math.min(MAX_PAUSE_MILLIS, 2 * pauseMillis)
+      delayMillis = wasFruitful ? MIN_DELAY_MILLIS : Math.min(MAX_DELAY_MILLIS, 2 * delayMillis)
     }
-    yield* Effect.sleep(pauseMillis)
+    yield* Effect.sleep(delayMillis)
   }
 })
 
@@ -68,7 +68,7 @@ const releasePassedOver = (group: LineGroup): void => {
   }
 }
 
-/** Returns lines whose queued calls keep others out, and moves them to the back, so that each gets its turn. */
+/** Returns lines whose queued calls keep others out, and moves them to the back, so that they are chosen round-robin. */
 const takeSample = ({ process, queuedLines }: LineGroup, size: number): ReadonlyArray<ServerLine> => {
   const latestMillis = process.now() - MIN_AGE_MILLIS
   const lines: Array<ServerLine> = []

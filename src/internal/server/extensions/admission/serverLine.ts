@@ -3,9 +3,9 @@
  *
  * Owner: the definition's `Admission`, which drops a line that has no calls.
  *
- * 1. Calls are admitted in order. Only the line waits for the shared limits, so busy and quiet servers take turns.
+ * 1. Calls are admitted in order. Only the line waits for the shared limits, so busy and quiet servers are served round-robin.
  * 2. The line keeps its place if its first call gives up. A busy server would otherwise never reach the front.
- * 3. When it is the line's turn, all calls that the server's own limit allows are sent, because they can share a batch.
+ * 3. When the line is served, all calls that the server's own limit allows are sent, because they can share a batch.
  * 4. The line waits in the class of its most urgent call, which would otherwise wait for the backlog of others.
  */
 import { LinkedList, type ListNode } from "../../../base/collections/linkedList.ts"
@@ -119,7 +119,7 @@ export class ServerLine implements TicketIssuer {
     this.#advance()
   }
 
-  /** Admits the calls whose turn it is. An admitted call can end, and its caller can call again, during the loop. */
+  /** Admits the calls that are next. An admitted call can end, and its caller can call again, during the loop. */
   readonly #advance = (): void => {
     if (this.#isAdvancing) return
     this.#isAdvancing = true
@@ -132,7 +132,7 @@ export class ServerLine implements TicketIssuer {
   }
 
   #admitAll(): void {
-    let hostInTurn: HostLoad | undefined
+    let grantedHost: HostLoad | undefined
     for (;;) {
       const call = this.#nextCall()
       const host = call && this.#group.hostOf(call)
@@ -141,9 +141,9 @@ export class ServerLine implements TicketIssuer {
         continue
       }
       if (call === undefined || host === undefined) return
-      const permits = host === hostInTurn ? this.#takePermits(call, host) : this.#requestPermits(call, host)
+      const permits = host === grantedHost ? this.#takePermits(call, host) : this.#requestPermits(call, host)
       if (permits === undefined) return
-      hostInTurn = host
+      grantedHost = host
       this.#waiting.shift()
       if (this.#mostUrgent === call) this.#mostUrgent = undefined
       const ticket = new Ticket(this, permits, this.#limit.used + 1, call.timeoutMillis)

@@ -15,7 +15,7 @@ import { logWarning } from "../../../base/telemetry/logging.ts"
 import { captureContext } from "../../../base/telemetry/userContext.ts"
 import { withRole } from "../../../store/processes/registry.ts"
 import { forkTenantScope } from "../../../store/tenant/lifetime.ts"
-import { claimName } from "../../../store/tenant/names.ts"
+import { registerName } from "../../../store/tenant/names.ts"
 import { CurrentTenant, type TenantRuntime } from "../../../store/tenant/service.ts"
 import { transact } from "../../../store/transaction/retries/retryLoop.ts"
 import { withAttempt } from "../../../store/transaction/service.ts"
@@ -97,7 +97,7 @@ const makeLayer = <E, R>(
     const problem =
       `${formatValue(name)} is used by another projection in this tenant layer, and each would get only a ` +
       "part of the events. Give each projection its own name"
-    yield* claimName(tenant, ["projection", server, name], invalidOption(server, "name", problem))
+    yield* registerName(tenant, ["projection", server, name], invalidOption(server, "name", problem))
     if (yield* RegisteredProjections.addIfDryRun(tenant, server, { definition, name })) return
     const { onDelete = lacksOnDelete } = options
     const delivery = yield* makeDelivery(

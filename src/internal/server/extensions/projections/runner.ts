@@ -135,7 +135,7 @@ export class Runner {
 
   /** Runs the projection until the scope closes. */
   start(): Effect.Effect<void, never, Scope.Scope> {
-    const turn = Effect.suspend(() =>
+    const iteration = Effect.suspend(() =>
       this.#isClosing ? Effect.never : Effect.andThen(
         this.#lease.acquire(this.#backoff),
         Effect.raceFirst(this.#deliverBatches(), this.#lease.hold)
@@ -144,7 +144,7 @@ export class Runner {
     const { gate } = this.#cursor.tenant
     const loop = backgroundLoop(
       { component: "projections", name: this.#cursor.label },
-      Effect.provideService(gate.whenOpen(turn), CurrentWork, { gate })
+      Effect.provideService(gate.whenOpen(iteration), CurrentWork, { gate })
     )
     const idleCheck = Effect.map(
       Effect.suspend(() => this.#lease.hasDueEvents(this.#backoff)),

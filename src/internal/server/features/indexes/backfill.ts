@@ -58,8 +58,8 @@ const MAX_RETRY_MILLIS = 5_000
 /** Number of problems per index whose servers are watched. */
 const WATCHED_PROBLEMS = 8
 
-/** The pause after retrying problems, as a multiple of the time that it took. */
-const PAUSE_FACTOR = 9
+/** The delay after retrying problems, as a multiple of the time that it took. */
+const DELAY_FACTOR = 9
 
 /** The most time that counts as work for one page of problems. */
 const MAX_PAGE_MILLIS = 5_000
@@ -133,16 +133,16 @@ class Backfill {
   readonly #definition: Definition
   readonly #index: IndexVersion
   readonly #layout: Storage.IndexLayout
-  /** A visit indexes its server for all indexes, so the backfills of one host take turns, page by page. */
-  readonly #turn: Semaphore.Semaphore
+  /** A visit indexes its server for all indexes, so the backfills of one host alternate, page by page. */
+  readonly #mutex: Semaphore.Semaphore
   /** The monotonic time before which problems are not retried. */
   #retryAtMillis = -Infinity
   /** Number of consecutive passes in which a transaction failed. */
   #failures = 0
   #isBusy = false
 
-  constructor(tenant: TenantRuntime, definition: Definition, index: IndexVersion, turn: Semaphore.Semaphore) {
-    this.#turn = turn
+  constructor(tenant: TenantRuntime, definition: Definition, index: IndexVersion, mutex: Semaphore.Semaphore) {
+    this.#mutex = mutex
     this.#tenant = tenant
     this.#definition = definition
     this.#index = index
@@ -183,7 +183,7 @@ class Backfill {
       if (work.hasBackfill) {
         yield* scanServers(this.#tenant, this.#definition.name, this.#index.id, {
           isWanted: (catalog) => Storage.isActive(catalog, this.#index.id),
-          visit: (tuids) => this.#turn.withPermit(Effect.flatMap(this.#unindexed(tuids), (rest) => this.#visit(rest)))
+          visit: (tuids) => this.#mutex.withPermit(Effect.flatMap(this.#unindexed(tuids), (rest) => this.#visit(rest)))
         })
       }
       if (work.hasBackfill || work.hasMarks) yield* this.#visitAll(Storage.IndexMarks.of(this.#layout), loop)
@@ -192,7 +192,7 @@ class Backfill {
       if (startMillis < this.#retryAtMillis) return loop.wakeAfter(this.#retryAtMillis - startMillis)
       const pages = yield* this.#visitAll(Storage.IndexProblems.of(this.#layout), loop)
       const endMillis = yield* monotonicTimeMillis
-      this.#retryAtMillis = endMillis + PAUSE_FACTOR * Math.min(endMillis - startMillis, pages * MAX_PAGE_MILLIS)
+      this.#retryAtMillis = endMillis + DELAY_FACTOR * Math.min(endMillis - startMillis, pages * MAX_PAGE_MILLIS)
     })
   }
 
@@ -244,7 +244,7 @@ class Backfill {
       let after: Tuple.Tuple | undefined
       do {
         const page = yield* runTransaction(this.#tenant, (tx) => readTuids(tx, servers, after))
-        const failed = yield* this.#turn.withPermit(this.#visit(page.tuids))
+        const failed = yield* this.#mutex.withPermit(this.#visit(page.tuids))
         if (failed.length > 0) isComplete = false
         after = page.next
         pages++
@@ -306,9 +306,9 @@ export const registerHostIndexes = Effect.fnUntraced(function*(tx: Attempt, defi
 
 /** Runs the background work of a definition's indexes until the scope closes. */
 export const startBackfills = Effect.fnUntraced(function*(tenant: TenantRuntime, definition: Definition) {
-  const turn = yield* Semaphore.make(1)
+  const mutex = yield* Semaphore.make(1)
   for (const index of definition.indexes) {
-    const backfill = new Backfill(tenant, definition, index, turn)
+    const backfill = new Backfill(tenant, definition, index, mutex)
     yield* addIdleCheck(tenant, backfill.idleCheck)
     yield* forkScopedClean(backfill.run)
   }

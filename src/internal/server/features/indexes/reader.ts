@@ -1,6 +1,6 @@
 /**
  * Completes the entries of an index while it does not cover every server: reads the states of the other servers and
- * computes their keys. Queries and claims of unique keys both use it.
+ * computes their keys. Queries and insertions of unique keys both use it.
  *
  * Owner: one transaction attempt.
  *
@@ -32,7 +32,7 @@ import * as Storage from "./storage.ts"
 /** Number of servers that are read without first looking for the holder of a unique key. */
 const FEW_SERVERS = 256
 
-/** Maximum number of servers that one query or claim reads. An attempt that has run out of time reduces it. */
+/** Maximum number of servers that one query or insertion reads. An attempt that has run out of time reduces it. */
 const MAX_SERVERS = 5_000
 
 /** Number of entries per version that are examined for the holder of a unique key. */
@@ -72,14 +72,14 @@ export class IndexReader {
   readonly #tx: Attempt
   readonly #definition: Definition
   readonly #index: CompiledIndex
-  readonly #claimant: Tuple.Tuple | undefined
+  readonly #inserter: Tuple.Tuple | undefined
 
-  /** The reader of a claim leaves out the `claimant`, and makes snapshot reads (`writer.ts`). */
-  constructor(tx: Attempt, definition: Definition, index: CompiledIndex, claimant?: Tuple.Tuple) {
+  /** The reader of an insertion leaves out the `inserter`, and makes snapshot reads (`writer.ts`). */
+  constructor(tx: Attempt, definition: Definition, index: CompiledIndex, inserter?: Tuple.Tuple) {
     this.#tx = tx
     this.#definition = definition
     this.#index = index
-    this.#claimant = claimant
+    this.#inserter = inserter
   }
 
   notReady(reason: IndexNotReady["reason"]): IndexNotReady {
@@ -116,16 +116,16 @@ export class IndexReader {
   readServer(tuid: Tuple.Tuple): Effect.Effect<UnindexedServer | "indexed" | undefined> {
     return Effect.gen({ self: this }, function*() {
       const tx = this.#tx
-      const claimant = this.#claimant
+      const inserter = this.#inserter
       if (!isHostedTuid(tuid)) return undefined
-      if (claimant !== undefined && Tuple.compare(tuid, claimant) === 0) return undefined
+      if (inserter !== undefined && Tuple.compare(tuid, inserter) === 0) return undefined
       const keys = new ServerKeys(tx.prefix, tuid, this.#definition)
       const bytes = yield* tx.get(keys.header, "snapshot")
       if (bytes === undefined) return undefined
       const header = Header.tryDecode(bytes)
       // The entries or a mark show any change of an indexed server, so its header needs no read conflict.
       if (header?.indexes?.includes(this.#index.id)) return "indexed"
-      if (claimant === undefined) {
+      if (inserter === undefined) {
         tx.addReadConflict(Bytes.singleKeyRange(keys.header))
         tx.contendFor(keys, "read")
       }
@@ -155,7 +155,7 @@ export class IndexReader {
       const { name } = this.#definition
       const { id } = this.#index
       const limit = tx.pageSize(max) + 1
-      const snapshot = this.#claimant !== undefined
+      const snapshot = this.#inserter !== undefined
       const { reason, tuids } = yield* readPending(tx, name, id, limit, snapshot ? "snapshot" : "conflict")
       if (reason === "unregistered") {
         // A changed index that no process has registered yet is like one whose backfill has not begun.

@@ -9,7 +9,7 @@
  * 4. A transaction that creates a server has a read conflict on the catalog. Either it sees a new index, or the
  *    backfill of that index sees the server.
  * 5. Of the servers that have the same unique key, the one whose entry has the lowest rank is the owner, and the others
- *    are duplicates. A key that was claimed, or is older than the index, has rank 0. A key that a writer without the
+ *    are duplicates. A key that was inserted, or is older than the index, has rank 0. A key that a writer without the
  *    index may have added has the rank of that writer's mark, which is its read version.
  */
 import * as Effect from "effect/Effect"

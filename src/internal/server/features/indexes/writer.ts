@@ -8,13 +8,13 @@
  * 1. An update does all its checks before it writes an entry, so a rejected state leaves no entry behind.
  * 2. An update of an indexed server that changes no key reads and writes nothing.
  * 3. A server that was not indexed may keep a duplicate or an invalid key that it already had. A new index therefore
- *    rejects no message that has nothing to do with it. Any other unique key is a claim, which is checked against all
+ *    rejects no message that has nothing to do with it. Any other unique key is an insertion, which is checked against all
  *    servers, whether or not the index covers them.
  * 4. A server is marked for each registered index that this application version lacks. It keeps those
  *    entries as its last known keys.
- * 5. Two claims in one version of an index conflict on the entries of their key. Claims in two versions can compute
- *    different keys from the same value, so they always conflict. A claim needs no other conflict with the servers
- *    that it reads: a concurrent writer that makes no claim would have succeeded after it too.
+ * 5. Two insertions in one version of an index conflict on the entries of their key. Insertions in two versions can compute
+ *    different keys from the same value, so they always conflict. An insertion needs no other conflict with the servers
+ *    that it reads: a concurrent writer that inserts no unique key would have succeeded after it too.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -170,7 +170,7 @@ export class IndexWriter {
       const entries = this.#entries(id)
       const wasIndexed = this.#isIndexed(id)
       const removed = [...stored.keys()].filter((key) => !next.has(key))
-      // Claims conflict with the entries of a server that becomes indexed, so those are all written.
+      // Insertions conflict with the entries of a server that becomes indexed, so those are all written.
       const added = [...next].filter(([key, rank]) => !wasIndexed || stored.get(key) !== rank)
       for (const key of removed) entries.remove(key)
       for (const [key, rank] of added) entries.add(key, rank)
@@ -191,7 +191,7 @@ export class IndexWriter {
     if (!isSame && this.#header.version !== "") writeInterimHeader(tx, keys, { ...this.#header, indexes: indexed })
   }
 
-  /** A backfill checks the stored state, which makes no claim and is never rejected. */
+  /** A backfill checks the stored state, which inserts no unique key and is never rejected. */
   #plan(index: CompiledIndex, stateKeys: StateKeys, purpose: "update" | "backfill"): Effect.Effect<Plan> {
     const isBackfill = purpose === "backfill"
     const isIndexed = this.#isIndexed(index.id)
@@ -224,27 +224,30 @@ export class IndexWriter {
       if (!index.unique) return Effect.succeed(plan)
       const isNewKey = (key: Storage.PackedKey) => isIndexed ? !stored.has(key) : !before?.has(key)
       const kept = isBackfill ? keys : keys.filter((key) => !isIndexed && !isNewKey(key))
-      const claimed = isBackfill ? [] : keys.filter(isNewKey)
-      for (const key of claimed) next.set(key, 0)
-      const checks = allReads([this.#claim(index, claimed), this.#rank(index, kept, stored, next)])
+      const inserted = isBackfill ? [] : keys.filter(isNewKey)
+      for (const key of inserted) next.set(key, 0)
+      const checks = allReads([this.#checkInsertions(index, inserted), this.#rank(index, kept, stored, next)])
       return Effect.mapEager(checks, ([rejection, ranked]) => ({ ...plan, ...ranked, rejection }))
     })
   }
 
   /** Checks that no other server has one of the keys. */
-  #claim(index: CompiledIndex, claimed: ReadonlyArray<Storage.PackedKey>): Effect.Effect<Rejection | undefined> {
-    if (claimed.length === 0) return Effect.undefined
+  #checkInsertions(
+    index: CompiledIndex,
+    inserted: ReadonlyArray<Storage.PackedKey>
+  ): Effect.Effect<Rejection | undefined> {
+    if (inserted.length === 0) return Effect.undefined
     const tx = this.#tx
     const { definition, keys } = this.#server
     const reader = new IndexReader(tx, definition, index, keys.tuid)
     const reads = allReads([
       reader.versions,
-      Effect.result(reader.readUnindexed(claimed)),
-      allReads(claimed.map((key) => this.#findHolder(index, key, Infinity)))
+      Effect.result(reader.readUnindexed(inserted)),
+      allReads(inserted.map((key) => this.#findHolder(index, key, Infinity)))
     ])
     return Effect.mapEager(reads, ([versions, unindexed, holders]) => {
       const isTaken = holders.some(({ holder }) => holder !== undefined) ||
-        Result.getOrUndefined(unindexed)?.servers.some((server) => claimed.some((key) => server.keys.has(key)))
+        Result.getOrUndefined(unindexed)?.servers.some((server) => inserted.some((key) => server.keys.has(key)))
       if (isTaken) return new UniqueViolation({ ...serverIdentity(this.#server), index: index.name })
       // An index that is being dropped no longer guarantees uniqueness.
       if (Result.isFailure(unindexed) && unindexed.failure.reason !== "unregistered") return unindexed.failure
@@ -283,7 +286,7 @@ export class IndexWriter {
 
   /**
    * Returns another server that has an entry for a key with at most `rank`, and still has the key or may have it. If
-   * there is none, `later` has all servers with a higher rank. The read conflict excludes a concurrent claim of the key.
+   * there is none, `later` has all servers with a higher rank. The read conflict excludes a concurrent insertion of the key.
    */
   #findHolder(index: CompiledIndex, key: Storage.PackedKey, rank: number) {
     return Effect.gen({ self: this }, function*() {

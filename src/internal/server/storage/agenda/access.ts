@@ -1,4 +1,4 @@
-/** Gives a transaction access to a server's agenda. One that opens an agenda takes turns with the server's other writers. */
+/** Gives a transaction access to a server's agenda. One that opens an agenda reserves the server, like its other writers. */
 import * as Effect from "effect/Effect"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { logWarning } from "../../../base/telemetry/logging.ts"

@@ -9,7 +9,7 @@
  * typed row in the attempt's buffer, so operations can interleave or be rolled back, and the commit encodes the row once.
  *
  * 1. The stored row decides the form. A missing row is an empty packed agenda.
- * 2. An agenda is split when its timers do not fit, or for a caller-managed transaction, which cannot wait for its turn
+ * 2. An agenda is split when its timers do not fit, or for a caller-managed transaction, which cannot wait for a reservation
  *    (`storage/timers/set.ts`, `overtaken.ts`). It is packed again only while it has no timers.
  * 3. Every write of the row has a read conflict on it, and takes place only if something changes.
  * 4. The writers of a split agenda have a read conflict on its fence, which packing and deleting it clear.
@@ -41,7 +41,7 @@ export interface AgendaKeys extends ContendedObject, Table.Instance<typeof Serve
   readonly agenda: Uint8Array
   readonly header: Uint8Array
   readonly ref: ServerRef
-  readonly isHosted: boolean
+  readonly isDefinitionHosted: boolean
   /** Whether the agenda was split when these keys last read it. It only decides what is prefetched. */
   wasSplit: boolean
 }
@@ -110,7 +110,7 @@ export class Agenda {
     this.#write({ ...row, indexedMillis, hasAlarmFired: false })
     if (indexedMillis === undefined) return
     tx.set(alarmKey(keys.ref, indexedMillis), tx.attemptId)
-    if (keys.isHosted) notifyAlarm(tx, keys.ref, indexedMillis)
+    if (keys.isDefinitionHosted) notifyAlarm(tx, keys.ref, indexedMillis)
   }
 
   ensureAlarmDueBy(dueMillis: number): void {

@@ -235,10 +235,10 @@ const finish = (
     if (isChunked) LongReplies.of(keys).set(tx, [key], reply)
     if (record.isIndexed) OpenRecords.of(keys).clear(tx, [key])
     RecordExpiries.of(keys).set(tx, [expiryMillis, key], null)
-    if (_tag === "Done" && !keys.isHosted) return Effect.succeed(expiryMillis)
+    if (_tag === "Done" && !keys.isDefinitionHosted) return Effect.succeed(expiryMillis)
     return Effect.mapEager(openAgenda(tx, keys), (agenda) => {
       if (_tag === "Free") agenda.addRecords(-1)
-      if (keys.isHosted) agenda.ensureAlarmDueBy(expiryMillis)
+      if (keys.isDefinitionHosted) agenda.ensureAlarmDueBy(expiryMillis)
       return expiryMillis
     })
   })

@@ -11,7 +11,7 @@
  *    sets it too far ahead again. Without the limit, the two processes would repeat this in a busy loop.
  * 4. A repeating timer whose previous message is unhandled moves to its next due time without a message.
  * 5. In a split agenda, firing conflicts only with timers that are due before the next alarm. Caller-managed transactions
- *    can keep setting those, and take no turns. After `MAX_CONFLICTS`, firing therefore drops that conflict too, and leaves
+ *    can keep setting those, and use no reservations. After `MAX_CONFLICTS`, firing therefore drops that conflict too, and leaves
  *    the alarm due instead.
  */
 import * as Clock from "effect/Clock"

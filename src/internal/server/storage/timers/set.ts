@@ -70,10 +70,10 @@ export const setTimer = Effect.fnUntracedEager(function*(
     agenda.staySplit()
     previous = yield* findTimer(agenda, id)
   }
-  // Caller-managed transactions never pause for the server. If they kept writing a packed row, its calls could not commit.
+  // Caller-managed transactions never back off for the server. If they kept writing a packed row, its calls could not commit.
   if (tx.isCallerManaged && !isOwn && agenda.stored !== undefined) agenda.split()
   agenda.putTimer(timer, previous)
-  if (!keys.isHosted) wakeConsumers(tx, keys)
+  if (!keys.isDefinitionHosted) wakeConsumers(tx, keys)
   else agenda.ensureAlarmDueBy(due)
   return id
 })
@@ -127,7 +127,7 @@ export const cancelTimer = Effect.fnUntracedEager(function*(
     yield* Queue.clearCountersIfEmpty(tx, keys)
     yield* setAlarmToNextExpiry(tx, keys)
     // Another fiber of the transaction can have set a timer during those reads.
-    if (keys.isHosted) agenda.ensureAlarmDueBy(yield* readFirstDue(tx, keys))
+    if (keys.isDefinitionHosted) agenda.ensureAlarmDueBy(yield* readFirstDue(tx, keys))
   }
   return true
 })

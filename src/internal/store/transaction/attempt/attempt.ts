@@ -78,7 +78,7 @@ export interface Keyspace {
 export interface ContendedObject {
   /** Identifies the object within its tenant layer. */
   readonly prefixString: string
-  /** The key that holds the request that the object's writers pause. */
+  /** The key that holds the request that the object's writers back off. */
   readonly backoff: Uint8Array
 }
 
@@ -91,7 +91,7 @@ export interface ObjectUse {
 export interface AttemptHistory {
   /** Expensive results that a retry can reuse. Each key must identify the data from which its result was computed. */
   retained: Map<string, unknown> | undefined
-  /** Number of attempts that the store has rejected for a conflict. One that only had to wait for its turn is none of them. */
+  /** Number of attempts that the store has rejected for a conflict. A wait for a reservation does not count. */
   conflicts: number
   /** Number of attempts that have run out of time. */
   timeouts: number
@@ -114,7 +114,7 @@ export class Attempt extends AttemptHooks implements ReadingAttempt {
   /** Gives identities to the work that the running handler, or else the transaction, creates (`identities.ts`). */
   identities: IdentitySource | undefined
   contendedObjects: Map<string, ObjectUse> | undefined
-  /** Whether the attempt has run a handler for a caller. Such attempts take turns even before their first conflict. */
+  /** Whether the attempt has run a handler for a caller. Such attempts use a reservation even before their first conflict. */
   hasTransactionalCalls = false
   /** Whether the attempt may use speculative reads, and whether it has used one (`store/transaction/reads/speculation.ts`). */
   maySpeculate = false
@@ -201,7 +201,7 @@ export class Attempt extends AttemptHooks implements ReadingAttempt {
     }
   }
 
-  /** Records that the attempt uses a contended object, so that its transaction takes turns with the object's others. */
+  /** Records that the attempt uses a contended object, so that its transaction can reserve the object. */
   contendFor(object: ContendedObject, access: "read" | "write"): void {
     const isWritten = access === "write"
     this.contendedObjects ??= new Map()

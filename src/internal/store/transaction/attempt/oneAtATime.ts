@@ -14,7 +14,7 @@ import { type Transaction, withAttempt } from "../service.ts"
 import type { Attempt } from "./attempt.ts"
 import { exclusiveSection } from "./exclusiveSection.ts"
 
-/** The operations of an attempt that wait for their turn. */
+/** The operations of an attempt that wait for the running one. */
 const waitingOperations = memoize((_tx: Attempt) => new Set<Effect.Effect<unknown, never, Transaction>>())
 
 /** Lets the first read that misses the cache also fetch what the waiting operations will read. */

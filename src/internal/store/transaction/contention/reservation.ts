@@ -1,29 +1,29 @@
 /**
- * Makes transactions take turns on the objects that they contend for, which are servers. Those of one process wait in lists,
- * and those of different processes ask each other to pause. Only progress depends on this, because the store validates every
+ * Lets transactions reserve the objects that they contend for, which are servers. Those of one process wait in lists,
+ * and those of different processes ask each other to back off. Only progress depends on this, because the store validates every
  * commit (decision 49).
  *
  * Owner: one transaction of the retry loop, which closes its reservation when it ends.
  *
- * 1. Each object has a wait list, which is shared by the tenant layer. It is a transaction's turn when no earlier entry of
+ * 1. Each object has a wait list, which is shared by the tenant layer. A reservation is _granted_ when no earlier entry of
  *    any of its lists conflicts with it. Readers do not conflict with each other.
  * 2. A transaction joins all of its lists at once, and waits only between two attempts. Waiting therefore cannot deadlock.
- * 3. A first attempt runs without waiting, and joins when it is about to commit. If it is not its turn, it has probably
+ * 3. A first attempt runs without waiting, and joins when it is about to commit. If its reservation is not granted, it has probably
  *    read a value that is about to change, so it is repeated without asking the store. So is one that began before the
  *    latest commit of one of its objects, or while one is busy. An in-process store has no such values, because its
- *    commits are visible at once. There, an attempt needs its turn only after a conflict.
+ *    commits are visible at once. There, an attempt needs the grant only after a conflict.
  * 4. A transaction keeps its position until its writes are visible. If the store rejects it, the cause is elsewhere, so
  *    later transactions wait behind it. One that still conflicts alone after `MAX_CONFLICTS_IN_FRONT` goes to the back and
  *    stays alone, because its own keys are the likely cause.
  * 5. After a conflict, the object's next transaction keeps its position until it is durable. Where commits are visible
  *    earlier, the store would otherwise reject all the transactions behind it again.
- * 6. A transaction that keeps conflicting asks the other processes to pause (`pauseRequest.ts`). An attempt that finds such a
- *    request is deferred, and its transaction pauses in its turn.
- * 7. A turn that lasts longer than `MAX_TURN_MILLIS` ends, so a transaction that waits for something else blocks no other.
- * 8. A transaction that has waited shares its turn with those that wait for nothing else (`sharedCommit.ts`). They keep
- *    their positions, and take no turn of their own until that commit ends.
- * 9. The transactions on busy objects that have recently had a conflict also join one common list. The process then takes
- *    turns with the other processes as a whole, in one commit instead of many small ones that mostly conflict.
+ * 6. A transaction that keeps conflicting asks the other processes to back off (`backoffRequest.ts`). An attempt that finds such a
+ *    request is deferred, and its transaction backs off once it has the grant.
+ * 7. A grant that lasts longer than `MAX_GRANT_MILLIS` ends, so a transaction that waits for something else blocks no other.
+ * 8. A transaction that has waited shares its grant with those that wait for nothing else (`sharedCommit.ts`). They keep
+ *    their positions, and get no grant of their own until that commit ends.
+ * 9. The transactions on busy objects that have recently had a conflict also join one common list. The process then
+ *    alternates with the other processes as a whole, in one commit instead of many small ones that mostly conflict.
  */
 import type * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -33,10 +33,10 @@ import { isManualClock, yieldToScheduler } from "../../../base/scheduling/schedu
 import { monotonicMillis } from "../../../base/time/clock.ts"
 import type { Attempt, Keyspace, ObjectUse } from "../attempt/attempt.ts"
 import { storeTimeMillis } from "../storeTime.ts"
-import { type FoundRequests, type Pause, Requester, type RunSeparately } from "./pauseRequest.ts"
+import { type Backoff, type FoundRequests, Requester, type RunSeparately } from "./backoffRequest.ts"
 import { type Candidate, type Member, runSharedCommit } from "./sharedCommit.ts"
 
-const MAX_TURN_MILLIS = 1_000
+const MAX_GRANT_MILLIS = 1_000
 
 /** Maximum size of a shared commit. Each consecutive conflict halves it, because one member's keys may be the cause. */
 const MAX_MEMBERS = 256
@@ -57,14 +57,14 @@ const COMMON = ""
 const MAX_DELAY_FACTOR = 32
 const MAX_DELAY_MILLIS = 500
 
-/** A transaction requests a pause after this many conflicts in the store, or after fewer that have cost it this much time. */
+/** A transaction requests a backoff after this many conflicts in the store, or after fewer that have cost it this much time. */
 const STARVATION_CONFLICTS = 4
 const STARVATION_MILLIS = 200
 
-/** Number of conflicts after which pauses have evidently not helped. */
+/** Number of conflicts after which backoffs have evidently not helped. */
 const MAX_CONFLICTS_IN_FRONT = 3 * STARVATION_CONFLICTS
 
-/** Time after a conflict in which turns look for a requested pause, and busy objects use the common list. */
+/** Time after a conflict in which transactions look for a backoff request, and busy objects use the common list. */
 const RECENT_MILLIS = 5_000
 
 interface WaitList {
@@ -77,7 +77,7 @@ interface WaitList {
   resumeMillis: number
   /** The wall-clock time before which first attempts are repeated. */
   busyMillis: number
-  pause: Pause | undefined
+  backoff: Backoff | undefined
   /** Number of open reservations that have used the list. */
   users: number
 }
@@ -106,8 +106,8 @@ export class Reservation implements Candidate {
   /** The objects of all attempts so far. */
   readonly #objects = new Map<string, ObjectUse & { readonly list: WaitList }>()
   #hasJoined = false
-  /** The start of the current turn. */
-  #turnMillis = Infinity
+  /** The start of the current grant. */
+  #grantedMillis = Infinity
   /** The sequence number of the latest attempt, if it was sent to the store. */
   #admission: number | undefined
   #conflicts = 0
@@ -125,7 +125,7 @@ export class Reservation implements Candidate {
   }
 
   /**
-   * Returns whether an attempt that writes may commit now. Otherwise it must be repeated in the transaction's turn.
+   * Returns whether an attempt that writes may commit now. Otherwise it must be repeated once its reservation is granted.
    * `requests` is the result of `readRequests`.
    */
   admit(tx: Attempt, requests: FoundRequests, isMember: boolean): boolean {
@@ -140,7 +140,7 @@ export class Reservation implements Candidate {
     const all = [...this.#objects.values()]
     const contended = all.filter(({ list }) => list.conflicts > 0)
     if (!this.#requester.admit(tx, this.#objects, requests)) {
-      // The request counts as a conflict, so that the next turn pauses. A member's turn has already begun.
+      // The request counts as a conflict, so that the transaction backs off at its next grant. A member already has the grant.
       const nowMillis = monotonicMillis(this.#clock)
       for (const { list } of all) list.resumeMillis = Math.max(list.resumeMillis, nowMillis)
       if (!isMember) return false
@@ -148,10 +148,10 @@ export class Reservation implements Candidate {
     if (!isMember) {
       const isEarly = hasNewObjects &&
         (this.#delayMillis() > 0 || all.some(({ list }) => tx.timeMillis < list.busyMillis))
-      const hasTurn = !isEarly && this.#tryTurn()
-      // The commits of an in-process store are visible at once, so turns matter there only after a conflict.
-      const needsTurn = tx.keyspace.backend.isRemote || contended.length > 0
-      if (needsTurn && !hasTurn) return false
+      const isGranted = !isEarly && this.#tryGrant()
+      // The commits of an in-process store are visible at once, so reservations matter there only after a conflict.
+      const needsGrant = tx.keyspace.backend.isRemote || contended.length > 0
+      if (needsGrant && !isGranted) return false
     }
     this.#shared.admissions++
     this.#admission = this.#shared.admissions
@@ -174,7 +174,7 @@ export class Reservation implements Candidate {
     return true
   }
 
-  /** Records a conflict in the store, and returns the delay of the next turn. `random` is from 0 to 1. */
+  /** Records a conflict in the store, and returns the delay of the next attempt. `random` is from 0 to 1. */
   recordConflict(attemptMillis: number, random: number): number {
     const admission = this.#admission
     const nowMillis = monotonicMillis(this.#clock)
@@ -200,26 +200,26 @@ export class Reservation implements Candidate {
   }
 
   /** Waits until the next attempt may start, and returns its driver if it is part of a shared commit. */
-  awaitTurn(runSeparately: RunSeparately): Effect.Effect<Member | undefined> {
+  awaitGrant(runSeparately: RunSeparately): Effect.Effect<Member | undefined> {
     return Effect.gen({ self: this }, function*() {
       const context = yield* Effect.context<never>()
       this.#member = undefined
       while (true) {
-        yield* this.#turn()
+        yield* this.#waitInLists()
         if (this.#member !== undefined) return this.#member
-        // The backoff does not count towards the time limit of a turn.
-        this.#turnMillis = Infinity
+        // The delay and the backoff do not count towards the time limit of a grant.
+        this.#grantedMillis = Infinity
         const delayMillis = this.#delayMillis()
         yield* delayMillis === 0 ? Effect.yieldNow : Effect.sleep(delayMillis)
         if ([...this.#objects.values()].some(({ list }) => this.#hadConflict(list))) {
           const uses = [...this.#objects].flatMap(([id, use]) => id === COMMON ? [] : [use])
-          yield* this.#requester.pause(runSeparately, uses, () => this.#isStarving() ? this.#attemptMillis : 0)
+          yield* this.#requester.backOff(runSeparately, uses, () => this.#isStarving() ? this.#attemptMillis : 0)
         }
         // The first attempts that wait for a time slice can then join.
         yield* yieldToScheduler
         const candidates = this.#findCandidates()
         if (candidates.length === 1) {
-          this.#tryTurn()
+          this.#tryGrant()
           return
         }
         for (const candidate of candidates) candidate.#isCandidate = true
@@ -232,21 +232,21 @@ export class Reservation implements Candidate {
   start(member: Member): boolean {
     if (this.#wake === undefined) return false
     this.#member = member
-    this.#turnMillis = monotonicMillis(this.#clock)
+    this.#grantedMillis = monotonicMillis(this.#clock)
     this.#wake()
     return true
   }
 
   release(): void {
     this.#isCandidate = false
-    this.#wakeInTurn()
+    this.#wakeIfGranted()
   }
 
-  /** Gives up the position, and wakes the transactions whose turn it is then. */
+  /** Gives up the position, and wakes the transactions whose reservations are then granted. */
   leave(): void {
     if (!this.#hasJoined) return
     this.#hasJoined = false
-    this.#turnMillis = Infinity
+    this.#grantedMillis = Infinity
     const next = new Set<Reservation>()
     for (const { list } of this.#objects.values()) {
       list.entries.delete(this)
@@ -255,7 +255,7 @@ export class Reservation implements Candidate {
         if (isWriter) break
       }
     }
-    for (const other of next) other.#wakeInTurn()
+    for (const other of next) other.#wakeIfGranted()
   }
 
   close(): void {
@@ -299,7 +299,7 @@ export class Reservation implements Candidate {
       admissionsAtConflict: 0,
       resumeMillis: -Infinity,
       busyMillis: 0,
-      pause: undefined,
+      backoff: undefined,
       users: 0
     }
     list.users++
@@ -316,7 +316,7 @@ export class Reservation implements Candidate {
     for (const { isWritten, list } of this.#objects.values()) list.entries.set(this, isWritten)
   }
 
-  /** A manual clock would never end a pause, or make a conflict old. */
+  /** A manual clock would never end a backoff, or make a conflict old. */
   #hadConflict({ resumeMillis }: WaitList): boolean {
     return resumeMillis > monotonicMillis(this.#clock) - RECENT_MILLIS && !isManualClock(this.#clock)
   }
@@ -327,13 +327,13 @@ export class Reservation implements Candidate {
   }
 
   #delayMillis(): number {
-    // The tickets order the starving transactions, so a random delay helps them only if pauses do not.
+    // The tickets order the starving transactions, so a random delay helps them only if backoffs do not.
     if (this.#isStarving() && this.#conflicts < MAX_CONFLICTS_IN_FRONT) return 0
     const resumeMillis = Math.max(...Array.from(this.#objects.values(), ({ list }) => list.resumeMillis))
     return isManualClock(this.#clock) ? 0 : Math.max(0, resumeMillis - monotonicMillis(this.#clock))
   }
 
-  /** Returns the first transaction, other than `members`, that must end its turn before this one's begins. */
+  /** Returns the first transaction, other than `members`, that must leave before this reservation is granted. */
   #findBlocker(members?: ReadonlySet<Reservation>): Reservation | undefined {
     for (const { isWritten, list } of this.#objects.values()) {
       for (const [other, isWriter] of list.entries) {
@@ -344,7 +344,7 @@ export class Reservation implements Candidate {
     return undefined
   }
 
-  /** Returns this transaction and those that can share its turn, in the order of their lists. */
+  /** Returns this transaction and those that can share its grant, in the order of their lists. */
   #findCandidates(): ReadonlyArray<Reservation> {
     const conflicts = Math.max(...Array.from(this.#objects.values(), ({ list }) => list.conflicts))
     const limit = this.mustRunAlone ? 1 : MAX_MEMBERS / 2 ** conflicts
@@ -362,19 +362,19 @@ export class Reservation implements Candidate {
     return [...members]
   }
 
-  #tryTurn(): boolean {
+  #tryGrant(): boolean {
     if (this.#isCandidate || this.#findBlocker() !== undefined) return false
-    this.#turnMillis = monotonicMillis(this.#clock)
+    this.#grantedMillis = monotonicMillis(this.#clock)
     return true
   }
 
-  #wakeInTurn(): void {
-    if (this.#wake !== undefined && this.#tryTurn()) this.#wake()
+  #wakeIfGranted(): void {
+    if (this.#wake !== undefined && this.#tryGrant()) this.#wake()
   }
 
-  #turn(): Effect.Effect<void> {
+  #waitInLists(): Effect.Effect<void> {
     const woken = Effect.callback<void>((resume) => {
-      if (this.#tryTurn()) return resume(Effect.void)
+      if (this.#tryGrant()) return resume(Effect.void)
       const wake = () => {
         this.#wake = undefined
         resume(Effect.void)
@@ -384,22 +384,22 @@ export class Reservation implements Candidate {
         this.#wake = undefined
       })
     })
-    const endLongTurns = () => {
-      const startMillis = monotonicMillis(this.#clock) - MAX_TURN_MILLIS
+    const endLongGrants = () => {
+      const startMillis = monotonicMillis(this.#clock) - MAX_GRANT_MILLIS
       let blocker = this.#findBlocker()
-      while (blocker !== undefined && blocker.#turnMillis <= startMillis) {
+      while (blocker !== undefined && blocker.#grantedMillis <= startMillis) {
         blocker.leave()
         blocker = this.#findBlocker()
       }
-      return this.#turn()
+      return this.#waitInLists()
     }
     return Effect.suspend(() => {
       if (this.#member !== undefined) return Effect.void
-      this.#turnMillis = Infinity
+      this.#grantedMillis = Infinity
       this.#join()
-      return this.#tryTurn()
+      return this.#tryGrant()
         ? Effect.void
-        : Effect.timeoutOrElse(woken, { duration: MAX_TURN_MILLIS, orElse: endLongTurns })
+        : Effect.timeoutOrElse(woken, { duration: MAX_GRANT_MILLIS, orElse: endLongGrants })
     })
   }
 }

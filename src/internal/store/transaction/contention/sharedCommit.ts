@@ -41,12 +41,12 @@ const MAX_START_MILLIS = 100
 /** Time after which the member that is still running counts as slow. */
 const SLOW_MILLIS = 300
 
-/** Ends an attempt that must be repeated in its transaction's turn. The store has not seen its writes. */
-export const NOT_IN_TURN = backendError("Conflict", "another transaction of this process is changing the same server")
+/** Ends an attempt that must be repeated once its reservation is granted. The store has not seen its writes. */
+export const NOT_GRANTED = backendError("Conflict", "another transaction of this process is changing the same server")
 
-const REFUSED = Effect.fail(NOT_IN_TURN)
+const REFUSED = Effect.fail(NOT_GRANTED)
 
-/** A transaction that waits for its turn. */
+/** A transaction that waits for its reservation to be granted. */
 export interface Candidate {
   /** Its latest attempt, whose reads are prefetched. */
   readonly latest: Attempt
@@ -55,7 +55,7 @@ export interface Candidate {
   start(member: Member): boolean
   /** Gives up its position. */
   leave(): void
-  /** Lets it take a turn of its own again. */
+  /** Lets it wait for its own reservation again. */
   release(): void
 }
 
@@ -96,7 +96,7 @@ export class Member implements DriverTransaction {
     return Effect.mapError(Deferred.await(this.#commit.result), (error) => {
       const isInDoubt = error.isMaybeCommitted && hasWrites
       // Another member may have caused any other error, so this one runs again.
-      return isInDoubt || error.reason._tag === "Conflict" ? error : NOT_IN_TURN
+      return isInDoubt || error.reason._tag === "Conflict" ? error : NOT_GRANTED
     })
   }
 
@@ -213,7 +213,7 @@ export const runSharedCommit = Effect.fnUntraced(function*(candidates: ReadonlyA
     )
   }))
   const error = Exit.isFailure(exit) ? exit.cause.reasons.find((reason) => reason._tag === "Fail")?.error : undefined
-  const isConflictInStore = error !== NOT_IN_TURN && error?.reason._tag === "Conflict"
+  const isConflictInStore = error !== NOT_GRANTED && error?.reason._tag === "Conflict"
   const mayShareAgain = Exit.isSuccess(exit) || isConflictInStore
   for (const candidate of candidates) {
     if (!mayShareAgain) candidate.mustRunAlone = true

@@ -6,7 +6,7 @@
  *
  * 1. A transaction takes a slot on the store (`storeLoad.ts`) and then a commit marker (`commitMarkers.ts`). It keeps
  *    both across its attempts, unless it gives way and exchanges the slot, and releases them on every exit path.
- * 2. Each attempt first waits for its turn on the CPU (`base/scheduling/scheduler.ts`).
+ * 2. Each attempt first waits for a time slice (`base/scheduling/scheduler.ts`).
  */
 import * as Cause from "effect/Cause"
 import type * as Context from "effect/Context"
@@ -22,7 +22,7 @@ import { CurrentWorkSource } from "../../../base/scheduling/workClass.ts"
 import { getStoreLoad, StoreSlot } from "../../overload/storeLoad.ts"
 import type { EndWait, WaitingRequests } from "../../overload/waitingRequests.ts"
 import type { Attempt } from "../attempt/attempt.ts"
-import type { RunSeparately } from "../contention/pauseRequest.ts"
+import type { RunSeparately } from "../contention/backoffRequest.ts"
 import { isConflict, isGateClosed, isStoreFailure } from "../failures.ts"
 import { OperationGuard } from "../operationGuard.ts"
 import { type Transaction, withAttempt } from "../service.ts"
@@ -36,7 +36,7 @@ import {
   type TransactionTarget
 } from "./transactionState.ts"
 
-/** Number of attempts after which a request that conflicts without turns gives way to those that wait. */
+/** Number of attempts after which a request that conflicts without a reservation gives way to those that wait. */
 const ATTEMPTS_BEFORE_GIVING_WAY = 3
 
 /** Runs `body` as one transaction. It is rejected in a pure callback and in a workflow's function (`operationGuard.ts`). */
@@ -163,8 +163,8 @@ const retryLoop = Effect.fnUntraced(function*<A, E>(
         if (isConflict(outcome.error) && mustGiveWay(state)) yield* giveWay(state.slot!, state.target.waitingRequests)
         yield* decision.delay
         break
-      case "RetryInTurn":
-        state.member = yield* decision.reservation.awaitTurn(runSeparately(state.target))
+      case "RetryWhenGranted":
+        state.member = yield* decision.reservation.awaitGrant(runSeparately(state.target))
     }
   }
 })
@@ -192,7 +192,7 @@ const awaitCpu = <A, E>({ clock, member, workClass }: TransactionState<A, E>): E
   return isStackDeep() ? Effect.yieldNow : Effect.void
 }
 
-/** Runs a request for a pause in the slot of the waiting transaction. Repeating it is harmless, so it has no marker. */
+/** Runs a backoff request in the slot of the waiting transaction. Repeating it is harmless, so it has no marker. */
 const runSeparately = (target: TransactionTarget): RunSeparately => (body) =>
   Effect.withFiber((fiber) => {
     const state = new TransactionState(fiber, target, withAttempt(body), { maxAttempts: 1 })

@@ -5,9 +5,9 @@
  *    `MAX_ATTEMPTS`. The option `maxAttempts` also ends it, unless a commit has had an unknown result.
  * 2. If it gives up after such a commit, it fails with that commit's error, even if a later attempt found the commit not
  *    applied. The commit can still arrive until the commit marker is written.
- * 3. An attempt is deferred if it is not in its turn (`reservation.ts`), or if its shared commit (`sharedCommit.ts`)
+ * 3. An attempt is deferred if its reservation is not granted (`reservation.ts`), or if its shared commit (`sharedCommit.ts`)
  *    refuses it or conflicts. Its own keys may not be the cause, so it counts neither for `maxAttempts` nor for `onRetry`.
- *    Waiting for a turn does not spend the budget, unless the transaction itself backs off.
+ *    Waiting for a reservation does not spend the budget, unless the transaction itself backs off.
  * 4. An attempt can run out of time because the store or the process has stalled, or because it does too much. A transaction
  *    with `hasFixedSize` gives up once such attempts have made `MAX_LOST_OPERATIONS`, so only a small one is retried for long.
  */
@@ -19,7 +19,7 @@ import * as Bytes from "../../../base/encoding/bytes.ts"
 import { applyJitter } from "../../../base/runtime/backgroundLoop.ts"
 import { sleepAfterContention } from "../../../base/time/clock.ts"
 import type { Reservation } from "../contention/reservation.ts"
-import { NOT_IN_TURN } from "../contention/sharedCommit.ts"
+import { NOT_GRANTED } from "../contention/sharedCommit.ts"
 import { isConflict, isFormatMismatch, SPLIT_ADVICE } from "../failures.ts"
 import type { FailedAttempt } from "./attemptOutcome.ts"
 import type { TransactionState, TransactionTarget } from "./transactionState.ts"
@@ -51,14 +51,14 @@ const MAX_LOST_OPERATIONS = 10_000
 export type RetryDecision =
   | { readonly _tag: "GiveUp"; readonly error: BackendError }
   | { readonly _tag: "RetryAfter"; readonly delay: Effect.Effect<void> }
-  | { readonly _tag: "RetryInTurn"; readonly reservation: Reservation }
+  | { readonly _tag: "RetryWhenGranted"; readonly reservation: Reservation }
 
 /** Records a failed attempt in `state`, and returns what the transaction does next. */
 export const decideRetry = <A, E>(state: TransactionState<A, E>, attempt: FailedAttempt): RetryDecision => {
   const { hasSpeculated, member, reservation, target } = state
-  const error = member?.isAccepted === false ? NOT_IN_TURN : attempt.error
+  const error = member?.isAccepted === false ? NOT_GRANTED : attempt.error
   const hasSharedConflict = member !== undefined && isConflict(error)
-  const isDeferred = error === NOT_IN_TURN || hasSharedConflict
+  const isDeferred = error === NOT_GRANTED || hasSharedConflict
   recordFailure(state, error)
 
   if (state.lostOperations >= MAX_LOST_OPERATIONS) return giveUp(state, error)
@@ -74,14 +74,14 @@ export const decideRetry = <A, E>(state: TransactionState<A, E>, attempt: Failed
   const isLeftToRecovery = needsRecovery(target, error)
   if (isLeftToRecovery) target.recovery?.recordRefusal()
   state.spentMillis += Math.min(MAX_ATTEMPT_MILLIS, state.clock.currentTimeMillisUnsafe() - state.startedMillis)
-  if (isConflict(error) && error !== NOT_IN_TURN) recordConflict(state)
+  if (isConflict(error) && error !== NOT_GRANTED) recordConflict(state)
 
   const canResolveDoubt = isInDoubt && state.marker !== undefined
   const isRetryable = error.isRetryable || isLeftToRecovery || canResolveDoubt
   if (!isRetryable || isExhausted(state)) return giveUp(state, error)
 
   if (!isDeferred) state.options.onRetry?.(error, countedAttempts(state))
-  if (reservation !== undefined && isConflict(error)) return { _tag: "RetryInTurn", reservation }
+  if (reservation !== undefined && isConflict(error)) return { _tag: "RetryWhenGranted", reservation }
   reservation?.leave()
   return { _tag: "RetryAfter", delay: backOff(state, error) }
 }
@@ -120,7 +120,7 @@ const needsRecovery = ({ recovery }: TransactionTarget, error: BackendError): bo
   return isFormatMismatch(error) && recovery.finalError === undefined
 }
 
-/** The delay of the next turn is taken from the budget. */
+/** The delay of the next attempt is taken from the budget. */
 const recordConflict = <A, E>(state: TransactionState<A, E>): void => {
   state.conflicts++
   state.spentMillis += state.reservation?.recordConflict(attemptMillis(state), attemptRandom(state)) ?? 0

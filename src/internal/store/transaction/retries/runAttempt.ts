@@ -7,7 +7,7 @@
  *    interrupted, it waits for that only briefly (`storeWaits.ts`), and the commit then owns the attempt.
  * 2. After a change of the store or a removal of the tenant, an attempt starts only when its tenant layer has recovered
  *    (`recovery.ts`).
- * 3. An attempt that writes and uses contended objects commits only in its turn (`reservation.ts`).
+ * 3. An attempt that writes and uses contended objects commits only if its reservation is granted (`reservation.ts`).
  * 4. A `TestClock` does not move while attempts are in progress (`base/time/testTime.ts`).
  */
 import * as Cause from "effect/Cause"
@@ -20,9 +20,9 @@ import { confirmReads } from "../../../backend/shared/confirmReads.ts"
 import { evaluateEager, isResolved } from "../../../base/runtime/eager.ts"
 import { getTestTime } from "../../../base/time/testTime.ts"
 import { Attempt, type Keyspace } from "../attempt/attempt.ts"
-import { type FoundRequests, readRequests } from "../contention/pauseRequest.ts"
+import { type FoundRequests, readRequests } from "../contention/backoffRequest.ts"
 import { needsReservation, Reservation } from "../contention/reservation.ts"
-import { NOT_IN_TURN } from "../contention/sharedCommit.ts"
+import { NOT_GRANTED } from "../contention/sharedCommit.ts"
 import { provideAttempt, type Transaction } from "../service.ts"
 import { storeTimeMillis } from "../storeTime.ts"
 import { completeWrite, type Restore } from "../storeWaits.ts"
@@ -122,7 +122,7 @@ const runBodyAndCommit = <A, E>(state: TransactionState<A, E>, tx: Attempt, rest
   }
   const onSuccess = (value: A) => {
     const found = readRequests(tx)
-    const commit = (requests: FoundRequests) => awaitCommit(state, commitInTurn(state, tx, value, requests), restore)
+    const commit = (requests: FoundRequests) => awaitCommit(state, commitIfGranted(state, tx, value, requests), restore)
     if (isResolved(found)) return commit(found.value)
     return Effect.matchCauseEffect(restore(found), { onSuccess: commit, onFailure })
   }
@@ -130,7 +130,7 @@ const runBodyAndCommit = <A, E>(state: TransactionState<A, E>, tx: Attempt, rest
 }
 
 /** Commits an attempt, or defers it if another transaction must commit first. */
-const commitInTurn = <A, E>(
+const commitIfGranted = <A, E>(
   state: TransactionState<A, E>,
   tx: Attempt,
   value: A,
@@ -141,8 +141,8 @@ const commitInTurn = <A, E>(
   if (writes !== undefined && state.options.isPoll !== true) writes.count++
   if (tx.failure === undefined && needsReservation(tx, requests)) {
     state.reservation ??= new Reservation(tx, state.clock)
-    const isInTurn = state.reservation.admit(tx, requests, state.member !== undefined)
-    if (!isInTurn) return failedBeforeCommit(NOT_IN_TURN)
+    const isGranted = state.reservation.admit(tx, requests, state.member !== undefined)
+    if (!isGranted) return failedBeforeCommit(NOT_GRANTED)
   }
   return commitAttempt(tx, value, state)
 }

@@ -70,7 +70,7 @@ export const WORKFLOW_RULES = [
     Layout.DeferredsAndClocks,
     Layout.Children,
     Layout.Patches,
-    Layout.Turns,
+    Layout.MarkRows,
     Layout.KeyUses,
     Layout.OperationValues
   ].map((table: Layout.ExecutionTable | Layout.HistoryTable) =>

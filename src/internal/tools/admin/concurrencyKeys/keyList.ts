@@ -43,7 +43,7 @@ const MAX_BATCHES = 16
  *   worker with a free slot has met it.
  * - `noWorker`: no live process has a worker for the type, and none of its jobs runs.
  * - `typeRateLimit`, `typeMaxRunning`: the type is at a limit of `setLimits`.
- * - `slot`: the key waits for its turn. Tools do not know the definition, so this includes its limits for the whole type.
+ * - `slot`: the key waits for a free slot. Tools do not know the definition, so this includes its limits for the whole type.
  *
  * @stability unstable
  * @since 0.1.0

@@ -231,7 +231,7 @@ export const readSteps = Effect.fnUntraced(function*(reader: Reader, limit: numb
   yield* Pagination.validateCursor(cursor)
   const { address, tx } = reader
   const prefix = keyOf(tx, address, "history")
-  // The turns, the uses of keys and the values of operations follow the steps, and are not shown.
+  // The mark rows, the uses of keys and the values of operations follow the steps, and are not shown.
   const range = { ...Tuple.range([], prefix), end: Tuple.pack(["turn"], prefix) }
   let { begin } = Cursor.narrow(range, prefix, cursor)
   const items: Array<StepRow> = []

@@ -1,14 +1,14 @@
 /**
- * Lets a starving transaction ask the writers in other processes to pause, through the backoff keys of its objects
+ * Lets a starving transaction ask the writers in other processes to back off, through the backoff keys of its objects
  * (decision 49).
  *
- * Owner: a reservation owns its `Requester` (`reservation.ts`). The tenant layer's wait list of an object holds its `pause`.
+ * Owner: a reservation owns its `Requester` (`reservation.ts`). The tenant layer's wait list of an object holds its `backoff`.
  *
- * 1. A transaction's ticket is the version of the store when it first looks for a request in its turn. A transaction with
- *    an older ticket ignores a request, and replaces it if it starves. All others pause.
+ * 1. A transaction's ticket is the version of the store when it first looks for a request after its reservation is granted.
+ *    A transaction with an older ticket ignores a request, and replaces it if it starves. All others back off.
  * 2. Every writer of an object reads the backoff key with a conflict, so a request also stops the attempts in flight.
- * 3. A process pauses once for a request, from the time at which one of its turns finds it. It does not pause for its own.
- * 4. A commit clears a request whose pause has ended in its process. Until then, the requester does not renew it.
+ * 3. A process backs off once for a request, from the time at which one of its transactions finds it. It does not back off for its own.
+ * 4. A commit clears a request whose backoff has ended in its process. Until then, the requester does not renew it.
  * 5. A request is first written with a read conflict, so that it replaces no older one unseen. After a failure it is
  *    written blindly, because the requests of a slow process would otherwise always lose to those of faster ones.
  */
@@ -22,12 +22,12 @@ import { isManualClock } from "../../../base/scheduling/scheduler.ts"
 import { monotonicMillis } from "../../../base/time/clock.ts"
 import type { Attempt, Keyspace, ObjectUse } from "../attempt/attempt.ts"
 
-/** The calls that wait during a pause have five seconds by default. */
-const MAX_PAUSE_MILLIS = 3_000
+/** The calls that wait during a backoff have five seconds by default. */
+const MAX_BACKOFF_MILLIS = 3_000
 
 const NUMBER_BYTES = 8
 
-export interface PauseRequest {
+export interface BackoffRequest {
   /** The version of the store at which the requester began to wait. Unlike a time, it is comparable between processes. */
   readonly ticket: bigint
   readonly millis: number
@@ -35,27 +35,27 @@ export interface PauseRequest {
   readonly id: string
 }
 
-export const encode = ({ id, millis, ticket }: PauseRequest): Uint8Array =>
+export const encode = ({ id, millis, ticket }: BackoffRequest): Uint8Array =>
   Bytes.concatAll([Counters.encode(ticket), Counters.encode(millis), Bytes.fromLatin1(id)])
 
-export const decode = (bytes: Uint8Array | undefined): PauseRequest | undefined => {
+export const decode = (bytes: Uint8Array | undefined): BackoffRequest | undefined => {
   if (bytes === undefined || bytes.length <= 2 * NUMBER_BYTES) return undefined
   return {
     ticket: Counters.decodeBigInt(bytes.subarray(0, NUMBER_BYTES)),
-    millis: Math.min(MAX_PAUSE_MILLIS, Counters.decode(bytes.subarray(NUMBER_BYTES, 2 * NUMBER_BYTES))),
+    millis: Math.min(MAX_BACKOFF_MILLIS, Counters.decode(bytes.subarray(NUMBER_BYTES, 2 * NUMBER_BYTES))),
     id: Bytes.toLatin1(bytes.subarray(2 * NUMBER_BYTES))
   }
 }
 
 /** The requests that an attempt has found, by the id of their object, or `undefined` if there are none. */
-export type FoundRequests = ReadonlyMap<string, PauseRequest> | undefined
+export type FoundRequests = ReadonlyMap<string, BackoffRequest> | undefined
 
 const NONE: Effect.Effect<FoundRequests> = Effect.undefined
 
 /** Reads the backoff keys of the objects that an attempt writes. Its body should prefetch them, to save a round trip. */
 export const readRequests = (tx: Attempt): Effect.Effect<FoundRequests> => {
   if (tx.contendedObjects === undefined || !tx.hasWrites || tx.failure !== undefined) return NONE
-  let found: Map<string, PauseRequest> | undefined
+  let found: Map<string, BackoffRequest> | undefined
   const reads: Array<Effect.Effect<FoundRequests>> = []
   for (const [id, { isWritten, object }] of tx.contendedObjects) {
     if (!isWritten) continue
@@ -72,18 +72,18 @@ export const readRequests = (tx: Attempt): Effect.Effect<FoundRequests> => {
 /** Runs one attempt of a separate transaction. Returns `undefined` if it fails. */
 export type RunSeparately = <A>(body: (tx: Attempt) => Effect.Effect<A>) => Effect.Effect<A | undefined>
 
-/** The latest request for an object that a process has found, and the time at which its pause ends there. */
-export interface Pause {
+/** The latest request for an object that a process has found, and the time at which its backoff ends there. */
+export interface Backoff {
   readonly id: string
   readonly endMillis: number
 }
 
-type Use = ObjectUse & { readonly list: { pause: Pause | undefined } }
+type Use = ObjectUse & { readonly list: { backoff: Backoff | undefined } }
 
 /** The prefix of the ids of a tenant layer's requests. It is the attempt id of the first. */
 const getOwn = memoize((_services: Keyspace["services"]): { prefix?: string } => ({}))
 
-const isOwn = ({ keyspace }: Attempt, { id }: PauseRequest): boolean => {
+const isOwn = ({ keyspace }: Attempt, { id }: BackoffRequest): boolean => {
   const { prefix } = getOwn(keyspace.services)
   return prefix !== undefined && id.startsWith(prefix)
 }
@@ -102,7 +102,7 @@ export class Requester {
     this.#ticket = undefined
   }
 
-  /** Clears the requests whose pauses have ended. Returns `false` if the transaction must pause for another. */
+  /** Clears the requests whose backoffs have ended. Returns `false` if the transaction must back off for another. */
   admit(tx: Attempt, uses: ReadonlyMap<string, Use>, requests: FoundRequests): boolean {
     if (requests === undefined && !this.#hasRequested) return true
     let mayCommit = true
@@ -111,7 +111,7 @@ export class Requester {
       if (request === undefined) {
         // An attempt does not read the backoff key of an object that it only reads.
         if (!isWritten && this.#hasRequested) tx.clear(object.backoff)
-      } else if (isOwn(tx, request) || this.#hasEnded(request, list.pause)) tx.clear(object.backoff)
+      } else if (isOwn(tx, request) || this.#hasEnded(request, list.backoff)) tx.clear(object.backoff)
       else mayCommit &&= this.#isOlderThan(request)
     }
     return mayCommit
@@ -121,7 +121,7 @@ export class Requester {
    * Waits for the requests of older transactions, and then makes at most one of its own. `neededMillis` returns the duration
    * of an attempt if the transaction starves, and otherwise 0.
    */
-  pause(runSeparately: RunSeparately, uses: ReadonlyArray<Use>, neededMillis: () => number): Effect.Effect<void> {
+  backOff(runSeparately: RunSeparately, uses: ReadonlyArray<Use>, neededMillis: () => number): Effect.Effect<void> {
     return Effect.gen({ self: this }, function*() {
       const check = (isBlind: boolean) => runSeparately((tx) => this.#findOrRequest(tx, uses, neededMillis(), isBlind))
       while (true) {
@@ -146,14 +146,14 @@ export class Requester {
         const found = decode(values[index])
         if (found === undefined) free.push(use)
         if (found === undefined || isOwn(tx, found)) continue
-        if (use.list.pause?.id !== found.id) use.list.pause = { id: found.id, endMillis: nowMillis + found.millis }
+        if (use.list.backoff?.id !== found.id) use.list.backoff = { id: found.id, endMillis: nowMillis + found.millis }
         if (this.#isOlderThan(found)) free.push(use)
-        else millis = Math.max(millis, use.list.pause.endMillis - nowMillis)
+        else millis = Math.max(millis, use.list.backoff.endMillis - nowMillis)
       }
       if (millis > 0 || free.length === 0 || neededMillis === 0) return { millis, isOwn: false }
       const attemptId = Bytes.toLatin1(tx.attemptId)
       const id = (getOwn(tx.keyspace.services).prefix ??= attemptId) + attemptId
-      const request = { id, ticket, millis: Math.min(MAX_PAUSE_MILLIS, 2 * Math.ceil(neededMillis)) }
+      const request = { id, ticket, millis: Math.min(MAX_BACKOFF_MILLIS, 2 * Math.ceil(neededMillis)) }
       this.#hasRequested = true
       for (const { object } of free) tx.set(object.backoff, encode(request))
       // A process that read the key just before this commit makes one more attempt, which must end before this one begins.
@@ -161,12 +161,12 @@ export class Requester {
     })
   }
 
-  /** A manual clock would never end a pause. */
-  #hasEnded({ id }: PauseRequest, pause: Pause | undefined): boolean {
-    return isManualClock(this.#clock) || pause?.id === id && pause.endMillis <= monotonicMillis(this.#clock)
+  /** A manual clock would never end a backoff. */
+  #hasEnded({ id }: BackoffRequest, backoff: Backoff | undefined): boolean {
+    return isManualClock(this.#clock) || backoff?.id === id && backoff.endMillis <= monotonicMillis(this.#clock)
   }
 
-  #isOlderThan({ ticket }: PauseRequest): boolean {
+  #isOlderThan({ ticket }: BackoffRequest): boolean {
     return this.#ticket !== undefined && this.#ticket < ticket
   }
 }

@@ -1,10 +1,10 @@
 /*
- * The request for a pause (decision 49). A host commits to a server again and again, and may be idle in between. A transaction
+ * The backoff request (decision 49). A host commits to a server again and again, and may be idle in between. A transaction
  * of another process writes the same server. It may be so slow that the host commits during each of its attempts. It may also
  * conflict on keys of its own for ever, or crash. The store may begin with a request that an earlier crash has left.
  * The host may make requests of its own. Their tickets are younger, because the host's transactions end.
  *
- * Time is reduced to one assumption: a pause outlasts the first attempt after its request.
+ * Time is reduced to one assumption: a backoff outlasts the first attempt after its request.
  *
  * Safety: the host does not spoil an attempt for which it has found a request, or whose request came during its own attempt.
  *
@@ -15,21 +15,21 @@
  * WITHOUT_READ violates slowEnds: a host that is idle when a request arrives never notices it.
  * WITHOUT_TICKET violates slowEnds: the key holds a request of the host whenever the slow transaction looks at it.
  * WITHOUT_BLIND violates slowEnds: the host changes the key during every request.
- * WITHOUT_KEY_CONFLICT violates assertion: an attempt that began before the request commits during the pause.
- * WITHOUT_ONE_PAUSE violates hostGoesOn: a request that a crash has left stops the server.
+ * WITHOUT_KEY_CONFLICT violates assertion: an attempt that began before the request commits during the backoff.
+ * WITHOUT_ONE_BACKOFF violates hostGoesOn: a request that a crash has left stops the server.
  * WITHOUT_KEEPING violates hostGoesOn: a transaction that cannot commit renews its request during every attempt of the host.
  */
 
 /* The store, and whether a commit has changed what the running attempt of each process has read. */
 bool request, hostRequest, isHostStale, isSlowStale, isRequestStale
 
-/* Whether the slow transaction has requested a pause for an attempt that has not ended. */
+/* Whether the slow transaction has requested a backoff for an attempt that has not ended. */
 bool isProtected
 bool hasSlowEnded, isHopeless, hasHostCommitted
 
-/* `store/transaction/contention/pauseRequest.ts` (readRequests, admit, pause) */
+/* `store/transaction/contention/backoffRequest.ts` (readRequests, admit, backOff) */
 proctype host() {
-  bool hasFound, hasPaused
+  bool hasFound, hasBackedOff
   do
   :: atomic {
        hasHostCommitted = false; isHostStale = false
@@ -42,10 +42,10 @@ proctype host() {
 #endif
      }
      if
-     :: hasFound && !hasPaused ->
+     :: hasFound && !hasBackedOff ->
         !isProtected
-#ifndef WITHOUT_ONE_PAUSE
-        hasPaused = true
+#ifndef WITHOUT_ONE_BACKOFF
+        hasBackedOff = true
 #endif
      :: else ->
         atomic {
@@ -53,11 +53,11 @@ proctype host() {
           :: isHostStale
           :: else ->
 #ifndef WITHOUT_READ
-             assert(hasPaused || !isProtected)
+             assert(hasBackedOff || !isProtected)
 #endif
              isSlowStale = true; hasHostCommitted = true
              isRequestStale = isRequestStale || hostRequest; hostRequest = false
-             request = request && !hasPaused; hasPaused = false
+             request = request && !hasBackedOff; hasBackedOff = false
           fi
         }
      fi
@@ -79,7 +79,7 @@ inline writeRequest() {
 #endif
 }
 
-/* `store/transaction/contention/pauseRequest.ts` (#findOrRequest) */
+/* `store/transaction/contention/backoffRequest.ts` (#findOrRequest) */
 proctype slow() {
   do
   :: isSlowStale = false
