@@ -29,9 +29,7 @@ export const currentOrder = (tx: Attempt): Effect.Effect<Uint8Array> =>
     return order
   })
 
-export const isSameOrder = sameValue
-
-export const isPlaceholder = (order: Uint8Array | undefined): boolean => isSameOrder(order, PLACEHOLDER)
+export const isPlaceholder = (order: Uint8Array | undefined): boolean => sameValue(order, PLACEHOLDER)
 
 /** Has the commit replace the placeholder that ends a row, unless the body has since written another row there. */
 export const stampRow = (tx: Attempt, key: Uint8Array): void => {

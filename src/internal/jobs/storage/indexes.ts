@@ -17,6 +17,7 @@
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
+import { sameValue } from "../../backend/shared/values.ts"
 import * as Counters from "../../base/encoding/counters.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { allReads } from "../../base/runtime/eager.ts"
@@ -40,7 +41,7 @@ import {
   Waiting
 } from "../definition/layout.ts"
 import { checkId, type JobScope, sameConcurrencyKey } from "../definition/model.ts"
-import { isPlaceholder, isSameOrder, stampEntry } from "./commitOrder.ts"
+import { isPlaceholder, stampEntry } from "./commitOrder.ts"
 import { deferredWrites } from "./deferredWrites.ts"
 import { countScheduled, WaitingJobCount } from "./delayCounts.ts"
 import { hasOwnLease, leaseRecords, ownLease } from "./leaseRecords.ts"
@@ -189,7 +190,7 @@ const sameIndexEntry = (a: StoredJobRow, b: StoredJobRow): boolean => {
   if (a.state !== "pending") return a.state === "running"
   const isSameIndex = isWaiting(a) === isWaiting(b) && sameConcurrencyKey(a.concurrencyKey, b.concurrencyKey)
   const isSameRank = a.lane === b.lane && a.priority === b.priority
-  const isSameTime = a.scheduledAt === b.scheduledAt && isSameOrder(a.order, b.order) && a.sequence === b.sequence
+  const isSameTime = a.scheduledAt === b.scheduledAt && sameValue(a.order, b.order) && a.sequence === b.sequence
   return isSameIndex && isSameRank && isSameTime
 }
 

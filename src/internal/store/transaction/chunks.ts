@@ -109,7 +109,7 @@ export const isSuffix = (elements: Tuple.Tuple): boolean =>
 export const keyOf = ({ keys: [key] }: Pick<ChunkedValue, "keys">): Uint8Array =>
   isChunkKey(key!) ? key!.subarray(0, -SUFFIX_BYTES) : key!
 
-const isSameValue = (first: Uint8Array, key: Uint8Array): boolean => {
+const belongsToValue = (first: Uint8Array, key: Uint8Array): boolean => {
   if (key.length !== first.length || !isChunkKey(key)) return false
   return countOf(key) === countOf(first) && Ranges.inSubtree(key, first.subarray(0, -SUFFIX_BYTES))
 }
@@ -135,7 +135,7 @@ export const assemble = (
     if (!isChunkKey(key)) values.push({ keys: [key], bytes: value, problem: "its key is invalid" })
     else if (count === 1) values.push({ keys: [key], bytes: value, problem: undefined })
     else {
-      while (end < rows.length && isSameValue(key, rows[end]!.key)) end++
+      while (end < rows.length && belongsToValue(key, rows[end]!.key)) end++
       const lacksLastChunk = numberOf(rows[end - 1]!.key) < count
       if (lacksLastChunk && end === rows.length && extent === "partial") break
       const chunks = rows.slice(start, end)

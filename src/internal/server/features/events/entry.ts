@@ -16,7 +16,6 @@
 import * as DateTime from "effect/DateTime"
 import * as Result from "effect/Result"
 import type { KeyValue } from "../../../../Backend.ts"
-import { sameValue } from "../../../backend/shared/values.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { type CodecProblem, getCodec, tryPackValue, unpackValue } from "../../../base/encoding/codec.ts"
 import { hash } from "../../../queue/readyIndex.ts"
@@ -161,8 +160,6 @@ export const decodeCursor = (log: EventLogKeys, cursor: string): EventId | undef
   const id = new Uint8Array(Buffer.from(cursor.slice(0, 2 * ID_BYTES), "base64url").subarray(0, ID_BYTES))
   return withChecksum(log, id) === cursor ? id : undefined
 }
-
-export const isSameEvent: (a: EventId | undefined, b: EventId | undefined) => boolean = sameValue
 
 // --- contents ---
 

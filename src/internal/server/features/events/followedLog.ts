@@ -21,6 +21,7 @@ import * as Fiber from "effect/Fiber"
 import * as Scope from "effect/Scope"
 import * as Semaphore from "effect/Semaphore"
 import type { BackendError } from "../../../../BackendError.ts"
+import { sameValue } from "../../../backend/shared/values.ts"
 import { tryOr } from "../../../base/diagnostics/formatValue.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { CacheEntry } from "../../../base/memory/cacheBudget.ts"
@@ -35,7 +36,7 @@ import { withAttempt } from "../../../store/transaction/service.ts"
 import type { CursorExpired } from "../../definition/errors/eventErrors.ts"
 import type { ServerKeys } from "../../storage/layout.ts"
 import { type AccessPeriod, accessPeriodKeys, readAccessPeriod } from "./accessPeriod.ts"
-import { type EventId, isSameEvent, LOG_START } from "./entry.ts"
+import { type EventId, LOG_START } from "./entry.ts"
 import type { EventLogKeys } from "./layout.ts"
 import { type LogPage, type LogQuery, readLog } from "./log.ts"
 import { getEventMetrics } from "./metrics.ts"
@@ -230,7 +231,7 @@ class FollowedLog {
       read.page = page
       // The head exists whenever the log has an event or has had one trimmed.
       const { keyWatcher } = this.#tenant
-      const hasHead = page.events.length > 0 || !isSameEvent(page.trimmed ?? after ?? LOG_START, LOG_START)
+      const hasHead = page.events.length > 0 || !sameValue(page.trimmed ?? after ?? LOG_START, LOG_START)
       if (hasHead) keyWatcher.observe(this.#log.head)
       if (page.period?.incarnation !== undefined) keyWatcher.observe(this.#proxied!.header)
       return page

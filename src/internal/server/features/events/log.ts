@@ -10,6 +10,7 @@
  */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../../Tuple.ts"
+import { sameValue } from "../../../backend/shared/values.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
@@ -24,7 +25,6 @@ import {
   type EncodedEvent,
   encodeRows,
   type EventId,
-  isSameEvent,
   LOG_START,
   makeOrderRowDecoder,
   MAX_INLINE_BYTES,
@@ -141,7 +141,7 @@ export const readLog = Effect.fnUntracedEager(function*(tx: Attempt, log: EventL
     tx.getRange(reverse ? prefix : afterKey ?? prefix, end, options)
   ])
   // A read from the start finds the hidden events of a killed server first, so it is repeated above the floor.
-  const beginsBelowFloor = floor !== undefined && !reverse && isSameEvent(after ?? LOG_START, LOG_START)
+  const beginsBelowFloor = floor !== undefined && !reverse && sameValue(after ?? LOG_START, LOG_START)
   const rows = beginsBelowFloor
     ? yield* tx.getRange(Bytes.keyAfter(positionKey(prefix, positionOf(floor))), end, options)
     : firstRows
@@ -149,8 +149,8 @@ export const readLog = Effect.fnUntracedEager(function*(tx: Attempt, log: EventL
   const visible = rows.filter(({ key }) => !isBelowFloor(positionOf(key), floor))
     .map(({ key, value }) => decodeEventRow(log, positionOf(key), value))
   if (after !== undefined) {
-    if (isSameEvent(visible[0]?.id, after)) visible.shift()
-    else if (!isSameEvent(trimmed ?? LOG_START, after)) return yield* cursorExpired(log, after)
+    if (sameValue(visible[0]?.id, after)) visible.shift()
+    else if (!sameValue(trimmed ?? LOG_START, after)) return yield* cursorExpired(log, after)
   }
   const events = yield* loadBodies(tx, visible.slice(0, limit), maxBytes)
   const hasMore = events.length < visible.length

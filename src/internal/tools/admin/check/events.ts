@@ -5,6 +5,7 @@
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type * as Tuple from "../../../../Tuple.ts"
+import { sameValue } from "../../../backend/shared/values.ts"
 import { unpackValue } from "../../../base/encoding/codec.ts"
 import {
   decodeEventRow,
@@ -12,7 +13,6 @@ import {
   encodeCursor,
   eventId,
   isDamagedOrderRow,
-  isSameEvent,
   makeOrderRowDecoder,
   MAX_INLINE_BYTES
 } from "../../../server/features/events/entry.ts"
@@ -55,7 +55,7 @@ const eventRule = rule(
       return report("unreadable", `${subject} cannot be decoded`)
     }
     const order = yield* EventOrder.of(log.shared).get(tx, key, "snapshot")
-    if (isSameEvent(order && eventId(position, order), event.id)) return
+    if (sameValue(order && eventId(position, order), event.id)) return
     report("missing", `${subject} is not in the order index, so projections and retention miss it`)
   }),
   decodeEventSize
