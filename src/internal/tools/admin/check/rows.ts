@@ -2,6 +2,7 @@
 import * as Effect from "effect/Effect"
 import type { KeyValue } from "../../../../Backend.ts"
 import * as Tuple from "../../../../Tuple.ts"
+import { sameValue } from "../../../backend/shared/values.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
@@ -22,31 +23,40 @@ export const sizeOfRows = (rows: ReadonlyArray<KeyValue>): number =>
   rows.reduce((sum, { key, value }) => sum + key.length + value.length, 0)
 
 /**
- * Reads all rows under a prefix. Returns `undefined` if they exceed the limits. If a page ends inside `skippable`, the rest
- * of that range is left out, and `hasSkipped` is true.
+ * Passes each page of a range to `onPage`, which returns whether it accepts more. Returns `undefined` if it does not, or if the
+ * rows exceed `MAX_BYTES`. If a page ends inside `skippable`, the rest of that range is left out, and `hasSkipped` is true.
  */
-export const readAllRows = Effect.fnUntraced(function*(
+const readPages = Effect.fnUntraced(function*(
   tx: Attempt,
-  prefix: Uint8Array,
-  skippable: Tuple.KeyRange
-): Effect.fn.Return<{ readonly rows: ReadonlyArray<KeyValue>; readonly hasSkipped: boolean } | undefined> {
-  const end = Ranges.endOf(prefix)
-  const limit = tx.pageSize(ROWS_PER_READ)
-  const rows: Array<KeyValue> = []
+  { begin, end }: Tuple.KeyRange,
+  { limit, skippable }: { readonly limit: number; readonly skippable?: Tuple.KeyRange },
+  onPage: (page: ReadonlyArray<KeyValue>) => boolean
+): Effect.fn.Return<{ readonly hasSkipped: boolean } | undefined> {
   let bytes = 0
   let hasSkipped = false
-  for (let cursor = prefix;;) {
+  for (let cursor = begin;;) {
     const page = yield* tx.getRange(cursor, end, { limit, snapshot: true })
+    const acceptsMore = onPage(page)
+    if (page.length < limit) return { hasSkipped }
     bytes += sizeOfRows(page)
-    rows.push(...page)
-    if (page.length < limit) return { rows, hasSkipped }
-    if (rows.length > MAX_ROWS || bytes > MAX_BYTES) return undefined
+    if (!acceptsMore || bytes > MAX_BYTES) return undefined
     cursor = Bytes.keyAfter(page.at(-1)!.key)
-    if (Tuple.compareBytes(skippable.begin, cursor) < 0 && Tuple.compareBytes(cursor, skippable.end) < 0) {
+    if (skippable && Tuple.compareBytes(skippable.begin, cursor) < 0 && Tuple.compareBytes(cursor, skippable.end) < 0) {
       cursor = skippable.end
       hasSkipped = true
     }
   }
+})
+
+/** Reads all rows under a prefix, except those that `readPages` skips. Returns `undefined` if they exceed the limits. */
+export const readAllRows = Effect.fnUntraced(function*(tx: Attempt, prefix: Uint8Array, skippable: Tuple.KeyRange) {
+  const range = { begin: prefix, end: Ranges.endOf(prefix) }
+  const rows: Array<KeyValue> = []
+  const read = yield* readPages(tx, range, { limit: tx.pageSize(ROWS_PER_READ), skippable }, (page) => {
+    rows.push(...page)
+    return rows.length <= MAX_ROWS
+  })
+  return read && { ...read, rows }
 })
 
 /**
@@ -55,23 +65,19 @@ export const readAllRows = Effect.fnUntraced(function*(
  */
 export const countValues = Effect.fnUntraced(function*(
   tx: Attempt,
-  { begin, end }: Tuple.KeyRange,
+  range: Tuple.KeyRange,
   limit: number,
   keyOfValue: (key: Uint8Array) => Uint8Array = (key) => key
 ): Effect.fn.Return<number> {
   let count = 0
-  let bytes = 0
   let previous: Uint8Array | undefined
-  while (count <= MAX_COUNTED_ROWS && bytes <= MAX_BYTES) {
-    const page = yield* tx.getRange(begin, end, { limit, snapshot: true })
+  const read = yield* readPages(tx, range, { limit }, (page) => {
     for (const row of page) {
       const key = keyOfValue(row.key)
-      if (previous === undefined || !Tuple.equalsBytes(previous, key)) count++
+      if (!sameValue(previous, key)) count++
       previous = key
     }
-    if (page.length < limit) return count
-    bytes += sizeOfRows(page)
-    begin = Bytes.keyAfter(page.at(-1)!.key)
-  }
-  return Infinity
+    return count <= MAX_COUNTED_ROWS
+  })
+  return read === undefined ? Infinity : count
 })
