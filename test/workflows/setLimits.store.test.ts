@@ -153,7 +153,11 @@ workflowSuite("limits at run time", (test) => {
 
       const Unredacted = Workflow.make("Secret", { payload: { email: Schema.String }, idempotencyKey: () => "older" })
       yield* transact(DgenWorkflow.setLimits(Unredacted, { concurrencyKey: email, maxRunning: 1 }))
-      assert.deepStrictEqual((yield* keysOf("Secret")).map((row) => row.concurrencyKey?.text), ["<redacted>"])
+      assert.deepStrictEqual((yield* keysOf("Secret")).map((row) => row.concurrencyKey), [{
+        text: "<redacted>",
+        json: "<redacted>",
+        isRedacted: true
+      }])
     })
   )
 

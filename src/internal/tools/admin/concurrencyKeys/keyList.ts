@@ -76,9 +76,9 @@ export interface WaitReason {
 export interface KeyRow {
   /**
    * It is `undefined` for the jobs without a key. A workflow with a redacted payload has digests, and a key that it has
-   * stored before the payload was redacted is shown as `<redacted>`.
+   * stored before the payload was redacted is shown as `<redacted>`, with `isRedacted`.
    */
-  readonly concurrencyKey: ElementRow | undefined
+  readonly concurrencyKey: (ElementRow & { readonly isRedacted?: boolean }) | undefined
   /** The pending jobs that are due. */
   readonly waiting: Count
   /** The pending jobs that are due later, such as retries and sleeping executions. */
@@ -191,10 +191,10 @@ const readReason = Effect.fnUntraced(function*(jobScope: JobScope, type: TypeSta
   return toReason(type.isFull ? "typeMaxRunning" : "slot")
 })
 
-const REDACTED: ElementRow = { text: "<redacted>", json: "<redacted>" }
+const REDACTED = { text: "<redacted>", json: "<redacted>", isRedacted: true }
 
 /** Hides a key that a workflow has stored before its payload was redacted. `showsKeys` is the result of `mayShowKeys`. */
-export const displayKey = (key: Tuple.Element, showsKeys: boolean): ElementRow =>
+export const displayKey = (key: Tuple.Element, showsKeys: boolean): NonNullable<KeyRow["concurrencyKey"]> =>
   showsKeys || isDigest(key) ? toElementRow(key) : REDACTED
 
 const readRow = (jobScope: JobScope, type: TypeState, queue: Queue, counts: JobCounts): Effect.Effect<KeyRow> =>

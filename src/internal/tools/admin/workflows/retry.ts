@@ -284,7 +284,7 @@ export interface RetryAllOptions extends RetryOptions {
 export interface RetryAllResult {
   readonly retried: number
   readonly refused: number
-  /** The first 1,000 executions that were refused, each with the message of its error. */
+  /** The first 1,000 executions that were refused, each with a message that names it and gives the reason. */
   readonly refusals: ReadonlyArray<{ readonly id: string; readonly message: string }>
   /** The work that is repeated in any execution. It has up to 1,000 names, and as many again of transactions. */
   readonly repeated: ReadonlyArray<Retry.RepeatedStep>
@@ -338,11 +338,12 @@ export const retryAll = Effect.fnUntraced(function*(
   const affected: Affected = new Map()
   const discardedSignals: Array<RetryAllResult["discardedSignals"][number]> = []
   const retryOne = ({ id }: Layout.Address) => {
-    const refuse = (error: unknown) =>
+    const refuse = (message: string) =>
       Effect.sync(() => {
         result.refused++
-        if (result.refused <= MAX_RESULT_ROWS) result.refusals.push({ id, message: formatThrownMessage(error) })
+        if (result.refused <= MAX_RESULT_ROWS) result.refusals.push({ id, message })
       })
+    const refuseWithId = (error: unknown) => refuse(`${id}: ${formatThrownMessage(error)}`)
     return transact(tenant, retryAs({ ...input, id }, "bulk")).pipe(
       Effect.map((plan) => {
         result.retried++
@@ -356,9 +357,11 @@ export const retryAll = Effect.fnUntraced(function*(
           Retry.addRepeated(repeated, step, MAX_RESULT_ROWS * (step.isTransaction ? 2 : 1))
         }
       }),
-      Effect.catchTag(["OperationRefused", "NameNotFound", "InvalidOption"], refuse),
+      // The message of this error already names the execution.
+      Effect.catchTag("OperationRefused", (error) => refuse(formatThrownMessage(error))),
+      Effect.catchTag(["NameNotFound", "InvalidOption"], refuseWithId),
       // One damaged history must not keep the others from being retried.
-      Effect.catchDefect(refuse)
+      Effect.catchDefect(refuseWithId)
     )
   }
   yield* List.forEachExecution({ ...input, status: input.stopped ? "stopped" : "failed" }, retryOne)
@@ -391,7 +394,7 @@ export const formatRetryAll = (
     refused > 0 && refusals.length === 0 ? `Refused ${refused}.` : "",
     sentence(
       `Refused ${refused}`,
-      refusals.map(({ id, message }) => message.includes(id) ? message : `${id}: ${message}`),
+      refusals.map(({ message }) => message),
       3
     )
   ].join("").trimEnd()

@@ -122,9 +122,7 @@ const KeyTable = ({ hasMore, now, owner, rows }: {
         <Age key="overdue" at={oldestDueAt < now ? oldestDueAt : undefined} now={now} />,
         <Reason key="reason" reason={reason} now={now} />,
         <span key="limits" class="own-limits">{limits.text || <None />}</span>,
-        key && key.text !== "<redacted>" && (
-          <LimitsButton key="actions" owner={owner} concurrencyKey={key.text} limits={limits} />
-        )
+        key && !key.isRedacted && <LimitsButton key="actions" owner={owner} concurrencyKey={key.text} limits={limits} />
       ]
     }))}
   />

@@ -108,9 +108,15 @@ const Json = (
       </Leaf>
     )
   }
-  const summary = Array.isArray(value) ? plural(entries.length, "item") : JSON.stringify(value)
+  const isPreview = !Array.isArray(value)
+  const summary = isPreview ? JSON.stringify(value) : plural(entries.length, "item")
   return (
-    <Branch name={name} summary={summary} startsOpen={isTop && entries.length <= MAX_OPEN_ENTRIES}>
+    <Branch
+      name={name}
+      summary={summary}
+      isPreview={isPreview}
+      startsOpen={isTop && entries.length <= MAX_OPEN_ENTRIES}
+    >
       {entries.map(([key, item]) => <Json key={key} name={key} value={item} />)}
     </Branch>
   )
@@ -124,6 +130,8 @@ const Leaf = ({ children, name }: { readonly name: string | undefined; readonly 
 const Branch = (props: {
   readonly name: string | undefined
   readonly summary: string
+  /** Whether the summary shows the content itself, and not its size. */
+  readonly isPreview?: boolean
   readonly startsOpen: boolean
   readonly children: ComponentChildren
 }) => {
@@ -131,7 +139,7 @@ const Branch = (props: {
   return (
     <details open={isOpen} onToggle={(event) => setOpen(event.currentTarget.open)}>
       <summary>
-        {props.name} <span class={props.summary.startsWith("{") ? "muted preview" : "muted"}>{props.summary}</span>
+        {props.name} <span class={props.isPreview ? "muted preview" : "muted"}>{props.summary}</span>
       </summary>
       {isOpen ? <div class="branch">{props.children}</div> : null}
     </details>
