@@ -22,6 +22,8 @@ export interface Rule<A> {
   readonly decode: (input: unknown) => Result.Result<A, unknown>
   /** Completes the sentence "The option must be". */
   readonly expected: string
+  /** The option's name, if it does not follow from the rule's name in its table. */
+  readonly option?: string
 }
 
 export const rule = <A>(schema: Schema.Codec<A, unknown>, expected: string): Rule<A> => ({
@@ -40,10 +42,12 @@ export type Rules = Readonly<Record<string, Rule<unknown>>>
 /** The validated options for a table of rules. */
 export type Parsed<Table> = { readonly [Name in keyof Table]: Table[Name] extends Rule<infer A> ? A : never }
 
-const toOptionName = (rule: string): string => rule.endsWith("Millis") ? rule.slice(0, -"Millis".length) : rule
+const toOptionName = (rules: Rules, name: string): string =>
+  rules[name]!.option ?? (name.endsWith("Millis") ? name.slice(0, -"Millis".length) : name)
 
 /** Returns the names of the options to which a table of rules applies. */
-export const namesOf = (rules: Rules): ReadonlyArray<string> => Object.keys(rules).map(toOptionName)
+export const namesOf = (rules: Rules): ReadonlyArray<string> =>
+  Object.keys(rules).map((name) => toOptionName(rules, name))
 
 /**
  * Applies a table of rules to an options object, and fails with the first problem. Other options are ignored. A rule
@@ -59,7 +63,7 @@ export const parse = <Table extends Rules>(
   const parsed: Record<string, unknown> = {}
   for (const name in rules) {
     const { decode, expected } = rules[name]!
-    const option = toOptionName(name)
+    const option = toOptionName(rules, name)
     const result = decode(options[option])
     if (Result.isFailure(result)) return invalid(option, expected, options[option])
     parsed[name] = result.success

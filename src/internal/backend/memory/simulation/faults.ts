@@ -61,6 +61,10 @@ const rate = Options.optional(
   Options.rule(Schema.Finite.check(Schema.isBetween({ minimum: 0, maximum: 1 })), "a probability from 0 to 1")
 )
 
+const nonNegative = Options.optional(
+  Options.rule(Schema.Finite.check(Schema.isGreaterThanOrEqualTo(0)), "a finite number of at least 0")
+)
+
 export const FAULT_RULES = {
   conflict: rate,
   commitUnknown: rate,
@@ -70,10 +74,7 @@ export const FAULT_RULES = {
   slowRead: rate,
   lostWatch: rate,
   spuriousWatch: rate,
-  // The parser drops one `Millis` from the name of a rule.
-  latencyMillisMillis: Options.optional(
-    Options.rule(Schema.Finite.check(Schema.isGreaterThanOrEqualTo(0)), "a finite number of at least 0")
-  )
+  latencyMillis: { ...nonNegative, option: "latencyMillis" }
 }
 
 const SLOW_COMMIT_MILLIS = 1_000
