@@ -1,4 +1,7 @@
-/** Creates the continuations that jobs send to servers. */
+/**
+ * Implements a definition's `continuation`: the cast that a server receives when a job ends (`onEnd`). It is stored
+ * with the job as an address and a tag, so the process that ends the job can send it without the server's definition.
+ */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"

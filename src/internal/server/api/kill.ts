@@ -3,6 +3,9 @@
  * not depend on the number of messages. The commit also hides the server's events, which are deleted in the background,
  * and records the deletion for the projections that receive deletions.
  *
+ * A waiting marker is the stored key that says that a caller still waits for its reply. The agenda is the row with the
+ * server's timers and its alarm, the time at which it is next due.
+ *
  * 1. That commit clears the server's whole prefix and replies to all waiting calls. The kill is therefore atomic, and a
  *    process crash cannot leave it half done.
  * 2. Every batch, inline call and lock release reads the header. If the kill commits after that read, the reader's

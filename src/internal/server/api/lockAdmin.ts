@@ -8,7 +8,7 @@ import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import type { DefinitionInfo } from "../../queue/inbox.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
-import { endLock, LOCK_BROKEN_CAUSE } from "../core/deadLetters/requeue.ts"
+import { endLock, LOCK_BROKEN_CAUSE } from "../core/locks/lockedMessage.ts"
 import { Headers, ServerKeys } from "../storage/layout.ts"
 
 /** Returns the lock of a server, if it is held. */
@@ -26,6 +26,7 @@ export const unlock = (definition: DefinitionInfo, tuid: Tuple.Tuple): Effect.Ef
     const keys = new ServerKeys(tx.prefix, tuid, definition)
     return Effect.flatMap(Headers.of(keys).get(tx, []), (header) => {
       if (header?.lock === undefined) return Effect.succeed(false)
+      // Wakes the consumers or hosts that wait for the lock.
       keys.notify(tx)
       return Effect.as(endLock(tx, keys, header, Infinity, LOCK_BROKEN_CAUSE), true)
     })

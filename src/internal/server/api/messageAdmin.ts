@@ -23,7 +23,8 @@ import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../../store/transaction/chunks.ts"
 import { signalKey } from "../../store/watches/watch.ts"
 import * as Replies from "../core/client/replyCodec.ts"
-import { abandonMessage, clearLock, clearLockedMessage, writeDeadLetter } from "../core/deadLetters/requeue.ts"
+import { abandonMessage, writeDeadLetter } from "../core/deadLetters/requeue.ts"
+import { clearLock, clearLockedMessage } from "../core/locks/lockedMessage.ts"
 import { recordUnhandled } from "../core/steps/unhandled.ts"
 import { CONSUME_K_LIMIT } from "../definition/optionRules.ts"
 import * as Header from "../storage/header.ts"
@@ -103,7 +104,9 @@ const detach = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys, found:
   }
   Queue.take(tx, keys, [item])
   signalKey(tx.keyspace, tx, item.keys[0]!)
+  // A sender that resends the message's idempotency key must no longer find it queued.
   keys.onRemove(tx, item.message)
+  // A server without a state has no consumer that would delete the counters of its empty queue.
   yield* keys.afterConsume(tx)
   return id ?? formatStamp(item.stamp)
 })

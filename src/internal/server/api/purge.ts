@@ -151,8 +151,8 @@ const rewindScan = Effect.fnUntraced(function*(tx: Attempt, name: string, layout
 })
 
 /**
- * Removes the purged tuids from the pending rows of the indexes. A problem that names a purged server as the holder of a
- * key is replaced with a mark, so that a host examines that problem's server again.
+ * Removes the purged tuids from the indexes' backfill positions and problem rows. If a problem says that server A wants
+ * a unique key that a purged server holds, it is deleted, and A is marked so that a host indexes it again.
  */
 const cleanIndexes = Effect.fnUntraced(function*(tenant: TenantRuntime, name: string, prefix: Tuple.Tuple) {
   const packedPrefix = Tuple.pack(prefix)

@@ -1,4 +1,7 @@
-/** The methods that list and find the servers of a definition, and read their states. */
+/**
+ * Implements `list`, `find`, `stateTx` and their variants, which read the servers of a definition from the store
+ * without sending them messages. `list` and `find` return pages, because a transaction can read only so much.
+ */
 import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
 import * as Result from "effect/Result"

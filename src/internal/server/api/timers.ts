@@ -1,4 +1,7 @@
-/** The timer operations of clients and transactions. All arguments are validated before anything is written. */
+/**
+ * The timer operations of clients and transactions: `castLater`, `cancelTimer` and `timers`. A timer is a stored cast
+ * that is enqueued later. All arguments are validated before anything is written.
+ */
 import * as DateTime from "effect/DateTime"
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"

@@ -1,8 +1,9 @@
 /**
- * A limit on the application code that a host runs outside transactions: `maxLocked` or `maxActions`.
+ * Counts the application code that a host runs outside transactions, to enforce `maxLocked` (locked handlers) or
+ * `maxActions` (actions). A permit is one unit of that limit. A direct message is one that bypasses the queue.
  *
- * A `PermitPool` hands a permit to its waiter. This limit only wakes the waiter, because a server learns in its next transaction
- * whether it still needs a permit. Before that it waits for a turn or moves to another host, and must keep no other server out.
+ * Unlike a `PermitPool`, this limit only wakes a waiter and does not hand it the permit. A woken server may wait long
+ * for its next batch, or move to another host, and its unused permit would keep other servers out meanwhile.
  *
  * Owner: the host.
  *

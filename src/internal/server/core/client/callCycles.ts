@@ -1,8 +1,12 @@
 /**
  * Detects cycles of calls between servers, in which each server's action or locked handler waits for the next server.
  *
- * The waiting markers form a wait-for graph across all processes. If a call blocks the queue of the server that makes it,
- * its marker names that server. A slow call of this kind searches the graph backwards, starting at its own server.
+ * For example, an action of A calls B while an action of B calls A. Both queues are blocked until a call times out, and
+ * nothing else would tell the user why.
+ *
+ * Each queued call has a waiting marker, a key under the server that it calls. If the call blocks the queue of the
+ * server that makes it, the marker names that server as its origin. The markers thus form a wait-for graph across all
+ * processes. A slow call of this kind searches the graph backwards, starting at its own server.
  *
  * Owner: the call, which interrupts its monitor when it ends.
  *

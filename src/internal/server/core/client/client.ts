@@ -25,7 +25,9 @@ import { deliverQueued } from "./queuedCall.ts"
 import { type CallOperation, type CallRunner, chooseRoute, getRunners } from "./route.ts"
 import { inSendSpan } from "./sendSpan.ts"
 
-/** The runner of a handle, whose calls fail when `onStop` fires. */
+/**
+ * A runner is a handle, a host or a guest that can run the handlers. The calls of a handle fail when `onStop` fires.
+ */
 export interface HandleRunner extends CallRunner {
   readonly onStop: CancelSignal<unknown>
 }
@@ -33,6 +35,7 @@ export interface HandleRunner extends CallRunner {
 /** Sends a validated call on its route, and returns its decoded reply. */
 export const sendCall = (target: ClientTarget, operation: CallOperation, call: OutgoingCall, handle?: HandleRunner) => {
   const { route, runner } = chooseRoute(target, operation, findRunners(target, handle))
+  // `send` leads to `sendOnRoute` in `localSend.ts`, or for a guest's call to `sendAsGuest` in `hosting/guestCalls.ts`.
   if (runner !== undefined) return runner.send(target.keys.ref, route, call)
   return runCall(target, call, (pending) => deliverQueued(target, pending))
 }

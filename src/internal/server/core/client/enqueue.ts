@@ -1,6 +1,9 @@
 /**
  * Validates, encodes and enqueues outgoing messages. An invalid message is rejected before anything is written, with an
  * error that names the field and the problem.
+ *
+ * An enqueue usually reads nothing. A precheck holds the reads that some must make first: to enforce `maxQueueLength`,
+ * to recognize a resent message by its idempotency key, or to record which parts of the payloads are secret.
  */
 import * as Clock from "effect/Clock"
 import type * as Context from "effect/Context"

@@ -1,6 +1,10 @@
 /**
- * What one process knows about the messages that count towards a server's `maxQueueLength`: the direct messages that
- * wait in memory, and the length of the stored queue.
+ * Counts a server's messages in this process, to enforce `maxQueueLength`. The length of the stored queue is not
+ * enough, because direct messages (inline calls, priority and info messages) bypass it, and could pile up in memory
+ * without bound. With a limit of 10, 6 stored messages and 4 waiting inline calls, the next cast gets `QueueFull`.
+ *
+ * It also knows the idempotency keys of the direct calls in progress. A caller who resends such a call to a full server
+ * then waits for the original, instead of getting `QueueFull` for a call that takes effect.
  *
  * Owner: the instances of the server in one tenant layer. A server without a limit has no occupancy.
  *
@@ -26,6 +30,7 @@ export class Occupancy {
   /** Number of direct messages that wait in this process, and the out-of-band messages among them. */
   waiting = 0
   outOfBand = 0
+  /** The length of the stored queue when this process last saw it. */
   stored = 0
   #instances = 0
   readonly #limit: number
@@ -60,7 +65,10 @@ export class Occupancy {
     this.stored = Math.max(0, length)
   }
 
-  /** Returns whether only the store can decide on a call: it may be resent, or the queue may have shrunk. */
+  /**
+   * Returns whether the server seems full, but a call must try to enqueue instead of being rejected here. The store may
+   * know its idempotency `key`, or the stored queue may have shrunk.
+   */
   needsStoreCheck(key: string | undefined): boolean {
     const mayBeFull = this.stored + this.waiting >= this.#limit
     if (!mayBeFull) return false

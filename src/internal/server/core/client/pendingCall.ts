@@ -1,12 +1,15 @@
 /**
- * A call from the time that it is sent until it ends, on any route.
+ * The lifetime of a call, whether it is queued or handled inline: registering it for its reply, timing it out, and
+ * cleaning up. The cleanup deletes its waiting marker, the stored key that tells the server that the caller still
+ * waits.
  *
  * Owner: the caller's fiber.
  *
  * 1. A call is registered with the tenant layer before anything is written, so that it misses no reply.
  * 2. A call ends when it gets its reply, when it times out, when the tenant layer's scope closes, or when its handle
  *    stops. If it ends without a reply, its waiting marker is cleared.
- * 3. If the timeout of running work ends behind a closed work gate, it begins again when the gate opens.
+ * 3. While the work gate is closed, as in a paused tenant, a call from running work such as a job does not time out,
+ *    because that would use up the job's attempt. Its timeout begins again when the gate opens.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"

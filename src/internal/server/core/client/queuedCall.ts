@@ -1,4 +1,9 @@
-/** The queued route: one transaction enqueues a call with its waiting marker, and the caller waits for the reply. */
+/**
+ * Sends a call through the server's queue, which works from any process, and waits for the reply. One transaction
+ * writes the message and its waiting marker, the key that tells the consumer that the caller still wants a reply.
+ *
+ * A call is resent if an earlier call, its original, had the same idempotency key. It gets the original's reply.
+ */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { BackendError } from "../../../../BackendError.ts"
@@ -73,6 +78,7 @@ const enqueue = (target: ClientTarget, call: PendingCall, { header, wasAttempted
     const write = (tx: Attempt) => {
       markWaiting(tx, keys, caller)
       const itemKey = Queue.push(tx, keys, item.success, header)
+      // Wakes the server's consumer or host. A host also learns until when a caller waits.
       keys.notify(tx, Math.ceil(deadlineMillis(call)))
       tx.onCommit.push(() => {
         if (canExpire) expiringId = committedId(tx, itemKey)

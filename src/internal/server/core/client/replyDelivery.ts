@@ -2,6 +2,9 @@
  * Delivers replies to callers when the replying transaction commits. A caller in this process gets the reply in memory.
  * For any other caller, the reply is stored under the prefix of its process, and that process is notified.
  *
+ * A waiting marker is the stored key that says that a caller still waits. A caller that times out deletes it, so that
+ * no reply is stored that nobody would read. A direct call is an inline or a priority call, which bypasses the queue.
+ *
  * 1. A call gets at most one reply, because the transaction that replies clears the call's waiting marker.
  * 2. An inline call has no waiting marker while its handler runs. If that handler replies, the reply is held in
  *    transaction-local state.

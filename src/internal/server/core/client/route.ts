@@ -1,5 +1,6 @@
 /**
- * Chooses the route of a call, from what this process can run.
+ * Chooses the route of a call. Going through the queue takes two transactions, so a process that has the server's
+ * handlers tries to handle the call itself, in one.
  *
  * Owner: the tenant layer owns the list of its hosts and guests. Each adds itself when it starts, and removes itself when
  * it stops.
@@ -34,7 +35,10 @@ export interface CallRunner {
   owns(server: ServerRef): boolean
   /** Returns whether calls may bypass the queue. They may not without a consumer, or with a `consumeK` above 1. */
   mayRunInline(): boolean
-  /** Sends a call, and returns its decoded reply. */
+  /**
+   * Sends a call, and returns its decoded reply. `api/handle.ts` and `hosting/activationTable.ts` implement it: they
+   * pass the server's instance to `sendOnRoute` (`localSend.ts`), or on the `guest` route to `sendAsGuest`.
+   */
   send(server: ServerRef, route: Route, call: OutgoingCall): Effect.Effect<unknown, unknown>
 }
 

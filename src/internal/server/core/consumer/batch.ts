@@ -40,8 +40,8 @@ import { tryAcquireLockPermit } from "../steps/hostLimits.ts"
 import { measureQueue, recordQueueHead, recordQueueWait, shouldMeasureQueue } from "../steps/queueGauges.ts"
 import { tryClearReadyMarker } from "../steps/readyMarker.ts"
 import {
-  becameDueLater,
   checkTimers,
+  isTimerForNextBatch,
   millisUntilNextCheck,
   recordTimerCheck,
   shouldCheckTimers
@@ -113,14 +113,15 @@ const processItems = Effect.fnUntracedEager(function*(
   const first = decodeItem(server, items[0]!, envelopeAt(0))
   if (Result.isFailure(first)) return yield* handleUndecodable(server, tx, consumer, envelopeAt(0), first.failure)
   const clock = Context.get(context, Clock.Clock)
-  if (becameDueLater(tx, clock, envelopeAt(0))) return CONTINUE
+  // A timer can fire after this batch has taken its time. Its handler must not see a time before the due time.
+  if (isTimerForNextBatch(tx, clock, envelopeAt(0))) return CONTINUE
   if (!tryAcquireLockPermit(tx, consumer, first.success)) return { _tag: "NoLockPermit" }
   recordQueueWait(server, tx, Result.getOrThrow(envelopeAt(0)))
 
   const next = (index: number): Delivery | undefined => {
     const item = items[index]
     if (item === undefined) return undefined
-    if (index > 0 && becameDueLater(tx, clock, envelopeAt(index))) return undefined
+    if (index > 0 && isTimerForNextBatch(tx, clock, envelopeAt(index))) return undefined
     const input = index === 0 ? first : decodeItem(server, item, envelopeAt(index))
     if (Result.isFailure(input) || !tryAcquireLockPermit(tx, consumer, input.success)) return undefined
     const { lockCount, payload, timer } = Result.getOrThrow(envelopeAt(index))
@@ -165,7 +166,10 @@ const dequeue = (
   if (occupancy !== undefined) tx.onCommit.unshift(() => occupancy.recordStored(occupancy.stored - items.length))
 }
 
-/** Ends a batch that found no message. A started server watches its queue, and a hosted one clears its ready marker. */
+/**
+ * Ends a batch that found no message. A started server watches its queue. A hosted one clears its ready marker, the key
+ * that tells hosts that it has work.
+ */
 const becomeIdle = (
   server: ServerInstance,
   tx: Attempt,
@@ -182,8 +186,9 @@ const becomeIdle = (
 
 const toEmptyResult = (isMarkerCleared: boolean): BatchResult => ({ _tag: "Empty", isMarkerCleared })
 
-/** Ends the batch of a server that stopped during the reads. */
+/** Ends a batch without taking a message, because the server has stopped or the tenant may start no work. */
 const leaveToNextConsumer = (tx: Attempt): BatchResult => {
+  // Strict mode runs the body twice and compares the writes. A stop between the runs is no impurity of a handler.
   exemptFromComparison(tx)
   return CONTINUE
 }

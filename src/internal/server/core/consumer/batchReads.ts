@@ -1,6 +1,9 @@
 /**
- * The reads of a batch of queued messages (`batch.ts`). They are grouped to save round trips: first those whose keys are
- * known in advance, then those whose keys depend on the messages.
+ * Fetches what a batch of queued messages (`batch.ts`) will read, so that its steps do not each wait for a round trip
+ * to the store. `tx.prefetch` only fills the transaction's read cache, so a key that is missing here costs only time.
+ *
+ * `readHeaderAndQueue` fetches the keys that are known in advance. Once the messages are known, `keysToPrefetch` names
+ * their idempotency records and their waiting markers, the keys that say whether their callers still wait.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -25,22 +28,25 @@ export const readHeaderAndQueue = (
 ) => {
   const { runsOnHostOrGuest, keys } = server
   const likelyReads = () => [
+    // In this key, a transaction that keeps conflicting asks the server's other writers to back off.
     keys.backoff,
     firstWaitingMarkers(keys, consumer.batchLimit),
-    // A host runs a server only when it has work. The consumer of a started server also reads an empty queue.
+    // A host runs a server only when it has work. A started server often finds its queue empty, and needs no state.
     ...runsOnHostOrGuest ? likelyStateReads(server, tx) : [],
+    // The agenda says when the next timer is due. A host also needs that before it marks the server as idle.
     ...runsOnHostOrGuest && (isTimerCheckDue || consumer.mayClearMarker) ? [keys.agenda] : []
   ]
   return allReads([
     tx.get(keys.header),
     Queue.peekBatch(tx, keys, consumer.batchLimit),
+    // Only a server with a `maxQueueLength` needs the length.
     server.occupancy === undefined ? Effect.succeed(0) : Queue.length(tx, keys),
     prefetchHistory(tx, server),
     tx.prefetch(likelyReads)
   ])
 }
 
-/** Returns the keys of the batch's waiting markers and idempotency records, up to the first message that may lock. */
+/** Returns the keys that the messages will read. It stops at one that may lock, because a lock ends the batch. */
 export const keysToPrefetch = (
   server: ServerInstance,
   count: number,

@@ -1,5 +1,6 @@
 /**
- * The consumer loop of a started server. It runs turns, and waits when the queue is empty.
+ * The consumer loop of a started server. It runs turns, each a batch of queued messages with their side effects
+ * (`turn.ts`), and waits on a watch when the queue is empty.
  *
  * Owner: one fiber per running server. The fiber ends when the handle stops, and shutdown waits for it (`shutdown.ts`).
  * A batch that has started therefore commits and runs its actions before the scope closes.
@@ -97,7 +98,10 @@ const consumerLoop = Effect.fnUntraced(function*(server: ServerInstance, loop: W
   }
 })
 
-/** A watch does not say what was enqueued, so a started server expects a call if its latest messages included one. */
+/**
+ * Returns the scheduling class of the next batch. A watch does not say what was enqueued, so a started server expects a
+ * call if its latest messages included one.
+ */
 const nextClass = ({ workClass }: ConsumerState, batch: BatchResult): SharedClass => {
   if (batch._tag !== "Processed") return workClass === "retry" ? "background" : workClass
   return batch.applied.some(({ delivery }) => delivery.input.caller !== undefined) ? "call" : "background"

@@ -1,4 +1,8 @@
-/** The state that a consumer or host keeps for a server, and the result of a batch (`batch.ts`). */
+/**
+ * What a consumer or host remembers about a server from one batch of queued messages (`batch.ts`) to the next, and the
+ * result by which a batch says what to do next. None of it is stored. A ready marker is the key that tells hosts that a
+ * server has work.
+ */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import type { SharedClass } from "../../../base/scheduling/workClass.ts"
@@ -57,7 +61,7 @@ export interface UndecodableWait {
 export class ConsumerState extends BatchProgress {
   /** Maximum number of messages in the next batch. */
   batchLimit: number
-  /** The class of the next batch. */
+  /** The scheduling class of the next batch, which decides its share of the CPU and the store. */
   workClass: SharedClass = "background"
   /** Whether a batch that reaches the end of a hosted server's queue may clear the ready marker. */
   mayClearMarker = true

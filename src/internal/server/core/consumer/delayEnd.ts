@@ -1,6 +1,9 @@
 /**
  * The changes in the store that end a restart delay early (`supervisor.ts`): the message that failed has left the queue,
  * or an operator has asked for a retry (`../../api/messageAdmin.ts`).
+ *
+ * After a crash, a consumer waits before it retries the message. Without these checks, an operator could remove a
+ * poison message, and the messages behind it would still wait for the rest of that delay.
  */
 import * as Effect from "effect/Effect"
 import { allReads } from "../../../base/runtime/eager.ts"
@@ -19,7 +22,10 @@ export interface DelayEnd {
   readonly check: Check
 }
 
-/** The end of the delay for a message that stays in its place. A retry counts if the failed turn had not seen it. */
+/**
+ * The end of the delay for a message that stays in its place. An operator's retry increments the message's
+ * `retryRequests`, so it shows as a difference from the value that the failed batch has read.
+ */
 export const endOfItemDelay = ({ keys: [key], retryRequests }: Queue.Item): DelayEnd => {
   const check: Check = (tx) =>
     Effect.map(tx.get(key!, "snapshot"), (value) => {

@@ -1,4 +1,7 @@
-/** Describes the unfinished work of a server, for the idle checks of consumers and hosts (`store/tenant/idleChecks.ts`). */
+/**
+ * Reports whether a server has unfinished work, and when it next has some. Tests and `Tenant.runUntilIdle` use this to
+ * wait until nothing is left to do (`store/tenant/idleChecks.ts`).
+ */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import { allReads } from "../../../base/runtime/eager.ts"

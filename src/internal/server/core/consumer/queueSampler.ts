@@ -1,5 +1,7 @@
 /**
- * Chooses the queues of started servers to sample: those whose consumers are busy or blocked, by an action, a lock or a crash.
+ * Keeps the gauges of queue length and message age current for started servers. A consumer that is blocked by an
+ * action, a lock or a crash runs no batch that would update them, so a background loop measures the queues of busy
+ * consumers.
  *
  * Each server has its own reading, because its batches also update it, and because two consumers of one queue must count once.
  * A host cannot do that for servers that it has not loaded, and estimates one total instead (`hosting/backlogSampler.ts`).

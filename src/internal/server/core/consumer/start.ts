@@ -97,8 +97,9 @@ const writeInitialState = Effect.fnUntraced(
 )
 
 /**
- * Deletes the alarm that a previous incarnation left for the expiry of its idempotency records (`storage/agenda/expiry.ts`).
- * From now on, the server's consumer deletes expired records. Returns whether such an alarm existed.
+ * A terminated server leaves its idempotency records behind, with an alarm: the stored time at which they expire
+ * (`storage/agenda/expiry.ts`). This deletes that alarm, because the new consumer takes over. Returns whether one
+ * existed.
  */
 const adoptIdempotencyRecords = (tx: Attempt, keys: ServerKeys): Effect.Effect<boolean> =>
   keys.isDefinitionHosted ? Effect.succeed(false) : Effect.map(openAgenda(tx, keys), (agenda) => {

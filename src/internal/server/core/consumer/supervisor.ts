@@ -1,6 +1,10 @@
 /**
  * The restart supervisor of started and hosted servers. It runs a server's turns and delays the turn after a failure.
  *
+ * A turn is one batch with its side effects. A message that crashes stays queued, so without a delay it would be
+ * retried in a tight loop. But the delay also holds up the messages behind it, so it ends as soon as its cause is gone.
+ * The store's epoch changes when the store has lost commits, as after a failover.
+ *
  * Owner: the server's consumer, or its activation on a host. The owner runs one turn or recovery at a time.
  *
  * 1. Each failed turn advances the restart schedule. A turn also fails if its locked handler crashed and the message
@@ -69,7 +73,10 @@ const jitter = Effect.flatMap(Random.nextBetween(0, 100), (millis) => Effect.sle
  */
 const watchPermits = Semaphore.makeUnsafe(1_000)
 
-/** A locked handler crashed and its message was requeued. The crash has already been logged and counted. */
+/**
+ * A locked handler crashed and its message was requeued. Unlike a `HandlerCrash`, it has already been logged and
+ * counted, by the release of the lock, so the supervisor only delays the next turn.
+ */
 class LockedHandlerCrash {
   readonly _tag = "LockedHandlerCrash"
   readonly cause: Cause.Cause<unknown>

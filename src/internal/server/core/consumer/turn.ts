@@ -1,5 +1,7 @@
 /**
- * A turn: one batch of a server, followed by the batch's actions and its locked section.
+ * Runs a turn: the transaction of one batch of queued messages, then their actions, and then the locked handler if a
+ * message has acquired the lock. If the batch fails, this module finds the message that is at fault, so that the others
+ * are not blamed. `core/deadLetters/attempts.ts` states the policy for dead letters.
  *
  * 1. A batch that crashes writes nothing. The failed delivery attempt is recorded before the next batch reads the
  *    message (`core/deadLetters/attempts.ts`, `batch.ts`). A message that is paused fails the batch too, but no
@@ -105,7 +107,7 @@ const shortenBatchOrFail = (
 ): Effect.Effect<BatchResult, TurnFailure | UnreadableState> => {
   // After a conflict, `prepareRetry` has already chosen the size of the next batch.
   if (isConflict(error)) return Effect.succeed({ _tag: "Continue", deadLetter: undefined })
-  if (countsAgainstMessage(server, consumer, error)) return Effect.fail(error)
+  if (isRecordedMidBatch(server, consumer, error)) return Effect.fail(error)
   const size = shorterBatchSize(consumer, error)
   if (size === undefined) return Effect.fail(error)
   consumer.batchLimit = size
@@ -163,11 +165,11 @@ const nextBatchLimit = ({ options }: ServerInstance, { batchLimit, items }: Cons
   options.isAdaptive ? nextBatchSize(batchLimit, items.length, count) : Math.min(options.consumeK, 2 * batchLimit)
 
 /**
- * Returns whether a crash in the middle of a batch is recorded at once, which is the meaning of an explicit `consumeK`.
- * A timeout or a rejection by an index can be due to the earlier messages, and a paused or impure message must not
- * delay them.
+ * Returns whether a crash in the middle of a batch is recorded at once, as an explicit `consumeK` demands. Otherwise
+ * the earlier messages first commit in a shorter batch. They also do so after a timeout or a rejection, which they may
+ * have caused, and before a paused or impure message, which must not delay them.
  */
-const countsAgainstMessage = (
+const isRecordedMidBatch = (
   server: ServerInstance,
   { isFinishing }: ConsumerState,
   error: HandlerCrash | UnreadableState | BackendError

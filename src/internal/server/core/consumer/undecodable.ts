@@ -1,6 +1,9 @@
 /**
  * Handling of messages that this version of the application cannot decode, typically because another version sent them.
  *
+ * In a rolling deploy, a new process sends a new kind of message, and an old consumer reads it first. If that counted
+ * as a crash, the message could be a dead letter before a new consumer sees it.
+ *
  * 1. A message that another version may be able to decode stays at the head of the queue for `undecodableGrace`,
  *    without a failed delivery attempt. The grace period starts when a consumer first sees the message, and that time
  *    is stored in the queue item. Each consumer also limits the period by its own monotonic clock.
@@ -53,6 +56,7 @@ export const handleUndecodable = Effect.fnUntraced(function*(
 ): Effect.fn.Return<BatchResult, HandlerCrash> {
   const item = consumer.items[0]!
   const decoded = Result.getOrUndefined(envelope)
+  // Strict mode runs the body twice and compares the writes, but these depend on how long this process has waited.
   exemptFromComparison(tx)
   const dropped = yield* dropIfExpired(server, tx, item)
   if (dropped !== undefined) return { _tag: "Continue", ...dropped }

@@ -1,6 +1,10 @@
 /**
- * Corrects the work class of started servers whose turns wait for the store. A watch does not say what was enqueued, so a
- * call would otherwise wait behind the casts of all other servers. A host learns of callers from its notifications.
+ * Keeps calls fast when the batches (turns) of many started servers wait for a busy store. A batch waits in a work
+ * class, `call` or `background`, which its consumer must guess, because a watch does not say what was enqueued. A call
+ * could therefore wait behind the casts of all other servers.
+ *
+ * This module corrects the class by looking for a waiting marker, the stored key of a caller who awaits a reply. A host
+ * does not need that, because it learns of callers from its notifications.
  *
  * Owner: the tenant layer. One transaction reads the waiting markers of many servers, and none runs unless turns wait.
  */

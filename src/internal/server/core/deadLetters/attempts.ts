@@ -1,6 +1,21 @@
 /**
- * Records failed delivery attempts of queued messages. Each failure is counted in its own transaction. At
- * `deadLetterThreshold`, the message is dead-lettered.
+ * Counts the failed delivery attempts of queued messages, and dead-letters a message that keeps failing, so that it
+ * stops blocking its queue. A crashed batch commits nothing, so each failure is counted in a transaction of its own.
+ *
+ * The policy for a message that fails:
+ *
+ * - It counts an attempt only if it is at fault. A conflict, an outage, an unreadable state and a condition that pauses
+ *   it, such as another server's full queue, do not count (`findFault` in `core/consumer/turn.ts`).
+ * - It is dead-lettered at `deadLetterThreshold` attempts (`thresholdFor`).
+ * - It is dead-lettered at once if a limit or an index rejects its data, because it would fail again.
+ * - If its handler is impure, it is dead-lettered at once. Without a threshold it waits in the queue for a fix.
+ * - A crash of its locked handler and a broken lock count too, in the commit that ends the lock (`endLock` in
+ *   `core/locks/lockedMessage.ts`). Without a threshold the first such crash dead-letters it, because endless retries
+ *   would repeat side effects (`crashThreshold` in `core/locks/lockRelease.ts`).
+ * - The crash of an inline call is its first attempt. An out-of-band message is never retried or dead-lettered, and its
+ *   sender gets the error (`core/inline/directResult.ts`).
+ *
+ * Invariants:
  *
  * 1. An attempt is counted only if the stored message and its attempt count are unchanged since the failed run read
  *    them. Two consumers that fail on the same message therefore count one attempt.
@@ -73,6 +88,7 @@ export const deadLetterItem = (
   { attempts, message, stamp }: Queue.Item,
   cause: string
 ): Effect.Effect<NewDeadLetter> => {
+  // A sender that resends the message's idempotency key must no longer find it queued.
   server.keys.onRemove(tx, message)
   const id = Envelopes.tryDecode(message)?.id ?? formatStamp(stamp)
   const deadLetter = { id, message, attempts, cause }

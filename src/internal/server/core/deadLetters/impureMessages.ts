@@ -1,6 +1,7 @@
 /**
- * Remembers the messages whose handlers were impure, because plain JavaScript may have acted before the refusal. Such a
- * message can reach the pipeline again: in a shorter batch, after its inline call, or after a change of the store's epoch. It
+ * Remembers the messages whose handlers were impure, so that a retry does not repeat their side effects. For example,
+ * an `async` handler has already sent its HTTP request when the library sees the promise and fails the message. That
+ * message can run again: in a shorter batch, from the queue after an inline call, or after a failover of the store. It
  * then crashes with the remembered cause, and its handler does not run.
  *
  * Owner: the server's instance. Nothing is stored, so each new process tries the message once, with its own code.

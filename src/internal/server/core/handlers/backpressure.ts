@@ -2,6 +2,9 @@
  * Decides what an uncaught error of a handler means. Some errors report a condition elsewhere that ends without any
  * change to the message, such as a full queue. They pause the message: it is retried after a delay, and no delivery
  * attempt is counted. Such an error can be nested anywhere in the cause.
+ *
+ * Otherwise one overloaded server would turn the valid messages of its senders into dead letters. Any other error is a
+ * call's reply (`findErrorReply`), a rejection of the message's data (`isRejection`), or an ordinary crash.
  */
 import * as Cause from "effect/Cause"
 import * as Predicate from "effect/Predicate"

@@ -3,6 +3,9 @@
  * generator that yields the same numbers in every attempt, and a logger that buffers lines until the transaction ends.
  * A handler that would wait for anything other than a read of its transaction dies with `ImpureHandler`.
  *
+ * A handler runs again after a conflict, so one that charged a card would charge it twice. It can also run in a
+ * look-ahead: a trial run that only finds the keys to prefetch, and guesses that every unread key is absent.
+ *
  * Owner: the transaction attempt. All fibers of a handler, also detached ones, end before the attempt continues.
  *
  * 1. An asynchronous effect is refused before it starts (`base/runtime/asyncGuard.ts`), and so is an operation that is not

@@ -1,6 +1,10 @@
 /**
- * Runs direct messages, which bypass the queue. The messages that arrive during a transaction of the server form the
- * next batch, and a lone message is a batch of one. Three policies extend `DirectBatcher`:
+ * Runs direct messages: those that bypass the queue and are handled in their sender's process. There are two kinds. An
+ * inline call is an ordinary call that saves the enqueue if the queue is empty. An out-of-band message (priority or
+ * info) overtakes the queue.
+ *
+ * Concurrent transactions on one server would conflict, so the messages that arrive during a transaction form the next
+ * batch. A lone message is a batch of one. Three policies extend `DirectBatcher`:
  *
  * | Policy              | Messages                       | If the server is busy | After a conflict  |
  * | ------------------- | ------------------------------ | --------------------- | ----------------- |
@@ -99,6 +103,7 @@ export abstract class DirectBatcher implements ReadPolicy {
 
   // --- What a policy decides ---
 
+  /** True for inline calls, which must not overtake queued messages. False for out-of-band messages. */
   abstract readonly keepsQueueOrder: boolean
   /** Returns whether a new call goes to the queue at once, because an attempt would be wasted. */
   abstract skipsAttempt(idempotencyKey: string | undefined): boolean
@@ -241,7 +246,7 @@ export abstract class DirectBatcher implements ReadPolicy {
       // A message that acquires the lock ends its batch.
       const isLast = index === applied.length - 1
       reportApplied(this.server, sender, applied[index]!, isLast ? acquired : undefined)
-      // A call that still waits for its locked handler or for a deferred reply is no load.
+      // Admission counts the call as handled, even if it still waits for its locked handler or a deferred reply.
       sender.ticket?.onHandled()
     })
   }

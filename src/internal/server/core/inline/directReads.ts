@@ -1,6 +1,7 @@
 /**
- * The reads with which a direct batch begins: the server's header, the head of its queue, and whatever its messages
- * probably need. They take one round trip, and the later steps find their rows in the attempt's cache.
+ * The first reads of a batch of messages that bypass the queue (`directBatch.ts`): the server's header, which has its
+ * lock and the version of its state, the head of its queue, and whatever the messages probably need. They take one
+ * round trip, and the later steps find their rows in the attempt's cache.
  *
  * 1. A hit is a batch that finds the cached state version, no lock and an empty queue. After `MIN_HIT_STREAK` hits in a
  *    row, the next batch assumes the same result with speculative reads (`store/transaction/reads/speculation.ts`), which saves

@@ -1,5 +1,7 @@
 /**
- * Reports the result of a direct message to its sender, and runs the work that follows its transaction.
+ * Reports the result of a direct message to its sender, and runs its actions or its locked handler. A direct message is
+ * an inline call or an out-of-band message (priority or info). It has bypassed the queue, so no consumer does this work
+ * for it, or retries it after a crash.
  *
  * Owner: one fiber per message that has such work, which shutdown waits for.
  *
@@ -44,7 +46,7 @@ import type { HandlerCrash } from "../handlers/invoke.ts"
 import type { LogBuffer } from "../handlers/purity.ts"
 import { type ServerInstance, stopKilled, stopUnreadable, type UnreadableState } from "../instance/instance.ts"
 import { runLocked } from "../locks/lockedHandler.ts"
-import { LockedCrash } from "../pipeline/failures.ts"
+import { AlreadyLockedCrash } from "../pipeline/failures.ts"
 import type { AcquiredLock, AppliedMessage, Delivery } from "../pipeline/model.ts"
 
 /** A decoded direct message and its encoded payload. */
@@ -257,7 +259,7 @@ const handleCrash = Effect.fnUntraced(function*(
   logs: LogBuffer
 ): Effect.fn.Return<void, DirectFailure> {
   const fields = { ...serverIdentity(server), tag: sender.input.message.tag }
-  if (crash instanceof LockedCrash) return yield* new Locked(fields)
+  if (crash instanceof AlreadyLockedCrash) return yield* new Locked(fields)
   const { cause, description, pause } = crash as HandlerCrash
   const isInline = sender.toEnvelope !== undefined
   const isEnqueued = isInline && thresholdFor(server, cause) > 1

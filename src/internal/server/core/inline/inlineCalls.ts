@@ -1,5 +1,8 @@
 /**
- * The policy for inline calls of the process that runs the server.
+ * Decides when a call to a server that runs in this process is handled inline, in one transaction, and when it falls
+ * back to the queue, which takes two. `DirectBatcher` runs the transactions.
+ *
+ * An inline call must not overtake the queue: a caller who casts `add` and then calls `get` must see the addition.
  *
  * 1. The calls run only if the queue is empty and the server is not locked. Otherwise they are all enqueued, in order.
  *    The queue is checked with a snapshot read, so a concurrently enqueued message is ordered after them.

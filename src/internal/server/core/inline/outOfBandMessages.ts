@@ -4,7 +4,8 @@
  * 1. The messages are retried until they commit or the retry loop gives up.
  * 2. A message whose locked handler or actions would exceed a limit of its host writes nothing. It waits for a permit
  *    outside the batcher, so that it delays no other message.
- * 3. Only a closed work gate blocks the messages. Their senders then wait for it in the same way.
+ * 3. Only a closed work gate blocks the messages: the tenant is paused, or this process's clock is wrong. Their senders
+ *    then wait outside the batcher too.
  */
 import * as Context from "effect/Context"
 import * as Deferred from "effect/Deferred"

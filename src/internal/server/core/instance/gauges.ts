@@ -1,4 +1,7 @@
-/** The gauges of a definition's queues. Consumers report what their batches read, and samplers report what waits meanwhile. */
+/**
+ * The metrics that show a backlog: the length of a definition's queues, and the age of their oldest message. Consumers
+ * report what their batches read. Background samplers use `measureQueues` for the queues that no batch is reading.
+ */
 import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import { allReads } from "../../../base/runtime/eager.ts"

@@ -53,7 +53,10 @@ export interface ServerInstance extends ClientTarget, ShutdownSignal {
    */
   readonly inFlight: WaitGroup
   readonly permit: Permit
-  /** The slot for which a turn waits while it holds `permit`. A caller who waits behind that turn raises it. */
+  /**
+   * The request for the store with which the consumer's batch waits while it holds `permit`. A caller who is stuck
+   * behind that batch raises the request to the scheduling class of calls.
+   */
   waitingTurn: StoreSlot | undefined
   /** True if the queue had messages or the server was locked when this process last looked. Calls are then enqueued. */
   hasBacklog: boolean
@@ -69,9 +72,12 @@ export interface ServerInstance extends ClientTarget, ShutdownSignal {
   readonly graceExpired: Deferred.Deferred<void>
   /** Whether the shutdown grace period has begun. */
   isClosing: boolean
-  /** A callee's entry stays private, because its call can be undone (`extensions/transactional/attemptStates.ts`). */
+  /**
+   * The cached header and state. The instance of a `callTx` does not share its entry, because the call can be undone
+   * (`extensions/transactional/attemptStates.ts`).
+   */
   readonly cache: StateEntry
-  /** The number of direct batches in a row that found the cached record current, and the server idle. */
+  /** How many inline batches in a row found the cache current and the server idle (`core/inline/directReads.ts`). */
   hitStreak: number
   /** False once a load has looked for the server's recorded load failure. Only the servers of a host do that. */
   mayHaveLoadFailure: boolean

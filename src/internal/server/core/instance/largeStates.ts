@@ -1,4 +1,7 @@
-/** Reports the states that approach the size limit, with a metric and a warning. */
+/**
+ * Reports the states that approach the size limit, with a metric and a warning, so that an operator can act before
+ * messages are dead-lettered.
+ */
 import { runForkClean } from "../../../base/platform/asyncContext.ts"
 import { logWarning } from "../../../base/telemetry/logging.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"

@@ -1,5 +1,7 @@
 /**
- * Loads and saves the record of a server: its header and its state. A turn loads the record once, and saves it once.
+ * Loads and saves the record of a server: its state, and its header, the small row with the state's version and the
+ * lock. A batch loads the record once and saves it once, and reads the state only if the cached one is out of date. A
+ * small state can be packed into the header. Any other is split into rows of its own.
  *
  * Owner: the turn, which holds the server's permit. Between turns, the record is in the state cache (`stateCache.ts`).
  *

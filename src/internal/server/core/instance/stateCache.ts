@@ -1,6 +1,7 @@
 /**
- * The records that a tenant layer keeps between transactions, so that it need not read and decode their states again. The
- * turns of a server and `callTx` use the same entry.
+ * Caches the records of servers (header and decoded state) between transactions, so that a message need not read and
+ * decode the state again. A running server, or instance, holds its entry. `callTx` uses the same entry, or creates one
+ * that no instance holds.
  *
  * Owner: the tenant layer. An instance that holds an entry closes it when it stops.
  *

@@ -2,8 +2,11 @@
  * Lock expiry. A batch that finds the server locked waits for the lock, or breaks it once it has expired. The owner of
  * a lock also breaks it, because the owner may be the only process that runs the server.
  *
- * A store that loses commits can bring back a lock that was released, and a transaction that failed with an unknown result
- * can have acquired one. The owner breaks such a lock at once, because it alone knows that no section is running.
+ * Without expiry, a process that dies in a locked handler would block the server's queue forever.
+ *
+ * A lock can also be left without a handler while its owner lives: a failover loses the commit that released it, or a
+ * commit with an unknown result has acquired it. The owner breaks such a lock at once, because it alone knows that no
+ * locked section (the code between acquisition and release) is running.
  */
 import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
@@ -20,9 +23,9 @@ import { exemptFromComparison } from "../../../store/transaction/strictMode.ts"
 import { holdsLock, type ServerHeader, type ServerLock, tryDecode } from "../../storage/header.ts"
 import { type BatchResult, type ConsumerState, millisUntilNextTimer } from "../consumer/consumerState.ts"
 import { reportDeadLetter } from "../deadLetters/attempts.ts"
-import { endLock, LOCK_BROKEN_CAUSE } from "../deadLetters/requeue.ts"
 import type { ServerInstance } from "../instance/instance.ts"
 import type { AcquiredLock } from "../pipeline/model.ts"
+import { endLock, LOCK_BROKEN_CAUSE } from "./lockedMessage.ts"
 
 /**
  * Breaks the lock if it has expired. Otherwise returns an `Idle` result, which makes the consumer wait
@@ -36,6 +39,7 @@ export const awaitOrBreakLock = (
   lock: ServerLock
 ): Effect.Effect<BatchResult> =>
   Effect.flatMap(monotonicTimeMillis, (now): Effect.Effect<BatchResult> => {
+    // Strict mode runs the body twice and compares the writes, but the lock can expire between the runs.
     exemptFromComparison(tx)
     const remainingMillis = remainingLockMillis(server, consumer, lock, now, tx.timeMillis)
     if (remainingMillis > 0) {
@@ -87,6 +91,7 @@ export const breakOwnLock = (server: ServerInstance, lock: ServerLock): Effect.E
     Effect.flatMap(tx.get(server.keys.header), (bytes) => {
       const header = tryDecode(bytes)
       if (!holdsLock(header, lock)) return Effect.undefined
+      // Wakes the consumers or hosts that wait for the lock.
       server.keys.notify(tx)
       return endLock(tx, server.keys, header, server.options.deadLetterThreshold, LOCK_BROKEN_CAUSE)
     })

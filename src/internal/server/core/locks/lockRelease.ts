@@ -1,4 +1,12 @@
-/** The transaction that follows a run of a locked handler (`lockedHandler.ts`). It releases the lock, or keeps it for a rerun. */
+/**
+ * The transaction that follows a run of a locked handler (`lockedHandler.ts`). It commits the handler's outcome and
+ * releases the lock. After a crash it requeues or dead-letters the message instead. If another transaction, such as a
+ * priority message, has changed the same entry of the state, it keeps the lock so that the handler can run again.
+ *
+ * It writes only if the server's header still has the lock's token. Suppose that a handler stalls, and another process
+ * breaks its lock and handles the message again. The first handler is then fenced: if its outcome were committed too,
+ * the message would take effect twice.
+ */
 import * as Cause from "effect/Cause"
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
@@ -22,7 +30,7 @@ import type { LockedOutcome, Message } from "../../definition/model.ts"
 import { holdsLock, type ServerLock } from "../../storage/header.ts"
 import { thresholdFor } from "../deadLetters/attempts.ts"
 import { isImpure, rememberImpure } from "../deadLetters/impureMessages.ts"
-import { clearLockedMessage, endLock, type NewDeadLetter } from "../deadLetters/requeue.ts"
+import type { NewDeadLetter } from "../deadLetters/requeue.ts"
 import { findErrorReply, findPause } from "../handlers/backpressure.ts"
 import {
   HandlerCrash,
@@ -41,6 +49,7 @@ import { isCausedByMessage } from "../pipeline/failures.ts"
 import { finishTransaction } from "../pipeline/finish.ts"
 import { type AcquiredLock, type AppliedMessage, BatchProgress, type Delivery } from "../pipeline/model.ts"
 import { prefetchHistory } from "../steps/reads.ts"
+import { clearLockedMessage, endLock, hasStoredMessage } from "./lockedMessage.ts"
 
 /** Maximum number of reruns of a locked handler whose changes overlap with concurrent changes to the state. */
 export const MAX_RERUNS = 5
@@ -83,72 +92,92 @@ export interface LockedRun {
   /** The state that was passed to the handler. */
   readonly state: unknown
   readonly version: string
+  /** Whether the handler has used all its reruns. */
   readonly isLast: boolean
-  /** Whether the store has failed to commit the release. */
-  readonly hasStoreFailed?: boolean
-  /** Whether the outcome exceeded a limit because of the store or the stored state. */
-  readonly isBlameless?: boolean
+}
+
+/** The release after one run. It can take several transactions, and remembers how the earlier ones failed. */
+interface Release {
+  readonly server: ServerInstance
+  readonly acquired: AcquiredLock
+  readonly run: LockedRun
+  readonly progress: BatchProgress
+  /** Whether the store has failed a transaction of this release. An error of the store in the handler is then excused. */
+  hasStoreFailed: boolean
+  /** Whether the outcome exceeded a limit because of a slow store or the stored state, and not because of the message. */
+  isBlameless: boolean
+  /** The error of a transaction that may have committed nevertheless. */
+  unknownCommitError: BackendError | undefined
 }
 
 /** Commits the outcome of a run. If the outcome cannot be written, releases the lock as if the handler had crashed. */
-export const finishLockedRun = (
+export const finishLockedRun = Effect.fnUntraced(function*(
   server: ServerInstance,
   acquired: AcquiredLock,
   run: LockedRun
-): Effect.Effect<ReleaseResult, BackendError | UnreadableState> => {
-  const progress = new BatchProgress()
-  let hasStoreFailed = false
-  let isBlameless = false
-  let unknownCommitError: BackendError | undefined
-  const recordFailure = (error: ReleaseError) => {
-    if (isStoreFailure(error)) hasStoreFailed = true
-    if (error._tag === "BackendError" && error.isMaybeCommitted) unknownCommitError = error
+): Effect.fn.Return<ReleaseResult, BackendError | UnreadableState> {
+  const release: Release = {
+    server,
+    acquired,
+    run,
+    progress: new BatchProgress(),
+    hasStoreFailed: false,
+    isBlameless: false,
+    unknownCommitError: undefined
   }
-  // Retry while the store is unavailable. Without a `lockTimeout`, no other process would break the lock, so giving up
-  // would block the queue. A release with an unknown result can be retried too, because it depends on the lock token.
+  const crash = Exit.isFailure(run.exit) ? toCrashCause(acquired.input.message, run.exit.cause) : undefined
+  const commit = crash === undefined ? releaseWithOutcome(release) : releaseAfterCrash(release, crash)
+  const released = yield* Effect.catchTag(commit, "Unreadable", (error) => releaseAsUnreadable(release, error))
+  // A commit with an unknown result may itself have removed the token, so `Fenced` could wrongly report a lost outcome.
+  const isFenced = released._tag === "Finished" && released.result._tag === "Fenced"
+  if (isFenced && release.unknownCommitError !== undefined) return yield* release.unknownCommitError
+  return released
+})
+
+const releaseWithOutcome = (release: Release) =>
+  commitRelease(release, release.run.exit).pipe(
+    Effect.catch((error) => {
+      if (error._tag === "Crash") return releaseAfterCrash(release, withoutFailures(error.cause))
+      if (error._tag !== "BackendError" || !exceedsStoreLimits(error)) return Effect.fail(error)
+      release.isBlameless = !isCausedByMessage(release.progress, error)
+      return releaseAfterCrash(release, Cause.die(error))
+    }),
+    Effect.catchDefect((defect) => releaseAfterCrash(release, Cause.die(defect)))
+  )
+
+const releaseAfterCrash = Effect.fnUntraced(function*(release: Release, cause: Cause.Cause<unknown>) {
+  const { acquired, isBlameless, progress, server } = release
+  progress.logs.flush()
+  const staysQueued = hasStoredMessage(acquired.lock) && crashThreshold(server, cause) > 1
+  if (staysQueued && isImpure(cause)) rememberImpure(server, acquired.input, cause)
+  yield* logCrash(server, acquired, cause, isBlameless)
+  return yield* dieOnCrash(commitRelease(release, Exit.failCause(cause)))
+})
+
+/** The message is not at fault if the state is unreadable, so it is requeued as after an interruption. */
+const releaseAsUnreadable = (release: Release, unreadable: UnreadableState) =>
+  Effect.map(dieOnCrash(commitRelease(release, Exit.interrupt())), (released) => ({ ...released, unreadable }))
+
+/**
+ * Runs the release transaction as if the handler had ended with `exit`, and retries it while the store is unavailable.
+ * Without a `lockTimeout`, no other process would break the lock, so giving up would block the queue. A release with an
+ * unknown result can be retried too, because it depends on the lock token.
+ */
+const commitRelease = (release: Release, exit: LockedRun["exit"]) => {
+  const { run, server } = release
+  const recordFailure = (error: ReleaseError) => {
+    if (isStoreFailure(error)) release.hasStoreFailed = true
+    if (error._tag === "BackendError" && error.isMaybeCommitted) release.unknownCommitError = error
+  }
   const shouldRetry = (error: ReleaseError) =>
     error._tag === "BackendError" && isTransientFailure(error) && !Deferred.isDoneUnsafe(server.graceExpired)
-  const commitRelease = (exit: LockedRun["exit"]) =>
-    Effect.suspend(() => {
-      const body = releaseBody(server, acquired, { ...run, exit, hasStoreFailed, isBlameless }, progress)
-      return server.permit.run(transact(server.tenant, body, { runsUserCode: true }))
-    }).pipe(
-      Effect.tapError((error) => Effect.sync(() => recordFailure(error))),
-      Effect.retry({ while: shouldRetry, schedule: cappedBackoff(STORE_RETRY_MILLIS) })
-    )
-  const releaseAfterCrash = (cause: Cause.Cause<unknown>) => {
-    progress.logs.flush()
-    const staysQueued = acquired.lock.attempts !== undefined && crashThreshold(server, cause) > 1
-    if (staysQueued && isImpure(cause)) rememberImpure(server, acquired.input, cause)
-    return Effect.andThen(
-      logCrash(server, acquired, cause, isBlameless),
-      dieOnCrash(commitRelease(Exit.failCause(cause)))
-    )
-  }
-  const releaseWithOutcome = () =>
-    commitRelease(run.exit).pipe(
-      Effect.catch((error) => {
-        if (error._tag === "Crash") return releaseAfterCrash(withoutFailures(error.cause))
-        if (error._tag !== "BackendError" || !exceedsStoreLimits(error)) return Effect.fail(error)
-        isBlameless = !isCausedByMessage(progress, error)
-        return releaseAfterCrash(Cause.die(error))
-      }),
-      Effect.catchDefect((defect) => releaseAfterCrash(Cause.die(defect)))
-    )
-
-  const crash = Exit.isFailure(run.exit) ? toCrashCause(acquired.input.message, run.exit.cause) : undefined
-  const release = crash === undefined ? releaseWithOutcome() : releaseAfterCrash(crash)
-  // The message is not at fault if the state is unreadable, so it is requeued as after an interruption.
-  const finished = Effect.catchTag(
-    release,
-    "Unreadable",
-    (unreadable) => Effect.map(dieOnCrash(commitRelease(Exit.interrupt())), (released) => ({ ...released, unreadable }))
+  return Effect.suspend(() => {
+    const body = releaseBody({ ...release, run: { ...run, exit } })
+    return server.permit.run(transact(server.tenant, body, { runsUserCode: true }))
+  }).pipe(
+    Effect.tapError((error) => Effect.sync(() => recordFailure(error))),
+    Effect.retry({ while: shouldRetry, schedule: cappedBackoff(STORE_RETRY_MILLIS) })
   )
-  // After an unknown result, a missing token does not show that the outcome was discarded.
-  return Effect.tap(finished, (released) => {
-    const isFenced = released._tag === "Finished" && released.result._tag === "Fenced"
-    return isFenced && unknownCommitError !== undefined ? Effect.fail(unknownCommitError) : Effect.void
-  })
 }
 
 type ReleaseError = BackendError | HandlerCrash | UnreadableState
@@ -164,10 +193,10 @@ const logCrash = (
   isBlameless: boolean
 ): Effect.Effect<void> => {
   const subject = `${server.name}: the locked handler of "${input.message.tag}"`
-  if (isBlameless && lock.attempts !== undefined) {
+  if (isBlameless && hasStoredMessage(lock)) {
     return logError(`${subject} finished, but its outcome could not be committed; requeuing the message`, cause)
   }
-  const pause = lock.attempts === undefined ? undefined : findPause(cause)
+  const pause = hasStoredMessage(lock) ? findPause(cause) : undefined
   return pause === undefined
     ? logError(`${subject} crashed; ${describeCrashConsequence(lock, crashThreshold(server, cause))}`, cause)
     : logWarning(`${subject} is blocked by ${pause.blockedBy}; requeuing the message:`, pause.error.message)
@@ -201,22 +230,20 @@ const crashThreshold = (server: ServerInstance, cause: Cause.Cause<unknown>): nu
 
 /** Describes, for a log line, what happens to the message of a crashed handler. */
 const describeCrashConsequence = (lock: ServerLock, threshold: number): string => {
-  if (lock.attempts === undefined) return "the out-of-band message is lost"
+  if (!hasStoredMessage(lock)) return "the out-of-band message is lost"
   return lock.attempts + 1 < threshold ? "requeuing the message" : "dead-lettering the message"
 }
 
 /** Returns whether a crash is due to the store, the stored state or a pause, and so counts as no delivery attempt. */
-const hasOutsideCause = (run: LockedRun, cause: Cause.Cause<unknown>): boolean => {
-  const isCausedByStore = run.hasStoreFailed === true && isStoreFailure(Cause.squash(cause))
-  return isCausedByStore || run.isBlameless === true || findPause(cause) !== undefined
+const hasOutsideCause = (release: Release, cause: Cause.Cause<unknown>): boolean => {
+  const isCausedByStore = release.hasStoreFailed && isStoreFailure(Cause.squash(cause))
+  return isCausedByStore || release.isBlameless || findPause(cause) !== undefined
 }
 
 const releaseBody = Effect.fnUntraced(function*(
-  server: ServerInstance,
-  acquired: AcquiredLock,
-  run: LockedRun,
-  progress: BatchProgress
+  release: Release
 ): Effect.fn.Return<ReleaseResult, HandlerCrash | UnreadableState, Transaction> {
+  const { acquired, progress, run, server } = release
   const tx = yield* CurrentAttempt
   const { keys, options } = server
   const { input, lock } = acquired
@@ -227,7 +254,7 @@ const releaseBody = Effect.fnUntraced(function*(
   ])
   if (headerBytes === undefined) return { _tag: "Finished", result: { _tag: "Killed" } }
   const header = yield* decodeHeaderOrUnreadable(headerBytes)
-  const fenced = { _tag: "Fenced", requeued: lock.attempts !== undefined } as const
+  const fenced = { _tag: "Fenced", requeued: hasStoredMessage(lock) } as const
   if (!holdsLock(header, lock)) return { _tag: "Finished", result: fenced }
   const threshold = Exit.isFailure(run.exit) ? crashThreshold(server, run.exit.cause) : options.deadLetterThreshold
   /** Releases the lock and requeues its message. */
@@ -243,9 +270,8 @@ const releaseBody = Effect.fnUntraced(function*(
   if (Exit.isFailure(run.exit) && !Cause.hasFails(run.exit.cause)) {
     const { cause } = run.exit
     if (Cause.hasInterruptsOnly(cause)) return yield* releaseAndRequeue({ _tag: "Interrupted" })
-    const isMessageStored = lock.attempts !== undefined
-    if (isMessageStored) {
-      const isCounted = !hasOutsideCause(run, cause)
+    if (hasStoredMessage(lock)) {
+      const isCounted = !hasOutsideCause(release, cause)
       return yield* releaseAndRequeue({ _tag: "Crashed", cause }, describeCause(cause), { isCounted })
     }
   }

@@ -45,6 +45,7 @@ import { detectStateMutation } from "../handlers/freezeState.ts"
 import { makeHandlerContext, toEffect } from "../handlers/invoke.ts"
 import { type ServerInstance, stopKilled, stopUnreadable, type UnreadableState } from "../instance/instance.ts"
 import type { AcquiredLock } from "../pipeline/model.ts"
+import { hasStoredMessage } from "./lockedMessage.ts"
 import { awaitOwnExpiry, breakOwnLock, inSection } from "./lockExpiry.ts"
 import { finishLockedRun, type LockedSectionResult, MAX_RERUNS } from "./lockRelease.ts"
 
@@ -79,7 +80,7 @@ const runSection = Effect.fnUntraced(function*(
     const wasReleasedAsUnreadable = unreadable !== undefined && result._tag === "Interrupted"
     if (wasReleasedAsUnreadable && server.hostServices !== undefined && (yield* server.hostServices.hasOtherVersions)) {
       // A host of another version may be able to read the state, so the server does not stop.
-      return { _tag: "Fenced", requeued: acquired.lock.attempts !== undefined, isDeadLettered: false } as const
+      return { _tag: "Fenced", requeued: hasStoredMessage(acquired.lock), isDeadLettered: false } as const
     }
     if (unreadable !== undefined) yield* stopUnreadable(server, unreadable)
     if (result._tag === "Killed") stopKilled(server)

@@ -15,7 +15,7 @@ import { updateIdempotencyRecord } from "../steps/deduplicate.ts"
 import { checkHostLimit } from "../steps/hostLimits.ts"
 import { updateIndexes } from "../steps/indexes.ts"
 import { tryRefuse } from "../steps/refusals.ts"
-import { LockedCrash, recallCrash } from "./failures.ts"
+import { AlreadyLockedCrash, recallCrash } from "./failures.ts"
 import type { AppliedMessage, Batch, Delivery } from "./model.ts"
 import { sendOrDefer } from "./reply.ts"
 
@@ -48,7 +48,9 @@ const applyMessage = Effect.fnUntracedEager(function*(
   const result = yield* delivery.run === undefined ? handle(server, runner, input, state) : delivery.run(runner, state)
   // A priority or info message runs while another message holds the lock, but must not take that lock away.
   const isLockedByOther = loaded.header.lock !== undefined && source.kind !== "lock"
-  if (isLockedByOther && (result.locks || result.terminates)) return yield* Effect.fail(new LockedCrash(message.tag))
+  if (isLockedByOther && (result.locks || result.terminates)) {
+    return yield* Effect.fail(new AlreadyLockedCrash(message.tag))
+  }
   // If the new state violates a unique index, an error reply replaces the result.
   const handled = yield* updateIndexes(batch, input, state, result)
   const actions = handled.actions.length === 0 ? NO_ACTIONS : yield* prepareActions(server, tx, message.tag, handled)

@@ -1,6 +1,9 @@
 /**
  * Decides how many messages share a transaction. Unless the application chose that number with `consumeK`, a batch starts
  * no further handler after its time limit or `MAX_BATCH_BYTES`.
+ *
+ * A larger batch saves commits, but delays its first reply. A look-ahead is a trial run of the batch that only
+ * prefetches what its handlers read (`core/steps/lookAhead.ts`).
  */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../../BackendError.ts"

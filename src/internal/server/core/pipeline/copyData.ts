@@ -1,6 +1,7 @@
 /**
- * Copies the state and the payloads for a look-ahead. A handler must not mutate them, but one that does often works,
- * and would apply its change twice if the look-ahead gave it the originals.
+ * Copies the state and the payloads for a look-ahead, the trial run of a batch that finds the keys to prefetch. A
+ * handler must not mutate them, but one that does often works. Given the originals, `state.items.push(item)` would add
+ * the item twice: in the trial run and in the real one.
  */
 import * as Option from "effect/Option"
 import * as Schema from "effect/Schema"

@@ -18,14 +18,17 @@ import type { BatchProgress } from "./model.ts"
 import { type Batch } from "./model.ts"
 import { rejectIfSlow } from "./slowEncoding.ts"
 
-/** Aborts the transaction of an out-of-band message that would lock or terminate a locked server. */
-export class LockedCrash extends HandlerCrash {
+/**
+ * Aborts the transaction of an out-of-band message that would lock or terminate a server that is already locked. No
+ * handler has crashed, and the sender gets `Locked`.
+ */
+export class AlreadyLockedCrash extends HandlerCrash {
   constructor(tag: string) {
     super(tag, Cause.empty)
   }
 }
 
-/** Aborts the transaction of a direct message whose locked handler or actions would exceed a limit. */
+/** Aborts the transaction of an inline call or an out-of-band message that would exceed `maxLocked` or `maxActions`. */
 export class LimitCrash extends HandlerCrash {
   readonly limit: Limit
   constructor(tag: string, limit: Limit) {

@@ -16,11 +16,11 @@ import { abortBody } from "../../../store/transaction/failures.ts"
 import { record } from "../../definition/metrics.ts"
 import type { ServerLock } from "../../storage/header.ts"
 import { OutdatedState } from "../../storage/state.ts"
-import { storeLockedMessage } from "../deadLetters/requeue.ts"
 import type { HandlerCrash } from "../handlers/invoke.ts"
 import type { UnreadableState } from "../instance/instance.ts"
 import { stop, stopKilled } from "../instance/instance.ts"
 import { saveRecord } from "../instance/record.ts"
+import { storeLockedMessage } from "../locks/lockedMessage.ts"
 import { hasChangedIndexes, headerChangeOfSteps } from "../steps/headerChange.ts"
 import { deleteHistory, recordHistory } from "../steps/history.ts"
 import { enqueueDurableActions } from "../steps/outbox.ts"
@@ -77,6 +77,7 @@ const acquireLock = ({ server, tx }: Batch, { input, toEnvelope }: Delivery): Se
   if (server.definition.hosted) markReady(tx, server.keys.ref)
   const { lockTimeoutMillis } = server.options
   const timeoutMillis = lockTimeoutMillis === Infinity ? undefined : lockTimeoutMillis
+  // A lock without `attempts` says that its message is not stored (`hasStoredMessage`).
   const attempts = toEnvelope === undefined ? undefined : input.attempt - 1
   return { token, millis: tx.timeMillis, tag, kind, attempts, timeoutMillis }
 }

@@ -1,4 +1,8 @@
-/** The inputs and results of the message pipeline. */
+/**
+ * The inputs and results of the message pipeline (`apply.ts`), which runs the handlers of a batch in one transaction. A
+ * `MessageSource` hides where the messages come from, so that all follow the same rules. A direct message is one that
+ * bypasses the queue: an inline call, or a priority or info message.
+ */
 import type * as Context from "effect/Context"
 import type * as Effect from "effect/Effect"
 import type * as Tracer from "effect/Tracer"
@@ -108,7 +112,10 @@ export interface Batch {
   readonly limitMillis: number
   /** The monotonic time at which `limitMillis` ends. */
   endMillis: number
-  /** The number of messages after which the batch ends. It is set when the batch or its look-ahead runs out of time. */
+  /**
+   * The number of messages after which the batch ends. It is `Infinity` until time runs out for the batch or for its
+   * look-ahead, the trial run that prefetches its reads.
+   */
   maxCount: number
   /** Whether the current message has waited for a look-ahead, so that the time limit starts again after it. */
   hasLookedAhead: boolean

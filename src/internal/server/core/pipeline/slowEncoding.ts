@@ -1,6 +1,7 @@
 /**
- * Rejects a message whose state takes longer to encode than a transaction may last. Such an attempt ends with
- * `TransactionTooOld`, whatever it found, so the next attempts must remember it.
+ * Rejects a message whose new state takes longer to encode than a transaction may last. Each attempt would end with
+ * `TransactionTooOld`, which looks like a slow store, so the message would be retried forever and block the queue. The
+ * slow attempts are counted in memory, because they cannot commit anything.
  *
  * 1. A message is judged only if it runs alone, and not while a migration is pending.
  * 2. One slow attempt is not enough, because the process may have been suspended.

@@ -1,6 +1,9 @@
 /**
  * Reads or awaits the result of a message by its idempotency key, from any process.
  *
+ * The result is in the key's idempotency record, which is `Open` until the message has its reply. A resent call waits
+ * here for the reply to the first call, and `client.result` reads it.
+ *
  * 1. A waiting caller watches the idempotency record and reads the reply from it. The record is read and the watch is
  *    registered in one transaction, so no reply is missed.
  * 2. If the record disappears while a caller waits, the server was killed.

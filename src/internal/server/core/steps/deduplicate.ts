@@ -2,6 +2,8 @@
  * Deduplicates messages by idempotency key at the time they are handled, so that each takes effect once.
  * `storage/idempotency/records.ts` describes the records.
  *
+ * For example, a payment commits, but its caller times out and sends it again. The second call gets the first reply.
+ *
  * 1. The idempotency record is read before the handler runs. A duplicate of a completed message gets the stored reply.
  *    The caller of a duplicate whose original is in progress waits on the record. A different message with the same key
  *    is rejected. The handler does not run in any of these cases.

@@ -1,5 +1,8 @@
 /**
- * Drops expired messages without loading their server's state. The pipeline drops the others.
+ * Drops queued messages whose `timeToLive` has ended, where the usual check before the handler (`refusals.ts`) would
+ * not be reached: `init` may crash, the message cannot be decoded, or no consumer runs. In the last case the caller
+ * withdraws its own message from the queue, and so gets `MessageExpired` instead of a timeout that leaves the result
+ * open.
  *
  * Owner: a waiting call owns its withdrawal, and interrupts it when the call ends.
  *
@@ -55,6 +58,7 @@ export const dropIfExpired = Effect.fnUntraced(function*(
   const original = envelope.key === undefined ? undefined : yield* IdempotencyRecords.read(tx, keys, envelope.key)
   if (original !== undefined && IdempotencyRecords.isLive(original, tx.timeMillis)) return undefined
   Queue.take(tx, keys, [item])
+  // A sender that resends the message's idempotency key must no longer find it queued.
   keys.onRemove(tx, item.message)
   const metrics = getServerMetrics(definition.name)
   tx.onCommit.push(() => record({ ...server, metrics }, metrics.outcome("expired"), 1))

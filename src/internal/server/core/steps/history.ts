@@ -1,4 +1,7 @@
-/** The pipeline's last step: it appends the messages that a batch has handled to the server's history. */
+/**
+ * Appends the messages that a batch has handled to the server's history, in which an operator can see the latest
+ * messages and their outcomes. The definition's `history` is the number of entries to keep, and 0 keeps none.
+ */
 import * as Effect from "effect/Effect"
 import { getMask } from "../../../base/redaction/deriveMask.ts"
 import { currentTraceContext, spanTraceContext } from "../../../base/telemetry/traceContext.ts"

@@ -1,6 +1,12 @@
 /**
- * A host limits how many locked handlers and actions its servers run at once. These steps take a permit before the commit,
- * while the message can still be left for later.
+ * Enforces a host's `maxLocked` and `maxActions`, which limit how many locked handlers and actions run at once. After
+ * the commit, a message's side effects must run. It therefore takes a permit, one unit of the limit, before the commit,
+ * while it can still be left for later. A started server has no such limits.
+ *
+ * - A queued message that may lock asks before its handler runs, and stays queued if no permit is free. Its actions
+ *   need no permit, because a host at `maxActions` starts no batch.
+ * - A direct message (an inline call, or a priority or info message) asks after its handler has run. If no permit is
+ *   free, its transaction is aborted. An inline call is then enqueued, and the others wait for a permit.
  */
 import * as Envelopes from "../../../queue/envelope.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
@@ -12,11 +18,12 @@ import type { ServerInstance } from "../instance/instance.ts"
 import { LimitCrash } from "../pipeline/failures.ts"
 import type { Batch } from "../pipeline/model.ts"
 
-/** Returns whether a message may run now. One that may lock takes the host's lock permit, if one is free. */
+/** Returns whether a queued message may run now. One that may lock takes the host's lock permit, if one is free. */
 export const tryAcquireLockPermit = (tx: Attempt, consumer: ConsumerState, input: IncomingMessage): boolean => {
   const mayLock = input.message.locks && !Envelopes.isExpired(input, tx.timeMillis)
   if (!mayLock || consumer.lockPermit === undefined) return true
   const hasPermit = consumer.lockPermit.tryAcquire()
+  // Strict mode runs the body twice and compares the writes, but a permit can become free between the runs.
   if (!hasPermit) exemptFromComparison(tx)
   return hasPermit
 }

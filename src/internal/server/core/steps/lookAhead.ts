@@ -2,8 +2,10 @@
  * Lets the messages of a batch share round trips to a remote store. Without it, 100 handlers that each read one key would
  * wait for the store 100 times in a row.
  *
- * When a message is about to wait, a look-ahead applies all messages in a transaction that never commits, and fetches what
- * they read (`store/transaction/reads/lookAhead.ts`).
+ * When a handler is about to wait for a read, a look-ahead runs the whole batch on trial, in a transaction that never
+ * commits. It does not wait: it guesses that each unread key is absent, and lists those reads in `guesses`. They are
+ * then fetched together (`store/transaction/reads/lookAhead.ts`), and the real run finds them cached. A wrong guess
+ * costs only time.
  *
  * 1. A look-ahead begins with the first message, so that it also finds keys that derive from the state. It continues after
  *    a message that fails.
@@ -63,11 +65,13 @@ const planLookAheads = (batch: Batch, applyMessages: ApplyMessages) => {
     const isLast = waitingIndex + 1 >= batch.maxCount || source.next(waitingIndex + 1) === undefined
     if (isLast) return undefined
     firstWaitingIndex ??= waitingIndex
-    // Until a second message waits, it is likely enough that all read the same keys.
+    // All messages may read the same keys, such as one setting, and then a full trial run gains nothing. Until a second
+    // message has to wait, the look-ahead is therefore a probe, which ends early if it finds no further reads.
     const isProbe = firstWaitingIndex === waitingIndex
     batch.hasLookedAhead = true
     return (guesses) =>
       withAttempt((tx, context) => {
+        // The number of reads that the messages up to the waiting one have asked for.
         let knownCount = 0
         const next = (index: number) => {
           if (index === waitingIndex + 1) knownCount = guesses.length
@@ -87,8 +91,10 @@ const planLookAheads = (batch: Batch, applyMessages: ApplyMessages) => {
           new BatchProgress()
         )
         return Effect.map(Effect.orDie(run), (ahead) => {
-          if (ahead.maxCount === Infinity) return
-          // Later messages have not been prepared, and another look-ahead would not reach them either.
+          const ranOutOfTime = ahead.maxCount < Infinity
+          if (!ranOutOfTime) return
+          // The reads of later messages were not found, so the real batch ends at the same message. A batch without a
+          // time limit must keep its size. Its look-ahead is aborted instead, which prevents further ones.
           if (limitMillis < Infinity) batch.maxCount = ahead.maxCount
           else tx.fail(new TransactionTooOld({ message: "a look-ahead has reached its time limit" }))
         })
@@ -96,7 +102,7 @@ const planLookAheads = (batch: Batch, applyMessages: ApplyMessages) => {
   }
 }
 
-/** Applies a message in a look-ahead, where a failure can be the result of a guess. */
+/** Applies a message in a look-ahead. A crash is skipped, because the handler may only have missed an unread key. */
 export const applyOrSkip = (
   batch: Batch,
   delivery: Delivery,

@@ -1,4 +1,11 @@
-/** Clears the ready marker of a hosted server in the batch that empties its queue. */
+/**
+ * Clears the ready marker of a hosted server in the batch that empties its queue. The marker is the stored key by which
+ * hosts find the servers that have work, so it must stay while any is left.
+ *
+ * Suppose that a batch finds the queue empty, and a sender then enqueues a message and sets the marker. If the batch
+ * still cleared it, no host would run that message, so the batch must conflict. The same holds for the agenda, the row
+ * with the server's timers and its alarm, the time at which it is next due.
+ */
 import * as Effect from "effect/Effect"
 import type * as Queue from "../../../queue/queue.ts"
 import { clearReady } from "../../../queue/readyIndex.ts"
@@ -42,7 +49,7 @@ export const tryClearReadyMarker = (
     // While the alarm is due, the ready marker must stay, so that a later turn fires the timers.
     agenda.addReadConflict()
     if ((agenda.alarmMillis ?? Infinity) <= tx.timeMillis) return Effect.succeed(false)
-    // The batch may have handled the last message of a split agenda's timers.
+    // An agenda that has outgrown its row may return to it, now that the messages of its timers are handled.
     return Effect.flatMapEager(agenda.packIfUnused(), clearIfMarked)
   })
 }

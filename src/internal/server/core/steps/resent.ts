@@ -1,5 +1,7 @@
 /**
- * Recognizes a resent message in its sender's process, so that it needs neither queue capacity nor the server's turn.
+ * Recognizes a resent message before it is enqueued: one with the same idempotency key and the same fingerprint (a hash
+ * of tag and payload) as an earlier message, its original. Otherwise a caller who retries after a timeout could get
+ * `QueueFull`, or wait behind a long queue, for a message that has already taken effect.
  *
  * 1. The lookup precedes the enqueue, and a call that gets its stored reply is not enqueued. A copy in the queue could
  *    outlive the record and take effect a second time.

@@ -1,4 +1,7 @@
-/** Decides when a batch looks at its server's timers and idempotency records, and how long an idle consumer may wait. */
+/**
+ * Decides when a batch fires its server's due timers and deletes its expired idempotency records, and how long an idle
+ * consumer may sleep. The check costs reads, so a busy consumer does not make it in every batch.
+ */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -38,7 +41,7 @@ export const checkTimers = (
   isBusy: boolean
 ): Effect.Effect<boolean> => {
   if (!server.runsOnHostOrGuest) return fireTimers(server, tx, consumer, header)
-  // A hosted server's alarm covers all its timers, and was read together with the queue.
+  // A hosted server's alarm is the time at which its first timer or record is due. It was read with the queue.
   return Effect.flatMapEager(readAlarmMillis(server, tx), (alarmMillis) => {
     const canPostpone = isBusy && alarmMillis > tx.timeMillis
     if (alarmMillis !== Infinity && !canPostpone) return fireTimers(server, tx, consumer, header)
@@ -53,6 +56,7 @@ const fireTimers = (server: ServerInstance, tx: Attempt, consumer: ConsumerState
     ({ dueMillis, keysDueMillis, processedCount }) => {
       consumer.timers = { dueMillis: processedCount > 0 ? 0 : dueMillis, checkedMillis: tx.timeMillis }
       server.nextExpiryMillis = keysDueMillis
+      // Strict mode runs the body twice and compares the writes, but this run has changed what the consumer remembers.
       if (tx.hasWrites) exemptFromComparison(tx)
       return processedCount > 0
     }
@@ -93,7 +97,7 @@ export const recordTimerCheck = (tx: Attempt, consumer: ConsumerState, hasFiredT
  * Returns whether a timer's message became due after the batch began. The batch's time is taken before its snapshot, so
  * the handler would see a time before the due time. The message is left to the next batch.
  */
-export const becameDueLater = (tx: Attempt, clock: Clock.Clock, envelope: DecodedEnvelope): boolean => {
+export const isTimerForNextBatch = (tx: Attempt, clock: Clock.Clock, envelope: DecodedEnvelope): boolean => {
   const dueMillis = Result.getOrUndefined(envelope)?.timer?.due
   if (dueMillis === undefined || dueMillis <= tx.timeMillis) return false
   exemptFromComparison(tx)

@@ -1,4 +1,8 @@
-/** Records, in a server's history, a message that ends outside the pipeline. This needs no definition. */
+/**
+ * Adds a message that was dead-lettered, removed or dropped as expired to its server's message history, so that an
+ * operator sees what became of it. Tools call this without the definition. `keys.historyLength` is then `undefined`,
+ * and the length in the server's stored header applies.
+ */
 import * as Effect from "effect/Effect"
 import { allReads } from "../../../base/runtime/eager.ts"
 import * as Envelopes from "../../../queue/envelope.ts"
