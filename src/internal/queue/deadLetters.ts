@@ -1,6 +1,6 @@
 /**
- * Storage of dead letters: messages that reached the dead-letter threshold. They stay until an operator requeues or
- * removes them.
+ * Stores dead letters: messages that were moved out of a server's queue, usually after failing too often, so that they
+ * no longer block it. They stay until an operator requeues or removes them.
  */
 import * as Effect from "effect/Effect"
 import { sanitizeText } from "../base/diagnostics/sanitize.ts"

@@ -1,6 +1,9 @@
 /**
- * Deletes messages that will never be handled. The id record of a fired timer lasts as long as its message, also as a dead
- * letter. If it lasted longer, `ifExists: "ignore"` would never set that timer again.
+ * Deletes queued messages and dead letters that will never be handled, and _releases_ the timers that sent them.
+ *
+ * A timer's _id record_ is the row that says that a timer with this id exists. After the last firing, it lasts as long
+ * as the timer's message, also as a dead letter. If the message were deleted without it, `ifExists: "ignore"` would
+ * never set that timer again.
  */
 import * as Effect from "effect/Effect"
 import * as Bytes from "../base/encoding/bytes.ts"

@@ -1,6 +1,7 @@
 /**
- * The encoding of a queued message: the MessagePack array `[format, tag, payload, caller, trace, millis, id, timer,
- * key, checkedWith, isKeyIndexed?, expiresMillis?, lockCount?]`. Stored bytes can be corrupt, so `decode` validates them and
+ * The stored form of a message in a server's queue: its payload, and what the process that handles it must know, such
+ * as where to reply. It is the MessagePack array `[format, tag, payload, caller, trace, millis, id, timer, key,
+ * checkedWith, isKeyIndexed?, expiresMillis?, lockCount?]`. Stored bytes can be corrupt, so `decode` validates them and
  * describes the problem instead of throwing.
  */
 import * as Result from "effect/Result"
@@ -17,7 +18,10 @@ export interface Caller {
   readonly instance: Uint8Array
   readonly id: number
   readonly millis: number
-  /** The server that is blocked until the call ends. Only the waiting marker stores it (`server/core/client/callCycles.ts`). */
+  /**
+   * The server that is blocked until the call ends, for detecting deadlocks. It is not encoded in the envelope
+   * (`server/core/client/callCycles.ts`).
+   */
   readonly origin?: Uint8Array | undefined
 }
 
@@ -164,8 +168,8 @@ const decodeTimer = (data: unknown): Envelope["timer"] => {
 }
 
 /**
- * Prepares the message `id`, which has been decoded before, for its place under the lock. Its handling has begun, so
- * neither its expiry nor the cancellation of its timer may drop it if it is requeued.
+ * Re-encodes a decodable message that leaves the queue to be stored with the server's lock while its locked handler
+ * runs. Its handling has begun, so neither its expiry nor the cancellation of its timer may drop it if it is requeued.
  */
 export const asLocked = (bytes: Uint8Array, id: string): Uint8Array => {
   const { lockCount = 0, timer, ...envelope } = Result.getOrThrow(decode(bytes))

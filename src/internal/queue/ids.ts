@@ -1,4 +1,9 @@
-/** The ids by which tools find queued messages and dead letters: the versionstamps in their keys. They are no identities. */
+/**
+ * Formats and parses the ids by which an operator names a queued message or a dead letter. An id is the versionstamp in
+ * the value's key, so finding it needs no index. Even a value with a damaged key gets an id, so that it can be removed.
+ *
+ * Such an id names a position, and changes when the message is requeued. It is not the `id` that a handler sees.
+ */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../Tuple.ts"

@@ -16,7 +16,7 @@ import { ServerSpace } from "./spaces.ts"
 export interface DefinitionInfo {
   readonly name: string
   readonly hosted: boolean
-  /** Absent in tools, which do not have the definition. */
+  /** The length of the message history. It is absent in tools, which do not have the definition. */
   readonly history?: number
 }
 
@@ -46,6 +46,7 @@ export class InboxKeys extends Table.Instance<typeof ServerSpace> {
     return QueueItems.prefixOf(this)
   }
 
+  /** The key of the counter of enqueued messages, which consumers watch. */
   get push(): Uint8Array {
     return Enqueued.prefixOf(this)
   }

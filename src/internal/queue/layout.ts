@@ -1,4 +1,8 @@
-/** The keys of a server's queue and dead letters, and the opaque reference through which `DgenQueue` finds them. */
+/**
+ * The tables of a server's queue and dead letters, and the opaque reference through which `DgenQueue` finds them. The
+ * queue is in a lower layer than servers and cannot import them, so a server passes its keys and callbacks as
+ * `QueueKeys`.
+ */
 import type * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
@@ -64,7 +68,7 @@ export const DeadLetterCount = Table.make(ServerSpace, "deadCount", {
 
 /** What a queue tells its server's timers when it deletes their messages (`discard.ts`). */
 export interface QueueTimers {
-  /** Deletes the id record of a timer, if that timer fires no more. */
+  /** Frees the id of the timer that sent a deleted message, unless that timer fires again. */
   readonly release: (tx: Attempt, timer: NonNullable<Envelope["timer"]>) => Effect.Effect<unknown>
   readonly releaseAll: (tx: Attempt) => Effect.Effect<void>
   /** Returns `false`, with a read conflict, only if there is nothing to release. */

@@ -1,12 +1,16 @@
 /**
- * The notification logs of a definition. They tell hosts which servers other processes have marked ready, so that a host
- * reads only what is new instead of scanning the ready index. Each shard has a log, which only its own hosts read, and the
- * log `"all"` has the requests that every host reads. The logs are only a hint: the ready index and the alarm index are
- * the durable record of pending work.
+ * Tells hosts which servers have new work: those that a commit has marked _ready_, as by sending them a message, or
+ * given an _alarm_, a time at which to wake them. A host reads only the new entries of a log, instead of scanning all
+ * ready servers.
+ *
+ * The servers of a definition are divided into _shards_ by the hash of their tuids. Each shard has a log, which only
+ * its own hosts read, and the log `"all"` has the requests that every host reads. The logs are only a hint: the ready
+ * index and the alarm index are the durable record of pending work.
  *
  * 1. A notification is either delivered to a host in the sender's process when the commit becomes visible, or is
- *    appended to its shard's log by that commit. The same commit changes a watch key that the server's host watches. A transaction
- *    that ends with an unknown result also delivers its notifications, because a needless one costs only an empty turn.
+ *    appended to its shard's log by that commit. The same commit changes a watch key that the server's host watches. A
+ *    transaction that ends with an unknown result also delivers its notifications, because a needless one costs only an
+ *    empty turn.
  * 2. An empty entry tells its reader that notifications may have been missed, so that it must scan the indexes.
  * 3. Trimming replaces the oldest entries with one empty entry, under the key of the last of them. Exactly the readers
  *    that have not reached that key see the empty entry.

@@ -1,5 +1,7 @@
 /**
- * Storage operations of a durable queue. `DgenQueue` is the public API.
+ * Enqueues, reads and dequeues the messages of a server's durable queue. `DgenQueue` is the public API. An item's key
+ * is a versionstamp, which the store assigns at commit, so the queue is in commit order and senders do not conflict
+ * over a position.
  *
  * 1. An item is a header (`itemHeader.ts`) followed by the message. A header update rewrites only the first chunk, so
  *    the item keeps its position.
@@ -128,7 +130,7 @@ export const take = (tx: Attempt, keys: QueueKeys, items: ReadonlyArray<Item>): 
   tx.add(keys.pop, Counters.encode(items.length))
 }
 
-/** Returns the number of queued and detached messages, computed from the counters with snapshot reads. */
+/** Returns the number of messages that are queued or in a locked handler, from the counters and with snapshot reads. */
 export const length = (tx: Attempt, keys: QueueKeys): Effect.Effect<number> =>
   Effect.map(
     allReads([

@@ -1,10 +1,14 @@
 /**
- * The ready index of a definition, and its list of servers.
+ * The _ready index_ of a definition has a _ready marker_ for each hosted server with pending work, so that hosts find
+ * these servers without watching every queue. The module also declares the list of all servers.
+ *
+ * The invariants prevent a message that no host finds: a host reads to the end of a queue, a sender commits a message
+ * and the marker, and the host then clears that marker.
  *
  * 1. A transaction that gives a hosted server work also writes its ready marker, with a unique value, and notifies the
  *    server's host. These are blind writes, so enqueues never conflict.
- * 2. A transaction may clear a ready marker only if it has read to the end of the server's queue, has a read conflict on
- *    the marker, and has not itself marked the server ready.
+ * 2. A transaction may clear a ready marker only if it has read to the end of the server's queue, has a read conflict
+ *    on the marker, and has not itself marked the server ready.
  */
 import * as Tuple from "../../Tuple.ts"
 import * as Bytes from "../base/encoding/bytes.ts"

@@ -1,4 +1,8 @@
-/** The key spaces of servers and their definitions. The module of each feature declares its tables in them. */
+/**
+ * The key prefixes under which each server and each definition stores its rows. The module of each feature declares its
+ * tables in them. They are in this layer because the queue's tables need them too, and it cannot import the server
+ * layer.
+ */
 import { memoize } from "effect/Function"
 import { memoizeByName } from "../base/collections/memoizeByName.ts"
 import * as Key from "../store/table/key.ts"

@@ -69,7 +69,8 @@ const outcomeOf = (
   if (Cause.hasInterruptsOnly(exit.cause)) return Effect.succeed(RELEASE)
   const error = formatCause(exit.cause)
   const request = findRetryError(exit.cause)
-  // In a pause, a taker's calls fail like those of a request. The taker may have replaced their error with its own.
+  // While the tenant is paused, a taker's calls fail, which must not use an attempt. The gate decides, because the
+  // taker may have replaced that error with its own.
   if (request === undefined && !gate.isOpen) return Effect.succeed(RELEASE)
   if (job.attempt >= model.maxAttempts || request?._tag === "PermanentFailure") return Effect.succeed(fail(error))
   return Effect.matchCause(Effect.suspend(() => retryDelay(job.attempt)), {

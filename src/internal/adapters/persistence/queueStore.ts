@@ -1,6 +1,7 @@
 /**
- * Effect's `PersistedQueueStore`. A queue is the job type `["PersistedQueue", name]`, and an element is a job. A completed
- * element is a finished job and a failed one is a dead job. Both remain, and reserve their id, until `cleanup` removes them.
+ * Implements Effect's `PersistedQueueStore` with jobs, so that `PersistedQueue` and a workflow's `DurableQueue` need no
+ * other store. A queue is the job type `["PersistedQueue", name]`, and an element is a job. A completed element is a
+ * finished job and a failed one is a dead job. Both remain, and reserve their id, until `cleanup` removes them.
  *
  * The types have no manifest. The store does not know which parts of an element are redacted, so admin tools hide it.
  */
@@ -101,6 +102,7 @@ const offer = (
       const row = deduplicate === "untilExecuted" || isDurable ? yield* load(jobScope, jobId) : undefined
       const execution = isDurable ? yield* readExecution(jobScope.tx, element, run) : undefined
       if (execution?.hasResult) return
+      // An element's `addedAt` is the start time of its execution. A removed execution with this id may have left one.
       const isOfEarlierExecution = row !== undefined && execution?.hasOffered === false &&
         row.addedAt !== execution.startedAt
       if (isOfEarlierExecution) yield* eraseJob(jobScope, jobId)

@@ -1,4 +1,8 @@
-/** The promise clients of servers, jobs and workflows. `types.ts` has their types. */
+/**
+ * The clients of servers, jobs and workflows for code that uses `async` functions instead of Effect. Each method wraps
+ * a member of the Effect client, returns a promise or an async iterable, and accepts a `signal`. `types.ts` has the
+ * types.
+ */
 // This module turns effects of any type into promises.
 // @effect-diagnostics asyncFunction:off anyUnknownInErrorContext:off unknownInEffectCatch:off
 import * as Context from "effect/Context"

@@ -1,5 +1,6 @@
 /**
- * Runs effects as promises, and streams as async iterators.
+ * Runs effects as promises, and streams as async iterators, for the clients of `effect-dgen/promise`. Their callers
+ * have no fibers or scopes, so an `AbortSignal` and the runtime's `dispose` take the place of interruption.
  *
  * Owner: the scope of the managed runtime. Every operation and every started layer is a fiber, which the disposal interrupts.
  *
@@ -63,7 +64,10 @@ export const signalOf = (options: unknown = {}): AbortSignal | undefined => {
   return signal
 }
 
-/** The `CurrentWork` of a job's async handler. That has no fiber, so nothing else tells its operations from new requests. */
+/**
+ * Carries `CurrentWork` through a job's async handler, which has no fiber to inherit it. Without it, the handler's
+ * operations would count as new requests instead of as part of a running job.
+ */
 export const inHandler = sharedValue("promise/inHandler", () => new AsyncLocalStorage<RunningWork | undefined>())
 
 export type Runner = ReturnType<typeof makeRunner>

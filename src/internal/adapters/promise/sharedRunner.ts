@@ -1,5 +1,7 @@
 /**
- * The runner of `DgenPromise.shared`, which passes each operation to the runtime of the newest code.
+ * The runner of `DgenPromise.shared`, which passes each operation to the runtime of the newest code. A development
+ * server evaluates a module again at each reload, and would otherwise leave one more runtime running old handlers each
+ * time. A `Slot` is the process-wide entry for one name, and a `Generation` is one build of its layer.
  *
  * Owner: the process, until `dispose`.
  *

@@ -1,4 +1,7 @@
-/** The HTTP statuses of the errors that promise clients reject with. Those of servers are the proxy's. */
+/**
+ * Maps the errors that promise clients reject with to HTTP statuses, for an application's own route handlers. The
+ * errors of servers get the same statuses as in `DgenProxy`, and an unknown error gets 500.
+ */
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import type * as Schema from "effect/Schema"

@@ -1,5 +1,8 @@
 /**
- * The store's record of an open transaction: its snapshot, what it has read, and the changes that it cannot read past.
+ * What a memory or SQLite store remembers about an open transaction: its snapshot's version and the results of its
+ * reads. A commit by another process (an _external commit_) overwrites values without keeping the old ones. Its keys
+ * are recorded in `missed`. If the transaction needs one of them, the store compares `observed` with the latest values
+ * to decide whether it can continue or must be retried.
  *
  * Owner: `snapshots.ts`.
  */
@@ -13,11 +16,12 @@ import type { ObservedRange, ReadHistory, StringRange } from "./pendingCommit.ts
 const MAX_MISSED_SETS = 256
 
 export class ActiveTransaction implements ReadHistory {
+  /** The version of the snapshot, or `undefined` before the first read. */
   readVersion: number | undefined
   startedMillis = 0
   /** Whether the snapshot can no longer be read. */
   isStale = false
-  /** The first key that the transaction has read, which names its directory. */
+  /** The first key that the transaction has read, whose prefix identifies its tenant. */
   firstKey: string | undefined
   /** The transaction's node in the store's list of readers. */
   readerNode: ListNode<ActiveTransaction> | undefined
@@ -29,7 +33,7 @@ export class ActiveTransaction implements ReadHistory {
   /** The keys whose values at the snapshot are lost, because external commits have changed them since. */
   missed: ReadonlyArray<ChangeSet> = []
   readonly clock: Clock.Clock
-  /** The epoch of the store's timeline in which the transaction began. */
+  /** The number of restores that the store had detected when the transaction began. A further one fails it. */
   readonly epoch: number
 
   constructor(clock: Clock.Clock, epoch: number) {

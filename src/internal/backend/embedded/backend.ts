@@ -1,4 +1,7 @@
-/** Builds the backend for an embedded store, in memory or on SQLite. */
+/**
+ * Exposes an `OptimisticStore` as the `Backend` service. The memory and SQLite backends share this code, because both
+ * are _embedded_: they run their transactions in this process, without a database server.
+ */
 import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"
 import { Backend } from "../../../Backend.ts"

@@ -1,13 +1,17 @@
 /**
  * The keys and ranges written by recent commits, against which active transactions are checked for conflicts.
  *
+ * The memory and SQLite backends lock nothing for a read, so this check is what prevents lost updates. If two
+ * transactions read a key at version 7 and one writes it at version 8, the commit of the other finds that write here
+ * and is rejected.
+ *
  * Owner: `optimisticStore.ts`.
  */
 import type { CommitRequest, KeyRange } from "../../../Backend.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { containsKey, keyRange, type OptionalValue, overlaps, type StringRange } from "./pendingCommit.ts"
 
-/** The write set of one pre-committed transaction. */
+/** The writes of one accepted commit, which need not be durable yet. */
 export interface LoggedCommit {
   readonly version: number
   /** All keys that the commit changed. */

@@ -1,5 +1,7 @@
 /**
- * The directories that the transactions of an embedded store have used and found to exist.
+ * Caches which _directories_ (the key prefixes of tenants) exist in a memory or SQLite store, so that a commit in a
+ * removed tenant is refused. It also keeps a change counter for each, its _version_, with which the library skips the
+ * polls of a tenant that has had no commit.
  *
  * Owner: `optimisticStore.ts`, which reports every change of its contents.
  *

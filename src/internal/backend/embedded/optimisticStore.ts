@@ -2,6 +2,11 @@
  * In-process optimistic transactions on top of a base store that has only the current value of each key.
  * `MemoryBackend` and `SqliteBackend` share this module.
  *
+ * A commit is _pending_ from its conflict check until the backend has _applied_ it to the base store, which is the map
+ * or the file. Later transactions read pending writes, so that a series of commits can share one disk sync. That must
+ * not expose data that is then lost: if B reads the pending write of A, and A cannot be written, B fails too, even if
+ * it is read-only. An _external commit_ is one by another process, and a _directory_ is a tenant's key prefix.
+ *
  * Owner: one instance per store, used by all fibers of the process. Every method is synchronous, so no locks are
  * needed. The base store contains the applied commits. `#versionStore` contains the pending writes and the old values that
  * active transactions may read. `#conflictLog` contains the commits that active transactions may conflict with.
@@ -312,7 +317,10 @@ export class OptimisticStore {
     return this.rebase({ changes: [], isRewind: false, version: applied })
   }
 
-  /** Drops the pending commits, and returns a function that starts a new epoch before it runs any callback. */
+  /**
+   * Drops the pending commits after a restore. The returned function first reports the restore (`timeline`), so that
+   * the library has dropped its caches before any transaction is retried.
+   */
   #rewind(): () => void {
     const failPending = this.#dropPending(restoredError(), [])
     return () => {

@@ -1,6 +1,10 @@
 /**
  * Pure functions that compute a commit's writes and validate its reads, shared by `optimisticStore.ts`, `rebase.ts` and
  * the SQLite backend. Keys are latin1 strings (see `base/encoding/bytes.ts`).
+ *
+ * A _pending commit_ has passed its conflict check and is visible in this process, but is not yet written. Another
+ * process may write to the file first. The commit therefore keeps the rows that it read, so that `validateReads` can
+ * compare them again, and its request, so that `resolveMutations` can recompute writes such as an addition.
  */
 import type { CommitRequest } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
@@ -35,7 +39,7 @@ export interface ReadHistory {
   readonly hasReadProvisionalStamp: boolean
 }
 
-/** A commit that is pre-committed but not yet durable. */
+/** A commit that later transactions of this process can read, but that is not yet durable. */
 export interface PendingCommit {
   /** Provisional until the commit is written, because a rebase assigns a new version (see `rebase.ts`). */
   version: number

@@ -1,5 +1,10 @@
 /**
- * Rebases the pending commits on external commits, which reached the base store first and therefore precede them.
+ * Reorders this process's commits after those of other processes that share its SQLite file. A _pending commit_ has
+ * been accepted in this process, but is not yet written to the file (the _base store_). An _external commit_ comes from
+ * another process and has reached the file first. A _rebase_ validates the pending commits again on top of it.
+ *
+ * It prevents lost updates: a pending commit has read a balance of 10 and written 15, while another process has stored
+ * 20. The repeated read finds 20, so the commit is rejected and its transaction runs again.
  *
  * Owner: `optimisticStore.ts`. A rebase is synchronous and runs no callbacks.
  *

@@ -1,4 +1,10 @@
-/** What `optimisticStore.ts` needs from a base store that other processes write to. */
+/**
+ * The interface through which `optimisticStore.ts` learns of the commits of other processes. SQLite implements it,
+ * because several processes can write to its file (the _base store_). The in-memory store does not need it.
+ *
+ * Reads of the base store are synchronous and must not block the thread. One that has to wait, as for a locked file,
+ * throws `BaseStoreBusy`, and `retryBusy` repeats it later.
+ */
 import * as Effect from "effect/Effect"
 import { BackendError } from "../../../BackendError.ts"
 import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"

@@ -1,5 +1,10 @@
 /**
- * The snapshots of the open transactions of an embedded store, and the reads from them.
+ * Gives each open transaction of a memory or SQLite store a consistent snapshot, although other processes overwrite the
+ * file with their _external commits_. This process's _pending commits_, which are accepted but not yet written, are
+ * then reordered after those (a _rebase_).
+ *
+ * For example, a transaction reads account A, another process moves money from A to B, and the transaction reads B. The
+ * old value of B is gone and the new one does not fit A, so the read fails and the transaction is retried.
  *
  * Owner: `optimisticStore.ts`, which reports applied commits and rebases.
  *

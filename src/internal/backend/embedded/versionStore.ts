@@ -1,6 +1,10 @@
 /**
- * The MVCC version store. The base store has only current values, and this module adds old values and pending writes so
- * that keys can be read at a given version.
+ * Lets a transaction of the memory or SQLite backend read keys as of its snapshot's version (MVCC). The _base store_,
+ * which is the map or the file, has only current values. This module adds the values that were replaced, and the writes
+ * of _pending_ (or _pre-committed_) commits, which are accepted but not yet _applied_ to the base store.
+ *
+ * Without it, a transaction could read one account, a transfer could commit, and the read of the second account would
+ * count the money twice.
  *
  * Owner: `optimisticStore.ts`, which reports when commits are pre-committed, applied or dropped. `#pending` and
  * `#clears` contain the writes not yet applied to the base store. `#oldVersions` and `#appliedClears` record what

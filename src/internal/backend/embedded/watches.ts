@@ -1,6 +1,7 @@
 /**
- * The armed watches of an embedded store. Local commits notify the registry directly, and external commits cause it to
- * re-read watched keys.
+ * The watches of a memory or SQLite store, which wake a waiter when a key no longer has the value that it expects. The
+ * commits of this process pass their new values directly. Of an _external commit_, one by another process, only the
+ * keys that it may have changed are known, so those that are watched are read again.
  *
  * Owner: `optimisticStore.ts`. Lists are copied before iteration, because a watch callback may arm another watch
  * synchronously.

@@ -2,6 +2,9 @@
  * Maps tenants to directories of FoundationDB's directory layer. It uses the npm package's implementation of that
  * layer, so other bindings can open the same directories.
  *
+ * A _directory_ gives a tenant's path a short key prefix. Its _format marker_ is the key that holds the version of the
+ * stored format. A later library _fences_ a directory by changing that version before it migrates the data.
+ *
  * 1. Opening is idempotent, so a commit with an unknown result is retried. A retried removal finds no directory if the
  *    earlier attempt was applied. `remove` therefore returns true if any attempt found the directory.
  * 2. Directories are created without a layer name and are opened whatever their layer name is. A directory partition

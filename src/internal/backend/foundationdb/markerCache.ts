@@ -1,7 +1,8 @@
 /**
- * Checks the format marker of a transaction's directory without reading it each time, which would send all
- * transactions of a tenant to one storage team. The cluster sends its metadata version with every read version, so
- * reading that key needs no storage server.
+ * Checks that a transaction's tenant still exists in this library's format, which a key called its _format marker_
+ * shows. The result is cached, because reading that key each time would send all transactions of a tenant to the same
+ * storage servers. The cache is validated by FoundationDB's _metadata version_, a key that the cluster sends with every
+ * read version, so that reading it needs no storage server. A _fence_ is a migration's change of the marker.
  *
  * Owner: the backend layer's session.
  *

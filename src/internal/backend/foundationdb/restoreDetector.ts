@@ -3,6 +3,10 @@
  * cannot make a commit conditional on a value without reading it, so the check is periodic and not part of each
  * transaction (`docs/decisions/0038-store-identity.md`).
  *
+ * Otherwise a process could cache a state, an operator restore an older backup, and the process go on using what the
+ * store has lost. The check reads the _format marker_ of each open tenant (_directory_), a key with a random id. On a
+ * change, the `timeline` starts a new _epoch_, which makes the library drop its caches and retry its transactions.
+ *
  * Owner: the backend layer's session. At most one check runs at a time, and none before a directory is opened.
  *
  * 1. The timeline advances if a directory's format marker is missing or different, if the cluster was locked, as it is
@@ -63,6 +67,7 @@ export class RestoreDetector {
   readonly #markers = new Map<string, Marker>()
   #timer: NodeJS.Timeout | undefined
   #check: Promise<BackendError | undefined> | undefined
+  /** The time of the last successful check. It is `Infinity` until a directory is opened, so no check is due. */
   #checkedAtMillis = Infinity
   #wasLocked = false
   #isStopped = false

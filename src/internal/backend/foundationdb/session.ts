@@ -1,6 +1,9 @@
 /**
  * A backend layer's connection to a cluster. The session tracks in-flight operations and implements shutdown.
  *
+ * The client is a native library with its own thread. Without this tracking, a layer could close with a watch still
+ * armed, and that watch would keep the process from exiting.
+ *
  * Owner: the backend layer. The backend layer's transactions, watches and directory operations belong to the session
  * and end with it.
  *
@@ -91,7 +94,7 @@ export class FoundationDbSession {
     return Effect.suspend(() => this.#createTransaction(this.restoreDetector.refusal))
   }
 
-  /** Returns the key of the format marker of a key's directory. */
+  /** Returns the prefix of the tenant that a key belongs to. It is also the key of that tenant's format version. */
   markerOf(key: Uint8Array | undefined): Uint8Array | undefined {
     if (key === undefined || this.foreignPrefixes.size === 0) return markerOf(key)
     const maxLength = Math.min(key.length - 1, KEY_PREFIX_ALLOWANCE_BYTES)

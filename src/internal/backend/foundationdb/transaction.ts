@@ -1,5 +1,11 @@
 /**
- * The FoundationDB implementation of `DriverTransaction`.
+ * Runs one transaction attempt (`DriverTransaction`) on FoundationDB's client. The library buffers its writes and
+ * tracks its reads itself, so this module passes both to the client only at the commit.
+ *
+ * A _speculative read_ returns a value that the library has predicted, and is validated later. An _epoch_ is a period
+ * without a detected restore. A _directory_ is a tenant's key prefix, and its _marker_ is the key with the format
+ * version, which a migration changes first (a _fence_). Without the check of the marker, a transaction could begin, its
+ * tenant be removed, and its commit leave keys that belong to no tenant.
  *
  * Owner: one transaction attempt.
  *

@@ -1,6 +1,9 @@
 /**
  * Compares the system's clock with the database's (`ClockCheck` in `Backend.ts`).
  *
+ * Due times and retention depend on the clock of the process. One that is a day ahead would fire timers and delete
+ * records a day early. While the difference exceeds `maxClockSkew`, `problem` is set and the process starts no work.
+ *
  * Owner: the backend layer. One measurement runs at a time, and the timer ends with the layer.
  *
  * 1. Only the part of a difference that the round trip cannot explain counts, so a slow query stops no process.

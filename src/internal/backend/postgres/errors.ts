@@ -1,6 +1,10 @@
 /**
  * Maps PostgreSQL errors and connection errors to `BackendError` reasons.
  *
+ * The reason tells the retry loop whether it may run a transaction again. If a connection breaks after the COMMIT and
+ * that were reported as a plain failure, the retry would apply the transaction twice. An _incarnation_ is a period
+ * without a restart, a failover or a restore, and each query of a transaction names the one in which it began.
+ *
  * 1. A statement error means that the commit was rolled back, unless it can also occur just after the procedure
  *    `commit` has ended its transaction. Such an error, a lost connection and a FATAL error all map to `CommitUnknown`.
  * 2. An unrecognised error maps to `Unavailable`. Retrying it is safe, and the retry time limit bounds the retries.

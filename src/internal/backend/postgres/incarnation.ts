@@ -1,5 +1,10 @@
 /**
- * Tracks the incarnation of the store (`sql/incarnationFunctions.ts`) for one backend layer.
+ * Detects for one backend layer that the store may have lost commits. An _incarnation_ is a period without a restart, a
+ * failover or a restore, and PostgreSQL stores its id (`sql/incarnationFunctions.ts`). When the id changes, the
+ * `timeline` tells the library to drop its caches.
+ *
+ * Otherwise a transaction could read a deposit on the primary, a standby that lacks it be promoted, and the transaction
+ * commit a withdrawal of that money there.
  *
  * Owner: the backend layer.
  *

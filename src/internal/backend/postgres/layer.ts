@@ -1,5 +1,7 @@
 /**
- * Builds the PostgreSQL backend for one schema.
+ * Builds the PostgreSQL backend for one schema: it connects, checks or creates the store, and wires the connection
+ * pool, the snapshots, the group commit and the watches into one `Backend` service. A _partition_ is normally one
+ * tenant, and an _incarnation_ is a period without a restart, a failover or a restore.
  *
  * 1. Each backend layer has its own connections (`connections/pool.ts`). A transaction holds one while its body runs.
  * 2. All backend layers of a process that use the same store share one local notifier, whatever their connection
@@ -78,6 +80,7 @@ const prepare = async (connect: Connect, settings: PostgresSettings<unknown>, si
   }
 }
 
+/** Creates the function with which the watches poll for commits. It reports a commit only once that is durable. */
 const makeChangeReader = (
   readPool: Pool,
   schema: string,

@@ -1,7 +1,7 @@
 /**
- * Partitions are the parts of a store that commit independently. Each has its own advisory lock and conflict log. Every
- * directory is a partition, identified by its key prefix (`backend/shared/directory.ts`). All keys outside directories
- * form one more partition.
+ * Maps keys to _partitions_, the parts of a store that commit independently, so that one tenant's commits do not wait
+ * for another's. Each has its own advisory lock and conflict log. Every _directory_, which is the key prefix of a
+ * tenant (`backend/shared/directory.ts`), is a partition. All keys outside directories form one more, named `""`.
  *
  * 1. Every key belongs to exactly one partition. A read conflict range or a cleared range must not span partitions.
  */

@@ -1,5 +1,11 @@
 /**
- * The PostgreSQL implementation of `DriverTransaction`.
+ * Runs one transaction attempt (`DriverTransaction`) on PostgreSQL. It is not one SQL transaction: it reads from a
+ * read-only snapshot, and then sends its writes to a procedure that checks them for conflicts. Its body therefore locks
+ * no rows. It reads in one _partition_, normally a tenant.
+ *
+ * A _speculative read_ returns a value that the library has predicted, which saves a round trip. For example, the
+ * library predicts an empty queue, although another process has just sent a message. The next real read or the commit
+ * then fails with `Conflict`, so nothing that rests on the wrong value is stored.
  *
  * Owner: one transaction attempt.
  *
@@ -66,19 +72,20 @@ export interface PostgresContext {
 }
 
 class PostgresTransaction implements DriverTransaction, SpeculativeReads {
-  /** The incarnation in which the attempt began. It cannot read or commit in any other. */
+  /** The id of the period between restarts, failovers or restores in which the attempt began, and must also end. */
   readonly incarnation: string
   readonly #context: PostgresContext
   #snapshot: Snapshot | undefined
   #partition: Partition | undefined
   /** Unvalidated speculative reads, keyed by the begin key of their range. */
   #speculativeReads: Map<string, SpeculativeRead> | undefined
-  /** Time of the first speculative read. Like a real read, it starts the transaction time limit. */
+  /** Time of the first speculative read, or `Infinity` if there was none. It starts the transaction time limit. */
   #speculationStartMillis = Infinity
   #hasReadVersion = false
   /** Number of speculative reads whose validation is in flight. */
   #pendingValidations = 0
   #speculationFailed = false
+  /** Whether a read has returned data that may not be durable yet. */
   #hasUnconfirmedReads = false
   #isUrgent = false
   #ended = false

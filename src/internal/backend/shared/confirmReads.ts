@@ -1,4 +1,8 @@
-/** A driver may deliver data that is not durable yet. Code that reports such data without a commit confirms it first. */
+/**
+ * Waits until what a transaction has read is durable. A driver may deliver the writes of a commit that a crash can
+ * still undo. Code that reports a result without committing, such as the error of a failed transaction body, therefore
+ * calls `confirmReads` first.
+ */
 import type * as Effect from "effect/Effect"
 import type { CommitRequest, DriverTransaction } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"

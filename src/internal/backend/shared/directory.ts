@@ -1,6 +1,7 @@
 /**
- * A directory layer for stores that have no native one. It maps each path to a short key prefix, and never reuses a
- * prefix. The path table and the directory contents use different first bytes.
+ * A directory layer for stores that have no native one. A _directory_ maps a tenant's path, such as `["shop", "eu"]`,
+ * to a short key prefix, so that keys do not repeat the path and one range clear removes them all. A prefix is never
+ * reused. The path table and the directory contents use different first bytes.
  *
  * ```
  * 0xFE "path" <name> ...   the prefix of a path
@@ -137,7 +138,10 @@ const listChildren = Effect.fnUntraced(function*(
   }
 })
 
-/** Finds the prefix of a path, or derives a new one from the path and the number of removals. */
+/**
+ * Finds the prefix of a path, or derives a new one from the path and the number of removals. `expected` is the prefix
+ * that a running tenant layer had before a restore. If the new prefix differs from it, nothing is created.
+ */
 const prepareOpen = Effect.fnUntraced(function*(
   driver: DriverTransaction,
   path: ReadonlyArray<string>,

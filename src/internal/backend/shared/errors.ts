@@ -1,4 +1,4 @@
-/** Creates the errors of stores. */
+/** Constructors for `BackendError`, so that all drivers report a closed layer or a removed tenant in the same way. */
 import * as BackendError from "../../../BackendError.ts"
 
 export type ReasonTag = BackendError.Reason["_tag"]

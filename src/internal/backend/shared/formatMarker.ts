@@ -2,6 +2,11 @@
  * Stores and checks the format version of a directory (`backend/shared/format.ts`). It is for stores without a
  * store-wide header, such as a FoundationDB cluster, which other applications share. Each directory records the version
  * under the key that equals its prefix. No tuple encodes to that key, and the key is removed with the directory.
+ *
+ * A _directory_ is the key prefix of a tenant, and its _marker_ is that record. A later library _fences_ a directory
+ * before it migrates it, by writing another version into the marker. Commits conflict with a change of the marker.
+ * Otherwise a process could begin a transaction, the tenant be removed or migrated, and the commit then leave orphaned
+ * rows, or rows in the old format.
  */
 import * as Effect from "effect/Effect"
 import type { DriverTransaction, KeyValue } from "../../../Backend.ts"

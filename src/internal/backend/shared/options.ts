@@ -1,4 +1,7 @@
-/** What the backend layers add to the validation of options in `base/options/options.ts`. */
+/**
+ * Validates the options of the backend layers, in addition to `base/options/options.ts`. These options can contain
+ * passwords, and their timeouts must fit the timers of Node and of the database clients.
+ */
 import * as Predicate from "effect/Predicate"
 import * as Record from "effect/Record"
 import * as Redacted from "effect/Redacted"

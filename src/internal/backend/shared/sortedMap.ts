@@ -1,6 +1,8 @@
 /**
  * An ordered map with half-open ranges, on the B+ tree of `sorted-btree`. Keys are latin1 strings, which sort like the
  * bytes that they encode.
+ *
+ * It serves whatever must be searched by key range, such as the rows of the in-memory store and the watched keys.
  */
 import sortedBtree from "sorted-btree"
 

@@ -1,5 +1,7 @@
 /**
- * Speculative reads of a driver transaction (see `Backend.ts`), and the lookups that serve reads from them.
+ * Lookups in a transaction's speculative reads, shared by the drivers that support them. A _speculative read_ saves a
+ * round trip: the library predicts a result, such as "the queue is empty", and the driver returns it at once and
+ * validates it with its next request to the store (`SpeculativeReads` in `Backend.ts`).
  *
  * Owner: the transaction.
  */

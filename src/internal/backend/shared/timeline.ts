@@ -1,5 +1,7 @@
 /**
- * The timeline of a backend (see `Timeline` in `Backend.ts`).
+ * Tells the library that the store may have lost commits, as after a restore or a failover, so that it drops what it
+ * has cached. An _epoch_ is a period in which the driver has detected no such loss, and the _timeline_ counts the
+ * epochs (see `Timeline` in `Backend.ts`).
  *
  * Owner: the driver, which alone calls `advance`.
  *

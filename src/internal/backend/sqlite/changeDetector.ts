@@ -2,6 +2,9 @@
  * Reports the activity of other processes while this process needs it: while it has watches or waits for the write
  * lock.
  *
+ * SQLite does not notify a connection of the commits of others. Without this module, a consumer's watch would not fire
+ * when another process sends it a message.
+ *
  * Owner: `store.ts`. File system events report writes immediately. How they are handled depends on the watched file:
  *
  * 1. Every process writes `app.db-version` after each of its syncs (see `versionFile.ts`). One check after the event

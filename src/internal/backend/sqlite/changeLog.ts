@@ -2,6 +2,9 @@
  * A bounded log of the keys that recent flushes changed, in the table `change_log`. Other processes read it to learn
  * which of their transactions and watches an external commit affects.
  *
+ * SQLite itself shows only that another connection has committed, and not which keys it wrote. A _flush_ is one SQLite
+ * transaction, in which a process writes a group of commits.
+ *
  * Owner: `database.ts`, one instance per connection.
  *
  * 1. Each row covers one flush, from the version before it to the version after it. If the rows do not cover an

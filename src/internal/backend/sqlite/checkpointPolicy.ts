@@ -2,6 +2,9 @@
  * Bounds the size of the WAL by scheduling checkpoints and WAL restarts on a worker thread (see `checkpointer.ts`). A
  * reader with an open snapshot prevents the restart, and the WAL then grows with every commit.
  *
+ * A _checkpoint_ copies the WAL's pages (_frames_) into the database, and a _restart_ makes SQLite write the WAL from
+ * its beginning again. SQLite's automatic checkpoints run inside a commit, where they would block the event loop.
+ *
  * Owner: `store.ts`. Nothing runs while the WAL is small.
  *
  * 1. Most of the WAL is checkpointed concurrently with commits. Commits are blocked only for the remaining frames and

@@ -2,6 +2,9 @@
  * Checks with a single `stat` whether the entries of a directory are unchanged. Creating, deleting or renaming an entry
  * updates the directory's ctime.
  *
+ * The SQLite backend checks around every commit that its files were not deleted or replaced. An unchanged directory
+ * spares it a `stat` of the WAL and of the `-shm` file.
+ *
  * Owner: `fileIdentity.ts`, which checks the individual files whenever `isUnchanged` returns false.
  *
  * 1. Two changes within one kernel clock tick produce the same ctime. A ctime is therefore trusted only after it has

@@ -3,6 +3,9 @@
  * open file to be deleted, replaced or truncated, and SQLite would then keep writing data that no other process can
  * find.
  *
+ * For example, a deployment moves another file to the path of `app.db` while a process has it open. Without the check,
+ * that process would acknowledge commits to the unlinked file, and they would be gone after its restart.
+ *
  * Owner: `database.ts`, which runs the check before and after every commit, and periodically for reads.
  *
  * 1. A commit is acknowledged only if a check after the commit shows that the files now at the database paths contain

@@ -2,6 +2,10 @@
  * Decides when this process tries to take SQLite's write lock. SQLite neither queues the processes that wait for the
  * lock nor notifies them, and its own busy handler blocks the thread.
  *
+ * With retries alone, a process could starve: a busy process releases the lock and takes it again before the waiter's
+ * timer fires, every time. The processes therefore signal each other through the _version file_, a small file beside
+ * the database (`versionFile.ts`).
+ *
  * Owner: `store.ts`, one instance per store. It uses system timers, because other processes run in real time regardless
  * of this process's `Clock`.
  *

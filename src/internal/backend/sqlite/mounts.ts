@@ -1,6 +1,9 @@
 /**
  * Finds out whether a file is mounted by itself, from the mount table of Linux. Device numbers cannot tell: a bind mount
  * can have the device of its directory, and an ordinary file on overlayfs can have another.
+ *
+ * `openChecks.ts` refuses such a database, as from `docker run -v ./app.db:/data/app.db`. Its WAL, which has the latest
+ * commits, would lie outside the mount and be lost with the container.
  */
 import * as fs from "node:fs"
 import { tryOr } from "../../base/diagnostics/formatValue.ts"

@@ -1,5 +1,7 @@
 /**
- * Deletes the dead rows under range tombstones (see `kvTable.ts`) in short background passes.
+ * Deletes the rows of large cleared ranges in short background passes. Deleting a million rows in one commit would
+ * block the event loop and all other writers for seconds. Such a commit therefore stores only a _range tombstone_,
+ * which hides the rows (see `kvTable.ts`), and this module frees their space later.
  *
  * Owner: `store.ts`, one instance per store. Every process that has the database open runs a deleter, so the work
  * continues after a crash. A deleter backs off while another process holds the write lock.

@@ -38,7 +38,10 @@ const isCacheable = (key: string, value: OptionalValue): boolean =>
   key.length <= MAX_KEY_BYTES && (value?.length ?? 0) <= MAX_VALUE_BYTES
 
 export class ReadCache {
-  /** The young generation. `null` means that the key is known to be absent. */
+  /**
+   * The recently used entries. When this map is full it replaces `#old`, which evicts the entries that were not used
+   * since the previous replacement. `null` means that the key is known to be absent.
+   */
   #young = new Map<string, CompactValue | null>()
   #old = new Map<string, CompactValue | null>()
   /** Disjoint ranges that are known to be empty, as a map from begin key to end key. */

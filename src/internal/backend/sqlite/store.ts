@@ -2,6 +2,10 @@
  * The in-process store for one SQLite file. It implements group commit and handles external commits, which are commits
  * made by other processes.
  *
+ * `OptimisticStore` checks commits for conflicts in memory. They are then _pending_ until a _flush_ writes them to the
+ * file. In between, another process can overwrite a key that one of them has read. Writing that commit would lose the
+ * other's update, so the flush first validates the pending commits again under the write lock (a _rebase_).
+ *
  * Owner: the process has one store per file, shared by all backend layers for that file and closed with the last of
  * them. Only this module uses the connection. No SQLite transaction stays open across event loop iterations.
  *
@@ -280,7 +284,7 @@ export class SqliteStore {
     return isComplete && lastId === changeLog.lastId()
   }
 
-  /** Starts again at the restored `version`. */
+  /** Discards what was known about the database, because a restore has taken it to `version`. */
   #rewind(version: number): ExternalChanges {
     this.#changeLogId = this.#file.changeLog.lastId()
     this.#version = version

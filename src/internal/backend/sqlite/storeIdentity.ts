@@ -2,6 +2,10 @@
  * Detects that another connection has replaced the contents of the open database, as SQLite's backup API and the
  * `.restore` command do. The files stay the same, so `fileIdentity.ts` cannot detect it.
  *
+ * Without the check, a process would go on writing after the backup of a different store was restored into its file, or
+ * after a later library has changed the format version to begin a migration (a _fence_). The store's id and format are
+ * read again only when SQLite's schema version has changed.
+ *
  * Owner: `database.ts`, one instance per connection.
  *
  * 1. A restore increments the schema version in the database header. So do `VACUUM` and the first range tombstone,

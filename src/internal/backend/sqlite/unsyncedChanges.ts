@@ -2,6 +2,9 @@
  * The changes that are visible in the database but not known to be durable. A read-only transaction waits for a sync
  * only if it read one of their keys.
  *
+ * SQLite shows a commit before its WAL is synced. Without the wait, a reader could report a payment that a power loss
+ * then undoes. A _flush_ is a write of this process's commits, and an _external commit_ is one by another process.
+ *
  * Owner: `store.ts`, which adds the changes of every local flush and every external commit, in version order.
  *
  * 1. A sync by any process makes all earlier commits durable. The syncs of other processes are read from the version

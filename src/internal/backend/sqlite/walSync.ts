@@ -2,6 +2,10 @@
  * Schedules WAL syncs on Node's thread pool. SQLite writes commits without syncing, and transactions wait here until
  * the versions that they wrote or read are durable.
  *
+ * A sync on the main thread would block the event loop, so it runs there only while the disk is very fast. A _flush_ is
+ * the store's write of a group of commits to the WAL. If a flush follows the start of a sync, that sync must not
+ * acknowledge it: a power loss could then undo a commit whose caller has seen it succeed.
+ *
  * Owner: `store.ts`, one instance per store.
  *
  * 1. One sync runs at a time. It covers the contents of the WAL at its start. A waiter for a later version waits for

@@ -1,6 +1,9 @@
 import { countBefore } from "./binarySearch.ts"
 
-/** A queue in the order of `compare`, and then of insertion. Items that are no longer open leave it at its head. */
+/**
+ * A priority queue in the order of `compare`, and then of insertion, with lazy deletion: once `isOpen` is false for an
+ * item, it is dropped when it reaches the head. A workflow's event loop keeps its undelivered events in such queues.
+ */
 export class SortedQueue<A> {
   readonly #items: Array<A> = []
   readonly #compare: (a: A, b: A) => number

@@ -1,4 +1,7 @@
-/** Splits items, in order, into batches within both limits. An item that exceeds `maxBytes` gets a batch of its own. */
+/**
+ * Splits items, in order, into batches within both limits. An item that exceeds `maxBytes` gets a batch of its own.
+ * Callers use it to keep each transaction of some bulk work small.
+ */
 export const splitIntoBatches = <A>(
   items: Iterable<A>,
   bytesOf: (item: A) => number,

@@ -1,12 +1,17 @@
 /**
- * The identities of messages, timers, jobs, durable actions and executions, from which the keys for other systems come
- * (decision 78). An identity has 32 hexadecimal digits, and is stored with its work.
+ * Makes the _identity_ of a message, timer, job, durable action or execution: 32 hexadecimal digits that are stored
+ * with the work, and from which its idempotency keys for other systems come (decision 78).
+ *
+ * Invariant 1 prevents this sequence: a handler requests a payment, the store is restored from a backup, the handler
+ * runs again and requests the payment under a new key, and the provider charges twice.
  *
  * 1. What enters from outside has an identity that no process has used before. All other work derives its identity from
  *    that of its cause, so it gets the same one when a restore makes the cause run again.
- * 2. Neither a versionstamp nor a name is enough for an identity. A restore can repeat the one, and the application the other.
+ * 2. Neither a versionstamp nor a name is enough for an identity. A restore can repeat the one, and the application the
+ *    other.
  * 3. Work in a backup derives its identities again after a deploy, so the algorithm is part of the stored format.
- * 4. An identity seeds `Random`, and a client may see it. A new one therefore comes from a secret that never leaves the process.
+ * 4. An identity seeds `Random`, and a client may see it. A new one therefore comes from a secret that never leaves the
+ *    process.
  */
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"

@@ -13,7 +13,7 @@ import { CodecError, MAX_DEPTH, type Path, TooDeep } from "./codecError.ts"
 import { intrinsicLength } from "./tuple/element.ts"
 import { decodeWtf8, encodeWtf8 } from "./wtf8.ts"
 
-/** Size of the buffer that is reused between calls. Most terms fit in it. */
+/** Size of the buffer that is reused between calls. Most values fit in it. */
 const POOLED_BUFFER_BYTES = 4_096
 
 /** Maximum length of an ASCII string that is written in a loop, which is faster than calling the native encoder. */

@@ -1,4 +1,7 @@
-/** Effect checks a `Schema.Unknown` or a `Schema.Json` as a whole. This module finds the part that JSON cannot represent. */
+/**
+ * Finds the part of a value that JSON cannot represent, such as a `Date`, so that an error can name its field. Effect
+ * checks a `Schema.Unknown` or a `Schema.Json` as a whole, and does not say which part is wrong.
+ */
 import * as Schema from "effect/Schema"
 import { tryOr } from "../diagnostics/formatValue.ts"
 import { isPlainObject } from "../platform/realms.ts"

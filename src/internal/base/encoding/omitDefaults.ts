@@ -1,4 +1,8 @@
-/** Removes the fields of a decoded payload that a sender could have left out, so that adding one keeps its digests. */
+/**
+ * Removes the fields of a decoded payload that have their default value, before the payload is hashed to recognize
+ * repeated work. Otherwise a deploy that adds a field with a default would change the hash, and a message that is sent
+ * again after the deploy would not match its first copy.
+ */
 import { memoize } from "effect/Function"
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"

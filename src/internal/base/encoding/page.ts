@@ -1,3 +1,4 @@
+/** The pages in which stored lists are read, because a list can be too long for one transaction. */
 import * as Effect from "effect/Effect"
 
 /**

@@ -1,6 +1,8 @@
 /**
- * Effect's schemas that transform a string or a number, one for each transformation. They are listed, because a search of
- * the `Schema` module would keep all of it in an application's bundle. A test finds the ones that are missing.
+ * Effect's schemas that transform a string or a number, one for each transformation. `schemaDescription.ts` stores a
+ * transformation by its name here, so that tools can validate a payload without the application's code. They are
+ * listed, because a search of the `Schema` module would keep all of it in an application's bundle. A test finds the
+ * ones that are missing.
  */
 export {
   BigDecimalFromString,

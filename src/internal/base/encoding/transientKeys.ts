@@ -1,4 +1,7 @@
-/** Keys that do not outlive their transaction, and can therefore be pooled memory (`allocUnsafe` in `bytes.ts`). */
+/**
+ * Packs keys into pooled memory, which is faster to allocate (`allocUnsafe` in `bytes.ts`). Such a key keeps its whole
+ * pool alive, so it must not outlive its transaction.
+ */
 import * as Bytes from "./bytes.ts"
 import { escapeByte } from "./tuple/element.ts"
 import { packTuple } from "./tuple/writer.ts"

@@ -1,12 +1,15 @@
 /**
- * The one budget of a process for the memory that its caches take.
+ * The one budget of a process for the memory that its caches take. Cached states, events and executions share it,
+ * because separate limits could add up to more than the heap.
  *
- * Owner: the process, whose copies of the library share it. The owner of an entry removes it when it drops the data or closes.
+ * Owner: the process, whose copies of the library share it. The owner of an entry removes it when it drops the data or
+ * closes.
  *
- * 1. The entries' estimated bytes never exceed the limit. The least recently used entries are evicted first, but an entry
- *    that exceeds the limit by itself evicts no other.
+ * 1. The entries' estimated bytes never exceed the limit. The least recently used entries are evicted first, but an
+ *    entry that exceeds the limit by itself evicts no other.
  * 2. The limit is the smallest `maxCacheBytes` of the open layers, or the default if none has that option.
- * 3. Any cache can cause an eviction from any other, even during a commit. An eviction therefore runs no application code.
+ * 3. Any cache can cause an eviction from any other, even during a commit. An eviction therefore runs no application
+ *    code.
  */
 import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"

@@ -1,4 +1,8 @@
-/** The policy for missed occurrences and wrong clocks, which repeating timers and job schedules share. */
+/**
+ * The policy for missed occurrences and wrong clocks, which repeating timers and job schedules share. An _occurrence_
+ * is a time at which one of them is due. If an hourly timer has not run for a day, it fires at most once, and not 24
+ * times.
+ */
 import { latestOccurrence, type RecurrenceRule } from "./occurrences.ts"
 
 /**

@@ -1,4 +1,7 @@
-/** UTC offsets of time zones, and the transitions at which they change. */
+/**
+ * UTC offsets of time zones, and the transitions at which they change. Cron expressions match local time, so
+ * `occurrences.ts` needs both to handle daylight saving time.
+ */
 import type * as DateTime from "effect/DateTime"
 
 export const DAY_MILLIS = 86_400_000

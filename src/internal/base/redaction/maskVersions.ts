@@ -1,9 +1,11 @@
 /**
  * The rule for values that outlive the schema that wrote them: a part that a later version redacts is hidden in the
- * values of every earlier version (decision 65).
+ * values of every earlier version (decision 65). If version 2 makes `token` a `Redacted`, for example, tools must not
+ * show the `token` of a state that version 1 has stored. A _mask_ says which parts of a value may be shown, and lists
+ * the _alternatives_ for each position, such as the members of a union (`mask.ts`).
  *
- * `union` is not enough for that, because an old value need not match the alternative that has the secret. A version can
- * wrap the field in an `Option`, or add or change a tag. An alternative that the other version lacks is therefore
+ * `union` is not enough for that, because an old value need not match the alternative that has the secret. A version
+ * can wrap the field in an `Option`, or add or change a tag. An alternative that the other version lacks is therefore
  * assumed to have become one of that version's alternatives with a secret.
  *
  * A migration is a function, so it can also move a part into any secret of its own or a later version. If there is such

@@ -1,6 +1,6 @@
 /**
- * Serializes redaction masks for tools that do not have the schema. A stored mask is a table of nodes that refer to
- * each other by index, with the root first.
+ * Serializes redaction masks for tools that do not have the schema. A _mask_ says which parts of a value may be shown
+ * (`mask.ts`). A stored mask is a table of nodes that refer to each other by index, with the root first.
  *
  * The table is minimal and canonical. Encoding the union of a mask and its decoded table therefore yields the same
  * table, and processes that run different application versions converge on the same table.

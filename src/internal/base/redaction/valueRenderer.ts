@@ -1,4 +1,7 @@
-/** Converts a stored value to a JSON value of bounded size, in which the parts that a mask hides are replaced. */
+/**
+ * Prepares a stored value for display to an operator, as a JSON value of bounded size. Secrets are stored in clear
+ * text, so every part that the value's _mask_ (an allowlist, `mask.ts`) does not allow becomes `<redacted>`.
+ */
 import { prefixOf } from "../diagnostics/sanitize.ts"
 import * as Bytes from "../encoding/bytes.ts"
 import { isBytes } from "../platform/realms.ts"

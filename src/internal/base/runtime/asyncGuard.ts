@@ -1,9 +1,10 @@
 /**
- * Refuses asynchronous effects before they start. A fiber passes each primitive to the `context` hook of its tracer, so the
- * guard is a tracer that wraps the application's.
+ * Refuses asynchronous effects before they start. A server's handler runs again after a conflict, so a request that it
+ * had started with `Effect.promise` would be sent twice. A fiber passes each primitive to the `context` hook of its
+ * tracer, so the guard is a tracer that wraps the application's.
  *
- * 1. `Effect.callback`, on which promises, requests and live timers are built, is refused before its callback runs. A wait
- *    for a fiber, a `Deferred`, a `Queue` or the like says what it is blocked on, starts nothing, and is allowed.
+ * 1. `Effect.callback`, on which promises, requests and live timers are built, is refused before its callback runs. A
+ *    wait for a fiber, a `Deferred`, a `Queue` or the like says what it is blocked on, starts nothing, and is allowed.
  * 2. The application's own hook sees every primitive that is evaluated.
  * 3. If guarded code provides another tracer, that one is guarded before the fiber's next operation.
  */

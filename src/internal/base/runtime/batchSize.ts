@@ -1,6 +1,9 @@
 import * as Effect from "effect/Effect"
 
-/** The number of items that the next transaction of some bulk work takes. It adapts to what the store accepts. */
+/**
+ * The number of items that the next transaction of some bulk work takes. A batch that exceeds a limit of the store
+ * would fail in every retry, so the size halves after a failure, and grows back slowly.
+ */
 export class BatchSize {
   limit: number
   readonly #max: number

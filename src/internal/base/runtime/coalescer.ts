@@ -1,5 +1,6 @@
 /**
  * Collects requests and runs them in batches, one batch at a time. Requests that arrive during a batch share the next.
+ * Background work uses it to serve many small requests, such as deletions of keys, with one transaction.
  *
  * Owner: `scope`, if one is given. A fiber runs only while there are requests, so an idle coalescer costs nothing.
  *

@@ -2,7 +2,7 @@ import * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
 import { withFinalizer } from "./withFinalizer.ts"
 
-/** Counts running work, so that a fiber can wait until there is none. */
+/** Counts running work, so that a fiber can wait until there is none, as a shutdown does for transactions. */
 export class WaitGroup {
   #count = 0
   /** Exists only while a fiber waits, because every cached server has a group. */

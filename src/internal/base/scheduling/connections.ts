@@ -1,6 +1,8 @@
 /**
- * Node.js accepts one connection in each iteration of its event loop. With a time slice in each iteration, a busy process
- * would accept fewer than 100 a second. The others, health checks among them, would wait in the kernel until they time out.
+ * Delays the library's next _time slice_, about 10 ms of work (`scheduler.ts`), while incoming connections wait.
+ * Node.js accepts one connection in each iteration of its event loop. With a time slice in each iteration, a busy
+ * process would accept fewer than 100 a second. The others, health checks among them, would wait in the kernel until
+ * they time out.
  */
 import * as Effect from "effect/Effect"
 import { systemClock } from "../platform/effectInternals.ts"

@@ -1,7 +1,10 @@
 /**
- * A scheduler that counts its pending tasks, can limit how many more tasks run, and can pause all of its fibers. A fiber
- * that yields is always resumed by a task of its scheduler. A suspended fiber without a pending task is therefore waiting
- * for an external event.
+ * A scheduler that counts its pending tasks, can limit how many more tasks run, and can pause all of its fibers. A
+ * fiber that yields is always resumed by a task of its scheduler. A suspended fiber without a pending task is therefore
+ * waiting for an external event.
+ *
+ * Transaction bodies and handlers run on it. The count reveals one that waits for something other than the store, and
+ * the pause lets a `callTx` run while no other fiber of its transaction writes.
  *
  * 1. While the scheduler is paused, each of its fibers yields before its next operation, and its task is held back.
  * 2. An interruption of `root` ends the pause, so that a pause never delays an interruption from outside.
@@ -21,6 +24,7 @@ export class CountingScheduler implements Scheduler.Scheduler {
 
   /** Number of tasks that have not run yet. A pause counts as one. */
   pending = 0
+  /** Number of tasks that may still run. Later ones are dropped, so their fibers do not continue. */
   taskBudget = Infinity
   onTask: (() => void) | undefined
   /** The fiber from which all other fibers of this scheduler descend. */

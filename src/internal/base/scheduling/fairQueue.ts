@@ -1,5 +1,7 @@
 /**
- * A queue that serves the work classes in proportion to their shares, by stride scheduling (Waldspurger and Weihl, 1995).
+ * A queue that serves the work classes in proportion to their shares, by stride scheduling (Waldspurger and Weihl,
+ * 1995). A _work class_ says what work is for, such as `call` or `background` (`workClass.ts`). In a FIFO, a call would
+ * wait behind a whole backlog of jobs, and with strict priorities the jobs could starve.
  *
  * 1. The entries of one class leave in the order of their arrival.
  * 2. The next entry is from the class that has used the least, relative to its share.

@@ -1,13 +1,17 @@
 /**
- * A semaphore whose size adapts (`adaptiveLimit.ts`) and whose waiters are served by class (`fairQueue.ts`).
+ * A semaphore whose size adapts (`adaptiveLimit.ts`) and whose waiters are served by class (`fairQueue.ts`). It limits
+ * the calls or transactions in progress, so that in an overload the excess waits here, and the work that has started
+ * still ends in time.
  *
  * Owner: whoever has requested a permit releases it, whether or not it was granted.
  *
- * 1. A new request does not overtake those of its tenant that wait, unless the pool's owner makes it a probe.
+ * 1. A new request does not overtake those of its tenant that wait, unless the pool's owner grants it ahead of the
+ *    queue and outside the limit, as a _probe_.
  * 2. Waiters are granted in a loop and not recursively, because their work can end before their callback returns.
- * 3. Each tenant that uses the pool can have an equal share of the limit, even while the others hold all of it. A tenant whose
- *    commits are blocked therefore does not stop the others. With more tenants than permits, all wait in one line.
- *    The handlers of a job worker count as a tenant of their own, so their spikes do not stop other background work.
+ * 3. Each tenant that uses the pool can have an equal share of the limit, even while the others hold all of it. A
+ *    tenant whose commits are blocked therefore does not stop the others. With more tenants than permits, all wait in
+ *    one line. The handlers of a job worker count as a tenant of their own, so their spikes do not stop other
+ *    background work.
  * 4. The waiters of a class are served in order, unless the pool may reorder them (`newestFirst.ts`).
  */
 import { constFalse, constVoid, memoize } from "effect/Function"

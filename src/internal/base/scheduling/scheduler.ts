@@ -1,17 +1,18 @@
 /**
- * The scheduler shares the event loop among the work classes (`workClass.ts`), in cooperative time slices. Transactions on
- * an in-process store need not wait for I/O, so busy fibers could otherwise starve timers and sockets indefinitely.
+ * The scheduler shares the event loop among the work classes, such as calls and background work (`workClass.ts`), in
+ * cooperative time slices. Transactions on an in-process store need not wait for I/O, so busy fibers could otherwise
+ * starve timers and sockets indefinitely.
  *
  * Owner: one scheduler per event loop, that is, one per real or simulated process. A time slice starts with the first
  * check in an event loop iteration.
  *
  * 1. After `TIME_SLICE_MILLIS`, a fiber that is about to start a transaction or a handler waits for a later iteration.
- *    Timers, sockets and liveness work are therefore delayed by at most one time slice plus one handler.
- * 2. In each iteration, as many waiters resume as fit in one time slice. The classes get computing time in proportion to
- *    their shares. Within a class, waiters resume in order, and new arrivals queue behind them.
- * 3. A transaction on a remote store takes several iterations, and a long task in each would multiply its latency. After a
- *    long task of background work or of a retry, these classes therefore rest for the same time, or until nobody waits
- *    for a transaction.
+ *    Timers, sockets and heartbeats are therefore delayed by at most one time slice plus one handler.
+ * 2. In each iteration, as many waiters resume as fit in one time slice. The classes get computing time in proportion
+ *    to their shares. Within a class, waiters resume in order, and new arrivals queue behind them.
+ * 3. A transaction on a remote store takes several iterations, and a long task in each would multiply its latency.
+ *    After a long task of background work or of a retry, these classes therefore rest for the same time, or until
+ *    nobody waits for a transaction.
  * 4. A manual clock, such as `TestClock`, has no scheduler, because a test must not depend on the machine's speed. A
  *    clock is recognised as manual by its behaviour, so wrapping a clock changes nothing.
  */

@@ -1,4 +1,7 @@
-/** What a piece of work is for. The class decides how much of a busy process the work gets (`scheduler.ts`). */
+/**
+ * The _work classes_, which say what a piece of work is for. The class decides how much of a busy process the work gets
+ * (`scheduler.ts`), so that a backlog of jobs, for example, does not make calls time out.
+ */
 import * as Context from "effect/Context"
 import type * as Fiber from "effect/Fiber"
 import { optionalReference } from "../runtime/optionalReference.ts"
@@ -52,7 +55,7 @@ export const CurrentWorkClass = Context.Reference<SharedClass>("effect-dgen/Work
 
 /** Work that has begun, such as a job, an activity, an action, a locked handler or a projection. */
 export interface RunningWork {
-  /** The work gate of its tenant layer (`store/tenant/workGate.ts`). */
+  /** Closed while the work's tenant is paused or the clock is wrong (`store/tenant/workGate.ts`). */
   readonly gate: { readonly isOpen: boolean }
   /** Whether nothing runs the work again after a shutdown has interrupted it, as is the case for an action. */
   readonly isAtMostOnce?: boolean

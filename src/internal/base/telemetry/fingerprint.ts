@@ -1,4 +1,8 @@
-/** Separates what identifies the failure in a log entry from what varies between its occurrences. */
+/**
+ * Separates what identifies the failure in a log entry from what varies between its occurrences. When one bug fails
+ * thousands of jobs, their entries differ only in ids and numbers. Without those, `repeats.ts` can recognize the
+ * entries as repeats, and count them instead of flooding the log.
+ */
 import type * as Cause from "effect/Cause"
 import { sanitizeText } from "../diagnostics/sanitize.ts"
 import { isError } from "../platform/realms.ts"

@@ -1,4 +1,7 @@
-/** Helpers for defining and updating metrics. */
+/**
+ * Helpers for defining and updating metrics. They keep an update cheap, keep its exceptions from failing the measured
+ * work, and bound the number of label values.
+ */
 import type * as Context from "effect/Context"
 import * as Metric from "effect/Metric"
 import * as Record from "effect/Record"

@@ -1,4 +1,8 @@
-/** The references with which an application directs and configures its metrics, spans and logs. */
+/**
+ * The references with which an application directs and configures its metrics, spans and logs. Handlers and background
+ * work do not run in their caller's context. These settings are copied into theirs, so that their telemetry still goes
+ * where the application wants it.
+ */
 import * as Console from "effect/Console"
 import * as Context from "effect/Context"
 import * as ErrorReporter from "effect/ErrorReporter"

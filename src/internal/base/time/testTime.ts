@@ -1,7 +1,8 @@
 /**
- * Cooperation with Effect's `TestClock` (`docs/decisions/0037-loops-and-runtime.md`). `TestClock.adjust` waits only for the
- * fibers that it has woken, and only until they first wait for I/O. It would otherwise move the time past work that is
- * in progress.
+ * Cooperation with Effect's `TestClock` (`docs/decisions/0037-loops-and-runtime.md`). `TestClock.adjust` waits only for
+ * the fibers that it has woken, and only until they first wait for I/O. It would otherwise move the time past work that
+ * is in progress. For example, a test advances by an hour, a worker wakes and waits for the store, and the rest of the
+ * hour passes before its transaction has committed.
  *
  * Owner: each `TestClock` has one `TestTime` for its lifetime. No other clock has one.
  *

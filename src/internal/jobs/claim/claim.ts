@@ -1,16 +1,25 @@
 /**
- * Claims jobs of one type: it reads the type's settings and limits, and then runs a scan (`scan.ts`).
+ * Claims due jobs of one type, for workers and for `accept`. It reads whether the type is paused and how many jobs its
+ * limits allow, lets a scan (`scan.ts`) start that many, and tells the caller what to wait for before it tries again.
+ *
+ * Each concurrency key has its own queue, which a claim finds through a stored _marker_. A key whose jobs are delayed,
+ * or that is at a limit, loses its marker, and a later claim _restores_ it when the time has come
+ * (`storage/readyKeys.ts`).
+ *
+ * A wake-up must not be lost: a claim finds no job, a producer commits one, and only then does the caller begin to
+ * wait. Invariant 2 ends that wait at once.
  *
  * Owner: the calling fiber owns its transaction and its reservations, and clears the reservations on every exit path.
  *
- * 1. Fibers of one process skip the candidates that other fibers have reserved. After a conflict with another process, a claim
- *    starts at a random key, and at a random one of the first batches of each queue, so that the processes choose different jobs.
+ * 1. A claim _reserves_ its candidates in memory, and the other fibers of the process skip them. After a conflict with
+ *    another process, a claim starts at a random key, and at a random one of the first batches of each queue, so that
+ *    the processes choose different jobs.
  * 2. A caller that finds no job does not poll. It waits until the "pending" watch key differs from the value read in
  *    the same transaction as the queues, or until the wall clock reaches the next due time, even if the clock is
- *    adjusted. At `maxRunning`, it waits for the "changed" watch key instead. The end of every run changes that key, even in
- *    a process that does not know the limit.
- * 3. If more markers are due than one claim restores, claims continue with them even without a free slot. A key's delayed job
- *    would otherwise wait until the due times of other keys had been worked off, one batch per free slot.
+ *    adjusted. At `maxRunning`, it waits for the "changed" watch key instead. The end of every run changes that key,
+ *    even in a process that does not know the limit.
+ * 3. If more markers are due than one claim restores, claims continue with them even without a free slot. A key's
+ *    delayed job would otherwise wait until the due times of other keys had been worked off, one batch per free slot.
  */
 import * as Effect from "effect/Effect"
 import * as Random from "effect/Random"
@@ -45,9 +54,9 @@ export interface ClaimResult {
   readonly nextDueAt: number
   /** Whether the scan stopped at a limit, so that more jobs may be claimable immediately. */
   readonly hasMore: boolean
-  /** Whether the type or any key may have a limit, including the keys that are held, which no scan visits. */
+  /** Whether the type or any concurrency key may have a limit, even a key that this scan has not visited. */
   readonly mayBeLimited: boolean
-  /** The number of claims that other processes have ever made, plus a constant. */
+  /** A count that grows when other processes claim jobs. It is `undefined` without `countsRemoteClaims`. */
   readonly remoteClaims: number | undefined
   /** The type's current lease timeout. */
   readonly leaseTimeoutMillis: number
@@ -57,7 +66,10 @@ export interface ClaimResult {
 /** What a caller keeps of a scan in order to wait for more jobs. */
 export type ScanEnd = Pick<ClaimResult, "nextDueAt" | "observed" | "watch">
 
-/** Returns whether the caller wants the type's total of claims, or the history needs it to tell who has won a conflict. */
+/**
+ * Returns whether to read the counter of all claimed jobs. It shows whether other processes claim too, and so whether a
+ * conflict was with another worker or only with a producer.
+ */
 const needsTotal = ({ claims }: JobTypeRuntime, request: ClaimRequest): boolean =>
   request.countsRemoteClaims === true || claims.hasLost || claims.remoteClaims === undefined
 
@@ -88,7 +100,10 @@ export const prefetchClaim = (
     return [Settings.keyOf(jobScope), ...watchKeys, ...totalKeys, ...queueReads]
   })
 
-/** Reads what the type's limits allow. Only a concurrent claim conflicts with the count. An end makes it too high, which is safe. */
+/**
+ * Reads the number of running jobs, the "changed" watch key and the recent starts, as far as the type's limits need
+ * them. The count is a snapshot read: a run that ends meanwhile only makes it too high, which is safe.
+ */
 const readTypeLimits = (
   jobScope: JobScope,
   runtime: JobTypeRuntime,
@@ -154,6 +169,7 @@ export const claimJobs = Effect.fnUntraced(function*(
     return yield* Effect.as(restoreMarkers(jobScope, runtime, request), { ...empty, hasMore: true })
   }
   if (running >= maxRunning) return { ...empty, watch: runtime.changedWatch, observed: changed! }
+  // Two concurrent claims could otherwise both take the last free place.
   if (maxRunning < Infinity) tx.addReadConflict(Bytes.singleKeyRange(keys.transition("pending", "running")))
 
   const hasKeys = yield* ReadyKeys.hasKeys(jobScope)

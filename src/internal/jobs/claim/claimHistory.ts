@@ -1,6 +1,10 @@
 /**
- * What the claims of one job type in one tenant layer remember of each other. All of it is a hint, whose loss costs only time.
- * Its size does not depend on the number of keys.
+ * What a process remembers from one claim of a job type to the next, so that its claims serve the concurrency keys
+ * round-robin and conflict less with other processes. All of it is a hint, whose loss costs only time. Its size does
+ * not depend on the number of keys.
+ *
+ * A _marker_ is a stored key that says that a concurrency key may have due jobs in a _level_: a priority and a lane,
+ * such as that of new or of retried jobs. A level's _position_ is the marker after which the next claim continues.
  *
  * Owner: the job type's runtime.
  */
@@ -13,7 +17,7 @@ import { sameConcurrencyKey } from "../definition/model.ts"
 const MIN_SPREAD = 4
 const MAX_SPREAD = 64
 
-/** The bounds of the markers that a claim removes. From the lower one, three claims in a row remove none. */
+/** The bounds of `removals`. A scan rounds it down, so from the lower bound three claims in a row remove no marker. */
 const MIN_REMOVALS = 1 / 3
 const MAX_REMOVALS = 1_000
 
@@ -40,7 +44,7 @@ export class ClaimHistory {
   recentPositions: ReadonlyArray<Uint8Array> = []
   /** Whether a claim has conflicted since `remoteClaims` was read. */
   hasLost = false
-  /** Whether more markers were due than the latest claim could restore. */
+  /** Whether the latest claim has left markers unwritten whose time had come, because there were too many. */
   hasDueMarkers = false
   #localClaims = 0
   #lastKey: Tuple.Element | undefined
@@ -61,7 +65,10 @@ export class ClaimHistory {
     this.recentPositions = positions.map(([, marker]) => marker)
   }
 
-  /** Returns the lane of a key's latest job, if that is also the type's latest. Before any claim, all keys begin like the type. */
+  /**
+   * Returns the lane of a key's latest job, or `undefined` if it is unknown, because only the type's latest job is
+   * remembered. Before the first claim, it returns the initial `lastLane` for every key.
+   */
   lastLaneOf(concurrencyKey: Tuple.Element): Lane | undefined {
     return this.#localClaims === 0 || sameConcurrencyKey(concurrencyKey, this.#lastKey) ? this.lastLane : undefined
   }

@@ -1,6 +1,10 @@
 /**
- * The due jobs that this process leaves in the queue, because only another version of the application can run them. A
- * worker that postponed such a job as soon as it was due could always do so before a compatible worker claimed it.
+ * Remembers the due jobs that only another version of the application can run, so that the claims of this process
+ * _leave_ them in the queue for a while. Either their data cannot be decoded here, or their handler has _declined_
+ * them, as a workflow does whose code does not fit an execution's history.
+ *
+ * Postponing such a job is not enough. During a deploy, an old worker finds it and postpones it. When it is due again,
+ * the old worker is again the first to find it, and so a new worker may never get it.
  *
  * Owner: the job type runtime, with one set of jobs per model. All times are wall-clock times, like due times.
  *

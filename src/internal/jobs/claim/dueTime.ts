@@ -1,6 +1,10 @@
 /**
- * Samples how long the due jobs of a type have waited, for the gauges and the admin tools. PostgreSQL's views answer without a
- * process of the application, so they take their own sample in SQL (`backend/postgres/sql/views.ts`).
+ * Samples how long the due jobs of a type have waited, for the gauges and the admin tools. PostgreSQL's views answer
+ * without a process of the application, so they take their own sample in SQL (`backend/postgres/sql/views.ts`).
+ *
+ * Each concurrency key has its own queue, and there can be too many to read. The sample therefore takes a few keys from
+ * each table of `storage/readyKeys.ts`: _markers_ name the keys that may have due jobs, _wake entries_ those with a
+ * delayed job, and _holds_ those that wait at a limit.
  */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
@@ -16,7 +20,7 @@ const SAMPLED_KEYS = 8
 const readDueTimes = (jobScope: JobScope, concurrencyKey: Tuple.Element | undefined) =>
   Effect.map(readLevels(jobScope, concurrencyKey), (levels) => levels.map(({ first }) => first.scheduledAt))
 
-/** The bounds of the sample of holds: the versions of the definition's limits, and the holds under each. */
+/** Holds are grouped by the limits that the definition had. A sample reads this many groups, and holds of each. */
 const SAMPLED_VERSIONS = 4
 const SAMPLED_HOLDS = 8
 

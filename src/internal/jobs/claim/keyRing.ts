@@ -1,6 +1,10 @@
 /**
- * The ready markers of one level, as a ring that a claim walks from its process's position. The queue of the jobs without a
- * key has its place where the ring closes, so it is served once per round, like a key.
+ * Walks the concurrency keys round-robin, so that no key starves although a claim reads only a few of them.
+ *
+ * A key that may have due jobs has a stored _marker_ in their _level_ (their lane and priority). The markers of a level
+ * sort by the key's hash, and are read as a ring: with the keys A to E, a claim that stopped at C is followed by one
+ * that reads D, E, A and so on. The queue of the jobs without a key has its place where the ring closes, so it is
+ * served once per round, like a key.
  *
  * Owner: one claim. The position outlives it, in the job type's runtime.
  */
@@ -66,7 +70,10 @@ export class KeyRing implements Level {
     this.stops.push(...this.stops.splice(0, Math.floor(fraction * this.stops.length)))
   }
 
-  /** The position for the next claim. Among few keys it follows the last slot, so that the odd slots of a claim go round. */
+  /**
+   * The marker after which the next claim begins. If the whole ring was read, it is that of the queue that got the last
+   * job. When two keys share three slots, they thus alternate in getting two.
+   */
   get nextPosition(): Uint8Array {
     const last = this.isComplete
       ? this.lastServed

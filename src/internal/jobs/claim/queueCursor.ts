@@ -1,7 +1,11 @@
 /**
- * A cursor over the due jobs of one queue: that of a concurrency key, or that of the jobs without one. Within a lane, it merges
- * two indexes by priority and due time: immediate jobs, which are stored by read version, and scheduled jobs, which are stored
- * by due time. All its reads are snapshot reads.
+ * Gives a claim the due jobs of one queue in the order in which they should start. The queue is that of a concurrency
+ * key, or that of the jobs without one. All reads are snapshot reads, so that looking at a queue does not conflict with
+ * its producers.
+ *
+ * A queue is divided into _lanes_, such as new and retried jobs, and a _level_ is one priority of one lane. Within a
+ * lane, the cursor merges two indexes by priority and due time: immediate jobs, which were added without a delay and
+ * are stored by versionstamp, and scheduled jobs, which are stored by due time.
  *
  * Immediate jobs are always due, so clocks affect only how the two indexes interleave. If an immediate job has a later
  * due time than a job of the same priority that was committed after it, the cursor uses the earlier time for both. A
@@ -194,8 +198,8 @@ export class QueueCursor {
   }
 
   /**
-   * Makes each lane start at a random batch among its first `count` entries of one priority, and wrap around. `random` is
-   * between 0 and 1.
+   * Makes each lane start at a random batch among its first `count` entries of one priority, and wrap around, so that
+   * competing processes claim different jobs. `random` is between 0 and 1.
    */
   spread(count: number, batchSize: number, random: number): void {
     this.#reordered = new Map()
@@ -268,7 +272,7 @@ export class QueueCursor {
     )
   }
 
-  /** Buffers the due entries of a page. A scheduled job that is not due ends its priority. */
+  /** Buffers the due entries of a page. After a scheduled job that is not due, it skips to the next priority. */
   #buffer(range: SortedRange, page: Page, isLastPage: boolean): void {
     const { index, lane } = range
     const now = this.#jobScope.tx.timeMillis
@@ -287,7 +291,7 @@ export class QueueCursor {
         entries.push(entry)
         continue
       }
-      // A job that only a fixed due time leaves out is due for every other claim.
+      // Only `fixedDueAt` excludes this job. Other claims can take it, so its level must not count as exhausted.
       if (!isScheduled || scheduledAt <= now) this.leave(entry)
       else this.laterEntries.push(entry)
       if (isScheduled) skipUntil = nextPriorityStart(index, elements)

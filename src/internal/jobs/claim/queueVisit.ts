@@ -1,8 +1,13 @@
 /**
- * One claim's view of one queue: its due jobs, its running jobs, and the limits of its concurrency key.
+ * One claim's view of one queue: its due jobs, its running jobs, and the limits of its concurrency key. The claim asks
+ * it how many more jobs the key may start.
  *
- * Owner: the claim. A visit reads from the snapshot, and adds conflicts only for what the claim then relies on. Claims that look at
- * the same key without taking a job from it therefore do not conflict.
+ * Claims find a key through its _markers_, one for each _level_ (lane and priority) that may have due jobs. To spare
+ * later claims a useless visit, this one can replace a marker: by a _wake entry_, which brings it back when the next
+ * job is due, or by a _hold_, which does so when the key's limit has room again (`storage/readyKeys.ts`).
+ *
+ * Owner: the claim. A visit reads from the snapshot, and adds conflicts only for what the claim then relies on. Claims
+ * that look at the same key without taking a job from it therefore do not conflict.
  */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
@@ -99,7 +104,7 @@ export class QueueVisit {
     const next = this.cursor.laterEntries.find((entry) => isSameLevel(entry, marker))
     this.cursor.addReadConflicts(marker)
     ReadyKeys.clearMarker(this.#jobScope, marker.key)
-    // The job's own entry may have been consumed by a process whose clock is ahead.
+    // A process whose clock is ahead may already have consumed the wake entry that was written with the job.
     if (next !== undefined) ReadyKeys.setWakeEntry(this.#jobScope, this.concurrencyKey!, marker, next.scheduledAt)
   }
 

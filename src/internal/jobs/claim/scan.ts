@@ -1,6 +1,10 @@
 /**
- * One claim's pass over the due jobs: it tries the jobs that `selection.ts` chooses, starts those that can run, and then settles
- * the markers of the keys that it has visited.
+ * One claim's pass over the due jobs: it reads the jobs that `selection.ts` chooses, starts those that can run, and
+ * gets the others out of the way.
+ *
+ * Each concurrency key has its own queue, which claims find through a stored _marker_. At its end, the scan removes the
+ * markers of the queues without due jobs, and _holds_ the keys that are at a limit: it takes their markers away until
+ * the limit has room (`storage/readyKeys.ts`). Later claims would otherwise visit these keys in vain.
  *
  * Owner: one transaction attempt.
  *
@@ -8,11 +12,13 @@
  *    transactions that claim the same job conflict and one of them retries, so a job never has two lease owners.
  * 2. A job with undecodable data is postponed and eventually becomes dead, so it does not block its queue. A job with a
  *    damaged row is skipped. An orphaned queue entry is cleared (`storage/indexes.ts`).
- * 3. A job that is held back after a lease expiry (`worker/poisonIsolation.ts`) moves to the lane of suspects. Any other job that
- *    is held back ends the scan of its lane.
+ * 3. A job that is held back after a lease expiry, because it may have crashed a process (`worker/poisonIsolation.ts`),
+ *    moves to the _lane_ of suspects, a separate part of its queue. Any other job that is held back ends the scan of
+ *    its lane.
  * 4. A due job that needs another version of the application is left to other workers for a while (`declinedJobs.ts`).
- * 5. A scan that leaves slots free has held every key that it found at a limit, so the end of a run wakes the workers. A scan
- *    that fills its slots leaves the markers of the keys that it has served, which have often room again at the next visit.
+ * 5. A scan that leaves slots free has held every key that it found at a limit, so the end of a run wakes the workers.
+ *    A scan that fills its slots does not hold the keys that it has served, because they often have room again at the
+ *    next visit.
  */
 import * as Effect from "effect/Effect"
 import type * as Random from "effect/Random"
@@ -45,7 +51,10 @@ const MAX_SPREAD_ROWS = 640
 /** Maximum number of entries that one transaction postpones, clears or leaves. The next scan continues the work. */
 const MAX_DEQUEUED_UNCLAIMED = 200
 
-/** Number of suspects that a scan finds held back before it leaves their lane. A later one may be of another stage. */
+/**
+ * Number of held-back suspects after which a scan gives up their lane. It does not stop at the first, because a suspect
+ * with fewer lease expiries may still be allowed to run.
+ */
 const MAX_HELD_SUSPECTS = 16
 
 /** Maximum job data that one transaction claims, in bytes, so that reading it fits in the five-second transaction limit. */
@@ -59,11 +68,11 @@ const REVISIT_MILLIS = 1_000
 
 export interface ClaimRequest {
   readonly limit: number
-  /** The part of `limit` for which the caller has no free handler. A type with limits leaves it out. */
+  /** The part of `limit` for which the caller has no free handler yet. It is not claimed if the type has limits. */
   readonly prefetched?: number
   /** The latest due time to claim, in milliseconds since the epoch. It defaults to the current time. */
   readonly maxScheduledTime: number | undefined
-  /** The slots that the caller's jobs occupy. Without them, the lanes are served round-robin. */
+  /** The number of jobs that the caller already has from each lane. Without it, the lanes are served round-robin. */
   readonly slots?: LaneSlots
   /** The number of jobs that may get their slot by round-robin (`selection.ts`). The default is 1. */
   readonly roundRobinSlots?: number
@@ -295,7 +304,8 @@ export class Scan {
       visit.markers.map((marker) => ({ visit, marker, isExhausted: visit.cursor.isExhausted(marker) }))
     )
     const exhausted = stops.filter(({ isExhausted }) => isExhausted)
-    // Steady producers would starve a claim that kept removing markers. The cursors do not show the jobs that the scan has queued.
+    // A removal conflicts with the key's producers, so a retry removes nothing, or they could starve it. Nor does a
+    // scan that has itself queued a job: the cursors do not show that job, so its queue only seems empty.
     const mayRemove = attempt.conflicts === 0 && !hasQueuedJobs
     const maxRemovals = this.#claimed.length === 0 ? Infinity : Math.floor(runtime.claims.removals)
     attempt.removals = mayRemove ? Math.min(exhausted.length, maxRemovals) : 0

@@ -1,14 +1,21 @@
 /**
- * Chooses the jobs of one claim among the queues of a type.
+ * Chooses the jobs of one claim, so that the concurrency keys of a type share a worker's free slots fairly. If one
+ * customer adds a million jobs and another then adds one, that job does not wait for the million.
+ *
+ * Each key has its own queue, which is divided into _lanes_, such as new and retried jobs. A _level_ is one priority of
+ * one lane. Stored _markers_ name the keys that may have due jobs in a level, and claims walk them as a _ring_
+ * (`keyRing.ts`). To _visit_ a key is to read its first jobs, its running count and its limits.
  *
  * Owner: the claim, which discards the selection when its transaction ends.
  *
  * 1. For each slot, every lane proposes a job of its highest priority, and `LaneShares` chooses among the lanes.
- * 2. Within a level, the slot goes to the queue with the fewest running jobs among those that the claim has visited, and among
- *    equal ones to the first in the ring. With plain round-robin, a key with slow jobs would come to hold every slot.
- * 3. A few slots go by round-robin instead, or a key would wait for as long as one of its jobs runs while other keys have none.
- * 4. A claim visits `VISITS` keys of a level, and more only if they lack jobs. Its cost therefore depends neither on a backlog
- *    nor on the number of keys, apart from markers that it removes, which no later claim sees again.
+ * 2. Within a level, the slot goes to the queue with the fewest running jobs among those that the claim has visited,
+ *    and among equal ones to the first in the ring. With plain round-robin, a key with slow jobs would come to hold
+ *    every slot.
+ * 3. A few slots go by round-robin instead, or a key would wait for as long as one of its jobs runs while other keys
+ *    have none.
+ * 4. A claim visits `VISITS` keys of a level, and more only if they lack jobs. Its cost therefore depends neither on a
+ *    backlog nor on the number of keys, apart from markers that it removes, which no later claim sees again.
  */
 import * as Effect from "effect/Effect"
 import type * as Random from "effect/Random"
@@ -24,6 +31,7 @@ import { KeyRing, positionAt, type Stop } from "./keyRing.ts"
 import type { QueueEntry } from "./queueCursor.ts"
 import { QueueVisit } from "./queueVisit.ts"
 
+/** The number of keys of a level that a claim visits at first. */
 export const VISITS = 8
 
 /** The number of keys after which a claim ends, so that it stays short. */
@@ -196,8 +204,8 @@ export class Selection {
   }
 
   /**
-   * Returns a queue's next job for a slot of `lane`. The last start that a key's limit allows is shared among the key's own
-   * lanes instead, because the lane that reached the key first would get it every time.
+   * Returns a queue's next job for a slot of `lane`. If the key's limit allows only one more start, its lanes alternate
+   * instead. With a limit of 1, for example, its new jobs could otherwise keep its retries from ever running.
    */
   #chooseEntry(visit: QueueVisit, lane: Lane): QueueEntry {
     const { history, isLaneOpen, random } = this.#rules

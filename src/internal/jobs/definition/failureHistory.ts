@@ -1,6 +1,10 @@
 /**
- * The times and errors of the failed attempts of a job's current run, in a bounded number of bytes. A history that is too large
- * drops the failures that its neighbours predict best. It always keeps the first one and the last two.
+ * Stores the times and errors of a job's failed attempts, from which any process can rebuild the state of its retry
+ * `Schedule` (`retry.ts`).
+ *
+ * The history is part of the job's row, so its size is bounded. One that is too large drops the failures that can best
+ * be estimated from their neighbours, such as the middle one of three equal errors a minute apart. It always keeps the
+ * first failure and the last two.
  */
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"

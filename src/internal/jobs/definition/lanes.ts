@@ -1,8 +1,11 @@
 /**
- * The lanes of the pending queue, and how they share the slots of a job type. Each lane is in claim order.
+ * A queue of pending jobs is divided into _lanes_, so that one kind of job cannot starve another: a flood of retries,
+ * for example, does not hold up new jobs. This module decides which lane gets a worker's next free slot. Each lane is
+ * in _claim order_: by priority, and then by due time.
  *
  * - `woken`: workflow executions that continue, or have been interrupted.
- * - `suspect`: jobs that poison-job isolation has held back. They wait here so that scans need not read past them.
+ * - `suspect`: jobs that are held back because they may have crashed a process. They wait here so that claims need not
+ *   read past them.
  * - `retried`: jobs whose last attempt has failed.
  * - `new`: all others.
  */

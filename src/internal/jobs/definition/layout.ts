@@ -1,7 +1,7 @@
 /**
- * The space of a job type, and its indexes, counters and watch keys. A table that only one module writes is declared in
- * that module, beside its codec. The type and the id are each a single tuple element, so the prefix of one type or job
- * never contains the keys of another.
+ * Declares where a job type's indexes, counters and watch keys lie in the store, for all modules that use them. A table
+ * that only one module writes is declared in that module, beside its codec. The type and the id are each a single tuple
+ * element, so the prefix of one type or job never contains the keys of another.
  */
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
@@ -25,7 +25,7 @@ export const STATES = ["pending", "running", "finished", "dead"] as const
  */
 export type State = (typeof STATES)[number]
 
-/** A lane and a priority. Within a level, the queues of a type share the slots. */
+/** A lane, such as that of new or of retried jobs, and a priority. Within a level, the queues share the slots. */
 export interface Level {
   readonly lane: Lane
   readonly priority: number
@@ -37,7 +37,7 @@ export interface Level {
  */
 export const levelColumns = ({ lane, priority }: Level) => [LANES.indexOf(lane), 0 - priority] as const
 
-/** Reverses `levelColumns`. The entry of an unknown lane is an orphan. */
+/** Reverses `levelColumns`. An unknown lane reads as `"new"`. No job's row matches such an entry. */
 export const toLevel = (lane: number, negatedPriority: number): Level => ({
   lane: LANES[lane] ?? "new",
   priority: 0 - negatedPriority

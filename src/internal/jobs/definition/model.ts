@@ -1,4 +1,10 @@
-/** The runtime model of a job type: its validated options, its codec and its keys in a tenant. */
+/**
+ * The _model_ of a job type: what `Jobs.make` builds from its options, validated and with the defaults applied.
+ * Internal code takes a model instead of the public definition, so workflows and durable actions can run as jobs too.
+ *
+ * The module also has what all operations on jobs share: `JobScope`, the checks of ids and options, and the encoding of
+ * data.
+ */
 import type * as Context from "effect/Context"
 import * as DateTime from "effect/DateTime"
 import * as Duration from "effect/Duration"
@@ -153,7 +159,7 @@ interface Prioritized {
 export const compareClaimOrder = (a: Prioritized, b: Prioritized): number =>
   b.priority - a.priority || a.scheduledAt - b.scheduledAt
 
-/** Returns whether the claims of a lane are starts, to which rate limits apply. */
+/** Returns whether rate limits apply to a lane. For a workflow, they count only the starts of new executions. */
 export const isRateLimited = ({ isResumable }: JobTypeModel, lane: Lane): boolean => lane === "new" || !isResumable
 
 export const LEASE_TIMEOUT = Options.finiteDuration(MIN_LEASE_TIMEOUT_MILLIS)

@@ -1,4 +1,7 @@
-/** What the layers of a job type register in a dry run. */
+/**
+ * `Deployment.check` builds the application's layers without starting them. Workers and schedules then register here,
+ * so that the check can compare the stored jobs and schedules with the code that would run them.
+ */
 import { Registry } from "../../base/runtime/dryRun.ts"
 import type { JobTypeModel } from "./model.ts"
 

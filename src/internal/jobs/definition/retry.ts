@@ -1,8 +1,9 @@
 /**
  * Decides whether and when a failed job runs again.
  *
- * The state of a `Schedule` is in a closure, and cannot be stored. Any process rebuilds it by replaying one step for each earlier
- * failure, with the time and the error from the job's history. The schedule then decides as it would in `Effect.retry`.
+ * The state of a `Schedule` is in a closure, and cannot be stored. Any process rebuilds it by replaying one step for
+ * each earlier failure, with the time and the error from the job's history. The schedule then decides as it would in
+ * `Effect.retry`.
  */
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
@@ -49,7 +50,10 @@ export interface Retry {
   readonly failures: Uint8Array | undefined
 }
 
-/** Returns the failures to replay before the last one of `history`. Beyond `maxSteps`, it leaves out all but the latest of the rest. */
+/**
+ * Returns the failures to replay before the last one of `history`. If there are too many for `maxSteps`, it returns the
+ * first ones and the most recent: with 4 steps and 9 failures, those of the attempts 1, 2 and 8.
+ */
 const earlierFailures = (history: ReadonlyArray<Failure>, maxSteps: number): ReadonlyArray<Failure> => {
   const { attempt: latest } = history.at(-1)!
   const count = Math.min(latest, maxSteps) - 1
@@ -78,7 +82,8 @@ const replay = Effect.fnUntraced(function*(model: JobTypeModel, history: Readonl
     Effect.provideService(Effect.forEach(earlier, run, { discard: true }), References.MinimumLogLevel, "None")
   let step = yield* Schedule.toStep(model.retry)
   const exit = yield* Effect.exit(replayEarlier((failure) => step(failure.millis, errors.get(failure.error))))
-  // No earlier step has ended the retries. So the schedule has changed, or it reads what a snapshot lacks.
+  // These steps succeeded originally, or the job would be dead. So the schedule has changed, or it reads a field that
+  // the stored copies of the errors lack. The current error then stands in for them.
   if (Exit.isFailure(exit)) {
     step = yield* Schedule.toStep(model.retry)
     yield* replayEarlier(({ millis }) => Effect.exit(Effect.suspend(() => step(millis, error))))

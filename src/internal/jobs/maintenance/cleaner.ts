@@ -1,14 +1,17 @@
 /**
- * The cleaner removes finished and dead jobs after their retention.
+ * The cleaner removes finished and dead jobs after their retention, so that the store does not grow without bound. If
+ * the cleaners of all processes simply took the oldest jobs, they would read the same ones, and all but one would
+ * conflict. They therefore divide the work.
  *
  * Owner: its caller, which is usually a type's maintenance loop (`rescuer.ts`). Every process may run one.
  *
- * 1. A cleaner takes a range of the expired jobs by moving a stored cursor past it, and then removes these jobs. Cleaners
- *    therefore work in parallel, and do not read each other's jobs.
- * 2. A cleaner that conflicts over the cursor takes what is left of the range that it has read, or pauses if nothing is.
- *    Ranges start small and grow only with success, so that processes which start together read little in vain.
- * 3. A cleaner that starts returns the cursor to the oldest job, unless that was done within `PASS_MILLIS`. It so finds the
- *    ranges of processes that have died. A wrong clock only makes cleaners take the same jobs, and their removals conflict.
+ * 1. A cleaner takes a range of the expired jobs by moving a stored cursor past it, and then removes these jobs.
+ *    Cleaners therefore work in parallel, and do not read each other's jobs.
+ * 2. A cleaner that conflicts over the cursor takes what is left of the range that it has read, or pauses if nothing
+ *    is. Ranges start small and grow only with success, so that processes which start together read little in vain.
+ * 3. A cleaner that starts returns the cursor to the oldest job, unless that was done within `PASS_MILLIS`. It so finds
+ *    the ranges of processes that have died. A wrong clock only makes cleaners take the same jobs, and their removals
+ *    conflict.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -137,7 +140,8 @@ export const clean = Effect.fnUntraced(function*(
   const upTo = Math.floor((yield* Clock.currentTimeMillis) - getRetentionMillis(model, state))
   if (!Number.isSafeInteger(upTo)) return
   let limit = FIRST_RANGE_JOBS
-  // Otherwise jobs that are slow to fail could keep a cleaner from ever getting past them.
+  // Only the first range may return the cursor to the oldest job. Otherwise, jobs whose removal fails slowly could keep
+  // a cleaner from ever getting past them.
   let mayRestart = true
   let pauseMillis = FIRST_PAUSE_MILLIS
   const take = retryUntilSuccess(

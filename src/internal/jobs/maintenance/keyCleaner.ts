@@ -1,10 +1,10 @@
 /**
- * Deletes the rows that concurrency keys no longer need: running counts that are zero, rate logs whose window has passed, and
- * pauses that have ended. Every job can have a different key, so they would otherwise accumulate. It also deletes the past
- * and the emptied counts of delayed jobs. A type's maintenance loop runs the cleaner (`rescuer.ts`).
+ * Deletes the rows that concurrency keys no longer need: running counts that are zero, rate logs whose window has
+ * passed, and pauses that have ended. Every job can have a different key, so they would otherwise accumulate. It also
+ * deletes the past and the emptied counts of delayed jobs. A type's maintenance loop runs the cleaner (`rescuer.ts`).
  *
- * A deletion conflicts with a claim of its key. The cleaner then leaves that batch to its next pass, in which the busy keys are
- * a smaller part of what it finds. `runBatches` would instead repeat the batch until it commits.
+ * A deletion conflicts with a claim of its key. The cleaner then leaves that batch to its next pass, in which the busy
+ * keys are a smaller part of what it finds. `runBatches` would instead repeat the batch until it commits.
  */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
@@ -47,7 +47,10 @@ export const readKeyWork = ({ keys, tx }: Pick<JobScope, "keys" | "tx">): Effect
     })
   )
 
-/** Handles the rows from `begin` on, and calls `onPage` with the key at which the next batch begins, if there is one. */
+/**
+ * Handles a page of rows from `begin` on. It passes them to `onPage` first, so that the next batch can begin after them
+ * even if this one conflicts.
+ */
 type Batch = (
   jobScope: JobScope,
   begin: Uint8Array | undefined,

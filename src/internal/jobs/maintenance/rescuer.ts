@@ -1,6 +1,10 @@
 /**
- * The maintenance loop of a job type. As the rescuer, it returns jobs with expired leases to pending or marks them dead.
- * As the cleaner, it removes finished and dead jobs after their retention.
+ * The maintenance loop of a job type. As the rescuer, it returns jobs with expired leases to pending or marks them
+ * dead. As the cleaner, it removes finished and dead jobs after their retention.
+ *
+ * Each heartbeat of a lease replaces its _heartbeat key_, and these keys sort in commit order. The rescuer must not
+ * mistake an outage for a crash: the store is down for a minute, no worker can renew its lease, and on its return every
+ * running job would be started a second time. Invariant 6 prevents that.
  *
  * Owner: one fiber per job type and tenant layer, in the tenant's scope. Workers, `accept` and subscriptions start it.
  *
@@ -13,17 +17,18 @@
  * 2. Each batch is bounded in jobs and bytes. A failed batch is retried with a smaller size, and batches grow again
  *    while they succeed. A checkpoint is dropped only after a batch finds no more heartbeat keys up to it. Unreadable
  *    rows are skipped.
- * 3. A batch reads each lease record and the rows of its jobs, so it conflicts with a heartbeat that commits first. The owner that
- *    sent the heartbeat keeps its lease.
+ * 3. A batch reads each lease record and the rows of its jobs, so it conflicts with a heartbeat that commits first. The
+ *    owner that sent the heartbeat keeps its lease.
  * 4. The loop ends when this process no longer uses the type, no job is running, and no job awaits removal under an
  *    explicitly configured retention.
- * 5. Each iteration also checks for unresolved outcome records, and starts the background resolver if it finds any
- *    (`storage/dependents.ts`).
+ * 5. Each iteration also checks for ended jobs whose dependents have not all been updated, and starts the background
+ *    resolver if it finds any (`storage/dependents.ts`).
  * 6. The checkpoints are dropped after a failure of the store, during which owners could not renew their leases, and
  *    after a change of the store, which can bring replaced heartbeat keys back. If the store refuses a batch, they are
  *    dropped only when it accepts writes again.
- * 7. A short-lived process outlives no checkpoint. `runUntilIdle` therefore stores one, with a wall-clock time, for its
- *    next call in any process. Only this compares the clocks of two processes, and the loop never reads that row.
+ * 7. A short-lived process exits before its checkpoint is a lease timeout old. `runUntilIdle` therefore stores one,
+ *    with a wall-clock time, for its next call in any process. Only this compares the clocks of two processes, and the
+ *    loop never reads that row.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -81,7 +86,10 @@ interface RescuerState {
   readonly checkpoints: Array<Checkpoint>
   /** Tracks the versionstamp of the last timeout change. */
   readonly timeoutChange: ChangeTimer
-  /** The epoch in which the checkpoints were recorded, or `undefined` after a failure of the store. */
+  /**
+   * The store's epoch when the checkpoints were recorded. It changes when the store has lost commits. It is `undefined`
+   * after a failure of the store.
+   */
   epoch: number | undefined
   /** The monotonic time after which the next iteration is late. */
   lateAtMillis: number
@@ -179,8 +187,9 @@ const rescueBatch = (runtime: JobTypeRuntime, state: Pick<RescuerState, "epoch">
   })
 
 /**
- * Returns the stored checkpoint and its expiry. It is replaced if it covers no running job, if the lease timeout has changed
- * since, if its time is in the future, or if it is `spent`.
+ * Returns the stored checkpoint and its expiry, or `undefined` if no job is running. It is replaced if it covers no
+ * running job, if the lease timeout has changed since, if its time is in the future, or if its stamp is `spent`, which
+ * means that its jobs have just been rescued.
  */
 const updateCheckpoint = Effect.fnUntraced(function*(jobScope: JobScope, spent: Uint8Array | undefined) {
   const { keys, tx } = jobScope

@@ -1,4 +1,8 @@
-/** Scans of a job type's index in bounded transactions, for the rescuer and the cleaner. */
+/**
+ * Works through an index of jobs in bounded transactions, for the rescuer (expired leases) and the cleaner (jobs past
+ * their retention). A handled entry leaves the index, so each batch reads from the start again. The entries of damaged
+ * jobs stay, and `skip` counts them so that they do not block the rest.
+ */
 import * as Effect from "effect/Effect"
 import { constVoid } from "effect/Function"
 import type * as Tuple from "../../../Tuple.ts"
@@ -42,7 +46,7 @@ export const processEntries = Effect.fnUntraced(function*(
   return { skip }
 })
 
-/** Runs batches until they find no more entries, or the work gate closes. */
+/** Runs batches until they find no more entries, or the tenant stops work, as in a pause. */
 export const sweep = (
   { keys, tenant }: JobTypeRuntime,
   model: JobTypeModel,

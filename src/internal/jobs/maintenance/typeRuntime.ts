@@ -1,6 +1,7 @@
 /**
- * The in-process state of one job type in one tenant layer: the shared watches, the history of its claims
- * and the background fibers.
+ * What the workers, schedules and subscriptions of one job type share in a tenant layer: one set of watches, the
+ * history of their claims, and one maintenance loop, which expires leases and removes old jobs. They are the runtime's
+ * _users_. A _model_ is the validated options of one `Jobs.make`, and a type can have several.
  *
  * Owner: the users of the runtime and its maintenance loop. No fiber outlives the tenant layer.
  *

@@ -1,13 +1,14 @@
 /**
- * Bulk removal and requeueing. The work is split into passes, each a bounded transaction that sees the jobs as they are
- * at that time. Jobs that are added meanwhile may or may not be included.
+ * Implements `removeAll` and `requeueAll`. They can cover more jobs than fit in a transaction, so the work is split
+ * into passes, each a bounded transaction that sees the jobs as they are at that time. Jobs that are added meanwhile
+ * may or may not be included.
  *
  * The scan stops at the entry that was last when the operation started. Otherwise a requeued job that fails again
  * immediately would reappear at the end, and the operation would never finish.
  *
- * The scan's order ignores dependencies, so a job's selected relatives are changed before it. For a requeue those are its
- * parents, because a job cannot be requeued while its parent is dead. For a removal they are its dependents,
- * which would otherwise die or run, even if they depend on it through jobs that are not selected.
+ * The scan's order ignores dependencies, so a job's selected relatives are changed before it. For a requeue those are
+ * its parents, because a job cannot be requeued while its parent is dead. For a removal they are its dependents, which
+ * would otherwise die or run, even if they depend on it through jobs that are not selected.
  */
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"

@@ -1,6 +1,10 @@
 /**
- * Isolates the public operations on a job from other fibers of the same transaction. A change of one job also writes its
- * parents, its dependents and the rows of its key, so operations on different jobs must not interleave either.
+ * Runs the public operations on jobs one at a time within a transaction. Conflicts protect only against other
+ * transactions: two fibers of the same one could both read a job's row, and the second write would undo the first. A
+ * change of one job also writes its parents, its dependents and the rows of its concurrency key, so operations on
+ * different jobs must not interleave either.
+ *
+ * Each operation prefetches its row before it waits, so that concurrent ones still share a round trip.
  */
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"

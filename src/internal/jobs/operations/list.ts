@@ -1,5 +1,6 @@
 /**
- * Counts and lists the jobs of a type with snapshot reads, which cause no conflicts. Also removes the oldest dead jobs.
+ * Implements `counts` and `list`. They use snapshot reads, so that inspecting a busy job type does not conflict with
+ * its workers. The module also removes the oldest dead jobs.
  */
 import * as Arr from "effect/Array"
 import type * as DateTime from "effect/DateTime"
@@ -143,7 +144,10 @@ interface BoundedListOptions extends ListOptions {
   readonly upTo?: string | undefined
 }
 
-/** Returns the keys of the rows of the jobs that lease records name, in order. Some of those runs may have ended. */
+/**
+ * Running jobs have no index, so this returns the row keys of the jobs that the stored leases name, in order. Some of
+ * those runs may have ended.
+ */
 const readLeasedEntries = (jobScope: JobScope) =>
   Effect.map(readLeases(jobScope), (records) => {
     const entries = records.flatMap(({ value }) => value.jobIds).map((id) => ({ key: jobScope.keys.job(id), id }))

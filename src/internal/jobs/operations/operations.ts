@@ -1,6 +1,7 @@
 /**
- * The transaction effects on a single job, for producers and lease owners. Each operation validates all of its input
- * before it writes.
+ * The public operations on a single job: by its id, such as `add` and `remove`, and for the owner of its lease, such as
+ * `update` and `finish`. They run in the caller's transaction. Each validates all of its input before it writes, so the
+ * caller can catch its error and still commit. The transitions themselves are in `storage/stateMachine.ts`.
  */
 import type * as Context from "effect/Context"
 import type * as DateTime from "effect/DateTime"
@@ -218,7 +219,7 @@ export const addInScope = Effect.fnUntracedEager(function*(
   const bytes = yield* encodeToStore(jobScope, id, data)
   const identity = origin.identity ?? StateMachine.identifyJob(jobScope, id, bytes)
   const onEnd = input?.onEnd === undefined ? undefined : yield* resolveContinuation(jobScope, id, input.onEnd, bytes)
-  // An id that must be new almost always is, so a transaction's first add needs no read.
+  // The id is almost always new, so a transaction's first add assumes that and saves a read. It is validated later.
   if (ifExists === "error" && parents.length === 0 && !jobScope.tx.hasSpeculated) {
     speculate(jobScope.tx, Bytes.singleKeyRange(jobScope.keys.job(id)), undefined)
   }
@@ -255,7 +256,8 @@ export const addInScope = Effect.fnUntracedEager(function*(
   }
   if (ifExists === "error") return yield* new JobExists({ type: model.type, id })
   if (ifExists !== "resubmit") return "ignored"
-  // A delay of 0 gives no time, so that a due job keeps its place. It must still end the wait of a delayed run.
+  // `delay: 0` leaves `scheduledAt` undefined, so that a job that is already due keeps its place in the queue. A job
+  // that is scheduled for later must still become due now.
   const endsWait = input?.delay !== undefined && ((row.resubmit ?? row).scheduledAt ?? now) > now
   const dueAt = scheduledAt ?? (endsWait ? now : undefined)
   yield* StateMachine.resubmit(jobScope, id, row, { scheduledAt: dueAt, data: bytes, onEnd, identity })

@@ -1,6 +1,7 @@
 /**
- * Admin operations on schedules. They are transaction effects on the stored row, so they work in any process, whether
- * or not it runs the schedule.
+ * Lets an operator pause, resume, reset, remove or trigger a cron schedule. The operations only change the schedule's
+ * stored row, so they work in any process. Even `run` adds no job: it stores a request for a process that runs the
+ * schedule, because only that has the code for the job's data.
  */
 import * as Effect from "effect/Effect"
 import { RefusedByTarget } from "../../base/diagnostics/invalidOption.ts"
@@ -37,7 +38,10 @@ const updateRow = (update: (row: Row, nowMillis: number) => Row) =>
     Effect.sync(() => Schedules.of(keys).set(tx, [name], update(row, tx.timeMillis)))
   )
 
-/** Returns the row of a schedule that restarts at `nowMillis`, with nothing to catch up. */
+/**
+ * Returns the row of a schedule that restarts at `nowMillis`. All earlier occurrences count as handled, also those of
+ * the previous cron expressions (`displaced`), which old processes may still run.
+ */
 const restartAt = (row: Row, nowMillis: number): Row => ({
   ...row,
   sinceMillis: nowMillis,

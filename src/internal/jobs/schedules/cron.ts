@@ -13,8 +13,9 @@
  * 4. If the data for an occurrence cannot be produced, the failure is logged and that occurrence gets no job. Other
  *    occurrences are not affected.
  * 5. A running process does not recreate a row that was removed. The schedule stays inactive until a layer with its
- *    name starts. The exception is a row that disappears together with a change of the store, which has lost it.
- * 6. A process that finds an occurrence handled by another one checks the next occurrence late (`worker/claimBackoff.ts`).
+ *    name starts. The exception is a row that the store has lost, which shows in a new `epoch`.
+ * 6. A process that finds an occurrence handled by another one checks the next occurrence late
+ *    (`worker/claimBackoff.ts`).
  */
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
@@ -74,7 +75,10 @@ const MAX_OCCURRENCES_PER_TRANSACTION = 100
  */
 const RUN_AGAIN_FRACTION = 0.6
 
-/** Occurrences can be rare, so one loss multiplies the delay by enough to reach its limit on a remote store. */
+/**
+ * The factor by which a process's delay grows when another one has handled an occurrence first. Occurrences can be
+ * rare, so it is large enough to reach the longest delay at once on a remote store.
+ */
 const LOSS_FACTOR = 250
 
 /** The state that a schedule's fiber carries from one iteration to the next. */
@@ -331,7 +335,7 @@ const startCron = (runtime: JobTypeRuntime, model: JobTypeModel, schedule: CronS
   })
   const check = Effect.map(isDue, (hasWork) => hasWork ? [`${label} is due`] : [])
   const loop = backgroundLoop({ component: "jobs", name: label }, runtime.tenant.gate.whenOpen(iteration))
-  // The timers of a process that was frozen can have stood still.
+  // The timers of a frozen process can stand still, so the loop may be sleeping past an occurrence.
   const wake = Effect.map(Clock.currentTimeMillis, (now) => {
     if ((last?.wakeAtMillis ?? Infinity) <= now) runtime.schedulesWatch.wakeAll()
   })

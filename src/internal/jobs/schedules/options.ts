@@ -1,4 +1,7 @@
-/** The options of a schedule and their validation. */
+/**
+ * The options of `layerCron`. They are validated when the layer is built, so that a mistake shows before the first
+ * occurrence.
+ */
 import * as Duration from "effect/Duration"
 import * as Result from "effect/Result"
 import * as Options from "../../base/options/options.ts"

@@ -1,6 +1,7 @@
 /**
- * The stored row of a schedule: its watermark, whether it is paused, and its requested runs. Times are in milliseconds
- * since the epoch.
+ * The stored row of a cron schedule, through which the processes that run it agree on which occurrences still need a
+ * job. It also holds an operator's pause and requested runs. A schedule's jobs have the ids `[name, time]`, so the row
+ * refers to a job by its time. Times are in milliseconds since the epoch.
  */
 import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
@@ -12,12 +13,14 @@ import * as Value from "../../store/table/value.ts"
 import { JobType } from "../definition/layout.ts"
 import type { JobScope } from "../definition/model.ts"
 
-/** An expression whose row another one has taken over. During a rolling deploy, processes still run it. */
+/**
+ * The progress of a cron expression that the schedule had before. During a rolling deploy, old processes still run it.
+ */
 const Displaced = Schema.Struct({
   identity: Schema.String,
   sinceMillis: Value.Time,
   watermarkMillis: Value.Time,
-  /** The expression is retired once the row's heartbeat has reached this time. */
+  /** Once the row's heartbeat has reached this time, the expression no longer catches up if it returns. */
   overdueMillis: Value.Time
 })
 
@@ -67,7 +70,7 @@ export const prefetchSchedules = ({ keys, tx }: JobScope, ids: ReadonlyArray<Tup
     return Array.from(names, (name) => Schedules.of(keys).pack([name]))
   })
 
-/** Records that an ended job is pending again, if it belongs to a schedule. */
+/** Records that an ended job of a schedule is pending again, so that `overlap: "skip"` adds no job beside it. */
 export const recordRequeue = Effect.fnUntraced(function*({ keys, tx }: JobScope, id: Tuple.Element) {
   if (!mayBeScheduled(id)) return
   const [name, millis] = id

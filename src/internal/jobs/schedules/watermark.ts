@@ -1,17 +1,22 @@
 /**
- * Decides from which time a process continues a schedule.
+ * Decides from which time a process continues a cron schedule. Usually that is the _watermark_ in the schedule's row,
+ * the time up to which all occurrences are handled. This module deals with the cases in which it cannot be trusted.
  *
- * 1. A schedule restarts from the current time, without catching up, in four cases: it has no row; the row does not know
- *    its expression and time zone; no process ran the schedule for `catchUpWindow`; or a wrong clock stored a next
+ * For example, a deploy changes a daily schedule to an hourly one at 15:30. The watermark is still midnight, so
+ * continuing from it would treat 15 occurrences as missed that were never scheduled.
+ *
+ * 1. A schedule restarts from the current time, without catching up, in four cases: it has no row; the row does not
+ *    know its expression and time zone; no process ran the schedule for `catchUpWindow`; or a wrong clock stored a next
  *    occurrence that is impossibly far ahead.
  * 2. A process that is already running the schedule continues from its own watermark if the row is damaged, or was
  *    written for another expression or with a wrong clock. During a rolling deploy that changes the expression, the old
  *    and the new expression therefore both fire, and a process with a wrong clock does not suppress the occurrences of
  *    the others.
- * 3. An expression that takes the row over keeps the watermark of the one that it displaces, so either can catch up after
- *    a restart. It leaves out the occurrences that another expression has too and has handled.
- * 4. An expression is retired if another one still runs when it is overdue. Only time tells a rollback from an outage of
- *    one version, so a retired expression that returns does not catch up, and logs which occurrences it skips.
+ * 3. An expression that takes the row over keeps the watermark of the one that it displaces, so either can catch up
+ *    after a restart. It leaves out the occurrences that another expression has too and has handled.
+ * 4. An expression is _overdue_ when its next occurrence has passed unhandled, and is _retired_ if another one still
+ *    runs then. Only time tells a rollback from an outage of one version, so a retired expression that returns does not
+ *    catch up, and logs which occurrences it skips.
  */
 import * as DateTime from "effect/DateTime"
 import { recurrenceOfIdentity } from "../../base/recurrence/cronExpression.ts"

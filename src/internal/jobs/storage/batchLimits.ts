@@ -1,4 +1,7 @@
-/** Size limits for bulk work on jobs, which is split into one transaction per batch. */
+/**
+ * Splits bulk work on jobs into batches, one transaction each, because a transaction is limited in size and time. It
+ * has the limits of a batch, and the loop with which background work gets through all batches.
+ */
 
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"

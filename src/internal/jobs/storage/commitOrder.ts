@@ -1,12 +1,14 @@
 /**
- * The order of the jobs that are due at once. It is a versionstamp, so it does not depend on clocks: a job that was committed
- * before a transaction began precedes that transaction's jobs.
+ * Gives the jobs that are added without a delay their order in the queue. The order is a versionstamp, so it does not
+ * depend on the producers' clocks: a job that was committed before a transaction began precedes that transaction's
+ * jobs.
  *
  * Owner: one transaction attempt.
  *
  * 1. A transaction usually takes the highest versionstamp of its read version, which comes with its reads.
- * 2. A transaction that predicts its reads would need a round trip only for that, and takes its commit's versionstamp instead.
- *    Its rows and entries hold a placeholder until its body has ended, so that the body can still read and change them.
+ * 2. A transaction that has assumed the result of a read (`hasSpeculated`), such as that a job's id is new, would need
+ *    a round trip only for the read version. It takes its commit's versionstamp instead. Its rows and queue entries
+ *    hold a placeholder until its body has ended, so that the body can still read and change them.
  */
 import * as Effect from "effect/Effect"
 import { sameValue } from "../../backend/shared/values.ts"

@@ -1,6 +1,6 @@
 /**
- * Sends continuations. The recipient is stored in the job's row, so the process that ends a job needs neither the job
- * type's definition nor the server's.
+ * Sends continuations: the casts that tell a server that a job has ended (`onEnd`). The recipient is stored in the
+ * job's row, so the process that ends a job needs neither the job type's definition nor the server's.
  *
  * 1. The transaction that moves a job from pending or running to finished, dead or removed also enqueues its
  *    continuation. That transaction has read the job's row, so only one transaction commits each end.
@@ -100,6 +100,7 @@ export const sendContinuation = (
   if (row.onEnd === undefined) return Effect.void
   if (state === "removed") return sendRemoval(jobScope, id, row)
   if (state === "dead") return enqueue(jobScope, id, row, Result.succeed(dead(error)))
+  // Only the job of a durable action has a requester. It reports its handler's value instead of its data.
   if (row.requester !== undefined) {
     const value = result === undefined ? Result.succeed(null) : unpackValue(result)
     return enqueue(jobScope, id, row, Result.map(value, (value) => ({ _tag: "Succeeded", value })))

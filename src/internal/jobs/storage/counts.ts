@@ -1,4 +1,8 @@
-/** Derives the number of jobs in a state from the counters of transitions, with snapshot reads. */
+/**
+ * Counts the jobs in a state without reading them, for `counts` and for the limits of a claim. Each change of state
+ * adds to a counter with the key `[group, from, to]`, so the count is what has entered the state minus what has left
+ * it. The reads are snapshot reads, because every worker changes these counters.
+ */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
 import { allReads } from "../../base/runtime/eager.ts"

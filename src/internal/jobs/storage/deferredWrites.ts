@@ -1,6 +1,7 @@
 /**
- * Buffers the notifications of watch keys until the transaction commits, so that each watch key is written once, however
- * many jobs changed.
+ * Buffers the notifications of a job type's _watch keys_, which are written only to wake those who wait for them, such
+ * as idle workers. Each is then written once at the commit, however many jobs changed, and a job that the same
+ * transaction queues and claims wakes nobody.
  *
  * Owner: one transaction attempt, which discards the buffer when it ends.
  */
@@ -28,7 +29,10 @@ class DeferredWrites {
     if (!this.#watchKeys.has(watchKey)) this.#undoLog.set(this.#watchKeys, watchKey, "write")
   }
 
-  /** Like `notify`, in a transaction that adds to one of the counters of the key's `SharedWatch`. */
+  /**
+   * Like `notify`, in a transaction that adds to one of `JobKeys.watchedCounters`. On a backend with `signals`, the
+   * listeners watch those counters too, so the watch key need not be written.
+   */
   notifyByCounter(watchKey: Uint8Array): void {
     this.#undoLog.set(this.#watchKeys, watchKey, this.#tx.keyspace.backend.signals === undefined ? "write" : "counted")
   }

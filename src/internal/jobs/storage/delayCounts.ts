@@ -1,15 +1,20 @@
 /**
  * Counts the pending jobs that are not due yet. Nothing is written when a job becomes due, so the count comes from a
- * histogram of the due times. Its buckets have several widths, and form a tree: each is split into `FANOUT` of the next level.
+ * histogram of the due times. Its buckets have several widths, and form a tree: each is split into `FANOUT` of the next
+ * level.
  *
- * 1. The time after now is covered, once, by the later siblings of the current bucket of each level. A count reads those, and
- *    so at most `FANOUT` rows per level.
- * 2. Current and past buckets are never read again, and so are not kept up to date. A job is counted only in its buckets that
- *    have not begun, and the claim of a due job writes nothing here.
- * 3. The buckets are only added to, without a read, so they cause no conflicts. The cleaner deletes them when the bucket that
- *    contains them has ended (`maintenance/keyCleaner.ts`).
- * 4. A job that leaves before it is due leaves a note of its time, which sorts among the past buckets. The cleaner then deletes
- *    the narrow buckets of that time if they are empty. Each debounce would otherwise leave rows for as long as its delay.
+ * By analogy, the jobs due after 10:20 are those of the later minutes of this hour, plus those of the later hours of
+ * this day, and so on.
+ *
+ * 1. The time after now is covered, once, by the later siblings of the current bucket of each level. A count reads
+ *    those, and so at most `FANOUT` rows per level.
+ * 2. Current and past buckets are never read again, and so are not kept up to date. A job is counted only in its
+ *    buckets that have not begun, and the claim of a due job writes nothing here.
+ * 3. The buckets are only added to, without a read, so they cause no conflicts. The cleaner deletes them when the
+ *    bucket that contains them has ended (`maintenance/keyCleaner.ts`).
+ * 4. A job that leaves before it is due writes a _note_, a row with its due time that sorts among the past buckets. The
+ *    cleaner then deletes the narrow buckets of that time if they are empty. A job that is postponed again and again
+ *    would otherwise leave empty buckets behind each time, until their time has passed.
  */
 import * as Effect from "effect/Effect"
 import * as Bytes from "../../base/encoding/bytes.ts"

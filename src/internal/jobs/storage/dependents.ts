@@ -4,6 +4,9 @@
  * parent resolves its dependents: it records the outcome in each one, and a dependent that has no other parent to wait
  * for becomes due.
  *
+ * Invariant 2 prevents a child that waits forever: its transaction sees the parent running, the parent ends and finds
+ * no dependents, and only then is the child committed.
+ *
  * 1. A job starts waiting only while no other job waits for it, or for parents that wait for nothing. Cycles are
  *    therefore impossible. A job can wait only for jobs that exist.
  * 2. Adding a dependent reads the parent's row with a read conflict, and ending the parent writes that row. A dependent

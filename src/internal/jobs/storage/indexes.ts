@@ -2,13 +2,14 @@
  * Loads job rows and keeps the indexes consistent with them. Index entries are derived from the row alone, and only
  * `writeJob` creates them.
  *
- * 1. A pending job is in exactly one index: the queue of its concurrency key, which claims find through `readyKeys.ts`, the
- *    queue of the jobs without a key, or the jobs that wait for parents (`dependents.ts`). A running job has a fencing token,
- *    is named by a lease record (`leaseRecords.ts`), and is counted in the running count of its concurrency key. A finished or
- *    dead job is in the `ended` index.
+ * 1. A pending job is in exactly one index: the queue of its concurrency key, which claims find through `readyKeys.ts`,
+ *    the queue of the jobs without a key, or the jobs that wait for parents (`dependents.ts`). A running job has a
+ *    fencing token, is named by a lease record (`leaseRecords.ts`), and is counted in the running count of its
+ *    concurrency key. A finished or dead job is in the `ended` index.
  * 2. Every write by a lease owner first reads the row and compares the fencing token. An owner that has lost
  *    the lease writes nothing.
- * 3. Whatever can end a run uses `writeJobAndResumeKey`, because the job's concurrency key may be held until a run ends.
+ * 3. Whatever can end a run uses `writeJobAndResumeKey`. Claims _hold_ a concurrency key that is at its limit, and no
+ *    longer visit it, so its other jobs would otherwise keep waiting.
  * 4. An index entry is an orphan if its job row is missing or implies a different entry. The transaction that finds an
  *    orphan clears it and updates the counters as if a job had left the entry's state. Orphans result only from damaged
  *    rows and their removal.
@@ -163,7 +164,7 @@ const removeFromIndex = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRo
   if (isQueued(row) && !isClaimed) ReadyKeys.recordRemoval(jobScope, row)
 }
 
-/** The claim that starts several jobs writes the lease record that they share. */
+/** A running job gets a lease record instead of an index entry. If it shares one, the claim writes that record. */
 const addToIndex = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow): void => {
   const { keys, tx } = jobScope
   const entry = indexKey(keys, id, row)

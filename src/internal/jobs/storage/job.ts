@@ -75,7 +75,8 @@ const locallyCompleted = sharedValue("locallyCompletedJobs", () => new WeakSet<U
 
 /**
  * Records that this transaction completes the job attempt identified by `token`. The record is added as soon as the
- * transaction is pre-committed, and is removed if the commit then fails.
+ * commit is visible, before it is durable (`onPreCommitted`). A heartbeat in between would otherwise find the lease
+ * gone, and interrupt the handler. The record is removed if the commit then fails.
  */
 export const trackLocalCompletion = (tx: Attempt, token: Uint8Array): void => {
   let isInDoubt = false

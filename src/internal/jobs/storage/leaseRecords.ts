@@ -1,14 +1,18 @@
 /**
- * The lease records, through which the rescuer finds running jobs, and the fencing tokens. A job has a record of its own, or
- * shares one with other jobs of its claim. Writes are buffered until the commit, because a versionstamp cannot be read back.
+ * Stores the leases of running jobs, and makes their fencing tokens. A _lease record_ names jobs and holds their last
+ * heartbeat, by which the rescuer finds the jobs of a crashed worker. A job has a record of its own, or shares one with
+ * other jobs of its claim, so that one heartbeat renews them all.
+ *
+ * Writes are buffered until the commit, because a heartbeat is a versionstamp, which its transaction cannot read back.
  *
  * Owner: one transaction attempt, which discards the buffer when it ends.
  *
  * 1. Every running job is named by a record. A record has exactly one heartbeat key, and holds that key's versionstamp.
- * 2. The transaction that ends a run deletes the job's own record, and does not touch a shared one. The operations on two jobs
- *    therefore do not conflict, and a shared record can name jobs whose run has ended. Their tokens tell them apart.
- * 3. Only the worker and the rescuer change a shared record. They take a job out of it only if its row shows in the same
- *    transaction that the run has ended, or if they name the job in another record.
+ * 2. The transaction that ends a run deletes the job's own record, and does not touch a shared one. The operations on
+ *    two jobs therefore do not conflict, and a shared record can name jobs whose run has ended. Their tokens tell them
+ *    apart.
+ * 3. Only the worker and the rescuer change a shared record. They take a job out of it only if its row shows in the
+ *    same transaction that the run has ended, or if they name the job in another record.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"

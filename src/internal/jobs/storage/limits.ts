@@ -1,4 +1,7 @@
-/** The limits that `setLimits` stores for a job type or for one concurrency key. They override those of the definition. */
+/**
+ * Implements `setLimits` and `getLimits`. The limits are stored for a job type or for one concurrency key, and override
+ * those of the definition. An application can thus throttle or pause one customer in all processes, without a deploy.
+ */
 import type * as DateTime from "effect/DateTime"
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
@@ -135,7 +138,7 @@ export const setLimits = jobOperation(Effect.fnUntraced(function*(jobScope, inpu
   const changes = yield* parseChanges(model, input)
   if (input.concurrencyKey === undefined) yield* Settings.write(jobScope, changes)
   else yield* setKeyLimits(jobScope, input.concurrencyKey, changes)
-  // A worker waits for "changed" while the type is at `maxRunning`, and so does the cleaner of pauses.
+  // A worker waits for "changed" while the type is at `maxRunning`. So does the loop that deletes ended pauses.
   deferredWrites(tx).notify(keys.pendingWatchKey)
   deferredWrites(tx).notify(keys.changedWatchKey)
 }))

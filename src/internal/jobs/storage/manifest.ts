@@ -1,12 +1,13 @@
 /**
- * The manifest of a job type. It holds the redaction mask of the type's data, for tools that do not have the
- * definition.
+ * The manifest of a job type. It holds the redaction _mask_, which says what parts of the type's data are secret, so
+ * that tools can hide them without having the definition.
  *
  * The first worker of a tenant layer updates the manifest, as does the first producer of a type with redacted data.
  * Masks are merged, so data that one version of the application redacts stays redacted even if another version does not
  * redact it.
  *
- * A type with an `onExpired` hook also stores its retention, so that a process without the definition can remove its jobs.
+ * The type of a workflow, which has an `onExpired` hook, also stores its retention, so that a process without the
+ * definition can remove its jobs.
  */
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"

@@ -38,7 +38,7 @@ export const getJobMetrics = byLabel(
 
 export type JobMetrics = ReturnType<typeof getJobMetrics>
 
-/** Records a value in the tenant's activity, for a job type. */
+/** Records a value for a job type in the stored statistics that `Admin.tenants.activity` reads. */
 export const recordJobActivity = (keyspace: Keyspace, type: Tuple.Element, field: Field, value: number): void =>
   recordActivity(keyspace, "job", type, field, value, elementToMapKey(type))
 

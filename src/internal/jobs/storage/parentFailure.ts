@@ -1,6 +1,8 @@
 /**
  * The error of a job whose parent did not finish. It names a chain of parents, which is stored nowhere else, so the
  * dashboard reads the chain back from it. The writer and the reader use the same separators.
+ *
+ * For example: `parent job 2 of type "resize" is dead: parent job 1 of type "upload" was removed`.
  */
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import type { JobOutcome, ParentRef } from "./parents.ts"

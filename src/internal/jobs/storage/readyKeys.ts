@@ -1,16 +1,23 @@
 /**
- * Tells claims which queues of concurrency keys may have due jobs. A key that cannot run waits here, and its jobs stay where
- * they are. The design follows QuiCK, Apple's queue of queues on FoundationDB (Lev-Ari et al., SIGMOD 2021). The one queue of the
- * jobs without a key needs none of this, because every claim reads it.
+ * Tells claims which queues of concurrency keys may have due jobs. A key that cannot run waits here, and its jobs stay
+ * where they are. The design follows QuiCK, Apple's queue of queues on FoundationDB (Lev-Ari et al., SIGMOD 2021). The
+ * one queue of the jobs without a key needs none of this, because every claim reads it.
  *
- * 1. Each level of a key's queue that has a job has a _ready marker_, or a _wake entry_ that is due no later than its first job,
- *    or is listed in the key's _hold_. A marker is only a hint: its level may be empty.
+ * A _level_ is one priority of one lane of a queue. A _ready marker_ tells claims to visit it. A _wake entry_ becomes a
+ * marker at a given time. A _hold_ keeps the markers of a key that is paused or at a limit, so that claims pass it by.
+ *
+ * Invariant 3 prevents a job that no claim finds: a claim sees an empty queue, a producer commits a job and its marker,
+ * and the claim then removes that marker.
+ *
+ * 1. Each level of a key's queue that has a job has a _ready marker_, or a _wake entry_ that is due no later than its
+ *    first job, or is listed in the key's _hold_. A marker is only a hint: its level may be empty.
  * 2. Whoever queues a job writes its marker or its wake entry without reading, so producers never conflict.
- * 3. Only a claim removes a marker. If the level has no due job, the claim conflicts with whatever queues one, and writes a wake
- *    entry for the level's next job. If the key is at a limit, the claim holds it, and conflicts with the end of a run and with
- *    a change of the key's limits. Those two read the hold with a conflict, so one of the two sides always sees the other.
- * 4. A hold ends when a run ends, when its time has come, when the key's limits change, or when a claim finds that it was made
- *    under another definition's limits. Its markers then return, and the next claim decides again.
+ * 3. Only a claim removes a marker. If the level has no due job, the claim conflicts with whatever queues one, and
+ *    writes a wake entry for the level's next job. If the key is at a limit, the claim holds it, and conflicts with the
+ *    end of a run and with a change of the key's limits. Those two read the hold with a conflict, so one of the two
+ *    sides always sees the other.
+ * 4. A hold ends when a run ends, when its time has come, when the key's limits change, or when a claim finds that it
+ *    was made under another definition's limits. Its markers then return, and the next claim decides again.
  * 5. Every idle worker knows the time at which a hold ends, so none depends on the worker that has made the hold.
  */
 import * as Effect from "effect/Effect"
@@ -87,7 +94,10 @@ export const HoldEnds = Table.make(JobType, [GROUP, "hold-end"], {
 const PROBE_ROWS = 4
 const MAX_RESTORED = 200
 
-/** The wait before a claim continues with holds of another definition. Two versions would otherwise trade them in a busy loop. */
+/**
+ * The wait before a claim ends more _foreign_ holds: those made by a version of the application with other limits.
+ * During a deploy, two versions would otherwise end and remake each other's holds in a busy loop.
+ */
 const FOREIGN_HOLDS_DELAY_MILLIS = 1_000
 
 const EMPTY = new Uint8Array(0)
@@ -190,7 +200,8 @@ export const hold = (
     if (before !== undefined) HoldEnds.of(keys).clear(tx, [limitsId, before.untilMillis, concurrencyKey])
     Holds.of(keys).set(tx, [concurrencyKey], after)
     HoldEnds.of(keys).set(tx, [limitsId, after.untilMillis, concurrencyKey], null)
-    // The end of a run has restored the marker in this transaction, so the idle workers have never seen it.
+    // Idle workers sleep until the end of the committed hold. If this transaction has replaced it by one that ends
+    // earlier, nothing else tells them.
     const endsEarlier = committed?.limitsId === limitsId && after.untilMillis < committed.untilMillis
     if (endsEarlier) deferredWrites(tx).notify(keys.pendingWatchKey)
   })

@@ -1,6 +1,9 @@
 /**
- * Removes jobs within a transaction. A job's index entries are derived from its row, as in `indexes.ts`. If the row is
- * damaged, only the keys that can be derived from the id are removed.
+ * Removes jobs within a transaction: on request, after their retention, or for the purge of a server. Deleting the row
+ * is not enough, because the job's worker, its dependents and the recipient of its `onEnd` may have to learn of it.
+ *
+ * A job's index entries are derived from its row, as in `indexes.ts`. If the row is damaged, only the keys that can be
+ * derived from the id are removed. The remaining entries are _orphans_, which whoever finds them clears.
  */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"

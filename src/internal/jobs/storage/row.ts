@@ -1,7 +1,8 @@
 /**
- * The stored row of a job, and its codec. The row holds everything that a later operation in the same transaction must
- * read, so it contains no versionstamp. Small data is stored inline. Large data is stored in separate chunks,
- * which are rewritten only when the data changes.
+ * The stored row of a job, and its codec. The row is the source of truth, from which the job's index entries are
+ * derived. Decoding validates every field and returns `undefined` for a damaged row, so that a scan can skip that job.
+ *
+ * Small data is stored inline. Large data is stored in separate chunks, which are rewritten only when the data changes.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -67,7 +68,7 @@ export interface ParentSummary {
 }
 
 export interface StoredJobRow {
-  /** The identity of the current run (`base/encoding/identity.ts`). It is empty for the job of a workflow's execution. */
+  /** The `idempotencyKey` of the current run. It is empty for the job of a workflow's execution. */
   readonly identity: string
   /** Number of times that the job has ended with this identity, and has then become pending again. */
   readonly earlierEnds: number

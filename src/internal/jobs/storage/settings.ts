@@ -1,4 +1,7 @@
-/** The stored settings of a job type: a lease timeout and limits that override the definition's, and the paused flag. */
+/**
+ * The settings of a job type that can change at run time: the paused flag, and a lease timeout and limits that override
+ * the definition's. They are one stored row, which every claim reads, so a change applies to all processes.
+ */
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
@@ -108,8 +111,8 @@ export const write = ({ keys, tx }: JobScope, change: Partial<typeof DEFAULTS>):
 }
 
 /**
- * Also notifies the lease owners, and stores the versionstamp of the change. The rescuer compares heartbeats with that
- * versionstamp: an owner that has sent a later heartbeat knows the new timeout.
+ * Stores the lease timeout with the versionstamp of the change, and notifies the lease owners. The rescuer compares
+ * heartbeats with that versionstamp: an owner that has sent a later heartbeat knows the new timeout.
  */
 export const setLeaseTimeout = jobOperation(Effect.fnUntraced(function*(jobScope, leaseTimeout: Duration.Input) {
   const { keys, model, tx } = jobScope

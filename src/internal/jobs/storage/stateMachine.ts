@@ -1,6 +1,12 @@
 /**
- * The state transitions of a job. Each runs within a transaction. An operation that fails has written nothing, so the
- * transaction can continue.
+ * The state transitions of a job, which workers, the rescuer and the public operations share. Each runs within a
+ * transaction. An operation that fails has written nothing, so the transaction can continue.
+ *
+ * `start` makes a pending job running, and `finish` makes it finished. `failAttempt` and `expire` make it pending again
+ * or dead, and `release` makes it pending without counting the attempt.
+ *
+ * A _run_ is all attempts at one piece of work. They share an `identity`, which the handler sees as `idempotencyKey`.
+ * `resubmit` asks for another run.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -191,7 +197,10 @@ const finishWith = (
   return Effect.flatMapEager(propagate, () => Effect.flatMapEager(clearLinks, write))
 }
 
-/** Returns the lane of a job that was released or has lost its lease. */
+/**
+ * Returns the lane of a job that was released or has lost its lease. A workflow's execution has begun by then, so it
+ * does not wait among the new ones again.
+ */
 const laneAfterInterruption = ({ model }: JobScope, { lane }: StoredJobRow): Lane =>
   model.isResumable && lane === "new" ? "woken" : lane
 

@@ -1,4 +1,7 @@
-/** Lists job types. The library derives families of types from names, such as those of workflows and persisted queues. */
+/**
+ * Finds the job types that exist in the store, for code that does not have their definitions. A _family_ is the types
+ * `[family, name]` that the library creates for one feature, such as one type for each workflow or persisted queue.
+ */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
 import { type Page, readAllPages } from "../../base/encoding/page.ts"

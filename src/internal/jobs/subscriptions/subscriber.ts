@@ -1,12 +1,14 @@
 /**
- * Keeps the latest state of one job for one subscription. The states come from the feed of the job's row.
+ * Keeps the latest state of one job for one subscription, so that `wait` can tell whether the job has changed since it
+ * last returned. The states come from a _feed_, which watches the job's row and loads it once for all its subscribers
+ * in a tenant layer.
  *
  * Owner: the scope of the subscription.
  *
  * 1. A subscriber joins the feed after its initial read, and the feed starts it with a load that began later. The
  *    subscriber therefore never receives a state older than the one it read.
- * 2. A job's version consists of its revision and the time at which it was added. It also covers the state and the data,
- *    because revisions repeat after the store has lost commits.
+ * 2. A job's version consists of its revision and the time at which it was added. It also covers the state and the
+ *    data, because revisions repeat after the store has lost commits.
  * 3. Intermediate states can be missed. No update follows a removal, and a damaged row produces no update.
  */
 import * as Effect from "effect/Effect"

@@ -1,6 +1,6 @@
 /**
- * The public subscription operations: subscribing within a scope, waiting for a change and streaming changes. The
- * updates come from `subscriber.ts`.
+ * Lets an application follow a job that any process may be running: `subscribe` and `wait`, the stream `changes`, and
+ * `awaitEnd`. The updates come from `subscriber.ts`.
  */
 import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"

@@ -1,4 +1,8 @@
-/** Waits for a change to one of several subscribed jobs. */
+/**
+ * Waits until one of several subscribed jobs changes or reaches a given state, for `wait`, `changes` and `awaitEnd`.
+ * Each subscriber holds its job's latest version and the one last delivered, so a change between two waits is still
+ * reported.
+ */
 import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
 import * as Result from "effect/Result"

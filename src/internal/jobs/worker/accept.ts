@@ -1,4 +1,8 @@
-/** Claims one job for a caller that runs it without a worker. */
+/**
+ * Implements `accept`, which claims one job for a caller that runs it without a worker, and waits if none is due. A
+ * caller that is interrupted during the commit never gets its job, so the job is released instead of waiting for its
+ * lease to expire.
+ */
 import type * as DateTime from "effect/DateTime"
 import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
@@ -70,7 +74,8 @@ const acceptOne = Effect.fnUntraced(function*(
     const { hasMore, jobs } = result.value
     if (jobs.length > 0) return Option.some(jobs[0]!.job)
     const remaining = deadline - (yield* monotonicTimeMillis)
-    // A timeout of zero rules out waiting, but not the further claims that a job behind many markers needs.
+    // A claim can stop before it reaches a due job, as after visiting many empty queues. It is then repeated even with
+    // a timeout of zero, which rules out only waiting.
     if (hasMore && remaining > (timeoutMillis === 0 ? -TRANSACTION_LIMIT_MILLIS : 0)) continue
     if (remaining <= 0) return Option.none()
     const claimable = awaitClaimable(result.value)

@@ -1,16 +1,17 @@
 /**
- * Delays the claims of a worker that loses its jobs to other processes, and likewise the iterations of a schedule. Workers
- * that claim at the same time read the same jobs, and all but one waste their transactions. While the losers wait, the
- * winner claims the jobs in larger batches.
+ * Delays the claims of a worker that loses its jobs to other processes, and likewise the iterations of a schedule.
+ * Workers that claim at the same time read the same jobs, and all but one waste their transactions. While the losers
+ * wait, the winner claims the jobs in larger batches.
  *
  * Owner: one instance per worker or schedule.
  *
- * 1. The delay is a multiple of the duration of the lost transaction. It grows with each loss, up to a limit, and ends when
- *    the worker claims a job. The worker that claimed last is therefore never delayed, nor is one that works alone.
+ * 1. The delay is a multiple of the duration of the lost transaction. It grows with each loss, up to a limit, and ends
+ *    when the worker claims a job. The worker that claimed last is therefore never delayed, nor is one that works
+ *    alone.
  * 2. The delay starts whenever the worker wants to claim, not only after the loss. Among idle workers, the last
  *    winner therefore claims a new job alone, and the others take over if it is busy, stalled or gone.
- * 3. A worker whose delay is at the limit is a standby. The delays of a process's standbys end at the same times, so that
- *    their reads share a round trip. Those times differ between processes, so that standbys rarely conflict.
+ * 3. A worker whose delay is at the limit is a standby. The delays of a process's standbys end at the same times, so
+ *    that their reads share a round trip. Those times differ between processes, so that standbys rarely conflict.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -76,7 +77,10 @@ export class ClaimBackoff {
     this.#untilMillis = undefined
   }
 
-  /** Records the claims of other processes, as an idle worker has read them in `millis`. An increase is a loss. */
+  /**
+   * Records the count of jobs that other processes have claimed, which an idle worker has read in a transaction of
+   * `millis`. If it has grown, another process was quicker, which counts as a loss.
+   */
   recordRemoteClaims(count: number, millis: number): void {
     if (count > this.#remoteClaims) this.recordLoss(millis, IDLE_LOSS_FACTOR)
     this.#remoteClaims = count

@@ -1,6 +1,8 @@
 /**
- * The loop that leases the jobs of a type. One transaction writes the outcomes of the jobs that have ended and claims further jobs,
- * and then the loop waits for a reason to do that again. Its claimant, a worker or the consumer of a persisted queue, runs the jobs.
+ * The loop that leases the jobs of a type. One transaction writes the outcomes of the jobs that have ended and claims
+ * further jobs, so a busy worker needs one commit for both. The loop then waits for an outcome, a free slot or a due
+ * job. It runs no job itself, so that workers and the consumers of persisted queues can share it. They are its
+ * _claimants_.
  *
  * - `claim/` chooses the jobs.
  * - `claimBackoff.ts` delays a loop that loses its jobs to other processes.
@@ -11,7 +13,8 @@
  *
  * 1. A job has a renewed lease from its claim until its completion commits, or until the claimant removes it.
  * 2. One transaction runs at a time. A failure of the store is logged and retried, and does not reach the claimant.
- * 3. `isDrained` holds only while the latest scan has left no due job behind. A new job that the claimant has no room for ends it.
+ * 3. `isDrained` is true only while the latest claim has left no due job behind. It becomes false when a job arrives
+ *    for which the claimant has no room.
  */
 import type * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -49,7 +52,10 @@ import type { PoisonIsolator } from "./poisonIsolation.ts"
 /** Maximum number of jobs that one iteration claims. */
 export const MAX_CLAIMS_PER_ITERATION = 500
 
-/** How often a lost claim is repeated at once, and the most jobs per queue of a claim that is. Larger ones would overlap again. */
+/**
+ * A claim that has conflicted is repeated at once at most this often, and only if it took at most this many jobs per
+ * queue. A larger one would again choose the same jobs as another process.
+ */
 const MAX_IMMEDIATE_RETRIES = 4
 const MAX_RETRIED_JOBS_PER_QUEUE = 64
 
@@ -86,8 +92,9 @@ export interface Claimant extends LeaseCallbacks {
 }
 
 /**
- * Returns whether a claim that has conflicted tries again at once. With a backlog, other jobs are waiting for it. If it has
- * changed markers, it may have lost only to a producer or to the end of a run, and the retry removes none.
+ * Returns whether a claim that has conflicted tries again at once, instead of backing off. It does if there is a
+ * backlog, from which it can take other jobs. It also does if it has marked a concurrency key as empty or at its limit,
+ * because the conflict may then have been with a producer or the end of a run, and not with another claim.
  */
 const isWorthRetrying = (claim: ClaimResult, lost: ClaimAttempt): boolean => {
   if (lost.conflicts === 0 && (lost.removals > 0 || lost.hasHeld)) return true
@@ -130,7 +137,7 @@ export class ClaimLoop {
     yield* startMaintenance(runtime)
     yield* this.#addIdleCheck()
     const loop = backgroundLoop(this.leases.retryOptions("completing or claiming jobs"), step)
-    // Until the gate has read the pause, every claimed job would be released again at once.
+    // The gate is closed until it has read whether the tenant is paused. A job claimed before would only be released.
     yield* forkScopedClean(Effect.interruptible(runtime.tenant.gate.whenOpen(loop)))
     yield* forkScopedClean(this.leases.heartbeatLoop)
   }
@@ -192,6 +199,7 @@ export class ClaimLoop {
     }
 
     const request = typeof plan === "string" ? undefined : plan
+    // The lease records that these completions leave without jobs are deleted in the same transaction.
     const spent = this.leases.findSpent(completions.map(({ leased }) => leased))
     this.#lastScan = undefined
     const exit = yield* Effect.exit(this.#transact(completions, spent, request))
@@ -289,7 +297,7 @@ export class ClaimLoop {
       return millis > awaitsDeclinedUntil(model) ? millis : NOW
     })
     return addIdleCheck(runtime.tenant, idleCheck, (run) => {
-      // The timers of a process that was frozen can have stood still.
+      // The timers of a frozen process can stand still, so the loop may be sleeping past a due job.
       if ((lastScan()?.nextDueAt ?? Infinity) <= clock.currentTimeMillisUnsafe()) this.wake()
       return dueCheck(run)
     })

@@ -1,4 +1,10 @@
-/** Collects the results of ended handlers, and writes them within a worker's transaction. */
+/**
+ * Turns the exit of a job's handler into an outcome (finish, fail or release), and writes the outcomes of many jobs in
+ * one transaction of the worker. A _completion_ is a job with an outcome that is yet to be written.
+ *
+ * Sharing a transaction must not let one job harm the others. If the store refuses one job's result, the whole batch
+ * fails. Repeating that batch would never complete any of its jobs, so it is halved until that job is alone.
+ */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
@@ -53,10 +59,13 @@ const estimateCompletionBytes = ({ leased, outcome }: Completion): number => {
 /** The reason of the signals that a shutdown aborts. */
 export const SHUTDOWN_REASON = new Error("the worker is shutting down")
 
-/** The defect of a claimed job whose handler the work gate has kept from starting. */
+/** The defect of a claimed job whose handler was not started, because the tenant is paused or the clock is wrong. */
 export const NOT_STARTED = new Error("the tenant's work has stopped")
 
-/** While the job's own gate is open, a refusal is that of another tenant, and a released job would run again at once. */
+/**
+ * Returns whether a handler has failed because its own tenant has stopped work, as in a pause. If `gate` is open, the
+ * error came from another tenant. It then counts as a failure, because a released job would run again at once.
+ */
 const wasRefusedBy = (gate: WorkGate, cause: Cause.Cause<unknown>): boolean =>
   !gate.isOpen && findRetryError(cause) === undefined &&
   findWrapped(cause, (value): value is BackendError => isGateClosed(value)) !== undefined
@@ -166,8 +175,9 @@ export class CompletionQueue {
   }
 
   /**
-   * Takes a batch back. If a single job is at fault, returns its completion instead, and its lease is left to expire. A result that
-   * the store refuses is dropped, because the expiry would repeat the handler.
+   * Puts the batch of a failed transaction back. If a single job is at fault, returns its completion instead, and its
+   * lease is left to expire. If only the job's result cannot be stored, the job is completed without it, because an
+   * expiry would repeat a handler that has succeeded.
    */
   recordFailure(batch: ReadonlyArray<Completion>, cause: Cause.Cause<BackendError>): Completion | undefined {
     const isAtFault = this.hasFailed && batch.length === 1 && isPermanentFailure(cause)
@@ -203,9 +213,11 @@ const keysOfCompletion = ({ keys }: JobScope, { leased }: Completion): ReadonlyA
 }
 
 /**
- * Writes the outcome of each completion. It skips and returns those whose lease was lost. If the end of a job reads further keys,
- * such as the next action of an outbox, a look-ahead fetches those of all jobs. It leaves out failed jobs,
- * whose retry schedule is application code.
+ * Writes the outcome of each completion. It skips and returns those whose lease was lost.
+ *
+ * The end of a job can read further keys, such as the next action of an outbox. To save a round trip per job, a
+ * _look-ahead_ then runs the remaining completions only to fetch their keys. It leaves out failed jobs, whose retry
+ * schedule is application code.
  */
 export const completeJobs = Effect.fnUntraced(function*(
   jobScope: JobScope,

@@ -1,4 +1,7 @@
-/** Builds the `HandlerContext` that a job handler receives. */
+/**
+ * Builds the `HandlerContext`, through which a job's handler saves its progress, reads the results of its parents and
+ * learns that it should stop.
+ */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
 import type { InvalidOption } from "../../base/diagnostics/invalidOption.ts"

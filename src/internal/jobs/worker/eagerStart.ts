@@ -1,5 +1,7 @@
 /**
- * An eager start adds a job that is already leased to a worker of this process, so the job needs no claim.
+ * An eager start adds a job that is already leased to a worker of this process. That saves the transaction of a claim,
+ * so a new workflow execution can begin right after the commit that creates it. It is allowed only while the worker has
+ * a free slot and no job waits, so it overtakes nobody.
  *
  * Owner: the transaction attempt owns the worker's slot until it ends. After the commit, the worker owns the job.
  *

@@ -1,5 +1,9 @@
 /**
- * Runs the handlers of the jobs that a worker has claimed. It never touches the store.
+ * Runs the handlers of the jobs that a worker has claimed, within the worker's concurrency, and reports how each has
+ * ended. It never touches the store.
+ *
+ * It also keeps a handler from starting too late: a claimed job waits for the CPU, its lease expires, and another
+ * process claims it. The lease's age is therefore checked again just before the handler starts.
  *
  * Owner: one pool per worker. Handlers run in detached fibers, so an uninterruptible one cannot block a shutdown.
  *
@@ -90,7 +94,7 @@ export class HandlerPool<E> {
   readonly stopping = Latch.makeUnsafe(false)
   /** Counts the jobs that are running or prefetched. */
   readonly laneSlots = { ...NO_SLOTS }
-  /** The number of jobs in the pool that have got their slot by round-robin. */
+  /** The number of jobs in the pool that were claimed although another concurrency key had fewer running jobs. */
   roundRobinSlots = 0
   /** Runs the handlers in time slices. It is `undefined` under a manual clock, such as a `TestClock`. */
   readonly scheduler: HandlerScheduler | undefined
@@ -129,7 +133,10 @@ export class HandlerPool<E> {
     return this.#prefetched.length > 0
   }
 
-  /** Retries that wait for their smaller share do not count, because they are no reason to leave new jobs. */
+  /**
+   * Whether first attempts wait too long for the CPU. Retries get a smaller share of it, so their wait is no reason to
+   * stop claiming.
+   */
   get isShortOfCpu(): boolean {
     return (this.scheduler?.starts.background.delayMillis ?? 0) > MAX_START_DELAY_MILLIS
   }
@@ -209,7 +216,7 @@ export class HandlerPool<E> {
 
   #fork(leased: LeasedJob): void {
     const workClass = leased.lane === "retried" || leased.job.attempt > 1 ? "retry" : "background"
-    // The jobs of a batch only join it. The batch waits for a time slice.
+    // In a batch worker, this fiber only adds its job to a batch, and so does not wait for a time slice.
     const awaitSlice = this.#setup.capacity.isBatched ? undefined : this.scheduler?.starts[workClass].awaitSlice
     const handler = Effect.flatMap(awaitSlice ?? Effect.void, () => this.#run(leased))
     this.#runningCount++

@@ -1,7 +1,10 @@
 /**
- * A worker's transactions on its lease records (`storage/leaseRecords.ts`): it renews them, and deletes a shared one once it
- * holds none of its jobs. Both decide from the rows of the jobs, and not from what the worker remembers, because the store can
- * have lost a commit that ended a run.
+ * Renews and deletes the lease records that a worker holds. A _lease record_ is a row with one heartbeat for one job,
+ * or for several jobs of a claim (`storage/leaseRecords.ts`). If the heartbeat stops, the rescuer expires their leases.
+ *
+ * Both operations decide from the rows of the jobs, and not from what the worker remembers. Suppose that the worker
+ * finishes a job, and the store loses that commit in a failover. The job is running again, and if the worker dropped it
+ * from the record, no rescuer would ever find it.
  */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
@@ -46,7 +49,10 @@ export const keysOfRecord = (
   ...jobIds.map((id) => keys.job(id))
 ]
 
-/** A run that the snapshot shows as ended never continues, and one that ends later may stay named. No conflict is needed. */
+/**
+ * Reads without a conflict. A run that has ended never continues, and it is harmless if a record still names a job
+ * whose run ends during this transaction.
+ */
 const readRow = ({ keys, tx }: JobScope, id: Tuple.Element) => JobRows.of(keys).read(tx, [id], "snapshot")
 
 /** Returns the jobs among `jobIds` whose run the record still stands for. The token of a damaged row is not known. */

@@ -1,4 +1,7 @@
-/** The idle check and the due check of a worker (`store/tenant/idleChecks.ts`). */
+/**
+ * Tells `DgenTest.awaitIdle` and `Tenant.runUntilIdle` whether a worker has unfinished work, and when it will next have
+ * some, so that they know when to return (`store/tenant/idleChecks.ts`).
+ */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
@@ -12,6 +15,7 @@ import type { LeasedJob } from "./leases.ts"
 
 interface WorkerStatus {
   readonly leased: Iterable<LeasedJob>
+  /** What the worker waits for since it has claimed all that it may, or `undefined` if it has yet to do so. */
   readonly lastScan: ScanEnd | undefined
 }
 

@@ -1,4 +1,7 @@
-/** The worker layers. They validate the options and start a worker. */
+/**
+ * Implements `layerWorker` and `layerBatchWorker`. They validate the options, give the application's handler its
+ * context, span and log annotations, and run a worker (`worker.ts`) for as long as the layer lives.
+ */
 import * as Cause from "effect/Cause"
 import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
@@ -95,7 +98,7 @@ export interface BatchContext {
   readonly stopping: Effect.Effect<void>
 }
 
-/** Validates the handler of a worker's layer, and claims its job type until the scope closes. */
+/** Validates the handler of a worker's layer, and registers the name of its job type until the scope closes. */
 const claimJobType = Effect.fnUntraced(function*(model: JobTypeModel, handler: unknown) {
   yield* requireHandler(model, handler)
   // Workers of one definition share its jobs. Those of two definitions would run each other's jobs.
@@ -151,7 +154,10 @@ export const startWorker = Effect.fnUntraced(function*<E, R>(
   return worker
 }, (effect, runtime) => withTenantScope(runtime.tenant, effect))
 
-/** Makes `jobs`, in any order, the cause of the executions that `run` starts. */
+/**
+ * Makes the workflow executions that `run` starts derive their identities from `jobs`, so that another attempt of the
+ * same jobs derives the same ones. The order of `jobs` does not matter.
+ */
 const causedBy = <A, E, R>(jobs: ReadonlyArray<Job<unknown>>, run: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> => {
   const source = jobs.length === 1
     ? new IdentitySource(jobs[0]!.idempotencyKey, getEarlierEnds(jobs[0]!))

@@ -1,12 +1,17 @@
 /**
  * Renews the leases of a worker's jobs, and detects leases that have expired or been revoked.
  *
- * Owner: one manager per claim loop. Its loops live in the claimant's scope. The claimant adds and removes jobs, and is called
- * back when a lease is lost.
+ * A worker cannot count on the store to tell it of an expiry. Its connection fails, its heartbeat hangs, and another
+ * process takes the job over while the handler still runs here. A separate loop therefore expires leases by the local
+ * clock.
+ *
+ * Owner: one manager per claim loop. Its loops live in the claimant's scope. The claimant adds and removes jobs, and is
+ * called back when a lease is lost.
  *
  * 1. A lease's age is measured in monotonic time from the start of the transaction that claimed the job or last renewed
  *    it. Once the age exceeds the timeout, the lease is lost regardless of the stored state. Other jobs' leases are not
- *    affected. After a stall of the process, a heartbeat first gets one interval to renew the leases that nobody has revoked.
+ *    affected. After a stall of the process, a heartbeat first gets one interval to renew the leases that nobody has
+ *    revoked.
  * 2. When the age of the oldest lease reaches a third of the timeout, one heartbeat renews all leases. Their renewal
  *    times therefore do not drift apart on a slow store. After a handler has ended, its job's lease is renewed until
  *    the completion commits, so that a slow commit does not make the job run again. Such a job is never reported as
@@ -14,7 +19,8 @@
  *    timeout are renewed immediately and then use the shorter one.
  * 3. The heartbeat and expiry timers are woken when the timeout is shortened, and when a job is added whose lease is
  *    older than all others, as happens after a slow claim.
- * 4. A lease record is renewed for the jobs that the worker holds, and for no others (`heldRecords.ts`).
+ * 4. Heartbeats are written to _lease records_, rows that each stand for one or more jobs of a claim. A record is
+ *    renewed for the jobs that the worker holds, and for no others (`heldRecords.ts`). One without jobs is _spent_.
  */
 import * as Arr from "effect/Array"
 import * as Effect from "effect/Effect"
@@ -152,7 +158,10 @@ const estimateRewriteBytes = ({ body, failures, onEnd }: StoredJobRow): number =
 
 export const estimateIdBytes = ({ job }: LeasedJob): number => ID_WRITES_PER_JOB * Tuple.pack([job.id]).length
 
-/** A check also reads the job's row, which contains the data unless that is large. The minimum bounds the jobs of a batch. */
+/**
+ * Estimates the bytes of checking a lease, which reads the job's row with its inline data. The minimum keeps a batch
+ * within `MAX_BATCH_JOBS`.
+ */
 const estimateCheckBytes = (leased: LeasedJob): number =>
   Math.max(MAX_BATCH_BYTES / MAX_BATCH_JOBS, estimateIdBytes(leased) + Math.min(leased.rewriteBytes, MAX_INLINE_BYTES))
 

@@ -1,19 +1,24 @@
 /**
- * Poison-job isolation. When a job crashes its process, the leases of all jobs in that process expire, so the culprit
- * cannot be identified. Suspects therefore run in groups that shrink with each further crash, until one runs alone.
+ * Finds a poison job, one that crashes its process, without sacrificing the jobs that run beside it. Suppose that one
+ * of 50 running jobs exhausts the memory. All 50 leases expire, the next worker claims the same 50 and crashes too, and
+ * so on until all have used up their attempts.
+ *
+ * Jobs whose leases keep expiring are therefore _suspects_. They run in groups that shrink with each further crash,
+ * until each runs alone. A claim asks `admit` for every job that it wants to start.
  *
  * Owner: one isolator per worker. The isolators of a tenant layer see each other's jobs, including those being claimed.
  *
  * 1. A single expiry is more often caused by a deployment than by a poison job, so it restricts nothing. After two in a
- *    row, suspects get half of their worker's slots, after three the square root of that, and after four each runs alone.
- *    A job with few attempts left skips stages, so that a final attempt after an expiry always runs alone.
- * 2. Groups hold back only other suspects of their worker. A suspect that runs alone holds back all jobs of its worker, among
- *    which more poison is likely, and the exposed jobs of other workers: those whose last lease has expired or that have
- *    reached `maxAttempts`. Its crash therefore makes no other job dead.
- * 3. Before a suspect runs alone, those jobs drain. One worker at a time may ask for that.
- * 4. Handlers can be slow, or wait for a job that is held back. A drain therefore ends after one lease timeout. A cooldown
- *    follows, and the next drain may take twice as long. After `ISOLATION_LEASE_TIMEOUTS`, a running suspect no longer counts
- *    towards its group, and one that runs alone holds back only other suspects.
+ *    row, suspects get half of their worker's slots, after three the square root of that, and after four each runs
+ *    alone. A job with few attempts left skips stages, so that a final attempt after an expiry always runs alone.
+ * 2. Groups hold back only other suspects of their worker. A suspect that runs alone holds back all jobs of its worker,
+ *    among which more poison is likely, and the exposed jobs of other workers: those whose last lease has expired or
+ *    that have reached `maxAttempts`. Its crash therefore makes no other job dead.
+ * 3. Before a suspect runs alone, the jobs that it would hold back _drain_: the running ones end, and no more start.
+ *    One worker at a time may ask for that.
+ * 4. Handlers can be slow, or wait for a job that is held back. A drain therefore ends after one lease timeout. A
+ *    cooldown follows, and the next drain may take twice as long. After `ISOLATION_LEASE_TIMEOUTS`, a running suspect
+ *    no longer counts towards its group, and one that runs alone holds back only other suspects.
  */
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
@@ -37,7 +42,10 @@ const ISOLATION_LEASE_TIMEOUTS = 4
 /** The pause after a suspect has run alone, as a share of that run. The jobs that it has held back start in this pause. */
 const PAUSE_SHARE = 0.1
 
-/** How a job may run. The last three are suspects. */
+/**
+ * How a job may run. A `"free"` job can afford a crash. An `"exposed"` one has just lost a lease or has one attempt
+ * left, and is kept away from a suspect that runs alone. The other three are suspects.
+ */
 export type Stage = "free" | "exposed" | "largeGroup" | "smallGroup" | "alone"
 
 /** Returns the stage of a pending job. */
@@ -61,7 +69,7 @@ interface IsolatedWorker {
   readonly wake: () => void
 }
 
-/** A job that is not free, from its admission until its lease ends. */
+/** A job whose stage is not `"free"`, from `admit` until its lease ends. */
 interface Admission {
   readonly stage: Stage
   readonly sinceMillis: number

@@ -1,14 +1,14 @@
 /**
- * Decides how many jobs a worker prefetches and how long they may wait for a handler. Refilling a slot takes up to two commits:
- * the one in progress when its handler ends, and the next. When handlers are faster than that, prefetching keeps them from idling.
- * Otherwise it only withholds jobs from other processes.
+ * Decides how many jobs a worker prefetches and how long they may wait for a handler. Refilling a slot takes up to two
+ * commits: the one in progress when its handler ends, and the next. When handlers are faster than that, prefetching
+ * keeps them from idling. Otherwise it only withholds jobs from other processes.
  *
  * Owner: one controller per worker.
  *
  * 1. Prefetching starts only after handlers have been measured to be faster than a refill, and stops as soon as one is
  *    slower.
- * 2. A prefetched job that waits longer than a refill takes is released with all others, because a handler ahead of it is
- *    unexpectedly slow.
+ * 2. A prefetched job that waits longer than a refill takes is released with all others, because a handler ahead of it
+ *    is unexpectedly slow.
  */
 import type { JobTypeModel } from "../definition/model.ts"
 import type { LeasedJob } from "./leases.ts"
@@ -30,7 +30,10 @@ interface Iteration {
   readonly wasStarved: boolean
   /** Whether prefetched jobs are still waiting. */
   readonly hasBacklog: boolean
-  /** Whether the type or its keys have limits. A prefetched job would count towards them, and start after a pause. */
+  /**
+   * Whether the type or its keys have limits. A prefetched job would count towards them without running, and could
+   * start after its key has been paused.
+   */
   readonly isLimited: boolean
 }
 

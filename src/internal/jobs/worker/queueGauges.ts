@@ -23,7 +23,10 @@ import type { ClaimBackoff } from "./claimBackoff.ts"
 /** Minimum interval between samples, in milliseconds. */
 const MIN_SAMPLE_INTERVAL_MILLIS = 1_000
 
-/** Number of further intervals for which a standby pauses. The worker that claims the jobs samples the same queue. */
+/**
+ * Number of further intervals that a standby waits: a worker that keeps losing its jobs to another process. That
+ * process samples the same queue.
+ */
 const STANDBY_INTERVALS = 14
 
 const pendingGauge = new CombinedGauge(
@@ -38,7 +41,7 @@ const ageGauge = new CombinedGauge(
   "max"
 )
 
-/** Takes one sample and pauses, each time that `request` is opened. */
+/** Takes one sample and then waits for the interval, each time that `request` is opened. */
 export const sampleQueue = (
   runtime: JobTypeRuntime,
   model: JobTypeModel,

@@ -1,6 +1,7 @@
 /**
- * The worker of a job type. It runs a handler for each job that its loop (`claimLoop.ts`) claims, and tells the loop how many
- * slots are free. Each policy has its own module:
+ * The worker of a job type. It runs a handler for each job that its loop (`claimLoop.ts`) claims, and shuts down
+ * gracefully. It also tells the loop how many _slots_ are free: a slot is the room for one job, running or prefetched.
+ * Each policy has its own module:
  *
  * - `handlerPool.ts` runs the handlers, and `prefetch.ts` decides how many jobs wait for one.
  * - `poisonIsolation.ts` holds back the jobs that may have crashed a process.
@@ -8,11 +9,11 @@
  * Owner: one worker per layer. Its loops live in the layer's scope.
  *
  * 1. A job has a slot from its claim until its completion commits, or until the lease is lost.
- * 2. Shutdown waits for every transaction that can lease a job to this worker. The worker therefore loses track of a job only
- *    if the store is unresponsive, and that job's lease then expires.
+ * 2. Shutdown waits for every transaction that can lease a job to this worker. The worker therefore loses track of a
+ *    job only if the store is unresponsive, and that job's lease then expires.
  * 3. Neither a shutdown nor a failure of the store counts as an attempt of a job.
- * 4. A new job can skip the queue (`eagerStart.ts`), but only while the latest scan has left no due job behind. A queued
- *    job that finds no free slot ends that state, so eager starts cannot starve it.
+ * 4. A new job can skip the queue (`eagerStart.ts`), but only while the latest scan has left no due job behind. A
+ *    queued job that finds no free slot ends that state, so eager starts cannot starve it.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
@@ -40,7 +41,10 @@ import { type LeasedJob, type LeaseManager, makeLeasedJob } from "./leases.ts"
 import { PoisonIsolator } from "./poisonIsolation.ts"
 import { sampleQueue } from "./queueGauges.ts"
 
-/** The share of a worker's slots that may go to jobs by round-robin, however many jobs their keys are running. */
+/**
+ * A free slot usually goes to the concurrency key with the fewest running jobs. This share of the slots may go
+ * round-robin instead, so that a key with one slow job is still served (`claim/selection.ts`).
+ */
 const ROUND_ROBIN_SHARE = 1 / 8
 
 /** Time that an interrupted handler has to run its finalizers before its job is released anyway, in milliseconds. */
@@ -122,6 +126,7 @@ export class Worker<E> {
     if (this.#handlers.stopping.isOpen()) return "stopping"
     // Even a claim of no jobs learns of a pause, after which the prefetched jobs must not start.
     const checksPause = completing > 0 && this.#handlers.hasPrefetched
+    // With `hasDueMarkers`, a claim still has to mark the concurrency keys whose delayed jobs have become due.
     const needsNoSlot = checksPause || this.#setup.runtime.claims.hasDueMarkers
     if (this.#countFreeSlots(completing) === 0 && !needsNoSlot) return "full"
     if (this.#handlers.isShortOfCpu) return "shortOfCpu"
@@ -136,11 +141,11 @@ export class Worker<E> {
       prefetched: Math.min(limit, this.#handlers.prefetch.count),
       maxScheduledTime: undefined,
       roundRobinSlots: Math.ceil(ROUND_ROBIN_SHARE * capacity.jobs()) - this.#handlers.roundRobinSlots,
-      // The run of a workflow ends in a transaction of its own, after which a shared record would need another.
+      // A workflow's run ends its job in its own transaction. Deleting a shared lease record would take a second one.
       sharesLeases: model.isResumable !== true,
       slots: this.#handlers.laneSlots,
       isolator: this.#isolator,
-      // Only an idle worker leaves the jobs to a process that is quicker to claim them.
+      // This count makes a worker back off when other processes are quicker, which only an idle worker should do.
       countsRemoteClaims: this.#usedSlots === 0
     }
   }
@@ -201,7 +206,7 @@ export class Worker<E> {
     return this.#usedSlots < this.#setup.capacity.jobs() && !this.#handlers.isShortOfCpu
   }
 
-  /** Whether a job that keeps its slot while it is idle holds up no other job. */
+  /** Whether no job waits for a slot or a limit, so that a workflow may keep its slot during a short sleep. */
   get hasSpareSlot(): boolean {
     return this.canStartEagerly && !this.#mayBeLimited
   }

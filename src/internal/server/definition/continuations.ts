@@ -1,4 +1,8 @@
-/** The types that check continuations against a definition's messages, and the same checks for untyped callers. */
+/**
+ * A continuation is the cast that a server receives when a job, a durable action or a workflow ends (`onEnd`). These
+ * types check that the cast's payload accepts that result, and the functions do so for untyped callers. A mismatch
+ * would otherwise show only when the work has ended, as a message that cannot be decoded.
+ */
 import * as Result from "effect/Result"
 import type { Continuation } from "../../../Jobs.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
@@ -14,7 +18,7 @@ type ReceivingTag<M, Payload> = {
   readonly tags: { [T in CastTag<M>]: [Payload] extends [PayloadOf<M[T]>] ? T : never }[CastTag<M>]
 }["tags"]
 
-/** The end that jobs and executions have in common. The `onEnd` option checks the others. */
+/** The one result that both a job and a workflow can have. The type of the `onEnd` option checks the other results. */
 type Removal = { readonly id: string; readonly outcome: { readonly _tag: "Removed" } }
 
 export type ContinuationTag<M> = ReceivingTag<M, Removal>

@@ -17,7 +17,7 @@ export interface MetricSource {
   readonly tenant?: Keyspace
 }
 
-/** The series that also count towards a field of the tenant's activity. */
+/** The series that also count towards the stored totals that `Admin.tenants.activity` shows. */
 const activityFields = new WeakMap<object, Field | undefined>()
 
 const OUTCOME_FIELDS: Readonly<Record<string, Field>> = {

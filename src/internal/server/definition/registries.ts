@@ -1,4 +1,8 @@
-/** What the layers of a definition register in a dry run. */
+/**
+ * `Deployment.check` builds the application's layers in a dry run, in which they start nothing. The layers of a server
+ * definition list themselves in these registries instead, so that the check can compare their code with the stored
+ * data.
+ */
 import { Registry } from "../../base/runtime/dryRun.ts"
 import type { Behaviour, Definition } from "./model.ts"
 

@@ -1,6 +1,8 @@
 /**
  * The service identifiers of a definition's side-effect handlers and its host, parameterised by the definition's name.
  * `DgenServer` exports them.
+ *
+ * Handlers with side effects are provided as layers, so a missing one is a compile error that names the layer.
  */
 import type * as ProtocolTypes from "./protocol.ts"
 

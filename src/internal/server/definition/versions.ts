@@ -1,4 +1,9 @@
-/** Schema versioning: the schemas of a state or an event, oldest first, and the pure migrations between them. */
+/**
+ * Schema versioning: the schemas of a state or an event, oldest first, and the pure migrations between them.
+ *
+ * Stored values outlive the code that wrote them, so a reader migrates an older value step by step to the latest
+ * schema.
+ */
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"

@@ -1,6 +1,9 @@
 /**
  * An activation is a host's in-memory record of one server: its scheduling status, its last ready marker and its cached
- * state.
+ * state. A definition can have millions of servers, so a host keeps activations only for those that have work or were
+ * used recently, and passivates (drops from memory) the others.
+ *
+ * The ready marker is the stored key that says that a server has work. A new value of it tells the host of new work.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
@@ -33,7 +36,7 @@ const KEEP_STEP_MILLIS = 250
 type ActivationStatus = "queued" | "running" | "suspended" | "idle"
 
 interface Declined {
-  /** The id of the message at the head of the queue. */
+  /** The id of the message at the head of the queue when this host declined the server. */
   readonly itemId: string | undefined
   /** Number of consecutive earlier turns that declined that message. */
   readonly repeats: number
@@ -63,7 +66,7 @@ export class Activation {
   wasNotified = false
   /** True from a turn that finds the server locked until the first batch after that lock. */
   isAwaitingLock = false
-  /** Set if the latest turn needed another version of the application. */
+  /** Set if this host declined the latest turn, because its code cannot decode the state or the next message. */
   declined: Declined | undefined = undefined
   /** Set while this host runs the server at the request of another host. */
   delegation: Delegation | undefined = undefined
@@ -71,7 +74,7 @@ export class Activation {
   remoteWorkMillis = -Infinity
   /** Monotonic time until which turns leave the ready marker in place (`KEEP_MARKER_MILLIS`). */
   keepMarkerUntilMillis = -Infinity
-  /** Number of direct messages in progress. They prevent passivation. */
+  /** Number of inline calls and out-of-band messages in progress. They prevent passivation. */
   pinCount = 0
   /** Cancels the timer that ends a suspension. */
   cancelTimer: (() => void) | undefined = undefined

@@ -1,7 +1,9 @@
 /**
- * The activations of a host, and their server instances. It includes the servers that the process calls as a guest.
+ * The servers that a host or a guest has in memory. Each has an activation: a record with its scheduling status and its
+ * instance. The table keeps idle activations so that the next message need not load the state, and passivates them
+ * (drops them from memory) so that memory stays bounded.
  *
- * Owner: the host, or a `layerInline`, which has no host services and passivates only by number.
+ * Owner: the host, or a `layerInline`, which has no host services and applies no `idleTimeToLive`.
  *
  * 1. An idle activation only holds an entry of the state cache. It is passivated after `idleTimeToLive`, when more than
  *    `maxResident` are idle, or when the process's cache budget evicts it. An activation with an action, a call or a lock in

@@ -1,6 +1,13 @@
 /**
  * Sleeps until the earliest alarm of a host's servers is due, and fires the due alarms.
  *
+ * An alarm is a stored entry with the time at which a server next has work, such as a timer. It lets a timer fire while
+ * no process has its server in memory. The alarm index orders the alarms by shard (a group of servers) and time.
+ *
+ * Hosts also cover for each other. Suppose that a timer is due at 12:00:00, and its host stalls just before. The timer
+ * would wait until that host recovers or is declared dead. Instead, a host that knows of the alarm finds it still there
+ * at 12:00:01, and fires it (3).
+ *
  * Owner: one watcher per host. Its loop runs in the host's scope.
  *
  * 1. For each shard, the watcher knows a time that is not later than any alarm of this host's servers. It takes that time
@@ -75,7 +82,7 @@ class ShardAlarms {
   wakeAt(alarmMillis: number): void {
     if (Math.floor(alarmMillis) > this.#dueMillis) return
     this.#dueMillis = Math.min(this.#dueMillis, alarmMillis)
-    // A backlog must not hide an earlier alarm.
+    // The new alarm may sort before `#begin`, so the next read starts at the beginning of the shard.
     this.#begin = undefined
   }
 
@@ -142,7 +149,10 @@ export class AlarmWatcher {
   #pollMillis = 0
   /** The time at which fired alarms last led to a scan. */
   #scanAfterFiringMillis = -Infinity
-  /** The counts of notifications at the last scan, unless it found no alarm and so cost only one read itself. */
+  /**
+   * The stored counts of notifications at the last scan. A poll that finds them unchanged skips the scan. `undefined`
+   * if the index was empty, because the scan then costs only one read too.
+   */
   #notificationCounts: string | undefined
   #loop: WatchLoop | undefined
 

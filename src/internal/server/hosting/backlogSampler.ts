@@ -1,7 +1,8 @@
 /**
- * Measures the queues of the ready servers that are placed on a host, whether or not the host has loaded them. A counter for
- * the whole definition would cost every message two writes. Started servers have no ready index, and are all in memory, so they
- * need no estimate (`core/consumer/queueSampler.ts`).
+ * Estimates a host's backlog for the gauges of queue length and message age. It samples the ready index, the stored
+ * list of the servers that have work, so it includes servers that the host has not loaded. An exact counter for the
+ * whole definition would cost every message two writes. Started servers are all in memory, so they need no estimate
+ * (`core/consumer/queueSampler.ts`).
  *
  * Owner: the host's scope.
  *

@@ -1,6 +1,10 @@
 /**
  * Delegation: a host that cannot run a server, because of the version of its code, asks other hosts to run it.
  *
+ * During a rolling deployment, a new process may send a new kind of message to a server that is placed on an old host,
+ * its preferred host. That host cannot decode the message, and declines the turn. Without delegation, the message would
+ * block the queue although a new host could handle it. Hosts tell versions apart by a checksum of their schemas.
+ *
  * Owner: one delegator per host. Its writes run in the scope of the tenant layer, and one that fails is dropped.
  *
  * 1. The preferred host stays responsible for the server. It is notified of all work, retries with backoff, and

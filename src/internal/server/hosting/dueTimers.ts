@@ -1,6 +1,9 @@
 /**
- * Fires due alarms: enqueues the messages of due timers and deletes expired idempotency records. Each alarm is read
- * with a read conflict, so only one host fires it.
+ * The transaction that fires due alarms. An alarm is the stored entry that tells the hosts when a server next has work.
+ * Firing it enqueues the messages of the due timers and deletes expired idempotency records, without loading the state.
+ * Each alarm is read with a read conflict, so only one host fires it.
+ *
+ * If work remains, `agenda.fireAlarm()` marks the server as ready, so that its next turn does the rest.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -36,7 +39,7 @@ export const fireDueAlarms = Effect.fnUntraced(function*(
   ])
   // A missing alarm was moved, or another host has fired it.
   const alarms = candidates.filter((_, index) => entries[index] !== undefined)
-  // The servers would otherwise wait for each other's reads.
+  // `fireEach` handles one server after another. A look-ahead fetches the reads of all of them together.
   if (alarms.length > 1) lookAheadOnMiss(tx, indexes, () => () => fireEach(definition, alarms))
   yield* fireEach(definition, alarms)
 })

@@ -6,7 +6,7 @@
  *    therefore writes no version that the hosts do not know.
  * 2. A guest neither decodes nor keeps a large state, because every guest would load it again after each change.
  * 3. Other processes change the state all the time. A guest therefore reads it together with the header, unless the
- *    header's read is speculative.
+ *    transaction assumes the cached header without a round trip (`hasSpeculated`).
  */
 import * as Effect from "effect/Effect"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
@@ -60,7 +60,7 @@ const mayRunState = (server: ServerInstance, tx: Attempt, header: ServerHeader |
   return Effect.succeed(!isLarge && header.stateVersion === latestStateVersion(server.definition))
 }
 
-/** Returns whether a guest may run a state. If so, it declares the secrets of what it will store. */
+/** Returns whether a guest may run a state. If so, it records in the manifest which fields the tools must redact. */
 export const admitGuest = (server: ServerInstance, tx: Attempt, header: ServerHeader | undefined) => {
   const { definition } = server
   if (server.cache.record === undefined) newServers.record(tx, definition, header === undefined ? "needed" : "unneeded")

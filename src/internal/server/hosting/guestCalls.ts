@@ -1,5 +1,7 @@
 /**
- * The policy for the inline calls of a guest, a process that has a server's behaviour but is not its host.
+ * The policy for the inline calls of a guest, a process that has a server's behaviour but is not its host. Running a
+ * call here saves the trip through the queue. But several writers of one server conflict, so a guest leaves a busy
+ * server to its host.
  *
  * 1. The calls run only if the queue is empty, the server is not locked, and `guest.ts` admits its state.
  * 2. A guest makes one attempt. If that attempt certainly did not commit, all waiting calls are enqueued as if they were

@@ -1,6 +1,13 @@
 /**
  * A host schedules and runs the ready servers of one definition in this process.
  *
+ * A server is ready while it has work, which its senders record in a stored key, the ready marker. `ReadyWatcher`
+ * offers such servers to the host. The host gives each an activation, its record in memory, and runs one turn of it at
+ * a time. A server without work therefore needs no fiber and no watch.
+ *
+ * The host must not lose a wake-up. A turn reads an empty queue, a sender commits a message, and the notification
+ * arrives before the turn ends. If the activation then became idle, the message would stay unhandled (3).
+ *
  * Owner: the scope of the host's layer. Each turn runs in its own fiber, as in-flight work of its server. Closing the
  * scope waits for that work for up to `shutdownGrace`.
  *
@@ -10,8 +17,9 @@
  * 2. A turn needs a slot to start, and frees it when it ends, fails or waits for application code. An
  *    activation with more work goes to the back of the run queue (`runQueue.ts`). Its work class is `retry` after a crash,
  *    otherwise `call` while a caller waits for any of its messages, and otherwise `background`.
- * 3. A suspended activation remembers its ready marker, and resumes when the marker changes or its delay elapses. If a new ready marker arrives while the activation is running, the host records that in `wasNotified` and
- *    acts on it when the turn ends.
+ * 3. A suspended activation remembers its ready marker, and resumes when the marker changes or its delay elapses. If a
+ *    new ready marker arrives while the activation is running, the host records that in `wasNotified` and acts on it
+ *    when the turn ends.
  * 4. The run queue is bounded. A server that does not fit keeps its ready marker, and the watcher offers it again when
  *    there is capacity.
  * 5. At most `maxLocked` locked sections run at a time. If no lock permit is free, a batch ends before a message that
@@ -238,14 +246,15 @@ export class Host implements LocalHost {
         this.#delegator.delegate(activation, "allHosts")
       }
     }
-    // A waiter that is handed over does not pass its lock permit on, so all waiters try again.
+    // A server that is woken for a lock permit but has moved to another host wakes no successor, so all try again.
     const { lockLimit } = this.#hostServices
     for (let count = lockLimit.waiters.size; count > 0 && lockLimit.waiters.size > 0; count--) lockLimit.wakeNext()
   }
 
   /**
-   * Makes the host find its work again after a change of the store, which can bring back ready markers and alarms that
-   * the host has already handled. Cached states need no reset, because their versions never repeat.
+   * Makes the host find its work again after the store has lost commits, as in a restore or a failover. That can bring
+   * back ready markers and alarms that the host has already handled. Cached states need no reset, because their
+   * versions never repeat.
    */
   get forgetWork(): Effect.Effect<void> {
     return Effect.sync(() => {

@@ -1,4 +1,11 @@
-/** The idle check and the due check of a host (`store/tenant/idleChecks.ts`). */
+/**
+ * Tells those who wait for a tenant to become idle what a host still has to do (`store/tenant/idleChecks.ts`).
+ * `checkHost` describes the unfinished work for tests, one line each. `dueOfHost` gives `Tenant.runUntilIdle` the time
+ * of the next work, and starts what is due.
+ *
+ * The host may not have been notified of all work yet, so both read the store: the ready markers, which name the
+ * servers with work, and the alarms, which say when their timers are due.
+ */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"

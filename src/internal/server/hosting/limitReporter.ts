@@ -1,4 +1,6 @@
-/** Counts and logs that a host has reached `maxLocked` or `maxActions`. */
+/**
+ * Counts and logs that a host has reached `maxLocked` or `maxActions`, so that an operator can see why messages wait.
+ */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import { runForkClean } from "../../base/platform/asyncContext.ts"

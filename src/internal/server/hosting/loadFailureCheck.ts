@@ -1,6 +1,7 @@
 /**
- * Deletes the records of load failures whose states this host can load. Without it, a server that receives no message would
- * be listed as stuck long after the fix.
+ * A host that cannot load or migrate a server's state stores a record of that load failure, from which the tools list
+ * the server as stuck. This check deletes the records of the states that this host can load. Without it, a server that
+ * receives no message would be listed long after the fix.
  *
  * Owner: the host's scope. The host requests a pass when it starts, and when another host joins or leaves, because one with
  * the faulty code can add records until it stops.

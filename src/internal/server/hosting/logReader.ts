@@ -1,4 +1,8 @@
-/** A host's position in one notification log (`queue/notificationLog.ts`). The host's `ReadyWatcher` owns it. */
+/**
+ * A host's position in one notification log, to which senders append the servers that they have given work
+ * (`queue/notificationLog.ts`). With a position, the host reads only the new entries, and can delete those that it has
+ * read. The host's `ReadyWatcher` owns it.
+ */
 import type * as Effect from "effect/Effect"
 import type { KeyValue } from "../../../Backend.ts"
 import * as Tuple from "../../../Tuple.ts"
@@ -45,7 +49,7 @@ export class LogReader {
   /** Deletes the entries up to the one with the key `last`. */
   trim(tx: Attempt, last: Uint8Array): void {
     const trimmed = this.#trimmed
-    // A store that has changed can have trimmed entries again.
+    // In a new epoch the store has lost commits, so deleted entries may be back. The trim then starts at the beginning.
     const followsPreviousTrim = trimmed?.epoch === tx.epoch && Tuple.compareBytes(trimmed.last, last) <= 0
     trimLog(tx, followsPreviousTrim ? trimmed.last : this.#log, last)
     tx.onCommit.push(() => {

@@ -1,6 +1,10 @@
 /**
- * Tracks the live hosts of a tenant. Correctness does not depend on the result: if hosts disagree, their transactions
- * conflict, and all guarantees still hold.
+ * Tracks the live hosts of a tenant, so that they can divide the servers among themselves and take over those of a host
+ * that has crashed. Correctness does not depend on the result: if hosts disagree, their transactions conflict, and all
+ * guarantees still hold.
+ *
+ * For example, host A freezes. B sees A's heartbeat stand still, deletes A's row and takes its servers. When A wakes,
+ * it finds its row missing and writes it again. Otherwise both would keep running those servers, and keep conflicting.
  *
  * Owner: one instance per tenant layer. Its fiber runs in the layer's scope while the layer has hosts.
  *
@@ -11,9 +15,10 @@
  *    for the timeout in the row, this layer ignores the row, and deletes it for the layers that watch other heartbeats.
  * 3. A layer that finds its own row missing writes it again, so a process that was paused rejoins. Until then,
  *    the process registry shows it as failed.
- * 4. If a layer fails to leave, its heartbeat takes a new id, so that the row expires and strands no shard.
- * 5. A short-lived host sees no row expire. A layer's first transaction therefore deletes the rows whose process records
- *    have expired. Later ones do not, so hosts whose clocks disagree cannot keep deleting each other's rows.
+ * 4. If a layer fails to leave, its heartbeat takes a new id, so that the row expires and other hosts take its servers.
+ * 5. A short-lived host ends before it has watched any heartbeat for a whole timeout. A layer's first transaction
+ *    therefore deletes the rows whose process records have expired. Later ones do not, so hosts whose clocks disagree
+ *    cannot keep deleting each other's rows.
  * 6. While a layer's clock is wrong, its row lists no definition, so that other hosts take its servers.
  */
 import * as Effect from "effect/Effect"

@@ -5,7 +5,8 @@
  * The hash of a tuid selects a segment, and each segment is assigned by rendezvous hashing with bounded loads
  * (Mirrokni, Thorup and Zadimoghaddam, "Consistent Hashing with Bounded Loads"). No host gets more than its equal share
  * of the segments, rounded up, and most segments keep their host when another host joins or leaves. Up to eight hosts,
- * a segment is a shard. With more hosts, each shard is split into several segments.
+ * a segment is a shard, one of the `SHARD_COUNT` groups of servers that share a log of notifications. With more hosts,
+ * each shard is split into several segments.
  *
  * Every host of a shard reads that shard's whole notification log. The segments of a shard therefore stay with one host
  * until that host is full, so a shard has fewer than `1 + hosts / SHARD_COUNT` hosts on average.

@@ -2,13 +2,21 @@
  * Finds the ready servers that are placed on one host. It follows the notification logs of the host's shards
  * (`queue/notificationLog.ts`), and scans the ready index whenever it may have missed a notification.
  *
+ * A server is ready when it has work. Its sender writes a ready marker into the ready index, which is complete but
+ * costly to scan. It also notifies the host: in memory if that is in the same process, and otherwise through the log of
+ * the server's shard (its group, by the hash of the tuid).
+ *
+ * Suppose that a sender notifies its own process's host, which closes before it runs the server. No log has an entry,
+ * so the message would wait for another host's poll. The closing host therefore asks all hosts to scan (4).
+ *
  * Owner: one watcher per host. Its loops run in the host's scope.
  *
  * 1. A log is read from a cursor, in the transaction that renews its fired watch. A notification therefore costs one
  *    read, however many servers are ready or locked, and the hosts of other shards do not read it.
  * 2. A scan starts after each event that can hide a notification: the first read of a log, a change of placement, an
- *    empty log entry, a store failure, a change of the store, and a notification that did not fit in the run queue. A poll
- *    (`store/watches/pollGate.ts`) finds the work of a host that crashed before its peers could notice it.
+ *    empty log entry, a store failure, a loss of commits as in a restore, and a notification that did not fit in the
+ *    run queue. A poll (`store/watches/pollGate.ts`) finds the work of a host that crashed before its peers could
+ *    notice it.
  * 3. A scan waits while the run queue is full. Until it has finished, notifications activate only servers for which a
  *    caller waits, so that they cannot starve the servers that the scan has not reached.
  * 4. If this host will not run a server that only it was notified of, it asks all hosts to scan. That includes a

@@ -1,8 +1,12 @@
 /**
- * A slow background scan for work that no notification would reveal: servers with pending work but no ready marker,
- * servers with a timer or a waiting marker but no alarm, and skewed alarms. An alarm is skewed if a process whose clock
- * was ahead set a repeating timer further into the future than its interval or cron expression allows. The scan also deletes
- * abandoned backoff requests.
+ * A slow background scan for work that no notification would reveal. Hosts find a server only by its ready marker, the
+ * key that says that it has work now, or by its alarm, which says when it will. The scan repairs servers that have
+ * messages but no ready marker, and those that have no alarm for a timer or for the expiry of a waiting marker (the key
+ * of a caller that awaits a reply).
+ *
+ * It also fires skewed alarms. If a process whose clock is a year ahead sets an hourly timer, that timer would
+ * otherwise be silent for a year. Finally, it deletes abandoned backoff requests, in which a transaction that kept
+ * conflicting has asked a server's other writers to wait.
  *
  * Owner: one fiber per tenant layer. It starts with the layer's first host, runs in the layer's scope and survives
  * store failures.
@@ -179,7 +183,7 @@ const reconcileServer = Effect.fnUntraced(function*(tx: Attempt, { name, tuid }:
     nextMarkerExpiry(tx, keys),
     readFirstDue(tx, keys)
   ], { concurrency: "unbounded" })
-  // The markers of a ready server are normally about to be cleared by their replies.
+  // The waiting markers of a ready server are normally about to be cleared by their replies.
   if (readyMarker === undefined || expiryMillis <= tx.timeMillis) yield* ensureAlarmDueBy(tx, keys, expiryMillis)
   if (readyMarker !== undefined) return
   if (item !== undefined || Header.countLockedMessages(Header.tryDecode(header)) > 0) return markReady(tx, keys.ref)

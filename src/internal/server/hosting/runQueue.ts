@@ -1,5 +1,7 @@
 /**
- * A host's run queue, and the slots that limit its concurrent batches.
+ * The servers that wait for a turn on a host, and the slots that limit its concurrent batches. Each server waits in a
+ * work class, such as `call` if a caller waits for it and `background` if none does, so that a backlog of casts does
+ * not hold up calls. A class has room while none of its transactions waits for the store's capacity.
  *
  * Owner: the host.
  *

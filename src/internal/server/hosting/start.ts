@@ -1,5 +1,7 @@
 /**
- * Starts the host or a guest of a definition in this process.
+ * Implements `layerHost` and `layerInline`, which start the host or a guest of a definition in this process. Both check
+ * the definition and register with the tenant layer, so that local calls can run inline. A host also starts the
+ * definition's background work. A dry run, as `Deployment.check` makes, starts nothing.
  *
  * There is one host per definition and tenant layer. Senders in this process can find it in `LocalHosts` for its whole
  * lifetime.

@@ -1,7 +1,9 @@
 /**
  * Removes the decoding default (`Schema.withDecodingDefaultKey` and its variants) from the schema of a list, map or
- * struct, so that the value can be split across several keys. The default is a transformation, but its encoder is a
- * passthrough, so it can be ignored for writing. Reads decode the whole state and apply the default then.
+ * struct, so that the value can be split across several keys. A schema with a transformation is stored as one value, so
+ * giving a list the default `[]` would otherwise make every change rewrite the whole list. The default is a
+ * transformation, but its encoder is a passthrough, so it can be ignored for writing. Reads decode the whole state and
+ * apply the default then.
  *
  * Such a schema is a chain of containers joined by passthrough links. Writes use a single container `C` from the chain
  * instead. Every container before `C` must equal `toType(C)`, and every container after `C` must equal `toEncoded(C)`.

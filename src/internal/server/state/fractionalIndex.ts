@@ -1,6 +1,7 @@
 /**
- * Orders components by fractional indexing. Each item has an order key, and items sort by that key. A new key can be
- * generated between any two keys, so inserting or moving an item does not rewrite the others.
+ * Orders the items of a list that a state stores item by item, by fractional indexing. Each item has an order key, and
+ * items sort by that key. A new key can be generated between any two keys, so inserting or moving an item does not
+ * rewrite the others.
  *
  * 1. A reorder assigns new keys to as few items as possible: only to items outside a longest increasing subsequence.
  * 2. Keys stay short. Appending and prepending increment or decrement an integer. Repeated insertion between two keys

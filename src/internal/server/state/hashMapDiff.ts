@@ -1,6 +1,7 @@
 /**
- * Diffs a `HashMap` that is stored as components. Its JSON form is a list of key-value pairs, and each pair is stored
- * as an item with the key as its id.
+ * Finds the changed entries of a `HashMap` in a server's state, so that only those are written. The map is stored as
+ * components, which means item by item: each key-value pair has its own rows, with the key as its id, and an order key
+ * by which the pairs are sorted when they are read.
  *
  * 1. Only the nodes that the two maps do not share are visited (`unsharedEntries`). If the structure of
  *    the nodes is unexpected, all entries are compared instead.

@@ -1,4 +1,9 @@
-/** Estimates the heap that a decoded state and its stored shape take. The constants were measured on Node.js 24. */
+/**
+ * Estimates the heap that a cached state takes, for the budget `maxCacheBytes`. Its stored size would be too low,
+ * because a state of many small parts takes several times as much memory. The estimate walks the stored shape, a tree
+ * with a node for each part, in which `assigns` are structs or records, and `components` are lists or maps. The
+ * constants were measured on Node.js 24.
+ */
 import { valueBytes } from "../../base/memory/valueSize.ts"
 import * as PersistentMap from "./persistentMap.ts"
 import { getUnknownData, type StoredShape } from "./storedShape.ts"

@@ -1,6 +1,8 @@
 /**
- * Diffs a list of items with ids. An unchanged item costs one reference copy and one reference comparison. If items
- * moved, all items between the first and the last change are also looked up by id.
+ * Finds the added, changed, moved and removed items of a list in a server's state, so that only those are written. Each
+ * item is stored under its id, with an order key by which the items sort. An unchanged item costs one reference copy
+ * and one reference comparison. If items moved, all items between the first and the last change are also looked up by
+ * id.
  *
  * 1. The diff is computed against the previous array, which a handler may have mutated. Not every mutation can be
  *    detected, but the written state is always readable: it has as many items as the list, each with a unique order

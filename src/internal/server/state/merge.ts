@@ -1,5 +1,6 @@
 /**
- * Three-way merge of two concurrent changes to a state.
+ * Three-way merge of two concurrent changes to a state. A locked handler runs outside any transaction, and a priority
+ * message can change the state meanwhile. Storing the handler's result as it is would undo that change.
  *
  * The units of merging follow the storage plan (`storagePlan.ts`): a part that is stored as one value (a term), one
  * field of a struct or record (assigns), one item of a list or map (components), and the order of a list. The merge

@@ -1,6 +1,7 @@
 /**
- * Reads and writes the bytes of one pack, which holds ordered rows. Both a large state (`packs.ts`) and a small one
- * (`packedState.ts`) use this format:
+ * Reads and writes the bytes of one pack: a single value that holds many ordered rows of a server's state, and so saves
+ * the cost that a transaction has for each key. Both a large state (`packs.ts`) and a small one (`packedState.ts`) use
+ * this format:
  *
  * ```
  * MessagePack: [shared, rest of the key, id offset?, value, shared, ...]

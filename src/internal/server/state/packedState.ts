@@ -1,6 +1,7 @@
 /**
- * A packed state: all rows of a small state in one pack (`packFormat.ts`), which the server's header holds in place of those
- * rows. The rows are the same in both forms, so a decoded state and its stored shape are valid for either.
+ * A packed state: all rows of a small state in one value, a pack (`packFormat.ts`). The server's header row holds it in
+ * place of those rows, so that a message reads and writes one key instead of many. The rows are the same in both forms,
+ * so a cached state is valid for either.
  */
 import type { KeyValue } from "../../../Backend.ts"
 import * as Tuple from "../../../Tuple.ts"
@@ -31,9 +32,10 @@ const EMPTY_PACK = new PackBuilder().finish()
 const byKey = (a: RowChange, b: RowChange): number => Tuple.compareBytes(a.key, b.key)
 
 /**
- * Applies changes to a packed state, in one pass over its bytes. The keys of the changes have a prefix of `prefixLength`
- * bytes. A row that one change sets is kept, even if another clears its key. Throws `CodecError` if the pack is damaged.
- * It runs for every change of the state, so it does not cut ids out of values.
+ * Applies changes to a packed state, in one pass over its bytes. The keys of the changes have a prefix of
+ * `prefixLength` bytes. A row that one change sets is kept, even if another clears its key. Throws `CodecError` if the
+ * pack is damaged. It runs for every change of the state, so it skips the optional step that removes an item's id from
+ * its value.
  */
 export const repack = (packed: PackedState, changes: ReadonlyArray<RowChange>, prefixLength: number): PackedState => {
   const row = new PackCursor(packed === NO_ROWS ? EMPTY_PACK : Bytes.fromCompact(packed))

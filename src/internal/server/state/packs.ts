@@ -1,7 +1,7 @@
 /**
- * Packs: rows that each hold many rows of a state. A transaction counts every written key three times, so a state with
- * many small rows cannot be rewritten row by row. Its rows are then written in packs, at about the cost of their bytes.
- * The key of a pack is `<prefix> 3 <number>`, and `packFormat.ts` describes its value.
+ * Packs: rows that each hold many rows of a state. A transaction counts every written key three times against its size
+ * limit, so a state with many small rows cannot be rewritten row by row. Its rows are then written in packs, at about
+ * the cost of their bytes. The key of a pack is `<prefix> 3 <number>`, and `packFormat.ts` describes its value.
  *
  * 1. Each row of a state is either stored under its own key or in exactly one pack.
  * 2. The rows of the packs are in key order, within a pack and from one pack to the next.

@@ -1,6 +1,7 @@
 /**
- * A persistent map with string keys. An update returns a new map that shares most nodes with the original. The original
- * is unchanged, so a failed transaction attempt can be retried from it.
+ * A persistent map with string keys, in which a cached state keeps the items of its lists. An update returns a new map
+ * that shares most nodes with the original. The original is unchanged, so a failed transaction attempt can be retried
+ * from it.
  *
  * The map is a hash trie with short arrays as leaves. Effect's `HashMap` uses four times as much memory.
  */

@@ -3,6 +3,8 @@
  * encode them. It applies only to writes; reads follow the stored layout (`read.ts`). Each part has one of three
  * layouts: a term is one encoded value, assigns are stored field by field, and components are stored item by item.
  *
+ * Splitting a state lets a message write only the parts that it changes, such as one item of a cart.
+ *
  * 1. Structs, classes and records with string keys are stored as assigns. Arrays of structs with a string `id`, and
  *    annotated `HashMap`s with string keys, are stored as components. Adding `null` or `undefined` to such a schema
  *    does not change the layout of its other values. Everything else is a term.

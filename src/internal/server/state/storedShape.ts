@@ -3,6 +3,8 @@
  * against it. A stored shape is an immutable snapshot, taken by a read or a write. It differs from a `SchemaShape`,
  * which describes a schema.
  *
+ * A part is stored as a term (one encoded value), as assigns (field by field) or as components (item by item).
+ *
  * 1. `value` is the decoded value of the part, and is the same object that the whole state contains. If a new state
  *    contains this same object, the part is already stored and is not written.
  * 2. `unknownData` is the JSON form of the part if it has fields that the schema does not declare. A write that

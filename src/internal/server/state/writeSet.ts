@@ -1,6 +1,8 @@
 /**
  * Buffers the writes of a state update, so that they reach the transaction only if the whole update is valid. An update
- * that is too large to write row by row is replaced with a rewrite of the whole state in packs (`packs.ts`).
+ * that is too large to write row by row is replaced with a rewrite of the whole state in packs, values that each hold
+ * many rows (`packs.ts`). The writes can also be applied to a packed state, which is a small state in a single such
+ * value.
  */
 import {
   KEY_LIMIT_BYTES,

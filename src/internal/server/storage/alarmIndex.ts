@@ -1,8 +1,11 @@
 /**
  * The alarm index of a definition: the servers of each shard, ordered by the time at which each next needs attention.
+ * It lets a host find the due timers of millions of servers without loading them. A shard is a group of servers, and
+ * hosts divide the shards among themselves.
  *
- * A hosted server's alarm is due when its next timer fires, or its next idempotency record or waiting marker expires. A
- * started server's alarm covers only the expiries that its consumer does not handle (see storage/agenda/expiry.ts).
+ * A hosted server's alarm is due when its next timer fires, or its next idempotency record or waiting marker (the key
+ * of a caller that awaits a reply) expires. A started server's alarm covers only the expiries that its consumer does
+ * not handle (see storage/agenda/expiry.ts).
  */
 import * as Array from "effect/Array"
 import * as Effect from "effect/Effect"

@@ -1,6 +1,6 @@
 /**
- * The header of a server: the version of its state, its lock, and the state itself if that is packed. They are in one
- * small row, so a batch needs only one read for them.
+ * The header of a server: the version of its state, its lock, and the state itself if that is small (`packedState`).
+ * They are in one small row, so a batch needs only one read for them.
  *
  * Format: `<version: 22 bytes>`, followed by `[stateVersion, hasIdempotencyRecords, lock, stateSize, incarnation, indexes?,
  * historyLength?, packedState?]` as MessagePack.
@@ -45,7 +45,10 @@ export interface ServerLock {
 }
 
 export interface ServerHeader {
-  /** The id of the transaction attempt that wrote the state, as a latin1 string. */
+  /**
+   * The id of the transaction attempt that wrote the state, as a latin1 string. It is empty if the server is not
+   * stored.
+   */
   readonly version: string
   readonly lock: ServerLock | undefined
   /**
@@ -77,7 +80,10 @@ interface VersionedDefinition {
 /** Returns the number of the definition's latest state schema version. */
 export const latestStateVersion = ({ previousVersions }: VersionedDefinition): number => previousVersions.length + 1
 
-/** Returns the number of messages stored under the lock: 1 if a queued message holds the lock, otherwise 0. */
+/**
+ * Returns the number of messages stored under the lock: 1 if a queued message holds the lock, otherwise 0. A lock
+ * without `attempts` belongs to an out-of-band message, which never was in the queue.
+ */
 export const countLockedMessages = (header: ServerHeader | undefined): number =>
   header?.lock?.attempts === undefined ? 0 : 1
 

@@ -1,4 +1,8 @@
-/** The address of a server, which is the name of its definition and its tuid, and the keys that most transactions use. */
+/**
+ * Where a server's data is stored. Its address, the name of its definition and its tuid, gives a key prefix. This file
+ * declares the tables that most transactions use, and `ServerKeys`, which caches their keys for one server so that they
+ * are not encoded for every message.
+ */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type * as Schema from "effect/Schema"
@@ -90,6 +94,7 @@ export const SubscriptionsEnded = Table.make(ServerSpace, "subscriptionsEnded", 
   about: "The id of the last transaction attempt that ended the server's proxied subscriptions."
 })
 
+/** A waiting marker says that a caller still awaits the reply to its call. */
 export const WaitingMarkers = Table.make(ServerSpace, "wait", {
   key: [Key.number("time"), Key.bytes("process"), Key.number("call")],
   value: Value.bytes,
@@ -103,7 +108,10 @@ export const LockedMessages = Table.make(ServerSpace, "lock", {
   about: "The message whose locked handler is running."
 })
 
-/** The servers of a definition share the backoff keys, so a row that a crash leaves behind contains no tuid. */
+/**
+ * In a backoff key, a transaction that keeps conflicting asks a server's other writers to wait. The servers of a
+ * definition share these keys, so a row that a crash leaves behind contains no tuid.
+ */
 const BACKOFF_SLOTS = 4_096
 
 export const Backoff = Table.make(DefinitionSpace, "backoff", {
@@ -121,6 +129,7 @@ const internedRange = (prefix: Uint8Array): Tuple.KeyRange => {
 
 /** The keys of one server. They are computed lazily, because a process can hold many servers that each use few keys. */
 export class ServerKeys extends InboxKeys implements QueueKeys {
+  /** Whether the timers had rows of their own at the last read. It only decides what is prefetched. */
   wasSplit = false
   /** The keys of the server's event log. Only `features/events/emit.ts`, which caches them here, knows their type. */
   eventLog: unknown = undefined
@@ -176,8 +185,8 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
   }
 
   /**
-   * Deletes the counters of an empty queue, and an unused agenda, if the server has no state. Such a server has no
-   * consumer that would delete them later.
+   * Deletes the counters of an empty queue, and an unused agenda (the row of its timers), if the server has no state.
+   * Such a server has no consumer that would delete them later.
    */
   afterConsume(tx: Attempt): Effect.Effect<void> {
     tx.contendFor(this, "write")

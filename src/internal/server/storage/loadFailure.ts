@@ -1,11 +1,12 @@
 /**
- * The record of a state that a host or consumer cannot load or migrate. The records of a definition form one range, so
- * tools find them without a scan over its servers.
+ * The record of a state that a host or consumer cannot load or migrate. Such a server handles no messages, and the
+ * record tells an operator why. The records of a definition form one range, so tools find them without a scan over its
+ * servers.
  *
  * 1. A record changes none of the server's own rows. It applies only while the state has its version.
- * 2. Each start reads the record together with the state and deletes it. So does the first load of an activation, unless
- *    its host has found that the definition has no records. `terminate` and `kill` also delete it, and so does a host
- *    that can load the state (`hosting/loadFailureCheck.ts`).
+ * 2. Each start reads the record together with the state and deletes it. So does a host's first load of the server,
+ *    unless the host has found that the definition has no records. `terminate` and `kill` also delete it, and so does a
+ *    host that can load the state (`hosting/loadFailureCheck.ts`).
  * 3. The writes of a record are rate-limited by its stored time, however many processes fail.
  */
 import * as Effect from "effect/Effect"

@@ -1,6 +1,6 @@
 /**
- * The manifest of a server definition. It lets tools display stored data and notify a server without the application's
- * code.
+ * The manifest is the stored description of a server definition: its messages, and masks that say which fields are
+ * secret. It lets tools display stored data and notify a server without the application's code.
  *
  * 1. The first time a tenant layer starts or hosts servers of a definition, it reads the manifest and rewrites it if it
  *    differs.
@@ -10,7 +10,8 @@
  *    have redacted fields, the sender therefore adds all redactions of its definition to the manifest, and creates the
  *    manifest if none exists. So does a transaction that writes a state with `callTx`, and one that emits an event if
  *    any version of the events has redacted fields. So does a guest.
- * 4. Only a host publishes a state version. It withdraws the later ones, because their hosts may have been rolled back.
+ * 4. Only a host publishes a state version, which allows guests to create states of it. The host withdraws the later
+ *    ones, because their hosts may have been rolled back.
  */
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"

@@ -1,4 +1,7 @@
-/** Deletes the queue counters of a server without a state, which has no consumer that would delete them later. */
+/**
+ * A queue's length is the difference of two counters, `push` and `pop`. This file deletes them for a server without a
+ * state, such as one that has terminated. It has no consumer that would delete them later, so they would stay forever.
+ */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
 import { allReads } from "../../base/runtime/eager.ts"
@@ -18,8 +21,8 @@ const itemsThrough = (keys: QueueKeys, version: bigint): Tuple.KeyRange => {
 /**
  * Deletes the counters if the queue is empty. The transaction must have a read conflict on the server's header.
  *
- * Setting a timer of a started server raises both counters, so a stream of timers starves a transaction that depends on
- * them. A retry therefore depends on the range of the items instead.
+ * Setting a timer of a started server raises both counters to wake its consumers, so a stream of timers starves a
+ * transaction that depends on them. A retry therefore depends on the range of the items instead.
  */
 export const clearUnusedCounters = Effect.fnUntraced(function*(tx: Attempt, keys: QueueKeys) {
   if (tx.attemptNumber === 1 || tx.isCallerManaged) return yield* Queue.clearCountersIfEmpty(tx, keys)

@@ -1,6 +1,9 @@
 /**
  * Predicts whether a transaction will need rows that only a server's header can show it to need. Reading them beside the
  * header saves a round trip if they are needed, and wastes a read if not. A hint affects only the cost.
+ *
+ * For example, a small state is inside the header row, and a large one has rows of its own. If the last 16 servers of a
+ * definition were small, the next transaction reads only the header.
  */
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 
@@ -16,7 +19,7 @@ export class ReadHint {
   }
 
   record(tx: Attempt, definition: object, rows: "needed" | "unneeded"): void {
-    // A look-ahead takes every header that has not arrived yet for missing.
+    // A look-ahead is a trial run that collects reads. It sees unread headers as missing, so it proves nothing.
     if (tx.isLookAhead) return
     const { services } = tx.keyspace
     const credits = this.#credits.get(services) ?? new WeakMap<object, number>()

@@ -1,4 +1,7 @@
-/** Tracks whose handler is running in a transaction, and gives casts, timers and events the server that they address. */
+/**
+ * Tracks which server's handler is running in a transaction, so that the handler can cast, set a timer or emit an event
+ * for its own server without naming it. Handlers nest through `callTx`, so the current server has a chain of callers.
+ */
 import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
@@ -55,7 +58,10 @@ export interface ServerAccess {
 
 export type ServerOperation<A, E> = (access: ServerAccess) => Effect.Effect<A, E, Transaction>
 
-/** A handler that addresses its own server gets the keys of its turn, and with them the agenda that the turn has loaded. */
+/**
+ * A handler that addresses its own server gets the keys of its turn, and with them the row of timers that the turn has
+ * loaded.
+ */
 const findServer = (tx: Attempt, definition: Definition, tuid: Tuple.Tuple): Recipient => {
   const current = tx.getLocal<CurrentServer>(CURRENT_SERVER)
   const isCurrent = current?.definition === definition && current.keys.tuid === tuid

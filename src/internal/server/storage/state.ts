@@ -1,4 +1,8 @@
-/** Reads a server's header, and its state in either form (`stateWrite.ts`). These functions do not need a running server. */
+/**
+ * Reads and migrates a server's state. These functions need no running server, so queries, subscriptions and indexes
+ * use them too. The header is the row with the state's version. A small state is packed into that row, and any other is
+ * split into rows of its own (`stateWrite.ts`).
+ */
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
 import * as Result from "effect/Result"

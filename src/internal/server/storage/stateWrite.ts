@@ -1,6 +1,9 @@
 /**
  * Writes a server's state and header, and decides the form of the state (`docs/decisions/0076-two-rows.md`).
  *
+ * The header is the row with the state's version and the lock, which every message reads. Keeping a small state in it
+ * saves the reads and writes of many keys. A large state has rows of its own, so that a change writes only its part.
+ *
  * 1. A state is either packed into the header, and then has no rows, or split into rows. Only the header says which.
  * 2. A header with a packed state is smaller than `MAX_HEADER_BYTES`. A write that would make it larger splits the
  *    state, also if it only adds a lock. That keeps the state's version, because a cached state is valid for both forms.

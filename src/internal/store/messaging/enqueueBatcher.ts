@@ -1,11 +1,13 @@
 /**
- * Batches the concurrent enqueues of one tenant layer into shared transactions.
+ * Batches the concurrent enqueues of one tenant layer into shared transactions, so that many senders pay for one
+ * commit. An _enqueue_ is the write of one call, cast or event for a server.
  *
  * Owner: the tenant layer. If no transaction is in flight, an enqueue runs in its caller's fiber. Enqueues that arrive
  * in the meantime wait, and form the next batch.
  *
  * 1. An enqueue completes when its commit is durable, or fails with the error that prevented the commit.
- * 2. `enqueueQueue.ts` chooses each batch. A batch shrinks while its commit is slow, because all later enqueues wait for it.
+ * 2. `enqueueQueue.ts` chooses each batch. A batch shrinks while its commit is slow, because all later enqueues wait
+ *    for it.
  * 3. If one enqueue makes the transaction fail, only that enqueue fails: the members of the batch are retried
  *    individually.
  * 4. An interrupted enqueue that has not joined a batch is dropped. If it has joined one, it is still written, and the
@@ -47,7 +49,7 @@ import { type Enqueue, EnqueueQueue } from "./enqueueQueue.ts"
  */
 const BATCH_POLICY: LimitPolicy = { min: 16, initial: 256, max: 1_000, fastFraction: 0.2 }
 
-/** While a cast waits, its caller usually keeps the payload that was encoded. */
+/** A waiting cast counts twice towards the memory limit, because its caller usually keeps the unencoded payload. */
 const DATA_COPIES = 2
 
 /** The error of a failed precheck. */
@@ -68,7 +70,7 @@ interface EnqueueRequest {
 }
 
 interface Waiter extends EnqueueRequest, Enqueue {
-  /** Set for a new request of the application. */
+  /** Frees the memory that `waitingRequests.ts` has counted. Only an enqueue of the kind `request` has it. */
   readonly endWait: EndWait | undefined
   readonly done: (exit: Exit.Exit<void, BackendError | Rejection>) => void
 }
@@ -106,7 +108,8 @@ export class EnqueueBatcher {
 
   /**
    * Runs `write` in a shared transaction unless `precheck` fails. `bytes` is the approximate size of the writes. The
-   * enqueues with the same `server` keep their order. An admitted call has none.
+   * enqueues with the same `server` keep their order. A call passes no `server`, because it need not wait behind that
+   * server's casts.
    */
   enqueue<E extends Rejection = never>(
     bytes: number,

@@ -1,12 +1,17 @@
 /**
- * The enqueues that wait for a batch (`enqueueBatcher.ts`), and the choice of the next batch.
+ * Holds the calls, casts and events that wait to be written to the store (`enqueueBatcher.ts`), and chooses which of
+ * them share the next transaction. In a plain FIFO, a spike of casts would make every call behind it time out.
+ *
+ * _Accepted work_ is what a running job, action or locked handler sends. A _new request_ is any other cast or event of
+ * the application.
  *
  * Owner: the batcher.
  *
  * 1. The casts and events for one server leave in the order of their arrival. So do all enqueues within a batch.
- * 2. If more wait than fit in a batch, calls go first, but take at most half of it. Accepted work takes at most half of the
- *    rest. Neither therefore waits behind a spike of new requests, nor shuts those out.
- * 3. The picks of the newest (`base/scheduling/newestFirst.ts`) go to the servers whose requests began to wait last.
+ * 2. If more wait than fit in a batch, calls go first, but take at most half of it. Accepted work takes at most half of
+ *    the rest. Neither therefore waits behind a spike of new requests, nor shuts those out.
+ * 3. In a lasting overload, `base/scheduling/newestFirst.ts` gives some places in a batch to the newest requests, whose
+ *    callers are still there. Those places go to the servers whose requests began to wait last.
  * 4. Every other batch begins with the oldest enqueue, which may be too large to join a batch that has begun.
  */
 import { LinkedList, type ListNode } from "../../base/collections/linkedList.ts"
@@ -26,7 +31,7 @@ export interface Enqueue {
 /** The waiting casts and events for one server. */
 interface Line<A> {
   readonly entries: LinkedList<Entry<A>>
-  /** The line's place among those that have had a request. */
+  /** The line's node in `#requestLines`. It is `undefined` until the line gets an enqueue of the kind `request`. */
   node: ListNode<Line<A>> | undefined
 }
 
@@ -91,7 +96,10 @@ export class EnqueueQueue<A extends Enqueue> {
   takeBatch(maxSize: number, nowMillis: number): ReadonlyArray<A> {
     const batch: Array<Entry<A>> = []
     let bytes = 0
-    /** Fills a share of the remaining room. The first of a server's line takes the place of a later one. */
+    /**
+     * Fills a share of the remaining room. If `next` returns an enqueue that is not its server's oldest, the oldest is
+     * taken instead (invariant 1).
+     */
     const fill = (share: number, next: () => Entry<A> | undefined) => {
       const endSize = batch.length + share * (maxSize - batch.length)
       const endBytes = bytes + share * (MAX_BATCH_BYTES - bytes)

@@ -11,11 +11,15 @@ export interface LocalHost {
   /** Returns whether this is the preferred host of the server whose tuid has the given hash. */
   readonly isPreferred: (tuidHash: number) => boolean
   /**
-   * Reports that a local commit wrote a server's ready marker and notified no other host. The host must run the server
-   * or pass the notification on. `awaitedUntilMillis` is the wall-clock time until which a caller waits, or 0.
+   * Reports that a local commit wrote a server's ready marker, the key which says that the server has work, and
+   * notified no other host. The host must run the server or pass the notification on. `awaitedUntilMillis` is the
+   * wall-clock time until which a caller waits, or 0.
    */
   readonly wake: (packedTuid: Uint8Array, readyMarker: Uint8Array, awaitedUntilMillis: number) => void
-  /** Reports that a local commit set an alarm and notified no other host. */
+  /**
+   * Reports that a local commit set an alarm, the stored time at which a server must next be woken, and notified no
+   * other host.
+   */
   readonly wakeAt: (alarmMillis: number, shard: number) => void
 }
 

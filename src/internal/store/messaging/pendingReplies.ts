@@ -170,7 +170,7 @@ export class PendingReplies {
     if (deferred !== undefined) Deferred.doneUnsafe(deferred, exit)
   }
 
-  /** Reads the log from its start again. A change of the store can bring deleted entries back. */
+  /** Reads the log from its start again. A restore or a failover of the store can bring deleted entries back. */
   resetCursor(): void {
     this.#cursor = replyLogKeys(this.#target.prefix, this.#instance).log
     this.#trimmedUntil = this.#cursor

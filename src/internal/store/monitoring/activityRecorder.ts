@@ -1,5 +1,7 @@
 /**
- * Accumulates the activity of a tenant layer in memory, and adds it to the stored roll-ups (`activityRows.ts`).
+ * Counts what a tenant layer does, such as handled messages and failed jobs, for `Admin.tenants.activity`. The counts
+ * accumulate in memory, so that they cost no write per message. They are then added to the _roll-ups_: stored rows that
+ * sum up all processes for one interval (`activityRows.ts`).
  *
  * Owner: the tenant layer. Closing its scope writes the remaining values, and waits for that for a limited time.
  *

@@ -1,9 +1,10 @@
 /**
- * The stored roll-ups of a tenant's activity (`docs/decisions/0028-administration.md`). Hours and minutes are counted from the
- * Unix epoch.
+ * The stored roll-ups of a tenant's activity (`docs/decisions/0028-administration.md`). A _roll-up_ is a row that sums
+ * up the messages, jobs and workflows of all processes in one interval, so that tools can show recent activity from the
+ * store alone. Hours and minutes are counted from the Unix epoch.
  *
- * 1. A row has one 64-bit counter per field, and is changed only by atomic addition. A write conflicts with another only
- *    if it raises a maximum or begins an hour, and never with a transaction that does other work.
+ * 1. A row has one 64-bit counter per field, and is changed only by atomic addition. A write conflicts with another
+ *    only if it raises a maximum or begins an hour, and never with a transaction that does other work.
  * 2. The write that begins an hour deletes the hour that was begun `MAX_HOURS` hours earlier. No clock is compared with
  *    another, so a wrong clock neither deletes recent rows nor leaves rows forever.
  * 3. Nothing is written to a tenant that has no definition and no job type, because it may have been removed.

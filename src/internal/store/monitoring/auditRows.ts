@@ -1,11 +1,12 @@
 /**
- * The stored audit trail of a tenant (`docs/decisions/0028-administration.md`). The tools write it, and a purge erases ids
- * from it.
+ * The stored audit trail of a tenant: who ran which operation of the CLI or the dashboard, and how it ended
+ * (`docs/decisions/0028-administration.md`). A purge of a server erases its tuid from the records.
  *
  * 1. Records have consecutive numbers, in the order of their commits. Only the oldest are ever deleted.
  * 2. A record that names a server has an entry in `AuditedServers`, so a purge reads no other record.
- * 3. An append may have seen an object that is erased before the append commits. It therefore has a read conflict on a _fence_,
- *    which the erasure clears. A purge clears only the fences of its servers, so frequent purges starve no other append.
+ * 3. An append has a read conflict on a _fence_, a key without a value that an erasure clears. Otherwise a tool could
+ *    read a server, a purge could erase it from all records, and the tool's commit would then store its tuid again. A
+ *    purge clears only the fences of its servers, so frequent purges starve no other append.
  */
 import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
@@ -149,7 +150,7 @@ export const deleteExpiredRecords = Effect.fnUntraced(function*(tx: Attempt, lim
     AuditRetention.in(tx.prefix, []).read(tx, []),
     records.range(tx, { limit: limit + 1, snapshot: true })
   ])
-  // The lost setting may have been longer than the default.
+  // Nothing is deleted while the stored retention is damaged, because it may have been longer than the default.
   if (retention?.damage !== undefined) return 0
   const cutoffMillis = tx.timeMillis - (retention?.value ?? DEFAULT_RETENTION_MILLIS)
   const newestIndex = oldest.findLastIndex(({ key }) => key !== undefined)

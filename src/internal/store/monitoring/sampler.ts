@@ -1,11 +1,14 @@
 /**
- * Decides when a backlog in the store is measured for the gauges. A backlog can grow and age while its consumer is blocked.
+ * Decides when a _backlog_, the work that waits in a stored queue, is measured for the gauges. Its consumer cannot do
+ * that, because a backlog grows and ages while the consumer is blocked. A _request_ is a hint that the backlog may have
+ * changed.
  *
  * Owner: the scope in which the sampler starts.
  *
- * 1. Without a backlog or a request, there is no timer and no read. A backlog without requests is sampled less and less often.
- * 2. The samplers of a backend run one at a time, and each pauses in proportion to its reads. Their total cost is therefore bounded,
- *    whatever the number of tenants and definitions.
+ * 1. Without a backlog or a request, there is no timer and no read. A backlog without requests is sampled less and less
+ *    often.
+ * 2. The samplers of a backend run one at a time, and each then sleeps in proportion to its reads. Their total cost is
+ *    therefore bounded, whatever the number of tenants and definitions.
  */
 import * as Effect from "effect/Effect"
 import type * as Latch from "effect/Latch"
@@ -26,7 +29,7 @@ const MIN_INTERVAL_MILLIS = 1_000
 const QUIET_SHARE = 1 / 10
 const MAX_QUIET_MILLIS = 15_000
 
-/** These pauses limit a backend to 20 samples and 500 reads per second. */
+/** These delays limit a backend to 20 samples and 500 reads per second. */
 const PAUSE_MILLIS_PER_SAMPLE = 50
 const PAUSE_MILLIS_PER_READ = 2
 

@@ -122,8 +122,9 @@ const awaitQuiet = (tenant: TenantRuntime, name: Subject): Effect.Effect<void> =
   })
 
 /**
- * Writes the row, or deletes it if there is no start. It is not added as a role, because a process that only calls would
- * then send heartbeats for the rest of its life. The calls themselves report a store that fails.
+ * Writes the row, or deletes it if `startedMillis` is `undefined`. It does not use `withRole`
+ * (`store/processes/registry.ts`), because a process that only calls would then send heartbeats for the rest of its
+ * life. The calls themselves report a store that fails.
  */
 const replaceRow = (tenant: TenantRuntime, name: Subject, startedMillis: number | undefined): Effect.Effect<void> => {
   const prefix = Tuple.pack([tenant.instance, KIND, name], registryPrefix(tenant.prefix))

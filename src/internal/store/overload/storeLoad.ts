@@ -1,18 +1,22 @@
 /**
- * Bounds the transactions that a process has open on a store. This is the scheduler's share of the store, as its time
- * slices are of the CPU (`base/scheduling/scheduler.ts`).
+ * Bounds the transactions that a process has open on a store, because more than the store can serve only add latency. A
+ * transaction runs while it holds a _slot_ of its _work class_, which says what it is for, such as `call` or
+ * `background` (`base/scheduling/workClass.ts`). Without the classes, thousands of due jobs could take all slots, and a
+ * call behind them would time out.
  *
  * Owner: each backend layer has one `StoreLoad`, which its tenants share. A transaction owns its slot.
  *
  * 1. Each work class has its own limit, so no class waits behind another. The limits of background work and retries are
  *    lower, and stop growing at a shorter delay. These classes therefore yield a busy store, and use an idle one.
- * 2. A transaction keeps its slot across its attempts. It can wait for the reservations of other transactions, and those have
- *    their slots already.
+ * 2. A transaction keeps its slot across its attempts. It can wait for other transactions that write the same server
+ *    (`reservation.ts`), and those have their slots already.
  * 3. A transaction loses its slot if others wait while its body waits for something other than the store.
  * 4. The time of a transaction during which the store has failed changes no limit.
- * 5. Only new requests are served newest first, and not during an outage, in which the oldest must get their error.
- * 6. The exception to 2 is a _contender_: a request that keeps conflicting on the application's keys while other requests wait.
- *    It exchanges its slot for one of the retries. Nobody waits for its reservation, so that cannot deadlock.
+ * 5. Only new requests of the application (the class `request`) are served newest first, and not during an outage, in
+ *    which the oldest must get their error.
+ * 6. The exception to 2 is a _contender_: a request that keeps conflicting on the application's keys while other
+ *    requests wait. It exchanges its slot for one of the class `retry`. Nobody waits for its reservation, so that
+ *    cannot deadlock.
  */
 import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -48,7 +52,9 @@ const contendersOf = memoize((_tenant: object): object => ({}))
 export class StoreLoad {
   readonly scheduler: WorkScheduler
   readonly pools: Record<SharedClass, PermitPool>
-  /** The slots whose bodies may wait for anything. */
+  /**
+   * The slots of transactions whose body is the application's code, which can wait for something other than the store.
+   */
   readonly applicationSlots = new LinkedList<StoreSlot>()
   /** The monotonic time of the latest failure of the store. */
   failureMillis = -Infinity
@@ -151,7 +157,7 @@ export class StoreSlot {
     if (this.workClass === "background") this.#moveTo("call")
   }
 
-  /** Moves a transaction that still waits as a call to the background, unless it was raised. */
+  /** Moves a transaction that still waits as a call to the background, unless `raise` was called. */
   lower(): void {
     if (this.workClass === "call" && !this.#hasCaller) this.#moveTo("background")
   }
@@ -162,7 +168,10 @@ export class StoreSlot {
     return isHeldByBody && this.workClass === "request" && this.load.pools.request.hasWaiters
   }
 
-  /** Gives up the slot, and requests one of the retries. Only a few contenders then run at a time, so more of their attempts commit. */
+  /**
+   * Gives up the slot, and requests one of the class `retry`. Only a few contenders then run at a time, so more of
+   * their attempts commit.
+   */
   giveWay(context: Context.Context<never>): void {
     this.release()
     this.#isContender = true

@@ -1,6 +1,8 @@
 /**
  * Bounds the memory of the application's new requests that wait for the store, and notices when they wait for too long.
- * Their queues are in `storeLoad.ts` and `store/messaging/enqueueQueue.ts`.
+ * A _new request_ is a transaction, read or cast that is not part of running work such as a job. If they arrived faster
+ * than the store serves them, they would otherwise fill the heap. Their queues are in `storeLoad.ts` and
+ * `store/messaging/enqueueQueue.ts`.
  *
  * Owner: each tenant layer has one `WaitingRequests`. They share the budget of their process.
  *
@@ -45,7 +47,10 @@ export class WaitingRequests {
   #bytes = 0
   #rejection: BackendError | undefined
 
-  /** `onOverload` is called for each request that is rejected, starts late, or is abandoned in a standing queue. */
+  /**
+   * `onOverload` is called for each request that is rejected, starts late, or is abandoned after more than
+   * `STANDING_MILLIS`.
+   */
   constructor(context: Context.Context<never>, onOverload: (caller: Context.Context<never>) => void) {
     this.#clock = Context.get(context, Clock.Clock)
     this.#budget = budgetOf(getScheduler(this.#clock)?.clock ?? this.#clock)

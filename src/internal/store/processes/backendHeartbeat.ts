@@ -1,25 +1,31 @@
 /**
- * The one heartbeat of a backend layer, and what it has seen of its peers' heartbeats
- * (`docs/decisions/0025-hosted-servers.md`). The membership rows and process records of all its tenant layers name its id.
- * A peer is another backend layer that has a membership row in one of those tenants.
+ * Shows other processes that this one is alive, and measures for how long each of them has been silent, so that hosts
+ * can take over the servers of a crashed one (`docs/decisions/0025-hosted-servers.md`). A backend layer rewrites one
+ * row, however many tenants it has. The rows that register its hosts and tenant layers only name the id of that row. A
+ * _peer_ is another backend layer with a host in one of those tenants.
  *
- * Owner: its users together. One fiber runs from the first `attach` until the last `detach`.
+ * Invariant 3 prevents this sequence: the store is down for a minute, nobody can write a heartbeat, and when the store
+ * returns, every host declares all others dead.
+ *
+ * Owner: its users (`HeartbeatUser`) together. One fiber runs from the first `attach` until the last `detach`.
  *
  * 1. With peers, the row is written five times per timeout. Without, it is only renewed once a minute, for the tools.
- * 2. A peer is live once it has been seen to write. The rows of crashed processes therefore have no effect on a layer that
- *    starts later.
+ * 2. A peer is live once it has been seen to write. The rows of crashed processes therefore have no effect on a layer
+ *    that starts later.
  * 3. A peer's silence counts only the time between this layer's own successful heartbeats, and each counts for little
  *    more than one interval. A store error restarts the count. A slow or unavailable store, or a pause of this process,
  *    therefore expires no peer. Clocks are never compared across processes.
- * 4. The hosts of each tenant form a ring, and a heartbeat watches the rows of its successors. It reads all peers' rows only
- *    if one of those watches has not fired, or if a peer is not yet live. A heartbeat is therefore normally one blind
- *    write, and hosts that fail together still expire together. If the backend limits its watches, a heartbeat reads
- *    its successors' rows instead: there, a watch costs that read and more.
- * 5. An id vouches for every row that names it. The layer therefore takes a new id whenever the store may hold such a row
- *    that no user wants: after a failed deletion, and after a change of the store. Its users then write their rows again.
- * 6. Heartbeats are polls (`base/time/polling.ts`). Under a `TestClock`, all layers pause them together, once a layer that
- *    had failed at the time of the last write would have expired. A paused layer counts as alive.
- * 7. While the clock is wrong, the row says that the layer is unready, and is written every `RETRY_MILLIS`.
+ * 4. The hosts of each tenant form a ring, and a heartbeat watches the rows of its successors. It reads all peers' rows
+ *    only if one of those watches has not fired, or if a peer is not yet live. A heartbeat is therefore normally one
+ *    blind write, and hosts that fail together still expire together. If the backend limits its watches, a heartbeat
+ *    reads its successors' rows instead: there, a watch costs that read and more.
+ * 5. Every row that names the id counts as alive while the heartbeat runs. The layer therefore takes a new id whenever
+ *    the store may hold such a row that no user wants: after a failed deletion, and after a restore or a failover of
+ *    the store. Its users then write their rows again.
+ * 6. Heartbeats are polls (`base/time/polling.ts`). Under a `TestClock`, all layers pause them together, once a layer
+ *    that had failed at the time of the last write would have expired. A paused layer counts as alive.
+ * 7. While the clock is wrong, the row says that the layer is _unready_ (alive, but unfit for traffic), and is written
+ *    every `RETRY_MILLIS`.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
@@ -49,7 +55,7 @@ import { Heartbeats, identifyProcess } from "./processTables.ts"
 
 const rows = Heartbeats.in(RESERVED_PREFIX, [])
 
-/** The writes in the reserved directory are idempotent, and need no commit marker. */
+/** The keys outside all tenants, where the heartbeats are. Their writes are idempotent, and need no commit marker. */
 export const reservedTarget = (backend: Backend["Service"]): TransactionTarget => {
   const prefix = RESERVED_PREFIX
   return { backend, prefix, userPrefix: prefix, services: Context.empty(), commitMarkers: undefined }
@@ -74,7 +80,7 @@ export const ROLE_EXPIRY_MILLIS = 60 * 60_000
 const SWEEP_MILLIS = 10 * 60_000
 const MAX_ROWS_PER_SWEEP = 10_000
 
-/** The fingerprint of a peer whose latest write only a watch has reported. */
+/** Stands in for a peer's `sequence` when a watch has reported a write, but the row has not been read. */
 const UNREAD = "unread"
 
 /** A part of a tenant layer that depends on the heartbeat. Ids are latin1 strings. */
@@ -96,7 +102,10 @@ interface Peer {
   hasFired: boolean
 }
 
-/** The time until which each paused heartbeat is known to be alive. */
+/**
+ * The time until which each paused heartbeat is known to be alive (invariant 6). It is `Infinity` while the pause
+ * lasts.
+ */
 const pausedUntil = memoize((_clock: Clock.Clock) => new Map<string, number>())
 
 const nextId = makeIdSource("heartbeat")
@@ -159,6 +168,7 @@ export class BackendHeartbeat {
   #sequence = 0
   /** Set while the row reports a wrong clock. */
   #wrongSinceMillis: number | undefined
+  /** The time between heartbeats. It is `Infinity` while no tenant has a second host. */
   #intervalMillis = Infinity
   /** The monotonic times of the last renewal and sweep. */
   #renewedMillis = 0

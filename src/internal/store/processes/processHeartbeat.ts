@@ -1,8 +1,11 @@
 /**
  * Renews the process record of a tenant layer, and deletes the keys of closed and expired layers. A tenant layer is one
- * running `Tenant.layer`, identified by the unique id `instance`. It stores commit markers and undelivered replies under
- * its own key prefix, and deletes them when its scope closes. If its process crashes, its record expires and another
- * layer of the tenant deletes the keys.
+ * running `Tenant.layer`, identified by the unique id `instance`. It stores commit markers and undelivered replies
+ * under its own key prefix, and deletes them when its scope closes. If its process crashes, its record expires and
+ * another layer of the tenant deletes the keys.
+ *
+ * The _process record_ is the row that holds the time of the layer's last renewal. A _commit marker_ is a key from
+ * which a retry learns whether its commit was applied. A _role_ is a row that tells tools what the layer runs.
  *
  * Owner: the tenant layer. The sweep fiber ends when the layer's scope closes.
  *
@@ -11,9 +14,9 @@
  * 2. A layer renews its record when it causes a write under its prefix and the record is older than `RENEWAL_MILLIS`.
  *    Other layers delete its keys only when the record is older than `EXPIRY_MILLIS`. This exceeds the maximum call
  *    timeout, so no caller is still waiting for a deleted reply.
- * 3. A renewal triggers a sweep for expired layers, at most once per `RENEWAL_MILLIS`: a bounded transaction that resumes
- *    where the previous sweep stopped. No layer renews on a timer. The record of a layer with roles names the heartbeat of
- *    its backend layer, whose renewals count for it (`backendHeartbeat.ts`).
+ * 3. A renewal triggers a sweep for expired layers, at most once per `RENEWAL_MILLIS`: a bounded transaction that
+ *    resumes where the previous sweep stopped. No layer renews on a timer. The record of a layer with roles names the
+ *    heartbeat of its backend layer, whose renewals count for it (`backendHeartbeat.ts`).
  * 4. A commit that has started can write its marker after the layer has closed. The layer therefore keeps its record
  *    while a marker is in use, and deletes its keys again when the last one is released. A closed layer creates each
  *    marker again, which writes the record. A deletion that has not counted that marker then conflicts.
@@ -144,8 +147,9 @@ export class ProcessHeartbeat {
   #isClosed = false
   /** The number of commit markers that a commit may still write. */
   #markersInUse = 0
+  /** The time of the last renewal, or `-Infinity` if there has been none. */
   #writtenMillis = -Infinity
-  /** The epoch of the last renewal. The store may have lost a renewal of an earlier epoch. */
+  /** The store's epoch at the last renewal. A restore or a failover starts a new one, and may have lost the renewal. */
   #epoch = 0
   #sweptMillis = -Infinity
   #cursor: string | undefined

@@ -1,12 +1,15 @@
 /**
- * Finds out that a backend layer keeps losing queries while its heartbeats succeed, as behind a network that drops large
- * packets. A query is lost if it times out or loses its connection, without an answer from the store.
+ * Finds out that a backend layer keeps losing queries while its heartbeats succeed, as behind a network that drops
+ * large packets. A query is lost if it times out or loses its connection, without an answer from the store.
+ *
+ * Such a process looks alive, but cannot serve requests. This module marks it as _unready_: `Tenant.ping` fails, so
+ * that a health check can take the traffic away from it.
  *
  * Owner: the tenant layers of the backend layer together. One fiber runs from a lost query until `QUIET_MILLIS` have
  * passed without another, so a healthy process does no work here.
  *
- * 1. A loss counts only if a prompt heartbeat follows it, and a slow or failed heartbeat restarts the count. An outage, a
- *    slow store or a busy CPU therefore makes no process unready.
+ * 1. A loss counts only if a heartbeat then commits within `HEARTBEAT_MILLIS`, and a slow or failed heartbeat restarts
+ *    the count. An outage, a slow store or a busy CPU therefore makes no process unready.
  * 2. Losses between two heartbeats count as one, because one event can end all connections.
  * 3. An unready process gets no traffic. A probe with a large request and a large reply takes its place, so the process
  *    stays unready for as long as such queries are lost. The probe has only the driver's time limits.

@@ -1,16 +1,22 @@
 /**
  * The process registry, which tells tools what each tenant layer runs and whether it is alive. No guarantee depends on
- * it (`docs/decisions/0028-administration.md`), but a stopped execution is offered again only while it lists a worker that has not tried it.
+ * it (`docs/decisions/0028-administration.md`), but a stopped execution is offered again only while it lists a worker
+ * that has not tried it.
  *
- * Owner: the tenant layer. Its first role attaches it to the heartbeat of its backend layer. `processHeartbeat.ts` deletes the
- * roles of closed and expired layers.
+ * A _role_ is one thing that a layer runs, such as a host or a worker, and is stored as one key. A _renewal_ is a
+ * background transaction that brings the stored roles up to date.
+ *
+ * Owner: the tenant layer. Its first role attaches it to the heartbeat of its backend layer. `processHeartbeat.ts`
+ * deletes the roles of closed and expired layers.
  *
  * 1. A role is written by the transaction that starts its component, so it costs no commit. That write is blind, and
  *    each role has its own key, so components can start concurrently.
- * 2. A renewal writes the roles and the process record again if they may differ from the stored ones, and so does a
- *    recovery. A new heartbeat id causes a renewal, and so does a poll (`store/watches/pollGate.ts`).
+ * 2. A renewal writes the roles and the process record again if they may differ from the stored ones, and so does the
+ *    recovery after a restore or a failover. A new heartbeat id causes a renewal, and so does a poll
+ *    (`store/watches/pollGate.ts`).
  * 3. The end of a role causes a renewal, unless the role is a started server, of which very many can start and stop.
- * 4. The transaction of the first role deletes expired roles, because a process in a crash loop never renews its record.
+ * 4. The transaction of the first role deletes expired roles, because a process in a crash loop never renews its
+ *    record.
  */
 import * as Effect from "effect/Effect"
 import * as Scope from "effect/Scope"

@@ -1,4 +1,8 @@
-/** Finds the table of a stored key. */
+/**
+ * Finds the table to which a stored key belongs, by matching the key against the columns of every table. The
+ * consistency check scans raw keys, and needs the table to decode each row. A _space_ is a key prefix that several
+ * tables share (`table.ts`).
+ */
 import type * as Tuple from "../../../Tuple.ts"
 import * as Key from "./key.ts"
 import { Rows } from "./rows.ts"

@@ -1,4 +1,7 @@
-/** The columns of a table's key. Each column is one tuple element. Its label appears in the documented key layout. */
+/**
+ * The columns of a table's key. Each column is one tuple element. Its label appears in the documented key layout. The
+ * columns give keys their TypeScript types, and let a read recognize a damaged key.
+ */
 import * as Tuple from "../../../Tuple.ts"
 import { unpackLeading } from "../../base/encoding/tuple/reader.ts"
 import { isBytes } from "../../base/platform/realms.ts"

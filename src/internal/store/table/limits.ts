@@ -1,4 +1,7 @@
-/** Limits that several modules share. */
+/**
+ * Limits on timeouts, timestamps and ids that several modules must agree on, with checks for stored values and a source
+ * of such ids.
+ */
 import { writeSequenceId } from "../../base/encoding/sequenceId.ts"
 import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
 

@@ -1,6 +1,7 @@
 /**
- * The rows of one table under one prefix. A read never fails on stored bytes: it returns a `Damaged` row, and the caller
- * decides whether to skip it, delete it or fail. A read adds a read conflict unless it asks for a snapshot.
+ * Reads and writes the rows of one table (`table.ts`) under one key prefix, so that features use typed keys and values
+ * instead of bytes. A read never fails on stored bytes: it returns a `Damaged` row, and the caller decides whether to
+ * skip it, delete it or fail. A read adds a read conflict unless it asks for a snapshot.
  */
 import * as Effect from "effect/Effect"
 import type { KeyValue } from "../../../Backend.ts"
@@ -56,7 +57,10 @@ export interface Bounds<K extends Tuple.Tuple> {
 
 export interface RangeOptions<K extends Tuple.Tuple> extends Bounds<K> {
   readonly limit?: number | undefined
-  /** For chunked values, only `range` supports it. `limit` then counts chunks, and a value that it cuts is `Damaged`. */
+  /**
+   * For chunked values, only `range` supports it. `limit` then counts chunks, and a value of which it admits only some
+   * chunks is `Damaged`.
+   */
   readonly reverse?: boolean | undefined
   readonly snapshot?: boolean | undefined
 }

@@ -1,4 +1,7 @@
-/** The codecs of a table's values. */
+/**
+ * The codecs that convert a table's values to bytes and back. Stored bytes can be damaged, so a decoder returns
+ * `undefined` instead of throwing, and the reader decides what to do with the row (`rows.ts`).
+ */
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"

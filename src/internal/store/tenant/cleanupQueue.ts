@@ -1,6 +1,6 @@
 /**
- * Deletes keys that an operation left behind when it failed or was interrupted, such as the waiting marker of a call.
- * The operation does not have to wait for the store to do so.
+ * Deletes keys that an operation left behind when it failed or was interrupted, such as the key which says that a
+ * caller still waits for a reply. The operation does not have to wait for the store to do so.
  *
  * Owner: the tenant layer. One fiber runs while keys are queued. Closing the layer's scope waits for it for a limited
  * time, and a closed store ends it.
@@ -29,7 +29,7 @@ const MAX_BATCH_KEYS = 200
 export class CleanupQueue {
   readonly #target: TransactionTarget
   readonly #context: Context.Context<never>
-  /** A key that never has a value. */
+  /** A key that never has a value. `awaitAfterGrace` deletes it only to see whether the store responds. */
   readonly #probeKey: Uint8Array
   readonly #keys: Coalescer<Uint8Array>
   /** The monotonic time at which the queue last became busy. */

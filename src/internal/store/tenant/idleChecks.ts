@@ -58,7 +58,10 @@ export const addIdleCheck = (
 ): Effect.Effect<void, never, Scope.Scope> =>
   addScoped(registrationsOf(tenant.backend.notifier), { tenant, check, due })
 
-/** Returns the checks of all layers of a tenant in this process. Behind a closed gate, no work is due. */
+/**
+ * Returns the checks of all layers of a tenant in this process. It omits a layer that may start no work, as in a paused
+ * tenant.
+ */
 export const getIdleChecks = ({ backend, prefix }: TenantRuntime): ReadonlyArray<Registration> =>
   [...registrationsOf(backend.notifier)].filter(({ tenant }) =>
     equalsBytes(tenant.prefix, prefix) && !tenant.recovery.isStopped && !tenant.gate.isClosed

@@ -1,8 +1,9 @@
 /**
- * The keyspaces of a tenant. The application's keys and the library's keys are disjoint: every key that the
- * application writes begins with `USER`. A third keyspace has only conflicts, and no rows (`store/transaction/reads/existence.ts`).
- * `docs/internals/key-layout.md` lists the library's tables.
- * On FoundationDB, the tenant's prefix itself holds the format version (`backend/shared/formatMarker.ts`).
+ * Divides a tenant's keys by prefix, and declares the few tables that concern the tenant as a whole. The application's
+ * keys and the library's keys are disjoint: every key that the application writes begins with `USER`. Keys under a
+ * third prefix are never stored, and serve only to make transactions conflict (`store/transaction/reads/existence.ts`).
+ * `docs/internals/key-layout.md` lists the library's tables. On FoundationDB, the tenant's prefix itself holds the
+ * format version (`backend/shared/formatMarker.ts`).
  */
 import * as Schema from "effect/Schema"
 import * as Tuple from "../../../Tuple.ts"

@@ -1,5 +1,7 @@
 /**
- * Trims the logs to which a tenant layer appends, so that they stay bounded while no process reads them.
+ * Trims the logs to which a tenant layer appends, so that they stay bounded while no process reads them. Senders append
+ * to such a log to tell hosts which servers have work (`queue/notificationLog.ts`), and to _trim_ it is to delete its
+ * oldest entries.
  *
  * Owner: the tenant layer. Closing its scope waits for the trims for a limited time.
  *

@@ -1,6 +1,7 @@
 /**
  * Records which manifests (the stored descriptions of server definitions and job types) a tenant layer has already
- * checked or updated, so that the layer reads each manifest only once per epoch of the store.
+ * checked or updated, so that the layer reads each manifest only once per epoch of the store. A new _epoch_ begins when
+ * the store may have lost commits, as after a restore, and a manifest may then be missing again.
  */
 import type { Attempt } from "../transaction/attempt/attempt.ts"
 import { isRunTwice } from "../transaction/strictMode.ts"
@@ -10,7 +11,8 @@ export class ManifestCache {
   readonly #epochs = new WeakMap<object, WeakMap<object, number>>()
 
   isDone(tx: Attempt, subject: object): boolean {
-    // Another transaction can fill the cache between the two runs of strict mode, which would then write different keys.
+    // Another transaction can fill the cache between the two runs of a body that strict mode compares, which would then
+    // write different keys.
     return this.#epochs.get(tx.keyspace)?.get(subject) === tx.epoch && !isRunTwice(tx)
   }
 

@@ -1,6 +1,7 @@
 /**
- * The names that the components of one tenant layer use. The store knows a component only by its name, so two
- * different components with one name would each get a part of the other's work.
+ * Refuses a name that another component of the tenant layer, such as a host, a schedule or a projection, already uses.
+ * The store knows a component only by its name, so two different components with one name would each get a part of the
+ * other's work.
  */
 import * as Effect from "effect/Effect"
 import * as Equal from "effect/Equal"

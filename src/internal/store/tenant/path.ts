@@ -1,4 +1,4 @@
-/** Validation of tenant paths. */
+/** Validates the path that names a tenant, such as `["my-app", "counters"]`, before it becomes part of a stored key. */
 import * as Effect from "effect/Effect"
 import { KEY_LIMIT_BYTES, KEY_PREFIX_ALLOWANCE_BYTES } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"

@@ -1,13 +1,15 @@
 /**
- * Waits until a tenant layer's components have no due work (`docs/decisions/0037-loops-and-runtime.md`). Their own loops
- * do the work. This module only asks them, in rounds, when they next have some.
+ * Implements `Tenant.runUntilIdle`, with which a short-lived process does what is due and then exits. It waits until
+ * the layer's components, such as hosts and workers, have no due work (`docs/decisions/0037-loops-and-runtime.md`).
+ * Their own loops do the work. This module only asks them, in rounds, when they next have some.
  *
  * Owner: the calling fiber. The end of the call closes the scope that the checks receive.
  *
  * 1. The layer is idle after `IDLE_ROUNDS` rounds without due work in which its backend has written nothing. Unrelated
  *    transactions can write all the time, so `MAX_IDLE_ROUNDS` rounds without due work suffice too.
  * 2. A failed round is repeated. At the timeout, the call fails if the last round has failed.
- * 3. No component is asked until the work gate agrees with the stored pause, whose change a frozen process can have missed.
+ * 3. No component is asked until the layer (`tenant.gate`) agrees with the store on whether the tenant is paused. A
+ *    process that was frozen during `tenants resume` would otherwise report that nothing is due.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -21,7 +23,7 @@ import type { TenantRuntime } from "./service.ts"
 
 const MAX_IDLE_ROUNDS = 10
 
-/** The pause between two rounds doubles up to this time while work is due, so that the checks do not slow that work. */
+/** The delay between two rounds doubles up to this time while work is due, so that the checks do not slow that work. */
 const MAX_PAUSE_MILLIS = 128
 
 /** Returns the time of the next due work, or `Infinity`. At the timeout, that is the current time. */

@@ -44,7 +44,9 @@ export interface TenantRuntime extends TransactionTarget {
   /** Says whether this layer may start work. */
   readonly gate: WorkGate
   readonly heartbeat: ProcessHeartbeat
+  /** Notices that the process keeps losing queries, which makes `Tenant.ping` fail. */
   readonly readiness: Readiness
+  /** Brings the layer up to date after a restore or a failover, or stops it if its tenant is gone. */
   readonly recovery: Recovery
   readonly waitingRequests: WaitingRequests
   readonly writes: { count: number }

@@ -1,4 +1,7 @@
-/** Reference-counted resources that the components of one tenant layer share. */
+/**
+ * Reference-counted resources that the components of one tenant layer share. For example, all followers of one event
+ * log use one reader, which stops when the last of them leaves.
+ */
 import * as Effect from "effect/Effect"
 import * as Equal from "effect/Equal"
 import * as Hash from "effect/Hash"

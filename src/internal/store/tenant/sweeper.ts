@@ -1,6 +1,7 @@
 /**
  * The loop of background work that deletes or repairs stored rows (`docs/decisions/0037-loops-and-runtime.md`). A
- * feature supplies one pass. The sweeper owns the retries, the batch size, the timer and the poll.
+ * feature supplies one _pass_: a function that does the work that is due, in bounded transactions, and says when more
+ * will be due. The sweeper owns the retries, the batch size, the timer and the poll.
  *
  * Owner: the fiber that runs the sweeper. Every process may run the same one.
  *
@@ -8,8 +9,8 @@
  *    notification of `wakeKey`, or at the next poll that `store/watches/pollGate.ts` admits. Polls pause under a
  *    `TestClock`, but a due time has its own timer.
  * 2. A batch that exceeds the store's limits runs again with fewer items. It fails if one item exceeds them.
- * 3. A process whose batch keeps conflicting pauses, and so leaves the work to the process that it conflicts with.
- * 4. Passes and batches wait for the work gate (`workGate.ts`).
+ * 3. A process whose batch keeps conflicting sleeps, and so leaves the work to the process that it conflicts with.
+ * 4. Passes and batches wait while the tenant is paused or the clock is wrong (`workGate.ts`).
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -30,7 +31,7 @@ import { type WatchLoop, withWatchLoop } from "../watches/watchLoop.ts"
 import { withTenantScope } from "./lifetime.ts"
 import type { TenantRuntime } from "./service.ts"
 
-/** The number of conflicting attempts after which a process pauses, and the length of the pause. */
+/** The number of conflicting attempts after which a process sleeps, and for how long. */
 const MAX_ATTEMPTS = 3
 const CONTENTION_PAUSE_MILLIS = 1_000
 
@@ -61,7 +62,7 @@ export interface Sweeper extends Omit<RetryOptions, "retry"> {
   readonly wakeKey?: Uint8Array
 }
 
-/** Returns a runner that shrinks a batch that exceeds the store's limits, and pauses if a batch keeps conflicting. */
+/** Returns a runner that shrinks a batch that exceeds the store's limits, and sleeps if a batch keeps conflicting. */
 export const makeBatchRunner = (tenant: TenantRuntime, maxItems: number): RunBatch => {
   const size = new BatchSize(maxItems)
   const batch: RunBatch = (step) =>

@@ -1,9 +1,10 @@
 /**
  * Decides whether a tenant layer may start work or delete old data. The gate is closed while the tenant is paused, and
- * while the process's clock is wrong (`docs/decisions/0079-work-gate.md`).
+ * while the process's clock is wrong (`docs/decisions/0079-work-gate.md`). For example, a process whose clock is a year
+ * ahead would otherwise fire every timer, and delete everything that has a retention.
  *
- * Owner: the tenant layer. One fiber follows the stored pause from the gate's first use until the layer closes, so a layer
- * that only reads and sends has no watch.
+ * Owner: the tenant layer. One fiber follows the stored pause from the gate's first use until the layer closes, so a
+ * layer that only reads and sends has no watch.
  *
  * 1. The gate is not open until the pause has been read. The same holds after this process has changed the pause, which
  *    therefore takes effect here with its commit, and after `confirm` has found a change.
@@ -116,8 +117,9 @@ export class WorkGate {
   }
 
   /**
-   * Returns whether the gate has closed behind the work that runs in `context`. Calls that it has sent wait beyond their
-   * timeout. A failure would use an attempt or become its result, and a retry would send a queued call again.
+   * Returns whether the gate is closed while `context` belongs to running work of this layer, such as a job. The calls
+   * that such work has sent then wait beyond their timeout. A timeout would use up an attempt or become the work's
+   * result, and a retry would send a call again that is still queued.
    */
   hasClosedBehind(context: Context.Context<never>): boolean {
     return this.isClosed && Context.get(context, CurrentWork)?.gate === this

@@ -1,6 +1,6 @@
 /**
  * Tells the failures that a transaction causes from those of the store. Only the former may count against the message
- * or job that the transaction handles.
+ * or job that the transaction handles. An outage would otherwise turn healthy messages into dead letters.
  */
 import * as Effect from "effect/Effect"
 import { BackendError, InvalidArgument, isBackendError, type Reason } from "../../../BackendError.ts"
@@ -73,10 +73,16 @@ export const isConflict = (error: unknown): boolean => isBackendError(error) && 
 /** Returns whether an error is the rejection of a new request, which must not be retried at once. */
 export const isTooManyRequests = (error: BackendError): boolean => error.reason._tag === "TooManyRequests"
 
-/** The code of the `Unavailable` with which a closed gate refuses work (`store/tenant/workGate.ts`). */
+/**
+ * The code of the `Unavailable` with which a paused tenant, or a process with a wrong clock, refuses work
+ * (`store/tenant/workGate.ts`).
+ */
 export const GATE_CLOSED = "WorkStopped"
 
-/** Returns whether a value is the refusal of a closed gate. It says nothing about the store, and outlasts any retry. */
+/**
+ * Returns whether a value is an error with the code `GATE_CLOSED`. It says nothing about the store, and outlasts any
+ * retry.
+ */
 export const isGateClosed = (error: unknown): boolean => isBackendError(error) && error.reason.code === GATE_CLOSED
 
 /** Returns whether an error says that the store is fenced for a migration, or has another format. */

@@ -1,4 +1,8 @@
-/** Finds the cause from which new work derives its identity (`base/encoding/identity.ts`). */
+/**
+ * Gives an _identity_ to each message, timer or job that a transaction creates: the id by which other systems recognize
+ * a repeated request. It is derived from the work's cause, such as the message being handled, so a handler that runs
+ * again produces the same ids (`base/encoding/identity.ts`).
+ */
 import { type Creation, IdentitySource } from "../../base/encoding/identity.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
 import type { Attempt } from "./attempt/attempt.ts"
@@ -15,5 +19,8 @@ export const identitiesOf = (tx: Attempt): IdentitySource => {
 /** Returns the identity of work that the attempt creates. */
 export const nextIdentity = (tx: Attempt, creation: Creation): string => identitiesOf(tx).next(creation)
 
-/** The source of the job's handler, locked handler or action that the fiber runs. Only executions use it. */
+/**
+ * The source of the job's handler, locked handler or action that the fiber runs. Only the workflow executions that such
+ * code starts take their identities from it.
+ */
 export const SideEffectIdentities = optionalReference<IdentitySource>("SideEffectIdentities")

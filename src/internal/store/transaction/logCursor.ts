@@ -1,4 +1,7 @@
-/** Appends to a log, a range whose keys begin with a versionstamp, and reads it from a cursor. */
+/**
+ * Appends to a log, a range whose keys begin with a versionstamp, and reads it from a cursor. Versionstamps grow in
+ * commit order, so writers need no shared counter, and a reader only has to remember its last key.
+ */
 import * as Effect from "effect/Effect"
 import type { KeyValue } from "../../../Backend.ts"
 import * as Tuple from "../../../Tuple.ts"

@@ -1,17 +1,21 @@
 /**
- * Brings a tenant layer up to date after its store has changed, that is, after the backend's timeline has started a new
- * epoch (`Timeline` in `Backend.ts`, `docs/decisions/0038-store-identity.md`).
+ * Brings a tenant layer up to date after its store has _changed_: it may have lost commits, as in a restore or a
+ * failover. The driver then starts a new _epoch_, which `backend.timeline` counts
+ * (`docs/decisions/0038-store-identity.md`).
  *
  * A module that remembers something about the store does one of two things. It records `Attempt.epoch` with the value
  * and ignores a value of another epoch, or it registers a recovery step.
+ *
+ * A recovery prevents this sequence: a server starts and writes its first rows, a standby that lacks them is promoted,
+ * and the process goes on as if they were still stored.
  *
  * Owner: the tenant layer. One recovery runs at a time, in its own fiber, which ends with the layer's scope.
  *
  * 1. No transaction attempt of the layer runs in an epoch until the recovery for that epoch has succeeded
  *    (`retries/retryLoop.ts`). The exceptions are the steps, and writes of keys that only this layer uses.
  * 2. A recovery first checks that the tenant's path still has the layer's key prefix. If it does not, the layer stops
- *    for good: its transactions fail with `Closed`. It also stops, with `FormatMismatch`, if the store is fenced or has
- *    another format. A driver's report of either also starts a recovery.
+ *    for good: its transactions fail with `Closed`. It also stops, with `FormatMismatch`, if the store is closed to
+ *    processes for a migration, or has another format. A driver's report of either also starts a recovery.
  * 3. A recovery then runs each step in a transaction. If the store fails, the waiting attempts fail with its error, and
  *    the next attempt starts another recovery. Steps are therefore idempotent. A step that fails for any other reason
  *    is logged and skipped.
@@ -73,7 +77,7 @@ export class Recovery implements RecoveryGate {
   #result: Deferred.Deferred<void, BackendError> | undefined
   #fiber: Fiber.Fiber<void> | undefined
   #isStopped = false
-  /** Whether a driver has refused the directory since it was last found. */
+  /** Whether a driver has reported, since the last recovery, that the tenant is removed or has another format. */
   #isSuspect = false
 
   private constructor(options: RecoveryOptions, context: Context.Context<never>) {

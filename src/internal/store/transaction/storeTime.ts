@@ -1,4 +1,8 @@
-/** The time that a process stores or compares with stored times. It differs from its clock only while that is wrong. */
+/**
+ * The time that a process stores or compares with stored times. It is normally that of the process's clock. While the
+ * backend finds that clock too far from the database's, the offset is subtracted, so that a wrong clock fires no timer
+ * early.
+ */
 import type * as Clock from "effect/Clock"
 import type { Backend, ClockCheck } from "../../../Backend.ts"
 import { systemClock } from "../../base/platform/effectInternals.ts"

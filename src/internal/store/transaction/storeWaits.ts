@@ -2,6 +2,9 @@
  * Limits the time for which an interruption or a shutdown waits for the store. Neither can itself be
  * interrupted, so every such wait goes through this module.
  *
+ * It prevents this sequence: the network drops all packets during a commit, the application shuts down, and a finalizer
+ * waits for the commit's response, so the process does not exit.
+ *
  * Owner: each backend has one record, which all its tenant layers share.
  *
  * 1. An interrupted fiber waits for a write until that write is `INTERRUPTED_WAIT_MILLIS` old. The write is not

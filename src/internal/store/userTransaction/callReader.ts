@@ -1,12 +1,17 @@
 /**
- * The reads of one `transactWith` call, on the application's connection.
+ * The reads of one `transactWith` call, which runs inside the application's own PostgreSQL transaction and on its
+ * connection. That transaction can stay open for any time, so its reads are validated by value: the call keeps a
+ * _digest_ of each range that it depends on, and the COMMIT fails if the range no longer matches.
+ *
+ * A _pending commit_ is another such transaction that has committed, but whose writes are not yet applied to the rows.
  *
  * Owner: the call. The fibers of its effect read concurrently.
  *
  * 1. At most one statement is in flight. Reads that wait for it are sent together. A read leaves the queue only when it
  *    has a result, so interrupting the fiber that sends it loses nothing.
- * 2. A read sees the stored rows, then the writes of pending commits, then those of the transaction's earlier calls. Only
- *    the writes to the range that is read are transferred. An `Attempt` applies them, as it applies its own writes.
+ * 2. A read sees the stored rows, then the writes of pending commits, then those of the transaction's earlier calls.
+ *    Only the writes to the range that is read are transferred. An `Attempt` applies them, as it applies its own
+ *    writes.
  */
 import * as Effect from "effect/Effect"
 import * as Semaphore from "effect/Semaphore"

@@ -1,6 +1,7 @@
 /**
- * Evaluates a SQL expression on the application's own database client, inside its open transaction. Clients are
- * recognised by their methods, so nothing is imported from their packages.
+ * Evaluates a SQL expression on the application's own database client, inside its open transaction. `transactWith`
+ * sends its statements this way, so that they commit with the application's. Clients are recognised by their methods,
+ * so nothing is imported from their packages.
  */
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"

@@ -1,4 +1,8 @@
-/** Assigns the uncommitted writes that a statement has returned to the reads of that statement. */
+/**
+ * Finds the writes that overlap each of several range reads. `transactWith` sends its reads in one SQL statement, which
+ * returns one list of the writes that are not yet applied to the stored rows. Each read must see those in its own range
+ * (`callReader.ts`).
+ */
 import type { KeyRange } from "../../../Backend.ts"
 import { countBefore } from "../../base/collections/binarySearch.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"

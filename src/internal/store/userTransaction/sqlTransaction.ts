@@ -2,6 +2,9 @@
  * A transaction of Effect's `SqlClient` that the library begins and commits: application code, and then the library's
  * record that it has run (`docs/decisions/0041-caller-managed-transactions.md`).
  *
+ * `activitySql` and `layerProjectionSql` use it to prevent this sequence: the application's SQL commits, the process
+ * crashes before the library has recorded that, and the retry runs the SQL again.
+ *
  * Owner: the calling fiber. The transaction has its own fiber, because its COMMIT or ROLLBACK cannot be interrupted and
  * can wait forever on a connection that is lost.
  *
@@ -11,8 +14,8 @@
  * 3. PostgreSQL aborts a transaction at its first error. If the code catches an error and goes on, it runs again in a
  *    new transaction, with a savepoint around each statement (`statementGuard.ts`).
  * 4. A failure is the code's only if the connection has survived it. Any other one is a `BackendError`.
- * 5. While the code runs, PostgreSQL refuses to commit the transaction, whichever way a COMMIT reaches it. If the transaction
- *    has ended when the code returns, that is the code's failure, and nothing is recorded.
+ * 5. While the code runs, PostgreSQL refuses to commit the transaction, whichever way a COMMIT reaches it. If the
+ *    transaction has ended when the code returns, that is the code's failure, and nothing is recorded.
  */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"

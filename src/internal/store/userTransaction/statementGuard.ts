@@ -1,13 +1,16 @@
 /**
- * Watches the statements that application code runs in a SQL transaction of the library (`sqlTransaction.ts`).
+ * Watches the statements that application code runs in a SQL transaction of the library (`sqlTransaction.ts`). The
+ * code's writes must commit together with the library's record that the code has run. After a `ROLLBACK` of the code,
+ * for example, its next `INSERT` would commit without that record, and a retry would repeat it.
  *
  * Owner: the fiber of that transaction. The code's fibers may run statements concurrently.
  *
  * 1. The code never sees an error that calls for a new transaction, because it could catch it or report it as its own.
  *    The statement is interrupted instead, and the error replaces whatever the code returns.
  * 2. With savepoints, one statement runs at a time, and a statement that fails or is interrupted undoes only itself.
- * 3. A statement that would end the transaction is not sent, because the code's later statements would each commit on their
- *    own. Its first words show that, as `@effect/sql-pg` sends one statement per query. `sqlTransaction.ts` handles the rest.
+ * 3. A statement that would end the transaction is not sent, because the code's later statements would each commit on
+ *    their own. Its first words show that, as `@effect/sql-pg` sends one statement per query. `sqlTransaction.ts`
+ *    handles the rest.
  */
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"

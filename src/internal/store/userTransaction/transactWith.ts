@@ -1,10 +1,13 @@
 /**
- * Runs a transaction effect inside a caller-managed transaction (`docs/decisions/0041-caller-managed-transactions.md`).
+ * Runs a transaction effect inside the application's own PostgreSQL transaction, so that both commit or neither does
+ * (`docs/decisions/0041-caller-managed-transactions.md`). The effect's writes and read conflicts are _staged_: stored
+ * in a row that a trigger validates and commits at the application's COMMIT.
  *
  * Owner: the calling fiber. The application owns the PostgreSQL transaction and commits it or rolls it back.
  *
  * 1. All statements run on the application's connection. The call waits for a connection of the backend layer only if
- *    the store's incarnation has changed, or to confirm that its reads are durable, and then for a limited time.
+ *    the store has a new _incarnation_ (it was restarted, replaced or restored), or to confirm that its reads are
+ *    durable, and then for a limited time.
  * 2. No local notifications are sent and nothing is cached, because this code never learns whether the transaction
  *    commits. Replies and notifications arrive through the store, as they do for external commits.
  * 3. Read conflicts are staged even if the effect writes nothing, because the application's own writes may depend on

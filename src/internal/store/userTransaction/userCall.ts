@@ -1,4 +1,9 @@
-/** The statements of one `transactWith` call (`backend/postgres/userTransaction/stagedWrites.ts`), and the errors for their refusals. */
+/**
+ * Calls the SQL functions behind one `transactWith` call on the application's connection, and turns their refusals into
+ * errors (`backend/postgres/userTransaction/stagedWrites.ts`). A call begins, reads, and then _stages_ its writes: it
+ * stores them for a trigger to commit with the application's transaction. With them it stores a _digest_ of each read,
+ * by which the trigger detects a conflict. A _partition_ is normally one tenant.
+ */
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import { randomUUID } from "node:crypto"
@@ -18,10 +23,10 @@ import { invalidArgument, misconfiguration, queryJson, type UserClient } from ".
 /** Describes the transaction that is open on the application's client. */
 export interface UserTransactionInfo {
   readonly storeId: string
-  /** `null` if no incarnation is valid. */
+  /** Identifies the period since the store's last restart or restore. It is `null` until a backend has begun one. */
   readonly incarnation: string | null
   readonly isolation: string
-  /** Whether the directory of the call does not exist. */
+  /** Whether the call's tenant does not exist. */
   readonly isRemoved: boolean
   /** The latest version that was allocated in any partition. */
   readonly version: string
@@ -41,7 +46,7 @@ export interface ReadResults {
   readonly rows: ReadonlyArray<readonly [read: number, key: string, value: string]>
   /** The digest of each read, or `null` if it has none. */
   readonly digests: ReadonlyArray<string | null>
-  /** The writes of pending commits to any of the ranges, which `rows` does not include. */
+  /** The writes to any of the ranges that are committed but not yet applied, and that `rows` therefore lacks. */
   readonly pending: ReadonlyArray<EncodedMutation>
   /** Likewise, the writes of the transaction's earlier calls. */
   readonly staged: ReadonlyArray<EncodedMutation>

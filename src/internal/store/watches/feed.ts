@@ -1,6 +1,10 @@
 /**
- * Delivers the latest value of something in the store to its subscribers (`docs/decisions/0045-live-state.md`). A feed
- * watches one key, and loads the value once for all its subscribers in a tenant layer.
+ * Delivers the latest value of something in the store, such as a server's state, to its subscribers
+ * (`docs/decisions/0045-live-state.md`). A feed watches one key, and loads the value once for all its subscribers in a
+ * tenant layer.
+ *
+ * Invariant 2 prevents this sequence: a client's call changes a state, the client subscribes before the watch has
+ * fired, and its first value is the state from before its own call.
  *
  * Owner: a feed lives as long as it has a subscriber. One fiber of the tenant layer loads the values of all feeds,
  * and a second one loads those that are large.

@@ -1,6 +1,10 @@
 /**
- * Tells the subscribers in a process that a key may have changed (`docs/decisions/0045-live-state.md`).
- * `store/watches/sharedWatch.ts` explains why the waits of a job type do not use it.
+ * Tells the subscribers in a process that a key may have changed (`docs/decisions/0045-live-state.md`). A watch of the
+ * store fires only once, so this module _arms_ (registers) a new one after each change. `store/watches/sharedWatch.ts`
+ * explains why the waits of a job type do not use it.
+ *
+ * Invariant 1 prevents this sequence: a watch fires, the listener reads the key, another commit changes it, and only
+ * then is the next watch armed, so the listener never hears of that commit.
  *
  * Owner: the tenant layer. One coalescer arms all watches, until the layer closes.
  *

@@ -1,9 +1,11 @@
 /**
- * Decides whether a periodic read of a tenant takes place when its timer fires.
+ * Decides whether a periodic read of a tenant takes place when its timer fires. Such _polls_ only look for what no
+ * notification has announced, and a process with thousands of idle tenants would otherwise keep the store busy with
+ * them.
  *
  * 1. A tenant without commits since its last poll is not polled, if the backend can tell (`Backend.directoryVersion`).
- * 2. A process with many tenants polls each of them less often, so that it polls `TENANTS_PER_MINUTE` of them in a minute.
- *    No poll may therefore be the only way in which prompt work is found.
+ * 2. A process with many tenants polls each of them less often, so that it polls `TENANTS_PER_MINUTE` of them in a
+ *    minute. No poll may therefore be the only way in which prompt work is found.
  */
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
@@ -18,6 +20,7 @@ export type PollTarget = Pick<Keyspace, "backend" | "prefix">
 
 export class PollGate {
   readonly #target: PollTarget
+  /** The tenant's version at `mark`. It is `undefined` before the first poll, or if the backend cannot tell. */
   #version: bigint | number | undefined
   #epoch = 0
   #ticks = 0
@@ -33,7 +36,7 @@ export class PollGate {
     this.#epoch = backend.timeline.epoch
   }
 
-  /** Whether the tenant may have had a commit since `mark`. */
+  /** Whether the tenant may have had a commit since `mark`. A new epoch, as after a restore, also counts. */
   get hasChanged(): boolean {
     const { backend, prefix } = this.#target
     return this.#version === undefined || this.#version !== backend.directoryVersion?.(prefix) ||

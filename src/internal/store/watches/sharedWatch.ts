@@ -1,9 +1,12 @@
 /**
- * Shares one store watch among all fibers of a process that wait for the same key.
+ * Shares one store watch among all fibers of a process that wait for the same key. For example, idle workers wait for
+ * the key that announces new jobs. Invariant 1 prevents this sequence: a worker finds no job, another process adds one,
+ * and only then does the worker begin to wait, for a change that has already happened.
  *
- * It serves the few signals of a job type, through a `WatchLoop`. `store/watches/keyWatcher.ts` serves any number of stored keys, and
- * cannot take its place. A subscriber does not say what it has read, so it is called only after the round trip that renews
- * the watch, and every change costs a transaction. Its key must also have a value, and may get only a bucket or a poll.
+ * It serves the few keys of a job type, through a `WatchLoop`. `store/watches/keyWatcher.ts` serves any number of keys,
+ * but cannot take its place. Its subscribers do not say what they have read, so they are called only after the round
+ * trip that renews the watch, and every change costs a transaction. Its keys must also have values, and may have to
+ * share a watch or be polled.
  *
  * Owner: the runtime of a job type, which has one `SharedWatch` per key and tenant layer. The polling fiber runs in the
  * runtime's scope and is active only while there are listeners.
@@ -15,11 +18,11 @@
  *    polling fiber reads the key again. Waking the listener instead could cause a busy loop. After a lost watch, the
  *    polling fiber's value stays outdated, so every registration would wake the listener.
  * 3. A wake-up is only a hint. When the store fails, all listeners are woken and see the failure in their own reads.
- * 4. When the watch fires, the listeners that observed its value are woken before the key is read again. Their next reads
- *    can then share the round trip that renews the watch.
- * 5. On a backend with `signals` the key has no value, and there is no polling fiber. Each listener arms a watch at the
- *    read version of its observation, which costs no query. It also watches the counters, so that a transaction which
- *    adds to one of them need not write the key.
+ * 4. When the watch fires, the listeners that observed its value are woken before the key is read again. Their next
+ *    reads can then share the round trip that renews the watch.
+ * 5. On a backend with `signals`, which reports writes instead of changed values, the key has no value, and there is no
+ *    polling fiber. Each listener arms a watch at the read version of its observation, which costs no query. It also
+ *    watches the counters, so that a transaction which adds to one of them need not write the key.
  */
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
@@ -53,7 +56,9 @@ export interface ObservedValue {
   readonly version?: bigint
 }
 
-/** Includes the epoch of the store's timeline, because a counter repeats its values after the store has lost commits. */
+/**
+ * Includes the epoch, which changes when the store may have lost commits, because a counter then repeats its values.
+ */
 const valueToString = (value: Uint8Array | undefined, epoch: number): string =>
   `${epoch} ${value === undefined ? "" : Bytes.toLatin1(value)}`
 

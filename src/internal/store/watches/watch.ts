@@ -1,4 +1,8 @@
-/** The application's watches, and local notifications. The library itself waits for keys in `watchLoop.ts`. */
+/**
+ * Creates the application's watches, and lets a transaction wake whoever waits for a key that it writes. Waiters in the
+ * same process are notified in memory, which is faster than the store's watch. The library itself waits for keys in
+ * `watchLoop.ts`.
+ */
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"

@@ -3,13 +3,16 @@
  * deadline, a call to `wake` or the fallback timer. The timer is needed because a watch can be lost with its
  * connection.
  *
+ * Invariant 1 prevents this sequence: a consumer finds its queue empty, a sender commits a message, and only then does
+ * the consumer watch the queue, so it sleeps although it has work.
+ *
  * Owner: the one fiber that calls `iterate`. `withWatchLoop` cancels all watches when that fiber leaves it.
  *
  * 1. A key is read and watched in one transaction, so no change is missed.
  * 2. A call to `wake` or a local notification that arrives during an iteration skips that iteration's wait.
- * 3. A watch that has not fired stays armed for as long as each iteration names its key. All watches are replaced
- *    after a failed iteration, and once per poll interval unless `pollGate.ts` skips the poll. A watch that survives
- *    reconnects outlasts polls, and iterations that do not wait.
+ * 3. A watch that has not fired stays armed for as long as each iteration _names_ its key, by passing it to `watch`.
+ *    All watches are replaced after a failed iteration, and once per poll interval unless `pollGate.ts` skips the poll.
+ *    A watch that survives reconnects outlasts polls, and iterations that do not wait.
  * 4. The owner never cancels watches during a commit, which could arm a watch after its cancellation. If the owner is
  *    interrupted during a commit, the retry loop cancels that commit's watches when it ends.
  * 5. A wait needs no additional fiber, and nearby fallback deadlines share a timer (`base/time/sharedTimers.ts`),
@@ -96,11 +99,11 @@ export class WatchLoop {
   #failure: BackendError | undefined
   /** The monotonic time that the current iteration has set with `wakeAfter`. */
   #deadlineMillis: number | undefined
-  /** The delay of a poll that the current iteration has requested while polls are paused. */
+  /** The delay of a poll that the current iteration has requested while a `TestClock` pauses polls, or `Infinity`. */
   #pausedPollMillis = Infinity
   /** Whether the current iteration is a poll, which must not rely on the watches. */
   #isPoll = false
-  /** The monotonic time of the next poll. */
+  /** The monotonic time of the next poll. It is `Infinity` while none is scheduled, and `-Infinity` once it is due. */
   #pollAtMillis = Infinity
   /** The monotonic time of the last poll. */
   #polledMillis = 0

@@ -1,4 +1,7 @@
-/** Argument errors. Any argument may be a misplaced store string with a password, so these errors never echo one. */
+/**
+ * Words the CLI's errors so that they cannot leak a password. Any argument may be a misplaced *store string*, the value
+ * of `--store`, such as `postgres://user:password@host/db`. These errors therefore never echo one.
+ */
 import type * as CliError from "effect/cli/CliError"
 import * as Effect from "effect/Effect"
 import { mayContainCredentials } from "../../base/diagnostics/credentials.ts"

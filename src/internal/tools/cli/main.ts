@@ -1,5 +1,8 @@
 #!/usr/bin/env node
-/** Entry point of the `effect-dgen` CLI. The exit codes are defined in errors.ts. */
+/**
+ * Entry point of the `effect-dgen` CLI. It connects the commands to the process: its streams, its signals and its exit
+ * code (`errors.ts`).
+ */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"

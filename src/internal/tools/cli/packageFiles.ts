@@ -1,4 +1,7 @@
-/** Locates the files of the installed package. This module is as deep in `src` as in `dist`. */
+/**
+ * Locates the files of the installed package, for `--version` and for the project that `init` writes. This module is as
+ * deep in `src` as in `dist`, so one relative path serves both.
+ */
 import * as fs from "node:fs"
 
 export const PACKAGE_ROOT = new URL("../../../../", import.meta.url)

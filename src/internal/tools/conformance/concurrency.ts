@@ -1,4 +1,7 @@
-/** Conformance tests of conflicts, versionstamps and watches. */
+/**
+ * Conformance tests of conflicts, versionstamps and watches. The author of a backend runs them
+ * (`driver/Conformance.ts`) to check that it isolates and orders concurrent transactions as the library assumes.
+ */
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"

@@ -1,4 +1,8 @@
-/** Conformance tests that call the driver directly, for the parts of its contract that the transaction layer would hide. */
+/**
+ * Conformance tests that call the driver directly, for the parts of its contract that the transaction layer would hide.
+ * A driver is the part of a backend that reads and commits raw keys. For example, polls would cover for a driver that
+ * never fires a watch.
+ */
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import assert from "node:assert/strict"

@@ -1,4 +1,7 @@
-/** Declares and runs conformance tests, without a test framework. */
+/**
+ * Declares and runs the conformance tests, with which the author of a backend checks it against the library's contract.
+ * They are part of the package, so each is a plain effect that any test framework can run.
+ */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"

@@ -1,4 +1,7 @@
-/** Conformance tests of reads, writes and their atomicity. */
+/**
+ * Conformance tests of reads, writes and their atomicity. The author of a backend runs them (`driver/Conformance.ts`)
+ * to check that it behaves like the built-in ones.
+ */
 import * as Arr from "effect/Array"
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"

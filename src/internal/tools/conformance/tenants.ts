@@ -1,4 +1,7 @@
-/** Conformance tests of limits and of the directory of tenants. */
+/**
+ * Conformance tests of size limits, and of creating, isolating and removing tenants. The author of a backend runs them
+ * (`driver/Conformance.ts`) to check that it behaves like the built-in ones.
+ */
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"

@@ -1,6 +1,7 @@
 /**
- * Reads the JSON body of a mutation. The body contains the subject to authorize, so a limited amount is read before
- * authorization.
+ * Reads the JSON body of a dashboard request that changes the store. The body names the operation and the object to
+ * authorize, so it must be read first. Only a small amount is read before authorization, so that a stranger cannot make
+ * the process buffer megabytes.
  */
 import * as Effect from "effect/Effect"
 import type { HttpServerRequest } from "effect/http/HttpServerRequest"

@@ -1,4 +1,7 @@
-/** The table of all queries. */
+/**
+ * Lists the dashboard's GET endpoints, for `routes.ts` to mount: those derived from the admin operations, and those
+ * written for one page.
+ */
 import { endpoints as operations } from "./api/operations.ts"
 import { endpoints as activity } from "./queries/activity.ts"
 import { endpoints as overview } from "./queries/overview.ts"

@@ -1,5 +1,6 @@
 /**
- * Serves routes as a middleware of Express or of another server that has Node's requests.
+ * Serves the dashboard's routes as a middleware of Express or of another server that has Node's requests, so that an
+ * application without Effect's HTTP server can mount the dashboard behind its own sign-in.
  *
  * Owner: the tenant layer. The first request builds the routes in its scope, and so does the first after a hot reload.
  */

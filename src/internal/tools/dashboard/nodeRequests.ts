@@ -1,4 +1,7 @@
-/** Passes the requests of a Node HTTP server to a fetch-style handler. Responses are small, so they are buffered. */
+/**
+ * Passes the requests of a Node HTTP server to a fetch-style handler, which is how the CLI's server and the Express
+ * middleware reach the dashboard's routes. Responses are small, so they are buffered.
+ */
 import * as Result from "effect/Result"
 import type { IncomingMessage, ServerResponse } from "node:http"
 import { consumedBody } from "./body.ts"

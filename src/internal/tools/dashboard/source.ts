@@ -1,4 +1,8 @@
-/** Connects the dashboard's routes to the queries and mutations of one tenant. */
+/**
+ * Runs the dashboard's authorized requests (*plans*) against one tenant. It is the routes' only access to the store, so
+ * every response passes through it. It removes the store's details from failures, and hides errors and suggestions that
+ * name objects which the user may not read.
+ */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Redacted from "effect/Redacted"

@@ -1,4 +1,7 @@
-/** Adds the closest existing name to a 404, but only if `authorize` allows the requester to read that name. */
+/**
+ * Adds the closest existing name to a 404, but only if `authorize` allows the requester to read that name. Otherwise a
+ * dashboard user could learn the ids of other people's servers by requesting misspelt ones.
+ */
 import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
 import * as Result from "effect/Result"

@@ -1,5 +1,7 @@
 /**
- * Builds an application's layer in a dry run, on a second layer of the current tenant that cannot write.
+ * Finds out which code an application's layer contains, so that `Deployment.check` can compare it with the stored data.
+ * It builds the layer in a _dry run_, in which hosts, workers and workflows register themselves instead of starting.
+ * The layer gets a read-only view of the current tenant, so the check cannot change a live store.
  *
  * Owner: the scope of the check. The dry run has its own memo map, so it shares no component with a running application.
  */

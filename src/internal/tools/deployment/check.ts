@@ -1,4 +1,7 @@
-/** The state of one deployment check, and the paging that all its scans share. A scan holds one page at a time. */
+/**
+ * The state of one `Deployment.check`, which tests whether new code can read the stored data, and the paging that all
+ * its scans share. A scan holds one page at a time, so a large store needs neither much memory nor a long transaction.
+ */
 import * as Effect from "effect/Effect"
 import * as Stream from "effect/Stream"
 import type { BackendError } from "../../../BackendError.ts"
@@ -33,6 +36,7 @@ export interface CheckedPage<Position> {
 export type ReadPage = <A>(body: (tx: Attempt, limit: number) => Effect.Effect<A, never, Transaction>) => Checking<A>
 
 interface Settings {
+  /** Whether the layer has all of the tenant's code. Stored data without code is then a finding, and not a warning. */
   readonly complete: boolean
   readonly sample: number
   readonly onProgress: ((checked: Counts) => void) | undefined
@@ -50,7 +54,10 @@ export class Check {
     this.#settings = settings
   }
 
-  /** Checks page after page, until there is no more or the scan has checked the sample of `unit`. */
+  /**
+   * Checks page after page, until the end or until `sample` objects of `unit` are checked. Without a unit, it checks
+   * all.
+   */
   scan<Position>(
     unit: keyof Counts | undefined,
     checkPage: (read: ReadPage, position: Position | undefined) => Checking<CheckedPage<Position>>

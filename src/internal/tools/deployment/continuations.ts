@@ -1,4 +1,7 @@
-/** Checks that the recipient of a continuation accepts it. */
+/**
+ * The part of `Deployment.check` for continuations (`onEnd`). An unfinished job or execution stores which message it
+ * will send at its end, so the new code of the receiving server must still have that message and accept its payload.
+ */
 import type { ContinuationTarget } from "../../jobs/definition/continuation.ts"
 import { validateContinuationTag, validateEncodedPayload } from "../../server/definition/continuations.ts"
 import { RegisteredBehaviours } from "../../server/definition/registries.ts"

@@ -1,4 +1,7 @@
-/** Checks the events of each definition, and that its stored projections have code. */
+/**
+ * The part of `Deployment.check` for event logs. Events outlive the code that emitted them, so it reports those that
+ * the new code cannot decode or whose fields it would ignore, and stored projections for which it has no code.
+ */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import { formatTuid } from "../../base/diagnostics/formatTuid.ts"

@@ -1,4 +1,7 @@
-/** Finds the stored fields that a schema decodes without reading them, which is how a renamed optional field appears. */
+/**
+ * Finds the stored fields that a new schema would ignore, for `Deployment.check`. If the optional field `note` is
+ * renamed to `comment`, old values still decode, but without their note, so decoding alone would not show the problem.
+ */
 import type * as Schema from "effect/Schema"
 import { getSchemaShape, type Step, visitUnknownFields } from "../../base/encoding/unknownFields.ts"
 import { getMask } from "../../base/redaction/deriveMask.ts"
@@ -11,7 +14,10 @@ const MAX_FIELDS = 20
 /** A struct can replace a record, whose keys are data. So a name that resembles an id or an address is not shown. */
 const FIELD_NAME = /^(?!.*\d{3})[\p{L}_$][\p{L}\d_$ -]{0,63}$/u
 
-/** Only the last step can be missing from the schema. Inside a secret, even its name is hidden. */
+/**
+ * Formats the path of an ignored field, with `*` for each key that may be data. The last key is not in the schema, so
+ * it is shown only if it looks like a field's name and is not inside a redacted value.
+ */
 const formatPath = (schema: Schema.Top, path: ReadonlyArray<Step>): string => {
   const parent = path.slice(0, -1).reduce((mask, { key }) => child(mask, key), getMask(schema))
   const mayShowLast = !parent.includes("secret") && FIELD_NAME.test(path.at(-1)!.key)

@@ -1,6 +1,7 @@
 /**
- * Checks unfinished jobs, durable actions and elements of persisted queues, and the continuations that they will send. The
- * scan reads the rows of jobs, because a job that moves between the indexes of its states could be missed there.
+ * The part of `Deployment.check` that tests whether new code has a worker for, and can decode, the unfinished jobs,
+ * durable actions and elements of persisted queues. It also checks the continuations that they will send. The scan
+ * reads the rows of jobs, because a job that moves between the indexes of its states could be missed there.
  */
 import * as Arr from "effect/Array"
 import * as Effect from "effect/Effect"

@@ -1,6 +1,7 @@
 /**
- * Checks the messages in a range of servers' keys: those in queues, under locks, in timers and in dead letters. A server
- * can have messages without having a state, so no list names all of them.
+ * Finds the stored messages of servers, so that `Deployment.check` can test whether new code decodes them: those in
+ * queues, under locks, in timers and in dead letters. It scans ranges of keys, because a server can have messages
+ * without having a state, so no list names all of them.
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
@@ -45,6 +46,7 @@ const SOURCES = new Map([
   source("message", QueueItems, (item) => [Envelopes.tryDecode(item.subarray(decodeHeader(item).length))]),
   source("message", LockedMessages, (envelope) => [envelope]),
   source("timer", Timers, ({ message }) => [Envelopes.tryDecode(message)]),
+  // A server's first timers are stored together in one row, its agenda.
   source("timer", Agendas, ({ timers }) => timers.map(({ message }) => Envelopes.tryDecode(message))),
   source("deadLetter", DeadLetterRows, ({ message }) => [Envelopes.tryDecode(message)])
 ])

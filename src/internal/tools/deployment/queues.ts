@@ -1,4 +1,7 @@
-/** Finds the schemas of Effect's persisted queues. Effect gives a schema to the factory of queues, and not to their store. */
+/**
+ * Finds the schemas of Effect's persisted queues, so that `Deployment.check` can test whether the stored elements still
+ * decode. Effect gives a schema to the factory of queues, and not to their store, so the check wraps that factory.
+ */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import type * as Layer from "effect/Layer"

@@ -1,6 +1,7 @@
 /**
- * Checks the states, index entries and messages of servers. The list of a definition's servers divides their keys into
- * ranges, which a page reads concurrently. They leave out histories and idempotency records, which can be much larger.
+ * The part of `Deployment.check` that tests whether new code decodes the stored states and messages of servers, and
+ * computes the same index entries. The list of a definition's servers divides their keys into ranges, which a page
+ * reads concurrently. They leave out histories and idempotency records, which can be much larger.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"

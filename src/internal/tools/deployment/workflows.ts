@@ -1,6 +1,7 @@
 /**
- * Replays unfinished executions. The scan reads their state rows, because an execution whose status changes could be missed
- * in the index by status.
+ * The part of `Deployment.check` that replays unfinished executions against new code, without running an activity, to
+ * find those that the deployment would stop. The scan reads their state rows, because an execution whose status changes
+ * could be missed in the index by status.
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"

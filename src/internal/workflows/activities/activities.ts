@@ -1,4 +1,9 @@
-/** Runs activities as calls of a run (`calls.ts`), and records their exits. */
+/**
+ * Runs the activities of a workflow and stores each attempt's exit as a step, so that a replay gets the result without
+ * repeating the side effect. `activityTx` and `activitySql` commit that step together with their own writes.
+ *
+ * A `Frame` says where a fiber runs: in the workflow's function if `call` is `undefined`, and otherwise in an activity.
+ */
 import * as Cause from "effect/Cause"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -198,7 +203,7 @@ export const executeActivity = Effect.fnUntraced(function*(
 /** Why a step has not committed. The cause is wrapped, so that it cannot be taken for a failure of the store. */
 export interface StepFailure {
   readonly cause: Cause.Cause<unknown>
-  /** Set if the step must wait and run again, for a reason that would not pause a message. */
+  /** Set if the step must wait and run again for a reason that `findPause` does not know, such as a database outage. */
   readonly pause?: Pause | undefined
 }
 
@@ -208,7 +213,7 @@ export interface Step<R> {
   readonly call: Call
   readonly path: Extract<Path, { 0: "step" }>
   readonly produce: Effect.Effect<unknown, StepFailure, R>
-  /** Number of earlier attempts that have paused. */
+  /** How often the step has waited for a temporary condition to end, such as a full queue. */
   readonly pauses: number
 }
 
@@ -244,7 +249,8 @@ const transactionalBody = Effect.fnUntraced(function*<E, R, R2>(
     const pause = Cause.hasFails(cause) ? undefined : outcome.failure.pause ?? findPause(cause)
     if (pause === undefined) return yield* Effect.failCause(cause as Cause.Cause<E>)
     const waits = `the activity "${name}" waits for ${pause.blockedBy}`
-    // Only another version can read that state.
+    // This code cannot decode the state of a server that the activity calls, so the execution is left to another
+    // version.
     if (isInstanceOf(pause.error, StateError)) return yield* run.reportMismatch(`${waits}: ${pause.error.message}`)
     if (pauses === 0) yield* logWarning(`${formatAddress(run.address)}: ${waits}`, pause.error)
     // The activity has had no effect yet.

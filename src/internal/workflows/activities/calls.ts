@@ -1,5 +1,10 @@
 /**
- * The calls of a run: its activities, and the operations of its function that are recorded like steps.
+ * Starts, cancels and records the _calls_ of a workflow's run: its activities, and operations such as a poll, which a
+ * replay must not repeat either. A call's _entry_ is its stored result, and its _mark_ is its place among the events.
+ *
+ * A transactional activity commits only with the _commit permit_, during which the run's driver delivers no other
+ * event. Otherwise it could commit a debit just as its timeout fires, and the function would go on as if nothing was
+ * debited.
  *
  * Owner: the run. A call's fiber is interrupted when the call is cancelled or the run is dropped.
  *
@@ -174,7 +179,7 @@ export class Calls {
         if (isOwn) loop.record([{ wait: call.wait, at: entry.at }], run.now, permit!.mark)
         return entry
       }),
-      // A `transactor` has a fence of its own.
+      // The fence makes a commit that is still under way fail. A `transactor` does that itself.
       Effect.onInterrupt(() => {
         const mayStillCommit = permit !== undefined && transactor === undefined
         return mayStillCommit && !loop.isDropped && !run.lease.isLost ? run.lease.fence : Effect.void

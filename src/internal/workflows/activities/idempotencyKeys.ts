@@ -1,5 +1,9 @@
 /**
- * The idempotency keys that an execution passes to other systems, and the record of where it uses them.
+ * Derives the idempotency keys that an execution passes to other systems, so that a repeated activity does not charge
+ * twice. Each use is recorded, so that an operator's retry can give a refunded charge a new key.
+ *
+ * The _salt_ tells the execution from others with its id, and a key's _generation_ counts its changes. A run is _lost_
+ * if its lease expires, as after a crash.
  *
  * 1. A key follows from the execution's salt, its name and its generation. Only a retry changes a generation (`retryKeys.ts`).
  * 2. A use is staged before the step that contains it, so the history has the keys of every recorded step. It costs no commit,

@@ -1,5 +1,10 @@
 /**
- * Commits the step of an `activitySql` in the SQL transaction of its body (decision 41).
+ * Commits the step of an `activitySql` in the SQL transaction of its body, so that the application's SQL takes effect
+ * once (decision 41). The _record_ is the library's part of that transaction. While a step has the _commit permit_, the
+ * workflow's function receives no other event.
+ *
+ * The fence of invariant 2 prevents this: the connection breaks during the COMMIT, the run finds no step and runs the
+ * body again, and then the first COMMIT succeeds too.
  *
  * Owner: the call's fiber.
  *
@@ -31,7 +36,7 @@ import { CurrentFrame } from "../run/runState.ts"
 import { type Entry, readEntryAt, writeEntry } from "../storage/layout.ts"
 import type { Step, StepFailure } from "./activities.ts"
 
-/** Number of conflicts that are retried at once. After more, the step pauses. */
+/** Number of conflicts that are retried at once. After more, the step pauses: it runs again after a backoff. */
 const IMMEDIATE_RETRIES = 16
 
 /** Time in which a step must get the commit permit and commit. It doubles with the first pauses, in case the COMMIT is just slow. */

@@ -1,4 +1,8 @@
-/** Checks that a token, which usually comes from a request, names the deferred that the application means to complete. */
+/**
+ * Checks that a token, which usually comes from a request, names the deferred that the application means to complete.
+ *
+ * Otherwise the holder of a token for one `DurableDeferred` could complete it through the endpoint of another.
+ */
 import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
 import * as Schema from "effect/Schema"

@@ -1,6 +1,9 @@
 /**
- * The `WorkflowEngine` service. Every operation is a transaction on the store, so a process can start, await and signal
- * executions that only other processes run.
+ * Implements Effect's `WorkflowEngine` service. Every operation is a transaction on the store, so a process can start,
+ * await and signal executions that only other processes run.
+ *
+ * An operation depends on its caller's `frame`, which is `undefined` outside a workflow and has a `call` inside an
+ * activity. For the workflow's function itself, `query` and `operate` record it, so that a replay does not repeat it.
  *
  * Owner: the layer's scope. When it closes, callers that still wait for an execution are interrupted.
  */
@@ -61,7 +64,7 @@ const deferredResult = Effect.fnUntraced(function*(engine: Engine, deferred: Dur
   const frame = ownFrame(engine, yield* withFrame(Effect.succeed), address)
   const awaits = frame === undefined ? 0 : instance.awaitedDeferreds.get(name) ?? 0
   if (awaits > 0) instance.awaitedDeferreds.set(name, awaits - 1)
-  // The branches of a race must replay, because they register compensations.
+  // The stored winner of a race is hidden, so that its branches replay and register their compensations.
   else if (frame !== undefined && frame.call === undefined && name.startsWith(RACE_PREFIX)) return Option.none()
   const read = (tx: Attempt) =>
     Effect.map(readEntry(tx, address, "history", ["deferred", name]), (entry) => entry?.value)
@@ -142,7 +145,7 @@ const addRegistered = (
       })
   )
 
-/** The workflows of a dry run, by name. */
+/** The workflows that a layer registers, without starting them, while `Deployment.check` builds it. */
 export const RegisteredWorkflows = new Registry<RegisteredWorkflow>("workflow")
 
 export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, settings: Settings) {

@@ -1,6 +1,7 @@
 /**
- * Runs the transactions of the engine's operations. An operation of a workflow's function is recorded like a step, so a
- * replay does not repeat it.
+ * Runs the transactions of the workflow engine's operations, such as a poll, a signal or an interrupt. If a workflow's
+ * function is the caller, the operation is recorded like a step, so a replay gets the same answer and repeats nothing.
+ * The caller's `frame` tells: it is `undefined` outside a workflow, and has a `call` inside an activity.
  */
 import * as Effect from "effect/Effect"
 import type * as Exit from "effect/Exit"
@@ -38,6 +39,7 @@ export const ownFrame = ({ tenant }: Engine, frame: Frame | undefined, { id, wor
     ? frame
     : undefined
 
+/** Returns the path of an operation in the history. Repetitions are numbered, such as `poll/Order/<id>#2`. */
 export const toOperation = ({ run }: Frame, kind: string, { id, workflow }: Address): Path => {
   const name = `${kind}/${workflow}/${id}`
   return ["value", `${name}#${run.loop.nextOrdinal(name)}`]
@@ -72,7 +74,10 @@ export const persistForCaller = <A>(
     )
   })
 
-/** Runs an idempotent transaction of its own. A workflow's function records its value, whose size no commit can foresee. */
+/**
+ * Runs an idempotent transaction, and records its value for a workflow's function. Unlike `operate`, it does not share
+ * the run's next commit, because the size of that value is not known beforehand.
+ */
 export const query = <A>(
   engine: Engine,
   kind: string,

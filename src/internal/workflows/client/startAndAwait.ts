@@ -1,5 +1,6 @@
 /**
- * Starts an execution for a caller of the engine, and waits for its outcome.
+ * Implements a workflow's `execute`: starts the execution unless it exists, and waits for its outcome. An ordinary
+ * caller watches the stored state. A parent workflow waits for an event instead, so that it can be suspended meanwhile.
  *
  * A child is started and linked to its parent under the parent's lease. The parent's inbox receives its end, together with
  * the link if the child has already finished.
@@ -45,8 +46,8 @@ type Outcome = Workflow.Result<unknown, unknown>
 /** One call of `execute`. */
 interface Call {
   /**
-   * The epoch of the store in which the call started the execution. Effect executes a suspended execution again to get its
-   * result, which must not start it again if it was removed.
+   * The store's epoch, which a restore changes, when the call started the execution. Effect calls `execute` again to
+   * get the result of a suspended execution. Within one epoch, that must not restart an execution that was removed.
    */
   epoch?: number
   /** If a restore removes the execution, the call starts it again with this salt, so that it repeats its keys. */
@@ -99,7 +100,7 @@ export const awaitStatus = Effect.fnUntraced(function*(engine: Engine, address: 
 
 export const isSettled = (state: State): boolean => state.status !== "running"
 
-/** The status of an execution after a start, and its run if it was started eagerly (`workflows/start/eagerStart.ts`). */
+/** The status after a start. `eager` is set if the starting transaction has also leased the job for this process. */
 interface Started extends Status {
   readonly eager?: EagerRun
   readonly watch?: Watch
@@ -166,7 +167,7 @@ const prepareStart = Effect.fnUntraced(function*(
 const startChild = (frame: Frame, child: Address, start: Start): Effect.Effect<void> => {
   const { address: parent, calls, history, salt } = frame.run
   const path = ["child", child.workflow, child.id] as const
-  // The calls of activities are unordered, so they must not use up the function's ordinals.
+  // A replay skips finished activities, so their starts must not shift the numbers of the function's operations.
   const operation = frame.call === undefined
     ? toOperation(frame, "startChild", child)
     : ["value", Layout.toEventKey(path)] as const

@@ -2,6 +2,9 @@
  * Tells the `DurableQueue` elements of an execution from those of an earlier one with its id, which have the same ids and
  * tokens. An element's `addedAt` is the start time of its execution. The two are only compared for equality, so
  * clock skew has no effect. An execution also owns the stored element once it has recorded its offer.
+ *
+ * This prevents the following: an execution is removed while a worker handles its element, it is started again with
+ * another payload, and the new execution receives the result of the old element.
  */
 import * as Effect from "effect/Effect"
 import type * as Fiber from "effect/Fiber"

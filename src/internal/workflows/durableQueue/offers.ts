@@ -1,4 +1,7 @@
-/** Makes an offer to a persisted queue a call of the run (`calls.ts`). */
+/**
+ * Records a workflow function's offers to persisted queues like steps, so that a replay does not add the elements
+ * again. The exception is a `DurableQueue` element without a result, which is offered again after a resume or a retry.
+ */
 import * as Cause from "effect/Cause"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"

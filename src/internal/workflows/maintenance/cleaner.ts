@@ -1,6 +1,7 @@
 /**
- * Removes the expired executions and early deferreds of the workflows that an engine does not run. It needs no
- * definition, so a workflow that no process registers still expires. The worker of a workflow has its own cleaner.
+ * Removes finished executions after their retention, and likewise signals whose execution never started. A workflow's
+ * worker does that with `expiryOptions`. The loop here covers the workflows that this engine does not run. It needs no
+ * definition, so a workflow that no process registers still expires.
  *
  * Owner: the engine's scope.
  *

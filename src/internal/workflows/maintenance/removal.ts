@@ -1,5 +1,5 @@
 /**
- * Removes executions before their retention ends.
+ * Removes workflow executions on request, before their retention ends, for `DgenWorkflow.removeTx` and the admin tools.
  *
  * 1. Nothing is written before all checks have passed, because the caller can catch the error and commit.
  * 2. A child is removed with its parent only if a parent has started it, and no other stored execution is its parent.

@@ -1,5 +1,6 @@
 /**
- * Replays an unfinished execution to find out whether its next run would stop.
+ * Replays an unfinished execution against new code without any effect, so that `Deployment.check` finds a change that
+ * would stop it, such as a renamed activity, before it is deployed.
  *
  * Owner: the caller of `checkReplay`, which drops the run before it returns.
  *
@@ -37,6 +38,7 @@ export interface ReplayProblem {
   readonly message: string
 }
 
+/** Delivers events until none is left. A run that cannot receive all the recorded ones (`isBehind`) has diverged. */
 const follow = Effect.fnUntraced(function*(run: Run): Effect.fn.Return<ReplayProblem | undefined> {
   const { history, loop } = run
   let deliveredAt = run.now

@@ -1,6 +1,10 @@
 /**
- * Decides whether a run follows its history. The driver and the read-only replay of a check share these
- * functions, so that a check predicts what a run does.
+ * Decides whether a replay of a workflow follows its history, and describes the difference if not. Without this, a
+ * deployment that renames the activity "charge" would make a replay find no result for it, and charge again. Real runs
+ * and `Deployment.check` share these functions, so that a check predicts what a run does.
+ *
+ * `marks` says which events earlier runs have received, awaited and cancelled. A _primitive_ is a latch, a semaphore or
+ * the like, whose release is not recorded.
  *
  * A run is _behind_ until its function is where the earlier runs have left it. If it is behind, and can receive no event,
  * it has diverged, unless something outside the execution may still let it continue.
@@ -36,7 +40,10 @@ const MAX_NAMED_WAITS = 3
 export const endingOf = ({ functionExit }: Run): Ending | undefined =>
   functionExit && (Exit.isSuccess(functionExit) ? "succeeded" : "failed")
 
-/** A primitive that others have released since the suspension may have won a race against the missing waits. */
+/**
+ * Whether the replay has yet to open a wait that an earlier run had open. That is excused if fewer fibers are blocked
+ * than at the suspension: a shared latch that has opened since then may win a race before its timer starts.
+ */
 const lacksWaits = (run: Run): boolean => {
   const { fibers, marks } = run.loop
   const isReleased = !fibers.isBusy && fibers.blockedCount < marks.blockedAtSeal && endingOf(run) !== "failed"

@@ -1,6 +1,11 @@
 /**
- * The deterministic event loop of a workflow's function. It knows events only by their keys, and knows
- * nothing of storage: it takes the marks of earlier runs, and returns new ones.
+ * The deterministic event loop of a workflow's function. It delivers events, such as an activity's end, a signal or a
+ * timer, one at a time and in the same order in every replay. Otherwise a timeout could win a race, the signal could
+ * arrive later, and a replay that finds both could take the other branch.
+ *
+ * A _mark_ says that an event has its place in that order, or that a wait was open or cancelled. The loop knows nothing
+ * of storage: it takes the marks of earlier runs, and returns new ones. A _call_ is an activity or a recorded
+ * operation.
  *
  * Owner: one run, whose driver (`driver.ts`) calls `run`, `deliver` and `record`.
  *
@@ -51,6 +56,7 @@ export const compareArrivals = (a: Arrival, b: Arrival): number =>
 export interface Source {
   /** A `signal` arrives, a `timer` also has a deadline, and a `call` is started. Only the driver records a `manual` one. */
   readonly kind: "signal" | "timer" | "call" | "manual"
+  /** Whether a replay must receive the event at the same place. It is `false` for a wait inside an activity. */
   readonly isOrdered: boolean
   /** The key of the activity that waits. */
   readonly within?: string | undefined
@@ -187,7 +193,7 @@ export class EventLoop {
     return this.#delivered.has(key) || this.waits.has(key)
   }
 
-  /** Adds a note, unless this run or an earlier one has. */
+  /** Adds a note, once for each key. Replays ignore it, and it tells an operator's retry where something happened. */
   note(key: string, place?: string | number): void {
     if (this.marks.noted.has(key) || this.isDropped) return
     this.marks.add(place === undefined ? [key, "noted"] : [key, "noted", place])

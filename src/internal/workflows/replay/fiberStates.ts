@@ -1,4 +1,9 @@
-/** A supervisor that counts what the fibers of a workflow's function, or of one activity, wait for. */
+/**
+ * A supervisor that counts what the fibers of a workflow's function, or of one activity, wait for.
+ *
+ * The engine needs this to deliver an event only when no fiber is busy, since a promise could otherwise end before the
+ * event in one run and after it in a replay. It also shows when an activity only waits, so that its run can suspend.
+ */
 import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
 import * as Pool from "effect/Pool"

@@ -1,5 +1,9 @@
 /**
- * The marks of an execution, and what those of earlier runs still require of a replay.
+ * Tracks what a replay of a workflow must still do to match the earlier runs. A history stores results by name, and its
+ * _marks_ add the order: which event the function received when, and which waits were open or cancelled.
+ *
+ * For example, if an approval beats a timeout, the marks say "approval received, timer cancelled". A replay after the
+ * deadline then cannot let the timer win.
  *
  * Owner: the event loop of one run.
  *
@@ -13,7 +17,10 @@
 /** How the function has ended, before its finalizers. An interrupted one has failed. */
 export type Ending = "succeeded" | "failed"
 
-/** The id of a wait is the key of its event, followed by its generation. A mark about the whole run has an empty id. */
+/**
+ * The id of a wait is the key of its event, followed by the number of earlier, cancelled waits for that key. A mark
+ * about the whole run has an empty id.
+ */
 export type Mark =
   /** An event. It is queued if others may have been delivered between its recording and its delivery. */
   | readonly [id: string, time: number, isQueued?: true]

@@ -1,5 +1,7 @@
 /**
- * The patches of a run.
+ * Implements `DgenWorkflow.patched` (`ask`) and `deprecatePatch` (`retire`), with which a workflow's code can change
+ * while executions are unfinished. An execution that reaches a patch for the first time takes the new code, and stores
+ * a _marker_ in its history. One that replays past that place without a marker keeps the old code.
  *
  * Owner: the run.
  *
@@ -93,7 +95,8 @@ export class Patches {
     const { history, loop, now } = this.#run
     const marker = history.entries.get(key)
     if (marker === undefined) {
-      // Events that share a commit are all recorded before the first is delivered, so a retry could cut between them and the note.
+      // The note names the event that has led to the patch, so that an operator's retry keeps or discards both. Its own
+      // position would not do, because other events of the same commit can lie between them.
       loop.note(key, this.#run.isFinalizing ? undefined : loop.position)
       this.#run.stageMarks()
       loop.hasNewEvents = true

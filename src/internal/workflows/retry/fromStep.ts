@@ -1,5 +1,10 @@
 /**
- * Runs a failed or stopped execution again from one of its steps.
+ * Runs a failed or stopped execution again from one of its steps, for an operator. It discards the end of the history,
+ * and an ordinary replay does the rest. With the steps reserve, charge and ship, a retry from "charge" keeps only the
+ * result of "reserve".
+ *
+ * A history has _entries_, which are results by name, and _marks_, which give the order of events. A `cut` is the
+ * number of events to keep, and `undefined` discards nothing.
  *
  * 1. The _cut_ is a place in the order of the marks. What precedes it is a prefix of the history, and so a history that a
  *    crash could have left. Received signals and the results of children are inputs, so they stay whatever their place.
@@ -49,6 +54,7 @@ export interface Recorded {
   readonly stored: ReadonlyArray<Event>
 }
 
+/** The note of a patch sorts with the event that has led to it, whose index is in `mark[2]`. */
 const positionOf = ({ index, mark }: Event): number => typeof mark[2] === "number" ? mark[2] : index
 
 const decodeHistory = Effect.fnUntraced(
@@ -62,7 +68,7 @@ const decodeHistory = Effect.fnUntraced(
         entries.set(Layout.toEventKey(path), entry)
         continue
       }
-      // The start of an eager run has the first position, but no stored mark.
+      // A run that began in the starting transaction has `startedAt`. Its start has position 0, but no stored mark.
       const offset = entries.get(Layout.START)?.startedAt === undefined ? 0 : 1
       for (const mark of entry.value as ReadonlyArray<Mark>) {
         stored.push({ mark, key: keyOfId(mark[0]), index: stored.length + offset, markRow: path[1] })
@@ -125,6 +131,7 @@ export const listNames = ({ entries, stored }: Recorded): ReadonlyArray<string> 
   return [...new Set(keys.flatMap((key) => nameOf(key) ?? []))]
 }
 
+/** Returns the key of the activity in which an event happened, or `undefined` for the workflow's function. */
 export const withinOf = ({ mark }: Event): string | undefined => typeof mark[2] === "string" ? mark[2] : undefined
 
 const isCancellation = ({ mark }: Event): boolean => mark[1] === "cancelled"
@@ -277,7 +284,7 @@ const toRepeatedStep = (type: Layout.Path[0], name: string, entry: Layout.Entry 
   return { kind: "activity", name, hasSucceeded: hasSucceeded(entry), isTransaction }
 }
 
-/** `lost` has the names of the activities that were in progress in a lost run. */
+/** Lists the work that a retry repeats. `lost` names the activities that were running when a run's lease expired. */
 export const listRepeated = (
   history: Recorded,
   cut: number | undefined,

@@ -1,5 +1,7 @@
 /**
- * Decides which idempotency keys a retry changes, and lists the facts from which an operator decides what was undone.
+ * Decides which idempotency keys change when an operator retries a workflow execution, and lists the facts from which
+ * the operator decides what was undone. A refunded charge needs a new key, or the provider would not charge again. Any
+ * other charge must keep its key. `cut` is the number of events that the retry keeps, or `undefined` for all.
  *
  * A key changes if the operator names it. If any is named, the _spent_ keys change too: those that a discarded compensation has
  * used successfully. A provider would otherwise answer the next refund with the receipt of the last one.
@@ -91,7 +93,10 @@ const readUses = ({ entries }: Recorded): ReadonlyMap<string, ReadonlyArray<Use>
   return uses
 }
 
-/** Returns a function that finds the first of the `candidates` to which the code of a use can have passed its key. */
+/**
+ * Code can derive a key and pass it to a later activity, which the history does not show. The returned function finds
+ * that possible receiver: the first of the `candidates` after the use, in the same function or enclosing activity.
+ */
 const indexReceivers = ({ events }: Recorded, candidates: ReadonlyArray<Event>) => {
   const isCandidate = new Set(candidates)
   const firstInScope = new Map<string | undefined, Event>()

@@ -1,4 +1,8 @@
-/** Finds the children, other executions and elements of queues that a retry keeps, although it repeats the steps that led to them. */
+/**
+ * Finds the children, other executions and elements of queues that an operator's retry keeps, although it repeats the
+ * steps that started them. A repeated start finds the old child and its result, so a refunded charge could count as
+ * paid, and the operator must be warned. `cut` is the number of events that the retry keeps, or `undefined` for all.
+ */
 import * as Effect from "effect/Effect"
 import { DURABLE_QUEUE_PREFIX } from "../../base/platform/effectInternals.ts"
 import { allReads } from "../../base/runtime/eager.ts"

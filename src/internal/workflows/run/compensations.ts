@@ -1,4 +1,8 @@
-/** Notes in the history that compensations run, for retries and idempotency keys. */
+/**
+ * Records in an execution's history that its compensations have begun. They may undo recorded steps, as a refund undoes
+ * a charge. An operator's retry must then say what was undone, and an activity's next attempt needs new idempotency
+ * keys.
+ */
 import * as Effect from "effect/Effect"
 import * as Scope from "effect/Scope"
 import type { WorkflowInstance } from "effect/workflow/WorkflowEngine"
@@ -18,6 +22,7 @@ export const noteCompensations = (
     if (instance.abandoned) return
     keys.role = "finalizer"
     loop.note(keys.compensationNote)
+    // This makes the driver commit the note before it starts another activity.
     loop.hasNewEvents = true
   })
   return instance.scope.state._tag === "Empty" ? Effect.void : Scope.addFinalizer(instance.scope, note)

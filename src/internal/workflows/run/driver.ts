@@ -1,5 +1,11 @@
 /**
- * The driver, which connects a run's event loop to its history.
+ * The driver decides what a run of a workflow does next: deliver an event, commit, start a call, sleep or suspend. It
+ * makes the order of events durable before any side effect depends on it. Otherwise a timeout could win a race against
+ * an approval, the refund could be sent, and after a crash the replay could see the approval first and ship the order.
+ *
+ * A _call_ is an activity, or an operation that is recorded like one. _Marks_ record the order of events, and are
+ * _staged_ in memory until the next commit. The _inbox_ lists the signals that no run has read. A run is _behind_ while
+ * it still replays. An execution is _given up_ if an interrupt ends it although its code does not fit its history.
  *
  * Owner: the job handler (`workflows/worker/worker.ts`), while the run has a lease.
  *
@@ -92,7 +98,9 @@ class Driver {
   /** Starts to watch the signal key, which only a run that sleeps with a wait needs. */
   readonly #watch: () => void
   #deliveredAt: number
-  /** The waits that were open when the run left its history. */
+  /**
+   * The waits that were open when `#giveUp` ended the replay. If one survives the interrupt, the run is `ABANDONED`.
+   */
   #abandonedWaits: ReadonlyArray<Wait> = []
   #isReportedBlocked = false
   /** Whether the next iteration begins with the delivery of the interrupt. */
@@ -125,7 +133,7 @@ class Driver {
     return this.#deliveredAt + Replay.HOLD_TIMEOUT_MILLIS
   }
 
-  /** Whether the latest event is recent, so that the function's other work is not yet a problem. */
+  /** Whether the function may still wait for a promise or a semaphore without being reported as blocked. */
   #isPatient(now: number): boolean {
     return now < this.#patientUntil
   }
@@ -190,18 +198,23 @@ class Driver {
       const leaveAt = mayDeadlock ? this.#deliveredAt + DEADLOCK_MILLIS : Infinity
       return now < leaveAt ? run.sleepUntil(leaveAt) : this.#leave(SHUTDOWN)
     }
-    // An operator who has not seen the divergence may prefer a rollback, which compensates every step.
+    // A divergence that this run is the first to find stops it, even under an unsafe interrupt. The operator may prefer
+    // to roll the code back, so that every step is compensated.
     const isKnown = run.mismatch !== undefined || run.patches.findMismatch() !== undefined || run.history.hasOnlyPayload
     if (run.isGivenUp || (isKnown && this.#isForced)) return this.#giveUp()
     return this.#stop(Replay.describeDivergence(run))
   }
 
+  /** Handles a replay whose function loops without ever waiting. It is stopped unless an interrupt can end it. */
   #replaySpinning(): Next {
     if (this.#findInterrupt() !== undefined && this.#deliver()) return undefined
     return this.#isForced ? this.#giveUp() : this.#stop(Replay.SPINNING)
   }
 
-  /** Discards the next part of the history that the function does not reach, so that the interrupt can follow. */
+  /**
+   * Skips the next recorded event, which the changed code does not await, so that the interrupt can be delivered. Once
+   * none is left, the mark `CUT` also frees the replay from opening the waits of earlier runs.
+   */
   #giveUp(): Next {
     const run = this.#run
     const { marks, unstarted, waits } = run.loop
@@ -269,7 +282,8 @@ class Driver {
     const { blockedCount, counts, isBusy: isHeld } = loop.fibers
     const holdsCalls = this.#holdsCalls(now)
     const isPatient = this.#isPatient(now)
-    // A primitive that no event can release belongs to others. So, usually, does a semaphore.
+    // If the function awaits no event, only code outside this execution can release the latch or other primitive that
+    // blocks it. A semaphore is usually shared with other executions too.
     const isBlockedByOthers = blockedCount > 0 && loop.openCount === 0
     const awaitsPermit = counts.semaphore > 0 && isPatient
     const isBlocked = isHeld || isBlockedByOthers || awaitsPermit
@@ -292,7 +306,8 @@ class Driver {
     }
     if (this.#abandonedWaits.some(({ waiters }) => waiters.size > 0)) return ABANDONED
     this.#run.isChanged = false
-    // If the primitive belongs to others and the run is dropped, nothing would wake the execution.
+    // Only a cached run notices that a shared latch opens. It can be evicted, so the execution also polls with a
+    // backoff.
     const retryAt = blockedCount > 0 ? now + Math.max(Replay.HOLD_TIMEOUT_MILLIS, now - loop.timeMillis) : Infinity
     const suspended = this.#run.suspended ?? [...calls.open].find((call) => call.suspended)?.suspended
     this.#run.idle = { _tag: "Idle", wakeAt: Math.min(deadline, retryAt), suspended }
@@ -378,7 +393,10 @@ class Driver {
     return this.#leave({ _tag: "Mismatch", message })
   }
 
-  /** Gives the activities in progress time to end, and stores their results without marks. */
+  /**
+   * Ends the run at a shutdown or a mismatch. The activities in progress get time to end, and their results are stored
+   * so that they do not run again. They get no marks, so the next run decides their order.
+   */
   #leave(outcome: Outcome): Next {
     const { calls, history, loop } = this.#run
     const results = loop.takeEnded().filter(({ wait }) => !wait.isStaged)

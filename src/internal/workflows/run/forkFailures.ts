@@ -1,4 +1,8 @@
-/** A supervisor that finds the forked fibers of a workflow's function whose failure nothing awaits. Effect does not log them. */
+/**
+ * A supervisor that collects the failures of fibers that a workflow's function has forked and does not await. Effect
+ * does not log them, so a forked branch could die unnoticed. The driver logs `causes`. Failures in a replay are left
+ * out, because an earlier run has met them.
+ */
 import * as Cause from "effect/Cause"
 import * as Exit from "effect/Exit"
 import type { Supervisor } from "effect/Supervisor"
@@ -47,7 +51,8 @@ export class ForkFailures implements Supervisor {
     this.#fibers.delete(fiber)
     if (Exit.isSuccess(exit) || Cause.hasInterruptsOnly(exit.cause) || this.#isReplaying()) return
     const error = Cause.squash(exit.cause)
-    // A fiber that is awaited may also pass on the failure of one that it has joined late.
+    // Something receives this error. If it came from a fork that was joined after it had failed, that needs no log
+    // either.
     if (fiber === this.#root || (parent !== undefined && awaits(parent, fiber))) this.causes.delete(error)
     // Races and streams start fibers without a parent, and pass their errors on. So does a parent that is still running.
     else if (Cause.hasDies(exit.cause) || (parent?.isBlocked && !Cause.isDone(error))) {

@@ -1,6 +1,7 @@
 /**
- * The services that a workflow's function gets in place of the process's own: replayed time and chance, a guard
- * against operations on the store, and telemetry that is silent during a replay. Activities get the real ones back.
+ * The services that a workflow's function gets in place of the process's own, so that a replay behaves like the first
+ * run and repeats nothing. Its clock shows the time of the latest event, its random numbers are seeded, and a guard
+ * refuses operations on the store. Logs, metrics and spans are muted during a replay. Activities get the real services.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
@@ -84,13 +85,17 @@ export class FunctionContext {
         return loop.isReplaying ? new SilentSpan(linked) : tracer.span(linked)
       }
     }))
+    // Even the shortest `DurableClock.sleep` is stored.
     services.set(DurableClock.InMemoryThreshold.key, Duration.zero)
     this.#real = real
     this.#loop = loop
     this.context = Context.makeUnsafe(services)
   }
 
-  /** Returns the context of one of the function's fibers with the real services, except for those that it has replaced. */
+  /**
+   * Puts the real services back into a fiber's context. One that the application has provided inside the function
+   * stays.
+   */
   leave(context: Context.Context<never>, fibers?: Supervisor.Supervisor): Context.Context<never> {
     const services = new Map<string, unknown>()
     for (const reference of this.#replaced) {

@@ -1,5 +1,10 @@
 /**
- * A run's copy of its execution's history, and the writes that it has not committed yet.
+ * A run's copy of its execution's history, so that a replay needs no read for each step. New writes are _staged_: they
+ * wait in memory and share the run's next commit. An _entry_ is a stored value, such as a step's result, and _marks_
+ * give the order of events. The _inbox_ has a row for each signal or end of a child that no run has read.
+ *
+ * Invariant 3 prevents this: a transaction reads an approval and clears its row, and its commit succeeds unnoticed. The
+ * retry finds the inbox empty, and the run suspends to wait for an approval that has already arrived.
  *
  * Owner: the run. Only its driver writes, or a transaction for which the driver waits, so the writes of a history never overlap.
  *
@@ -84,7 +89,7 @@ export class History {
   heapBytes = 0
   /** The marks of earlier runs. */
   readonly marks: Array<Mark> = []
-  /** The time by which every signal has been read, unless `hasUnread`. */
+  /** When the inbox was last read. The run knows all earlier signals, unless `hasUnread` asks for another read. */
   readAt = -Infinity
   hasUnread = false
   /** Whether a signal has been reported since the latest commit began. */
@@ -179,7 +184,7 @@ export class History {
       const { prepare, transactor } = options
       const apply = (tx: Attempt) =>
         Effect.forEach(this.#staged.slice(0, this.#countPage()), ({ write }) => write(tx, lease))
-      // An activity can stage a write between two attempts, and the earlier one can be the one that commits.
+      // The count comes from the attempt that has committed. An activity may have staged more writes since then.
       const unstage = (applied: ReadonlyArray<unknown>) => {
         this.#staged.splice(0, applied.length)
       }
@@ -191,7 +196,7 @@ export class History {
       }
       const readsInbox = options.inbox !== "unread"
       const isExpectedEmpty = readsInbox && !this.isNotified && this.#consumed.size === 0
-      // The driver does not wait for user code, so it must read the signals itself.
+      // With `prepare`, this commit can take long, so the flag stays set and the driver reads the inbox meanwhile.
       if (prepare === undefined) this.isNotified = false
       const committed = lease.commit(
         (tx) => {
@@ -219,7 +224,10 @@ export class History {
     })
   }
 
-  /** Returns whether this history is still current, because no other run has begun since `cachedRun`. */
+  /**
+   * Returns whether a cached run can continue without a replay, and if so reads its inbox. `cachedRun` is the token
+   * that its suspension wrote to the state row, which any other run would have removed.
+   */
   continueFrom(lease: Lease, cachedRun: string): Effect.Effect<boolean> {
     const current = lease.commit(
       (tx) => allReads([this.#readInbox(tx, "snapshot"), Layout.readState(tx, this.#address)]),
@@ -269,7 +277,10 @@ export class History {
     })
   }
 
-  /** Reads the whole history without a lease. Returns `undefined` unless the next run would have to follow it. */
+  /**
+   * Reads the whole history without a lease, for a deployment check. Returns `undefined` if the execution is missing or
+   * finished, or if a retry (`state.cut`) or an unsafe interrupt is about to discard part of the history.
+   */
   peek(tx: Attempt): Effect.Effect<History | undefined> {
     return Effect.gen({ self: this }, function*() {
       const prefix = Layout.keyOf(tx, this.#address, "history")

@@ -1,5 +1,7 @@
 /**
- * The transactions of a run, under the lease of its job.
+ * Runs the transactions of a workflow's run under the lease of its job, so that only one run at a time extends a
+ * history. Otherwise a process could stall in an activity, lose its lease, and then overwrite the step that the next
+ * run has recorded and acted on. The _state row_ has the execution's status and any requested interrupt.
  *
  * Owner: the job handler (`workflows/worker/worker.ts`). A run that is kept in memory continues under another lease.
  *
@@ -39,10 +41,14 @@ export interface LeasedRows {
 
 export class Lease {
   readonly token: Uint8Array
+  /** The store's epoch when the run got the lease. It changes when the store has lost commits, as in a restore. */
   readonly epoch: number
   /** The state that the latest transaction has read. */
   state: State | undefined
-  /** The revision of the state row, if the run has loaded its history and has made every later write itself. */
+  /**
+   * The revision that the state row has unless someone else has written it since the run loaded its history. A
+   * suspension compares the two to notice a newer `resume`.
+   */
   revision = 0
   isLost = false
   /** Number of runs whose lease has expired since the latest step. */

@@ -1,5 +1,10 @@
 /**
- * One run of a workflow's function: its event loop, its history and its calls. `driver.ts` advances it.
+ * The in-memory state of one run, which is one pass of a process through a workflow's function. The function
+ * (`workflowFunction.ts`), the driver that feeds it events (`driver.ts`) and the worker communicate through it. It also
+ * gives the function durable timers, and refuses its use of the store outside activities, which a replay would repeat.
+ *
+ * A _call_ is an activity, or an operation that is recorded like one. _Marks_ are the records that fix the order of
+ * events for replays. To _drop_ a run is to end its fibers without compensating, so that a later run can continue.
  *
  * Owner: the job handler (`workflows/worker/worker.ts`) while the run has a lease, and the engine's cache while it is suspended.
  */
@@ -36,7 +41,10 @@ const ACTIVITY_ADVICE = "A replay would repeat it. Move it into an activity, suc
   "or DgenWorkflow.activityTx({ name, execute }) for a transaction. " +
   "Effect.ensuring, Effect.onError and other finalizers can run activities too"
 
-/** The function waits for events. With `suspended`, only a replay can continue it. */
+/**
+ * The function only waits for events, so the execution can be suspended until `wakeAt`, which is `Infinity` without a
+ * deadline. With `suspended`, the function or an activity has suspended itself, and only a replay can continue it.
+ */
 export interface Idle {
   readonly _tag: "Idle"
   readonly wakeAt: number
@@ -66,14 +74,17 @@ export interface Frame {
 
 export const CurrentFrame = optionalReference<Frame>("workflows/CurrentFrame")
 
-/** A fiber that has outlived its call is an ordinary client. */
+/** Passes the fiber's frame, or `undefined` outside a run. A fiber that has outlived its activity is outside too. */
 export const withFrame = <A, E, R>(use: (frame: Frame | undefined) => Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
   Effect.withFiber((fiber) => {
     const frame = fiber.getRef(CurrentFrame)
     return use(frame?.call?.hasEnded === true ? undefined : frame)
   })
 
-/** The operations of an activity have no marks. This note tells a retry which activity has started an execution or an element. */
+/**
+ * Notes which activity has started an execution or offered a queue's element. An activity's operations are otherwise
+ * not recorded, and an operator's retry must know whether it repeats the step that started that work.
+ */
 export const noteStart = ({ call, run }: Frame, operation: string): void => {
   if (call !== undefined) run.loop.note(Layout.toEventKey(["value", `${operation}#0`]), call.wait.key)
 }
@@ -87,35 +98,63 @@ export class Run {
   readonly patches: Patches
   readonly keys: KeyScope
   readonly services: FunctionContext
-  /** By name, the earliest next attempt of each activity that has failed with an error of a rolling deploy. */
+  /**
+   * By activity, the earliest time of its next attempt. `obeyRetryErrors` sets it when an attempt fails with a declared
+   * error that a rolling deploy causes.
+   */
   readonly retryTimes = new Map<string, number>()
-  /** The latest lease, which the driver sets. */
+  /**
+   * Set by the driver whenever it begins to advance the run. A cached run gets a new lease, and a read-only run none.
+   */
   lease!: Lease
-  /** The exit of the function, before its finalizers. */
+  /**
+   * Set by `runFunction` when the function ends, before the workflow's finalizers. An interrupt can still replace it.
+   */
   functionExit: Exit.Exit<unknown, unknown> | undefined
-  /** The exit of the function and its finalizers. */
+  /** The execution's result. Set by `startFunction` once the compensations and finalizers have ended too. */
   exit: Exit.Exit<unknown, unknown> | undefined
-  /** Set if the function has suspended itself, or has failed under `SuspendOnFailure`. */
+  /**
+   * Set by `workflowFunction.ts` when the function or a finalizer calls `Workflow.suspend`, or the function fails under
+   * `SuspendOnFailure`. Cleared there if an interrupt then ends the function.
+   */
   suspended: Workflow.Suspended | undefined
-  /** The latest outcome, until the driver continues. */
+  /** Set by the driver when it returns `Idle`, and cleared when it continues. A drop in between is a suspension. */
   idle: Idle | undefined
-  /** Why this code cannot use a stored value or run a step, or which operation it has used outside an activity. */
+  /**
+   * Why the driver must stop the run, such as a stored value that no longer decodes. Set by the first `reportMismatch`
+   * or refusal of `#guard`. The driver clears it when an interrupt ends the function.
+   */
   mismatch: string | undefined
-  /** Whether the run began in the transaction that started the execution. */
+  /** Set by the worker when it creates the run, if the transaction that started the execution also leased its job. */
   isEager = false
-  /** Whether a transaction has tried to store the activities in progress (`activityReports.ts`). */
+  /** Set by `activityReports.ts` when it tries to store the activities in progress. The result must clear that row. */
   hasReported = false
-  /** Whether an unsafe interrupt has found the execution stopped, or its code unfit. It then waits for no new code. */
+  /**
+   * Whether the execution is to end even if the code does not fit its history. The worker sets it when it creates the
+   * run, if an unsafe interrupt has found the execution stopped. Otherwise the driver's `#giveUp` sets it.
+   */
   isGivenUp = false
-  /** Whether a run that is given up has discarded all that its function does not reach. */
+  /**
+   * Set by the driver's `#giveUp` once no recorded event is left to deliver or skip, which ends the replay. For
+   * example, it skips the step "charge" if the code no longer calls it, so that the interrupt can be delivered.
+   */
   hasLeftHistory = false
-  /** Whether an interrupt has ended a function that did not reach all of its recorded steps. */
+  /**
+   * Set by the driver when it gives the execution up, or interrupts it despite a `mismatch`. A step that the replay has
+   * not reached has registered no compensation, so `commitResult` logs a warning.
+   */
   mayLackCompensations = false
-  /** The fiber of the function and its finalizers, and what must precede its interruption in a drop. */
+  /** The fiber of the function and its finalizers. Set once by `startFunction`, so that `drop` can interrupt it. */
   root: { readonly fiber: Fiber.Fiber<unknown, unknown>; readonly beforeDrop: () => void } | undefined
-  /** Called once if a fiber continues while the run is suspended. */
+  /**
+   * Makes the job due if a fiber continues during a suspension, as when a shared latch opens. Set by `commitSuspension`
+   * when it caches the run. Cleared by its first call, and when the run leaves the cache.
+   */
   onWake: (() => void) | undefined
-  /** Whether a fiber has continued since the driver last had no work. `changed` then opens. */
+  /**
+   * `false` while the driver needs a wake-up: `sleepUntil` clears it, and so does the driver when it returns `Idle`.
+   * `onChange` sets it and opens `changed`. Each iteration sets it too, so that a busy driver gets no wake-ups.
+   */
   isChanged = true
   readonly changed = Latch.makeUnsafe(false)
   readonly #clock: Clock.Clock
@@ -144,7 +183,7 @@ export class Run {
     return this.history.get(["payload"])?.salt ?? ""
   }
 
-  /** The real time. */
+  /** The real time. The function sees `loop.timeMillis` instead, the time of its latest event. */
   get now(): number {
     return storeTimeMillis(this.owner.tenant.backend, this.#clock)
   }
@@ -179,7 +218,7 @@ export class Run {
   /** Stores the deadline of a clock unless it has one. */
   scheduleClock({ call }: Frame, name: string, millis: number, startedAt?: number): void {
     if (this.history.get(["clock", name]) !== undefined) return
-    // Before a recorded event, the function's time is in the past.
+    // In a replay, the function's time is in the past, so a timer that new code has added starts at the real time.
     const { isReplaying, timeMillis } = this.loop
     const at = startedAt ?? (call === undefined && !isReplaying ? timeMillis : this.now)
     this.history.put(["clock", name], { at, value: Math.min(MAX_TIME_MILLIS, Math.ceil(at + millis)) })
@@ -197,6 +236,7 @@ export class Run {
       kind: name.startsWith(SLEEP_PREFIX) ? "timer" : "signal",
       ...placeOf(call),
       onRecord: ({ ordinal }) => {
+        // Only a completed deferred has an ordinal, so without one the deadline has ended the wait.
         if (ordinal === undefined) end({ hasFired: true })
       },
       onCancel: () => end({ hasFired: false })
@@ -258,8 +298,8 @@ export class Run {
   }
 
   /**
-   * Identifies an unnamed timer by its duration and its ordinal. A new branch can take the ordinal of an open
-   * timer, which then gets the next one. It must not start again, so it shares the start of its predecessor.
+   * Names an unnamed timer by its duration and its ordinal, such as "5000 ms #1". If new code adds an equal sleep in an
+   * earlier branch, the running timer becomes #2. It then takes the start time of #1, so that it does not start again.
    */
   #nextTimer(millis: number): { readonly name: string; readonly startedAt?: number } {
     const prefix = `${SLEEP_PREFIX}${millis} ms #`
@@ -277,7 +317,8 @@ export class Run {
   #guard<A, E, R>(operation: string, effect: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> {
     const { address, loop, services } = this
     return Effect.withFiber((fiber) => {
-      // An activity can have a value that has captured the function's context.
+      // The fiber is not the function's. For example, an activity uses a value that has captured the function's
+      // context.
       if (!loop.fibers.has(fiber)) return services.outside(effect)
       const latest = loop.latestKeys.get(undefined) ?? Layout.START
       const place = latest === Layout.START ? "" : `, after ${Layout.formatEvent(latest)}`

@@ -1,5 +1,8 @@
 /**
- * Starts a workflow's function in a run's event loop, and decides what its exit means before Effect compensates.
+ * Starts a workflow's function in a run's event loop, and decides what its exit means before Effect compensates. The
+ * engine also interrupts the function just to remove it from memory, which is called _dropping_ the run. If that
+ * counted as a failure, a shutdown after a charge would refund it, and the next run would replay the charge and ship
+ * the order.
  *
  * Owner: the run. Dropping it interrupts these fibers.
  *

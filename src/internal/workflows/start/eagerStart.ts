@@ -49,7 +49,7 @@ export interface EagerRun {
   finished?: Status
 }
 
-/** Predicts the remaining reads of the transaction that ends a run. */
+/** Assumes the values that the run's last transaction reads. The commit validates them, which saves a round trip. */
 export const predictEnd = (tx: Attempt, address: Address, eager: EagerRun | undefined): void => {
   if (eager?.lease === undefined || tx.timeMillis - eager.payload.at > SHORT_RUN_MILLIS) return
   speculate(tx, Bytes.singleKeyRange(Executions.jobScopeOf(tx, address).keys.ownLease(address.id)), eager.lease)
@@ -61,7 +61,9 @@ export class EagerStarter {
   jobWorker: Worker<unknown> | undefined
   readonly #model: JobTypeModel
   readonly #runs = new WeakMap<Job<unknown>, EagerRun>()
-  /** Number of consecutive starts that found none of the keys that they read. */
+  /**
+   * Number of consecutive starts whose reads found nothing. After enough, a start assumes that and saves a round trip.
+   */
   #hitStreak = 0
 
   constructor(model: JobTypeModel) {

@@ -1,4 +1,8 @@
-/** Chooses the salt of an execution that is not a child. The salt is the execution's identity (decision 78). */
+/**
+ * Chooses the _salt_ of an execution that is not a child: the identity from which its idempotency keys and random
+ * numbers derive (decision 78). If a job, an activity or an action starts it, the salt follows from that work. When a
+ * restore makes the job start the execution again, it thus has the same keys, and a provider does not charge twice.
+ */
 import * as Context from "effect/Context"
 import type * as Workflow from "effect/workflow/Workflow"
 import {

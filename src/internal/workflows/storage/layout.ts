@@ -1,5 +1,6 @@
 /**
- * The keys and rows of workflow executions.
+ * The keys and rows of workflow executions, which the engine and the tools share. Each execution has a _state row_ with
+ * its status, and a history. An _entry_ is a stored value with its times, such as the payload or a step's result.
  *
  * The history is everything that a replay reads, so it is one range. Its values and the result are entries, in chunks.
  */
@@ -167,7 +168,9 @@ const State = Schema.Struct({
   mismatch: Schema.optional(Schema.Struct({ since: Schema.Finite, triedBy: Schema.Array(Schema.String) })),
   /** Whether the execution has failed with a defect that its workflow does not capture. `resume` then runs it again. */
   canRunAgain: Schema.optionalKey(Schema.Boolean),
-  /** The cut of a retry whose writes did not fit one transaction. The next run makes them (`fromStep.ts`). */
+  /**
+   * The number of events that a retry keeps, if deleting the rest did not fit its transaction. The next run does that.
+   */
   cut: Schema.optional(Schema.Int),
   /** The priority and the packed concurrency key of the execution's jobs. */
   priority: Schema.optional(Schema.Int),
@@ -197,7 +200,9 @@ export const isFinished = ({ status }: Pick<State, "status">): boolean =>
 
 export const isUnfinished = (state: State | undefined): state is State => state !== undefined && !isFinished(state)
 
-/** Whether an unsafe interrupt has found the execution stopped. */
+/**
+ * Whether an unsafe interrupt has found the execution stopped. It then ends even if the code does not fit its history.
+ */
 export const isGivenUp = ({ interrupt, isResumed }: State): boolean => isResumed && interrupt === "unsafe"
 
 export const hasTried = ({ instance }: { readonly instance: Uint8Array }, { mismatch }: State): boolean =>
@@ -239,7 +244,7 @@ export interface KeyUse {
   readonly after: string | null
 }
 
-/** What retries have left of an idempotency key (`retryKeys.ts`). */
+/** How often retries have changed an idempotency key, and whether a discarded compensation has used it successfully. */
 export type KeyState = readonly [name: string, generation: number, isSpent: boolean]
 
 /** A stored value with its times. The value is JSON, and is absent only for an unfinished child. */
@@ -255,7 +260,9 @@ export interface Entry extends Masked, Origin {
   readonly ordinal?: number
   /** How a clock has ended, and when. */
   readonly end?: { readonly at: number; readonly hasFired: boolean }
-  /** Whether the execution itself has completed a deferred, which is then no input. */
+  /**
+   * Whether the execution itself has completed a deferred. A retry can discard it, whereas it keeps outside signals.
+   */
   readonly isOwn?: boolean
   /** Whether a step has committed together with the writes of its activity. */
   readonly isTransaction?: boolean

@@ -1,4 +1,8 @@
-/** Converts payloads and exits to the JSON that is stored, and back. */
+/**
+ * Converts the payloads and exits of workflows, activities and deferreds to the JSON that is stored, and back. A value
+ * that is invalid or too large is rejected here, with an error that names it, before it can fail a commit. Each value
+ * is stored with a _mask_ that says which parts are redacted, because tools show it without having its schema.
+ */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"

@@ -1,5 +1,10 @@
 /**
- * The state transitions of an execution. Each runs within a transaction, and needs no definition of the workflow.
+ * The state transitions of a workflow execution: start, signal, interrupt, suspend, resume and finish. Each keeps the
+ * execution's state row and its job consistent within one transaction. None needs the workflow's definition, so any
+ * process or tool can make them. A job's _lane_ separates new executions from woken and retried ones in the queue.
+ *
+ * The _inbox_ lists the signals that no run has read. It prevents a lost wake-up (invariant 2): a run decides to
+ * suspend, a signal finds the execution still running and wakes nothing, and the suspension then commits.
  *
  * 1. A running execution has a job that is due or leased. A suspended one has a job that is due at its earliest
  *    deadline, or no job if it has no deadline. A finished one has a finished job, whose retention removes its rows. So
@@ -295,7 +300,8 @@ export const interrupt = Effect.fnUntraced(function*(tx: Attempt, address: Addre
   const interrupt = state?.interrupt === "unsafe" ? "unsafe" : mode
   // The engine can stop an execution before it has delivered an earlier request.
   if (!isUnfinished(state) || (state.interrupt === interrupt && state.status !== "stopped")) return
-  // Together with an unsafe interrupt, the flag gives the execution up, which an earlier `resume` has not asked for.
+  // `isResumed` with an unsafe interrupt ends the execution even if its code does not fit (`isGivenUp`). That is only
+  // meant for a stopped execution, so the flag of an earlier `resume` is cleared.
   const isResumed = mode === "unsafe" ? state.status === "stopped" : state.isResumed
   const change = { interrupt, interruptedAt: state.interruptedAt ?? { at: tx.timeMillis, ordinal }, isResumed }
   signal(tx, address, state)

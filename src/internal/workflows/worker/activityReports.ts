@@ -1,6 +1,7 @@
 /**
- * Stores the activities in progress, for tools. The commit of a step cannot name the next activity, because the
- * function sees a result only after that commit.
+ * Stores which activities are in progress, so that tools can show where an execution is, and which activity may have
+ * caused a _lost run_: one whose lease expired, as in a crash. This needs commits of its own. The commit of a step
+ * cannot name the next activity, because the function sees a result only after that commit.
  *
  * Owner: the worker's scope.
  *
@@ -74,7 +75,11 @@ export const startReports = Effect.fnUntraced(function*(tenant: TenantRuntime, a
   const pass = Effect.suspend(() =>
     Effect.forEach(Arr.chunksOf([...active].filter(isOutdated), RUNS_PER_COMMIT), write)
   )
-  const step = Effect.andThen(request.await, Effect.delay(whenRequested(request, pass), REPORT_MILLIS))
+  const step = Effect.gen(function*() {
+    yield* request.await
+    yield* Effect.sleep(REPORT_MILLIS)
+    yield* whenRequested(request, pass)
+  })
   yield* forkScopedClean(backgroundLoop({ component: "jobs", name: "the report of activities in progress" }, step))
   const onCancel = () => Effect.asVoid(request.open)
   const report: RunOwner["reportActivity"] = (run, body) =>

@@ -1,6 +1,7 @@
 /**
- * Logs the failures that no caller is known to receive. The process that commits a failure logs it, once. It
- * knows its own callers and the suspended parents. Other callers leave no row, because that would cost each a commit.
+ * Logs the failures of workflow executions that no caller is known to receive, which would otherwise go unnoticed. The
+ * process that commits a failure logs it, once. It knows its own callers and the suspended parents. Callers in other
+ * processes are not stored, because that would cost each a commit, so a failure that they receive is logged too.
  */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
@@ -39,7 +40,7 @@ export class Callers {
   /** Whether a caller or a parent awaits the result. It must run before `tx` wakes the parents, which clears their waits. */
   isAwaited(tx: Attempt, address: Address, parents: ReadonlyArray<Address>): Effect.Effect<boolean> {
     const key = childKey(address)
-    // A parent that is being replayed may be about to repeat the timeout with which it gave the child up.
+    // A parent that still replays does not count, because its history may go on with a timeout that ends this wait.
     const hasCaller = [...this.#callers.get(key) ?? []].some(({ frame }) => frame?.run.loop.marks.next === undefined)
     if (hasCaller) return Effect.succeed(true)
     return Effect.map(

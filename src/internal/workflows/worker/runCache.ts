@@ -1,5 +1,6 @@
 /**
- * The suspended runs that an engine keeps in memory.
+ * Keeps the runs of suspended workflow executions in memory, so that one which wakes in this process continues without
+ * replaying its history. Dropping a run ends its fibers without compensating, and only costs a replay later.
  *
  * Owner: the engine. Each worker drops its runs when its scope closes.
  *

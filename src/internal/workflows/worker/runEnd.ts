@@ -1,5 +1,7 @@
 /**
- * The transactions that end a run: they finish, suspend or stop its execution.
+ * The transactions that end a run of a workflow: they finish, suspend or stop its execution. Each also ends the job's
+ * lease, so a crash cannot leave the execution and its job in disagreement. After a _mismatch_, in which this process's
+ * code does not fit the history, the execution is offered to the other workers, which may run another version.
  *
  * Owner: the job handler (`worker.ts`), whose lease each of them ends.
  *
@@ -75,7 +77,8 @@ export const commitResult = Effect.fnUntraced(
       Exit.hasDies(Values.fromStoredExit(result)) && !hasCompensated(run)
     if (canRunAgain) discardDefects(run)
     run.stageMarks()
-    // A run that is not eager can follow a lost one, and a call that is still open can be reported during the commit.
+    // The row of activities in progress must be cleared if it may exist. An earlier run may have left it, unless this
+    // one began with the execution (`eager`). An open call can also be reported during the commit.
     const mayHaveReport = eager === undefined || run.hasReported || run.calls.open.size > 0
     // A continuation is a second copy of the result, and two large copies leave no room for a large step.
     if (lease.state?.onEnd !== undefined && packValue(result).length > MAX_COMMIT_BYTES) {
@@ -120,7 +123,7 @@ export const commitSuspension = Effect.fnUntraced(function*(cache: RunCache, run
     revision: lease.revision,
     cachedRun: isCached ? Bytes.toHex(lease.token) : undefined
   }
-  // The end of the function has cancelled its branches, which a repaired function awaits.
+  // The function's end has cancelled its other branches. After a fix and a `resume`, it must be able to await them.
   if (run.suspended !== undefined) loop.discardCancellations()
   loop.seal()
   run.stageMarks()

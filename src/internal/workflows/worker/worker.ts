@@ -1,5 +1,9 @@
 /**
- * Runs the executions of one workflow, as the handler of a job worker.
+ * Runs the executions of one workflow as the handler of a job worker, which supplies leases, limits and recovery from
+ * crashes. For each job, it continues a cached run or replays the history, until the execution finishes or must wait.
+ *
+ * An `eager` run was leased by the transaction that started its execution, and has no history to load. A run is _lost_
+ * if its lease expires. The _work gate_ is closed while the tenant is paused or the process's clock is wrong.
  *
  * Owner: the scope in which the workflow was registered.
  *
@@ -132,13 +136,15 @@ const acquireRun = Effect.fnUntraced(
       history.readAt = eager.payload.at
     }
     let state = eager === undefined ? yield* history.load(lease) : eager.rows.state
+    // An operator's retry has discarded more steps than its transaction could delete.
     if (state?.cut !== undefined) {
       yield* finishRetry(lease, address, state)
       history = new History(worker.tenant, address)
       state = yield* history.load(lease)
     }
     if (state === undefined && lease.state?.status === "stopped") {
-      // This gives the other workers a head start the next time.
+      // This process's code has already failed to fit the history. Declining gives other workers a head start next
+      // time.
       declineJob(worker.model, address.id, yield* Clock.currentTimeMillis)
       yield* commitPostponement(lease, address)
       return undefined
@@ -274,7 +280,7 @@ export const startWorkflowWorker = Effect.fnUntraced(function*<E>(
   })
   yield* forkScopedClean(Effect.interruptible(Effect.andThen(eagerStarter.jobWorker.stopping, stop)))
   yield* Effect.addFinalizer(() => stop)
-  // A short run must not end before the stopped executions have been woken.
+  // `Tenant.runUntilIdle` must not return before the stopped executions have been woken.
   const keepDue = addIdleCheck(tenant, Effect.succeed([]), () => Effect.succeed(NOW))
   const retry = Effect.scoped(Effect.andThen(keepDue, retryStopped(tenant, workflow._tag)))
   yield* forkScopedClean(Effect.interruptible(retry))

@@ -1,4 +1,7 @@
-/** The procedure and the endpoint that stream a server's event log. */
+/**
+ * Declares the RPC procedure and the HTTP endpoint through which a remote client follows a server's event log. Each
+ * element has a cursor, so that the client can resume after a disconnection. `../server/events.ts` serves them.
+ */
 import type * as HttpApiEndpoint from "effect/http-api/HttpApiEndpoint"
 import type * as HttpApiSchema from "effect/http-api/HttpApiSchema"
 import type * as Rpc from "effect/rpc/Rpc"

@@ -1,5 +1,7 @@
 /**
- * Keeps a client's subscription alive. It runs in browsers, and works with any of Effect's HTTP and RPC clients.
+ * Implements `DgenProxy.follow`, which subscribes again, with a backoff, when a subscription to a view or an event log
+ * ends, falls silent or fails temporarily. A page thus sees one stream across outages and deployments. It runs in
+ * browsers, and works with any of Effect's HTTP and RPC clients.
  *
  * Owner: the fiber that runs the stream. Each run has its own position.
  *

@@ -1,7 +1,7 @@
 /**
- * The payload fields that the proxy takes from the authenticated request. They are removed from the public
- * schema, and are written after the client's fields. The server's client then sees an ordinary payload, which it validates
- * and compares with those of earlier requests.
+ * Implements the proxy's option `fromRequest`: payload fields, such as the user's id, that come from the authenticated
+ * request so that a remote client cannot forge them. They are removed from the public schema, and are written after the
+ * client's fields. The result is an ordinary payload, which is validated and deduplicated like any other.
  */
 import * as Effect from "effect/Effect"
 import type * as Headers from "effect/http/Headers"

@@ -1,6 +1,7 @@
 /**
- * Validates the options of a proxy group, which say which messages are exposed and how. Each procedure and endpoint
- * carries its options to the handler as an annotation.
+ * Validates the options of a proxy _group_: the RPC procedures or HTTP endpoints that expose one server definition. A
+ * mistake throws when the group is defined, because it could otherwise make a server public. Each procedure and
+ * endpoint carries its options to the handler as an annotation, its `Exposure`.
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"

@@ -1,4 +1,7 @@
-/** Derives procedures and endpoints from the reads and subscriptions of views and event logs. */
+/**
+ * Builds a proxy's RPC procedure and HTTP endpoint for reading or following a view or an event log. Both come from one
+ * description, a `Read`, so that the two transports have the same schemas and errors.
+ */
 import * as HttpApiEndpoint from "effect/http-api/HttpApiEndpoint"
 import * as HttpApiSchema from "effect/http-api/HttpApiSchema"
 import * as Rpc from "effect/rpc/Rpc"

@@ -1,4 +1,8 @@
-/** The procedures and endpoints of views. Each view has a read and a subscription. */
+/**
+ * Declares the RPC procedures and HTTP endpoints of views, through which remote clients see a value that is computed
+ * from a server's state, and not the state itself. A view `total` gets a read, `total`, and a subscription,
+ * `totalChanges`.
+ */
 import type * as HttpApiEndpoint from "effect/http-api/HttpApiEndpoint"
 import type * as HttpApiSchema from "effect/http-api/HttpApiSchema"
 import * as Predicate from "effect/Predicate"

@@ -1,6 +1,9 @@
 /**
- * Binds a subscription to an access period in which its request was authorized. An authorization alone does not,
- * because a period can end between it and the first read. The request is therefore handled in two passes:
+ * Keeps a subscription from missing a revocation of access that happens while it opens. A stream ends with the server's
+ * _access period_, which lasts until the server ends its subscriptions or is deleted.
+ *
+ * With one authorization, a user could be authorized, then be removed, which ends the period, and then subscribe in the
+ * new period and keep receiving data. The request is therefore handled in two passes:
  *
  * 1. The first pass authorizes it and reads the period, so a request that is refused reads nothing. It sends nothing.
  * 2. The second pass authorizes it again and sends the stream. A revocation before the read is seen by this authorization,
@@ -17,6 +20,7 @@ export const admit = <A, E, R>(
   middlewares: ReadonlySet<unknown>,
   handler: Effect.Effect<A, E, R>
 ): Effect.Effect<A, E, R | Scope.Scope> => {
+  // A public group has no authorization to repeat. The library adds two guards to an endpoint, and one to a procedure.
   const hasOnlyGuards = middlewares.size === (middlewares.has(OriginGuard) ? 2 : 1)
   if (kind !== "subscription" || hasOnlyGuards) return handler
   return Effect.flatMap(Effect.scope, (scope) => {

@@ -1,5 +1,7 @@
 /**
- * The budget of the bytes that subscriptions have given to their transports, and that are still in the process.
+ * Limits the bytes that subscriptions have given to their transports and that are not sent yet. Without it, clients
+ * that stop reading would each hold a batch in memory, and thousands of them could exhaust it. When the budget is used
+ * up, a subscription waits, and stalled ones are _evicted_: their clients are disconnected.
  *
  * Owner: the process. Each subscription has a share, which it releases when its bytes have been sent.
  *

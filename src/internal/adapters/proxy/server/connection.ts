@@ -1,6 +1,7 @@
 /**
- * The Node.js connection of a subscription. Effect's transports do not tell a handler what it needs to know: a WebSocket
- * accepts any number of bytes, and interrupting an RPC frees none.
+ * Gives a subscription access to its Node.js socket, so that it can notice a client that has stopped reading and
+ * disconnect it. Effect's transports hide that: a WebSocket buffers any number of bytes, and interrupting an RPC frees
+ * none.
  */
 import * as Context from "effect/Context"
 import { HttpServerRequest } from "effect/http/HttpServerRequest"

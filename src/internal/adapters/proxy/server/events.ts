@@ -56,6 +56,7 @@ export const openEvents = (
       })) as Effect.Effect<Element>
     return Effect.fnUntraced(function*(seen): Effect.fn.Return<Batch, unknown> {
       const { advance, changed, cursor, entries, period } = yield* Effect.catchTag(read, "UndecodableEvent", Effect.die)
+      // The server has ended its subscriptions or was deleted, so the client must be authorized again.
       if (seen !== undefined && isPeriodOver(seen, period!)) return END
       if (needsCursor) return { period, elements: [{ cursor: cursor() }], accept: acceptCursor }
       const all: Array<Element> = []

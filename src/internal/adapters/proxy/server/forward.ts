@@ -1,6 +1,7 @@
 /**
- * Forwards a request to its server: computes the tuid, the payload and the idempotency key, and sends the message.
- * A call waits for its reply with the usual timeout, and stops waiting if the client disconnects.
+ * Turns a proxy's RPC or HTTP request into a call or a cast, in the same way for both transports. It computes the tuid,
+ * the payload and the idempotency key from the endpoint's options (`Exposure`), and sends the message. A call waits for
+ * its reply with the usual timeout, and stops waiting if the client disconnects.
  */
 import type * as Cause from "effect/Cause"
 import * as Context from "effect/Context"

@@ -1,6 +1,7 @@
 /**
- * Recognizes a browser's cross-origin requests, for the proxies and the dashboard. The check reads only headers that a
- * page cannot set. Other clients can forge them, but do not have a visitor's cookie.
+ * Recognizes a browser's cross-origin requests, so that another site cannot use a visitor's cookie against the proxies
+ * or the dashboard (CSRF). The check reads only headers that a page cannot set. Other clients can forge them, but do
+ * not have a visitor's cookie.
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"

@@ -1,5 +1,10 @@
 /**
- * Runs a subscription: it reads batches from a view or an event log, and gives them to a transport (`transports.ts`).
+ * Runs a remote client's subscription: it reads batches from a view or an event log, and gives them to a transport
+ * (`transports.ts`). It bounds the memory that slow clients hold, through a `Share` of the process's budget of unsent
+ * bytes, and the time for which an authorization counts.
+ *
+ * A server's _access period_ lasts until it ends its subscriptions or is deleted. For example, a handler removes a
+ * member and ends the period. That member's stream ends without the next batch, and a new request is authorized again.
  *
  * Owner: the request's scope. The slot and the share of the budget outlive it until the last bytes have been sent.
  *
@@ -86,7 +91,10 @@ export type OpenReader = (target: ClientTarget) => Effect.Effect<Reader, unknown
 /** Accepts a request, and returns the pull of its elements. */
 export type Subscription = Effect.Effect<Pull.Pull<NonEmptyReadonlyArray<Element>, unknown>, unknown, Scope.Scope>
 
-/** What the two passes of a request share (`admission.ts`). */
+/**
+ * An authorized request is handled twice: to read the access period, and then to stream (`admission.ts`). Both share
+ * this.
+ */
 export interface Admission {
   /** The request's scope, which outlives the first pass. */
   readonly scope: Scope.Scope

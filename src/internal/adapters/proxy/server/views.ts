@@ -135,6 +135,7 @@ export const openView = (exposure: Exposure, view: View): OpenReader =>
       if (latest === undefined) yield* hasChanged.await
       hasChanged.closeUnsafe()
       const { value: { period, state } } = yield* Effect.catchTag(latest!, "StateError", Effect.die)
+      // The server has ended its subscriptions or was deleted, so the client must be authorized again.
       if (seen !== undefined && isPeriodOver(seen, period)) {
         return isIncarnationOver(seen, period) ? { ...toBatch(period, MISSING), isLast: true } : END
       }

@@ -2,6 +2,9 @@
  * Speculative reads on the simulated store, with the behaviour of the networked drivers: an assumed read returns at
  * once, and the transaction's next request validates all assumptions against its snapshot.
  *
+ * A _speculative read_ is one whose result the library predicts, to save a round trip. The in-memory store has no use
+ * for that, but without it a simulation would never run the library's code for a wrong prediction.
+ *
  * Owner: one driver transaction.
  */
 import * as Effect from "effect/Effect"

@@ -1,6 +1,7 @@
 /**
- * The simulated store, and copies of its earlier contents to which it can go back. Its versions keep growing, as the
- * contract of `Timeline` in `Backend.ts` requires.
+ * Lets a simulation test a restore from a backup, or a failover that loses the latest commits. It keeps copies of the
+ * simulated store's contents, and a _rewind_ puts one of them back. Commit versions keep growing across a rewind, as
+ * `Timeline` in `Backend.ts` requires of every store.
  *
  * Owner: the simulation.
  */

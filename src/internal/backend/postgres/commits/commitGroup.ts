@@ -2,6 +2,10 @@
  * Chooses the requests that are committed together, and encodes them as arguments of the SQL procedure `commit`
  * (`commitFunctions.ts`). A group has one version. Its requests take effect in order.
  *
+ * A _request_ is the commit of one transaction, and a _group_ shares one round trip and one WAL flush. The procedure
+ * checks requests only against earlier groups. If two requests of one group had both read and changed a balance, both
+ * would pass and one update would be lost, so this module finds the conflicts within a group.
+ *
  * 1. No request of a group has a read conflict that an earlier request of the group writes. Such a request read its
  *    data before the earlier request commits, so it is rejected here and never sent. If the earlier request is itself
  *    rejected, the conflict was unnecessary, and costs one retry.

@@ -1,6 +1,10 @@
 /**
  * Waits until versions that a backend layer has read are durable (`durabilityFunctions.ts`).
  *
+ * A commit can be visible before it is flushed or replicated. Without the wait, a read-only transaction could return
+ * its data, and a crash then lose it. Waiters share one query for each _partition_ (normally one tenant). An
+ * _incarnation_ is a period without a restart, a failover or a restore.
+ *
  * Owner: the backend layer.
  *
  * 1. A partition has at most one call of `confirm` in flight. It names the highest version that was waiting when it was

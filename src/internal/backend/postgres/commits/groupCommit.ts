@@ -1,5 +1,9 @@
 /**
- * Group commit for one backend layer.
+ * Sends the concurrent commits of one backend layer to PostgreSQL in groups. The commits of a _partition_ (normally one
+ * tenant) run under one lock, so a group lets many of them share that lock, a round trip and a WAL flush.
+ *
+ * An _incarnation_ is a period without a restart, a failover or a restore. If the old primary's answer arrives after a
+ * failover was detected, the new primary may lack that commit, so it is not reported as a success.
  *
  * Owner: the backend layer. Each partition has at most one group in flight. Requests that arrive in the meantime form
  * the next group (`commitGroup.ts`).

@@ -1,6 +1,10 @@
 /**
  * Reduces a commit request to its read conflicts and its writes, which apply in this order: range clears, at most one
  * mutation per key, and versionstamped keys.
+ *
+ * The SQL procedure `commit` applies each kind of write with one statement, and not in the order of the request. The
+ * mutations of a key are therefore merged here: a set to 5 and a later add of 1 become a set to 6. The result also
+ * lists the _partitions_ (normally tenants) whose locks the commit needs.
  */
 import type { CommitRequest, KeyRange, Mutation } from "../../../../Backend.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"

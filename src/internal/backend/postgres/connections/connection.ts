@@ -1,5 +1,6 @@
 /**
- * One connection to a PostgreSQL server.
+ * One connection to a PostgreSQL server. It wraps a client of `pg` to send several statements in one round trip, and to
+ * give every query a time limit. A connection whose state is in doubt counts as _lost_, and is never used again.
  *
  * Owner: the caller that acquired it from a pool. It has one owner at a time.
  *

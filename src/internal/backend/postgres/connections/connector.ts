@@ -1,5 +1,6 @@
 /**
- * Opens connections to a target, which may have several hosts.
+ * Opens a connection to the first usable host of a _target_, the resolved connection settings. A target can list a
+ * primary and its standbys, so that the backend finds the new primary after a failover.
  *
  * Owner: the caller of `connect`, until it returns. Aborting its signal closes whatever it has opened.
  *

@@ -1,5 +1,6 @@
 /**
- * The idle connections of a pool. The most recently used one is used next.
+ * Holds the idle connections of a pool, and decides when to roll back the read transactions that were left open on
+ * them. The most recently used connection is used next.
  *
  * Owner: the pool.
  *

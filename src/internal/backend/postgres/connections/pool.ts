@@ -1,6 +1,10 @@
 /**
  * All connections of a backend layer. They are opened on demand, one at a time, and each has one user at a time.
  *
+ * Unlike a plain pool, it tells reads from commits. A transaction holds a connection while its body runs, so slow
+ * bodies could otherwise take all connections, and even a heartbeat could not commit. The _listener_ is the connection
+ * for LISTEN. A _pause_ is a time in which this process did not run, as on a suspended machine.
+ *
  * Owner: the backend layer.
  *
  * 1. The layer has at most `maxConnections` sessions, one of which is set aside for the listener. A connection counts
@@ -82,7 +86,7 @@ interface Waiter {
   readonly deadlineSeconds: number
 }
 
-/** One kind of user. */
+/** The state of either the readers or the committers. */
 interface Users {
   readonly timeoutSeconds: number
   readonly waiters: Array<Waiter>
@@ -91,6 +95,7 @@ interface Users {
 }
 
 interface Usage {
+  /** Whether a reader or a committer has the connection. It is `undefined` while the connection is idle. */
   users: Users | undefined
   /** The connection's number of responses when the pool last saw it change, and the time of that. */
   responseCount: number

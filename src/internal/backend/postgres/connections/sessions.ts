@@ -2,6 +2,10 @@
  * The sessions of a backend layer on the PostgreSQL server: their settings, and what remains of them after their
  * connections were lost.
  *
+ * A _session_ is the server's end of a connection, and can outlive it. For example, a synchronous standby stops, a
+ * commit waits for it, and the client times out and retries on a new connection. If the waiting sessions were not
+ * counted, the retries would use up all of the server's connections.
+ *
  * Owner: the pool.
  *
  * 1. A session that belongs to one connection alone gets settings with which the server ends it if the client is gone.

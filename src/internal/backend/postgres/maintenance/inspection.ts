@@ -1,4 +1,10 @@
-/** What the admin tools ask PostgreSQL itself: the sizes of key ranges, and what blocks vacuum. */
+/**
+ * What the admin tools ask PostgreSQL itself: the sizes of key ranges, and what blocks vacuum.
+ *
+ * A _blocker_ is a session, standby, prepared transaction or replication slot that keeps vacuum from removing dead
+ * rows. Queues produce such rows constantly, so a blocker makes the tables grow. It is reported with a remedy, and also
+ * logged.
+ */
 import type { Inspection, StoreProblem } from "../../../../Backend.ts"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"

@@ -1,5 +1,7 @@
 /**
- * Releases what a backend layer and the store keep for partitions that are no longer used.
+ * Cleans up after removed tenants, so that neither the store nor a process grows with each one, and builds the SQL that
+ * recognizes them. A tenant's key prefix (its _directory_) is a _partition_ of the store, with its own _conflict log_
+ * of recent commits.
  *
  * 1. Commits trim a conflict log, so the log of a removed directory would stay forever. Each removal deletes it, and also
  *    checks some other partitions, whose removal was interrupted or was followed by a late commit.

@@ -1,6 +1,10 @@
 /**
  * HMAC-SHA-256 (RFC 2104), in this process and in SQL. Its key is the store id, which only users of the store can read.
  * Each message starts with its purpose, so that a result for one purpose is useless for another.
+ *
+ * Every user of a database can send and receive notifications, and take advisory locks. The backend therefore signs its
+ * notifications, and derives its lock ids and an encryption key, with this function. The SQL version is needed because
+ * a commit sends its notification from inside PostgreSQL.
  */
 import { createHmac } from "node:crypto"
 

@@ -1,6 +1,11 @@
 /**
  * The LISTEN connection, which receives notifications of commits by other processes.
  *
+ * It passes them to the watches, so that a waiter wakes without polling. A notification names a _partition_ (normally
+ * one tenant), and has a _write summary_ of the keys that were written. Notifications can stop without an error: a
+ * pooler accepts LISTEN, takes the session away, and no commit is reported. The listener therefore tests its
+ * connection, and lets the watches poll while it does not work.
+ *
  * Owner: the backend layer. The connection is opened for the first watch and reopened whenever it is lost.
  *
  * 1. A connection is used once a probe notification, sent by this backend layer through another connection, has

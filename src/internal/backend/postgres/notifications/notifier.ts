@@ -1,6 +1,9 @@
 /**
  * Decides which commits notify other processes. A notification is normally sent by the commit's own query.
  *
+ * In PostgreSQL, a transaction that notifies holds a global lock while it commits, and wakes all listeners. A process
+ * that commits rapidly while nobody seems to wait for it therefore sends one notification for several commits.
+ *
  * Owner: the backend layer's `GroupCommitter`. There is one notifier for each commit queue.
  *
  * 1. A commit notifies if another process is likely to wait for it, or has announced subscribers (`listener.ts`). Only a

@@ -1,5 +1,10 @@
 /**
- * The watches of one backend layer.
+ * The watches of one backend layer, which wake a waiter when its key is written. PostgreSQL cannot watch a row, so each
+ * commit has a _summary_ of the keys that it wrote. The summary is sent by NOTIFY, and stored in the _conflict log_ of
+ * the commit's _partition_ (normally one tenant).
+ *
+ * No wake-up may be lost. For example, a consumer finds its queue empty at version 7, a message is committed and
+ * reported at version 8, and only then is the watch armed. The report of version 8 is retained, so the watch fires.
  *
  * Owner: the backend layer. Each watch has a base version: the version at which its transaction read or wrote the key.
  * An atomic add does not count as such a write, because its result includes changes that the transaction has not seen.

@@ -2,6 +2,9 @@
  * Scan hints let a range read skip dead index entries. Rows deleted from the head of a queue stay in the index until
  * vacuum removes them, and without a hint every read of the first row scans past all of them.
  *
+ * A _hint_ is the key at which the previous read found its first row. Starting there blindly would miss a key that was
+ * inserted below it since, so the read also consults the _conflict log_, which lists the keys of recent commits.
+ *
  * Owner: the backend layer's `SnapshotManager`.
  *
  * 1. A hint records that a read found no key between the beginning of the range and the hint's key. It also records the

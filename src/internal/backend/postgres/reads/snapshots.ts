@@ -2,6 +2,10 @@
  * The snapshots from which transaction attempts read. Each snapshot is a REPEATABLE READ READ ONLY transaction in
  * PostgreSQL.
  *
+ * Attempts in one _partition_ (normally a tenant) share a snapshot, so that hundreds of them need only one connection.
+ * They must not join late: if a snapshot is taken, a write commits, and the writer's next transaction then joined that
+ * snapshot, it would not see its own write. An _incarnation_ is a period without a restart, a failover or a restore.
+ *
  * Owner: the attempts that have joined the snapshot. It ends when the last attempt leaves or when it reaches the
  * transaction time limit.
  *
@@ -160,6 +164,7 @@ export class Snapshot {
   #pendingReads: Array<SnapshotReadRequest> = []
   #isReading = false
   #hasAppliedPending = false
+  /** The time at which the snapshot got its connection. It is `Infinity` until then, so the time limit does not run. */
   #startedMillis = Infinity
   #timer: NodeJS.Timeout | undefined
   #failure: BackendError | undefined

@@ -1,5 +1,7 @@
 /**
- * Caches the newest version of each partition that one backend layer has seen in its own reads and commits.
+ * Caches the newest commit version that one backend layer has seen in each _partition_ (normally one tenant). A
+ * transaction that commits without having read from the database uses it as its read version, which saves a round trip.
+ * If the database later reports a lower version, it has lost commits, and a new _incarnation_ of the store begins.
  *
  * 1. The cached version is never newer than the partition's current version, and never older than a commit to that
  *    partition that this backend layer has acknowledged. All entries are dropped when the incarnation changes.

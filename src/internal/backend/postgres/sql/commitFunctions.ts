@@ -2,6 +2,11 @@
  * The SQL procedure `commit` and the functions that it calls. It commits one group of requests (`commitGroup.ts`) with
  * a fixed number of statements.
  *
+ * It implements optimistic transactions in PostgreSQL. A _partition_, normally one tenant, has a lock and a _conflict
+ * log_ of the keys that its recent commits wrote. A request is rejected if the log shows a write, after its snapshot,
+ * to a key that it read. Without the lock, two processes that have read the same balance could both find no conflict,
+ * and both overwrite it.
+ *
  * 1. A commit acquires the locks of its partitions before it reads the conflict log, and holds them until it is visible.
  *    PostgreSQL makes a transaction visible before it releases its locks, and under READ COMMITTED each statement of a
  *    volatile function takes a new snapshot. The statements after the lock therefore see every earlier commit of the

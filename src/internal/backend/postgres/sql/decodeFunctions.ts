@@ -1,5 +1,6 @@
 /**
- * The SQL functions with which the views decode keys and values (`views.ts`).
+ * The SQL functions with which the operators' views (`views.ts`) decode keys and values. The store holds packed tuples
+ * and MessagePack, so the decoders are repeated here for someone who has only a SQL client.
  *
  * 1. No function reads a table. A function runs with the privileges of its caller, who may only be allowed the views.
  * 2. Damaged bytes give NULL and never an error, because one row would otherwise fail every query of its view.

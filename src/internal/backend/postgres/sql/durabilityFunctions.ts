@@ -1,6 +1,10 @@
 /**
  * The SQL that establishes and records which commits are durable (`docs/decisions/0039-commit-lock.md`).
  *
+ * Without it, a reader could see a commit and report its data, and a crash or a failover then lose that commit. Each
+ * commit has a row in the _conflict log_ of its _partition_ (normally one tenant). A reader whose data is not covered
+ * by a row with `is_durable` calls `confirm` before it returns a result.
+ *
  * 1. A commit can be visible before it is durable. It may have released its lock early, or its wait for a synchronous
  *    standby may have ended without an answer.
  * 2. If a visible conflict log row has `is_durable` set, that commit and all earlier ones of its partition are durable.

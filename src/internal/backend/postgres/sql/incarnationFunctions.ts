@@ -1,6 +1,10 @@
 /**
- * The table and SQL functions of incarnations. An incarnation is a period in which the store only moves forward
- * (`docs/decisions/0038-store-identity.md`). The table `incarnation` has at most one row, which describes the latest one.
+ * The table and SQL functions that detect a possible loss of commits. An _incarnation_ is a period without a restart, a
+ * failover or a restore (`docs/decisions/0038-store-identity.md`). The table `incarnation` has at most one row, which
+ * describes the latest one. A _fence_ stops all writers before a migration.
+ *
+ * For example, a transaction reads on the primary, a standby that lacks that data is promoted, and the transaction's
+ * commit arrives there. It names an incarnation that the new primary does not have, so it is refused.
  *
  * 1. Every event that can lose a commit invalidates the row. The table is unlogged, so it is empty after a crash, on a
  *    promoted standby and in a restored base backup. A copy of the data directory runs under another postmaster. A

@@ -2,6 +2,9 @@
  * The SQL type `mutation` and its functions. Caller-managed transactions store their writes as arrays of this type
  * (`stagedWrites.ts`, `pendingCommits.ts`).
  *
+ * Such a transaction is the application's own, in which it calls `transactWith`. No code of this library runs at its
+ * COMMIT, so the writes must be merged and applied in SQL.
+ *
  * `op` is the `op` of a `Mutation` (`Backend.ts`). `value` is the value, the operand of an add or the end of a cleared
  * range. `stamp` is the offset of a versionstamp.
  */

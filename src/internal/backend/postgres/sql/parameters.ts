@@ -1,4 +1,8 @@
-/** Encodes the arguments of the store's SQL functions, most of which are arrays, in PostgreSQL's binary format. */
+/**
+ * Encodes the arguments of the store's SQL functions, most of which are arrays, in PostgreSQL's binary format.
+ *
+ * One query carries many keys and values. In the text format they would be hexadecimal, and so twice as large.
+ */
 import * as Bytes from "../../../base/encoding/bytes.ts"
 
 /** A bind parameter: binary, text or NULL. */

@@ -1,4 +1,12 @@
-/** The SQL functions that read keys, ranges and recent commits. */
+/**
+ * The SQL functions that read keys, ranges and recent commits. `read` serves many reads in one round trip, and also
+ * reports the snapshot's version and which results may not be durable. `changes_since` tells the watches what was
+ * committed.
+ *
+ * Both use the _conflict log_, which has a row for each recent commit of a _partition_ (normally one tenant). _Pending
+ * commits_ are committed writes of `transactWith` that the driver must still apply. An _incarnation_ is a period
+ * without a restart, a failover or a restore.
+ */
 import { TRANSACTION_LIMIT_MILLIS } from "../../../../Backend.ts"
 import { IDLE_TRANSACTION_LIMIT_MILLIS } from "../connections/sessions.ts"
 import { isMissingDirectory, PROVES_DIRECTORY } from "../maintenance/removedPartitions.ts"
@@ -70,7 +78,10 @@ export const isPendingIn = (s: string, partition: string, newest = newestVersion
 export const hasPendingCommits = (s: string, partition: string, newest?: string): string =>
   `EXISTS (SELECT FROM ${s}.pending_commits r WHERE ${isPendingIn(s, partition, newest)})`
 
-/** Defines `scan_start`, which returns the key at which a read with a scan hint starts (`scanHints.ts`). */
+/**
+ * Defines `scan_start`, which lets a range read skip deleted rows (`scanHints.ts`). The range was empty below `a_hint`
+ * at `a_version`, so the read starts there, or at the lowest key that has been written below it since.
+ */
 const scanStartFunction = (s: string): string => `
 CREATE FUNCTION ${s}.scan_start(a_partition bytea, a_version bigint, a_time bytea, a_begin bytea, a_hint bytea)
 RETURNS bytea LANGUAGE plpgsql STABLE AS $$

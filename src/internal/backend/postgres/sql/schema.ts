@@ -2,6 +2,9 @@
  * The tables of a PostgreSQL store, and the script that creates them and their functions. In all modules that build SQL,
  * `s` is the name of the schema, quoted as an identifier.
  *
+ * The store is a key-value table, `data`, with optimistic transactions. `conflict_log` lists the keys that the recent
+ * commits of each _partition_ (normally one tenant) wrote, so that a new commit can be checked against them.
+ *
  * 1. The version of a snapshot is the version of the newest conflict log row that it sees for the partition. Rows are
  *    deleted oldest first, under the partition's lock, so if a row exists then all later rows exist.
  * 2. An index entry is limited to 2,704 bytes. Keys longer than `MAX_INDEXED_KEY_BYTES` are stored in `long_keys`,

@@ -1,6 +1,9 @@
 /**
  * The read-only views for operators (`docs/decisions/0028-administration.md`). The library never queries them.
  *
+ * The store's tables hold only binary keys and values. The views decode them into rows such as `servers` and `jobs`, so
+ * that a store can be inspected with any SQL client.
+ *
  * 1. A view reads only key ranges below a tenant's prefix, and the directory. It finds the names, tuids or ids of a range
  *    with one index probe each, which skips their other keys.
  * 2. No view shows a payload, a state, an error or a key other than an object's name, tuid or id.

@@ -1,6 +1,8 @@
 /**
- * Applies the pending commits of a partition (`pendingFunctions.ts`). Every commit applies them first, so this
- * module only submits a commit without writes.
+ * Applies the pending commits of a _partition_ (normally one tenant), so that reads see them. A _pending commit_ holds
+ * the writes of a `transactWith` at REPEATABLE READ or SERIALIZABLE, which cannot update rows that are newer than its
+ * snapshot and so commits them to a side table (`pendingFunctions.ts`). Every commit applies them first, so this module
+ * only submits a commit without writes.
  *
  * Owner: the backend layer.
  *

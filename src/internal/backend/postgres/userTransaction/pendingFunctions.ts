@@ -3,6 +3,9 @@
  * neither see nor update a row that was written after its snapshot, such as a queue's counter. It therefore commits its
  * writes as a row of `pending_commits`, and the next commit of the partition applies them.
  *
+ * A _partition_ is the part of the store under one commit lock, normally a tenant. Readers must not overlook its
+ * pending commits: otherwise the application could commit a job with `transactWith`, look it up, and not find it.
+ *
  * 1. A row is inserted under the partition's lock, so ids increase in commit order, and a snapshot sees all rows below
  *    any row that it sees, unless they were applied.
  * 2. `apply_commit` applies all pending commits of a partition, in order, as soon as it has the lock. No other commit

@@ -1,5 +1,10 @@
 /**
- * The deferred trigger that commits the staged writes (`stagedWrites.ts`) during the application's COMMIT.
+ * The deferred trigger that commits the writes of `transactWith` during the application's own COMMIT, so that both take
+ * effect or neither does. Until then the writes are _staged_ in a side table, with a hash (_digest_) of each range that
+ * they depend on (`stagedWrites.ts`). A _partition_ is the part of the store under one commit lock, normally a tenant.
+ *
+ * For example, `transactWith` reads a server's state, a consumer then changes that state, and the application commits.
+ * The trigger detects the change and fails the COMMIT, which would otherwise overwrite the consumer's work.
  *
  * 1. Only then are the partition locks acquired: all of them, in sorted order, before the first partition is committed.
  * 2. Under the lock, the trigger checks that every range that the transaction depends on has the contents that it read.

@@ -3,6 +3,11 @@
  * `begin_call`, any number of `read_for_call`, and `stage_call` (`docs/decisions/0041-caller-managed-transactions.md`).
  * `stagedCommit.ts` commits the staged rows.
  *
+ * `transactWith` lets the application add a job, for example, inside its own SQL transaction. A direct write would hold
+ * the commit lock of the tenant (its _partition_) for as long as the application keeps that transaction open, and all
+ * other commits of the tenant would wait. The writes are therefore _staged_: kept in a side table until the COMMIT. A
+ * _call_ here is one use of `transactWith`.
+ *
  * 1. Each call appends one row, with its writes and a digest of each range that it depends on. One transaction both
  *    inserts and deletes a row, so no other transaction sees it, and it need not be written to the WAL.
  * 2. The state of a transaction is in these rows and in transaction-local settings. Rolling back to a savepoint

@@ -1,6 +1,7 @@
 /**
- * The tuple element types that JavaScript lacks, the limits and type codes of the encoding, and `TupleError`.
- * `Tuple.ts` re-exports the public parts.
+ * Keys are tuples in FoundationDB's encoding, whose bytes sort like their elements. This module has the element types
+ * that JavaScript lacks, the limits and type codes of the encoding, and `TupleError`. `Tuple.ts` re-exports the public
+ * parts.
  */
 import * as Hex from "effect/encoding/Hex"
 import * as Result from "effect/Result"

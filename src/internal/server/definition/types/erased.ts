@@ -1,6 +1,7 @@
 /**
- * The public types, for a definition that has every feature and whose schemas are unknown. The runtime works with such
- * values, so its builders declare these types, and the compiler checks them against what users see.
+ * The public types of clients, handles and service classes, with the application's schemas replaced by `unknown` and
+ * every feature enabled. The runtime builds these objects without knowing the schemas. It declares them with these
+ * types, so that the compiler notices a method that is missing, or that differs from what users see.
  *
  * The compiler reports an extra member only in an object literal, and not behind a spread. Each builder whose result is
  * spread therefore declares its own part with `Pick`.

@@ -1,6 +1,10 @@
 /**
  * Admission control: a process sends no more calls than can be answered in time. The others wait and have touched nothing.
  *
+ * Without it, a burst fills a queue, every call times out before its turn, and the host works only for callers that
+ * have left. Here, a call joins its server's line in memory, and is sent when it gets a ticket: its share of the limits
+ * below.
+ *
  * Owner: a tenant layer has an `Admission` for each definition that it calls. The calling fiber owns its wait.
  *
  * 1. A call counts against three limits, which adapt to the time that calls take (`base/scheduling/adaptiveLimit.ts`):

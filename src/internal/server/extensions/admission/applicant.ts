@@ -1,4 +1,7 @@
-/** A call that asks for admission (`admission.ts`). */
+/**
+ * A call that waits in memory until its process has the capacity to send it (`admission.ts`). It has what is needed to
+ * rank it among the waiting calls. `admit` gives it a ticket, the permission to be sent, and wakes its caller.
+ */
 import { type SharedClass, SHARES } from "../../../base/scheduling/workClass.ts"
 import type { Ticket } from "./ticket.ts"
 

@@ -1,10 +1,12 @@
 /**
- * The unanswered calls of a tenant layer to the hosts of one definition, and what the answers say about those hosts. A
- * caller does not know which host runs a server, only that the servers of one shard have the same host.
+ * Limits the unanswered calls of a tenant layer to the hosts of one definition, so that it does not overload them. Each
+ * call holds a permit, and the order of the answers shows whether a slow call waits for a busy host or for something
+ * else. A caller does not know which host runs a server, only that the servers of one shard have the same host.
  *
- * Calls that wait for an action or a server that nobody runs can hold all permits, and only the answer to a later call shows
- * that the hosts are idle. The next calls in line are likely to wait for the same reason, so the newest is sent as a probe.
- * Each probe that is answered quickly is followed by two more, until the calls in line are answered again.
+ * Calls that wait for an action or a server that nobody runs can hold all permits, and only the answer to a later call
+ * shows that the hosts are idle. The next calls in line are likely to wait for the same reason, so the newest is sent
+ * beyond the limit, as a probe. Each probe that is answered quickly is followed by two more, until the calls in line
+ * are answered again.
  */
 import { type LimitPolicy, SLOW_MILLIS } from "../../../base/scheduling/adaptiveLimit.ts"
 import { PermitPool, type PoolPermit } from "../../../base/scheduling/permitPool.ts"

@@ -1,6 +1,7 @@
 /**
- * Learns how long callers really wait. An HTTP client that aborts, or `Effect.timeout`, interrupts a call before its own
- * timeout. The oldest waiting call is then always about to be interrupted, and admitting it would answer nobody.
+ * Learns how long callers really wait. An HTTP client that aborts, or `Effect.timeout`, interrupts a call before its
+ * own timeout. The oldest waiting call is then always about to be interrupted, and admitting it would answer nobody.
+ * For example, if calls have a timeout of 5 s but their clients abort after 1 s, admission treats their timeout as 1 s.
  *
  * 1. If most calls that are admitted after a wait are interrupted, their age stands in for the timeout during admission.
  * 2. One interruption of many calls teaches nothing, and what was learned is forgotten when calls are no longer rejected.

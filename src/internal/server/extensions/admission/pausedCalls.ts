@@ -1,8 +1,9 @@
 /**
- * Keeps calls out of the queues of a paused tenant, where they would run at the resume although their callers have gone.
+ * Keeps calls out of the queues of a paused tenant, where they would run at the resume although their callers have
+ * gone. The tenant layer learns of a pause from its work gate, which is closed while no work may start.
  *
- * 1. Running work waits for its work gate before it sends. Otherwise a job would enqueue a call, a deployment would
- *    interrupt the job, and both that call and the one of its next run would be handled.
+ * 1. Running work, such as a job, waits for the gate to open before it sends. Otherwise a job would enqueue a call, a
+ *    deployment would interrupt the job, and both that call and the one of its next run would be handled.
  * 2. Work that runs at most once sends at once, because an interruption during the wait would lose its call.
  * 3. Any other call fails if the tenant layer knows of the pause. It would time out, and each retry would enqueue it again.
  */

@@ -1,6 +1,10 @@
 /**
- * Finds the queued calls that are waiting and are not load: for a deferred reply, a lock, a crashing server or an absent
- * host. To their caller they look like calls to a busy host, so they would keep other calls out.
+ * Admission limits the unanswered calls of a process, each of which holds a ticket. But a call that waits for a
+ * deferred reply, a lock, a crashing server or an absent host puts no load on a host. Enough calls to locked servers
+ * would hold all tickets, and calls to healthy servers would fail with `Overloaded` while the hosts are idle.
+ *
+ * A review therefore reads the queues of some servers, and releases the tickets of such calls. A line is the calls of
+ * this tenant layer to one server.
  *
  * Owner: one fiber for each `Admission`, which runs only while calls wait for admission.
  *

@@ -1,5 +1,7 @@
 /**
- * The calls of a tenant layer to one server: those that wait for admission, and those that were sent.
+ * A line is the calls of a tenant layer to one server: those that wait for admission, and those that were sent. It
+ * sends a call when the server's own limit allows it, and it has a permit from each of two shared limits, that of the
+ * definition's hosts and that of the process. Waiting by server keeps one busy server from starving the others.
  *
  * Owner: the definition's `Admission`, which drops a line that has no calls.
  *

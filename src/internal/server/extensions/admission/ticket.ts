@@ -1,5 +1,8 @@
 /**
- * What an admitted call holds, and when it gives that back (`admission.ts`).
+ * A ticket is an admitted call's share of the three limits on concurrent calls: those of its process, of its
+ * definition's hosts and of its server (`admission.ts`). It returns each share when the call no longer causes load
+ * there, such as that of the process once the call is enqueued. It also reports how long the call took, to which the
+ * limits adapt.
  *
  * Owner: the call. If its caller leaves, the ticket stays with the transaction or the queued message that remains, because
  * that work is still load.
@@ -32,7 +35,7 @@ export interface ProcessLoad {
 export interface TicketIssuer {
   readonly process: ProcessLoad
   readonly shard: number
-  /** Whether the queued calls are reviewed, as they are while calls wait for admission and the tenant layer is open. */
+  /** Whether `queuedCalls.ts` is reading the queues, and so will notice when an abandoned call has left its queue. */
   readonly isReviewed: boolean
   addQueued(ticket: Ticket): ListNode<Ticket>
   remove(ticket: Ticket, slowness: number | undefined): void

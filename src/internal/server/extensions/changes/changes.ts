@@ -1,7 +1,8 @@
 /**
- * The stream of a server's states (`changes`). Its feed watches the server's header, and reads the state only if the
- * header has another version. Feeds belong to a definition object, because two definitions with one name can decode a
- * state differently.
+ * The stream of a server's states (`changes`). The subscribers in a tenant layer share a feed, so that a change is
+ * loaded once. The feed watches the server's header, the row with the state's version, and reads the state only if that
+ * version differs. Feeds belong to a definition object, because two definitions with one name can decode a state
+ * differently.
  */
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
@@ -81,7 +82,10 @@ export interface StateInPeriod {
 /** Gives the feeds of proxies a definition object of their own. */
 const proxiedDefinition = memoize((_definition: Definition) => ({}))
 
-/** Subscribes a proxy to a server's states, each with the access period in which it was read. */
+/**
+ * Subscribes a proxy to a server's states, each with the access period in which it was read. A new period tells the
+ * proxy that the client's authorization has ended, as after `endSubscriptions`.
+ */
 export const subscribeInPeriod = (
   target: ClientTarget,
   subscriber: (update: Feed.Update<StateInPeriod, StateError>) => void

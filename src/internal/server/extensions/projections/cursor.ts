@@ -1,12 +1,17 @@
 /**
  * The transactions with which the active runner of a projection reads batches and stores their results.
  *
+ * Suppose that runner A reads events 1 to 10 and stalls, and B takes the lease and advances to event 50. When A wakes,
+ * it must not move the position back to 10. Its batch is stale, and it stores nothing.
+ *
  * 1. A result is stored only if the runner still has the lease, the stored position is the one at which the batch
- *    begins, and the store is in the epoch in which the batch was read. The position alone ensures that no batch
- *    commits twice and that no event is skipped. The lease only keeps other runners from doing the same work.
+ *    begins, and the store has lost no commits since the batch was read (it has the same `epoch`). The position alone
+ *    ensures that no batch commits twice and that no event is skipped. The lease only keeps other runners from doing
+ *    the same work.
  * 2. The log is read with snapshot reads, so no append conflicts with a projection.
  * 3. Each delivery attempt reads its batch again, so it has no event of a server that was killed in the meantime.
- * 4. Once an event has failed alone, every runner delivers it alone, so the stored failure keeps naming it.
+ * 4. Once a batch of a single event has failed (`failure.isolated`), every runner retries it as a batch of one, so the
+ *    stored failure keeps naming it.
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../../Tuple.ts"

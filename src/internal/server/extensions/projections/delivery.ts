@@ -1,4 +1,8 @@
-/** The delivery of one batch to the handler of `layerProjection` or `layerProjectionTx`. */
+/**
+ * The two ways to deliver a batch of events to a projection's handler. `layerProjection` runs the handler and then
+ * advances the cursor, so a crash between the two repeats the batch. `layerProjectionTx` does both in one transaction,
+ * so its writes take effect exactly once, but its handler must be pure.
+ */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"

@@ -1,4 +1,8 @@
-/** The layers that run projections. */
+/**
+ * Builds the layers `layerProjection`, `layerProjectionTx` and `layerProjectionSql`. Each validates its options,
+ * registers the projection in the store and starts a runner. They differ only in how a batch of events reaches the
+ * handler.
+ */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"

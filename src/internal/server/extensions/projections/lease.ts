@@ -1,6 +1,10 @@
 /**
  * Chooses the one runner of a projection that is active (`docs/decisions/0047-projections.md`).
  *
+ * Every process may have a runner, but only the owner of the lease delivers events. The runners talk through one
+ * watched key, the signal. A standby writes a probe there to ask whether the owner is alive, and the owner answers by
+ * overwriting it. If the owner crashes and an event arrives, the probe stays unanswered, and a standby takes over.
+ *
  * Owner: one runner, whose fiber alternates between `acquire` and `hold`.
  *
  * 1. The owner of the lease does not renew it. A standby that sees unconsumed events and no progress writes a probe,
@@ -10,8 +14,8 @@
  *    interval. An unavailable store, or a pause of the standby, therefore causes no takeover.
  * 3. Every transaction that changes the owner also changes the signal, which all runners watch.
  * 4. A runner does not register a projection that was removed. It registers one that the store has lost.
- * 5. A runner that waits after a failure requests a retry when a kill has hidden the failing event. Otherwise it could
- *    wait forever for an event that no status names and no operator can skip.
+ * 5. A runner that waits after a failure requests a retry when the failing event's server is killed, which erases the
+ *    event. Otherwise it could wait forever for an event that no status names and no operator can skip.
  * 6. A short-lived standby ends before its probe times out. `runUntilIdle` therefore writes the wall-clock time into its
  *    probe. A later call, in any process, takes the lease if that probe is older than the timeout and there was no progress.
  */
@@ -199,7 +203,7 @@ export class Lease {
       if (isFree && delayMillis <= 0) return this.#take(tx, row)
       const waitsForOneEvent = delayMillis > 0 && row.failure !== null && row.failure.isolated.length > 0
       if (waitsForOneEvent && (yield* readIsolated(tx, keys, row)) === undefined) {
-        // A kill has hidden the failing event, so the delay has no purpose any more.
+        // The failing event was erased with its server, so the delay has no purpose any more.
         keys.retry(tx, (yield* keys.read(tx))?.value)
         return CHECK_AGAIN
       }

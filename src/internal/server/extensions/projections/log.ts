@@ -1,4 +1,10 @@
-/** The reads of a definition's log that projections make. */
+/**
+ * Reads what a projection consumes next, in commit order: the events of all servers of a definition, and the deletions,
+ * which tell its `onDelete` that a server was killed.
+ *
+ * A kill does not delete a server's events at once. It stores a floor, the position up to which they count as erased.
+ * This file also detects a kill after a page was read, so that a projection does not commit data that was just erased.
+ */
 import * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -144,7 +150,10 @@ export const readBacklog = (tx: Attempt, keys: ProjectionKeys, position: Positio
     }
   )
 
-/** Returns the event or deletion that has failed alone, unless a kill has hidden it since. */
+/**
+ * Returns the event or deletion that blocks a projection: the one that failed in a batch of one (`failure.isolated`).
+ * Returns `undefined` if there is none, or if the event's server has been killed since, which erases its events.
+ */
 export const readIsolated = Effect.fnUntraced(
   function*(tx: Attempt, keys: ProjectionKeys, row: ProjectionRow | undefined) {
     const position = row?.failure?.isolated

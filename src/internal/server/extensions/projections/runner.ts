@@ -1,13 +1,17 @@
 /**
  * Runs one projection in this process: waits for its lease, and delivers batches for as long as it has the lease.
  *
+ * A failed batch is halved until the failing event is found. If the 200th of 256 events makes the handler fail, the
+ * first 199 are still delivered, and an operator can skip exactly that event.
+ *
  * Owner: the projection's layer. The runner also stops when its tenant layer closes.
  *
  * 1. A runner delivers one batch at a time. It interrupts that batch when it learns that it has lost the lease.
  * 2. A failure releases the lease, and the runner waits for the next delay of its `retry` schedule before it competes
- *    again. A failure of the store uses no step of that schedule. Nor does a batch of several events, which is
- *    halved. So however short the schedule is, the events before a failing one are delivered, and the failure names it.
- *    An impure handler is not retried. A failure of the store halves the batch too, because an event can cause one, such as the loss of a SQL session.
+ *    again. A failure of the store uses no step of that schedule. Nor does a batch of several events, which is halved.
+ *    So however short the schedule is, the events before a failing one are delivered, and the failure names it. An
+ *    impure handler is not retried. A failure of the store halves the batch too, because an event can cause one, such
+ *    as the loss of a SQL session.
  * 3. A runner that loses its lease during a batch doubles its lease timeout, until a batch is quick again. Two runners
  *    whose handler blocks the event loop therefore do not take the lease from each other forever.
  * 4. A closing runner begins no batch, gives the current one `shutdownGrace`, and releases the lease.

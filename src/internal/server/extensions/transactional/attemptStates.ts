@@ -1,5 +1,7 @@
 /**
- * The states that the `callTx` of one attempt have loaded or written. They enter the state cache when the attempt commits.
+ * The states that the `callTx` calls of one transaction attempt have loaded or written. A second call to a server finds
+ * the result of the first here, without decoding it again. The states enter the process's state cache only when the
+ * attempt commits, because it may still conflict or roll back.
  *
  * Owner: the transaction attempt.
  *
@@ -22,7 +24,7 @@ export class AttemptStates {
   readonly #cache: StateCache
   readonly #states = new Map<string, CachedState>()
   readonly #undoLog: UndoLog
-  /** The states of the attempt that precedes this one in a shared commit. */
+  /** The states of the attempt that precedes this one, if several transactions of the process commit as one. */
   readonly #earlier: AttemptStates | undefined
 
   private constructor(tx: Attempt) {

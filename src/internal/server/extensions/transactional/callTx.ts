@@ -1,11 +1,17 @@
 /**
  * `callTx`: handles one call inside the caller's transaction, as a batch of one in the message pipeline.
  *
+ * It lets several servers change atomically, as in a transfer between two accounts. The server that handles the call is
+ * the callee. If A's handler calls B, and B's handler calls A, the inner call would see A's old state, and the outer
+ * handler would then overwrite its result. Such a cycle is refused (3).
+ *
  * Owner: the caller's transaction attempt. The callee's instance exists only for the call.
  *
- * 1. The call runs in an exclusive section, so it takes effect completely or not at all, and concurrent calls of one
- *    transaction run one at a time. Only the reads of the header and the state precede the section, and can overlap.
- * 2. The section has the context of the transaction, not the sandbox of a calling handler. The callee gets its own sandbox.
+ * 1. The call runs in an exclusive section, which pauses the transaction's other fibers and rolls back on failure. So
+ *    it takes effect completely or not at all, and concurrent calls of one transaction run one at a time. Only the
+ *    reads of the header and the state precede the section, and can overlap.
+ * 2. The section has the context of the transaction, not the sandbox that keeps a calling handler pure. The callee gets
+ *    its own sandbox.
  * 3. The handlers that are running in a transaction form a chain. Their states are not written yet, so a call to one of
  *    their servers is a defect.
  * 4. The callee's log lines join those of a calling handler. Otherwise they are written when the transaction has its result.
@@ -70,8 +76,8 @@ const refuseCallees = (tx: Attempt, { name }: Behaviour["definition"]): Effect.E
 }
 
 /**
- * Fails a new request while the work gate is closed. A call from work that is already running is part of its result, unless
- * that work belongs to another tenant, which keeps starting more.
+ * Fails a new request while the tenant is paused or the clock is wrong. A call from work that is already running is
+ * part of its result, unless that work belongs to another tenant, which keeps starting more.
  */
 const passGate = (tx: Attempt, fiber: Fiber.Fiber<unknown, unknown>): Effect.Effect<void> => {
   const { gate } = tx.keyspace as TenantRuntime

@@ -1,10 +1,12 @@
 /**
- * Reads the states of servers in the caller's transaction.
+ * Reads the states of servers in the caller's transaction, without sending them a message. The states are consistent
+ * with each other, and include the changes of that transaction's earlier `callTx` calls.
  *
  * Owner: the caller's transaction attempt.
  *
- * 1. The headers and the states are read in one exclusive section, so a concurrent `callTx` of the same transaction cannot
- *    change a state after its header was read. The prefetch precedes the section, so that concurrent readers share it.
+ * 1. The headers and the states are read in one exclusive section, which pauses the transaction's other fibers, so a
+ *    concurrent `callTx` of the same transaction cannot change a state after its header was read. The prefetch precedes
+ *    the section, so that concurrent readers share it.
  * 2. The states are decoded for this reader and enter no cache, because application code may modify them.
  */
 import * as Context from "effect/Context"

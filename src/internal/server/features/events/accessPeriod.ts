@@ -2,6 +2,9 @@
  * The access period of a server: the time in which a proxied subscription stays authorized. A period ends when the
  * server is deleted, and when the application ends its subscriptions. Creating the server does not end one.
  *
+ * A proxy authorizes a client when it subscribes. If the server is then deleted, and created again for another user,
+ * the old subscription must not receive the new user's data.
+ *
  * A subscription reads the period in the same transaction as each state or page of events. It therefore needs no
  * notification to be safe, and watches its keys only to end promptly.
  */

@@ -1,4 +1,7 @@
-/** Validates, encodes and appends events. An invalid event is rejected before anything is written. */
+/**
+ * Implements `emit` and `emitTx`, which append an event to a server's log. An invalid event is rejected before anything
+ * is written. The same transaction records which fields are secret, so that the tools can redact them.
+ */
 import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"

@@ -1,5 +1,6 @@
 /**
- * The stored forms of an event, and its cursor.
+ * The stored forms of an event, and its cursor. An event has two rows: the event row in its server's log, and the order
+ * row in the index from which projections read the events of all servers. Its position is its versionstamp.
  *
  * ```
  * header       <nonce: 8> <time: float64> <schema version: 4> <size: 4>
@@ -10,7 +11,8 @@
  *
  * 1. The contents of a large event are in a separate body. Event rows are therefore small, and a reader knows the size
  *    of a page before it reads the bodies.
- * 2. The nonce differs for each transaction attempt. A restored store assigns positions again, but not nonces.
+ * 2. The nonce differs for each transaction attempt. A restored store assigns positions again, but not nonces, so a
+ *    cursor from before the restore is not mistaken for that of another event.
  * 3. The checksum covers the server's address. It does not cover the tenant, because cursors survive `copy`.
  */
 import * as DateTime from "effect/DateTime"

@@ -1,5 +1,9 @@
 /**
- * Shares the reads of one event log among its followers in a process.
+ * Shares the reads of one event log among its followers in a process, so that a thousand streams that wait for the same
+ * event cause one read. The log's head is the watched key that each append changes.
+ *
+ * A shared page can be out of date. One follower reads a page, the server is killed, and a slower follower asks for the
+ * same page. The cache must not give it the erased events (3).
  *
  * Owner: the followers of the log in one tenant layer. The first creates the instance, and the last closes its scope.
  *
@@ -7,12 +11,14 @@
  * 2. Followers at the same position share one read. Its page stays in a bounded cache, where a follower at any of the
  *    page's events finds it. A follower that falls behind the cache causes reads of its own.
  * 3. A follower uses only reads that started after it joined, after the last known kill of one of the definition's
- *    servers, and in the current epoch. It therefore sees every earlier commit, and no erased event.
+ *    servers, and after the store last lost commits (`epoch`). It therefore sees every earlier commit, and no erased
+ *    event.
  * 4. A page that reaches the end of the log stands for "no more events" only until the log's head changes.
  * 5. The cache is emptied when all followers wait, so an idle log holds no events in memory. It also counts in the
  *    process's budget, because followers that have stopped reading never wait.
- * 6. The followers of a proxy have an instance of their own. Its pages are small and have the server's access period, and
- *    only some of its reads run at a time, because clients decide how many followers there are.
+ * 6. The followers of a proxy have an instance of their own. Its pages are small and have the server's access period,
+ *    which shows whether the client is still authorized, and only some of its reads run at a time, because clients
+ *    decide how many followers there are.
  */
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"

@@ -1,7 +1,8 @@
 /**
  * The keys of a definition's event logs. They are outside the servers' prefixes, because events outlive `terminate`.
  *
- * A position is a versionstamp, so the positions of all logs of a tenant are in commit order.
+ * A position is a versionstamp, so the positions of all logs of a tenant are in commit order. A kill stores a floor:
+ * the position up to which the server's events count as erased, until they are deleted in the background.
  */
 import * as Tuple from "../../../../Tuple.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"

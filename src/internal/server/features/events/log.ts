@@ -1,11 +1,13 @@
 /**
- * Appends to event logs and reads them (`layout.ts`).
+ * Appends to event logs and reads them, either for one server or for all servers of a definition (`layout.ts`). An
+ * event has an event row in its server's log, and an order row in the definition's index, both keyed by its position in
+ * commit order.
  *
- * 1. An append reads nothing. It writes the event row and the order row under the same position, and changes the log's
- *    head and the definition's append watch key.
+ * 1. An append reads nothing, so appends do not conflict. It writes the event row and the order row under the same
+ *    position, and changes the log's head and the definition's append watch key.
  * 2. An event row and its order row are deleted together, and the events of a log are deleted oldest first
  *    (`removal.ts`). So if a reader finds the event of its cursor, it has missed nothing.
- * 3. Events below the log's floor belong to a killed server. No read returns them.
+ * 3. A kill stores its position as the log's floor. The events up to it await deletion, and no read returns them.
  * 4. Every read is limited in rows and in bytes.
  */
 import * as Effect from "effect/Effect"

@@ -1,9 +1,14 @@
 /**
- * The stored state of a definition's projections.
+ * The stored state of a definition's projections, which their runners, retention and kills all use. Retention must keep
+ * the events that a projection has not consumed. A kill must write a deletion, a record that the server is gone, for
+ * each receiver: a projection with `onDelete`. A projection's signal is the key that its runners watch.
+ *
+ * Suppose that retention reads that every projection is past event 100, and an operator resets one to the start before
+ * it commits. Retention must then conflict, or it would delete events that the projection still needs (2).
  *
  * 1. A projection is registered while it has a row.
- * 2. A position decreases only in a transaction that changes the version. Retention depends on the version and not on
- *    the rows, so it conflicts with a registration or a reset, but not with the progress of a projection.
+ * 2. A position decreases only in a transaction that changes `ProjectionVersion`. Retention depends on the version and
+ *    not on the rows, so it conflicts with a registration or a reset, but not with the progress of a projection.
  * 3. A removed projection keeps its signal. A running process can therefore tell a removal, which it must respect, from
  *    a registration that the store has lost.
  * 4. Each projection that receives deletions has its own record of each one. The transaction that moves the position
@@ -54,7 +59,10 @@ const ProjectionRow = Schema.Struct({
       message: Schema.String,
       timeMillis: Value.Time,
       attempts: Schema.Int,
-      /** The position of the event or deletion that has failed alone, if one has. It is the next one after `position`. */
+      /**
+       * The position of the event or deletion that has failed in a batch of one, and so is known to be the cause. It is
+       * the next one after `position`. It is empty if the failed batch had several.
+       */
       isolated: PositionOrEmpty,
       /** Whether the retry schedule of the runner has ended. */
       hasStopped: Schema.Boolean,

@@ -1,4 +1,8 @@
-/** The public reads of an event log: a page in a transaction, and a stream. */
+/**
+ * The public reads of a server's event log: `readEvents` returns a page in a transaction, and `events` is a stream that
+ * can wait for new events. Both validate the options and the cursor, and decode the stored events. Proxies share the
+ * stream's reader.
+ */
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
 import * as Option from "effect/Option"
@@ -90,7 +94,7 @@ export interface EventBatch {
   readonly hasMore: boolean
   /** If the batch is empty, this waits until that may be different. It is absent unless the reader follows the log. */
   readonly changed: Effect.Effect<void> | undefined
-  /** Only the reader of a proxy has it. */
+  /** Shows a proxy whether its client's authorization has ended (`accessPeriod.ts`). Other readers do not have it. */
   readonly period: AccessPeriod | undefined
 }
 

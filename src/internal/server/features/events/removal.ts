@@ -1,9 +1,10 @@
 /**
  * Deletes events, in bounded transactions: those of killed servers, and those that are older than the retention.
  *
- * 1. A kill writes a floor, which hides the log's events at once, whatever their number. The cleaner deletes them, and
- *    then the floor.
- * 2. Retention follows the order index, so it deletes the events of each log oldest first. It records the last one.
+ * 1. A log can be too long to delete in one transaction. A kill therefore writes a floor, a position up to which
+ *    readers ignore the log's events. The cleaner deletes them, and then the floor.
+ * 2. Retention follows the order index, which lists the events of all servers in commit order, so it deletes the events
+ *    of each log oldest first. It records the last one.
  * 3. That record outlives the log's events, so that a reader at the end of the log can continue. The exception is a
  *    server that has terminated: its log leaves no row once it has no events, unless a projection receives
  *    deletions. That projection still has the server's data, so a purge must be able to find the server.

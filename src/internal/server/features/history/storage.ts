@@ -1,13 +1,15 @@
 /**
- * The history of a server: its latest handled messages (`docs/decisions/0028-administration.md`).
+ * The history of a server: its latest handled messages, from which an operator can see what it has done. Entries have
+ * increasing positions, and an append clears the oldest (`docs/decisions/0028-administration.md`).
  *
  * Owner: each transaction attempt owns the entries that it appends, and writes them just before its commit.
  *
  * 1. A server has entries only if its header has `historyLength`. Every writer has a read conflict on the header, so no
  *    entry outlives the server, and a definition without a history needs no read to find that it must delete one.
- * 2. A writer continues after the last position of its snapshot, and clears positions that are `historyLength` or
- *    more before its own (`clearedCount`). It reads without a conflict. Transactions that commit concurrently, which requires that they
- *    leave the state and the queue unchanged, therefore share positions. Readers skip the surplus entries.
+ * 2. A writer continues after the last position of its snapshot, and clears positions that are `historyLength` or more
+ *    before its own (`clearedCount`). It reads without a conflict. Transactions that commit concurrently, which
+ *    requires that they leave the state and the queue unchanged, therefore share positions. Readers skip the surplus
+ *    entries.
  * 3. An entry contains no redacted part of its payload, and has a bounded size.
  * 4. A history makes no read-only transaction conflict with the writers of its callees. Such a transaction records no
  *    `callTx`. If it records its own messages, it keeps only the read conflict on the header.
@@ -121,7 +123,8 @@ const readPosition = (tx: Attempt, keys: ServerKeys): Effect.Effect<number> => {
   tx.setLocal(POSITIONS, positions)
   const known = positions.get(keys.prefixString)
   if (known !== undefined) return Effect.succeed(known)
-  // An inline call that speculates on its other reads would otherwise pay a round trip for this one.
+  // An inline call may assume the values of its other reads, which are validated later. It then assumes this one too,
+  // which would otherwise cost a round trip.
   const prediction = predictions.get(keys)
   const isPredictable = prediction?.epoch === tx.epoch && prediction.hits >= MIN_HIT_STREAK
   const first = tx.hasSpeculated && isPredictable ? prediction.next : 0
@@ -168,7 +171,8 @@ const pendingAppends = commitBuffer<Append>("history", (tx, appends) => {
 })
 
 const write = (tx: Attempt, all: ReadonlyArray<Append>): void => {
-  // After the writes of an earlier member of a shared commit, a snapshot is valid only if its reads do not conflict.
+  // `earlier` is a transaction that commits together with this one. Its writes make this one's read conflicts
+  // necessary.
   const isReadOnly = !tx.hasWrites && tx.hasTransactionalCalls && tx.earlier === undefined
   const appends = isReadOnly ? all.filter(({ entries }) => entries[0]!.isCallTx !== true) : all
   if (isReadOnly && appends.length > 0) tx.keepReadConflict(appends[0]!.keys.header)

@@ -1,6 +1,7 @@
 /**
- * Indexes the servers that were stored without an index: those that are older than the index, those that an application
- * version without it has marked, and those that had a problem.
+ * Indexes, in the background, the servers that an index does not cover, so that an index can be added to a running
+ * application. These are the servers that are older than the index, those with a mark (a request to index it, left by
+ * code that lacks the index), and those with a problem: a duplicate key, invalid keys or an unreadable state.
  *
  * Owner: the scope of a host whose definition has indexes. Every such host runs the loop. Hosts that work at the same
  * time repeat some reads, but index each server once.
@@ -8,8 +9,9 @@
  * 1. Each server is indexed in its own transaction, so a large or busy server delays no other. The transaction leaves
  *    the state and its version unchanged, so caches stay valid.
  * 2. A server whose transaction keeps failing gets or keeps a mark, and is tried again later.
- * 3. The loop waits for a change of the catalog, for a new mark or problem, and for a change of the first servers that
- *    have or cause a problem. Other problems are examined again whenever the loop wakes.
+ * 3. The loop waits for a change of the catalog (the stored list of indexes), for a new mark or problem, and for a
+ *    change of the first servers that have or cause a problem. Other problems are examined again whenever the loop
+ *    wakes.
  * 4. Retrying problems takes at most a tenth of the time. Time lost to an outage or a pause does not count.
  */
 import * as Effect from "effect/Effect"

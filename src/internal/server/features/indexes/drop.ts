@@ -1,11 +1,15 @@
 /**
  * Drops one version of an index. Any number of operators can run it at the same time.
  *
- * 1. The first transaction flags the index in the catalog. After it, no header gains the index.
+ * A drop takes many transactions, because each server's header row names the indexes that cover it. If a name stayed
+ * behind and the index were registered again, the backfill would skip that server, and queries would miss it.
+ *
+ * 1. The first transaction flags the index in the catalog, the definition's stored list of indexes. After it, no header
+ *    gains the index.
  * 2. Each server then loses the index from its header, and its entries. A later registration of the same
  *    version can therefore trust every header. The position is stored where a backfill stores its own.
- * 3. The last transaction deletes the pending rows and the registration. Until then, a server that has not
- *    been visited can still write entries and marks.
+ * 3. The last transaction deletes the index's remaining rows and the registration. Until then, a server that has not
+ *    been visited can still write rows of the index.
  */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../../Tuple.ts"

@@ -1,6 +1,10 @@
 /**
- * Reads an index. One round trip reads the catalog, the first pending rows and the page, so the cost does not depend on
- * the number of servers. The keys of servers that the index does not cover replace their entries (`reader.ts`).
+ * Implements `find`: validates a query of a secondary index, and reads one page of its entries. If the index covers
+ * every server, that takes one round trip, whatever their number.
+ *
+ * During a backfill or a rolling deployment, the entries of some servers are missing or out of date. `reader.ts`
+ * computes the keys of those servers from their states, and they replace the stored entries in the page. If there are
+ * too many, the query fails with `IndexNotReady` instead of omitting them.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"

@@ -1,4 +1,7 @@
-/** Runs an index function, and validates and packs its result. */
+/**
+ * Computes a server's keys in its secondary indexes, by running the application's index functions on its state. A
+ * function can throw or return anything, so its result is validated, and limited to what one transaction can write.
+ */
 import * as Result from "effect/Result"
 import * as Tuple from "../../../../Tuple.ts"
 import { formatThrownMessage } from "../../../base/diagnostics/formatError.ts"

@@ -2,10 +2,14 @@
  * Completes the entries of an index while it does not cover every server: reads the states of the other servers and
  * computes their keys. Queries and insertions of unique keys both use it.
  *
+ * Suppose that a unique index of emails is added, and its backfill has not reached Ada's server. The entries alone
+ * would show her email as free, and a second server could take it.
+ *
  * Owner: one transaction attempt.
  *
- * 1. The servers that an index does not cover are those with a pending row, and those ahead of the backfill
- *    (`storage.ts`). If there are none, the reader makes one round trip and reads no state.
+ * 1. The servers that an index does not cover are those with a pending row, which says that they still need indexing,
+ *    and those ahead of the backfill (`storage.ts`). If there are none, the reader makes one round trip and reads no
+ *    state.
  * 2. A result is complete, or it contains the holder of a unique key that was asked for. Otherwise the reader fails.
  * 3. The entries of the index's other versions only suggest which servers to read. They count by themselves only for a
  *    server whose keys cannot be computed, so that it does not lose its keys to a newcomer.

@@ -1,9 +1,12 @@
 /**
  * The resumable visit of all servers of a definition, for the backfill or the drop of an index.
  *
- * 1. The stored position passes a server only after its visit has committed, or it has been marked.
- * 2. The position moves only if it is unchanged since its page was read, in the same epoch of the store.
- *    Several processes can therefore scan at the same time.
+ * One transaction cannot visit them all, so the scan goes page by page and stores its position, from which any process
+ * can continue after a crash.
+ *
+ * 1. The stored position passes a server only after its visit has committed, or it has been marked for a later visit.
+ * 2. The position moves only if it is unchanged since its page was read, and the store has lost no commits since
+ *    (`epoch`), which could include the visits. Several processes can therefore scan at the same time.
  */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../../BackendError.ts"

@@ -1,6 +1,10 @@
 /**
  * The stored form of secondary indexes (decision 48). An id identifies one version of an index.
  *
+ * Code with and without an index can run at the same time, so the store also records which servers an index does not
+ * cover. These are its pending rows: the position of its backfill, a mark for each server that a host must visit, and a
+ * row for each server that was skipped because its keys cannot be computed. The catalog lists a definition's indexes.
+ *
  * 1. For each registered index, a server that has a state is indexed, is marked or skipped, or is ahead of the
  *    backfill's position. So an index without pending rows covers every server.
  * 2. A server is indexed if its header names the index. Its entries are then exactly the keys of its state.
@@ -9,8 +13,8 @@
  * 4. A transaction that creates a server has a read conflict on the catalog. Either it sees a new index, or the
  *    backfill of that index sees the server.
  * 5. Of the servers that have the same unique key, the one whose entry has the lowest rank is the owner, and the others
- *    are duplicates. A key that was inserted, or is older than the index, has rank 0. A key that a writer without the
- *    index may have added has the rank of that writer's mark, which is its read version.
+ *    are duplicates. A key that passed the uniqueness check, or is older than the index, has rank 0. A key that a
+ *    writer without the index may have added has the rank of that writer's mark, which is its read version.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"

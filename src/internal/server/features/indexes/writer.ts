@@ -2,6 +2,10 @@
  * Keeps one server's index entries in step with its state. Every transaction that stores a state uses it, and so does
  * the backfill. `storage.ts` has the invariants of the stored rows.
  *
+ * It also enforces unique indexes. If two servers take the same email at once, both find no entry for it. Each has a
+ * read conflict on that key's entries, so only one commits, and the retry of the other is a `UniqueViolation`.
+ * Duplicates can still come from code without the index. Their entries have ranks, and the lowest owns the key.
+ *
  * Owner: one transaction attempt that has a read conflict on the server's header, unless it is the backfill's. The
  * owner stores `indexes` in any header that it writes.
  *
@@ -10,8 +14,8 @@
  * 3. A server that was not indexed may keep a duplicate or an invalid key that it already had. A new index therefore
  *    rejects no message that has nothing to do with it. Any other unique key is an insertion, which is checked against all
  *    servers, whether or not the index covers them.
- * 4. A server is marked for each registered index that this application version lacks. It keeps those
- *    entries as its last known keys.
+ * 4. A server is marked for each registered index that this application version lacks, which asks a host that has it to
+ *    index the server. It keeps those entries as its last known keys.
  * 5. Two insertions in one version of an index conflict on the entries of their key. Insertions in two versions can compute
  *    different keys from the same value, so they always conflict. An insertion needs no other conflict with the servers
  *    that it reads: a concurrent writer that inserts no unique key would have succeeded after it too.

@@ -1,6 +1,9 @@
 /**
  * Implements `Admin.durableActions`: counting and listing durable actions with snapshot reads, and requeuing or
  * removing dead ones.
+ *
+ * Only the first action of a server's outbox, its head, and the actions that have ended are jobs. The others wait as
+ * rows behind the head, so counts and lists combine both.
  */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"

@@ -1,4 +1,7 @@
-/** The declaration of durable actions in a server definition. */
+/**
+ * Implements `DgenServer.durable`, which declares a durable action in a server definition. It validates the options at
+ * once, and says where a misplaced one belongs, because some are set on the action and others on its worker.
+ */
 import * as Schema from "effect/Schema"
 import * as Options from "../../../base/options/options.ts"
 import { findUnknownOption, type OptionPlaces } from "../../../base/options/unknownOptions.ts"

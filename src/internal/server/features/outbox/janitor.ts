@@ -2,6 +2,10 @@
  * The janitor unblocks a definition's outboxes. It handles actions that no deployed version declares, and outbox heads
  * whose jobs were removed or damaged.
  *
+ * A server's durable actions run in order, and only the first, the head, is a job. Suppose that a new version requests
+ * an action with a new tag, and is rolled back. No worker claims that job, so the server's later actions would wait
+ * forever.
+ *
  * Owner: one fiber per worker. Several processes may run a janitor; the repairs are idempotent.
  *
  * 1. Jobs with a tag that this version does not declare are left to a version that does. Such a tag is stalled while it

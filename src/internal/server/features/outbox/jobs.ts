@@ -1,6 +1,7 @@
 /**
- * Maps durable actions to job types: one type per tag, with the options that the action declares. A version of the
- * application that does not declare a tag leaves its jobs to a version that does.
+ * Durable actions run as jobs, which gives them leases and retries. This file makes one job type per tag, with the
+ * options that the action declares. A version of the application that does not declare a tag leaves its jobs to a
+ * version that does.
  */
 import { memoize } from "effect/Function"
 import * as Result from "effect/Result"

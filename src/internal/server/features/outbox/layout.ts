@@ -1,4 +1,7 @@
-/** The tables of the outboxes. `storage.ts` states their invariants. */
+/**
+ * The tables of the outboxes, which keep each server's durable actions in order. The first action, the head, is a job.
+ * The others wait here until it ends. `storage.ts` states the invariants.
+ */
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import { packValue, unpackZeroCopy } from "../../../base/encoding/codec.ts"

@@ -1,4 +1,8 @@
-/** Deletes the durable actions of one server, in any state, without running or promoting any of them. */
+/**
+ * Deletes the durable actions of one server for a purge. They outlive a kill, and their payloads can hold the data that
+ * is to be erased. The first action of the outbox, its head, is a job. The actions that wait behind it are deleted
+ * first, so that none of them starts while the purge takes several transactions.
+ */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../../Tuple.ts"
 import { DeadActions, Requesters } from "../../../jobs/definition/layout.ts"

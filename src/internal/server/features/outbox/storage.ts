@@ -1,6 +1,7 @@
 /**
- * The transactional outbox: the durable actions of each server, in order. The head is stored as a job, and the other
- * actions are stored as rows (`layout.ts`).
+ * The transactional outbox: the durable actions of each server, in order. They commit with the handler's state, so a
+ * crash cannot lose one. The first action, the head, is stored as a job, and the other actions are stored as rows
+ * (`layout.ts`).
  *
  * 1. At most one action per server is an active job: the head. Actions therefore run one at a time in order of sequence
  *    number, which is the commit order of the transactions that requested them.

@@ -1,5 +1,6 @@
 /**
- * Runs a definition's durable actions in this process: one job worker per tag, plus the janitor.
+ * Runs a definition's durable actions in this process: one job worker per tag, plus the janitor, which unblocks an
+ * outbox whose first action no worker can run.
  *
  * Owner: the started server, host or `layerDurable` layer that starts the worker. Servers and hosts with the same
  * handlers share one worker.

@@ -1,4 +1,12 @@
-/** Gives a transaction access to a server's agenda. One that opens an agenda reserves the server, like its other writers. */
+/**
+ * Gives a transaction access to a server's agenda: its timers, its alarm (the time at which it next needs attention)
+ * and its count of idempotency records. A packed agenda is one row. In a split one, each timer has rows of its own.
+ *
+ * Reading an agenda causes no conflict. Opening it adds the read conflict that a change needs: on the row if it is
+ * packed, and otherwise on the fence, a key that is written only when the agenda is packed or deleted. The writers of
+ * different timers then do not conflict. Opening also reserves a place among the server's writers, so that a busy
+ * server does not starve the transaction.
+ */
 import * as Effect from "effect/Effect"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { logWarning } from "../../../base/telemetry/logging.ts"
@@ -44,8 +52,9 @@ const open = (agenda: Agenda): Effect.Effect<Agenda> => {
 }
 
 /**
- * Like `open`, for a change of one timer. An existing id record serves a caller-managed transaction as the fence, because
- * packing and deleting the agenda clear it. The transaction then does not depend on the row, which changes with the alarm.
+ * Like `open`, for a change of one timer. The timer's row in `TimerIds`, if it exists, serves a caller-managed
+ * transaction as the fence, because packing and deleting the agenda clear it. The transaction then does not depend on
+ * the row, which changes with the alarm.
  */
 export const openForTimer = (agenda: Agenda, id: string): Effect.Effect<Agenda> =>
   agenda.tx.isCallerManaged && agenda.isSplit && agenda.row !== DAMAGED

@@ -1,18 +1,23 @@
 /**
- * A server's agenda: its timers, its alarm and the number of its idempotency records. This class hides its two forms:
+ * A server's agenda: its timers, its alarm (the time at which it next needs attention) and the number of its
+ * idempotency records. This class hides its two forms:
  *
- * - *Packed*: everything is in one row (`row.ts`).
+ * - *Packed*: everything is in one row (`row.ts`), so a call that uses it reads and writes few keys.
  * - *Split*: the row keeps only the alarm. Each timer and each count has rows of its own (`storage/timers/storage.ts`), so that
  *   their writers do not conflict.
  *
- * Owner: a transaction attempt, whose operations share it (`access.ts`). It holds only what is stored. The changed row is a
- * typed row in the attempt's buffer, so operations can interleave or be rolled back, and the commit encodes the row once.
+ * A change of form must lose no timer. Suppose that A finds the agenda split and writes a timer's own rows, while B
+ * packs the agenda and commits first. No reader would look for A's timer, so A must conflict (4).
+ *
+ * Owner: a transaction attempt, whose operations share it (`access.ts`). It holds only what is stored. The changed row
+ * stays unencoded in the attempt's buffer, so operations can interleave or be rolled back, and the commit encodes the
+ * row once.
  *
  * 1. The stored row decides the form. A missing row is an empty packed agenda.
- * 2. An agenda is split when its timers do not fit, or for a caller-managed transaction, which cannot wait for a reservation
- *    (`storage/timers/set.ts`, `overtaken.ts`). It is packed again only while it has no timers.
+ * 2. An agenda is split when its timers do not fit, or for a caller-managed transaction, which cannot queue behind the
+ *    row's other writers (`storage/timers/set.ts`, `overtaken.ts`). It is packed again only while it has no timers.
  * 3. Every write of the row has a read conflict on it, and takes place only if something changes.
- * 4. The writers of a split agenda have a read conflict on its fence, which packing and deleting it clear.
+ * 4. The writers of a split agenda have a read conflict on `fenceKey`, which packing and deleting it clear.
  * 5. An operation writes only on the basis of reads during which no other fiber of the transaction has written.
  */
 import * as Effect from "effect/Effect"

@@ -1,7 +1,10 @@
 /**
- * Deletes the expired waiting markers of started servers, and the expired idempotency records that no consumer deletes
- * because the server has terminated or does not run. The definition's alarm index says when. A termination and a deferred
- * call set an alarm, and a slow scan of the servers sets any that is missing.
+ * Deletes expired rows that would otherwise stay forever: the idempotency records of servers that have terminated or do
+ * not run, and the waiting markers of started servers. A waiting marker says that a caller awaits a reply, and a caller
+ * that crashes leaves it behind.
+ *
+ * A server's alarm, its entry in an index by time, says when its next row expires. A termination and a deferred call
+ * set an alarm, and a slow scan of the servers sets any that is missing.
  *
  * Owner: two sweepers per definition and tenant layer. They run in the layer's scope, from the first start of one of the
  * definition's servers.

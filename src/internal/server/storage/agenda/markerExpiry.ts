@@ -1,6 +1,8 @@
 /**
- * The expiry of the waiting markers that crashed callers leave. A marker expires when it is older than the maximum call
- * timeout plus the clock skew. The server's alarm triggers the deletion, so the server need not run.
+ * A waiting marker is the stored key that says that a caller still awaits its reply. This file deletes those that
+ * crashed callers leave, which would otherwise accumulate. A marker expires when it is older than the maximum call
+ * timeout plus the clock skew. The server's alarm, a stored time that background loops act on, triggers the deletion,
+ * so the server need not run.
  *
  * A call sets that alarm when it is deferred, or when it is a priority call and loses its lock. Other calls do not,
  * because the handling of their message clears the marker.

@@ -1,4 +1,10 @@
-/** The row of a server's agenda (`agenda.ts`): a head of fixed length, followed by the packed timers as MessagePack. */
+/**
+ * The encoding of a server's agenda (`agenda.ts`): the row with its alarm (the time at which it next needs attention),
+ * its count of idempotency records and its first few timers. They share a row because the cost of a call grows with the
+ * number of its keys. If the timers do not fit, the agenda is split, and they get rows of their own.
+ *
+ * The row is a head of fixed length, followed by the timers as MessagePack.
+ */
 import * as Result from "effect/Result"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { packValue, unpackZeroCopy } from "../../../base/encoding/codec.ts"
@@ -22,7 +28,7 @@ export interface AgendaRow {
   readonly indexedMillis: number | undefined
   /** The time until which a split agenda that is in use stays split, or 0. */
   readonly splitUntilMillis: number
-  /** The number of open and done idempotency records. */
+  /** The number of idempotency records whose message is in progress or was handled. */
   readonly recordCount: number
   /** In the order in which they fire. */
   readonly timers: ReadonlyArray<StoredTimer>

@@ -1,6 +1,9 @@
 /**
  * Storage of a server's idempotency records, which make a repeated message take effect only once.
  *
+ * For example, a payment commits, its caller times out, and the caller sends it again with the same key. The second
+ * message finds the record and gets the stored reply, and the handler does not run again.
+ *
  * 1. A record is *open* while its message is being handled, and holds that message's id. It is *done* from the commit
  *    that completes the message until it expires, and holds the reply. It is *free* if the message ended without being
  *    handled. A free record counts as absent, but waiting callers read the error from it.
@@ -10,7 +13,7 @@
  *    same key changes nothing.
  * 4. Callers that wait for a result watch the record's key. They are not registered or counted.
  * 5. Expired records are deleted in bounded sweeps, in order of expiry. For a hosted server, its alarm triggers the
- *    sweep.
+ *    sweep. The alarm is a stored wake-up time, which the server's `Agenda` keeps together with the count of records.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"

@@ -1,6 +1,10 @@
 /**
  * Fires due timers by enqueuing their messages, inside a transaction of the consumer or host.
  *
+ * The timers are in the server's agenda: one row, or a row for each timer once the agenda is split. Firing also moves a
+ * hosted server's alarm, the stored time at which its host next looks at it. If another transaction set a timer for
+ * 12:05 while this one moved the alarm to 13:00, that timer would be late, so the two must conflict (5).
+ *
  * 1. The transaction that enqueues a timer's message also deletes the timer or stores its next due time. Each firing is
  *    therefore enqueued exactly once, even if a process crashes.
  * 2. Timers fire in order of due time, and their messages go to the end of the queue. The number per transaction is
@@ -10,9 +14,9 @@
  *    reschedules at most once a minute. The process whose clock is ahead sees a rescheduled timer as due, fires it and
  *    sets it too far ahead again. Without the limit, the two processes would repeat this in a busy loop.
  * 4. A repeating timer whose previous message is unhandled moves to its next due time without a message.
- * 5. In a split agenda, firing conflicts only with timers that are due before the next alarm. Caller-managed transactions
- *    can keep setting those, and use no reservations. After `MAX_CONFLICTS`, firing therefore drops that conflict too, and leaves
- *    the alarm due instead.
+ * 5. In a split agenda, firing conflicts only with timers that are due before the next alarm. Caller-managed
+ *    transactions can keep setting those, and do not wait for the server's other writers. After `MAX_CONFLICTS`, firing
+ *    therefore drops that conflict too, and leaves the alarm due instead.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"

@@ -1,5 +1,7 @@
 /**
- * Tracks the latest message of each repeating timer, so that the timer sends no other while it is unhandled.
+ * Tracks the latest message of each repeating timer, so that the timer sends no other while it is unhandled. Otherwise
+ * a timer that fires every second would add 3,600 messages to a queue that is stuck for an hour. The record holds the
+ * message's queue key, under the timer's generation, which is unique each time a timer is set.
  *
  * 1. A message is unhandled while its queue key exists or the message holds the lock. Nothing has to be updated when a
  *    message is handled, dead-lettered or deleted, so no way of removing a message can stop its timer.

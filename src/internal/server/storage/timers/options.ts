@@ -1,4 +1,7 @@
-/** Parses and validates the options that say when a timer is due. */
+/**
+ * Parses and validates the options that say when a timer is due: `delay`, `at`, `every` or `cron`. The result computes
+ * the due time later, from the time of the transaction that sets the timer.
+ */
 import * as Predicate from "effect/Predicate"
 import * as Record from "effect/Record"
 import * as Result from "effect/Result"

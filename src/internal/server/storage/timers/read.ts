@@ -1,4 +1,8 @@
-/** Reads a server's timers in the order in which they fire, in either form of its agenda. All reads are snapshot reads. */
+/**
+ * Reads a server's timers in the order in which they fire, so that callers need not know how they are stored. A few
+ * small timers are packed into one row, the agenda. Otherwise the agenda is split, and each timer has rows of its own.
+ * All reads are snapshot reads.
+ */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../../Tuple.ts"
 import * as Cursor from "../../../base/encoding/cursor.ts"

@@ -1,10 +1,13 @@
 /**
- * Sets and cancels timers inside a transaction.
+ * Sets and cancels timers inside a transaction, so that a timer commits with the change that needs it. A server's
+ * timers are in its agenda, which is either packed into one row, or split into rows for each timer
+ * (`storage/agenda/agenda.ts`).
  *
  * 1. There is at most one timer per id. Setting an id again deletes the earlier timer and invalidates any of its
  *    messages that are still in the queue. With `ifExists: "ignore"`, both are kept instead.
  * 2. The transaction that sets a timer notifies the server if the new timer is due before the server would otherwise
- *    wake up. For a hosted server, the transaction moves the alarm. For a started server, it changes the watch key.
+ *    wake up. For a hosted server, the transaction moves the alarm, the stored time at which its host next looks at it.
+ *    For a started server, it changes the watch key.
  */
 import * as Effect from "effect/Effect"
 import * as Bytes from "../../../base/encoding/bytes.ts"
@@ -32,7 +35,10 @@ import { type StoredTimer, TimerCount, type TimerIdRecord, TimerIds, Timers } fr
  */
 const MAX_REPEATING_MESSAGE_BYTES = 3_000_000
 
-/** Sets a timer and returns its id. `identity` is that of this setting, which `message` has too. */
+/**
+ * Sets a timer and returns its id. `identity` identifies this call of `setTimer`. It is the id in `message`, and the
+ * timer's default id.
+ */
 export const setTimer = Effect.fnUntracedEager(function*(
   tx: Attempt,
   { definition, keys }: Recipient,

@@ -1,5 +1,7 @@
 /**
- * The tables of a server's timers. Only `TimerMessageKeys` has rows while the agenda is packed (`storage/agenda/agenda.ts`).
+ * The tables of a server's timers. `Timers` orders them by due time, for firing. `TimerIds` has an id record for each,
+ * by which it is replaced or cancelled. A server with a few small timers keeps them in one row instead, its agenda, and
+ * uses only `TimerMessageKeys` until that agenda is split (`storage/agenda/agenda.ts`).
  *
  * 1. `version` is the read version of the transaction that set the timer, and `index` is a user version of that
  *    transaction. Timers with the same due time therefore sort in the order in which they were set, regardless of
@@ -51,7 +53,7 @@ export interface StoredTimer extends TimerPosition {
   readonly id: string
   readonly generation: Uint8Array
   readonly recurrence: TimerRecurrence | undefined
-  /** The message envelope, as encoded when the timer was set. It has the identity of the setting. */
+  /** The message envelope, as encoded when the timer was set. The ids of the timer's messages derive from its id. */
   readonly message: Uint8Array
 }
 

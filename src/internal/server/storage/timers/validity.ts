@@ -1,4 +1,10 @@
-/** Decides whether the message of a timer is still valid (`storage.ts`). */
+/**
+ * Decides whether the queued message of a timer is still valid. Suppose that a timeout fires, and an earlier message in
+ * the queue then cancels the timer. The timeout's message must not be handled.
+ *
+ * Each time a timer is set, it gets a unique generation, which its messages carry. A message is valid while the record
+ * of the timer's id still has that generation. The server's agenda stores these records (`storage/agenda/agenda.ts`).
+ */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../../Tuple.ts"
 import type { Envelope } from "../../../queue/envelope.ts"

@@ -1,6 +1,8 @@
 /**
- * One transaction attempt. Its reads and writes combine the snapshot (`store/transaction/reads/readCache.ts`), the buffered writes (`overlay.ts`),
- * the read conflicts (`readConflicts.ts`) and the limits (`sizeLimits.ts`). Its hooks are in `attemptHooks.ts`.
+ * One run of a transaction's body: the `tx` through which the library reads and writes. It reads from a snapshot and
+ * buffers its writes until the commit, in the same way on every backend. It combines the snapshot
+ * (`store/transaction/reads/readCache.ts`), the buffered writes (`overlay.ts`), the read conflicts (`readConflicts.ts`)
+ * and the limits (`sizeLimits.ts`). Its hooks are in `attemptHooks.ts`.
  *
  * Owner: the retry loop (`retryLoop.ts`) creates one `Attempt` per attempt and discards it afterwards. The body's fiber
  * and any fibers it forks call its methods.
@@ -114,12 +116,20 @@ export class Attempt extends AttemptHooks implements ReadingAttempt {
   /** Gives identities to the work that the running handler, or else the transaction, creates (`identities.ts`). */
   identities: IdentitySource | undefined
   contendedObjects: Map<string, ObjectUse> | undefined
-  /** Whether the attempt has run a handler for a caller. Such attempts use a reservation even before their first conflict. */
+  /**
+   * Whether the attempt has used `callTx`. It then waits for its servers' other writers even before its first conflict.
+   */
   hasTransactionalCalls = false
-  /** Whether the attempt may use speculative reads, and whether it has used one (`store/transaction/reads/speculation.ts`). */
+  /**
+   * Whether the attempt may use predicted values in place of reads, and whether it has used one
+   * (`store/transaction/reads/speculation.ts`).
+   */
   maySpeculate = false
   hasSpeculated = false
-  /** Whether the attempt only finds out what another will read, and may get guesses for an answer (`lookAhead.ts`). */
+  /**
+   * Whether this is a trial run that only finds out which keys to prefetch (`lookAhead.ts`). It never commits, and keys
+   * that are not cached appear to be absent.
+   */
   isLookAhead = false
   /** Whether another process is likely to be watching a written key (`signalKey` in `watch.ts`). */
   isAwaited = false
@@ -142,7 +152,10 @@ export class Attempt extends AttemptHooks implements ReadingAttempt {
   readonly attemptNumber: number
   readonly timeMillis: number
   readonly keyspace: Keyspace
-  /** The epoch of the store's timeline in which the attempt began (`recovery.ts`). */
+  /**
+   * The store's epoch when the attempt began. A new one starts whenever the store may have lost commits
+   * (`recovery.ts`).
+   */
   readonly epoch: number
   /** Absent if the attempt cannot be retried. */
   readonly history: AttemptHistory | undefined

@@ -1,11 +1,12 @@
 /**
- * What other modules attach to a transaction attempt: hooks, local values, and buffers that take part in its savepoints.
- * `attemptOutcome.ts` runs the hooks of a commit.
+ * What other modules attach to a transaction attempt: hooks, local values, and buffers that take part in its
+ * savepoints. A body can run several times, so it leaves effects on the process, such as the delivery of a reply, to a
+ * hook. `attemptOutcome.ts` runs the hooks of a commit.
  */
 
 /**
- * A module that buffers writes outside the overlay. Calling it captures the buffer and returns a function that restores
- * the buffer.
+ * A module that buffers writes itself, instead of passing them to the attempt at once. Calling it captures the buffer
+ * and returns a function that restores the buffer.
  */
 type SavepointParticipant = () => () => void
 

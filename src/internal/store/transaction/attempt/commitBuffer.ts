@@ -1,4 +1,7 @@
-/** Collects items during a transaction attempt and writes them together, just before the commit. */
+/**
+ * Collects items during a transaction attempt and writes them together, just before the commit. Many items can then
+ * share one row, as the replies of a batch to one process do.
+ */
 import type { Attempt } from "./attempt.ts"
 
 /**

@@ -1,5 +1,6 @@
 /**
- * The request that a transaction attempt passes to the driver's `commit`.
+ * The request that a transaction attempt passes to the driver's `commit`: its writes, the ranges that must not have
+ * changed since it read them, and the watches to arm. `Backend.ts` documents the fields.
  *
  * Owner: the attempt. The driver reads the request once.
  */

@@ -1,15 +1,20 @@
 /**
  * Runs a part of a transaction that can be undone on its own, even if other fibers use the same transaction.
  *
+ * It prevents this sequence: a `callTx` creates a savepoint and waits for a read, another fiber of the transaction
+ * writes a key, the call fails, and its rollback also undoes the other fiber's write.
+ *
  * Owner: the calling fiber, which waits for the section's fiber.
  *
  * 1. The caller and all other fibers of its scheduler are paused until the section ends. Everything that the attempt
  *    writes in the meantime therefore belongs to the section, and sections are either nested or disjoint.
- * 2. By default, a section that fails or is interrupted is rolled back before any other fiber continues. Its read conflicts remain.
+ * 2. By default, a section that fails or is interrupted is rolled back before any other fiber continues. Its read
+ *    conflicts remain.
  * 3. The caller continues first, so a timeout around a section that has succeeded does not fire.
- * 4. A fiber that outlives its scheduler's root cannot start a section, because the code that continues after the root
- *    would not be paused.
- * 5. The wait for the section says what it is blocked on, so that a handler's guard allows it (`base/runtime/asyncGuard.ts`).
+ * 4. A fiber that outlives `scheduler.root`, the fiber of the body or handler that forked it, cannot start a section,
+ *    because the code that continues after the root would not be paused.
+ * 5. The wait for the section says what it is blocked on, so that a handler's guard allows it
+ *    (`base/runtime/asyncGuard.ts`).
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"

@@ -1,4 +1,7 @@
-/** Read-your-writes for a range that overlaps the attempt's writes. */
+/**
+ * Lets a range read see its own transaction's writes. The store does not have them before the commit, so this module
+ * merges the stored rows with the _overlay_, the attempt's buffer of sets and clears.
+ */
 import type * as Effect from "effect/Effect"
 import type { KeyValue } from "../../../../Backend.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
@@ -8,7 +11,7 @@ import type { Overlay } from "./overlay.ts"
 
 /**
  * Reads the uncleared parts of a range from the store and applies the overlay's entries, in either direction. Returns
- * `undefined` if the read reaches a versionstamped value.
+ * `undefined` if the read reaches a versionstamped value, whose bytes are known only after the commit.
  */
 export function* readMergedRange(
   overlay: Overlay,

@@ -2,6 +2,9 @@
  * Keeps the fibers of one transaction from interleaving operations that read a row and then write it. Conflicts protect
  * such an operation only from other transactions. A semaphore would deadlock with `callTx`, which can pause its holder.
  *
+ * It prevents this sequence: two fibers add a job with the same id, both read that it does not exist, and both create
+ * it.
+ *
  * Owner: the calling fiber. The operations must validate before they write, because nothing is rolled back.
  */
 import * as Context from "effect/Context"
@@ -37,7 +40,8 @@ export const oneAtATime = <A, E>(
 ): Effect.Effect<A, E, Transaction> =>
   withAttempt((tx, context): Effect.Effect<A, E, Transaction> => {
     const scheduler = Context.get(context, Scheduler.Scheduler)
-    // A fiber with another scheduler is already in an exclusive section. A look-ahead only collects reads.
+    // A fiber with another scheduler is already in an exclusive section. A look-ahead is a trial run that never
+    // commits.
     if (!(scheduler instanceof CountingScheduler) || tx.isLookAhead) return operation
     const section = exclusiveSection(tx, scheduler, context as Context.Context<Transaction>, operation, "keep")
     if (!tx.keyspace.backend.isRemote) return section

@@ -9,7 +9,8 @@
  * 3. `cleared` is sorted and disjoint. `mutations()` returns the range clears before all entries.
  * 4. From the first savepoint on, every write is recorded in an undo log. A savepoint is a position in that log, so
  *    savepoints can be nested.
- * 5. A typed row is an entry like any other, so reads, clears and rollbacks apply to it. It is encoded at most once.
+ * 5. A `TypedRow`, a write whose value is not encoded yet, is an entry like any other, so reads, clears and rollbacks
+ *    apply to it. It is encoded at most once.
  */
 import type { Mutation } from "../../../../Backend.ts"
 import { countBefore } from "../../../base/collections/binarySearch.ts"

@@ -1,4 +1,7 @@
-/** The keys and ranges on which an attempt's commit depends. Each counts once towards the attempt's size. */
+/**
+ * Collects the keys and ranges that an attempt has read. The store rejects the commit if another transaction has
+ * written one of them since the attempt's snapshot. Each counts once towards the size limit of a transaction.
+ */
 import type { KeyRange, KeyValue } from "../../../../Backend.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import type { RangeRead } from "../reads/reads.ts"

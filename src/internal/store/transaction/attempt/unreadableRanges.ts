@@ -1,4 +1,8 @@
-/** The keys that an attempt cannot read, because one of its versionstamped keys may resolve to them. */
+/**
+ * The keys that an attempt cannot read, because one of its versionstamped keys may resolve to them. The store fills in
+ * ten bytes of such a key at the commit. Until then, a read of any key that it could become has no known answer, and
+ * fails with `AccessedUnreadable`.
+ */
 import type { Mutation } from "../../../../Backend.ts"
 import * as BackendError from "../../../../BackendError.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"

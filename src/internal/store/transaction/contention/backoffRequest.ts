@@ -1,16 +1,21 @@
 /**
- * Lets a starving transaction ask the writers in other processes to back off, through the backoff keys of its objects
- * (decision 49).
+ * Lets a transaction that _starves_, because it keeps losing conflicts, ask the writers in other processes to wait for
+ * a moment (decision 49). It writes the request to the _backoff key_ of each _object_ (a server) that it uses.
  *
- * Owner: a reservation owns its `Requester` (`reservation.ts`). The tenant layer's wait list of an object holds its `backoff`.
+ * It prevents this sequence: a transaction reads a server and needs 100 ms to commit, the server's busy host commits a
+ * batch every 10 ms, and so every attempt of the transaction conflicts.
  *
- * 1. A transaction's ticket is the version of the store when it first looks for a request after its reservation is granted.
- *    A transaction with an older ticket ignores a request, and replaces it if it starves. All others back off.
+ * Owner: a _reservation_, the transaction's place among the writers in its own process, owns its `Requester`
+ * (`reservation.ts`). The tenant layer's wait list of an object holds its `backoff`.
+ *
+ * 1. A transaction's ticket is the version of the store when it first looks for a request after its reservation is
+ *    granted. A transaction with an older ticket ignores a request, and replaces it if it starves. All others back off.
  * 2. Every writer of an object reads the backoff key with a conflict, so a request also stops the attempts in flight.
- * 3. A process backs off once for a request, from the time at which one of its transactions finds it. It does not back off for its own.
+ * 3. A process backs off once for a request, from the time at which one of its transactions finds it. It does not back
+ *    off for its own.
  * 4. A commit clears a request whose backoff has ended in its process. Until then, the requester does not renew it.
  * 5. A request is first written with a read conflict, so that it replaces no older one unseen. After a failure it is
- *    written blindly, because the requests of a slow process would otherwise always lose to those of faster ones.
+ *    written without one, because the requests of a slow process would otherwise always lose to those of faster ones.
  */
 import type * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -22,7 +27,7 @@ import { isManualClock } from "../../../base/scheduling/scheduler.ts"
 import { monotonicMillis } from "../../../base/time/clock.ts"
 import type { Attempt, Keyspace, ObjectUse } from "../attempt/attempt.ts"
 
-/** The calls that wait during a backoff have five seconds by default. */
+/** Below the default timeout of five seconds, so that the calls that wait during a backoff can still succeed. */
 const MAX_BACKOFF_MILLIS = 3_000
 
 const NUMBER_BYTES = 8

@@ -1,27 +1,33 @@
 /**
  * Lets transactions reserve the objects that they contend for, which are servers. Those of one process wait in lists,
- * and those of different processes ask each other to back off. Only progress depends on this, because the store validates every
- * commit (decision 49).
+ * and those of different processes ask each other to back off. Only progress depends on this, because the store
+ * validates every commit (decision 49).
+ *
+ * It prevents this sequence: a hundred transactions read the same server, one commits, and the other 99 conflict. They
+ * all run again, and 98 conflict.
  *
  * Owner: one transaction of the retry loop, which closes its reservation when it ends.
  *
- * 1. Each object has a wait list, which is shared by the tenant layer. A reservation is _granted_ when no earlier entry of
- *    any of its lists conflicts with it. Readers do not conflict with each other.
- * 2. A transaction joins all of its lists at once, and waits only between two attempts. Waiting therefore cannot deadlock.
- * 3. A first attempt runs without waiting, and joins when it is about to commit. If its reservation is not granted, it has probably
- *    read a value that is about to change, so it is repeated without asking the store. So is one that began before the
- *    latest commit of one of its objects, or while one is busy. An in-process store has no such values, because its
- *    commits are visible at once. There, an attempt needs the grant only after a conflict.
+ * 1. Each object has a wait list, which is shared by the tenant layer. A reservation is _granted_ when no earlier entry
+ *    of any of its lists conflicts with it. Readers do not conflict with each other.
+ * 2. A transaction joins all of its lists at once, and waits only between two attempts. Waiting therefore cannot
+ *    deadlock.
+ * 3. A first attempt runs without waiting, and joins when it is about to commit. If its reservation is not granted, it
+ *    has probably read a value that is about to change, so it is repeated without asking the store. So is one that
+ *    began before the latest commit of one of its objects, or while one is busy (`BUSY_MILLIS`). An in-process store
+ *    has no such values, because its commits are visible at once. There, an attempt needs the grant only after a
+ *    conflict.
  * 4. A transaction keeps its position until its writes are visible. If the store rejects it, the cause is elsewhere, so
- *    later transactions wait behind it. One that still conflicts alone after `MAX_CONFLICTS_IN_FRONT` goes to the back and
- *    stays alone, because its own keys are the likely cause.
+ *    later transactions wait behind it. One that still conflicts alone after `MAX_CONFLICTS_IN_FRONT` goes to the back
+ *    and stays alone, because its own keys are the likely cause.
  * 5. After a conflict, the object's next transaction keeps its position until it is durable. Where commits are visible
  *    earlier, the store would otherwise reject all the transactions behind it again.
- * 6. A transaction that keeps conflicting asks the other processes to back off (`backoffRequest.ts`). An attempt that finds such a
- *    request is deferred, and its transaction backs off once it has the grant.
- * 7. A grant that lasts longer than `MAX_GRANT_MILLIS` ends, so a transaction that waits for something else blocks no other.
- * 8. A transaction that has waited shares its grant with those that wait for nothing else (`sharedCommit.ts`). They keep
- *    their positions, and get no grant of their own until that commit ends.
+ * 6. A transaction that keeps conflicting asks the other processes to back off (`backoffRequest.ts`). An attempt that
+ *    finds such a request is deferred, and its transaction backs off once it has the grant.
+ * 7. A grant that lasts longer than `MAX_GRANT_MILLIS` ends, so a transaction that waits for something else blocks no
+ *    other.
+ * 8. A transaction that has waited commits together with those that wait only for it or for each other
+ *    (`sharedCommit.ts`). These _members_ keep their positions, and get no grant of their own until that commit ends.
  * 9. The transactions on busy objects that have recently had a conflict also join one common list. The process then
  *    alternates with the other processes as a whole, in one commit instead of many small ones that mostly conflict.
  */
@@ -74,6 +80,7 @@ interface WaitList {
   conflicts: number
   /** The value of `admissions` at the latest conflict. */
   admissionsAtConflict: number
+  /** The monotonic time at which the delay after the latest conflict ends, or `-Infinity` if there has been none. */
   resumeMillis: number
   /** The wall-clock time before which first attempts are repeated. */
   busyMillis: number
@@ -106,13 +113,14 @@ export class Reservation implements Candidate {
   /** The objects of all attempts so far. */
   readonly #objects = new Map<string, ObjectUse & { readonly list: WaitList }>()
   #hasJoined = false
-  /** The start of the current grant. */
+  /** The start of the current grant. It is `Infinity` while no time counts towards `MAX_GRANT_MILLIS`. */
   #grantedMillis = Infinity
   /** The sequence number of the latest attempt, if it was sent to the store. */
   #admission: number | undefined
   #conflicts = 0
   #attemptMillis = 0
   #wake: (() => void) | undefined
+  /** Whether a shared commit has chosen this transaction, which then gets no grant of its own (invariant 8). */
   #isCandidate = false
   /** The driver of the next attempt, if that is part of a shared commit. */
   #member: Member | undefined

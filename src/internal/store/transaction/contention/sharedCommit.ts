@@ -1,16 +1,21 @@
 /**
- * Runs the attempts of several transactions one after the other on one snapshot, and commits them together
- * (decision 49). Each member keeps its own attempt and retry loop. Only its driver differs: it reads the writes of the
- * earlier members, and its commit adds its request to the shared one.
+ * Runs the attempts of several transactions one after the other on one snapshot, and commits them together (decision
+ * 49). They change the same servers, so they would otherwise need one commit after the other. Each of these _members_
+ * keeps its own attempt and retry loop. Only its driver differs: it reads the writes of the earlier members, and its
+ * commit adds its request to the shared one.
+ *
+ * Invariant 2 prevents this sequence: one member empties an account, the next fails because the account is empty and
+ * tells its caller, and the shared commit then conflicts, so the account was never empty.
  *
  * Owner: a fiber of its own, which ends with the commit. Interrupting a member therefore affects no other.
  *
  * 1. One member runs at a time, and its writes are added completely or not at all.
  * 2. The shared commit has the read conflicts of all accepted members, also of those that failed or wrote nothing. No
  *    member gets a result before that commit has one.
- * 3. The members share a versionstamp. Each continues the user versions of the previous one, which keeps the library's
- *    keys distinct and in order. Nothing does that for a versionstamped value or for a key of the application, so such a
- *    write is refused. So is a read or a clear of a range in which an earlier member's versionstamped key can lie.
+ * 3. The members share a versionstamp. Each continues the user versions (the counter that follows a versionstamp) of
+ *    the previous one, which keeps the library's keys distinct and in order. Nothing does that for a versionstamped
+ *    value or for a key of the application, so such a write is refused. So is a read or a clear of a range in which an
+ *    earlier member's versionstamped key can lie.
  * 4. A watch is refused, because it would miss the writes of the later members.
  * 5. A member that is refused, is slow or fails its attempt adds nothing, and must run alone. So must all members after
  *    an error that one of them may have caused.
@@ -46,7 +51,7 @@ export const NOT_GRANTED = backendError("Conflict", "another transaction of this
 
 const REFUSED = Effect.fail(NOT_GRANTED)
 
-/** A transaction that waits for its reservation to be granted. */
+/** A transaction that waits behind other writers of its servers (`reservation.ts`). */
 export interface Candidate {
   /** Its latest attempt, whose reads are prefetched. */
   readonly latest: Attempt

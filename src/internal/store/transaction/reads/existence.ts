@@ -1,11 +1,12 @@
 /**
- * Reads that depend only on whether a row exists, and so do not conflict with the transactions that change it.
+ * Reads that depend only on whether a row exists, and so do not conflict with the transactions that change it. For
+ * example, an `add` that is ignored because its job exists need not run again when a worker claims that job.
  *
  * 1. A read that finds no row conflicts with any write of it. A read that finds one conflicts only with a write of its
  *    _removal key_. That key is never stored, so it costs nothing until the row is removed.
  * 2. A row that is read in this way is one of the library's, and is removed only with `removeRow` or with its tenant.
- * 3. Removal keys have a keyspace that no read covers. SQLite would forgive another process's write of a key that it has
- *    read, if the value is still the same.
+ * 3. Removal keys have a prefix that no read covers. If an attempt has read a key that another process then writes, the
+ *    SQLite backend reports a conflict only if the value differs. That of a removal key never does.
  * 4. A caller-managed transaction compares values instead of finding writes, so its COMMIT checks that the row is still
  *    there (`userTransaction/callReader.ts`).
  */

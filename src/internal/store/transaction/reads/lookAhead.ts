@@ -1,13 +1,16 @@
 /**
- * A look-ahead finds out which reads some work will need, and fetches them in one round trip. It runs the work
- * in an attempt of its own, in which every key that the real attempt has not read yet appears to be absent.
+ * A look-ahead finds out which reads some work will need, and fetches them in one round trip. It runs the work in an
+ * attempt of its own, in which every key that the real attempt has not read yet appears to be absent. Each such answer
+ * is a _guess_, and the keys that were guessed are the ones to fetch. On a remote store, a batch of 100 messages that
+ * each read one key would otherwise take 100 round trips.
  *
  * Owner: the real attempt, whose reads wait for the look-ahead, and which interrupts it when it ends.
  *
- * 1. The only effect of a look-ahead is that the real attempt's cache holds more of its snapshot. The real attempt never
- *    sees a guess, so a wrong one costs only time.
- * 2. The look-ahead's attempt never commits and runs no hook but `onEnd`. Its context has no logger, tracer or span, and
- *    a metric registry of its own. Code that changes the state of the process outside a hook must check `isLookAhead`.
+ * 1. The only effect of a look-ahead is that the real attempt's cache holds more of its snapshot. The real attempt
+ *    never sees a guess, so a wrong one costs only time.
+ * 2. The look-ahead's attempt never commits and runs no hook but `onEnd`. Its context has no logger, tracer or span,
+ *    and a metric registry of its own. Code that changes the state of the process outside a hook must check
+ *    `isLookAhead`.
  * 3. The work never waits for the store. What it asks for is bounded, because a guess can make it ask for anything.
  * 4. A read that depends on the value of another needs another look-ahead. After `MAX_LOOK_AHEADS`, or after one that
  *    was aborted, the attempt reads one key after the other.

@@ -1,4 +1,8 @@
-/** Counts an attempt's reads in flight, and turns the failure of one into the failure of the attempt. */
+/**
+ * Counts an attempt's reads in flight, and turns the failure of one into the failure of the attempt. The count tells a
+ * body that waits for the store from one that waits for something else. The failure is kept in the attempt, so that a
+ * body cannot catch it and commit anyway.
+ */
 import type * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../../BackendError.ts"

@@ -1,5 +1,6 @@
 /**
- * The reads of one attempt's snapshot. The snapshot never changes, so nothing is read from the store twice.
+ * Caches what one transaction attempt has read, to save round trips. The snapshot never changes, so nothing is read
+ * from the store twice.
  *
  * Owner: the attempt, which closes the cache when it ends.
  *
@@ -8,8 +9,8 @@
  *    `#spans` holds those parts. None contains another, so they are in the order of both of their ends.
  * 3. Identical reads in flight share one fiber, as do the reads of one `fetchAll`. It belongs to none of the readers,
  *    because a reader can be interrupted or paused (`exclusiveSection.ts`) while another one waits.
- * 4. The cache is emptied when it exceeds `MAX_BYTES`. After the time limit of a transaction it answers nothing, so that
- *    the store ends a body that keeps reading the same key.
+ * 4. The cache is emptied when it exceeds `MAX_BYTES`. After the time limit of a transaction it answers nothing, so
+ *    that the store ends a body that keeps reading the same key.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"

@@ -1,4 +1,4 @@
-/** Reads as values, so that a transaction can send several together. */
+/** Describes reads as plain data, so that a transaction can collect several and prefetch them in one round trip. */
 import type { KeyRange, KeyValue } from "../../../../Backend.ts"
 
 export interface RangeRead extends KeyRange {

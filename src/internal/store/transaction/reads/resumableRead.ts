@@ -1,10 +1,12 @@
 /**
- * Reads a range that can take too long to transfer and decode in one attempt.
+ * Reads a range that can take too long to transfer and decode in one attempt. A retry continues after the last page
+ * that has arrived. Otherwise a large state on a slow link would exceed the time limit, be read again from its start,
+ * and never load.
  *
  * Owner: a transaction owns the progress of its reads, and passes it from one attempt to the next.
  *
- * 1. A retry uses earlier pages and results only if the epoch and the reader's identity are the same. The caller
- *    guarantees that the range then has the same rows.
+ * 1. A retry uses earlier pages and results only if `reader.identity` is the same, and so is `tx.epoch`, which a
+ *    restore or a failover changes. The caller guarantees that the range then has the same rows.
  * 2. The size of a row is not known before it arrives. A page has at most twice as many rows as the one before, and
  *    only as many as fit in `PAGE_BYTES` if they are alike. On a remote store each attempt begins with `MIN_ROWS`, and
  *    so does any attempt after one that has read nothing.

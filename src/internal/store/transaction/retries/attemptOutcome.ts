@@ -1,14 +1,16 @@
 /**
- * Ends one attempt of the retry loop: commits it, confirms the reads of a failed body, or recovers the result of an
- * earlier attempt.
+ * Ends one attempt of the retry loop, and runs its hooks. If the body has succeeded, the attempt commits. If it has
+ * failed, the failure is returned once the data that caused it is durable. If the response to an earlier commit was
+ * lost, the _commit marker_, a key that was part of that commit, shows whether it was applied. Its result is then
+ * returned, so that the body does not take effect twice.
  *
  * 1. An attempt with a store failure commits nothing, even if the body caught the failure.
  * 2. `onPreCommitted` hooks run once, when the writes become visible to later transactions of this process. `onCommit`
  *    hooks run once, when the commit is durable. A read-only attempt also commits, so the data it read is durable when
  *    it succeeds. A hook that throws is reported as an internal error, and affects neither the other hooks nor the
  *    transaction.
- * 3. On stores where a commit result can be unknown, every attempt after the first commit reads the commit marker before
- *    it runs the body (`commitMarkers.ts`). If an earlier attempt was applied, its watches fire, because the
+ * 3. On stores where a commit result can be unknown, every attempt after the first commit reads the commit marker
+ *    before it runs the body (`commitMarkers.ts`). If an earlier attempt was applied, its watches fire, because the
  *    driver has discarded them.
  */
 import * as Cause from "effect/Cause"

@@ -1,5 +1,10 @@
 /**
- * Commit markers make transactions idempotent on stores where the result of a commit can be unknown.
+ * Commit markers make transactions idempotent on stores where the result of a commit can be unknown. A _marker_ is a
+ * key to which a commit writes the id of its attempt, together with its other writes.
+ *
+ * It prevents this sequence: the store applies a deposit, the connection breaks before the response arrives, and the
+ * retry deposits again. The retry instead finds the first attempt's id in the marker, and returns that attempt's
+ * result.
  *
  * Owner: each tenant layer owns a pool of markers. A transaction owns one marker from its first attempt until it ends.
  *
@@ -14,12 +19,13 @@
  *    writes the marker even if it is read-only or its body fails. The delayed commit then conflicts, so a
  *    transaction that was reported as not applied is never applied later.
  * 4. A marker that is older than `MARKER_REFRESH_MILLIS` is recreated before its next use. This interval is much
- *    shorter than the time after which a marker expires. A marker of an earlier epoch is also recreated, because the store
- *    may have lost it. The markers of a layer with roles do not age, so that its polls cause no commit.
- * 5. If a transaction ends with an unknown commit result, its marker is deleted before another transaction gets a marker.
- *    The delayed commit has then been applied or will conflict, so it cannot follow a transaction that has found it
- *    missing. The marker is never reused, so a delayed deletion is harmless. The deletion does not wait for the layer's
- *    recovery, because the recovery's own transactions wait for the deletion.
+ *    shorter than the time after which a marker expires. A marker from before a restore or a failover (an earlier
+ *    _epoch_) is also recreated, because the store may have lost it. The markers of a layer that sends heartbeats
+ *    (`hasRoles`) do not age, so that its polls cause no commit.
+ * 5. If a transaction ends with an unknown commit result, its marker is deleted before another transaction gets a
+ *    marker. The delayed commit has then been applied or will conflict, so it cannot follow a transaction that has
+ *    found it missing. The marker is never reused, so a delayed deletion is harmless. The deletion does not wait for
+ *    the layer's recovery, because the recovery's own transactions wait for the deletion.
  * 6. If an interrupted transaction leaves a write in flight, that commit ends before another transaction gets a marker.
  *    A deletion would not stop it, because it may not have its read version yet. The commit itself waits only for the
  *    store and for transactions that have their markers.
@@ -51,6 +57,7 @@ const MAX_DELETIONS = 1_000
 /** A commit marker: one key under the tenant layer's process prefix. */
 export class CommitMarker {
   readonly key: Uint8Array
+  /** The time at which the marker was created in the store, or `-Infinity` before that. */
   writtenMillis = -Infinity
   /** The epoch in which the marker was created. The store may have lost a marker of an earlier epoch. */
   epoch = 0
@@ -70,7 +77,7 @@ export class CommitMarker {
     tx.addReadConflict(Bytes.singleKeyRange(this.key))
     if (!tx.isIdempotent || this.hasUnknownCommit) tx.set(this.key, tx.attemptId)
     this.onUnknownResult.push(...tx.onUnknownResult)
-    // A retry reads the marker.
+    // A retry reads the marker, so it belongs to the reads that are prefetched for that retry.
     tx.reads.log.push(this.key)
   }
 

@@ -4,9 +4,11 @@
  *
  * Owner: the calling fiber.
  *
- * 1. A transaction takes a slot on the store (`storeLoad.ts`) and then a commit marker (`commitMarkers.ts`). It keeps
- *    both across its attempts, unless it gives way and exchanges the slot, and releases them on every exit path.
- * 2. Each attempt first waits for a time slice (`base/scheduling/scheduler.ts`).
+ * 1. A transaction takes a _slot_, which limits the concurrency on the store (`storeLoad.ts`), and then a _commit
+ *    marker_, the key that shows whether a commit without a response was applied (`commitMarkers.ts`). It keeps both
+ *    across its attempts, and releases them on every exit path. Only a request that keeps conflicting _gives way_: it
+ *    leaves its slot to the waiting requests, and takes one of the class `retry`.
+ * 2. Each attempt first waits for its share of the CPU (`base/scheduling/scheduler.ts`).
  */
 import * as Cause from "effect/Cause"
 import type * as Context from "effect/Context"
@@ -173,7 +175,10 @@ const retryLoop = Effect.fnUntraced(function*<A, E>(
 const mustGiveWay = <A, E>({ attempts, slot, unknownCommitError }: TransactionState<A, E>): boolean =>
   attempts >= ATTEMPTS_BEFORE_GIVING_WAY && unknownCommitError === undefined && slot?.blocksRequests === true
 
-/** The request counts as waiting again. Without room for that, it keeps its slot, because a retry is never rejected. */
+/**
+ * The request counts as waiting again. If the memory limit of waiting requests does not allow that, it keeps its slot,
+ * because a retry is never rejected.
+ */
 const giveWay = (slot: StoreSlot, waitingRequests: WaitingRequests | undefined) =>
   withFinalizer((setFinalizer, { context }): Effect.Effect<void, BackendError> => {
     const endWait = waitingRequests?.begin(context)

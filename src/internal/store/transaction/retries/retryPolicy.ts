@@ -3,13 +3,15 @@
  *
  * 1. A transaction gives up on an error that is not retryable, or when it has spent `RETRY_BUDGET_MILLIS` or
  *    `MAX_ATTEMPTS`. The option `maxAttempts` also ends it, unless a commit has had an unknown result.
- * 2. If it gives up after such a commit, it fails with that commit's error, even if a later attempt found the commit not
- *    applied. The commit can still arrive until the commit marker is written.
- * 3. An attempt is deferred if its reservation is not granted (`reservation.ts`), or if its shared commit (`sharedCommit.ts`)
- *    refuses it or conflicts. Its own keys may not be the cause, so it counts neither for `maxAttempts` nor for `onRetry`.
- *    Waiting for a reservation does not spend the budget, unless the transaction itself backs off.
- * 4. An attempt can run out of time because the store or the process has stalled, or because it does too much. A transaction
- *    with `hasFixedSize` gives up once such attempts have made `MAX_LOST_OPERATIONS`, so only a small one is retried for long.
+ * 2. If it gives up after such a commit, it fails with that commit's error, even if a later attempt found the commit
+ *    not applied. The commit can still arrive until the commit marker is written.
+ * 3. An attempt is _deferred_ if it must wait for another writer of the same server (`reservation.ts`), or if its
+ *    shared commit (`sharedCommit.ts`) refuses it or conflicts. Its own keys may not be the cause, so it counts neither
+ *    for `maxAttempts` nor for `onRetry`. Waiting for a reservation does not spend the budget, unless the transaction
+ *    itself backs off.
+ * 4. An attempt can run out of time because the store or the process has stalled, or because it does too much. A
+ *    transaction with `hasFixedSize` gives up once such attempts have wasted `MAX_LOST_OPERATIONS` reads and writes, so
+ *    only a small one is retried for long.
  */
 import * as Effect from "effect/Effect"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../../Backend.ts"
@@ -45,7 +47,10 @@ const IMMEDIATE_RETRIES = 16
 const BASE_BACKOFF_MILLIS = 1
 const MAX_BACKOFF_MILLIS = 200
 
-/** An import reaches this number in one attempt. The batches that the guide recommends get a further one after a stall. */
+/**
+ * The reads and writes that timed-out attempts may waste (invariant 4). A whole import in one transaction reaches this
+ * number in one attempt. A batch of the size that the guide recommends does not, and is retried after a stall.
+ */
 const MAX_LOST_OPERATIONS = 10_000
 
 export type RetryDecision =
@@ -64,7 +69,8 @@ export const decideRetry = <A, E>(state: TransactionState<A, E>, attempt: Failed
   if (state.lostOperations >= MAX_LOST_OPERATIONS) return giveUp(state, error)
   if (isDeferred) state.deferrals++
   else if (hasSpeculated && !error.isMaybeCommitted) {
-    // A wrong prediction must cause no visible error, so this attempt does not count.
+    // The attempt has used a predicted value (`speculation.ts`). A wrong prediction must cause no visible error, so
+    // this attempt does not count.
     state.attempts--
     return { _tag: "RetryAfter", delay: Effect.void }
   }
@@ -86,7 +92,7 @@ export const decideRetry = <A, E>(state: TransactionState<A, E>, attempt: Failed
   return { _tag: "RetryAfter", delay: backOff(state, error) }
 }
 
-/** A snapshot can also become too old at once, through another transaction. */
+/** The duration is checked too, because another transaction's range clear can cause `TransactionTooOld` at once. */
 const hasOutgrownTimeLimit = <A, E>(state: TransactionState<A, E>, error: BackendError): boolean =>
   state.options.hasFixedSize === true && error.reason._tag === "TransactionTooOld" &&
   attemptMillis(state) >= TRANSACTION_LIMIT_MILLIS

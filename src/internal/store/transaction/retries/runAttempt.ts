@@ -1,13 +1,18 @@
 /**
- * Runs one attempt of a transaction: begins it, runs the body and commits.
+ * Runs one attempt of a transaction: begins it, runs the body and commits. `retryPolicy.ts` decides what follows a
+ * failure.
+ *
+ * Invariant 1 prevents this sequence: a caller times out during the commit, the store applies it, and the hooks that
+ * deliver its replies never run.
  *
  * Owner: the calling fiber owns its attempt. The driver's transaction is closed on every exit path.
  *
  * 1. A commit that has started runs to its end, and runs the hooks if it was applied. If the calling fiber is
  *    interrupted, it waits for that only briefly (`storeWaits.ts`), and the commit then owns the attempt.
- * 2. After a change of the store or a removal of the tenant, an attempt starts only when its tenant layer has recovered
+ * 2. After a restore, a failover or a removal of the tenant, an attempt starts only when its tenant layer has recovered
  *    (`recovery.ts`).
- * 3. An attempt that writes and uses contended objects commits only if its reservation is granted (`reservation.ts`).
+ * 3. An attempt that writes and uses contended servers commits only if its _reservation_ is granted, that is, if no
+ *    other transaction of this process must go first (`reservation.ts`).
  * 4. A `TestClock` does not move while attempts are in progress (`base/time/testTime.ts`).
  */
 import * as Cause from "effect/Cause"

@@ -1,4 +1,8 @@
-/** What a transaction keeps from one attempt to the next, and the ids of its attempts. */
+/**
+ * The options of a transaction, the ids of its attempts, and what it keeps from one attempt to the next. An `Attempt`
+ * is discarded when it fails, so the retry loop and its policy keep here what must outlast it, such as the time spent
+ * and whether a commit may have been applied.
+ */
 import * as Clock from "effect/Clock"
 import type * as Effect from "effect/Effect"
 import type * as Fiber from "effect/Fiber"
@@ -19,7 +23,7 @@ import type { CommitMarker, CommitMarkerPool } from "./commitMarkers.ts"
 
 /** The part of a tenant layer's `Recovery` that transactions wait for. */
 export interface RecoveryGate {
-  /** Whether the store has changed since the last recovery. */
+  /** Whether the store may have lost commits, as in a restore, since the last recovery. */
   readonly isPending: boolean
   /** The error of a layer that has stopped because its tenant is gone or has another format. */
   readonly finalError: BackendError | undefined
@@ -30,7 +34,10 @@ export interface RecoveryGate {
   recordUnknown(attemptId: Uint8Array): void
 }
 
-/** A keyspace with its commit markers. The markers are `undefined` if commit results are always known. */
+/**
+ * A keyspace with its commit markers, the keys that show whether a commit without a response was applied. The markers
+ * are `undefined` if commit results are always known.
+ */
 export interface TransactionTarget extends Keyspace {
   readonly commitMarkers: CommitMarkerPool | undefined
   /** Absent for the transactions that need not wait for a recovery. */

@@ -1,5 +1,10 @@
 /**
- * Runs a declared mutation for the CLI or the dashboard, and records it in the audit trail.
+ * Runs a mutation (an admin operation that changes the store) for the CLI or the dashboard, and records it in the audit
+ * trail, the tenant's list of who has changed what. It also records denials: mutations that the dashboard's `authorize`
+ * has refused.
+ *
+ * The record is written first. Otherwise `jobs.removeAll` could commit some of its batches, its process could crash,
+ * and jobs would be gone without a trace of who removed them.
  *
  * Owner: the calling fiber.
  *
@@ -104,7 +109,7 @@ const withoutRejectedInput = (record: Trail.AuditRecord, error: Failure): Trail.
     if (error instanceof RefusedByTarget || error.option === "payload") return record
     return Trail.keepInput(record, error.option === "tag" ? ["definition", "tuid"] : [])
   }
-  // A cast needs the manifest before it looks its server up.
+  // A cast is refused for a missing manifest before its server is looked up, so only the definition is known to exist.
   if (error instanceof OperationRefused && record.operation === "servers.cast") {
     return Trail.keepInput(record, ["definition"])
   }
@@ -180,8 +185,9 @@ const takeDenialQuota = Effect.fnUntraced(function*(tx: Attempt, { user = "" }: 
 })
 
 /**
- * Returns whether a target names a server, a job or an execution that is not stored. The reads cause no conflict, so
- * that a busy target cannot starve a denial's record. An erasure makes the append retry instead.
+ * Returns whether a target names a server, a job or an execution that is not stored. These are snapshot reads, or each
+ * message of a busy server would make the denial's transaction retry. A concurrent erasure of the id still causes a
+ * retry, through `Trail.restartAppends`.
  */
 const isMissing = Effect.fnUntraced(function*(tx: Attempt, { definition, job, tuid, workflow }: Partial<Target>) {
   if (tuid !== undefined) return !(yield* isServerStored(tx, { name: definition!, tuid }))

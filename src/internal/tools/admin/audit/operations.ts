@@ -1,4 +1,8 @@
-/** Admin operations on the audit trail, which `auditedMutation.ts` writes. */
+/**
+ * Admin operations on the audit trail, the record of who has changed what through the CLI or the dashboard
+ * (`auditedMutation.ts` writes it). They list it, set its retention, and erase an id from it, because an id can be
+ * personal data.
+ */
 import type * as DateTime from "effect/DateTime"
 import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
@@ -127,7 +131,10 @@ const subjectOf = (input: AuditRow["input"]): Subject | Operation.NamedJob => {
   return name === undefined ? { _tag: "Definition", definition } : { _tag: "Projection", definition, name }
 }
 
-/** The rest of the record stays visible, so that a reviewer does not take a filtered trail for the whole. */
+/**
+ * Hides the input of a record if it names an object that the viewer may not read. The rest of the record stays visible,
+ * so that a reviewer does not take a filtered trail for the whole.
+ */
 const withoutDeniedInput = (row: AuditRow, mayRead: Operation.MayRead): Effect.Effect<AuditRow> =>
   Effect.map(mayRead(subjectOf(row.input)), (isVisible) => isVisible ? row : { ...row, input: {}, isRedacted: true })
 
@@ -155,7 +162,8 @@ const erase = ({ id }: { readonly id: string }) => {
     return { items: numbers, cursor: page.cursor }
   })
   const erased = collect<number, never>((_, cursor) => runTransaction((tx) => erasePage(tx, cursor)), {})
-  // A denial that has still seen the id's object could otherwise commit after the scan.
+  // Make the appends in progress retry. Otherwise the record of a denied mutation, prepared while the id's object still
+  // existed, could commit after the scan and store the id again.
   const restart = runTransaction((tx) => Effect.sync(() => Trail.restartAppends(tx)))
   return restart.pipe(Effect.andThen(erased), Effect.map(({ items }) => items.length))
 }

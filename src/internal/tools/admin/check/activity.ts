@@ -1,4 +1,7 @@
-/** Checks that every roll-up belongs to an hour that is listed, and will therefore be deleted. */
+/**
+ * The part of `Admin.tenants.check` for roll-ups, the rows that sum up a tenant's activity for its charts. Old roll-ups
+ * are deleted by the hour, following the list in `Hours`, so the rows of an unlisted hour would stay forever.
+ */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../../Tuple.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"

@@ -1,4 +1,7 @@
-/** The rule of the audit trail: a purge finds each record that names a server. */
+/**
+ * The rule of `Admin.tenants.check` for the audit trail: a record that names a server is indexed by that server. A
+ * purge erases the server's id from the trail through this index, and would miss any other record.
+ */
 import { AuditRecords, indexKey } from "../../../store/monitoring/auditRows.ts"
 import { hasKey, rule } from "./rule.ts"
 

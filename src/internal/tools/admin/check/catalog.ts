@@ -1,4 +1,8 @@
-/** All tables of the library and their rules. The consistency check and the key layout are derived from them. */
+/**
+ * Lists all tables of the library, and the rules that say which other rows a table's rows require.
+ * `Admin.tenants.check` and the document of the key layout are derived from these lists. Add each new table here, or
+ * the check reports its keys as unknown.
+ */
 import * as JobLayout from "../../../jobs/definition/layout.ts"
 import * as JobCleaner from "../../../jobs/maintenance/cleaner.ts"
 import * as Schedules from "../../../jobs/schedules/row.ts"

@@ -1,4 +1,8 @@
-/** The rules of a definition's indexes: no entry refers to a missing server or to an outdated alarm. */
+/**
+ * The rules of `Admin.tenants.check` for the indexes through which hosts and tools find a definition's servers. They
+ * report entries that were left behind: for a missing server, or for an outdated alarm. An alarm is the time at which a
+ * server must next be woken, and the server's row in `Agendas` records the time under which it is indexed.
+ */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../../Tuple.ts"
 import { DeadLetterCount } from "../../../queue/layout.ts"

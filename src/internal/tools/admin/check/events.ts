@@ -1,6 +1,8 @@
 /**
- * Checks the event logs (`server/features/events/layout.ts`). Each event has a readable row, a complete body and an order
- * row, and every other row of a log belongs to an event or to the log's head.
+ * The rules of `Admin.tenants.check` for event logs (`server/features/events/layout.ts`). Each event has a readable
+ * row, a complete body and an order row: its entry in the index of all events of the definition, which projections and
+ * retention follow. Every other row of a log needs its event, or the log's head, a key that exists while the log has
+ * any row.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"

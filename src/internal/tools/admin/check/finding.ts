@@ -1,4 +1,7 @@
-/** The findings of a consistency check. */
+/**
+ * The results of `Admin.tenants.check`, which searches a tenant for damaged or inconsistent rows. A finding describes
+ * one such fault. Their number is capped, so that one badly damaged server does not flood the report.
+ */
 
 /**
  * The kind of a finding:

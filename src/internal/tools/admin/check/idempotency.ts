@@ -1,4 +1,9 @@
-/** Checks that a server's idempotency records, expiry entries, reply chunks and counter are consistent. */
+/**
+ * The part of `Admin.tenants.check` for a server's idempotency records, which make a repeated message take effect once.
+ * A record is `Open` while its message is being handled, `Done` afterwards, and `Free` if the message ended unhandled.
+ * An open record needs its message or an entry in `OpenRecords`. Any other needs an expiry entry, or it would never be
+ * deleted.
+ */
 import { RecordCount } from "../../../server/storage/agenda/row.ts"
 import { QueuedKeys } from "../../../server/storage/idempotency/queuedKeys.ts"
 import { LongReplies, OpenRecords, RecordExpiries, Records } from "../../../server/storage/idempotency/records.ts"
@@ -50,6 +55,7 @@ export const checkIdempotencyRecords = ({ agenda, findings, messages, rowsOf }: 
     if (!messageKeys.has(key)) findings.add("orphan", `${label(key)} is listed as queued, but its message is missing`)
   }
   const actualCount = [...records.values()].filter(({ _tag }) => _tag !== "Free").length
+  // The count is in the server's agenda row, unless `isSplit` says that it has moved to a row of its own.
   const storedCount = agenda.isSplit ? rowsOf(RecordCount)[0]?.value ?? 0 : agenda.recordCount
   findings.compareCount("idempotency keys", storedCount, actualCount)
 }

@@ -1,6 +1,7 @@
 /**
- * Checks the invariants of secondary indexes (`server/features/indexes/storage.ts`). Without the application's code it cannot
- * compare the keys with the states. No finding contains an index key, because keys can be secret.
+ * The part of `Admin.tenants.check` for secondary indexes (`server/features/indexes/storage.ts`). It finds servers that
+ * a query would miss, and entries that were left behind. Without the application's code it cannot compare the keys with
+ * the states. No finding contains an index key, because keys can be secret.
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../../Tuple.ts"
@@ -54,6 +55,8 @@ export const checkServerIndexes = Effect.fnUntraced(function*(
       SkippedServers.of(layout).has(tx, [keys.tuid], "snapshot"),
       readBackfill(tx, layout, "snapshot")
     ])
+    // A server need not be indexed yet if it is marked for indexing, is recorded as skipped, or is ahead of the
+    // backfill.
     const isAhead = position !== undefined && Tuple.compare(position.last ?? [], keys.tuid) < 0
     if (!isMarked && !isSkipped && !isAhead) {
       findings.add("missing", `the index ${id} does not cover the server, and no host will index it`)

@@ -1,4 +1,12 @@
-/** The rules of jobs: each job has its index entry and its data, each entry has its job, and the counters match. */
+/**
+ * The rules of `Admin.tenants.check` for jobs: each job has its index entry and its data, each entry has its job, and
+ * the counters match. Workers find jobs only through such rows, so a missing one can leave a job pending or running
+ * forever.
+ *
+ * A claim finds the jobs of a concurrency key through a *ready marker* for each *level*, which is a priority and a lane
+ * (such as new or retried jobs). A *hold* keeps the markers while the key is paused or at a limit, and a *wake entry*
+ * becomes a marker when a delayed job is due.
+ */
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../../Transaction.ts"
 import * as Tuple from "../../../../Tuple.ts"
@@ -63,6 +71,7 @@ const isAnnounced = Effect.fnUntraced(
     if ((yield* tx.get(markerKey(keys, key, row), "snapshot")) !== undefined) return true
     const hold = yield* Holds.of(keys).get(tx, [key], "snapshot")
     if (hold?.levels.some((level) => Layout.isSameLevel(level, row))) return true
+    // A job with an `order` was due at once, so no wake entry will announce it.
     if (row.order !== undefined) return false
     // The claim that takes the level's first job writes the wake entry of the next.
     const level = Layout.levelColumns(row)
@@ -138,7 +147,7 @@ export const JOB_RULES = [
     Effect.fnUntraced(function*(tx, { expect, key: [kind, id], path, value: { jobIds, stamp } }) {
       const problem = `the lease of job ${formatElement(jobIds[0]!)} has no heartbeat, so it cannot expire`
       yield* expect(Heartbeats.in(tx.prefix, path).has(tx, [stamp], "snapshot"), "missing", problem)
-      // A shared record can outlast the runs of its jobs.
+      // A lease record that several jobs of one claim share is not updated when one ends, so it may name finished jobs.
       if (kind !== "job") return
       const isRunning = Effect.map(
         JobRows.in(tx.prefix, path).read(tx, [id], "snapshot"),
@@ -195,6 +204,7 @@ export const checkJobCounters = Effect.fnUntraced(function*(
     for (const [, range] of indexesOf(jobScope.keys, state)) {
       actualCount += yield* countValues(tx, range, ENTRIES_PER_READ)
     }
+    // `countValues` returns `Infinity` if it has given up.
     if (actualCount === Infinity) findings.add("skipped", `too many ${state} jobs to count in one transaction`)
     else if (actualCount !== storedCounts[state]) {
       findings.add("counter", `the counters show ${storedCounts[state]} ${state} jobs, but found ${actualCount}`)

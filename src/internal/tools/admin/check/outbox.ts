@@ -1,6 +1,7 @@
 /**
- * The rules of outboxes, whose invariants `server/features/outbox/storage.ts` states. Each head refers to a job. The waiting actions
- * have sequence numbers below the next one. No action waits in an outbox without a head, where it would never run.
+ * The rules of `Admin.tenants.check` for outboxes (`server/features/outbox/storage.ts`). A server's durable actions run
+ * one at a time: the first, the *head*, is a job, and the others wait under sequence numbers until it ends. The rules
+ * find outboxes that cannot advance, such as a head without a job, or waiting actions without a head.
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../../Tuple.ts"

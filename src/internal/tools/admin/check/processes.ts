@@ -1,4 +1,8 @@
-/** The rules of processes. Replies need no record, because they can be written after the process has closed. */
+/**
+ * The rule of `Admin.tenants.check` for processes. A process writes commit markers, keys from which it can tell after a
+ * lost connection whether a commit was applied. Other processes delete them when its record expires, so each marker
+ * needs that record. Replies need none, because they can be written after the process has closed.
+ */
 import { CommitMarkers, Records } from "../../../store/processes/processTables.ts"
 import { formatElement } from "../display/tupleSyntax.ts"
 import { rule } from "./rule.ts"

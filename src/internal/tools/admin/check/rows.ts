@@ -1,4 +1,8 @@
-/** Reads or counts all rows under a prefix in one transaction, with limits that respect its five-second lifetime and memory. */
+/**
+ * Reads or counts all rows of a range for `Admin.tenants.check`, which can compare rows with a counter only within one
+ * snapshot. A transaction lasts five seconds and memory is finite, so these functions give up on a large range, and the
+ * check reports it as skipped.
+ */
 import * as Effect from "effect/Effect"
 import type { KeyValue } from "../../../../Backend.ts"
 import * as Tuple from "../../../../Tuple.ts"

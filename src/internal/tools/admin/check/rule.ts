@@ -1,4 +1,8 @@
-/** A rule relates the rows of one table to other rows. The check applies it to each intact row, in that row's snapshot. */
+/**
+ * Declares the rules of `Admin.tenants.check`. A rule says what else must be stored if a table has a row: a pending
+ * job, for example, needs its index entry. The check applies it to each intact (decodable) row, in the snapshot in
+ * which it has read that row, so that a concurrent commit does not look like damage.
+ */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../../Tuple.ts"
 import type * as Table from "../../../store/table/table.ts"

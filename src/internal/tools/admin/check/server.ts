@@ -1,7 +1,11 @@
 /**
- * Checks that the rows of one server are consistent, in a single snapshot. The invariants are defined by the modules
- * that write the rows: `queue/queue.ts`, `server/storage/header.ts`, `server/storage/idempotency/records.ts` and
+ * The part of `Admin.tenants.check` that compares the rows of one server with each other. It reads them in a single
+ * snapshot, so that a running server does not look damaged. The invariants are defined by the modules that write the
+ * rows: `queue/queue.ts`, `server/storage/header.ts`, `server/storage/idempotency/records.ts` and
  * `server/storage/timers/storage.ts`.
+ *
+ * A server's *header* row has its lock and, if it is small, its state. Its *agenda* row has its first timers and its
+ * *alarm*, the time at which it must be woken. A *ready marker* tells the hosts that it has work now.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -125,7 +129,7 @@ export const checkServer = Effect.fnUntraced(function*(
  * under another token.
  */
 const checkLock = ({ findings, header, keys, rowsOf }: ServerSnapshot): void => {
-  // A lock taken by an out-of-band message has no stored message.
+  // `attempts` is `undefined` if an out-of-band message has taken the lock. Such a message is not stored.
   const key = header?.lock?.attempts === undefined ? undefined : keys.lockMessage(header.lock.token)
   const rows = rowsOf(LockedMessages)
   const current = rows.filter(({ rawKey }) => key !== undefined && inSubtree(rawKey, key))
@@ -150,7 +154,10 @@ const measureState = (rows: ReadonlyArray<KeyValue>, prefix: Uint8Array): Result
     catch: (thrown) => (thrown as { readonly problem?: string }).problem ?? formatThrownMessage(thrown)
   })
 
-/** A state with many rows is loaded as a server loads it, so that a retry continues the work. */
+/**
+ * Checks that the state can be decoded, and has the size that the header records. `isPartial` says that `rows` lacks
+ * part of a large state. `loadResumably` then reads it, and keeps its progress when the transaction is retried.
+ */
 const checkState = Effect.fnUntraced(
   function*(tx: Attempt, snapshot: ServerSnapshot, rows: ReadonlyArray<KeyValue>, isPartial: boolean) {
     const { findings, header, keys, rowsOf } = snapshot

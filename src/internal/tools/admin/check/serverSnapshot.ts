@@ -1,4 +1,7 @@
-/** The input that the checks of one server share. */
+/**
+ * The input that the consistency checks of one server share (timers, idempotency records, indexes). `server.ts` reads
+ * the rows once, so that all checks see the same moment.
+ */
 import type * as Tuple from "../../../../Tuple.ts"
 import type * as Envelopes from "../../../queue/envelope.ts"
 import type { ServerSpace } from "../../../queue/spaces.ts"
@@ -15,6 +18,9 @@ export interface ServerSnapshot {
   readonly rowsOf: <K extends Tuple.Tuple, V>(
     table: Table.Table<typeof ServerSpace, K, V>
   ) => ReadonlyArray<Table.Row<K, V>>
+  /**
+   * The row with the server's next wake-up time and, unless `isSplit`, its timers and its count of idempotency records.
+   */
   readonly agenda: AgendaRow
   readonly findings: Findings
   readonly header: Header.ServerHeader | undefined

@@ -1,6 +1,10 @@
 /**
- * Scans the library's keys. The declarations of the tables reveal unknown keys, values that cannot be decoded and missing
- * chunks. Each intact row is then checked by the rules of its table.
+ * The first phase of `Admin.tenants.check`, which scans all keys of the library page by page. The declarations of the
+ * tables reveal unknown keys, values that cannot be decoded and missing chunks. Each intact row is then passed to the
+ * rules of its table, which look for the other rows that it requires.
+ *
+ * The first element of a key names its owner: `s` a server, `d` a definition, `j` a job type, `e` event logs, and `a`
+ * outboxes.
  */
 import * as Effect from "effect/Effect"
 import type { KeyValue } from "../../../../Backend.ts"

@@ -1,6 +1,7 @@
 /**
- * The consistency check of a tenant. It checks all tables and then all servers page by page, and each large server, job type
- * and outbox counter in its own transaction. It uses only snapshot reads and writes nothing, so it causes no conflicts.
+ * `Admin.tenants.check`, with which an operator finds damaged or inconsistent rows. It checks all tables and then all
+ * servers page by page, and each large server, job type and outbox counter in its own transaction. It uses only
+ * snapshot reads and writes nothing, so it causes no conflicts with the running application.
  *
  * Each server, and the counters of each job type, are checked in a single snapshot. A row and an index entry that are
  * written together are also read together.
@@ -60,8 +61,8 @@ const tooBusyFinding = (scope: Finding["scope"], subject: string): ReadonlyArray
 ]
 
 /**
- * Returns a phase that checks each instance of a space in one snapshot, or reports it as skipped if that snapshot keeps
- * expiring. Each one adds `checked` to the progress.
+ * Returns a phase that checks each instance of a key space, such as each job type, in one snapshot. It reports the
+ * instance as skipped if that snapshot keeps expiring. Each one adds `checked` to the progress.
  */
 const eachInstance = <K extends Array<Tuple.Element>>(
   space: Table.Space<any, readonly [], Readonly<K>>,

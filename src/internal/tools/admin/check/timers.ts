@@ -1,4 +1,8 @@
-/** Checks that a server's timers, their id records and the timer counter are consistent. */
+/**
+ * The part of `Admin.tenants.check` for a server's timers. A few timers share one row, the *agenda*. Once the agenda is
+ * *split*, each timer has a row sorted by due time, and an *id record* through which it is found by id. Both must have
+ * the same *generation*, which is new each time the timer is set, or the timer's message would count as outdated.
+ */
 import * as Tuple from "../../../../Tuple.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { TimerCount, TimerIds, TimerMessageKeys, Timers, toTimerRow } from "../../../server/storage/timers/storage.ts"
@@ -28,6 +32,8 @@ export const checkTimers = ({ agenda, findings, rowsOf }: ServerSnapshot): void 
     if (!matchesIdRecord) findings.add("orphan", `timer ${JSON.stringify(timer.id)} has no matching id record`)
   }
   for (const [id, { position }] of ids) {
+    // An id record without a position is valid: its timer has fired for the last time, and the message is still to be
+    // handled.
     if (position) findings.add("missing", `timer ${JSON.stringify(id)} has an id record but does not exist`)
   }
   const generations = new Set([...agenda.timers, ...timers].map((timer) => timer && Bytes.toLatin1(timer.generation)))

@@ -1,4 +1,8 @@
-/** The rules that relate the rows of a workflow execution to its state row and its job (`workflows/storage/stateMachine.ts`). */
+/**
+ * The rules of `Admin.tenants.check` for workflow executions (`workflows/storage/stateMachine.ts`). An execution has a
+ * state row with its status, index entries by which it is listed, and a job that runs it and later expires it. The
+ * rules find executions that lack one of these, and rows whose execution no longer exists.
+ */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../../Tuple.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"

@@ -1,4 +1,8 @@
-/** Lists the concurrency keys of a job type with their backlogs, and says why each of them waits. */
+/**
+ * Lists the concurrency keys of a job type with their backlogs, and says why each of them waits. An operator can thus
+ * see whose jobs fill a queue, and whether a limit, a pause or a missing worker is the cause. A `Queue` here is one key
+ * with its pending jobs, and a lane is a class of those jobs, such as new or retried ones.
+ */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../../Tuple.ts"
@@ -153,8 +157,9 @@ const readType = Effect.fnUntraced(function*(jobScope: JobScope) {
 type TypeState = Effect.Success<ReturnType<typeof readType>>
 
 /**
- * Returns the pause or the limit of a key that keeps its jobs in some lanes from starting. A hold is written only when a claim
- * visits the key, so the key's own limits are also checked directly.
+ * Returns the pause or the limit that keeps a key's jobs in `lanes` from starting. A worker that meets such an obstacle
+ * records it in `Holds`. No worker may have tried yet, so the limits that `setLimits` has stored for the key are also
+ * checked directly.
  */
 export const readObstacle = Effect.fnUntraced(function*(
   jobScope: JobScope,

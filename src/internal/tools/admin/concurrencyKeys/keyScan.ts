@@ -1,7 +1,8 @@
 /**
- * Finds the concurrency keys of a job type, and counts their jobs, with snapshot reads. No counter has a key's pending jobs,
- * because every `add` would have to write it. The scan therefore reads a batch of rows from each table that is sorted by key. A
- * batch counts many small keys at once, and the scan skips the rest of a key that fills one.
+ * Finds the concurrency keys of a job type and counts their jobs, for `Admin.jobs.keys`, with snapshot reads. No
+ * counter has a key's pending jobs, because every `add` would have to write it. The scan therefore reads a batch of
+ * rows from each table that is sorted by key. A batch counts many small keys at once, and the scan skips the rest of a
+ * key that fills one.
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../../Tuple.ts"
@@ -120,7 +121,8 @@ export const readQueues = Effect.fnUntraced(function*(jobScope: JobScope, cursor
   const sorted = [...found.values()].sort((a, b) => Tuple.compareBytes(a.end, b.end))
   const [horizon] = batches.flatMap(({ last }) => last === undefined ? [] : [last]).sort(Tuple.compareBytes)
   if (horizon === undefined) return { queues: sorted, cursor: undefined }
-  // The next batch has the keys that reach beyond the horizon, unless the first does. That one has filled a batch.
+  // `horizon` is the position up to which all four tables were read. A key whose rows may continue beyond it is left to
+  // the next call. The first key is returned anyway: it has filled a batch alone, so the scan would never pass it.
   const queues = sorted.filter(({ concurrencyKey, end }, index) =>
     Tuple.compareBytes(index === 0 ? packKey(concurrencyKey) : end, horizon) <= 0
   )
@@ -131,6 +133,7 @@ export const readQueues = Effect.fnUntraced(function*(jobScope: JobScope, cursor
 export const countJobs = Effect.fnUntraced(function*(jobScope: JobScope, queue: Queue) {
   const { concurrencyKey, immediate, scheduled } = queue
   const isDue = ({ scheduledAt }: Position) => scheduledAt <= jobScope.tx.timeMillis
+  // Whether the read has stopped at its limit, so that the key may have more scheduled jobs.
   const isCut = scheduled.length > MAX_COUNT
   // The delayed jobs of one priority can fill the batch, and hide the due jobs of the next.
   const heads = !isCut ? [] : (yield* readLevels(jobScope, concurrencyKey))

@@ -1,4 +1,7 @@
-/** How tools read, write and show the limits that `setLimits` stores. */
+/**
+ * Converts between text and the limits that `setLimits` stores for a job type or a concurrency key. The CLI, the
+ * dashboard and the audit trail thus share one notation, such as `100/minute` for a rate.
+ */
 import * as DateTime from "effect/DateTime"
 import * as Duration from "effect/Duration"
 import * as Options from "../../../base/options/options.ts"

@@ -1,4 +1,8 @@
-/** The admin operations on concurrency keys and limits. Job types and workflows have the same three. */
+/**
+ * The admin operations `keys`, `getLimits` and `setLimits`, with which an operator finds a concurrency key that has a
+ * backlog, and throttles or pauses it without a deploy. Executions run as jobs, so workflows share them with job types.
+ * A workflow with a redacted payload stores a digest of each key, because the key may be secret.
+ */
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../../Transaction.ts"
 import * as Tuple from "../../../../Tuple.ts"

@@ -1,4 +1,4 @@
-/** Formats times, durations and counts for the columns and reports of operations. */
+/** Formats times, durations and counts, so that the tables and messages of all admin operations show them alike. */
 import * as DateTime from "effect/DateTime"
 
 export const formatCount = ({ count, isAtLeast }: { readonly count: number; readonly isAtLeast: boolean }): string =>

@@ -1,6 +1,7 @@
 /**
  * Formats and parses tuids, job types and job ids. Each string denotes exactly one tuple element. The syntax is JSON,
  * with extra literals for values that JSON cannot represent. Formatted strings contain no terminal control characters.
+ * An operator can therefore paste any id that a tool has printed into another command.
  *
  * ```
  * null true "text" 7 0.5 ["nested", 1]    as in JSON; unsafe integers become bigints

@@ -1,6 +1,7 @@
 /**
- * Converts stored values to JSON values of bounded size for display, with redacted parts replaced. Without a manifest,
- * the redacted parts are unknown, so the whole value is hidden unless the caller sets `values`.
+ * Converts stored values to JSON of bounded size, so that tools can show them without leaking secrets. The definition's
+ * manifest has a *mask*, which says which parts of a value are redacted. Without a manifest those parts are unknown, so
+ * the whole value is hidden unless the caller sets `values`.
  */
 import type * as DateTime from "effect/DateTime"
 import * as Result from "effect/Result"

@@ -1,4 +1,8 @@
-/** Looks up and lists job types without their definitions. */
+/**
+ * The admin operations that list, pause and resume job types, and the lookup of a type that the other job operations
+ * share. Tools do not have the application's definitions, so everything comes from stored rows. Durable actions and
+ * workflow executions also run as jobs, and the name of such a type tells its owner (`ownerOf`).
+ */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"

@@ -1,4 +1,10 @@
-/** Admin operations on jobs. They work without the definition of the job type. */
+/**
+ * The admin operations that list, show, requeue and remove jobs. They use only stored rows, because the CLI and the
+ * dashboard do not have the definition of the job type.
+ *
+ * A job can name other objects: its parents, the server whose durable action it is, and the recipient of its
+ * continuation. The `withoutDenied…` functions hide what the viewer (the user of the dashboard) may not read.
+ */
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../../Transaction.ts"
 import type * as Tuple from "../../../../Tuple.ts"
@@ -184,6 +190,7 @@ const requeueJob = onJob(Effect.fnUntraced(function*(
 ) {
   const { model, tx } = jobScope
   const row = yield* tryLoad(jobScope, id)
+  // The job is missing or its row is damaged.
   if (typeof row !== "object") return yield* Operations.resubmit(model, id)
   const requeueInOutbox = outboxRequeueFor(type)
   if (requeueInOutbox && row.state === "running") {

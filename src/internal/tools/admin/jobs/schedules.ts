@@ -1,4 +1,7 @@
-/** Admin operations on schedules. They work without the definition of the job type. */
+/**
+ * The admin operations that list, pause, resume, reset, remove and run cron schedules. They use only stored rows,
+ * because the CLI and the dashboard do not have the definition of the job type.
+ */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../../Transaction.ts"

@@ -1,4 +1,4 @@
-/** The options of admin lists, and their validation. */
+/** The paging options that all admin lists share, and the failures with which admin operations reject an input. */
 import * as Effect from "effect/Effect"
 import { formatValue } from "../../../base/diagnostics/formatValue.ts"
 import { RefusedByTarget } from "../../../base/diagnostics/invalidOption.ts"
@@ -22,6 +22,7 @@ export interface ListOptions {
 export const invalidOption = (option: string, problem: string): Effect.Effect<never, InvalidOption> =>
   Effect.fail(new InvalidOption({ option, problem }))
 
+/** Fails for a valid name whose object does not allow the operation, such as a requeue of a running job. */
 export const refusedByTarget = (option: string, problem: string): Effect.Effect<never, InvalidOption> =>
   Effect.fail(new RefusedByTarget({ option, problem }))
 

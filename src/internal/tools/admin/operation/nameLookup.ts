@@ -1,6 +1,7 @@
 /**
  * Checks that the names passed to an admin operation exist. An operation on an unknown name fails before it writes, and
  * its error suggests the closest existing names. All reads are snapshot reads, and the scan for suggestions is bounded.
+ * Without this check, pausing a misspelt job type would report success while the real one keeps running.
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../../Tuple.ts"
@@ -83,7 +84,8 @@ export const suggestNames = Effect.fnUntraced(function*(
   missing: Tuple.Element,
   ...prefixes: ReadonlyArray<Uint8Array>
 ): Effect.fn.Return<ReadonlyArray<string>> {
-  // A look-ahead takes every unread name for missing, and these scans would use up its budget.
+  // A look-ahead is a trial run of a transaction's body that only finds the keys to prefetch. Names that it has not
+  // fetched yet seem missing, and scans for their suggestions would use up its limited reads.
   if (tx.isLookAhead) return []
   const scans = prefixes.flatMap((prefix) => {
     const { begin, end } = Ranges.descendants(prefix)

@@ -2,6 +2,10 @@
  * The declaration of an admin operation. Its function in `Admin`, its CLI command and its dashboard endpoint are
  * derived from it (decision 28). The name is `noun.verb`, as in `Admin`.
  *
+ * An operation is a *mutation*, which changes the store, a *query*, which returns one result, or a *list*, which
+ * returns pages. Its *target* is what its input names, such as one server. The *viewer* is the user who receives its
+ * result.
+ *
  * 1. The input is decoded once. The target that is authorized and the operation that runs use that same value.
  * 2. A list or a query must say which objects its results reveal. The dashboard withholds a result unless the viewer
  *    may read all of them, and it applies the limit of a list afterwards.

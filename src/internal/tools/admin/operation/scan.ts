@@ -1,5 +1,5 @@
 /**
- * Scans that span several transactions, one per page.
+ * Reads the lists of tools in several transactions, one per page, because a list can be too long for one.
  *
  * A page must be read before its snapshot expires. On SQLite, while another process writes continuously, a snapshot
  * lasts only milliseconds. The page size therefore adapts: it shrinks after repeated retryable failures and grows after

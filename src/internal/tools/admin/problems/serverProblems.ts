@@ -1,4 +1,7 @@
-/** Derives the problems of one server from its stored rows. */
+/**
+ * Tells an operator why a server is stuck, and what to do about it. Each rule derives one kind of problem from the
+ * server's stored rows (`ServerFacts`), so the diagnosis also works when no process runs the server.
+ */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../../Tuple.ts"
@@ -175,6 +178,8 @@ const crashing: Rule = ({ head, hosted }) =>
 
 const paused: Rule = ({ head }) => {
   if (head?.item.failure === undefined) return undefined
+  // A crash counts an attempt, and a failure to decode sets `firstSeenMillis`. Any other failure has paused the
+  // message.
   const isCrashingOrUndecodable = head.item.attempts !== 0 || head.item.firstSeenMillis !== undefined
   if (isCrashingOrUndecodable) return undefined
   return {

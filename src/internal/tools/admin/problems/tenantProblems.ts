@@ -1,4 +1,9 @@
-/** Collects the problems of a whole tenant. Each kind of subject is read in bounded transactions of its own. */
+/**
+ * `Admin.tenants.problems`, the first thing that an operator runs in an incident: it collects everything in a tenant
+ * that needs attention, each with a remedy. A problem's *subject* is the object that has it, such as a server or a job
+ * type. Each kind of subject is read in bounded transactions of its own, so a large tenant gives a truncated report
+ * instead of a timeout.
+ */
 import * as Clock from "effect/Clock"
 import type * as DateTime from "effect/DateTime"
 import type * as Duration from "effect/Duration"

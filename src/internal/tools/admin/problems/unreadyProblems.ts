@@ -1,4 +1,8 @@
-/** Finds the processes that have a wrong clock or keep losing queries (`store/processes/readiness.ts`). */
+/**
+ * The part of `Admin.tenants.problems` that shows *unready* processes: those that are alive but fail the health check
+ * `Tenant.ping`, because their clock is wrong or their queries keep getting lost (`store/processes/readiness.ts`). Such
+ * a process writes the cause into its heartbeat, so that an operator can find it from any machine.
+ */
 import * as Effect from "effect/Effect"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import { toDateTime } from "../../../jobs/definition/model.ts"

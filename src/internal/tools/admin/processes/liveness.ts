@@ -1,4 +1,8 @@
-/** Reads the process registry (`store/processes/registry.ts`), and decides which processes are alive. */
+/**
+ * Reads the process registry (`store/processes/registry.ts`), and decides which processes are alive. Tools use it to
+ * explain work that does not advance: no live process has a worker for a job type (`lacks`), or a lock belongs to a
+ * process that has died (`findOwner`).
+ */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../../Tuple.ts"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
@@ -43,6 +47,7 @@ export interface RegisteredProcess {
 /** Length of the id of a backend instance, with which the ids of its layers, transactions and tokens begin. */
 const BACKEND_ID_BYTES = 16
 
+/** The entry that a peer adds to the roles of a process that it takes for dead. */
 const FAILED = formatElement(["failed"])
 
 export class Registry {
@@ -60,7 +65,10 @@ export class Registry {
     return this.next === undefined && this.#withRole(roles).every(({ ref }) => !ref.isAlive)
   }
 
-  /** Returns the process that created a token, in hexadecimal, at the given time and in one of the roles. */
+  /**
+   * Returns the process that has one of the roles and has created the token of a lock or a lease. The token is in
+   * hexadecimal, and `millis` is its time of creation, or `Infinity` if that is unknown.
+   */
   findOwner(token: string, millis: number, ...roles: ReadonlyArray<Role>): ProcessRef | undefined {
     const backendId = token.slice(0, 2 * BACKEND_ID_BYTES)
     const isOnBackend = ({ entry, ref }: RegisteredProcess) =>

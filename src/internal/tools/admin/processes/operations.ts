@@ -1,4 +1,8 @@
-/** Lists the processes of a tenant, with what they run and the locks and leases that they hold. */
+/**
+ * Lists the processes of a tenant, with what they run and the locks and leases that they hold. An operator can thus
+ * find the machine on which a handler hangs. The process registry has no locks or leases, so bounded scans of the
+ * servers and the running jobs find them, and their tokens identify the owners.
+ */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../../BackendError.ts"

@@ -2,6 +2,9 @@
  * Finds servers, jobs and workflow executions by id, and executions also by idempotency key. Both are ordered in each
  * definition, job type and workflow, so the search reads a few short ranges of each, however many objects they have.
  * Only the later elements of tuids need a scan (`tuidSearch.ts`).
+ *
+ * This is `Admin.search` and the dashboard's search box, for an operator who has an id but does not know what it
+ * belongs to.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"

@@ -1,7 +1,10 @@
 /**
  * Finds servers by any element of their tuids. An index of the elements would cost every new server more keys, so the
- * search scans the lists of tuids, up to a fixed number of rows. When it meets many tuids with the same first elements, it
- * looks up the id directly after those, and leaves the rest of that group for last.
+ * search scans the lists of tuids, up to a fixed number of rows. When it meets many tuids with the same first elements,
+ * it looks up the id directly after those, and leaves the rest of that group for last.
+ *
+ * For example, a search for `zoe` meets a page of tuids that begin with `"cart"`. It reads `["cart", "zoe"]` directly
+ * and continues after the carts, so that a million carts do not use up the limit before `["user", "zoe"]` is reached.
  */
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../../Transaction.ts"

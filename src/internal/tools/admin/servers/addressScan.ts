@@ -1,6 +1,7 @@
 /**
- * Finds the addresses of servers in key order, with snapshot reads. A position is a key under `serversPrefix`, whichever
- * rows the servers were found by.
+ * Finds the addresses of servers for the lists of tools, in key order and with snapshot reads. A scan's position is
+ * always a key under `serversPrefix`, even if an index has found the server, so that one cursor serves several indexes.
+ * One of these holds the *ready markers*, the keys that tell hosts which servers have pending work.
  *
  * A hosted server can be stuck only if it has a ready marker, a dead letter, a load failure, a problem in a secondary
  * index, or an open or dead durable action. Each of these has an index, so the search for stuck servers reads nothing of

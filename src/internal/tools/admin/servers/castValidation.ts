@@ -1,4 +1,8 @@
-/** Validates a message against the manifest of its definition, for casts that are sent without the definition. */
+/**
+ * Validates a message that an operator casts through a tool. The tool does not have the definition's schemas, so it
+ * uses their description in the manifest. A mistyped payload would otherwise be enqueued, and no consumer could decode
+ * it.
+ */
 import { closestNames, formatSuggestion } from "../../../base/diagnostics/closestNames.ts"
 import { formatValue } from "../../../base/diagnostics/formatValue.ts"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"

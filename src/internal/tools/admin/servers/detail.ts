@@ -1,6 +1,7 @@
 /**
- * Queries on one server: its state, lock, queue, dead letters, timers and idempotency records. All reads are bounded
- * snapshot reads.
+ * The admin queries with which an operator inspects one server: its state, lock, queue, dead letters, timers and
+ * idempotency records. All reads are bounded snapshot reads, so they do not disturb the server. A damaged row is shown
+ * as such, and does not fail the query.
  */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"

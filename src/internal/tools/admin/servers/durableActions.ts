@@ -1,4 +1,8 @@
-/** Lists durable actions without their definition. Payloads are redacted with the manifests of the actions' job types. */
+/**
+ * The admin operations that count and list durable actions, and requeue or remove dead ones. They need only the name of
+ * a definition, because the CLI and the dashboard do not have its code. Payloads are redacted with the manifests of the
+ * actions' job types.
+ */
 import * as Effect from "effect/Effect"
 import * as Record from "effect/Record"
 import * as Result from "effect/Result"

@@ -1,4 +1,7 @@
-/** Reads a server's event log without its definition. The manifest says which parts of an event are redacted. */
+/**
+ * `Admin.servers.events`, which shows an operator a page of a server's event log. Tools do not have the definition, so
+ * events are shown as stored, and the manifest says which parts are redacted.
+ */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import { maskOfVersion } from "../../../base/redaction/maskVersions.ts"

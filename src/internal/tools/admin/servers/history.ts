@@ -1,4 +1,8 @@
-/** Reads a server's history without its definition. */
+/**
+ * `Admin.servers.history`, which shows an operator the latest messages that a server has handled, newest first. Tools
+ * do not have the definition, so the history's length comes from the server's header row, and the redaction from the
+ * manifest.
+ */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
@@ -43,7 +47,10 @@ export interface HistoryRow {
   readonly payload: Value
 }
 
-/** The label of a cursor is the number of entries on earlier pages, which ends the list at the history's length. */
+/**
+ * A cursor carries the number of entries on earlier pages as its label. The list thus ends after `historyLength`
+ * entries, even if older ones are still stored.
+ */
 export const listHistory = Effect.fnUntraced(
   function*(options: Input.ServerPage): Effect.fn.Return<Page<HistoryRow>, LookupError, Transaction> {
     const [listed, cursor] = options.cursor === undefined ? [0] : Cursor.splitLabel(options.cursor)

@@ -1,4 +1,7 @@
-/** Admin operations on secondary indexes. They never return an index key, because keys can be secret. */
+/**
+ * Admin operations on secondary indexes, with which an operator follows a backfill, finds the servers that cannot be
+ * indexed, and drops an obsolete version. They never return an index key, because keys can be secret.
+ */
 import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
 import type { BackendError } from "../../../../BackendError.ts"

@@ -182,11 +182,13 @@ export const readServerSummary = Effect.fnUntraced(function*(
     nowMillis: tx.timeMillis,
     olderThanMillis,
     damage,
+    // A failure to load the state is outdated once the state has another version.
     loadFailure: loadFailure?.version === header?.version ? loadFailure : undefined,
     head,
     lock,
     isUnattended: hasMessages && (yield* readRegistry(tx)).lacks(...serverRoles(name)),
-    // The sender of a message to a definition that was never hosted writes a ready marker, but no manifest.
+    // If no host has ever run, there is no manifest. The sender has still written `readyKey`, which tells hosts that
+    // the server has work, so that key shows that the definition is hosted.
     hosted: hosted ?? (hasMessages && (yield* tx.get(keys.ref.readyKey, "snapshot")) !== undefined),
     outbox,
     deadLetters

@@ -1,4 +1,7 @@
-/** Admin operations on one queued message, or on the message that holds the lock. */
+/**
+ * Admin operations on one queued message, or on the message that holds the lock. A failing message blocks all messages
+ * behind it, so an operator can retry it at once, dead-letter it or remove it.
+ */
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../../Transaction.ts"
 import type * as Tuple from "../../../../Tuple.ts"

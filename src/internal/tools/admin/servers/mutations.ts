@@ -1,8 +1,10 @@
 /**
- * Admin operations that change or delete a server without its definition.
+ * The repairs that an operator makes to a server: requeue or remove dead letters, unlock, kill, purge, cast and cancel
+ * a timer. They work without the definition, which tools do not have.
  *
- * An operation that notifies the server needs the manifest, because a hosted server is notified through the ready index
- * and a started server through its own watch key.
+ * An operation that gives the server work must *notify* it, which means to write the key that wakes its host or its
+ * consumer. That key differs between hosted and started servers, so such an operation is refused unless a manifest says
+ * which it is.
  */
 import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
@@ -186,7 +188,7 @@ export const cancelTimer = Effect.fnUntraced(function*(input: ServerItem) {
   const { keys, tx } = yield* findServer(input)
   const wasFound = yield* cancelStoredTimer(tx, keys, input.id)
   if (wasFound) return
-  // The error suggests other timers, which are either rows of their own or part of the agenda.
+  // Fail with the ids of similar timers. They are in the server's agenda row, or in rows of their own if `isSplit`.
   const { isSplit, row } = yield* readAgenda(tx, keys)
   yield* isSplit
     ? requireName(tx, "timer", input.id, TimerIds.prefixOf(keys))

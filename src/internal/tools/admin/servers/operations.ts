@@ -1,4 +1,9 @@
-/** The declarations of the operations on servers and on their dead letters. */
+/**
+ * Declares the admin operations on servers and their dead letters. The functions of `Admin`, the CLI commands and the
+ * dashboard's endpoints are all derived from these declarations. For the dashboard's authorization, `target` is the
+ * object that a request names, `reveals` lists the other objects in a result, and `redact` removes what the user may
+ * not read.
+ */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Tuple from "../../../../Tuple.ts"
@@ -41,7 +46,10 @@ export const redactProblem = Effect.fnUntraced(
   }
 )
 
-/** The details repeat the state and the messages at the head of the queue. */
+/**
+ * Hides the state and the messages in a server's details, unless the viewer may run `servers.state` and
+ * `servers.queue`.
+ */
 export const redactServerDetail = Effect.fnUntraced(function*(
   detail: ServerDetail.ServerDetail,
   mayRead: Operation.MayRead

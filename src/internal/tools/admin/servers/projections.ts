@@ -1,4 +1,11 @@
-/** Admin operations on projections. They use only the stored rows, so they work in any process. */
+/**
+ * Admin operations on projections: an operator sees their lag and errors, and retries, resets or removes one, or skips
+ * the event that blocks it. They use only the stored rows, so they work in any process.
+ *
+ * Three positions in the order of events matter here. The projection began after `origin` and has consumed up to
+ * `position`, and retention has deleted up to `trimmed`. `readIsolated` returns the event that has failed in a batch of
+ * its own, and is therefore known to be the cause.
+ */
 import * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../../Transaction.ts"

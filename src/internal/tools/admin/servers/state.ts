@@ -1,4 +1,8 @@
-/** Reads a server's state for display, as a whole or in parts. */
+/**
+ * Reads a server's state for display, without its definition. A state can have megabytes, so an operator can also
+ * browse it in parts, by a path such as `["items", 3]`. Each part carries its *mask* from the manifest, which says what
+ * is redacted.
+ */
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"

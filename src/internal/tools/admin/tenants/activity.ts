@@ -1,4 +1,8 @@
-/** Reads the roll-ups of a tenant's activity. */
+/**
+ * `Admin.tenants.activity`: the throughput, failures and backlogs of the last 24 hours, for the CLI and the dashboard's
+ * charts. Processes add their figures to *roll-ups*, stored rows for one or five minutes each. This module merges those
+ * rows into buckets of the requested length.
+ */
 import type * as DateTime from "effect/DateTime"
 import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"

@@ -1,6 +1,7 @@
 /**
- * Lists the tenants of a store from its directory. A path that is only a prefix of other paths is not a tenant, if the
- * backend can tell the difference.
+ * Lists the tenants of a store from its directory, the backend's tree of tenant paths. It also checks that a tenant
+ * exists, because opening a misspelt one would create it. A path that is only a prefix of other paths is not a tenant,
+ * if the backend can tell the difference.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"

@@ -1,4 +1,8 @@
-/** The declarations of the operations on a whole tenant. */
+/**
+ * Declares the admin operations on a whole tenant: `problems`, `search`, `pause` and `resume`. The functions of
+ * `Admin`, the CLI commands and the dashboard's endpoints are derived from these declarations. `reveals` lists the
+ * objects in a result, which the viewer (the user of the dashboard) must be allowed to read.
+ */
 import * as Effect from "effect/Effect"
 import * as Struct from "effect/Struct"
 import { transact } from "../../../../Tenant.ts"

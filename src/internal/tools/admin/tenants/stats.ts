@@ -1,6 +1,6 @@
 /**
- * Statistics of a tenant: its definitions, their servers and their hosts. All reads are bounded, so large counts are
- * reported as lower bounds.
+ * The statistics of a tenant's definitions, servers and hosts, for `Admin.tenants.stats` and the dashboard's overview.
+ * A definition can have millions of servers, so all reads are bounded, and large counts are reported as lower bounds.
  */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
@@ -90,7 +90,10 @@ export interface Stats {
   readonly cursor: string | undefined
 }
 
-/** Converts a number of rows that were read with a limit of `MAX_COUNT + 1`. `isCut` says that other rows may hide more. */
+/**
+ * Converts a number of rows that were read with a limit of `MAX_COUNT + 1`. `isCut` makes even a smaller number a lower
+ * bound, for a caller that has counted only some of the rows of a read that reached its limit.
+ */
 export const toCount = (rows: number, isCut = false): Count => ({
   count: Math.min(MAX_COUNT, rows),
   isAtLeast: isCut || rows > MAX_COUNT

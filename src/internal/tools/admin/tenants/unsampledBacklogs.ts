@@ -1,6 +1,7 @@
 /**
- * Completes the stored activity with the backlogs that nothing has sampled, because no process was running their servers
- * or jobs. All values are lower bounds, and all reads are bounded.
+ * Adds the backlogs that no process has recorded to the result of `Admin.tenants.activity`. A backlog is sampled by the
+ * processes that run its servers or jobs, so with all workers down the charts would show no wait while jobs pile up.
+ * This module reads those queues directly. All values are lower bounds, and all reads are bounded.
  */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"

@@ -1,4 +1,7 @@
-/** Describes one execution of a workflow. All reads are bounded snapshot reads. */
+/**
+ * Implements `workflows get`, which shows an operator one execution: its payload, steps and result, and why it makes no
+ * progress. All reads are bounded snapshot reads, so they cause no conflicts.
+ */
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../../Transaction.ts"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"

@@ -1,4 +1,8 @@
-/** Lists workflows and their executions from the status index. All reads are snapshot reads. */
+/**
+ * Lists workflows and their executions for the admin tools. The status index has one range for each workflow and
+ * status, in order of start time, so a list merges these ranges, newest first. Lists use snapshot reads, and cause no
+ * conflicts.
+ */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import * as Record from "effect/Record"
@@ -122,7 +126,10 @@ export const START_TIMES = {
   startedBefore: Input.optional(timeField("before"))
 }
 
-/** Another version of a workflow may redact the payload from which this one has derived and stored a key. */
+/**
+ * Whether tools may show idempotency keys. They derive from payloads, so not if any version redacts part of the
+ * payload.
+ */
 export const mayShowKeys = (tx: Attempt, workflow: string): Effect.Effect<boolean> =>
   Effect.map(readJobManifest(tx, jobTypeOf(workflow)), (mask) => mask === undefined || !marksSecret(child(mask, "0")))
 
@@ -348,7 +355,10 @@ export const listExecutions = Effect.fnUntraced(function*(
 const PAGE_ROWS = 100
 const CONCURRENCY = 8
 
-/** An execution keeps its place in the list whatever its status, and new ones precede the cursor. The scan therefore ends. */
+/**
+ * Visits each selected execution at most once, for a bulk operation. The scan ends, because a change of status does not
+ * move an execution, and new ones precede the cursor.
+ */
 export const forEachExecution = Effect.fnUntraced(
   function*<E, R>(selection: Selection, visit: (address: Layout.Address) => Effect.Effect<void, E, R>) {
     const tenant = yield* CurrentTenant

@@ -1,4 +1,10 @@
-/** Retries executions of workflows, unless that needs a decision that the operator has not made. */
+/**
+ * Implements `workflows retry` and `retry-all`, which run failed or stopped executions again from a step. A retry can
+ * repeat a committed transaction, or count a refunded charge as paid. This module therefore makes a plan first, and
+ * refuses a risky one until the operator decides with `from`, `undone` or `force`.
+ *
+ * `cut` is the number of the history's events that the retry keeps, or `undefined` if it discards none.
+ */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import * as Struct from "effect/Struct"
@@ -211,7 +217,7 @@ const retryAs = Effect.fnUntraced(function*({ dryRun, id, workflow, ...options }
   const from = failed?.isCause ? failed.name : options.from
   const atEnd = state.status === "failed" ? Retry.cutAtEnd(history) : undefined
   const chosen = from === undefined ? atEnd : Retry.cutBefore(history, from)
-  // The activities of lost runs have not ended, so there is nothing of them to discard.
+  // These activities were in progress when their run lost its lease. `from` may name one, although it has no step.
   const lost = (yield* readActivities(tx, address)).map(([, name]) => name)
   if (from !== undefined && chosen === undefined && !lost.includes(Layout.fitToKey(from) as string)) {
     return yield* failNotAmong("step", from, new Set([...Retry.listNames(history), ...lost]))
@@ -223,7 +229,7 @@ const retryAs = Effect.fnUntraced(function*({ dryRun, id, workflow, ...options }
   const repeated = Retry.listRepeated(history, cut, lost)
   const kept = Keys.listKept(history, cut)
   const started = Started.listStartedLater(history, from, cut)
-  // Taking a stop back discards nothing, so it needs no decision.
+  // Without `from`, an execution that `stop-all` has stopped only continues. Nothing is discarded, so there is no risk.
   const onlyContinues = isStoppedByOperator && from === undefined && options.undone === undefined
   const risks = onlyContinues ? [] : listRisks({
     // A bulk retry also selects the executions that were stopped because of another activity.

@@ -1,4 +1,7 @@
-/** The plan of a retry, and its description for an operator: what it repeats, keeps and changes. */
+/**
+ * The plan for retrying a workflow execution, and its text in dry runs, confirmations and refusals. A retry can repeat
+ * side effects, so the operator first sees which steps run again, which are kept and which idempotency keys change.
+ */
 import { closestNames } from "../../../base/diagnostics/closestNames.ts"
 import type { RepeatedStep } from "../../../workflows/retry/fromStep.ts"
 import type { CompensationStep, RetryKey } from "../../../workflows/retry/retryKeys.ts"

@@ -1,4 +1,8 @@
-/** Describes the steps, waits and exits of an execution, with redacted parts replaced. All reads are bounded snapshot reads. */
+/**
+ * Turns an execution's stored history into the steps, waits and exits that the admin tools show. Tools lack the
+ * application's schemas, so they hide secrets by _masks_, the stored descriptions of which parts of a value are
+ * redacted. All reads are bounded snapshot reads.
+ */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"

@@ -1,4 +1,8 @@
-/** Stops the unfinished executions that have recorded a step, so that a retry can discard its result. */
+/**
+ * Implements `workflows stop-all`, which stops the unfinished executions that have recorded a given activity, without
+ * compensating. If a bad deployment made that activity return wrong results, this keeps the executions from acting on
+ * them until a retry discards them.
+ */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
 import * as Options from "../../../base/options/options.ts"

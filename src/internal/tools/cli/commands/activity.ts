@@ -1,4 +1,7 @@
-/** The command that shows a tenant's recent activity. */
+/**
+ * The CLI command `tenants activity`. It prints throughput, failures and backlogs by interval, so that an operator can
+ * see when trouble began.
+ */
 import * as Command from "effect/cli/Command"
 import * as Effect from "effect/Effect"
 import * as Admin from "../../../../Admin.ts"

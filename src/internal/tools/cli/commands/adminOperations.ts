@@ -1,4 +1,8 @@
-/** Derives the "noun verb" commands from the declarations of the admin operations. */
+/**
+ * Derives CLI commands from the declarations of the admin operations, so that a new operation needs no code in the CLI.
+ * For example, `deadLetters.requeueAll` becomes `dead-letters requeue-all`, with its arguments, flags and output. A
+ * `View` replaces the derived output of one command.
+ */
 import * as Argument from "effect/cli/Argument"
 import * as Command from "effect/cli/Command"
 import type * as Flag from "effect/cli/Flag"

@@ -1,4 +1,7 @@
-/** The `deploy check` command, which runs `Deployment.check` on the default export of a module. */
+/**
+ * The `deploy check` command, which runs `Deployment.check` on the default export of a module. It reports the stored
+ * work that new code would break, and fails if there is any, so that a pipeline can stop the deploy.
+ */
 import * as Argument from "effect/cli/Argument"
 import * as Command from "effect/cli/Command"
 import * as Console from "effect/Console"

@@ -1,4 +1,7 @@
-/** The `init` command, which writes the project in `examples/starter` to a new folder. */
+/**
+ * The `init` command, which writes the project in `examples/starter` to a new folder. A new user thus begins with an
+ * application that runs.
+ */
 import * as Argument from "effect/cli/Argument"
 import * as Command from "effect/cli/Command"
 import * as Effect from "effect/Effect"

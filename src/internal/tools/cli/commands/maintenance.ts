@@ -1,4 +1,7 @@
-/** The store maintenance commands: `copy`, `vacuum` and `sql`. */
+/**
+ * The CLI commands that maintain a store: `copy` copies a tenant to another store, `vacuum` reclaims disk space, and
+ * `sql` prints the PostgreSQL schema for those who run their own migrations.
+ */
 import * as Command from "effect/cli/Command"
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../../BackendError.ts"

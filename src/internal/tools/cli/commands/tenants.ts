@@ -1,4 +1,7 @@
-/** The commands that inspect a whole store or tenant: `tenants list`, `tenants stats` and `tenants check`. */
+/**
+ * The commands that inspect a whole store or tenant: `tenants list`, `tenants stats` and `tenants check`. They have no
+ * declared admin operation from which a command could be derived, so they are written by hand.
+ */
 import * as Command from "effect/cli/Command"
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"

@@ -1,6 +1,10 @@
 /**
  * Copies a tenant from one store to another. Keys and values are copied byte for byte, under the target's prefix.
  *
+ * A copy takes many transactions, so it has no single snapshot. If a forgotten process handled a message after the
+ * queue was copied but before the state was, the target would have both the message and its effect, and handle it
+ * again. The checksums detect this.
+ *
  * 1. The source's checksum is computed first. After the copy, both the source and the target must have that checksum,
  *    so a concurrent write on either side makes the copy fail.
  * 2. Each batch is committed together with a checkpoint, from which an interrupted copy resumes if neither side has

@@ -1,5 +1,6 @@
 /**
  * Reads all rows of a tenant in key order, in batches that each fit in one transaction, and computes their checksum.
+ * The `copy` command uses it to read its source, and to verify that the target has the same contents.
  *
  * 1. Per-process keys (commit markers, watch keys, undelivered replies), the copy checkpoint and FoundationDB's format
  *    marker are excluded, because they have no meaning in another store.

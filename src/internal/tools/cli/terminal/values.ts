@@ -1,4 +1,7 @@
-/** Formats stored values for table cells and detail views. */
+/**
+ * Turns the results of admin operations into text for the CLI, so that all commands print stored values, times and
+ * counts alike. The values are already redacted.
+ */
 import * as Clock from "effect/Clock"
 import * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"

@@ -1,4 +1,7 @@
-/** The output of the command that shows one execution. */
+/**
+ * The output of `workflows get`. It prints an execution's status, what it waits for and a table of its steps, so that
+ * an operator can see how far it has come.
+ */
 import * as Effect from "effect/Effect"
 import { formatTime } from "../../admin/display/format.ts"
 import { execute, pages } from "../../admin/operation/operation.ts"
@@ -19,6 +22,7 @@ import { formatValueInline, writeTable } from "../terminal/values.ts"
 export const executionView = view(
   workflowOperations.get,
   Effect.fnUntraced(function*(input, { json, limit }) {
+    // The steps are read separately below, over as many transactions as they need.
     const detail = yield* execute(workflowOperations.get, { ...input, limit: 1 })
     const { cursor, items } = yield* collect(pages(executionSteps, input), { limit, cursor: input.cursor })
     const steps = items.toSorted(compareSteps)

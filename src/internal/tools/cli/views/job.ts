@@ -1,4 +1,4 @@
-/** The output of the command that shows one job. */
+/** The output of `jobs get`: one labelled line per field and then the job's data, in place of the default JSON. */
 import * as Effect from "effect/Effect"
 import { formatTime } from "../../admin/display/format.ts"
 import { jobOperations } from "../../admin/jobs/operations.ts"

@@ -1,4 +1,7 @@
-/** Prints a problem as indented lines. */
+/**
+ * Prints a problem with its remedy, for `tenants problems` and `servers get`. A job's type and id are quoted for the
+ * shell, so that an operator can paste them into the command that repairs it.
+ */
 import * as Effect from "effect/Effect"
 import type * as Admin from "../../../../Admin.ts"
 import { formatAge } from "../../admin/display/format.ts"

@@ -1,4 +1,7 @@
-/** The hand-written output of the commands on servers. */
+/**
+ * Replaces the default behaviour of two CLI commands. `servers get` begins with what is wrong and the commands that
+ * repair it. `servers kill` also waits until the server's events are deleted.
+ */
 import * as Effect from "effect/Effect"
 import type * as Admin from "../../../../Admin.ts"
 import { cleanKilledEvents } from "../../../server/features/events/maintenance.ts"

@@ -1,4 +1,7 @@
-/** Shows a server's state in parts. */
+/**
+ * The output of `servers state`, with which an operator browses a state that is too large to print at once. An object
+ * or an array is a table of its entries, and any other part is printed as a value.
+ */
 import * as Effect from "effect/Effect"
 import { execute } from "../../admin/operation/operation.ts"
 import { serverOperations } from "../../admin/servers/operations.ts"

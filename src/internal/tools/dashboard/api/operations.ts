@@ -1,4 +1,8 @@
-/** Derives the endpoints from the declarations of the admin operations. */
+/**
+ * Derives the dashboard's HTTP endpoints from the declarations of the admin operations, so that all of them are
+ * authorized, redacted and audited by the same code. A request is parsed into a `Plan`: the objects that it names (its
+ * target), which the routes pass to the application's `authorize`, and the function that runs if they are allowed.
+ */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"

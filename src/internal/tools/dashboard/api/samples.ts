@@ -1,5 +1,6 @@
 /**
- * Shares the reads behind the overview among all viewers.
+ * Caches the reads behind the dashboard's overview, and shares them among all viewers. They scan much of the tenant,
+ * and every open tab polls them, so ten tabs would otherwise put ten times the load on the store.
  *
  * Owner: the scope of the dashboard. A read runs in a fiber of that scope, so a request that times out does not
  * interrupt it.
@@ -44,7 +45,7 @@ export const make = Effect.map(Effect.scope, (scope) => {
       const exit = yield* Effect.exit(Effect.map(read, (value) => ({ ...value, sampledAt })))
       const now = yield* Clock.currentTimeMillis
       const readMillis = now - sampledAt
-      // The faster of the last two reads counts, so one stall of the store does not prolong the pause.
+      // The faster of the last two reads counts, so one stall of the store does not keep a result cached for longer.
       const pause = Math.max(MIN_PAUSE_MILLIS, PAUSE_FACTOR * Math.min(previousMillis, readMillis))
       previousMillis = readMillis
       entry.expiresAt = Exit.isSuccess(exit) ? now + Math.min(MAX_PAUSE_MILLIS, pause) : now

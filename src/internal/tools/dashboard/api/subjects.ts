@@ -1,4 +1,8 @@
-/** Authorizes the objects that a query finds outside its target, such as the results of a search. */
+/**
+ * Authorizes the objects (*subjects*) that a dashboard query finds although its request did not name them, such as the
+ * results of a search. For each, it asks the application's `authorize` about the query that would open that object. A
+ * policy that denies `servers.get` for a server thus also hides it from lists and searches.
+ */
 import * as Effect from "effect/Effect"
 import type * as Admin from "../../../../Admin.ts"
 import { ownerOf } from "../../admin/jobs/jobTypes.ts"

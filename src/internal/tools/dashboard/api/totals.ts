@@ -1,7 +1,8 @@
 /**
- * Reads the totals of the overview. Jobs are counted by their counters, and servers by the keys of an index. A backlog is
- * the sum over the servers that can have one (`tools/admin/servers/addressScan.ts`), so an idle hosted server is never read. A figure whose
- * read reaches a limit is a lower bound.
+ * Reads the totals of the dashboard's overview, in bounded time however large the tenant is. Jobs are counted by their
+ * counters, and servers by the keys of an index. A backlog is the sum over the servers that can have one
+ * (`tools/admin/servers/addressScan.ts`), so an idle hosted server is never read. A figure whose read reaches a limit
+ * is a lower bound.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -27,7 +28,7 @@ const MAX_SERVERS = 10_000
 
 const MAX_JOB_TYPES = 200
 
-/** A count of a definition's notifications, and its time. */
+/** How often a definition's hosts had been notified of work at a time. Two readings give a rate. */
 interface Reading {
   readonly count: number
   readonly millis: number

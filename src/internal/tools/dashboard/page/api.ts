@@ -1,5 +1,5 @@
-// The HTTP client. Queries are polled while the tab is visible. Mutations carry a custom header that an HTML form
-// cannot send.
+// The HTTP client of the dashboard's browser application. Queries are polled while the tab is visible, so that views
+// stay current. Mutations carry a custom header that an HTML form cannot send, which prevents CSRF.
 import { useEffect, useState } from "preact/hooks"
 import type { Responses } from "../api/types.ts"
 import { credentials } from "./session.ts"

@@ -1,4 +1,5 @@
-// Components shared by the views. They render stored data only as text.
+// The components that the dashboard's views share: cards, tables, badges, times and paging. They render stored data
+// only as text, so that a payload cannot inject markup.
 import type { ComponentChildren } from "preact"
 import { useEffect, useId, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks"
 import type { Polled, RequestFailed } from "./api.ts"

@@ -13,6 +13,10 @@ export interface Confirmation {
   readonly danger?: boolean
   /** The request body. The form's fields are merged into it. */
   readonly body: object
+  /**
+   * Renders further fields. The dialog can be confirmed once the form has passed them to `set`, and until it passes
+   * `undefined`.
+   */
   readonly form?: ((set: (fields: object | undefined) => void) => ComponentChildren) | undefined
   /** Default: refreshes every query on the page. */
   readonly onSuccess?: (() => void) | undefined

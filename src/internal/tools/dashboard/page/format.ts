@@ -1,4 +1,4 @@
-// Formats numbers, durations and times for display.
+// Formats numbers, durations, times and stored values, so that all views of the dashboard show them alike.
 import type { Value } from "../../../../Admin.ts"
 
 const count = new Intl.NumberFormat("en")

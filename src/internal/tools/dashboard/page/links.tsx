@@ -1,4 +1,5 @@
-// Links to the pages of servers, jobs and the other objects of a tenant.
+// Links to the dashboard's pages of servers, jobs and the other objects of a tenant, so that all views name them alike.
+// A `Subject` is any such object, as a problem or a search result refers to it.
 import type { ProcessRef, Subject } from "../../../../Admin.ts"
 import { Badge } from "./components.tsx"
 import { routeUrl } from "./route.ts"

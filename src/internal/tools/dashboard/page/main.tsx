@@ -1,4 +1,5 @@
-// Entry point of the dashboard's browser application.
+// Entry point of the dashboard's browser application. It signs in, and renders the sidebar and the view that the URL
+// names.
 import { render } from "preact"
 import { useLayoutEffect, useRef } from "preact/hooks"
 import type { About } from "../api/types.ts"

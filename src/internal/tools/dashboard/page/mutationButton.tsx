@@ -1,4 +1,5 @@
-// The button of a mutation. A read-only dashboard renders none, so a view does not have to check.
+// The button for any operation that changes the store, which always asks for confirmation first. A read-only dashboard
+// renders none, so a view does not have to check.
 import { type ComponentChildren, createContext } from "preact"
 import { useContext } from "preact/hooks"
 import { Button } from "./components.tsx"

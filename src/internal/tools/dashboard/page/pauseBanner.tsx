@@ -1,4 +1,4 @@
-// The banner that every page shows while the tenant is paused.
+// The banner that every page shows while the tenant is paused. It explains why no work starts, and offers to resume it.
 import type { PauseStatus } from "../queries/overview.ts"
 import { usePolled } from "./api.ts"
 import { MutationButton } from "./mutationButton.tsx"

@@ -1,4 +1,6 @@
-// The button that retries executions. Its dialog shows a dry run, and cannot be confirmed before that has succeeded.
+// The button that retries failed or stopped workflow executions. A retry repeats steps that have side effects, so its
+// dialog shows a dry run, and cannot be confirmed before that has succeeded. `undone` names the idempotency keys whose
+// requests were reversed, such as a refunded charge. The retry changes those keys, so that the provider acts again.
 import type { ComponentChildren } from "preact"
 import { useEffect, useState } from "preact/hooks"
 import { mutate } from "./api.ts"

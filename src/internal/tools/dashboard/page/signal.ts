@@ -1,4 +1,5 @@
-// An observable value that components share.
+// An observable value outside the component tree, through which any button can open the dashboard's one dialog. The
+// hook `use` renders its component again when the value changes.
 import { useEffect, useState } from "preact/hooks"
 
 export const createSignal = <A>(initial: A) => {

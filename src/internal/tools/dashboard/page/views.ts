@@ -1,4 +1,4 @@
-// The table of all views, in the order of the navigation.
+// Lists the dashboard's views. `main.tsx` looks up the view of a URL here, and builds the navigation in this order.
 import type { FunctionComponent } from "preact"
 import type { IconName } from "./icons.tsx"
 import type { ViewProps } from "./route.ts"

@@ -1,4 +1,7 @@
-/** The series of the overview's charts. A request reads at most one row per minute of its range. */
+/**
+ * The endpoint behind the charts of the dashboard's overview: the tenant's throughput, failures and backlogs over the
+ * last hour or day. A request reads at most one row per minute of its range.
+ */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Admin from "../../../../Admin.ts"

@@ -1,4 +1,8 @@
-/** The overview: the tenant's problems and statistics. All viewers share the reads behind both. */
+/**
+ * The endpoints of the dashboard's overview: the tenant's problems, its statistics and whether it is paused. Problems
+ * and statistics are costly to read, so all viewers share cached results (`context.samples`). Each request then removes
+ * what its viewer may not read.
+ */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import type { Tenant } from "../../../../Tenant.ts"

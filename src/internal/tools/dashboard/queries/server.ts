@@ -1,4 +1,8 @@
-/** The page of one server. */
+/**
+ * The endpoint behind the dashboard's page of one server. It combines several admin queries, so that the page shows the
+ * state, queue, dead letters and timers of the same moment. Each part is authorized separately, and a denied part is
+ * empty.
+ */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Record from "effect/Record"

@@ -1,4 +1,7 @@
-/** The list of servers. */
+/**
+ * The endpoint behind the dashboard's list of servers. It adds to `servers.list` what the page's filter needs: the
+ * names of the definitions that the viewer may read, and a lenient syntax for a tuid prefix.
+ */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"

@@ -1,4 +1,7 @@
-/** One part of a server's state, for the tree on the server's page. */
+/**
+ * The endpoint behind the tree that shows a server's state in the dashboard. A state can have megabytes, so a response
+ * has only the entries at one path. The page requests a `Large` entry when the user opens it.
+ */
 import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
 import * as Admin from "../../../../Admin.ts"

@@ -1,4 +1,5 @@
-// The page of one job.
+// The dashboard's page of one job or durable action. An operator reads its last error and its data, and can requeue or
+// remove it.
 import type { Responses } from "../../api/types.ts"
 import { useOperation } from "../api.ts"
 import {

@@ -1,4 +1,5 @@
-// The buttons for one job. A durable action is repaired through its job.
+// The dashboard's buttons that requeue or remove one job, or the durable action that it runs. A requeue sends the state
+// that the operator has seen, so it is refused if the job has started or finished in the meantime.
 import type { JobState } from "../../../../../Jobs.ts"
 import type { JobRef } from "../links.tsx"
 import { MutationButton } from "../mutationButton.tsx"

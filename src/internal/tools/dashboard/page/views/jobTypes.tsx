@@ -1,4 +1,5 @@
-// The table of job types, with the number of jobs in each state.
+// The table of job types, with the number of jobs in each state. The dashboard's overview and its jobs view both show
+// it, and each count links to its jobs.
 import type { JobState } from "../../../../../Jobs.ts"
 import type { Row } from "../api.ts"
 import { Badge, Count, Table, type Tone } from "../components.tsx"

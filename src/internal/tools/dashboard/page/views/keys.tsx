@@ -1,4 +1,5 @@
-// The keys view: whose backlog a job type or a workflow has, and the limits that can be changed at run time.
+// The dashboard's view of the concurrency keys of a job type or a workflow. An operator sees which key, such as a
+// customer, has a backlog and why it waits, and can change its limits without a deploy.
 import { type Row, useOperation } from "../api.ts"
 import { Age, Badge, Card, Count, Loaded, None, Page, Pager, RelativeTime, Table, type Tone } from "../components.tsx"
 import { jobTypeName } from "../links.tsx"

@@ -1,4 +1,5 @@
-// The projections, with their lag and last error.
+// The dashboard's view of projections, with their lag and last error. A failing event blocks its projection, so an
+// operator can retry or skip it, and also reset or remove the projection.
 import { type Row, useOperation } from "../api.ts"
 import { Age, Badge, Card, Loaded, Page, Pager, RelativeTime, Table } from "../components.tsx"
 import { boundedCount, plural } from "../format.ts"

@@ -1,4 +1,5 @@
-// The schedules view: the last and next occurrence of each schedule.
+// The dashboard's view of cron schedules. An operator sees from the last and next occurrence whether each still runs,
+// and can pause, run or reset it.
 import { type Row, useOperation } from "../api.ts"
 import { Badge, Card, Loaded, Page, Pager, RelativeTime, Table } from "../components.tsx"
 import { ACTIONS_COLUMN, MutationButton } from "../mutationButton.tsx"

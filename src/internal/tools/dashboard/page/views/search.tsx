@@ -1,4 +1,5 @@
-// The search box on every page, and its results.
+// The search box on every page of the dashboard, and its results. It leads an operator from an id to its server, job or
+// execution.
 import { useEffect, useRef } from "preact/hooks"
 import { useOperation } from "../api.ts"
 import { Card, Loaded, None, Page, Table } from "../components.tsx"

@@ -1,4 +1,5 @@
-// The table of servers, with a badge for each problem.
+// The dashboard's table of servers. Each row has the server's backlog and a badge for each problem, so that an operator
+// can spot the stuck ones.
 import type { Row } from "../api.ts"
 import { Age, Badge, Count, Table } from "../components.tsx"
 import { ProblemBadge } from "../problems.tsx"

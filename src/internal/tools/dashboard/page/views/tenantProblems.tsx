@@ -1,4 +1,5 @@
-// The first card of the overview: what is wrong in the tenant.
+// The first card of the overview: what is wrong in the tenant. It has one row for each subject (the server, job type or
+// other object with problems), and collapses similar rows so that one cause does not hide the others.
 import type { ProblemsPage } from "../../queries/overview.ts"
 import { usePolled } from "../api.ts"
 import { Card, Countdown, Loaded, RelativeTime } from "../components.tsx"

@@ -1,4 +1,5 @@
-// The form that casts a hand-written message to a server.
+// The dashboard's form with which an operator casts a hand-written message to a server. It offers the casts in the
+// definition's manifest. It only checks that the payload is JSON, and `servers.cast` validates the rest.
 import { useState } from "preact/hooks"
 import type { ServerPage } from "../../../queries/server.ts"
 import { MutationButton } from "../../mutationButton.tsx"

@@ -1,4 +1,5 @@
-// A server's history, timers, events and durable actions.
+// The cards on a server's dashboard page that show what it has done and will do: its history, timers, events and
+// durable actions.
 import type { HistoryRow } from "../../../../../../Admin.ts"
 import type { ServerPage } from "../../../queries/server.ts"
 import { Badge, Card, Count, Countdown, Disclosure, None, RelativeTime, Table, type Tone } from "../../components.tsx"

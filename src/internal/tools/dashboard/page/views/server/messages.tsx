@@ -1,4 +1,5 @@
-// A server's queue and dead letters, with the buttons for one message.
+// The queue and the dead letters on a server's dashboard page. With their buttons, an operator retries or skips a
+// message that blocks the queue, and requeues dead letters after a fix.
 import type { ServerPage } from "../../../queries/server.ts"
 import { Badge, Count, Countdown, Disclosure, RelativeTime, Table } from "../../components.tsx"
 import { plural, storedValue } from "../../format.ts"

@@ -1,4 +1,5 @@
-// What the sections of a server's page have in common.
+// What the sections of a server's dashboard page share: the server's address and name, and the card of a paginated
+// list. Each list has its own cursor in the URL, so paging through one leaves the others in place.
 import type { ComponentChildren } from "preact"
 import type { ServerList, ServerPage } from "../../../queries/server.ts"
 import { Card, Pager } from "../../components.tsx"
