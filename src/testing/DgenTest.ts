@@ -111,7 +111,7 @@ const RULES = {
 }
 
 /** The pause between two rounds of checks doubles up to this time while nothing changes. */
-const MAX_PAUSE_MILLIS = 16
+const MAX_DELAY_MILLIS = 16
 
 /** Runs all checks of a tenant. A check that cannot read the store counts as busy. */
 const findWork = (tenant: TenantRuntime): Effect.Effect<ReadonlyArray<string>> =>
@@ -187,10 +187,10 @@ export const awaitIdle: (options?: AwaitIdleOptions) => Effect.Effect<void, NotI
     let busy: ReadonlyArray<string> = ["the store has not responded"]
     const wait = Effect.gen(function*() {
       let idleRounds = 0
-      let pauseMillis = 1
+      let delayMillis = 1
       while (idleRounds < IDLE_ROUNDS) {
         const hasWritten = observeTenant(tenant)
-        yield* sleepLive(clock, pauseMillis)
+        yield* sleepLive(clock, delayMillis)
         const work = yield* findWork(tenant)
         idleRounds = work.length === 0 && !hasWritten() ? idleRounds + 1 : 0
         busy = work.length > 0 ? work : ["transactions keep writing to the store"]
@@ -199,7 +199,7 @@ export const awaitIdle: (options?: AwaitIdleOptions) => Effect.Effect<void, NotI
           const hasWokenSleeper = yield* wakeNextSleeper(clock, limitMillis)
           isStalled = !hasWokenSleeper
         }
-        pauseMillis = isStalled ? Math.min(MAX_PAUSE_MILLIS, 2 * pauseMillis) : 1
+        delayMillis = isStalled ? Math.min(MAX_DELAY_MILLIS, 2 * delayMillis) : 1
       }
     })
     yield* Effect.raceFirst(

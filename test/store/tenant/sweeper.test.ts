@@ -21,7 +21,7 @@ const passTimes = Effect.fnUntraced(function*(options: Partial<Sweeper>, dueTime
 describe("a sweeper", () => {
   it.effect("continues at once with overdue work, and otherwise sleeps until the due time or its least pause", () =>
     Effect.gen(function*() {
-      assert.deepStrictEqual(yield* passTimes({ minPauseMillis: 1_000 }, [0, 5_000, 5_001]), [0, 0, 5_000, 6_000])
+      assert.deepStrictEqual(yield* passTimes({ minDelayMillis: 1_000 }, [0, 5_000, 5_001]), [0, 0, 5_000, 6_000])
     }))
 
   it.effect("keeps its least pause if the next work becomes due during a pass", () =>
@@ -31,7 +31,7 @@ describe("a sweeper", () => {
         Clock.currentTimeMillis,
         (now) => Effect.delay(Effect.succeed(times.push(now) < 3 ? now + 1 : Infinity), 10)
       )
-      yield* passTimes({ minPauseMillis: 1_000, pass: () => pass }, [])
+      yield* passTimes({ minDelayMillis: 1_000, pass: () => pass }, [])
       assert.deepStrictEqual(times, [0, 1_000, 2_000])
     }))
 

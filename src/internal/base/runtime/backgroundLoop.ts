@@ -102,4 +102,7 @@ export const backgroundLoop = <E, R>(
  * are combined into one further run. If the work does not succeed, the request stays open.
  */
 export const whenRequested = <A, E, R>(request: Latch.Latch, work: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> =>
-  Effect.andThen(request.await, Effect.onError(Effect.andThen(request.close, work), () => request.open))
+  Effect.gen(function*() {
+    yield* request.await
+    return yield* request.close.pipe(Effect.andThen(work), Effect.onError(() => request.open))
+  })

@@ -238,8 +238,8 @@ export class Scan {
     const { jobScope, random, request: { isolator }, runtime } = this.#setup
     const { keys, model, tx } = jobScope
     const { id, key } = choice.entry
-    const passed = <const A>(outcome: A, cost = 1): A => {
-      this.#dequeuedUnclaimed += cost
+    const passed = <const A>(outcome: A): A => {
+      this.#dequeuedUnclaimed++
       return outcome
     }
     let row = yield* tryLoad(jobScope, id)

@@ -43,8 +43,8 @@ const RANGE_GROWTH = 4
 const MAX_RANGE_JOBS = 2_000
 
 /** The pause of a cleaner that has lost a range to another. It doubles with each loss in a row. */
-const FIRST_PAUSE_MILLIS = 100
-const MAX_PAUSE_MILLIS = 1_000
+const FIRST_DELAY_MILLIS = 100
+const MAX_DELAY_MILLIS = 1_000
 
 export const ENDED_STATES = ["finished", "dead"] as const
 type EndedState = (typeof ENDED_STATES)[number]
@@ -143,7 +143,7 @@ export const clean = Effect.fnUntraced(function*(
   // Only the first range may return the cursor to the oldest job. Otherwise, jobs whose removal fails slowly could keep
   // a cleaner from ever getting past them.
   let mayRestart = true
-  let pauseMillis = FIRST_PAUSE_MILLIS
+  let delayMillis = FIRST_DELAY_MILLIS
   const take = retryUntilSuccess(
     loopOptions(model.type, "the cleaner"),
     Effect.suspend(() => {
@@ -161,13 +161,13 @@ export const clean = Effect.fnUntraced(function*(
   )
   for (let range = yield* take; range !== undefined; range = yield* take) {
     if (range === "lost") {
-      yield* Effect.flatMap(jitteredMillis(pauseMillis), sleepAfterContention)
-      pauseMillis = Math.min(MAX_PAUSE_MILLIS, 2 * pauseMillis)
+      yield* Effect.flatMap(jitteredMillis(delayMillis), sleepAfterContention)
+      delayMillis = Math.min(MAX_DELAY_MILLIS, 2 * delayMillis)
       limit = Math.max(FIRST_RANGE_JOBS, Math.floor(limit / RANGE_GROWTH))
     } else {
       yield* sweep(runtime, model, cleanBatch(runtime, state, range), onStoreFailure)
       mayRestart = false
-      pauseMillis = FIRST_PAUSE_MILLIS
+      delayMillis = FIRST_DELAY_MILLIS
       limit = Math.min(MAX_RANGE_JOBS, RANGE_GROWTH * limit)
     }
   }

@@ -99,7 +99,7 @@ export interface BatchContext {
 }
 
 /** Validates the handler of a worker's layer, and registers the name of its job type until the scope closes. */
-const claimJobType = Effect.fnUntraced(function*(model: JobTypeModel, handler: unknown) {
+const registerJobType = Effect.fnUntraced(function*(model: JobTypeModel, handler: unknown) {
   yield* requireHandler(model, handler)
   // Workers of one definition share its jobs. Those of two definitions would run each other's jobs.
   const problem = "has a worker from another Jobs.make in this tenant layer. Give each job type its own name"
@@ -198,7 +198,7 @@ export const layerWorker = <A, E, R>(
 ): Layer.Layer<never, InvalidOption, Tenant | Exclude<R, Scope.Scope>> =>
   Layer.effectDiscard(Effect.gen(function*() {
     const options = yield* parseOptions(model, RULES, input)
-    yield* claimJobType(model, handler)
+    yield* registerJobType(model, handler)
     const runtime = yield* acquireTypeRuntime(model)
     if (yield* RegisteredWorkers.addIfDryRun(runtime.tenant, model.type, model)) return
     const capacity: WorkerCapacity = { jobs: () => options.concurrency, isBatched: false }
@@ -219,7 +219,7 @@ export const layerBatchWorker = <A, E, R>(
 ): Layer.Layer<never, InvalidOption, Tenant | Exclude<R, Scope.Scope>> =>
   Layer.effectDiscard(Effect.gen(function*() {
     const options = yield* parseOptions(model, BATCH_RULES, input)
-    yield* claimJobType(model, handler)
+    yield* registerJobType(model, handler)
     const limits = { maxJobs: options.maxJobs, maxWaitMillis: options.maxWaitMillis, maxBatches: options.concurrency }
     if (limits.maxJobs * limits.maxBatches > MAX_CONCURRENCY) {
       const problem = `must be lower, because maxJobs * concurrency must not exceed ${MAX_CONCURRENCY}`

@@ -30,8 +30,8 @@ const QUIET_SHARE = 1 / 10
 const MAX_QUIET_MILLIS = 15_000
 
 /** These delays limit a backend to 20 samples and 500 reads per second. */
-const PAUSE_MILLIS_PER_SAMPLE = 50
-const PAUSE_MILLIS_PER_READ = 2
+const DELAY_MILLIS_PER_SAMPLE = 50
+const DELAY_MILLIS_PER_READ = 2
 
 const mutexOf = memoizeAcrossCopies("samplerMutex", (_backend: Keyspace["backend"]) => Semaphore.makeUnsafe(1))
 
@@ -54,7 +54,7 @@ const sampleBacklog = Effect.fnUntraced(function*({ backend }: Keyspace, sampler
   // The loops that do the work already log the failures of the store.
   const sampleAndPause = Effect.flatMap(
     Effect.orElseSucceed(promptSample, () => 0),
-    (reads) => Effect.sleep(Math.ceil(PAUSE_MILLIS_PER_SAMPLE + PAUSE_MILLIS_PER_READ * reads))
+    (reads) => Effect.sleep(Math.ceil(DELAY_MILLIS_PER_SAMPLE + DELAY_MILLIS_PER_READ * reads))
   )
   yield* request.await
   let requestedMillis = 0

@@ -24,7 +24,7 @@ import type { TenantRuntime } from "./service.ts"
 const MAX_IDLE_ROUNDS = 10
 
 /** The delay between two rounds doubles up to this time while work is due, so that the checks do not slow that work. */
-const MAX_PAUSE_MILLIS = 128
+const MAX_DELAY_MILLIS = 128
 
 /** Returns the time of the next due work, or `Infinity`. At the timeout, that is the current time. */
 export const runUntilIdle = Effect.fnUntraced(function*(tenant: TenantRuntime, timeoutMillis: number) {
@@ -38,13 +38,13 @@ export const runUntilIdle = Effect.fnUntraced(function*(tenant: TenantRuntime, t
     return yield* Effect.forEach(checks, ({ due }) => due(run), { concurrency: 16 })
   })
   const wait = Effect.fnUntraced(function*(run: Scope.Scope) {
-    let pauseMillis = 1
+    let delayMillis = 1
     // The consecutive rounds without due work, and those that also had no write.
     let idleRounds = 0
     let quietRounds = 0
     while (true) {
       const hasWritten = observeWrites(tenant.backend)
-      yield* sleepLive(clock, pauseMillis)
+      yield* sleepLive(clock, delayMillis)
       // A layer that has stopped has no checks, and this transaction then fails with the reason.
       if (tenant.recovery.isStopped) yield* transact(tenant, Effect.void)
       yield* tenant.gate.requireClock
@@ -54,7 +54,7 @@ export const runUntilIdle = Effect.fnUntraced(function*(tenant: TenantRuntime, t
       idleRounds = isIdle ? idleRounds + 1 : 0
       quietRounds = isIdle && !hasWritten() ? quietRounds + 1 : 0
       if (quietRounds >= IDLE_ROUNDS || idleRounds >= MAX_IDLE_ROUNDS) return dueMillis
-      pauseMillis = isIdle ? idleRounds : Math.min(MAX_PAUSE_MILLIS, 2 * pauseMillis)
+      delayMillis = isIdle ? idleRounds : Math.min(MAX_DELAY_MILLIS, 2 * delayMillis)
     }
   })
   const timeout = Effect.flatMap(

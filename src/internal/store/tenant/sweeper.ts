@@ -33,7 +33,7 @@ import type { TenantRuntime } from "./service.ts"
 
 /** The number of conflicting attempts after which a process sleeps, and for how long. */
 const MAX_ATTEMPTS = 3
-const CONTENTION_PAUSE_MILLIS = 1_000
+const CONTENTION_DELAY_MILLIS = 1_000
 
 /** The work of a sweeper that polls is not urgent, so it retries less often than other loops. */
 const POLL_RETRY = cappedBackoff("1 second", "1 minute")
@@ -57,7 +57,7 @@ export interface Sweeper extends Omit<RetryOptions, "retry"> {
   /** If it is given, the first pass is a poll after this time. */
   readonly firstPollMillis?: number
   /** The least time from the start of one pass to the next unless there is a backlog, so that a steady stream of work forms batches. */
-  readonly minPauseMillis?: number
+  readonly minDelayMillis?: number
   /** A key whose notifications in this process start a pass. */
   readonly wakeKey?: Uint8Array
 }
@@ -78,7 +78,7 @@ export const makeBatchRunner = (tenant: TenantRuntime, maxItems: number): RunBat
       },
       () => {
         size.shrink()
-        return Effect.andThen(sleepAfterContention(CONTENTION_PAUSE_MILLIS), batch(step))
+        return Effect.andThen(sleepAfterContention(CONTENTION_DELAY_MILLIS), batch(step))
       }
     )
   return batch
@@ -87,7 +87,7 @@ export const makeBatchRunner = (tenant: TenantRuntime, maxItems: number): RunBat
 /** Runs a sweeper until the fiber is interrupted. */
 export const runSweeper = (tenant: TenantRuntime, sweeper: Sweeper): Effect.Effect<never> =>
   withWatchLoop(tenant, (loop) => {
-    const { batchSize = 1, isCaughtUp, isJittered, minPauseMillis = 0, pollMillis, wakeKey } = sweeper
+    const { batchSize = 1, isCaughtUp, isJittered, minDelayMillis = 0, pollMillis, wakeKey } = sweeper
     const runBatch = makeBatchRunner(tenant, batchSize)
     const batch: RunBatch = (step) => tenant.gate.whenOpen(runBatch(step))
     let isNotified = false
@@ -112,7 +112,7 @@ export const runSweeper = (tenant: TenantRuntime, sweeper: Sweeper): Effect.Effe
       nextMillis = -Infinity
       const dueAt = yield* sweeper.pass(batch, loop)
       // Under a steady stream, more work becomes due during every pass, so only work that was due before it is a backlog.
-      nextMillis = dueAt <= startMillis ? dueAt : Math.max(dueAt, startMillis + minPauseMillis)
+      nextMillis = dueAt <= startMillis ? dueAt : Math.max(dueAt, startMillis + minDelayMillis)
     })
     const step = Effect.gen(function*() {
       yield* tenant.gate.whenOpen(pass)

@@ -26,8 +26,8 @@ import { type Address, isUnfinished, keyOf, readState, type State } from "../sto
 import { clearRows, JOB_TYPE_PREFIX, jobTypeOf, readParents, readParentState } from "../storage/stateMachine.ts"
 
 /** The shortest and the longest time between two passes. A short retention reduces both, down to `FLOOR_MILLIS`. */
-const MIN_PAUSE_MILLIS = 60_000
-const MAX_PAUSE_MILLIS = 3_600_000
+const MIN_DELAY_MILLIS = 60_000
+const MAX_DELAY_MILLIS = 3_600_000
 const FLOOR_MILLIS = 1_000
 
 /**
@@ -70,7 +70,7 @@ export const startCleaner = (
   retentionMillis: number,
   isRegistered: (workflow: string) => boolean
 ): Effect.Effect<void, never, Scope.Scope> => {
-  const limit = (pauseMillis: number) => Math.min(pauseMillis, Math.max(FLOOR_MILLIS, retentionMillis))
+  const limit = (delayMillis: number) => Math.min(delayMillis, Math.max(FLOOR_MILLIS, retentionMillis))
   const inspect = Effect.fnUntraced(function*(tx: Attempt, workflow: string) {
     const type = jobTypeOf(workflow)
     const stored = yield* readRetention(tx, type)
@@ -92,9 +92,9 @@ export const startCleaner = (
     const workflows = (yield* listTypeNames(tenant, JOB_TYPE_PREFIX)).filter(Predicate.isString)
     const dueAt = (yield* Effect.forEach(workflows, clean)).reduce((a, b) => Math.min(a, b), Infinity)
     // An execution that cannot be removed stays due, and must not start the next pass at once.
-    return Math.max(dueAt, (yield* Clock.currentTimeMillis) + limit(MIN_PAUSE_MILLIS))
+    return Math.max(dueAt, (yield* Clock.currentTimeMillis) + limit(MIN_DELAY_MILLIS))
   })
   const name = "the removal of expired workflow executions"
-  const polls = { firstPollMillis: limit(MIN_PAUSE_MILLIS), pollMillis: limit(MAX_PAUSE_MILLIS) }
+  const polls = { firstPollMillis: limit(MIN_DELAY_MILLIS), pollMillis: limit(MAX_DELAY_MILLIS) }
   return startSweeper(tenant, { component: "jobs", name, ...polls, pass: () => pass })
 }

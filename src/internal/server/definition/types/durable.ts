@@ -94,7 +94,7 @@ export interface DurableContext<out Tuid = Tuple.Tuple> {
  * @category models
  */
 export interface DurableWorkerOptions {
-  /** Maximum number of durable actions that run concurrently. Actions of the same server never overlap. Default: 64. */
+  /** Maximum number of durable actions with one tag that run at once. Actions of the same server never overlap. Default: 64. */
   readonly concurrency?: number | undefined
   /** Time that running actions have to finish when the layer's scope closes. Default: 10 seconds. */
   readonly shutdownGrace?: Duration.Input | undefined

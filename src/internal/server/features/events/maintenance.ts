@@ -90,7 +90,7 @@ export const startEventMaintenance = (
       component: "events",
       name: `${name}: the retention of events`,
       batchSize: MAX_EVENTS,
-      minPauseMillis: trimIntervalMillis(events.retentionMillis),
+      minDelayMillis: trimIntervalMillis(events.retentionMillis),
       pass: (batch, loop) => trim(batch, keys, events.retentionMillis, loop)
     })
   })

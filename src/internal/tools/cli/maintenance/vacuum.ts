@@ -15,7 +15,7 @@ import type { StoreSpec } from "../stores.ts"
 const STEP_BYTES = 4_194_304
 
 /** Pause between steps, in milliseconds, during which other writers can take the lock. */
-const PAUSE_MILLIS = 10
+const DELAY_MILLIS = 10
 
 /** Maximum time to wait for another writer's lock, in milliseconds. */
 const BUSY_TIMEOUT_MILLIS = 10_000
@@ -39,7 +39,7 @@ const vacuumSqlite = (store: StoreSpec, show: (text: string) => void): Effect.Ef
         yield* attempt(() => database.exec(`PRAGMA incremental_vacuum(${STEP_BYTES / pageSize})`))
         remaining = yield* countFree
         show(`${totalFree - remaining} of ${totalFree} free pages reclaimed`)
-        yield* Effect.sleep(PAUSE_MILLIS)
+        yield* Effect.sleep(DELAY_MILLIS)
       }
       yield* attempt(() => database.exec("PRAGMA wal_checkpoint(PASSIVE)"))
       return (totalFree - remaining) * pageSize

@@ -6,7 +6,7 @@
  * interrupt it.
  *
  * 1. Only a request starts a read. Requests that arrive during a read wait for its result.
- * 2. A result is reused for at most `MAX_PAUSE_MILLIS`. A failure is not reused.
+ * 2. A result is reused for at most `MAX_DELAY_MILLIS`. A failure is not reused.
  * 3. A request that follows `invalidate` receives the results of reads that started afterwards.
  */
 import * as Clock from "effect/Clock"
@@ -21,11 +21,11 @@ import type { Failure } from "../../admin/operation/operation.ts"
 import { readDefinitionNames } from "../../admin/servers/addressScan.ts"
 import { readDefinitionTotals, readJobTypes, readWorkflows } from "./totals.ts"
 
-const MIN_PAUSE_MILLIS = 2_000
-const MAX_PAUSE_MILLIS = 30_000
+const MIN_DELAY_MILLIS = 2_000
+const MAX_DELAY_MILLIS = 30_000
 
 /** A result is reused for this multiple of the time that reading takes. */
-const PAUSE_FACTOR = 50
+const DELAY_FACTOR = 50
 
 /** Maximum number of stuck servers per definition, and of other subjects per kind. */
 export const MAX_SUBJECTS = 25
@@ -46,9 +46,9 @@ export const make = Effect.map(Effect.scope, (scope) => {
       const now = yield* Clock.currentTimeMillis
       const readMillis = now - sampledAt
       // The faster of the last two reads counts, so one stall of the store does not keep a result cached for longer.
-      const pause = Math.max(MIN_PAUSE_MILLIS, PAUSE_FACTOR * Math.min(previousMillis, readMillis))
+      const pause = Math.max(MIN_DELAY_MILLIS, DELAY_FACTOR * Math.min(previousMillis, readMillis))
       previousMillis = readMillis
-      entry.expiresAt = Exit.isSuccess(exit) ? now + Math.min(MAX_PAUSE_MILLIS, pause) : now
+      entry.expiresAt = Exit.isSuccess(exit) ? now + Math.min(MAX_DELAY_MILLIS, pause) : now
       yield* Deferred.done(entry.result, exit)
     })
     const current = Effect.flatMap(Clock.currentTimeMillis, (now) => {

@@ -14,7 +14,7 @@ const MAX_SLOW_POLL_MILLIS = 10_000
 const MAX_BACKOFF_MILLIS = 30_000
 
 /** Ratio of the polling interval to the last response time, so that expensive queries are polled less often. */
-const PAUSE_FACTOR = 50
+const DELAY_FACTOR = 50
 
 /** A failed request. `status` is 0 if there was no response. */
 export class RequestFailed extends Error {
@@ -106,7 +106,7 @@ export const usePolled = <A>(path: string, everyMillis: number = POLL_MILLIS): P
         const data = await request<A>(path, {}, TIMEOUT_MILLIS, signal)
         if (signal.aborted) return
         const elapsed = performance.now() - startedAt
-        pause = Math.max(everyMillis, Math.min(MAX_SLOW_POLL_MILLIS, elapsed * PAUSE_FACTOR))
+        pause = Math.max(everyMillis, Math.min(MAX_SLOW_POLL_MILLIS, elapsed * DELAY_FACTOR))
         setResult({ path, data, failed: undefined })
       } catch (cause) {
         if (signal.aborted) return
