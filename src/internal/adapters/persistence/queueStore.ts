@@ -102,7 +102,8 @@ const offer = (
       const row = deduplicate === "untilExecuted" || isDurable ? yield* load(jobScope, jobId) : undefined
       const execution = isDurable ? yield* readExecution(jobScope.tx, element, run) : undefined
       if (execution?.hasResult) return
-      // An element's `addedAt` is the start time of its execution. A removed execution with this id may have left one.
+      // In a `DurableQueue`, an element's `addedAt` is the start time of its execution. A removed execution with this
+      // id may have left one.
       const isOfEarlierExecution = row !== undefined && execution?.hasOffered === false &&
         row.addedAt !== execution.startedAt
       if (isOfEarlierExecution) yield* eraseJob(jobScope, jobId)

@@ -87,8 +87,8 @@ interface RescuerState {
   /** Tracks the versionstamp of the last timeout change. */
   readonly timeoutChange: ChangeTimer
   /**
-   * The store's epoch when the checkpoints were recorded. It changes when the store has lost commits. It is `undefined`
-   * after a failure of the store.
+   * The store's epoch when the checkpoints were recorded. It changes when the store may have lost commits. It is
+   * `undefined` after a failure of the store.
    */
   epoch: number | undefined
   /** The monotonic time after which the next iteration is late. */

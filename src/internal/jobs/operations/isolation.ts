@@ -1,8 +1,8 @@
 /**
- * Runs the public operations on jobs one at a time within a transaction. Conflicts protect only against other
- * transactions: two fibers of the same one could both read a job's row, and the second write would undo the first. A
- * change of one job also writes its parents, its dependents and the rows of its concurrency key, so operations on
- * different jobs must not interleave either.
+ * Runs the public operations on jobs, except a plain `add`, one at a time within a transaction. Conflicts protect only
+ * against other transactions: two fibers of the same one could both read a job's row, and the second write would undo
+ * the first. A change of one job also writes its parents, its dependents and the rows of its concurrency key, so
+ * operations on different jobs must not interleave either.
  *
  * Each operation prefetches its row before it waits, so that concurrent ones still share a round trip.
  */

@@ -13,7 +13,7 @@
  * 4. If the data for an occurrence cannot be produced, the failure is logged and that occurrence gets no job. Other
  *    occurrences are not affected.
  * 5. A running process does not recreate a row that was removed. The schedule stays inactive until a layer with its
- *    name starts. The exception is a row that the store has lost, which shows in a new `epoch`.
+ *    name starts. The exception is a row that disappears as the `epoch` changes, because the store may have lost it.
  * 6. A process that finds an occurrence handled by another one checks the next occurrence late
  *    (`worker/claimBackoff.ts`).
  */

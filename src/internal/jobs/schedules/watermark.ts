@@ -14,9 +14,9 @@
  *    the others.
  * 3. An expression that takes the row over keeps the watermark of the one that it displaces, so either can catch up
  *    after a restart. It leaves out the occurrences that another expression has too and has handled.
- * 4. An expression is _overdue_ when its next occurrence has passed unhandled, and is _retired_ if another one still
- *    runs then. Only time tells a rollback from an outage of one version, so a retired expression that returns does not
- *    catch up, and logs which occurrences it skips.
+ * 4. An expression is _overdue_ when its next occurrence has stayed unhandled beyond a grace period, and is _retired_
+ *    if another one still runs then. Only time tells a rollback from an outage of one version, so a retired expression
+ *    that returns does not catch up, and logs which occurrences it skips.
  */
 import * as DateTime from "effect/DateTime"
 import { recurrenceOfIdentity } from "../../base/recurrence/cronExpression.ts"

@@ -5,8 +5,9 @@
  * `start` makes a pending job running, and `finish` makes it finished. `failAttempt` and `expire` make it pending again
  * or dead, and `release` makes it pending without counting the attempt.
  *
- * A _run_ is all attempts at one piece of work. They share an `identity`, which the handler sees as `idempotencyKey`.
- * `resubmit` asks for another run.
+ * In this module, a _run_ is all attempts at one piece of work. They share an `identity`, which the handler sees as
+ * `idempotencyKey`. `resubmit` asks for another run. Where leases and limits are concerned, a run ends whenever the job
+ * stops running, even if it will be retried.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -198,8 +199,8 @@ const finishWith = (
 }
 
 /**
- * Returns the lane of a job that was released or has lost its lease. A workflow's execution has begun by then, so it
- * does not wait among the new ones again.
+ * Returns the lane of a job that was released or has lost its lease. A workflow's execution may have begun by then, so
+ * it does not wait among the new ones again.
  */
 const laneAfterInterruption = ({ model }: JobScope, { lane }: StoredJobRow): Lane =>
   model.isResumable && lane === "new" ? "woken" : lane

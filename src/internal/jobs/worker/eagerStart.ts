@@ -1,7 +1,7 @@
 /**
  * An eager start adds a job that is already leased to a worker of this process. That saves the transaction of a claim,
  * so a new workflow execution can begin right after the commit that creates it. It is allowed only while the worker has
- * a free slot and no job waits, so it overtakes nobody.
+ * a free slot and its latest claim has left no due job behind, so it cannot starve the queue.
  *
  * Owner: the transaction attempt owns the worker's slot until it ends. After the commit, the worker owns the job.
  *

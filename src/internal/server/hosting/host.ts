@@ -252,8 +252,8 @@ export class Host implements LocalHost {
   }
 
   /**
-   * Makes the host find its work again after the store has lost commits, as in a restore or a failover. That can bring
-   * back ready markers and alarms that the host has already handled. Cached states need no reset, because their
+   * Makes the host find its work again when the store may have lost commits, as in a restore or a failover. That can
+   * bring back ready markers and alarms that the host has already handled. Cached states need no reset, because their
    * versions never repeat.
    */
   get forgetWork(): Effect.Effect<void> {

@@ -49,7 +49,8 @@ export class LogReader {
   /** Deletes the entries up to the one with the key `last`. */
   trim(tx: Attempt, last: Uint8Array): void {
     const trimmed = this.#trimmed
-    // In a new epoch the store has lost commits, so deleted entries may be back. The trim then starts at the beginning.
+    // In a new epoch the store may have lost commits, so deleted entries may be back. The trim then starts at the
+    // beginning.
     const followsPreviousTrim = trimmed?.epoch === tx.epoch && Tuple.compareBytes(trimmed.last, last) <= 0
     trimLog(tx, followsPreviousTrim ? trimmed.last : this.#log, last)
     tx.onCommit.push(() => {

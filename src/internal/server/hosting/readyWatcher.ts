@@ -14,9 +14,9 @@
  * 1. A log is read from a cursor, in the transaction that renews its fired watch. A notification therefore costs one
  *    read, however many servers are ready or locked, and the hosts of other shards do not read it.
  * 2. A scan starts after each event that can hide a notification: the first read of a log, a change of placement, an
- *    empty log entry, a store failure, a loss of commits as in a restore, and a notification that did not fit in the
- *    run queue. A poll (`store/watches/pollGate.ts`) finds the work of a host that crashed before its peers could
- *    notice it.
+ *    empty log entry, a store failure, a possible loss of commits as in a restore, and a notification that did not fit
+ *    in the run queue. A poll (`store/watches/pollGate.ts`) finds the work of a host that crashed before its peers
+ *    could notice it.
  * 3. A scan waits while the run queue is full. Until it has finished, notifications activate only servers for which a
  *    caller waits, so that they cannot starve the servers that the scan has not reached.
  * 4. If this host will not run a server that only it was notified of, it asks all hosts to scan. That includes a

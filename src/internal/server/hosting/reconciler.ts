@@ -4,9 +4,10 @@
  * messages but no ready marker, and those that have no alarm for a timer or for the expiry of a waiting marker (the key
  * of a caller that awaits a reply).
  *
- * It also fires skewed alarms. If a process whose clock is a year ahead sets an hourly timer, that timer would
- * otherwise be silent for a year. Finally, it deletes abandoned backoff requests, in which a transaction that kept
- * conflicting has asked a server's other writers to wait.
+ * It also fires skewed alarms: those of repeating timers that are further ahead than their interval or cron expression
+ * allows. If a process whose clock is a year ahead sets an hourly timer, that timer would otherwise be silent for a
+ * year. Finally, it deletes abandoned backoff requests, in which a transaction that kept conflicting has asked a
+ * server's other writers to wait.
  *
  * Owner: one fiber per tenant layer. It starts with the layer's first host, runs in the layer's scope and survives
  * store failures.

@@ -2,8 +2,8 @@
  * Holds the calls, casts and events that wait to be written to the store (`enqueueBatcher.ts`), and chooses which of
  * them share the next transaction. In a plain FIFO, a spike of casts would make every call behind it time out.
  *
- * _Accepted work_ is what a running job, action or locked handler sends. A _new request_ is any other cast or event of
- * the application.
+ * _Accepted work_ is a cast or event from background work or from running work, such as a job or a locked handler. A
+ * _new request_ is any other cast or event of the application.
  *
  * Owner: the batcher.
  *

@@ -1,5 +1,5 @@
 /**
- * The stored audit trail of a tenant: who ran which operation of the CLI or the dashboard, and how it ended
+ * The stored audit trail of a tenant: who requested which change through the CLI or the dashboard, and how it ended
  * (`docs/decisions/0028-administration.md`). A purge of a server erases its tuid from the records.
  *
  * 1. Records have consecutive numbers, in the order of their commits. Only the oldest are ever deleted.

@@ -1,7 +1,8 @@
 /**
  * Gives an _identity_ to each message, timer or job that a transaction creates: the id by which other systems recognize
- * a repeated request. It is derived from the work's cause, such as the message being handled, so a handler that runs
- * again produces the same ids (`base/encoding/identity.ts`).
+ * a repeated request. In a server's handler, it is derived from the message being handled, so a handler that runs again
+ * produces the same ids (`base/encoding/identity.ts`). By default it is derived from the transaction's id, which only
+ * the attempts of that transaction share.
  */
 import { type Creation, IdentitySource } from "../../base/encoding/identity.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"

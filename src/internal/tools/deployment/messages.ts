@@ -46,7 +46,7 @@ const SOURCES = new Map([
   source("message", QueueItems, (item) => [Envelopes.tryDecode(item.subarray(decodeHeader(item).length))]),
   source("message", LockedMessages, (envelope) => [envelope]),
   source("timer", Timers, ({ message }) => [Envelopes.tryDecode(message)]),
-  // A server's first timers are stored together in one row, its agenda.
+  // A server's timers are stored together in one row, its agenda, until they move to rows of their own.
   source("timer", Agendas, ({ timers }) => timers.map(({ message }) => Envelopes.tryDecode(message))),
   source("deadLetter", DeadLetterRows, ({ message }) => [Envelopes.tryDecode(message)])
 ])

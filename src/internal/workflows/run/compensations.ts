@@ -1,7 +1,7 @@
 /**
  * Records in an execution's history that its compensations have begun. They may undo recorded steps, as a refund undoes
- * a charge. An operator's retry must then say what was undone, and an activity's next attempt needs new idempotency
- * keys.
+ * a charge. An operator's retry must then say what was undone. If the compensations are an activity's own, its next
+ * attempt gets new idempotency keys.
  */
 import * as Effect from "effect/Effect"
 import * as Scope from "effect/Scope"

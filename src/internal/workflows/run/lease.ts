@@ -41,7 +41,7 @@ export interface LeasedRows {
 
 export class Lease {
   readonly token: Uint8Array
-  /** The store's epoch when the run got the lease. It changes when the store has lost commits, as in a restore. */
+  /** The store's epoch when the run got the lease. It changes when the store may have lost commits, as in a restore. */
   readonly epoch: number
   /** The state that the latest transaction has read. */
   state: State | undefined

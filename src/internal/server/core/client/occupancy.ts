@@ -1,7 +1,8 @@
 /**
  * Counts a server's messages in this process, to enforce `maxQueueLength`. The length of the stored queue is not
  * enough, because direct messages (inline calls, priority and info messages) bypass it, and could pile up in memory
- * without bound. With a limit of 10, 6 stored messages and 4 waiting inline calls, the next cast gets `QueueFull`.
+ * without bound. With a limit of 10, 6 stored messages and 4 waiting inline calls, this process's next cast gets
+ * `QueueFull`.
  *
  * It also knows the idempotency keys of the direct calls in progress. A caller who resends such a call to a full server
  * then waits for the original, instead of getting `QueueFull` for a call that takes effect.

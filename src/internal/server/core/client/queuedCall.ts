@@ -2,7 +2,8 @@
  * Sends a call through the server's queue, which works from any process, and waits for the reply. One transaction
  * writes the message and its waiting marker, the key that tells the consumer that the caller still wants a reply.
  *
- * A call is resent if an earlier call, its original, had the same idempotency key. It gets the original's reply.
+ * A call is resent if an earlier call, its original, had the same idempotency key, tag and payload. It gets the
+ * original's reply.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"

@@ -2,8 +2,8 @@
  * The restart supervisor of started and hosted servers. It runs a server's turns and delays the turn after a failure.
  *
  * A turn is one batch with its side effects. A message that crashes stays queued, so without a delay it would be
- * retried in a tight loop. But the delay also holds up the messages behind it, so it ends as soon as its cause is gone.
- * The store's epoch changes when the store has lost commits, as after a failover.
+ * retried in a tight loop. But the delay also holds up the messages behind it, so it can end early. The store's epoch
+ * changes when the store may have lost commits, as after a failover.
  *
  * Owner: the server's consumer, or its activation on a host. The owner runs one turn or recovery at a time.
  *

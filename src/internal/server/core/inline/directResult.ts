@@ -1,7 +1,7 @@
 /**
  * Reports the result of a direct message to its sender, and runs its actions or its locked handler. A direct message is
  * an inline call or an out-of-band message (priority or info). It has bypassed the queue, so no consumer does this work
- * for it, or retries it after a crash.
+ * for it.
  *
  * Owner: one fiber per message that has such work, which shutdown waits for.
  *

@@ -1,8 +1,9 @@
 /**
  * Answers a call in the transaction of its handler, so that the reply and the new state commit together.
  *
- * A reply is sent only to a call with a waiting marker, the stored key that says that its caller still waits. A
- * `direct` call has bypassed the queue and has none yet, so it gets one here if its reply comes later.
+ * A queued call gets its reply only if it has a waiting marker, the stored key that says that its caller still waits. A
+ * `direct` call has bypassed the queue and needs none, because its `MessageSource` passes the reply on. It gets one
+ * here only if its reply comes later.
  */
 import * as Effect from "effect/Effect"
 import type { Caller } from "../../../queue/envelope.ts"

@@ -11,8 +11,8 @@
  * 2. Followers at the same position share one read. Its page stays in a bounded cache, where a follower at any of the
  *    page's events finds it. A follower that falls behind the cache causes reads of its own.
  * 3. A follower uses only reads that started after it joined, after the last known kill of one of the definition's
- *    servers, and after the store last lost commits (`epoch`). It therefore sees every earlier commit, and no erased
- *    event.
+ *    servers, and in the current `epoch`, which ends when the store may have lost commits. It therefore sees every
+ *    earlier commit, and no erased event.
  * 4. A page that reaches the end of the log stands for "no more events" only until the log's head changes.
  * 5. The cache is emptied when all followers wait, so an idle log holds no events in memory. It also counts in the
  *    process's budget, because followers that have stopped reading never wait.

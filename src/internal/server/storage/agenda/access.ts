@@ -4,8 +4,8 @@
  *
  * Reading an agenda causes no conflict. Opening it adds the read conflict that a change needs: on the row if it is
  * packed, and otherwise on the fence, a key that is written only when the agenda is packed or deleted. The writers of
- * different timers then do not conflict. Opening also reserves a place among the server's writers, so that a busy
- * server does not starve the transaction.
+ * different timers then do not conflict. Opening also lets the transaction reserve a place among the server's writers,
+ * so that a busy server does not starve it. A caller-managed transaction can use neither the fence nor a reservation.
  */
 import * as Effect from "effect/Effect"
 import * as Bytes from "../../../base/encoding/bytes.ts"

@@ -6,8 +6,7 @@
  * 1. Only senders to a queue with `maxQueueLength` write entries. In other queues a duplicate takes no capacity.
  * 2. An entry never outlives its message, because a sender that finds it enqueues nothing. The message records
  *    that it has an entry, so a process whose version of the definition has no limit also clears it on the dequeue.
- * 3. A missing entry is harmless: the duplicate is enqueued, and is dropped when it is handled. Without these entries,
- *    the retries of one message could fill a queue that has a limit.
+ * 3. A missing entry is harmless: the duplicate is enqueued, and is dropped when it is handled.
  */
 import * as Envelopes from "../../../queue/envelope.ts"
 import { ServerSpace } from "../../../queue/spaces.ts"

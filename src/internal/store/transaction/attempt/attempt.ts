@@ -117,7 +117,8 @@ export class Attempt extends AttemptHooks implements ReadingAttempt {
   identities: IdentitySource | undefined
   contendedObjects: Map<string, ObjectUse> | undefined
   /**
-   * Whether the attempt has used `callTx`. It then waits for its servers' other writers even before its first conflict.
+   * Whether the attempt has used `callTx`. On a remote store, it then waits for its servers' other writers even before
+   * its first conflict.
    */
   hasTransactionalCalls = false
   /**

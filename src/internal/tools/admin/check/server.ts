@@ -4,8 +4,9 @@
  * rows: `queue/queue.ts`, `server/storage/header.ts`, `server/storage/idempotency/records.ts` and
  * `server/storage/timers/storage.ts`.
  *
- * A server's *header* row has its lock and, if it is small, its state. Its *agenda* row has its first timers and its
- * *alarm*, the time at which it must be woken. A *ready marker* tells the hosts that it has work now.
+ * A server's *header* row has its lock and, if it is small, its state. Its *agenda* row has its timers, unless they
+ * have moved to rows of their own, and its *alarm*, the time at which it must be woken. A *ready marker* tells the
+ * hosts that it has work now.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"

@@ -22,7 +22,7 @@ export interface ListOptions {
 export const invalidOption = (option: string, problem: string): Effect.Effect<never, InvalidOption> =>
   Effect.fail(new InvalidOption({ option, problem }))
 
-/** Fails for a valid name whose object does not allow the operation, such as a requeue of a running job. */
+/** Fails for a valid name whose object does not allow the operation, such as a requeue of a running durable action. */
 export const refusedByTarget = (option: string, problem: string): Effect.Effect<never, InvalidOption> =>
   Effect.fail(new RefusedByTarget({ option, problem }))
 

@@ -127,8 +127,8 @@ export const START_TIMES = {
 }
 
 /**
- * Whether tools may show idempotency keys. They derive from payloads, so not if any version redacts part of the
- * payload.
+ * Whether tools may show idempotency keys and concurrency keys. They derive from payloads, so not if any version
+ * redacts part of the payload.
  */
 export const mayShowKeys = (tx: Attempt, workflow: string): Effect.Effect<boolean> =>
   Effect.map(readJobManifest(tx, jobTypeOf(workflow)), (mask) => mask === undefined || !marksSecret(child(mask, "0")))

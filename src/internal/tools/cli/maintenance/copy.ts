@@ -1,9 +1,8 @@
 /**
  * Copies a tenant from one store to another. Keys and values are copied byte for byte, under the target's prefix.
  *
- * A copy takes many transactions, so it has no single snapshot. If a forgotten process handled a message after the
- * queue was copied but before the state was, the target would have both the message and its effect, and handle it
- * again. The checksums detect this.
+ * A copy takes many transactions, so it has no single snapshot. If a forgotten process handled a message during the
+ * copy, the target could have both the message and its effect, or neither. The checksums detect this.
  *
  * 1. The source's checksum is computed first. After the copy, both the source and the target must have that checksum,
  *    so a concurrent write on either side makes the copy fail.
