@@ -24,7 +24,6 @@ import { type ReadWriteSet, toReadWriteSet } from "../../backend/postgres/commit
 import { toAttemptError, toBackendError } from "../../backend/postgres/errors.ts"
 import { MAX_INDEXED_KEY_BYTES, type Partition, partitionOf } from "../../backend/postgres/partitions.ts"
 import { internalsByBackend, type PostgresInternals } from "../../backend/postgres/userTransaction/internals.ts"
-import { MAX_BACKLOG } from "../../backend/postgres/userTransaction/pendingCommits.ts"
 import { backendError, closedError } from "../../backend/shared/errors.ts"
 import { VERSIONSTAMP_BYTES } from "../../backend/shared/values.ts"
 import { CurrentLocalHosts } from "../messaging/localHosts.ts"
@@ -157,7 +156,7 @@ export const runInUserTransaction = Effect.fnUntraced(function*<A, E>(
   const call = new UserCall(client, internals)
   const info = yield* beginCall(call, tenant, internals)
   if (hasFixedSnapshot(info) && info.previousPartition !== partitionToHex(partition)) {
-    pendingCommits.limitBacklog(partition, MAX_BACKLOG)
+    pendingCommits.limitBacklog(partition)
   }
   const reader = new CallReader(call, tenant, pendingCommits, BigInt(info.version))
   let attempt: Attempt | undefined

@@ -54,7 +54,7 @@ export class PendingCommits {
   }
 
   /** Applies the pending commits in the background if there are more than `limit`. */
-  limitBacklog(partition: Partition, limit: number): void {
+  limitBacklog(partition: Partition, limit: number = MAX_BACKLOG): void {
     if (this.#checking.has(partition)) return
     this.#checking.add(partition)
     const { onBacklogError, pool, schema } = this.#options

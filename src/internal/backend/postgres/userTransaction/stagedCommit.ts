@@ -30,6 +30,7 @@ import { fromHotRow } from "../sql/hotValues.ts"
 import * as Literals from "../sql/literals.ts"
 import { coarseRange, collectWrites, writtenKeys } from "../sql/mutationFunctions.ts"
 import { isPendingIn, PLANNER_SETTINGS } from "../sql/readFunctions.ts"
+import { enableTriggerSql } from "./clientSql.ts"
 import { finalizedSetting, pendingKeys, QUEUED_SETTING, stagedRowIds } from "./stagedWrites.ts"
 
 /**
@@ -147,10 +148,6 @@ BEGIN
   RETURN NULL;
 END $$`
 }
-
-/** Returns the statement that makes the trigger fire under every `session_replication_role`. */
-export const enableTriggerSql = (s: string): string =>
-  `ALTER TABLE ${s}.staged_writes ENABLE ALWAYS TRIGGER commit_staged_writes`
 
 /** Returns the statements that create the trigger and its functions. */
 export const stagedCommitStatements = (s: string): ReadonlyArray<string> => [

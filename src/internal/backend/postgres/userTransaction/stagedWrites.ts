@@ -244,16 +244,3 @@ export const stagedWritesStatements = (s: string): ReadonlyArray<string> => [
   readForCallFunction(s),
   stageCallFunction(s)
 ]
-
-/** The types of the parameters of each function that a call runs. */
-const PARAMETER_TYPES = {
-  begin_call: ["text", "text"],
-  read_for_call: ["text", "bigint", "text", "json"],
-  stage_call: ["text", "bigint", "text", "uuid", "int", "int", "text", "json", "json"]
-}
-
-export type CallFunction = keyof typeof PARAMETER_TYPES
-
-/** Builds a call of one of the functions. Each parameter is bound as text, which no client converts. */
-export const callSql = (schema: string, name: CallFunction): string =>
-  `${schema}.${name}(${PARAMETER_TYPES[name].map((type, index) => `$${index + 1}::text::${type}`).join(", ")})`
