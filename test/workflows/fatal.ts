@@ -1,4 +1,4 @@
-/** The workflow of `lostRuns.integration.test.ts`. As a program, it runs a worker on the SQLite file that its argument names. */
+/** The workflow of `lostRuns.nightly.test.ts`. As a program, it runs a worker on the SQLite file that its argument names. */
 import { Effect, Layer, Schema } from "effect"
 import { Activity, Workflow } from "effect/workflow"
 import { engine } from "./orders.ts"

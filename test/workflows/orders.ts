@@ -1,4 +1,4 @@
-/** The workflow of `processes.test.ts`. As a program, it runs a worker on the SQLite file that its argument names. */
+/** The workflow of `processes.nightly.test.ts`. As a program, it runs a worker on the SQLite file that its argument names. */
 import { Effect, Layer, Schema } from "effect"
 import { DgenWorkflow, SqliteBackend, Tenant, Transaction } from "effect-dgen"
 import { DurableDeferred, Workflow } from "effect/workflow"

@@ -1,5 +1,5 @@
 /**
- * The workflow of `limitedOrders.integration.test.ts`. As a program, it runs a worker that prints a line inside each SQL step. Usage:
+ * The workflow of `limitedOrders.nightly.test.ts`. As a program, it runs a worker that prints a line inside each SQL step. Usage:
  * `node limitedOrders.ts URL SCHEMA old|patched`.
  */
 import { Effect, Layer, Schema } from "effect"

@@ -1,5 +1,5 @@
 /**
- * The processes that `powerLoss.integration.test.ts` traces. Usage: `node powerLossChild.ts <filename> <commits> <value bytes>
+ * The processes that `powerLoss.nightly.test.ts` traces. Usage: `node powerLossChild.ts <filename> <commits> <value bytes>
  * <role>`.
  *
  * The writer commits keys in order, `concurrently` or `sequentially`, and forks a reader. Both append the number of

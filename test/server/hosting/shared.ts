@@ -1,5 +1,5 @@
 /**
- * Code shared by `processes.test.ts` and its child processes: the backend, and a server that replies with its process
+ * Code shared by `processes.store.nightly.test.ts` and its child processes: the backend, and a server that replies with its process
  * id.
  */
 import { Effect, Layer, Schema } from "effect"
