@@ -250,6 +250,16 @@ describe("pending commits", () => {
   )
 })
 
+live("a serialization failure during a call is a conflict, and not an outage", () =>
+  Effect.gen(function*() {
+    const { pg, run } = yield* client
+    const failing = {
+      queryRows: async () => (await pg.query("DO $$ BEGIN RAISE serialization_failure; END $$")).rows
+    }
+    yield* run("BEGIN ISOLATION LEVEL SERIALIZABLE")
+    assert.strictEqual((yield* Effect.flip(transactWith(failing, get("a")))).reason._tag, "Conflict")
+  }))
+
 it.live(`random calls, savepoints and isolation levels read and write like a map (seed ${seed})`, () =>
   Effect.gen(function*() {
     const { code, pg, run } = yield* client

@@ -7,6 +7,7 @@ import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import { type BackendError, InvalidArgument } from "../../../BackendError.ts"
 import { invalidArgumentError, isMissingObject, toBackendError, toServerError } from "../../backend/postgres/errors.ts"
+import { backendError } from "../../backend/shared/errors.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import { rejection } from "../transaction/failures.ts"
 
@@ -78,6 +79,9 @@ export const sqlStateOf = (error: unknown): string => toServerError(unwrapServer
 /** The SQLSTATE of a statement that follows a failed one in the same transaction. */
 export const ABORTED = "25P02"
 
+/** A serialization failure and a deadlock. */
+export const CONFLICTS = ["40001", "40P01"]
+
 /** Creates the error for a mistake in the calling code. It is no failure of the store, so it counts against that code. */
 export const invalidArgument = (message: string, cause?: unknown): BackendError =>
   rejection(new InvalidArgument({ message: `PostgresBackend.transactWith: ${message}`, cause }))
@@ -102,6 +106,10 @@ const UNDEFINED_PARAMETER = "42P02"
 const toQueryError = (error: unknown): BackendError => {
   const cause = unwrapServerError(error)
   if (sqlStateOf(cause) === ABORTED) return abortedError(cause)
+  if (CONFLICTS.includes(sqlStateOf(cause))) {
+    const problem = `the SQL transaction conflicts with another (${sqlStateOf(cause)}). Roll back and retry`
+    return backendError("Conflict", `PostgresBackend.transactWith: ${problem}`, { cause })
+  }
   if (sqlStateOf(cause) === UNDEFINED_PARAMETER) {
     return invalidArgument("the adapter's queryRows must bind its second argument to the placeholders of the statement")
   }

@@ -32,8 +32,8 @@ import { backendError } from "../../backend/shared/errors.ts"
 import { completesWithin } from "../../base/time/clock.ts"
 import type { TenantRuntime } from "../tenant/service.ts"
 import { isCausedByTransaction } from "../transaction/failures.ts"
-import { ABORTED, abortedError, sqlStateOf, unwrapServerError } from "./clientAdapter.ts"
-import { CONFLICTS, guardStatements } from "./statementGuard.ts"
+import { ABORTED, abortedError, CONFLICTS, sqlStateOf, unwrapServerError } from "./clientAdapter.ts"
+import { guardStatements } from "./statementGuard.ts"
 import { runInUserTransaction } from "./transactWith.ts"
 
 /** Maximum wait for the ROLLBACK of an interrupted transaction, and for the end of a terminated session. */

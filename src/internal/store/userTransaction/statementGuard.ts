@@ -21,10 +21,7 @@ import type { Connection } from "effect/sql/SqlConnection"
 import type { SqlError } from "effect/sql/SqlError"
 import * as Stream from "effect/Stream"
 import { replaceConnection } from "../../base/platform/effectInternals.ts"
-import { ABORTED, sqlStateOf } from "./clientAdapter.ts"
-
-/** A serialization failure and a deadlock. */
-export const CONFLICTS = ["40001", "40P01"]
+import { ABORTED, CONFLICTS, sqlStateOf } from "./clientAdapter.ts"
 
 /** The errors that application code must not see, because it could catch them. 53100 is a full disk. */
 const NEEDS_NEW_TRANSACTION = new Set([ABORTED, ...CONFLICTS, "53100"])
