@@ -2,7 +2,8 @@
  * Helpers that run transactions directly on a backend's driver interface, bypassing the library's transaction layer.
  */
 import { Effect, Layer } from "effect"
-import { Backend, type BackendError, MemoryBackend } from "effect-dgen"
+import { Backend, MemoryBackend } from "effect-dgen"
+import { type CommitHook, interceptCommits } from "./commits.ts"
 
 type Driver = Backend.DriverTransaction
 
@@ -67,24 +68,7 @@ export const outcome = <A, R = never>(effect: Effect.Effect<A, { readonly reason
   Effect.match(effect, { onFailure: (error) => error.reason._tag, onSuccess: () => "success" })
 
 /** Returns a memory backend that passes every commit with mutations through `hook`. */
-export const memoryWithCommitHook = (
-  hook: (
-    request: Backend.CommitRequest,
-    commit: Effect.Effect<Uint8Array, BackendError.BackendError>,
-    accepted: () => void
-  ) => Effect.Effect<Uint8Array, BackendError.BackendError>
-) =>
-  Layer.effect(
-    Backend.Backend,
-    Effect.map(Backend.Backend, (backend) =>
-      Backend.Backend.of({
-        ...backend,
-        begin: Effect.map(backend.begin, (driver) => ({
-          ...driver,
-          commit: (request, accepted) =>
-            request.mutations.length === 0
-              ? driver.commit(request, accepted)
-              : hook(request, Effect.suspend(() => driver.commit(request, accepted)), accepted)
-        }))
-      }))
-  ).pipe(Layer.provide(MemoryBackend.layer))
+export const memoryWithCommitHook = (hook: CommitHook) =>
+  Layer.effect(Backend.Backend, Backend.Backend.useSync((backend) => interceptCommits(backend, hook))).pipe(
+    Layer.provide(MemoryBackend.layer)
+  )

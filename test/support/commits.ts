@@ -1,0 +1,137 @@
+/** Holds, fails or loses chosen commits, so that a test can put a race or a crash exactly where it wants one. */
+import { Effect, Exit, Fiber, Latch, Layer, Scope } from "effect"
+import { Backend, BackendError, Tenant } from "effect-dgen"
+
+type Service = Backend.Backend["Service"]
+
+export type Commit = Effect.Effect<Uint8Array, BackendError.BackendError>
+
+/** Runs in place of a commit. `commit` sends the request to the store, and `onPreCommit` reports it as visible. */
+export type CommitHook = (request: Backend.CommitRequest, commit: Commit, onPreCommit: () => void) => Commit
+
+interface InterceptOptions {
+  /** Whether the hook also receives commits without writes. */
+  readonly includesReadOnly?: boolean
+  /** Whether the backend acts like one on a network: it reports no pre-commit, and a commit's result can be unknown. */
+  readonly canLoseReplies?: boolean
+}
+
+/** Returns a backend that passes each commit with writes through `hook`. */
+export const interceptCommits = (backend: Service, hook: CommitHook, options: InterceptOptions = {}): Service => ({
+  ...backend,
+  commitCanBeUnknown: options.canLoseReplies === true || backend.commitCanBeUnknown,
+  begin: Effect.map(backend.begin, (driver): Backend.DriverTransaction => ({
+    readVersion: Effect.suspend(() => driver.readVersion),
+    get: (key) => driver.get(key),
+    getRange: (...range) => driver.getRange(...range),
+    commit: (request, onPreCommit) => {
+      const send = () => driver.commit(request, options.canLoseReplies ? () => {} : onPreCommit)
+      if (request.mutations.length === 0 && !options.includesReadOnly) return send()
+      return Effect.suspend(() => hook(request, Effect.suspend(send), onPreCommit))
+    },
+    close: () => driver.close(),
+    markUrgent: driver.markUrgent?.bind(driver),
+    speculativeReads: driver.speculativeReads
+  }))
+})
+
+type Reason = "Conflict" | "Unavailable" | "CommitUnknown" | "DiskFull" | "InvalidArgument"
+
+/** Fails as a driver does. The library retries after the first three reasons, and reports the others. */
+export const failWith = (reason: Reason): Effect.Effect<never, BackendError.BackendError> =>
+  Effect.fail(new BackendError.BackendError({ reason: new BackendError[reason]({ message: "injected by a test" }) }))
+
+/** Chooses a commit by one of its writes. A string or bytes must occur in the key or in the value of that write. */
+export type Choice = string | Uint8Array | ((write: Backend.Mutation) => boolean)
+
+const matches = (choice: Choice, write: Backend.Mutation): boolean =>
+  typeof choice === "function"
+    ? choice(write)
+    : Object.values(write).some((part) => part instanceof Uint8Array && Buffer.from(part).includes(Buffer.from(choice)))
+
+/** Chooses a commit that deletes what `choice` chooses. */
+export const clearing = (choice: Choice = ""): Choice => (write) =>
+  write.op.startsWith("clear") && matches(choice, write)
+
+const awaitChosen = (reached: Latch.Latch) =>
+  Effect.timeoutOrElse(reached.await, {
+    duration: "90 seconds",
+    orElse: () => Effect.die("no commit matched the choice")
+  })
+
+/**
+ * Wraps the current backend. A function with a `choice` acts on the next commit that matches it, by default the
+ * next one with writes. It returns `reached`, which waits for that commit.
+ */
+const controlCommits = Effect.gen(function*() {
+  const faults: Array<{ readonly choice: Choice; readonly hook: CommitHook }> = []
+  const [awake, durable] = [Latch.makeUnsafe(true), Latch.makeUnsafe(true)]
+  const backend = interceptCommits(yield* Backend.Backend, (request, commit, onPreCommit) => {
+    const index = faults.findIndex(({ choice }) => request.mutations.some((write) => matches(choice, write)))
+    if (index >= 0) return faults.splice(index, 1)[0]!.hook(request, commit, onPreCommit)
+    return durable.isOpen() ? commit : Effect.tap(commit, durable.await)
+  }, { includesReadOnly: true })
+
+  const onNext = (choice: Choice, hook: CommitHook) =>
+    Effect.map(Latch.make(), (reached) => {
+      faults.push({ choice, hook: (...args) => Effect.andThen(reached.open, () => hook(...args)) })
+      return { reached: awaitChosen(reached) }
+    })
+
+  /** The end of the test releases the commit too, because a layer cannot close while its commit is held. */
+  const holdNext = Effect.fnUntraced(function*(choice: Choice, hook: (pause: Effect.Effect<void>) => CommitHook) {
+    const [reached, ended] = [Latch.makeUnsafe(), Latch.makeUnsafe()]
+    const released = yield* Effect.acquireRelease(Latch.make(), (latch) => latch.open)
+    const pausing = hook(Effect.andThen(reached.open, released.await))
+    faults.push({ choice, hook: (...args) => Effect.ensuring(pausing(...args), ended.open) })
+    return { reached: awaitChosen(reached), release: Effect.andThen(released.open, ended.await) }
+  })
+
+  return {
+    backend: { ...backend, begin: awake.whenOpen(backend.begin) },
+    /** Runs an effect during which this backend begins no transaction, so that its process sees only the end result. */
+    whileAsleep: <A, E, R>(effect: Effect.Effect<A, E, R>) =>
+      Effect.ensuring(Effect.andThen(awake.close, effect), awake.open),
+    /** Keeps a commit from the store until `release`. */
+    hold: (choice: Choice = "") => holdNext(choice, (pause) => (_, commit) => Effect.andThen(pause, commit)),
+    /** Applies a commit. Until `release`, neither it nor a later commit of this backend is reported as durable. */
+    holdDurability: (choice: Choice = "") =>
+      holdNext(choice, (pause) => (_, commit, onPreCommit) =>
+        durable.close.pipe(
+          Effect.andThen(commit),
+          Effect.tap(Effect.andThen(Effect.sync(onPreCommit), pause)),
+          Effect.ensuring(durable.open)
+        )),
+    /** Rejects a commit. */
+    fail: (reason: Reason, choice: Choice = "") => onNext(choice, () => failWith(reason)),
+    /** Reports a commit as visible and then rejects it, as SQLite does if another process has written first. */
+    lose: (choice: Choice = "") =>
+      onNext(choice, (_, __, onPreCommit) => Effect.andThen(Effect.sync(onPreCommit), failWith("Conflict")))
+  }
+})
+
+/** Opens the test's tenant again, as another process would, and controls the commits of the effects given to `run`. */
+export const controlledProcess = Effect.gen(function*() {
+  const commits = yield* controlCommits
+  const scope = yield* Scope.fork(yield* Effect.scope)
+  const tenant = Layer.fresh(Tenant.layer((yield* Tenant.Tenant).path))
+  const layer = Layer.provideMerge(tenant, Layer.succeed(Backend.Backend, commits.backend))
+  const run = Effect.provideContext(yield* Layer.buildWithScope(layer, scope))
+  // A layer's first transaction can begin with the commit of a commit marker, which no test wants to choose.
+  yield* run(Tenant.transact(Effect.void))
+  return { ...commits, run, stop: Scope.close(scope, Exit.void) }
+})
+
+/** Runs `slow` in another process, and `rival` between the reads and the chosen commit of `slow`. Returns both results. */
+export const overtake = Effect.fnUntraced(function*<A, E, R, B, E2, R2>(
+  slow: Effect.Effect<A, E, R>,
+  rival: Effect.Effect<B, E2, R2>,
+  choice?: Choice
+) {
+  const other = yield* controlledProcess
+  const held = yield* other.hold(choice)
+  const fiber = yield* Effect.forkChild(other.run(slow))
+  yield* Effect.raceFirst(held.reached, Effect.andThen(Fiber.join(fiber), Effect.never))
+  const result = yield* Effect.ensuring(rival, held.release)
+  return [yield* Fiber.join(fiber), result] as const
+})
