@@ -2,6 +2,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Clock, Deferred, Duration, Effect, Fiber, Latch, Layer, Logger, Option, Schema, type Scope } from "effect"
 import { Backend, Jobs, MemoryBackend, Tenant } from "effect-dgen"
+import { interceptCommits } from "../support/commits.ts"
 import { memoryWithCommitHook } from "../support/driver.ts"
 import { idle } from "../support/idle.ts"
 import { inOtherProcess, openLayer, pass, setClock } from "./support.ts"
@@ -51,20 +52,13 @@ const stallingBackend = (stall: { replyDelayMillis: number; readonly store: Latc
   Layer.effect(
     Backend.Backend,
     Effect.map(Backend.Backend, (backend) =>
-      Backend.Backend.of({
-        ...backend,
-        begin: Effect.map(Effect.andThen(stall.store.await, backend.begin), (driver) => ({
-          ...driver,
-          commit: (request, accepted) => {
-            const { replyDelayMillis } = stall
-            if (request.mutations.length === 0 || replyDelayMillis === 0) return driver.commit(request, accepted)
-            stall.replyDelayMillis = 0
-            return Effect.tap(
-              driver.commit(request, accepted),
-              () => Effect.andThen(Effect.sleep(replyDelayMillis), stall.store.close)
-            )
-          }
-        }))
+      interceptCommits({ ...backend, begin: Effect.andThen(stall.store.await, backend.begin) }, (_, commit) => {
+        const { replyDelayMillis } = stall
+        if (replyDelayMillis === 0) {
+          return commit
+        }
+        stall.replyDelayMillis = 0
+        return Effect.tap(commit, Effect.andThen(Effect.sleep(replyDelayMillis), stall.store.close))
       }))
   ).pipe(Layer.provide(MemoryBackend.layer))
 

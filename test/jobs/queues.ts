@@ -7,6 +7,7 @@ import { unpackOrEmpty } from "../../src/internal/base/encoding/unpackOrEmpty.ts
 import { getJobKeys } from "../../src/internal/jobs/definition/model.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { withAttempt } from "../../src/internal/store/transaction/service.ts"
+import { type CommitHook, interceptCommits } from "../support/commits.ts"
 import { withVirtualTime } from "../support/virtualTime.ts"
 import { acceptNow, openLayer } from "./support.ts"
 
@@ -103,25 +104,24 @@ export class StoreCounts {
   readonly of = <A, E, R>(effect: Effect.Effect<A, E, R>) =>
     Effect.updateService(effect, Backend.Backend, (backend) => ({
       ...backend,
-      begin: Effect.map(backend.begin, (driver) => this.#wrap(driver))
+      begin: Effect.map(interceptCommits(backend, this.#countCommit).begin, (driver) => this.#countReads(driver))
     }))
 
-  #wrap(driver: Backend.DriverTransaction): Backend.DriverTransaction {
+  readonly #countCommit: CommitHook = (request, commit) => {
+    this.commits++
+    this.writes += request.mutations.length
+    return Effect.tapError(
+      Effect.andThen(this.beforeCommit(request), commit),
+      () => Effect.sync(() => this.conflicts++)
+    )
+  }
+
+  #countReads(driver: Backend.DriverTransaction): Backend.DriverTransaction {
     return {
-      readVersion: driver.readVersion,
+      ...driver,
+      speculativeReads: undefined,
       get: (key) => (this.reads++, driver.get(key)),
-      getRange: (...args) => Effect.mapEager(driver.getRange(...args), (rows) => (this.reads += 1 + rows.length, rows)),
-      commit: (request, onPreCommit) => {
-        const commit = Effect.suspend(() => driver.commit(request, onPreCommit))
-        if (request.mutations.length === 0) return commit
-        this.commits++
-        this.writes += request.mutations.length
-        return Effect.tapError(
-          Effect.andThen(this.beforeCommit(request), commit),
-          () => Effect.sync(() => this.conflicts++)
-        )
-      },
-      close: () => driver.close()
+      getRange: (...args) => Effect.mapEager(driver.getRange(...args), (rows) => (this.reads += 1 + rows.length, rows))
     }
   }
 }

@@ -6,6 +6,7 @@ import * as Bytes from "../../src/internal/base/encoding/bytes.ts"
 import * as Ranges from "../../src/internal/base/encoding/tuple/ranges.ts"
 import { ServerKeys, serversPrefix } from "../../src/internal/server/storage/layout.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
+import { interceptCommits } from "../support/commits.ts"
 import { tracked } from "../support/idle.ts"
 import { withSuiteTime } from "../support/suiteTime.ts"
 
@@ -82,8 +83,17 @@ export const interceptedTenant = (hooks: BackendHooks) =>
   Effect.gen(function*() {
     const { path } = yield* CurrentTenant
     const backend = yield* Backend.Backend
-    const begin = Effect.map(backend.begin, (driver): Backend.DriverTransaction => ({
-      readVersion: driver.readVersion,
+    const intercepted = interceptCommits(backend, (request, commit) => {
+      const { mutations, watches } = request
+      if (mutations.length === 0) {
+        return watches.length === 0 ? commit : Effect.tap(commit, () => hooks.watched?.(watches) ?? Effect.void)
+      }
+      const before = hooks.before?.(request) ?? Effect.void
+      return Effect.tap(Effect.andThen(before, commit), () => hooks.after?.(request) ?? Effect.void)
+    }, { includesReadOnly: true })
+    const begin = Effect.map(intercepted.begin, (driver): Backend.DriverTransaction => ({
+      ...driver,
+      speculativeReads: undefined,
       get: (key) => {
         hooks.gets?.(key)
         return driver.get(key)
@@ -92,18 +102,7 @@ export const interceptedTenant = (hooks: BackendHooks) =>
         hooks.reads?.(begin)
         const read = driver.getRange(begin, end, options)
         return hooks.rows === undefined ? read : Effect.tap(read, (rows) => Effect.sync(() => hooks.rows!(rows)))
-      },
-      commit: (request, onPreCommitted) =>
-        request.mutations.length === 0
-          ? Effect.tap(
-            driver.commit(request, onPreCommitted),
-            () => request.watches.length === 0 ? Effect.void : hooks.watched?.(request.watches) ?? Effect.void
-          )
-          : Effect.andThen(
-            hooks.before?.(request) ?? Effect.void,
-            Effect.tap(driver.commit(request, onPreCommitted), () => hooks.after?.(request) ?? Effect.void)
-          ),
-      close: () => driver.close()
+      }
     }))
     const layer = Layer.succeed(Backend.Backend, Backend.Backend.of({ ...backend, begin }))
     return yield* Layer.build(Layer.fresh(Tenant.layer(path)).pipe(Layer.provide(layer)))

@@ -3,11 +3,10 @@ import { assert } from "@effect/vitest"
 import { Clock, type Duration, Effect, Latch, Schema } from "effect"
 import { Admin, Backend, BackendError, type DgenWorkflow, Tenant } from "effect-dgen"
 import { DurableClock, DurableDeferred } from "effect/workflow"
+import { type Commit, interceptCommits } from "../support/commits.ts"
 import { hasRemoteWatches } from "../support/suiteTime.ts"
 import { until } from "../support/until.ts"
 import { type Body, checkWorkflows, define, Gate, openGate, startProcess, step, UNCACHED } from "./support.ts"
-
-type Commit = Effect.Effect<Uint8Array, BackendError.BackendError>
 
 export const refuse: Commit = Effect.fail(
   new BackendError.BackendError({ reason: new BackendError.Unavailable({ message: "the store is down" }) })
@@ -15,26 +14,17 @@ export const refuse: Commit = Effect.fail(
 
 /** Returns the current backend with `hook` around each commit that writes. `onRead` receives the rows of each read. */
 export const aroundCommits = (hook: (commit: Commit, writes: number) => Commit, onRead = (_rows: number) => {}) =>
-  Effect.map(Backend.Backend, (backend) =>
-    Backend.Backend.of({
+  Effect.map(Backend.Backend, (backend) => {
+    const { begin } = interceptCommits(backend, ({ mutations }, commit) => hook(commit, mutations.length))
+    return Backend.Backend.of({
       ...backend,
-      begin: Effect.map(backend.begin, (driver) => {
-        const [get, getRange, commit] = [
-          driver.get.bind(driver),
-          driver.getRange.bind(driver),
-          driver.commit.bind(driver)
-        ]
-        const methods: Pick<Backend.DriverTransaction, "get" | "getRange" | "commit"> = {
-          get: (key) => (onRead(1), get(key)),
-          getRange: (...args) => Effect.mapEager(getRange(...args), (rows) => (onRead(rows.length), rows)),
-          commit: (request, accepted) =>
-            request.mutations.length === 0
-              ? commit(request, accepted)
-              : Effect.suspend(() => hook(Effect.suspend(() => commit(request, accepted)), request.mutations.length))
-        }
-        return Object.assign(driver, methods)
-      })
-    }))
+      begin: Effect.map(begin, (driver) => ({
+        ...driver,
+        get: (key) => (onRead(1), driver.get(key)),
+        getRange: (...args) => Effect.mapEager(driver.getRange(...args), (rows) => (onRead(rows.length), rows))
+      }))
+    })
+  })
 
 export const Flow = define("Flow")
 export const Child = define("Child")

@@ -8,6 +8,7 @@ import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { withAttempt } from "../../src/internal/store/transaction/service.ts"
 import { workflowsPrefix } from "../../src/internal/workflows/storage/layout.ts"
 import { harness } from "../jobs/support.ts"
+import { interceptCommits } from "../support/commits.ts"
 import { storeSuite } from "../support/storeSuite.ts"
 import { until } from "../support/until.ts"
 import { withLocalDigest } from "../support/virtualTime.ts"
@@ -132,22 +133,17 @@ export const startProcess = Effect.fnUntraced(function*<E>(
       late = undefined
       return delay
     })
-  const intercept = (driver: Backend.DriverTransaction): Backend.DriverTransaction => {
-    const [getRange, commit] = [driver.getRange.bind(driver), driver.commit.bind(driver)]
-    return Object.assign(driver, {
-      commit: (...args: Parameters<typeof commit>) =>
-        late === undefined
-          ? commit(...args)
-          : late.isReply
-          ? Effect.tap(commit(...args), takeDelay(args[0]))
-          : Effect.andThen(takeDelay(args[0]), () => commit(...args)),
-      getRange: (...args: Parameters<typeof getRange>) =>
-        Effect.mapEager(getRange(...args), (rows) => (store.rangeRows += rows.length, rows))
-    })
-  }
+  const delaying = interceptCommits(backend, (request, commit) => {
+    if (late === undefined) return commit
+    return late.isReply ? Effect.tap(commit, takeDelay(request)) : Effect.andThen(takeDelay(request), commit)
+  })
+  const countRangeRows = (driver: Backend.DriverTransaction): Backend.DriverTransaction => ({
+    ...driver,
+    getRange: (...args) => Effect.mapEager(driver.getRange(...args), (rows) => (store.rangeRows += rows.length, rows))
+  })
   const down = new BackendError.BackendError({ reason: new BackendError.Unavailable({ message: "the store is down" }) })
   const begin = Effect.suspend(
-    () => (store.transactions++, store.isDown ? Effect.fail(down) : Effect.map(backend.begin, intercept))
+    () => (store.transactions++, store.isDown ? Effect.fail(down) : Effect.map(delaying.begin, countRangeRows))
   )
   const scope = yield* Scope.fork(yield* Effect.scope)
   const layer = workflows.pipe(

@@ -10,6 +10,7 @@ import { getIndexKeys, markReady, ServerRef } from "../../../src/internal/queue/
 import { place } from "../../../src/internal/server/hosting/placement.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { runTransaction } from "../../../src/internal/store/transaction/retries/retryLoop.ts"
+import { interceptCommits } from "../../support/commits.ts"
 import { itVirtual } from "../../support/itVirtual.ts"
 
 class Meter extends DgenServer.Service<Meter>()("Meter", {
@@ -43,18 +44,11 @@ const settle = Effect.sleep("2 seconds")
 const startProcess = Effect.gen(function*() {
   const memory = yield* Backend.Backend
   const faults = { commit: [] as Array<(commit: Commit) => Commit>, begin: [] as Array<BackendError.BackendError> }
-  const open = Effect.map(memory.begin, (driver): Backend.DriverTransaction => ({
-    readVersion: driver.readVersion,
-    get: (key) => driver.get(key),
-    getRange: (...range) => driver.getRange(...range),
-    commit: (request) => {
-      const commit = Effect.suspend(() => driver.commit(request, () => {}))
-      return request.mutations.length === 0 ? commit : faults.commit.shift()?.(commit) ?? commit
-    },
-    close: () => driver.close()
-  }))
-  const begin = Effect.suspend(() => faults.begin.length === 0 ? open : Effect.fail(faults.begin.shift()!))
-  const backend = Layer.succeed(Backend.Backend, { ...memory, begin, commitCanBeUnknown: true })
+  const faulty = interceptCommits(memory, (_, commit) => faults.commit.shift()?.(commit) ?? commit, {
+    canLoseReplies: true
+  })
+  const begin = Effect.suspend(() => faults.begin.length === 0 ? faulty.begin : Effect.fail(faults.begin.shift()!))
+  const backend = Layer.succeed(Backend.Backend, { ...faulty, begin })
   const [scope, hostScope] = [yield* Scope.fork(yield* Effect.scope), yield* Scope.fork(yield* Effect.scope)]
   const context = yield* Layer.buildWithScope(Layer.provide(Tenant.layer(["local"]), backend), scope)
   const run = Effect.provideContext(context)

@@ -9,6 +9,7 @@ import { Process, Records } from "../../../src/internal/store/processes/processT
 import { libraryPrefix } from "../../../src/internal/store/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import * as Tuple from "../../../src/Tuple.ts"
+import { interceptCommits } from "../../support/commits.ts"
 import { itVirtual } from "../../support/itVirtual.ts"
 import { until } from "../../support/until.ts"
 
@@ -136,12 +137,11 @@ describe("enqueue batching", () => {
         const store = yield* Backend.Backend
         let isOpen = true
         const delays: Array<number> = []
-        const delayed = (driver: Backend.DriverTransaction): Backend.DriverTransaction => ({
-          ...driver,
-          commit: (...args) => Effect.delay(Effect.suspend(() => driver.commit(...args)), delays.pop() ?? 0)
+        const delayed = interceptCommits(store, (_, commit) => Effect.delay(commit, delays.pop() ?? 0), {
+          includesReadOnly: true
         })
         const closed = new BackendError.BackendError({ reason: new BackendError.Closed({ message: "closed" }) })
-        const begin = Effect.suspend(() => isOpen ? Effect.map(store.begin, delayed) : Effect.fail(closed))
+        const begin = Effect.suspend(() => isOpen ? delayed.begin : Effect.fail(closed))
         yield* Effect.gen(function*() {
           const client = yield* Log.client({ tuid: ["log"] })
           delays.push(500)

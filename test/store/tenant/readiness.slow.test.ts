@@ -5,6 +5,7 @@ import { Admin, Backend, type BackendError, DgenServer, MemoryBackend, Tenant, T
 import { hostname } from "node:os"
 import { backendError } from "../../../src/internal/backend/shared/errors.ts"
 import { captureLogs } from "../../server/support.ts"
+import { interceptCommits } from "../../support/commits.ts"
 import { itVirtual } from "../../support/itVirtual.ts"
 
 type Outcome = Effect.Effect<void, BackendError.BackendError>
@@ -40,15 +41,14 @@ const start = Effect.fnUntraced(function*(role: "host" | "client" = "client") {
   const network = { fault: none, commits: 0 }
   const pass: Fault = (kind, bytes) =>
     Effect.provideService(Effect.suspend(() => network.fault(kind, bytes)), Clock.Clock, clock)
-  const begin = Effect.map(store.begin, (driver): Backend.DriverTransaction => ({
+  const faulty = interceptCommits(store, ({ mutations }, commit) => {
+    network.commits++
+    return Effect.andThen(pass("commit", sizeOf(mutations)), commit)
+  })
+  const begin = Effect.map(faulty.begin, (driver): Backend.DriverTransaction => ({
     ...driver,
     get: (key) => Effect.tap(driver.get(key), (value) => pass("reply", value?.length ?? 0)),
-    getRange: (...range) => Effect.tap(driver.getRange(...range), (rows) => pass("reply", sizeOf(rows))),
-    commit: (request, accepted) => {
-      if (request.mutations.length === 0) return driver.commit(request, accepted)
-      network.commits++
-      return Effect.andThen(pass("commit", sizeOf(request.mutations)), () => driver.commit(request, accepted))
-    }
+    getRange: (...range) => Effect.tap(driver.getRange(...range), (rows) => pass("reply", sizeOf(rows)))
   }))
   const logs = captureLogs()
   const build = (backend: Backend.Backend["Service"]) =>

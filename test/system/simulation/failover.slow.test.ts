@@ -6,6 +6,7 @@ import { libraryPrefix } from "../../../src/internal/store/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { run, type World } from "../../../src/testing/Simulation.ts"
 import { touches } from "../../server/support.ts"
+import { interceptCommits } from "../../support/commits.ts"
 
 const SEED = 1
 const SERVERS = 64
@@ -33,29 +34,27 @@ interface Store {
 }
 
 const instrument = (host: string, store: Store) =>
-  Effect.map(Backend.Backend, (backend) =>
-    Backend.Backend.of({
+  Effect.map(Backend.Backend, (backend) => {
+    const { begin } = interceptCommits(backend, ({ mutations }, commit) => {
+      store.writes++
+      if (mutations.some((mutation) => mutation.op === "clear" && store.isHostRow(mutation))) store.takeovers++
+      return Effect.andThen(store.beforeWrite(host), commit)
+    })
+    return Backend.Backend.of({
       ...backend,
-      begin: Effect.map(backend.begin, (driver) => ({
-        readVersion: driver.readVersion,
+      begin: Effect.map(begin, (driver) => ({
+        ...driver,
+        speculativeReads: undefined,
         get: (key) =>
           Effect.tap(driver.get(key), () => {
             store.rowsRead++
             return store.readMillis === undefined ? Effect.void : Effect.sleep(store.readMillis)
           }),
         getRange: (begin, end, options) =>
-          Effect.tap(driver.getRange(begin, end, options), (rows) => Effect.sync(() => store.rowsRead += rows.length)),
-        commit: (request, onPreCommit) => {
-          if (request.mutations.length === 0) return driver.commit(request, onPreCommit)
-          store.writes++
-          if (request.mutations.some((mutation) => mutation.op === "clear" && store.isHostRow(mutation))) {
-            store.takeovers++
-          }
-          return Effect.andThen(store.beforeWrite(host), Effect.suspend(() => driver.commit(request, onPreCommit)))
-        },
-        close: () => driver.close()
+          Effect.tap(driver.getRange(begin, end, options), (rows) => Effect.sync(() => store.rowsRead += rows.length))
       }))
-    }))
+    })
+  })
 
 const makeFleet = Effect.fnUntraced(function*(world: World) {
   const isHostRow = touches(Tuple.pack(["h"], libraryPrefix((yield* CurrentTenant).prefix)))

@@ -7,6 +7,8 @@ import { processesPrefix } from "../../../src/internal/store/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { run, type World } from "../../../src/testing/Simulation.ts"
 import { rowsUnder } from "../../server/support.ts"
+import { interceptCommits } from "../../support/commits.ts"
+import { withDriver } from "../../support/driver.ts"
 
 class Till extends DgenServer.Service<Till>()("Till", {
   hosted: true,
@@ -101,22 +103,16 @@ simulate(
     Effect.gen(function*() {
       const backend = yield* Backend.Backend
       const [held, released] = [Deferred.makeUnsafe<void>(), Deferred.makeUnsafe<void>()]
-      const begin = Effect.map(backend.begin, (driver): Backend.DriverTransaction => ({
-        readVersion: Effect.suspend(() => driver.readVersion),
-        get: (key) => driver.get(key),
-        getRange: (...args) => driver.getRange(...args),
-        close: () => driver.close(),
-        commit: (request, onPreCommit) =>
-          request.mutations.some((write) => write.op === "set" && Buffer.from(write.key).includes("late"))
-            ? Effect.andThen(
-              Effect.andThen(Deferred.succeed(held, undefined), Deferred.await(released)),
-              // The store takes the snapshot of a transaction without reads when its commit arrives.
-              Effect.acquireUseRelease(backend.begin, (late) =>
-                late.commit(request, onPreCommit), (late) =>
-                Effect.sync(() => late.close()))
-            )
-            : driver.commit(request, onPreCommit)
-      }))
+      const { begin } = interceptCommits(backend, (request, commit, onPreCommit) =>
+        request.mutations.some((write) =>
+            write.op === "set" && Buffer.from(write.key).includes("late")
+          )
+          ? Effect.andThen(
+            Effect.andThen(Deferred.succeed(held, undefined), Deferred.await(released)),
+            // The store takes the snapshot of a transaction without reads when its commit arrives.
+            withDriver(backend, (late) => late.commit(request, onPreCommit))
+          )
+          : commit)
       const scope = yield* Scope.make()
       const layer = yield* Layer.buildWithScope(Layer.fresh(tenant), scope).pipe(
         Effect.provideService(Backend.Backend, { ...backend, begin, commitCanBeUnknown: true })

@@ -3,6 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Logger, Schema, type Scope } from "effect"
 import { Backend, BackendError, DgenServer, Jobs, Tenant, Transaction } from "effect-dgen"
 import { run } from "../../../src/testing/Simulation.ts"
+import { interceptCommits } from "../../support/commits.ts"
 
 const REASONS = [BackendError.InvalidArgument, BackendError.ReadOnly, BackendError.DiskFull, BackendError.Unavailable]
 
@@ -23,13 +24,10 @@ const test = (
             let refused: RegExp | undefined
             const isRefused = (mutation: Backend.Mutation) =>
               "key" in mutation && refused?.test(Buffer.from(mutation.key).toString("latin1")) === true
-            const begin = Effect.map(backend.begin, (driver): Backend.DriverTransaction => ({
-              ...driver,
-              commit: (request, onPreCommit) =>
-                request.mutations.some(isRefused)
-                  ? Effect.fail(new BackendError.BackendError({ reason: new Reason({ message: "refused" }) }))
-                  : driver.commit(request, onPreCommit)
-            }))
+            const { begin } = interceptCommits(backend, (request, commit) =>
+              request.mutations.some(isRefused)
+                ? Effect.fail(new BackendError.BackendError({ reason: new Reason({ message: "refused" }) }))
+                : commit)
             const refuse: Refuse = (millis, pattern = /./s) =>
               Effect.suspend(() => {
                 refused = pattern

@@ -1,7 +1,7 @@
 /** Tests the audit trail under crashes, erasure, retention and floods. `auditMutations.slow.test.ts` covers each mutation. */
 import { assert, it } from "@effect/vitest"
 import { Effect, Layer, Logger, type Scope, Stream } from "effect"
-import { Admin, type Backend, BackendError, type Dashboard, Tenant } from "effect-dgen"
+import { Admin, type Backend, type Dashboard, Tenant } from "effect-dgen"
 import { Manifests } from "../../../src/internal/server/storage/manifest.ts"
 import { AuditedServers } from "../../../src/internal/store/monitoring/auditRows.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
@@ -12,6 +12,7 @@ import { decodeNamed } from "../../../src/internal/tools/admin/operation/input.t
 import type { Mutation } from "../../../src/internal/tools/admin/operation/operation.ts"
 import { forEachBatch } from "../../../src/internal/tools/cli/maintenance/tenantScan.ts"
 import { interceptedTenant } from "../../server/support.ts"
+import { failWith, interceptCommits } from "../../support/commits.ts"
 import { withClockOffset } from "../../support/setClock.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { Cart, cartHostLayer, cast, Letters, mountDashboard, MUTATION_HEADERS, until } from "../dashboard/support.ts"
@@ -44,16 +45,11 @@ const storedText = Effect.gen(function*() {
 /** Runs an effect on a store that rejects all commits after the first few, which is what a killed process leaves. */
 const withOnlyCommits = Effect.fnUntraced(function*<A, E>(count: number, effect: Effect.Effect<A, E, Tenant.Tenant>) {
   const tenant = yield* CurrentTenant
-  const error = new BackendError.BackendError({ reason: new BackendError.InvalidArgument({ message: "rejected" }) })
-  const begin = Effect.map(tenant.backend.begin, (driver): Backend.DriverTransaction => {
-    const original = driver.commit.bind(driver)
-    const commit: typeof driver.commit = (request, onPreCommit) => {
-      if (request.mutations.length > 0) count--
-      return count < 0 ? Effect.fail(error) : original(request, onPreCommit)
-    }
-    return Object.assign(driver, { commit })
-  })
-  return yield* Effect.provideService(effect, CurrentTenant, { ...tenant, backend: { ...tenant.backend, begin } })
+  const backend = interceptCommits(tenant.backend, (request, commit) => {
+    if (request.mutations.length > 0) count--
+    return count < 0 ? failWith("InvalidArgument") : commit
+  }, { includesReadOnly: true })
+  return yield* Effect.provideService(effect, CurrentTenant, { ...tenant, backend })
 })
 
 /** Records a denial, and runs `meanwhile` between its reads and its commit. */

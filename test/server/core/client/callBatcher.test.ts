@@ -4,7 +4,8 @@
  */
 import { assert, describe, it } from "@effect/vitest"
 import { Context, Effect, Exit, Fiber, Latch, Layer, Random, Schema } from "effect"
-import { Backend, BackendError, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
+import { Backend, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
+import { failWith, interceptCommits } from "../../../support/commits.ts"
 
 /** The outcome to inject into a commit with mutations. */
 type CommitOutcome = "committed" | "responseLost" | "conflict"
@@ -16,38 +17,17 @@ interface RemoteStore {
   outcomes: Array<CommitOutcome>
 }
 
-const failing = (reason: BackendError.Reason) => Effect.fail(new BackendError.BackendError({ reason }))
-
 /**
  * Makes the memory backend behave like a remote store: it reports no pre-commits, and a commit's result can be unknown.
  */
-const remoteBackend = (memory: Backend.Backend["Service"], remote: RemoteStore): Backend.Backend["Service"] => ({
-  ...memory,
-  commitCanBeUnknown: true,
-  isRemote: true,
-  begin: Effect.map(memory.begin, (driver): Backend.DriverTransaction => ({
-    readVersion: driver.readVersion,
-    get: (key) => driver.get(key),
-    getRange: (begin, end, options) => driver.getRange(begin, end, options),
-    commit: (request) => {
-      if (request.mutations.length === 0) return driver.commit(request, () => {})
-      const commit = Effect.suspend(() => {
-        const outcome = remote.outcomes.shift() ?? "committed"
-        if (outcome === "conflict") return failing(new BackendError.Conflict({ message: "injected conflict" }))
-        remote.commits++
-        const applied = driver.commit(request, () => {})
-        return outcome === "committed"
-          ? applied
-          : Effect.andThen(
-            applied,
-            failing(new BackendError.CommitUnknown({ message: "the commit response was lost" }))
-          )
-      })
-      return Effect.andThen(remote.gate.await, commit)
-    },
-    close: () => driver.close()
-  }))
-})
+const remoteBackend = (memory: Backend.Backend["Service"], remote: RemoteStore): Backend.Backend["Service"] =>
+  interceptCommits({ ...memory, isRemote: true }, (_, commit) =>
+    Effect.andThen(remote.gate.await, () => {
+      const outcome = remote.outcomes.shift() ?? "committed"
+      if (outcome === "conflict") return failWith("Conflict")
+      remote.commits++
+      return outcome === "committed" ? commit : Effect.andThen(commit, failWith("CommitUnknown"))
+    }), { canLoseReplies: true })
 
 class Counter extends DgenServer.Service<Counter>()("BatchedCounter", {
   state: Schema.Struct({ count: Schema.Int }),
