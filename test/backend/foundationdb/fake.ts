@@ -34,6 +34,8 @@ export interface Fake {
   onKeyRead: (key: Uint8Array) => void
   /** Like `advanceversion` in `fdbcli`. */
   readonly advanceVersion: (version: number) => void
+  /** Lets one later transaction choose the current version as its read version, and read the data of that version. */
+  readonly keepVersion: () => void
   /** Maximum number of rows in one batch of a range read. */
   rowsPerBatch: number
   /** Number of transactions that have asked to skip the throttling. */
@@ -67,12 +69,13 @@ const directoryWithin = (
 export const makeFake = (): Fake => {
   const store = makeStore()
   const { begin } = store.open()
+  const keptVersions = new Map<bigint, Backend.DriverTransaction>()
   const directories = new WeakMap<FdbTransaction, Backend.Directory>()
   const openDirectory = (tx: FdbTransaction, path: ReadonlyArray<string>) =>
     runOnStore(directories.get(tx)!.open(path)).then((prefix) => ({ getSubspace: () => ({ prefix }) }))
 
   const transaction = (): FdbTransaction => {
-    const driver = Effect.runSync(begin)
+    let driver = Effect.runSync(begin)
     // The memory store refuses a transaction whose first key is in a missing directory. A cluster does not.
     const start = Effect.suspend(() => driver.get(Uint8Array.of(0)))
     const directoryWrites: Array<Backend.Mutation> = []
@@ -133,10 +136,16 @@ export const makeFake = (): Fake => {
           bytes.writeBigUInt64BE(version)
           return bytes
         }),
-      // The in-memory store cannot read at a past version. The fake treats such a version as too old, as a cluster may.
+      // The in-memory store reads at a past version only after `keepVersion`. Any other is too old, as it may be on a cluster.
       setReadVersion: (version) => {
         fake.calls.push("setReadVersion")
-        hasStaleReadVersion = Buffer.from(version).readBigUInt64BE() < Effect.runSync(driver.readVersion)
+        const wanted = Buffer.from(version).readBigUInt64BE()
+        if (keptVersions.has(wanted)) {
+          driver.close()
+          driver = keptVersions.get(wanted)!
+          keptVersions.delete(wanted)
+        }
+        hasStaleReadVersion = wanted < Effect.runSync(driver.readVersion)
       },
       getVersionstamp: () => {
         const promise = new Promise<Uint8Array>((resolve, reject) => {
@@ -208,6 +217,10 @@ export const makeFake = (): Fake => {
     onRead: (read) => read(),
     onKeyRead: () => {},
     advanceVersion: (version) => store.advance(version),
+    keepVersion: () => {
+      const driver = Effect.runSync(begin)
+      keptVersions.set(Effect.runSync(Effect.andThen(driver.get(Uint8Array.of(0)), driver.readVersion)), driver)
+    },
     rowsPerBatch: 3,
     prioritized: 0,
     opened: 0,

@@ -38,6 +38,25 @@ describe("the format marker on FoundationDB", () => {
       }).pipe(Effect.provide(cluster())))
   }
 
+  for (const [operation, run] of Object.entries({ "the removal": Tenant.remove(["app"]), "the opening": read })) {
+    it.live(`${operation} of an empty tenant does not overwrite a marker that a newer library writes meanwhile`, () => {
+      const fake = makeFake()
+      return Effect.gen(function*() {
+        const backend = yield* Backend.Backend
+        const [key, value] = [yield* backend.directory.open(["app"]), Tuple.pack([FORMAT_VERSION + 1])]
+        yield* overwrite([{ op: "clear", key }])
+        fake.onCommit = (commit) => {
+          fake.onCommit = (next) => next()
+          const newer = fake.fdb.open(undefined, { max_watches: 1, transaction_timeout: 0, transaction_retry_limit: 0 })
+            .rawCreateTransaction()
+          newer.set(key, value)
+          return newer.rawCommit().then(commit)
+        }
+        assert.strictEqual(yield* outcome<unknown, Backend.Backend>(run), "FormatMismatch")
+      }).pipe(Effect.provide(fakeLayer(fake)))
+    })
+  }
+
   it.live("processes that open a new FoundationDB tenant concurrently all accept it", () =>
     Effect.gen(function*() {
       yield* Effect.replicateEffect(write, 5, { concurrency: "unbounded" })

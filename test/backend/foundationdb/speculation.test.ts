@@ -18,9 +18,37 @@ import { startCluster } from "./throwawayCluster.ts"
 const backend = (load: () => Promise<FdbModule>, clusterFile?: string) =>
   make({ clusterFile, connectTimeoutMillis: 10_000, transactionTimeoutMillis: 10_000, maxWatches: 100 }, load)
 
+/** A real cluster keeps its recent versions without `keepVersion`. */
+const speculationTests = (connect: ReturnType<typeof backend>, keepVersion = () => {}) => {
+  const twoBackends = Effect.replicateEffect(connect, 2)
+  misspeculationTests(itFrozen, twoBackends)
+  for (const [key, expected] of [["a", "Conflict"], ["q1", "Conflict"], ["z", "success"]] as const) {
+    itFrozen(
+      `a speculative commit at a cached read version ends with ${expected} when key ${key} was written since`,
+      function*() {
+        const [local, other] = yield* twoBackends
+        yield* write(local!, put("a", "1"), clear("q1"))
+        keepVersion()
+        yield* write(other!, put(key, "2"))
+        assert.strictEqual(yield* withSpeculativeReads(local!, commitWrite), expected)
+      }
+    )
+  }
+  itFrozen(
+    "a read-only transaction does not validate its speculative reads against a stale cached read version",
+    function*() {
+      const [local, other] = yield* twoBackends
+      yield* write(local!, put("a", "1"), clear("q1"))
+      keepVersion()
+      yield* write(other!, put("a", "2"))
+      assert.strictEqual(yield* withSpeculativeReads(local!, (driver) => outcome(commit(driver, []))), "Conflict")
+    }
+  )
+}
+
 describe("speculative reads on the fake FoundationDB client", () => {
-  const { fdb } = makeFake()
-  misspeculationTests(itFrozen, Effect.replicateEffect(backend(() => Promise.resolve(fdb)), 2))
+  const { fdb, keepVersion } = makeFake()
+  speculationTests(backend(() => Promise.resolve(fdb)), keepVersion)
 })
 
 it.live("a transaction without reads uses a cached read version until it expires or a commit fails", () =>
@@ -52,28 +80,6 @@ if (skipped !== undefined) it.skip(`speculative reads on FoundationDB: ${skipped
 else {
   const cluster = await startCluster(found)
   afterAll(() => cluster.stop())
-  const twoBackends = Effect.replicateEffect(backend(importFoundationDb, cluster.clusterFile), 2)
-  describe("speculative reads on FoundationDB", () => {
-    misspeculationTests(itFrozen, twoBackends)
-    for (const [key, expected] of [["a", "Conflict"], ["q1", "Conflict"], ["z", "success"]] as const) {
-      itFrozen(
-        `a speculative commit at a cached read version ends with ${expected} when key ${key} was written since`,
-        function*() {
-          const [local, other] = yield* twoBackends
-          yield* write(local!, put("a", "1"), clear("q1"))
-          yield* write(other!, put(key, "2"))
-          assert.strictEqual(yield* withSpeculativeReads(local!, commitWrite), expected)
-        }
-      )
-    }
-    itFrozen(
-      "a read-only transaction does not validate its speculative reads against a stale cached read version",
-      function*() {
-        const [local, other] = yield* twoBackends
-        yield* write(local!, put("a", "1"), clear("q1"))
-        yield* write(other!, put("a", "2"))
-        assert.strictEqual(yield* withSpeculativeReads(local!, (driver) => outcome(commit(driver, []))), "Conflict")
-      }
-    )
-  })
+  describe("speculative reads on FoundationDB", () =>
+    speculationTests(backend(importFoundationDb, cluster.clusterFile)))
 }
