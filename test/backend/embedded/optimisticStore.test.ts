@@ -1,6 +1,7 @@
 import { assert, describe, it } from "@effect/vitest"
-import { Effect } from "effect"
+import { Effect, Fiber } from "effect"
 import { TestClock } from "effect/testing"
+import { OptimisticStore } from "../../../src/internal/backend/embedded/optimisticStore.ts"
 import { NO_WRITES } from "../../../src/internal/backend/embedded/pendingCommit.ts"
 import { VersionStore } from "../../../src/internal/backend/embedded/versionStore.ts"
 import { make, makeStore } from "../../../src/internal/backend/memory/memory.ts"
@@ -40,6 +41,22 @@ it("a version store returns each of several pending commits that were added with
 })
 
 describe("OptimisticStore", () => {
+  it.live("a transaction without writes waits for the pending commit that it has read", () =>
+    Effect.gen(function*() {
+      const store = new OptimisticStore({
+        base: { get: () => undefined, range: () => [] },
+        version: 0,
+        onPreCommit: () => {}
+      })
+      const backend = yield* make(store)
+      yield* Effect.forkChild(write(backend, put("a", "1")), { startImmediately: true })
+      const read = withDriver(backend, (driver) => Effect.tap(get(driver, "a"), () => commit(driver, [])))
+      const reader = yield* Effect.forkChild(read, { startImmediately: true })
+      const early = reader.pollUnsafe()
+      for (const pending of store.markApplied()) pending.done(undefined)
+      assert.deepStrictEqual([early, yield* Fiber.join(reader)], [undefined, "1"])
+    }))
+
   it.effect("a transaction reads from one snapshot while other transactions commit", () =>
     Effect.scoped(Effect.gen(function*() {
       const store = makeStore()

@@ -2,8 +2,11 @@
 /** Nothing is shown before it is durable. A paused synchronous standby makes a flush last as long as a test needs. */
 import { assert, describe, it } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Layer } from "effect"
-import { type Backend, PostgresBackend, Tenant, Transaction } from "effect-dgen"
+import { type Backend, PostgresBackend, Tenant, Transaction, Tuple } from "effect-dgen"
 import { afterAll } from "vitest"
+import { singleKeyRange } from "../../../src/internal/base/encoding/bytes.ts"
+import { speculate } from "../../../src/internal/store/transaction/reads/speculation.ts"
+import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { bytes, commit, get, outcome, put, range, withDriver, write } from "../../support/driver.ts"
 import { withoutFallbackTimers } from "../../support/fallbackTimers.ts"
 import { skipUnless } from "../../support/skipUnless.ts"
@@ -155,7 +158,7 @@ describe("a wait for a synchronous standby that ends without an answer", () => {
   it.live("neither the retry, a reader, a failing body nor transactWith reports the commit until it is replicated", () =>
     Effect.gen(function*() {
       const schema = freshSchema()
-      const [writer, ...readers] = yield* Effect.replicateEffect(tenantOn(schema), 6)
+      const [writer, ...readers] = yield* Effect.replicateEffect(tenantOn(schema), 7)
       for (const provide of [writer!, ...readers]) yield* provide(Tenant.transact(stored))
       const [succeeding, failing] = [yield* session, yield* session]
       yield* Effect.andThen(succeeding("BEGIN"), failing("BEGIN"))
@@ -167,8 +170,13 @@ describe("a wait for a synchronous standby that ends without an answer", () => {
         yield* assertWaiting(written)
       }
       const fail = Effect.flatMap(stored, Effect.fail)
+      const predicted = withAttempt((tx) => {
+        speculate(tx, singleKeyRange(Tuple.pack(["n"], tx.keyspace.userPrefix)), Uint8Array.of(1))
+        return stored
+      })
       const results = [
         written,
+        yield* forkWaiting(readers[5]!(Tenant.transact(predicted))),
         yield* forkWaiting(readers[0]!(Tenant.transact(stored))),
         yield* forkWaiting(readers[1]!(Effect.flip(Tenant.transact(fail)))),
         yield* forkWaiting(readers[2]!(PostgresBackend.transactWith(succeeding.client, stored))),

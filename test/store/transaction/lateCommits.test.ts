@@ -207,6 +207,21 @@ describe("late commits", () => {
   }
 
   itVirtual(
+    "a transaction succeeds if its late commit arrives while a later attempt fails",
+    () =>
+      Effect.gen(function*() {
+        const late = yield* makeLateBackend
+        deliverAt(late, "paid", "late")
+        const attempts = [
+          Transaction.set(["paid"], Uint8Array.of(1)),
+          Effect.andThen(late.arrive, Effect.fail("declined"))
+        ]
+        const payOrDecline = Tenant.transact<void, string>(Effect.suspend(() => attempts.shift()!))
+        assert.isDefined(yield* Effect.andThen(payOrDecline, check).pipe(onTenant(late.backend, "arrives")))
+      })
+  )
+
+  itVirtual(
     "a transaction that gives up while its commit can still arrive fails with CommitUnknown",
     () =>
       Effect.gen(function*() {

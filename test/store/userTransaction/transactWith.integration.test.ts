@@ -403,6 +403,20 @@ describe("PostgresBackend.transactWith", () => {
       })
   )
 
+  live("a caller-managed transaction loses no timer to the packing of its agenda", () =>
+    Effect.gen(function*() {
+      const { code, pg, run } = yield* client
+      const { client: connect, Reminders } = makeReminders({ hosted: false })
+      const outside = yield* connect
+      // A large timer splits the agenda, and its cancellation packs it again.
+      yield* outside.castLater("Ring", { text: "".padEnd(5_000) }, { id: "large", delay: HOUR })
+      yield* run("BEGIN")
+      yield* transactWith(pg, Reminders.castLaterTx("Tick", { ...address, id: "a", delay: HOUR }))
+      yield* outside.cancelTimer("large")
+      const hasCommitted = (yield* code("COMMIT")) === "none"
+      assert.strictEqual(yield* outside.cancelTimer("a"), hasCommitted)
+    }))
+
   for (const [changed, expected, remaining] of [["f", "none", "fbcde"], ["a", "40001", "abcde"]] as const) {
     live(
       `caller-managed changes of existing timers in a split agenda depend only on those (the server sets ${changed})`,

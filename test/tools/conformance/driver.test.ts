@@ -1,8 +1,10 @@
 /** Tests `effect-dgen/driver` with a third-party driver. Both files use public exports only. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Schema } from "effect"
-import { Backend, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-dgen"
+import { Backend, type BackendError, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import { Conformance, Driver } from "effect-dgen/driver"
+import { interceptCommits } from "../../support/commits.ts"
+import { commit, get, outcome, put, text, withDriver } from "../../support/driver.ts"
 import { markerFence, STORE_MARKER } from "../../system/format/fences.ts"
 import * as ArrayBackend from "./arrayBackend.ts"
 
@@ -64,12 +66,36 @@ describe("a third-party driver", () => {
     Effect.gen(function*() {
       const store = yield* Backend.Backend
       let beforeCommit = Effect.void
-      const begin = Effect.map(store.begin, (driver): Backend.DriverTransaction => ({
-        ...driver,
-        commit: (...args) => Effect.andThen(beforeCommit, () => driver.commit(...args))
-      }))
+      const { begin } = interceptCommits(store, (_, commit) => Effect.andThen(beforeCommit, commit))
       const { directory } = Driver.make({ name: "custom", begin, isRemote: false, commitCanBeUnknown: false })
       beforeCommit = markerFence(store, yield* directory.open(["app"])).set(-1)
       assert.strictEqual((yield* Effect.flip(directory.remove(["app"]))).reason._tag, "FormatMismatch")
     }).pipe(Effect.provide(MemoryBackend.layer)))
+
+  it.live("two processes that create a tenant at the same time get the same keys", () =>
+    Effect.gen(function*() {
+      const rivals: Array<Effect.Effect<unknown, BackendError.BackendError>> = []
+      const { begin } = interceptCommits(yield* Backend.Backend, (_, commit) =>
+        Effect.andThen(rivals.pop() ?? Effect.void, commit))
+      const { directory } = Driver.make({ name: "custom", begin, isRemote: false, commitCanBeUnknown: false })
+      let first: Uint8Array | undefined
+      // A removal changes the prefixes that new tenants get.
+      rivals.push(
+        Effect.map(
+          Effect.andThen(Effect.all([directory.open(["other"]), directory.remove(["other"])]), directory.open(["app"])),
+          (prefix) =>
+            first = prefix
+        )
+      )
+      assert.deepStrictEqual(yield* directory.open(["app"]), first)
+    }).pipe(Effect.provide(MemoryBackend.layer)))
+
+  it.live("a write that began before the removal of its tenant does not commit", () =>
+    Effect.gen(function*() {
+      const backend = yield* Backend.Backend
+      const key = `${text(yield* backend.directory.open(["app"]))}key`
+      const late = withDriver(backend, (driver) =>
+        Effect.all([get(driver, key), backend.directory.remove(["app"]), commit(driver, [put(key, "")])]))
+      assert.notStrictEqual(yield* outcome(late), "success")
+    }).pipe(Effect.provide(ArrayBackend.layer(ArrayBackend.makeStore()))))
 })

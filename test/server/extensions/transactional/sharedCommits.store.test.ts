@@ -3,6 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Context, Effect, Exit, Fiber, Latch, Layer, Schema, Stream } from "effect"
 import { Admin, Backend, type BackendError, DgenServer, Jobs, Tenant, Transaction, Tuple } from "effect-dgen"
 import { StrictMode } from "effect-dgen/testing"
+import { controlledProcess } from "../../../support/commits.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { hasRemoteWatches } from "../../../support/suiteTime.ts"
 import { untilTrue } from "../../../support/until.ts"
@@ -97,6 +98,16 @@ storeSuite((name, backend) => {
       assert.deepStrictEqual(yield* stored(...range(20)), range(20))
       assert.strictEqual(yield* process.run(process.add("hot", 0)), 121)
       assert.deepStrictEqual(yield* Stream.runCollect(Admin.tenants.check()), [])
+    })
+
+    gen("no member returns before the shared commit is durable", function*() {
+      const { backend, holdDurability } = yield* controlledProcess
+      const { line, pay } = yield* Effect.provideService(makeProcess, Backend.Backend, backend)
+      const held = yield* holdDurability("receipt")
+      const fibers = yield* line(range(2).map((key) => () => Effect.tap(pay(key), Transaction.add(["receipt"], 1))))
+      yield* Effect.andThen(held.reached, Effect.sleep(100))
+      assert.deepStrictEqual(fibers.map((fiber) => fiber.pollUnsafe()), [undefined, undefined])
+      yield* Effect.andThen(held.release, Fiber.joinAll(fibers))
     })
 
     gen("a member that fails, dies or exceeds a limit writes nothing, and the others commit", function*() {

@@ -1,9 +1,10 @@
 /** Tests the history of handled messages. */
 import { assert, describe } from "@effect/vitest"
-import { Clock, Effect, Layer, Redacted, Schema, Stream } from "effect"
+import { Clock, Effect, Fiber, Layer, Redacted, Schema, Stream } from "effect"
 import { Admin, DgenServer, Tenant, Transaction } from "effect-dgen"
 import { StrictMode } from "effect-dgen/testing"
 import { History } from "../../../../src/internal/server/features/history/storage.ts"
+import { controlledProcess } from "../../../support/commits.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { makeBank } from "../../extensions/transactional/bank.ts"
 import {
@@ -23,6 +24,25 @@ const rows = Effect.flatMap(serverKeys(at.tuid, "Till"), (keys) => rowsUnder(His
 const findings = Stream.runCollect(Admin.tenants.check())
 const amounts = Effect.map(historyPage(), ({ items }) => items.map(shown))
 const range = (count: number) => Array.from({ length: count }, (_, index) => index + 1)
+
+/** A server with a history, whose call `Sum` only reads an account. */
+const makeReport = () => {
+  const { add } = makeBank()
+  class Report extends DgenServer.Service<Report>()("Report", {
+    hosted: true,
+    history: 5,
+    state: Schema.Int,
+    messages: { Open: DgenServer.call(), Sum: DgenServer.call({ success: Schema.Int }) }
+  }) {}
+  const report = Report.behaviour({
+    init: Effect.succeed(0),
+    handlers: {
+      Open: () => DgenServer.reply(undefined, 1),
+      Sum: (_, state) => Effect.map(Effect.orDie(add("a", 0)), (sum) => DgenServer.reply(sum, state))
+    }
+  })
+  return { add, Report, report }
+}
 
 storeSuite((store, backend) =>
   describe(`${store}: message history`, () => {
@@ -147,20 +167,7 @@ storeSuite((store, backend) =>
     test(
       "the history of a call that only reads other servers does not make it conflict with their writers",
       Effect.gen(function*() {
-        const { add } = makeBank()
-        class Report extends DgenServer.Service<Report>()("Report", {
-          hosted: true,
-          history: 5,
-          state: Schema.Int,
-          messages: { Open: DgenServer.call(), Sum: DgenServer.call({ success: Schema.Int }) }
-        }) {}
-        const report = Report.behaviour({
-          init: Effect.succeed(0),
-          handlers: {
-            Open: () => DgenServer.reply(undefined, 1),
-            Sum: (_, state) => Effect.map(Effect.orDie(add("a", 0)), (sum) => DgenServer.reply(sum, state))
-          }
-        })
+        const { add, Report, report } = makeReport()
         const write = inTenant(yield* Effect.context<Tenant.Tenant>())(Effect.orDie(Tenant.transact(add("a", 1))))
         const tenant = yield* interceptedTenant({ before: () => Effect.asVoid(write) })
         yield* inTenant(tenant)(Layer.build(Report.layerHost(report)))
@@ -168,6 +175,21 @@ storeSuite((store, backend) =>
         yield* client.call("Open")
         assert.isAbove(yield* client.call("Sum"), 100)
         assert.lengthOf((yield* Tenant.transact(Admin.servers.history("Report", at.tuid))).items, 2)
+      })
+    )
+
+    test(
+      "a call that only reads other servers leaves no history of a server that was killed before its commit",
+      Effect.gen(function*() {
+        const { add, Report, report } = makeReport()
+        yield* Tenant.transact(add("a", 1))
+        const process = yield* controlledProcess
+        const client = yield* process.run(Effect.andThen(Layer.build(Report.layerHost(report)), Report.client(at)))
+        yield* client.call("Open")
+        const held = yield* Effect.delay(process.hold("history"), 100)
+        const call = yield* Effect.forkChild(client.call("Sum"))
+        yield* Effect.all([held.reached, (yield* Report.client(at)).kill, held.release, Fiber.await(call)])
+        assert.isFalse((yield* scan(at.tuid)).some(([table]) => table === "history"))
       })
     )
 

@@ -1,0 +1,67 @@
+/** Tests transactions that a rival overtakes, or that read a commit which is not yet durable. */
+import { assert } from "@effect/vitest"
+import { Effect, Fiber, Latch } from "effect"
+import { Backend, Tenant, Transaction, Tuple } from "effect-dgen"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
+import { readDurably } from "../../../src/internal/tools/cli/maintenance/tenantScan.ts"
+import { controlledProcess, failWith, interceptCommits, overtake } from "../../support/commits.ts"
+import { race } from "../../support/races.ts"
+
+const { transact } = Tenant
+const pay = transact(Transaction.set(["paid"], Uint8Array.of(1)))
+
+for (const reverse of [false, true]) {
+  race(
+    `two transactions do not both take the last row of a range read with a limit (reverse: ${reverse})`,
+    function*() {
+      yield* transact(Effect.forEach([1, 2], (seat) => Transaction.set(["seats", seat], Uint8Array.of(seat))))
+      const takeSeat = transact(Effect.gen(function*() {
+        const [row] = yield* Transaction.getRange(["seats"], { limit: 1, reverse })
+        yield* Transaction.clear(row!.key)
+        return row!.value[0]
+      }))
+      assert.sameMembers([...yield* overtake(takeSeat, takeSeat)], [1, 2])
+    }
+  )
+}
+
+for (const [end, finish] of [["succeeds", Effect.void], ["fails", Effect.fail("already paid")]] as const) {
+  race(`a transaction without writes ${end} only when what it has read is durable`, function*() {
+    const process = yield* controlledProcess
+    const held = yield* process.holdDurability("paid")
+    yield* Effect.andThen(Effect.forkChild(process.run(pay)), held.reached)
+    const reader = yield* Effect.forkChild(process.run(transact(Effect.andThen(Transaction.get(["paid"]), finish))))
+    yield* Effect.sleep(100)
+    assert.isUndefined(reader.pollUnsafe())
+    yield* Effect.andThen(held.release, Fiber.await(reader))
+  })
+}
+
+race("a transaction whose reply was lost succeeds only when the commit that it finds is durable", function*() {
+  const durable = Latch.makeUnsafe(true)
+  const backend = interceptCommits(
+    yield* Backend.Backend,
+    ({ mutations }, commit) =>
+      mutations.some((write) => write.op === "set" && Buffer.from(write.key).includes("paid"))
+        ? Effect.andThen(Effect.all([commit, durable.close]), failWith("CommitUnknown"))
+        : durable.whenOpen(commit),
+    { canLoseReplies: true, includesReadOnly: true }
+  )
+  const process = yield* Effect.provideService(controlledProcess, Backend.Backend, backend)
+  const payer = yield* Effect.forkChild(process.run(pay))
+  yield* Effect.sleep("1 second")
+  const early = payer.pollUnsafe()
+  yield* Effect.andThen(durable.open, Fiber.join(payer))
+  assert.isUndefined(early)
+})
+
+race("the copy of a tenant reads only what is durable", function*() {
+  const process = yield* controlledProcess
+  const held = yield* process.holdDurability("paid")
+  yield* Effect.andThen(Effect.forkChild(process.run(pay)), held.reached)
+  const key = Tuple.pack(["paid"], (yield* CurrentTenant).userPrefix)
+  const reader = yield* Effect.forkChild(readDurably(process.backend, (driver) => driver.get(key)))
+  yield* Effect.sleep(100)
+  assert.isUndefined(reader.pollUnsafe())
+  assert.isDefined(yield* Effect.andThen(held.release, Fiber.join(reader)))
+})
