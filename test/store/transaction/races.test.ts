@@ -3,6 +3,8 @@ import { assert } from "@effect/vitest"
 import { Effect, Fiber, Latch } from "effect"
 import { Backend, Tenant, Transaction, Tuple } from "effect-dgen"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
+import type { Attempt } from "../../../src/internal/store/transaction/attempt/attempt.ts"
+import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { readDurably } from "../../../src/internal/tools/cli/maintenance/tenantScan.ts"
 import { controlledProcess, failWith, interceptCommits, overtake } from "../../support/commits.ts"
 import { race } from "../../support/races.ts"
@@ -64,4 +66,18 @@ race("the copy of a tenant reads only what is durable", function*() {
   yield* Effect.sleep(100)
   assert.isUndefined(reader.pollUnsafe())
   assert.isDefined(yield* Effect.andThen(held.release, Fiber.join(reader)))
+})
+
+race("a transaction depends on each of two ranges, even if their bounds join to the same bytes", function*() {
+  const key = (tx: Attempt, ...parts: Array<string>) =>
+    Buffer.concat(parts.flatMap((part) => [tx.prefix, Buffer.from(part)]))
+  const count = withAttempt((tx) => {
+    const [first, second] = [[key(tx, "a ", "b"), key(tx, "c")], [key(tx, "a"), key(tx, "b ", "c")]]
+    tx.set(key(tx, "z"), Uint8Array.of(1))
+    tx.addReadConflict({ begin: first[0]!, end: first[1]! })
+    return Effect.map(tx.getRange(second[0]!, second[1]!, {}), (rows) => rows.length)
+  })
+  const insert = withAttempt((tx) => Effect.sync(() => tx.set(key(tx, "a"), Uint8Array.of(1))))
+  const [rows] = yield* overtake(transact(count), transact(insert))
+  assert.strictEqual(rows, 1)
 })

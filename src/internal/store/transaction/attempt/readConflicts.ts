@@ -27,7 +27,7 @@ export class ReadConflicts {
     const begin = Bytes.toLatin1(range.begin)
     const end = Bytes.toLatin1(range.end)
     if (end === `${begin}\0`) return this.addKey(begin, range.begin)
-    const rangeId = `${begin} ${end}`
+    const rangeId = `${begin.length} ${begin}${end}`
     this.#ranges ??= new Map()
     if (this.#ranges.has(rangeId)) return
     this.#ranges.set(rangeId, range)
