@@ -37,7 +37,7 @@ const fixture = (hosted: boolean) => {
     keysIn,
     run,
     withAgenda,
-    split: withAgenda((agenda) => agenda.split()),
+    split: withAgenda((agenda) => Effect.sync(() => agenda.split())),
     set: (id: string, delay = HOUR) => Reminders.castLaterTx("Ring", { text: id }, { ...address, id, delay }),
     cancel: (id: string) => Reminders.cancelTimerTx(id, address),
     cast: (text: string) => transact(Reminders.castTx("Ring", { text }, address)),
