@@ -3,6 +3,9 @@
  * as where to reply. It is the MessagePack array `[format, tag, payload, caller, trace, millis, id, timer, key,
  * checkedWith, isKeyIndexed?, expiresMillis?, lockCount?]`. Stored bytes can be corrupt, so `decode` validates them and
  * describes the problem instead of throwing.
+ *
+ * A handler can _take the lock_ of its server, to continue outside a transaction in a _locked handler_ while other
+ * messages wait. A _tenant layer_ is one process's instance of the library for a tenant.
  */
 import * as Result from "effect/Result"
 import { type CodecProblem, packValue, tryPackValue, unpackValue } from "../base/encoding/codec.ts"
@@ -34,9 +37,12 @@ export interface Envelope {
   readonly trace: TraceContext | undefined
   /** Send time by the sender's clock, or 0 if the stored value is invalid. */
   readonly millis: number
-  /** The message's identity (`base/encoding/identity.ts`). Only a damaged message has none. */
+  /**
+   * A unique id, from which the work that the message causes derives its own ids (`base/encoding/identity.ts`). Only a
+   * damaged message has none.
+   */
   readonly id: string | undefined
-  /** The number of times that the message has taken the lock, each of which has committed the writes of its handler. */
+  /** The number of times that the message has taken the lock. Each time, the writes of its handler were committed. */
   readonly lockCount?: number | undefined
   /**
    * The timer that sent the message, and its due time. `generation` changes each time the timer is set. `isDetached` is true
@@ -47,11 +53,14 @@ export interface Envelope {
     | undefined
   /** The idempotency key. */
   readonly key?: string | undefined
-  /** Whether the sender added the key to the index of queued keys, from which the dequeue must remove it. */
+  /**
+   * Whether the sender added `key` to the index of the idempotency keys of queued messages, from which the dequeue must
+   * remove it.
+   */
   readonly isKeyIndexed?: boolean | undefined
   /**
    * The payload was validated against a stored description of its schema. This is the checksum of that description.
-   * Only admin casts set it, because they run without the server's definition.
+   * Only admin tools set it, because they send messages without the server's definition.
    */
   readonly checkedWith?: number | undefined
   /** The time from which the message is dropped instead of being handled, by the sender's clock. */

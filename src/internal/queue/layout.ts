@@ -66,7 +66,10 @@ export const DeadLetterCount = Table.make(ServerSpace, "deadCount", {
   about: "The number of dead letters."
 })
 
-/** What a queue tells its server's timers when it deletes their messages (`discard.ts`). */
+/**
+ * What a queue tells its server's timers when it deletes their messages (`discard.ts`). A timer that has fired for the
+ * last time keeps its id in use while its message exists. To _release_ the timer is to free that id.
+ */
 export interface QueueTimers {
   /** Frees the id of the timer that sent a deleted message, unless that timer fires again. */
   readonly release: (tx: Attempt, timer: NonNullable<Envelope["timer"]>) => Effect.Effect<unknown>
@@ -84,12 +87,12 @@ export interface QueueKeys extends Table.Instance<typeof ServerSpace> {
   /** The keys of `Enqueued` and `Dequeued`. */
   readonly push: Uint8Array
   readonly pop: Uint8Array
-  /** The server's key in `DeadIndex`. */
+  /** The server's key in `DeadIndex`, which lists the servers that have dead letters. */
   readonly deadIndexKey: Uint8Array
   readonly timers: QueueTimers
   /**
-   * Counts the dequeued messages that the queue length still includes, such as the message of a running locked
-   * handler. Uses a snapshot read.
+   * Counts the dequeued messages that the queue length still includes, such as one whose handler is still running
+   * outside a transaction, under the server's lock. Uses a snapshot read.
    */
   readonly countDetached: (tx: Attempt) => Effect.Effect<number>
   /** Runs when a message is removed without being handled. Without `message`, all messages are removed. */

@@ -1,16 +1,16 @@
 /**
- * Tells hosts which servers have new work: those that a commit has marked _ready_, as by sending them a message, or
- * given an _alarm_, a time at which to wake them. A host reads only the new entries of a log, instead of scanning all
- * ready servers.
+ * A _host_ runs the servers of one definition in a process, whenever they have work. This module tells hosts which
+ * servers have new work: those that a commit has marked _ready_, as by sending them a message, or given an _alarm_, a
+ * time at which to wake them. A host reads only the new entries of a log, instead of scanning all ready servers.
  *
  * The servers of a definition are divided into _shards_ by the hash of their tuids. Each shard has a log, which only
  * its own hosts read, and the log `"all"` has the requests that every host reads. The logs are only a hint: the ready
  * index and the alarm index are the durable record of pending work.
  *
  * 1. A notification is either delivered to a host in the sender's process when the commit becomes visible, or is
- *    appended to its shard's log by that commit. The same commit changes a watch key that the server's host watches. A
- *    transaction that ends with an unknown result also delivers its notifications, because a needless one costs only an
- *    empty turn.
+ *    appended to its shard's log by that commit. The same commit increments a _watch key_, a counter whose change wakes
+ *    the server's host. A transaction that ends with an unknown result also delivers its notifications, because a
+ *    needless one only makes a server look at its empty queue.
  * 2. An empty entry tells its reader that notifications may have been missed, so that it must scan the indexes.
  * 3. Trimming replaces the oldest entries with one empty entry, under the key of the last of them. Exactly the readers
  *    that have not reached that key see the empty entry.
@@ -107,7 +107,10 @@ interface Notification {
   readonly awaitedUntilMillis: number
 }
 
-/** A request to run a server, for the first host of `route` (`hosting/delegator.ts`). */
+/**
+ * A _delegation_: one host asks another to run a server in its place. `route` lists host ids, and the first is the one
+ * that is asked (`hosting/delegator.ts`).
+ */
 export interface DelegationRequest {
   readonly packedTuid: Uint8Array
   readonly route: ReadonlyArray<string>
@@ -115,7 +118,9 @@ export interface DelegationRequest {
 
 /** The notifications of one transaction for one shard. */
 export interface LogEntry {
-  /** The value that the transaction wrote to the ready markers. */
+  /**
+   * The id of the transaction attempt, which is also the value that it wrote to these servers' rows in the ready index.
+   */
   readonly readyMarker: Uint8Array
   /** The earliest alarm that the transaction set, or `Infinity`. */
   readonly alarmMillis: number
@@ -240,7 +245,7 @@ export const requestScan = (tx: Attempt, keys: IndexKeys): void => {
   incrementWatchKey(tx, keys.watchKey("all"), 1)
 }
 
-/** Appends requests to run servers. All hosts read them, because a server's shard does not identify its delegate. */
+/** Appends requests to run servers. All hosts read them, because a server's shard does not tell which host is asked. */
 export const requestDelegations = (tx: Attempt, keys: IndexKeys, requests: ReadonlyArray<DelegationRequest>): void => {
   if (requests.length === 0) return
   const delegations = requests.map(({ packedTuid, route }) => [packedTuid, ...route.map(Bytes.fromLatin1)])

@@ -3,8 +3,10 @@
  * is a versionstamp, which the store assigns at commit, so the queue is in commit order and senders do not conflict
  * over a position.
  *
- * 1. An item is a header (`itemHeader.ts`) followed by the message. A header update rewrites only the first chunk, so
- *    the item keeps its position.
+ * The counters `keys.push` and `keys.pop` hold the numbers of messages that were enqueued and dequeued.
+ *
+ * 1. An item is a header (`itemHeader.ts`) followed by the message. It is stored in _chunks_, one row each, because the
+ *    size of a value is limited. A header update rewrites only the first chunk, so the item keeps its position.
  * 2. Enqueuing does not conflict with consumers: it writes no key on which they have a read conflict, and counters are
  *    updated with atomic adds.
  * 3. Items are cleared key by key. Clearing their range would also drop items that the same transaction enqueues.
@@ -130,7 +132,10 @@ export const take = (tx: Attempt, keys: QueueKeys, items: ReadonlyArray<Item>): 
   tx.add(keys.pop, Counters.encode(items.length))
 }
 
-/** Returns the number of messages that are queued or in a locked handler, from the counters and with snapshot reads. */
+/**
+ * Returns the number of messages from the counters, with snapshot reads. It includes a _detached_ message: one that has
+ * left the queue, but whose handler is still running outside a transaction, under the server's lock.
+ */
 export const length = (tx: Attempt, keys: QueueKeys): Effect.Effect<number> =>
   Effect.map(
     allReads([

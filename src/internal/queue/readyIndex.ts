@@ -1,6 +1,7 @@
 /**
  * The _ready index_ of a definition has a _ready marker_ for each hosted server with pending work, so that hosts find
- * these servers without watching every queue. The module also declares the list of all servers.
+ * these servers without watching every queue. A _host_ runs a definition's servers in one process whenever they have
+ * work, and such servers are _hosted_. The module also declares the list of all servers.
  *
  * The invariants prevent a message that no host finds: a host reads to the end of a queue, a sender commits a message
  * and the marker, and the host then clears that marker.

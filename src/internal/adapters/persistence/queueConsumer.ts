@@ -1,6 +1,9 @@
 /**
  * Gives the jobs of a persisted queue to the fibers that wait in `take` (the takers), using the loop of a job worker.
  *
+ * To _claim_ a job is to take it with a lease. To _settle_ it is to store its outcome: finished, failed, or _released_
+ * back to the queue. The tenant's `gate` is closed while an operator has paused the tenant.
+ *
  * It is no worker itself, because it cannot interrupt a taker. A worker gives a job up when its lease is overdue or its layer
  * closes. Here, that would deliver the element again while its taker is still running.
  *
@@ -51,7 +54,7 @@ interface Taker {
 
 const RELEASE: HandlerOutcome = { _tag: "Release" }
 
-/** Fails an attempt. Without a delay, the job is dead. */
+/** Fails an attempt. Without a delay, the job is dead: it is not tried again. */
 const fail = (message: string, delayMillis?: number): HandlerOutcome => ({ _tag: "FailDecided", message, delayMillis })
 
 /** Returns the outcome for the exit of a taker's scope. */

@@ -3,7 +3,8 @@
  * other store. A queue is the job type `["PersistedQueue", name]`, and an element is a job. A completed element is a
  * finished job and a failed one is a dead job. Both remain, and reserve their id, until `cleanup` removes them.
  *
- * The types have no manifest. The store does not know which parts of an element are redacted, so admin tools hide it.
+ * This store does not get the schemas of elements, so it cannot record which parts are secret. Admin tools therefore
+ * hide the whole element.
  */
 import * as Context from "effect/Context"
 import * as Duration from "effect/Duration"
@@ -68,9 +69,11 @@ const failure = (operation: string, cause: { readonly message: string }) =>
 const decodeDurableElement = Schema.decodeUnknownOption(Schema.Struct({ token: TokenParsed.FromString }))
 
 /**
- * Reads what an execution knows of its element of a `DurableQueue` (`../../workflows/durableQueue/elementOwnership.ts`). Returns `undefined` if
- * there is no such execution. A worker stores the result first, so a completed element without one must run again.
- * Dies if the execution of the offering `run` is not stored here, because a later one could take the element for its own.
+ * Reads the workflow execution that awaits an element of a `DurableQueue`: whether it has recorded the offer, and has
+ * the result. Returns `undefined` if there is no such execution.
+ *
+ * `run` is set if a workflow makes the offer. This dies if that workflow's execution is not stored here, because a
+ * later one with its id could take the element for its own (`workflows/durableQueue/elementOwnership.ts`).
  */
 const readExecution = Effect.fnUntraced(function*(tx: Attempt, element: unknown, run: Run | undefined) {
   const token = Option.getOrUndefined(decodeDurableElement(element))?.token
@@ -108,6 +111,7 @@ const offer = (
         row.addedAt !== execution.startedAt
       if (isOfEarlierExecution) yield* eraseJob(jobScope, jobId)
       const hasJobEnded = row !== undefined && hasEnded(row.state)
+      // A worker stores the result before it finishes the job, so a finished job without a result must run again.
       const isResultMissing = execution?.isOpen === true && row?.state === "finished"
       const runsAgain = deduplicate === "untilExecuted" ? hasJobEnded : isResultMissing
       const ifExists = runsAgain ? "resubmit" : "ignore"
@@ -119,8 +123,9 @@ const offer = (
     }))
 
 /**
- * Removes the jobs that entered `state` at least `ageMillis` ago, unless the work gate is closed. Damaged jobs are skipped.
- * The caller of `cleanup` must receive a failure of the store, which `runBatches` would retry forever.
+ * Removes the jobs that entered `state` at least `ageMillis` ago, unless the tenant allows no work, as when it is
+ * paused. Damaged jobs are skipped. This does not use `runBatches`, which would retry a failure of the store forever
+ * instead of passing it to the caller of `cleanup`.
  */
 const removeEndedJobs = Effect.fnUntraced(function*(
   tenant: TenantRuntime,
@@ -177,7 +182,8 @@ export const makeQueueStore: Effect.Effect<Store, never, Tenant | Scope.Scope> =
           })
         )
         if (frame?.run.loop.fibers.has(fiber) !== true) return commit
-        // A workflow's function offers to a queue that the engine has not wrapped, such as one that a layer has made.
+        // The caller is a workflow's function, so the offer is recorded, or a replay would repeat it. The engine does
+        // that itself only for the queues that it has wrapped, and not for one that a layer has made.
         const { id, isCustomId, name } = options
         return Effect.asVoid(recordOffer(frame, name, isCustomId ? id : "", Effect.as(commit, id)))
       }),

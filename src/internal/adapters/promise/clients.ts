@@ -126,7 +126,8 @@ export const makeJobsClient = (runner: Runner, type: any): JobsClient<any> => {
   const { iterate, run } = runner
   check(Predicate.isFunction(type?.layerWorker), "jobs", "the result of Jobs.make", type)
   const transact = (invoke: (client: any) => any) => Tenant.transact(Effect.suspend(() => invoke(type)))
-  // The job type would not see an option of these operations, and so could not refuse it.
+  // Each number is the position of a member's options. The Effect versions of these members take none, so any option
+  // other than `signal` is refused here.
   const reads = { getData: 1, getState: 1, counts: 0, getLimits: 1, isPaused: 0 }
   const writes = { remove: 1, requeue: 1, setLimits: 1, pause: 0, resume: 0 }
   return {

@@ -5,8 +5,8 @@
  *
  * Owner: the process, until `dispose`.
  *
- * 1. A reload closes the old layer before it builds the new one, but waits only briefly for that. The old layer waits for its
- *    handlers, and their operations, which look like any others, wait for the new layer.
+ * 1. A reload closes the old layer before it builds the new one, but waits only briefly for that. Waiting longer could
+ *    deadlock: the old layer waits for its job handlers, and an operation that they call waits for the new layer.
  * 2. A failed build is not remembered.
  * 3. A build that never ends, such as one that retries a wrong address, blocks neither a reload nor a disposal.
  */

@@ -12,14 +12,15 @@
  * active transactions may read. `#conflictLog` contains the commits that active transactions may conflict with.
  *
  * 1. A commit is checked for conflicts immediately. It is rejected if a commit after its snapshot wrote to one of its
- *    read conflict ranges. Otherwise it is pre-committed: later transactions see its writes, although they are not
- *    durable yet.
+ *    read conflict ranges. Otherwise it is pending, or _pre-committed_: later transactions see its writes, although
+ *    they are not durable yet.
  * 2. A transaction reads from its snapshot, regardless of later commits (see `snapshots.ts`).
  * 3. A pre-committed transaction is acknowledged when it is durable, or it fails. A read-only transaction is
  *    acknowledged when the data that it read is durable. If pending commits are dropped, every transaction that could
  *    have read them becomes stale, and its next operation fails with `TransactionTooOld`.
  * 4. Even when other processes write to the base store, a transaction sees only one state of it, and never a state from
- *    before its first read. The pending commits are rebased as soon as an external commit is found (see `rebase.ts`).
+ *    before its first read. As soon as an external commit is found, the pending commits are _rebased_: ordered after it
+ *    and validated again (see `rebase.ts`).
  * 5. A large range is cleared as a whole, without reading or retaining its rows. Older snapshots therefore cannot be
  *    served: a read in that range fails with `TransactionTooOld` if its transaction began before the clear was durable.
  * 6. Old values and commits are retained only while an active transaction may need them.
@@ -130,7 +131,10 @@ export class OptimisticStore {
     }
   }
 
-  /** Implements `Backend.directoryVersion`. The commits of other processes are reported only while there are watches. */
+  /**
+   * Returns a number that changes with each commit in a tenant, or `undefined` if changes could go unnoticed. The
+   * commits of other processes are reported only while there are watches.
+   */
   readonly directoryVersion = (prefix: Uint8Array): number | undefined =>
     this.#shared !== undefined && this.#watches.isEmpty ? undefined : this.#directories.versionOf(prefix)
 
@@ -228,7 +232,11 @@ export class OptimisticStore {
 
   // --- external commits ---
 
-  /** Ensures that the transaction is active and that reads of the base store see no unhandled external commit. */
+  /**
+   * Ensures that the transaction is active and that reads of the base store see no unhandled external commit.
+   *
+   * `"latest"` always looks for new external commits. `"any"` reuses the base store's open snapshot, if it has one.
+   */
   #prepare(transaction: ActiveTransaction, baseSnapshot: "latest" | "any"): void {
     const shared = this.#shared
     if (shared !== undefined && !this.closed) {
@@ -251,8 +259,9 @@ export class OptimisticStore {
     try {
       this.#checkExternal(this.#shared)
     } catch (cause) {
-      // The changes are unknown, so re-read all watched keys. A lasting failure, such as a fence, can leave them readable
-      // and unchanged, so it fires all watches. A woken fiber gets the error from its own read.
+      // The changes are unknown, so re-read all watched keys. A lasting failure, such as a format version that a
+      // migration has changed, can leave them readable and unchanged, so it fires all watches. A woken fiber gets the
+      // error from its own read.
       if (isBackendError(cause) && !cause.isRetryable) this.#watches.fireAll()
       else this.recheckWatches()
     }
@@ -289,6 +298,8 @@ export class OptimisticStore {
       this.#directories.clear()
       return this.#dropPending(cause instanceof BaseStoreBusy ? cause.error : cause as BackendError, [ALL_KEYS])
     }
+    // Open transactions have _missed_ these keys: their values changed, and the old ones were not retained. `revised`
+    // has the keys whose pending values the rebase has changed or discarded.
     const missed = this.pending.length === 0 ? changes : [...changes, rebase.revised]
     this.pending = rebase.accepted
     this.snapshots.onRebased(rebase, appliedVersion, missed)
@@ -388,6 +399,7 @@ export class OptimisticStore {
     const writeSet = resolveMutations(request, version, this.#versionStore.latest, this.#versionStore.latestRows)
     const expected = this.#readWatchedValues(request, transaction.readVersion ?? this.version)
     const outdatedWatches = this.#findMissedAdds(request, expected)
+    // Every removal of a tenant writes the key `REMOVALS`.
     const removed = writeSet.writes.has(REMOVALS)
       ? this.#directories.forget((key) => writeSet.writes.has(key))
       : undefined
@@ -481,7 +493,8 @@ export class OptimisticStore {
     request.watches.forEach((watch, index) => {
       const key = Bytes.toLatin1(watch.key)
       const found = clears.some((range) => containsKey(range, key)) ? undefined : expected[index]
-      // The expected value of a missed key includes the external commit, and would hide its change.
+      // If an external commit has changed the key since the snapshot, `expected` already has the new value. An armed
+      // watch would never see that change, so it fires now.
       if (transaction.hasMissed(keyRange(key))) fireWatch(watch)
       else this.#watches.arm(watch, writes.has(key) ? writes.get(key) : found)
     })

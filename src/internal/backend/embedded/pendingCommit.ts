@@ -31,7 +31,7 @@ export interface ObservedRange extends StringRange {
 
 /** What a transaction has read. */
 export interface ReadHistory {
-  /** Recorded only if other processes write to the base store. */
+  /** Recorded only if other processes write to the same file. */
   readonly observed: ReadonlyArray<ObservedRange>
   /** Whether a result may have depended on a pending commit. */
   readonly hasReadPending: boolean
@@ -41,12 +41,15 @@ export interface ReadHistory {
 
 /** A commit that later transactions of this process can read, but that is not yet durable. */
 export interface PendingCommit {
-  /** Provisional until the commit is written, because a rebase assigns a new version (see `rebase.ts`). */
+  /**
+   * Provisional until the commit is written, because it gets a new version if another process writes first (see
+   * `rebase.ts`).
+   */
   version: number
   /** Provisional, like `version`. */
   writeSet: ResolvedMutations
   readonly request: CommitRequest
-  /** The ranges to revalidate after an external commit. */
+  /** The ranges to revalidate after a commit by another process. */
   readonly reads: ReadonlyArray<StringRange>
   readonly history: ReadHistory
   readonly isReadOnly: boolean

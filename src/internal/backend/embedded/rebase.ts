@@ -9,10 +9,11 @@
  * Owner: `optimisticStore.ts`. A rebase is synchronous and runs no callbacks.
  *
  * 1. The commits keep their order. Their versions increase by one offset, so that they follow the external commits.
- * 2. A commit is rejected only if a result that it depends on has changed. Change sets select the reads to repeat, and
- *    the values decide.
- * 3. Versionstamps, additions and range clears are resolved again. A key whose pending value differs afterwards is
- *    _revised_, and counts as changed for the commits that follow.
+ * 2. A commit is rejected only if a result that it depends on has changed. The reads that overlap a changed key are
+ *    repeated, and their values are compared with the earlier ones.
+ * 3. Writes that depend on the commit's version (versionstamps) or on earlier contents (additions and range clears) are
+ *    computed again. A key whose pending value differs afterwards is _revised_, and counts as changed for the commits
+ *    that follow.
  */
 import { SortedMap } from "../shared/sortedMap.ts"
 import { sameValue } from "../shared/values.ts"

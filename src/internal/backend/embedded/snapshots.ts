@@ -10,9 +10,10 @@
  *
  * 1. A transaction reads from its snapshot, regardless of later commits. The snapshot is taken at its first read.
  * 2. An external commit overwrites old values, so an open transaction can no longer read the changed keys at its
- *    snapshot. If it needs one, its snapshot advances to the latest version, provided that its earlier reads have the
- *    same results there.
- * 3. A rebase changes the versionstamps of pending commits. While other processes are committing, a read that would
+ *    snapshot: it has _missed_ them. If it needs one, its snapshot advances to the latest version, provided that its
+ *    earlier reads have the same results there.
+ * 3. A rebase changes the versions of pending commits, and so the _versionstamps_ (copies of the version) in their keys
+ *    and values, which are therefore called _provisional_. While other processes are committing, a read that would
  *    return such a versionstamp therefore waits until its commit is applied, instead of failing later.
  * 4. A transaction expires `TRANSACTION_LIMIT_MILLIS` after its first read.
  */
@@ -42,7 +43,7 @@ export const invalidatedError = (): BackendError => tooOldError("read a snapshot
 
 /** The parts of the store that the snapshots use. */
 export interface SnapshotSource {
-  /** The version of the latest pre-committed transaction. */
+  /** The version of the latest accepted commit, which may still be pending. */
   readonly version: number
   readonly pending: ReadonlyArray<unknown>
 }

@@ -3,10 +3,10 @@
  * cannot make a commit conditional on a value without reading it, so the check is periodic and not part of each
  * transaction (`docs/decisions/0038-store-identity.md`).
  *
- * Without the check, a process would not write the manifests and headers again that a restore has removed. Each check
- * reads the _format markers_, keys with a random id, of some open tenants (_directories_). A backup has the same
- * markers, so a restore between two checks can be missed. After one that is detected, the `timeline` starts a new
- * _epoch_, which makes the library drop its caches and retry its transactions.
+ * Without the check, a process would assume that rows it once wrote, such as the descriptions of its definitions, still
+ * exist after a restore has removed them. Each check reads the _format markers_, keys with a random id, of some open
+ * tenants (_directories_). A backup has the same markers, so a restore between two checks can be missed. After one that
+ * is detected, the `timeline` starts a new _epoch_, which makes the library drop its caches and retry its transactions.
  *
  * Owner: the backend layer's session. At most one check runs at a time, and none before a directory is opened.
  *

@@ -66,6 +66,7 @@ export const toVersion = (bytes: Uint8Array): bigint => new DataView(bytes.buffe
 export class FoundationDbSession {
   readonly fdb: FdbModule
   readonly readVersionCache = new ReadVersionCache()
+  /** Caches the checks of the tenants' _markers_: the keys that show that a tenant exists, and in which format. */
   readonly markerCache = new MarkerCache()
   readonly restoreDetector = new RestoreDetector((keys) => this.#readCluster(keys))
   /** The prefixes of the opened directories that other software has created, as latin1 strings. */
@@ -118,7 +119,7 @@ export class FoundationDbSession {
 
   #readCluster(keys: ReadonlyArray<Uint8Array>): ReturnType<ClusterReader> {
     return this.readOnce((snapshot) => {
-      // Even an urgent transaction waits for this check once it is overdue.
+      // Once the restore detector's check is overdue, even heartbeats wait for it, so it must not be throttled.
       this.prioritize(snapshot)
       return snapshot.getReadVersion().then((version) =>
         allAfterSettled(keys.map((key) => snapshot.get(key)))
@@ -127,7 +128,7 @@ export class FoundationDbSession {
     })
   }
 
-  /** Lets a transaction that has not read yet overtake those from which a throttling cluster withholds read versions. */
+  /** Exempts a transaction from the cluster's throttling, up to `MAX_PRIORITIZED`. It must not have read yet. */
   prioritize(transaction: FdbTransaction): void {
     const nowMillis = performance.now()
     if (nowMillis >= this.#priorityWindow.endMillis) {

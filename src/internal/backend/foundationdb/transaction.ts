@@ -19,9 +19,10 @@
  * 5. A commit without writes is not sent unless it arms watches. The data that it read is already durable.
  * 6. Speculative reads are accepted until the first real read. They are validated concurrently with that read, or
  *    before the commit. No real read or commit succeeds unless all of them were correct.
- * 7. A transaction that writes, arms no watch and has not read uses the cached read version (`readVersionCache.ts`).
- *    Its speculative reads are then validated at a past version, and the keys may have changed since. The commit
- *    therefore adds a read conflict for every speculative read, even for a snapshot read.
+ * 7. A transaction that writes, arms no watch and has not read saves a round trip by using the version of this layer's
+ *    latest commit as its read version (`readVersionCache.ts`). Its speculative reads are then validated at a past
+ *    version, and the keys may have changed since. The commit therefore adds a read conflict for every speculative
+ *    read, even for a snapshot read.
  * 8. A transaction belongs to the epoch in which it began (`restoreDetector.ts`). If its commit is acknowledged in a later
  *    one, the result is unknown.
  * 9. A transaction cannot commit, even if it is read-only, unless its directory has the marker of this format. The marker is
@@ -342,7 +343,8 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
         (exit) => {
           if (Exit.isSuccess(exit)) {
             readVersionCache.advance(exit.value)
-            // An urgent transaction does not show that the cluster admits ordinary ones.
+            // A cached version bypasses the cluster's throttling, so only a commit that has passed the throttling
+            // extends the cache's life. An urgent transaction, such as a heartbeat, may have been exempt.
             if (!usesCachedVersion && !this.#isUrgent) readVersionCache.renew()
           } else {
             readVersionCache.invalidate()

@@ -15,10 +15,12 @@
  * 3. The timeline advances in the same step that changes `current`. A response to a query of an earlier incarnation is
  *    discarded.
  * 4. A failed check changes nothing, so the backend layer continues when its store is back.
- * 5. Some restores leave the incarnation's row valid, such as that of a virtual machine with its memory. If a partition's
- *    version goes back, `current` becomes an id that PostgreSQL refuses, and the next `verify` starts a new incarnation.
- * 6. A read-only layer has no incarnation, because starting one is a write and a standby cannot read its table. Its queries
- *    name none, so PostgreSQL reports no versions and no pending commits to it. It calls `checkFormat` in each snapshot.
+ * 5. Some restores leave the incarnation's row valid, such as that of a virtual machine with its memory. If the commit
+ *    version of a _partition_ (normally one tenant) goes back, `current` becomes an id that PostgreSQL refuses, and the
+ *    next `verify` starts a new incarnation.
+ * 6. A read-only layer has no incarnation, because starting one is a write and a standby cannot read its table. Its
+ *    queries name none, so PostgreSQL reports neither versions nor unapplied writes of `transactWith` to it. It calls
+ *    `checkFormat` in each snapshot.
  */
 import { randomUUID } from "node:crypto"
 import type { BackendError } from "../../../BackendError.ts"
@@ -76,7 +78,7 @@ export class IncarnationTracker {
 
   /**
    * Ends the incarnation if a partition was `found` at a lower version than was `known` before the query was sent.
-   * Version 0 is that of a partition without a conflict log, such as a removed tenant's.
+   * Version 0 is that of a partition without any logged commit, such as a removed tenant's.
    */
   checkProgress(found: bigint, known: bigint): void {
     if (found >= known || found === 0n) return

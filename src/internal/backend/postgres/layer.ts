@@ -80,7 +80,13 @@ const prepare = async (connect: Connect, settings: PostgresSettings<unknown>, si
   }
 }
 
-/** Creates the function with which the watches poll for commits. It reports a commit only once that is durable. */
+/**
+ * Creates the function with which the watches poll for commits. It reports a commit only once that is durable.
+ *
+ * The rows are the commit at `since` and those after it, each with a summary of the keys that it wrote. A first row of
+ * NULLs reports _pending commits_: writes that an application's own SQL transaction has committed to a side table, and
+ * that must be applied first. `events` is `undefined` if the log of recent commits no longer reaches back to `since`.
+ */
 const makeChangeReader = (
   readPool: Pool,
   schema: string,

@@ -7,6 +7,9 @@
  * library predicts an empty queue, although another process has just sent a message. The next real read or the commit
  * then fails with `Conflict`, so nothing that rests on the wrong value is stored.
  *
+ * A commit's _read conflicts_ are the keys that must not have changed since its _read version_. A commit can also _arm_
+ * (register) _watches_, each of which wakes a waiter when its key is written later.
+ *
  * Owner: one transaction attempt.
  *
  * 1. All reads use one snapshot (`reads/snapshots.ts`). The transaction joins the snapshot on its first read and leaves it
@@ -104,8 +107,8 @@ class PostgresTransaction implements DriverTransaction, SpeculativeReads {
   }
 
   assume(range: KeyRange, value: Uint8Array | undefined): boolean {
-    // Do not speculate on a slow range. The SQL function `commit` validates speculative reads without scan hints, so it
-    // would scan the dead index entries that a real read skips.
+    // Do not speculate on a range that is slow because it starts with many deleted rows. A real read skips them
+    // (`reads/scanHints.ts`), but the validation in the SQL procedure `commit` would scan them all.
     if (this.#context.snapshots.scanHints.isSlow(range)) return false
     const keyString = Bytes.toLatin1(range.begin)
     if (keyString.length >= MAX_INDEXED_KEY_BYTES || this.#speculativeReads?.has(keyString)) return false
@@ -338,6 +341,7 @@ class PostgresTransaction implements DriverTransaction, SpeculativeReads {
       this.close()
       const keys = request.watches.map(({ key }) => Bytes.toLatin1(key))
       const startsAtCommit = keys.map((key) => this.#startsAtCommit(key, rwSet))
+      // The committer adds the watched keys that an earlier transaction with the same commit version has written.
       const changedKeys: Array<string> = []
       const arm = (version: bigint) =>
         request.watches.forEach((watch, i) => {
@@ -349,7 +353,8 @@ class PostgresTransaction implements DriverTransaction, SpeculativeReads {
           if (isAdd) watches.arm(watch, this.#version ?? version, version)
           else watches.arm(watch, version)
         })
-      // A backend layer hears of subscribers only in partitions in which it has watches (`notifications/listener.ts`).
+      // `isAwaited` makes the commit notify other processes at once. Those that stream a key's changes ask for that,
+      // but this layer hears them only in partitions in which it has watches (`notifications/listener.ts`).
       const mayHaveUnknownSubscribers = request.mayHaveSubscribers === true &&
         this.#context.watches.of(rwSet.partitions[0]!) === undefined
       this.#context.committer.submit({

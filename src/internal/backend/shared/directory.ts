@@ -56,8 +56,8 @@ export const PREFIX_BYTES = 7
 export const PREFIX_TYPE_CODE = 0x1a
 
 /**
- * The prefix of the reserved directory, which is one byte shorter than that of any tenant. The prefix itself is the key
- * of the store's own format marker, which only a migration writes (`formatMarker.ts`).
+ * A prefix that no tenant can get, because it is one byte shorter than theirs. The prefix itself is the key of the
+ * store's own format version, which only a migration writes (`formatMarker.ts`).
  */
 export const RESERVED_PREFIX = Tuple.pack([2 ** 36])
 

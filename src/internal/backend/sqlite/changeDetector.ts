@@ -7,8 +7,8 @@
  *
  * Owner: `store.ts`. File system events report writes immediately. How they are handled depends on the watched file:
  *
- * 1. Every process writes `app.db-version` after each of its syncs (see `versionFile.ts`). One check after the event
- *    therefore finds the commit.
+ * 1. Every process writes its newest durable version to the _version file_, `app.db-version`, after each of its syncs
+ *    (see `versionFile.ts`). One check after the event therefore finds the commit.
  * 2. If the version file cannot be created, the WAL is watched instead. The WAL is written before the commit is
  *    visible, and a disk sync can separate the two. The check is therefore repeated with exponential backoff, for as
  *    long as a sync may take.

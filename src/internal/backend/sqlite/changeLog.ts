@@ -31,7 +31,7 @@ const TRIM_INTERVAL_BYTES = 32_768
 const MAX_ROW_BYTES = MAX_LOG_BYTES / 2
 const MAX_RANGES = 12
 
-/** Size that a row counts in addition to its keys. */
+/** Bytes that are added to the size of a row's keys when the size of the log is computed. */
 const ROW_OVERHEAD_BYTES = 24
 
 /** The changes of the commits after version `since`. */
@@ -68,7 +68,10 @@ export class ChangeLog {
     return id
   }
 
-  /** Returns the changes from version `since` to `version`, which follow the row `afterId`. After a gap, all keys count. */
+  /**
+   * Returns the changes from version `since` to `version`, which follow the row `afterId`. If rows are missing, it
+   * reports that any key may have changed.
+   */
   read(afterId: number, since: number, version: number) {
     const rows = this.#select.all(afterId) as unknown as Array<[number, number, number, unknown]>
     const changes: Array<LoggedChanges> = []

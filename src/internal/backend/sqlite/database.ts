@@ -2,6 +2,10 @@
  * The connection to one SQLite file, which stores a key-value table. Calls are synchronous and short. A lock held by
  * another process causes an error and never blocks.
  *
+ * The database's _version_ is the number of its latest commit. The _version file_ beside it records the newest durable
+ * version, so that lost commits are detected. A _range tombstone_ hides the rows of a large cleared range until they
+ * are deleted in the background.
+ *
  * 1. If `defersSync` is true, a commit returns before it is durable. SQLite writes the WAL without syncing it
  *    (`synchronous=NORMAL`), which keeps the database consistent across a power loss, and `sync` makes all earlier
  *    writes durable. Otherwise SQLite syncs every commit on this thread (`synchronous=FULL`).

@@ -160,7 +160,7 @@ export const checkWal = (filename: string, minVersion: number): DatabaseSync | u
 export const prepareVersionQuery = (db: DatabaseSync) =>
   prepareArrayQuery(db, "SELECT value FROM meta WHERE name = 'version'")
 
-/** Reads the stored version, which is negative while range tombstones exist (see `kvTable.ts`). */
+/** Reads the stored version, which is negative while cleared ranges still have rows to delete (see `kvTable.ts`). */
 export const readSignedVersion = (filename: string, statement: StatementSync): number => {
   const version = statement.get()?.[0]
   if (typeof version !== "number" || !Number.isSafeInteger(version) || Math.abs(version) < FIRST_VERSION) {

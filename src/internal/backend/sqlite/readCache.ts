@@ -2,12 +2,13 @@
  * A cache of single-key values and empty ranges. It saves queries for frequent reads, such as a state's version, a
  * counter, or the check for an empty queue.
  *
- * Owner: `store.ts`, which reports its reads, its commits and the changes of external commits.
+ * Owner: `store.ts`, which reports its reads, its commits and the changes of _external commits_, those of other
+ * processes.
  *
  * 1. All entries reflect one state of the store: the state at the last check for external commits, plus later local
  *    commits.
  * 2. Memory use is bounded by the number and size of entries, regardless of the size of the store. It counts in the
- *    process's budget, because a process can open many files.
+ *    process's memory budget for caches, because a process can open many files.
  */
 import { type CompactValue, fromCompact, toCompact } from "../../base/encoding/bytes.ts"
 import { CacheEntry } from "../../base/memory/cacheBudget.ts"
@@ -28,7 +29,7 @@ const MAX_VALUE_BYTES = 1_024
 
 const MAX_KEY_BYTES = 512
 
-/** What an entry counts in the budget: about half of the largest one. */
+/** The size that the memory budget assumes for each entry: about half of the largest possible entry. */
 const ENTRY_BYTES = 800
 
 /** Number of insertions between two updates of the budget. */

@@ -6,6 +6,9 @@
  * file. In between, another process can overwrite a key that one of them has read. Writing that commit would lose the
  * other's update, so the flush first validates the pending commits again under the write lock (a _rebase_).
  *
+ * The _version file_ is a small file beside the database with the newest durable commit version. The _change log_ is a
+ * table of the keys that recent flushes wrote.
+ *
  * Owner: the process has one store per file, shared by all backend layers for that file and closed with the last of
  * them. Only this module uses the connection. No SQLite transaction stays open across event loop iterations.
  *
@@ -15,9 +18,9 @@
  * 2. A flush acquires the write lock, rebases the pending commits on any external commits that it finds (see
  *    `backend/embedded/rebase.ts`), and then writes all that remain. No callback runs while it holds the lock.
  * 3. If another process holds the write lock, the flush waits without blocking (see `lockQueue.ts`).
- * 4. A failed flush writes nothing, and every transaction that read its writes becomes stale. After a successful flush
- *    and sync, the version is written to the version file before the commits are acknowledged. This makes a later loss
- *    detectable and shows other processes that the version is durable (see `versionFile.ts`).
+ * 4. A failed flush writes nothing, and every transaction that read its writes must be retried. After a successful
+ *    flush and sync, the version is written to the version file before the commits are acknowledged. This makes a later
+ *    loss detectable and shows other processes that the version is durable (see `versionFile.ts`).
  * 5. `#version` is the newest version read from or written to the database. The transactions, pending commits and
  *    watches have been checked against all changes up to this version.
  * 6. `#cache` reflects the database at `#version`. It saves queries but not checks for external commits: every
@@ -30,9 +33,9 @@
  *    changes completes only after a sync, even if it is read-only (see `unsyncedChanges.ts`).
  * 10. After a failed sync, the commits that waited for it fail with `CommitUnknown`. All other operations fail until
  *     the database is reopened.
- * 11. If the database was restored while it is open, the timeline advances and all transactions fail with a retryable
- *     error (see `storeIdentity.ts`). The version of the next commit is at least the current time in microseconds, so
- *     the versions of lost commits are not used again.
+ * 11. If the database was restored while it is open, the library is told to drop its caches, and all transactions fail
+ *     with a retryable error (see `storeIdentity.ts`). The version of the next commit is at least the current time in
+ *     microseconds, so the versions of lost commits are not used again.
  */
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
@@ -92,7 +95,7 @@ export class SqliteStore {
   #isFlushScheduled = false
   #hasWatches = false
   #version: number
-  /** The schema version at `#version`. */
+  /** SQLite's `schema_version` at `#version`. A restore through SQLite raises it. */
   #schemaVersion: number
   /** Whether the next commit is the first after a restore, and must skip the versions that lost commits had. */
   #mustSkipVersions = false
@@ -247,8 +250,8 @@ export class SqliteStore {
   }
 
   /**
-   * Reads the changes since `#version` inside a SQLite transaction. WAL restarts and deletions of dead rows are commits
-   * without a new version, and change no keys.
+   * Reads the changes since `#version` inside a SQLite transaction. WAL restarts and background deletions of already
+   * cleared rows are commits without a new version, and change no keys.
    */
   #readExternalChanges(): ExternalChanges | undefined {
     const version = this.#file.version()

@@ -142,7 +142,10 @@ export const isStackOverflow = (thrown: unknown): boolean =>
 
 const tooDeepErrors = sharedValue("tooDeepErrors", () => new WeakSet<object>())
 
-/** Returns the public error for a problem, and records for `isTooDeep` what that error has no field for. */
+/**
+ * Returns `error`, the public error for `problem`. It has no field that says that the value was too deep, so this
+ * function remembers that for `isTooDeep`.
+ */
 export const reportingProblem = <E extends object>(problem: CodecProblem, error: E): E => {
   if (problem.isTooDeep === true) tooDeepErrors.add(error)
   return error
@@ -199,7 +202,10 @@ export const describeRejection = (schema: Schema.Top, value: unknown, error: Sch
     : { field: sanitizeText(found.path.map(String).join("."), MAX_PROBLEM_CHARS), problem: found.problem }
 }
 
-/** Returns the first issue of an error, omitting keys inside a secret and any message that may quote a secret. */
+/**
+ * Returns the first issue of an error, omitting keys inside a secret and any message that may quote a secret. `root` is
+ * the schema's mask, which says which parts of a value may be shown. An empty mask allows none.
+ */
 const redactedProblem = (root: Mask, error: Schema.SchemaError, value: unknown): CodecProblem => {
   const { issue, path } = firstIssue(error.issue, [])
   const nonJson = nonJsonIssue(value, error)

@@ -6,9 +6,10 @@
  * runs again and requests the payment under a new key, and the provider charges twice.
  *
  * 1. What enters from outside has an identity that no process has used before. All other work derives its identity from
- *    that of its cause, so it gets the same one when a restore makes the cause run again.
- * 2. Neither a versionstamp nor a name is enough for an identity. A restore can repeat the one, and the application the
- *    other.
+ *    that of its _cause_, the message or job whose handler creates it, so it gets the same one when a restore makes the
+ *    cause run again.
+ * 2. A versionstamp (a commit's number) is not enough for an identity, because a restore can repeat it. Nor is a name,
+ *    because the application can reuse it.
  * 3. Work in a backup derives its identities again after a deploy, so the algorithm is part of the stored format.
  * 4. An identity seeds `Random`, and a client may see it. A new one therefore comes from a secret that never leaves the
  *    process.
@@ -65,7 +66,7 @@ export const seedIds = (processId: Uint8Array): void => {
 export const newIdentity = ({ processId }: { readonly processId: Uint8Array }): string =>
   idGeneratorOf(processId).nextId()
 
-/** Returns the identity of the work that `parts` tell from all other work with the same cause. */
+/** Derives an identity from that of its cause. `parts` distinguish the work from all other work with that cause. */
 export const deriveIdentity = (cause: string, ...parts: ReadonlyArray<string | number>): string =>
   hash("sha256", JSON.stringify([cause, ...parts]), "hex").slice(0, IDENTITY_LENGTH)
 
@@ -93,7 +94,10 @@ export const canonicalPayload = (
 
 /** Gives identities to the work that one run of a handler creates. Equal pieces of work are numbered. */
 export class IdentitySource {
-  /** Together they identify the run: its message, job or transaction, and which of the runs for that cause it is. */
+  /**
+   * `cause` is the id of the message, job or transaction. `run` distinguishes the handlers that run for it, such as
+   * `"locked"` and `"actions"`.
+   */
   readonly cause: string
   readonly run: string | number
   /** Whether the cause is stored. If it is not, it never runs again, and payloads need not be looked at. */

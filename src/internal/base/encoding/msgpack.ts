@@ -1,7 +1,7 @@
 /**
  * Lossless MessagePack encoding of JSON values and byte arrays. A round trip preserves `-0`, the key `"__proto__"` and
- * the order of entries. A string with a lone surrogate is an extension value that holds WTF-8. A value that cannot be
- * preserved, such as a class instance, is rejected.
+ * the order of entries. A string with a lone surrogate is an extension value that holds WTF-8, the variant of UTF-8
+ * that can encode one. A value that cannot be preserved, such as a class instance, is rejected.
  *
  * The decoder accepts these types in any MessagePack width. It rejects truncated input, trailing bytes, invalid UTF-8,
  * non-string and duplicate keys, integers outside the safe range, and all other types. It checks each declared length
@@ -282,7 +282,7 @@ export class MsgpackReader {
     return type >= 0xc4 && type <= 0xc6
   }
 
-  /** Passes a byte array, and returns the offset of its contents, which end at `offset`. */
+  /** Skips a byte array, and returns the offset of its contents, which end at `offset`. */
   skipBinary(): number {
     if (!this.isAtBinary) throw this.malformed("expected a byte array")
     const type = this.bytes[this.offset++]!
@@ -296,6 +296,7 @@ export class MsgpackReader {
     return begin
   }
 
+  /** Reads an unsigned big-endian integer of `width` bytes. */
   length(width: number): number {
     let length = 0
     for (let position = this.advance(width); position < this.offset; position++) {

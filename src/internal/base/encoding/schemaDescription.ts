@@ -47,7 +47,10 @@ const TRANSFORMATIONS = new Map<string, Transformation>([
 
 const TRANSFORMATION_ID = "effect-dgen/Transformation"
 
-/** Only `findMismatches` refers to the revivers, so the bundle of a program that only describes schemas omits them. */
+/**
+ * A _reviver_ rebuilds a filter or a declared type from its stored id. Only `findMismatches` refers to the revivers, so
+ * the bundle of a program that only describes schemas omits them.
+ */
 const REVIVERS = [
   SchemaRepresentation.makeReviverDeclaration(
     TRANSFORMATION_ID,

@@ -1,9 +1,12 @@
 /**
  * Derives the redaction mask of a schema. The mask describes the schema's JSON form and marks the positions of
- * `Schema.Redacted` values. Secrets are stored in clear text, so all code that displays stored values applies a mask.
+ * `Schema.Redacted` values. Secrets are stored in clear text, so all code that displays stored values applies a mask. A
+ * mask lists the _alternatives_ that a position can hold, such as the members of a union. `ANY` shows every value,
+ * `SECRET` hides it, and `UNKNOWN` describes nothing, which also hides it (`mask.ts`).
  *
- * A transformation can move a secret anywhere in its output. Its whole output is therefore secret, unless the
- * transformation is known to preserve positions, to rename fields, or to unwrap an `Option`.
+ * A transformation (a _link_ in Effect's schema AST) can move a secret anywhere in its output. Its whole output is
+ * therefore secret, unless the transformation is known to preserve positions, to rename fields, or to unwrap an
+ * `Option`.
  */
 import { memoize } from "effect/Function"
 import * as Option from "effect/Option"

@@ -99,8 +99,8 @@ const makeRestrict = ({ mayMove }: { readonly mayMove: boolean }) => {
         return [restrictContainer(alternative, counterparts)]
       }
       if (mayMove) return UNKNOWN
-      // A mask hides what it does not describe, so an alternative whose parts cannot be paired is left out. A secret takes
-      // its place in the stored mask, or a rollback would describe the alternative again.
+      // A mask hides what it does not describe, so an alternative whose parts cannot be paired is left out. A secret
+      // takes its place in the stored mask, or a rollback to the older deploy would make the alternative visible again.
       return hasSecret(own) ? SECRET : counterparts
     }))
   }

@@ -19,7 +19,10 @@ const MAX_DEPTH = 32
 
 const StoredScalar = Schema.declare((value): value is Scalar => Predicate.isString(value))
 
-/** `[isArray, discriminants, entries, rest]` */
+/**
+ * An object or an array, as `[isArray, discriminants, entries, rest]`. `discriminants` are the fields with a fixed
+ * value that identify a union member. `entries` gives the node index of each field, and `rest` that of all others.
+ */
 const StoredContainer = Schema.Tuple([
   Schema.Boolean,
   Schema.Array(Schema.Tuple([Schema.String, StoredScalar])),
@@ -27,6 +30,7 @@ const StoredContainer = Schema.Tuple([
   Schema.Int
 ])
 
+/** What one position can hold: scalars, such as `"string"` or `"secret"`, and containers. */
 const Node = Schema.Tuple([Schema.Array(StoredScalar), Schema.Array(StoredContainer)])
 type Node = typeof Node.Type
 

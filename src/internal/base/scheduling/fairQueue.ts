@@ -14,6 +14,7 @@ const always = () => true
 
 /** An entry's class must not change while the entry is queued. */
 export class FairQueue<A extends { readonly workClass: SharedClass }> {
+  /** One _lane_ per class: its waiting entries, and its `usage`, the cost charged so far divided by its share. */
   readonly #lanes = byClass(() => ({ entries: new LinkedList<A>(), size: 0, usage: 0 }))
   /** The usage of the class that was served last, before it was charged. */
   #virtualTime = 0

@@ -6,8 +6,9 @@
  *
  * 1. Once the time slice is used up, a handler waits before it starts, and its fibers wait before they continue after any
  *    wait. An interruption is never delayed. Code that follows an `await` runs outside Effect, and cannot be delayed.
- * 2. Each queue has one place among the waiters of its class. A backlog of handlers therefore delays the other work of
- *    that class by one task, and not by its length.
+ * 2. Handlers wait in queues by _work class_, such as `background` or `retry`. A whole queue counts as one waiter in
+ *    the process's scheduler. A backlog of handlers therefore delays the other work of that class by one task, and not
+ *    by its length.
  * 3. A transaction never waits here between its start and its end, because it has a time limit and can hold locks.
  */
 import * as Context from "effect/Context"

@@ -1,18 +1,19 @@
 /**
- * A semaphore whose size adapts (`adaptiveLimit.ts`) and whose waiters are served by class (`fairQueue.ts`). It limits
- * the calls or transactions in progress, so that in an overload the excess waits here, and the work that has started
- * still ends in time.
+ * A semaphore whose size adapts (`adaptiveLimit.ts`) and whose waiters are served fairly by _work class_, such as calls
+ * or background work (`fairQueue.ts`). It limits the calls or transactions in progress, so that in an overload the
+ * excess waits here, and the work that has started still ends in time.
  *
  * Owner: whoever has requested a permit releases it, whether or not it was granted.
  *
  * 1. A new request does not overtake those of its tenant that wait, unless the pool's owner grants it ahead of the
- *    queue and outside the limit, as a _probe_.
+ *    queue and outside the limit, as a _probe_. A host does that when its work has stalled.
  * 2. Waiters are granted in a loop and not recursively, because their work can end before their callback returns.
  * 3. Each tenant that uses the pool can have an equal share of the limit, even while the others hold all of it. A
  *    tenant whose commits are blocked therefore does not stop the others. With more tenants than permits, all wait in
  *    one line. The handlers of a job worker count as a tenant of their own, so their spikes do not stop other
  *    background work.
- * 4. The waiters of a class are served in order, unless the pool may reorder them (`newestFirst.ts`).
+ * 4. The waiters of a class are served in order, unless the pool may serve the newest first in a lasting overload
+ *    (`newestFirst.ts`).
  */
 import { constFalse, constVoid, memoize } from "effect/Function"
 import { LinkedList, type ListNode } from "../collections/linkedList.ts"
@@ -25,6 +26,7 @@ import { SHARED_CLASSES, type SharedClass } from "./workClass.ts"
 interface Account {
   /** Number of permits that wait or are held. */
   count: number
+  /** The total weight of the permits that are held. */
   used: number
   readonly order: NewestFirst
   readonly waiters: LinkedList<PoolPermit>
@@ -41,6 +43,7 @@ export interface PoolPermit {
   status: "waiting" | "held" | "released"
   /** The monotonic time at which the permit began to wait, or was granted. */
   sinceMillis: number
+  /** The total weight that the pool had granted when this permit was granted, including its own. */
   usedAtStart: number
   node: ListNode<PoolPermit> | undefined
   accountNode: ListNode<PoolPermit> | undefined
@@ -113,7 +116,10 @@ export class PermitPool {
     permit.onGrant()
   }
 
-  /** Adapts the limit to work that has ended, and whose permit is about to be released. */
+  /**
+   * Adapts the limit to work that has ended, and whose permit is about to be released. `slowness` is the work's
+   * duration divided by the acceptable duration, so a value above 1 can lower the limit.
+   */
   adapt(permit: PoolPermit, slowness: number): void {
     if (permit.status !== "held" || permit.isProbe) return
     this.#limit.adapt(slowness, permit.usedAtStart, this.hasWaiters ? "waiting" : "met")

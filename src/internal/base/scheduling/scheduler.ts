@@ -11,8 +11,8 @@
  * 2. In each iteration, as many waiters resume as fit in one time slice. The classes get computing time in proportion
  *    to their shares. Within a class, waiters resume in order, and new arrivals queue behind them.
  * 3. A transaction on a remote store takes several iterations, and a long task in each would multiply its latency.
- *    After a long task of background work or of a retry, these classes therefore rest for the same time, or until
- *    nobody waits for a transaction.
+ *    After a long task of background work or of a retry, these two classes therefore _rest_ (get no time slice) for as
+ *    long as the task took. The rest ends early if no transaction of another (_foreground_) class is in progress.
  * 4. A manual clock, such as `TestClock`, has no scheduler, because a test must not depend on the machine's speed. A
  *    clock is recognised as manual by its behaviour, so wrapping a clock changes nothing.
  */
@@ -36,7 +36,10 @@ const PROBE_MILLIS = 1.5
 /** Limits the observation if `performance.now` stands still too, as it does under fake timers. */
 const MAX_PROBE_READS = 100_000
 
-/** A longer task is more likely a pause of the process, after which there is no reason to rest. */
+/**
+ * Maximum length of a rest. A longer task is more likely a pause of the process, after which there is no reason to
+ * rest.
+ */
 const MAX_REST_MILLIS = 500
 
 interface EventLoop {

@@ -13,7 +13,10 @@ import { tryOr } from "../diagnostics/formatValue.ts"
 /** A function is called at each collection. */
 type Value = number | (() => number)
 
-/** A store and something in it. Of the sources that measure the same subject, only the latest counts. */
+/**
+ * What a source measures: a store, and the key of something in it. Of the sources that measure the same subject, only
+ * the latest counts.
+ */
 type Subject = readonly [store: object, key: string]
 
 type Labels = Readonly<Record<string, string>>

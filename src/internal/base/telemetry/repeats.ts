@@ -131,8 +131,9 @@ const groupsOf = (clock: Clock.Clock): Groups => {
 }
 
 /**
- * Returns `undefined` if the entry must be written. Otherwise counts it, and returns the id of the entry that it repeats.
- * Only the clock of a tenant layer is used, because no timer may run on that of a handler or a workflow.
+ * Returns `undefined` if the entry must be written. Otherwise counts it, and returns the id of the entry that it
+ * repeats. Unless `clock` belongs to a tenant layer, the system clock times the summary: handlers and workflows have
+ * clocks of their own, on which no timer may run.
  */
 export const countIfRepeated = (clock: Clock.Clock, occurrence: Occurrence): string | undefined =>
   groupsOf(groupsByClock.has(clock) ? clock : systemClock).add(occurrence)

@@ -6,8 +6,9 @@
  *
  * Owner: each `TestClock` has one `TestTime` for its lifetime. No other clock has one.
  *
- * 1. A transaction attempt puts a barrier into the clock's list of sleepers, due at the current time. The next step of
- *    `adjust` wakes the barrier, and then waits for its tasks like those of any sleeper.
+ * 1. A transaction attempt adds a _barrier_ to the clock: an artificial sleeper that is due at the current time, and
+ *    keeps scheduling tasks so that the time cannot move. The next step of `adjust` wakes the barrier, and then waits
+ *    for its tasks like those of any sleeper.
  * 2. The barrier ends after `QUIET_TASKS` scheduler tasks without a write and without an attempt that waits for I/O.
  * 3. Work that has not ended after `MAX_HOLD_MILLIS` of real time may never end, or may itself wait for the clock. No
  *    barrier is then set until the transactions pause.

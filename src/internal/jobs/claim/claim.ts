@@ -1,25 +1,28 @@
 /**
- * Claims due jobs of one type, for workers and for `accept`. It reads whether the type is paused and how many jobs its
- * limits allow, lets a scan (`scan.ts`) start that many, and tells the caller what to wait for before it tries again.
+ * Claims due jobs of one type, which makes them running and leases them to a worker or to the caller of `accept`. It
+ * reads whether the type is paused and how many jobs its limits allow, lets a scan (`scan.ts`) start that many, and
+ * tells the caller what to wait for before it tries again.
  *
  * Each concurrency key has its own queue, which a claim finds through a stored _marker_. A key whose jobs are delayed,
  * or that is at a limit, loses its marker, and a later claim _restores_ it when the time has come
  * (`storage/readyKeys.ts`).
  *
  * A wake-up must not be lost: a claim finds no job, a producer commits one, and only then does the caller begin to
- * wait. Invariant 2 ends that wait at once.
+ * wait. Invariant 2 ends that wait at once. It uses _watch keys_: store keys that are written only to wake those who
+ * wait on them.
  *
  * Owner: the calling fiber owns its transaction and its reservations, and clears the reservations on every exit path.
  *
  * 1. A claim _reserves_ its candidates in memory, and the other fibers of the process skip them. After a conflict with
- *    another process, a claim starts at a random key, and at a random one of the first batches of each queue, so that
- *    the processes choose different jobs.
+ *    another process, a claim starts at a random concurrency key, and at a random one of the first batches of each
+ *    queue, so that the processes choose different jobs.
  * 2. A caller that finds no job does not poll. It waits until the "pending" watch key differs from the value read in
  *    the same transaction as the queues, or until the wall clock reaches the next due time, even if the clock is
  *    adjusted. At `maxRunning`, it waits for the "changed" watch key instead. The end of every run changes that key,
  *    even in a process that does not know the limit.
- * 3. If more markers are due than one claim restores, claims continue with them even without a free slot. A key's
- *    delayed job would otherwise wait until the due times of other keys had been worked off, one batch per free slot.
+ * 3. One claim restores a limited number of markers. If more are due (`hasDueMarkers`), further claims restore them
+ *    even while the worker has no room for a job. Otherwise, a key's delayed job would go unseen until enough jobs of
+ *    other keys had ended to trigger those claims.
  */
 import * as Effect from "effect/Effect"
 import * as Random from "effect/Random"
@@ -73,11 +76,16 @@ export type ScanEnd = Pick<ClaimResult, "nextDueAt" | "observed" | "watch">
 const needsTotal = ({ claims }: JobTypeRuntime, request: ClaimRequest): boolean =>
   request.countsRemoteClaims === true || claims.hasLost || claims.remoteClaims === undefined
 
+/**
+ * Returns the ranges that a claim reads first: the jobs without a concurrency key (those added without a delay, and the
+ * scheduled ones), the first markers, and the markers after `recentPositions`, where the previous claim stopped.
+ */
 const firstQueueReads = (runtime: JobTypeRuntime, limit: number): ReadonlyArray<RangeRead> => {
   const { claims: { recentPositions }, keys } = runtime
   const [immediate, scheduled] = firstReads(keys, undefined, firstPageRows(runtime, limit))
   const ofKeys = ReadyKeys.firstRead(keys, 2 * VISITS)
-  // The two ranges adjoin, so a type without keys learns that it has none without a further read.
+  // The markers directly precede the immediate jobs, so a type without concurrency keys learns that it has none without
+  // a further read.
   if (recentPositions.length === 0) return [{ ...immediate!, begin: ofKeys.begin }, scheduled!]
   const afterPosition = (position: Uint8Array) => ({ ...ofKeys, begin: Bytes.keyAfter(position), limit: VISITS + 1 })
   return [immediate!, scheduled!, ofKeys, ...recentPositions.map(afterPosition)]
@@ -147,6 +155,7 @@ export const claimJobs = Effect.fnUntraced(function*(
     claims.recordTotal(Counters.decode(total))
   }
   const { hasKeyLimits, leaseTimeoutMillis, maxRunning } = settings
+  // The gate is closed while the whole tenant has stopped work.
   const isPaused = settings.isPaused || !isOpen
   const mayBeLimited = Settings.mayBeLimited(model, settings, true)
   const empty: ClaimResult = {
@@ -160,6 +169,7 @@ export const claimJobs = Effect.fnUntraced(function*(
     leaseTimeoutMillis,
     isPaused
   }
+  // Under a limit, no jobs are claimed ahead of a free handler, because they would count towards it without running.
   const wanted = request.limit - (mayBeLimited ? request.prefetched ?? 0 : 0)
   if (isPaused) return empty
   const { hasDueMarkers } = claims

@@ -3,8 +3,9 @@
  * round-robin and conflict less with other processes. All of it is a hint, whose loss costs only time. Its size does
  * not depend on the number of keys.
  *
- * A _marker_ is a stored key that says that a concurrency key may have due jobs in a _level_: a priority and a lane,
- * such as that of new or of retried jobs. A level's _position_ is the marker after which the next claim continues.
+ * A _claim_ is the transaction in which a worker takes due jobs. A _marker_ is a stored row that says that a
+ * concurrency key may have due jobs in a _level_: a priority and a lane, such as that of new or of retried jobs. A
+ * level's _position_ is the marker after which the next claim continues.
  *
  * Owner: the job type's runtime.
  */
@@ -17,7 +18,9 @@ import { sameConcurrencyKey } from "../definition/model.ts"
 const MIN_SPREAD = 4
 const MAX_SPREAD = 64
 
-/** The bounds of `removals`. A scan rounds it down, so from the lower bound three claims in a row remove no marker. */
+/**
+ * The bounds of `removals`. It is rounded down for use, and takes three successful claims to grow from 1/3 to above 1.
+ */
 const MIN_REMOVALS = 1 / 3
 const MAX_REMOVALS = 1_000
 
@@ -44,7 +47,7 @@ export class ClaimHistory {
   recentPositions: ReadonlyArray<Uint8Array> = []
   /** Whether a claim has conflicted since `remoteClaims` was read. */
   hasLost = false
-  /** Whether the latest claim has left markers unwritten whose time had come, because there were too many. */
+  /** Whether the latest claim found more concurrency keys that had become due than it could write markers for. */
   hasDueMarkers = false
   #localClaims = 0
   #lastKey: Tuple.Element | undefined

@@ -6,11 +6,14 @@
  * Postponing such a job is not enough. During a deploy, an old worker finds it and postpones it. When it is due again,
  * the old worker is again the first to find it, and so a new worker may never get it.
  *
- * Owner: the job type runtime, with one set of jobs per model. All times are wall-clock times, like due times.
+ * Owner: the job type runtime, with one set of jobs per definition (`model`). All times are wall-clock times, like due
+ * times.
  *
- * 1. A job is left for a limited time after it has become due. Scans skip it without reading its row.
- * 2. The number of such jobs is limited, because each scan reads their queue entries. Jobs that other workers
- *    have claimed do not count. Further jobs are postponed to random times, so that they can take those places.
+ * 1. A job is left for a limited time after it has become due. _Scans_, a worker's passes over the due jobs, skip it
+ *    without reading its row.
+ * 2. The number of such jobs is limited, because each scan reads their queue entries. A job that another worker has
+ *    since claimed does not count towards the limit. Beyond the limit, undecodable jobs are postponed to random times,
+ *    so that each has a chance to be left when it is due again.
  */
 import { memoize } from "effect/Function"
 import type * as Tuple from "../../../Tuple.ts"

@@ -1,10 +1,11 @@
 /**
- * Walks the concurrency keys round-robin, so that no key starves although a claim reads only a few of them.
+ * Walks the concurrency keys round-robin, so that no key starves although a claim, the transaction in which a worker
+ * takes due jobs, reads only a few of them.
  *
- * A key that may have due jobs has a stored _marker_ in their _level_ (their lane and priority). The markers of a level
- * sort by the key's hash, and are read as a ring: with the keys A to E, a claim that stopped at C is followed by one
- * that reads D, E, A and so on. The queue of the jobs without a key has its place where the ring closes, so it is
- * served once per round, like a key.
+ * A key that may have due jobs has a stored _marker_ in their _level_ (a priority within a _lane_, such as that of new
+ * or of retried jobs). The markers of a level sort by the key's hash, and are read as a ring: with the keys A to E, a
+ * claim that stopped at C is followed by one that reads D, E, A and so on. The queue of the jobs without a key has its
+ * place where the ring closes, so it is served once per round, like a key.
  *
  * Owner: one claim. The position outlives it, in the job type's runtime.
  */
@@ -21,6 +22,7 @@ import type { Marker, QueueVisit } from "./queueVisit.ts"
 
 /** A queue in the ring. The queue of the jobs without a key has no marker. */
 export interface Stop {
+  /** The claim's view of the queue: its due jobs, its running count and its limits. */
   readonly visit: QueueVisit
   readonly marker: Marker | undefined
   /** Whether the claim has chosen a job here. */
@@ -95,6 +97,7 @@ export class KeyRing implements Level {
         const taken = rows.slice(0, count)
         count -= taken.length
         for (const row of taken) {
+          // A marker's columns are `[lane, -priority, hash, concurrency key]`.
           if (Table.isIntact(row)) this.#addStop(visitOf(row.key[3]), row.rawKey)
           else markers.remove(tx, row)
         }

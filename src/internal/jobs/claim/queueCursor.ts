@@ -1,7 +1,7 @@
 /**
- * Gives a claim the due jobs of one queue in the order in which they should start. The queue is that of a concurrency
- * key, or that of the jobs without one. All reads are snapshot reads, so that looking at a queue does not conflict with
- * its producers.
+ * Gives a claim, the transaction that leases jobs to a worker, the due jobs of one queue in the order in which they
+ * should start. The queue is that of a concurrency key, or that of the jobs without one. All reads are snapshot reads,
+ * so that looking at a queue does not conflict with its producers.
  *
  * A queue is divided into _lanes_, such as new and retried jobs, and a _level_ is one priority of one lane. Within a
  * lane, the cursor merges two indexes by priority and due time: immediate jobs, which were added without a delay and
@@ -74,7 +74,10 @@ export const firstReads = (
     reverse: false
   }))
 
-/** Returns the first key of the next lower priority. */
+/**
+ * Returns the store key at which the next lower priority begins. The first four columns of `key` name its queue and
+ * level: whether it has a concurrency key, that key, the lane and the negated priority.
+ */
 const nextPriorityStart = (index: JobIndex, key: Tuple.Tuple): Uint8Array =>
   index.bounds({ within: key.slice(0, 4) }).end
 
@@ -111,6 +114,7 @@ const clampDueTimes = (entries: Array<QueueEntry>): Array<QueueEntry> => {
   return entries
 }
 
+/** Returns whether the range's next entry, or its end, is known without another read. */
 const isReady = ({ entries, isDone, offset }: SortedRange): boolean => isDone || offset < entries.length
 
 const overlaps = (a: Tuple.KeyRange, b: Tuple.KeyRange): boolean =>

@@ -1,10 +1,11 @@
 /**
- * One claim's view of one queue: its due jobs, its running jobs, and the limits of its concurrency key. The claim asks
- * it how many more jobs the key may start.
+ * One claim's view of one queue: its due jobs, its running jobs, and the limits of its concurrency key. A _claim_ is
+ * the transaction in which a worker takes due jobs. It asks the visit how many more jobs the key may start.
  *
- * Claims find a key through its _markers_, one for each _level_ (lane and priority) that may have due jobs. To spare
- * later claims a useless visit, this one can replace a marker: by a _wake entry_, which brings it back when the next
- * job is due, or by a _hold_, which does so when the key's limit has room again (`storage/readyKeys.ts`).
+ * A queue is divided into _lanes_, such as new and retried jobs, and a _level_ is one priority of one lane. Claims find
+ * a key through its stored _markers_, one for each level that may have due jobs. To spare later claims a useless visit,
+ * this one can replace a marker: by a _wake entry_, which brings it back when the next job is due, or by a _hold_,
+ * which does so when the key's limit has room again (`storage/readyKeys.ts`).
  *
  * Owner: the claim. A visit reads from the snapshot, and adds conflicts only for what the claim then relies on. Claims
  * that look at the same key without taking a job from it therefore do not conflict.
@@ -38,6 +39,7 @@ export class QueueVisit {
   taken = 0
   readonly #jobScope: JobScope
   #maxRunning = Infinity
+  /** The key's recent starts, if it has a rate limit. */
   #rateLog: RateLog | undefined
   #pausedUntilMillis = -Infinity
   #mayHaveOwnLimits = false
@@ -99,7 +101,9 @@ export class QueueVisit {
     this.#addLimitConflicts(this.#maxRunning < Infinity)
   }
 
-  /** Replaces a marker by a wake entry for the level's next job, if there is one. The level must be exhausted. */
+  /**
+   * Replaces a marker by a wake entry for the level's next job, if there is one. The level must have no due job left.
+   */
   removeMarker(marker: Marker): void {
     const next = this.cursor.laterEntries.find((entry) => isSameLevel(entry, marker))
     this.cursor.addReadConflicts(marker)

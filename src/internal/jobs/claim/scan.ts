@@ -1,24 +1,26 @@
 /**
- * One claim's pass over the due jobs: it reads the jobs that `selection.ts` chooses, starts those that can run, and
- * gets the others out of the way.
+ * A _claim_ is a transaction that leases due jobs, and a _scan_ is its pass over them: it reads the jobs that
+ * `selection.ts` chooses, starts those that can run, and gets the others out of the way.
  *
- * Each concurrency key has its own queue, which claims find through a stored _marker_. At its end, the scan removes the
- * markers of the queues without due jobs, and _holds_ the keys that are at a limit: it takes their markers away until
- * the limit has room (`storage/readyKeys.ts`). Later claims would otherwise visit these keys in vain.
+ * Each concurrency key (a _key_ below), such as a customer's id, has its own queue. A queue is divided into _lanes_,
+ * such as new and retried jobs, and a _level_ is one priority of one lane. A stored _marker_ tells claims that a level
+ * may have due jobs. A _visit_ is the scan's view of one queue and its limits. At its end, the scan removes the markers
+ * of the levels without due jobs, and _holds_ the keys that are at a limit: it takes their markers away until the limit
+ * has room (`storage/readyKeys.ts`). Later claims would otherwise visit these keys in vain.
  *
  * Owner: one transaction attempt.
  *
  * 1. Candidates are found with snapshot reads, but the row of each claimed job is read with a read conflict. Two
  *    transactions that claim the same job conflict and one of them retries, so a job never has two lease owners.
  * 2. A job with undecodable data is postponed and eventually becomes dead, so it does not block its queue. A job with a
- *    damaged row is skipped. An orphaned queue entry is cleared (`storage/indexes.ts`).
- * 3. A job that is held back after a lease expiry, because it may have crashed a process (`worker/poisonIsolation.ts`),
- *    moves to the _lane_ of suspects, a separate part of its queue. Any other job that is held back ends the scan of
- *    its lane.
+ *    damaged row is skipped. A queue entry that matches no row is cleared (`storage/indexes.ts`).
+ * 3. A job whose leases keep expiring is a _suspect_: it may be crashing its process. The worker's `isolator` keeps
+ *    suspects apart by _holding back_ jobs (`worker/poisonIsolation.ts`), which is unrelated to holding a key. A
+ *    held-back job whose last lease has expired moves to the lane of suspects. Any other ends the scan of its lane.
  * 4. A due job that needs another version of the application is left to other workers for a while (`declinedJobs.ts`).
- * 5. A scan that leaves slots free has held every key that it found at a limit, so the end of a run wakes the workers.
- *    A scan that fills its slots does not hold the keys that it has served, because they often have room again at the
- *    next visit.
+ * 5. A scan that claims fewer jobs than it may has held every key that it found at a limit, so the end of a running job
+ *    wakes the workers. A full scan does not hold the keys from which it took jobs, because they often have room again
+ *    at the next visit.
  */
 import * as Effect from "effect/Effect"
 import type * as Random from "effect/Random"
@@ -74,20 +76,28 @@ export interface ClaimRequest {
   readonly maxScheduledTime: number | undefined
   /** The number of jobs that the caller already has from each lane. Without it, the lanes are served round-robin. */
   readonly slots?: LaneSlots
-  /** The number of jobs that may get their slot by round-robin (`selection.ts`). The default is 1. */
+  /**
+   * The number of jobs that may go to the next key in order, instead of the key with the fewest running jobs
+   * (`selection.ts`). The default is 1.
+   */
   readonly roundRobinSlots?: number
-  /** Whether the jobs may share lease records, which the caller then has to renew and to delete. */
+  /**
+   * Whether the jobs may share lease records, so that one write renews many leases. These are rows that the caller then
+   * has to renew and to delete.
+   */
   readonly sharesLeases?: boolean
   /** Without an isolator, suspects are claimed like other jobs. */
   readonly isolator?: PoisonIsolator
-  /** Whether the result has `remoteClaims`, which costs a read. */
+  /** Whether the result counts the jobs that other processes have claimed, which costs a read. */
   readonly countsRemoteClaims?: boolean
 }
 
 /** What one attempt of a claim's transaction has done, for the attempt that follows a conflict. */
 export interface ClaimAttempt {
   readonly conflicts: number
-  /** The keys of the queue entries that the attempt has reserved, so that other fibers in this process skip them. */
+  /**
+   * The store keys of the queue entries that the attempt has reserved, so that other fibers in this process skip them.
+   */
   readonly reservedKeys: Array<string>
   /** The number of markers that it has removed, and whether it has held a key. */
   removals: number
@@ -115,6 +125,7 @@ export interface ScanSetup {
   readonly random: Random.Random
   /** The queue of the jobs without a key, whose first page has been read. */
   readonly unkeyed: QueueVisit
+  /** The recent starts of the whole job type, if it has a rate limit. Its `room` is how many more may start now. */
   readonly typeLog: RateLog | undefined
   /** Whether the type has any marker, and whether any key has limits of its own. */
   readonly hasKeys: boolean
@@ -200,6 +211,10 @@ export class Scan {
     return this.#dataBytes >= MAX_CLAIM_DATA_BYTES || this.#setup.jobScope.tx.size >= MAX_CLAIM_WRITE_BYTES
   }
 
+  /**
+   * After conflicts with other processes, starts at a random one of the queue's first `spread` batches of `count` jobs,
+   * so that the processes choose different jobs.
+   */
   #spread({ cursor }: QueueVisit, count: number): Effect.Effect<void> {
     const { random, runtime: { claims: { spread } } } = this.#setup
     if (spread <= 1) return Effect.void
@@ -247,6 +262,7 @@ export class Scan {
     if (row === undefined || !isCurrentIndexKey(keys, id, row, key)) {
       return yield* Effect.as(clearOrphan(jobScope, key, "pending"), passed("dequeued"))
     }
+    // The job was resubmitted for later while a job that it depends on, a parent, was dead.
     if (hasDeferredParentFailure(row)) {
       // Each parent costs reads, so each counts towards the limit of the scan.
       this.#dequeuedUnclaimed += row.parents!.count
@@ -304,8 +320,9 @@ export class Scan {
       visit.markers.map((marker) => ({ visit, marker, isExhausted: visit.cursor.isExhausted(marker) }))
     )
     const exhausted = stops.filter(({ isExhausted }) => isExhausted)
-    // A removal conflicts with the key's producers, so a retry removes nothing, or they could starve it. Nor does a
-    // scan that has itself queued a job: the cursors do not show that job, so its queue only seems empty.
+    // Removing a marker conflicts with transactions that add jobs to its queue. A retry removes none, or a stream of
+    // adds could keep the claim from ever committing. Nor does a scan that has itself queued a job: the cursors do not
+    // show that job, so its queue only seems empty.
     const mayRemove = attempt.conflicts === 0 && !hasQueuedJobs
     const maxRemovals = this.#claimed.length === 0 ? Infinity : Math.floor(runtime.claims.removals)
     attempt.removals = mayRemove ? Math.min(exhausted.length, maxRemovals) : 0

@@ -6,9 +6,14 @@
  * one lane. Stored _markers_ name the keys that may have due jobs in a level, and claims walk them as a _ring_
  * (`keyRing.ts`). To _visit_ a key is to read its first jobs, its running count and its limits.
  *
+ * A _claim_ is the transaction in which a worker takes due jobs, and a _slot_ is the worker's room for one job. A
+ * _stop_ is a queue that the walk of a ring has reached. The jobs without a key have one queue, `unkeyed`, which is a
+ * stop without a marker.
+ *
  * Owner: the claim, which discards the selection when its transaction ends.
  *
- * 1. For each slot, every lane proposes a job of its highest priority, and `LaneShares` chooses among the lanes.
+ * 1. For each slot, every lane proposes a job of its highest priority, and `LaneShares` chooses the lane that is
+ *    furthest below its share of the slots.
  * 2. Within a level, the slot goes to the queue with the fewest running jobs among those that the claim has visited,
  *    and among equal ones to the first in the ring. With plain round-robin, a key with slow jobs would come to hold
  *    every slot.
@@ -37,7 +42,7 @@ export const VISITS = 8
 /** The number of keys after which a claim ends, so that it stays short. */
 const MAX_VISITS = 512
 
-/** A slot goes by round-robin with this probability for each further queue that competes for it. */
+/** The chance that a slot goes by round-robin, per competing queue beyond the first: 3/32 with four queues. */
 const ROUND_ROBIN_PROBABILITY = 1 / 32
 
 /** A job that the selection has chosen. */
@@ -60,7 +65,9 @@ export interface SelectionRules {
   readonly history: ClaimHistory
   readonly shares: LaneShares
   readonly random: Random.Random
+  /** The latest due time to claim, if the caller has given one instead of the current time. */
   readonly fixedDueAt: number | undefined
+  /** Whether any key may have stored limits that override those of the job type. */
   readonly hasKeyLimits: boolean
   /** The number of slots that may go by round-robin. */
   readonly roundRobinSlots: number
@@ -68,7 +75,9 @@ export interface SelectionRules {
   readonly open: (visit: QueueVisit, count: number) => Effect.Effect<void>
   /** Returns the page size for finding `count` further jobs. */
   readonly pageRows: (count: number) => number
+  /** Whether the claim still takes jobs from a lane. It does not once the type's rate limit is used up, for example. */
   readonly isLaneOpen: (lane: Lane) => boolean
+  /** Returns `false` for a job that another fiber is claiming, or that is left to other workers. */
   readonly isAvailable: (entry: QueueEntry) => boolean
 }
 
@@ -86,6 +95,7 @@ export class Selection {
   readonly #rules: SelectionRules
   readonly #unkeyed: QueueVisit
   readonly #lanes: ReadonlyArray<LaneRings>
+  /** The visits whose jobs and limits have not been read yet. */
   #unopened: Array<QueueVisit> = []
   #hasUnkeyedCount = false
   #roundRobinSlots: number
@@ -242,6 +252,7 @@ export class Selection {
   *#readMarkers(lanes: ReadonlyArray<LaneRings>, wanted: number): Effect.fn.Return<void> {
     yield* allReads(lanes.map((lane) => Effect.gen(() => this.#addRings(lane))))
     const rings = lanes.flatMap((lane) => this.#findShortRings(lane))
+    // No earlier claim has left a position in these rings, so they start at a random stop.
     const unplaced = rings.filter((ring) => ring.stops.length === 0 && !this.#rules.history.getPosition(ring))
     const visitOf = (key: Tuple.Element | undefined) => this.#visitOf(key)
     yield* allReads(rings.map((ring) => ring.extend(this.#countVisits(ring, wanted), visitOf)))
@@ -258,6 +269,7 @@ export class Selection {
     ])
   }
 
+  /** Adds a ring for the lane's next lower priority that has markers, if that priority could get a slot. */
   *#addRings(laneRings: LaneRings): Effect.fn.Return<void> {
     const { keys, tx } = this.#jobScope
     const { history, random } = this.#rules
@@ -269,6 +281,7 @@ export class Selection {
         laneRings.begin = row && Bytes.keyAfter(row.rawKey)
         continue
       }
+      // A marker's first two columns are its lane and its negated priority.
       const level = toLevel(row.key[0], row.key[1])
       const position = history.getPosition(level) ?? positionAt(this.#jobScope, level, random.nextDoubleUnsafe())
       const ring = new KeyRing(this.#jobScope, level, position)

@@ -16,6 +16,7 @@ import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 export interface ContinuationTarget {
   /** The name of the server's definition. */
   readonly name: string
+  /** Whether the definition's servers are run on demand by hosts, which the sender must then notify. */
   readonly hosted: boolean
   readonly tuid: Tuple.Tuple
   readonly tag: string

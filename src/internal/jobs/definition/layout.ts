@@ -2,6 +2,9 @@
  * Declares where a job type's indexes, counters and watch keys lie in the store, for all modules that use them. A table
  * that only one module writes is declared in that module, beside its codec. The type and the id are each a single tuple
  * element, so the prefix of one type or job never contains the keys of another.
+ *
+ * Each _concurrency key_, such as a customer's id, has its own _queue_ of pending jobs, and the jobs without one share
+ * a queue. A _watch key_ is a store key that is written only to wake those who wait on it, such as idle workers.
  */
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
@@ -25,7 +28,10 @@ export const STATES = ["pending", "running", "finished", "dead"] as const
  */
 export type State = (typeof STATES)[number]
 
-/** A lane, such as that of new or of retried jobs, and a priority. Within a level, the queues share the slots. */
+/**
+ * A priority within a _lane_, which is a part of a queue such as its new or its retried jobs. The queues that have jobs
+ * in the same level share a worker's capacity.
+ */
 export interface Level {
   readonly lane: Lane
   readonly priority: number
@@ -49,13 +55,16 @@ export const isSameLevel = (a: Level, b: Level): boolean => a.lane === b.lane &&
 export const queueColumns = (concurrencyKey: Tuple.Element | undefined): readonly [number, Tuple.Element] =>
   concurrencyKey === undefined ? [0, null] : [1, concurrencyKey]
 
-/** A position in a queue, whose lanes are sorted in claim order. */
+/** A job's position in a queue. Each lane is sorted by priority, and then by due time. */
 export interface Position extends Level {
   readonly scheduledAt: number
   readonly id: Tuple.Element
 }
 
-/** Returns the position in a key of `Immediate` or `Scheduled`. */
+/**
+ * Returns the position in a key of `Immediate` or `Scheduled`. Both begin with
+ * `[has key, concurrency key, lane, -priority]`, and end with `[due time, sequence, id]`.
+ */
 export const toPosition = (key: Tuple.Tuple): Position => ({
   ...toLevel(key[2] as number, key[3] as number),
   scheduledAt: key.at(-3) as number,
@@ -151,7 +160,10 @@ export class JobKeys extends Table.Instance<typeof JobType> {
   readonly #jobs = Tuple.pack([JOB_ROWS], this.prefix)
   readonly #ownLeases = Tuple.pack([LEASES, "job"], this.prefix)
   readonly #transitionKeys: Record<string, Record<string, Uint8Array>> = {}
-  /** The counters of the usual starts and ends of runs. They can stand in for the "changed" watch key. */
+  /**
+   * The counters that usually change when a job starts or stops running. Where listeners can watch these too, a
+   * transaction that adds to one need not write the "changed" watch key.
+   */
   readonly watchedCounters = [
     this.transition("none", "running"),
     this.transition("pending", "running"),
@@ -175,7 +187,10 @@ export class JobKeys extends Table.Instance<typeof JobType> {
     return this.#lastLease
   }
 
-  /** Keeps the keys of the latest job, because an operation requests them repeatedly. Object ids are mutable. */
+  /**
+   * Keeps the keys of the latest job, because an operation requests them repeatedly. An id that is an object is never
+   * reused in this way, because it may have been mutated.
+   */
   #select(id: Tuple.Element): void {
     if (typeof id !== "object" && Object.is(id, this.#lastId)) return
     this.#lastId = id

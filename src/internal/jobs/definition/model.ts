@@ -4,6 +4,10 @@
  *
  * The module also has what all operations on jobs share: `JobScope`, the checks of ids and options, and the encoding of
  * data.
+ *
+ * A _durable action_ is a side effect that a server's handler requests, and that runs as a job after the commit. An
+ * _execution_ is one started instance of a workflow. A _concurrency key_ groups jobs, such as those of one customer,
+ * for limits and fairness. `JobKeys` are something else: the keys under which a type's rows are stored.
  */
 import type * as Context from "effect/Context"
 import * as DateTime from "effect/DateTime"
@@ -69,11 +73,11 @@ export interface JobTypeModel {
   readonly schema: Schema.Constraint
   readonly codec: Codec
   /**
-   * Set for a durable action that returns a value. A handler's value is then encoded with this codec and sent with the
-   * continuation, and does not replace the job's data.
+   * Set for a durable action that returns a value. A handler's value is then encoded with this codec and sent to the
+   * server in the message that reports the job's end, and does not replace the job's data.
    */
   readonly resultCodec?: Codec | undefined
-  /** Returns the redaction mask of the data. */
+  /** Returns the redaction mask, which says what parts of the data are secret. */
   readonly mask: () => Mask
   readonly leaseTimeoutMillis: number
   readonly retry: Schedule.Schedule<unknown, unknown>
@@ -83,7 +87,7 @@ export interface JobTypeModel {
   /** Retention of dead jobs, in milliseconds. */
   readonly deadRetentionMillis: number
   /**
-   * Whether the definition sets `retention`. Only in that case does a process keep the cleaner running after it has
+   * Whether the definition sets `retention`. Only in that case does a process keep removing expired jobs after it has
    * stopped using the type.
    */
   readonly hasExplicitRetention: boolean
@@ -159,7 +163,10 @@ interface Prioritized {
 export const compareClaimOrder = (a: Prioritized, b: Prioritized): number =>
   b.priority - a.priority || a.scheduledAt - b.scheduledAt
 
-/** Returns whether rate limits apply to a lane. For a workflow, they count only the starts of new executions. */
+/**
+ * Returns whether rate limits apply to a lane: a part of the queue, such as the new or the retried jobs. For a
+ * workflow, they count only the starts of new executions.
+ */
 export const isRateLimited = ({ isResumable }: JobTypeModel, lane: Lane): boolean => lane === "new" || !isResumable
 
 export const LEASE_TIMEOUT = Options.finiteDuration(MIN_LEASE_TIMEOUT_MILLIS)
@@ -219,7 +226,7 @@ export const ADD_OPTIONS = [
   "onParentFailure"
 ]
 
-/** Tells where an option belongs that was given to another operation on jobs. */
+/** Where each option belongs, for the error about an option that was passed to the wrong function. */
 export const OPTION_PLACES: OptionPlaces = {
   "on the job type, in Jobs.make": Options.namesOf(RULES).filter((name) => name !== "data"),
   "on each job, in add": ADD_OPTIONS,

@@ -23,7 +23,10 @@ import { decodeHistory, encodeHistory, estimateFailure, type Failure } from "./f
 import { DEFAULT_RETRY, elementToMapKey, type JobTypeModel, MAX_TIME_MILLIS } from "./model.ts"
 import { findRetryError, minimumDelayMillis } from "./retryErrors.ts"
 
-/** Maximum number of steps of a replay. After that many attempts, a schedule sees time pass, but stops counting. */
+/**
+ * Maximum number of steps of a replay. After that many attempts, a schedule still gets the current time, but its count
+ * of attempts no longer grows.
+ */
 const MAX_STEPS = 10_000
 
 /** The default schedule depends only on the number of attempts, and has reached its longest delay after this many. */
@@ -33,8 +36,9 @@ const DEFAULT_RETRY_STEPS = 10
 const MAX_WAIT_MILLIS = 2_000
 
 /**
- * Number of lease expiries in a row that a job survives even if its schedule refuses them. A crash ends the leases of all jobs in the
- * process. Only after this many does a job run alone, so that the next crash is likely its own fault.
+ * Number of lease expiries in a row that a job survives even if its retry schedule has ended. A crash ends the leases
+ * of all jobs in the process. Only after this many does a job run alone, so that the next crash is likely its own
+ * fault.
  */
 export const TOLERATED_EXPIRIES = 4
 

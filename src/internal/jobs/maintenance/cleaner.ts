@@ -9,9 +9,9 @@
  *    Cleaners therefore work in parallel, and do not read each other's jobs.
  * 2. A cleaner that conflicts over the cursor takes what is left of the range that it has read, or pauses if nothing
  *    is. Ranges start small and grow only with success, so that processes which start together read little in vain.
- * 3. A cleaner that starts returns the cursor to the oldest job, unless that was done within `PASS_MILLIS`. It so finds
- *    the ranges of processes that have died. A wrong clock only makes cleaners take the same jobs, and their removals
- *    conflict.
+ * 3. A cleaner that starts returns the cursor to the oldest job, unless that was done within `PASS_MILLIS`. In this way
+ *    it finds the jobs that a process had taken but not removed before it died. A wrong clock only makes cleaners take
+ *    the same jobs, and their removals conflict.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -35,6 +35,7 @@ import { removeEnded } from "../storage/removal.ts"
 import { processEntries, sweep, type SweepBatch } from "./sweep.ts"
 import { type JobTypeRuntime, retainTypeRuntime } from "./typeRuntime.ts"
 
+/** Minimum time between the starts of two _passes_. A pass is one walk of the cursor from the oldest job onwards. */
 const PASS_MILLIS = 10_000
 
 /** The number of jobs in a cleaner's first range, the factor by which its ranges grow, and their largest size. */
@@ -77,6 +78,7 @@ interface RangeRequest {
   /** Only jobs that ended before this time are taken. */
   upTo: number
   readonly limit: number
+  /** Whether the cursor may return to the oldest job (invariant 3). */
   readonly mayRestart: boolean
   /** The end of the range that an earlier attempt of the transaction has read. */
   end?: Uint8Array

@@ -1,10 +1,15 @@
 /**
  * Deletes the rows that concurrency keys no longer need: running counts that are zero, rate logs whose window has
  * passed, and pauses that have ended. Every job can have a different key, so they would otherwise accumulate. It also
- * deletes the past and the emptied counts of delayed jobs. A type's maintenance loop runs the cleaner (`rescuer.ts`).
+ * prunes `DelayCounts`, a histogram of the jobs' due times, of the buckets that are past or empty. A type's maintenance
+ * loop runs the cleaner (`rescuer.ts`).
  *
- * A deletion conflicts with a claim of its key. The cleaner then leaves that batch to its next pass, in which the busy
- * keys are a smaller part of what it finds. `runBatches` would instead repeat the batch until it commits.
+ * A deletion conflicts with a worker that claims a job of the same concurrency key. The cleaner then leaves that batch
+ * to its next pass, in which the busy keys are a smaller part of what it finds. `runBatches` would instead repeat the
+ * batch until it commits.
+ *
+ * A _rate log_ lists a key's recent starts, for its rate limit. An _expiry entry_, `[time, concurrency key, kind]` in
+ * `KeyExpiries`, says when to check whether a rate log or a pause has run out.
  */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
@@ -90,6 +95,7 @@ const clearExpired: Batch = Effect.fnUntraced(function*(jobScope, begin, onPage)
   for (const [, key, kind] of due) {
     if (kind === "pause") {
       const own = yield* limits.get(tx, [key])
+      // Writing the limits back drops a pause that has ended.
       if (own !== undefined) writeKeyLimits(jobScope, key, own)
       continue
     }

@@ -2,9 +2,12 @@
  * The maintenance loop of a job type. As the rescuer, it returns jobs with expired leases to pending or marks them
  * dead. As the cleaner, it removes finished and dead jobs after their retention.
  *
- * Each heartbeat of a lease replaces its _heartbeat key_, and these keys sort in commit order. The rescuer must not
- * mistake an outage for a crash: the store is down for a minute, no worker can renew its lease, and on its return every
- * running job would be started a second time. Invariant 6 prevents that.
+ * A _lease record_ is a row that lists one or more running jobs of one owner. Each renewal replaces the record's
+ * _heartbeat key_. That key's only column, `key[0]`, is the versionstamp (`stamp`) of the commit, so heartbeat keys
+ * sort in commit order. Its value is the record's name.
+ *
+ * The rescuer must not mistake an outage for a crash: the store is down for a minute, no worker can renew its lease,
+ * and on its return every running job would be started a second time. Invariant 6 prevents that.
  *
  * Owner: one fiber per job type and tenant layer, in the tenant's scope. Workers, `accept` and subscriptions start it.
  *
@@ -24,8 +27,8 @@
  * 5. Each iteration also checks for ended jobs whose dependents have not all been updated, and starts the background
  *    resolver if it finds any (`storage/dependents.ts`).
  * 6. The checkpoints are dropped after a failure of the store, during which owners could not renew their leases, and
- *    after a change of the store, which can bring replaced heartbeat keys back. If the store refuses a batch, they are
- *    dropped only when it accepts writes again.
+ *    after the store may have lost commits, as in a failover, which can bring replaced heartbeat keys back. If the
+ *    store refuses a batch, they are dropped only when it accepts writes again.
  * 7. A short-lived process exits before its checkpoint is a lease timeout old. `runUntilIdle` therefore stores one,
  *    with a wall-clock time, for its next call in any process. Only this compares the clocks of two processes, and the
  *    loop never reads that row.
@@ -91,7 +94,9 @@ interface RescuerState {
    * `undefined` after a failure of the store.
    */
   epoch: number | undefined
-  /** The monotonic time after which the next iteration is late. */
+  /**
+   * The monotonic time by which the next iteration should run. Any time beyond it counts as a stall of this process.
+   */
   lateAtMillis: number
 }
 
@@ -126,6 +131,7 @@ const readStatus = (runtime: JobTypeRuntime, model: JobTypeModel) => {
       observedRevoked,
       leaseTimeoutMillis: settings.leaseTimeoutMillis,
       hasUnresolved,
+      /** Which unused counters, rate logs and pauses `cleanKeys` may have to delete (`keyCleaner.ts`). */
       keyWork,
       /** The versionstamp of the newest heartbeat key, or `undefined` if no job is running. */
       newestStamp: newest?.key![0].slice(),
@@ -139,8 +145,8 @@ const readStatus = (runtime: JobTypeRuntime, model: JobTypeModel) => {
 }
 
 /**
- * Returns the first `count` jobs of the lease records whose heartbeats are not after `upTo`, each with its heartbeat key. It
- * clears the heartbeat keys that no record has.
+ * Returns the first `count` jobs of the lease records whose heartbeats are not after `upTo`, each with its heartbeat
+ * key. It clears the heartbeat keys to which no lease record refers.
  */
 const readExpired = Effect.fnUntraced(function*({ keys, tx }: JobScope, upTo: Uint8Array, count: number) {
   const heartbeats = Heartbeats.of(keys)
@@ -167,6 +173,7 @@ const readExpired = Effect.fnUntraced(function*({ keys, tx }: JobScope, upTo: Ui
   return { entries: entries.slice(0, count), names, hasCleared }
 })
 
+/** Returns the transaction that expires one batch of the leases whose last heartbeat is not after the stamp `upTo`. */
 const rescueBatch = (runtime: JobTypeRuntime, state: Pick<RescuerState, "epoch">, upTo: Uint8Array): SweepBatch =>
   Effect.fnUntraced(function*(jobScope, limit, skip) {
     const { keys, tx } = jobScope
@@ -178,6 +185,7 @@ const rescueBatch = (runtime: JobTypeRuntime, state: Pick<RescuerState, "epoch">
     const { entries, hasCleared, names } = yield* readExpired(jobScope, upTo, skip + limit)
     const expireOne = Effect.fnUntraced(function*(id: Tuple.Element, row: StoredJobRow | undefined, entry: Uint8Array) {
       const name = names.get(entry)!
+      // A record can still list a job that has since ended, or that is running under another lease.
       if (row !== undefined && coversRun(name, row.token)) yield* expire(jobScope, id, row)
       const { jobIds } = yield* leaseRecords(tx).load(keys, name)
       leaseRecords(tx).keepOnly(keys, name, jobIds.filter((other) => !sameElement(other, id)))
@@ -187,9 +195,9 @@ const rescueBatch = (runtime: JobTypeRuntime, state: Pick<RescuerState, "epoch">
   })
 
 /**
- * Returns the stored checkpoint and its expiry, or `undefined` if no job is running. It is replaced if it covers no
- * running job, if the lease timeout has changed since, if its time is in the future, or if its stamp is `spent`, which
- * means that its jobs have just been rescued.
+ * Returns the stored checkpoint (invariant 7) and its expiry, or `undefined` if no job is running. It is replaced if it
+ * covers no running job, if the lease timeout has changed since, if its time is in the future, or if its stamp is
+ * `spent`, which means that its jobs have just been rescued.
  */
 const updateCheckpoint = Effect.fnUntraced(function*(jobScope: JobScope, spent: Uint8Array | undefined) {
   const { keys, tx } = jobScope
@@ -250,7 +258,8 @@ const runIteration = Effect.fnUntraced(function*(
   state: RescuerState
 ): Effect.fn.Return<boolean, BackendError> {
   const stayedUnused = runtime.trackUsage()
-  // The whole iteration uses this model, even if the active model changes meanwhile.
+  // The model holds the type's options, which change when a worker of another definition starts. The whole iteration
+  // uses the same ones.
   const model = runtime.activeModel
   const { tenant } = runtime
   const onStoreFailure = () => {

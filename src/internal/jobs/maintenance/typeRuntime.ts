@@ -1,7 +1,8 @@
 /**
  * What the workers, schedules and subscriptions of one job type share in a tenant layer: one set of watches, the
- * history of their claims, and one maintenance loop, which expires leases and removes old jobs. They are the runtime's
- * _users_. A _model_ is the validated options of one `Jobs.make`, and a type can have several.
+ * history of their claims, and one maintenance loop, which expires leases and removes old jobs. The workers, schedules
+ * and subscriptions are the runtime's _users_. A _model_ is the validated options of one `Jobs.make`, and a type can
+ * have several.
  *
  * Owner: the users of the runtime and its maintenance loop. No fiber outlives the tenant layer.
  *
@@ -37,6 +38,10 @@ export class JobTypeRuntime {
   readonly tenant: TenantRuntime
   readonly type: Tuple.Element
   readonly keys: JobKeys
+  /**
+   * The watches wake their waiters when, in any process, a job becomes claimable (`pending`), a job's state or data
+   * changes (`changed`), a lease is revoked (`revoked`), or a cron schedule is changed (`schedules`).
+   */
   readonly pendingWatch: SharedWatch
   readonly changedWatch: SharedWatch
   readonly revokedWatch: SharedWatch

@@ -34,7 +34,10 @@ export interface NewJob<in out A> extends AddOptions<A> {
 
 const JOB_FIELDS = ["id", "data", ...ADD_OPTIONS]
 
-/** An iterator, such as a generator, is empty when the transaction's next attempt reads it again. */
+/**
+ * Remembers the items of an iterator, such as a generator, which would be empty when the transaction's next attempt
+ * reads it again.
+ */
 const drain = memoize((iterator: Iterable<unknown>) => Array.from(iterator))
 
 const toArray = (jobs: Iterable<unknown>): ReadonlyArray<unknown> =>

@@ -9,6 +9,9 @@
  * The scan's order ignores dependencies, so a job's selected relatives are changed before it. For a requeue those are
  * its parents, because a job cannot be requeued while its parent is dead. For a removal they are its dependents, which
  * would otherwise die or run, even if they depend on it through jobs that are not selected.
+ *
+ * Relatives are walked depth first, with a stack that carries over from pass to pass. To _expand_ a job is to push its
+ * relatives onto that stack.
  */
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
@@ -54,7 +57,7 @@ export interface BulkOptions<in A> {
   readonly where?: (job: ListedJob<A>) => boolean
 }
 
-/** Admin tools also report progress. */
+/** The public filters, and a callback with which admin tools report progress. */
 interface Selection extends BulkOptions<any> {
   /** Called after each pass with the number of jobs changed so far. */
   readonly onProgress?: ((count: number) => void) | undefined
@@ -76,6 +79,7 @@ const readUnfinishedParents: ReadRelatives = (jobScope, id, row) =>
     refs: parents.filter(({ state, type }) => state !== "finished" && sameElement(type, jobScope.model.type))
   }))
 
+/** Reads the jobs that wait for this one. `key[2]` and `key[3]` are a dependent's type and id. */
 const readDependents: ReadRelatives = ({ keys, tx }, _id, { dependentsId }, begin) =>
   dependentsId &&
   Effect.map(Dependents.of(keys).range(tx, { within: dependentsId, begin, limit: MAX_JOBS_PER_PASS }), (rows) => ({
@@ -87,6 +91,7 @@ const readDependents: ReadRelatives = ({ keys, tx }, _id, { dependentsId }, begi
 interface Operation {
   readonly where: Selection["where"]
   readonly state: State | undefined
+  /** The cursor at which the scan ends. */
   readonly upTo: string
   /** The relatives that earlier passes have expanded and left unchanged. Without it, each pass would walk a chain again. */
   readonly unchanged: Set<string>

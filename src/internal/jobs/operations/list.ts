@@ -62,6 +62,9 @@ export type Counts = { readonly [S in State]: number } & {
   readonly delayed: number
 }
 
+/**
+ * Counts the jobs in each state from the stored counters of state changes: those that entered it minus those that left.
+ */
 export const countStates = jobOperation(Effect.fnUntraced(function*({ keys, tx }) {
   const rows = yield* Transitions.of(keys).range(tx, { snapshot: true })
   return Object.fromEntries(STATES.map((state) => {
@@ -145,8 +148,8 @@ interface BoundedListOptions extends ListOptions {
 }
 
 /**
- * Running jobs have no index, so this returns the row keys of the jobs that the stored leases name, in order. Some of
- * those runs may have ended.
+ * Running jobs have no index, so this returns the row keys of the jobs that the stored leases name, in order. A lease
+ * that several jobs share can still name some that have stopped running.
  */
 const readLeasedEntries = (jobScope: JobScope) =>
   Effect.map(readLeases(jobScope), (records) => {
@@ -185,6 +188,7 @@ const readIndexEntries = Effect.fnUntraced(
       if (rows.length > limit || Tuple.equalsBytes(range.begin, range.end)) continue
       rows.push(...yield* index.range(tx, { ...range, limit: limit + 1 - rows.length, snapshot: true }))
     }
+    // In every index, the last column is the job's id.
     return rows.map(({ key, rawKey }) => ({ key: rawKey, id: key?.at(-1) }))
   }
 )

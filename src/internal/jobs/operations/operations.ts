@@ -2,6 +2,10 @@
  * The public operations on a single job: by its id, such as `add` and `remove`, and for the owner of its lease, such as
  * `update` and `finish`. They run in the caller's transaction. Each validates all of its input before it writes, so the
  * caller can catch its error and still commit. The transitions themselves are in `storage/stateMachine.ts`.
+ *
+ * A _run_ is all attempts at one piece of work, and a resubmit asks for another run. A run's `identity` is the
+ * `idempotencyKey` that its handler sees. A job's _parents_ are the jobs in its `dependsOn`, and its _continuation_
+ * (`onEnd`) is a message that tells a server of its end.
  */
 import type * as Context from "effect/Context"
 import type * as DateTime from "effect/DateTime"
@@ -176,8 +180,8 @@ const DEFAULT_ADD_OPTIONS: Effect.Success<ReturnType<typeof checkAddOptions>> = 
 }
 
 /**
- * Encodes data for storage and adds the type's redaction mask to the manifest. Workers also write the mask, but this
- * process may run a newer application version that redacts more fields.
+ * Encodes data for storage and records in the store which of its fields are secret, so that admin tools hide them.
+ * Workers record that too, but this process may run a newer application version that redacts more fields.
  */
 const encodeToStore = ({ model, tx }: JobScope, id: Tuple.Element, data: unknown) =>
   Effect.flatMapEager(
@@ -210,7 +214,8 @@ export const addInScope = Effect.fnUntracedEager(function*(
 ): Effect.fn.Return<AddResult, AddError> {
   const { model } = jobScope
   const now = jobScope.tx.timeMillis
-  // Taken before any read, so that concurrent adds keep the order in which they began.
+  // `sequence` orders the jobs of one transaction. It is taken before any read, so that concurrent adds keep the order
+  // in which they began.
   const sequence = jobScope.tx.nextUserVersion()
   const { failsWithParent, ifExists, concurrencyKey, parents, priority, scheduledAt } =
     input === undefined && validateElement(id) === undefined
@@ -223,12 +228,14 @@ export const addInScope = Effect.fnUntracedEager(function*(
   if (ifExists === "error" && parents.length === 0 && !jobScope.tx.hasSpeculated) {
     speculate(jobScope.tx, Bytes.singleKeyRange(jobScope.keys.job(id)), undefined)
   }
+  // What the read conflicts with: only a change in whether the job exists, or any change of its row.
   const dependsOn = ifExists === "error" || ifExists === "ignore" ? "existence" : "row"
   const stored = yield* Indexes.loadWithoutLease(jobScope, id, dependsOn)
   const isReplaced = ifExists === "replaceIfEnded" && stored !== undefined && hasEnded(stored.state)
   const isNew = stored === undefined || isReplaced
   const rows = isNew && parents.length > 0 ? yield* loadParentRows(jobScope, id, parents) : []
   const isQueuedNow = scheduledAt === undefined && (isNew || ifExists === "resubmit")
+  // A job without a delay is sorted by a version of the store, so that its place depends on no clock.
   const order = isQueuedNow ? yield* currentOrder(jobScope.tx) : undefined
   // Another fiber of this transaction may have added the job during the reads.
   const isWritten = jobScope.tx.hasSet(jobScope.keys.job(id))
@@ -237,7 +244,8 @@ export const addInScope = Effect.fnUntracedEager(function*(
     if (row !== undefined) yield* Effect.andThen(Removal.removeJob(jobScope, id, row), recordRequeue(jobScope, id))
     const trace = traceToStore(jobScope.tx, currentTraceContext(context))
     const newRow = StateMachine.newRow({
-      // The subscribers of a replaced job follow the new one, and tell changes by the revision.
+      // The subscribers of a replaced job follow the new one. They detect changes by the revision, so it must keep
+      // growing.
       revision: row && row.revision + 1,
       identity,
       data: bytes,
@@ -407,6 +415,7 @@ export const finish = leaseOperation(Effect.fnUntraced(function*(lease, data?: u
   const { job, model, row, token, tx } = lease
   yield* StateMachine.finish(lease, job.id, row, yield* encodeOptional(lease, job.id, data))
   yield* countOnCommit(tx, model.type, "finished", 1)
+  // The worker must not mistake the ended lease for a lost one, and interrupt the handler.
   trackLocalCompletion(tx, token)
 }))
 

@@ -1,6 +1,11 @@
 /**
  * Runs a schedule, which adds a job at each occurrence of a cron expression.
  *
+ * The row also has a _heartbeat_, the time at which a process last wrote it. If that is older than `catchUpWindow`, the
+ * schedule _restarts_: it continues from now, and skips what it has missed. A _requested run_ is an extra job that an
+ * operator has asked for. A schedule's `identity` stands for its expression and time zone. During a deploy, processes
+ * with different expressions share the row, and `displaced` keeps the progress of those that did not write it last.
+ *
  * Owner: one fiber per layer. Any number of processes can run the same schedule. The schedule's row (row.ts) stores the
  * watermark, the time up to which all occurrences are handled.
  *
@@ -8,14 +13,15 @@
  *    across all processes.
  * 2. An occurrence is missed if it was not handled before the next occurrence or within a minute. The `missed` option
  *    decides whether it gets a job, unless the schedule restarts (`watermark.ts`).
- * 3. With `overlap: "skip"`, no job is added until the previous one and the requeued ones have ended. An occurrence in
- *    that time gets no job, and a requested run waits in the row.
+ * 3. With `overlap: "skip"`, no job is added until the previous job has ended, as well as any older job of the schedule
+ *    that was requeued. An occurrence in that time gets no job, and a requested run waits in the row.
  * 4. If the data for an occurrence cannot be produced, the failure is logged and that occurrence gets no job. Other
  *    occurrences are not affected.
  * 5. A running process does not recreate a row that was removed. The schedule stays inactive until a layer with its
- *    name starts. The exception is a row that disappears as the `epoch` changes, because the store may have lost it.
- * 6. A process that finds an occurrence handled by another one checks the next occurrence late
- *    (`worker/claimBackoff.ts`).
+ *    name starts. The exception is a row that disappears as the store's `epoch` changes, which means that the store may
+ *    have lost commits.
+ * 6. A process that finds an occurrence handled by another one checks the next occurrence slightly late, so that the
+ *    two do not keep conflicting (`worker/claimBackoff.ts`).
  */
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
@@ -69,15 +75,16 @@ import {
 const MAX_OCCURRENCES_PER_TRANSACTION = 100
 
 /**
- * The part of the catch-up window after which `runUntilIdle` must be called again, so that the schedule does not restart.
- * The stored heartbeat can already be a quarter of the window old. A window spans at least two occurrences, so a fraction
- * above a half asks for no extra call between the occurrences of a regular schedule.
+ * A short-lived process runs schedules with `Tenant.runUntilIdle`, which returns when to call it next. That is at most
+ * this fraction of the catch-up window away, so that the schedule does not restart. The stored heartbeat can already be
+ * a quarter of the window old. A window spans at least two occurrences, so a fraction above a half asks for no extra
+ * call between the occurrences of a regular schedule.
  */
 const RUN_AGAIN_FRACTION = 0.6
 
 /**
- * The factor by which a process's delay grows when another one has handled an occurrence first. Occurrences can be
- * rare, so it is large enough to reach the longest delay at once on a remote store.
+ * The factor by which the delay of invariant 6 grows when another process has handled an occurrence first. Occurrences
+ * can be rare, so it is large enough to reach the longest delay at once on a remote store.
  */
 const LOSS_FACTOR = 250
 
@@ -140,7 +147,10 @@ const selectOccurrences = Effect.fnUntraced(function*(
   return { occurrences: latest.shouldRun ? [latest.millis] : [], watermarkMillis: latest.millis, hasMore: false }
 })
 
-/** Adds the job for an occurrence. Fails with the reason if its data cannot be produced. */
+/**
+ * Adds the job for an occurrence. Fails with the reason if its data cannot be produced. `salt` makes the job's
+ * idempotency key differ from that of a schedule with the same name in another tenant or store.
+ */
 const addJob = Effect.fnUntraced(
   function*(jobScope: JobScope, { makeData, name, priority }: CronSchedule, salt: string, at: number) {
     const data = yield* Effect.try({ try: () => makeData(at), catch: Cause.die })
@@ -265,7 +275,8 @@ const runIteration = Effect.fnUntraced(function*(
 
 /**
  * Returns whether an iteration must write the row. After the first iteration, a row written for another expression is
- * left unchanged until there is work to record, or it is overdue.
+ * left unchanged until there is work to record, or until that expression is overdue: its next occurrence has stayed
+ * unhandled for so long that no process seems to run it.
  */
 const needsWrite = (
   schedule: CronSchedule,
@@ -304,7 +315,8 @@ const transactIteration = (
     if (result.awaitsJob) watches.push([changedWatch, yield* observeJobs(tx)])
     return { ...result, watches }
   }))
-  // Most iterations write only the heartbeat. The worker that claims a new job resumes the polls.
+  // Under a `TestClock`, polls of the store pause until something is written. Most iterations write only the heartbeat,
+  // so `isPoll` keeps them from resuming the polls. If one adds a job, the worker that claims it does so.
   return transact(tenant, body, { isPoll: true })
 }
 
@@ -334,6 +346,7 @@ const startCron = (runtime: JobTypeRuntime, model: JobTypeModel, schedule: CronS
     return unchanged.includes(false)
   })
   const check = Effect.map(isDue, (hasWork) => hasWork ? [`${label} is due`] : [])
+  // The gate is closed while the tenant has stopped work, as when an operator has paused it.
   const loop = backgroundLoop({ component: "jobs", name: label }, runtime.tenant.gate.whenOpen(iteration))
   // The timers of a frozen process can stand still, so the loop may be sleeping past an occurrence.
   const wake = Effect.map(Clock.currentTimeMillis, (now) => {

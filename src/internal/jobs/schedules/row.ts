@@ -49,7 +49,9 @@ export const Schedules = Table.make(JobType, "cron", {
     sinceMillis: Value.Time,
     /** The times in the ids of the jobs that were requeued after their end, and may not have ended again. */
     requeuedJobs: Schema.Array(Value.Time),
-    /** Makes the identities of the jobs differ from those of a schedule with this name in another tenant or store. */
+    /**
+     * Makes the idempotency keys of the jobs differ from those of a schedule with this name in another tenant or store.
+     */
     salt: Schema.String
   }, { format: 1 }),
   about: "Schedules."

@@ -5,6 +5,11 @@
  * For example, a deploy changes a daily schedule to an hourly one at 15:30. The watermark is still midnight, so
  * continuing from it would treat 15 occurrences as missed that were never scheduled.
  *
+ * The row belongs to one cron expression at a time, named by its `identity`. A process with another expression
+ * _displaces_ it by writing the row, and saves the progress of the previous expression in the list `displaced`. Each
+ * expression has handled its occurrences after `sinceMillis` and up to `watermarkMillis`. The row's _heartbeat_ is the
+ * time at which a process that runs the schedule last wrote it.
+ *
  * 1. A schedule restarts from the current time, without catching up, in four cases: it has no row; the row does not
  *    know its expression and time zone; no process ran the schedule for `catchUpWindow`; or a wrong clock stored a next
  *    occurrence that is impossibly far ahead.
@@ -13,10 +18,11 @@
  *    and the new expression therefore both fire, and a process with a wrong clock does not suppress the occurrences of
  *    the others.
  * 3. An expression that takes the row over keeps the watermark of the one that it displaces, so either can catch up
- *    after a restart. It leaves out the occurrences that another expression has too and has handled.
+ *    after a restart. If two expressions share an occurrence, only the first to handle it adds a job.
  * 4. An expression is _overdue_ when its next occurrence has stayed unhandled beyond a grace period, and is _retired_
- *    if another one still runs then. Only time tells a rollback from an outage of one version, so a retired expression
- *    that returns does not catch up, and logs which occurrences it skips.
+ *    if a process with another expression writes the row after that. Only the length of its absence tells a replaced
+ *    expression from one whose processes are briefly down, so a retired expression that returns does not catch up, and
+ *    logs which occurrences it skips.
  */
 import * as DateTime from "effect/DateTime"
 import { recurrenceOfIdentity } from "../../base/recurrence/cronExpression.ts"
@@ -94,6 +100,7 @@ export const resolveStart = (
   return { from: wasRestarted && now - row.watermarkMillis > MAX_CLOCK_SKEW_MILLIS ? now : row.watermarkMillis }
 }
 
+/** Returns `catchUpWindow`, or twice the interval between the next two occurrences if that is longer. */
 export const effectiveCatchUpWindow = (
   { catchUpWindowMillis, recurrence }: CronSchedule,
   { watermarkMillis }: Pick<Row, "watermarkMillis">
@@ -116,6 +123,7 @@ const resolveForeignStart = (schedule: CronSchedule, row: Row, local: LocalProgr
     const handledMillis = Math.max(local.watermarkMillis, own?.watermarkMillis ?? -Infinity)
     return { from: Math.min(handledMillis, now) }
   }
+  // This expression was displaced but has not been retired, so it catches up.
   if (own !== undefined && own.overdueMillis > row.heartbeatMillis) {
     if (now - row.heartbeatMillis > effectiveCatchUpWindow(schedule, own)) return restartAfterGap(row, now)
     return { from: Math.min(own.watermarkMillis, now) }
@@ -173,7 +181,7 @@ export const nextOverdueMillis = (schedule: CronSchedule, row: Row): number => {
 export const displacedBy = (schedule: CronSchedule, row: Row, from: number): Row["displaced"] => {
   if (row.identity === schedule.identity && row.displaced === undefined) return undefined
   const { displaced = [], identity, sinceMillis, watermarkMillis } = row
-  // An expression that is new to the row is meant to replace the one that it finds.
+  // An expression that is new to the row is meant to replace the one that it finds, which therefore gets no extra time.
   const graceMillis = findDisplaced(schedule, row) === undefined ? 0 : DEPLOY_GRACE_MILLIS
   const entries = [
     { identity, sinceMillis, watermarkMillis, overdueMillis: overdueAt(row) + graceMillis },

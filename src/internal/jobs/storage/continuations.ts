@@ -1,6 +1,6 @@
 /**
- * Sends continuations: the casts that tell a server that a job has ended (`onEnd`). The recipient is stored in the
- * job's row, so the process that ends a job needs neither the job type's definition nor the server's.
+ * Sends continuations: the one-way messages that tell a server that a job has ended (`onEnd`). The recipient is stored
+ * in the job's row, so the process that ends a job needs neither the job type's definition nor the server's.
  *
  * 1. The transaction that moves a job from pending or running to finished, dead or removed also enqueues its
  *    continuation. That transaction has read the job's row, so only one transaction commits each end.
@@ -29,7 +29,10 @@ export interface JobEnding {
   readonly result?: Uint8Array | undefined
 }
 
-/** The fields of a row that determine its continuation. */
+/**
+ * The fields of a row that determine its continuation. A requeued job keeps its `identity`, so `earlierEnds`, the
+ * number of times that it has ended before, gives each message a different id.
+ */
 export type ContinuationFields = Pick<StoredJobRow, "identity" | "earlierEnds" | "onEnd" | "requester" | "trace">
 
 const encodeId = (id: Tuple.Element): unknown => Result.getOrThrow(getCodec(JobId).encode(id))
@@ -40,7 +43,7 @@ const REMOVED = { _tag: "Removed" }
 
 /** The encoded parts of a continuation. An end must be reported, so `ifUnstorable` replaces an outcome that cannot be sent. */
 interface End extends Pick<StoredJobRow, "trace"> {
-  /** The identity of the message. */
+  /** The unique id of the message. `id` is that of the job or the workflow's execution. */
   readonly identity: string
   readonly id: unknown
   readonly outcome: unknown
@@ -100,7 +103,8 @@ export const sendContinuation = (
   if (row.onEnd === undefined) return Effect.void
   if (state === "removed") return sendRemoval(jobScope, id, row)
   if (state === "dead") return enqueue(jobScope, id, row, Result.succeed(dead(error)))
-  // Only the job of a durable action has a requester. It reports its handler's value instead of its data.
+  // A job with a requester is a durable action: a side effect that this server has asked for. It reports its handler's
+  // value instead of its data.
   if (row.requester !== undefined) {
     const value = result === undefined ? Result.succeed(null) : unpackValue(result)
     return enqueue(jobScope, id, row, Result.map(value, (value) => ({ _tag: "Succeeded", value })))

@@ -33,7 +33,7 @@ const WIDTHS = [0, 1, 2, 3, 4, 5].map((level) => FANOUT ** level)
 /** The levels whose empty buckets are deleted early. The others have one row a minute, and a deletion would conflict often. */
 const NARROW_LEVELS = [0, 1]
 
-/** The first element of the key of a note. */
+/** The first element of the key of a note, which is `[NOTE, 0, due time]`. */
 const NOTE = 0
 
 export const DelayCounts = Table.make(JobType, "delayed", {
@@ -49,7 +49,10 @@ export const WaitingJobCount = Table.make(JobType, "waiting-count", {
   about: "The number of jobs that wait for their parents."
 })
 
-/** Returns the key of the bucket of a level that contains a time. */
+/**
+ * Returns the key of the bucket of a level that contains a time. It is `[end of the next wider bucket, level, bucket
+ * number]`.
+ */
 const bucketAt = (millis: number, level: number): readonly [number, number, number] => {
   const outer = WIDTHS[level + 1]
   const end = outer === undefined ? Number.MAX_SAFE_INTEGER : (Math.floor(millis / outer) + 1) * outer

@@ -7,6 +7,14 @@
  * Invariant 2 prevents a child that waits forever: its transaction sees the parent running, the parent ends and finds
  * no dependents, and only then is the child committed.
  *
+ * The links are stored in these tables (`parents.ts`):
+ *
+ * - `Dependents` has an entry for each job that waits for a parent. Its key is the parent's `DependentsId`, a pair
+ *   `[read version, nonce]`, followed by the child's type and id. Its value, `index`, is the parent's position among
+ *   the child's parents.
+ * - `Parents` has a child's _parent rows_: for each `index`, either `"waiting"` or how that parent has ended.
+ * - `Outcomes` has the _outcome records_: how a parent has ended, kept until all its dependents are resolved.
+ *
  * 1. A job starts waiting only while no other job waits for it, or for parents that wait for nothing. Cycles are
  *    therefore impossible. A job can wait only for jobs that exist.
  * 2. Adding a dependent reads the parent's row with a read conflict, and ending the parent writes that row. A dependent
@@ -104,8 +112,8 @@ const linkToParent = Effect.fnUntraced(
 )
 
 /**
- * Loads the rows of a new job's parents, or fails with `ParentNotFound`. Writes nothing. The job that the new one replaces
- * cannot be its parent.
+ * Loads the rows of a new job's parents, or fails with `ParentNotFound`. Writes nothing. A job cannot name its own id
+ * as a parent, even if it replaces an ended job with that id.
  */
 export const loadParentRows = (
   child: JobScope,
@@ -152,7 +160,7 @@ export const addDependentJob = Effect.fnUntraced(function*(
   if (failsWithParent && deadReason !== undefined) yield* markDead(child, id, added, deadReason)
 })
 
-/** Returns why an ended job may not run again, if it fails with its parents and one of them is still dead. */
+/** Returns why an ended job may not run again, if it has `failsWithParent` and a parent is still dead. */
 export const findParentFailure = Effect.fnUntraced(function*(child: JobScope, id: Tuple.Element, row: StoredJobRow) {
   if (!row.parents?.failsWithParent) return undefined
   for (const parent of yield* readParents(child, id)) {
@@ -213,8 +221,8 @@ export const clearParentLinks = Effect.fnUntraced(function*(child: JobScope, id:
 })
 
 /**
- * Runs the type's `onEnded` hook for a job that has ended, sends its continuation, and resolves its dependents. `row` is
- * the row from before the job ended or was removed.
+ * Runs the type's `onEnded` hook for a job that has ended, sends its continuation (the `onEnd` message to a server),
+ * and resolves its dependents. `row` is the row from before the job ended or was removed.
  */
 export const propagateOutcome = (
   jobScope: JobScope,
@@ -291,7 +299,8 @@ const resolveBatch = Effect.fnUntraced(function*(tx: Attempt, ended: EndedParent
     within: ended.dependentsId,
     limit: skip + limit + 1
   })
-  // `child` is `undefined` if the key is damaged, and `index` if the value is damaged.
+  // `key[2]` and `key[3]` are the child's type and id. `child` is `undefined` if the key is damaged, and `index` if the
+  // value is damaged.
   const children = rows.slice(skip, skip + limit).map(({ key, rawKey, value }) => ({
     key: rawKey,
     index: value,

@@ -2,10 +2,18 @@
  * Loads job rows and keeps the indexes consistent with them. Index entries are derived from the row alone, and only
  * `writeJob` creates them.
  *
+ * A _claim_ is the transaction in which a worker takes due jobs. A _run_ lasts from then until the job stops running. A
+ * _watch key_ is a store key that is written only to wake those who wait on it.
+ *
+ * A queue spans two tables. `Immediate` has the jobs that were due at once, sorted by their `order`, a version of the
+ * store. `Scheduled` has the others, sorted by due time. Both first group the jobs by _level_: a priority within a
+ * _lane_, such as that of new or of retried jobs.
+ *
  * 1. A pending job is in exactly one index: the queue of its concurrency key, which claims find through `readyKeys.ts`,
  *    the queue of the jobs without a key, or the jobs that wait for parents (`dependents.ts`). A running job has a
- *    fencing token, is named by a lease record (`leaseRecords.ts`), and is counted in the running count of its
- *    concurrency key. A finished or dead job is in the `ended` index.
+ *    fencing token, is named by a lease record (the row with its heartbeat, which several jobs can share:
+ *    `leaseRecords.ts`), and is counted in the running count of its concurrency key. A finished or dead job is in the
+ *    `ended` index.
  * 2. Every write by a lease owner first reads the row and compares the fencing token. An owner that has lost
  *    the lease writes nothing.
  * 3. Whatever can end a run uses `writeJobAndResumeKey`. Claims _hold_ a concurrency key that is at its limit, and no
@@ -77,7 +85,7 @@ export const leasedKeys = (keys: JobKeys, id: Tuple.Element, token?: Uint8Array)
 /** Maximum size of the data that `prefetchData` reads, in bytes. */
 const MAX_PREFETCHED_BYTES = 1_000_000
 
-/** Prefetches the rows of jobs, and then the chunks of the first jobs. */
+/** Prefetches the rows of jobs, and then the separately stored large data of as many as fit in that size. */
 export const prefetchData = (jobScope: JobScope, ids: () => ReadonlyArray<Tuple.Element>): Effect.Effect<void> => {
   const { keys, tx } = jobScope
   if (!tx.keyspace.backend.isRemote) return Effect.void
@@ -146,6 +154,7 @@ export const countRun = ({ keys, tx }: JobScope, concurrencyKey: Tuple.Element |
 
 const isQueued = (row: StoredJobRow): boolean => row.state === "pending" && !isWaiting(row)
 
+/** Updates the counts of the pending jobs that wait for their parents or for their due time. */
 const countDelay = (jobScope: JobScope, row: StoredJobRow, change: 1 | -1): void => {
   if (isWaiting(row)) WaitingJobCount.of(jobScope.keys).add(jobScope.tx, [], change)
   else if (row.state === "pending" && row.order === undefined) countScheduled(jobScope, row.scheduledAt, change)
@@ -177,7 +186,7 @@ const addToIndex = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow): v
   if (!isQueued(row)) return
   if (isPlaceholder(row.order)) {
     const level = Immediate.of(keys).pack([...queueColumns(row.concurrencyKey), ...levelColumns(row)])
-    // The versionstamp follows the level and its own type code.
+    // The commit replaces the placeholder with its versionstamp, which lies after the level and a one-byte type code.
     stampEntry(tx, entry, level.length + 1)
   }
   deferredWrites(tx).addPendingEntry(entry, keys.pendingWatchKey)
@@ -231,7 +240,10 @@ export interface IndexEntry {
   readonly id: Tuple.Element
 }
 
-/** Reads the oldest entries of ended jobs. An invalid key gets the id `null`, and so is an orphan. */
+/**
+ * Reads the oldest entries of ended jobs. Their keys are `[state, end time, id]`. An invalid key gets the id `null`,
+ * and so is an orphan.
+ */
 export const readEnded = (
   { keys, tx }: Pick<JobScope, "keys" | "tx">,
   state: "finished" | "dead",
@@ -292,6 +304,7 @@ export const writeJob = (
     if (keys.watchedCounters.includes(counter)) deferredWrites(tx).notifyByCounter(keys.changedWatchKey)
   }
   writeRow(tx, keys, id, before, after)
+  // A job that runs a side effect of a server (a durable action) is also indexed by that server, its `requester`.
   if (before === undefined && after?.requester !== undefined) Requesters.of(keys).set(tx, [after.requester, id], null)
   if (after === undefined && before?.requester !== undefined) Requesters.of(keys).clear(tx, [before.requester, id])
   if (from === "dead" && before?.requester) DeadActions.of(keys).clear(tx, [before.requester, id])

@@ -1,16 +1,19 @@
 /**
  * Stores the leases of running jobs, and makes their fencing tokens. A _lease record_ names jobs and holds their last
- * heartbeat, by which the rescuer finds the jobs of a crashed worker. A job has a record of its own, or shares one with
- * other jobs of its claim, so that one heartbeat renews them all.
+ * heartbeat, by which a background loop, the _rescuer_, finds the jobs of a crashed worker. A job has a record of its
+ * own, or shares one with other jobs of its claim, so that one heartbeat renews them all.
  *
  * Writes are buffered until the commit, because a heartbeat is a versionstamp, which its transaction cannot read back.
+ *
+ * A _claim_ is the transaction in which a worker takes due jobs. A _run_ lasts from then until the job stops running,
+ * and is identified by the fencing token in the job's row. A _heartbeat key_ is a record's entry in `Heartbeats`.
  *
  * Owner: one transaction attempt, which discards the buffer when it ends.
  *
  * 1. Every running job is named by a record. A record has exactly one heartbeat key, and holds that key's versionstamp.
  * 2. The transaction that ends a run deletes the job's own record, and does not touch a shared one. The operations on
- *    two jobs therefore do not conflict, and a shared record can name jobs whose run has ended. Their tokens tell them
- *    apart.
+ *    two jobs therefore do not conflict, and a shared record can name jobs whose run has ended. `coversRun` tells from
+ *    a job's token whether the record still applies to it.
  * 3. Only the worker and the rescuer change a shared record. They take a job out of it only if its row shows in the
  *    same transaction that the run has ended, or if they name the job in another record.
  */
@@ -116,6 +119,7 @@ interface Buffered {
   readonly stored: LeaseRecord | undefined
   /** The jobs that the record names now. Without any, it is deleted. */
   readonly jobIds: Tuple.Tuple
+  /** What the commit writes: nothing, only the list of jobs, or that list and a new heartbeat. */
   readonly change: "none" | "jobs" | "renewal"
 }
 
@@ -218,7 +222,7 @@ export const leaseRecords = (tx: Attempt): LeaseRecords => {
   return records
 }
 
-/** Reads all stored records of a type, whose number the running jobs bound. */
+/** Reads all stored records of a type. The read has no limit, because their number depends only on the running jobs. */
 export const readLeases = ({ keys, tx }: Pick<JobScope, "keys" | "tx">) =>
   Effect.map(Leases.of(keys).range(tx, { snapshot: true }), (rows) => rows.filter(Table.isIntact))
 

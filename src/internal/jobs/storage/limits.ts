@@ -100,7 +100,10 @@ export const checkKey = (model: JobTypeModel, key: unknown) => {
   return problem === undefined ? Effect.void : invalidOption(model, "concurrencyKey", problem)
 }
 
-/** A misspelt option, or a key that is `undefined` by mistake, would otherwise change the limits of all customers. */
+/**
+ * Validates the changes strictly. A misspelt option, or a key that is `undefined` by mistake, would otherwise change
+ * the limits of all customers.
+ */
 const parseChanges = Effect.fnUntraced(function*(model: JobTypeModel, input: LimitChanges) {
   const unknown = validateFilterOptions(input, OPTION_NAMES, OPTION_PLACES)
   if (unknown !== undefined) return yield* invalidOption(model, unknown.option, unknown.problem)
@@ -122,6 +125,10 @@ export const writeKeyLimits = ({ keys, tx }: JobScope, concurrencyKey: Tuple.Ele
   if (after.pausedUntilMillis !== undefined) KeyExpiries.of(keys).set(tx, [untilMillis, concurrencyKey, "pause"], null)
 }
 
+/**
+ * Changes the limits of one concurrency key. Workers skip a key that they have found at a limit, so `ReadyKeys.resume`
+ * makes them look at it again. `KeyExpiries` tells maintenance when to delete a pause.
+ */
 const setKeyLimits = Effect.fnUntraced(function*(jobScope: JobScope, key: Tuple.Element, changes: Partial<OwnLimits>) {
   const { keys, tx } = jobScope
   const [before = NO_LIMITS, { hasKeyLimits }] = yield* Effect.all(
@@ -138,7 +145,8 @@ export const setLimits = jobOperation(Effect.fnUntraced(function*(jobScope, inpu
   const changes = yield* parseChanges(model, input)
   if (input.concurrencyKey === undefined) yield* Settings.write(jobScope, changes)
   else yield* setKeyLimits(jobScope, input.concurrencyKey, changes)
-  // A worker waits for "changed" while the type is at `maxRunning`. So does the loop that deletes ended pauses.
+  // Idle workers wait for the "pending" notification, or for "changed" while the type is at `maxRunning`. The loop that
+  // deletes ended pauses also waits for "changed".
   deferredWrites(tx).notify(keys.pendingWatchKey)
   deferredWrites(tx).notify(keys.changedWatchKey)
 }))

@@ -1,7 +1,8 @@
 /**
- * The tables of job dependencies (`dependsOn`), and a dependent's records of its parents. Each parent row holds the
- * parent's outcome, and small results are copied next to it. The results are therefore available when the dependent
- * runs, even if the parents have since changed or been removed.
+ * The tables of job dependencies (`dependsOn`), and a dependent's records of its parents. A _dependent_ is a job that
+ * waits for other jobs, its _parents_. Each parent row holds the parent's outcome, and small results are copied next to
+ * it. The results are therefore available when the dependent runs, even if the parents have since changed or been
+ * removed.
  */
 import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"

@@ -3,8 +3,12 @@
  * where they are. The design follows QuiCK, Apple's queue of queues on FoundationDB (Lev-Ari et al., SIGMOD 2021). The
  * one queue of the jobs without a key needs none of this, because every claim reads it.
  *
- * A _level_ is one priority of one lane of a queue. A _ready marker_ tells claims to visit it. A _wake entry_ becomes a
- * marker at a given time. A _hold_ keeps the markers of a key that is paused or at a limit, so that claims pass it by.
+ * A _claim_ is the transaction in which a worker takes due jobs, and a _run_ lasts from then until the job stops
+ * running. A concurrency key (a _key_ below), such as a customer's id, has its own queue and limits. The queue is
+ * divided into _lanes_, such as new and retried jobs, and a _level_ is one priority of one lane.
+ *
+ * A _ready marker_ tells claims to visit a level. A _wake entry_ becomes a marker at a given time. A _hold_ keeps the
+ * markers of a key that is paused or at a limit, so that claims pass it by.
  *
  * Invariant 3 prevents a job that no claim finds: a claim sees an empty queue, a producer commits a job and its marker,
  * and the claim then removes that marker.
@@ -17,7 +21,8 @@
  *    end of a run and with a change of the key's limits. Those two read the hold with a conflict, so one of the two
  *    sides always sees the other.
  * 4. A hold ends when a run ends, when its time has come, when the key's limits change, or when a claim finds that it
- *    was made under another definition's limits. Its markers then return, and the next claim decides again.
+ *    was made by a version of the application with other limits. Its markers then return, and the next claim decides
+ *    again.
  * 5. Every idle worker knows the time at which a hold ends, so none depends on the worker that has made the hold.
  */
 import * as Effect from "effect/Effect"
@@ -69,13 +74,15 @@ const StoredHold = Value.fields({
   reason: Schema.Literals(["maxRunning", "rateLimit", "paused"]),
   /** The time at which the hold ends by itself, or `NEVER`. */
   untilMillis: Schema.Int,
+  /** Whether the hold also ends as soon as one of the key's jobs stops running. */
   endsWithRun: Schema.Boolean,
+  /** A hash of the limits per key in the definition of the process that has made the hold. */
   limitsId: Schema.Int
 })
 
 export type Hold = Value.Of<typeof StoredHold>
 
-/** The end of a hold that waits only for a run. */
+/** The `untilMillis` of a hold that no time ends, because it waits for a running job to stop. */
 export const NEVER = Number.MAX_SAFE_INTEGER
 
 export const Holds = Table.make(JobType, [GROUP, "hold"], {
@@ -121,7 +128,7 @@ export const clearMarker = ({ tx }: JobScope, marker: Uint8Array): void => {
 export const setWakeEntry = ({ keys, tx }: JobScope, concurrencyKey: Tuple.Element, level: Level, millis: number) =>
   WakeEntries.of(keys).set(tx, [millis, concurrencyKey, ...levelColumns(level)], null)
 
-/** Lets claims find a job that has entered a queue. */
+/** Lets claims find a job that has entered a queue. A row has an `order` if its job was queued without a delay. */
 export const recordAdd = (jobScope: JobScope, row: StoredJobRow): void => {
   const { concurrencyKey, order, scheduledAt } = row
   if (concurrencyKey === undefined) return
@@ -195,7 +202,8 @@ export const hold = (
       endsWithRun: reason === "maxRunning" || before?.endsWithRun === true,
       limitsId
     }
-    // An add to a held key writes the marker again. Taking that away must not conflict with the ends of the key's runs.
+    // Adding a job to a held key writes its marker again. The unchanged hold is then not rewritten, because that would
+    // conflict with the transactions that end the key's runs.
     if (before !== undefined && isSameHold(before, after)) return
     if (before !== undefined) HoldEnds.of(keys).clear(tx, [limitsId, before.untilMillis, concurrencyKey])
     Holds.of(keys).set(tx, [concurrencyKey], after)
@@ -263,7 +271,8 @@ const consumeWakeEntries = Effect.fnUntraced(function*(jobScope: JobScope, dueMi
   const { due, nextMillis } = yield* readDue(jobScope, entries, entries.bounds(), ([millis]) => millis, dueMillis)
   for (const row of due) {
     entries.remove(jobScope.tx, row)
-    // Every idle worker knows the time of the entry, and so needs no notification.
+    // The columns are `[time, concurrency key, lane, -priority]`. Every idle worker knows the time of the entry, and so
+    // needs no notification.
     if (row.key !== undefined) setMarker(jobScope, row.key[1], toLevel(row.key[2], row.key[3]))
   }
   return nextMillis
@@ -279,6 +288,7 @@ const endDueHolds = Effect.fnUntraced(function*(jobScope: JobScope, maxForeign: 
     ends.range(tx, { end: own.begin, limit: maxForeign, snapshot: true }),
     ends.range(tx, { begin: own.end, limit: maxForeign, snapshot: true })
   ])
+  // The columns of these rows are `[limitsId, end time, concurrency key]`.
   const ended = [...due, ...others.flat()]
   for (const row of ended) ends.remove(tx, row)
   yield* allReads(ended.filter(Table.isIntact).map(({ key }) => resume(jobScope, key[2])))

@@ -27,7 +27,10 @@ import { hasEnded } from "./parents.ts"
 import { resumeAfterRun } from "./readyKeys.ts"
 import { JobChunks, salvageConcurrencyKey, type StoredJobRow } from "./row.ts"
 
-/** A job that `onExpired` keeps is retained for another period, which is at least this many milliseconds. */
+/**
+ * A type's `onExpired` hook can keep a job whose retention has ended. The job is then retained for another period,
+ * which is at least this many milliseconds.
+ */
 const MIN_EXTENSION_MILLIS = 1_000
 
 /** Removes a job in any state. If the job is running, its lease is revoked. */
@@ -44,8 +47,8 @@ export const removeJob = (jobScope: JobScope, id: Tuple.Element, row: StoredJobR
 }
 
 /**
- * Removes a job for a purge, if it exists. Its row may be damaged. No continuation is sent, and the `onEnded` hook does
- * not run, so the outbox of a durable action does not advance.
+ * Removes a job for a purge, if it exists. Its row may be damaged. No `onEnd` message is sent. The `onEnded` hook does
+ * not run either, because it would start the next side effect that the purged server has requested.
  */
 export const eraseJob = Effect.fnUntraced(function*({ keys, model, tx }: JobScope, id: Tuple.Element) {
   const jobScope = { keys, model: { ...model, onEnded: undefined }, tx }

@@ -3,6 +3,10 @@
  * derived. Decoding validates every field and returns `undefined` for a damaged row, so that a scan can skip that job.
  *
  * Small data is stored inline. Large data is stored in separate chunks, which are rewritten only when the data changes.
+ *
+ * A _run_ is all attempts at one piece of work, and a resubmit asks for another run. A job's _parents_ are the jobs
+ * that it waits for, and its _dependents_ wait for it. Its _continuation_ (`onEnd`) is a message that tells a server of
+ * its end.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -75,14 +79,17 @@ export interface StoredJobRow {
   readonly state: State
   /** The fencing token of the current lease. Only a running job has one. */
   readonly token: Uint8Array | undefined
-  /** The lane in which the job waits, or from which it was claimed. */
+  /** The part of the queue in which the job waits or last waited, such as that of new or of retried jobs. */
   readonly lane: Lane
   readonly priority: number
   readonly scheduledAt: number
   /** Orders the jobs that one transaction has queued. */
   readonly sequence: number
   readonly resubmit: ResubmitRequest | undefined
-  /** Number of attempts since the job was added, resubmitted or requeued. Released attempts are not counted. */
+  /**
+   * Number of attempts since the job was added, resubmitted or requeued. An attempt that a worker gives back, as at a
+   * shutdown, is not counted.
+   */
   readonly attempts: number
   /** The history of those attempts, if the job has its own retry schedule (`definition/failureHistory.ts`). */
   readonly failures: Uint8Array | undefined
@@ -92,7 +99,7 @@ export interface StoredJobRow {
   /** Incremented on every change of state or data. */
   readonly revision: number
   readonly error: string
-  /** The sort order of a job that was due immediately, or `undefined` for a scheduled job. */
+  /** The store version at which a job without a delay was queued, which sorts it. A scheduled job has none. */
   readonly order: Uint8Array | undefined
   /** The span in which the job was added. */
   readonly trace: TraceContext | undefined
@@ -109,7 +116,10 @@ export interface StoredJobRow {
   readonly parents: ParentSummary | undefined
   /** Identifies the job's dependents. It is `undefined` if the job has none. */
   readonly dependentsId: DependentsId | undefined
-  /** The tuid of the server that requested the job, if the job is a durable action. */
+  /**
+   * The tuid of the server that requested the job, if the job is a durable action: a side effect of that server's
+   * handler.
+   */
   readonly requester: Tuple.Tuple | undefined
   /** The recipient of the message that reports each end of the job. */
   readonly onEnd: ContinuationTarget | undefined
@@ -185,7 +195,8 @@ const OPTIONAL_FIELDS: {
     encode: ({ onEnd }) => onEnd && encodeTarget(onEnd),
     isValid: (value) => decodeTarget(value) !== undefined
   },
-  // It is last, so that the commit finds it at the end of the row (`commitOrder.ts`).
+  // `order` can be a placeholder that the commit replaces with its version. It must be last, because the commit looks
+  // for it at the end of the row (`commitOrder.ts`).
   order: {
     encode: ({ order }) => order,
     isValid: (value) => isBytes(value) && value.length === ORDER_BYTES && value.some((byte) => byte !== 0xff)
@@ -238,7 +249,7 @@ const isNumberOrNull = (value: unknown): boolean => value === null || isNumber(v
 const isResubmitRequest = (value: unknown): boolean =>
   Array.isArray(value) && value.length === 2 && isNumberOrNull(value[0]) && typeof value[1] === "string"
 
-/** Validators for the fixed fields of a row, in stored order. */
+/** Validators for the fixed fields of a row, in stored order. `FIELD` names the positions. */
 const FIELD_VALIDATORS: ReadonlyArray<(value: any) => boolean> = [
   (format) => format === FORMAT,
   (state) => isIntegerAtLeast(state, 0) && state < STATES.length,
@@ -366,8 +377,8 @@ export const JobChunks = Table.make(JobType, "chunk", {
 })
 
 /**
- * Returns the keys of a job's chunks. Reading and clearing them one by one needs no range, on which a caller-managed
- * transaction may not be able to depend.
+ * Returns the keys of a job's chunks. Reading and clearing them one by one avoids a key range, because a transaction
+ * that is part of the application's own SQL transaction may not be able to depend on a range.
  */
 export const chunkKeys = (keys: JobKeys, id: Tuple.Element, body: JobBody): ReadonlyArray<Uint8Array> => {
   if (isInline(body)) return []

@@ -111,8 +111,8 @@ export const write = ({ keys, tx }: JobScope, change: Partial<typeof DEFAULTS>):
 }
 
 /**
- * Stores the lease timeout with the versionstamp of the change, and notifies the lease owners. The rescuer compares
- * heartbeats with that versionstamp: an owner that has sent a later heartbeat knows the new timeout.
+ * Stores the lease timeout with the versionstamp of the change, and notifies the lease owners. The loop that expires
+ * leases compares heartbeats with that versionstamp: an owner that has sent a later heartbeat knows the new timeout.
  */
 export const setLeaseTimeout = jobOperation(Effect.fnUntraced(function*(jobScope, leaseTimeout: Duration.Input) {
   const { keys, model, tx } = jobScope

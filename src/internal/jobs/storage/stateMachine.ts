@@ -1,6 +1,6 @@
 /**
- * The state transitions of a job, which workers, the rescuer and the public operations share. Each runs within a
- * transaction. An operation that fails has written nothing, so the transaction can continue.
+ * The state transitions of a job, which workers, the public operations and the expiry of leases share. Each runs within
+ * a transaction. An operation that fails has written nothing, so the transaction can continue.
  *
  * `start` makes a pending job running, and `finish` makes it finished. `failAttempt` and `expire` make it pending again
  * or dead, and `release` makes it pending without counting the attempt.
@@ -8,6 +8,17 @@
  * In this module, a _run_ is all attempts at one piece of work. They share an `identity`, which the handler sees as
  * `idempotencyKey`. `resubmit` asks for another run. Where leases and limits are concerned, a run ends whenever the job
  * stops running, even if it will be retried.
+ *
+ * Three fields of the row give a pending job its place among those of its priority:
+ *
+ * - `lane` is the part of the queue in which it waits, such as `"new"` or `"retried"`. Lanes share a worker's capacity.
+ * - `order` is a version of the store, which sorts the jobs that were due at once. Without it, `scheduledAt` does.
+ * - `sequence` breaks ties among the jobs of one transaction.
+ *
+ * A job's _parents_ are the jobs in its `dependsOn`. With `failsWithParent`, a dead parent makes the job dead too. Its
+ * _continuation_ (`onEnd`) is a message that tells a server of its end. `propagateOutcome` sends that message and
+ * updates the jobs that depend on this one. `writeJobAndResumeKey` also unblocks the jobs with the same concurrency
+ * key, if they were waiting for this one to stop running.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -99,19 +110,22 @@ export const start = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, 
   return running
 }
 
-/** Writes a heartbeat, unless the job shares its lease record. Such a job has a worker, which renews the record. */
+/** Renews a job's lease. It does nothing if one stored lease covers several jobs, because their worker renews that. */
 export const renew = ({ keys, tx }: JobScope, id: Tuple.Element, { token }: StoredJobRow): void => {
   if (hasOwnLease(token)) leaseRecords(tx).renew(keys, ownLease(id), [id])
 }
 
-/** Returns whether a running job was resubmitted with data. No further attempt then has the current data. */
+/** Returns whether a running job was resubmitted with data. Its old data is then not retried. */
 const isSuperseded = (row: StoredJobRow): boolean => row.body.nextBytes !== -1
 
 /** Reads the data with which a running job was resubmitted, if there is any. */
 const readNextData = ({ keys, tx }: JobScope, id: Tuple.Element, row: StoredJobRow) =>
   isSuperseded(row) ? Effect.map(readData(tx, keys, id, row), ({ next }) => next) : Effect.undefined
 
-/** Adds to `data` the stored fields that only a newer schema knows, unless they change its value or do not fit. */
+/**
+ * Adds to `data` the stored fields that only a newer schema knows, so that an old process does not drop them. Returns
+ * `data` unchanged if the merged value would decode differently or be too large.
+ */
 const withUnknownFields = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, data: Uint8Array) => {
   const shape = getSchemaShape(jobScope.model.schema as Schema.Codec<any, any>)
   if (shape() === undefined) return Effect.succeed(data)
@@ -173,6 +187,7 @@ const finishWith = (
   error = ""
 ): Effect.Effect<void> => {
   const { model, tx } = jobScope
+  // The handler's value replaces the job's data. With a `resultCodec`, it goes only into the continuation.
   const data = model.resultCodec === undefined ? returned : undefined
   const result = model.resultCodec === undefined ? undefined : returned
   if (row.resubmit !== undefined) {
@@ -199,8 +214,8 @@ const finishWith = (
 }
 
 /**
- * Returns the lane of a job that was released or has lost its lease. A workflow's execution may have begun by then, so
- * it does not wait among the new ones again.
+ * Returns the lane of a job that was released or has lost its lease. The job of a workflow (`isResumable`) may have
+ * done part of its work by then, so it moves from `"new"` to `"woken"`, the lane of workflows that continue.
  */
 const laneAfterInterruption = ({ model }: JobScope, { lane }: StoredJobRow): Lane =>
   model.isResumable && lane === "new" ? "woken" : lane
@@ -227,7 +242,7 @@ export const failAttempt = Effect.fnUntraced(function*(
   const failed = { ...row, error, failures, expiredLeases: isLeaseExpired ? row.expiredLeases + 1 : 0 }
   let after: StoredJobRow
   if (isSuperseded(row) || (retryAt === undefined && row.resubmit !== undefined)) {
-    // The expiries still count, so that resubmits do not keep a poison job from being isolated.
+    // Lease expiries in a row reveal a job that crashes its process, so a resubmit must not reset their count.
     after = { ...yield* resubmittedRow(jobScope, id, row), expiredLeases: failed.expiredLeases }
   } else if (retryAt !== undefined && isLeaseExpired) {
     // The job keeps its position in the queue.
@@ -253,7 +268,10 @@ export const failWithRetry = (scope: JobScope, id: Tuple.Element, row: StoredJob
 const MIN_UNDECODABLE_DELAY_MILLIS = 1_000
 export const MAX_UNDECODABLE_DELAY_MILLIS = 30_000
 
-/** Returns the next delay of a job that has been undecodable for `waitedMillis`. It ends with the grace period. */
+/**
+ * Returns the next delay of a job that has been undecodable for `waitedMillis`. The delay never extends beyond
+ * `undecodableGrace`.
+ */
 export const undecodableDelayMillis = (model: JobScope["model"], waitedMillis: number): number =>
   Math.min(
     MAX_UNDECODABLE_DELAY_MILLIS,
@@ -295,8 +313,9 @@ export const release = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow
 }
 
 /**
- * Revokes an expired lease and fails the attempt. The next attempt has no delay. The job is dead if it has reached `maxAttempts`, or if
- * its schedule refuses an expiry beyond the tolerated ones.
+ * Revokes an expired lease and fails the attempt. The next attempt has no delay. The job is dead if it has reached
+ * `maxAttempts`, or if its retry schedule has ended and more than `TOLERATED_EXPIRIES` of its leases have expired in a
+ * row.
  */
 export const expire = Effect.fnUntraced(function*(jobScope: JobScope, id: Tuple.Element, row: StoredJobRow) {
   const { keys, model, tx } = jobScope
@@ -328,11 +347,14 @@ interface ResubmitOptions {
   readonly data?: Uint8Array | undefined
   /** Replaces the job's continuation. */
   readonly onEnd?: ContinuationTarget | undefined
-  /** The identity of the run, if that is new work. By default it derives from the cause of the transaction's writes. */
+  /** The identity to use if the resubmit makes a new run. The default comes from `identifyJob`. */
   readonly identity?: string | undefined
 }
 
-/** Returns the identity of a job that the transaction adds or resubmits, with `data` if that is new. */
+/**
+ * Returns the identity of a job that the transaction adds or resubmits, with `data` if that is new. It derives from
+ * what has caused the transaction, such as a message, so handling that message again gives the same identity.
+ */
 export const identifyJob = ({ model, tx }: JobScope, id: Tuple.Element, data: Uint8Array | undefined): string =>
   nextIdentity(tx, {
     subject: ["job", model.type, id],
@@ -359,12 +381,13 @@ const isSameData = ({ model }: JobScope, id: Tuple.Element, a: Uint8Array, b: Ui
 const hasFailed = (row: StoredJobRow): boolean => row.attempts > 0 || row.undecodableSince !== undefined
 
 /**
- * Requests another run. A running job runs again after its current run, or with `data` after its current attempt. Any other job
- * runs immediately or at its scheduled time. If it fails with a parent that is dead, it becomes dead again, but not before that time: a
- * continuation that resubmits the job with a delay would otherwise loop without one.
+ * Requests another run. A running job runs again after its current run, or with `data` after its current attempt. Any
+ * other job runs immediately or at its scheduled time. If it has `failsWithParent` and a parent is dead, it becomes
+ * dead again, but not before that time: a continuation that resubmits the job with a delay would otherwise loop without
+ * one.
  *
- * A run that only moves to another time keeps its identity, and so does a dead job that gets no data. One of their attempts
- * may have had its effect.
+ * A run that only moves to another time keeps its identity, and so does a dead job that gets no data. An earlier
+ * attempt may already have charged a card, for example, so the idempotency key must not change.
  */
 export const resubmit = Effect.fnUntraced(function*(
   jobScope: JobScope,
@@ -451,7 +474,10 @@ export const recheckParents = Effect.fnUntraced(function*(jobScope: JobScope, id
   return parents.remaining === 0 ? after : undefined
 })
 
-/** Returns an ended job to pending. Returns `false`, and writes nothing, if it fails with a parent that is still dead. */
+/**
+ * Returns an ended job to pending. Returns `false`, and writes nothing, if it has `failsWithParent` and a parent is
+ * still dead.
+ */
 export const requeue = Effect.fnUntraced(function*(jobScope: JobScope, id: Tuple.Element, row: StoredJobRow) {
   if ((yield* findParentFailure(jobScope, id, row)) !== undefined) return false
   yield* resubmit(jobScope, id, row)

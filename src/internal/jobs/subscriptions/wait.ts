@@ -62,7 +62,7 @@ const hasUndeliveredChange = (
 
 /**
  * Returns whether the job seems to have ended in a state other than the requested one. It must then be read again,
- * because it may have been resubmitted since its feed's last load.
+ * because it may have been resubmitted since the subscriber last received its state.
  */
 const needsRefresh = (subscriber: JobSubscriber, state: State | "removed" | undefined): boolean =>
   state !== undefined && subscriber.latest.value.state !== state && hasUndeliveredChange(subscriber, state)

@@ -20,7 +20,7 @@ import { monotonicMillis } from "../../base/time/clock.ts"
 import { EXACT_RESOLUTION, setSharedTimeout } from "../../base/time/sharedTimers.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 
-/** Maximum delay in milliseconds. A standby that has just waited can wait longer. */
+/** Maximum delay in milliseconds. A standby's consecutive delays can exceed it (see `remainingMillis`). */
 const MAX_DELAY_MILLIS = 250
 
 /** The end of a standby's delay is rounded down to a multiple of this. */
@@ -30,6 +30,7 @@ const STANDBY_RESOLUTION_MILLIS = 200
 const IDLE_LOSS_FACTOR = 5
 
 export class ClaimBackoff {
+  /** This process's offset of the times at which the delays of standbys end (invariant 3). */
   readonly #phaseMillis: number
   #delayMillis = 0
   /** The monotonic time at which the current delay ends, if one has started. */

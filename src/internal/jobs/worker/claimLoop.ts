@@ -9,6 +9,9 @@
  * - `leases.ts` renews the leases, and reports those that are lost.
  * - `completer.ts` collects the outcomes, and writes them.
  *
+ * A _completion_ is a job's outcome that is yet to be written. A _slot_ is the claimant's room for one job. A _scan_ is
+ * a claim's pass over the queues of due jobs, of which each concurrency key has one.
+ *
  * Owner: the claimant, in whose scope the loop and its heartbeats live.
  *
  * 1. A job has a renewed lease from its claim until its completion commits, or until the claimant removes it.
@@ -78,6 +81,7 @@ export interface Claimant extends LeaseCallbacks {
   readonly runtime: JobTypeRuntime
   readonly model: JobTypeModel
   readonly clock: Clock.Clock
+  /** Keeps jobs that may crash the process apart from others. To do so, it can _hold back_ due jobs from a claim. */
   readonly isolator?: PoisonIsolator
   /** Whether anybody waits for jobs. Otherwise, pending jobs are not unfinished work of this process. */
   readonly wantsJobs: () => boolean
@@ -94,7 +98,8 @@ export interface Claimant extends LeaseCallbacks {
 /**
  * Returns whether a claim that has conflicted tries again at once, instead of backing off. It does if there is a
  * backlog, from which it can take other jobs. It also does if it has marked a concurrency key as empty or at its limit,
- * because the conflict may then have been with a producer or the end of a run, and not with another claim.
+ * because the conflict may then have been with a producer or the end of a run, and not with another claim. `lost` is
+ * the attempt that has conflicted, and its `removals` and `hasHeld` report those two marks.
  */
 const isWorthRetrying = (claim: ClaimResult, lost: ClaimAttempt): boolean => {
   if (lost.conflicts === 0 && (lost.removals > 0 || lost.hasHeld)) return true
@@ -113,7 +118,7 @@ export class ClaimLoop {
   /** Opens when the loop has local work, such as an outcome to write or a free slot. */
   readonly #wakeup = Latch.makeUnsafe(false)
   readonly #iteration = new WaitGroup()
-  /** Set from a scan that has claimed all that it may until the next transaction. */
+  /** What to wait for after a scan that has claimed all that it may. The next transaction clears it. */
   #lastScan: ScanEnd | undefined
   #isDrained = false
 
@@ -137,7 +142,8 @@ export class ClaimLoop {
     yield* startMaintenance(runtime)
     yield* this.#addIdleCheck()
     const loop = backgroundLoop(this.leases.retryOptions("completing or claiming jobs"), step)
-    // The gate is closed until it has read whether the tenant is paused. A job claimed before would only be released.
+    // The gate stops the work of a paused tenant, and starts closed until it has read whether there is a pause. A job
+    // that was claimed before then would only be released again.
     yield* forkScopedClean(Effect.interruptible(runtime.tenant.gate.whenOpen(loop)))
     yield* forkScopedClean(this.leases.heartbeatLoop)
   }
@@ -199,7 +205,8 @@ export class ClaimLoop {
     }
 
     const request = typeof plan === "string" ? undefined : plan
-    // The lease records that these completions leave without jobs are deleted in the same transaction.
+    // Several jobs can share one stored lease record. The records that have no job left after these completions are
+    // deleted in the same transaction.
     const spent = this.leases.findSpent(completions.map(({ leased }) => leased))
     this.#lastScan = undefined
     const exit = yield* Effect.exit(this.#transact(completions, spent, request))
@@ -294,6 +301,8 @@ export class ClaimLoop {
     const dueCheck = dueOfWorker(runtime, idleCheck, () => {
       if (!wantsJobs()) return Infinity
       const millis = lastScan()?.nextDueAt ?? NOW
+      // A job that a handler has left to another version of the application is tried here once more after a short
+      // delay. `NOW` makes `runUntilIdle` wait for that.
       return millis > awaitsDeclinedUntil(model) ? millis : NOW
     })
     return addIdleCheck(runtime.tenant, idleCheck, (run) => {

@@ -1,6 +1,7 @@
 /**
  * Turns the exit of a job's handler into an outcome (finish, fail or release), and writes the outcomes of many jobs in
- * one transaction of the worker. A _completion_ is a job with an outcome that is yet to be written.
+ * one transaction of the worker. A _release_ returns the job to the queue without counting an attempt. A _completion_
+ * is a job with an outcome that is yet to be written.
  *
  * Sharing a transaction must not let one job harm the others. If the store refuses one job's result, the whole batch
  * fails. Repeating that batch would never complete any of its jobs, so it is halved until that job is alone.
@@ -50,7 +51,8 @@ export interface Completion {
 
 /** Estimates the number of bytes that completing a job writes: its id, its error, and its final or rewritten data. */
 const estimateCompletionBytes = ({ leased, outcome }: Completion): number => {
-  // Final data keeps the unknown fields of the stored data, which is therefore read, and can be written again.
+  // The handler's result is merged with the stored fields that only a newer schema knows, so the stored data counts
+  // too.
   const dataBytes = outcome._tag === "Finish" && outcome.data ? outcome.data.length + leased.dataBytes : 0
   const messageLength = "message" in outcome ? outcome.message.length : 0
   return estimateIdBytes(leased) + Math.max(leased.rewriteBytes, dataBytes) + messageLength
@@ -84,8 +86,9 @@ export class UnstorableResult {
 }
 
 /**
- * Ends a job whose result cannot be stored. Another attempt would repeat the side effects of a handler that has succeeded, and so would
- * whatever revives dead jobs. The job is therefore finished, unless it is a durable action whose server expects the result.
+ * Ends a job whose result cannot be stored. Another attempt would repeat the side effects of a handler that has
+ * succeeded, and so would whatever revives dead jobs. The job is therefore finished, unless a server has requested it
+ * and expects the result (`resultCodec`).
  */
 const withoutResult = (model: JobTypeModel, problem: unknown): HandlerOutcome => {
   const error = `the handler has succeeded, but its result cannot be stored: ${String(sanitizeThrown(problem))}`
@@ -94,7 +97,10 @@ const withoutResult = (model: JobTypeModel, problem: unknown): HandlerOutcome =>
     : { _tag: "Fail", failure: new PermanentFailure({ cause: error }), message: error }
 }
 
-/** Returns the error that decides on the retry. A cause can have several, such as those of concurrent requests. */
+/**
+ * Returns the error that decides on the retry. A cause can have several, such as those of concurrent requests. A
+ * `PermanentFailure` or `RetryAfter` wins, and then an error that is due to a rolling deploy.
+ */
 const decisiveError = (cause: Cause.Cause<unknown>): unknown => {
   const errors = cause.reasons.map((reason) => Cause.squash(Cause.fromReasons([reason])))
   return findRetryError(cause) ?? errors.find(findRolloutError) ?? Cause.squash(cause)
@@ -205,7 +211,10 @@ const completeJob = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, o
   return failAttempt(jobScope, id, row, { error: outcome.message, retryAt })
 }
 
-/** Returns the keys that the completion of a job usually reads. */
+/**
+ * Returns the store keys that a completion usually reads: the job's row, its lease, and the row in `Holds` that says
+ * whether other jobs with its concurrency key are waiting for it to stop.
+ */
 const keysOfCompletion = ({ keys }: JobScope, { leased }: Completion): ReadonlyArray<Uint8Array> => {
   const { concurrencyKey, job, token } = leased
   const jobKeys = leasedKeys(keys, job.id, token)
@@ -215,9 +224,9 @@ const keysOfCompletion = ({ keys }: JobScope, { leased }: Completion): ReadonlyA
 /**
  * Writes the outcome of each completion. It skips and returns those whose lease was lost.
  *
- * The end of a job can read further keys, such as the next action of an outbox. To save a round trip per job, a
- * _look-ahead_ then runs the remaining completions only to fetch their keys. It leaves out failed jobs, whose retry
- * schedule is application code.
+ * The end of a job can read further keys, for example to start the next side effect that the same server has requested.
+ * To save a round trip per job, a _look-ahead_ then runs the remaining completions only to fetch their keys. It leaves
+ * out failed jobs, whose retry schedule is application code.
  */
 export const completeJobs = Effect.fnUntraced(function*(
   jobScope: JobScope,

@@ -5,10 +5,13 @@
  * It also keeps a handler from starting too late: a claimed job waits for the CPU, its lease expires, and another
  * process claims it. The lease's age is therefore checked again just before the handler starts.
  *
+ * To _release_ a job is to return it to the queue without counting an attempt. To _abandon_ it is to release it without
+ * waiting for its handler.
+ *
  * Owner: one pool per worker. Handlers run in detached fibers, so an uninterruptible one cannot block a shutdown.
  *
- * 1. At most `capacity.jobs()` handlers run, in time slices (`base/scheduling/handlerScheduler.ts`). The other jobs are
- *    prefetched: they wait in claim order.
+ * 1. At most `capacity.jobs()` handlers run, in time slices, which share the CPU with the process's other work
+ *    (`base/scheduling/handlerScheduler.ts`). The other jobs are prefetched: they wait in claim order.
  * 2. Each job leaves the pool exactly once, through `onDone`: when its handler ends, or when it is abandoned.
  * 3. A handler whose lease is lost is interrupted, and frees its place at once, however long it takes to end.
  */
@@ -62,7 +65,7 @@ export type RunHandler<E> = (
 export interface WorkerCapacity {
   readonly jobs: () => number
   readonly isBatched: boolean
-  /** Whether jobs can skip the queue (`eagerStart.ts`). */
+  /** Whether the transaction that adds a job may lease it to this worker at once (`eagerStart.ts`). */
   readonly startsEagerly?: boolean
 }
 
@@ -92,7 +95,9 @@ export class HandlerPool<E> {
   readonly prefetch: PrefetchController
   /** Opens when shutdown starts. No handler starts after that. */
   readonly stopping = Latch.makeUnsafe(false)
-  /** Counts the jobs that are running or prefetched. */
+  /**
+   * Counts the running and prefetched jobs by lane: the part of the queue that they came from, such as new or retried.
+   */
   readonly laneSlots = { ...NO_SLOTS }
   /** The number of jobs in the pool that were claimed although another concurrency key had fewer running jobs. */
   roundRobinSlots = 0
@@ -102,6 +107,7 @@ export class HandlerPool<E> {
   readonly #owner: PoolOwner
   readonly #clock: Clock.Clock
   readonly #metrics: JobMetrics
+  /** The handlers' services for each work class, which decides their share of the CPU. */
   readonly #contexts: Record<SharedClass, Context.Context<never>>
   /** A job can have two runs at once: a handler can complete its own job, and keep running while it is claimed again. */
   #latestRunById = new Map<string, LeasedJob>()
@@ -161,7 +167,7 @@ export class HandlerPool<E> {
   /** Starts as many jobs as there is room for. During a shutdown, releases them instead. */
   start(): void {
     if (this.stopping.isOpen()) return this.releasePrefetched()
-    // Within a priority, the order of the claims stays, which has shared the slots among the keys.
+    // The sort is stable, so within a priority it keeps the claims' order, which is fair to the concurrency keys.
     this.#prefetched.sort((a, b) => b.job.priority - a.job.priority)
     this.#startHandlers()
   }
@@ -232,6 +238,7 @@ export class HandlerPool<E> {
       leased.interruptReason ??= this.stopping.isOpen() ? "shutdown" : "unrenewed"
       return Effect.interrupt
     }
+    // The tenant has stopped work, as when an operator has paused it. This defect releases the job.
     if (!runtime.tenant.gate.isOpen) return Effect.die(NOT_STARTED)
     leased.startedAtMillis = now
     const waited = Math.max(0, this.#clock.currentTimeMillisUnsafe() - leased.job.scheduledAt.epochMilliseconds)
@@ -256,7 +263,8 @@ export class HandlerPool<E> {
     }
     // A request that the handler has given up, as after a timeout, must not run on beside the next attempt.
     if (Exit.isFailure(exit)) leased.interruptController?.abort(new Error("the job's attempt has failed"))
-    // The job was abandoned, but a batch handler frees its capacity only now.
+    // A job that is already done was abandoned, but a batch handler frees its capacity only now. A handler that returns
+    // `COMPLETED` has stored its own outcome.
     if (leased.isDone) this.#owner.wake()
     else if (Exit.isSuccess(exit) && exit.value === COMPLETED) this.#leave(leased, undefined)
     else this.#leave(leased, toHandlerOutcome(model, leased, exit, this.stopping.isOpen(), runtime.tenant.gate))

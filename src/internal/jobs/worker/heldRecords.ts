@@ -1,6 +1,8 @@
 /**
  * Renews and deletes the lease records that a worker holds. A _lease record_ is a row with one heartbeat for one job,
- * or for several jobs of a claim (`storage/leaseRecords.ts`). If the heartbeat stops, the rescuer expires their leases.
+ * or for several jobs of a claim (`storage/leaseRecords.ts`). If the heartbeat stops, a background loop, the _rescuer_,
+ * expires their leases. A _run_ lasts from a job's claim until it stops running, and is identified by the `token` in
+ * the job's row.
  *
  * Both operations decide from the rows of the jobs, and not from what the worker remembers. Suppose that the worker
  * finishes a job, and the store loses that commit in a failover. The job is running again, and if the worker dropped it
@@ -55,7 +57,10 @@ export const keysOfRecord = (
  */
 const readRow = ({ keys, tx }: JobScope, id: Tuple.Element) => JobRows.of(keys).read(tx, [id], "snapshot")
 
-/** Returns the jobs among `jobIds` whose run the record still stands for. The token of a damaged row is not known. */
+/**
+ * Returns the jobs among `jobIds` whose run the record still stands for. A job with a damaged row is included, without
+ * a token.
+ */
 const findUnended = Effect.fnUntraced(function*(jobScope: JobScope, name: LeaseName, jobIds: Tuple.Tuple) {
   const unended: Array<{ readonly id: Tuple.Element; readonly token: Uint8Array | undefined }> = []
   for (const id of jobIds) {

@@ -1,6 +1,8 @@
 /**
  * Implements `layerWorker` and `layerBatchWorker`. They validate the options, give the application's handler its
  * context, span and log annotations, and run a worker (`worker.ts`) for as long as the layer lives.
+ *
+ * In a _dry run_, the layers are built only to learn what the application defines, so no worker starts.
  */
 import * as Cause from "effect/Cause"
 import type * as Duration from "effect/Duration"
@@ -118,6 +120,8 @@ export const startWorker = Effect.fnUntraced(function*<E, R>(
   makeRun: (stopping: Effect.Effect<void>) => (job: Job<any>, signals: HandlerSignals) => Effect.Effect<unknown, E, R>
 ) {
   const jobType = formatElement(model.type)
+  // The manifest is a row that tells admin tools which fields of the data are secret. `storeRole` records in the same
+  // transaction that this process is a worker of the type.
   const writeManifest = (storeRole: Effect.Effect<void, never, Transaction>) =>
     Effect.catchCauseIf(
       transact(runtime.tenant, Effect.andThen(writeJobManifest(model), storeRole)),
@@ -155,8 +159,9 @@ export const startWorker = Effect.fnUntraced(function*<E, R>(
 }, (effect, runtime) => withTenantScope(runtime.tenant, effect))
 
 /**
- * Makes the workflow executions that `run` starts derive their identities from `jobs`, so that another attempt of the
- * same jobs derives the same ones. The order of `jobs` does not matter.
+ * Makes the workflows that `run` starts derive their identities, the source of their idempotency keys, from `jobs`.
+ * Another attempt of the same jobs then derives the same ones. `getEarlierEnds` counts how often a job has died and was
+ * requeued. The order of `jobs` does not matter.
  */
 const causedBy = <A, E, R>(jobs: ReadonlyArray<Job<unknown>>, run: Effect.Effect<A, E, R>): Effect.Effect<A, E, R> => {
   const source = jobs.length === 1
@@ -168,7 +173,10 @@ const causedBy = <A, E, R>(jobs: ReadonlyArray<Job<unknown>>, run: Effect.Effect
   return Effect.provideService(run, SideEffectIdentities, source)
 }
 
-/** Calls a handler in a scope of its own. One that returns no effect, such as a promise, may have done its work already. */
+/**
+ * Calls a handler in a scope of its own. One that returns no effect, such as a promise, may have done its work already,
+ * so its job is not retried.
+ */
 const callHandler = <A, E, R>(call: () => Effect.Effect<A, E, R>) =>
   Effect.scoped(suspendUserEffect(call, (cause) => new PermanentFailure({ cause })))
 
@@ -229,6 +237,7 @@ export const layerBatchWorker = <A, E, R>(
     if (yield* RegisteredWorkers.addIfDryRun(runtime.tenant, model.type, model)) return
     let stopping: Effect.Effect<void> = Effect.never
     const run = (jobs: ReadonlyArray<Job<A>>) => {
+      // The tenant has stopped work, as in a pause. This defect returns the jobs to the queue without using an attempt.
       if (!runtime.tenant.gate.isOpen) return Effect.die(NOT_STARTED)
       // The batch inherits the log annotations of its first job, so override `job`.
       const job = formatElement(jobs[0]!.id) + (jobs.length === 1 ? "" : ` and ${jobs.length - 1} more`)

@@ -5,13 +5,16 @@
  * process takes the job over while the handler still runs here. A separate loop therefore expires leases by the local
  * clock.
  *
+ * A _claim_ is the transaction that takes due jobs and their leases. The _claimant_ is the component that runs them: a
+ * worker, or the consumer of a persisted queue.
+ *
  * Owner: one manager per claim loop. Its loops live in the claimant's scope. The claimant adds and removes jobs, and is
  * called back when a lease is lost.
  *
  * 1. A lease's age is measured in monotonic time from the start of the transaction that claimed the job or last renewed
  *    it. Once the age exceeds the timeout, the lease is lost regardless of the stored state. Other jobs' leases are not
- *    affected. After a stall of the process, a heartbeat first gets one interval to renew the leases that nobody has
- *    revoked.
+ *    affected. After a stall of the process, such as a blocked event loop, no lease expires for one heartbeat interval.
+ *    This _grace_ lets a heartbeat renew the leases that nobody has revoked.
  * 2. When the age of the oldest lease reaches a third of the timeout, one heartbeat renews all leases. Their renewal
  *    times therefore do not drift apart on a slow store. After a handler has ended, its job's lease is renewed until
  *    the completion commits, so that a slow commit does not make the job run again. Such a job is never reported as
@@ -20,7 +23,8 @@
  * 3. The heartbeat and expiry timers are woken when the timeout is shortened, and when a job is added whose lease is
  *    older than all others, as happens after a slow claim.
  * 4. Heartbeats are written to _lease records_, rows that each stand for one or more jobs of a claim. A record is
- *    renewed for the jobs that the worker holds, and for no others (`heldRecords.ts`). One without jobs is _spent_.
+ *    renewed for the jobs that the worker holds, and for no others (`heldRecords.ts`). A shared record whose jobs have
+ *    all left the worker is _spent_, and waits to be deleted.
  */
 import * as Arr from "effect/Array"
 import * as Effect from "effect/Effect"
@@ -72,10 +76,12 @@ export type LeaseLoss = "lost" | "unrenewed"
 /** A job that a worker has claimed. */
 export interface LeasedJob {
   readonly job: Job<any>
+  /** The fencing token. The lease is valid only while the job's stored row has the same token. */
   readonly token: Uint8Array
+  /** The part of the queue from which the job was claimed, such as that of new or of retried jobs. */
   readonly lane: Lane
   readonly concurrencyKey: Tuple.Element | undefined
-  /** Whether the job has got its slot by round-robin (`claim/selection.ts`). */
+  /** Whether the job was claimed although another concurrency key had fewer running jobs (`claim/selection.ts`). */
   readonly isRoundRobin: boolean
   readonly addedAt: number
   /** The span in which the job was added. */
@@ -153,7 +159,7 @@ interface LeaseTimer {
  */
 const estimateRewriteBytes = ({ body, failures, onEnd }: StoredJobRow): number =>
   (body.bytes?.length ?? Math.max(0, body.nextBytes)) + (failures?.length ?? 0) +
-  // A continuation contains the data, and its keys contain the tuid.
+  // The `onEnd` message contains the job's data, and is stored under keys that contain its recipient's tuid.
   (onEnd === undefined ? 0 : body.dataBytes + ID_WRITES_PER_JOB * Tuple.pack(onEnd.tuid).length)
 
 export const estimateIdBytes = ({ job }: LeasedJob): number => ID_WRITES_PER_JOB * Tuple.pack([job.id]).length
@@ -336,7 +342,7 @@ export class LeaseManager {
     return backgroundLoop(this.retryOptions("expiring leases"), Effect.andThen(this.#busy.await, step))
   }
 
-  /** The loop that checks all leases whenever the "revoked" watch key changes. */
+  /** The loop that checks all leases whenever any process signals that it has revoked a lease of this job type. */
   get revocationLoop(): Effect.Effect<never> {
     const check = Effect.tap(
       Effect.suspend(() => transact(this.#runtime.tenant, withAttempt(this.#runtime.revokedWatch.beginRead()))),

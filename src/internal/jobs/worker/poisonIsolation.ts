@@ -4,7 +4,9 @@
  * so on until all have used up their attempts.
  *
  * Jobs whose leases keep expiring are therefore _suspects_. They run in groups that shrink with each further crash,
- * until each runs alone. A claim asks `admit` for every job that it wants to start.
+ * until each runs alone. A _scan_, a worker's pass over the due jobs, asks `admit` for every job that it wants to
+ * claim. A job that is refused is _held back_: it stays in the queue. A worker has one _slot_ for each job that it can
+ * run at a time.
  *
  * Owner: one isolator per worker. The isolators of a tenant layer see each other's jobs, including those being claimed.
  *
@@ -13,7 +15,7 @@
  *    alone. A job with few attempts left skips stages, so that a final attempt after an expiry always runs alone.
  * 2. Groups hold back only other suspects of their worker. A suspect that runs alone holds back all jobs of its worker,
  *    among which more poison is likely, and the exposed jobs of other workers: those whose last lease has expired or
- *    that have reached `maxAttempts`. Its crash therefore makes no other job dead.
+ *    that are on their last attempt. Its crash therefore makes no other job dead.
  * 3. Before a suspect runs alone, the jobs that it would hold back _drain_: the running ones end, and no more start.
  *    One worker at a time may ask for that.
  * 4. Handlers can be slow, or wait for a job that is held back. A drain therefore ends after one lease timeout. A
@@ -54,6 +56,7 @@ export const stageOf = (model: JobTypeModel, { attempts, expiredLeases }: Stored
   if (expiredLeases === 0) return attemptsLeft > 1 ? "free" : "exposed"
   if (attemptsLeft <= 1) return "alone"
   if (expiredLeases === 1) return "exposed"
+  // The number of further expiries after which the job must run alone.
   const groupStages = Math.min(TOLERATED_EXPIRIES, (model.maxExpiredLeases ?? Infinity) - 1) - expiredLeases
   if (groupStages <= 0) return "alone"
   return groupStages === 1 || attemptsLeft === 2 ? "smallGroup" : "largeGroup"

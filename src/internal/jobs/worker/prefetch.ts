@@ -1,7 +1,8 @@
 /**
- * Decides how many jobs a worker prefetches and how long they may wait for a handler. Refilling a slot takes up to two
- * commits: the one in progress when its handler ends, and the next. When handlers are faster than that, prefetching
- * keeps them from idling. Otherwise it only withholds jobs from other processes.
+ * Decides how many jobs a worker prefetches and how long they may wait for a handler. To _prefetch_ is to claim a job
+ * before a handler is free. A _refill_, getting the next job for a free handler, takes up to two commits: the one in
+ * progress when its handler ends, and the next. When handlers are faster than that, prefetching keeps them from idling.
+ * Otherwise it only withholds jobs from other processes.
  *
  * Owner: one controller per worker.
  *

@@ -55,7 +55,8 @@ export const sampleQueue = (
       runtime.tenant.backend,
       Bytes.toLatin1(runtime.tenant.prefix) + elementToMapKey(model.type)
     ] as const
-    // The job of a sleeping execution is pending, so only the age shows whether a workflow has a backlog.
+    // A workflow (`isResumable`) has a pending job even while it only sleeps, so only the age shows whether a workflow
+    // has a backlog.
     const hasLength = model.isResumable !== true
     const gauges = hasLength ? [pendingGauge, ageGauge] : [ageGauge]
     const reset = Effect.sync(() => gauges.forEach((gauge) => gauge.set(source, labels, 0)))

@@ -1,19 +1,20 @@
 /**
  * The worker of a job type. It runs a handler for each job that its loop (`claimLoop.ts`) claims, and shuts down
- * gracefully. It also tells the loop how many _slots_ are free: a slot is the room for one job, running or prefetched.
- * Each policy has its own module:
+ * gracefully. It also tells the loop how many _slots_ are free: a slot is the room for one job, running or _prefetched_
+ * (claimed ahead, and waiting for a handler). Each policy has its own module:
  *
  * - `handlerPool.ts` runs the handlers, and `prefetch.ts` decides how many jobs wait for one.
  * - `poisonIsolation.ts` holds back the jobs that may have crashed a process.
  *
  * Owner: one worker per layer. Its loops live in the layer's scope.
  *
- * 1. A job has a slot from its claim until its completion commits, or until the lease is lost.
+ * 1. A job has a slot from its claim until its outcome is committed, or until the lease is lost.
  * 2. Shutdown waits for every transaction that can lease a job to this worker. The worker therefore loses track of a
  *    job only if the store is unresponsive, and that job's lease then expires.
  * 3. Neither a shutdown nor a failure of the store counts as an attempt of a job.
- * 4. A new job can skip the queue (`eagerStart.ts`), but only while the latest scan has left no due job behind. A
- *    queued job that finds no free slot ends that state, so eager starts cannot starve it.
+ * 4. In an _eager start_, the transaction that adds a job also leases it to this worker (`eagerStart.ts`). The job
+ *    skips the queue, so this is allowed only while the latest claim has left no due job behind. A queued job that
+ *    finds no free slot ends that state, so eager starts cannot starve it.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
@@ -124,9 +125,11 @@ export class Worker<E> {
   /** Returns what keeps an iteration that completes `completing` jobs from claiming others. */
   #findObstacle(completing: number): Obstacle | undefined {
     if (this.#handlers.stopping.isOpen()) return "stopping"
-    // Even a claim of no jobs learns of a pause, after which the prefetched jobs must not start.
+    // Even a claim of no jobs learns that an operator has paused the job type, after which the prefetched jobs must not
+    // start.
     const checksPause = completing > 0 && this.#handlers.hasPrefetched
-    // With `hasDueMarkers`, a claim still has to mark the concurrency keys whose delayed jobs have become due.
+    // Claims look only at the concurrency keys that are marked as having due jobs. `hasDueMarkers` means that more keys
+    // have become due than the last claim could mark, so the next must continue even without a free slot.
     const needsNoSlot = checksPause || this.#setup.runtime.claims.hasDueMarkers
     if (this.#countFreeSlots(completing) === 0 && !needsNoSlot) return "full"
     if (this.#handlers.isShortOfCpu) return "shortOfCpu"
@@ -141,7 +144,8 @@ export class Worker<E> {
       prefetched: Math.min(limit, this.#handlers.prefetch.count),
       maxScheduledTime: undefined,
       roundRobinSlots: Math.ceil(ROUND_ROBIN_SHARE * capacity.jobs()) - this.#handlers.roundRobinSlots,
-      // A workflow's run ends its job in its own transaction. Deleting a shared lease record would take a second one.
+      // Jobs can share one stored lease, except those of a workflow (`isResumable`). It ends its job in its own
+      // transaction, and deleting a shared lease would take a second one.
       sharesLeases: model.isResumable !== true,
       slots: this.#handlers.laneSlots,
       isolator: this.#isolator,
@@ -201,6 +205,7 @@ export class Worker<E> {
   }
 
   get canStartEagerly(): boolean {
+    // The gate is closed while the tenant has stopped work, as when an operator has paused it.
     if (!this.#setup.runtime.tenant.gate.isOpen) return false
     if (!this.#maySkipQueue || this.#handlers.stopping.isOpen() || this.#isolator.isIsolating) return false
     return this.#usedSlots < this.#setup.capacity.jobs() && !this.#handlers.isShortOfCpu
@@ -211,7 +216,10 @@ export class Worker<E> {
     return this.canStartEagerly && !this.#mayBeLimited
   }
 
-  /** Reserves a slot until an attempt ends. Returns a function that runs the job that the attempt has leased. */
+  /**
+   * Reserves a slot for an eager start, until the transaction attempt ends. Returns a function that runs the job that
+   * the attempt has leased.
+   */
   reserveSlot(tx: Attempt): (claimed: ClaimedJob, leaseTimeoutMillis: number, onDone: () => void) => void {
     const startMillis = this.#handlers.now
     let isReserved = true

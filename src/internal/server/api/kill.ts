@@ -1,7 +1,7 @@
 /**
- * Kills a server. One commit deletes its state, queue, dead letters, lock and waiting markers. The cost does
- * not depend on the number of messages. The commit also hides the server's events, which are deleted in the background,
- * and records the deletion for the projections that receive deletions.
+ * Kills a server. One commit deletes its state, queue, dead letters, lock and waiting markers. The cost does not depend
+ * on the number of messages. The commit also hides the server's events, which are deleted in the background, and
+ * records the deletion for the projections (consumers of events) that have `onDelete`.
  *
  * A waiting marker is the stored key that says that a caller still waits for its reply. The agenda is the row with the
  * server's timers and its alarm, the time at which it is next due.
@@ -12,7 +12,7 @@
  *    commit conflicts. If the kill commits before it, the reader finds no header. In both cases the reader writes
  *    nothing.
  * 3. The waiting markers are read with a read conflict. A concurrent call either gets `ServerKilled` too, or waits for
- *    the next incarnation.
+ *    a new server with the same tuid.
  * 4. Each new call writes a waiting marker, so a steady stream of calls could make the kill conflict forever. After
  *    `MAX_CONFLICTS` conflicts, the kill therefore takes two transactions. The first reads only index keys. It
  *    deletes all of the server's keys except the alarm and the waiting markers, so new callers find no server. The
@@ -157,6 +157,7 @@ const readWaitingCallers = Effect.fnUntraced(function*(tx: Attempt, keys: Server
   let begin: Uint8Array | undefined
   while (true) {
     const rows = yield* WaitingMarkers.of(keys).range(tx, { begin, limit: PAGE_SIZE })
+    // The key is `[time, caller's process, call id]`.
     for (const { key } of rows) if (key !== undefined) callers.add({ instance: key[1], id: key[2] })
     if (rows.length < PAGE_SIZE) return callers
     begin = Bytes.keyAfter(rows.at(-1)!.rawKey)

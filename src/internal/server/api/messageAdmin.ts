@@ -4,10 +4,11 @@
  *
  * 1. The message is read with a read conflict, and a consumer has one on each message that it takes. Of an operator and a
  *    consumer that both remove a message, exactly one commits.
- * 2. The message that holds the lock has the lock's token as its id. Removing it ends the lock, which fences the owner. The
- *    id that it had in the queue no longer finds it, so an operator never interrupts a locked handler unknowingly.
- * 3. Each change writes the key that a supervisor watches during its delay (`core/consumer/delayEnd.ts`), and notifies the
- *    server's host.
+ * 2. The message that holds the lock has the lock's token as its id. Removing it ends the lock, so the running locked
+ *    handler can no longer commit. The id that it had in the queue no longer finds it, so an operator never interrupts
+ *    a locked handler unknowingly.
+ * 3. After a crash, a server's supervisor waits for a restart delay. Each change writes the key that it watches
+ *    meanwhile (`core/consumer/delayEnd.ts`), and notifies the server's host.
  */
 import * as Effect from "effect/Effect"
 import { equalsBytes } from "../../../Tuple.ts"
@@ -54,6 +55,7 @@ export const findMessage = Effect.fnUntraced(function*(
   return stored && { item, header, token, message: stored.bytes, attempts }
 })
 
+/** Ends a delay that this message has caused. The supervisor watches `item.keys[0]`, the message's first row. */
 const requestRetry = (tx: Attempt, item: Queue.Item): Effect.Effect<boolean> => {
   signalKey(tx.keyspace, tx, item.keys[0]!)
   return Queue.updateHeader(tx, item, ({ failure, retryRequests = 0 }) => ({
@@ -80,7 +82,8 @@ export const retryMessage = Effect.fnUntraced(function*(tx: Attempt, keys: Serve
   }
   yield* requestRetry(tx, item)
   if (Envelopes.tryDecode(item.message)?.lockCount !== undefined) {
-    // The message may have returned from the lock. Its supervisor then watches the counter of dequeued messages.
+    // The message has held the lock, and may have been requeued. Its supervisor then watches `pop`, the counter of
+    // dequeued messages. Raising `push` too keeps the queue's length unchanged.
     for (const counter of [keys.push, keys.pop]) tx.add(counter, Counters.PLUS_ONE)
   }
   return true

@@ -1,5 +1,6 @@
 /**
- * Erases the servers under a tuid prefix.
+ * Erases the servers under a tuid prefix. A kill deletes a server's state and queue. A purge also deletes its durable
+ * actions (stored side effects, kept in its outbox), its events, and other rows that name its tuid.
  *
  * Owner: the calling fiber. A purge stores no progress: the rows that are left are the work that remains, so running it
  * again resumes it.
@@ -62,7 +63,7 @@ const GROUP_SIZE = 32
 /** Number of durable actions that one transaction deletes. It reads each, with up to 100 kB. */
 const MAX_ACTIONS = 128
 
-/** Number of index problems that one transaction reads. */
+/** Number of index problems (rows that say why a server could not be indexed) that one transaction reads. */
 const PROBLEMS_PER_PAGE = 200
 
 /** The part of a key range that the scan has not read. A tuid follows `parent` in each key. */
@@ -103,7 +104,7 @@ const readGroup = Effect.fnUntraced(function*(tx: Attempt, { begin, end, parent 
   return { tuids, rest: { begin, end, parent } }
 })
 
-/** Deletes the events that a kill has hidden. */
+/** Deletes the events of a killed server. The kill itself only hides them from readers. */
 const deleteEvents = (tenant: TenantRuntime, name: string, tuid: Tuple.Tuple) =>
   Effect.repeat(runTransaction(tenant, (tx) => cleanKilledLog(tx, getEventLogKeys(tx.prefix, name, tuid))), {
     until: ({ isDone }) => isDone
@@ -140,7 +141,10 @@ const purgeAll = Effect.fnUntraced(function*(tenant: TenantRuntime, name: string
   }
 })
 
-/** Moves the position of a backfill or a drop to the server before the prefix, if it names a purged server. */
+/**
+ * Building (backfilling) or dropping an index scans the servers, and stores the last tuid that it reached. If that tuid
+ * is purged, this replaces it with the last one before the prefix.
+ */
 const rewindScan = Effect.fnUntraced(function*(tx: Attempt, name: string, layout: IndexLayout, prefix: Tuple.Tuple) {
   const last = (yield* readBackfill(tx, layout))?.last
   if (last === undefined || !Ranges.inSubtree(Tuple.pack(last), Tuple.pack(prefix))) return
@@ -191,7 +195,10 @@ const runPass = Effect.fnUntraced(function*(tenant: TenantRuntime, name: string,
   return count
 })
 
-/** Names the projections that are not told of a purge, because they keep its data and lose its unconsumed events. */
+/**
+ * Warns of the projections (consumers of events) without `onDelete`. They keep what they derived from the purged
+ * servers, and miss the events that they had not consumed.
+ */
 const warnOfProjections = Effect.fnUntraced(function*(tenant: TenantRuntime, name: string) {
   const others = yield* runTransaction(tenant, (tx) => readNonReceivers(tx, getEventKeys(tx.prefix, name)))
   if (others.length === 0) return

@@ -105,6 +105,7 @@ const onePage = <A, E>(reader: Effect.Effect<PageReader<A, E>, InvalidOption>, o
 const allPages = <A, E>(reader: Effect.Effect<PageReader<A, E>, InvalidOption>, options: PageStart | undefined) =>
   Stream.unwrap(Effect.map(reader, (read) => {
     const nextPage = (cursor: string | undefined) => {
+      // Only the first page counts as a new request, which an overloaded process may reject.
       const isRequest = cursor === options?.cursor
       const page = Effect.flatMap(CurrentTenant, (tenant) => transact(tenant, read(cursor), { isRequest }))
       return Effect.map(page, ({ cursor, items }) => [items, Option.fromUndefinedOr(cursor)] as const)

@@ -67,7 +67,10 @@ type ServiceKey = Context.ServiceClass<Erased.Self, string, Erased.Handle>
 
 type StartOptions = Options & { readonly tuid: unknown }
 
-/** A guest's cache saves no round trip for most calls, so it is smaller than a host's. */
+/**
+ * A guest (`layerInline`) handles its own calls to servers that another process hosts. It usually reads the state
+ * anyway, so it keeps fewer servers in memory than a host.
+ */
 const GUEST_OPTIONS: HostOptions = { maxResident: 1_000 }
 
 /** Creates the service keys of a definition's side-effect handlers, and an effect that looks the handlers up. */
@@ -86,8 +89,9 @@ const makeHandlerServices = memoize((definition: Model.Definition) => {
 })
 
 /**
- * Captures the current services for handlers that run later. `CurrentExecution` and `CurrentWork` are omitted. Otherwise,
- * handlers whose layer is built inside another server's handler would be attributed to that server.
+ * Captures the current services for handlers that run later. `CurrentExecution` and `CurrentWork`, which say for which
+ * server or job a fiber runs, are omitted. Otherwise, handlers whose layer is built inside another server's handler
+ * would be attributed to that server.
  */
 const captureServices = Effect.map(
   Effect.context<never>(),
@@ -319,6 +323,7 @@ const makeBehaviour = (
     }
     return Effect.mapEager(
       effect as Effect.Effect<any, unknown, Transaction>,
+      // `init` returns a state, or an `At`, which also chooses the server's tuid.
       (initial: any) => Predicate.isTagged(initial, "At") ? initial as any : { tuid: undefined, state: initial }
     )
   }

@@ -75,7 +75,7 @@ const MAX_TIMERS = 100_000
 
 /**
  * Default and maximum number of idempotency keys per server. Larger workloads need more servers or a shorter retention.
- * One busy minute can bring 100,000 keys, and must not close a server for the rest of the retention.
+ * One busy minute can bring 100,000 keys, and must not make a server reject new keys for the rest of the retention.
  */
 const MAX_IDEMPOTENCY_KEYS = 1_000_000
 
@@ -180,6 +180,7 @@ export const compileDefinition = (name: string, options: {
     lockingTags,
     hasTransactionalCalls: messages.some(({ transactional }) => transactional),
     hasDurableActions: actions.some(({ durable }) => durable !== undefined),
+    // A guest is a process that handles its own calls without being a host (`layerInline`).
     allowsGuests: limits.hosted && lockingTags.length === 0 && actions.every(({ durable }) => durable !== undefined)
   }
 }

@@ -65,8 +65,8 @@ export interface EventLogDefinition extends Versioned {
 export interface Definition {
   readonly name: string
   /**
-   * Whether a host runs the servers on demand. Otherwise the application starts each server. This decides what every writer
-   * stores, such as ready markers, whether or not its process is a host.
+   * Whether a host runs the servers on demand. Otherwise the application starts each server. This decides what every
+   * writer stores, such as the markers that tell hosts which servers have work, whether or not its process is a host.
    */
   readonly hosted: boolean
   /** The schema of the tuids, if the definition declares one (`storage/tuid.ts`). */
@@ -91,7 +91,10 @@ export interface Definition {
   readonly lockingTags: ReadonlyArray<string>
   readonly hasTransactionalCalls: boolean
   readonly hasDurableActions: boolean
-  /** True if it is hosted and has no ordinary action or locked handler, whose order and limits belong to one host. */
+  /**
+   * Whether a guest, a process with `layerInline` that is not a host, may handle its own calls. The definition must be
+   * hosted and have no ordinary action or locked handler, because a single host must order and limit those.
+   */
   readonly allowsGuests: boolean
   readonly indexes: ReadonlyArray<CompiledIndex>
 }

@@ -33,6 +33,10 @@ const KEEP_MARKER_MILLIS = 1_000
 /** That time is rounded down to a multiple of this, so that the turns that clear markers share round trips. */
 const KEEP_STEP_MILLIS = 250
 
+/**
+ * A server is queued for a turn (one batch of messages with its side effects), running one, suspended until something
+ * such as a lock or a delay ends, or idle without work.
+ */
 type ActivationStatus = "queued" | "running" | "suspended" | "idle"
 
 interface Declined {
@@ -47,7 +51,7 @@ interface Declined {
 interface Delegation {
   /** The hosts to ask if this host declines too. */
   readonly route: ReadonlyArray<string>
-  /** Monotonic time after which a backlog no longer prolongs the delegation. */
+  /** Monotonic time after which this host stops running the server, even if messages remain. */
   readonly expiryMillis: number
 }
 

@@ -3,13 +3,15 @@
  * instance. The table keeps idle activations so that the next message need not load the state, and passivates them
  * (drops them from memory) so that memory stays bounded.
  *
- * Owner: the host, or a `layerInline`, which has no host services and applies no `idleTimeToLive`.
+ * Owner: the host, or the guest: a `layerInline`, which handles its own calls to servers that are hosted elsewhere. A
+ * guest has no host services and applies no `idleTimeToLive`.
  *
  * 1. An idle activation only holds an entry of the state cache. It is passivated after `idleTimeToLive`, when more than
  *    `maxResident` are idle, or when the process's cache budget evicts it. An activation with an action, a call or a lock in
  *    progress is never passivated, but an eviction drops its state.
  * 2. An instance that has stopped is replaced when it is next needed. Shutdown still waits for its in-flight work.
- * 3. An idle activation keeps only what every inline call needs, so its size does not depend on its past work.
+ * 3. An idle activation keeps its instance but not the state of its consumer, so its size does not depend on its past
+ *    work.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
@@ -108,6 +110,7 @@ export class ActivationTable {
     }
   }
 
+  /** Returns what a server needs to consume its queue: its instance, consumer state and restart supervisor. */
   getResident(activation: Activation): ResidentServer {
     const server = this.#getServer(activation)
     activation.resident ??= makeResident(server)

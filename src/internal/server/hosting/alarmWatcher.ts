@@ -2,7 +2,8 @@
  * Sleeps until the earliest alarm of a host's servers is due, and fires the due alarms.
  *
  * An alarm is a stored entry with the time at which a server next has work, such as a timer. It lets a timer fire while
- * no process has its server in memory. The alarm index orders the alarms by shard (a group of servers) and time.
+ * no process has its server in memory. The alarm index orders the alarms by shard (a group of servers) and time. Firing
+ * an alarm makes its server's work run. The placement says which servers and shards belong to this host.
  *
  * Hosts also cover for each other. Suppose that a timer is due at 12:00:00, and its host stalls just before. The timer
  * would wait until that host recovers or is declared dead. Instead, a host that knows of the alarm finds it still there
@@ -47,7 +48,7 @@ const LATE_MILLIS = 1_000
 /** Number of alarms in the first read of a shard. It doubles for as long as all of them are due. */
 const FIRST_READ_ALARMS = 4
 
-/** The alarms of one read fire together, and calls and the turns of their own servers wait behind them on a busy store. */
+/** Bounds a burst: the alarms of one read fire together, and on a busy store other transactions wait behind them. */
 const MAX_ALARMS_PER_READ = 200
 
 /**
@@ -55,12 +56,14 @@ const MAX_ALARMS_PER_READ = 200
  */
 const ALARMS_PER_TRANSACTION = 25
 
+/** Returns whether an alarm is this host's to fire. Its key is `[shard, due time, tuid]`, or `undefined` if damaged. */
 const isOwn = ({ isPreferred }: Placement, { key }: AlarmRow): boolean =>
   key === undefined || isPreferred(hash(Tuple.pack(key[2])))
 
 /** What a watcher knows of one shard of the alarm index. */
 class ShardAlarms {
   readonly shard: number
+  /** No alarm of this host's servers in the shard is due before this time. */
   #dueMillis = Infinity
   /** Where the next read continues in a backlog. */
   #begin: Uint8Array | undefined
@@ -120,6 +123,7 @@ class ShardAlarms {
     return [...late, ...due]
   }
 
+  /** Returns the overdue alarms of other hosts that this host fires for them, and schedules the next check (3). */
   #findLate(others: ReadonlyArray<AlarmRow>, isOwnShard: boolean, now: number): ReadonlyArray<AlarmRow> {
     let helps = this.#isHelping
     if (this.#check !== undefined && this.#check.atMillis <= now) {

@@ -7,8 +7,8 @@
  * Owner: the host's scope.
  *
  * 1. A sample reads one page of the ready index, and a bounded number of queues. The others are assumed to be like them.
- * 2. Successive samples choose different queues. The longest and the oldest that they have found are measured each time and stand
- *    only for themselves, so one hot server is neither forgotten nor multiplied.
+ * 2. Successive samples choose different queues. The longest and the oldest that they have found are measured each time
+ *    and are left out of the extrapolation, so one hot server is neither forgotten nor multiplied.
  * 3. An index of several pages takes a pass of several samples. Until a pass ends, it can only raise the gauges.
  */
 import * as Effect from "effect/Effect"
@@ -27,7 +27,7 @@ import type { Host } from "./host.ts"
 
 const PAGE_ROWS = 10_000
 
-/** Number of rows in a range that count as one read. */
+/** Number of rows in a range that count as one read in the cost that a sample reports. */
 const ROWS_PER_READ = 20
 
 const REMEMBERED_QUEUES = 16

@@ -2,18 +2,19 @@
  * Delegation: a host that cannot run a server, because of the version of its code, asks other hosts to run it.
  *
  * During a rolling deployment, a new process may send a new kind of message to a server that is placed on an old host,
- * its preferred host. That host cannot decode the message, and declines the turn. Without delegation, the message would
- * block the queue although a new host could handle it. Hosts tell versions apart by a checksum of their schemas.
+ * its preferred host. That host cannot decode the message, and declines the turn (the server's next batch). Without
+ * delegation, the message would block the queue although a new host could handle it. Hosts tell versions apart by a
+ * checksum of their schemas.
  *
  * Owner: one delegator per host. Its writes run in the scope of the tenant layer, and one that fails is dropped.
  *
  * 1. The preferred host stays responsible for the server. It is notified of all work, retries with backoff, and
  *    delegates after each turn that it had to decline. A lost request therefore only causes a delay.
- * 2. A request is an entry of the notification log, with a route: the hosts to try, in order. A delegate that declines
- *    too passes the rest of the route on, so no request returns to a host.
+ * 2. A request is an entry of the notification log, from which hosts learn of work, with a route: the hosts to try, in
+ *    order. A delegate that declines too passes the rest of the route on, so no request returns to a host.
  * 3. A route starts with one host of each other checksum. Equal checksums do not prove equal code, so the remaining
- *    hosts follow, but only after a change of the hosts and at doubling intervals for one message. They never
- *    follow for a newer state, because the checksum covers the state's versions.
+ *    hosts follow, but only after a change of the hosts and at doubling intervals for one message. They never follow
+ *    for a state of a newer schema version, because the checksum covers the state's versions.
  * 4. A delegate runs the server until the queue is empty, the server is locked, or the delegation expires.
  */
 import type * as Cause from "effect/Cause"
@@ -117,7 +118,10 @@ export class Delegator {
     })
   }
 
-  /** A new host can write a state before this host is notified that it has joined, so a negative result is verified. */
+  /**
+   * Whether another host has a different checksum. A new host can write a state before this host is notified that it
+   * has joined, so a negative result is verified.
+   */
   get hasOtherVersions(): Effect.Effect<boolean> {
     const isKnown = () => this.#peers().some(({ checksum }) => checksum !== this.checksum)
     return isKnown() ? Effect.succeed(true) : Effect.map(this.#membership.refresh, isKnown)

@@ -3,7 +3,8 @@
  * call here saves the trip through the queue. But several writers of one server conflict, so a guest leaves a busy
  * server to its host.
  *
- * 1. The calls run only if the queue is empty, the server is not locked, and `guest.ts` admits its state.
+ * 1. The calls run only if the queue is empty, the server is not locked, and `guest.ts` admits its state: it is small
+ *    and needs no migration.
  * 2. A guest makes one attempt. If that attempt certainly did not commit, all waiting calls are enqueued as if they were
  *    new: nothing is logged, and `maxQueueLength` applies.
  */
@@ -38,7 +39,8 @@ class GuestCalls extends DirectBatcher {
 
   skipsAttempt(): boolean {
     const { definition, occupancy } = this.server
-    // A guest does not see the queue shrink, so it ignores what this process knows of the stored messages.
+    // `occupancy` counts the messages that wait in this process, and remembers the length of the stored queue. A guest
+    // does not see that queue shrink, so it uses only the count.
     if ((occupancy?.waiting ?? 0) >= definition.maxQueueLength) return true
     // A call must not overtake those that already wait.
     return this.senders.size === 0 && this.#isServerBusy()
@@ -105,6 +107,7 @@ const guestCallsOf = memoize((server: ServerInstance): DirectBatcher => new Gues
 
 /** Sends a guest's call. Like a client's call, it needs only the tenant layer, and does not fail when the guest stops. */
 export const sendAsGuest = (server: ServerInstance, call: OutgoingCall): Effect.Effect<unknown, unknown> => {
+  // The ticket is the call's place under this process's limits on calls in progress.
   if (call.ticket !== undefined) call.ticket.isGuest = true
   return sendDirect(guestCallsOf(server), call)
 }

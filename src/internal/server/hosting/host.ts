@@ -3,10 +3,14 @@
  *
  * A server is ready while it has work, which its senders record in a stored key, the ready marker. `ReadyWatcher`
  * offers such servers to the host. The host gives each an activation, its record in memory, and runs one turn of it at
- * a time. A server without work therefore needs no fiber and no watch.
+ * a time. A turn is one batch of queued messages, then their actions, and then the locked section (the handler that
+ * runs outside a transaction) if a message has locked the server. A server without work needs no fiber and no watch.
  *
  * The host must not lose a wake-up. A turn reads an empty queue, a sender commits a message, and the notification
  * arrives before the turn ends. If the activation then became idle, the message would stay unhandled (3).
+ *
+ * Each server is placed on one live host, its preferred host, by the hash of its tuid. An alarm is the stored time at
+ * which a server next has work, such as a timer.
  *
  * Owner: the scope of the host's layer. Each turn runs in its own fiber, as in-flight work of its server. Closing the
  * scope waits for that work for up to `shutdownGrace`.
@@ -14,17 +18,19 @@
  * 1. A server has an activation while it has work on this host or its state is cached. An activation has exactly one
  *    status: queued, running, suspended (waiting for another process or for a lock permit) or idle. It is running
  *    during a turn, which includes the actions, the locked section and the restart delay after a crash.
- * 2. A turn needs a slot to start, and frees it when it ends, fails or waits for application code. An
- *    activation with more work goes to the back of the run queue (`runQueue.ts`). Its work class is `retry` after a crash,
- *    otherwise `call` while a caller waits for any of its messages, and otherwise `background`.
+ * 2. A turn needs one of `concurrency` slots to start, and frees it when it ends, fails or waits for application code.
+ *    An activation with more work goes to the back of the run queue (`runQueue.ts`). Its work class, which decides its
+ *    share of the turns, is `retry` after a crash, otherwise `call` while a caller waits for any of its messages, and
+ *    otherwise `background`.
  * 3. A suspended activation remembers its ready marker, and resumes when the marker changes or its delay elapses. If a
  *    new ready marker arrives while the activation is running, the host records that in `wasNotified` and acts on it
  *    when the turn ends.
  * 4. The run queue is bounded. A server that does not fit keeps its ready marker, and the watcher offers it again when
  *    there is capacity.
- * 5. At most `maxLocked` locked sections run at a time. If no lock permit is free, a batch ends before a message that
- *    may lock, and the server waits for a permit (`core/actions/limit.ts`). No turn starts at `maxActions`, or
- *    while the work gate is closed.
+ * 5. At most `maxLocked` locked sections run at a time, each with a lock permit. If none is free, a batch ends before a
+ *    message that may lock, and the server waits for a permit (`core/actions/limit.ts`). No turn starts at
+ *    `maxActions`, or while the work gate is closed, which means that the tenant is paused or this process's clock is
+ *    wrong.
  * 6. A server that is now placed on another host gets no further turn, unless this host is already waiting for its lock
  *    to expire. The new host would have to start that wait again if it cannot trust the lock's timestamp.
  * 7. A turn that needs another version of the application is declined, and the server is delegated to other hosts
@@ -179,7 +185,10 @@ export class Host implements LocalHost {
     return true
   }
 
-  /** Schedules a delegated server. If the run queue is full, the preferred host asks again later. */
+  /**
+   * Schedules a server that another host has delegated to this one. `route` lists the hosts to ask next. If the run
+   * queue is full, the preferred host asks again later.
+   */
   #accept(packed: Uint8Array, route: ReadonlyArray<string>): void {
     const activation = this.activations.get(packed) ?? this.#activate(packed, "background")
     if (activation === "full" || activation === "invalid") return
@@ -234,8 +243,9 @@ export class Host implements LocalHost {
   }
 
   /**
-   * Passivates idle activations that are now placed on another host, and rescans the ready index for servers that are
-   * now placed on this host. Delegates the declined servers again, because a delegate may have joined or failed.
+   * Passivates (drops from memory) idle activations that are now placed on another host, and rescans the ready index
+   * for servers that are now placed on this host. Delegates the declined servers again, because a delegate may have
+   * joined or failed.
    */
   #onMembershipChange(): void {
     const { hostIds, selfId } = this.#membership.liveHosts(this.definition.name)
@@ -299,7 +309,9 @@ export class Host implements LocalHost {
   #startTurn(activation: Activation, workClass: SharedClass): void {
     activation.status = "running"
     activation.wasNotified = false
+    // The resident holds what the server's turns share: its instance, consumer state and restart supervisor.
     const resident = this.activations.getResident(activation)
+    // A server that other processes keep busy keeps its marker, because clearing it would conflict with their sends.
     resident.consumer.mayClearMarker = this.#now() >= activation.keepMarkerUntilMillis
     resident.consumer.workClass = workClass
     resident.server.inFlight.enter()
@@ -336,7 +348,10 @@ export class Host implements LocalHost {
     return Effect.void
   }
 
-  /** Returns an activation to the run queue after a successful turn, suspends it, or marks it idle. */
+  /**
+   * Returns an activation to the run queue after a successful turn, suspends it, or marks it idle. Here the batch
+   * result `Idle` means that a lock or an undecodable message blocks the queue, and `Empty` that it has no messages.
+   */
   #reschedule(activation: Activation, batch: BatchResult): void {
     if (batch._tag !== "Continue") activation.isAwaitingLock = batch._tag === "Idle" && batch.undecodable === undefined
     switch (batch._tag) {
@@ -388,7 +403,8 @@ export class Host implements LocalHost {
         random
       )
       recordRetryTime(server, this.#clock.currentTimeMillisUnsafe(), millis)
-      // Only a newer state is normal in a deploy. A failed migration must show while old hosts still run its server.
+      // A state of a newer version is normal in a deploy, so only the last host to decline logs it. The preferred host
+      // logs any other error, such as a failed migration, even if old hosts can still run the server.
       const isExpected = isNewerState || isDelegate
       if (isExpected && !isLast) return Effect.succeed(millis)
       const logged = logError(`${server.name}: cannot read the stored state; retrying with backoff`, error.error)

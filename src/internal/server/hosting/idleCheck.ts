@@ -33,6 +33,7 @@ const describeReadyServers = Effect.fnUntraced(function*(tx: Attempt, definition
   const described = new Set<string>()
   // A ready marker alone is not work, because a busy server keeps its marker for some time.
   for (const { key } of yield* ReadyMarkers.of(indexes).range(tx, { snapshot: true })) {
+    // The key is `[shard, tuid]`, or `undefined` if it is damaged.
     const tuid = key?.[1]
     if (tuid === undefined) continue
     const keys = new ServerKeys(tx.prefix, tuid, definition)

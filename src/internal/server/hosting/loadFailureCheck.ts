@@ -35,7 +35,7 @@ const clearIfLoadable = Effect.fnUntraced(function*(definition: Definition, tuid
   const tx = yield* CurrentAttempt
   const keys = new ServerKeys(tx.prefix, tuid, definition)
   if (Result.isFailure(decodeTuid(definition, tuid))) return
-  // A server with messages gets a turn, which also shows whether its migrated state can be written.
+  // A server with messages is left to its next batch, which also shows whether its migrated state can be written.
   if ((yield* Queue.length(tx, keys)) > 0) return
   if (yield* Effect.isSuccess(readCurrentState(definition, keys))) tx.clear(loadFailureKey(keys))
 })
@@ -67,7 +67,7 @@ export class LoadFailureCheck {
   /** Whether the latest pass found a record, or this host has written one since. */
   #hasRecords = false
 
-  /** Whether an activation must look for its server's record. A pass leaves the servers with messages to their turns. */
+  /** Whether a server that loads its state must look for a record to delete. A pass skips the servers with messages. */
   get mayExist(): boolean {
     return this.#hasRecords || this.#isChecking || this.#request.isOpen()
   }

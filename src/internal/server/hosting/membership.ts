@@ -6,6 +6,9 @@
  * For example, host A freezes. B sees A's heartbeat stand still, deletes A's row and takes its servers. When A wakes,
  * it finds its row missing and writes it again. Otherwise both would keep running those servers, and keep conflicting.
  *
+ * A layer here is one process's connection to the tenant (its tenant layer), with at most one host per definition. A
+ * heartbeat is a stored sequence number that a live process keeps changing.
+ *
  * Owner: one instance per tenant layer. Its fiber runs in the layer's scope while the layer has hosts.
  *
  * 1. A layer with hosts has one row, with the id of its backend layer's heartbeat, the names and checksums of its
@@ -17,8 +20,8 @@
  *    the process registry shows it as failed.
  * 4. If a layer fails to leave, its heartbeat takes a new id, so that the row expires and other hosts take its servers.
  * 5. A short-lived host ends before it has watched any heartbeat for a whole timeout. A layer's first transaction
- *    therefore deletes the rows whose process records have expired. Later ones do not, so hosts whose clocks disagree
- *    cannot keep deleting each other's rows.
+ *    therefore deletes the rows of processes whose records in the process registry have expired by the wall clock.
+ *    Later transactions do not, so hosts whose clocks disagree cannot keep deleting each other's rows.
  * 6. While a layer's clock is wrong, its row lists no definition, so that other hosts take its servers.
  */
 import * as Effect from "effect/Effect"
@@ -55,7 +58,7 @@ interface Row {
   readonly heartbeat: string
   readonly timeoutMillis: number
   readonly names: ReadonlyArray<string>
-  /** The checksum of each definition in `names` (`delegator.ts`). Checksums are only compared. */
+  /** A checksum of the schemas of each definition in `names`, to tell versions apart (`delegator.ts`). */
   readonly checksums: ReadonlyArray<unknown>
 }
 
@@ -203,6 +206,7 @@ export class Membership implements HeartbeatUser {
     if ([...this.#peers?.values() ?? []].some((row) => this.#isExpired(row))) this.#loop?.wake()
   }
 
+  /** Returns all layers' heartbeats in circular order of id, from this layer on, for the choice of which to watch. */
   ring(): ReadonlyArray<Pick<Row, "heartbeat" | "timeoutMillis">> {
     if (this.#hosts.size === 0) return []
     const peers = [...this.#peers ?? []]
@@ -227,7 +231,7 @@ export class Membership implements HeartbeatUser {
       loop?.watch(tx, this.#versionKey)
       return this.#hosts.size === 0 ? Effect.sync(() => this.#deleteRow(tx)) : this.#reconcile(tx)
     })
-    // The transaction is idempotent and needs no commit marker.
+    // The transaction is idempotent, so it needs no commit marker to tell whether an unanswered commit was applied.
     const run = transact({ ...this.#tenant, commitMarkers: undefined }, body, { isPoll: true })
     return this.#lock.withPermit(Effect.map(run, (result) => {
       if (result === undefined) {

@@ -4,25 +4,28 @@
  *
  * A server is ready when it has work. Its sender writes a ready marker into the ready index, which is complete but
  * costly to scan. It also notifies the host: in memory if that is in the same process, and otherwise through the log of
- * the server's shard (its group, by the hash of the tuid).
+ * the server's shard (its group, by the hash of the tuid). One more log, `all`, is read by every host.
  *
  * Suppose that a sender notifies its own process's host, which closes before it runs the server. No log has an entry,
  * so the message would wait for another host's poll. The closing host therefore asks all hosts to scan (4).
+ *
+ * The placement assigns each server to one live host, its preferred host. That host activates an offered server
+ * (creates its record in memory), and puts it in its bounded run queue.
  *
  * Owner: one watcher per host. Its loops run in the host's scope.
  *
  * 1. A log is read from a cursor, in the transaction that renews its fired watch. A notification therefore costs one
  *    read, however many servers are ready or locked, and the hosts of other shards do not read it.
  * 2. A scan starts after each event that can hide a notification: the first read of a log, a change of placement, an
- *    empty log entry, a store failure, a possible loss of commits as in a restore, and a notification that did not fit
- *    in the run queue. A poll (`store/watches/pollGate.ts`) finds the work of a host that crashed before its peers
- *    could notice it.
+ *    empty log entry (left by a trim or a request to scan), a store failure, a possible loss of commits as in a
+ *    restore, and a notification that did not fit in the run queue. A poll (`store/watches/pollGate.ts`) finds the work
+ *    of a host that crashed before its peers could notice it.
  * 3. A scan waits while the run queue is full. Until it has finished, notifications activate only servers for which a
  *    caller waits, so that they cannot starve the servers that the scan has not reached.
- * 4. If this host will not run a server that only it was notified of, it asks all hosts to scan. That includes a
- *    server that it has left to a scan of its own, and a commit that ends after the loops.
- * 5. No scan finds a delegation (`delegator.ts`). The host therefore takes its position in the logs before its peers can
- *    know of it.
+ * 4. If this host will not run a server that only it was notified of, it asks all hosts to scan. That includes a server
+ *    that it has left to a scan of its own, and one whose sender commits after the watcher has stopped.
+ * 5. A delegation, another host's request to run one of its servers (`delegator.ts`), exists only in a log, so no scan
+ *    finds it. The host therefore takes its position in the logs before its peers can know of it.
  */
 import * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
@@ -62,6 +65,7 @@ const LOG_RETENTION_MILLIS = 5_000
 /** A server that has work. */
 export interface ReadyServer {
   readonly packedTuid: Uint8Array
+  /** The value of the ready marker. A value that the host has not seen means new work. */
   readonly readyMarker: string
   /** How the host has learned of the work: from a commit of its own process or of another, or from the ready index. */
   readonly source: "local" | "remote" | "scan"
@@ -80,6 +84,7 @@ export interface ReadyWatcherHost {
   readonly offer: (server: ReadyServer, admits: Admits) => boolean
   /** Schedules a server that another host has delegated. `route` lists the hosts to try after this one. */
   readonly accept: (packedTuid: Uint8Array, route: ReadonlyArray<string>) => void
+  /** Fires the alarms, the stored times at which servers next have work. The logs also announce new alarms. */
   readonly alarms: Pick<AlarmWatcher, "wakeAt" | "requestScan">
 }
 
@@ -333,6 +338,7 @@ export class ReadyWatcher {
       for (let begin = skipTo(shards, markers.prefix); begin !== undefined;) {
         const rows = yield* readPage(begin)
         for (const { key, value } of rows.filter(Table.isIntact)) {
+          // The key is `[shard, tuid]`.
           const packedTuid = Tuple.pack(key[1])
           if (!this.isPreferred(hash(packedTuid))) continue
           const readyMarker = Bytes.toLatin1(value)

@@ -69,10 +69,13 @@ const ABANDONED_BACKOFF_MILLIS = 10_000
 export const startReconciler = (tenant: TenantRuntime): Effect.Effect<void> =>
   tenant.tasks.request("reconciler", reconcileLoop(tenant))
 
-/** The state of the alarm scans, by definition name. */
+/**
+ * The state of the alarm scans, by definition name. An alarm's key is `[shard, due time, tuid]`, where a shard is a
+ * group of servers.
+ */
 interface AlarmScans {
   readonly cursors: Map<string, Uint8Array>
-  /** The counts of notifications when the latest alarms were last checked. */
+  /** The stored counts of notifications to hosts at the last check. A change means that there may be new alarms. */
   readonly counts: Map<string, string>
 }
 
@@ -98,7 +101,7 @@ const reconcileLoop = Effect.fnUntraced(function*(tenant: TenantRuntime): Effect
     const isFullScan = isClockSetBack()
     const isIdle = writes === tenant.writes.count
     writes = tenant.writes.count
-    // A pass is idempotent and needs no commit marker.
+    // A pass is idempotent, so it needs no commit marker to tell whether an unanswered commit was applied.
     const target = { ...tenant, commitMarkers: undefined }
     scan = yield* transact(target, reconcileServers(new Set(hosted), scan, { isIdle }), { isPoll: true })
     for (const name of hosted) yield* reconcileAlarms(target, name, alarmScans, { isFullScan })
@@ -195,11 +198,12 @@ const reconcileServer = Effect.fnUntraced(function*(tx: Attempt, { name, tuid }:
   if (!hasAlarm) yield* fireAlarm(tx, keys)
 })
 
+/** Fires a server's alarm, which marks it ready. The agenda is the server's row with its timers and its alarm. */
 const fireAlarm = (tx: Attempt, keys: ServerKeys) => Effect.map(openAgenda(tx, keys), (agenda) => agenda.fireAlarm())
 
 /**
  * Finds skewed alarms and marks their servers ready. It continues a backward scan of the alarm index where the previous
- * pass stopped, and checks the latest alarms, which are the most likely to be skewed.
+ * pass stopped, and checks the latest alarms, those due furthest in the future, which are the most likely to be skewed.
  */
 const reconcileAlarms = Effect.fnUntraced(
   function*(

@@ -1,11 +1,13 @@
 /**
- * The servers that wait for a turn on a host, and the slots that limit its concurrent batches. Each server waits in a
- * work class, such as `call` if a caller waits for it and `background` if none does, so that a backlog of casts does
- * not hold up calls. A class has room while none of its transactions waits for the store's capacity.
+ * The servers that wait for a turn (one batch of messages) on a host, and the slots that limit its concurrent batches.
+ * Each server waits in a work class, such as `call` if a caller waits for it and `background` if none does, so that a
+ * backlog of casts does not hold up calls. A class has room while none of its transactions waits for the store's
+ * capacity.
  *
  * Owner: the host.
  *
- * 1. The work classes get turns in proportion to their shares, and the servers of one class get theirs in order.
+ * 1. The work classes get turns in proportion to their weights in `FairQueue`, and the servers of one class get theirs
+ *    in order.
  * 2. At most `concurrency` servers hold a slot.
  * 3. A server for which no caller waits stays here while its class has no room on the store. It needs little memory
  *    here, and a call can still raise its class.

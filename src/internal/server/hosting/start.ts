@@ -1,6 +1,7 @@
 /**
- * Implements `layerHost` and `layerInline`, which start the host or a guest of a definition in this process. Both check
- * the definition and register with the tenant layer, so that local calls can run inline. A host also starts the
+ * Implements `layerHost` and `layerInline`, which start the host or a guest of a definition in this process. A host
+ * consumes the queues of its servers. A guest only handles its own process's calls inline, without the queue. Both
+ * check the definition and register with the tenant layer, so that local calls can run inline. A host also starts the
  * definition's background work. A dry run, as `Deployment.check` makes, starts nothing.
  *
  * There is one host per definition and tenant layer. Senders in this process can find it in `LocalHosts` for its whole
@@ -76,9 +77,11 @@ export const startHost = Effect.fnUntraced(
       const closed = new Host({ tenant, behaviour, effects, options, context })
       return yield* Effect.as(closed.close, closed)
     }
+    // The manifest is the stored description of the definition, for tools and guests.
     const storeManifest = withAttempt((tx) => publishManifest(tx, definition))
     const register = Effect.andThen(storeManifest, withAttempt((tx) => registerHostIndexes(tx, definition)))
     const parent = yield* forkTenantScope(tenant)
+    // A role is an entry in the process registry that says what this process runs.
     const indexRoles = definition.indexes.map((index): Role => ["index", name, index.name, index.version])
     yield* Scope.provide(
       withRoles(tenant, [["host", name], ...indexRoles], (store) => transact(tenant, Effect.andThen(register, store))),
@@ -101,7 +104,7 @@ export const startHost = Effect.fnUntraced(
     yield* startReconciler(tenant)
     yield* Scope.provide(startEventMaintenance(tenant, definition), parent)
     yield* Scope.provide(startBackfills(tenant, definition), parent)
-    // Stop the host and the outbox worker concurrently, so that they share one grace period.
+    // Stop the host and the outbox worker, which runs durable actions, concurrently, to share one grace period.
     yield* Effect.uninterruptibleMask((restore) =>
       Effect.flatMap(acquireOutboxWorker(definition, effects.actions, options.shutdownGraceMillis), (releaseWorker) => {
         const shutdown = Effect.all([host.close, releaseWorker], { concurrency: "unbounded", discard: true })

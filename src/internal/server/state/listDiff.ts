@@ -45,7 +45,8 @@ export const diffList = (
   const changedIndexes = hasMoved
     ? differing.filter((index) => PersistentMap.get(storedItems, list[index].id)?.shape.value !== list[index])
     : differing
-  // Unless items have moved or were rebalanced, only the added ones have new order keys, and those are among the changed.
+  // Usually only added items get order keys, and they are in `changedIndexes`. Other items get new ones after a move,
+  // or when keys have grown too long and `assignOrderKeys` has replaced those of the neighbours.
   const hasOtherOrders = hasMoved || orders.size > added.length
   const indexes = hasOtherOrders ? [...new Set([...changedIndexes, ...orders.keys()])] : changedIndexes
   const items = indexes.map((index) => ({ id: list[index].id, order: orders.get(index), value: list[index] }))

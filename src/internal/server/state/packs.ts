@@ -5,7 +5,7 @@
  *
  * 1. Each row of a state is either stored under its own key or in exactly one pack.
  * 2. The rows of the packs are in key order, within a pack and from one pack to the next.
- * 3. A write removes the rows that it changes from their packs, so later changes of those rows cost what they always do.
+ * 3. A write removes the rows that it changes from their packs, so later changes of those rows rewrite no pack.
  */
 import type { KeyValue } from "../../../Backend.ts"
 import * as Tuple from "../../../Tuple.ts"
@@ -14,16 +14,20 @@ import { unpackOrEmpty } from "../../base/encoding/unpackOrEmpty.ts"
 import { isBytes } from "../../base/platform/realms.ts"
 import { damaged, PackBuilder, PackCursor } from "./packFormat.ts"
 
-/** It sorts after the tags of `read.ts`. */
+/** The first key element of a pack. Other rows begin with 0, 1 or 2 (`read.ts`), so packs sort last. */
 const PACK_TAG = 3
 
-/** The tag of components in `read.ts`. */
+/** The key element that precedes the id of an item of a list or map (`read.ts`). */
 const COMPONENTS_TAG = 2
 
-/** Cutting a shorter id out of its value would hardly save a byte. */
+/**
+ * An item's id is in both its key and its value, so a pack cuts it out of the value, unless it is shorter than this.
+ */
 const MIN_CUT_ID_BYTES = 4
 
-/** A pack ends when it has this size. It is what the first change of a packed row adds to a write. */
+/**
+ * A pack ends when it has this size. The first change of a packed row rewrites its pack, and so writes about this much.
+ */
 const PACK_BYTES = 32_000
 
 /** The packs under a long prefix are larger, so that their keys stay a small part of a transaction. */

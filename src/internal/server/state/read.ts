@@ -15,8 +15,9 @@
  *
  * A key or an id with a lone surrogate is stored as WTF-8 in a byte string, because a tuple's strings are UTF-8.
  *
- * An item's order key and value are adjacent, so one range covers both. Rows that do not follow this layout, or that
- * are inconsistent with each other, are rejected.
+ * An order key is a string by which the items of a list sort. A pack is one value that holds many of the other rows. An
+ * item's order key and value are adjacent, so one range covers both. Rows that do not follow this layout, or that are
+ * inconsistent with each other, are rejected.
  */
 import * as Result from "effect/Result"
 import type { KeyValue } from "../../../Backend.ts"
@@ -70,15 +71,16 @@ const childPrefix = (prefix: Uint8Array, tag: number, name: string, path: Path):
 export const rowSize = (prefix: Uint8Array, key: Uint8Array, valueLength: number): number =>
   key.length - prefix.length + valueLength
 
-/** An item is not counted as smaller than this, so that the size of a state also bounds the number of its rows. */
+/** The discount in `itemSize` stops at this size, so that the size of a state also bounds the number of its rows. */
 const MIN_DISCOUNTED_ITEM_BYTES = 60
 
-/** Longer keys are counted in full, because they cost more than their size where they cannot be packed. */
+/** An item with a longer store key gets no discount, because outside a pack such a key costs more than its size. */
 const MAX_DISCOUNTED_KEY_BYTES = 256
 
 /**
- * Returns what an item adds to the size of a state. Its id is in the key of its order key, in its other keys and in its
- * value. A pack stores the id once (`packs.ts`), so the first and the last of these do not count.
+ * Returns what an item adds to the size of a state. The item's id occurs three times: in the store key of its order row
+ * (`keyBytes` long), in the store keys of its value, and in the value itself. A pack stores the id once (`packs.ts`),
+ * so the order row's store key and the id in the value are discounted.
  */
 export const itemSize = (keyBytes: number, id: string, order: string, valueSize: number): number => {
   const full = keyBytes + order.length + valueSize

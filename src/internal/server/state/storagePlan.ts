@@ -47,8 +47,8 @@ export interface TermPlan {
   readonly shape: SchemaShape
   readonly codec: Codec
   /**
-   * Whether the term is outside all records and lists. The schema bounds the number of such terms, so their packed keys
-   * can be cached.
+   * Whether the term is outside all records and lists. The schema bounds the number of such terms, so their encoded
+   * store keys can be cached.
    */
   readonly isSingleton: boolean
   /**
@@ -132,6 +132,7 @@ interface PlanContext {
   /** Whether the value is a record entry or a list item. */
   readonly inCollection: boolean
   readonly ancestors: ReadonlyArray<SchemaAST.AST>
+  /** The number of `Schema.suspend` wrappers that were expanded on the way to this part. */
   readonly suspended: number
   readonly path: ReadonlyArray<string>
 }

@@ -38,8 +38,8 @@ export interface TermShape {
   readonly chunkCount: number
   readonly unknownData: unknown
   /**
-   * The packed keys. They are cached only for a term outside all records and lists, and only after it has changed once,
-   * because it is then likely to change again.
+   * The encoded store keys. They are cached only for a term outside all records and lists, and only after it has
+   * changed once, because it is then likely to change again.
    */
   readonly keys: TermKeys | undefined
 }
@@ -70,6 +70,7 @@ export interface ComponentsShape {
 }
 
 export interface ItemShape {
+  /** The item's order key: a string by which the items sort. */
   readonly order: string
   readonly shape: StoredShape
 }

@@ -52,15 +52,17 @@ import {
 import { clearSubtree, type StateWriteSet } from "./writeSet.ts"
 
 /**
- * Up to this many items are cleared one by one even if none remains. A clear of their whole range would also visit the dead
- * rows of all earlier items, which PostgreSQL keeps while a snapshot is held.
+ * When a list or map loses all its items, up to this many are still cleared one by one. Clearing the whole range would
+ * also visit the rows of items deleted earlier, which PostgreSQL keeps while an old snapshot is open.
  */
 const MAX_CLEARED_SINGLY = 100
 
+/** A long term is cut into chunks, each with its own key. This is the key suffix of a term that fits in one chunk. */
 const ONLY_CHUNK_SUFFIX = Bytes.detach(Chunks.chunkKey(Layout.termKey(new Uint8Array(0)), 1, 1))
 
 const onlyChunkKey = (prefix: Uint8Array): Uint8Array => Bytes.concat(prefix, ONLY_CHUNK_SUFFIX)
 
+/** Deletes the rows of a part. An `absent` part has none, nor has a `moved` one, which was stored inside its parent. */
 const clearStored = (writes: StateWriteSet, prefix: Uint8Array, shape: StoredShape): void => {
   if (shape.kind === "absent" || shape.kind === "moved") return
   if (shape.kind === "term" && shape.chunkCount === 1) writes.clear(onlyChunkKey(prefix))
@@ -82,6 +84,7 @@ export const writeValue = (
   const target = resolvePlan(plan, value)
   const before = previous !== undefined && previous.kind !== target.kind ? undefined : previous
   if (previous !== undefined && before === undefined) clearStored(writes, prefix, previous)
+  // The JSON form of the old part, if it has unknown fields that the new part must keep (5).
   const unknownData = getUnknownData(previous)
   switch (target.kind) {
     case "term":
@@ -169,6 +172,8 @@ const writeAssigns = (
   const entries = new Map<string, StoredShape>()
   let changed = previous === undefined
   let isInOrder = true
+  // Deletes the record entries that the new value lacks. An entry whose value is `OMITTED` is stored but was not
+  // decoded, such as an unknown field, so it stays.
   previous?.entries.forEach((shape, name) => {
     if (plan.fields.has(name) || shape.value === OMITTED || isEnumerable(input, name)) {
       entries.set(name, shape)
@@ -313,6 +318,10 @@ const inStoreOrder = (entries: ReadonlyMap<string, StoredShape>): ReadonlyMap<st
 
 // --- components ---
 
+/**
+ * Writes the changed items of a list or map. Each item is stored under its id, with an order key (`order`): a string by
+ * which the items sort. The diff has an `order` only for the items that need a new one.
+ */
 const writeComponents = (
   writes: StateWriteSet,
   plan: ComponentsPlan,

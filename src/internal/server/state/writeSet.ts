@@ -21,7 +21,7 @@ import { rowSize } from "./read.ts"
 /** The most that an update writes row by row. It leaves room for the transaction's later writes. */
 const MAX_UNPACKED_BYTES = 8_000_000
 
-/** The room that any update leaves for the header, the removal of messages and the commit marker. */
+/** The bytes that an update leaves for the transaction's bookkeeping, such as removing the handled messages. */
 const RESERVED_BYTES = 200_000
 
 const isSet = (change: RowChange): change is KeyValue => change.value !== undefined
@@ -84,7 +84,7 @@ export class StateWriteSet {
     this.packs = remaining.filter(({ suffixes }) => suffixes.length > 0)
   }
 
-  /** Whether the writes are small enough that no alternative to them is needed. */
+  /** Whether the writes can be applied row by row, without considering a rewrite in packs. */
   isSmall(tx: Attempt): boolean {
     return this.cost <= MAX_UNPACKED_BYTES && this.fits(tx)
   }

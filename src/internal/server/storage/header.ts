@@ -38,7 +38,10 @@ export interface ServerLock {
   readonly millis: number
   readonly tag: string
   readonly kind: MessageKind
-  /** Number of earlier failed delivery attempts of the lock's message, or `undefined` for an out-of-band message. */
+  /**
+   * Number of earlier failed delivery attempts of the lock's message, or `undefined` for an out-of-band message, which
+   * bypassed the queue.
+   */
   readonly attempts: number | undefined
   /** The `lockTimeout` of the lock's owner, if it is finite. It is for tools, and each consumer applies its own. */
   readonly timeoutMillis?: number | undefined
@@ -63,8 +66,8 @@ export interface ServerHeader {
   /** A hash of the id of the transaction attempt that created the server. It is absent until the header is written. */
   readonly incarnation?: number | undefined
   /**
-   * The ids of the secondary indexes that cover the state. It is absent if the server has never had an entry, a mark or
-   * a problem in any index (`features/indexes/storage.ts`).
+   * The ids of the secondary indexes whose entries are current for this state. It is absent if no index has ever stored
+   * a row about the server (`features/indexes/storage.ts`).
    */
   readonly indexes?: ReadonlyArray<string> | undefined
   /** The number of entries that the history keeps. It is absent if the server has no history (`features/history/storage.ts`). */

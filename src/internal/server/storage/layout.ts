@@ -110,7 +110,7 @@ export const LockedMessages = Table.make(ServerSpace, "lock", {
 
 /**
  * In a backoff key, a transaction that keeps conflicting asks a server's other writers to wait. The servers of a
- * definition share these keys, so a row that a crash leaves behind contains no tuid.
+ * definition are hashed onto this many keys, so a row that a crash leaves behind contains no tuid.
  */
 const BACKOFF_SLOTS = 4_096
 
@@ -140,6 +140,7 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
   #prefixString: string | undefined
   #tuidText: string | undefined
 
+  /** The range of all messages in the server's queue. */
   get allItems(): Tuple.KeyRange {
     this.#allItems ??= internedRange(Tuple.pack(QueueItems.name, this.prefix))
     return this.#allItems
@@ -155,6 +156,7 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
     return this.#state
   }
 
+  /** The key of the counter of messages that have left the queue. */
   get pop(): Uint8Array {
     return Dequeued.prefixOf(this)
   }
@@ -163,6 +165,7 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
     return WaitingMarkers.prefixOf(this)
   }
 
+  /** The key of the row with the server's next wake-up time and its first few timers. */
   get agenda(): Uint8Array {
     return Agendas.prefixOf(this)
   }
@@ -176,6 +179,7 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
     return this.#backoff
   }
 
+  /** The server's key in its definition's list of servers that have dead letters. */
   get deadIndexKey(): Uint8Array {
     return DeadIndex.of(this.ref.indexes).pack([this.tuid])
   }
@@ -209,7 +213,10 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
     return this.#tuidText
   }
 
-  /** Forgets the cached keys if they are more than every turn uses, because each takes about 250 bytes. */
+  /**
+   * Frees cached keys, each of which takes about 250 bytes. The keys that every message needs are kept if the server
+   * has used no other table.
+   */
   trim(): void {
     this.eventLog = undefined
     if (this.tablePrefixes === undefined) return
@@ -223,7 +230,7 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
     return WaitingMarkers.of(this).pack([millis, caller, id])
   }
 
-  /** Counts the messages that are stored under the lock instead of in the queue. */
+  /** Returns 1 if a message has moved from the queue to `LockedMessages` while its locked handler runs, otherwise 0. */
   countDetached(tx: Attempt): Effect.Effect<number> {
     return Effect.map(Headers.of(this).get(tx, [], "snapshot"), Header.countLockedMessages)
   }

@@ -3,7 +3,8 @@
  * record tells an operator why. The records of a definition form one range, so tools find them without a scan over its
  * servers.
  *
- * 1. A record changes none of the server's own rows. It applies only while the state has its version.
+ * 1. A record changes none of the server's own rows. It applies only while the stored state still has the version that
+ *    failed to load.
  * 2. Each start reads the record together with the state and deletes it. So does a host's first load of the server,
  *    unless the host has found that the definition has no records. `terminate` and `kill` also delete it, and so does a
  *    host that can load the state (`hosting/loadFailureCheck.ts`).

@@ -9,9 +9,10 @@
  * 3. A sender can run a newer application version than every host, or start before any host. If its payload schemas
  *    have redacted fields, the sender therefore adds all redactions of its definition to the manifest, and creates the
  *    manifest if none exists. So does a transaction that writes a state with `callTx`, and one that emits an event if
- *    any version of the events has redacted fields. So does a guest.
- * 4. Only a host publishes a state version, which allows guests to create states of it. The host withdraws the later
- *    ones, because their hosts may have been rolled back.
+ *    any version of the events has redacted fields. So does a guest: a process that handles its own calls without being
+ *    a host (`layerInline`).
+ * 4. A guest may create a state only in a schema version that a host has published, that is, listed in the manifest. A
+ *    host that starts publishes its own version and removes all higher ones, whose hosts may have been rolled back.
  */
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
@@ -210,7 +211,10 @@ const publishedManifests = new ManifestCache()
 export const publishManifest = (tx: Attempt, definition: Definition): Effect.Effect<void> =>
   update(tx, definition, publishedManifests, mergeManifests, latestStateVersion(definition))
 
-/** No host withdraws the first version, because none has an earlier one. A later version must be read every time. */
+/**
+ * Remembers that version 1 is published. A host removes only versions above its own, so version 1 stays published. For
+ * any higher version, the manifest must be read every time.
+ */
 const publishedForGood = new ManifestCache()
 
 /** Returns whether `isPublished` holds without a read. */
@@ -256,6 +260,7 @@ export const hasSecretEvents = memoize(({ events }: Definition): boolean =>
 export const declareEventSecrets = (tx: Attempt, definition: Definition): Effect.Effect<void> =>
   hasSecretEvents(definition) ? declareSecrets(tx, definition) : Effect.void
 
+/** Merges this process's manifest with the stored one, unless `cache` shows that this has already been done. */
 const update = (
   tx: Attempt,
   definition: Definition,

@@ -59,8 +59,8 @@ export interface ServerAccess {
 export type ServerOperation<A, E> = (access: ServerAccess) => Effect.Effect<A, E, Transaction>
 
 /**
- * A handler that addresses its own server gets the keys of its turn, and with them the row of timers that the turn has
- * loaded.
+ * A handler that addresses its own server gets the `ServerKeys` object that is already in use, and so shares the row of
+ * timers that was loaded with it.
  */
 const findServer = (tx: Attempt, definition: Definition, tuid: Tuple.Tuple): Recipient => {
   const current = tx.getLocal<CurrentServer>(CURRENT_SERVER)

@@ -97,8 +97,9 @@ export const firstStateRows = (keys: ServerKeys) => ({
 const RESUMABLE_BYTES = 500_000
 
 /**
- * Loads a state over as many attempts as it takes. The header's version identifies the rows, unless
- * the attempt has written the header, because all states that one attempt writes have the same version.
+ * Loads a state that may be too large for one transaction attempt. A retry keeps the rows read so far if the header's
+ * version is unchanged. That does not apply once the attempt has written the header, because all states that one
+ * attempt writes have the same version.
  */
 export const loadResumably = <A, E>(
   tx: Attempt,
@@ -115,8 +116,9 @@ export const loadResumably = <A, E>(
  * Reads the state of an existing server, and migrates it in memory if it has an earlier schema version. Fails without
  * reading the state if its version is newer than the definition's latest. The read conflict on the header covers the state.
  *
- * For a `"write"`, the migrated value of a large state is also encoded, so that a retry need not repeat that work. For a
- * `"feed"`, decoding lets the event loop run. Other readers do not, because a commit in the meantime could conflict with them.
+ * For a `"write"`, the migrated value of a large state is also encoded, so that a retry need not repeat that work. For
+ * a `"feed"`, the read of a subscription, decoding lets the event loop run. Other readers do not, because a commit in
+ * the meantime could conflict with them. A `"check"` also returns the stored JSON.
  */
 export const readState = (
   definition: Pick<Definition, "state" | "previousVersions">,

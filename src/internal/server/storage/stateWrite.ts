@@ -28,7 +28,10 @@ import type { ClientTarget } from "./target.ts"
 /** The limit includes the key. PostgreSQL compresses a row of about 2,000 bytes, or moves its value to another table. */
 const MAX_HEADER_BYTES = 1_800
 
-/** Packing shrinks a state, because its keys share prefixes. It is not tried if it would have to exceed this factor. */
+/**
+ * Packing shrinks a state, because its keys share prefixes. It is not tried for a state of more than this many times
+ * the room in the header.
+ */
 const MAX_COMPRESSION = 3
 
 export const hasStateRows = ({ header, stored }: ServerRecord): boolean =>

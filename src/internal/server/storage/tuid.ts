@@ -109,7 +109,10 @@ export const decodeTuid = ({ tuid }: Pick<Definition, "tuid">, stored: Tuple.Tup
     (problem) => `the tuid ${formatTuid(stored)} does not match the tuid schema: ${problem}`
   )
 
-/** Returns why a stored tuid does not decode, if it does not. The cause omits the tuid, so that such servers form a group. */
+/**
+ * Returns why a stored tuid does not decode, if it does not. The text omits the tuid, so that servers with the same
+ * problem can be grouped by it.
+ */
 export const tuidMismatch = ({ tuid }: Pick<Definition, "tuid">, stored: Tuple.Tuple): string | undefined =>
   tuid && Result.match(getTuidCodec(tuid).decode(stored), {
     onSuccess: () => undefined,

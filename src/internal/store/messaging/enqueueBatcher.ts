@@ -44,8 +44,8 @@ import { awaitInterruptedWrite } from "../transaction/storeWaits.ts"
 import { type Enqueue, EnqueueQueue } from "./enqueueQueue.ts"
 
 /**
- * The number of enqueues per transaction. The maximum keeps latency low. Each enqueue also needs its own user version, and a
- * transaction has only 65,535 of them.
+ * The number of enqueues per transaction. The maximum keeps latency low. Each enqueue also needs its own user version
+ * (the counter that orders the appends of one commit), and a transaction has only 65,535 of them.
  */
 const BATCH_POLICY: LimitPolicy = { min: 16, initial: 256, max: 1_000, fastFraction: 0.2 }
 
@@ -70,7 +70,10 @@ interface EnqueueRequest {
 }
 
 interface Waiter extends EnqueueRequest, Enqueue {
-  /** Frees the memory that `waitingRequests.ts` has counted. Only an enqueue of the kind `request` has it. */
+  /**
+   * Frees the memory that `waitingRequests.ts` has counted. Only an enqueue of the kind `request` has it: a new cast or
+   * event of the application, which an overload can reject. One from running work, such as a job, is `accepted`.
+   */
   readonly endWait: EndWait | undefined
   readonly done: (exit: Exit.Exit<void, BackendError | Rejection>) => void
 }
@@ -143,7 +146,10 @@ export class EnqueueBatcher {
     return this.#inFlight.idle
   }
 
-  /** The caller's fiber can yield before this effect starts, so the effect checks the batcher's state again. */
+  /**
+   * Queues an enqueue for a later batch, and waits for its result. The caller's fiber can yield before this effect
+   * starts, so the effect checks the batcher's state again.
+   */
   #wait(
     fiber: Fiber.Fiber<unknown, unknown>,
     request: EnqueueRequest,

@@ -11,7 +11,8 @@
  * 2. If more wait than fit in a batch, calls go first, but take at most half of it. Accepted work takes at most half of
  *    the rest. Neither therefore waits behind a spike of new requests, nor shuts those out.
  * 3. In a lasting overload, `base/scheduling/newestFirst.ts` gives some places in a batch to the newest requests, whose
- *    callers are still there. Those places go to the servers whose requests began to wait last.
+ *    callers are still there. Because of invariant 1, each goes to the oldest enqueue of the server that most recently
+ *    began to have requests waiting.
  * 4. Every other batch begins with the oldest enqueue, which may be too large to join a batch that has begun.
  */
 import { LinkedList, type ListNode } from "../../base/collections/linkedList.ts"
@@ -37,8 +38,10 @@ interface Line<A> {
 
 export interface Entry<A> {
   readonly value: A
+  /** The order of arrival. */
   readonly number: number
   readonly line: Line<A> | undefined
+  /** The entry's nodes in `#all`, in `#byKind` and in its server's line. */
   node?: ListNode<Entry<A>>
   kindNode?: ListNode<Entry<A>> | undefined
   lineNode?: ListNode<Entry<A>> | undefined

@@ -10,8 +10,8 @@
  * Owner: the tenant layer. A call is registered before its message is enqueued and unregistered when it ends. The
  * caller's fiber awaits the call's `Deferred`. The fibers that read and trim the log run in the layer's scope.
  *
- * 1. A call is resolved at most once: directly by a consumer in this process, from the log, or when the layer closes. An
- *    entry that is read twice is therefore harmless.
+ * 1. A call is resolved at most once: directly by a server that runs in this process, from the log, or when the layer
+ *    closes. An entry that is read twice is therefore harmless.
  * 2. The log is read from a cursor, in the transaction that renews the watch, so no reply is missed and a
  *    notification costs one read.
  * 3. Entries are deleted only after they were read, and many at a time. No caller waits for the deletion.
@@ -86,7 +86,8 @@ const bufferedReplies = commitBuffer<BufferedReply>("replies", (tx, replies) => 
 
 /** Writes a reply to any number of calls from another process, and notifies the callers' tenant layer. */
 export const writeReply = (tx: Attempt, instance: Uint8Array, ids: ReadonlyArray<number>, reply: Uint8Array): void => {
-  // A call of this layer gets its reply in memory, unless it has ended.
+  // A call of this layer gets its reply in memory, unless it has ended. The write therefore depends on the state of the
+  // process, and strict mode must not expect it in both of its runs.
   if (Context.get(tx.keyspace.services, CurrentPendingReplies)?.isOwn(instance) === true) exemptFromComparison(tx)
   if (reply.length > MAX_SHARED_REPLY_BYTES) appendEntry(tx, instance, [[reply, ids]])
   else bufferedReplies(tx).push({ instance, addressed: [reply, ids] })

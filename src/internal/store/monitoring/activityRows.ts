@@ -5,8 +5,9 @@
  *
  * 1. A row has one 64-bit counter per field, and is changed only by atomic addition. A write conflicts with another
  *    only if it raises a maximum or begins an hour, and never with a transaction that does other work.
- * 2. The write that begins an hour deletes the hour that was begun `MAX_HOURS` hours earlier. No clock is compared with
- *    another, so a wrong clock neither deletes recent rows nor leaves rows forever.
+ * 2. The first write of an hour _begins_ it: it appends the hour to a list, and deletes the rows of all but the last
+ *    `MAX_HOURS` in that list. No clock is compared with another, so a wrong clock neither deletes recent rows nor
+ *    leaves rows forever.
  * 3. Nothing is written to a tenant that has no definition and no job type, because it may have been removed.
  */
 import * as Effect from "effect/Effect"

@@ -56,6 +56,7 @@ export const AuditRetention = Table.make(Table.Library, ["audit", "retention"], 
   about: "Their retention in milliseconds."
 })
 
+/** Limits how many denied requests are recorded per day. The bucket is a hash of the user's name. */
 export const AuditDenials = Table.make(Table.Library, ["audit", "denials"], {
   key: [Key.integer("bucket")],
   value: Value.fields({ sinceMillis: Value.Time, count: Schema.Int }),
@@ -141,8 +142,8 @@ export const eraseAuditedServers = Effect.fnUntraced(function*(tx: Attempt, name
 })
 
 /**
- * Deletes up to `limit` expired records, and returns their number. A record that is damaged or dated in the future goes
- * with the next expired one. The newest record always stays, because the next number follows from it.
+ * Deletes up to `limit` expired records, and returns their number. A record that is damaged or dated in the future is
+ * deleted once a later record has expired. The newest record always stays, because the next number follows from it.
  */
 export const deleteExpiredRecords = Effect.fnUntraced(function*(tx: Attempt, limit: number) {
   const records = AuditRecords.in(tx.prefix, [])

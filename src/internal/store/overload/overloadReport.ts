@@ -1,10 +1,12 @@
 /**
- * Tells operators of an overload: in the log, and in the process registry, where the tools find it. Its subject is a definition
- * whose calls are rejected, or `null` for the other requests of a tenant layer (`store/overload/waitingRequests.ts`).
+ * Tells operators of an overload: in the log, and in the _registry_, the stored rows that describe each process to the
+ * tools. The _subject_ of an overload is the name of a server definition whose calls are rejected, or `null` for the
+ * other requests of a tenant layer (`store/overload/waitingRequests.ts`).
  *
  * Owner: one fiber in the tenant layer's scope for each subject that is overloaded.
  *
- * 1. An overload has ended when nothing was recorded for `QUIET_MILLIS`. Until then, a further record is only counted.
+ * 1. An overload has ended when no request was rejected or late for `QUIET_MILLIS`. Until then, further such requests
+ *    are only counted.
  * 2. A backend layer logs one start and one end, however many of its tenants and definitions are affected.
  * 3. A row in the registry expires unless it is renewed, so neither a crash nor a failed deletion leaves a problem behind.
  */
@@ -30,7 +32,10 @@ const RENEWAL_MILLIS = 10_000
 /** Allows for a late renewal and for clock skew. */
 const EXPIRY_MILLIS = 30_000
 
-/** Each row costs a transaction for each renewal, which thousands of tenants must not add to an overload. */
+/**
+ * Maximum number of subjects that get a row. Each row costs a transaction for each renewal, which thousands of tenants
+ * must not add to an overload.
+ */
 const MAX_ROWS = 200
 
 const KIND = "overloaded"

@@ -11,12 +11,12 @@
  * 2. A transaction keeps its slot across its attempts. It can wait for other transactions that write the same server
  *    (`reservation.ts`), and those have their slots already.
  * 3. A transaction loses its slot if others wait while its body waits for something other than the store.
- * 4. The time of a transaction during which the store has failed changes no limit.
+ * 4. The limits adapt to the duration of attempts. A transaction during which the store has failed is left out.
  * 5. Only new requests of the application (the class `request`) are served newest first, and not during an outage, in
  *    which the oldest must get their error.
  * 6. The exception to 2 is a _contender_: a request that keeps conflicting on the application's keys while other
- *    requests wait. It exchanges its slot for one of the class `retry`. Nobody waits for its reservation, so that
- *    cannot deadlock.
+ *    requests wait. It exchanges its slot for one of the class `retry`. No other transaction is queued behind it for a
+ *    server, so that cannot deadlock.
  */
 import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -33,7 +33,11 @@ import { EXACT_RESOLUTION, setSharedTimeout } from "../../base/time/sharedTimers
 import type { Attempt } from "../transaction/attempt/attempt.ts"
 import { isGateClosed, toWaiterError } from "../transaction/failures.ts"
 
-/** Transactions that start together share round trips, so a call waits for about one limit of each other class. */
+/**
+ * The number of slots of each class. A limit grows beyond `initial` while attempts take at most `fastFraction` of
+ * `SLOW_MILLIS`. Transactions that start together share round trips, so a call can be delayed by about as many
+ * transactions of each other class as that class has slots.
+ */
 const POLICIES: Record<SharedClass, LimitPolicy> = {
   delivery: { min: 16, initial: 128, max: 1_024, fastFraction: 0.2 },
   request: { min: 16, initial: 128, max: 1_024, fastFraction: 0.2 },
@@ -46,7 +50,10 @@ const POLICIES: Record<SharedClass, LimitPolicy> = {
 /** Interval at which the running bodies are examined while transactions wait for a slot. */
 const BODY_CHECK_MILLIS = 20
 
-/** The contenders of a tenant have their own share of the retries' limit, so its failed work does not wait behind them. */
+/**
+ * Returns the stand-in tenant under which a tenant's contenders request slots. They then have their own share of the
+ * class `retry`, so the retries of the tenant's failed work do not wait behind them.
+ */
 const contendersOf = memoize((_tenant: object): object => ({}))
 
 export class StoreLoad {
@@ -77,7 +84,10 @@ export class StoreLoad {
     this.outage = { sinceMillis: this.outage?.sinceMillis ?? this.failureMillis, error: toWaiterError(error) }
   }
 
-  /** Takes their slots from the bodies that wait for the application, for as long as other transactions need a slot. */
+  /**
+   * While transactions wait for a slot, periodically releases the slots of bodies that wait for something other than
+   * the store: those with no read in flight and no task scheduled.
+   */
   checkBodies(context: Context.Context<never>): void {
     if (this.#isCheckScheduled || this.applicationSlots.first === undefined) return
     if (!Object.values(this.pools).some((pool) => pool.hasWaiters)) return
@@ -179,7 +189,7 @@ export class StoreSlot {
     this.watchBody(context)
   }
 
-  /** Records that the caller of a request that had to wait for its slot has left. */
+  /** Records that the caller of a request that had to wait for its slot has stopped waiting, as at a timeout. */
   recordLeaving(): void {
     this.#permit.account.order.recordLeaving()
   }
@@ -190,7 +200,7 @@ export class StoreSlot {
 
   /** Adapts the limit of the slot's class to the time of the attempt, which includes its waits for the CPU. */
   endAttempt(error: BackendError | undefined): void {
-    // The attempts of a contender count together, because more concurrency would only cause more of them.
+    // A contender is timed over all its attempts, because more concurrency would only cause more attempts.
     const millis = this.load.scheduler.now() - (this.#isContender ? this.#permit.sinceMillis : this.#attemptStartMillis)
     this.runningBody = undefined
     if (error === undefined) this.load.outage = undefined

@@ -1,31 +1,35 @@
 /**
  * Shows other processes that this one is alive, and measures for how long each of them has been silent, so that hosts
- * can take over the servers of a crashed one (`docs/decisions/0025-hosted-servers.md`). A backend layer rewrites one
- * row, however many tenants it has. The rows that register its hosts and tenant layers only name the id of that row. A
- * _peer_ is another backend layer with a host in one of those tenants.
+ * can take over the servers of a crashed one (`docs/decisions/0025-hosted-servers.md`). A backend layer, a process's
+ * connection to one store, rewrites one row, however many tenants it has. Each write is a _heartbeat_, and increments
+ * the row's `sequence`. The rows that register its hosts and tenant layers only name the id of that row. A _peer_ is
+ * another backend layer with a host in one of those tenants.
  *
  * Invariant 3 prevents this sequence: the store is down for a minute, nobody can write a heartbeat, and when the store
  * returns, every host declares all others dead.
  *
  * Owner: its users (`HeartbeatUser`) together. One fiber runs from the first `attach` until the last `detach`.
  *
- * 1. With peers, the row is written five times per timeout. Without, it is only renewed once a minute, for the tools.
+ * 1. With peers, the row is written five times per _timeout_, the silence after which a host counts as failed. Without
+ *    peers, only the _renewal_ remains: one write a minute, from which tools see that the layer is alive.
  * 2. A peer is live once it has been seen to write. The rows of crashed processes therefore have no effect on a layer
  *    that starts later.
- * 3. A peer's silence counts only the time between this layer's own successful heartbeats, and each counts for little
- *    more than one interval. A store error restarts the count. A slow or unavailable store, or a pause of this process,
- *    therefore expires no peer. Clocks are never compared across processes.
- * 4. The hosts of each tenant form a ring, and a heartbeat watches the rows of its successors. It reads all peers' rows
- *    only if one of those watches has not fired, or if a peer is not yet live. A heartbeat is therefore normally one
- *    blind write, and hosts that fail together still expire together. If the backend limits its watches, a heartbeat
- *    reads its successors' rows instead: there, a watch costs that read and more.
+ * 3. A peer's silence counts only the time between this layer's own successful heartbeats, and a long gap between two
+ *    of them counts as little more than one interval. A store error restarts the count. A slow or unavailable store, or
+ *    a pause of this process, therefore expires no peer. Clocks are never compared across processes.
+ * 4. The hosts of each tenant form a ring, and a heartbeat watches the rows of its _successors_: the next peer in each
+ *    ring. It reads all peers' rows only if one of those watches has not fired, or if a peer is not yet live. A
+ *    heartbeat is therefore normally one blind write, and hosts that fail together still expire together. If the
+ *    backend limits its watches, a heartbeat reads its successors' rows instead: there, a watch costs that read and
+ *    more.
  * 5. Every row that names the id counts as alive while the heartbeat runs. The layer therefore takes a new id whenever
  *    the store may hold such a row that no user wants: after a failed deletion, and after a restore or a failover of
  *    the store. Its users then write their rows again.
- * 6. Heartbeats are polls (`base/time/polling.ts`). Under a `TestClock`, all layers pause them together, once a layer
- *    that had failed at the time of the last write would have expired. A paused layer counts as alive.
- * 7. While the clock is wrong, the row says that the layer is _unready_ (alive, but unfit for traffic), and is written
- *    every `RETRY_MILLIS`.
+ * 6. Under a `TestClock`, heartbeats pause while the test writes nothing (`base/time/polling.ts`). After its last
+ *    write, they continue just long enough for a failed layer to expire, and then all layers pause together. A paused
+ *    layer counts as alive.
+ * 7. While the process's clock is _wrong_ (too far from the store's), the row says that the layer is _unready_ (alive,
+ *    but unfit for traffic), and is written every `RETRY_MILLIS`.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
@@ -74,7 +78,10 @@ const RETRY_MILLIS = 10_000
 /** Age of a renewal at which its layer is not alive. It allows for one missed renewal and for clock skew. */
 export const LIVENESS_MILLIS = 150_000
 
-/** Age of a renewal at which the layer's heartbeat and roles are deleted, and tools no longer list it. */
+/**
+ * Age of a renewal at which the layer's heartbeat and roles (the rows that say what it runs) are deleted, and tools no
+ * longer list it.
+ */
 export const ROLE_EXPIRY_MILLIS = 60 * 60_000
 
 const SWEEP_MILLIS = 10 * 60_000
@@ -97,8 +104,10 @@ export interface HeartbeatUser {
 
 interface Peer {
   isLive: boolean
+  /** For how long the peer's row has been unchanged. Its `fingerprint` is the last `sequence` read, or `UNREAD`. */
   silence: Silence | undefined
   watch: WatchRequest | undefined
+  /** Whether the watch has reported a write of the peer's row since this layer's last heartbeat. */
   hasFired: boolean
 }
 
@@ -117,7 +126,7 @@ export const readRenewal = (tx: Attempt, id: Uint8Array): Effect.Effect<number> 
     return Math.max(row?.renewedMillis ?? -Infinity, paused)
   })
 
-/** Returns the number that each heartbeat with this id changes, or 0 if there has been none. */
+/** Returns the `sequence` of a layer's row, or 0 if there is no row. */
 export const readSequence = (tx: Attempt, id: string): Effect.Effect<number> =>
   Effect.map(rows.get(tx, [Bytes.fromLatin1(id)], "snapshot"), (row) => row?.sequence ?? 0)
 
@@ -237,8 +246,9 @@ export class BackendHeartbeat {
   }
 
   /**
-   * Reports an entry of a user's ring. `hasWritten` says that the peer has just written it. `sequence` must have been read
-   * before the peer could know of this layer.
+   * Records a host that a user has found in its tenant, by its heartbeat id. `hasWritten` says that the host has just
+   * registered, which shows that it is live. `sequence` is from its heartbeat row, and must have been read before the
+   * peer could know of this layer.
    */
   observe(id: string, timeoutMillis: number, hasWritten: boolean, sequence: number | undefined): void {
     const shortensInterval = timeoutMillis / HEARTBEATS_PER_TIMEOUT < this.#intervalMillis && this.#peers.size > 0

@@ -15,11 +15,12 @@
  *    Other layers delete its keys only when the record is older than `EXPIRY_MILLIS`. This exceeds the maximum call
  *    timeout, so no caller is still waiting for a deleted reply.
  * 3. A renewal triggers a sweep for expired layers, at most once per `RENEWAL_MILLIS`: a bounded transaction that
- *    resumes where the previous sweep stopped. No layer renews on a timer. The record of a layer with roles names the
- *    heartbeat of its backend layer, whose renewals count for it (`backendHeartbeat.ts`).
+ *    resumes where the previous sweep stopped. No layer renews on a timer. The record of a layer with roles names a
+ *    _heartbeat_: a row that its process rewrites periodically for all tenants. The record counts as renewed whenever
+ *    that row is (`backendHeartbeat.ts`).
  * 4. A commit that has started can write its marker after the layer has closed. The layer therefore keeps its record
  *    while a marker is in use, and deletes its keys again when the last one is released. A closed layer creates each
- *    marker again, which writes the record. A deletion that has not counted that marker then conflicts.
+ *    marker again, which writes the record. A deletion that began before that marker was taken then conflicts.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
@@ -77,7 +78,10 @@ export interface Registered {
   readonly record: ProcessRecord | undefined
 }
 
-/** Reads whole layers from the registry, with snapshot reads. `next` is the key at which the unread part begins. */
+/**
+ * Reads one page of the layers that have roles, each with its roles and its record, without read conflicts. `next` is
+ * the key at which the unread part begins.
+ */
 export const readRegistered = Effect.fnUntraced(function*(tx: Attempt, begin?: Uint8Array) {
   const table = Roles.in(tx.prefix, [])
   const rows = yield* table.range(tx, { begin, limit: MAX_ROLES, snapshot: true })
@@ -101,6 +105,7 @@ export const readRegistered = Effect.fnUntraced(function*(tx: Attempt, begin?: U
   return { layers, next }
 })
 
+/** Returns whether a layer has been silent for so long that its roles no longer count. */
 export const hasLostRoles = (tx: Attempt, record: ProcessRecord | undefined): boolean =>
   record === undefined || tx.timeMillis - record.renewedMillis > Heartbeat.ROLE_EXPIRY_MILLIS
 
@@ -137,6 +142,7 @@ export const CurrentProcessHeartbeat = optionalReference<ProcessHeartbeat>("tena
 export class ProcessHeartbeat {
   /** The key of the record. */
   readonly key: Uint8Array
+  /** The heartbeat that all tenant layers of this backend layer share. */
   readonly shared: Heartbeat.BackendHeartbeat
   /** Whether the layer may have roles in the store. */
   hasRoles = false
@@ -251,7 +257,10 @@ export class ProcessHeartbeat {
     })
   }
 
-  /** The reads keep the layer of a removed tenant from committing, which would leave rows in a conflict log. */
+  /**
+   * Deletes the layer's keys and roles. It first checks that they exist, so that nothing is committed to a removed
+   * tenant. Such a commit would leave rows in the log that the store keeps to detect conflicts.
+   */
   #clear(tx: Attempt): Effect.Effect<void> {
     const id = [this.#instance] as const
     const roles = Roles.in(tx.prefix, [])

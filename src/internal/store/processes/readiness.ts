@@ -1,6 +1,7 @@
 /**
- * Finds out that a backend layer keeps losing queries while its heartbeats succeed, as behind a network that drops
- * large packets. A query is lost if it times out or loses its connection, without an answer from the store.
+ * Finds out that a backend layer keeps losing queries while its heartbeats (small writes of one row) succeed, as behind
+ * a network that drops large packets. A query is lost if it times out or loses its connection, without an answer from
+ * the store.
  *
  * Such a process looks alive, but cannot serve requests. This module marks it as _unready_: `Tenant.ping` fails, so
  * that a health check can take the traffic away from it.
@@ -11,8 +12,8 @@
  * 1. A loss counts only if a heartbeat then commits within `HEARTBEAT_MILLIS`, and a slow or failed heartbeat restarts
  *    the count. An outage, a slow store or a busy CPU therefore makes no process unready.
  * 2. Losses between two heartbeats count as one, because one event can end all connections.
- * 3. An unready process gets no traffic. A probe with a large request and a large reply takes its place, so the process
- *    stays unready for as long as such queries are lost. The probe has only the driver's time limits.
+ * 3. An unready process gets no traffic. A probe with a large request and a large reply stands in for the traffic, so
+ *    the process stays unready for as long as such queries are lost. The probe has only the driver's time limits.
  * 4. The heartbeat carries the verdict to the tools, because the commits of a tenant may be among the lost queries.
  */
 import * as Clock from "effect/Clock"
@@ -40,10 +41,13 @@ import { Probe } from "./processTables.ts"
 /** The interval of the heartbeats after a loss, and the time within which a prompt one is committed. */
 const HEARTBEAT_MILLIS = 1_000
 
-/** The count at which the process becomes unready. */
+/** The number of counted losses (invariants 1 and 2) at which the process becomes unready. */
 const MAX_LOSSES = 3
 
-/** It exceeds the time after which PostgreSQL's driver gives up a read, so that stalled reads in a row add up. */
+/**
+ * Time without a loss after which the process is ready again. It exceeds the time after which PostgreSQL's driver gives
+ * up a read, so that stalled reads in a row add up.
+ */
 const QUIET_MILLIS = 10_000
 
 const PROBE_INTERVAL_MILLIS = 5_000
@@ -149,7 +153,7 @@ export class Readiness {
       let count = 0
       let countedLoss: unknown
       let probed: { readonly millis: number; readonly fiber: Fiber.Fiber<void> } | undefined
-      // A lost probe counts in addition, which shortens the wait for a stalled query's next timeout.
+      // A lost probe adds one more loss, so `MAX_LOSSES` is reached with fewer waits for a query's timeout.
       const countFailure = ({ isMaybeCommitted, isRetryable }: BackendError) => {
         if (count > 0 && (isRetryable || isMaybeCommitted)) count++
       }

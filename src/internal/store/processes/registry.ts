@@ -1,20 +1,22 @@
 /**
  * The process registry, which tells tools what each tenant layer runs and whether it is alive. No guarantee depends on
- * it (`docs/decisions/0028-administration.md`), but a stopped execution is offered again only while it lists a worker
- * that has not tried it.
+ * it (`docs/decisions/0028-administration.md`), but workflows consult it: an execution that one worker's code cannot
+ * run is offered again only while the registry lists a worker that has not tried it.
  *
  * A _role_ is one thing that a layer runs, such as a host or a worker, and is stored as one key. A _renewal_ is a
  * background transaction that brings the stored roles up to date.
  *
- * Owner: the tenant layer. Its first role attaches it to the heartbeat of its backend layer. `processHeartbeat.ts`
- * deletes the roles of closed and expired layers.
+ * Owner: the tenant layer. Its first role attaches it to the _heartbeat_, the row that its process rewrites
+ * periodically as a sign of life. The layer's _process record_ names the id of that row. `processHeartbeat.ts` deletes
+ * the roles of closed and expired layers.
  *
- * 1. A role is written by the transaction that starts its component, so it costs no commit. That write is blind, and
- *    each role has its own key, so components can start concurrently.
+ * 1. A role is written by the transaction that starts its component, so it costs no commit. That write needs no read,
+ *    and each role has its own key, so components can start concurrently.
  * 2. A renewal writes the roles and the process record again if they may differ from the stored ones, and so does the
- *    recovery after a restore or a failover. A new heartbeat id causes a renewal, and so does a poll
+ *    recovery after a restore or a failover. A new heartbeat id causes a renewal, and so does a periodic check
  *    (`store/watches/pollGate.ts`).
- * 3. The end of a role causes a renewal, unless the role is a started server, of which very many can start and stop.
+ * 3. The end of a role causes a renewal, unless its kind is `started`: servers that the application starts itself, of
+ *    which very many can start and stop.
  * 4. The transaction of the first role deletes expired roles, because a process in a crash loop never renews its
  *    record.
  */
@@ -35,7 +37,7 @@ import { type HeartbeatUser, RENEWAL_MILLIS } from "./backendHeartbeat.ts"
 import { sweepRoles } from "./processHeartbeat.ts"
 import { Roles } from "./processTables.ts"
 
-/** Lets the components of a layer that closes end their roles without a renewal. */
+/** The delay before a renewal. A layer that is closing can end all its roles in that time, and then needs none. */
 const ROLE_END_DELAY_MILLIS = 1_000
 
 /** What a layer runs. */

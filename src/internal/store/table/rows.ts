@@ -1,7 +1,8 @@
 /**
  * Reads and writes the rows of one table (`table.ts`) under one key prefix, so that features use typed keys and values
  * instead of bytes. A read never fails on stored bytes: it returns a `Damaged` row, and the caller decides whether to
- * skip it, delete it or fail. A read adds a read conflict unless it asks for a snapshot.
+ * skip it, delete it or fail. A read adds a read conflict unless it asks for a snapshot. A table can have _chunked_
+ * values, each of which is split over several stored keys so that it can have any length.
  */
 import * as Effect from "effect/Effect"
 import type { KeyValue } from "../../../Backend.ts"
@@ -58,8 +59,8 @@ export interface Bounds<K extends Tuple.Tuple> {
 export interface RangeOptions<K extends Tuple.Tuple> extends Bounds<K> {
   readonly limit?: number | undefined
   /**
-   * For chunked values, only `range` supports it. `limit` then counts chunks, and a value of which it admits only some
-   * chunks is `Damaged`.
+   * For chunked values, only `range` supports it. `limit` then counts chunks, and a value that the limit cuts off is
+   * `Damaged`.
    */
   readonly reverse?: boolean | undefined
   readonly snapshot?: boolean | undefined
@@ -75,6 +76,7 @@ export interface PageOptions<K extends Tuple.Tuple> extends RangeOptions<K> {
 export interface Shape<V> {
   readonly columns: Key.Columns
   readonly value: Value.Codec<V>
+  /** Whether transactions look up the same key repeatedly, so that its string form is cached (`Bytes.intern`). */
   readonly isHot: boolean
 }
 
@@ -152,7 +154,10 @@ export class Rows<K extends Tuple.Tuple, V> {
     return this.#toRow(this.unpack(Chunks.keyOf(chunks)), chunks.bytes, chunks.keys[0]!, chunks)
   }
 
-  /** Decodes consecutive stored rows. Of `"partial"` rows, a last value whose chunks may continue is left out. */
+  /**
+   * Decodes consecutive stored rows. `"partial"` means that more rows may follow, so an incomplete last value is left
+   * out.
+   */
   decode(stored: ReadonlyArray<KeyValue>, extent: Chunks.Extent = "complete"): Array<Row<K, V>> {
     return this.table.value.isChunked
       ? Chunks.assemble(stored, extent).map((chunks) => this.#fromChunks(chunks))

@@ -68,8 +68,9 @@ export class CleanupQueue {
   }
 
   /**
-   * Waits for the `work` that remains when a grace period of `graceMillis` has elapsed. A concurrent write shows whether
-   * the store responds, and so whether later scopes get grace periods of their own (`storeWaits.ts`).
+   * During a shutdown, waits for the `work` that remains when a grace period of `graceMillis` has elapsed. A concurrent
+   * write shows whether the store responds, and so whether later scopes get grace periods of their own
+   * (`storeWaits.ts`).
    */
   awaitAfterGrace(work: Effect.Effect<unknown>, graceMillis: number): Effect.Effect<void> {
     const probe = Effect.suspend(() => {

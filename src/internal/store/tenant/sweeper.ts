@@ -1,7 +1,8 @@
 /**
  * The loop of background work that deletes or repairs stored rows (`docs/decisions/0037-loops-and-runtime.md`). A
  * feature supplies one _pass_: a function that does the work that is due, in bounded transactions, and says when more
- * will be due. The sweeper owns the retries, the batch size, the timer and the poll.
+ * will be due. The sweeper owns the retries, the batch size, the timer and the _poll_: a periodic pass that looks for
+ * work that nothing has announced.
  *
  * Owner: the fiber that runs the sweeper. Every process may run the same one.
  *
@@ -52,7 +53,10 @@ export interface Sweeper extends Omit<RetryOptions, "retry"> {
   readonly pollMillis?: number
   /** Whether that time varies by a fifth, so that processes do not poll together. */
   readonly isJittered?: boolean
-  /** Returns whether passes can find nothing until the store changes. Only then do polls stop. Default: always. */
+  /**
+   * Returns `false` in the middle of a scan that takes several passes. Polls then continue even if the tenant has had
+   * no commit. Default: `true`.
+   */
   readonly isCaughtUp?: () => boolean
   /** If it is given, the first pass is a poll after this time. */
   readonly firstPollMillis?: number
@@ -105,7 +109,8 @@ export const runSweeper = (tenant: TenantRuntime, sweeper: Sweeper): Effect.Effe
         const mayFindWork = isMidScan || gate.hasChanged
         if (!mayFindWork || !gate.tick(intervalMillis)) return
       }
-      // A commit during a scan of several passes can lie in the part that the scan has covered.
+      // `hasChanged` reports the commits since `mark`. A scan of several passes marks only at its start, because a
+      // later commit can lie in the part that it has already covered.
       if (!isMidScan) gate.mark()
       isNotified = false
       hasPassed = true

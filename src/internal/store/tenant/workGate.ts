@@ -1,13 +1,14 @@
 /**
- * Decides whether a tenant layer may start work or delete old data. The gate is closed while the tenant is paused, and
- * while the process's clock is wrong (`docs/decisions/0079-work-gate.md`). For example, a process whose clock is a year
- * ahead would otherwise fire every timer, and delete everything that has a retention.
+ * Decides whether a tenant layer may start work or delete old data. The gate is closed while an operator has paused the
+ * tenant, and while the process's clock is _wrong_, that is, too far from the store's
+ * (`docs/decisions/0079-work-gate.md`). For example, a process whose clock is a year ahead would otherwise fire every
+ * timer, and delete everything that has a retention.
  *
- * Owner: the tenant layer. One fiber follows the stored pause from the gate's first use until the layer closes, so a
- * layer that only reads and sends has no watch.
+ * Owner: the tenant layer. One fiber reads and watches the row that stores the pause, from the gate's first use until
+ * the layer closes, so a layer that only reads and sends has no watch.
  *
- * 1. The gate is not open until the pause has been read. The same holds after this process has changed the pause, which
- *    therefore takes effect here with its commit, and after `confirm` has found a change.
+ * 1. The gate is not open until the pause has been read. It must be read again after `confirm` has found a change, and
+ *    after this process has paused or resumed the tenant. A pause by this process therefore applies here at once.
  * 2. The gate only keeps work from starting. It interrupts nothing, and no transaction waits for it.
  */
 import * as Clock from "effect/Clock"

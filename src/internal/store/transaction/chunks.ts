@@ -101,7 +101,7 @@ const isChunkKey = (key: Uint8Array): boolean => {
   return hasSuffix && numberOf(key) >= 1 && numberOf(key) <= countOf(key)
 }
 
-/** Whether the elements after a value's key fit in its last four bytes, which are all that `assemble` checks. */
+/** Whether tuple elements have the form of a chunk's `<number> <count>`, and so take exactly four bytes. */
 export const isSuffix = (elements: Tuple.Tuple): boolean =>
   elements.length === 2 && elements.every((n) => Number.isInteger(n) && Number(n) >= 1 && Number(n) <= 255)
 
@@ -119,7 +119,7 @@ export type Extent = "complete" | "partial"
 
 /**
  * Joins ordered rows into at most `limit` values. Each row belongs to exactly one value, and a row that is not a chunk
- * is a damaged value of its own. Of `"partial"` rows, a last value whose remaining chunks may follow is omitted.
+ * is a damaged value of its own. If `extent` is `"partial"`, a last value whose remaining chunks may follow is omitted.
  */
 export const assemble = (
   rows: ReadonlyArray<KeyValue>,

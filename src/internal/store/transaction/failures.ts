@@ -39,7 +39,10 @@ export const abortBody = (tx: { readonly failure: BackendError | undefined }): E
 export const dieIfAborted = (tx: { readonly failure: BackendError | undefined }): Effect.Effect<void> =>
   tx.failure === undefined ? Effect.void : abortBody(tx)
 
-/** Converts the error of a commit for a transaction that only waited for it, and whose own result is therefore known. */
+/**
+ * Converts a commit's error for another transaction that only waited for that commit. The waiter has written nothing,
+ * so it gets `Unavailable` instead of an unknown result.
+ */
 export const toWaiterError = (error: BackendError): BackendError =>
   error.isMaybeCommitted
     ? backendError("Unavailable", "the store does not acknowledge commits", { cause: error })
@@ -67,7 +70,10 @@ export const isStoreFailure = (error: unknown): boolean =>
 export const isLostQuery = ({ reason }: BackendError): boolean =>
   (reason._tag === "Unavailable" || reason._tag === "CommitUnknown") && reason.code === undefined
 
-/** Returns whether a value is the error of a transaction that gave up under contention, which is never a crash. */
+/**
+ * Returns whether a value is the error of a transaction that gave up under contention, which is not its handler's
+ * fault.
+ */
 export const isConflict = (error: unknown): boolean => isBackendError(error) && error.reason._tag === "Conflict"
 
 /** Returns whether an error is the rejection of a new request, which must not be retried at once. */
@@ -85,7 +91,7 @@ export const GATE_CLOSED = "WorkStopped"
  */
 export const isGateClosed = (error: unknown): boolean => isBackendError(error) && error.reason.code === GATE_CLOSED
 
-/** Returns whether an error says that the store is fenced for a migration, or has another format. */
+/** Returns whether an error says that the store is closed to processes for a migration, or has another format. */
 export const isFormatMismatch = (error: BackendError): boolean => error.reason._tag === "FormatMismatch"
 
 /** Returns whether waiting for the store cannot help. Such an error ends a stream that resumes after any other. */

@@ -4,7 +4,8 @@
  * (`docs/decisions/0038-store-identity.md`).
  *
  * A module that remembers something about the store does one of two things. It records `Attempt.epoch` with the value
- * and ignores a value of another epoch, or it registers a recovery step.
+ * and ignores a value of another epoch, or it registers a recovery _step_: a transaction body that writes its rows
+ * again.
  *
  * A recovery prevents this sequence: a server starts and writes its first rows, a standby that lacks them is promoted,
  * and the process goes on as if they were still stored.
@@ -51,7 +52,7 @@ type Step = Effect.Effect<void, never, Transaction>
 
 export interface RecoveryOptions {
   readonly path: ReadonlyArray<string>
-  /** The tenant, without a recovery. */
+  /** The target of the steps' transactions. It has no `recovery`, so they do not wait for the one that runs them. */
   readonly target: TransactionTarget
   /** The epoch in which the tenant's directory was opened. */
   readonly epoch: number
@@ -110,7 +111,10 @@ export class Recovery implements RecoveryGate {
     return this.#isStopped && this.isPending
   }
 
-  /** Whether the store has refused the tenant, as opposed to a recovery that missed it after a restore. */
+  /**
+   * Whether the layer has stopped because the store reported the tenant as removed or as having another format. It is
+   * false if a recovery merely did not find the tenant after a restore.
+   */
   get wasRefused(): boolean {
     return this.#isSuspect && this.finalError !== undefined
   }
@@ -119,6 +123,7 @@ export class Recovery implements RecoveryGate {
     return Effect.suspend(() => this.isPending ? Deferred.await(this.#start()) : Effect.void)
   }
 
+  /** Starts a recovery, because a driver has reported that the tenant is removed or has another format. */
   recordRefusal(): void {
     this.#isSuspect = true
     this.#start()

@@ -11,8 +11,9 @@
  *    cancelled: it continues in a fiber that ends when the store responds, fails or closes.
  * 2. A shutdown waits for the store until no write has been acknowledged for `SHUTDOWN_WAIT_MILLIS`. The store then
  *    counts as unresponsive until it acknowledges a write.
- * 3. While the store is unresponsive, each wait of a shutdown is measured from the start of the shutdown that found it
- *    so, and interrupted fibers do not wait. The limits of scopes that close one after another therefore do not add up.
+ * 3. While the store is unresponsive, each wait of a shutdown is measured from the start of the shutdown that first
+ *    noticed the outage, and interrupted fibers do not wait. The limits of scopes that close one after another
+ *    therefore do not add up.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -25,7 +26,7 @@ import { completesWithin, monotonicMillis } from "../../base/time/clock.ts"
 /** Long enough for a commit of a healthy store, and short compared with the timeouts of applications. */
 export const INTERRUPTED_WAIT_MILLIS = 250
 
-/** Time that the transactions of a wait get, even if its timeout is shorter. */
+/** The least time that `withinWait` gives an operation's transactions, even if its timeout is shorter. */
 const MIN_TIMEOUT_MILLIS = 1_000
 
 const SHUTDOWN_WAIT_MILLIS = 2_000
@@ -36,7 +37,7 @@ const MAX_SHUTDOWN_WAITS = 3
 /** Time without a wait after which the store no longer counts as unresponsive, because a later shutdown is unrelated. */
 const OUTAGE_RETENTION_MILLIS = 10_000
 
-/** The times are monotonic times of `clock`. */
+/** A period in which the store is unresponsive. The times are monotonic times of `clock`. */
 interface Outage {
   readonly clock: Clock.Clock
   readonly shutdownStartMillis: number

@@ -1,9 +1,11 @@
 /**
  * The reads of one `transactWith` call, which runs inside the application's own PostgreSQL transaction and on its
  * connection. That transaction can stay open for any time, so its reads are validated by value: the call keeps a
- * _digest_ of each range that it depends on, and the COMMIT fails if the range no longer matches.
+ * _digest_ (a hash of the rows) of each range that it depends on, and the COMMIT fails if the range no longer matches.
  *
- * A _pending commit_ is another such transaction that has committed, but whose writes are not yet applied to the rows.
+ * The stored rows lack two kinds of writes. _Staged_ writes come from earlier calls in this same transaction, and are
+ * not committed. A _pending commit_ is another such transaction that has committed, but whose writes are not yet
+ * applied to the rows.
  *
  * Owner: the call. The fibers of its effect read concurrently.
  *
@@ -72,7 +74,7 @@ const replay = (tx: Attempt, { writes }: RangeResult): void => {
 
 export class CallReader implements Reads {
   readonly readVersion: Effect.Effect<bigint>
-  /** Whether the result of any read may not be durable. */
+  /** Whether a read may have seen a commit that is visible but not yet known to be durable. */
   hasUnconfirmedReads = false
   readonly #call: UserCall
   readonly #keyspace: Keyspace
@@ -105,7 +107,11 @@ export class CallReader implements Reads {
       (result) => this.#applyWrites(result, result.rows, (tx) => tx.getRange(begin, end, options))
     )
 
-  /** Returns the digests that the commit must check for the read conflicts of the call. */
+  /**
+   * Returns the digests that the commit must check for the read conflicts of the call. If the call depends only on a
+   * row's existence, its conflict is on a stand-in key, which `foundRows` maps to the row's key (`existence.ts`). A
+   * read with the limit 0 fetches only a digest.
+   */
   digests(
     { readKeys, readRanges }: ReadWriteSet,
     foundRows: ReadonlyMap<string, string>
@@ -168,7 +174,8 @@ export class CallReader implements Reads {
     return Effect.catchDefect(read(tx), (defect) => {
       if (tx.failure === undefined) return Effect.die(defect)
       if (!result.isPending || tx.failure.reason._tag !== "AccessedUnreadable") return Effect.fail(tx.failure)
-      // A pending commit gets its versionstamp when it is applied. A retry of the transaction can read it.
+      // A pending commit gets its versionstamp when it is applied. This starts applying all of them, so that a retry of
+      // the transaction can read the key.
       this.#pendingCommits.limitBacklog(this.#partition, 0)
       return Effect.fail(conflictError())
     })

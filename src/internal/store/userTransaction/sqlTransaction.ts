@@ -46,9 +46,10 @@ const CLEANUP_MILLIS = 1_000
 const SERVER_STATES = /^(?:$|08|40|53|55P03|57|58|XX|25P0[34]|25006)/
 
 /**
- * Prepares the transaction for the record. The role is the one with which it began. The commit is as durable as the
- * library's own, and a deferred constraint waits for a lock only a little longer than deadlock detection needs by default.
- * The first column tells whether the code has made the transaction read-only on a server that accepts writes.
+ * Prepares the transaction for the record. It restores the PostgreSQL role (`$1`), which the code may have changed. The
+ * commit is as durable as the library's own, and a deferred constraint waits for a lock only a little longer than
+ * deadlock detection needs by default. The first column tells whether the code has made the transaction read-only on a
+ * server that accepts writes.
  */
 const AFTER_CODE = `SELECT current_setting('transaction_read_only') = 'on'
     AND current_setting('default_transaction_read_only') = 'off' AND NOT pg_is_in_recovery(),
@@ -81,12 +82,12 @@ const withTransaction = <A, E>(sql: SqlClient, effect: Effect.Effect<A, E>) =>
       )
   )
 
-/** A client may rename the columns of a result. */
+/** Reads the first column by its position, because a client may rename the columns of a result. */
 const firstValue = (rows: ReadonlyArray<object>): unknown => Object.values(rows[0]!)[0]
 
 /**
- * Takes the advisory lock of the record, forbids a commit, and returns the role. A session of an earlier attempt that holds
- * the lock is terminated, unless it is running a statement.
+ * Takes the advisory lock of the record, forbids a commit, and returns the current PostgreSQL role. A session of an
+ * earlier attempt that holds the lock is terminated, unless it is running a statement.
  */
 const beforeCode = Effect.fnUntraced(function*({ key, sql, tenant }: SqlTransaction) {
   const id = hmac(internalsByBackend.get(tenant.backend)!.storeId, "record lock", key).readBigUint64BE() >> 1n

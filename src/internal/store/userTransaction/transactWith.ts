@@ -114,7 +114,10 @@ const withoutLocalNotifications = (tenant: TenantRuntime) => {
   }
 }
 
-/** Stages a commit request. `info` has the user versions of the whole transaction, and the size of earlier calls. */
+/**
+ * Stages a commit request. `info.userVersions` counts the versionstamps that this call and the transaction's earlier
+ * calls have used. `info.bytes` is the size of the earlier calls only.
+ */
 const stage = Effect.fnUntraced(function*(
   call: UserCall,
   reader: CallReader,
@@ -141,7 +144,10 @@ const stage = Effect.fnUntraced(function*(
   )
 })
 
-/** Runs a transaction effect inside the transaction that is open on `client`. */
+/**
+ * Runs a transaction effect inside the transaction that is open on `client`. `partition` is the tenant's part of the
+ * store. `pendingCommits` applies the writes that other such transactions have committed but left unapplied.
+ */
 export const runInUserTransaction = Effect.fnUntraced(function*<A, E>(
   tenant: TenantRuntime,
   client: UserClient,

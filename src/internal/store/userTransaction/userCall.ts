@@ -1,8 +1,8 @@
 /**
  * Calls the SQL functions behind one `transactWith` call on the application's connection, and turns their refusals into
  * errors (`backend/postgres/userTransaction/stagedWrites.ts`). A call begins, reads, and then _stages_ its writes: it
- * stores them for a trigger to commit with the application's transaction. With them it stores a _digest_ of each read,
- * by which the trigger detects a conflict. A _partition_ is normally one tenant.
+ * stores them for a trigger to commit with the application's transaction. With them it stores a _digest_ (a hash) of
+ * each read, by which the trigger detects a conflict. A _partition_ is normally one tenant.
  */
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
@@ -30,7 +30,7 @@ export interface UserTransactionInfo {
   readonly isRemoved: boolean
   /** The latest version that was allocated in any partition. */
   readonly version: string
-  /** Number of versionstamp user versions that earlier calls have allocated. */
+  /** Number of versionstamps that the transaction's earlier calls have used. This call continues their numbering. */
   readonly userVersions: number
   /** Size of the reads and writes of earlier calls. */
   readonly bytes: number
@@ -38,6 +38,10 @@ export interface UserTransactionInfo {
   readonly previousPartition: string | null
 }
 
+/**
+ * A write, with its key and value in hexadecimal. For `clearRange`, they are the bounds of the range. `stamp` is the
+ * offset at which the store fills in a versionstamp, or 0 if there is none.
+ */
 export type EncodedMutation = readonly [op: Mutation["op"], key: string, value: string | null, stamp: number]
 
 /** The result of a list of reads. Keys and values are in hexadecimal. */
@@ -46,11 +50,11 @@ export interface ReadResults {
   readonly rows: ReadonlyArray<readonly [read: number, key: string, value: string]>
   /** The digest of each read, or `null` if it has none. */
   readonly digests: ReadonlyArray<string | null>
-  /** The writes to any of the ranges that are committed but not yet applied, and that `rows` therefore lacks. */
+  /** The writes to any of the ranges that other transactions have committed, but that are not yet applied to `rows`. */
   readonly pending: ReadonlyArray<EncodedMutation>
-  /** Likewise, the writes of the transaction's earlier calls. */
+  /** The uncommitted writes of this transaction's earlier calls to those ranges. `rows` lacks them too. */
   readonly staged: ReadonlyArray<EncodedMutation>
-  /** Whether a result may not be durable. */
+  /** Whether a result may come from a commit that is visible but not yet known to be durable. */
   readonly isUnconfirmed: boolean
 }
 
@@ -120,7 +124,7 @@ export class UserCall {
     ])
   }
 
-  /** `info` has the totals that include this call. */
+  /** Stages the call's writes and digests. `info.userVersions` and `info.bytes` must already include this call. */
   stage(
     info: UserTransactionInfo,
     rwSet: ReadWriteSet,

@@ -48,7 +48,7 @@ const MAX_ATTEMPTS = 4
 /** Minimum size of a large value, in bytes. Such a value is loaded in a transaction of its own. */
 const LARGE_BYTES = 50_000
 
-/** Number of subscribers that receive a value between two checks of the time slice. */
+/** Number of subscribers that receive a value before other work gets a chance to run. */
 const DELIVERY_BATCH_SIZE = 64
 
 /** A loaded value. Subscribers receive it only if its version differs from the previous one. */
@@ -60,7 +60,9 @@ export interface Snapshot<A> {
 export interface Source<A, E> {
   /** Sources with the same definition object and key share a feed, so they must load the same value. */
   readonly definition: object
-  /** Changes with the value. Its writers call `recordChange` (`keyWatcher.ts`). */
+  /**
+   * A key of the store that is written whenever the value changes. Its writers call `recordChange` (`keyWatcher.ts`).
+   */
   readonly key: Uint8Array
   /** A second key that can change with the value. */
   readonly otherKey?: Uint8Array
@@ -84,8 +86,9 @@ interface Feed {
   /** The result of the last load, unless that load failed. */
   latest: Snapshot<unknown> | undefined
   startedLoads: number
-  /** Whether a large load waits or runs. Other loads wait for it, and set `isDue`. */
+  /** Whether a large load waits or runs. A request for another load then only sets `isDue`. */
   isLarge: boolean
+  /** Whether the feed must be loaded again when its large load has ended. */
   isDue: boolean
   /** The subscribers that wait for their first value, each with the number of the load that yields it. */
   readonly joining: Map<Subscriber, number>

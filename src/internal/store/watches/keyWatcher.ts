@@ -6,7 +6,8 @@
  * Invariant 1 prevents this sequence: a watch fires, the listener reads the key, another commit changes it, and only
  * then is the next watch armed, so the listener never hears of that commit.
  *
- * Owner: the tenant layer. One coalescer arms all watches, until the layer closes.
+ * Owner: the tenant layer. One _coalescer_, a queue that runs its requests in batches, arms all watches, until the
+ * layer closes.
  *
  * 1. A listener is called after the watch has been armed again, so that its next read is at least as recent as the
  *    watch. A new watch also calls its listeners, because they may have read the key before it was armed.
@@ -50,7 +51,7 @@ const BATCH_SIZE = 256
 /** Time between polls of a key that has no watch. */
 const UNWATCHED_POLL_MILLIS = 1_000
 
-/** Later attempts of a transaction arm no watches, in case the watches are what the store rejects. */
+/** After this many attempts, a transaction arms no watches, in case the watches are what the store rejects. */
 const MAX_WATCHING_ATTEMPTS = 3
 
 /** The number of watches that the key watchers of all tenants hold on a backend. */
@@ -109,6 +110,7 @@ export class KeyWatcher {
   readonly #entries = new Map<string, Entry>()
   /** The entries to arm. Those that have fired go first, so that polling many keys does not delay a change. */
   readonly #toArm: Coalescer<Entry>
+  /** The polled keys of invariant 4: here those without a watch, and below those whose watch can be lost. */
   readonly #unwatched: PollGroup = { entries: new Set(), delayMillis: UNWATCHED_POLL_MILLIS, cancelTimer: undefined }
   readonly #unreliable: PollGroup = { entries: new Set(), delayMillis: POLL_INTERVAL_MILLIS, cancelTimer: undefined }
 

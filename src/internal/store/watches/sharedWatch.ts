@@ -4,12 +4,12 @@
  * and only then does the worker begin to wait, for a change that has already happened.
  *
  * It serves the few keys of a job type, through a `WatchLoop`. `store/watches/keyWatcher.ts` serves any number of keys,
- * but cannot take its place. Its subscribers do not say what they have read, so they are called only after the round
- * trip that renews the watch, and every change costs a transaction. Its keys must also have values, and may have to
- * share a watch or be polled.
+ * but cannot take its place. That module's subscribers do not say what they have read, so they are called only after
+ * the round trip that renews the watch, and every change costs a transaction. Its keys must also have values, and may
+ * have to share a watch or be polled.
  *
- * Owner: the runtime of a job type, which has one `SharedWatch` per key and tenant layer. The polling fiber runs in the
- * runtime's scope and is active only while there are listeners.
+ * Owner: the runtime of a job type, which has one `SharedWatch` per key and tenant layer. The _polling fiber_ reads and
+ * watches the key. It runs in the runtime's scope and is active only while there are listeners.
  *
  * 1. A listener passes the value that it observed, and is woken when the key has a different value. A commit of this
  *    process wakes it immediately, and an external commit wakes it through the store's watch. A change between the
@@ -21,8 +21,9 @@
  * 4. When the watch fires, the listeners that observed its value are woken before the key is read again. Their next
  *    reads can then share the round trip that renews the watch.
  * 5. On a backend with `signals`, which reports writes instead of changed values, the key has no value, and there is no
- *    polling fiber. Each listener arms a watch at the read version of its observation, which costs no query. It also
- *    watches the counters, so that a transaction which adds to one of them need not write the key.
+ *    polling fiber. Each listener arms a watch for writes after the snapshot that it has read (its _read version_),
+ *    which costs no query. It also watches `counters`, further keys such as the count of finished jobs, so that a
+ *    transaction which adds to one of them need not write the key.
  */
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
@@ -89,9 +90,10 @@ export class SharedWatch {
   }
 
   /**
-   * Returns a function that reads the key. Call this method before the transaction begins, so that no wake-up is missed.
-   * With `signals`, only the read version is needed, and any read brings it. The caller can then save a read by naming a
-   * key that it reads anyway, without a prediction.
+   * Returns a function that reads the key. Call this method before the transaction begins, so that no wake-up is
+   * missed. With `signals`, only the read version is needed, and any read brings it. The caller can then save a read by
+   * naming a key that it reads anyway, provided that this read goes to the store and is not answered by a predicted
+   * value.
    */
   beginRead(keyReadAnyway = this.#key): (tx: Attempt) => Effect.Effect<ObservedValue> {
     const wakeCount = this.#wakeCount

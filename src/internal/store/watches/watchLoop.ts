@@ -1,7 +1,8 @@
 /**
- * The loop that reads the store, watches keys, waits and repeats. A wait ends on a store watch, a local notification, a
- * deadline, a call to `wake` or the fallback timer. The timer is needed because a watch can be lost with its
- * connection.
+ * The loop that reads the store, watches keys, waits and repeats. A wait ends on a store watch, a _local notification_
+ * (a commit of this process announces the key in memory), a deadline, a call to `wake` or the fallback timer. That
+ * timer causes a _poll_, an iteration that reads everything again, because a watch can be lost with its connection. A
+ * watch is _armed_ (active in the store) by the commit of its transaction, and fires once.
  *
  * Invariant 1 prevents this sequence: a consumer finds its queue empty, a sender commits a message, and only then does
  * the consumer watch the queue, so it sleeps although it has work.
@@ -12,7 +13,8 @@
  * 2. A call to `wake` or a local notification that arrives during an iteration skips that iteration's wait.
  * 3. A watch that has not fired stays armed for as long as each iteration _names_ its key, by passing it to `watch`.
  *    All watches are replaced after a failed iteration, and once per poll interval unless `pollGate.ts` skips the poll.
- *    A watch that survives reconnects outlasts polls, and iterations that do not wait.
+ *    If the driver itself restores a watch after a lost connection (`survivesReconnects`), neither a poll nor an
+ *    iteration without a wait cancels it.
  * 4. The owner never cancels watches during a commit, which could arm a watch after its cancellation. If the owner is
  *    interrupted during a commit, the retry loop cancels that commit's watches when it ends.
  * 5. A wait needs no additional fiber, and nearby fallback deadlines share a timer (`base/time/sharedTimers.ts`),
@@ -85,12 +87,13 @@ const cancelWatch = (watched: WatchedKey): void => {
   request?.onCancel?.()
 }
 
-/** Whether the key has an armed watch that a new one would not improve on. */
+/** Whether the key has an armed watch that survives a lost connection, so that replacing it would gain nothing. */
 const hasLastingWatch = (watched: WatchedKey): boolean =>
   watched.request?.survivesReconnects === true && watched.attempt === undefined
 
 export class WatchLoop {
   readonly #target: PollTarget
+  /** Skips polls while the tenant has no commits, and spaces them out if the process has many tenants. */
   readonly #gate: PollGate
   readonly #context: Context.Context<never>
   readonly #clock: Clock.Clock
@@ -202,7 +205,10 @@ export class WatchLoop {
     this.#cancelBackoff ??= setSharedTimeout(systemClock, this.#context, millis, EXACT_RESOLUTION, () => this.wake())
   }
 
-  /** Like `wakeAfter`, for a poll, which pauses when nothing was written for `lingerMillis` (`base/time/polling.ts`). */
+  /**
+   * Like `wakeAfter`, for a poll, which under a `TestClock` pauses when nothing was written for `lingerMillis`
+   * (`base/time/polling.ts`).
+   */
   pollAfter(millis: number, lingerMillis: number): void {
     const isPaused = arePollsPaused(this.#clock, lingerMillis)
     if (isPaused) this.#pausedPollMillis = Math.min(this.#pausedPollMillis, millis)
@@ -332,7 +338,7 @@ export class WatchLoop {
 
   #shouldPoll(delayMillis: number): boolean {
     if (!this.#gate.hasChanged) return false
-    // A watch that can be lost must not wait for its tenant's next poll.
+    // With many tenants, `tick` skips most polls. That is acceptable only if the watch cannot be lost.
     return !this.#isReliable || this.#gate.tick(delayMillis)
   }
 

@@ -42,8 +42,8 @@ const postgresLayer = (options: NonNullable<StoreSpec["postgres"]>, mode: Postgr
   Layer.unwrap(Effect.map(options, (options) => PostgresBackend.layer({ ...options, ...mode })))
 
 /**
- * The parameter `schema` of a URL is the ORM's, and the backend ignores it. But if that schema has a store, the operator
- * means it, and a command must not change the default store instead.
+ * A URL that is shared with an ORM can have `?schema=NAME`, which the backend ignores. If that schema contains a store,
+ * this selects it, so that a command does not change the store in the default schema by mistake.
  */
 const preferExistingStore = (url: string, schema: string): Effect.Effect<PostgresBackend.Options, BackendError> =>
   Effect.scoped(Layer.build(PostgresBackend.layer({ url, schema, readOnly: true }))).pipe(

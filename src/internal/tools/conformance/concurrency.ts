@@ -1,6 +1,9 @@
 /**
  * Conformance tests of conflicts, versionstamps and watches. The author of a backend runs them
  * (`driver/Conformance.ts`) to check that it isolates and orders concurrent transactions as the library assumes.
+ *
+ * The terms are FoundationDB's. A *snapshot read* causes no conflict. A *versionstamp* is the increasing id of a
+ * commit, which the store fills into a key or a value. A *watch* fires when its key changes.
  */
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"

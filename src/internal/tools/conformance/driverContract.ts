@@ -2,6 +2,10 @@
  * Conformance tests that call the driver directly, for the parts of its contract that the transaction layer would hide.
  * A driver is the part of a backend that reads and commits raw keys. For example, polls would cover for a driver that
  * never fires a watch.
+ *
+ * The terms are FoundationDB's. A *watch* fires when its key changes. A commit fails if one of its *read conflicts*,
+ * which are key ranges, was written since its snapshot. A *versionstamp* is the increasing id of a commit, which the
+ * store writes over a placeholder in a key or a value.
  */
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"

@@ -1,6 +1,9 @@
 /**
  * The dashboard's routes: static files, queries and mutations. The store is not read until a request has passed the
  * access policy, except to record that a signed-in user was denied a mutation.
+ *
+ * A request is parsed into a `Plan`: its *subject*, which is the operation and the objects that it names, and a
+ * function that runs it. The application's `authorize` decides on the subject.
  */
 import * as Effect from "effect/Effect"
 import type { HttpRouter } from "effect/http/HttpRouter"
@@ -32,6 +35,7 @@ export interface DashboardSource {
   readonly isReadOnly: boolean
   /** Returns the store's last error during a wait that ends now. It can contain host and user names, so it is only logged. */
   readonly lastStoreError: (waitedMillis: number) => Effect.Effect<string | undefined>
+  /** Records a denied mutation in the audit trail. */
   readonly runDenied: (plan: Plan<unknown>) => Effect.Effect<void, RequestError>
   readonly run: <A>(plan: Plan<A>, mayRead: RunContext["mayRead"]) => Effect.Effect<A, RequestError>
 }
@@ -97,7 +101,8 @@ export const add = Effect.fnUntraced(
       // A malformed request has no subject. Only a requester that may open the page receives the validation error.
       const plan = yield* Effect.tapError(parse, (error) => error === DENIED ? Effect.void : checkPage(request))
       const access = { ...plan.subject, tenant: source.tenant, request }
-      // The requester learns nothing of the store, not even that it has failed.
+      // A failure to record the denial is ignored, so that a denied requester does not even learn that the store is
+      // down.
       const onDenied = () =>
         policy.readOnly ? Effect.void : Effect.ignore(withQueryTimeout(source, source.runDenied(plan)))
       yield* Effect.tapError(checkAccess(policy, access), onDenied)

@@ -68,7 +68,10 @@ const firstAllowed = (names: ReadonlyArray<string>, isAllowed: (name: string) =>
     Effect.map((found) => Option.toArray(Option.flatten(found)))
   )
 
-/** Keeps the first suggested job that belongs to no denied server. Only the store knows the servers of a job. */
+/**
+ * Keeps the first suggested job that the requester may read. That includes access to the server that requested the job
+ * and to the one that receives its outcome, which are looked up in the store.
+ */
 export const withoutDeniedJobs = Effect.fnUntraced(
   function*(context: RunContext, { job }: Subject, error: RequestError) {
     const { message, status, suggestions } = error

@@ -43,6 +43,7 @@ interface Settings {
 }
 
 export class Check {
+  /** The servers, workers and workflows of the new code, which were registered without being started. */
   readonly dryRun: DryRun
   readonly #settings: Settings
   readonly #groups = new Groups()
@@ -120,7 +121,7 @@ export class Check {
   }
 }
 
-/** Visits each name under which a space has rows. */
+/** Visits each name that has rows in a part of the store, such as each job type. */
 export const forEachName = <Name extends Tuple.Element>(
   space: Table.Space<any, readonly [], readonly [Name]>,
   visit: (name: Name) => Checking

@@ -2,6 +2,10 @@
  * The part of `Deployment.check` that tests whether new code has a worker for, and can decode, the unfinished jobs,
  * durable actions and elements of persisted queues. It also checks the continuations that they will send. The scan
  * reads the rows of jobs, because a job that moves between the indexes of its states could be missed there.
+ *
+ * A _durable action_ is a side effect that a server (a durable actor) has requested. It runs as a job, and may first
+ * wait in the server's _outbox_. A _continuation_ (`onEnd`) is the message that tells a server how a job has ended. A
+ * _dead_ job has failed for good. `dryRun` holds what the new code has registered.
  */
 import * as Arr from "effect/Array"
 import * as Effect from "effect/Effect"
@@ -74,6 +78,7 @@ const checkData = Effect.fnUntraced(
       const json = Result.getOrUndefined(unpackValue(bytes))
       if (action !== undefined) {
         const { payload } = definition!.actions.get(action.tag)!
+        // The data of an action's job is a tuple, whose second element is the payload.
         ignored.push(...describeIgnored(`the payload of ${subject}`, payload, (json as ReadonlyArray<unknown>)[1]))
       } else if (queue !== undefined) {
         ignored.push(...describeIgnored("the element", queue.schema, decoded.success.element))

@@ -1,7 +1,10 @@
 /**
- * The part of `Deployment.check` that tests whether new code decodes the stored states and messages of servers, and
- * computes the same index entries. The list of a definition's servers divides their keys into ranges, which a page
- * reads concurrently. They leave out histories and idempotency records, which can be much larger.
+ * The part of `Deployment.check` that tests whether new code decodes the stored states and messages of servers (durable
+ * actors, each addressed by a _tuid_), and computes the same index entries. `dryRun` holds the new code.
+ *
+ * Each transaction takes a page from the list of a definition's servers, and checks their states. It then searches the
+ * keys of those servers, and the keys between them, for messages. It skips their histories and idempotency records,
+ * which can be much larger, and reads the remaining ranges concurrently.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -32,7 +35,7 @@ import type { Problem } from "./report.ts"
 /** Number of rows that a page reads from each of its ranges. A longer range continues in transactions of its own. */
 const ROWS_PER_RANGE = 16
 
-/** A page reads ahead in steps of this many rows, while each step passes enough servers and the bytes are within the limit. */
+/** `readAhead` reads `rows` at a time, until it has `maxBytes` or averages fewer than `minServers` servers per read. */
 const READ_AHEAD = { rows: 256, minServers: 12, maxBytes: 1_000_000 }
 
 const ServersByName = Table.space(Table.Library, ServerSpace.name, [Key.string("name")], "The servers of a definition")
@@ -63,7 +66,7 @@ const checkState = Effect.fnUntraced(
         problems.push(problem("index", computed.failure))
         continue
       }
-      // The entries of a server that the index does not cover are computed again anyway.
+      // If the index is not active or has not indexed this server yet, its entries will be computed anyway.
       if (!indexed.includes(index.id) || !Indexes.isActive(catalog, index.id)) continue
       const stored = yield* new Indexes.ServerEntries(tx, keys, index.id).read({ snapshot: true })
       if (stored.size === computed.success.size && [...computed.success].every((key) => stored.has(key))) continue
@@ -133,6 +136,7 @@ interface Inspector {
 
 const makeInspector = ({ dryRun }: Check, name: string): Inspector => {
   const registered = RegisteredBehaviours.get(dryRun, name)
+  // Whether the new code has a component that handles this definition's queued messages and timers.
   const isConsumed = registered.some(({ consumes }) => consumes)
   const unserved = ({ tuid }: { readonly tuid: Tuple.Tuple }) =>
     isConsumed ? [] : [missingCode(name, "host or started server of this definition", formatTuid(tuid))]
@@ -145,6 +149,7 @@ const makeInspector = ({ dryRun }: Check, name: string): Inspector => {
       message: unserved
     }
   }
+  // The new code replaces the states of these servers without reading them, so they need not decode.
   const reset = new Set(registered.map(({ resets }) => resets))
   return {
     fit: (tx, servers) => countFitting(tx, behaviour.definition, servers),
@@ -204,7 +209,7 @@ const checkDefinition = (check: Check, name: string): Checking => {
   return check.scan<Position>("states", (read, position) => read((tx, limit) => checkPage(tx, limit, position)))
 }
 
-/** Finds the indexes with which a host would refuse to start. */
+/** Finds the new indexes that conflict with the _catalog_, the stored list of indexes. A host would refuse to start. */
 const checkCatalog = (check: Check, name: string): Checking => {
   const indexes = RegisteredBehaviours.get(check.dryRun, name)[0]?.behaviour.definition.indexes ?? []
   if (indexes.length === 0) return Effect.void

@@ -2,6 +2,9 @@
  * Runs the activities of a workflow and stores each attempt's exit as a step, so that a replay gets the result without
  * repeating the side effect. `activityTx` and `activitySql` commit that step together with their own writes.
  *
+ * A _run_ is one pass of a process through the workflow's function. `reportMismatch` stops it without failing the
+ * execution, so that another version of the code can continue.
+ *
  * A `Frame` says where a fiber runs: in the workflow's function if `call` is `undefined`, and otherwise in an activity.
  */
 import * as Cause from "effect/Cause"
@@ -72,7 +75,7 @@ export const checkLease = Effect.fnUntraced(function*(tx: Attempt) {
   if (!isHeld || frame.call.hasEnded) return yield* new Halt({ type: jobTypeOf(address.workflow), id: address.id })
 })
 
-/** Runs an operation on the patches of the current function. */
+/** Checks a call of `DgenWorkflow.patched` or `deprecatePatch`, which guard changes of a workflow, and runs it. */
 export const withPatches = <A>(operation: string, name: string, use: (patches: Patches) => A): Effect.Effect<A> =>
   withFrame((frame) => {
     const reject = (problem: string) => Effect.die(new Error(`${operation}(${formatElement(name)}): ${problem}`))
@@ -103,15 +106,16 @@ const warnOfReuse = ({ call, run }: Frame, path: Path, problem: string): Effect.
 export const warnOfClockReuse = (frame: Frame, name: string): Effect.Effect<void> =>
   warnOfReuse(frame, ["deferred", name], `the clock "${name}" is used again, so it keeps its first deadline`)
 
-/** Makes an activity wait without being in progress, so that it delays no interrupt and needs no slot. */
+/** Sleeps inside an activity. Unlike `Effect.sleep`, this delays no interrupt, and lets the execution be suspended. */
 const waitInActivity = (run: Run, millis: number) => {
   const key = toEventKey(["pause", run.loop.nextOrdinal("~pause")])
   return run.loop.wait(key, { kind: "timer", isOrdered: false, deadline: run.now + millis })
 }
 
 /**
- * Runs an activity's body, again after each `RetryAfter` or undeclared error of a rolling deploy. A declared one is for the workflow
- * to handle, and only delays the next attempt. A `PermanentFailure` becomes a defect, which nothing retries.
+ * Runs an activity's body, and repeats it after a `RetryAfter` or after an error that a rolling deploy causes. If the
+ * activity's schema declares the latter, the workflow receives it instead, and only its next attempt is delayed. A
+ * `PermanentFailure` becomes a defect, which nothing retries.
  */
 const obeyRetryErrors = Effect.fnUntraced(function*<A, E, R>(
   run: Run,
@@ -151,6 +155,7 @@ const executeEncoded = <E>(
       Effect.orDie(Values.encodeValue(subject, activity.successSchema, value))
   })
 
+/** Returns the stored exit of an attempt, after running the activity if the history has none. */
 export const executeActivity = Effect.fnUntraced(function*(
   activity: Activity.Any & Values.ExitSchemas & { readonly execute: Effect.Effect<unknown, unknown, any> },
   attempt: number
@@ -246,6 +251,7 @@ const transactionalBody = Effect.fnUntraced(function*<E, R, R2>(
         reason._tag === "Fail" && !isDeclared(reason.error) ? Cause.makeDieReason(reason.error) : reason
       )
     )
+    // A `Pause` is a temporary obstacle, such as a full queue. The step waits and runs again instead of failing.
     const pause = Cause.hasFails(cause) ? undefined : outcome.failure.pause ?? findPause(cause)
     if (pause === undefined) return yield* Effect.failCause(cause as Cause.Cause<E>)
     const waits = `the activity "${name}" waits for ${pause.blockedBy}`

@@ -2,6 +2,10 @@
  * Starts, cancels and records the _calls_ of a workflow's run: its activities, and operations such as a poll, which a
  * replay must not repeat either. A call's _entry_ is its stored result, and its _mark_ is its place among the events.
  *
+ * A _run_ is one pass through the workflow's function. Its _driver_ is the loop that _delivers_ events, such as a
+ * call's end or a timer, to the function one at a time. A _step_ is the entry of an activity. A call is _cancelled_
+ * when no fiber awaits it any more, and `wait.generation` counts the earlier, cancelled calls of the same name.
+ *
  * A transactional activity commits only with the _commit permit_, during which the run's driver delivers no other
  * event. Otherwise it could commit a debit just as its timeout fires, and the function would go on as if nothing was
  * debited.
@@ -14,8 +18,8 @@
  * 3. The body of an `activityTx` or `activitySql` can be cancelled like any call. Before it commits, it asks for the commit permit.
  *    The driver then waits for the commit, and delivers the result next, so no event cancels a call whose transaction has committed.
  *    An enclosing activity can cancel it at any time. The call then keeps the commit permit until its commit can no longer arrive.
- * 4. A run has one `activityTx` at a time. Otherwise the one that has the commit permit could wait for a key of another. Two calls
- *    never share a commit, because the delivery of the first could cancel the second.
+ * 4. A run has one `activityTx` at a time. Otherwise the one that has the commit permit could wait for a store key that
+ *    another holds. Two calls never share a commit, because the delivery of the first could cancel the second.
  */
 import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -97,7 +101,10 @@ export class Calls {
     return false
   }
 
-  /** Runs `body` with the real services, and records its value. An exit that is not a success is recorded as the value. */
+  /**
+   * Runs `body` as a call, with the process's clock and scheduler instead of the function's deterministic ones, and
+   * records its value. If it dies or is interrupted, an encoded failure is recorded as the value.
+   */
   perform(caller: Call | undefined, path: Path, body: Effect.Effect<unknown>): Effect.Effect<unknown> {
     const { history, loop } = this.#run
     return Effect.withFiber(({ context }) => {
@@ -124,7 +131,7 @@ export class Calls {
 
   /**
    * Commits the value that `produce` returns together with its writes, unless the step exists. Returns the step. A
-   * `transactor` must itself make sure that the step does not exist.
+   * `transactor` commits in the application's SQL transaction instead, and must itself check that the step is new.
    */
   transact<E>(
     call: Call,
@@ -136,6 +143,7 @@ export class Calls {
     const { history, loop } = run
     const key = history.keyOf(path)
     const startedAt = run.now
+    // The call's mark commits here only if this step is the result of the call itself.
     const isOwn = call.wait.key === toEventKey(path)
     const granted = Latch.makeUnsafe(false)
     const ended = Latch.makeUnsafe(false)
@@ -151,7 +159,7 @@ export class Calls {
     const commit = Effect.suspend(() =>
       history.commit(run.lease, {
         transactor,
-        // The snapshot of a `transactor` can be of any age.
+        // An SQL transaction's snapshot can be of any age, so it is not used to look for new signals (the inbox).
         inbox: transactor ? "unread" : "snapshot",
         read: (tx) => {
           if (transactor) return Effect.undefined
@@ -179,7 +187,8 @@ export class Calls {
         if (isOwn) loop.record([{ wait: call.wait, at: entry.at }], run.now, permit!.mark)
         return entry
       }),
-      // The fence makes a commit that is still under way fail. A `transactor` does that itself.
+      // `lease.fence` changes the job's row, so that a commit that is still under way fails. A `transactor` has its own
+      // way to do that.
       Effect.onInterrupt(() => {
         const mayStillCommit = permit !== undefined && transactor === undefined
         return mayStillCommit && !loop.isDropped && !run.lease.isLost ? run.lease.fence : Effect.void
@@ -189,7 +198,7 @@ export class Calls {
         run.onChange()
         return ended.open
       })),
-      // The driver abandons the run.
+      // A lost lease must not become the activity's result, so the call waits until the driver abandons the run.
       Effect.catchCauseIf(() => run.lease.isLost, () => Effect.never)
     )
     return this.#countTransaction(transactor ? commit : this.#oneAtATime(commit))

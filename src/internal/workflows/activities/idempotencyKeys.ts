@@ -6,8 +6,9 @@
  * if its lease expires, as after a crash.
  *
  * 1. A key follows from the execution's salt, its name and its generation. Only a retry changes a generation (`retryKeys.ts`).
- * 2. A use is staged before the step that contains it, so the history has the keys of every recorded step. It costs no commit,
- *    except after a lost run, where the next request may crash the process again.
+ * 2. A use is written no later than the result of its activity, so the history has the keys of every recorded activity.
+ *    It normally shares the next commit. After a lost run it commits first, because the request may crash the process
+ *    again.
  */
 import * as Effect from "effect/Effect"
 import * as Equal from "effect/Equal"
@@ -45,7 +46,10 @@ export const toKey = (salt: string, generation: string, executionId: string, nam
 
 /** Derives the keys of a workflow's function, or of one attempt of an activity. */
 export class KeyScope {
-  /** It becomes `finalizer` when the scope's own compensations begin. */
+  /**
+   * `forward` for ordinary code, and `compensation` for an activity that a compensation has called. It becomes
+   * `finalizer` when the scope's own compensations begin.
+   */
   role: Layout.KeyUse["role"]
   readonly #run: Run
   readonly #attempt: Attempt | undefined
@@ -61,7 +65,7 @@ export class KeyScope {
       : attempt.outer.#generations
   }
 
-  /** The key of the note that the scope's compensations begin. */
+  /** The name under which the history records that the scope's compensations begin. */
   get compensationNote(): string {
     return this.#attempt ? Layout.compensationOf(this.#attempt.name, this.#attempt.number) : Layout.COMPENSATION
   }
@@ -92,9 +96,10 @@ export class KeyScope {
     if (Equal.equals(history.get(path)?.value, value)) return Effect.void
     history.put(path, { at: now, value })
     if (lease.lostRuns === 0) return Effect.void
-    // The function's use commits before its next call starts.
+    // Outside an activity, this flag forces a commit before the function's next activity starts.
     if (call === undefined) loop.hasNewEvents = true
-    // The driver may be waiting for a transaction, which must then not wait for the driver.
+    // An activity waits for the commit, unless a transactional activity is open. The loop that commits may be waiting
+    // for that one, and the two would deadlock.
     const mayWait = call?.hasEnded === false && calls.transactionCount === 0
     return mayWait ? calls.stage(call, path, 0, () => Effect.void) : Effect.void
   }

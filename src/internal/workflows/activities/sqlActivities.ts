@@ -1,7 +1,8 @@
 /**
- * Commits the step of an `activitySql` in the SQL transaction of its body, so that the application's SQL takes effect
- * once (decision 41). The _record_ is the library's part of that transaction. While a step has the _commit permit_, the
- * workflow's function receives no other event.
+ * Commits the _step_ of an `activitySql`, its stored result, in the SQL transaction of its body, so that the
+ * application's SQL takes effect once (decision 41). The _record_ is the library's part of that transaction. A _run_ is
+ * one pass through the workflow's function. While a step has the _commit permit_, the function receives no other event,
+ * such as a timeout that would cancel the step.
  *
  * The fence of invariant 2 prevents this: the connection breaks during the COMMIT, the run finds no step and runs the
  * body again, and then the first COMMIT succeeds too.
@@ -10,8 +11,9 @@
  *
  * 1. The record of the transaction is the run's ordinary commit under its lease. The COMMIT validates its reads, so it fails
  *    once another run has claimed the execution.
- * 2. The record also reads an unused mark row, its fence. If the result of the COMMIT is unknown, a transaction of the store
- *    finds the step or writes the fence, after which that COMMIT can no longer succeed.
+ * 2. The record also reads an unused key of the execution's history, its _fence_. If the result of the COMMIT is
+ *    unknown, a transaction of the store finds the step or writes the fence, after which that COMMIT can no longer
+ *    succeed.
  * 3. The call keeps the driver's commit permit until it knows the result. The run's history therefore has every step that has committed.
  * 4. The body cannot use the run. A step that it recorded would outlive a rollback of the body.
  */

@@ -2,6 +2,9 @@
  * Implements Effect's `WorkflowEngine` service. Every operation is a transaction on the store, so a process can start,
  * await and signal executions that only other processes run.
  *
+ * A _run_ is one pass of a process through a workflow's function. `ownFrame` returns the caller's frame only if the
+ * caller is in a run of the very execution that it addresses.
+ *
  * An operation depends on its caller's `frame`, which is `undefined` outside a workflow and has a `call` inside an
  * activity. For the workflow's function itself, `query` and `operate` record it, so that a replay does not repeat it.
  *
@@ -88,9 +91,10 @@ const deferredDone = Effect.fnUntraced(function*(
     Effect.map(Executions.writeOnce(tx, address, path, stored, frame === undefined ? "client" : "ownRun"), (entry) => {
       if (frame !== undefined) tx.onCommit.push(() => frame.run.history.remember(path, entry!))
     })
+  // A `DurableQueue` worker reports its result through a deferred. `taken` is the element that this fiber works on.
   const taken = takenElements.get(yield* Effect.fiber)
-  // In a pause, the calls of a `DurableQueue`'s handler fail, and that must not become its result. The defect makes the
-  // queue release the element.
+  // While the tenant is paused, its gate is closed and the calls of the element's handler fail. That must not become
+  // the element's result. The defect makes the queue release the element.
   if (taken?.name === deferredName && exit._tag === "Failure" && !taken.tenant.gate.isOpen) {
     return yield* Effect.die(taken.tenant.gate.refusal)
   }
@@ -98,6 +102,7 @@ const deferredDone = Effect.fnUntraced(function*(
     taken?.name === deferredName ? Effect.asVoid(Effect.when(store(tx), acceptsResult(tx, address, taken))) : store(tx)
   const kind = `signal/${deferredName}`
   const bytes = packValue(stored).length
+  // Records where the execution completed its own deferred, so that an operator's retry can discard it.
   frame?.run.loop.note(Layout.toEventKey(path), frame.call?.wait.key)
   // An activity completes a deferred of its own execution under the lease too.
   yield* frame?.call === undefined

@@ -16,13 +16,16 @@ import type { Address, Path } from "../storage/layout.ts"
 import * as Values from "../storage/payloadsAndExits.ts"
 import { persist } from "../storage/persist.ts"
 
-/** What an operation counts towards the size of a commit. Its reads are sequential, so a commit has at most about 50. */
+/**
+ * Bytes that each operation adds to the estimated size of a commit. This limits a commit to about 50 operations,
+ * because their reads are sequential.
+ */
 export const OPERATION_BYTES = 18_000
 
 export interface Engine {
   readonly tenant: TenantRuntime
   readonly closed: Latch.Latch
-  /** Opens when the tenant layer stops, which fires no watch, or after `closed`. */
+  /** Opens when the tenant layer stops, or after `closed`. It wakes waiting callers, whose watches would not fire. */
   readonly stopped: Latch.Latch
   /** The workflows that are registered with this engine, by name. */
   readonly registered: Map<string, EagerStarter>

@@ -2,8 +2,11 @@
  * Implements a workflow's `execute`: starts the execution unless it exists, and waits for its outcome. An ordinary
  * caller watches the stored state. A parent workflow waits for an event instead, so that it can be suspended meanwhile.
  *
- * A child is started and linked to its parent under the parent's lease. The parent's inbox receives its end, together with
- * the link if the child has already finished.
+ * A child is started and linked to its parent in one transaction, under the lease of the parent's job. The child's end
+ * then wakes the parent. If the child has already finished, the linking transaction tells the parent itself.
+ *
+ * A `Frame` says that the caller is inside a workflow: in its function, or in an activity if it has a `call`. A _salt_
+ * is stored with each execution, and the idempotency keys that it sends to other systems derive from it.
  */
 import type * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
@@ -50,11 +53,11 @@ interface Call {
    * get the result of a suspended execution. Within one epoch, that must not restart an execution that was removed.
    */
   epoch?: number
-  /** If a restore removes the execution, the call starts it again with this salt, so that it repeats its keys. */
+  /** If a restore removes the execution, the call starts it again with this salt, and so the same idempotency keys. */
   salt?: string
   /**
-   * Whether to ignore Effect's interrupt of the child. Effect interrupts even a child that a compensation executes, and
-   * a run interrupts the children in its history itself.
+   * Whether to ignore the interrupt that Effect sends to the child of an interrupted parent. Effect would also send it
+   * to a child that a compensation has started, and this engine interrupts a parent's children itself.
    */
   readonly ignoresInterrupt?: boolean
 }
@@ -107,8 +110,9 @@ interface Started extends Status {
 }
 
 /**
- * Watches the state row from the starting transaction on, which saves the reads of a subscription. The first change is
- * usually the result. A backend that limits its watches needs the shared watches of subscriptions.
+ * Watches the execution's state from the starting transaction on, which saves the reads of `subscribeToKey`. The first
+ * change is usually the result. If the backend limits its watches, the shared ones of `subscribeToKey` are used
+ * instead.
  */
 const watchStarted = (tx: Attempt, address: Address, started: Started): Started => {
   const isQueued = started.eager === undefined && started.state?.status === "running"
@@ -151,7 +155,7 @@ const prepareStart = Effect.fnUntraced(function*(
   const trace = currentTraceContext(yield* Effect.context<never>())
   const run: Start["run"] = Effect.fnUntraced(function*(tx, salt, role) {
     const isChild = role === "child"
-    // A process with a worker has written the manifest when that worker started.
+    // Tools must know which fields to hide. A process with a worker has stored that when the worker started.
     if (!registered.has(address.workflow)) yield* Executions.declareWorkflowSecrets(tx, workflow)
     const local = registered.get(address.workflow)
     const stored = { ...encoded, salt, ...isChild && { isChild } }
@@ -207,6 +211,7 @@ const executeRoot = Effect.fnUntraced(function*(
     )
   }
   const started = query(engine, "start", address, begin)
+  // A repeated call counts as work in progress, and not as a new request.
   const status = yield* call.epoch === undefined
     ? started
     : Effect.provideService(started, CurrentWork, { gate: engine.tenant.gate })

@@ -31,13 +31,17 @@ const MAX_DELAY_MILLIS = 3_600_000
 const FLOOR_MILLIS = 1_000
 
 /**
- * Whether a parent may still read the result of a child. One that failed before the child ended has no copy of it for a retry.
- * That order is strict, so finished executions cannot keep each other forever.
+ * Whether a parent may still read the result of a child. A parent that failed before the child ended has no copy of the
+ * result, and needs it if an operator retries it. The comparison is strict, so two finished executions cannot keep each
+ * other forever.
  */
 const needsResult = (parent: State | undefined, child: State | undefined): boolean =>
   parent?.status === "failed" ? parent.updatedAt < (child?.updatedAt ?? 0) : isUnfinished(parent)
 
-/** Removes the rows of an execution whose retention has ended, unless a parent needs its result. */
+/**
+ * Removes the rows of an execution whose retention has ended, unless a parent needs its result. `"again"` means that
+ * more parents remain to be checked.
+ */
 const expire = Effect.fnUntraced(function*(
   tx: Attempt,
   address: Address

@@ -44,7 +44,10 @@ export const readParentLinks = Effect.fnUntraced(function*(tx: Attempt, child: L
 export const erase = (tx: Attempt, address: Layout.Address, state: Layout.State | undefined): Effect.Effect<void> =>
   Effect.map(eraseJob(Executions.jobScopeOf(tx, address), address.id), () => Executions.clearRows(tx, address, state))
 
-/** Deletes the signals that await the start of an execution. Returns whether there were any, which their job shows. */
+/**
+ * Deletes the deferreds that were completed for an execution that has not started. Returns whether there were any: they
+ * leave a job, through which they expire, but no state row.
+ */
 export const eraseEarlySignals = Effect.fnUntraced(function*(tx: Attempt, address: Layout.Address) {
   const jobKey = Executions.jobScopeOf(tx, address).keys.job(Layout.fitToKey(address.id))
   const [state, job] = yield* allReads([tx.get(Layout.keyOf(tx, address, "state")), tx.get(jobKey)])
@@ -53,7 +56,7 @@ export const eraseEarlySignals = Effect.fnUntraced(function*(tx: Attempt, addres
   return true
 })
 
-/** Returns the paths of the entries of one kind whose names begin with `start`, without that kind. */
+/** Lists the history entries of one kind whose names begin with `start`. For a child, it gives `[workflow, id]`. */
 const readPaths = (tx: Attempt, address: Layout.Address, kind: string, start = "") => {
   const prefix = Layout.keyOf(tx, address, "history", [kind])
   const end = start === "" ? Ranges.endOf(prefix) : Tuple.pack([`${start}\u{10ffff}`], prefix)

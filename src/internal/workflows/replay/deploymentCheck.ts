@@ -4,9 +4,10 @@
  *
  * Owner: the caller of `checkReplay`, which drops the run before it returns.
  *
- * 1. The run has no lease, starts no call and commits nothing. It begins no compensations that an earlier run has not begun.
- * 2. It follows the history by the same functions as the driver (`divergence.ts`). It then receives the signals that have
- *    arrived, because their values must decode too.
+ * 1. The replay, a `Run`, has no lease, starts no activity and commits nothing. It begins no compensations that an
+ *    earlier run has not begun.
+ * 2. It follows the history by the same functions as a real run (`divergence.ts`). It then receives the deferreds and
+ *    the results of children that have arrived since, because their values must decode too.
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -68,7 +69,10 @@ const CHANGED_KEY: ReplayProblem = {
   message: "the payload now has another idempotency key, so executing it again would start a second execution"
 }
 
-/** A function that returns a new key on each call has never prevented a second execution, so it does not count. */
+/**
+ * Whether the payload now leads to another execution id. An `idempotencyKey` that differs on each call is not reported,
+ * because it has never prevented a second execution.
+ */
 const hasChangedKey = (workflow: Workflow.Any, payload: object, id: string): boolean => {
   const readKey = () => tryOr(() => `${workflow.idempotencyKey(payload)}`, undefined)
   const key = readKey()

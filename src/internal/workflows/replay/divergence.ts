@@ -3,6 +3,10 @@
  * deployment that renames the activity "charge" would make a replay find no result for it, and charge again. Real runs
  * and `Deployment.check` share these functions, so that a check predicts what a run does.
  *
+ * A _run_ is one pass through the workflow's function. An _event_, such as an activity's end or a timer, ends a _wait_
+ * of that function. A _patch_ is a change guarded by `DgenWorkflow.patched`, and a replay must reach each one that an
+ * earlier run has taken.
+ *
  * `marks` says which events earlier runs have received, awaited and cancelled. A _primitive_ is a latch, a semaphore or
  * the like, whose release is not recorded.
  *
@@ -50,8 +54,10 @@ const lacksWaits = (run: Run): boolean => {
   return marks.missing.size > 0 && !isReleased
 }
 
+/** With `asker`, only the patches of the function itself must have been reached, and not those of its finalizers. */
 export const isBehind = (run: Run, asker?: "function"): boolean => {
   const { counts, marks } = run.loop
+  // A forced interrupt has skipped the rest of the history.
   if (run.hasLeftHistory) return false
   const hasMarksAhead = marks.next !== undefined || marks.end !== undefined || counts.cancelled > 0
   return hasMarksAhead || lacksWaits(run) || run.patches.findMismatch(asker) !== undefined
@@ -80,7 +86,8 @@ const listWaits = ({ loop }: Run): ReadonlyArray<Wait> =>
 
 /**
  * Whether a run that is behind must wait for a semaphore or another primitive, which others can hold for any time. The
- * primitive may also be the function's own, so the wait has a limit if the function has done something unexpected.
+ * primitive may also be the function's own. A function that has done something unexpected therefore waits only while
+ * `isPatient`: for `HOLD_TIMEOUT_MILLIS` after its latest event.
  */
 export const mayCatchUp = (run: Run, { isPatient }: { readonly isPatient: boolean }): boolean => {
   const { fibers, isCaughtUp, marks } = run.loop

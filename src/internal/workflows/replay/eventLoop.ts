@@ -3,9 +3,12 @@
  * timer, one at a time and in the same order in every replay. Otherwise a timeout could win a race, the signal could
  * arrive later, and a replay that finds both could take the other branch.
  *
- * A _mark_ says that an event has its place in that order, or that a wait was open or cancelled. The loop knows nothing
- * of storage: it takes the marks of earlier runs, and returns new ones. A _call_ is an activity or a recorded
- * operation.
+ * A _run_ is one pass through the function. Each event has a _key_, such as `["step","charge",1]`, and the fibers that
+ * await it form a _wait_. An event is first _recorded_, which gives it its place in the order, and then _delivered_,
+ * which resumes those fibers. A _call_ is work that the function starts: an activity, or an operation such as a poll.
+ *
+ * A _mark_ stores an event's place, or that a wait was open ("awaited") or cancelled. The loop knows nothing of
+ * storage: it takes the marks of earlier runs, and returns new ones.
  *
  * Owner: one run, whose driver (`driver.ts`) calls `run`, `deliver` and `record`.
  *
@@ -14,12 +17,13 @@
  * 2. Only recorded events are delivered, in the order of their marks (`marks.ts`). A first run and a replay thus take one path.
  * 3. A wait that loses its last waiter is marked as cancelled, and is never started or delivered afterwards. A later wait
  *    for its key belongs to the next generation, which has its own marks.
- * 4. No event is delivered while the next one of an earlier run is not awaited.
- * 5. The waits of activities are unordered. They are only noted, and change nothing that the function can see.
+ * 4. A replay skips no event: until the function awaits the next one of an earlier run, nothing else is delivered.
+ * 5. A wait inside an activity is _unordered_: the function sees only the activity's result, so the wait's event gets a
+ *    `note` instead of a place in the order.
  * 6. After `drop`, every wait ends with interruption, and no mark is added. A loop that catches the interruption would
  *    spin, so waits block for good once there have been far more of them than the finalizers of the run can need.
- * 7. A wait is marked as awaited if it is open at a suspension, or at an event or a commit of another wait. So is a timer
- *    whose deadline is stored. A single call is not, because that would cost a commit.
+ * 7. A wait is marked as awaited if it is open at a suspension, or at an event or a commit of another wait. So is a
+ *    timer whose deadline is stored. A call that is the only open wait is not marked, because that would cost a commit.
  */
 import * as Arr from "effect/Array"
 import * as Effect from "effect/Effect"
@@ -29,7 +33,7 @@ import { opCountOf } from "../../base/platform/effectInternals.ts"
 import { EVENT, FiberStates } from "./fiberStates.ts"
 import { CUT, type Ending, keyOfId, type Mark, Marks, type RecordedEvent } from "./marks.ts"
 
-/** Number of operations after which the function yields to the process. */
+/** Number of Effect's fiber operations after which the function yields to the process. */
 const SLICE_OPS = 20_000
 
 /** Number of operations without an event after which the function counts as never waiting. */
@@ -38,7 +42,7 @@ export const MAX_OPS = 5_000_000
 /** A fiber's own count restarts at each promise, so a loop of promises yields whenever the total has grown by this number. */
 const TOTAL_SLICE_OPS = MAX_OPS / 20
 
-/** What it costs to read a delivered event again. A loop that does so is unlikely ever to end. */
+/** Operations that are counted for awaiting a delivered event again. A loop that does so is unlikely ever to end. */
 const REPEAT_OPS = 100
 
 /** Number of waits that a dropped run may begin, for each event that it has received or awaited. */
@@ -53,8 +57,12 @@ export interface Arrival {
 export const compareArrivals = (a: Arrival, b: Arrival): number =>
   a.at - b.at || (a.ordinal ?? Number.MAX_SAFE_INTEGER) - (b.ordinal ?? Number.MAX_SAFE_INTEGER)
 
+/** Describes where the event of a wait comes from. */
 export interface Source {
-  /** A `signal` arrives, a `timer` also has a deadline, and a `call` is started. Only the driver records a `manual` one. */
+  /**
+   * How the wait ends. A `signal` ends through `arrive`, and a `timer` also at its deadline. A `call` must be started,
+   * and ends through `complete`. Only the driver ends a `manual` wait, such as that for an interrupt.
+   */
   readonly kind: "signal" | "timer" | "call" | "manual"
   /** Whether a replay must receive the event at the same place. It is `false` for a wait inside an activity. */
   readonly isOrdered: boolean
@@ -72,6 +80,7 @@ export interface Source {
 /** The fibers that await one event. */
 export interface Wait extends Source {
   readonly key: string
+  /** Number of earlier, cancelled waits for this key. With the key, it forms the `id` that marks refer to. */
   readonly generation: number
   readonly id: string
   readonly waiters: Set<(effect: Effect.Effect<void>) => void>
@@ -82,6 +91,7 @@ export interface Wait extends Source {
   readonly openedAfter: number
 }
 
+/** An event that has happened, or a timer's deadline, which the driver can record next. */
 export interface Candidate extends Arrival {
   readonly wait: Wait
 }
@@ -99,7 +109,10 @@ export class EventLoop {
   /** The time of the latest event. */
   timeMillis = 0
   isDropped = false
-  /** Whether an event has been recorded since `takeMarks`. Cancellations follow from events, so they can wait. */
+  /**
+   * Whether an event has been recorded since `takeMarks`, so that the driver must commit before it starts a call. A
+   * cancellation needs no such commit, because replaying its event causes it again.
+   */
   hasNewEvents = false
   /** Whether the function has got as far as the earlier runs. */
   isCaughtUp = false
@@ -109,7 +122,7 @@ export class EventLoop {
   /** The open waits, and the calls among them that have not started. */
   readonly waits = new Map<string, Wait>()
   readonly unstarted = new Set<Wait>()
-  /** Number of open waits of each kind. One that an earlier run has cancelled counts only as that. */
+  /** Number of open waits of each kind. A wait that an earlier run has cancelled counts only under `cancelled`. */
   readonly counts = { signal: 0, timer: 0, call: 0, manual: 0, cancelled: 0 }
   /** The key of the latest event that each activity has received. That of the function is under `undefined`. */
   readonly latestKeys = new Map<string | undefined, string>()
@@ -193,7 +206,10 @@ export class EventLoop {
     return this.#delivered.has(key) || this.waits.has(key)
   }
 
-  /** Adds a note, once for each key. Replays ignore it, and it tells an operator's retry where something happened. */
+  /**
+   * Adds a _note_, once for each key: a mark that replays ignore, and that tells an operator's retry where something
+   * happened. `place` is the key of the enclosing activity, or the index of the preceding event.
+   */
   note(key: string, place?: string | number): void {
     if (this.marks.noted.has(key) || this.isDropped) return
     this.marks.add(place === undefined ? [key, "noted"] : [key, "noted", place])
@@ -251,7 +267,9 @@ export class EventLoop {
 
   // --- the driver's side ---
 
-  /** Runs the function's tasks. After `yielded`, more of them remain. */
+  /**
+   * Runs the function's tasks. After `yielded`, more of them remain. `spinning` means that it has reached `MAX_OPS`.
+   */
   run(): "idle" | "yielded" | "spinning" {
     for (const end = this.#ops + SLICE_OPS; this.#tasks.length > 0; this.#ops++) {
       if (this.#ops >= MAX_OPS) return "spinning"
@@ -287,6 +305,7 @@ export class EventLoop {
     if (wait.within !== undefined) return [wait.key, "noted", wait.within]
     const at = Math.max(nowMillis, this.timeMillis)
     const isNext = earlier === 0 && !this.fibers.isBusy && this.#deliverable.first === undefined
+    // The third element says that other events may be delivered between this one's recording and its delivery.
     return isNext ? [wait.id, at] : [wait.id, at, true]
   }
 
@@ -356,8 +375,9 @@ export class EventLoop {
   }
 
   /**
-   * Discards the events of the finalizers, and all events from the first for which `hasDied` holds. It
-   * keeps the events up to the latest one that has decided a race, because the race could otherwise end differently.
+   * Prepares an execution that has ended with a defect to run again. Discards the events of the finalizers, and all
+   * events from the first for which `hasDied` holds. It keeps the events up to the latest one that has decided a race,
+   * because the race could otherwise end differently.
    */
   rewind(hasDied: (key: string) => boolean): void {
     const events = [...this.#delivered.values()]
@@ -372,6 +392,7 @@ export class EventLoop {
       this.#delivered.delete(keyOfId(id))
       this.marks.add([id, "discarded"])
     }
+    // This mark frees the next replay from opening the waits that were open.
     this.marks.add(CUT)
   }
 
@@ -380,7 +401,7 @@ export class EventLoop {
     if (this.openCount > 1 || this.counts.timer > 0) this.#markAwaited()
     this.hasNewEvents = false
     const { added } = this.marks
-    // The end of the function matters only if something follows it, so it needs no row beside the result.
+    // A replay needs the mark of the function's end only if finalizers wait for events, so alone it is not stored.
     const isOnlyEnd = this.openCount === 0 && added.every(([, fact]) => fact === "succeeded" || fact === "failed")
     return isOnlyEnd ? [] : added.splice(0)
   }

@@ -2,6 +2,9 @@
  * Tracks what a replay of a workflow must still do to match the earlier runs. A history stores results by name, and its
  * _marks_ add the order: which event the function received when, and which waits were open or cancelled.
  *
+ * A _run_ is one pass through the workflow's function. An _event_, such as an activity's end or a timer, is first
+ * recorded and then _delivered_ to its _wait_: the fibers that await it. A wait is _cancelled_ when they all leave.
+ *
  * For example, if an approval beats a timeout, the marks say "approval received, timer cancelled". A replay after the
  * deadline then cannot let the timer win.
  *
@@ -26,7 +29,10 @@ export type Mark =
   | readonly [id: string, time: number, isQueued?: true]
   /** After `discarded`, the earlier marks of the wait no longer count. */
   | readonly [id: string, fact: "awaited" | "cancelled" | "discarded"]
-  /** Gives something its place for a retry: within the activity with this key, or after the event with this index. */
+  /**
+   * A _note_, which replays ignore. It tells an operator's retry where something happened, such as the start of the
+   * compensations. `place` is the key of the enclosing activity, or the index of the preceding event.
+   */
   | readonly [key: string, fact: "noted", place?: string | number]
   /** The function has run up to its waits. `blocked` of its fibers were waiting for a primitive such as a latch. */
   | readonly [id: "", fact: "sealed", blocked: number]
@@ -62,10 +68,11 @@ export class Marks {
   end: { readonly ending: Ending; readonly afterId: string; readonly index: number } | undefined
   /** Number of fibers that were waiting for a primitive when the execution was suspended. */
   readonly blockedAtSeal: number
-  /** The marks of this run that are not staged yet. */
+  /** The marks of this run that have not been handed over for a commit yet. */
   readonly added: Array<Mark> = []
   /** The events of earlier runs, latest first. */
   readonly #ahead: Array<RecordedEvent>
+  /** The index of the first loaded mark of each wait, by id. */
   readonly #firstIndexes = new Map<string, number>()
   /** The events before this index were delivered or cancelled, and all that they have cancelled is marked. */
   #settledUntil = -1
@@ -108,8 +115,9 @@ export class Marks {
   }
 
   /**
-   * Marks the cancellation of a wait in a replay. If it contradicts the history, the history keeps requiring
-   * the wait, so the replay cannot catch up. `openedAfter` is the index of the event that had led to the wait.
+   * Marks that the event `cause` has cancelled a wait in a replay. If an earlier run kept the wait open beyond `cause`,
+   * the code has changed. The wait then stays in `pending` or returns to `missing`, so that the replay is found to
+   * diverge. `openedAfter` is the index of the event that had led to the wait.
    */
   cancelInReplay(id: string, openedAfter: number, cause: RecordedEvent): void {
     const isMarkedLater = openedAfter < cause.index && !cause.isQueued && this.#firstIndexes.get(id)! > cause.index

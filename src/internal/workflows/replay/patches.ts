@@ -3,12 +3,16 @@
  * while executions are unfinished. An execution that reaches a patch for the first time takes the new code, and stores
  * a _marker_ in its history. One that replays past that place without a marker keeps the old code.
  *
+ * A _run_ is one pass through the workflow's function, and an _event_, such as an activity's end, lets it continue. A
+ * run that `isEager` began with its execution, and so has nothing to replay.
+ *
  * Owner: the run.
  *
- * 1. The first answer for a name is that of every later run. `true` has a marker. `false` was given after an event of an
- *    earlier run, or before one, and every later run reaches the patch at the same place.
- * 2. A marker is staged after the marks of the events that have led to it, and counts as a new event. It therefore commits
- *    before the next call has an effect, and every replay that finds it gets as far as the patch.
+ * 1. Every run gets the same answer for a name. `true` is stored as a marker. `false` needs none: it is given only
+ *    while the events of an earlier run are replayed, and every later run reaches the patch at that same place.
+ * 2. A marker is written after the order of the events that have led to it (`stageMarks`), and counts as a new event.
+ *    It therefore commits before the next activity has an effect, and every replay that finds it gets as far as the
+ *    patch.
  */
 import type { History } from "../run/history.ts"
 import { formatEvent, fromEventKey, toEventKey } from "../storage/layout.ts"
@@ -30,6 +34,7 @@ interface Run {
 
 export class Patches {
   readonly #run: Run
+  /** The patches for which this run has answered `false`. */
   readonly #refused = new Set<string>()
   /** The markers that this run has yet to ask for, by key. */
   readonly #unasked = new Map<string, Asker>()
@@ -57,7 +62,10 @@ export class Patches {
     return true
   }
 
-  /** An execution without a marker gets one, because a version that still has the old code must not run it. */
+  /**
+   * Stores a `"retired"` marker, so that a version that still has both branches takes the new one. A replay that passes
+   * here without a marker stores none, because the execution may have taken the old branch.
+   */
   retire(name: string): void {
     const { history, loop } = this.#run
     const key = toEventKey(["patch", name])
@@ -66,7 +74,10 @@ export class Patches {
     else this.#store(key, "retired")
   }
 
-  /** Retires the markers, which an execution that runs again after a defect reaches only after new steps, or never. */
+  /**
+   * Frees later replays from reaching the markers, before an execution runs again after a defect. It may then reach
+   * them only after new activities, or never.
+   */
   retireAll(): void {
     for (const key of this.#run.history.entries.keys()) if (key.startsWith(`["patch"`)) this.#store(key, "retired")
   }
@@ -80,7 +91,7 @@ export class Patches {
   /** Describes why the run may not go beyond its history. With `asker`, only the markers of that part count. */
   findMismatch(asker?: Asker): string | undefined {
     const { isFinalizing, isUnsafe } = this.#run
-    // An unsafe interrupt compensates what this code knows.
+    // After `interruptUnsafe`, the compensations that this code has registered run even if it has missed a patch.
     if (isUnsafe && isFinalizing) return undefined
     for (const [key, expected] of this.#unasked) {
       if (asker !== undefined && asker !== expected) continue

@@ -4,12 +4,20 @@
  * result of "reserve".
  *
  * A history has _entries_, which are results by name, and _marks_, which give the order of events. A `cut` is the
- * number of events to keep, and `undefined` discards nothing.
+ * number of events to keep, and `undefined` discards nothing. Entries and events share a `key`, the JSON text of
+ * `[kind, name, …]`. The kinds are:
+ *
+ * - `step`: an attempt of an activity. `child`: a child execution. `payload`: the start.
+ * - `deferred`: a _signal_ from outside, the end of a timer, or the result of a `DurableQueue` element. With `isOwn`,
+ *   the execution has completed the deferred itself.
+ * - `clock`: the deadline of a timer. `value`: an operation of the function, such as an offer to a queue.
+ * - `patch`: the execution takes the new code of a `DgenWorkflow.patched`. `use`: it has derived an idempotency key.
+ * - `compensation`: compensations begin here. `turn`: a _mark row_, which stores a list of marks.
  *
  * 1. The _cut_ is a place in the order of the marks. What precedes it is a prefix of the history, and so a history that a
  *    crash could have left. Received signals and the results of children are inputs, so they stay whatever their place.
  *    Signals that the operator discards are cleared with the retry itself, so that one which is sent again afterwards stays.
- * 2. The execution has no run, so its history changes only by signals, which the cut does not depend on.
+ * 2. No process is running the execution, so its history changes only by signals, which the cut does not depend on.
  * 3. If the writes do not fit one transaction, the state row stores the cut, and the next run makes them before it replays.
  *    They can be repeated after a crash, because the marks, from which they follow, are changed last.
  */
@@ -40,6 +48,11 @@ const OUTWARD_OPERATION = new RegExp(
 
 /** A mark, with the number of the mark row that stores it. */
 interface Event {
+  /**
+   * `[id, fact, place]`. `id` names a wait for `key`, or is empty in a mark about the whole run. `fact` is the time of
+   * the event, or a word such as `"cancelled"`. `place` can be the key of the enclosing activity, or the index of the
+   * event that has led here.
+   */
   readonly mark: Mark
   readonly key: string
   readonly index: number
@@ -48,13 +61,16 @@ interface Event {
 
 export interface Recorded {
   readonly entries: ReadonlyMap<string, Layout.Entry>
-  /** The marks in the order of delivery, without the awaited and the discarded ones. A cut is an index into them. */
+  /**
+   * The marks in the order of delivery, except those that only say that a wait was open (`"awaited"`) or that were
+   * discarded. A cut is an index into them.
+   */
   readonly events: ReadonlyArray<Event>
   /** All marks, in the order of storage. */
   readonly stored: ReadonlyArray<Event>
 }
 
-/** The note of a patch sorts with the event that has led to it, whose index is in `mark[2]`. */
+/** The mark of a patch sorts with the event that has led to it, whose index is its `place`. */
 const positionOf = ({ index, mark }: Event): number => typeof mark[2] === "number" ? mark[2] : index
 
 const decodeHistory = Effect.fnUntraced(
@@ -75,7 +91,8 @@ const decodeHistory = Effect.fnUntraced(
       }
     }
     const discardedAt = new Map(stored.flatMap(({ index, mark }) => mark[1] === "discarded" ? [[mark[0], index]] : []))
-    // A step that has died or was cancelled is discarded for `resume`. It keeps its place until it has run again.
+    // After a defect, the engine marks the steps that died or were cancelled as discarded, so that `resume` repeats
+    // them. Here, such a step keeps its place until it has run again.
     const placed = stored.filter(({ key, mark }) => key !== "" && mark[1] !== "awaited" && mark[1] !== "discarded")
     const latest = new Map(placed.map(({ index, key }) => [key, index]))
     const isLive = ({ index, key, mark: [id] }: Event) =>
@@ -203,7 +220,7 @@ export const findFailedStep = (
       return { name: inner?.isCause ? inner.name : name, isCause: succeeded.size === 0 || isSame }
     }
     if (fact === "cancelled") cancelled.add(id)
-    // Children of one workflow share its name.
+    // All children of one workflow have the same name, so only their keys tell them apart.
     else succeeded.add(kindOf(key) === "child" ? key : name)
   }
   return undefined
@@ -241,7 +258,7 @@ export const isDiscardedBy = ({ entries, events }: Recorded, cut: number | undef
   return (key: string): boolean => {
     const [kind, name] = Layout.fromEventKey(key)
     const entry = entries.get(key)
-    // A clock with an ordinal was set from outside.
+    // A clock that was set from outside stays, like a signal. Only such a clock has an `ordinal`.
     if (kind === "clock") return entry?.ordinal === undefined && !kept.has(Layout.toEventKey(["deferred", name]))
     const isInput = kind === "deferred" ? !entry?.isOwn && !isQueueResult(key) : kind === "payload" || kind === "use"
     const isResult = (kind === "child" || isQueueResult(key)) && causeOf(entry) === undefined
@@ -264,12 +281,15 @@ export const listLaterSignals = ({ entries, events }: Recorded, from: string, cu
   })
 }
 
-/** A row of the inbox that announces one of the signals stays, and a run ignores it. */
+/** Deletes signals from the history. The list of unread signals may still name one, which the next run ignores. */
 export const discardSignals = (tx: Attempt, address: Layout.Address, names: ReadonlyArray<string>): void => {
   for (const name of names) Chunks.clear(tx, Layout.keyOf(tx, address, "history", ["deferred", name]))
 }
 
-/** Adds a step unless there are `max` others. Of two with one name, the one with the greater effect stays. */
+/**
+ * Adds a step unless there are `max` others. Of two attempts with one name, it prefers a committed transaction, and
+ * then a success.
+ */
 export const addRepeated = (steps: Map<string, RepeatedStep>, step: RepeatedStep, max = Infinity): void => {
   const key = `${step.kind} ${step.name}`
   const earlier = steps.get(key)
@@ -297,7 +317,7 @@ export const listRepeated = (
   for (const key of new Set([...later, ...entries.keys()].filter(isDiscarded))) {
     const [type, raw] = Layout.fromEventKey(key)
     const entry = entries.get(key)
-    // The rest of an operation's name can identify another execution.
+    // Only the kind of an operation is shown, because the rest of its name can identify another execution.
     const name = type === "value" ? OUTWARD_OPERATION.exec(raw)?.[1] : nameOf(key)
     if (name === undefined || name.startsWith(BACKOFF_PREFIX)) continue
     if (type !== "child" && !entry?.isOwn) addRepeated(repeated, toRepeatedStep(type, name, entry))
@@ -329,12 +349,16 @@ const offerAgain = (tx: Attempt, address: Layout.Address, name: string, offer: L
   return job === undefined ? Effect.void : eraseJob(genericJobScope(tx, job.type), job.id)
 }
 
-/** Keeps the marks before the cut. A last mark discards the open waits, and a timer that starts again is then measured from the real time. */
+/**
+ * Keeps the marks before the cut, and appends `CUT`. That mark frees the replay from opening the waits that were open,
+ * and a timer that starts again is then measured from the real time.
+ */
 const truncateMarks = (tx: Attempt, address: Layout.Address, { events, stored }: Recorded, cut: number): void => {
   const dropped = new Set(events.slice(cut))
   const { index, markRow } = stored.find((event) => dropped.has(event)) ??
     { index: Infinity, markRow: stored.at(-1)?.markRow ?? 0 }
-  // A position refers to an index before the cut, so only later marks about the whole run can be removed.
+  // Marks refer to earlier ones by index, so nothing before the first dropped mark may move. After it, the marks about
+  // the whole run are removed too.
   const value = stored.filter((event) =>
     event.markRow >= markRow && !dropped.has(event) && (event.index < index || event.key !== "")
   )

@@ -3,6 +3,9 @@
  * the operator decides what was undone. A refunded charge needs a new key, or the provider would not charge again. Any
  * other charge must keep its key. `cut` is the number of events that the retry keeps, or `undefined` for all.
  *
+ * Idempotency keys are known here by their `name`. The `key` of an event or a history entry is something else: its
+ * path, such as `["step","charge",1]`. _Work_ is an activity, a child execution or an element of a queue.
+ *
  * A key changes if the operator names it. If any is named, the _spent_ keys change too: those that a discarded compensation has
  * used successfully. A provider would otherwise answer the next refund with the receipt of the last one.
  */
@@ -41,12 +44,17 @@ export interface CompensationStep {
 
 type Event = Recorded["events"][number]
 
+/**
+ * A place where code has derived an idempotency key. `after` is the latest event that it had received. Its `role` is
+ * `forward` for ordinary code, `finalizer` for a compensation's own code, and `compensation` for that code's
+ * activities.
+ */
 interface Use extends Layout.KeyUse {
   /** The key of the activity's attempt, or `undefined` for the function. */
   readonly step: string | undefined
 }
 
-/** Returns the `step` whose compensations a note begins, or nothing for any other event. */
+/** If an event says that compensations begin, returns whose they are, as in `Use.step`. Otherwise returns nothing. */
 const toCompensatingScope = (key: string): ReadonlyArray<Use["step"]> => {
   const [kind, ...attempt] = Layout.fromEventKey(key) as ReadonlyArray<string | number>
   if (kind !== "compensation") return []
@@ -62,7 +70,7 @@ const findCompensations = ({ events }: Recorded): ReadonlyArray<Event> => {
   })
 }
 
-/** Each name appears once, and has succeeded if one of its attempts has. */
+/** Lists the work that compensations have run. Each name appears once, and has succeeded if any attempt has. */
 export const listCompensations = (history: Recorded): ReadonlyArray<CompensationStep> => {
   const results = new Map<string, boolean>()
   for (const { key } of findCompensations(history)) {
@@ -108,7 +116,8 @@ const indexReceivers = ({ events }: Recorded, candidates: ReadonlyArray<Event>) 
   return ({ after, step }: Use): Event | undefined => {
     const place = `${step} ${after}`
     if (firstAfter.has(place)) return firstAfter.get(place)
-    // The start of an eager run has no mark. Any other event that the function lacks was discarded by an earlier retry.
+    // The start is not among the events if the function began in the starting transaction. Any other event that the
+    // function lacks was discarded by an earlier retry.
     return step !== undefined || after === Layout.START ? firstInScope.get(step) : undefined
   }
 }
@@ -124,7 +133,10 @@ const indexKeptUsers = (history: Recorded, cut: number | undefined) => {
   }
 }
 
-/** Returns a function that says whether a use has succeeded. Outside its activities, a compensation passes a key to its next step. */
+/**
+ * Returns a function that says whether the request with an idempotency key has succeeded. If a compensation derived the
+ * key outside an activity, its next step is taken to be that request.
+ */
 const indexSuccesses = (history: Recorded) => {
   const findReceiver = indexReceivers(history, findCompensations(history))
   const succeeded = new Set(listCompensations(history).flatMap(({ hasSucceeded, name }) => hasSucceeded ? [name] : []))
@@ -146,7 +158,7 @@ export interface KeyPlan {
   readonly keptUse: { readonly key: string; readonly step: string } | undefined
 }
 
-/** `undone` has names as they are stored. */
+/** Decides which keys change. `undone` has the names that the operator gave, shortened by `fitToKey`. */
 export const planKeys = (history: Recorded, cut: number | undefined, undone: ReadonlySet<string>): KeyPlan => {
   const stored = new Map(history.entries.get(Layout.START)?.keys?.map((state) => [state[0], state]))
   const findKeptUser = indexKeptUsers(history, cut)

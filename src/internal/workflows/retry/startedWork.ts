@@ -2,6 +2,9 @@
  * Finds the children, other executions and elements of queues that an operator's retry keeps, although it repeats the
  * steps that started them. A repeated start finds the old child and its result, so a refunded charge could count as
  * paid, and the operator must be warned. `cut` is the number of events that the retry keeps, or `undefined` for all.
+ *
+ * A `key` names an event of the history by its path: `["child", workflow, id]` for a child's result, `["deferred",
+ * name]` for an element's result, and `["value", name]` for an operation, such as `execute/Order/<id>#1`.
  */
 import * as Effect from "effect/Effect"
 import { DURABLE_QUEUE_PREFIX } from "../../base/platform/effectInternals.ts"
@@ -26,7 +29,7 @@ export interface StartedWork {
   readonly execution?: Layout.Address
 }
 
-/** The function's first operation has the ordinal 1, and the note of an activity has 0. */
+/** Returns both keys that a start can have: `#0` if an activity made it, and `#1` if the workflow's function did. */
 const startsOf = (operation: string) => [0, 1].map((ordinal) => Layout.toEventKey(["value", `${operation}#${ordinal}`]))
 
 const toStartedWork = ({ entries }: Recorded, key: string): StartedWork | undefined => {

@@ -3,6 +3,10 @@
  * makes the order of events durable before any side effect depends on it. Otherwise a timeout could win a race against
  * an approval, the refund could be sent, and after a crash the replay could see the approval first and ship the order.
  *
+ * A _run_ is one pass of a process through the workflow's function. An _event_ lets the function continue: the end of a
+ * call, a timer, or a _signal_ from outside, such as that approval. The driver first _records_ an event, which fixes
+ * its place in the order, and then _delivers_ it to the _wait_: the fibers that await it.
+ *
  * A _call_ is an activity, or an operation that is recorded like one. _Marks_ record the order of events, and are
  * _staged_ in memory until the next commit. The _inbox_ lists the signals that no run has read. A run is _behind_ while
  * it still replays. An execution is _given up_ if an interrupt ends it although its code does not fit its history.
@@ -17,7 +21,8 @@
  * 4. Events are held back while the function does asynchronous work, because it is not yet where it will receive them.
  * 5. An interrupt first reaches the children, which the run takes from the history, and is then recorded. Until its
  *    delivery, the function starts no call.
- * 6. A run watches its signal key only while it sleeps with a wait, so a run of only activities costs no watch.
+ * 6. Every signal changes a counter in the store, the _signal key_. A run watches it only while it sleeps with a wait,
+ *    so a run of only activities costs no watch.
  * 7. A run that is behind its history (`divergence.ts`) starts no call, records no event and commits none of its staged writes.
  *    If it stops, the code that fits finds the history unchanged.
  * 8. In Effect, what follows a race or a timeout starts after the loser's finalizers. The function therefore starts no call
@@ -42,7 +47,10 @@ import { type Idle, LINGER_MILLIS, type Run } from "./runState.ts"
 /** Age after which a run reads the state row again before it starts an activity, in milliseconds. */
 const MAX_STATE_AGE_MILLIS = 100
 
-/** Time after which a replay that may be deadlocked ends as in a shutdown, which frees its permits and queues it again. */
+/**
+ * Time after which a replay that may be deadlocked on a semaphore ends as in a shutdown. That frees its permits, and
+ * queues the execution again.
+ */
 const DEADLOCK_MILLIS = 30_000
 
 type Outcome =
@@ -124,7 +132,10 @@ class Driver {
     return this.#lease.state?.interrupt === "none" ? undefined : this.#run.loop.waits.get(Layout.INTERRUPT)
   }
 
-  /** Whether an interrupt need not wait for code that fits: an operator gives the execution up, or it has no steps. */
+  /**
+   * Whether a requested interrupt applies even if the code does not fit the history. It does if it is _unsafe_, the
+   * kind that also does not wait for activities, or if the execution has recorded nothing yet.
+   */
   get #isForced(): boolean {
     return this.#findInterrupt() !== undefined && (this.#run.isUnsafe || this.#run.history.hasOnlyPayload)
   }
@@ -237,6 +248,7 @@ class Driver {
   #goBeyondHistory(now: number): Next {
     const { calls, history, loop } = this.#run
     const isHeld = loop.fibers.isBusy
+    // A run that has given up its replay receives no signal or timer until the interrupt has ended its function.
     const takesSignals = !isHeld && (!this.#run.hasLeftHistory || this.#run.isFinalizing)
     const next = takesSignals ? loop.nextArrival(Math.min(now, history.readAt)) : undefined
     const ended = loop.nextEnded
@@ -257,6 +269,7 @@ class Driver {
     }
     const started = this.#startCalls(now)
     if (started !== undefined) return started
+    // A transactional activity asks to commit. The driver waits for that commit, so that no event cancels it midway.
     const [grantCommit] = calls.commitRequests
     if (grantCommit !== undefined && !isHeld) {
       this.#run.stageMarks()
@@ -269,7 +282,7 @@ class Driver {
   /** Whether a requested interrupt can take effect at this point of the function. */
   #mayInterrupt(now: number): boolean {
     const { calls, isUnsafe, loop } = this.#run
-    // An activity that waits for a call of its own is in progress, even before that call starts.
+    // A call that is not `isOrdered` was made inside an activity, which is in progress even before that call starts.
     const hasActivities = calls.isInProgress || [...loop.unstarted].some(({ isOrdered }) => !isOrdered)
     const awaitsAsyncWork = loop.fibers.isBusy && this.#isPatient(now)
     return (isUnsafe || !hasActivities) && !awaitsAsyncWork
@@ -297,6 +310,7 @@ class Driver {
     }
     if (isBlocked && !isPatient && !this.#isReportedBlocked) return this.#reportBlocked({ isBlocked: true })
     const deadline = isHeld ? Infinity : loop.nextDeadline
+    // The run keeps its lease while it has work, or for a timer that is nearly due if the worker has room to spare.
     if (isBusy || (deadline <= now + LINGER_MILLIS && this.#run.owner.hasSpareSlot())) {
       const isWorking = isInProgress || (isHeld && isPatient)
       if (loop.counts.signal > 0 || !isWorking) this.#watch()
@@ -306,8 +320,8 @@ class Driver {
     }
     if (this.#abandonedWaits.some(({ waiters }) => waiters.size > 0)) return ABANDONED
     this.#run.isChanged = false
-    // Only a cached run notices that a shared latch opens. It can be evicted, so the execution also polls with a
-    // backoff.
+    // If a latch outside the execution opens, only a suspended run that is still in memory notices. That run can be
+    // evicted, so the execution also wakes up with a backoff.
     const retryAt = blockedCount > 0 ? now + Math.max(Replay.HOLD_TIMEOUT_MILLIS, now - loop.timeMillis) : Infinity
     const suspended = this.#run.suspended ?? [...calls.open].find((call) => call.suspended)?.suspended
     this.#run.idle = { _tag: "Idle", wakeAt: Math.min(deadline, retryAt), suspended }
@@ -350,7 +364,8 @@ class Driver {
     const isCurrent = !loop.hasNewEvents && !history.isNotified && now - history.readAt <= MAX_STATE_AGE_MILLIS
     if (isCurrent || calls.every(({ isStaged }) => isStaged)) return start(calls)
     return Effect.flatMap(this.#commit(), () => {
-      // A signal that the commit finds may cancel the calls, and a promise may have led to a patch in the meantime.
+      // A signal that the commit finds may cancel the calls. The function may also have reached `DgenWorkflow.patched`
+      // in the meantime, whose answer must commit first.
       const isStale = loop.hasNewEvents || loop.nextArrival(-Infinity) !== undefined
       return start(isStale ? [] : this.#findCalls(now))
     })

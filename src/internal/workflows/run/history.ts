@@ -3,6 +3,10 @@
  * wait in memory and share the run's next commit. An _entry_ is a stored value, such as a step's result, and _marks_
  * give the order of events. The _inbox_ has a row for each signal or end of a child that no run has read.
  *
+ * A _run_ is one pass of a process through the workflow's function, under the lease of the execution's job. A _step_ is
+ * the result of an activity, and a _signal_ comes from outside, such as a completed deferred. An entry's `Path` begins
+ * with its kind. The kind `"turn"` is a _mark row_, which stores a list of marks.
+ *
  * Invariant 3 prevents this: a transaction reads an approval and clears its row, and its commit succeeds unnoticed. The
  * retry finds the inbox empty, and the run suspends to wait for an approval that has already arrived.
  *
@@ -45,7 +49,7 @@ const MIN_PAGE_ROWS = 64
 /** A transaction takes staged writes until they have this many bytes. One entry can exceed it. */
 export const MAX_COMMIT_BYTES = 1_000_000
 
-/** What a write counts besides its value. It covers the keys, and limits a transaction to 500 writes. */
+/** Bytes that are added to the size of each write for its keys. This also limits a transaction to 500 writes. */
 const WRITE_BYTES = 2_000
 
 const MARKS_PER_ROW = 256
@@ -55,7 +59,7 @@ type Write = (tx: Attempt, lease: Lease) => Effect.Effect<unknown>
 interface InboxRow {
   readonly key: Uint8Array
   readonly path: Layout.Path
-  /** `undefined` if the run has the entry. */
+  /** The entry that the row announces, or `undefined` if the run already has it or there is none. */
   readonly entry: Layout.Entry | undefined
 }
 
@@ -74,7 +78,7 @@ interface Found {
 export interface CommitOptions<B, A, E> {
   readonly read?: (tx: Attempt) => Effect.Effect<B>
   readonly write: (tx: Attempt, value: B, found: Found) => Effect.Effect<A, E, Transaction>
-  /** With `conflict`, the transaction fails if a row is added to the inbox. */
+  /** How to read the inbox. With `conflict`, the transaction fails if a row is added. `unread` skips the read. */
   readonly inbox: "conflict" | "snapshot" | "unread"
   /** Runs user code before the staged writes are chosen. It must end by making the driver wait for the commit. */
   readonly prepare?: (value: B) => Effect.Effect<unknown, E, Transaction>
@@ -140,19 +144,22 @@ export class History {
     return Layout.keyOf(this.#tenant, this.#address, "history", path)
   }
 
-  /** Stages an operation of the function, such as the start of a child. Its commit hooks must not be lost. */
+  /**
+   * Stages an operation of the function, such as the start of a child. Its `onCommit` hooks must not be lost, so
+   * `flush` does not declare its transaction idempotent.
+   */
   stageOperation(bytes: number, write: Write): void {
     this.#staged.push({ bytes: bytes + WRITE_BYTES, write, isOperation: true })
   }
 
-  /** Stages a change of this execution's own rows, which a retry can repeat together with its commit hooks. */
+  /** Stages a change of this execution's own rows. A retried transaction can repeat it, with its `onCommit` hooks. */
   stageUpdate(write: Write, bytes = 0): void {
     this.#staged.push({ bytes: bytes + WRITE_BYTES, write, isOperation: false })
   }
 
   /** Adds or replaces an entry, and stages its write. */
   put(path: Layout.Path, entry: Layout.Entry): void {
-    // A clock always has one chunk, which the write replaces.
+    // The old entry may have more chunks than the new one. A timer's entry always has one, which the write replaces.
     const mustClear = path[0] !== "clock" && this.get(path) !== undefined
     this.#stageEntry(path, entry, mustClear ? "clearFirst" : "write")
     this.remember(path, entry)
@@ -200,6 +207,7 @@ export class History {
       if (prepare === undefined) this.isNotified = false
       const committed = lease.commit(
         (tx) => {
+          // Assumes that the inbox is empty, which saves the round trip of reading it.
           if (isExpectedEmpty) speculate(tx, this.#inbox, undefined)
           const read = options.read?.(tx) ?? Effect.undefined as Effect.Effect<B>
           return allReads([options.inbox === "unread" ? UNREAD_INBOX : this.#readInbox(tx, options.inbox), read])
@@ -225,15 +233,15 @@ export class History {
   }
 
   /**
-   * Returns whether a cached run can continue without a replay, and if so reads its inbox. `cachedRun` is the token
-   * that its suspension wrote to the state row, which any other run would have removed.
+   * Returns whether a run that stayed in memory during a suspension can continue without a replay, and if so reads its
+   * inbox. `cachedRun` is the token that its suspension wrote to the state row, which any other run would have removed.
    */
   continueFrom(lease: Lease, cachedRun: string): Effect.Effect<boolean> {
     const current = lease.commit(
       (tx) => allReads([this.#readInbox(tx, "snapshot"), Layout.readState(tx, this.#address)]),
       (tx, [inbox, state]) => {
         if (state?.cachedRun !== cachedRun || state.isResumed) return Effect.undefined
-        // A deadline makes the job due without a change to the state row.
+        // If a timer has made the job due, the state row still says "suspended".
         if (state.status !== "running") markRunning(tx, this.#address, state)
         return Effect.succeed<Inbox | undefined>(inbox)
       }
@@ -304,6 +312,7 @@ export class History {
 
   // --- internal ---
 
+  /** An execution does not run if it has finished, or is stopped and this process has already failed to replay it. */
   #mayRun(state: Layout.State | undefined): state is Layout.State {
     return Layout.isUnfinished(state) && !Layout.isLeftToOthers(this.#tenant, state)
   }
@@ -366,7 +375,7 @@ export class History {
     })
   }
 
-  /** Reads the entry that a row of the inbox announces. That of a child is its result. */
+  /** Reads the entry that a row of the inbox announces. For the end of a child, it reads the child's result. */
   #readAnnounced(tx: Attempt, path: Layout.Path): Effect.Effect<Layout.Entry | undefined> {
     if (this.get(path)?.value !== undefined) return Effect.undefined
     const own = Layout.readEntry(tx, this.#address, "history", path)
@@ -374,9 +383,9 @@ export class History {
     const child = { workflow: path[1], id: path[2] }
     const reads = allReads([own, Layout.readState(tx, child), Layout.readEntry(tx, child, "result")])
     return Effect.map(reads, ([copy, state, result]) => {
-      // Without an entry, the child is that of an earlier execution with this id.
+      // If this history has no entry for the child, an earlier execution with the same id has started it.
       if (copy === undefined || copy.value !== undefined) return copy
-      // A child that has been resumed ends again.
+      // A child that has been resumed since has no result now. Its next end adds another row to the inbox.
       if (state !== undefined) return Layout.isFinished(state) ? result : undefined
       return { at: tx.timeMillis, value: defectExit(Layout.missingExecution(child)) }
     })

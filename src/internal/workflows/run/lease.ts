@@ -3,6 +3,9 @@
  * history. Otherwise a process could stall in an activity, lose its lease, and then overwrite the step that the next
  * run has recorded and acted on. The _state row_ has the execution's status and any requested interrupt.
  *
+ * A _run_ is one pass of a process through the workflow's function, and a _step_ is an activity's stored result. The
+ * _job row_ holds the current lease's fencing token.
+ *
  * Owner: the job handler (`workflows/worker/worker.ts`). A run that is kept in memory continues under another lease.
  *
  * 1. Every transaction first checks the fencing token. If the lease is lost or the store has changed, the
@@ -10,8 +13,9 @@
  * 2. A failure of the store is retried, or loses the lease. The workflow's code never sees it.
  * 3. A transaction predicts that the job row is as the run last saw it. The store validates that with the commit, so a step
  *    is one round trip.
- * 4. The state row is read again only after the job row has changed or the run has written it. An interrupt therefore also
- *    changes the job row. `resume` does not, so a transaction that must keep `isResumed` reads the state itself.
+ * 4. The state row is read again only after the job row has changed or the run has written it. An interrupt therefore
+ *    also changes the job row. `resume` only sets `isResumed` in the state row, so a transaction that must not
+ *    overwrite that flag reads the state itself.
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
@@ -121,7 +125,7 @@ export class Lease {
       if (known !== undefined) speculate(tx, this.#jobKey, known.jobRow)
       const stateRow = known === undefined ? tx.prefetch(() => [this.#stateKey]) : Effect.void
       return Effect.flatMap(
-        // The lease key is not read, so that a heartbeat causes no conflict.
+        // Heartbeats renew the lease in another row. That row is not read, so they cause no conflict.
         allReads([tx.get(this.#jobKey.begin), read(tx), stateRow]),
         ([jobRow, value]): Effect.Effect<A, E | typeof LEASE_LOST, Transaction> => {
           if (this.isLost || tx.epoch !== this.epoch || jobRow === undefined) return Effect.fail(LEASE_LOST)

@@ -3,6 +3,9 @@
  * (`workflowFunction.ts`), the driver that feeds it events (`driver.ts`) and the worker communicate through it. It also
  * gives the function durable timers, and refuses its use of the store outside activities, which a replay would repeat.
  *
+ * An _event_ lets the function continue: the end of an activity, a timer or a completed deferred. The _history_ stores
+ * the events, and each new run replays them. A _cached_ run stays in memory while its execution is suspended.
+ *
  * A _call_ is an activity, or an operation that is recorded like one. _Marks_ are the records that fix the order of
  * events for replays. To _drop_ a run is to end its fibers without compensating, so that a later run can continue.
  *
@@ -60,7 +63,10 @@ export interface RunOwner {
   readonly isStopping: () => boolean
   /** Shows an activity to tools while its body runs (`activityReports.ts`). */
   readonly reportActivity: <A>(run: Run, body: Effect.Effect<A>) => Effect.Effect<A>
-  /** Whether the worker has a free slot, no backlog and no limit, so that a run may keep its slot for a short timer. */
+  /**
+   * Whether the worker has unused concurrency, no backlog and no limit, so that a run may sleep through a short timer
+   * instead of being suspended.
+   */
   readonly hasSpareSlot: () => boolean
 }
 
@@ -95,7 +101,9 @@ export class Run {
   readonly history: History
   readonly loop: EventLoop
   readonly calls = new Calls(this)
+  /** Answers `DgenWorkflow.patched`, which chooses between old and new code. */
   readonly patches: Patches
+  /** Derives the function's keys for `DgenWorkflow.idempotencyKey`. */
   readonly keys: KeyScope
   readonly services: FunctionContext
   /**
@@ -167,6 +175,7 @@ export class Run {
     this.#clock = Context.get(context, Clock.Clock)
     this.#dispatcher = Context.get(context, Scheduler.Scheduler).makeDispatcher()
     const { startedAt } = history.get(["payload"]) ?? {}
+    // If the first run began in the starting transaction, the payload's `startedAt` replaces the mark of the start.
     const start: ReadonlyArray<Mark> = startedAt === undefined ? [] : [[`${Layout.START}0`, startedAt]]
     this.loop = new EventLoop([...start, ...history.marks.splice(0)], this.onChange, this.#dispatcher)
     this.keys = new KeyScope(this)
@@ -178,7 +187,10 @@ export class Run {
     for (const [key, entry] of history.entries) this.#onEntry(key, entry)
   }
 
-  /** The execution's identity (`salt.ts`). A child has its parent's salt, so a restore cannot change it. */
+  /**
+   * Tells the execution from others with the same id, and seeds its random numbers and idempotency keys (`salt.ts`). A
+   * child has its parent's salt, so it gets the same one if it starts again after a restore of the store.
+   */
   get salt(): string {
     return this.history.get(["payload"])?.salt ?? ""
   }
@@ -224,7 +236,7 @@ export class Run {
     this.history.put(["clock", name], { at, value: Math.min(MAX_TIME_MILLIS, Math.ceil(at + millis)) })
   }
 
-  /** Waits for a deferred, and returns its stored exit. */
+  /** Waits for a deferred, and returns its stored exit. A timer is a deferred with a `"clock"` entry, its deadline. */
   awaitDeferred({ call }: Frame, name: string): Effect.Effect<unknown> {
     const path = ["deferred", name] as const
     const clock = ["clock", name] as const
@@ -245,7 +257,7 @@ export class Run {
     return Effect.map(wait, () => this.history.get(clock)?.end?.hasFired ? fired : this.history.get(path)?.value)
   }
 
-  /** Whether an unsafe interrupt has been requested. */
+  /** Whether an _unsafe_ interrupt has been requested: one that does not wait for the activities in progress. */
   get isUnsafe(): boolean {
     return !this.owner.isReadOnly && this.lease.state?.interrupt === "unsafe"
   }
@@ -290,6 +302,7 @@ export class Run {
 
   // --- internal ---
 
+  /** Tells the event loop of a timer's deadline, or that the payload, a deferred or a child's result has arrived. */
   #onEntry(key: string, entry: Layout.Entry): void {
     const [kind, name] = Layout.fromEventKey(key)
     if (kind === "step" || kind === "value" || kind === "patch" || kind === "use") return

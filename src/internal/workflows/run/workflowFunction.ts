@@ -4,9 +4,14 @@
  * counted as a failure, a shutdown after a charge would refund it, and the next run would replay the charge and ship
  * the order.
  *
+ * A _run_ is one pass through the function, which first replays the stored history. Its _driver_ ends each `loop.wait`
+ * by delivering the event, such as `START` or `INTERRUPT`. `loop.marks.end` is set while the replay has yet to reach
+ * the place where the function ended in an earlier run. Effect skips the compensations of an `abandoned` instance.
+ *
  * Owner: the run. Dropping it interrupts these fibers.
  *
- * 1. An interrupt applies only to the function. Its wait ends with the function, so no interrupt reaches a compensation.
+ * 1. A requested interrupt applies only to the function. The fiber that awaits it ends with the function, so no
+ *    interrupt reaches a compensation.
  * 2. A function that suspends itself, or fails under `SuspendOnFailure`, is still open to an interrupt.
  * 3. A dropped run releases its resources, and runs no compensation or workflow finalizer.
  * 4. A function that ends on a path that does not fit its history runs no compensation either.
@@ -33,8 +38,9 @@ export type Instance = WorkflowInstance["Service"]
 export type Execute<E> = (payload: object, executionId: string) => Effect.Effect<unknown, E, WorkflowInstance>
 
 /**
- * Counts the calls of `DurableDeferred.await` that have not reached the engine, which tells them from a plain lookup. The
- * engine removes each count, so Effect's own removal at the end of a race must not make it negative.
+ * Counts, by name, the calls of `DurableDeferred.await` that have not reached the engine yet. The engine uses this to
+ * tell a wait from a plain lookup, and then decrements the count. Effect also decrements it at the end of a race, which
+ * must not make it negative.
  */
 class AwaitCounts extends Map<string, number> {
   override set(name: string, count: number): this {
@@ -107,7 +113,7 @@ const runFunction = Effect.fnUntraced(function*<E>(run: Run, instance: Instance,
   )
   const exit = yield* Fiber.await(body)
   run.functionExit = isInterrupted ? Exit.interrupt() : exit
-  // The driver delivers the interrupt or stops the run.
+  // An interrupt that was accepted before the end still applies. The driver delivers it, or stops the run.
   if (loop.waits.get(INTERRUPT)?.isRecorded || (Exit.isSuccess(exit) && hasPendingInterrupt(run))) {
     yield* Fiber.await(interrupt)
   }
@@ -121,6 +127,7 @@ const runFunction = Effect.fnUntraced(function*<E>(run: Run, instance: Instance,
     yield* Fiber.await(interrupt)
     cause = Cause.interrupt()
   }
+  // Holds the compensations back while this end does not fit the history (invariant 4).
   if (!mayEnd(run)) yield* loop.wait(END, { kind: "manual", isOrdered: false })
   loop.end(endingOf(run)!)
   if (Exit.isSuccess(exit) && !isInterrupted) {

@@ -1,12 +1,14 @@
 /**
- * Spares the first run of an execution the queue and all reads. If the starting process runs the workflow, and its worker
- * has a free slot, no backlog and no shared limit, the starting transaction also leases the job (`jobs/worker/eagerStart.ts`).
+ * Starts a workflow execution _eagerly_: its function begins at once in the starting process, without waiting in the
+ * job queue or reading a history. If that process runs the workflow, and its worker has unused concurrency, no backlog
+ * and no shared limit, the starting transaction also leases the execution's job (`jobs/worker/eagerStart.ts`).
  *
  * Owner: the worker owns its `EagerStarter`. An `EagerRun` lives as long as its job value and its caller.
  *
  * 1. The history of an eager run is just its payload. Only an execution with neither a state row nor a job starts eagerly.
  * 2. `EagerRun.ended` always opens after a commit, whatever becomes of the run. A caller that gets no status reads the store.
- * 3. A short run usually ends with its first heartbeat and without a parent. Its last transaction predicts both.
+ * 3. When a short run ends, its lease has usually not been renewed, and no parent workflow awaits it. Its last
+ *    transaction assumes both instead of reading them.
  */
 import type * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
@@ -39,6 +41,7 @@ const SHORT_RUN_MILLIS = 1_000
 
 /** What the first run of an execution and the transaction that has leased its job tell each other. */
 export interface EagerRun {
+  /** The store's epoch at the start. It changes when the store may have lost commits, as in a restore. */
   readonly epoch: number
   readonly rows: LeasedRows
   readonly payload: Entry
@@ -96,7 +99,7 @@ export class EagerStarter {
     const row = Executions.newJobRow(tx, trace, queueing)
     const job = yield* startEagerly(jobWorker, jobScope, address.id, row, () => ended.openUnsafe())
     if (job === undefined) return undefined
-    // The start is delivered at once, so its time needs no mark.
+    // The function begins at once, so replays take its start time from `startedAt`, and no event is stored for it.
     const entry = { at: tx.timeMillis, startedAt: tx.timeMillis, ...payload }
     const state = yield* Executions.create(tx, address, entry, trace, queueing)
     const rows = { jobRow: (yield* tx.get(rowKeys[0]))!, state }

@@ -1,6 +1,7 @@
 /**
- * Translates the annotation `DgenWorkflow.Limits` into the options of a workflow's job type and of each execution's job. The
- * claims of jobs enforce them.
+ * Translates the annotation `DgenWorkflow.Limits` into job options. Each workflow is a job type and each execution has
+ * a job, so workers enforce the limits when they claim jobs. A _concurrency key_, such as a customer's id, is derived
+ * from the payload and groups the executions that share a limit.
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"

@@ -1,6 +1,7 @@
 /**
- * The cast that tells a server how an execution has ended. The recipient is in the state row, because a suspended execution
- * may have no job. Each end is sent once, because the transaction that sends it also ends the lease, if there is one.
+ * Sends a workflow execution's _continuation_: the one-way message that tells a server (a durable actor) how it has
+ * ended. The recipient is stored with the execution's state, because a suspended execution may have no job. Each end is
+ * sent once, because the transaction that sends it also ends the job's lease, if there is one.
  */
 import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
@@ -70,7 +71,8 @@ export const sendEnd = (
   const target = decodeTarget(onEnd)
   if (target === undefined) return
   pushContinuation(tx, target, {
-    // A removal needs no number, which a damaged state row would not show.
+    // A retried execution ends again, so its ends are numbered. A removal happens only once, and must work even if the
+    // count is lost with a damaged state row.
     identity: deriveIdentity(salt, "end", end === "removed" ? end : ends),
     id,
     trace: decodeTraceContext(trace),

@@ -1,8 +1,20 @@
 /**
- * The keys and rows of workflow executions, which the engine and the tools share. Each execution has a _state row_ with
- * its status, and a history. An _entry_ is a stored value with its times, such as the payload or a step's result.
+ * Defines where and in what form workflow executions are stored, for the engine and the tools. Each execution has a
+ * _state row_ with its status, and a _history_ of what it has done. The history is one range of the store, because a
+ * replay reads all of it.
  *
- * The history is everything that a replay reads, so it is one range. Its values and the result are entries, in chunks.
+ * - A _run_ is one pass of a process through the workflow's function, under the lease of the execution's job. It first
+ *   replays the history, so an execution that is suspended or crashes continues in another run.
+ * - A _step_ is the recorded exit of one attempt of an activity.
+ * - A _signal_ reaches an execution from outside: a completed `DurableDeferred`, a clock that another caller has set,
+ *   the end of a child execution, or a request for an interrupt.
+ * - An _event_ is whatever lets the function continue: its start, the end of a step, a signal or a timer.
+ * - An _entry_ is a stored value with its times, such as the payload or a step. A large one is split into chunks.
+ * - A _retry_ is an operator's command that discards the end of a history, so that those steps run again.
+ *
+ * Apart from the store's keys, which are bytes, an _event key_ names an event in memory (`toEventKey`). The
+ * _execution's idempotency key_ determines its id. A _provider key_ is an idempotency key that the execution derives
+ * with `DgenWorkflow.idempotencyKey`, to send to another system such as a payment provider.
  */
 import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
@@ -28,7 +40,7 @@ export interface Address {
   readonly id: string
 }
 
-/** Identifies an execution in a map. Salts are derived from it, so it must not change. */
+/** Identifies an execution in a map. `Entry.salt` is derived from this string, so its format must not change. */
 export const toAddressKey = ({ id, workflow }: Address): string => JSON.stringify([workflow, id])
 
 export const formatAddress = ({ id, workflow }: Address): string =>
@@ -56,21 +68,28 @@ export const problemOf = (address: Address, error: unknown): string =>
 
 export const workflowsPrefix = (tenantPrefix: Uint8Array): Uint8Array => Workflow.prefix(tenantPrefix, [])
 
-/** Returns the path of the first offer of a `DurableQueue` element, given the name of its result. */
+/**
+ * Returns where the history records that the function first offered an element to a `DurableQueue`. `result` is the
+ * name of the deferred that receives the element's result.
+ */
 export const offerOf = (result: string): Path => ["value", `offer/${result}#1`]
 
+/** The names under which the rows of one execution are stored. The tables below describe them. */
 type Kind = "state" | "signal" | "inbox" | "parent" | "result" | "waits" | "history"
 
 /** Maximum length of a name in a key, in UTF-16 code units. */
 const MAX_NAME_LENGTH = 1_000
 
-/** Replaces a name that a key cannot contain by its start and its digest. The result is its own replacement. */
+/**
+ * Replaces a name that is too long for a store key, or is not valid Unicode, by its start and its digest. Applying this
+ * to its own result changes nothing.
+ */
 export const fitToKey = (element: Tuple.Element): Tuple.Element =>
   typeof element !== "string" || (element.length <= MAX_NAME_LENGTH && element.isWellFormed())
     ? element
     : `${element.slice(0, 100).toWellFormed()}#${hash("sha256", Buffer.from(element, "utf16le"))}`
 
-/** Returns the key of an execution's row, or the prefix of its rows of one kind. */
+/** Returns the store key of an execution's row, or the prefix of its rows of one kind. */
 export const keyOf = (
   { prefix }: { readonly prefix: Uint8Array },
   { id, workflow }: Address,
@@ -87,7 +106,10 @@ export const statusKey = (
 export const statusPrefix = ({ prefix }: Attempt, workflow: string, status: State["status"]): Uint8Array =>
   Tuple.pack([workflow, "status", status], workflowsPrefix(prefix))
 
-/** The rows by which tools find an execution, except its status entry. They never change. */
+/**
+ * Returns the store keys of the index rows by which tools find an execution: by its idempotency key, and by the server
+ * (durable actor) that started it. Unlike its row in `Statuses`, they never change.
+ */
 export const originRows = (
   { prefix }: Attempt,
   { id, workflow }: Address,
@@ -101,10 +123,13 @@ export const originRows = (
   return rows
 }
 
-/** A packed server address can fill a key by itself. */
+/** Shortens a server's packed address for `StartedBy`. The address alone can reach the size limit of a store key. */
 export const digestOfServer = (packed: Uint8Array): Uint8Array => hash("sha256", packed, "buffer").subarray(0, 16)
 
-/** The position of an entry in the history. */
+/**
+ * The position of an entry in the history. The first element selects one of the `History` tables below: `"value"` is
+ * `OperationValues`, `"turn"` is `MarkRows`, and `"use"` is `KeyUses`.
+ */
 export type Path =
   | readonly ["payload"]
   | readonly ["step", name: string, attempt: number]
@@ -113,24 +138,27 @@ export type Path =
   | readonly ["turn", number: number]
   | readonly ["use", key: string, activity: string, attempt: number]
 
-/** Returns the key by which a run knows an entry, and the event that the entry belongs to. */
+/** Returns the event key of a path, such as `["step","charge",1]`. It names both the entry and its event. */
 export const toEventKey = (path: Tuple.Tuple): string => JSON.stringify(path.map(fitToKey))
 
 export const fromEventKey = (key: string): Path => JSON.parse(key) as Path
 
-/** The keys of the events that start and interrupt the function. */
+/** The event keys of the function's start and of its interrupt. */
 export const START = toEventKey(["payload"])
 export const INTERRUPT = toEventKey(["interrupt"])
 
-/** The key of the note that the function has failed, and that its compensations begin. */
+/**
+ * The event key of the note that the function has failed, and that its compensations begin. A _note_ is stored in the
+ * order of events to tell a retry where something happened. The function never receives it.
+ */
 export const COMPENSATION = toEventKey(["compensation"])
 
-/** The key of the note that an attempt of an activity has failed, and that its own compensations begin. */
+/** Like `COMPENSATION`, for an attempt of an activity that has failed and has compensations of its own. */
 export const compensationOf = (name: string, attempt: number): string => toEventKey(["compensation", name, attempt])
 
 const KIND_NAMES: Partial<Record<Path[0], string>> = { step: "activity", value: "operation" }
 
-/** Names the entry or the event with this key in a message. */
+/** Turns an event key into words for a message, such as `the activity "charge"`. */
 export const formatEvent = (key: string): string => {
   const [kind, name] = fromEventKey(key)
   const what = KIND_NAMES[kind] ?? kind
@@ -138,7 +166,10 @@ export const formatEvent = (key: string): string => {
   return `the ${String(name).startsWith(SLEEP_PREFIX) ? "timer" : what} "${toStepName(String(name))}"`
 }
 
-/** A `"running"` execution has a job that is due or leased. No signal wakes a `"stopped"` one. */
+/**
+ * A `"running"` execution has a job that is due or leased. A `"suspended"` one waits for a signal or a timer. A
+ * `"stopped"` one waits for an operator or for other code, and neither a deferred nor a timer wakes it.
+ */
 export const STATUSES = ["running", "suspended", "stopped", "succeeded", "failed", "interrupted"] as const
 
 const State = Schema.Struct({
@@ -147,14 +178,25 @@ const State = Schema.Struct({
   updatedAt: Schema.Finite,
   /** Makes every version of the row different, which watches need. */
   revision: Schema.Int,
+  /** The requested interrupt. A `"safe"` one waits for the activities in progress, and an `"unsafe"` one does not. */
   interrupt: Schema.Literals(["none", "safe", "unsafe"]),
-  /** The time and the signal ordinal of the first request for an interrupt. */
+  /** The time of the first request for an interrupt, and its place among the signals (see `Entry.ordinal`). */
   interruptedAt: Schema.optional(Schema.Struct({ at: Schema.Finite, ordinal: Schema.Int })),
-  /** Whether `resume`, or an unsafe interrupt of the stopped execution, awaits a replay. It stays set until a run ends its job. */
+  /**
+   * Whether a fresh replay has been requested: by `resume`, a retry, or an unsafe interrupt of the stopped execution.
+   * It stays set until a run suspends, stops or finishes the execution.
+   */
   isResumed: Schema.Boolean,
   /** Identifies the suspended run that a process keeps in memory. Any other run removes it when it begins. */
   cachedRun: Schema.optional(Schema.String),
-  /** Why the engine or an operator has stopped the execution, or why its run makes no progress. */
+  /**
+   * Why the execution is stopped or makes no progress:
+   *
+   * - `mismatch`: the code no longer does what the history records.
+   * - `lostRuns`: the leases of too many runs in a row have expired, as in crashes.
+   * - `operator`: `workflows stop-all` has stopped it.
+   * - `blocked`: the function has waited too long for something that is not an event, such as a promise.
+   */
   problem: Schema.optional(Schema.Struct({
     kind: Schema.Literals(["mismatch", "lostRuns", "operator", "blocked"]),
     /** The activities because of which an operator has stopped it since its last run. */
@@ -162,8 +204,8 @@ const State = Schema.Struct({
     message: Schema.String
   })),
   /**
-   * Since when the code has not fitted the history, and the ids, in hexadecimal, of the tenant layers that have tried it.
-   * Unlike the problem, it stays during further tries.
+   * Since when the code has not fitted the history, and which tenant layers (usually one per process) have failed to
+   * replay it, by their ids in hexadecimal. Unlike `problem`, it is not cleared when another run begins.
    */
   mismatch: Schema.optional(Schema.Struct({ since: Schema.Finite, triedBy: Schema.Array(Schema.String) })),
   /** Whether the execution has failed with a defect that its workflow does not capture. `resume` then runs it again. */
@@ -172,27 +214,33 @@ const State = Schema.Struct({
    * The number of events that a retry keeps, if deleting the rest did not fit its transaction. The next run does that.
    */
   cut: Schema.optional(Schema.Int),
-  /** The priority and the packed concurrency key of the execution's jobs. */
+  /** The priority of the execution's job, and its packed concurrency key, which groups the jobs that share limits. */
   priority: Schema.optional(Schema.Int),
   concurrencyKey: Schema.optional(Schema.Uint8Array),
   /** The encoded context of the span that started the execution. The job holds it too, but does not always exist. */
   trace: Schema.optionalKey(Schema.Unknown),
-  /** The idempotency key, as `toStoredKey` returns it. It is absent if the payload has redacted fields. */
+  /** The execution's idempotency key, as `toStoredKey` returns it. Absent if the payload has redacted fields. */
   key: Schema.optionalKey(Schema.String),
   /** Whether a parent has started the execution. */
   isChild: Schema.optionalKey(Schema.Boolean),
-  /** The packed definition and tuid of the server that started the execution. */
+  /** The packed definition name and id of the server that started the execution. */
   starter: Schema.optionalKey(Schema.Uint8Array),
-  /** The encoded recipient of the continuation. */
+  /** The encoded recipient of the _continuation_: the message that tells a server how the execution has ended. */
   onEnd: Schema.optionalKey(Schema.Unknown),
-  /** With a continuation: the execution's salt and its number of ends so far, which give each message its identity. */
+  /**
+   * With `onEnd`: a copy of `Entry.salt`, and how often the execution has ended, since a retry lets it end again.
+   * Together they give each continuation its own identity.
+   */
   salt: Schema.optionalKey(Schema.String),
   ends: Schema.optional(Schema.Int)
 })
 
 export type State = typeof State.Type
 
-/** The payload's entry has a copy, with which an execution whose state row is damaged can be removed. */
+/**
+ * How an execution was started. The payload's entry has a copy of these fields, so that an execution can be removed
+ * even if its state row is damaged.
+ */
 export type Origin = Pick<State, "key" | "starter" | "isChild" | "onEnd">
 
 export const isFinished = ({ status }: Pick<State, "status">): boolean =>
@@ -205,6 +253,7 @@ export const isUnfinished = (state: State | undefined): state is State => state 
  */
 export const isGivenUp = ({ interrupt, isResumed }: State): boolean => isResumed && interrupt === "unsafe"
 
+/** Whether this tenant layer has already found that its code does not fit the execution's history. */
 export const hasTried = ({ instance }: { readonly instance: Uint8Array }, { mismatch }: State): boolean =>
   mismatch?.triedBy.includes(Bytes.toHex(instance)) === true
 
@@ -236,15 +285,21 @@ export interface Masked {
   readonly mask?: ReadonlyArray<unknown> | false
 }
 
-/** Where the function, or an attempt of an activity, has first derived an idempotency key. */
+/** Where the function, or an attempt of an activity, has first derived a provider key. */
 export interface KeyUse {
-  /** A `compensation` is an activity that a compensation has called, and a `finalizer` is the compensation's own code. */
+  /**
+   * Which code derived it: ordinary code (`forward`), a compensation's own code (`finalizer`), or an activity that a
+   * compensation has called (`compensation`).
+   */
   readonly role: "forward" | "compensation" | "finalizer"
-  /** The key of the latest event that the code had received. */
+  /** The event key of the latest event that the code had received. */
   readonly after: string | null
 }
 
-/** How often retries have changed an idempotency key, and whether a discarded compensation has used it successfully. */
+/**
+ * The state of a provider key. `generation` counts how often retries have changed it. It is _spent_ if a compensation,
+ * such as a refund, has used it successfully, and a retry has since discarded that compensation.
+ */
 export type KeyState = readonly [name: string, generation: number, isSpent: boolean]
 
 /** A stored value with its times. The value is JSON, and is absent only for an unfinished child. */
@@ -252,13 +307,16 @@ export interface Entry extends Masked, Origin {
   readonly at: number
   /** The time at which a step began. */
   readonly startedAt?: number
-  /** Makes the random numbers and the keys of an execution differ from those of any other with its id. The payload has it. */
+  /**
+   * Only in the payload's entry. It makes the execution's random numbers and provider keys differ from those of an
+   * earlier or later execution with the same id.
+   */
   readonly salt?: string
-  /** The keys that a retry has changed or found spent. The payload has it. */
+  /** Only in the payload's entry: the provider keys that a retry has changed or found spent. */
   readonly keys?: ReadonlyArray<KeyState>
-  /** Orders the signals of one execution that have the same time. */
+  /** The number of signals that the execution had received before this one. It orders signals with the same time. */
   readonly ordinal?: number
-  /** How a clock has ended, and when. */
+  /** When a clock (a durable timer) has ended, and whether it fired or was cancelled. */
   readonly end?: { readonly at: number; readonly hasFired: boolean }
   /**
    * Whether the execution itself has completed a deferred. A retry can discard it, whereas it keeps outside signals.
@@ -266,7 +324,10 @@ export interface Entry extends Masked, Origin {
   readonly isOwn?: boolean
   /** Whether a step has committed together with the writes of its activity. */
   readonly isTransaction?: boolean
-  /** Whether a retry has discarded the result of an offer, which each replay then repeats until there is another. */
+  /**
+   * Set on an offer to a `DurableQueue` if a retry has discarded the element's failure. Each replay then offers the
+   * element again, until it has a new result.
+   */
   readonly isRetried?: boolean
   readonly value?: unknown
 }
@@ -363,13 +424,20 @@ export const Children = Table.make(History, "child", {
   about: "A child, and its exit once the parent has seen it."
 })
 
+/**
+ * A _patch_ is a change of the workflow's code that `DgenWorkflow.patched(name)` guards. An entry here, its _marker_,
+ * says that this execution takes the new code, so that every replay does too.
+ */
 export const Patches = Table.make(History, "patch", {
   key: [Key.string("name")],
   value: ENTRY,
   about: "The marker of a patch."
 })
 
-/** The key element `"turn"` is only the stored name of these rows. They have nothing to do with a server's turns. */
+/**
+ * Entries are stored by name, so these rows add their order. Each holds a list of _marks_, such as "the approval was
+ * received" and "the wait for the timeout was cancelled" (`replay/marks.ts`). `"turn"` is only their stored name.
+ */
 export const MarkRows = Table.make(History, "turn", {
   key: [Key.integer("number")],
   value: ENTRY,
@@ -377,6 +445,7 @@ export const MarkRows = Table.make(History, "turn", {
     "The order and the times of the events that one commit has recorded, and the waits that were open or cancelled."
 })
 
+/** Each entry's value is a `KeyUse`. A retry reads them to decide which provider keys may change. */
 export const KeyUses = Table.make(History, "use", {
   key: [Key.string("name of a key"), Key.string("activity"), Key.number("attempt")],
   value: ENTRY,

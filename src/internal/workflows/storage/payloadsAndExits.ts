@@ -225,12 +225,13 @@ const shortenReason = (reason: StoredReason): StoredReason => {
 }
 
 /**
- * Like `checkStorable`, but a failure that is too large keeps its message. It stays the same error with a shorter `cause` if
- * its schema accepts that. Otherwise the error that rejects it quotes it.
+ * Like `checkStorable`, but does not lose the message of a failure that is too large. It shortens the failure's defects
+ * and `cause` fields. If that is not enough, or the schema rejects the result, it fails with an error that quotes the
+ * original message.
  */
 export const fitExit = (subject: Subject, schemas: ExitSchemas, exit: StoredExit): Effect.Effect<StoredExit, Error> =>
   Effect.catch(checkStorable(subject, exit), (rejection) => {
-    // An encoded error shows its redacted parts.
+    // An error with redacted parts is not quoted, because its encoded form has them in plain text.
     if (exit._tag === "Success" || hasSecret(schemas.errorSchema as Schema.Top)) return Effect.fail(rejection)
     const message = formatThrownMessage(Cause.squash((fromStoredExit(exit) as Exit.Failure<never, unknown>).cause))
     return checkStorable(subject, { ...exit, cause: exit.cause.map(shortenReason) }).pipe(
@@ -247,14 +248,17 @@ export const decodeExit = (subject: Subject, schemas: ExitSchemas, json: unknown
   convertExit(decodeValue, subject, schemas, fromStoredExit(json, decodeDefect))
 
 /**
- * Returns the mask of a workflow's job type. The job has no data. Its manifest lets tools redact the payloads and results
- * that other versions have stored.
+ * Returns the masks of a workflow's payload, success and error. They are stored with its job type, so that tools also
+ * hide these parts in values that other versions of the code have written.
  */
 export const maskOfWorkflow = memoize(({ errorSchema, payloadSchema, successSchema }: Workflow.Any) => (): Mask =>
   tuple(getMask(payloadSchema), getMask(successSchema), getMask(errorSchema))
 )
 
-/** Encodes the payload of a start, and adds its origin. A payload that cannot be stored is a defect. */
+/**
+ * Encodes the payload of a start, and adds its idempotency key and the server that starts it, by which tools find the
+ * execution. A payload that cannot be stored is a defect.
+ */
 export const encodePayload = Effect.fnUntraced(function*(
   tenant: { readonly prefix: Uint8Array },
   workflow: Workflow.Any,
@@ -266,7 +270,7 @@ export const encodePayload = Effect.fnUntraced(function*(
   const subject = { address, name: "the payload" }
   const value = yield* encodeValue(subject, workflow.payloadSchema, payload)
   const starter = currentStarter(tenant, yield* Effect.context<never>())
-  // A function that returns a new key on each call has not returned the one from which the id was derived.
+  // The key is stored only if it cannot contain a secret, and leads to this id. A random key, for example, does not.
   const hasKey = mask === false && computeExecutionId(address.workflow, key) === address.id
   return {
     ...yield* checkStorable(subject, { value, mask }),

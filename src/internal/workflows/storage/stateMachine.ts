@@ -3,21 +3,26 @@
  * execution's state row and its job consistent within one transaction. None needs the workflow's definition, so any
  * process or tool can make them. A job's _lane_ separates new executions from woken and retried ones in the queue.
  *
+ * A _run_ is one pass of a process through the workflow's function, under the job's lease. A _signal_ is news from
+ * outside, such as a completed deferred or the end of a child. A _suspended_ execution waits for a signal or a timer,
+ * and a _stopped_ one for an operator or for code that can replay its history.
+ *
  * The _inbox_ lists the signals that no run has read. It prevents a lost wake-up (invariant 2): a run decides to
  * suspend, a signal finds the execution still running and wakes nothing, and the suspension then commits.
  *
  * 1. A running execution has a job that is due or leased. A suspended one has a job that is due at its earliest
- *    deadline, or no job if it has no deadline. A finished one has a finished job, whose retention removes its rows. So
- *    do the deferreds of an execution that does not exist.
+ *    deadline, or no job if it has no deadline. A finished one has a finished job, whose retention removes its rows. A
+ *    deferred that is completed before its execution exists also gets a finished job, so that it expires too.
  * 2. Whatever ends a wait is added to the execution's inbox, by a transaction that reads the state row. The transaction
  *    that suspends a run reads the inbox and writes the state row. One of the two therefore sees the other.
  * 3. Only `start`, `suspend` and `postpone` set a due time in the future, for a new or a leased job. A wake-up is therefore never postponed.
- * 4. A step, a deferred and a clock are written once. The first value stays.
+ * 4. An activity's result, a deferred's exit and a clock's deadline are written once. The first value stays.
  * 5. A transaction handles at most `PAGE_ROWS` parents. If an execution finishes with more, its job stays due,
  *    and the next run wakes them.
  * 6. The job leaves the lane `new` once the execution has been claimed or interrupted. `retryAll` queues it as a start again.
- * 7. `isResumed` stays set until a run ends its job, so a lost run does not lose it. If a client has written the state row
- *    since that run loaded its history, the request may be newer than the run, and another run follows.
+ * 7. `isResumed`, the request for a fresh replay, stays set until a run ends its job, so it survives a crash. If a
+ *    client has written the state row since that run loaded its history, the request may be newer than the run, and
+ *    another run follows.
  * 8. Several fibers of one transaction can change the same execution. After it has waited for the store, a transition therefore
  *    reads a row again just before it writes that row. The attempt's cache answers the second read.
  */
@@ -87,7 +92,10 @@ export const jobTypeOf = (workflow: string): Tuple.Element => [JOB_TYPE_PREFIX, 
 
 export const jobScopeOf = (tx: Attempt, { workflow }: Address): JobScope => genericJobScope(tx, jobTypeOf(workflow))
 
-/** Adds the secrets of a workflow to its manifest. A process that starts executions may be newer than every worker. */
+/**
+ * Stores which fields of a workflow's values tools must hide. Workers do that too, but a process that starts executions
+ * may have newer schemas than every worker.
+ */
 export const declareWorkflowSecrets = (tx: Attempt, workflow: Workflow.Any): Effect.Effect<void> =>
   declareSecrets(tx, { type: jobTypeOf(workflow._tag), mask: maskOfWorkflow(workflow) })
 
@@ -139,7 +147,7 @@ const setJob = Effect.fnUntraced(function*(
     after = { ...row, state: "finished", lane: "new", endedAt: tx.timeMillis, concurrencyKey: undefined }
   }
   yield* Indexes.writeJobAndResumeKey(jobScope, address.id, before, after)
-  // The cleaner may be idle, and a new job does not notify it.
+  // Wakes the loop that removes expired jobs. It may be idle, and writing a new job does not notify it.
   if (target === "finished") deferredWrites(tx).notify(jobScope.keys.changedWatchKey)
 })
 
@@ -159,7 +167,7 @@ export const writeState = (tx: Attempt, address: Address, before: State | undefi
   return after
 }
 
-/** Reads the ordinal of the next signal. Concurrent signals get the same one. */
+/** Reads the number of signals so far, which is the next one's _ordinal_. Concurrent signals get the same one. */
 const readOrdinal = (tx: Attempt, address: Address): Effect.Effect<number> =>
   Effect.mapEager(tx.get(keyOf(tx, address, "signal"), "snapshot"), Counters.decode)
 
@@ -236,7 +244,10 @@ export const startIfAbsent = (...[tx, address, ...rest]: Parameters<typeof start
 export const requeueWithKey = (tx: Attempt, address: Address, state: State, change: Partial<State>, lane: Lane) =>
   setJob(tx, address, "due", writeState(tx, address, state, change), lane)
 
-/** Records a child of `parent`. The entry must fit one chunk, because it can replace one that does. */
+/**
+ * Links a parent and its child in both directions. The parent's entry is overwritten without being cleared, so `link`
+ * must be small enough to be stored in one chunk.
+ */
 export const linkChild = (tx: Attempt, parent: Address, child: Address, link: Omit<Entry, "at">): Entry => {
   tx.set(keyOf(tx, child, "parent", [parent.workflow, parent.id]), EMPTY)
   const key = keyOf(tx, parent, "history", ["child", child.workflow, child.id])
@@ -279,11 +290,12 @@ export const writeOnce = Effect.fnUntraced(function*(
   const existing = yield* readEntry(tx, address, "history", path)
   const state = yield* readState(tx, address)
   if (existing !== undefined || state?.status === "succeeded" || state?.status === "interrupted") return existing
-  // The result of a queue element cannot precede its execution, so that execution was removed.
+  // A `DurableQueue` worker reports its result through a deferred. The execution has offered that work, so if it is
+  // missing now, it was removed.
   if (state === undefined && String(path[1]).startsWith(DURABLE_QUEUE_PREFIX)) return undefined
   const entry: Entry = { at: tx.timeMillis, ordinal, value, ...isOwn && { isOwn } }
   writeEntry(tx, keyOf(tx, address, "history", path), entry)
-  // The first run reads the whole history.
+  // An execution that has not started needs no inbox row, because its first run reads the whole history.
   if (state === undefined) {
     signal(tx, address, state)
     yield* setJob(tx, address, "finished", state)
@@ -291,6 +303,10 @@ export const writeOnce = Effect.fnUntraced(function*(
   return entry
 })
 
+/**
+ * Requests an interrupt, which a run then delivers to the function. A `"safe"` one waits for the activities in
+ * progress. An `"unsafe"` one revokes the run's lease, and so interrupts them too.
+ */
 export const interrupt = Effect.fnUntraced(function*(tx: Attempt, address: Address, mode: "safe" | "unsafe") {
   const { keys } = jobScopeOf(tx, address)
   const jobKey = keys.job(fitToKey(address.id))
@@ -380,7 +396,7 @@ export const readToEndRun = (tx: Attempt, address: Address): Effect.Effect<State
 
 export interface Suspension extends Pick<State, "cachedRun" | "problem" | "revision"> {
   readonly status: "suspended" | "stopped"
-  /** What the execution waits for, or the activities of its lost runs, for tools. */
+  /** For tools: what the execution waits for, or the activities that were in progress when its lease expired. */
   readonly waits: ReadonlyArray<Tuple.Tuple>
   readonly wakeAt: number
   /** Whether the run at `wakeAt` follows a failed activity. */
@@ -472,7 +488,7 @@ const statusOf = (exit: StoredExit) => {
   return exit.cause.every(({ _tag }) => _tag === "Interrupt") ? "interrupted" : "failed"
 }
 
-/** Records the exit of an execution, wakes its parents and sends its continuation. Returns the new state. */
+/** Records an execution's exit, wakes its parents and sends its `onEnd` message, if any. Returns the new state. */
 export const finish = Effect.fnUntraced(function*(
   tx: Attempt,
   address: Address,

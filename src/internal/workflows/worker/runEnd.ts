@@ -3,6 +3,10 @@
  * lease, so a crash cannot leave the execution and its job in disagreement. After a _mismatch_, in which this process's
  * code does not fit the history, the execution is offered to the other workers, which may run another version.
  *
+ * A _run_ is one pass through the workflow's function. The _cache_ keeps a suspended run in memory, which saves a
+ * replay. A _signal_ is news from outside, such as a completed deferred, and the `inbox` lists the unread ones.
+ * `stageMarks` adds the order of the run's latest events to its next commit.
+ *
  * Owner: the job handler (`worker.ts`), whose lease each of them ends.
  *
  * 1. A suspension commits only if no signal or interrupt has arrived that the run has not seen. Otherwise the run continues.
@@ -80,7 +84,8 @@ export const commitResult = Effect.fnUntraced(
     // The row of activities in progress must be cleared if it may exist. An earlier run may have left it, unless this
     // one began with the execution (`eager`). An open call can also be reported during the commit.
     const mayHaveReport = eager === undefined || run.hasReported || run.calls.open.size > 0
-    // A continuation is a second copy of the result, and two large copies leave no room for a large step.
+    // The `onEnd` message is a second copy of the result. Two large copies leave no room in the transaction for an
+    // activity's large result, so the run's other writes commit first.
     if (lease.state?.onEnd !== undefined && packValue(result).length > MAX_COMMIT_BYTES) {
       yield* history.flush(lease)
     }
@@ -102,7 +107,7 @@ export const commitResult = Effect.fnUntraced(
     if (eager !== undefined) eager.finished = { state, result }
     if (run.mayLackCompensations) yield* logWarning(`${formatAddress(address)}: ${GIVEN_UP}`)
     if (state.status !== "failed" || isAwaited) return
-    // A success fails if it cannot be stored.
+    // If the function succeeded but its value cannot be stored, the failure is in the stored result.
     const failure = Exit.isFailure(exit) ? exit : Values.fromStoredExit(result, Values.decodeDefect)
     yield* logFailure(run, "the execution has failed", (failure as Exit.Failure<never, unknown>).cause)
   }
@@ -137,7 +142,7 @@ export const commitSuspension = Effect.fnUntraced(function*(cache: RunCache, run
       return Effect.as(Executions.suspend(tx, address, state, suspension), true)
     }
   })
-  // Its callers keep waiting, so none of them receives the failure.
+  // The callers of a stopped execution keep waiting and never receive the failure, so it is logged.
   if (isSuspended && suspended?.failed && suspended.cause) {
     yield* logFailure(run, "the execution has failed and is stopped", suspended.cause)
   }
@@ -147,6 +152,7 @@ export const commitSuspension = Effect.fnUntraced(function*(cache: RunCache, run
     if (state?.status === "suspended") yield* Executions.wake(tx, address, state)
   })
   const fork = runForkClean(yield* Effect.context<never>())
+  // A fiber of a cached run can continue without a signal, as when a shared latch opens. The job must then become due.
   const onWake = () => {
     run.onWake = undefined
     fork(persist(run.owner.tenant, address, wakeIfSuspended))
@@ -157,7 +163,10 @@ export const commitSuspension = Effect.fnUntraced(function*(cache: RunCache, run
   return true
 })
 
-/** Reads the tenant layers that run the workflow. One that has crashed counts until its roles expire, as it may only be cut off. */
+/**
+ * Reads the tenant layers (usually one per process) that run the workflow. One that has stopped sending heartbeats
+ * counts until its registration as a worker expires, because it may only be cut off from the store.
+ */
 const readWorkers = (tx: Attempt, address: Address, from?: Uint8Array): Effect.Effect<ReadonlyArray<Registered>> =>
   Effect.flatMap(readRegistered(tx, from), ({ layers, next }) => {
     const isWorker = Equal.equals(["worker", Executions.jobTypeOf(address.workflow)])

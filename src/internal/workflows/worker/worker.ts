@@ -2,6 +2,10 @@
  * Runs the executions of one workflow as the handler of a job worker, which supplies leases, limits and recovery from
  * crashes. For each job, it continues a cached run or replays the history, until the execution finishes or must wait.
  *
+ * A _run_ is one pass through the workflow's function. A _cached_ run has stayed in memory while its execution was
+ * suspended. To _drop_ a run is to end its fibers without compensating. The store's `epoch` changes when it may have
+ * lost commits, as in a restore, so what this process remembers from another epoch is not used.
+ *
  * An `eager` run was leased by the transaction that started its execution, and has no history to load. A run is _lost_
  * if its lease expires. The _work gate_ is closed while the tenant is paused or the process's clock is wrong.
  *
@@ -12,9 +16,10 @@
  * 2. A handler leaves its run either in the cache or dropped.
  * 3. A shutdown abandons a run as soon as none of its activities is in progress, and at the latest after the grace period.
  *    A closed work gate does the same, without a time limit.
- * 4. An execution whose history does not fit the code is released once, and retried once, so that other versions can claim
- *    it. Then it is stopped, until a registration of the workflow or a `resume`. While any worker has not tried it, its job
- *    also becomes due with a backoff, because that worker may only have been busy. The others postpone that job without a run.
+ * 4. If this code cannot replay an execution's history, its job is released once, and retried once, so that other
+ *    versions can claim it. Then the execution is stopped, until a process registers the workflow or calls `resume`.
+ *    While some worker has not tried it, its job also becomes due with a backoff, because that worker may only have
+ *    been busy. A worker that has already tried it postpones the job without a run.
  * 5. An execution that was started without a concurrency key, for example by an earlier version, gets its key before it runs.
  *    A key is never replaced, so two versions cannot keep returning an execution to the queue.
  */
@@ -108,6 +113,7 @@ const assignKey = Effect.fnUntraced(
     const isStart = startedAt === undefined && history.marks.length === 0
     yield* lease.commit((tx) => Executions.readToEndRun(tx, address), (tx, current) => {
       trackLocalCompletion(tx, lease.token)
+      // The queue keeps executions that have never run apart from those that continue.
       const lane = isStart && current.interrupt === "none" ? "new" : "woken"
       return Executions.requeueWithKey(tx, address, current, { concurrencyKey }, lane)
     })
@@ -150,6 +156,7 @@ const acquireRun = Effect.fnUntraced(
       return undefined
     }
     if (state === undefined) {
+      // The execution has finished. Its job stays due if it has more parents than that transaction could wake.
       yield* wakeAllParents(lease, address)
       return undefined
     }
@@ -221,7 +228,7 @@ const handleJob = <E>(worker: WorkflowWorker<E>, job: Job<unknown>, eager: Eager
     return Effect.catchCauseIf(runJob(worker, job, lease, current), Cause.hasInterruptsOnly, halt)
   })
 
-/** Wakes the executions that other code has stopped, one page per transaction. */
+/** Wakes the executions that were stopped because their history did not fit the code, one page per transaction. */
 const retryStopped = (tenant: TenantRuntime, workflow: string): Effect.Effect<void> =>
   forEachPage((from) => persist(tenant, { workflow, id: "*" }, (tx) => Executions.retryMismatched(tx, workflow, from)))
 

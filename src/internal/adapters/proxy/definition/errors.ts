@@ -1,6 +1,9 @@
 /**
  * The errors that a proxied request can fail with in addition to its message's declared errors, and their HTTP
  * statuses.
+ *
+ * The proxy exposes servers (durable actors) to remote clients over RPC and HTTP. A _call_ is a message that waits for
+ * a reply, a _cast_ is one that does not, and a _view_ is a value computed from a server's state.
  */
 import * as Schema from "effect/Schema"
 import * as SchemaAST from "effect/SchemaAST"

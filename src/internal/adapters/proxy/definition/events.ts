@@ -32,7 +32,10 @@ export type EventsError = typeof eventErrors[number]["Type"]
 
 type Codec<A> = Schema.Codec<A, any, never, never>
 
-/** Where a stream starts. With `cursors`, it begins with its cursor, and any client receives the elements without an event. */
+/**
+ * Where a stream starts. With `cursors: true`, its first element is the starting cursor, and every kind of client
+ * receives the elements that only move the cursor.
+ */
 const start = {
   cursor: Schema.optional(Schema.String),
   from: Schema.optional(Schema.Literals(["start", "end"])),

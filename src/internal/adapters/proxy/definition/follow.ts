@@ -3,6 +3,9 @@
  * ends, falls silent or fails temporarily. A page thus sees one stream across outages and deployments. It runs in
  * browsers, and works with any of Effect's HTTP and RPC clients.
  *
+ * A _view_ is a value computed from the state of a server (a durable actor), and only its latest value matters. An
+ * _event log_ is the sequence of a server's events, and a _cursor_ is a position in it.
+ *
  * Owner: the fiber that runs the stream. Each run has its own position.
  *
  * 1. A subscription counts as connected from its first element, because RPC has no other sign of success, and a captive

@@ -44,6 +44,7 @@ export interface Exposure {
   readonly view?: Schema.Top
   /** The schema of the exposed events of a log. */
   readonly event?: PureSchema
+  /** Converts the address in a request to the server's id, its _tuid_. */
   readonly toTuid: (address: any) => unknown
   /** Adds the fields of `fromRequest` to the client's payload. */
   readonly completePayload?: ((request: Request) => Effect.Effect<unknown, never, any>) | undefined
@@ -105,7 +106,7 @@ const LIMIT_RULES = {
   allowedOrigins: optional(
     rule(Schema.Array(Origin), `an array of origins without a path or a wildcard, such as ["https://app.example.com"]`)
   ),
-  // The client applies the defaults of these two.
+  // These two are passed on to the server's client, which has its own defaults.
   timeout: optional(positiveDuration),
   timeToLive: optional(positiveDuration),
   // It is long enough for a slow connection, and limits slow-body denial-of-service attacks.

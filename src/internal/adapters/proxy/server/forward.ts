@@ -2,6 +2,8 @@
  * Turns a proxy's RPC or HTTP request into a call or a cast, in the same way for both transports. It computes the tuid,
  * the payload and the idempotency key from the endpoint's options (`Exposure`), and sends the message. A call waits for
  * its reply with the usual timeout, and stops waiting if the client disconnects.
+ *
+ * The recipient is a server (a durable actor), and a _tuid_ is its id. A _cast_ is a message without a reply.
  */
 import type * as Cause from "effect/Cause"
 import * as Context from "effect/Context"

@@ -3,10 +3,13 @@
  * (`transports.ts`). It bounds the memory that slow clients hold, through a `Share` of the process's budget of unsent
  * bytes, and the time for which an authorization counts.
  *
+ * A _view_ is a value computed from the state of a server (a durable actor). A _group_ is the set of endpoints that
+ * expose one server definition, and an `Exposure` has the options of one endpoint.
+ *
  * A server's _access period_ lasts until it ends its subscriptions or is deleted. For example, a handler removes a
  * member and ends the period. That member's stream ends without the next batch, and a new request is authorized again.
  *
- * Owner: the request's scope. The slot and the share of the budget outlive it until the last bytes have been sent.
+ * Owner: the request's scope. A subscription counts towards both limits until its last bytes have been sent.
  *
  * 1. A handler layer has at most `maxSubscriptions` open subscriptions per group.
  * 2. A stream ends normally with its access period, after its lifetime, at the signal of `shutdown.ts`, and when the
@@ -16,8 +19,9 @@
  *    and read again later, so a waiting subscription holds no data.
  * 4. A client receives only sanitized errors, before and after the stream has begun.
  * 5. The first read precedes the response. A client that has the response is therefore bound to an access period and a
- *    position, and an expired cursor gets an error status: an `EventSource` would reconnect forever to a stream that fails.
- *    It gives up after any error status, so other failures, and an outage, are left to the stream.
+ *    position. An expired cursor gets an HTTP error status, because an `EventSource` would reconnect forever to a
+ *    stream that fails. An `EventSource` gives up after any error status, so other failures are reported inside the
+ *    stream.
  */
 import type { NonEmptyReadonlyArray } from "effect/Array"
 import * as Cause from "effect/Cause"
@@ -128,7 +132,7 @@ class Outlet {
   readonly #fiber: Fiber.Fiber<unknown, unknown>
   readonly #connection: Connection | undefined
   readonly #cleanups: Array<() => void>
-  /** The position of the connection when the transport received the last batch. */
+  /** The connection's write position when the transport received the last batch. It moves once the batch is written. */
   #position: number | undefined
   /** The progress of the connection at the last batch or the last attempt to evict it. */
   #acceptedBytes = 0
@@ -195,6 +199,7 @@ class Outlet {
     this.#cleanups.push(setSharedTimeout(fiber.getRef(Clock.Clock), fiber.context, millis, EXACT_RESOLUTION, run))
   }
 
+  /** Called when others wait for the budget. Frees the share if the batch was sent, or disconnects a stalled client. */
   #evict(): void {
     const before = this.#acceptedBytes
     this.#acceptedBytes = this.#connection?.acceptedBytes() ?? 0

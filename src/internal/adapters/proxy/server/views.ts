@@ -1,6 +1,7 @@
 /**
- * Serves views. A client receives only what a view's schema encodes: a view function that throws or returns an invalid
- * value is an internal error.
+ * Serves _views_: values that a function computes from the state of a server (a durable actor), which remote clients
+ * read or subscribe to. A client receives only what a view's schema encodes: a view function that throws or returns an
+ * invalid value is an internal error.
  *
  * A function that returns a plain value has seen only the state, so its subscribers share that value. An effect can use the
  * services of its request, such as the user, so neither the effect nor its result is ever shared.
@@ -113,7 +114,11 @@ export const readView = (
   )
 }
 
-/** Reads a view's values for a subscription. The value is `null` while the server does not exist, and after its end. */
+/**
+ * Reads a view's values for a subscription. The value is `null` while the server does not exist, and after its deletion
+ * (`isIncarnationOver`). A subscription lasts for one _access period_, `seen`: until the server ends its subscriptions
+ * or is deleted.
+ */
 export const openView = (exposure: Exposure, view: View): OpenReader =>
   Effect.fnUntraced(function*(target) {
     const hasChanged = Latch.makeUnsafe(false)

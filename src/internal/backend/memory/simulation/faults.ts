@@ -8,10 +8,10 @@
  *    conflicts.
  * 3. Delays use the calling fiber's `Clock`, except for read and network delays. A read can run inside a handler, whose
  *    clock is frozen, so these use the process's clock.
- * 4. The wrapped backend is remote and supports speculative reads, so the library takes the same paths as it does on
- *    PostgreSQL and FoundationDB.
- * 5. A process detects that the store has gone back in time when it begins a transaction. Its earlier transactions can no
- *    longer commit, even late.
+ * 4. The wrapped backend is remote and supports speculative reads (values that are assumed first and validated later),
+ *    so the library takes the same paths as it does on PostgreSQL and FoundationDB.
+ * 5. A process detects that the store has gone back in time (a _rewind_, as after a restore) when it begins a
+ *    transaction. Its earlier transactions can no longer commit, even late.
  */
 import type * as Clock from "effect/Clock"
 import * as Duration from "effect/Duration"

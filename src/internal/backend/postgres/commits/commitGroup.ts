@@ -11,10 +11,11 @@
  *    rejected, the conflict was unnecessary, and costs one retry.
  * 2. `commit` applies all range clears, then the last set or clear of each key, then the sum of each key's atomic adds.
  *    A group ends before a request for which this differs from applying the requests in order.
- * 3. The version of a group is at least `minVersion`. A versionstamped key therefore does not overlap a range that ends
- *    at an earlier versionstamp, such as the head of a queue.
- * 4. A watch that starts at the group's version ignores the group's writes. A group therefore ends before a request that
- *    writes the key of such a watch. If an earlier request of the group writes the key, the watch fires at once.
+ * 3. The version of a group is at least `minVersion`. A _versionstamped_ key, into which the commit writes its version,
+ *    therefore does not overlap a range that ends at an earlier versionstamp, such as the head of a queue.
+ * 4. A _watch_ wakes a waiter when a key is written after a given version. One that starts at the group's version
+ *    ignores the group's writes. A group therefore ends before a request that writes the key of such a watch. If an
+ *    earlier request of the group writes the key, the watch fires at once.
  */
 import type { KeyRange } from "../../../../Backend.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
@@ -31,7 +32,7 @@ export interface CommitInput {
   readonly rwSet: ReadWriteSet
   /** Version of the request's snapshot, or `undefined` if the request has no read conflicts. */
   readonly readVersion: bigint | undefined
-  /** Speculative reads that have not been validated yet. */
+  /** Values that the transaction has assumed without reading them, and that `commit` must still validate. */
   readonly speculativeReads?: ReadonlyArray<SpeculativeRead> | undefined
   /** The keys of the watches that start at the commit version. */
   readonly watchedKeys?: ReadonlyArray<string> | undefined

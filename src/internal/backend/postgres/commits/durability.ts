@@ -68,6 +68,10 @@ export class DurabilityWaits {
     this.#waiting.delete(partition)
   }
 
+  /**
+   * Calls the SQL procedure `confirm`, which waits for the flush. With synchronous standbys it returns a version, which
+   * `publish` then records as durable, because only the client learns whether the wait was cancelled.
+   */
   #call(incarnation: string, partition: Partition, version: bigint): Promise<void> {
     const target = [incarnation, array("bytea", [partition])]
     const schema = this.#schema

@@ -10,12 +10,13 @@
  *
  * 1. A group is one call of the SQL procedure `commit`, which also ends the transaction, waits until it is durable
  *    and notifies other processes. With synchronous standbys, a call of `publish` follows and sends the notification.
- * 2. Each request completes exactly once. After the call, it gets its version or a conflict. If the call's result is
- *    unknown, it fails with `CommitUnknown`. If a PostgreSQL error rolls back the group, each request is retried alone,
- *    so that only the request that caused the error fails with it.
- * 3. A request with read conflicts gets its read version before it is sent, even if its transaction read nothing. The
- *    network can delay the request until after its transaction was retried. The early read version makes the delayed
- *    request conflict with the commits made in the meantime.
+ * 2. Each _request_, the commit of one transaction, completes exactly once. After the call, it gets its version or a
+ *    conflict. If the call's result is unknown, it fails with `CommitUnknown`. If a PostgreSQL error rolls back the
+ *    group, each request is retried alone, so that only the request that caused the error fails with it.
+ * 3. A request with _read conflicts_ (keys that must not have changed since its _read version_) gets that version
+ *    before it is sent, even if its transaction read nothing. The network can delay the request until after its
+ *    transaction was retried. The early read version makes the delayed request conflict with the commits made in the
+ *    meantime.
  * 4. After a group has committed, or may have committed, other processes are notified (`notifier.ts`).
  * 5. A group has the requests of one incarnation. If the result arrives after that has ended, the commit may be among
  *    the lost ones, so its result is unknown.
@@ -51,9 +52,9 @@ import { toVersionstamp } from "./writeSet.ts"
 const MAX_GROUP_REQUESTS = 1_024
 
 /**
- * Number of consecutive slow flushes after which commits may release their locks early. The time of a flush includes
- * waits for a CPU, so a busy server with a fast disk has many slow flushes, but rarely this many in a row. Either
- * choice is safe.
+ * Number of consecutive slow flushes after which commits may release their locks before their WAL flush. The time of a
+ * flush includes waits for a CPU, so a busy server with a fast disk has many slow flushes, but rarely this many in a
+ * row. Either choice is safe.
  */
 const MIN_SLOW_FLUSHES = 8
 
@@ -64,7 +65,7 @@ interface CommitResult {
 
 interface QueuedCommit extends CommitInput {
   readonly incarnation: string
-  /** See `CommitRequest` in `Backend.ts`. */
+  /** Whether another process probably watches a written key, so that the notification must not be delayed. */
   readonly isAwaited: boolean
   readonly onSuccess: (result: CommitResult) => void
   readonly onFailure: (error: BackendError) => void
@@ -77,6 +78,7 @@ interface CommitQueue {
   isBusy: boolean
   /** Number of requests at the head of `waiting` that are sent alone, to find the one that failed their group. */
   unbatchedCount: number
+  /** The one partition in which the requests may have read. They can write to others too. */
   readonly readPartition: Partition
   /** The partitions in the order of their advisory lock ids, and these ids. */
   readonly partitions: ReadonlyArray<Partition>

@@ -5,6 +5,10 @@
  * The SQL procedure `commit` applies each kind of write with one statement, and not in the order of the request. The
  * mutations of a key are therefore merged here: a set to 5 and a later add of 1 become a set to 6. The result also
  * lists the _partitions_ (normally tenants) whose locks the commit needs.
+ *
+ * _Read conflicts_ are the keys and ranges that must not have changed since the transaction's snapshot. A
+ * _versionstamp_ is the commit's version and its index among the commits that share that version. It is filled into a
+ * key or value at the commit, so the final key is not known here.
  */
 import type { CommitRequest, KeyRange, Mutation } from "../../../../Backend.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"

@@ -8,18 +8,20 @@
  * Owner: the backend layer.
  *
  * 1. The layer has at most `maxConnections` sessions, one of which is set aside for the listener. A connection counts
- *    until the server has closed it or the close has timed out, and a lost commit until it has ended (`sessions.ts`).
+ *    until the server has closed it or the close has timed out, and one that broke during a commit counts until the
+ *    server has finished that commit (`sessions.ts`).
  * 2. Reads and commits share the connections, but each kind leaves some to the other. A commit therefore never waits
  *    for a transaction body, and blocked commits never prevent a read.
  * 3. Every acquired connection is released exactly once. A lost connection is never reused.
  * 4. Waiters of each kind are served in FIFO order, commits first. Every wait has a time limit.
  * 5. If a connection cannot be opened while others are open, the pool continues with those and tries again later. If
- *    none is open, all waiters fail. If the server has reached a connection limit, the pool also gives one back, for the
- *    listener or another process. The listener gives way if it has the only connection that the server allows.
+ *    none is open, all waiters fail. If the server has reached a connection limit, the pool also gives one back, for
+ *    the listener or another process. The listener's connection is closed if it is the only one that the server allows.
  * 6. If a query times out, every connection that has not responded lately is closed with it, so that connections which
  *    fall silent together cost one time limit together.
- * 7. A network can drop a connection without notice while it is unused or the process is paused. Such a stale connection
- *    must answer a ping before its next use, and a query that was in flight during the pause gets as little time.
+ * 7. A network can drop a connection without notice while it is unused or the process is paused. Such a stale
+ *    connection must answer a ping before its next use, and a query that was in flight during the pause gets only the
+ *    time limit of a ping.
  */
 import { TRANSACTION_LIMIT_MILLIS } from "../../../../Backend.ts"
 import type { BackendError } from "../../../../BackendError.ts"
@@ -40,7 +42,7 @@ const SUSPECT_SECONDS = READ_TIMEOUT_SECONDS / 2
 const STALE_SECONDS = 10
 const PAUSE_MILLIS = 3_000
 
-/** The time limit of a ping leaves a call with the default timeout enough time for a new connection. */
+/** Short enough that, after a failed ping, a call to an actor can still reconnect within its default timeout. */
 const PING_TIMEOUT_SECONDS = 1
 
 const ACQUIRE_TIMEOUT_SECONDS = 30
@@ -118,6 +120,7 @@ export class ConnectionPool {
   readonly #usages = new Map<Connection, Usage>()
   readonly #idle = new IdleConnections((connection) => this.#rollBack(connection))
   readonly #closing = new Set<Promise<void>>()
+  /** The server's sessions that may still be running although their connections broke. */
   readonly #lost: LostSessions
   readonly #lossListeners = new Set<(error: BackendError) => void>()
   readonly #closed = new AbortController()
@@ -310,6 +313,7 @@ export class ConnectionPool {
     }
   }
 
+  /** Stops growing for a while after a failure to connect. At the server's limit, it also gives up one connection. */
   #reduceLimit(error: unknown): void {
     const count = this.#usages.size + this.#lost.committingCount
     const isAtLimit = isTooManyConnections(error)
@@ -331,7 +335,10 @@ export class ConnectionPool {
     )
   }
 
-  /** A query is not lost if the server has answered with an error. Nor is it if its connection was already stale. */
+  /**
+   * Tells the `onLostQuery` listeners that a query got no answer. It does not report an error that the server has sent,
+   * or the failure of a connection that was already stale.
+   */
   #reportLoss({ timeoutSeconds }: Connection, error: Error): void {
     if (toServerError(error) !== undefined || timeoutSeconds === PING_TIMEOUT_SECONDS) return
     for (const listener of this.#lossListeners) listener(toBackendError(error, "read"))
@@ -402,7 +409,7 @@ export class ConnectionPool {
       .finally(() => this.#dispatch())
   }
 
-  /** A request can arrive before the first tick after a pause, so both call this. */
+  /** A request can arrive before the first tick after a pause, so both `#acquire` and `#tick` call this. */
   #detectPause(): void {
     const previousMillis = this.#awakeMillis
     this.#awakeMillis = wallClockMillis()

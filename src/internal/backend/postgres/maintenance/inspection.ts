@@ -19,7 +19,11 @@ import { ROW_BYTES, rowsSql } from "../sql/views.ts"
 const MAX_EXACT_ROWS = 2_000
 const SAMPLE_PAGES = 2_000
 
-/** The sample is summed once between all neighbouring bounds, so its cost does not grow with the number of ranges. */
+/**
+ * Builds the query for the size in bytes of each range from `$1[n]` to `$2[n]`. `head` measures the first rows of a
+ * range, and `share.f` is the sampled fraction of the table. The sample is summed once between all neighbouring bounds,
+ * so its cost does not grow with the number of ranges.
+ */
 const sizesSql = (s: string): string => `
 WITH share AS (SELECT LEAST(1, ${SAMPLE_PAGES} * current_setting('block_size')::float8 / GREATEST(1, pg_relation_size($3))) AS f),
   bounds AS (SELECT ARRAY(SELECT unnest($1::bytea[] || $2::bytea[]) ORDER BY 1) AS keys),
@@ -31,8 +35,9 @@ SELECT CASE WHEN head.count < ${MAX_EXACT_ROWS} THEN head.bytes ELSE GREATEST(he
     FROM ${rowsSql(s, "q.b", "q.e", MAX_EXACT_ROWS)} r) head ORDER BY q.n`
 
 /**
- * The time that one later transaction counts for. PostgreSQL knows no start time for a standby or a slot, and hides that of
- * another role's session. On a busy server, it is also the number of transactions that does the harm.
+ * Converts the number of transactions since a blocker began into an age: 6,000 transactions count as one minute.
+ * PostgreSQL knows no start time for a standby or a slot, and hides that of another role's session. On a busy server,
+ * it is also the number of transactions that does the harm.
  */
 const MILLIS_PER_TRANSACTION = 10
 
@@ -138,7 +143,7 @@ export class PostgresInspection implements Inspection {
       const estimatedAgeMillis = knownAgeMillis === null ? weightedMillis : ageMillis
       const isYoung = estimatedAgeMillis < IDLE_TRANSACTION_LIMIT_MILLIS
       if (isYoung && isNormal === "t") return []
-      // The later transactions count only against a blocker that has lasted.
+      // A young blocker is judged by its real age alone, however many transactions have followed it.
       const countedMillis = isYoung ? ageMillis : weightedMillis
       if (countedMillis < olderThanMillis) return []
       return [{

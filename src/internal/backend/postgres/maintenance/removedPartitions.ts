@@ -7,8 +7,9 @@
  *    checks some other partitions, whose removal was interrupted or was followed by a late commit.
  * 2. A log is deleted only if its partition has neither a directory nor keys. It then looks as if it had never been used.
  * 3. A backend layer cannot know of every removal, so it forgets any partition that is idle (`IdleMap`).
- * 4. No commit succeeds in a removed directory. Its newest conflict log row is therefore that of the removal,
- *    which clears a range, unless the log was deleted. Any other row spares the lookup of the directory.
+ * 4. No commit succeeds in a removed directory. Its newest conflict log row is therefore that of the removal, which
+ *    clears a range, unless the log was deleted. If the newest row clears no range, the directory therefore exists and
+ *    need not be looked up.
  */
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { PREFIX_BYTES, USED_PREFIXES } from "../../shared/directory.ts"
@@ -40,6 +41,7 @@ export const deleteLogsStatement = (s: string, prefixes: ReadonlyArray<Uint8Arra
   return { text, values: [array("bytea", partitions), bytea(Bytes.toLatin1(USED_PREFIXES))] }
 }
 
+/** Builds the key that the table `data` has for as long as a directory exists. */
 const usedKey = (partition: string): string => `(${bytesSql(USED_PREFIXES)} || ${partition})`
 
 /** If the newest conflict log row `g` is a commit that cleared no range, it is no removal, so its directory exists. */
@@ -50,8 +52,9 @@ export const isMissingDirectory = (s: string, partition: string): string =>
   `length(${partition}) = ${PREFIX_BYTES} AND NOT EXISTS (SELECT FROM ${s}.data d WHERE d.key = ${usedKey(partition)})`
 
 /**
- * Defines `is_removed`, for a caller-managed transaction. If its snapshot is fixed, the directory may have been created or
- * removed since. An insertion compares with the latest rows, whatever the snapshot, and takes no predicate lock.
+ * Defines `is_removed`, for an application's own SQL transaction (`transactWith`). If its snapshot is fixed, the
+ * directory may have been created or removed since. An insertion compares with the latest rows, whatever the snapshot,
+ * and takes no predicate lock.
  */
 export const isRemovedFunction = (s: string): string => `
 CREATE FUNCTION ${s}.is_removed(a_partition bytea) RETURNS boolean LANGUAGE plpgsql VOLATILE AS $$

@@ -10,17 +10,20 @@
  *
  * 1. A connection is used once a probe notification, sent by this backend layer through another connection, has
  *    arrived. The probe is needed because a pooler may accept LISTEN and never deliver notifications.
- * 2. A payload starts with the partition's lock id. The notification of a commit continues with the previous version,
- *    the commit version, the write summary and a signature. Any other payload, except for an announcement of
- *    subscribers, asks the listener to poll the conflict log.
+ * 2. A payload starts with the id of the partition's advisory lock, which serves as its name. The notification of a
+ *    commit continues with the previous version, the commit version, the write summary and a signature. Any other
+ *    payload, except for an announcement of subscribers, asks the listener to poll the _conflict log_, the table of
+ *    recent commits.
  * 3. Every user of the database can send notifications. The signature is the HMAC of the rest of the payload
  *    (`hmac.ts`), so only users of the store can report a commit.
  * 4. The connection is checked periodically by one query, which reads the versions of all watched partitions. If that
  *    reveals a commit although no notification has arrived since the previous check, the probe is repeated.
  * 5. While a response or a probe is overdue, no partition counts as listening, so the watches poll. If it does not
  *    arrive, the connection is replaced. Each period without notifications is logged once.
- * 6. While the watches of subscriptions fire, the listener announces that on the partition's channel. Other backend
- *    layers that listen then notify of every commit (`notifier.ts`). A lost or forged announcement affects only speed.
+ * 6. A busy process may send one notification for several commits, which would delay _subscribers_: application code
+ *    that follows changes as a stream. While their watches fire, the listener sends an _announcement_ on the
+ *    partition's channel. Other backend layers that listen then notify of every commit (`notifier.ts`). A lost or
+ *    forged announcement affects only speed.
  */
 import { randomUUID, timingSafeEqual } from "node:crypto"
 import { applyJitter } from "../../../base/runtime/backgroundLoop.ts"

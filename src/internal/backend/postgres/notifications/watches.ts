@@ -6,6 +6,9 @@
  * No wake-up may be lost. For example, a consumer finds its queue empty at version 7, a message is committed and
  * reported at version 8, and only then is the watch armed. The report of version 8 is retained, so the watch fires.
  *
+ * A _poll_ reads one partition's new commits from the conflict log. A _check_ reads only the newest version of each
+ * partition, to learn whether a poll is needed. The _listener_ is the connection that receives the notifications.
+ *
  * Owner: the backend layer. Each watch has a base version: the version at which its transaction read or wrote the key.
  * An atomic add does not count as such a write, because its result includes changes that the transaction has not seen.
  *
@@ -17,12 +20,13 @@
  * 3. Recent commits are retained for watches that are armed with an older base version. If the base version is older
  *    than the retained commits, the watch fires immediately. Arming a watch therefore needs no query.
  * 4. The conflict log is polled only while a partition has watches: when a notification leaves a gap in the chain or
- *    has no summary, when a subscription becomes active, and when a check finds another version than its position.
+ *    has no summary, when the listener starts to listen for the partition, and when a check finds another version than
+ *    its position.
  * 5. A check is one query for all partitions that have watches. The listener runs it periodically, so a notification
  *    that was lost or never sent delays a watch by one interval. Without notifications, it runs much more often.
  * 6. A partition that has had no watch for several intervals is forgotten.
- * 7. A fence changes the store's format without a commit. A check that finds one fires all watches, so that their waiters
- *    read again and get the error.
+ * 7. A migration first _fences_ the store: it changes the format version, without a commit. A check that finds this
+ *    fires all watches, so that their waiters read again and get the error.
  */
 import type { WatchRequest } from "../../../../Backend.ts"
 import { type BackendError, isBackendError } from "../../../../BackendError.ts"
@@ -37,8 +41,8 @@ import { hasPendingCommits } from "../sql/readFunctions.ts"
 import { hashKey, type WriteSummary } from "./writeSummary.ts"
 
 /**
- * Interval in milliseconds between checks while notifications work. Together with the time after which a check is
- * overdue, it leaves a call enough of its default timeout to complete by polling.
+ * Interval in milliseconds between checks while notifications work. If they silently stop, a check notices that soon
+ * enough for a call to an actor to get its reply by polling, within its default timeout.
  */
 export const CHECK_INTERVAL_MILLIS = 2_000
 
@@ -71,13 +75,16 @@ export interface WatchRegistryOptions {
     partition: Partition,
     since: bigint
   ) => Promise<{ readonly newestVersion: bigint; readonly events: ReadonlyArray<CommitEvent> | undefined }>
-  /** The listener calls `poll` each time that a subscription takes effect, and `startPolling` when it stops working. */
+  /** The listener calls `poll` each time that its LISTEN takes effect, and `startPolling` when it stops working. */
   readonly listener: {
     readonly subscribe: (partition: Partition) => void
     readonly unsubscribe: (partition: Partition) => void
     readonly isListening: (partition: Partition) => boolean
     readonly check: () => void
-    /** Asks other processes not to skip the partition's notifications. */
+    /**
+     * Asks other processes to notify of every commit in the partition. A busy process otherwise sends one notification
+     * for several, which would delay the watches that feed an application's subscription (`isSubscription`).
+     */
     readonly announceSubscribers: (partition: Partition) => void
   }
 }
@@ -129,7 +136,7 @@ export class PartitionWatches {
     return mayBeBehind ? undefined : this.#position
   }
 
-  /** The newest version that is known. Only while there are watches do the checks find every later one. */
+  /** The newest known version, or `undefined` without watches, because no check then looks for later commits. */
   get checkedVersion(): bigint | undefined {
     return this.hasWatches ? this.#position : undefined
   }
@@ -375,7 +382,8 @@ export class WatchRegistry {
     if (watched.length === 0) return false
     const checks = watched.map(([, watches]) => watches.beginCheck())
     const { schema } = this.#options
-    // Pending commits have no version yet. The result -1 causes a poll, which has them applied.
+    // Pending commits are writes that an application's own SQL transaction has committed to a side table. They have no
+    // version yet. The result -1 causes a poll, which has them applied.
     const text = `SELECT CASE WHEN ${hasPendingCommits(schema, "w.partition")} THEN -1 ELSE (SELECT version
       FROM ${schema}.conflict_log g WHERE g.partition = w.partition ORDER BY version DESC LIMIT 1) END,
       (SELECT format <> ${FORMAT_VERSION} FROM ${schema}.meta)

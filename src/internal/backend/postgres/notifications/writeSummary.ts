@@ -63,8 +63,8 @@ export class SummaryCodec {
   }
 
   /**
-   * Returns `undefined` if the text is not a summary. The summary of a caller-managed transaction has one part for each
-   * call, separated by commas.
+   * Returns `undefined` if the text is not a summary. The summary of an application's own SQL transaction has one part
+   * for each call of `transactWith`, separated by commas.
    */
   decode(text: string): WriteSummary | undefined {
     try {

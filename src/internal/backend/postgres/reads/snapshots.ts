@@ -17,10 +17,12 @@
  * 4. The time limit starts when the snapshot acquires a connection. Attempts that share a snapshot also share its time
  *    limit and its errors. After a shared snapshot times out or one of its statements fails, sharing is suspended for a
  *    while, so that one attempt cannot repeatedly cause others to fail.
- * 5. An urgent attempt has its own snapshot on one of the connections for commits, which no transaction body can exhaust.
+ * 5. An _urgent_ attempt, such as a heartbeat, has its own snapshot on one of the connections for commits, which no
+ *    transaction body can exhaust.
  * 6. A snapshot belongs to one incarnation, which its first query verifies. It delivers no rows after that has ended.
- * 7. If the first query finds pending commits, they are applied and the snapshot is taken again. Any that remain were
- *    committed after its attempts began, so the attempts are ordered before them.
+ * 7. _Pending commits_ are writes that an application's own SQL transaction has committed to a side table. If the first
+ *    query finds any, they are applied and the snapshot is taken again. Any that remain were committed after its
+ *    attempts began, so the attempts are ordered before them.
  * 8. A snapshot can contain commits that are not known to be durable. Each read reports whether it overlaps one.
  */
 import { type KeyRange, type KeyValue, TRANSACTION_LIMIT_MILLIS } from "../../../../Backend.ts"
@@ -72,7 +74,10 @@ export interface SnapshotReadRequest {
 const toLimit = (limit: number): bigint | undefined =>
   limit <= Number.MAX_SAFE_INTEGER ? BigInt(Math.ceil(limit)) : undefined
 
-/** The scan hint of each range read that has one. The value is `undefined` if the read must not use it. */
+/**
+ * The _scan hint_ of each range read that has one: the key at which an earlier read found its first row, so that this
+ * one can skip the deleted rows before it. The value is `undefined` if the read must not use it.
+ */
 type Hints = ReadonlyMap<SnapshotReadRequest, ScanHint | undefined>
 
 const readArguments = (requests: ReadonlyArray<SnapshotReadRequest>, hints: Hints) => {
@@ -149,7 +154,7 @@ export class Snapshot {
   /** The version of the partition's newest commit in the snapshot. It is set when the first response arrives. */
   version: bigint | undefined
   joinedCount = 0
-  /** Whether the partition is a directory that was removed. */
+  /** Whether the partition belongs to a tenant that was removed. */
   isRemoved = false
   readonly incarnation: string
   readonly #manager: SnapshotManager
@@ -265,6 +270,12 @@ export class Snapshot {
     return new Map(hinted.map((request) => [request, scanHints.usable(request.range!)]))
   }
 
+  /**
+   * Completes the requests with the rows of the SQL function `read`. A row is `[index, key, value]`, and a positive
+   * index is the number of its read. The row with index 0 has the time and version of the newest commit.
+   * `UNCONFIRMED_ROW` lists the reads whose results may not be durable. A range's row without a key has that read's
+   * duration.
+   */
   #deliverRows(
     requests: ReadonlyArray<SnapshotReadRequest>,
     hints: Hints,

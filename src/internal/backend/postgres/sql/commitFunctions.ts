@@ -7,6 +7,10 @@
  * to a key that it read. Without the lock, two processes that have read the same balance could both find no conflict,
  * and both overwrite it.
  *
+ * A _request_ is the commit of one transaction, and its _read version_ is the version of its snapshot. In the SQL, `s`
+ * is the quoted schema name and `a_` marks an argument. `i` is the number of a request, `k` a key, `v` a value, and `b`
+ * and `e` are the bounds of a range.
+ *
  * 1. A commit acquires the locks of its partitions before it reads the conflict log, and holds them until it is visible.
  *    PostgreSQL makes a transaction visible before it releases its locks, and under READ COMMITTED each statement of a
  *    volatile function takes a new snapshot. The statements after the lock therefore see every earlier commit of the
@@ -52,13 +56,19 @@ const LOG_RETENTION_SECONDS = 10
  */
 const SLOW_FLUSH_MILLIS = 0.5
 
-/** A speculative read first looks for a hot key whose generation began within this many versions. */
+/**
+ * A _hot_ key is rewritten so often that its value is kept in `hot_values` instead of `data` (`hotValues.ts`). The
+ * check of a speculative read looks there first, among the index entries made within this many versions.
+ */
 const RECENT_VERSIONS = 10_000
 
 /** The result of a request. A wrong speculative read counts as a conflict. */
 export const Status = { applied: 0, conflict: 1, tooOld: 2 } as const
 
-/** Defines `write_long_key`, which sets or deletes one key in `long_keys`. */
+/**
+ * Defines `write_long_key`, which sets or deletes one key in `long_keys`, the table of the keys that are too long for
+ * the index of `data`.
+ */
 const writeLongKeyFunction = (s: string): string => `
 CREATE FUNCTION ${s}.write_long_key(a_key bytea, a_value bytea, a_is_add boolean) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
@@ -129,7 +139,8 @@ END $$`
 
 /**
  * Defines `trim_log`, which deletes the expired rows of a partition's conflict log and returns the oldest retained
- * version. The newest expired row is retained. The caller must hold the partition's lock.
+ * version. The newest expired row is retained. It also deletes the _tombstones_ that the expired rows list: the rows
+ * that hot keys keep after they were cleared. The caller must hold the partition's lock.
  */
 const trimLogFunction = (s: string): string => `
 CREATE FUNCTION ${s}.trim_log(a_partition bytea, a_oldest bigint, a_next bigint) RETURNS bigint LANGUAGE plpgsql VOLATILE
@@ -162,11 +173,13 @@ const validateSpeculativeReads = (s: string): string => `
   END IF;`
 
 /**
- * Builds the part of `apply_commit` that locks each partition, applies its pending commits (`pendingFunctions.ts`) and
- * reads its newest conflict log row. An empty log gets an initial row. A commit to a removed directory fails. Only a
- * removal has several partitions, and it conflicts instead.
+ * Builds the part of `apply_commit` that locks each partition, applies its pending commits and reads its newest
+ * conflict log row. An empty log gets an initial row. A commit fails if its tenant's key prefix (its _directory_) was
+ * removed. A commit to several partitions skips that check: it is itself a removal, and conflicts with another one.
  *
- * Pending commits are logged as those of a synchronous transaction, so applying them rules out an early release.
+ * _Pending commits_ are writes that an application's own SQL transaction has committed to a side table
+ * (`pendingFunctions.ts`). Their log rows assume a synchronous commit, so after applying any, this commit must not
+ * release its locks before its flush.
  */
 const lockPartitions = (s: string): string => `
   FOR n IN 1..cardinality(a_partitions) LOOP
@@ -216,6 +229,9 @@ const checkConflicts = (s: string): string => `
  * Builds the part of `apply_commit` that applies the writes of the accepted requests and collects the written keys. A
  * range clear spares the rows that are then set, so that they stay hot (`hotValues.ts`). A commit to several partitions
  * leaves no tombstones, because the trimming of one partition's log does not hold the locks of the others.
+ *
+ * `w.p` is the position at which the versionstamp (the commit version and the request's index) is filled in: positive
+ * in the key, negative in the value, and 0 for none.
  */
 const applyWrites = (s: string): string => {
   const isAccepted = `statuses[w.i] = ${Status.applied}`
@@ -265,8 +281,9 @@ const applyWrites = (s: string): string => {
 
 /**
  * The parameters of `apply_commit`. `a_locks` is sorted, so that all commits acquire locks in the same order, and
- * `a_partitions` is parallel to it. `a_summary` describes the writes for watches (`writeSummary.ts`). A NULL array
- * counts as empty.
+ * `a_partitions` is parallel to it. `a_summary` describes the writes for watches (`writeSummary.ts`). `a_incarnation`
+ * identifies the period since the last restart, failover or restore, and the commit fails if that has ended.
+ * `a_versions` has each request's read version in `a_read_partition`. A NULL array counts as empty.
  */
 const COMMIT_PARAMETERS =
   `a_may_release_early boolean, a_incarnation uuid, a_locks bigint[], a_partitions bytea[], a_read_partition bytea,
@@ -344,7 +361,8 @@ CREATE DOMAIN ${s}.untimed_boolean AS boolean CHECK (CASE WHEN current_setting('
  * error after the first COMMIT must not look like a rollback, so it is replaced by 40003 (statement_completion_unknown),
  * or ignored if it concerns only the notification.
  *
- * With synchronous standbys the procedure does not notify. It sets `must_publish` to have the client call `publish`.
+ * With synchronous standbys the procedure does not notify. It sets `must_publish` to have the client call `publish`,
+ * which marks the commit as durable and notifies. Only the client learns whether the wait for a standby was cancelled.
  */
 const commitProcedure = (s: string): string => `
 CREATE PROCEDURE ${s}.commit(INOUT result bigint[], INOUT is_flush_slow boolean, INOUT must_publish boolean,

@@ -143,7 +143,12 @@ BEGIN
   END LOOP;
 END $$`
 
-/** Defines `decode_message`, which returns the attempts and the sending time of a queue item (`queue/itemHeader.ts`). */
+/**
+ * Defines `decode_message`, which returns the attempts and the sending time of a queue item (`queue/itemHeader.ts`).
+ *
+ * The item starts with 32 bits, of which the low 30 count the attempts. Bit 31 means that an 8-byte time follows, and
+ * bit 30 that length-prefixed details of a failure follow. Then comes the message, whose field 6 is the sending time.
+ */
 const messageFunction = (s: string): string => `
 CREATE OR REPLACE FUNCTION ${s}.decode_message(a bytea) RETURNS float8[] LANGUAGE plpgsql IMMUTABLE STRICT AS $$
 DECLARE

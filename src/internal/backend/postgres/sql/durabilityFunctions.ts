@@ -5,8 +5,8 @@
  * commit has a row in the _conflict log_ of its _partition_ (normally one tenant). A reader whose data is not covered
  * by a row with `is_durable` calls `confirm` before it returns a result.
  *
- * 1. A commit can be visible before it is durable. It may have released its lock early, or its wait for a synchronous
- *    standby may have ended without an answer.
+ * 1. A commit can be visible before it is durable. It may have released the partition's lock before its WAL flush, or
+ *    its wait for a synchronous standby may have ended without an answer.
  * 2. If a visible conflict log row has `is_durable` set, that commit and all earlier ones of its partition are durable.
  * 3. Without synchronous standbys, a synchronous transaction becomes visible only after its WAL flush. It may therefore
  *    set `is_durable` itself.
@@ -62,6 +62,8 @@ END $$`
 /**
  * Defines `confirm`, which waits until the visible commits of a partition up to `a_version` are durable. If `result` is
  * not NULL, the client must call `publish` with that version, because only the client learns of a cancelled wait.
+ *
+ * It fails if `a_incarnation` has ended: the period without a restart, failover or restore in which the client read.
  */
 const confirmProcedure = (s: string): string => `
 CREATE PROCEDURE ${s}.confirm(INOUT result bigint, a_incarnation uuid, a_partitions bytea[], a_version bigint)
@@ -77,7 +79,10 @@ BEGIN ${BEGIN_READ_COMMITTED}
   COMMIT;
 END $$`
 
-/** Builds the statements that send the notifications of a commit, one for each element of `a_locks`. */
+/**
+ * Builds the statements that send the notifications of a commit, one for each partition. `a_locks` has the partitions'
+ * lock ids, which also identify them in notifications.
+ */
 export const notifyPartitions = (s: string, previousVersion: string, version: string): string => `
   FOR n IN 1..COALESCE(cardinality(a_locks), 0) LOOP
     PERFORM ${notifySql(s, "a_locks[n]", previousVersion, version, "a_summary")};

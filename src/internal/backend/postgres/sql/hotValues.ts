@@ -1,17 +1,18 @@
 /**
  * Hot keys, whose cost does not grow while an old snapshot keeps PostgreSQL from removing their dead versions
- * (`docs/decisions/0074-hot-keys.md`). Every access to a row of `data` visits all of its versions. A key that has several
- * therefore becomes hot: its row is never written again, and its value moves to `hot_values`. The index of that table
- * orders a key's versions by generation, so a lookup finds the newest first. A generation is named by the version of its
- * first commit.
+ * (`docs/decisions/0074-hot-keys.md`). Every access to a row of `data` visits all of its versions. A key that has
+ * several therefore becomes hot: its row is never written again, and its value moves to `hot_values`. The index of that
+ * table orders a key's versions by generation, so a lookup finds the newest first. A _generation_ is a short series of
+ * writes to a key, and is named by the commit version of the first.
  *
- * Owner: the commit that holds the lock of the key's partition.
+ * Owner: the commit that holds the lock of the key's partition (normally its tenant).
  *
  * 1. A row of `data` has a NULL value exactly if its key has a row in `hot_values`. It has only one, and one transaction
  *    changes both, so this holds in every snapshot. Which keys are hot affects only the cost.
  * 2. A NULL in `hot_values` is a tombstone: the key does not exist. Without it, a key that is repeatedly cleared and set
  *    would leave dead rows in `data`. Every read of a value goes through `entries`, which hides tombstones.
- * 3. The conflict log row of a commit lists its tombstones. Trimming that row deletes those whose generation is as old.
+ * 3. A commit lists its tombstones in its row of the _conflict log_, the table of recent commits. When that row
+ *    expires, they are deleted, unless the key has begun a newer generation.
  * 4. Every write of a hot key updates or deletes its row in `hot_values`.
  * 5. `hot_keys` lists the hot keys, for a transaction whose snapshot does not show them (`is_stored` in `pendingFunctions.ts`).
  */
@@ -37,8 +38,8 @@ export const entries = (s: string): string =>
     WHERE COALESCE(d.value, h.value) IS NOT NULL)`
 
 /**
- * Builds a column of a key's row in `hot_values`, or NULL unless its generation began since a version. A caller that finds
- * it need not visit `data`. The limit skips the dead rows of a key that is no longer hot.
+ * Builds a column of a key's row in `hot_values`, or NULL unless its generation began at the version `since` or later.
+ * A caller that finds it need not visit `data`. That bound skips the dead rows of a key that is no longer hot.
  */
 export const ofRecentHotRow = (s: string, column: string, key: string, since: string): string =>
   `(SELECT h.${column} ${fromHotRow(s, key, `h.generation >= ${since}`)})`
@@ -79,8 +80,9 @@ BEGIN
 END $$`
 
 /**
- * Defines `write_hot`, which sets a hot key, adds to it, or gives it a tombstone. `a_row` saves the lookup. A generation
- * also ends halfway to `a_oldest`, the start of the conflict log, so that a key in use stays recent.
+ * Defines `write_hot`, which sets a hot key, adds to it, or gives it a tombstone. `a_row` saves the lookup. A new
+ * generation begins every `GENERATION_WRITES` writes. One also begins if the current one is closer to `a_oldest`, the
+ * oldest version in the conflict log, than to `a_version`, so that `ofRecentHotRow` keeps finding a key that is in use.
  */
 const writeHotFunction = (s: string): string => `
 CREATE FUNCTION ${s}.write_hot(a_key bytea, a_row tid, a_value bytea, a_is_add boolean, a_oldest bigint,

@@ -28,7 +28,8 @@ const TABLES = ["meta", "incarnation", "data", "hot_keys", "hot_values", "long_k
 
 /**
  * A condition that is true if the server, database or role is configured as read-only, which is how a former primary is
- * fenced. A `SET` that another client left in a pooler's session does not count.
+ * kept from writing after a failover. This is unrelated to the fence of a migration. A `SET` that another client left
+ * in a pooler's session does not count.
  */
 export const IS_FENCED_SQL = "(SELECT reset_val = 'on' FROM pg_settings WHERE name = 'default_transaction_read_only')"
 
@@ -74,9 +75,10 @@ BEGIN
 END $$`
 
 /**
- * Defines `open_incarnation`, which returns the id of the current incarnation, or NULL during a restore.
- * It starts a new one if the row is invalid or is `a_ended`, or if the sequence is below `a_highest`. It
- * writes nothing to a store other than `a_store`.
+ * Defines `open_incarnation`, which returns the id of the current incarnation, or NULL during a restore. It starts a
+ * new one if the row is invalid or is `a_ended`, an incarnation in which the caller saw a version go back, or if the
+ * sequence of commit versions is below `a_highest`, the highest one that the caller has seen. It writes nothing to a
+ * store other than `a_store`.
  *
  * `a_highest` is not compared with the first version. The previous incarnation can still commit while a new one starts,
  * so busy processes would keep replacing each other's incarnations.

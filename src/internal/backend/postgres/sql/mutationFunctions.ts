@@ -6,7 +6,8 @@
  * COMMIT, so the writes must be merged and applied in SQL.
  *
  * `op` is the `op` of a `Mutation` (`Backend.ts`). `value` is the value, the operand of an add or the end of a cleared
- * range. `stamp` is the offset of a versionstamp.
+ * range. `stamp` is the offset of a _versionstamp_: bytes of the key or value that the commit replaces with its
+ * version.
  */
 import { REQUEST_SIGNATURE, SPECULATION_SIGNATURE } from "../commits/commitGroup.ts"
 import { names } from "./parameters.ts"
@@ -14,7 +15,10 @@ import { names } from "./parameters.ts"
 /** The bounds of a `coarseRange` are cut to this many bytes, so that several fit in a page of a GiST index. */
 const COARSE_KEY_BYTES = 500
 
-/** Builds a range with short bounds. If two key ranges overlap, their coarse ranges overlap too. */
+/**
+ * Builds a _coarse range_: a key range with truncated bounds. If two key ranges overlap, their coarse ranges overlap
+ * too.
+ */
 export const coarseRange = (s: string, begin: string, end: string): string =>
   `${s}.key_range(substring(${begin} FOR ${COARSE_KEY_BYTES}), substring(${end} FOR ${COARSE_KEY_BYTES}), '[]')`
 

@@ -27,7 +27,10 @@ const READ_SETTINGS = `${PLANNER_SETTINGS} SET lock_timeout = ${TRANSACTION_LIMI
 /** A range read that takes longer than this many microseconds reports its duration. */
 export const SLOW_READ_MICROS = 300
 
-/** Maximum number of conflict log rows to check for a scan hint. */
+/**
+ * Maximum number of conflict log rows to check for a _scan hint_: the key at which an earlier read of a range found its
+ * first row, and from which the next read can start.
+ */
 const MAX_HINT_LOG_ROWS = 1_000
 
 /** Maximum number of conflict log rows to search for a durable commit. */
@@ -36,7 +39,9 @@ const MAX_UNCONFIRMED_ROWS = 64
 /** The value of column `i` in the row of `read` that lists the reads of data that may not be durable. */
 export const UNCONFIRMED_ROW = -1
 
-/** The value of column `i` in the row of `read` that reports a removed directory (`removedPartitions.ts`). */
+/**
+ * The value of column `i` in the row of `read` that reports a removed tenant, or _directory_ (`removedPartitions.ts`).
+ */
 export const REMOVED_ROW = -3
 
 /**
@@ -54,7 +59,10 @@ export const READ_SIGNATURE = {
   hint_times: "bytea"
 } as const
 
-/** Builds a condition that selects the rows `d` of `long_keys` from `begin` to `end`. */
+/**
+ * Builds a condition that selects the rows `d` of `long_keys` from `begin` to `end`. That table has the keys that are
+ * too long for an index entry, and indexes only their `prefix`.
+ */
 export const longKeysBetween = (begin: string, end: string): string =>
   `d.prefix >= substring(${begin} FOR ${MAX_INDEXED_KEY_BYTES}) AND ` +
   `d.prefix <= substring(${end} FOR ${MAX_INDEXED_KEY_BYTES}) AND d.key >= ${begin} AND d.key < ${end}`
@@ -127,7 +135,11 @@ BEGIN
     NULLIF(numbers[key_count + 1:], '{}'), a_begins, ARRAY(SELECT GREATEST(unnest(a_begins), unnest(a_ends))));
 END $$`
 
-/** Builds the statement that performs all range reads of one direction. */
+/**
+ * Builds the statement that performs all range reads of one direction.
+ *
+ * `q` is one read, with its number `n`, its bounds `b` and `e`, and its limit `l`.
+ */
 const readRanges = (s: string, direction: 1 | -1, { hasLongKeys }: { readonly hasLongKeys: boolean }): string => {
   const first = `ORDER BY 1 ${direction === 1 ? "ASC" : "DESC"} LIMIT q.l`
   const shortRows = `(SELECT d.key, d.value FROM ${entries(s)} d WHERE d.key >= q.b AND d.key < q.e ${first})`

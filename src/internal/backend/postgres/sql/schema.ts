@@ -42,6 +42,12 @@ const DISABLE_LOG_COMPRESSION = ["summary", "keys", "begins", "ends", "tombstone
   .map((column) => `ALTER ${column} SET STORAGE EXTERNAL`)
   .join(", ")
 
+/**
+ * `hot_keys` and `hot_values` hold often rewritten keys, whose value in `data` is NULL (`hotValues.ts`).
+ *
+ * A row of `conflict_log` is one commit. It has the written `keys`, the cleared ranges (`begins`, `ends`), the cleared
+ * hot keys (`tombstones`), a `summary` of the writes for watches, and the `oldest_version` that the log then retained.
+ */
 const tableStatements = (s: string): ReadonlyArray<string> => [
   `CREATE TABLE ${s}.meta (format int NOT NULL, store uuid PRIMARY KEY)`,
   `CREATE SEQUENCE ${s}.version`,

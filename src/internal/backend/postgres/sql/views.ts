@@ -4,10 +4,15 @@
  * The store's tables hold only binary keys and values. The views decode them into rows such as `servers` and `jobs`, so
  * that a store can be inspected with any SQL client.
  *
- * 1. A view reads only key ranges below a tenant's prefix, and the directory. It finds the names, tuids or ids of a range
- *    with one index probe each, which skips their other keys.
- * 2. No view shows a payload, a state, an error or a key other than an object's name, tuid or id.
- * 3. The keys below repeat declarations of higher layers. `test/backend/postgres/views.integration.test.ts` compares each view with `Admin`.
+ * A stored key is a packed tuple: a tenant's prefix, a letter for the kind of object, a name, and further _elements_. A
+ * _server_ is a durable actor, addressed by the name of its definition and its _tuid_. In all builders, `s` is the
+ * quoted schema name. Positions in SQL arrays and in `substr` start at 1.
+ *
+ * 1. A view reads only key ranges below a tenant's prefix, and the table of tenant paths. It finds the names, tuids or
+ *    ids of a range with one index probe each, which skips their other keys.
+ * 2. No view shows a payload, a server's state or an error. The only identifiers shown are names, tuids and ids.
+ * 3. The key layouts and field positions below repeat those of the modules that write the rows.
+ *    `test/backend/postgres/views.integration.test.ts` compares each view with `Admin`.
  */
 import * as Tuple from "../../../../Tuple.ts"
 import { Code } from "../../../base/encoding/tuple/element.ts"
@@ -20,7 +25,7 @@ import { longKeysBetween } from "./readFunctions.ts"
 /** Builds the key that extends the expression `prefix` by constant elements. */
 const key = (prefix: string, ...elements: Tuple.Tuple): string => `(${prefix} || ${bytesSql(Tuple.pack(elements))})`
 
-/** Builds a query for the rows from `begin` to `end`, in both tables. */
+/** Builds a query for the rows from `begin` to `end`, in `data` and in `long_keys` (keys too long for an index). */
 export const rowsSql = (s: string, begin: string, end: string, limit: string | number = "ALL"): string =>
   `((SELECT d.key, d.value FROM ${entries(s)} d WHERE d.key >= ${begin} AND d.key < ${end}
     ORDER BY d.key LIMIT ${limit}) UNION ALL
@@ -36,8 +41,10 @@ const makeBuilders = (s: string) => {
   const subtree = (prefix: string) => `${rowsSql(s, prefix, `(${prefix} || ${FF})`)} r`
   const get = (key: string) => `(SELECT r.value FROM ${rowsSql(s, key, `(${key} || ${ZERO})`, 1)} r LIMIT 1)`
   /**
-   * Builds a subquery with a row for each element that follows `prefix`: its text, its bytes, the prefix that
-   * ends with it, and its first key and value. `after` is the key from which the row after `w` is searched.
+   * Builds a subquery with a row for each distinct element that follows `prefix`, like a listing of a folder. Its
+   * columns are the element as text (`element`, or `name` without quotes), its bytes (`packed`), the `prefix` that ends
+   * with it, and the first `key` and `value` under that prefix. `after` is where the search continues after the row
+   * `w`. By default, it skips all other keys with the same element.
    *
    * The last condition is always true. It lowers the planner's estimate to one row. The estimates of nested subqueries
    * multiply, and PostgreSQL would otherwise spend seconds on compiling the query.
@@ -52,7 +59,7 @@ const makeBuilders = (s: string) => {
       FROM w WHERE w.element IS NOT NULL AND substr(w.key, 1, length(${prefix})) = ${prefix} OFFSET 0)`
   }
   const paths = bytesSql(pathKey([]))
-  /** The tenants `t`, named as for `--tenant`. `prefix` is that of the library's keys. */
+  /** The tenants `t`, named as in the CLI's `--tenant`. The library's own keys in a tenant start with `t.prefix`. */
   const tenants = `(SELECT CASE WHEN p.path ~ '/|"[[]' OR strpos(p.path, chr(92)) > 0 THEN p.path
           ELSE replace(left(substr(p.path, 3), -2), '","', '/') END AS tenant, p.path, ${key("p.value", 1)} AS prefix
         FROM (SELECT ${s}.decode_tuple(substr(c.key, length(${paths}) + 1)) AS path, c.value
@@ -61,8 +68,15 @@ const makeBuilders = (s: string) => {
     children,
     get,
     subtree,
-    /** The tenants `t`, each with the names `n` in one of its key spaces. */
+    /**
+     * The tenants `t`, each with the names `n` under one letter: "s" for servers (by definition), "d" for the
+     * definitions' own rows, "j" for job types and "f" for workflows.
+     */
     names: (space: string) => `${tenants}, ${children(key("t.prefix", space))} n`,
+    /**
+     * Decodes the first `count` fields of a MessagePack array. `numbers[i]` is field `i` if that is a number, and
+     * `rest` has the bytes of field `count`, for further decoding.
+     */
     fields: (value: string, count: number) => `${s}.decode_fields(substr(${value}, 1), ${count})`,
     time: (millis: string) => `${s}.to_time(${millis})`,
     count: (number: string) => `${s}.to_count(${number})`,
@@ -78,7 +92,10 @@ const toNumber = (element: string): string => `substring(${element} FROM '^[0-9]
 
 const JOB_STATES = ["pending", "running", "finished", "dead"]
 
-/** The job types of workflows and durable actions are nested tuples that start with these bytes. */
+/**
+ * Workflows and _durable actions_ (side effects that a server's handler has requested) run as jobs. The names of their
+ * job types are nested tuples that start with these bytes.
+ */
 const WORKFLOW_TYPE = Tuple.pack([["effect-dgen/workflow"]]).subarray(0, -1)
 const ACTION_TYPE = Tuple.pack([["effect-dgen/durable"]]).subarray(0, -1)
 
@@ -91,13 +108,23 @@ const ARRAY_OF_ONE = bytesSql([0x91])
 
 const tenantsQuery = (s: string): string => `SELECT t.tenant, t.path FROM ${makeBuilders(s).tenants}`
 
-/** `c` is the server, `h` the fields of its header, `l` those of its lock, and `m` those of its oldest message. */
+/**
+ * Builds the view `servers`, with a row for each server `c`.
+ *
+ * - `h.v` is the server's header row without its 22-byte version. Field 3 is the lock, and field 4 the state's size.
+ * - `l.v` has the fields of the lock, which a message holds while its handler runs outside a transaction. `l.v[2]` is
+ *   the time of locking. `l.v[5]`, the message's failed attempts, is set only if the message came from the queue. That
+ *   message still counts in `queue_length`, which is otherwise the messages enqueued ("push") minus those dequeued
+ *   ("pop").
+ * - `m.v` is `[attempts, sending time]` of the oldest queued message.
+ */
 const serversQuery = (s: string): string => {
   const { children, count, counter, fields, get, names, once, subtree, time } = makeBuilders(s)
   const counterOf = (name: string) => counter(key("c.prefix", name))
   const head = `(SELECT ${s}.decode_message((SELECT string_agg(r.value, '' ORDER BY r.key) FROM ${subtree("i.prefix")}))
     FROM ${children(key("c.prefix", "item"))} i LIMIT 1)`
-  // One byte of the agenda counts its packed timers (`server/storage/agenda/row.ts`).
+  // A server's first few timers share its row "agenda", whose byte 30 counts them (`server/storage/agenda/row.ts`).
+  // "timerCount" counts the timers that have rows of their own.
   const packedTimers = `COALESCE(get_byte(substr(${get(key("c.prefix", "agenda"))}, 30, 1) || ${ZERO}, 0), 0)`
   const header = `substr(${get(key("c.prefix", "header"))}, 23)`
   const lock = `(${fields("h.v", 3)}).rest`
@@ -112,7 +139,10 @@ const serversQuery = (s: string): string => {
         ${once(head)} m`
 }
 
-/** `c` is the server, `l` the dead letter, and `f` its fields. */
+/**
+ * Builds the view `dead_letters`: the messages that servers have given up on. `c` is a server that has some, `l` is one
+ * of them, and `f` has its fields `[format, attempts, time, cause, message]`. Field 2 of the message is its tag.
+ */
 const deadLettersQuery = (s: string): string => {
   const { children, count, fields, names, time } = makeBuilders(s)
   const tagElement = `${bytesSql([Code.string])} || (${fields("f.rest", 2)}).rest || ${ZERO}`
@@ -124,7 +154,10 @@ const deadLettersQuery = (s: string): string => {
         ${children(key(serverPrefix, "dead"))} l, ${fields("l.value", 5)} f`
 }
 
-/** `c` is the job, and `f.n` has the numeric fields of its row. */
+/**
+ * Builds the view `jobs`. `c` is the job, and `f.n` has the fields of its row (`jobs/storage/row.ts`): 2 is the state,
+ * 4 the priority, 5 the due time, 8 the attempts, 10 and 11 when it was added and ended, and 14 the size of its data.
+ */
 const jobsQuery = (s: string): string => {
   const { children, count, fields, names, time } = makeBuilders(s)
   const priority = count("f.n[4]")
@@ -138,19 +171,32 @@ const jobsQuery = (s: string): string => {
         CASE g.numbers[2] ${stateNames} END AS state FROM ${fields("c.value", 14)} g) f WHERE NOT ${IS_WORKFLOW}`
 }
 
-/** The number of concurrency keys that `oldestDue` reads from each source. A type can have millions. */
+/** How many concurrency keys `oldestDue` reads from "ready", and from "hold-end". A job type can have millions. */
 const SAMPLED_KEYS = 8
 
 /** The size of a versionstamp in a key, with its type code. */
 const VERSIONSTAMP_BYTES = 13
 
 /**
- * Builds the earliest due time of the job type `n`. It covers the jobs without a key, the next wake entry, and some keys `k`
- * that are ready or whose hold has ended.
+ * Builds an estimate of the earliest due time among the pending jobs of the type `n`.
+ *
+ * A job can have a _concurrency key_, such as a customer id, by which running jobs are limited. Each concurrency key
+ * has its own queue, and the jobs without one share a queue. There can be too many queues to read, so the result is the
+ * earliest time in the shared queue and in three indexes (`jobs/storage/readyKeys.ts`):
+ *
+ * - "ready" lists the concurrency keys that may have due jobs. The queues of a sample are read.
+ * - "hold-end" lists those that are _held_ (paused or at a limit), by the time at which the hold ends. The queues of a
+ *   sample whose time has passed are read.
+ * - "due" lists the times at which scheduled jobs with a concurrency key become due. `nextWake` is the first.
  */
 const oldestDue = (s: string): string => {
   const { children, once, time } = makeBuilders(s)
-  /** Builds the earliest due time in a queue, over its lanes `l` and their priorities `p`. */
+  /**
+   * Builds the earliest due time in the queue of the concurrency key `packedKey`, or in the shared one if `hasKey` is
+   * 0. A queue is divided into _lanes_ `l` (new jobs, retries and so on) and these into priorities `p`, so the first
+   * job of each is read. The index "pending" has the scheduled jobs. "now" has those that were due when they were
+   * added, with a versionstamp (their commit order) before the due time.
+   */
   const dueOf = (hasKey: number, packedKey: string) => {
     const firstDue = (index: string, offset: number) => {
       const due = toNumber(`(${s}.decode_element(p.key, length(p.prefix) + ${offset})).element`)
@@ -164,17 +210,23 @@ const oldestDue = (s: string): string => {
     `(SELECT k.packed, ${since} AS since FROM ${source}, ${
       children("c.prefix")
     } k WHERE ${condition} LIMIT ${SAMPLED_KEYS})`
+  // An entry of "ready" is `[lane a, priority b, hash c, concurrency key k]`.
   const ready = sample(`${table("ready")} a, ${children("a.prefix")} b, ${children("b.prefix")} c`)
+  // An entry of "hold-end" is `[hash of the limits a, end time c, concurrency key k]`.
   const firstEnds = `${table("hold-end")} a, LATERAL (SELECT e.* FROM ${children("a.prefix")} e LIMIT 1) c`
   const resumed = sample(firstEnds, toNumber("c.element"), `${time(toNumber("c.element"))} <= now()`)
-  // The jobs of a held key have been able to run only since the end of the hold.
+  // The jobs of a concurrency key that was held count as due only from the end of the hold (`q.since`).
   const ofKeys = `(SELECT min(GREATEST(j.v, q.since)) FROM (${ready} UNION ALL ${resumed}) q,
     ${once(dueOf(1, "q.packed"))} j WHERE j.v IS NOT NULL)`
   const nextWake = `(SELECT ${toNumber("d.element")} FROM ${table("due")} d LIMIT 1)`
   return time(`LEAST(${dueOf(0, bytesSql(Tuple.pack([null])))}, ${ofKeys}, ${nextWake})`)
 }
 
-/** Each row `r` counts the transitions between two states. Durable actions that have no job yet count as pending. */
+/**
+ * Builds the view `job_counts`. Each row `r` is a counter of state changes, with the path `[group, from, to]`. The jobs
+ * in a state are those that entered it minus those that left it. Durable actions that have no job yet count as pending.
+ * Their counter is under the letter "a", by the definition and the action's tag, which both are in the job type's name.
+ */
 const jobCountsQuery = (s: string): string => {
   const { children, counter, names } = makeBuilders(s)
   const enteredMinusLeft = (state: string) =>
@@ -201,7 +253,10 @@ const workflowsQuery = (s: string): string =>
         ${oldestDue(s)} AS oldest_due_at
       FROM ${makeBuilders(s).names("j")} WHERE ${IS_WORKFLOW}`
 
-/** The status index has the status `u`, the start time `b` and the id `c`. `h` is the execution's state. */
+/**
+ * Builds the view `workflow_executions`. An _execution_ is one started instance of a workflow. An entry of the index
+ * "status" is `[status u, start time b, execution id c]`, and `h.v` is the execution's state row, a MessagePack map.
+ */
 const workflowExecutionsQuery = (s: string): string => {
   const { children, fields, get, names, once, time } = makeBuilders(s)
   const startedAt = time(toNumber("b.element"))

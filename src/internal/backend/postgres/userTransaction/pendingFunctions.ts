@@ -1,7 +1,7 @@
 /**
- * The table and SQL functions of pending commits. A caller-managed transaction at REPEATABLE READ or SERIALIZABLE can
- * neither see nor update a row that was written after its snapshot, such as a queue's counter. It therefore commits its
- * writes as a row of `pending_commits`, and the next commit of the partition applies them.
+ * The table and SQL functions of pending commits. An application's own SQL transaction (`transactWith`) at REPEATABLE
+ * READ or SERIALIZABLE can neither see nor update a row that was written after its snapshot, such as a queue's counter.
+ * It therefore commits its writes as a row of `pending_commits`, and the next commit of the partition applies them.
  *
  * A _partition_ is the part of the store under one commit lock, normally a tenant. Readers must not overlook its
  * pending commits: otherwise the application could commit a job with `transactWith`, look it up, and not find it.
@@ -10,8 +10,8 @@
  *    any row that it sees, unless they were applied.
  * 2. `apply_commit` applies all pending commits of a partition, in order, as soon as it has the lock. No other commit
  *    therefore takes effect between a pending commit and its application. Each gets its own version and conflict log row.
- * 3. `read` and `changes_since` report pending commits, so that the driver applies them (`pendingCommits.ts`). A
- *    speculative read is wrong while there is one.
+ * 3. `read` and `changes_since` report pending commits, so that the driver applies them (`pendingCommits.ts`). While
+ *    there is one, a commit that has assumed a value without reading it (a speculative read) is rejected.
  * 4. Unique and exclusion constraints compare with the latest rows, whatever the snapshot. `is_unwritten` uses them to
  *    find writes that its transaction cannot see.
  * 5. Ids and versions come from one sequence, under the partition's lock. No commit overtakes a pending commit, so
@@ -24,8 +24,9 @@ import { isPendingIn, PLANNER_SETTINGS } from "../sql/readFunctions.ts"
 const PROBE_END = "DG000"
 
 /**
- * `ids` has one element, the row's id. It is a range so that `is_unwritten` can insert a row that overlaps all later ids.
- * `keys` has the coarse ranges of the writes.
+ * `ids` has one element, the row's id. It is a range so that `is_unwritten` can insert a row that overlaps all later
+ * ids. `keys` has the written key ranges, with their bounds truncated to fit the index. `summary` describes the writes
+ * for watches. `is_durable` is false if the row may be visible before it is flushed or replicated.
  */
 const tableStatement = (s: string): string =>
   `CREATE TABLE ${s}.pending_commits (partition bytea NOT NULL, ids int8range NOT NULL, ` +
@@ -67,9 +68,9 @@ EXCEPTION
 END $$`
 
 /**
- * Defines `is_stored`, which returns true only if a key exists in the latest rows, whatever the snapshot. Like `is_unwritten`,
- * it tries to insert the key. The row of a hot key proves nothing, because the key may have a tombstone. The caller must
- * hold the partition's lock.
+ * Defines `is_stored`, which returns true only if a key exists in the latest rows, whatever the snapshot. Like
+ * `is_unwritten`, it tries to insert the key. It returns false for a _hot_ (often rewritten) key, which keeps its row
+ * in `data` even after it was cleared. The caller must hold the partition's lock.
  */
 const isStoredFunction = (s: string): string => `
 CREATE FUNCTION ${s}.is_stored(a_key bytea) RETURNS boolean LANGUAGE plpgsql VOLATILE AS $$

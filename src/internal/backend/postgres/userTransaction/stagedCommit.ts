@@ -6,7 +6,11 @@
  * For example, `transactWith` reads a server's state, a consumer then changes that state, and the application commits.
  * The trigger detects the change and fails the COMMIT, which would otherwise overwrite the consumer's work.
  *
- * 1. Only then are the partition locks acquired: all of them, in sorted order, before the first partition is committed.
+ * Above READ COMMITTED, a transaction cannot update rows that are newer than its snapshot. It therefore commits its
+ * writes as a row of `pending_commits` (a _pending commit_), which the partition's next commit applies.
+ *
+ * 1. The partition locks are acquired only during the COMMIT: all of them, in sorted order, before the first partition
+ *    is committed.
  * 2. Under the lock, the trigger checks that every range that the transaction depends on has the contents that it read.
  *    The transaction could therefore have run entirely at this point, however long ago it began. Otherwise the trigger
  *    raises a serialization failure. A key of which only the existence matters (`store/transaction/reads/existence.ts`) may also
@@ -15,13 +19,15 @@
  *    (`pendingFunctions.ts`).
  * 4. The trigger notifies inside the transaction, because no library code runs after the commit. The notification also
  *    makes PostgreSQL refuse PREPARE TRANSACTION, which would keep the locks. If the commit may be visible before it is
- *    durable, the notification has no summary. Listeners then poll, and the poll waits until it is durable.
- *    A full notification queue would fail the COMMIT, so the trigger does not notify if the queue is nearly full. The
- *    periodic check of the watches then finds the commit, and an exported snapshot prevents PREPARE TRANSACTION.
+ *    durable, the notification has no summary of the written keys. Listeners then poll, and the poll waits until it is
+ *    durable. A full notification queue would fail the COMMIT, so the trigger does not notify if the queue is nearly
+ *    full. The periodic check of the watches then finds the commit, and an exported snapshot prevents PREPARE
+ *    TRANSACTION.
  * 5. The trigger fires for each row, under every `session_replication_role`. A run for a deleted row does nothing, which
  *    includes every run on a logical replica.
- * 6. The run for the last call inserts a final row, and the run for that row commits and deletes all rows. It follows the
- *    application's deferred constraints, which can wait for other transactions and so must not run under the locks.
+ * 6. Each call of `transactWith` stages one row. The trigger's run for the last of them inserts a final row, and the
+ *    run for that row commits and deletes all rows. It follows the application's deferred constraints, which can wait
+ *    for other transactions and so must not run under the locks.
  */
 import { isRemovedFunction } from "../maintenance/removedPartitions.ts"
 import { notifySql, pollSql } from "../notifications/listener.ts"
@@ -34,11 +40,17 @@ import { enableTriggerSql } from "./clientSql.ts"
 import { finalizedSetting, pendingKeys, QUEUED_SETTING, stagedRowIds } from "./stagedWrites.ts"
 
 /**
- * Defines `is_unchanged_since_snapshot`, which validates the reads of a transaction whose snapshot is old. Every read
- * is of one short key. Locking a row raises a serialization failure if the row was changed or deleted after the
- * snapshot. `is_unwritten` finds the rows that were inserted after it. A hot key has a row to lock even if it does not
- * exist. The weaker lock FOR KEY SHARE fails only for a row that was deleted, which includes one that became hot. A
- * key that the snapshot has only in a pending commit needs `is_stored`, once that commit has been applied.
+ * Defines `is_unchanged_since_snapshot`, which validates the reads of a transaction that cannot see the latest rows.
+ * Each read `q` is of one key `q.b` of the table `data`, and an empty digest means that the key was absent.
+ *
+ * - `read_keys` must keep their values. FOR SHARE raises a serialization failure if a row was changed or deleted after
+ *   the snapshot.
+ * - `found_keys` must only still exist. The weaker FOR KEY SHARE fails only if a row was deleted.
+ * - `hot` are often rewritten keys, whose values are in `hot_values`. They have a row to lock there even while they are
+ *   absent. Moving a key to that table counts as a deletion of its row in `data`.
+ * - `applied` are the `found_keys` that the snapshot has only in a pending commit, and that have been stored since.
+ * - `is_unwritten` checks that the keys without a row still have none, and that no pending commit after `last_seen`
+ *   writes to any key that was read.
  */
 const isUnchangedFunction = (s: string): string => `
 CREATE FUNCTION ${s}.is_unchanged_since_snapshot(a_lock bigint, a_partition bytea, a_reads ${s}.read_digest[])
@@ -78,6 +90,10 @@ const FINAL_CALL = -1
 /** The used share of PostgreSQL's notification queue from which the trigger does not notify. */
 const MAX_QUEUE_USAGE = 0.9
 
+/**
+ * Defines the trigger's function. `h` is a partition with staged rows. `result[1]` is the version of its commit, and
+ * `result[2]` the partition's previous version.
+ */
 const triggerFunction = (s: string): string => {
   const own = "r.ctid = ANY (row_ids)"
   const ownInPartition = `${own} AND r.partition = h.partition`

@@ -8,8 +8,17 @@
  * other commits of the tenant would wait. The writes are therefore _staged_: kept in a side table until the COMMIT. A
  * _call_ here is one use of `transactWith`.
  *
- * 1. Each call appends one row, with its writes and a digest of each range that it depends on. One transaction both
- *    inserts and deletes a row, so no other transaction sees it, and it need not be written to the WAL.
+ * A call's reads combine three sources:
+ *
+ * - The stored rows.
+ * - _Pending commits_: writes of other transactions that have committed, but still wait in `pending_commits` for the
+ *   tenant's next commit to apply them. A COMMIT above READ COMMITTED leaves its writes there, because it cannot update
+ *   rows that are newer than its snapshot.
+ * - The staged writes of this transaction's earlier calls, which are not committed.
+ *
+ * 1. Each call appends one row, with its writes and a _digest_ (a hash of the contents) of each key range that it
+ *    depends on. The COMMIT fails if such a range has changed. One transaction both inserts and deletes a row, so no
+ *    other transaction sees it, and it need not be written to the WAL.
  * 2. The state of a transaction is in these rows and in transaction-local settings. Rolling back to a savepoint
  *    restores both.
  * 3. A transaction finds its rows by their physical addresses. At SERIALIZABLE, an index scan would take a predicate lock
@@ -17,8 +26,8 @@
  * 4. All reads of a call use the snapshot of one cursor. A STABLE function that the cursor's query calls sees that
  *    snapshot, even at READ COMMITTED.
  * 5. A function does nothing unless the same call has begun in the same transaction, and no other call has begun since.
- * 6. A row is staged only if its trigger has been queued. The trigger's WHEN condition records that, because PostgreSQL
- *    evaluates it only for an enabled trigger.
+ * 6. A deferred trigger commits the rows, so a row is staged only if PostgreSQL has queued that trigger for it. The
+ *    trigger's WHEN condition records that, because PostgreSQL evaluates it only for an enabled trigger.
  * 7. A function returns a `Refusal` instead of raising it, because each database client wraps errors differently.
  */
 import { createHash } from "node:crypto"
@@ -34,17 +43,18 @@ export type Refusal = "standby" | "readOnly" | "finalized" | "noTransaction" | "
 const refuse = (refusal: Refusal): string => `RETURN json_build_object('refusal', '${refusal}')`
 
 const CURSOR = "effect_dgen_snapshot"
+/** The setting with the id of the latest call that has begun in the transaction. */
 const CALL_SETTING = "'effect_dgen.call'"
 const READS_SETTING = "'effect_dgen.reads'"
 
-/** Is set when a row's trigger is queued. */
+/** The setting that shows that PostgreSQL has queued the commit trigger for the row just inserted. */
 export const QUEUED_SETTING = "'effect_dgen.queued'"
 
 /** Returns the name of a setting that each store has separately. */
 const storeSetting = (s: string, name: string): string =>
   `'effect_dgen.${name}_${createHash("sha256").update(s).digest("hex").slice(0, 16)}'`
 
-/** Is set when the staged rows have been committed. */
+/** The setting that shows that the commit trigger has already run, as after SET CONSTRAINTS. No call may follow. */
 export const finalizedSetting = (s: string): string => storeSetting(s, "finalized")
 
 const settingOrNull = (name: string): string => `NULLIF(current_setting(${name}, true), '')`
@@ -56,7 +66,19 @@ export const stagedRowIds = (s: string): string => `${settingOrNull(storeSetting
 const CHECK_CALL = `IF ${settingOrNull(CALL_SETTING)} IS NULL THEN ${refuse("noTransaction")}; END IF;
   IF current_setting(${CALL_SETTING}) <> a_call THEN ${refuse("concurrent")}; END IF;`
 
-/** `user_versions` and `bytes` are the totals of the transaction so far. `keys` has the coarse ranges of the writes. */
+/**
+ * Defines `staged_writes`, with one row for each call. `s` is the quoted schema name.
+ *
+ * - `xact` is the SQL transaction, and `call` the row's number in it, from 0.
+ * - `lock_id` is the partition's commit lock.
+ * - `incarnation` identifies the period since the store's last restart, failover or restore. The COMMIT verifies it.
+ * - `user_versions` counts the sequence numbers that the transaction has used for keys that are ordered by commit
+ *   (versionstamps), and `bytes` is the size of its reads and writes. The next call continues from both totals.
+ * - `summary` tells the watchers of keys what was written.
+ * - `keys` has the _coarse ranges_ of the writes: their key ranges with the bounds truncated to a maximum length. They
+ *   serve as a quick filter, which can report a false overlap but never misses one.
+ * - `reads` has the digests, and `writes` the mutations.
+ */
 const tableStatement = (s: string): string =>
   `CREATE UNLOGGED TABLE ${s}.staged_writes (xact xid8, call int, partition bytea NOT NULL, lock_id bigint NOT NULL, ` +
   "incarnation uuid NOT NULL, user_versions int NOT NULL, bytes int NOT NULL, summary text NOT NULL, " +
@@ -71,8 +93,8 @@ export const pendingKeys = (s: string, partition: string): string =>
 
 /**
  * Defines `range_digest`, a hash of the rows in a range and of the ids of the pending commits that write to it. It is
- * empty if there are none of either. `a_pending` is the result of `pendingKeys`, which spares most ranges a look at
- * those commits, however large they are.
+ * empty if there are none of either. `a_pending` is the result of `pendingKeys`, and `pending_commits` is read only if
+ * the range overlaps it.
  */
 const rangeDigestFunction = (s: string): string => `
 CREATE FUNCTION ${s}.range_digest(a_partition bytea, a_begin bytea, a_end bytea, a_pending ${s}.key_multirange)
@@ -116,10 +138,17 @@ const readsOf = (request: string): string =>
     FROM json_array_elements(${request}) q (j), decode(j->>0, 'hex') b, decode(j->>1, 'hex') e)`
 
 /**
- * Defines `read_in_snapshot`, which the cursor calls so that it sees the cursor's snapshot. Its arguments are in a
- * setting. It returns the stored rows with the numbers of their reads, the digest of each point read and of each read with
- * limit 0, and the merged pending and staged writes that overlap any read. Each statement serves all reads, because one per
- * read would pass over the request or the writes each time.
+ * Defines `read_in_snapshot`, which the cursor calls so that it sees the cursor's snapshot. A FETCH cannot pass
+ * arguments, so they are in `READS_SETTING`. `isUnwritten` there means that all keys are already known to be absent.
+ * The result has:
+ *
+ * - `rows`: the stored rows, as `[number of the read, key, value]`.
+ * - `digests`: the digest of each read of a single key, and of each read with limit 0, which asks only for that.
+ * - `pending` and `staged`: the writes of pending commits and of earlier calls that overlap any read.
+ * - `isUnconfirmed`: whether a result may come from a commit that is visible but not yet durable. If so, a call that
+ *   writes nothing waits until it is durable. `conflict_log` has the tenant's recent commits.
+ *
+ * Each statement serves all reads, because one per read would pass over the request or the writes each time.
  */
 const readInSnapshotFunction = (s: string): string => {
   const isPending = isPendingIn(s, "a_partition")
@@ -177,7 +206,8 @@ END $$`
 
 /**
  * Defines `read_for_call`, which fetches one row from the cursor. At SERIALIZABLE, reading an absent key would lock an
- * index page, and concurrent transactions that add different jobs would abort each other. `is_unwritten` avoids that.
+ * index page, and concurrent transactions that add different jobs would abort each other. `is_unwritten` avoids that
+ * read: it proves that the keys are absent by inserting them and rolling back.
  */
 const readForCallFunction = (s: string): string => `
 CREATE FUNCTION ${s}.read_for_call(a_call text, a_lock bigint, a_partition text, a_reads json)
@@ -200,9 +230,10 @@ BEGIN
 END $$`
 
 /**
- * Defines `stage_call`, which appends the call's row. `a_reads` is a JSON array of `[begin, end, digest, is_existence]`, and
- * `a_writes` one of `[op, key, value, stamp]`. The trigger is deferred even if the application has made constraints
- * immediate.
+ * Defines `stage_call`, which appends the call's row. `a_reads` is a JSON array of
+ * `[begin, end, digest, is_existence]`, and `a_writes` one of `[op, key, value, stamp]`. `is_existence` means that the
+ * call depends only on whether the key exists. `stamp` is the offset at which the commit fills in its versionstamp. The
+ * trigger is deferred even if the application has made constraints immediate.
  */
 const stageCallFunction = (s: string): string => `
 CREATE FUNCTION ${s}.stage_call(a_call text, a_lock bigint, a_partition text, a_incarnation uuid, a_user_versions int,

@@ -102,7 +102,10 @@ export const packTuple = (tuple: unknown, prefix: Uint8Array | undefined, copy?:
   return finish(writer, copy)
 }
 
-/** Packs a tuple, which must contain exactly one incomplete versionstamp. */
+/**
+ * Packs a tuple, which must contain exactly one incomplete versionstamp: a placeholder that the store fills in at the
+ * commit. `position` is its offset.
+ */
 export const packStampedTuple = (
   tuple: unknown,
   prefix?: Uint8Array

@@ -10,7 +10,8 @@
  * 1. A transaction takes a permit before it commits a lock, because many transactions run concurrently. The permit is
  *    released if the message did not lock, or when its lock ends.
  * 2. An action never waits for the limit, because its message is already committed. At `maxActions` the host starts no
- *    turns, and a direct message holds a permit from its handler until its actions have started.
+ *    turns (batches of queued messages), and a direct message holds a permit from its handler until its actions have
+ *    started.
  * 3. An action does not count while it waits for another message. That message may need a turn or a permit, so actions
  *    that reached the limit would otherwise wait for each other.
  * 4. Every `release` wakes the next waiter if a permit is free, even if it held no permit itself. A woken server does

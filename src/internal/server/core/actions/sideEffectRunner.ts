@@ -9,8 +9,8 @@
  * 2. A side effect that has not completed by then is interrupted. The caller waits up to `INTERRUPT_TIMEOUT_MILLIS` for
  *    its finalizers, or not at all if `abandonWhen` caused the interruption. A fiber that is still running after that
  *    is abandoned, and its result is ignored.
- * 3. On a host, a side effect that waits frees the slot of its turn. It counts against `maxLocked` if it is a locked
- *    handler, and otherwise against `maxActions`.
+ * 3. On a host, a side effect that waits frees its server's slot of `concurrency`, so another server can run. It counts
+ *    against `maxLocked` if it is a locked handler, and otherwise against `maxActions`.
  */
 import * as Context from "effect/Context"
 import * as Deferred from "effect/Deferred"

@@ -103,7 +103,10 @@ export const checkMessage = (
     : Result.succeed({ message, data: encoded.success, key, expiresMillis })
 }
 
-/** Returns the identity of a message that a transaction sends. A timer's due time is not part of it. */
+/**
+ * Returns the id of a message that a transaction sends. It is derived from the sender and the message, but not from a
+ * timer's due time.
+ */
 export const identifyMessage = (
   tx: Attempt,
   { definition, keys }: Recipient,
@@ -115,7 +118,7 @@ export const identifyMessage = (
     payload: () => canonicalPayload(message.payload, data)
   })
 
-/** Encodes a validated message as an envelope and checks its size. */
+/** Encodes a validated message as an envelope, the form in which it is stored, and checks its size. */
 export const encodeMessage = (
   server: Recipient,
   id: string,
@@ -140,7 +143,7 @@ export const encodeMessage = (
     : checkPayloadSize(server, tag, packed.success, MAX_MESSAGE_BYTES)
 }
 
-/** Stands for an identity where only the size of a message matters. */
+/** A placeholder for the id, where only the size of a message matters. */
 const ANY_ID = "0".repeat(IDENTITY_LENGTH)
 
 /**
@@ -181,9 +184,11 @@ const checkCapacity = (tx: Attempt, server: Recipient, count: number): Effect.Ef
   const limit = server.definition.maxQueueLength
   if (limit === Infinity || count === 0 || isCurrentServer(tx, server)) return Effect.void
   return Effect.flatMap(Queue.length(tx, server.keys), (stored) => {
+    // The occupancy counts the messages that bypass the queue and wait in this process's memory.
     const occupancy = Occupancy.find(tx.keyspace, server)
     const length = stored + (occupancy?.waiting ?? 0)
     const fits = length + count <= limit
+    // A look-ahead is a trial run that guesses unread values, so its length must not be remembered.
     if (!tx.isLookAhead) occupancy?.recordStored(fits ? stored + count : stored)
     return fits ? Effect.void : Effect.fail(new QueueFull({ ...serverIdentity(server), length, limit }))
   })
@@ -212,7 +217,10 @@ const admitCasts = Effect.fnUntracedEager(function*(tx: Attempt, server: Recipie
 const needsPrecheck = ({ definition }: Recipient): boolean =>
   definition.maxQueueLength < Infinity || hasSecretPayloads(definition)
 
-/** Returns the keys that a sender reads if the queue has a limit. */
+/**
+ * Returns the store keys that a sender reads if the queue has a limit. The length comes from the header and the
+ * counters of enqueued (`push`) and dequeued (`pop`) messages. The rest look up the idempotency keys.
+ */
 const precheckKeys = (server: Recipient, messages: ReadonlyArray<Outgoing>): Array<Uint8Array> =>
   server.definition.maxQueueLength === Infinity
     ? []
@@ -237,8 +245,9 @@ export const enqueueCasts = (
 }
 
 /**
- * Returns the checks that precede the enqueue of a call, or `undefined` if the enqueue needs no reads. A call that
- * `wasAttempted` inline is exempt from `maxQueueLength`.
+ * Returns the checks that precede the enqueue of a call, or `undefined` if the enqueue needs no reads. `wasAttempted`
+ * means that this process has already accepted the call and tried to handle it without the queue, so it is exempt from
+ * `maxQueueLength`.
  */
 export const makeCallPrecheck = (
   server: Recipient,
@@ -253,7 +262,8 @@ export const makeCallPrecheck = (
     if (hasLimit) {
       yield* tx.prefetch(() => keys)
     } else {
-      // Most keys are new. The commit validates that assumption, so the first call with a key needs no extra round trip.
+      // Most idempotency keys are new, so assume that no record exists. The commit validates that assumption, which
+      // saves a round trip.
       for (const storeKey of keys) speculate(tx, Bytes.singleKeyRange(storeKey), undefined)
     }
     const original = yield* findOriginal(tx, server, call)

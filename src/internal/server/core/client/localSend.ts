@@ -1,6 +1,8 @@
 /**
  * Sends messages to a server that has an instance in this process, for a handle, a host or a guest. A direct message is
- * one that bypasses the queue: it goes to a batcher (`core/inline/directBatch.ts`), which runs its handler here.
+ * one that bypasses the queue: it goes to a batcher (`core/inline/directBatch.ts`), which runs its handler here. It is
+ * an inline call, which runs only if the queue is empty, or an out-of-band message (priority or info), which overtakes
+ * the queue.
  *
  * 1. Inline calls and out-of-band messages run in fibers that the server's scope waits for. The caller only awaits the
  *    result, which is reported once per message.
@@ -66,6 +68,7 @@ type EncodedReply = Effect.Effect<Uint8Array, unknown>
 /** Passes a call to a batcher, and waits for its reply wherever that comes from. */
 const deliverDirect = (batcher: DirectBatcher, call: PendingCall): EncodedReply => {
   const { server } = batcher
+  // `ticket` is the call's place under the limits on calls in progress, and `checked.key` its idempotency key.
   const { caller, checked, id, ticket } = call
   if (batcher.skipsAttempt(checked.key)) return batcher.awaitQueued(deliverQueued(server, call))
 
@@ -73,6 +76,7 @@ const deliverDirect = (batcher: DirectBatcher, call: PendingCall): EncodedReply 
   if (Result.isFailure(message)) return Effect.fail(message.failure)
   let reply = Effect.flatMap(batcher.send(message.success, ticket), (progress) => replyAfter(batcher, call, progress))
   if (checked.message.locks) reply = Effect.raceFirst(awaitEarlyReply(server, call), reply)
+  // `occupancy` enforces `maxQueueLength`. It must know the key, so that a resent call waits and is not rejected.
   if (server.occupancy !== undefined) reply = server.occupancy.whileInProgress(checked.key, reply)
   return reply
 }
@@ -86,6 +90,7 @@ const replyAfter = (batcher: DirectBatcher, call: PendingCall, progress: Message
     case "ReplyPending":
       return batcher.awaitReply(awaitReply(server, call))
     case "Handled": {
+      // "In progress" means that an earlier call with this idempotency key, the original, has no reply yet.
       const { key } = call.checked
       if (key === undefined || !Replies.isInProgress(progress.reply!)) return Effect.succeed(progress.reply!)
       return batcher.awaitReply(awaitOriginalReply(server, key))

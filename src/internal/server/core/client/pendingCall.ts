@@ -1,7 +1,7 @@
 /**
- * The lifetime of a call, whether it is queued or handled inline: registering it for its reply, timing it out, and
- * cleaning up. The cleanup deletes its waiting marker, the stored key that tells the server that the caller still
- * waits.
+ * The lifetime of a call, whether it is queued or handled inline by the caller's process (its route): registering it
+ * for its reply, timing it out, and cleaning up. The cleanup deletes its waiting marker, the stored key that tells the
+ * server that the caller still waits.
  *
  * Owner: the caller's fiber.
  *
@@ -37,8 +37,9 @@ import { CurrentExecution } from "./reentrancy.ts"
 import * as Replies from "./replyCodec.ts"
 
 /**
- * A call's place under the limits on calls in progress. Admission issues it (`extensions/admission/ticket.ts`), and the
- * call's route reports its progress, so that admission knows when the next call may start.
+ * A call's place under the limits on calls in progress. Admission, which makes new calls wait in an overload, issues it
+ * (`extensions/admission/ticket.ts`). The code that delivers the call reports its progress, so that admission knows
+ * when the next call may start.
  */
 export interface Ticket {
   /** Whether the call is tried inline by a process that is not the server's host. */
@@ -141,6 +142,8 @@ const whileRegistered = (target: ClientTarget, { checked, remainingMillis, ticke
 const enterNestedCall = (fiber: Fiber.Fiber<unknown, unknown>, target: ClientTarget, tag: string, millis: number) => {
   const execution = fiber.getRef(CurrentExecution)
   if (execution === undefined) return undefined
+  // The origin names the calling server, if this call blocks its queue. It is stored in the waiting marker, where the
+  // search for a cycle finds it (`callCycles.ts`).
   const origin = encodeOrigin(execution, target, tag)
   const fork = Effect.runForkWith(fiber.context)
   const monitor = origin === undefined ? undefined : fork(monitorCall(execution.server, millis))

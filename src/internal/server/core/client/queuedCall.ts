@@ -31,7 +31,10 @@ type Reply = Effect.Effect<
 
 /** What happened to a call before it came to the queue. */
 export interface InlineHistory {
-  /** Whether the call's handler may have run inline. Such a call was accepted, and is exempt from `maxQueueLength`. */
+  /**
+   * Whether the call's handler may have run inline, in this process and without the queue. Such a call was accepted,
+   * and is exempt from `maxQueueLength`.
+   */
   readonly wasAttempted: boolean
   /** Describes the crash of the inline attempt. */
   readonly header?: ItemHeader
@@ -42,10 +45,12 @@ export const deliverQueued = (target: ClientTarget, call: PendingCall): Reply =>
   const send = enqueueAndAwaitReply(target, call, { wasAttempted: false })
   const { key } = call.checked
   if (key === undefined) return send
-  // A resent call must not be rejected. The store cannot recognize it while its original is a direct call in progress.
+  // A resent call must not be rejected. The store cannot recognize it while its original is being handled inline, but
+  // `Occupancy`, this process's count of the server's messages, knows the idempotency keys of such calls.
   const awaitOriginal = Occupancy.find(target.tenant, target)?.awaitOriginal(key)
   if (awaitOriginal === undefined) return send
   return Effect.catchTag(send, "QueueFull", () => {
+    // The ticket is the call's place under the limits on calls in progress. It needs none to wait for its original.
     call.ticket?.release()
     return Effect.andThen(awaitOriginal, send)
   })
@@ -88,6 +93,7 @@ const enqueue = (target: ClientTarget, call: PendingCall, { header, wasAttempted
         if (hasEnded) tenant.cleanupQueue.add(keys.waitingKey(caller.millis, caller.instance, caller.id))
       })
     }
+    // The waiting marker also stores the origin: the calling server, if this call blocks its queue.
     const bytes = item.success.length + (caller.origin?.length ?? 0)
     const precheck = makeCallPrecheck(target, checked, wasAttempted)
     return Effect.map(tenant.enqueueBatcher.enqueue(bytes, write, precheck), () => expiringId)

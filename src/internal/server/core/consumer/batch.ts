@@ -3,8 +3,8 @@
  *
  * 1. A batch takes messages in order from the head of the queue. The new state, the replies and the removal of the
  *    messages commit together.
- * 2. No message is taken while the server is locked. An expired lock is broken, and its message is requeued in the same
- *    commit.
+ * 2. No message is taken while the server is locked, that is, while an earlier message's locked handler runs outside a
+ *    transaction. An expired lock is broken, and its message is requeued in the same commit.
  * 3. A message with a failed delivery attempt runs in its own batch. The messages ahead of it commit first, so another
  *    crash of that message cannot delay them.
  * 4. The pipeline can end a batch early (`core/pipeline/apply.ts`). The remaining messages stay in the queue.
@@ -68,6 +68,7 @@ const runBatch = Effect.fnUntracedEager(function*(
   const [headerBytes, head, length] = yield* readHeaderAndQueue(server, tx, consumer, isTimerCheckDue)
   if (headerBytes === undefined && !server.runsOnHostOrGuest) return { _tag: "Killed" }
   if (isEnded(server) || !server.tenant.gate.isOpen) return leaveToNextConsumer(tx)
+  // `occupancy` is this process's count of the server's messages, for `maxQueueLength`.
   server.occupancy?.recordStored(length)
   const header = headerBytes && (yield* decodeHeaderOrUnreadable(headerBytes))
   const isEmpty = head.items.length === 0
@@ -113,8 +114,9 @@ const processItems = Effect.fnUntracedEager(function*(
   const first = decodeItem(server, items[0]!, envelopeAt(0))
   if (Result.isFailure(first)) return yield* handleUndecodable(server, tx, consumer, envelopeAt(0), first.failure)
   const clock = Context.get(context, Clock.Clock)
-  // A timer can fire after this batch has taken its time. Its handler must not see a time before the due time.
+  // A timer can fire after `tx.timeMillis` was fixed. Its handler must not see a time before the due time.
   if (isTimerForNextBatch(tx, clock, envelopeAt(0))) return CONTINUE
+  // A message that may lock needs one of its host's `maxLocked` permits.
   if (!tryAcquireLockPermit(tx, consumer, first.success)) return { _tag: "NoLockPermit" }
   recordQueueWait(server, tx, Result.getOrThrow(envelopeAt(0)))
 
@@ -136,6 +138,7 @@ const processItems = Effect.fnUntracedEager(function*(
   dequeue(server, tx, items.slice(0, count), envelopeAt)
   const { acquired, applied } = yield* finishTransaction(batch)
 
+  // `tooManyKeys` is a cast that would exceed `maxIdempotencyKeys`.
   const deadLetter = applied.at(-1)!.outcome === "tooManyKeys"
     ? yield* deadLetterItem(server, tx, lastItem, formatTooManyKeys(server))
     : undefined

@@ -77,6 +77,7 @@ const consumerLoop = Effect.fnUntraced(function*(server: ServerInstance, loop: W
   )
   while (!isEnded(server)) {
     sampler.add(server)
+    // The gate is closed while the tenant is paused or this process's clock is wrong.
     if (!server.tenant.gate.isOpen) {
       yield* Effect.raceFirst(server.tenant.gate.whenOpen(Effect.void), Deferred.await(server.ended))
       continue
@@ -99,8 +100,8 @@ const consumerLoop = Effect.fnUntraced(function*(server: ServerInstance, loop: W
 })
 
 /**
- * Returns the scheduling class of the next batch. A watch does not say what was enqueued, so a started server expects a
- * call if its latest messages included one.
+ * Returns the scheduling class of the next batch, which decides its share of the CPU and the store. A watch does not
+ * say what was enqueued, so a started server expects a call if its latest messages included one.
  */
 const nextClass = ({ workClass }: ConsumerState, batch: BatchResult): SharedClass => {
   if (batch._tag !== "Processed") return workClass === "retry" ? "background" : workClass

@@ -27,7 +27,7 @@ export type BatchResult =
   }
   /** The queue of a hosted server is empty. `isMarkerCleared` is true if the server no longer has a ready marker. */
   | { readonly _tag: "Empty"; readonly isMarkerCleared: boolean }
-  /** The message at the head of the queue may acquire the lock, and the host has no free lock permit. */
+  /** The message at the head of the queue may acquire the lock, and the host is at `maxLocked`. */
   | { readonly _tag: "NoLockPermit" }
   /**
    * No handler ran, for example because the transaction fired timers or broke a lock. The next batch can start
@@ -90,9 +90,9 @@ export class ConsumerState extends BatchProgress {
   readonly watchLoop: WatchLoop | undefined
 
   /**
-   * For a hosted server, the first timer check and the first queue length measurement are postponed: alarms report its
-   * due timers, and only queues that stay busy are measured. A server that is activated for one message therefore skips
-   * those reads.
+   * For a hosted server, the first timer check and the first queue length measurement are postponed: its host wakes it
+   * for due timers, and only queues that stay busy are measured. A server that is activated for one message therefore
+   * skips those reads.
    */
   constructor(server: ServerInstance, nowMillis: number, watchLoop?: WatchLoop) {
     super()

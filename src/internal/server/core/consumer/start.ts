@@ -51,6 +51,7 @@ const initialise = Effect.fnUntraced(function*(
 ) {
   const { definition } = behaviour
   const tx = yield* CurrentAttempt
+  // The manifest is the stored description of the definition, for tools that do not have its code.
   yield* writeManifest(tx, definition)
   const runner = new PureRunner({ definition, keys: defaultKeys }, tx, yield* Effect.context<never>())
   const { logs } = runner
@@ -145,7 +146,10 @@ export const runConsumer = (server: ServerInstance, sampler: QueueSampler): Effe
     )
   })
 
-/** Commits `initialise` and this process's role, and returns the server's keys. Records a state that cannot be loaded. */
+/**
+ * Commits `initialise`, and returns the server's keys. The commit also stores a role: an entry in the process registry
+ * which says that this process has started a server of the definition. Records a state that cannot be loaded.
+ */
 export const commitStart = (behaviour: Behaviour, options: Options, tenant: TenantRuntime, defaultKeys: ServerKeys) => {
   const { definition } = behaviour
   let loadFailure: { readonly error: Error; readonly record: Effect.Effect<void> } | undefined

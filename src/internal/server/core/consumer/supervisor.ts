@@ -7,8 +7,8 @@
  *
  * Owner: the server's consumer, or its activation on a host. The owner runs one turn or recovery at a time.
  *
- * 1. Each failed turn advances the restart schedule. A turn also fails if its locked handler crashed and the message
- *    was requeued.
+ * 1. Each failed turn advances the restart schedule. A turn also fails if its locked handler (which runs outside a
+ *    transaction while the queue is blocked) crashed and the message was requeued.
  * 2. A successful turn resets the schedule.
  * 3. When the message that failed leaves the queue, the schedule is reset and the delay ends. This covers a message
  *    that any consumer dead-letters or handles, and one that an operator removes. New messages do not end the delay.
@@ -21,7 +21,8 @@
  * 8. The delay ends when the message that failed expires, so that the next turn drops it.
  * 9. The delay ends when the store's epoch changes. The store may have lost the record of the failure, without which no
  *    operator would see why the server waits.
- * 10. After an impure handler, the delay has no end of its own, and the schedule does not advance.
+ * 10. An impure handler, one that tried a side effect, must not run again by itself. Its delay is infinite unless a
+ *     rule above ends it, and the schedule does not advance.
  */
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
@@ -56,7 +57,10 @@ import { type DelayEnd, endOfItemDelay, endOfRequeuedDelay } from "./delayEnd.ts
 import { recordRetryTime, retryTimes } from "./pendingWork.ts"
 import { failedItem, handleTurnFailure, runTurn } from "./turn.ts"
 
-/** Maximum delay after a failure of the store. It may concern no message, and then no operator could end a longer one. */
+/**
+ * Maximum delay after a failure of the store. An operator ends a delay by retrying the failed message, but such a
+ * failure may have none.
+ */
 const MAX_STORE_FAILURE_DELAY_MILLIS = 60_000
 
 /** Delay before the crash of an impure handler is recorded again, if the store has failed to record it. */
@@ -196,6 +200,7 @@ export class Supervisor {
   #recoverLocked(crash: LockedHandlerCrash, exhaustion: Exhaustion): Effect.Effect<void> {
     const { cause, input } = crash
     return Effect.gen({ self: this }, function*() {
+      // A message is paused if the cause lies elsewhere, as with a full queue. That counts as no delivery attempt.
       const pause = findPause(cause)
       // Several requeued messages fail one after another, so only the first failure of each delivery attempt advances the schedule.
       const isRepeated = pause === undefined && input.attempt <= this.#lockedAttempt
@@ -230,7 +235,7 @@ export class Supervisor {
     return Effect.raceFirst(Effect.as(Deferred.await(this.#server.ended), fallback), wait)
   }
 
-  /** Advances the schedule. Its exhaustion takes effect only if the delay is run. */
+  /** Advances the schedule. If it is exhausted, the report and the reset happen only when the returned delay is run. */
   #nextDelay(error: unknown, { delayMillis, report }: Exhaustion): Effect.Effect<Delay> {
     const next = Effect.flatMap(
       Effect.zip(this.prepareSchedule, Clock.currentTimeMillis),

@@ -3,9 +3,12 @@
  * message has acquired the lock. If the batch fails, this module finds the message that is at fault, so that the others
  * are not blamed. `core/deadLetters/attempts.ts` states the policy for dead letters.
  *
+ * Actions are side effects that handlers request. A locked handler runs outside any transaction while the queue is
+ * blocked. `consumeK` is a fixed batch size. Without it, a host adapts the size (`isAdaptive`).
+ *
  * 1. A batch that crashes writes nothing. The failed delivery attempt is recorded before the next batch reads the
- *    message (`core/deadLetters/attempts.ts`, `batch.ts`). A message that is paused fails the batch too, but no
- *    failed delivery attempt is recorded.
+ *    message (`core/deadLetters/attempts.ts`, `batch.ts`). A paused message, one held up by an outside condition such
+ *    as a full queue, fails the batch too, but no failed delivery attempt is recorded.
  * 2. A batch that exceeds a limit runs again with fewer messages, and only a message that fails as the first of its
  *    batch gets a failed delivery attempt. A host without `consumeK` treats every crash in that way. A batch that
  *    repeatedly conflicts is halved, because shorter batches conflict less. If its transaction gives up, the next turn
@@ -137,7 +140,10 @@ const afterCommit = <E>(
   }
 }
 
-/** Makes a violation of strict mode a crash, so that shorter batches find the message that is at fault. */
+/**
+ * Strict mode runs a batch twice and compares the writes. This makes a difference a crash, so that shorter batches find
+ * the message that is at fault.
+ */
 const crashIfImpure = <A, E>(consumer: ConsumerState, attempt: Effect.Effect<A, E>) =>
   Effect.catchDefect(attempt, (defect) =>
     isInstanceOf(defect, ImpureTransaction)
@@ -165,9 +171,10 @@ const nextBatchLimit = ({ options }: ServerInstance, { batchLimit, items }: Cons
   options.isAdaptive ? nextBatchSize(batchLimit, items.length, count) : Math.min(options.consumeK, 2 * batchLimit)
 
 /**
- * Returns whether a crash in the middle of a batch is recorded at once, as an explicit `consumeK` demands. Otherwise
- * the earlier messages first commit in a shorter batch. They also do so after a timeout or a rejection, which they may
- * have caused, and before a paused or impure message, which must not delay them.
+ * Returns whether a crash in the middle of a batch is recorded at once, as it is with a fixed batch size. Otherwise the
+ * earlier messages first commit in a shorter batch. They also do so after a timeout or a rejection (a limit or an index
+ * refused the data), which they may have caused. And they do so before a message that is paused or impure (its handler
+ * tried a side effect), whose wait must not delay them.
  */
 const isRecordedMidBatch = (
   server: ServerInstance,

@@ -8,12 +8,14 @@
  *   it, such as another server's full queue, do not count (`findFault` in `core/consumer/turn.ts`).
  * - It is dead-lettered at `deadLetterThreshold` attempts (`thresholdFor`).
  * - It is dead-lettered at once if a limit or an index rejects its data, because it would fail again.
- * - If its handler is impure, it is dead-lettered at once. Without a threshold it waits in the queue for a fix.
+ * - If its handler is impure (tries a side effect), it is dead-lettered at once. Without a threshold it waits in the
+ *   queue for a fix.
  * - A crash of its locked handler and a broken lock count too, in the commit that ends the lock (`endLock` in
- *   `core/locks/lockedMessage.ts`). Without a threshold the first such crash dead-letters it, because endless retries
- *   would repeat side effects (`crashThreshold` in `core/locks/lockRelease.ts`).
- * - The crash of an inline call is its first attempt. An out-of-band message is never retried or dead-lettered, and its
- *   sender gets the error (`core/inline/directResult.ts`).
+ *   `core/locks/lockedMessage.ts`). Without a threshold a broken lock requeues the message without limit. But the first
+ *   crash of a locked handler then dead-letters it, because endless retries would repeat side effects (`crashThreshold`
+ *   in `core/locks/lockRelease.ts`).
+ * - The crash of an inline call, which was tried without the queue, is its first attempt. A priority or info message is
+ *   never retried or dead-lettered, and its sender gets the error (`core/inline/directResult.ts`).
  *
  * Invariants:
  *

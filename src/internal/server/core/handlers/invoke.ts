@@ -1,13 +1,15 @@
 /**
- * Invokes one message handler inside a transaction.
+ * Invokes one message handler inside a transaction, and validates its outcome: the value with which it returns the new
+ * state and asks to reply, stop or lock. Actions are side effects that it requests. To lock is to block the queue while
+ * a second, locked handler runs outside any transaction.
  *
  * 1. If a call's handler fails with its declared error, that error is the reply. The state is unchanged, and everything
  *    that the handler wrote or sent is rolled back.
  * 2. A defect, an undeclared failure, or a message that cannot be run at all is a crash of that message. The
  *    transaction then writes nothing.
  * 3. Replies are sent and actions are run only after the commit.
- * 4. Some uncaught errors, such as `QueueFull`, pause the message (`backpressure.ts`). This is a crash, but it does not
- *    count as a failed delivery attempt.
+ * 4. Some uncaught errors, such as `QueueFull`, pause the message (`backpressure.ts`): it is retried after a delay.
+ *    This is a crash, but it does not count as a failed delivery attempt, so it cannot make the message a dead letter.
  */
 import * as Cause from "effect/Cause"
 import * as DateTime from "effect/DateTime"
@@ -90,10 +92,12 @@ export interface IncomingMessage {
   readonly message: Message
   readonly payload: unknown
   readonly caller: Caller | undefined
+  /** The number of this delivery attempt, from 1. */
   readonly attempt: number
   readonly id: string
   readonly trace: TraceContext | undefined
   readonly timer: { readonly id: string; readonly due: number } | undefined
+  /** The idempotency key. */
   readonly key: string | undefined
   /** The store key of the idempotency record, once it has been packed (`core/steps/deduplicate.ts`). */
   recordKey?: Uint8Array | undefined
@@ -103,7 +107,7 @@ export interface IncomingMessage {
 /** The placeholder caller for a call whose envelope names no caller. */
 const NO_CALLER: Caller = { instance: new Uint8Array(INSTANCE_ID_BYTES), id: 0, millis: 0 }
 
-/** Builds the `from` that the handler of a call receives. */
+/** Builds the `from` that the handler of a call receives: the address to which a deferred reply can be sent. */
 const makeFrom = (
   { definition, keys }: ServerInstance,
   { caller, id: messageId, key, message }: IncomingMessage
@@ -140,7 +144,7 @@ export interface DecodeFailure {
   readonly isInvalid?: boolean
 }
 
-/** Finds the message of an envelope in the definition and decodes its payload. */
+/** Looks up the tag of an envelope (a message in its stored form) in the definition, and decodes its payload. */
 export const decodeIncoming = (
   server: Pick<ServerInstance, "definition" | "behaviour">,
   envelope: Envelope,

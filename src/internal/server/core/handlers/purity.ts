@@ -20,7 +20,8 @@
  *    is never resumed after that. If the handler has mostly waited for slow reads, the store is at fault, and the
  *    attempt fails with `TransactionTooOld` instead.
  * 5. In a look-ahead, a guess can make a handler loop. After `MAX_LOOK_AHEAD_TASKS` tasks the handler is interrupted in
- *    the same way, and the look-ahead is aborted. The handler's own metrics go to the look-ahead's registry.
+ *    the same way, and the look-ahead is aborted. The handler's own metrics go to a separate metric registry, so the
+ *    trial does not count twice.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
@@ -120,10 +121,14 @@ class FrozenClock implements Clock.Clock {
   }
 }
 
-/** One run of a handler. Its fibers refer to it, so one that is left behind cannot fail a later message. */
+/**
+ * One run of a handler. Each fiber reports to the run that started it, so a fiber that outlives its handler cannot fail
+ * a later message.
+ */
 class HandlerRun implements Supervisor.Supervisor {
   /** Number of the handler's fibers that have not ended. */
   liveFibers = 0
+  /** The error for the first forbidden operation that the handler tried. It replaces the handler's result. */
   refusal: ImpureHandler | undefined = undefined
 
   onStart(): void {
@@ -154,7 +159,7 @@ const HANDLER_TIMEOUT_MILLIS = TRANSACTION_LIMIT_MILLIS - 500
 /** Maximum number of scheduler tasks that an interrupted handler may run for its finalizers. Further tasks are dropped. */
 const MAX_FINALIZER_TASKS = 1_000
 
-/** A fiber that never waits needs one task for about 2,000 operations. */
+/** Maximum number of scheduler tasks of a handler in a look-ahead. A task runs up to about 2,000 operations. */
 const MAX_LOOK_AHEAD_TASKS = 100
 
 /** The mean duration of a handler's waits for reads from which the store is considered slow. */
@@ -203,7 +208,9 @@ export class PureRunner {
     return this.#outer
   }
 
-  /** Whether a handler can have failed through no fault of its own: on a look-ahead's guess, or with its attempt. */
+  /**
+   * Whether a handler's failure proves nothing, because it ran on a look-ahead's guesses or its attempt was aborted.
+   */
   get isInconclusive(): boolean {
     return this.#tx.isLookAhead || this.#tx.isAborted()
   }
@@ -280,8 +287,8 @@ export class PureRunner {
   }
 
   /**
-   * Builds the handler's context from a single map. The messages of a turn cannot share one: each has the telemetry of its
-   * caller, and guards that refer to its own run.
+   * Builds the handler's context from a single map. The messages of a batch cannot share a context: each has the
+   * telemetry of its caller, and guards that refer to its own run.
    */
   #makeContext(run: HandlerRun, spanContext: Context.Context<never>): Context.Context<Transaction> {
     const outer = this.#outer

@@ -15,8 +15,8 @@
  * Owner: one fiber per batch, which shutdown waits for. A sender only awaits its result, so its timeout or interruption
  * cannot lose an action or leak a lock.
  *
- * 1. The senders of a batcher are in arrival order, and `core/client/occupancy.ts` bounds their number. A batcher has at most
- *    one batch that runs or waits for the server's permit.
+ * 1. The senders of a batcher are in arrival order, and `core/client/occupancy.ts` bounds their number. A batcher has
+ *    at most one batch that runs or waits for the server's permit, the mutex for its transactions in this process.
  * 2. A message stays in its batcher until it has a result or its sender stops waiting. After that no new transaction
  *    includes it, so it is handled at most once, and a call is never both replied to and enqueued.
  */
@@ -116,7 +116,7 @@ export abstract class DirectBatcher implements ReadPolicy {
   protected abstract findObstacle(tx: Attempt, status: ServerStatus): Effect.Effect<Blocked | undefined>
   /** Reacts to a commit, before the senders get their results. Blocked messages run again unless this settles them. */
   protected abstract onCommitted(result: FinishedBatch | Blocked): void
-  /** Reacts to a failure. Messages that are not settled run in the next batch. */
+  /** Reacts to a failure. Messages that get no result from `settle` run in the next batch. */
   protected abstract onFailed(batch: ReadonlyArray<Sender>, diagnosis: Diagnosis): void
 
   // --- Sending ---
@@ -136,11 +136,15 @@ export abstract class DirectBatcher implements ReadPolicy {
     })
   }
 
-  /** Sends a message, and returns its progress as soon as that is known. */
+  /**
+   * Sends a message, and returns its progress as soon as that is known. `ticket` is a call's place under this process's
+   * limits on calls in progress (admission).
+   */
   send({ data, input }: DirectMessage, ticket?: Ticket): Effect.Effect<MessageProgress, DirectFailure | QueueFull> {
     return withFinalizer((setFinalizer, { context }): Effect.Effect<MessageProgress, DirectFailure | QueueFull> => {
       const { keepsQueueOrder, server } = this
       const { definition: { maxQueueLength: limit }, occupancy } = server
+      // `occupancy` counts the server's direct messages that wait in this process.
       const length = (keepsQueueOrder ? occupancy?.waiting : occupancy?.outOfBand) ?? 0
       if (length >= limit) return Effect.fail(new QueueFull({ ...serverIdentity(server), length, limit }))
       const sender: Sender = {
@@ -182,6 +186,7 @@ export abstract class DirectBatcher implements ReadPolicy {
       this.#startBatch()
     })
     forkInServer(this.server, first, run)
+    // A batch of queued messages may hold the permit while it waits for the store. It gets the priority of a call.
     this.server.waitingTurn?.raise()
   }
 
@@ -228,6 +233,7 @@ export abstract class DirectBatcher implements ReadPolicy {
     )
   }
 
+  /** The tenant's gate blocks all messages while the tenant is paused or this process's clock is wrong. */
   #findGateOrObstacle(tx: Attempt, status: ServerStatus): Effect.Effect<Blocked | undefined> {
     return Effect.flatMapEager(
       this.server.tenant.gate.isOpenIn(tx),
@@ -310,7 +316,10 @@ const removeHolder = (sender: Sender): void => {
   sender.ticket?.leaveTransaction()
 }
 
-/** Takes a permit for a message, unless it has one. A new message does not overtake those that wait for a permit. */
+/**
+ * Takes a permit of the host's `maxLocked` or `maxActions` for a message, unless it has one. A new message does not
+ * overtake those that wait for a permit.
+ */
 const tryAcquire = (sender: Sender, limit: Limit): boolean => {
   if (sender.permit?.limit === limit) return true
   sender.permit?.release()

@@ -57,6 +57,7 @@ export const readServer = (
   if (maySpeculate) assumeUnchanged(server, tx)
   const rows = tx.prefetch(() => [
     keys.header,
+    // Set if a transaction that keeps conflicting has asked the server's other writers to wait.
     keys.backoff,
     ...keepsQueueOrder ? [{ begin, end, limit: 1, reverse: false }] : [],
     ...policy.stateReads(tx),

@@ -1,12 +1,13 @@
 /**
  * Reports the result of a direct message to its sender, and runs its actions or its locked handler. A direct message is
- * an inline call or an out-of-band message (priority or info). It has bypassed the queue, so no consumer does this work
- * for it.
+ * an inline call (one that the caller's process handles if the queue is empty) or an out-of-band message (priority or
+ * info, which overtakes the queue). It has bypassed the queue, so no consumer does this work for it.
  *
  * Owner: one fiber per message that has such work, which shutdown waits for.
  *
- * 1. A crash of an inline call counts as its first delivery attempt, unless it pauses the message. The call
- *    is then enqueued or dead-lettered. The crash of an impure handler counts when the call reaches the head of the queue.
+ * 1. A crash of an inline call counts as its first delivery attempt, unless it pauses the message: the cause lies
+ *    elsewhere, as with another server's full queue. The call is then enqueued or dead-lettered. The crash of an impure
+ *    handler, one that tried a side effect, counts only when the call reaches the head of the queue.
  * 2. An out-of-band message that crashes is lost, and its sender receives an error.
  * 3. A call whose handler defers its reply or acquires the lock waits like a queued call, and any process can reply to
  *    it.
@@ -78,14 +79,15 @@ export type DirectFailure =
 export interface Sender extends Delivery {
   readonly context: Context.Context<never>
   result: Deferred.Deferred<MessageProgress, DirectFailure>
-  /** The host's permit for the message's locked handler or actions. */
+  /** The unit of the host's `maxLocked` or `maxActions` that the message holds for its locked handler or actions. */
   permit: LimitPermit | undefined
-  /** The admission of an inline call. */
+  /** An inline call's place under this process's limits on calls in progress. */
   readonly ticket: Ticket | undefined
   /** Counts the waiting sender and a transaction that includes the message. The last to end releases `permit`. */
   holders: number
   /** Stops counting the message towards `maxQueueLength`. Further calls have no effect. */
   readonly leave: (() => void) | undefined
+  /** Whether the handler may have run. The call is then exempt from `maxQueueLength` if it is enqueued. */
   wasAttempted: boolean
 }
 
@@ -147,7 +149,8 @@ export const reportApplied = (
 ): void => {
   const { caller, id } = sender.input
   const isPending = caller !== undefined && reply === undefined
-  // The sender may have stopped waiting before its waiting marker was committed.
+  // The commit has stored a waiting marker, the key that says that the caller wants a reply. A sender that gave up
+  // before that commit could not clear it.
   if (isPending && !server.tenant.pendingReplies.has(caller.instance, caller.id)) {
     forkInServer(server, sender, clearWaitingMarker(server.tenant, server.keys, caller))
   }
@@ -188,6 +191,7 @@ const runLockedSection = Effect.fnUntraced(function*(
       if (result.reply === undefined && kind === "call") return report(sender, REPLY_PENDING)
       return report(sender, { _tag: "Handled", reply: result.reply })
     case "Fenced":
+      // The handler's outcome was discarded, for example because its lock was broken.
       if (result.requeued) return report(sender, REPLY_PENDING)
       return yield* new LockFenced({ ...fields, requeued: false })
     case "Crashed":

@@ -40,6 +40,7 @@ class InlineCalls extends DirectBatcher {
     if (hasBacklog && !this.#mayWaitForDrain()) return true
     // A host at `maxActions` starts no handler.
     if (hostServices?.actionLimit.isReached === true) return true
+    // `occupancy` counts messages towards `maxQueueLength`. If the server seems full, the enqueue checks the store.
     return occupancy?.needsStoreCheck(idempotencyKey) === true
   }
 
@@ -117,7 +118,7 @@ class InlineCalls extends DirectBatcher {
     this.server.wakeIdle?.()
   }
 
-  /** While the queue drains, the consumer must get the chance to ask for the permit first. */
+  /** While the queue drains, the consumer must get the chance to ask first for the permit, the server's mutex. */
   protected override withPermit(batch: Effect.Effect<void>): Effect.Effect<void> {
     const run = super.withPermit(batch)
     return this.#drain === undefined ? run : Effect.andThen(Effect.yieldNow, run)

@@ -1,9 +1,10 @@
 /**
  * The policy for priority and info messages, which run ahead of the queue, and also while the server is locked.
+ * `DirectBatcher`, the batcher, collects their senders and runs the transactions.
  *
  * 1. The messages are retried until they commit or the retry loop gives up.
- * 2. A message whose locked handler or actions would exceed a limit of its host writes nothing. It waits for a permit
- *    outside the batcher, so that it delays no other message.
+ * 2. A message whose locked handler or actions would exceed its host's `maxLocked` or `maxActions` writes nothing. It
+ *    waits for a permit of that limit outside the batcher, so that it delays no other message.
  * 3. Only a closed work gate blocks the messages: the tenant is paused, or this process's clock is wrong. Their senders
  *    then wait outside the batcher too.
  */

@@ -1,10 +1,14 @@
 /**
  * A server instance: the in-memory state of one server that runs in this process.
  *
+ * An inline call is handled in its caller's process if the queue is empty. An out-of-band message (priority or info)
+ * overtakes the queue. Both are direct messages. A guest makes inline calls to servers that another process hosts.
+ *
  * Owner: `api/start.ts` or a host creates the instance, and it stops when their scope closes. The consumer fiber,
  * inline calls and out-of-band messages share it.
  *
- * 1. `cache` holds the server's record as the latest commit left it. Only `record.ts` decides whether it is current.
+ * 1. `cache` holds the server's record (its header row and its state) as the latest commit left it. Only `record.ts`
+ *    decides whether it is current.
  * 2. Transactions that run handlers hold `permit`, so they run one at a time in this process (`permit.ts`).
  * 3. `ended` completes once. After that, no message is dequeued and no call of this handle keeps waiting.
  *    `graceExpired` completes when the shutdown grace period is over, and application code that is still running is
@@ -54,13 +58,13 @@ export interface ServerInstance extends ClientTarget, ShutdownSignal {
   readonly inFlight: WaitGroup
   readonly permit: Permit
   /**
-   * The request for the store with which the consumer's batch waits while it holds `permit`. A caller who is stuck
-   * behind that batch raises the request to the scheduling class of calls.
+   * Set while the consumer's batch holds `permit` but waits for capacity on the store. A caller who is stuck behind
+   * that batch uses this to give it the priority of a call.
    */
   waitingTurn: StoreSlot | undefined
   /** True if the queue had messages or the server was locked when this process last looked. Calls are then enqueued. */
   hasBacklog: boolean
-  /** `undefined` without a `maxQueueLength`. */
+  /** Counts the direct messages that wait in this process towards `maxQueueLength`. `undefined` without that limit. */
   readonly occupancy: Occupancy | undefined
   /** The context in which the server was started, used for metrics. */
   readonly context: Context.Context<never>
@@ -79,7 +83,10 @@ export interface ServerInstance extends ClientTarget, ShutdownSignal {
   readonly cache: StateEntry
   /** How many inline batches in a row found the cache current and the server idle (`core/inline/directReads.ts`). */
   hitStreak: number
-  /** False once a load has looked for the server's recorded load failure. Only the servers of a host do that. */
+  /**
+   * Whether the store may have a load failure: a row that says that the state could not be read. On a host, a
+   * successful load deletes that row and resets this flag.
+   */
   mayHaveLoadFailure: boolean
   /** The latest message whose state was too slow to encode, and how often it was (`core/pipeline/slowEncoding.ts`). */
   slowEncoding: { readonly id: string; readonly attempts: number } | undefined

@@ -1,8 +1,9 @@
 /**
- * The right to run a transaction that may change one server's state. The consumer, the direct messages and the release
- * of a lock run one at a time, so the transactions of one process do not conflict with each other.
+ * The right to run a transaction that may change one server's state. The consumer, the messages that bypass the queue
+ * and the release of a lock run one at a time, so the transactions of one process do not conflict with each other.
  *
- * This is a mutex. A `PermitPool` would add its classes and shares, over 1 kB, to every server in memory.
+ * This is a mutex. The library's semaphore, `PermitPool`, also schedules fairly between kinds of work and between
+ * tenants. That bookkeeping would add over 1 kB to every server in memory.
  *
  * Owner: a server instance. This is an optimization; the store validates every commit.
  *

@@ -3,11 +3,16 @@
  * lock. A batch loads the record once and saves it once, and reads the state only if the cached one is out of date. A
  * small state can be packed into the header. Any other is split into rows of its own.
  *
- * Owner: the turn, which holds the server's permit. Between turns, the record is in the state cache (`stateCache.ts`).
+ * A record's `state` is the decoded value. `stored` describes its form in the store, and is `undefined` for a new
+ * server. A load failure is a row that tells the tools that the state could not be read. A successful load deletes it.
+ *
+ * Owner: the batch, which holds the server's mutex (`permit`). Between batches, the record is in the state cache
+ * (`stateCache.ts`).
  *
  * 1. The cached state is used only if the stored header still has its version. A version is unique to the transaction
  *    attempt that wrote it, so a state whose commit failed never matches.
- * 2. The rest of a cached header only predicts reads, because it can change without a new version.
+ * 2. The other fields of a header, such as the lock, can change without a new version. Their cached values are
+ *    therefore only guesses, for example of what to prefetch.
  */
 import * as Effect from "effect/Effect"
 import type { StateError, Stored } from "../../../../StateCodec.ts"
@@ -120,7 +125,7 @@ export const loadOrInit = (
 ): Effect.Effect<LoadedRecord, UnreadableState, Transaction> => {
   if (header !== undefined) return loadRecord(server, header)
   if (tx.keyspace.backend.isSharded !== true) return runInit(server, tx, runner)
-  // A read in the middle of the batch would start a look-ahead, which runs the handlers once more.
+  // A read in the middle of the batch would start a look-ahead, an extra run of the handlers to find their reads.
   const catalog = tx.prefetch(() => [catalogKey(server.keys)])
   return Effect.flatMap(catalog, () => runInit(server, tx, runner))
 }
@@ -170,7 +175,8 @@ export type HeaderChange = Partial<Pick<Header.ServerHeader, "lock" | "hasIdempo
  * becomes visible to other transactions of this process.
  *
  * A new server whose state is still the result of `init` is normally not stored. `mustCreate` stores it anyway, for a
- * transaction that writes other data for the server. A look-ahead only keeps the state, for a later `callTx`.
+ * transaction that writes other data for the server. A look-ahead never commits, so it skips encoding the state, and
+ * only returns it for a later `callTx`.
  */
 export const saveRecord = (
   server: ServerInstance,
@@ -218,7 +224,8 @@ const cacheOnPreCommit = (
   state: unknown,
   stored: ServerRecord["stored"]
 ): ServerRecord => {
-  // Only a speculative read needs the bytes of the pack (`server/core/inline/directReads.ts`).
+  // The packed bytes are needed only to assume the header without reading it, which inline calls do after a streak of
+  // cache hits (`server/core/inline/directReads.ts`).
   const packedState = header.packedState && (server.hitStreak > 0 ? toRetained(header.packedState) : NO_ROWS)
   const record = { header: { ...header, packedState }, state, stored }
   if (server.options.cache && stored !== undefined) tx.onPreCommitted.push(() => server.cache.set(record))

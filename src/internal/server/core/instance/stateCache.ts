@@ -8,7 +8,7 @@
  * 1. A record can be out of date. `record.ts` uses its state only if the stored header has its version.
  * 2. A record is given only to the definition whose schema has decoded it.
  * 3. Entries count in the process's budget (`base/memory/cacheBudget.ts`). An eviction closes an entry that no instance holds.
- * 4. Each instance of a server holds an entry of its own, and `callTx` uses that of the latest.
+ * 4. Each instance of a server holds an entry of its own, and `callTx` uses the entry of the newest instance.
  */
 import * as Effect from "effect/Effect"
 import { constVoid } from "effect/Function"
@@ -44,6 +44,7 @@ export class StateEntry {
   /** Whether the latest load found the record out of date. */
   isContended = false
   #entries: Entries | undefined
+  /** This entry's registration in the process's memory budget. */
   #share: CacheEntry<StateEntry> | undefined
   #onEvicted: OnEvicted | undefined
   #measuredSize = 0

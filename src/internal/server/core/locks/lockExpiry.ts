@@ -2,7 +2,9 @@
  * Lock expiry. A batch that finds the server locked waits for the lock, or breaks it once it has expired. The owner of
  * a lock also breaks it, because the owner may be the only process that runs the server.
  *
- * Without expiry, a process that dies in a locked handler would block the server's queue forever.
+ * Without expiry, a process that dies in a locked handler would block the server's queue forever. Breaking a lock
+ * removes its token from the server's header, so that its handler can no longer commit, and requeues or dead-letters
+ * its message.
  *
  * A lock can also be left without a handler while its owner lives: a failover loses the commit that released it, or a
  * commit with an unknown result has acquired it. The owner breaks such a lock at once, because it alone knows that no
@@ -133,6 +135,7 @@ const remainingLockMillis = (
   nowMillis: number
 ): number => {
   const lockId = Bytes.toLatin1(lock.token)
+  // The lock is uncertain if this process wrote it before a failover, or in a commit with an unknown result.
   if (server.tenant.recovery.isUncertain(lock.token) && !runningSections.has(lockId)) return 0
   consumer.lockTimer ??= new ChangeTimer()
   const seenMillis = consumer.lockTimer.unchangedSince(lockId, monotonicMillis)

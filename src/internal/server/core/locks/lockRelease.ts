@@ -1,11 +1,14 @@
 /**
- * The transaction that follows a run of a locked handler (`lockedHandler.ts`). It commits the handler's outcome and
- * releases the lock. After a crash it requeues or dead-letters the message instead. If another transaction, such as a
- * priority message, has changed the same entry of the state, it keeps the lock so that the handler can run again.
+ * The transaction that follows a run of a locked handler (`lockedHandler.ts`), which runs outside any transaction while
+ * the server's lock blocks its queue. The release commits the handler's outcome and releases the lock. After a crash it
+ * requeues or dead-letters the message instead. If another transaction, such as a priority message, has changed the
+ * same entry of the state, it keeps the lock so that the handler can run again.
  *
  * It writes only if the server's header still has the lock's token. Suppose that a handler stalls, and another process
  * breaks its lock and handles the message again. The first handler is then fenced: if its outcome were committed too,
  * the message would take effect twice.
+ *
+ * A message is stored with its lock so that it can be requeued. An out-of-band message (priority or info) is not.
  */
 import * as Cause from "effect/Cause"
 import * as Deferred from "effect/Deferred"
@@ -65,7 +68,9 @@ export type LockedSectionResult =
     readonly violation: UniqueViolation | undefined
   }
   /**
-   * The lock was lost, and the message was requeued or dead-lettered. `requeued` is false for an out-of-band message.
+   * The handler's outcome was discarded, and the message was requeued or dead-lettered. Either the lock was lost, or
+   * the handler used up `MAX_RERUNS`, or the state is unreadable here and is left to a host of another version
+   * (`lockedHandler.ts`). `requeued` is false for an out-of-band message.
    */
   | { readonly _tag: "Fenced"; readonly requeued: boolean }
   /** The locked handler crashed, and the message was requeued or dead-lettered. */
@@ -102,7 +107,10 @@ interface Release {
   readonly acquired: AcquiredLock
   readonly run: LockedRun
   readonly progress: BatchProgress
-  /** Whether the store has failed a transaction of this release. An error of the store in the handler is then excused. */
+  /**
+   * Whether the store has failed a transaction of this release. If the handler crashed with an error of the store too,
+   * that crash then counts as no delivery attempt.
+   */
   hasStoreFailed: boolean
   /** Whether the outcome exceeded a limit because of a slow store or the stored state, and not because of the message. */
   isBlameless: boolean
@@ -221,9 +229,10 @@ const withoutFailures = (cause: Cause.Cause<unknown>): Cause.Cause<unknown> =>
   Cause.hasFails(cause) ? Cause.die(Cause.squash(cause)) : cause
 
 /**
- * Returns the number of failed delivery attempts at which a crash of the locked handler dead-letters its message. Without
- * a `deadLetterThreshold`, the first crash does, because endless retries would repeat the handler's side effects. An
- * impure message does not run again in this process, so it can wait in the queue for a fix.
+ * Returns the number of failed delivery attempts at which a crash of the locked handler dead-letters its message.
+ * Without a `deadLetterThreshold`, the first crash does, because endless retries would repeat the handler's side
+ * effects. A message whose `update` callback was impure (tried a side effect) does not run again in this process, so it
+ * can wait in the queue for a fix.
  */
 const crashThreshold = (server: ServerInstance, cause: Cause.Cause<unknown>): number =>
   server.options.deadLetterThreshold === Infinity && !isImpure(cause) ? 1 : thresholdFor(server, cause)
@@ -234,7 +243,10 @@ const describeCrashConsequence = (lock: ServerLock, threshold: number): string =
   return lock.attempts + 1 < threshold ? "requeuing the message" : "dead-lettering the message"
 }
 
-/** Returns whether a crash is due to the store, the stored state or a pause, and so counts as no delivery attempt. */
+/**
+ * Returns whether a crash is due to the store, the stored state or a passing condition such as another server's full
+ * queue (`findPause`), and so counts as no delivery attempt.
+ */
 const hasOutsideCause = (release: Release, cause: Cause.Cause<unknown>): boolean => {
   const isCausedByStore = release.hasStoreFailed && isStoreFailure(Cause.squash(cause))
   return isCausedByStore || release.isBlameless || findPause(cause) !== undefined

@@ -1,24 +1,27 @@
 /**
  * The locked section: the code that runs outside any transaction, between the commit that acquires a server's lock and
- * the commit that releases it.
+ * the commit that releases it. The lock blocks the server's queue, so that the message's locked handler can perform
+ * side effects before it returns a new state.
  *
  * Owner: the fiber that committed the lock. The handler runs in its own fiber (`core/actions/sideEffectRunner.ts`).
  *
  * 1. The new state, the reply and the release commit together, and only if the header still contains the lock token.
- *    Breaking a lock therefore fences its owner. The transaction that breaks the lock requeues the message. The owner's
- *    handler is then interrupted and is not awaited.
+ *    Breaking a lock therefore fences its owner: it can no longer commit. The transaction that breaks the lock requeues
+ *    the message. The owner's handler is then interrupted and is not awaited.
  * 2. A queued message or an inline call is stored under the lock token until it is finished. If the scope closes, the
- *    message is requeued without a delivery attempt. An out-of-band message is not stored, and its sender receives an
- *    error instead.
+ *    message is requeued without a delivery attempt. An out-of-band message (priority or info) is not stored, and its
+ *    sender receives an error instead.
  * 3. Changes that other transactions make while the lock is held are preserved. The handler's changes are merged with
  *    them entry by entry. If both changed the same entry, the handler runs again on the current state, within the same
  *    `lockTimeout`. After `MAX_RERUNS` reruns, the section gives up and commits nothing.
  * 4. A crash of the handler releases the lock. The same commit records a failed delivery attempt and requeues or
- *    dead-letters the message. Without a `deadLetterThreshold`, the first crash dead-letters it. If the crash pauses
- *    the message, or is an error of a store that also fails the release, the message is requeued without a delivery
- *    attempt. After an impure `update`, it is dead-lettered at once, or waits in the queue.
+ *    dead-letters the message. Without a `deadLetterThreshold`, the first crash dead-letters it. If the crash is due to
+ *    a passing condition such as a full queue (`findPause`), or is an error of a store that also fails the release, the
+ *    message is requeued without a delivery attempt. If the callback of `DgenServer.update` tries a side effect, the
+ *    message is dead-lettered at once, or without a threshold waits in the queue for a fix.
  * 5. An unreadable state does not count as a failed delivery attempt of the message. The lock is released as if the
- *    scope had closed, and the handle stops. During a deploy, a host delegates the server instead.
+ *    scope had closed, and the handle stops. During a deploy, a host instead leaves the server to a host of another
+ *    version. The result is then `Fenced`, as after a broken lock or too many reruns.
  */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
@@ -49,7 +52,10 @@ import { hasStoredMessage } from "./lockedMessage.ts"
 import { awaitOwnExpiry, breakOwnLock, inSection } from "./lockExpiry.ts"
 import { finishLockedRun, type LockedSectionResult, MAX_RERUNS } from "./lockRelease.ts"
 
-/** Runs the locked handler, releases the lock and its permit, and then runs the message's actions. */
+/**
+ * Runs the locked handler, releases the lock and its permit of the host's `maxLocked`, and then runs the message's
+ * actions.
+ */
 export const runLocked = (
   server: ServerInstance,
   acquired: AcquiredLock,

@@ -1,7 +1,8 @@
 /**
- * The message pipeline. Every handler runs here, whether its message comes from the queue, is an inline call or an
- * out-of-band message, ends a locked section, or is a `callTx`. A caller runs `applyMessages` and then
- * `finishTransaction`. This module has the loop over a batch, and `applyMessage.ts` has the steps for one message.
+ * The message pipeline. Every handler runs here, whether its message comes from the queue, bypasses it (an inline call,
+ * or a priority or info message), commits the outcome of a locked handler, or is a `callTx`. A caller runs
+ * `applyMessages` and then `finishTransaction`. This module has the loop over a batch, and `applyMessage.ts` has the
+ * steps for one message.
  *
  * Owner: one transaction attempt.
  *
@@ -9,9 +10,12 @@
  *    store. Its id and random numbers do not depend on the batch.
  * 2. A message that stops, terminates or locks the server is the last of its batch.
  * 3. A failure aborts the transaction, and nothing is rolled back selectively. If the batch has several messages, its
- *    source runs a shorter batch at once (`batchSize.ts`), until the failing message is the first.
+ *    source runs a shorter batch at once (`batchSize.ts`), until the failing message is the first. The exception is a
+ *    queue with a fixed batch size (`consumeK`): an ordinary crash is recorded against its message at once, wherever
+ *    that is in the batch (`isRecordedMidBatch` in `core/consumer/turn.ts`).
  * 4. Unless the application chose the batch size with `consumeK`, a batch behaves like a sequence of single messages:
- *    no handler receives a state that violates the schema, and a queued message with ordinary actions ends the batch.
+ *    no handler receives a state that violates the schema, and a queued message with ordinary actions (side effects
+ *    that run right after the commit) ends the batch.
  */
 import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -53,7 +57,7 @@ export const applyMessages = (
   const first = source.next(0)!
   progress.beginAttempt(runner, first.input)
   progress.isInStateTransfer = stored !== undefined
-  // An impure `init` must not run again for the same message.
+  // An `init` that has tried a side effect must not run again for the same message.
   const earlierCrash = stored === undefined ? recallImpure(server, first.input) : undefined
   if (earlierCrash !== undefined) return Effect.fail(earlierCrash)
   setCurrentServer(tx, server)
@@ -125,11 +129,14 @@ const tryCarryState = ({ loaded, normalize, server, source }: Batch, previous: A
   // `finishTransaction` rejects an invalid state, unless a later message of a `consumeK` batch repairs it.
   if (normalized !== undefined) previous.state = normalized.value
   else if (isAdaptive(server, source)) return false
-  // Beyond the size limit, each message is judged by its own change.
+  // A state over the size limit ends the batch, so that the size check sees each message's change separately.
   return Math.max(normalized?.size ?? 0, loaded.header.stateSize ?? 0) <= STATE_LIMIT_BYTES
 }
 
-/** Undoes the writes of `init`, because a refused message must not create its server. Only the reply is written again. */
+/**
+ * Undoes the writes of `init`, because a refused message, such as an expired one or a duplicate, must not create its
+ * server. Only the reply is written again.
+ */
 const repeatWithoutInit = (batch: Batch, { delivery, handled }: AppliedMessage, undoInit: () => void) => {
   undoInit()
   batch.loaded.hasInitWrites = false

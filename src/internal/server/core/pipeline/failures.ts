@@ -19,8 +19,8 @@ import { type Batch } from "./model.ts"
 import { rejectIfSlow } from "./slowEncoding.ts"
 
 /**
- * Aborts the transaction of an out-of-band message that would lock or terminate a server that is already locked. No
- * handler has crashed, and the sender gets `Locked`.
+ * Aborts the transaction of an out-of-band message (priority or info) that would lock or terminate a server that is
+ * already locked. No handler has crashed, and the sender gets `Locked`.
  */
 export class AlreadyLockedCrash extends HandlerCrash {
   constructor(tag: string) {
@@ -85,6 +85,7 @@ export const toSaveFailure = (batch: Batch, error: unknown): HandlerCrash | Unre
 
 const isCausedByLoadedState = ({ loaded: { state, stored }, server }: Batch, error: StateError): boolean => {
   if (error.reason !== "Rejected" || stored === undefined) return false
+  // An `OutdatedState` has just been migrated. If it has a `draft`, the result has already been encoded successfully.
   const mayBeUnstorable = stored instanceof OutdatedState ? stored.draft === undefined : error.field !== ""
   return mayBeUnstorable && server.codec.preview(server.keys.state, undefined, state) === undefined
 }

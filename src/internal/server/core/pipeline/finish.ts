@@ -1,6 +1,7 @@
 /**
  * The end of every transaction of the message pipeline (`apply.ts`): the state, the lock and the durable actions are
- * written once for the whole batch.
+ * written once for the whole batch. The lock blocks the queue while a locked handler runs outside any transaction.
+ * Durable actions are side effects that are stored and retried.
  *
  * 1. After the commit, the log lines are written, then the metrics are recorded, then a requested stop takes effect,
  *    and only then are replies delivered. A caller that resumes therefore sees all of them.
@@ -67,7 +68,7 @@ const writeResult = Effect.fnUntracedEager(function*(
   return { applied, acquired, saved }
 })
 
-/** Creates a lock, and stores its message under the lock unless it is an out-of-band message. */
+/** Creates a lock, and stores its message under the lock unless it is a priority or info message. */
 const acquireLock = ({ server, tx }: Batch, { input, toEnvelope }: Delivery): ServerLock => {
   const token = tx.attemptId.slice(0, TRANSACTION_ID_BYTES)
   if (toEnvelope !== undefined) storeLockedMessage(tx, server.keys, token, asLocked(toEnvelope(tx), input.id))

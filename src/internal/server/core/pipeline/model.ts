@@ -29,7 +29,7 @@ export interface Delivery {
   readonly timer?: Envelope["timer"]
   /** The sender's context, in which a direct message's handler runs. */
   readonly context?: Context.Context<never>
-  /** Returns the envelope to store if the message acquires the lock. An out-of-band message is not stored. */
+  /** Returns the envelope to store if the message acquires the lock. A priority or info message has none. */
   readonly toEnvelope?: ((tx: Attempt) => Uint8Array) | undefined
   /** Replaces the message's handler. It produces the outcome of a locked handler. */
   readonly run?: (runner: PureRunner, state: unknown) => Effect.Effect<HandlerResult, HandlerCrash>
@@ -49,7 +49,10 @@ export interface MessageSource {
   readonly waitedMillis?: number | undefined
   /** Number of messages that were read from the queue. */
   readonly queuedCount?: number
-  /** Takes a permit for a message's locked handler or actions. If that fails, the batch fails with `LimitCrash`. */
+  /**
+   * Takes a permit of the host's `maxLocked` or `maxActions` for a message's locked handler or actions. If that fails,
+   * the batch fails with `LimitCrash`.
+   */
   readonly tryAcquire?: (index: number, limit: Limit) => boolean
 }
 
@@ -91,7 +94,7 @@ export interface AppliedMessage {
   readonly actions: PreparedActions
   /** The state after this message, as it would be read from the store. */
   state: unknown
-  /** How long applying the message took. It is measured only for a history. */
+  /** How long applying the message took. It is measured only if the definition has the `history` option. */
   durationMillis?: number
 }
 

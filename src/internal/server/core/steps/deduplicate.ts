@@ -4,13 +4,16 @@
  *
  * For example, a payment commits, but its caller times out and sends it again. The second call gets the first reply.
  *
+ * A key's record has a fingerprint, a hash of the tag and payload. It is `Open` while its message is in progress, and
+ * `Done` once it has the reply.
+ *
  * 1. The idempotency record is read before the handler runs. A duplicate of a completed message gets the stored reply.
  *    The caller of a duplicate whose original is in progress waits on the record. A different message with the same key
  *    is rejected. The handler does not run in any of these cases.
  * 2. A new message opens the record, and its reply completes the record. This happens in the same transaction or, for a
  *    later reply, in `replyTo` or in the commit that releases the lock.
- * 3. A started server notes in its header that it has idempotency records. A hosted server sets its alarm for their
- *    expiry instead.
+ * 3. A started server notes in its header that it has idempotency records. A hosted server sets its alarm, the stored
+ *    time at which a host next runs it, for their expiry instead.
  */
 import * as Effect from "effect/Effect"
 import { logWarning } from "../../../base/telemetry/logging.ts"
@@ -75,6 +78,7 @@ export const deduplicate = Effect.fnUntracedEager(function*(
     return { _tag: "Duplicate", reply: reply ?? Replies.keyReused(key) }
   }
   if (isExpired(input, tx.timeMillis)) return EXPIRED
+  // The agenda is the server's row for what becomes due. It also counts the records.
   const agenda = yield* openAgenda(tx, keys)
   const addsRecord = record?._tag !== "Done"
   if (addsRecord && (yield* agenda.countRecords()) >= definition.maxIdempotencyKeys) {
@@ -124,6 +128,7 @@ export const idempotencyPrefetchKeys = (
   }
   if (storeKeys.length === 0) return storeKeys
   storeKeys.push(keys.agenda)
+  // An agenda that has been split into several rows keeps the count under a key of its own.
   if (keys.wasSplit) storeKeys.push(RecordCount.prefixOf(keys))
   return storeKeys
 }

@@ -7,10 +7,11 @@
  * Owner: a waiting call owns its withdrawal, and interrupts it when the call ends.
  *
  * 1. A drop has a read conflict on the message. Of a caller and a consumer that both take it, exactly one commits.
- * 2. A message that may be a duplicate is left to the pipeline, which replies with the outcome of the original.
+ * 2. A message that may be a duplicate is left to the pipeline, which replies with the outcome of the original, the
+ *    earlier message with the same idempotency key.
  * 3. A caller withdraws its message some time after the deadline, so that a handler that began in time can commit.
- * 4. A message with a failed delivery attempt has begun. It must not take effect late either, but it is kept as a dead
- *    letter with its last error.
+ * 4. An expired message whose handler has already crashed is not retried, but is kept as a dead letter with its last
+ *    error.
  */
 import * as Clock from "effect/Clock"
 import type * as Context from "effect/Context"
@@ -113,7 +114,8 @@ export const withdrawAfterDeadline = Effect.fnUntraced(function*(
 ) {
   const delayMillis = Math.min(MAX_WITHDRAWAL_DELAY_MILLIS, Math.ceil((endMillis - expiresMillis) / 2))
   yield* Effect.sleep(expiresMillis + delayMillis - storeTimeMillis(tenant.backend, yield* Clock.Clock))
-  // These keys omit the definition's `history`, so that the stored length applies. The caller's version may have another.
+  // These keys omit the definition's `history` option, the number of messages that a server's history keeps. The stored
+  // setting then applies, because the caller's version of the definition may differ.
   const keys = new ServerKeys(tenant.prefix, tuid, { name: definition.name, hosted: definition.hosted })
   const server = { definition, keys, tenant, context: yield* Effect.context<never>() }
   const withdraw = Effect.fnUntraced(function*(tx: Attempt) {

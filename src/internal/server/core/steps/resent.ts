@@ -3,12 +3,16 @@
  * of tag and payload) as an earlier message, its original. Otherwise a caller who retries after a timeout could get
  * `QueueFull`, or wait behind a long queue, for a message that has already taken effect.
  *
+ * An original that has been handled is found by its idempotency record. If the queue has a limit, one that is still
+ * queued is found in the index of queued keys, which maps idempotency keys to fingerprints.
+ *
  * 1. The lookup precedes the enqueue, and a call that gets its stored reply is not enqueued. A copy in the queue could
  *    outlive the record and take effect a second time.
  * 2. Only the process that handles a message rejects a reused key, because the sender may have another version of the
  *    schema. A message whose fingerprint differs here is sent as usual.
  * 3. A message whose original is queued or in progress is not enqueued either. A caller waits for the original instead.
- * 4. A queued cast that can expire is not an original, because a copy that was acknowledged would be lost with it.
+ * 4. A queued cast that can expire is not an original, because the sender of a copy would be told of success, and
+ *    neither cast would run if the first expired.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"

@@ -50,6 +50,7 @@ export const checkTimers = (
   })
 }
 
+/** `dueMillis` is the time of the next timer, and `keysDueMillis` the next expiry of an idempotency record. */
 const fireTimers = (server: ServerInstance, tx: Attempt, consumer: ConsumerState, header: ServerHeader | undefined) =>
   Effect.map(
     fireDueTimers(server, tx, header?.hasIdempotencyRecords === true, consumer),

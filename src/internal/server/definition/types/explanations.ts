@@ -85,7 +85,10 @@ type UnknownProperty<Actual, State> = `returns a state with the unknown property
 
 type StateMistake<Actual, State> = `returns a state ${Mismatch<Actual, State>}: make it match the state schema`
 
-/** The explanation that one of the stand-ins of `outcome.ts` gives for a tag. */
+/**
+ * Extracts the explanation for a forbidden outcome. Types such as `ReplyNotAllowed` (`outcome.ts`) carry it as the name
+ * of a property, the only name that contains a space.
+ */
 type Hint<Allowed, Tag> = Allowed extends { readonly _tag: infer Tags }
   ? Tag extends Tags ? keyof Allowed & `${string} ${string}` : never
   : never

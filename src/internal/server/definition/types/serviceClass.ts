@@ -1,4 +1,9 @@
-/** The public type of the service class. Its members are grouped by the part of a definition that they need. */
+/**
+ * The public type of the service class. Its members are grouped by the part of a definition that they need.
+ *
+ * In the type parameters, `M` is the definition's messages and `A` its actions, both by tag. `NeedsTuid` is true if the
+ * definition has no default tuid. `this: Explain<…>` turns a common mistake into a readable compiler error.
+ */
 import type * as Context from "effect/Context"
 import type * as Duration from "effect/Duration"
 import type * as Effect from "effect/Effect"

@@ -13,10 +13,13 @@
  *    - that of its server, until it is handled (`serverLine.ts`).
  * 2. A call that has waited for half of its timeout fails with `Overloaded`. A call that was admitted never does. The wait
  *    is shorter while most callers leave before their timeout (`patience.ts`).
- * 3. A call that waits for something other than a busy host keeps no call to another server out (`queuedCalls.ts`).
- * 4. Calls from actions and locked handlers have limits of their own, so they do not wait behind the calls that wait for them.
- * 5. The limit of the process is separate from the store's slots (`store/overload/storeLoad.ts`). An admitted call can wait for
- *    its server's current turn, and that turn for a slot, so one pool for both can deadlock.
+ * 3. A sent call that waits for something other than a busy host, such as a lock, stops counting against the limit of
+ *    its definition. It therefore delays no call to another server (`queuedCalls.ts`).
+ * 4. Calls from actions and locked handlers have limits of their own (`nested`). Otherwise the calls that wait for such
+ *    a handler could hold all tickets while the handler waits for one.
+ * 5. The limit of the process is separate from the limit on concurrent transactions (`store/overload/storeLoad.ts`). An
+ *    admitted call can wait for its server's current batch, which needs a transaction, so one pool for both can
+ *    deadlock.
  */
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
@@ -117,7 +120,7 @@ class Admission implements LineGroup {
     return line
   }
 
-  /** Starts reviewing the queued calls, unless a review is running. */
+  /** Starts the review, unless it is running: a loop that reads the servers' queues to find the calls of (3). */
   review(context: Context.Context<never>): void {
     if (this.isReviewing || this.process.store === undefined) return
     this.isReviewing = true
@@ -202,6 +205,8 @@ export const withAdmission = <A, E>(
     return Effect.flatMap(wait, (): Effect.Effect<A, E | AdmissionError> => {
       const waitedMillis = Math.floor(admission.process.now() - startMillis)
       const { gate } = target.tenant
+      // The gate may have closed during the wait, as it does when the tenant is paused. That is no overload, so the
+      // call leaves its line, and `passGate` either fails it or lets it apply again.
       const isHeld = gate.isClosed && isHeldByGate(target, fiber)
       // The timers of a busy process are late, so the ticket can come after the end of the wait.
       if (!isHeld && call.ticket !== undefined && waitedMillis <= maxWaitMillis) {

@@ -31,7 +31,7 @@ export class HostLoad {
   readonly #now: () => number
   readonly #overall = noProgress()
   readonly #byShard: Array<Progress | undefined> = []
-  /** The time of the latest answer to a call that was sent in order. */
+  /** The time of the latest answer to a call that was not a probe. */
   #advancedMillis = -Infinity
 
   constructor(now: () => number) {
@@ -43,7 +43,10 @@ export class HostLoad {
     if (this.#now() - this.#advancedMillis >= STALL_MILLIS) this.pool.grantProbe(workClass)
   }
 
-  /** Records that the call with this permit was handled, by a host or by a guest. */
+  /**
+   * Records that the call with this permit was handled, by a host or by the calling process. `slowness` is its
+   * duration, divided by the time from which a call counts as slow.
+   */
   onHandled({ isProbe, workClass }: PoolPermit, slowness = Infinity): void {
     if (!isProbe) this.#advancedMillis = this.#now()
     else if (slowness < CALL_POLICY.fastFraction) {

@@ -9,7 +9,8 @@
  * Owner: one fiber for each `Admission`, which runs only while calls wait for admission.
  *
  * 1. A call that has left its queue counts against no limit.
- * 2. A call that is stuck in its queue counts only against the limit of its server.
+ * 2. A call that is stuck in its queue, behind a lock or a message that has failed, counts only against the limit of
+ *    its server.
  * 3. A review reads a few servers, and more only while that finds such calls. Its cost therefore does not depend on the
  *    number of calls that an overloaded process rejects.
  */
@@ -62,6 +63,10 @@ export const releaseAbandoned = (group: LineGroup): void => {
   }
 }
 
+/**
+ * Frees the hosts' limit of the calls that evidently do not wait for a busy host, for example because their host has
+ * answered a later call. This needs no read. An abandoned ticket is one whose caller has left.
+ */
 const releasePassedOver = (group: LineGroup): void => {
   for (const line of Array.from(group.queuedLines)) {
     for (const ticket of line.queued.values) {
@@ -72,7 +77,10 @@ const releasePassedOver = (group: LineGroup): void => {
   }
 }
 
-/** Returns lines whose queued calls keep others out, and moves them to the back, so that they are chosen round-robin. */
+/**
+ * Returns lines whose queued calls may be keeping other calls from being admitted, and moves them to the back, so that
+ * they are chosen round-robin.
+ */
 const takeSample = ({ process, queuedLines }: LineGroup, size: number): ReadonlyArray<ServerLine> => {
   const latestMillis = process.now() - MIN_AGE_MILLIS
   const lines: Array<ServerLine> = []

@@ -6,9 +6,12 @@
  * Owner: the definition's `Admission`, which drops a line that has no calls.
  *
  * 1. Calls are admitted in order. Only the line waits for the shared limits, so busy and quiet servers are served round-robin.
- * 2. The line keeps its place if its first call gives up. A busy server would otherwise never reach the front.
- * 3. When the line is served, all calls that the server's own limit allows are sent, because they can share a batch.
- * 4. The line waits in the class of its most urgent call, which would otherwise wait for the backlog of others.
+ * 2. The line keeps its place in the wait for the shared limits if its first caller gives up. A busy server would
+ *    otherwise never reach the front.
+ * 3. When the line gets its permits, all calls that the server's own limit allows are sent, because they can share a
+ *    batch.
+ * 4. The line requests permits with the priority (`workClass`) of its most urgent call. That call would otherwise wait
+ *    behind all the less urgent work of the process.
  */
 import { LinkedList, type ListNode } from "../../../base/collections/linkedList.ts"
 import { AdaptiveLimit, type LimitPolicy } from "../../../base/scheduling/adaptiveLimit.ts"
@@ -22,7 +25,7 @@ import { type Permits, type ProcessLoad, Ticket, type TicketIssuer } from "./tic
 /** The maximum lets one full batch wait while another runs. */
 const SERVER_POLICY: LimitPolicy = { ...CALL_POLICY, min: 2, max: 2_048 }
 
-/** The limit of a server is made for calls with the default timeout. */
+/** The default timeout of a call. A call with twice this timeout may be sent with twice as many calls ahead of it. */
 const ORDINARY_TIMEOUT_MILLIS = 5_000
 
 /** From this many concurrent calls to one server, a further call takes no part of a shared limit. */
@@ -44,12 +47,15 @@ export interface LineGroup {
   readonly process: ProcessLoad
   readonly tenant: TenantRuntime
   readonly lines: Map<string, ServerLine>
-  /** The lines that have queued calls. */
+  /** The lines with calls that have been written to their server's stored queue. */
   readonly queuedLines: Set<ServerLine>
   readonly waitingCount: number
+  /** Whether `queuedCalls.ts` is reading the stored queues, to find calls that no longer need their permits. */
   readonly isReviewing: boolean
   readonly hosts: ReadonlyArray<HostLoad>
-  /** Returns the load that a call is part of. */
+  /**
+   * Returns the limit of the hosts that a call counts against. Calls that may lock their server have a separate one.
+   */
   hostOf(call: Applicant): HostLoad
 }
 
@@ -62,9 +68,11 @@ interface PermitRequest {
 
 export class ServerLine implements TicketIssuer {
   readonly keys: ServerKeys
+  /** The sent calls that are in the server's stored queue. A ticket holds the permits of one sent call. */
   readonly queued = new LinkedList<Ticket>()
   readonly #group: LineGroup
   readonly #limit = new AdaptiveLimit(SERVER_POLICY)
+  /** The calls that wait in memory and have not been sent. */
   readonly #waiting = new LinkedList<Applicant>()
   /** The permits that the line has requested for its first call. */
   #request: PermitRequest | undefined
@@ -113,6 +121,7 @@ export class ServerLine implements TicketIssuer {
     return this.queued.append(ticket)
   }
 
+  /** Stops counting a sent call, and adapts the server's limit. A `slowness` above 1 means that the call was slow. */
   remove(ticket: Ticket, slowness: number | undefined): void {
     const wasQueued = this.queued.remove(ticket.queued?.node)
     if (wasQueued && this.queued.first === undefined) this.#group.queuedLines.delete(this)
@@ -168,7 +177,10 @@ export class ServerLine implements TicketIssuer {
     return this.#limit.used < Math.min(SERVER_POLICY.max, this.#limit.value * scale) ? call : undefined
   }
 
-  /** Returns both permits once they are held. That of the process comes last, so that none is held during a wait. */
+  /**
+   * Requests both permits, and returns them once they are held. The process's permit is requested second, so that the
+   * line does not hold it while it waits for the hosts' permit.
+   */
   #requestPermits(call: Applicant, host: HostLoad): Permits | undefined {
     const { source, urgency, workClass } = this.#mostUrgent ?? call
     const weight = weightAt(this.#limit.used + 1)
@@ -186,6 +198,7 @@ export class ServerLine implements TicketIssuer {
     return request as Permits
   }
 
+  /** Takes permits without waiting, even beyond the shared limits, for the calls that follow the first one (3). */
   #takePermits({ source, workClass }: Applicant, host: HostLoad): Permits {
     const weight = weightAt(this.#limit.used + 1)
     const hostPermit = host.pool.overdraw(source, workClass, weight)

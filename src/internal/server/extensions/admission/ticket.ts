@@ -16,7 +16,10 @@ import type { HostLoad } from "./hostLoad.ts"
 /** A caller with a tiny timeout must not make a healthy store look slow. */
 const MIN_SLOW_MILLIS = 250
 
-/** A call beyond this position may be slow merely because of its server's other calls, so it lowers no shared limit. */
+/**
+ * A call with a higher `position` may be slow merely because it waits behind other calls to its server. Its slowness
+ * therefore lowers only its server's limit.
+ */
 const MAX_TELLING_POSITION = 4
 
 /** `slowness` is the time of a call, divided by the time from which it counts as slow. */
@@ -27,13 +30,14 @@ export interface ProcessLoad {
   readonly pool: PermitPool
   /** Returns monotonic time in milliseconds. */
   readonly now: () => number
-  /** Absent under a manual clock, where the limits are fixed. */
+  /** Has the time of the store's latest failure. Absent under a manual (test) clock, where the limits are fixed. */
   readonly store: { readonly failureMillis: number } | undefined
 }
 
-/** The part of a `ServerLine` that its tickets use. */
+/** The part of a `ServerLine` that its tickets use. A line is the calls of one tenant layer to one server. */
 export interface TicketIssuer {
   readonly process: ProcessLoad
+  /** The server's shard. All servers of a shard have the same host. */
   readonly shard: number
   /** Whether `queuedCalls.ts` is reading the queues, and so will notice when an abandoned call has left its queue. */
   readonly isReviewed: boolean
@@ -53,6 +57,7 @@ export class Ticket implements Calls.Ticket {
   readonly position: number
   /** The ticket's place among the queued calls of its server, once the call is enqueued. */
   queued: { readonly node: ListNode<Ticket>; readonly millis: number } | undefined
+  /** Whether this process tries to handle the call itself, without being a host (`layerInline`). */
   isGuest = false
   isAbandoned = false
   isReleased = false
@@ -60,7 +65,7 @@ export class Ticket implements Calls.Ticket {
   readonly #permits: Permits
   readonly #slowMillis: number
   #isInTransaction = false
-  /** The slowness of a call that was already slow when it was seen in a queue that was not stuck. */
+  /** The slowness that `onStillQueued` last saw, if the call was slow by then. `onDequeued` reports it. */
   #queuedSlowness: number | undefined
 
   constructor(line: TicketIssuer, permits: Permits, position: number, timeoutMillis: number) {
@@ -92,7 +97,8 @@ export class Ticket implements Calls.Ticket {
   /** Records that the call is in its server's queue, where it is no longer the work of this process. */
   onEnqueued(): void {
     const { process } = this.#line
-    // Only time would show whether the call waits for its host, and under a manual clock no time need pass.
+    // Finding the queued calls that are stuck depends on elapsed time. A manual clock may never advance, so the ticket
+    // is released at once.
     if (process.store === undefined) return this.release()
     if (this.isReleased || this.queued !== undefined) return
     this.queued = { node: this.#line.addQueued(this), millis: process.now() }
@@ -103,7 +109,8 @@ export class Ticket implements Calls.Ticket {
     if (this.isReleased) return
     const wasOvertaken = this.queued !== undefined &&
       this.#permits.host.hasAnsweredLater(this.#line.shard, this.queued.millis)
-    // Such a call has waited for something other than its host, so it must not lower the limit of its definition.
+    // The host has answered a later call first. This call has thus waited for something other than its host, so it must
+    // not lower the limit of its definition.
     if (wasOvertaken && isSlow(this.#slowness())) this.releaseHost()
     const isFromHost = !this.isGuest || this.queued !== undefined
     if (isFromHost) this.#permits.host.recordAnswer(this.#line.shard, this.sentMillis)
@@ -137,7 +144,7 @@ export class Ticket implements Calls.Ticket {
     this.#permits.host.pool.release(this.#permits.hostPermit)
   }
 
-  /** Stops counting the call, and learns nothing from it. */
+  /** Stops counting the call, without adapting any limit. */
   release(): void {
     this.#release(undefined)
   }

@@ -1,5 +1,7 @@
 /**
- * The transactions with which the active runner of a projection reads batches and stores their results.
+ * The transactions with which the active runner of a projection reads batches and stores their results. A projection
+ * consumes a definition's events in commit order. Its row has its position, its last failure and the lease, which says
+ * which process's runner is active.
  *
  * Suppose that runner A reads events 1 to 10 and stalls, and B takes the lease and advances to event 50. When A wakes,
  * it must not move the position back to 10. Its batch is stale, and it stores nothing.
@@ -39,7 +41,10 @@ export interface Batch extends LogPage {
   readonly failure: ProjectionRow["failure"]
 }
 
-/** Why there is no batch: every event is consumed, the runner no longer has the lease, or the work gate has closed. */
+/**
+ * Why there is no batch: every event is consumed, the runner no longer has the lease, or no work may start, for example
+ * because the tenant is paused.
+ */
 export type NoBatch = "idle" | "lost" | "paused"
 
 /** Identifies a projection in log lines and errors. */

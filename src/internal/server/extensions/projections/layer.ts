@@ -55,8 +55,9 @@ const RULES = {
 const SQL_RULES = { ...RULES, timeoutMillis: Options.optional(Options.positiveDuration, 60_000) }
 
 /**
- * Registers a projection unless it is registered, and returns a unique id for its runner. Removing a projection and
- * registering it again is a reset, so it must not lose events silently either.
+ * Registers a projection unless it is registered, and returns a unique id for its runner. If retention has already
+ * deleted events and `from` is not set, a new projection logs a warning. One that was removed earlier fails, so that it
+ * is not silently rebuilt from a part of the events.
  */
 const registerRunner = Effect.fnUntraced(function*(tenant: TenantRuntime, keys: ProjectionKeys, options: Registration) {
   const problem = `misses the events that retention has deleted. To accept that, set from: "start"`
@@ -80,7 +81,10 @@ const registerRunner = Effect.fnUntraced(function*(tenant: TenantRuntime, keys: 
 const lacksOnDelete: OnDelete = () =>
   Effect.die(new Error("the projection receives deletions, but has no onDelete in this process. Add the option"))
 
-/** The layer is built only when the projection is registered, so retention keeps every event that is emitted later. */
+/**
+ * Building the layer completes only after the projection is registered, so retention keeps every event that is emitted
+ * later.
+ */
 const makeLayer = <E, R>(
   definition: Definition,
   [name, handler, input]: readonly [name: string, handler: unknown, options: unknown],

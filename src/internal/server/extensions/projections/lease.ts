@@ -1,9 +1,10 @@
 /**
  * Chooses the one runner of a projection that is active (`docs/decisions/0047-projections.md`).
  *
- * Every process may have a runner, but only the owner of the lease delivers events. The runners talk through one
- * watched key, the signal. A standby writes a probe there to ask whether the owner is alive, and the owner answers by
- * overwriting it. If the owner crashes and an event arrives, the probe stays unanswered, and a standby takes over.
+ * Every process may have a runner, but only the owner of the lease delivers events to the projection's handler. The
+ * other runners are standbys. The runners talk through one watched key, the signal. A standby writes a probe there to
+ * ask whether the owner is alive, and the owner answers by overwriting it. If the owner crashes and an event arrives,
+ * the probe stays unanswered, and a standby takes over.
  *
  * Owner: one runner, whose fiber alternates between `acquire` and `hold`.
  *
@@ -13,11 +14,12 @@
  *    lease. Only the time between its own successful checks counts, and each check counts for little more than one
  *    interval. An unavailable store, or a pause of the standby, therefore causes no takeover.
  * 3. Every transaction that changes the owner also changes the signal, which all runners watch.
- * 4. A runner does not register a projection that was removed. It registers one that the store has lost.
+ * 4. If the projection's row is missing, a runner writes it again, unless the signal says that an operator removed it.
  * 5. A runner that waits after a failure requests a retry when the failing event's server is killed, which erases the
  *    event. Otherwise it could wait forever for an event that no status names and no operator can skip.
- * 6. A short-lived standby ends before its probe times out. `runUntilIdle` therefore writes the wall-clock time into its
- *    probe. A later call, in any process, takes the lease if that probe is older than the timeout and there was no progress.
+ * 6. A process that only works until it is idle (`runUntilIdle`) may end before its probe times out. It therefore
+ *    writes the wall-clock time into its probe (`nextDueMillis`). A later call, in any process, takes the lease if that
+ *    probe is older than the timeout and there was no progress.
  */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../../BackendError.ts"
@@ -49,7 +51,7 @@ export interface Changes {
 /** The time until which a runner whose batch has failed at `position` does not take the lease. */
 export interface Backoff {
   readonly position: Uint8Array
-  /** The `retries` of the stored failure when the batch was read. */
+  /** The number of retries that had been requested when the batch was read. A further request ends the backoff. */
   readonly retries: number
   readonly untilMillis: number
 }
@@ -181,6 +183,10 @@ export class Lease {
     return Effect.never
   }
 
+  /**
+   * One check by a standby: takes the lease if it is free or has expired, and otherwise probes or waits. `before` says
+   * for how long the earlier checks have seen no change of the projection's row and signal.
+   */
   #check(
     tx: Attempt,
     nowMillis: number,
@@ -201,6 +207,7 @@ export class Lease {
       const isFree = lease === null || lease.owner === own.owner
       const delayMillis = remainingMillis(row, backoff, nowMillis)
       if (isFree && delayMillis <= 0) return this.#take(tx, row)
+      // `isolated` is the position of the failing event, once that event has failed in a batch of one.
       const waitsForOneEvent = delayMillis > 0 && row.failure !== null && row.failure.isolated.length > 0
       if (waitsForOneEvent && (yield* readIsolated(tx, keys, row)) === undefined) {
         // The failing event was erased with its server, so the delay has no purpose any more.

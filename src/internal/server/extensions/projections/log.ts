@@ -113,7 +113,9 @@ export const readLogPage = Effect.fnUntraced(function*(
   return { items, entries, isDeletion, end, hasMore: isCut || read.hasMore || deletions.length > 0, error, killVersion }
 })
 
-/** Returns the first event of each server in a page. A later kill does not undo a deletion. */
+/**
+ * Returns the first event of each server in a page. A page of deletions has none, because a kill erases only events.
+ */
 const firstEvents = ({ entries, isDeletion }: LogPage): ReadonlyArray<StoredEvent> =>
   isDeletion ? [] : Array.from(Map.groupBy(entries, ({ log }) => log).values(), (events) => events[0]!)
 
@@ -124,7 +126,8 @@ export const conflictWithKills = (tx: Attempt, page: LogPage): void => {
 
 /**
  * Returns whether a server of a page that an earlier transaction has read was killed since. The transaction conflicts
- * with any later kill. It depends on only one key, because a caller-managed transaction checks each key under a lock.
+ * with any later kill. It depends on only one key, because a SQL transaction, as in `layerProjectionSql`, checks each
+ * key under a lock.
  */
 export const hasKilledServer = (tx: Attempt, keys: DefinitionEventKeys, page: LogPage): Effect.Effect<boolean> =>
   Effect.flatMap(tx.get(keys.killWatch), (killVersion = NO_BYTES) => {

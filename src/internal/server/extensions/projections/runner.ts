@@ -1,5 +1,7 @@
 /**
- * Runs one projection in this process: waits for its lease, and delivers batches for as long as it has the lease.
+ * Runs one projection in this process: waits for its lease, and delivers batches for as long as it has the lease. A
+ * projection passes the events of all servers of a definition to a handler, and stores its position in their log. The
+ * lease makes one process at a time do that.
  *
  * A failed batch is halved until the failing event is found. If the 200th of 256 events makes the handler fail, the
  * first 199 are still delivered, and an operator can skip exactly that event.
@@ -7,11 +9,11 @@
  * Owner: the projection's layer. The runner also stops when its tenant layer closes.
  *
  * 1. A runner delivers one batch at a time. It interrupts that batch when it learns that it has lost the lease.
- * 2. A failure releases the lease, and the runner waits for the next delay of its `retry` schedule before it competes
- *    again. A failure of the store uses no step of that schedule. Nor does a batch of several events, which is halved.
- *    So however short the schedule is, the events before a failing one are delivered, and the failure names it. An
- *    impure handler is not retried. A failure of the store halves the batch too, because an event can cause one, such
- *    as the loss of a SQL session.
+ * 2. A failure releases the lease, and the runner waits before it tries to take it again. Only the failure of a single
+ *    event takes its delay from the `retry` schedule. A batch of several events, or a failure of the store, has a fixed
+ *    delay. So the schedule cannot run out before the failing event is found. A failure of the store halves the batch
+ *    too, because an event can cause one, such as the loss of a SQL session. A transactional handler that is impure
+ *    (acts outside its transaction) is not retried.
  * 3. A runner that loses its lease during a batch doubles its lease timeout, until a batch is quick again. Two runners
  *    whose handler blocks the event loop therefore do not take the lease from each other forever.
  * 4. A closing runner begins no batch, gives the current one `shutdownGrace`, and releases the lease.
@@ -93,7 +95,7 @@ const formatError = (cause: Cause.Cause<unknown>): string => {
   return sanitizeText([...messages].join(": "), MAX_ERROR_CHARS)
 }
 
-/** The schedule of the consecutive failures of this runner at one position. */
+/** Advances the `retry` schedule after a failure and returns the delay. The schedule restarts at each new position. */
 type Retry = (nowMillis: number, error: unknown) => Effect.Effect<readonly [unknown, Duration.Duration], unknown>
 
 const describeBatch = ({ entries, isDeletion }: Batch): string =>
@@ -167,7 +169,8 @@ export class Runner {
     return Effect.gen({ self: this }, function*() {
       const { tenant } = this.#cursor
       while (!this.#isClosing) {
-        // Only this process may have a wrong clock, so another must be able to take the lease.
+        // The gate closes if the tenant is paused or this process's clock is wrong. Other processes may have correct
+        // clocks, so the lease is released for them.
         if (!tenant.gate.isOpen) return yield* runTransaction(tenant, (tx) => this.#cursor.release(tx))
         this.#betweenBatches.closeUnsafe()
         const outcome = yield* Effect.ensuring(this.#deliverBatch(), this.#betweenBatches.open)
@@ -181,6 +184,10 @@ export class Runner {
     })
   }
 
+  /**
+   * Delivers one batch, and adapts the lease timeout (3). There is no batch if all events are consumed (`idle`), the
+   * gate is closed (`paused`) or the lease is `lost`. A `Stale` batch was not committed, and must be read again.
+   */
   #deliverBatch(): Effect.Effect<Outcome, BackendError> {
     return Effect.gen({ self: this }, function*() {
       const { lease } = this.#cursor

@@ -9,7 +9,8 @@
  *
  * 1. The call runs in an exclusive section, which pauses the transaction's other fibers and rolls back on failure. So
  *    it takes effect completely or not at all, and concurrent calls of one transaction run one at a time. Only the
- *    reads of the header and the state precede the section, and can overlap.
+ *    callee's state and its header (the row with its version and lock) are read before the section, so those reads can
+ *    overlap.
  * 2. The section has the context of the transaction, not the sandbox that keeps a calling handler pure. The callee gets
  *    its own sandbox.
  * 3. The handlers that are running in a transaction form a chain. Their states are not written yet, so a call to one of
@@ -64,8 +65,9 @@ import { AttemptStates } from "./attemptStates.ts"
 const CALLEE_OPTIONS = { cache: true, isAdaptive: true } as Options
 
 /**
- * Maximum number of servers that one transaction calls. More take about its whole time limit. Counting them refuses an import
- * before the work is done, and also in a caller-managed transaction, which has no such limit.
+ * Maximum number of servers that one transaction calls. Calling more would take about the transaction's whole time
+ * limit. The count makes a bulk import fail early. It also bounds a transaction that the application commits itself,
+ * which has no time limit.
  */
 const MAX_CALLEES = 5_000
 
@@ -76,8 +78,9 @@ const refuseCallees = (tx: Attempt, { name }: Behaviour["definition"]): Effect.E
 }
 
 /**
- * Fails a new request while the tenant is paused or the clock is wrong. A call from work that is already running is
- * part of its result, unless that work belongs to another tenant, which keeps starting more.
+ * Fails the transaction of a new request while the tenant's gate is closed: the tenant is paused, or the clock is
+ * wrong. A handler or job that is already running may still call, so that it can finish. A job of another tenant whose
+ * gate is open is refused, because that tenant keeps starting new jobs.
  */
 const passGate = (tx: Attempt, fiber: Fiber.Fiber<unknown, unknown>): Effect.Effect<void> => {
   const { gate } = tx.keyspace as TenantRuntime
@@ -288,7 +291,10 @@ const toCallerFailure = (
         return error
       })
     case "Crash":
+      // With `pause`, the cause, such as a full queue, would only delay a queued message, so the caller gets an error
+      // and not a defect.
       if (failure.pause !== undefined) return Effect.fail(failure.pause.error)
+      // A real crash drops the callee's cached state. A look-ahead is only a trial run that finds keys to prefetch.
       if (!tx.isLookAhead) AttemptStates.of(tx).evict(server.keys)
       return withServerIdentity(server, Effect.fail(Cause.squash(failure.cause))).pipe(
         Effect.catchIf(isRejectedState, Effect.fail, Effect.die)

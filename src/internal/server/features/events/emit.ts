@@ -30,7 +30,7 @@ const APPEND_OVERHEAD_BYTES = 500
 /** Estimated number of times that the tuid counts in an append's keys, values and conflict ranges. */
 const TUID_COPIES = 8
 
-/** Fails if a definition has no event log. Only untyped code gets this far with one. */
+/** Fails if a definition has no event log. The types rule that out, so only untyped callers see this error. */
 export const requireEvents = ({ events, name }: Definition): Effect.Effect<EventLogDefinition, InvalidOption> =>
   events === undefined
     ? invalidOption(name, "events", "must be set in the definition to use its event log")

@@ -13,7 +13,8 @@
  *    of a page before it reads the bodies.
  * 2. The nonce differs for each transaction attempt. A restored store assigns positions again, but not nonces, so a
  *    cursor from before the restore is not mistaken for that of another event.
- * 3. The checksum covers the server's address. It does not cover the tenant, because cursors survive `copy`.
+ * 3. The checksum covers the server's address. It does not cover the tenant, because cursors must stay valid in a copy
+ *    of the tenant.
  */
 import * as DateTime from "effect/DateTime"
 import * as Result from "effect/Result"
@@ -48,7 +49,7 @@ const HEADER_BYTES = SIZE_OFFSET + 4
 /** An event's position followed by its nonce. It identifies the event across restores. */
 export type EventId = Uint8Array
 
-/** The position before the first event of a log. It is valid as a cursor until an event is trimmed. */
+/** The position before the first event of a log. It is valid as a cursor until retention deletes an event. */
 export const LOG_START: EventId = new Uint8Array(ID_BYTES)
 
 /** Returns the id of the event whose event row or order row is `value`. */

@@ -1,6 +1,7 @@
 /**
  * Shares the reads of one event log among its followers in a process, so that a thousand streams that wait for the same
- * event cause one read. The log's head is the watched key that each append changes.
+ * event cause one read. A follower is a stream that waits for new events at the end of the log. The log's head is the
+ * watched key that each append changes.
  *
  * A shared page can be out of date. One follower reads a page, the server is killed, and a slower follower asks for the
  * same page. The cache must not give it the erased events (3).
@@ -15,10 +16,10 @@
  *    earlier commit, and no erased event.
  * 4. A page that reaches the end of the log stands for "no more events" only until the log's head changes.
  * 5. The cache is emptied when all followers wait, so an idle log holds no events in memory. It also counts in the
- *    process's budget, because followers that have stopped reading never wait.
- * 6. The followers of a proxy have an instance of their own. Its pages are small and have the server's access period,
- *    which shows whether the client is still authorized, and only some of its reads run at a time, because clients
- *    decide how many followers there are.
+ *    process's memory budget for caches, because followers that have stopped reading never wait.
+ * 6. The followers that a proxy runs for its remote clients have an instance of their own. Its pages are small and have
+ *    the server's access period, which shows whether the client is still authorized, and only some of its reads run at
+ *    a time, because clients decide how many followers there are.
  */
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
@@ -235,7 +236,8 @@ class FollowedLog {
       read.changes = this.#changes
       const page = yield* readPage(this.#tenant, this.#log, { after }, this.#proxied)
       read.page = page
-      // The head exists whenever the log has an event or has had one trimmed.
+      // Tells the watcher which watched keys exist, so that it does not miss their deletion. The head exists if the log
+      // has an event, or retention has deleted (trimmed) one.
       const { keyWatcher } = this.#tenant
       const hasHead = page.events.length > 0 || !sameValue(page.trimmed ?? after ?? LOG_START, LOG_START)
       if (hasHead) keyWatcher.observe(this.#log.head)
@@ -249,7 +251,9 @@ class FollowedLog {
     return cached
   }
 
-  /** Caches a read that has ended. */
+  /**
+   * Caches a read that has ended, under the position at which it began (`key`) and under the positions of its events.
+   */
   #cache(key: string, read: Read): void {
     const { events = [], hasMore = false } = read.page ?? {}
     const keys = [key, ...events.slice(0, hasMore ? -1 : undefined).map(({ id }) => positionKey(id))]

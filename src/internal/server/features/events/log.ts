@@ -4,7 +4,7 @@
  * commit order.
  *
  * 1. An append reads nothing, so appends do not conflict. It writes the event row and the order row under the same
- *    position, and changes the log's head and the definition's append watch key.
+ *    position, and changes two keys that waiting readers watch: the log's `head` and the definition's `appendWatch`.
  * 2. An event row and its order row are deleted together, and the events of a log are deleted oldest first
  *    (`removal.ts`). So if a reader finds the event of its cursor, it has missed nothing.
  * 3. A kill stores its position as the log's floor. The events up to it await deletion, and no read returns them.
@@ -71,7 +71,10 @@ export const appendEvent = (tx: Attempt, log: EventLogKeys, encoded: EncodedEven
   changeWatchKey(tx, log.shared.appendWatch)
 }
 
-/** Returns the first events that fit in `maxBytes`, with their bodies. */
+/**
+ * Returns the first events that fit in `maxBytes`, with their bodies: the separate rows that hold the contents of a
+ * large event.
+ */
 const loadBodies = (
   tx: Attempt,
   events: ReadonlyArray<StoredEvent>,
@@ -126,7 +129,7 @@ const committedEnd = (tx: Attempt, log: EventLogKeys): Effect.Effect<Uint8Array>
 
 const minKey = (a: Uint8Array, b: Uint8Array): Uint8Array => Buffer.compare(a, b) < 0 ? a : b
 
-/** Reads one page of a log. Fails unless the event `after` is stored or was the last one trimmed. */
+/** Reads one page of a log. Fails unless the event `after` is stored or is the last one that retention has deleted. */
 export const readLog = Effect.fnUntracedEager(function*(tx: Attempt, log: EventLogKeys, query: LogQuery) {
   const { after, isSerializable = false, maxBytes = MAX_READ_BYTES, reverse = false } = query
   const limit = tx.pageSize(query.limit)

@@ -1,6 +1,6 @@
 /**
- * The background work of a definition's event logs: retention, and the cleaner, which deletes the events of killed
- * servers (`features/events/removal.ts`).
+ * The background work of a definition's event logs: retention, which deletes (trims) expired events, and the cleaner,
+ * which deletes the events of killed servers (`features/events/removal.ts`).
  *
  * Owner: the hosts, started servers and projections of the definition share one instance per tenant layer. A layer that
  * emits events with a retention keeps it until the layer closes, unless it has the definition's `layerInline`.

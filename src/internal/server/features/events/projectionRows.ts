@@ -1,7 +1,9 @@
 /**
- * The stored state of a definition's projections, which their runners, retention and kills all use. Retention must keep
- * the events that a projection has not consumed. A kill must write a deletion, a record that the server is gone, for
- * each receiver: a projection with `onDelete`. A projection's signal is the key that its runners watch.
+ * The stored state of a definition's projections. A projection consumes the events of all servers in commit order, and
+ * stores its position. Each process can have a runner for it, and the one with the lease is active. Retention (the
+ * deletion of old events) and kills use these rows too. Retention must keep the events that a projection has not
+ * consumed. A kill must write a deletion, a record that the server is gone, for each receiver: a projection with
+ * `onDelete`. A projection's signal is the key that its runners watch.
  *
  * Suppose that retention reads that every projection is past event 100, and an operator resets one to the start before
  * it commits. Retention must then conflict, or it would delete events that the projection still needs (2).
@@ -47,9 +49,9 @@ const PositionOrEmpty = Schema.Uint8Array.check(
 const ProjectionRow = Schema.Struct({
   /** The position of the last consumed event or deletion. It is empty before the first one. */
   position: PositionOrEmpty,
-  /** The position of the last event that the projection did not receive when it began. It is empty if there is none. */
+  /** The position after which the projection began. It is empty if the projection began at the very first event. */
   origin: PositionOrEmpty,
-  /** The runner that may advance the position, and the time that it has to answer a probe. */
+  /** The runner that may advance the position, and the time that it has to show another runner that it is alive. */
   lease: Schema.NullOr(
     Schema.Struct({ owner: Schema.String, timeoutMillis: Schema.Finite.check(Schema.isGreaterThan(0)) })
   ),
@@ -218,7 +220,7 @@ export const lowestProjectionPosition = (
 export const readReceivers = (tx: Attempt, keys: DefinitionEventKeys): Effect.Effect<ReadonlyArray<string>> =>
   Effect.mapEager(DeletionReceivers.of(keys).range(tx), (rows) => rows.flatMap(({ key }) => key ?? []))
 
-/** Returns the names of the projections that receive no deletions. With a `position`, only of those before it. */
+/** Returns the names of the projections without `onDelete`. With a `position`, only those that have not reached it. */
 export const readNonReceivers = (tx: Attempt, keys: DefinitionEventKeys, position?: Position) =>
   Effect.mapEager(
     allReads([Projections.of(keys).range(tx, { snapshot: true }), readReceivers(tx, keys)]),

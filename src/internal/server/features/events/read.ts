@@ -83,7 +83,10 @@ const getDecoder = memoize((events: EventLogDefinition) =>
   memoize((stored: StoredEvent) => decodeEvent(events, stored))
 )
 
-/** The events that follow a reader's position. Reading them does not move the reader, so that they can be dropped. */
+/**
+ * The events that follow a reader's position. Reading them does not move the reader, so a caller can discard them and
+ * read them again.
+ */
 export interface EventBatch {
   readonly entries: ReadonlyArray<EventEntry<unknown>>
   /** Moves the reader past the first `count` entries. */

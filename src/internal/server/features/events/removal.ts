@@ -1,13 +1,16 @@
 /**
- * Deletes events, in bounded transactions: those of killed servers, and those that are older than the retention.
+ * Deletes events, in bounded transactions: those of killed servers, and those that are older than the retention. The
+ * *cleaner* deletes the former, and retention *trims* the latter. Each server has a log, whose head is a key that
+ * changes with every append and exists as long as the log does. A projection is a consumer of all logs of a definition.
  *
  * 1. A log can be too long to delete in one transaction. A kill therefore writes a floor, a position up to which
  *    readers ignore the log's events. The cleaner deletes them, and then the floor.
  * 2. Retention follows the order index, which lists the events of all servers in commit order, so it deletes the events
- *    of each log oldest first. It records the last one.
+ *    of each log oldest first. It records the last event that it has deleted from each log (`LastTrimmed`).
  * 3. That record outlives the log's events, so that a reader at the end of the log can continue. The exception is a
- *    server that has terminated: its log leaves no row once it has no events, unless a projection receives
- *    deletions. That projection still has the server's data, so a purge must be able to find the server.
+ *    server that has terminated: its log leaves no row once it has no events, unless a projection has an `onDelete`
+ *    handler. That projection still has the server's data, so a purge, which erases such data, must be able to find the
+ *    server.
  * 4. The cleaner and retention have read conflicts on the rows that they delete, so any number of processes can run
  *    them. Appends write only after those rows. A transaction that deletes a whole log conflicts with an append to it.
  */
@@ -57,7 +60,7 @@ const MAX_PREFIX_BYTES = 100_000
 /** Maximum number of killed servers that the cleaner handles in one transaction. */
 const MAX_KILLED_LOGS = 16
 
-/** The floor follows all events of the transaction that writes it. */
+/** The highest position within the committing transaction, so that a kill also hides that transaction's events. */
 const FLOOR = packStampedTuple([Tuple.Versionstamp.incomplete(0xffff)])
 
 const clearLog = (tx: Attempt, log: EventLogKeys): void => {
@@ -79,7 +82,7 @@ const exists = (tx: Attempt, log: EventLogKeys): Effect.Effect<boolean> =>
     return head !== undefined
   })
 
-/** Returns whether the log of a terminated server must remain: it has events, or a projection receives deletions. */
+/** Returns whether the log of a terminated server must remain: it has events, or a projection has `onDelete` (3). */
 const isNeeded = (tx: Attempt, log: EventLogKeys): Effect.Effect<boolean> =>
   Effect.mapEager(
     allReads([Events.of(log).has(tx, []), DeletionReceivers.of(log.shared).has(tx, [])]),

@@ -4,15 +4,17 @@
  *
  * Owner: each transaction attempt owns the entries that it appends, and writes them just before its commit.
  *
- * 1. A server has entries only if its header has `historyLength`. Every writer has a read conflict on the header, so no
- *    entry outlives the server, and a definition without a history needs no read to find that it must delete one.
+ * 1. A server has entries only if its header (the row with its state's version) has `historyLength`. Every writer has a
+ *    read conflict on the header, so no entry outlives the server, and a definition without a history needs no read to
+ *    find that it must delete one.
  * 2. A writer continues after the last position of its snapshot, and clears positions that are `historyLength` or more
  *    before its own (`clearedCount`). It reads without a conflict. Transactions that commit concurrently, which
  *    requires that they leave the state and the queue unchanged, therefore share positions. Readers skip the surplus
  *    entries.
  * 3. An entry contains no redacted part of its payload, and has a bounded size.
- * 4. A history makes no read-only transaction conflict with the writers of its callees. Such a transaction records no
- *    `callTx`. If it records its own messages, it keeps only the read conflict on the header.
+ * 4. Recording must not make a transaction that otherwise only reads conflict with the writers of the servers that it
+ *    has called with `callTx`. Such a transaction therefore does not record those calls. If it records its own server's
+ *    messages, it keeps only the read conflict on that server's header.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -112,7 +114,10 @@ export const History = Table.make(ServerSpace, "history", {
 const rangeFrom = (keys: ServerKeys, position: number): Tuple.KeyRange =>
   History.of(keys).bounds({ from: [position], before: [2 ** 52] })
 
-/** For each server of this process: the position after its last append, and how often in a row it was still the next. */
+/**
+ * Predicts each server's next position. `next` follows this process's last append, and `hits` counts the correct
+ * predictions in a row. `epoch` changes when the store may have lost commits, which voids the prediction.
+ */
 const predictions = new WeakMap<ServerKeys, { next: number; hits: number; epoch: number }>()
 
 const POSITIONS = Symbol.for("effect-dgen/server/history")
@@ -123,8 +128,8 @@ const readPosition = (tx: Attempt, keys: ServerKeys): Effect.Effect<number> => {
   tx.setLocal(POSITIONS, positions)
   const known = positions.get(keys.prefixString)
   if (known !== undefined) return Effect.succeed(known)
-  // An inline call may assume the values of its other reads, which are validated later. It then assumes this one too,
-  // which would otherwise cost a round trip.
+  // A transaction that has speculated has assumed the results of its reads, which are validated later. It then also
+  // assumes that there is no entry from the predicted position on, which saves a round trip.
   const prediction = predictions.get(keys)
   const isPredictable = prediction?.epoch === tx.epoch && prediction.hits >= MIN_HIT_STREAK
   const first = tx.hasSpeculated && isPredictable ? prediction.next : 0
@@ -156,16 +161,17 @@ interface Append {
 const MIN_CLEARED_POSITIONS = 16
 
 /**
- * Returns how many old positions an append clears. Clearing all of them would visit the dead rows of all earlier entries,
- * which PostgreSQL keeps while a snapshot is held. A writer with an old snapshot can fill a position that was
- * already cleared, so an append that reaches a multiple of a power of two clears twice that many.
+ * Returns how many old positions an append clears. Clearing from position 0 would visit the rows of all entries deleted
+ * earlier, which PostgreSQL keeps while a snapshot is held. A writer with an old snapshot can fill a position that was
+ * already cleared, so an append that reaches a multiple of a power of two clears twice that many. For example, reaching
+ * position 64 clears 128 positions.
  */
 const clearedCount = (position: number, next: number): number => {
   const highestChangedBit = 32 - Math.clz32(position ^ next)
   return Math.max(MIN_CLEARED_POSITIONS, 2 ** highestChangedBit)
 }
 
-// The other buffers are written first, so that `hasWrites` includes them.
+// Writing is put off until the transaction's other buffered writes are applied, so that `hasWrites` includes them.
 const pendingAppends = commitBuffer<Append>("history", (tx, appends) => {
   tx.beforeCommit.push(() => write(tx, appends))
 })

@@ -1,7 +1,8 @@
 /**
  * Indexes, in the background, the servers that an index does not cover, so that an index can be added to a running
  * application. These are the servers that are older than the index, those with a mark (a request to index it, left by
- * code that lacks the index), and those with a problem: a duplicate key, invalid keys or an unreadable state.
+ * code that lacks the index), and those with a problem: a duplicate key, invalid keys or an unreadable state. An index
+ * covers a server if the server's header, the row with its state's version, lists it.
  *
  * Owner: the scope of a host whose definition has indexes. Every such host runs the loop. Hosts that work at the same
  * time repeat some reads, but index each server once.
@@ -10,8 +11,8 @@
  *    the state and its version unchanged, so caches stay valid.
  * 2. A server whose transaction keeps failing gets or keeps a mark, and is tried again later.
  * 3. The loop waits for a change of the catalog (the stored list of indexes), for a new mark or problem, and for a
- *    change of the first servers that have or cause a problem. Other problems are examined again whenever the loop
- *    wakes.
+ *    change of the servers involved in the first `WATCHED_PROBLEMS` problems, which may repair them. Other problems are
+ *    examined again whenever the loop wakes.
  * 4. Retrying problems takes at most a tenth of the time. Time lost to an outage or a pause does not count.
  */
 import * as Effect from "effect/Effect"
@@ -63,7 +64,7 @@ const WATCHED_PROBLEMS = 8
 /** The delay after retrying problems, as a multiple of the time that it took. */
 const DELAY_FACTOR = 9
 
-/** The most time that counts as work for one page of problems. */
+/** Caps the measured time per page of problems, so that an outage during a retry does not cause a long delay (4). */
 const MAX_PAGE_MILLIS = 5_000
 
 const MAX_PROBLEM_CHARS = 1_000
@@ -100,7 +101,8 @@ const visitServer = Effect.fnUntraced(function*(definition: Definition, keys: Se
   const skipped = Storage.SkippedServers.of(entries.layout)
   const [catalog, bytes, mark, stored, isSkipped] = yield* allReads([
     Storage.readCatalog(tx, definition.name),
-    // A busy server has been indexed by its own messages. Only a write of its mark then conflicts.
+    // A snapshot read, so that the visit does not conflict with the messages of a busy server, which have already
+    // indexed it. The read conflict is added below if the server is not indexed.
     tx.get(keys.header, "snapshot"),
     tx.get(entries.markKey),
     Storage.IndexProblems.of(entries.layout).read(tx, [keys.tuid]),
@@ -118,6 +120,7 @@ const visitServer = Effect.fnUntraced(function*(definition: Definition, keys: Se
     return needsIndexing ? "indexed" : "unchanged"
   }
   if (mark !== undefined || tx.hasSet(entries.markKey)) tx.clear(entries.markKey)
+  // A server whose keys cannot be computed is listed as skipped, so that queries know that the index lacks it.
   if (found.kind !== "duplicate" && !isIndexed && !isSkipped) skipped.set(tx, [keys.tuid], null)
   const problem = { ...found, text: sanitizeText(found.text, MAX_PROBLEM_CHARS) }
   const known = stored?.value
@@ -166,7 +169,10 @@ class Backfill {
     })
   }
 
-  /** A problem waits for a change of a state, so it is not unfinished work. */
+  /**
+   * Reports unfinished work to code that waits until the tenant is idle. Servers with problems are not reported,
+   * because they stay as they are until a state changes.
+   */
   get idleCheck(): IdleCheck {
     const { name } = this.#definition
     return Effect.map(

@@ -114,7 +114,8 @@ const readEntries = Effect.fnUntraced(function*(tx: Attempt, query: Query) {
   // One extra row shows whether there is a next page.
   let count = limit + 1
   const read = Effect.suspend(() => entries.range(tx, { begin, end, limit: count, reverse }))
-  // The entries of the key itself come first, so a page can end after them.
+  // A lookup in a unique index can succeed even if there are too many unindexed servers to read, once the server with
+  // that exact key is found (`isComplete` is then false). The key's entries sort first, so the page ends after them.
   const isUniqueLookup = index.unique && key !== undefined && !reverse
   const uniqueKeys = isUniqueLookup && isInRange(prefixOf(key)) ? [key] : []
   let [unindexed, stored] = yield* allReads([Effect.result(reader.readUnindexed(uniqueKeys)), read])
@@ -122,6 +123,7 @@ const readEntries = Effect.fnUntraced(function*(tx: Attempt, query: Query) {
   const replaced = new Set(servers.map(({ tuid }) => Bytes.toLatin1(Tuple.pack(tuid))))
   const currentRows = () =>
     stored.filter(({ key }) => replaced.size === 0 || !key || !replaced.has(Bytes.toLatin1(Tuple.pack(key[1]))))
+  // The stored entries of unindexed servers are dropped, so more rows may be needed to fill the page.
   while (stored.length === count && currentRows().length <= limit) {
     count *= 2
     stored = yield* read
@@ -132,10 +134,11 @@ const readEntries = Effect.fnUntraced(function*(tx: Attempt, query: Query) {
     if (unknown === undefined) {
       rows.push(...rawKeys.map((rawKey) => ({ key: entries.unpack(rawKey), rawKey })))
     } else if (unknown === "newer") {
-      // A newer state can have any key in a range.
+      // The state has a newer schema version, so `keys` are only its last known keys. A query without a prefix fails,
+      // and so does one that selects a last known key.
       if (key === undefined || rawKeys.length > 0) return yield* reader.notReady("problems")
     } else if (key !== undefined && keys.has(key)) {
-      // A faulty server affects only the lookups of its own keys.
+      // The state is unreadable, or the index function fails on it. Only a lookup of one of its last known keys fails.
       return yield* reader.notReady("problems")
     }
   }

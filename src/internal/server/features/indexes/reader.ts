@@ -1,18 +1,20 @@
 /**
  * Completes the entries of an index while it does not cover every server: reads the states of the other servers and
- * computes their keys. Queries and insertions of unique keys both use it.
+ * computes their keys. Queries use it, and so does an insertion: the check that a server may take a new unique key. An
+ * index covers a server whose stored entries are known to match its state.
  *
- * Suppose that a unique index of emails is added, and its backfill has not reached Ada's server. The entries alone
- * would show her email as free, and a second server could take it.
+ * Suppose that a unique index of emails is added, and its backfill, the scan that indexes existing servers, has not
+ * reached Ada's server. The entries alone would show her email as free, and a second server could take it.
  *
  * Owner: one transaction attempt.
  *
  * 1. The servers that an index does not cover are those with a pending row, which says that they still need indexing,
- *    and those ahead of the backfill (`storage.ts`). If there are none, the reader makes one round trip and reads no
- *    state.
- * 2. A result is complete, or it contains the holder of a unique key that was asked for. Otherwise the reader fails.
- * 3. The entries of the index's other versions only suggest which servers to read. They count by themselves only for a
- *    server whose keys cannot be computed, so that it does not lose its keys to a newcomer.
+ *    and those that the backfill has not reached (`storage.ts`). If there are none, the reader makes one round trip and
+ *    reads no state.
+ * 2. A result is complete, or it contains the holder of a requested unique key: the server that has that key. Otherwise
+ *    the reader fails.
+ * 3. The entries of the index's other versions only suggest which servers to read. But if a server's keys cannot be
+ *    computed, those entries are taken as its keys, so that no other server can take them.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -46,7 +48,10 @@ const MAX_CANDIDATES = 8
 export interface UnindexedServer {
   readonly tuid: Tuple.Tuple
   readonly keys: KeySet
-  /** Set if the keys cannot be computed. `keys` are then the last known ones. A `newer` state is not at fault. */
+  /**
+   * Set if the keys cannot be computed. `keys` are then the last known ones. `newer` means that the state has a schema
+   * version that this process does not know. `faulty` is any other failure.
+   */
   readonly unknown?: "faulty" | "newer"
 }
 
@@ -78,7 +83,10 @@ export class IndexReader {
   readonly #index: CompiledIndex
   readonly #inserter: Tuple.Tuple | undefined
 
-  /** The reader of an insertion leaves out the `inserter`, and makes snapshot reads (`writer.ts`). */
+  /**
+   * `inserter` is the server that wants a new unique key. If it is given, the reader skips that server and adds no read
+   * conflicts on the others (`writer.ts`).
+   */
   constructor(tx: Attempt, definition: Definition, index: CompiledIndex, inserter?: Tuple.Tuple) {
     this.#tx = tx
     this.#definition = definition
@@ -127,7 +135,8 @@ export class IndexReader {
       const bytes = yield* tx.get(keys.header, "snapshot")
       if (bytes === undefined) return undefined
       const header = Header.tryDecode(bytes)
-      // The entries or a mark show any change of an indexed server, so its header needs no read conflict.
+      // A writer that changes an indexed server's keys also writes its entries or a pending row. The header, which
+      // lists the indexes that cover the server, therefore needs no read conflict.
       if (header?.indexes?.includes(this.#index.id)) return "indexed"
       if (inserter === undefined) {
         tx.addReadConflict(Bytes.singleKeyRange(keys.header))

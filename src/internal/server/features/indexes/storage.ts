@@ -1,20 +1,24 @@
 /**
- * The stored form of secondary indexes (decision 48). An id identifies one version of an index.
+ * The stored form of secondary indexes (decision 48). An index computes keys, such as an email, from each server's
+ * state, and stores an entry for each key and server. An id identifies one version of an index.
  *
  * Code with and without an index can run at the same time, so the store also records which servers an index does not
- * cover. These are its pending rows: the position of its backfill, a mark for each server that a host must visit, and a
- * row for each server that was skipped because its keys cannot be computed. The catalog lists a definition's indexes.
+ * cover. These are its pending rows: the position of its backfill (the scan that indexes the existing servers), a mark
+ * for each server that a host must visit, and a row for each server that was skipped because its keys cannot be
+ * computed. The catalog lists a definition's indexes.
  *
- * 1. For each registered index, a server that has a state is indexed, is marked or skipped, or is ahead of the
- *    backfill's position. So an index without pending rows covers every server.
- * 2. A server is indexed if its header names the index. Its entries are then exactly the keys of its state.
- *    The entries of any other server can be out of date.
- * 3. An entry and its `indexKey` row are written and cleared together, so deleting a server needs no application code.
+ * 1. For each registered index, a server that has a state is indexed, is marked or skipped, or has not been reached by
+ *    the backfill. So an index without pending rows covers every server.
+ * 2. A server is indexed if its header, the row with its state's version, names the index. Its entries are then exactly
+ *    the keys of its state. The entries of any other server can be out of date.
+ * 3. Each entry has a copy under its server's prefix, the `indexKey` row. The two are written and cleared together, so
+ *    deleting a server needs no application code.
  * 4. A transaction that creates a server has a read conflict on the catalog. Either it sees a new index, or the
  *    backfill of that index sees the server.
  * 5. Of the servers that have the same unique key, the one whose entry has the lowest rank is the owner, and the others
- *    are duplicates. A key that passed the uniqueness check, or is older than the index, has rank 0. A key that a
- *    writer without the index may have added has the rank of that writer's mark, which is its read version.
+ *    are duplicates. A key that passed the uniqueness check, or is older than the index, has rank 0. Code that lacks
+ *    the index cannot check its keys, so it marks the server with a rank taken from its transaction's read version. The
+ *    server's new keys later get that rank, so the server that had a key first remains its owner.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -58,7 +62,10 @@ export const IndexEntries = Table.make(IndexSpace, "entry", {
   about: "The entries. In a unique index, each has a rank that decides which of two servers is the duplicate."
 })
 
-/** The attempt's id makes each value unique. A damaged position starts the backfill again. */
+/**
+ * The value includes the id of the transaction attempt that wrote it, so that a scan notices any other write of the
+ * position. A damaged position starts the backfill again.
+ */
 export const Backfills = Table.make(IndexSpace, ["pending", "backfill"], {
   key: [],
   value: Value.tuple(Key.element("last server"), Key.bytes("attempt")),
@@ -89,7 +96,7 @@ export const ServerIndexKeys = Table.make(ServerSpace, "indexKey", {
   about: "The keys under which the server has entries in secondary indexes."
 })
 
-/** The keys of one version of an index. */
+/** The place in the store of all tables of one version of an index. */
 export type IndexLayout = Table.Instance<typeof IndexSpace>
 
 /** An index key, packed as a nested tuple and converted to a latin1 string. */

@@ -1,10 +1,16 @@
 /**
  * Keeps one server's index entries in step with its state. Every transaction that stores a state uses it, and so does
- * the backfill. `storage.ts` has the invariants of the stored rows.
+ * the backfill, which indexes existing servers in the background. `storage.ts` has the invariants of the stored rows.
  *
- * It also enforces unique indexes. If two servers take the same email at once, both find no entry for it. Each has a
- * read conflict on that key's entries, so only one commits, and the retry of the other is a `UniqueViolation`.
- * Duplicates can still come from code without the index. Their entries have ranks, and the lowest owns the key.
+ * An index computes keys, such as an email, from a state, and stores an entry for each key and server. A server is
+ * *indexed*, or covered, if its header (the row with its state's version) lists the index. Only then are its entries
+ * known to be current. The catalog is the stored list of the indexes that any application version has registered.
+ *
+ * The writer also enforces unique indexes. If two servers take the same email at once, both find no entry for it. Each
+ * has a read conflict on that key's entries, so only one commits, and the retry of the other is a `UniqueViolation`.
+ * Duplicates can still come from code without the index. Each entry therefore has a rank: 0 for a key that was checked
+ * or is older than the index, and otherwise a number that grows with the time of the write. The server with the lowest
+ * rank owns the key.
  *
  * Owner: one transaction attempt that has a read conflict on the server's header, unless it is the backfill's. The
  * owner stores `indexes` in any header that it writes.
@@ -15,7 +21,7 @@
  *    rejects no message that has nothing to do with it. Any other unique key is an insertion, which is checked against all
  *    servers, whether or not the index covers them.
  * 4. A server is marked for each registered index that this application version lacks, which asks a host that has it to
- *    index the server. It keeps those entries as its last known keys.
+ *    index the server. The server's old entries in that index remain as its last known keys.
  * 5. Two insertions in one version of an index conflict on the entries of their key. Insertions in two versions can compute
  *    different keys from the same value, so they always conflict. An insertion needs no other conflict with the servers
  *    that it reads: a concurrent writer that inserts no unique key would have succeeded after it too.
@@ -51,8 +57,9 @@ interface Plan {
   readonly rejection?: Rejection | undefined
   /** A duplicate or invalid key that the server had before it was indexed. With invalid keys, the server remains unindexed. */
   readonly problem?: Storage.IndexProblem | undefined
+  /** The keys that have entries now, and those that must have them afterwards, with their ranks. */
   readonly change?: { readonly stored: Storage.RankedKeys; readonly next: Storage.RankedKeys }
-  /** The servers that the change makes duplicates, because it has an older key than they have. */
+  /** The other servers that become duplicates, because this server has one of their keys with a lower rank. */
   readonly displaced?: ReadonlyArray<Tuple.Tuple>
 }
 
@@ -174,7 +181,8 @@ export class IndexWriter {
       const entries = this.#entries(id)
       const wasIndexed = this.#isIndexed(id)
       const removed = [...stored.keys()].filter((key) => !next.has(key))
-      // Insertions conflict with the entries of a server that becomes indexed, so those are all written.
+      // A server that becomes indexed rewrites even its unchanged entries, so that a concurrent insertion of one of
+      // those keys conflicts with this transaction.
       const added = [...next].filter(([key, rank]) => !wasIndexed || stored.get(key) !== rank)
       for (const key of removed) entries.remove(key)
       for (const [key, rank] of added) entries.add(key, rank)
@@ -183,7 +191,7 @@ export class IndexWriter {
       const isRepaired = removed.some((key) => stored.get(key)! > 0) && [...next.values()].every((rank) => rank === 0)
       const mayHaveObsoleteRows = wasIndexed ? isRepaired : !this.isNew
       if (mayHaveObsoleteRows) entries.clearPending(problem !== undefined)
-      // A host reports the duplicates.
+      // A mark makes a host examine the server in the background, and report its problem.
       if (problem !== undefined && !wasIndexed) entries.mark()
       for (const tuid of displaced) this.#entries(id, new ServerKeys(tx.prefix, tuid, definition)).mark()
       this.#written.set(id, next)
@@ -191,11 +199,15 @@ export class IndexWriter {
     if (!isSame) this.indexes = indexed
     if (!hasWritten || this.isNew) return
     tx.addReadConflict(Bytes.singleKeyRange(keys.header))
-    // A batch writes the state at its end. Until then, the header tells its readers to trust the entries.
+    // The state is written only after the transaction's last message. Listing the indexes in the header now makes
+    // queries in this transaction use the new entries, instead of computing keys from the old state.
     if (!isSame && this.#header.version !== "") writeInterimHeader(tx, keys, { ...this.#header, indexes: indexed })
   }
 
-  /** A backfill checks the stored state, which inserts no unique key and is never rejected. */
+  /**
+   * Works out how the entries of one index must change, and checks uniqueness. A backfill indexes a state that is
+   * already stored, so none of its keys is an insertion, and it is never rejected.
+   */
   #plan(index: CompiledIndex, stateKeys: StateKeys, purpose: "update" | "backfill"): Effect.Effect<Plan> {
     const isBackfill = purpose === "backfill"
     const isIndexed = this.#isIndexed(index.id)
@@ -255,7 +267,8 @@ export class IndexWriter {
       if (isTaken) return new UniqueViolation({ ...serverIdentity(this.#server), index: index.name })
       // An index that is being dropped no longer guarantees uniqueness.
       if (Result.isFailure(unindexed) && unindexed.failure.reason !== "unregistered") return unindexed.failure
-      // No row has a version's own prefix as its key, so clearing it is only a write conflict.
+      // Makes insertions in different versions of the index conflict (5): each writes the prefix of its own version and
+      // reads those of the others. No row is stored at a prefix itself, so the clear deletes nothing.
       for (const id of versions) {
         const key = Storage.IndexSpace.prefix(tx.prefix, [definition.name, id])
         if (id === index.id) tx.clear(key)

@@ -2,8 +2,9 @@
  * Implements `Admin.durableActions`: counting and listing durable actions with snapshot reads, and requeuing or
  * removing dead ones.
  *
- * Only the first action of a server's outbox, its head, and the actions that have ended are jobs. The others wait as
- * rows behind the head, so counts and lists combine both.
+ * A durable action is a side effect that a handler has requested. It is stored in its server's outbox, a queue whose
+ * actions run in order. The first action, the head, is stored as a job, and so are the actions that have ended. Each
+ * action tag has its own job type. The other actions wait as plain rows, so counts and lists combine jobs and rows.
  */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
@@ -157,7 +158,10 @@ const readJobAction = Effect.fnUntraced(function*(tx: Attempt, name: string, tag
   return row === undefined ? [] : [jobToAction(tag, id, row, (yield* readData(tx, keys, id, row)).data)]
 })
 
-/** A list of actions consists of parts, in the order of their names. The name labels the part's own cursors. */
+/**
+ * One source of a listing, such as the jobs of one tag. Parts are read in the order of their names, which is why these
+ * begin with "1", "2" or "3". A page's cursor has the name of a part and a position within that part.
+ */
 type Part = readonly [
   name: string,
   read: (limit: number, cursor: string | undefined) => Effect.Effect<Page<StoredAction>, never, Transaction>

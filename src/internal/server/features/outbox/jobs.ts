@@ -35,8 +35,8 @@ const NO_TUID = { field: "", problem: "the stored action does not identify its s
 const NO_SUCCESS = { field: "", problem: "its continuation needs a value, but this version declares no success" }
 
 /**
- * The data is `[tuid, payload]`, followed by `true` if the continuation needs the handler's value. A version of the
- * application that cannot supply the value then leaves the action to one that can.
+ * The data is `[tuid, payload]`, followed by `true` if the continuation (the `onEnd` cast to the server) needs the
+ * handler's value. A version of the application that cannot supply the value then leaves the action to one that can.
  */
 const dataCodec = (definition: Definition, { durable, payload }: Action): Codec => {
   const codec = payload && getCodec(payload)

@@ -14,11 +14,12 @@
  * row once.
  *
  * 1. The stored row decides the form. A missing row is an empty packed agenda.
- * 2. An agenda is split when its timers do not fit, or for a caller-managed transaction, which cannot queue behind the
- *    row's other writers (`storage/timers/set.ts`, `overtaken.ts`). It is packed again only while it has no timers.
+ * 2. An agenda is split when its timers do not fit, or for a transaction that the application commits itself
+ *    (caller-managed), which cannot wait for the row's other writers and would keep conflicting with them
+ *    (`storage/timers/set.ts`, `overtaken.ts`). It is packed again only while it has no timers.
  * 3. Every write of the row has a read conflict on it, and takes place only if something changes.
  * 4. The writers of a split agenda have a read conflict on `fenceKey`, which packing and deleting it clear.
- * 5. An operation writes only on the basis of reads during which no other fiber of the transaction has written.
+ * 5. If another fiber of the transaction writes while an operation is reading, the operation does not act on that read.
  */
 import * as Effect from "effect/Effect"
 import * as Bytes from "../../../base/encoding/bytes.ts"
@@ -105,7 +106,10 @@ export class Agenda {
     return Row.alarmOf(this.row)
   }
 
-  /** Moves the alarm, or deletes it if `dueMillis` is `Infinity`. */
+  /**
+   * Moves the alarm, or deletes it if `dueMillis` is `Infinity`. The alarm also has an entry in the alarm index, which
+   * lists servers by due time. `indexedMillis` is the time of that entry.
+   */
   setAlarm(dueMillis: number): void {
     const { keys, row, tx } = this
     const indexedMillis = dueMillis === Infinity ? undefined : dueMillis
@@ -123,7 +127,10 @@ export class Agenda {
     else this.addReadConflict()
   }
 
-  /** Replaces a hosted server's entry in the alarm index with a ready marker, so that its next turn checks its timers. */
+  /**
+   * Removes a hosted server from the alarm index and marks it as having work, so that a host runs it and checks its
+   * timers.
+   */
   fireAlarm(): void {
     this.setAlarm(Infinity)
     this.#write({ ...this.row, hasAlarmFired: true })
@@ -154,6 +161,11 @@ export class Agenda {
 
   // --- Timers ---
 
+  /**
+   * Looks up a timer. Its `generation` is unique each time the id is set, and a queued message of the timer is valid
+   * only while that generation is stored. So after its last firing, a timer stays as a *fired* timer, without a
+   * `position` in the firing order, until its message is handled.
+   */
   findTimer(id: string): Effect.Effect<TimerIdRecord | undefined> {
     const { row } = this
     if (row.isSplit) return TimerIds.of(this.keys).get(this.tx, [id])
@@ -239,7 +251,8 @@ export class Agenda {
       const hasChangedMeanwhile = tx.writeCount !== writeCount
       const hasTimer = rows.some(({ value }) => value?.position !== undefined)
       if (hasChangedMeanwhile || hasTimer || rows.length === Row.MAX_PACKED_TIMERS) return
-      // A termination deletes the timers that others set in the meantime too, and caller-managed ones must not starve it.
+      // A terminating server has cleared the whole range, which also deletes timers that are set concurrently. It needs
+      // no read conflict, with which caller-managed transactions that keep setting timers could starve it.
       if (!tx.hasCleared(ids.bounds())) tx.addReadConflict(ids.bounds())
       tx.addReadConflict(Bytes.singleKeyRange(RecordCount.prefixOf(keys)))
       // The tables of the timers are adjacent.

@@ -1,7 +1,7 @@
 /**
- * Keeps a busy server from starving a caller-managed transaction that depends on a packed agenda: the one row that
- * holds a server's timers, its next wake-up time (the alarm) and its count of idempotency records. Splitting the agenda
- * moves the timers and the count to rows of their own.
+ * Keeps a busy server from starving a transaction that the application commits itself, and that depends on a packed
+ * agenda: the one row that holds a server's timers, its next wake-up time (the alarm) and its count of idempotency
+ * records. Splitting the agenda moves the timers and the count to rows of their own.
  *
  * For example, the application sets a timer with `transactWith`. Before its `COMMIT`, the server handles a call with an
  * idempotency key, which changes the agenda's row. The `COMMIT` fails, and so would every retry. The library does not learn

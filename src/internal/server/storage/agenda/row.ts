@@ -24,7 +24,7 @@ export interface AgendaRow {
   readonly isSplit: boolean
   /** Whether the alarm has fired, and the server has yet to check its timers and set the alarm again. */
   readonly hasAlarmFired: boolean
-  /** The time of the server's entry in the alarm index. */
+  /** The time of the server's entry in the alarm index, which lists a definition's servers by due time. */
   readonly indexedMillis: number | undefined
   /** The time until which a split agenda that is in use stays split, or 0. */
   readonly splitUntilMillis: number
@@ -195,7 +195,8 @@ export const fits = (row: AgendaRow, key: Uint8Array): boolean => {
 }
 
 /**
- * Lets a kill cut a row off after its alarm without reading it: an atomic addition cuts or pads a value to the length of its
- * operand. The fields that were cut off decode as zeros.
+ * Adding these zeros atomically to the row deletes everything after its alarm, because an atomic addition cuts or pads
+ * a value to the length of its operand. A kill thus drops the timers and the count without reading the row. The fields
+ * that were cut off decode as zeros.
  */
 export const KEEP_ONLY_ALARM = new Uint8Array(OFFSET.splitUntilMillis)

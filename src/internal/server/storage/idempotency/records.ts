@@ -59,10 +59,11 @@ export type IdempotencyRecord = OpenRecord | FinishedRecord
 
 interface OpenRecord {
   readonly _tag: "Open"
+  /** Identifies the message's tag and payload, so that the use of the same key for a different message is detected. */
   readonly fingerprint: Uint8Array
   /** The id of the message that opened the record. */
   readonly messageId: string
-  /** Whether the record was committed in the open state, and is therefore listed under "idemOpen". */
+  /** Whether the record was committed in the open state, and is therefore listed in `OpenRecords`. */
   readonly isIndexed: boolean
 }
 
@@ -315,8 +316,8 @@ export const sweep = Effect.fnUntraced(function*(
   const agenda = yield* openAgenda(tx, keys)
   if (deletedCount > 0) agenda.addRecords(-deletedCount)
   const dueMillis = yield* nextExpiry(tx, keys)
-  // Delete the counter together with the last record. The counter is read with a read conflict, so the deletion cannot
-  // overwrite a concurrent increment.
+  // A split agenda keeps the count of records in a row of its own. Delete that counter with the last record. The
+  // counter is read with a read conflict, so the deletion cannot overwrite a concurrent increment.
   if (dueMillis === Infinity && agenda.isSplit) {
     const remaining = (yield* count.get(tx, [])) ?? 0
     if (remaining === 0) count.clear(tx, [])

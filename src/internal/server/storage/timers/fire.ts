@@ -1,5 +1,6 @@
 /**
- * Fires due timers by enqueuing their messages, inside a transaction of the consumer or host.
+ * Fires due timers by enqueuing their messages, inside a transaction of the process that runs the server. That is a
+ * host, or the consumer loop of a server that the application has started itself.
  *
  * The timers are in the server's agenda: one row, or a row for each timer once the agenda is split. Firing also moves a
  * hosted server's alarm, the stored time at which its host next looks at it. If another transaction set a timer for
@@ -14,9 +15,10 @@
  *    reschedules at most once a minute. The process whose clock is ahead sees a rescheduled timer as due, fires it and
  *    sets it too far ahead again. Without the limit, the two processes would repeat this in a busy loop.
  * 4. A repeating timer whose previous message is unhandled moves to its next due time without a message.
- * 5. In a split agenda, firing conflicts only with timers that are due before the next alarm. Caller-managed
- *    transactions can keep setting those, and do not wait for the server's other writers. After `MAX_CONFLICTS`, firing
- *    therefore drops that conflict too, and leaves the alarm due instead.
+ * 5. In a split agenda, firing conflicts only with timers that are due before the next alarm. Transactions that the
+ *    application commits itself can keep setting those, and do not wait for the server's other writers. After
+ *    `MAX_CONFLICTS`, firing therefore drops that conflict too, and sets the alarm to now, so that the host looks again
+ *    for a timer that it may have missed.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -83,8 +85,9 @@ export interface TimerFireResult {
  * Fires the due timers, deletes expired idempotency records, and returns the next due time.
  *
  * A started server looks for expired records only if `hasIdempotencyRecords`, the flag from its header, is true. A
- * hosted server's alarm covers timers, records and waiting markers. The server therefore skips the sweep if it has no alarm, or
- * if no timer fired and the alarm is set to the next timer.
+ * hosted server's alarm covers timers, records and the expiry of waiting markers, the rows which say that a caller
+ * awaits a reply. The server therefore skips the sweep if it has no alarm, or if no timer fired and the alarm is set to
+ * the next timer.
  */
 export const fireDueTimers = Effect.fnUntraced(function*(
   server: Recipient & { readonly name: string },
@@ -214,8 +217,9 @@ const changeMessage = ({ message }: StoredTimer, change: (id: string | undefined
 }
 
 /**
- * Returns the identity of an occurrence. That of an interval does not depend on the clock, because a restore can make a
- * handler set the timer again at a later time.
+ * Returns the message id of one firing. `setting` is the id that the message got when the timer was set. An interval
+ * timer uses the number of the firing and not its time, so that the ids stay the same if a restore from a backup makes
+ * the handler set the timer again later.
  */
 const identifyOccurrence = (setting: string, { recurrence }: StoredTimer, due: number): string => {
   if (recurrence === undefined) return setting
@@ -232,6 +236,10 @@ const enqueueTimerMessage = (tx: Attempt, keys: ServerKeys, timer: StoredTimer, 
   if (timer.recurrence !== undefined) TimerMessages.track(tx, keys, timer.generation, item)
 }
 
+/**
+ * Returns whether a timer is still the pending one for its id. Each setting of an id has a unique `generation`, and the
+ * id's record has a `position` until the timer has fired for the last time.
+ */
 const isRecordOf = (timer: StoredTimer, record: TimerIdRecord | undefined): record is TimerIdRecord =>
   record?.position !== undefined && Tuple.equalsBytes(record.generation, timer.generation)
 

@@ -7,7 +7,7 @@
  *    messages that are still in the queue. With `ifExists: "ignore"`, both are kept instead.
  * 2. The transaction that sets a timer notifies the server if the new timer is due before the server would otherwise
  *    wake up. For a hosted server, the transaction moves the alarm, the stored time at which its host next looks at it.
- *    For a started server, it changes the watch key.
+ *    For a server that the application has started itself, it changes the queue counter that the server watches.
  */
 import * as Effect from "effect/Effect"
 import * as Bytes from "../../../base/encoding/bytes.ts"
@@ -49,7 +49,9 @@ export const setTimer = Effect.fnUntracedEager(function*(
   if (recurrence !== undefined) {
     yield* Effect.fromResult(checkPayloadSize({ definition, keys }, tag, message, MAX_REPEATING_MESSAGE_BYTES))
   }
-  // User versions, unlike the state of an attempt, continue across the calls of a caller-managed transaction.
+  // The generation is unique to this setting of the timer, and a message with another generation is invalid (1). Its
+  // counter is the user version, which keeps counting across all `transactWith` calls of a caller-managed transaction:
+  // one that the application commits itself.
   const index = tx.nextUserVersion()
   const generation = Bytes.concat(tx.attemptId, Uint8Array.of(index >>> 24, index >>> 16, index >>> 8, index))
   const id = spec.id ?? identity
@@ -64,19 +66,23 @@ export const setTimer = Effect.fnUntracedEager(function*(
   yield* openForTimer(agenda, id)
   let previous = spec.id === undefined ? undefined : yield* findTimer(agenda, id)
   if (previous !== undefined && spec.ifExists === "ignore") return id
+  // A previous timer without a `position` has fired for the last time, and is not in `count`.
   const isReplacement = previous?.position !== undefined
   if (count >= definition.maxTimers && !isReplacement) {
     return yield* new TooManyTimers({ ...serverIdentity({ definition, keys }), limit: definition.maxTimers })
   }
   const timer = { due, version, index, id, generation, recurrence, message }
   const otherCount = isReplacement ? count - 1 : count
+  // A server's own handler (`isOwn`) that sets its only timer tries to return to the packed form. If that fails,
+  // `staySplit` postpones the next try.
   if (isOwn && otherCount === 0 && shouldPackFor(agenda, timer)) {
     if (previous !== undefined) agenda.removeTimer(id, previous)
     yield* agenda.tryPack()
     agenda.staySplit()
     previous = yield* findTimer(agenda, id)
   }
-  // Caller-managed transactions never back off for the server. If they kept writing a packed row, its calls could not commit.
+  // Caller-managed transactions never wait for the server's own. If they kept writing a packed row, the server's
+  // transactions would keep conflicting with them.
   if (tx.isCallerManaged && !isOwn && agenda.stored !== undefined) agenda.split()
   agenda.putTimer(timer, previous)
   if (!keys.isDefinitionHosted) wakeConsumers(tx, keys)

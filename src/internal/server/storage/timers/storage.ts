@@ -3,7 +3,7 @@
  * by which it is replaced or cancelled. A server with a few small timers keeps them in one row instead, its agenda, and
  * uses only `TimerMessageKeys` until that agenda is split (`storage/agenda/agenda.ts`).
  *
- * 1. `version` is the read version of the transaction that set the timer, and `index` is a user version of that
+ * 1. `version` is the read version of the transaction that set the timer, and `index` is a counter within that
  *    transaction. Timers with the same due time therefore sort in the order in which they were set, regardless of
  *    clocks. The generation distinguishes timers of transactions with the same read version.
  * 2. Each time a timer is set, its id record gets a unique generation. The timer's message carries that generation and
@@ -44,7 +44,10 @@ export interface TimerIdRecord {
   readonly position: TimerPosition & { readonly chunkCount: number; readonly repeats: boolean } | undefined
 }
 
-/** The stored schedule of a repeating timer. `first` gives the phase of an interval, and `start` is its first due time. */
+/**
+ * The stored schedule of a repeating timer. An interval timer is due at `first` plus multiples of `every`. Its firings
+ * are numbered from the time `start`.
+ */
 export type TimerRecurrence =
   & ({ readonly every: number; readonly first: number; readonly start: number } | CronSource)
   & { readonly missed: MissedPolicy }
@@ -53,7 +56,10 @@ export interface StoredTimer extends TimerPosition {
   readonly id: string
   readonly generation: Uint8Array
   readonly recurrence: TimerRecurrence | undefined
-  /** The message envelope, as encoded when the timer was set. The ids of the timer's messages derive from its id. */
+  /**
+   * The message envelope, as encoded when the timer was set. The ids of the timer's messages derive from the envelope's
+   * id.
+   */
   readonly message: Uint8Array
 }
 

@@ -9,9 +9,11 @@
  *
  * 1. The first failure is recorded in `failure`. From then on the attempt cannot commit, even if the body catches the
  *    error: reads die, and the retry loop checks `failure` before anything else.
- * 2. A non-snapshot read adds a read conflict for exactly the keys that it read from the snapshot, also if
- *    they came from the cache (`store/transaction/reads/readCache.ts`).
- * 3. A versionstamped key or value cannot be read in the attempt that writes it.
+ * 2. A _read conflict_ makes the commit fail if another transaction has written the key since the snapshot. Unless its
+ *    mode is `"snapshot"`, a read adds one for exactly the keys that it read from the snapshot, also if they came from
+ *    the cache (`store/transaction/reads/readCache.ts`).
+ * 3. A versionstamped key or value cannot be read in the attempt that writes it. Its _versionstamp_, ten bytes that
+ *    give the order of commits, is filled in by the store at the commit.
  * 4. A read takes place when its method is called, not when the returned effect runs. On an in-process store the effect
  *    is already an `Exit`. The exception is a range that overlaps this attempt's writes: it is read when the effect
  *    runs, and includes all writes made until then.
@@ -80,7 +82,7 @@ export interface Keyspace {
 export interface ContendedObject {
   /** Identifies the object within its tenant layer. */
   readonly prefixString: string
-  /** The key that holds the request that the object's writers back off. */
+  /** The key with which a transaction that keeps conflicting asks the object's other writers to wait. */
   readonly backoff: Uint8Array
 }
 
@@ -93,7 +95,10 @@ export interface ObjectUse {
 export interface AttemptHistory {
   /** Expensive results that a retry can reuse. Each key must identify the data from which its result was computed. */
   retained: Map<string, unknown> | undefined
-  /** Number of attempts that the store has rejected for a conflict. A wait for a reservation does not count. */
+  /**
+   * Number of attempts that the store has rejected for a conflict. An attempt that only had to wait for another
+   * transaction of this process is not included.
+   */
   conflicts: number
   /** Number of attempts that have run out of time. */
   timeouts: number
@@ -103,22 +108,27 @@ export interface AttemptHistory {
 
 export class Attempt extends AttemptHooks implements ReadingAttempt {
   failure: BackendError.BackendError | undefined
+  /** The bytes that count towards the store's limit on the size of a transaction. */
   size = 0
   /** Number of writes that have not been rolled back. */
   writeCount = 0
   readCount = 0
   pendingReads = 0
   readListeners: ReadingAttempt["readListeners"]
+  /** Called when a read misses the cache. It can return an effect that the read awaits first (`lookAhead.ts`). */
   onMiss: ReadingAttempt["onMiss"]
   workClass: WorkClass = "interactive"
   /** The scheduler of the body's fibers. */
   scheduler: CountingScheduler | undefined
-  /** Gives identities to the work that the running handler, or else the transaction, creates (`identities.ts`). */
+  /**
+   * Derives the ids of the messages, timers and jobs that the running handler, or else the transaction, creates
+   * (`identities.ts`).
+   */
   identities: IdentitySource | undefined
   contendedObjects: Map<string, ObjectUse> | undefined
   /**
-   * Whether the attempt has used `callTx`. On a remote store, it then waits for its servers' other writers even before
-   * its first conflict.
+   * Whether the attempt has used `callTx`, which runs a server's handler inside the caller's transaction. On a remote
+   * store, it then waits for its servers' other writers even before its first conflict.
    */
   hasTransactionalCalls = false
   /**
@@ -136,7 +146,10 @@ export class Attempt extends AttemptHooks implements ReadingAttempt {
   isAwaited = false
   /** Whether a written key can have subscriptions (`recordChange` in `store/watches/keyWatcher.ts`). */
   mayHaveSubscribers = false
-  /** Whether the body may run again after its commit was applied, so that the commit need not write its marker. */
+  /**
+   * Whether the body may run again after its commit was applied, without harm. The commit then need not write its
+   * commit marker, the key from which a retry learns that it was applied.
+   */
   isIdempotent = false
   /** The versionstamp of the commit, for `onCommit` hooks. It is unknown if the commit's response was lost. */
   versionstamp: Uint8Array | undefined
@@ -160,7 +173,7 @@ export class Attempt extends AttemptHooks implements ReadingAttempt {
   readonly epoch: number
   /** Absent if the attempt cannot be retried. */
   readonly history: AttemptHistory | undefined
-  /** The attempt that precedes this one in a shared commit (`sharedCommit.ts`). */
+  /** If several transactions commit together (`sharedCommit.ts`), the attempt that ran before this one. */
   readonly earlier: Attempt | undefined
 
   constructor(
@@ -215,7 +228,10 @@ export class Attempt extends AttemptHooks implements ReadingAttempt {
     }
   }
 
-  /** Records that the attempt uses a contended object, so that its transaction can reserve the object. */
+  /**
+   * Records that the attempt uses a contended object, so that its transaction can queue with the object's other users
+   * instead of conflicting with them.
+   */
   contendFor(object: ContendedObject, access: "read" | "write"): void {
     const isWritten = access === "write"
     this.contendedObjects ??= new Map()
@@ -268,7 +284,7 @@ export class Attempt extends AttemptHooks implements ReadingAttempt {
       : readThroughCache(this, () => this.reads.get(key))
   }
 
-  /** Returns the current value of a key without a versionstamp, given the result of `getCommitted`. */
+  /** Applies this attempt's writes to `committed`, a result of `getCommitted`. The key must have no versionstamp. */
   applyWrites(key: Uint8Array, committed: Uint8Array | undefined): Uint8Array | undefined {
     const keyString = Bytes.toLatin1(key)
     const entry = this.#overlay.entries.get(keyString)
@@ -373,7 +389,10 @@ export class Attempt extends AttemptHooks implements ReadingAttempt {
     addSize(this, writeSize(this, key, value))
   }
 
-  /** Turns the write of a key that has a placeholder at `position` into that of a versionstamped key. For `beforeCommit` hooks. */
+  /**
+   * Makes an earlier `set` of `key` a versionstamped write: the store replaces the key's placeholder bytes at
+   * `position`. For `beforeCommit` hooks.
+   */
   stampKey(key: Uint8Array, position: number): void {
     const value = this.applyWrites(key, undefined)!
     this.#overlay.delete(Bytes.toLatin1(key))

@@ -64,7 +64,10 @@ export class StampedKeys {
   }
 }
 
-/** Returns the key at which a read at `version` reaches the first of the ranges that overlap it, or else its own end. */
+/**
+ * Returns how far a read from `low` to `high` on the snapshot `version` can go before it meets an unreadable range. If
+ * it meets none, that is `high`, or `low` for a reverse read.
+ */
 export const nearestBound = (
   overlapping: ReadonlyArray<UnreadableRange>,
   version: bigint,

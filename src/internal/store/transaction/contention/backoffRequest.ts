@@ -8,8 +8,9 @@
  * Owner: a _reservation_, the transaction's place among the writers in its own process, owns its `Requester`
  * (`reservation.ts`). The tenant layer's wait list of an object holds its `backoff`.
  *
- * 1. A transaction's ticket is the version of the store when it first looks for a request after its reservation is
- *    granted. A transaction with an older ticket ignores a request, and replaces it if it starves. All others back off.
+ * 1. _Tickets_ decide who goes first. A transaction's ticket is the store's commit version when it first looks for a
+ *    request after reaching the front in its own process. A transaction whose ticket is older than a request's ignores
+ *    that request, and replaces it if it starves. All others _back off_: they wait for the request's `millis`.
  * 2. Every writer of an object reads the backoff key with a conflict, so a request also stops the attempts in flight.
  * 3. A process backs off once for a request, from the time at which one of its transactions finds it. It does not back
  *    off for its own.
@@ -85,7 +86,7 @@ export interface Backoff {
 
 type Use = ObjectUse & { readonly list: { backoff: Backoff | undefined } }
 
-/** The prefix of the ids of a tenant layer's requests. It is the attempt id of the first. */
+/** The prefix of the ids of a tenant layer's requests. It is the id of the attempt that wrote its first request. */
 const getOwn = memoize((_services: Keyspace["services"]): { prefix?: string } => ({}))
 
 const isOwn = ({ keyspace }: Attempt, { id }: BackoffRequest): boolean => {
@@ -138,7 +139,10 @@ export class Requester {
     })
   }
 
-  /** Returns how long to wait, and whether that wait follows an own request. */
+  /**
+   * Reads the backoff keys, and writes a request if the transaction starves and need not wait for another. `isBlind`
+   * reads without a conflict (invariant 5). Returns how long to wait, and whether it has written a request.
+   */
   #findOrRequest(tx: Attempt, uses: ReadonlyArray<Use>, neededMillis: number, isBlind: boolean) {
     return Effect.gen({ self: this }, function*() {
       const reads = allReads(uses.map(({ object }) => tx.get(object.backoff, isBlind ? "snapshot" : undefined)))
@@ -166,7 +170,9 @@ export class Requester {
     })
   }
 
-  /** A manual clock would never end a backoff. */
+  /**
+   * Whether this process has waited out a request. Always true under a test's manual clock, which would never end it.
+   */
   #hasEnded({ id }: BackoffRequest, backoff: Backoff | undefined): boolean {
     return isManualClock(this.#clock) || backoff?.id === id && backoff.endMillis <= monotonicMillis(this.#clock)
   }

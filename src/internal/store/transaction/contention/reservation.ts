@@ -13,17 +13,19 @@
  * 2. A transaction joins all of its lists at once, and waits only between two attempts. Waiting therefore cannot
  *    deadlock.
  * 3. A first attempt runs without waiting, and joins when it is about to commit. If its reservation is not granted, it
- *    has probably read a value that is about to change, so it is repeated without asking the store. So is one that
- *    began before the latest commit of one of its objects, or while one is busy (`BUSY_MILLIS`). An in-process store
- *    has no such values, because its commits are visible at once. There, an attempt needs the grant only after a
- *    conflict.
- * 4. A transaction keeps its position until its writes are visible. If the store rejects it, the cause is elsewhere, so
- *    later transactions wait behind it. One that still conflicts alone after `MAX_CONFLICTS_IN_FRONT` goes to the back
- *    and stays alone, because its own keys are the likely cause.
+ *    has probably read a value that is about to change, so it is repeated without asking the store. The same happens if
+ *    it began before the latest commit of one of its objects, or while one is _busy_: several transactions were in its
+ *    list a moment ago (`BUSY_MILLIS`). On an in-process store, commits are visible at once, so an attempt needs the
+ *    grant only after a conflict.
+ * 4. A transaction keeps its position until its writes are _visible_ to later transactions of this process, which can
+ *    be before they are durable. It also keeps it after a conflict in the store, which a writer outside the lists has
+ *    caused. After `MAX_CONFLICTS_IN_FRONT` conflicts, one that commits by itself goes to the back and shares no more
+ *    commits (invariant 8), because its own keys are the likely cause.
  * 5. After a conflict, the object's next transaction keeps its position until it is durable. Where commits are visible
  *    earlier, the store would otherwise reject all the transactions behind it again.
- * 6. A transaction that keeps conflicting asks the other processes to back off (`backoffRequest.ts`). An attempt that
- *    finds such a request is deferred, and its transaction backs off once it has the grant.
+ * 6. A transaction that _starves_ (keeps conflicting) asks the other processes to _back off_: to wait for a moment
+ *    (`backoffRequest.ts`). An attempt that finds such a request does not commit, and its transaction waits out the
+ *    request once it has the grant.
  * 7. A grant that lasts longer than `MAX_GRANT_MILLIS` ends, so a transaction that waits for something else blocks no
  *    other.
  * 8. A transaction that has waited commits together with those that wait only for it or for each other
@@ -51,8 +53,9 @@ const MAX_MEMBERS = 256
 const MAX_IDLE_LISTS = 256
 
 /**
- * Time for which an object is busy after several transactions have been in its list. Their callers are about to return, and
- * the first of them would otherwise commit alone, which costs the others a round trip and other processes their attempts.
+ * Time for which an object is busy after several transactions have been in its list. Their callers are likely to start
+ * new transactions at once. The first of those would otherwise commit alone, which costs the others a round trip and
+ * other processes their attempts.
  */
 const BUSY_MILLIS = 250
 
@@ -78,12 +81,13 @@ interface WaitList {
   readonly entries: Map<Reservation, boolean>
   /** Number of conflicts since the latest commit. */
   conflicts: number
-  /** The value of `admissions` at the latest conflict. */
+  /** The number of attempts that the tenant layer had sent to the store (`admissions`) at the latest conflict. */
   admissionsAtConflict: number
   /** The monotonic time at which the delay after the latest conflict ends, or `-Infinity` if there has been none. */
   resumeMillis: number
-  /** The wall-clock time before which first attempts are repeated. */
+  /** The wall-clock time until which the object is busy. A first attempt that began earlier is repeated. */
   busyMillis: number
+  /** The latest backoff request that this process has found for the object. */
   backoff: Backoff | undefined
   /** Number of open reservations that have used the list. */
   users: number
@@ -133,8 +137,8 @@ export class Reservation implements Candidate {
   }
 
   /**
-   * Returns whether an attempt that writes may commit now. Otherwise it must be repeated once its reservation is granted.
-   * `requests` is the result of `readRequests`.
+   * Returns whether an attempt that writes may commit now. Otherwise it must be repeated once its reservation is
+   * granted. `requests` are the backoff requests that the attempt has read.
    */
   admit(tx: Attempt, requests: FoundRequests, isMember: boolean): boolean {
     this.latest = tx
@@ -237,6 +241,7 @@ export class Reservation implements Candidate {
     })
   }
 
+  /** Wakes the transaction to run as a member of a shared commit. Returns `false` if it no longer waits. */
   start(member: Member): boolean {
     if (this.#wake === undefined) return false
     this.#member = member
@@ -245,6 +250,7 @@ export class Reservation implements Candidate {
     return true
   }
 
+  /** Called when the shared commit has ended. The transaction can then get a grant of its own again. */
   release(): void {
     this.#isCandidate = false
     this.#wakeIfGranted()
@@ -324,7 +330,10 @@ export class Reservation implements Candidate {
     for (const { isWritten, list } of this.#objects.values()) list.entries.set(this, isWritten)
   }
 
-  /** A manual clock would never end a backoff, or make a conflict old. */
+  /**
+   * Whether a list has had a recent conflict. It is false under a test's manual clock, which would never end a backoff
+   * or make a conflict old.
+   */
   #hadConflict({ resumeMillis }: WaitList): boolean {
     return resumeMillis > monotonicMillis(this.#clock) - RECENT_MILLIS && !isManualClock(this.#clock)
   }
@@ -335,7 +344,8 @@ export class Reservation implements Candidate {
   }
 
   #delayMillis(): number {
-    // The tickets order the starving transactions, so a random delay helps them only if backoffs do not.
+    // Backoff requests already order starving transactions, by the start of their wait (their ticket). They get a
+    // random delay only once those requests have not helped.
     if (this.#isStarving() && this.#conflicts < MAX_CONFLICTS_IN_FRONT) return 0
     const resumeMillis = Math.max(...Array.from(this.#objects.values(), ({ list }) => list.resumeMillis))
     return isManualClock(this.#clock) ? 0 : Math.max(0, resumeMillis - monotonicMillis(this.#clock))

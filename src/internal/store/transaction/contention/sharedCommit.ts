@@ -1,8 +1,8 @@
 /**
  * Runs the attempts of several transactions one after the other on one snapshot, and commits them together (decision
  * 49). They change the same servers, so they would otherwise need one commit after the other. Each of these _members_
- * keeps its own attempt and retry loop. Only its driver differs: it reads the writes of the earlier members, and its
- * commit adds its request to the shared one.
+ * keeps its own attempt and retry loop. Only its _driver_, the interface to the store, differs: it reads the writes of
+ * the earlier members, and its commit adds its request to the shared one.
  *
  * Invariant 2 prevents this sequence: one member empties an account, the next fails because the account is empty and
  * tells its caller, and the shared commit then conflicts, so the account was never empty.
@@ -12,10 +12,11 @@
  * 1. One member runs at a time, and its writes are added completely or not at all.
  * 2. The shared commit has the read conflicts of all accepted members, also of those that failed or wrote nothing. No
  *    member gets a result before that commit has one.
- * 3. The members share a versionstamp. Each continues the user versions (the counter that follows a versionstamp) of
- *    the previous one, which keeps the library's keys distinct and in order. Nothing does that for a versionstamped
- *    value or for a key of the application, so such a write is refused. So is a read or a clear of a range in which an
- *    earlier member's versionstamped key can lie.
+ * 3. The members share a _versionstamp_, the commit's number, which the store fills into keys and values. Each
+ *    continues the user versions (the counter that follows a versionstamp) of the previous one, which keeps the
+ *    library's keys distinct and in order. Nothing does that for a versionstamped value or for a key of the
+ *    application, so such a write is refused. So is a read or a clear of a range in which an earlier member's
+ *    versionstamped key can lie.
  * 4. A watch is refused, because it would miss the writes of the later members.
  * 5. A member that is refused, is slow or fails its attempt adds nothing, and must run alone. So must all members after
  *    an error that one of them may have caused.
@@ -46,7 +47,10 @@ const MAX_START_MILLIS = 100
 /** Time after which the member that is still running counts as slow. */
 const SLOW_MILLIS = 300
 
-/** Ends an attempt that must be repeated once its reservation is granted. The store has not seen its writes. */
+/**
+ * Ends an attempt that must be repeated once the transactions ahead of it have committed. The store has not seen its
+ * writes.
+ */
 export const NOT_GRANTED = backendError("Conflict", "another transaction of this process is changing the same server")
 
 const REFUSED = Effect.fail(NOT_GRANTED)
@@ -58,9 +62,9 @@ export interface Candidate {
   mustRunAlone: boolean
   /** Runs its next attempt on `member`. Returns `false` if it no longer waits. */
   start(member: Member): boolean
-  /** Gives up its position. */
+  /** Gives up its place among the waiting writers. */
   leave(): void
-  /** Lets it wait for its own reservation again. */
+  /** Tells it that the shared commit has ended, so that it may commit by itself again. */
   release(): void
 }
 
@@ -68,6 +72,7 @@ export interface Candidate {
 export class Member implements DriverTransaction {
   /** The retry loop sets it before the body runs. */
   tx: Attempt | undefined
+  /** Whether the member's reads and writes have been added to the shared commit. */
   isAccepted = false
   /** The latest accepted attempt that succeeded. */
   readonly earlier: Attempt | undefined

@@ -5,10 +5,11 @@
  * 1. A read that finds no row conflicts with any write of it. A read that finds one conflicts only with a write of its
  *    _removal key_. That key is never stored, so it costs nothing until the row is removed.
  * 2. A row that is read in this way is one of the library's, and is removed only with `removeRow` or with its tenant.
- * 3. Removal keys have a prefix that no read covers. If an attempt has read a key that another process then writes, the
- *    SQLite backend reports a conflict only if the value differs. That of a removal key never does.
- * 4. A caller-managed transaction compares values instead of finding writes, so its COMMIT checks that the row is still
- *    there (`userTransaction/callReader.ts`).
+ * 3. Removal keys have a prefix that no read covers. For a key that an attempt has read, the SQLite backend reports
+ *    another process's write as a conflict only if the value has changed. A removal key is absent both before and after
+ *    it is cleared, so reading it would hide the conflict.
+ * 4. Inside the application's own SQL transaction, conflicts are found by comparing values, so its COMMIT instead
+ *    checks that the row is still there (`userTransaction/callReader.ts`).
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../../Tuple.ts"

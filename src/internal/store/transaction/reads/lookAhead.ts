@@ -46,7 +46,7 @@ const MAX_BYTES = 1_000_000
 
 const limitOf = memoize((_kind: object) => ({ reads: MAX_READS }))
 
-/** Number of rows that are fetched of a range that may be a consequence of a wrong guess. */
+/** Only this many rows of a range are fetched at first, because a wrong guess may have caused the read. */
 const FIRST_ROWS = 128
 
 /** The work of a look-ahead. `guesses` grows with each read that the cache could not answer. */

@@ -6,7 +6,7 @@
  *
  * 1. The cache holds what the store returned. The attempt applies its own writes and adds the read conflicts.
  * 2. A range read shows all rows up to its last row, or up to the end of the range if it has fewer rows than its limit.
- *    `#spans` holds those parts. None contains another, so they are in the order of both of their ends.
+ *    `#spans` holds those parts. None contains another, so sorting them by `low` also sorts them by `high`.
  * 3. Identical reads in flight share one fiber, as do the reads of one `fetchAll`. It belongs to none of the readers,
  *    because a reader can be interrupted or paused (`exclusiveSection.ts`) while another one waits.
  * 4. The cache is emptied when it exceeds `MAX_BYTES`. After the time limit of a transaction it answers nothing, so
@@ -71,7 +71,10 @@ interface PendingRead {
 const resultOf = ({ flight, index }: PendingRead): Effect.Effect<any, BackendError> =>
   index === undefined ? flight : Effect.map(flight, (results) => results[index])
 
-/** The id of a key's read is the key as a latin1 string. Other ids begin with a character that no such string has. */
+/**
+ * The id in `#inFlight` of the read of the snapshot's version. The id of a key's read is the key as a latin1 string.
+ * Other ids begin with a character that no such string has.
+ */
 const VERSION_ID = "\u0100"
 
 const idOf = (read: Read): string =>

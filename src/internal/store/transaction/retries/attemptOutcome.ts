@@ -47,6 +47,7 @@ export const failedBeforeCommit = (error: BackendError): Effect.Effect<FailedAtt
 interface CommitState<A> {
   readonly options: { readonly onPreCommitted?: (value: A) => void }
   readonly marker: CommitMarker | undefined
+  /** The results of the attempts whose commits may have been applied, indexed by attempt number. */
   readonly results: Array<BodyResult<A>>
   readonly attempts: number
 }
@@ -133,7 +134,7 @@ export const finishFailedBody = <A, E>(
 ): Effect.Effect<AttemptOutcome<A, E>> => {
   if (tx.failure !== undefined) return failedBeforeCommit(tx.failure)
   const exit = Exit.failCause(cause)
-  // The body may have interrupted itself because of a wrong speculative read, so retry.
+  // The body may have interrupted itself because a read was answered with a wrongly predicted value, so retry.
   if (tx.hasSpeculated && Cause.hasInterrupts(cause)) return failedBeforeCommit(speculationConflictError())
   const fence = marker?.hasUnknownCommit === true ? marker.fence(tx.attemptId) : undefined
   return Effect.matchEffect(fence === undefined ? confirmReads(tx.driver) : tx.driver.commit(fence, () => {}), {

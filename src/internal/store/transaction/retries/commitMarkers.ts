@@ -9,9 +9,9 @@
  * Owner: each tenant layer owns a pool of markers. A transaction owns one marker from its first attempt until it ends.
  *
  * 1. A marker is created in the store before a transaction first uses it. If the marker is missing later, another
- *    process deleted it because this process's heartbeat had expired. The commit that creates a marker writes an empty
- *    value and has a read conflict on the marker. If that commit is delayed until the marker is in use, it conflicts
- *    and does not overwrite the marker.
+ *    process deleted it because this process had given no sign of life for too long, and so had _expired_. The commit
+ *    that creates a marker writes an empty value and has a read conflict on the marker. If that commit is delayed until
+ *    the marker is in use, it conflicts and does not overwrite the marker.
  * 2. Every attempt that writes adds a read conflict on the marker and sets it to the transaction id and attempt number.
  *    At most one attempt of a transaction is therefore applied, and a later attempt can tell which. An idempotent
  *    attempt has only the read conflict. It can be applied before its retry, but never after it.
@@ -20,15 +20,17 @@
  *    transaction that was reported as not applied is never applied later.
  * 4. A marker that is older than `MARKER_REFRESH_MILLIS` is recreated before its next use. This interval is much
  *    shorter than the time after which a marker expires. A marker from before a restore or a failover (an earlier
- *    _epoch_) is also recreated, because the store may have lost it. The markers of a layer that sends heartbeats
- *    (`hasRoles`) do not age, so that its polls cause no commit.
- * 5. If a transaction ends with an unknown commit result, its marker is deleted before another transaction gets a
- *    marker. The delayed commit has then been applied or will conflict, so it cannot follow a transaction that has
- *    found it missing. The marker is never reused, so a delayed deletion is harmless. The deletion does not wait for
- *    the layer's recovery, because the recovery's own transactions wait for the deletion.
+ *    _epoch_) is also recreated, because the store may have lost it. A layer that runs something such as a host or a
+ *    worker (`hasRoles`) sends heartbeats and does not expire. Its markers are not recreated for their age, so that its
+ *    periodic reads cause no commit.
+ * 5. If a transaction ends with an unknown commit result, its marker is _in doubt_, and is deleted before another
+ *    transaction gets a marker. The delayed commit has then been applied or will conflict, so its writes cannot appear
+ *    after a later transaction has found them missing. The marker is never reused, so a delayed deletion is harmless.
+ *    The deletion does not wait for the layer's _recovery_ (its repairs after a new epoch), because the recovery's own
+ *    transactions wait for the deletion.
  * 6. If an interrupted transaction leaves a write in flight, that commit ends before another transaction gets a marker.
- *    A deletion would not stop it, because it may not have its read version yet. The commit itself waits only for the
- *    store and for transactions that have their markers.
+ *    A deletion would not stop it, because it may not have its snapshot yet, and only a later write causes a conflict.
+ *    The commit itself waits only for the store and for transactions that have their markers.
  */
 import type * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -65,7 +67,7 @@ export class CommitMarker {
   hasUnknownCommit = false
   /** The commit of an interrupted transaction, if it writes. It owns the marker until it ends. */
   interruptedCommit: Fiber.Fiber<unknown> | undefined
-  /** The hooks of all attempts of the transaction that owns the marker. */
+  /** The hooks to run if the marker's transaction ends with an unknown result, from all of its attempts. */
   readonly onUnknownResult: Array<() => void> = []
 
   constructor(key: Uint8Array) {
@@ -106,7 +108,7 @@ export class CommitMarker {
   }
 }
 
-/** The heartbeat of the tenant layer, which is written together with each new marker. */
+/** The row that holds the tenant layer's last sign of life. It is written together with each new marker. */
 interface HeartbeatSource {
   readonly key: Uint8Array
   readonly encode: (timeMillis: number) => Uint8Array

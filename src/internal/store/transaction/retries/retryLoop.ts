@@ -6,8 +6,9 @@
  *
  * 1. A transaction takes a _slot_, which limits the concurrency on the store (`storeLoad.ts`), and then a _commit
  *    marker_, the key that shows whether a commit without a response was applied (`commitMarkers.ts`). It keeps both
- *    across its attempts, and releases them on every exit path. Only a request that keeps conflicting _gives way_: it
- *    leaves its slot to the waiting requests, and takes one of the class `retry`.
+ *    across its attempts, and releases them on every exit path. Only a _request_ (a transaction that the application
+ *    starts anew) that keeps conflicting _gives way_: it leaves its slot to the waiting requests, and takes one of the
+ *    class `retry`.
  * 2. Each attempt first waits for its share of the CPU (`base/scheduling/scheduler.ts`).
  */
 import * as Cause from "effect/Cause"
@@ -38,7 +39,10 @@ import {
   type TransactionTarget
 } from "./transactionState.ts"
 
-/** Number of attempts after which a request that conflicts without a reservation gives way to those that wait. */
+/**
+ * Number of attempts after which a conflicting request gives way. A request with a _reservation_, a place among this
+ * process's writers of a server (`reservation.ts`), instead waits until that is granted.
+ */
 const ATTEMPTS_BEFORE_GIVING_WAY = 3
 
 /** Runs `body` as one transaction. It is rejected in a pure callback and in a workflow's function (`operationGuard.ts`). */
@@ -94,7 +98,8 @@ export const transactIn = <A, E>(
 const runWithSlot = <A, E>(state: TransactionState<A, E>, scheduler: WorkScheduler) =>
   withFinalizer((setFinalizer, fiber): Effect.Effect<A, E | BackendError> => {
     const { options, target, workClass } = state
-    // Heartbeats must not wait for a slot. Nor must the transactions of a recovery, for which the holders of slots wait.
+    // Heartbeats must not wait for a slot. Nor must the transactions that repair a tenant after a restore
+    // (`recovery.ts`), because the holders of slots wait for them.
     if (workClass === "liveness" || target.recovery === undefined) {
       scheduler.countTransactions(workClass, 1)
       setFinalizer(() => {
@@ -118,7 +123,8 @@ const runWithSlot = <A, E>(state: TransactionState<A, E>, scheduler: WorkSchedul
       state.slot = slot
       // The class can change during the wait.
       state.workClass = slot.workClass
-      // The batches of servers name their class, and their handlers can wait only for the store.
+      // The application's code loses its slot if it waits for something other than the store. The batches of servers,
+      // which pass a `workClass`, need no such check: their handlers can wait only for the store.
       if (options.runsUserCode === true && options.workClass === undefined) slot.watchBody(fiber.context)
       return runWithMarker(state)
     }
@@ -176,8 +182,8 @@ const mustGiveWay = <A, E>({ attempts, slot, unknownCommitError }: TransactionSt
   attempts >= ATTEMPTS_BEFORE_GIVING_WAY && unknownCommitError === undefined && slot?.blocksRequests === true
 
 /**
- * The request counts as waiting again. If the memory limit of waiting requests does not allow that, it keeps its slot,
- * because a retry is never rejected.
+ * Exchanges the slot for one of the class `retry`. The request counts as waiting again. If the memory limit of waiting
+ * requests does not allow that, it keeps its slot, because a retry is never rejected.
  */
 const giveWay = (slot: StoreSlot, waitingRequests: WaitingRequests | undefined) =>
   withFinalizer((setFinalizer, { context }): Effect.Effect<void, BackendError> => {
@@ -191,13 +197,17 @@ const giveWay = (slot: StoreSlot, waitingRequests: WaitingRequests | undefined) 
   })
 
 const awaitCpu = <A, E>({ clock, member, workClass }: TransactionState<A, E>): Effect.Effect<void> => {
-  // A shared commit goes before the waiters, because its risk of a conflict grows with its duration.
+  // A `member` commits together with other transactions. It gets the CPU first, because that commit's risk of a
+  // conflict grows with its duration.
   const wait = member === undefined ? waitToStart(clock, workClass) : waitToContinue(clock, workClass)
   if (wait !== undefined) return wait
   return isStackDeep() ? Effect.yieldNow : Effect.void
 }
 
-/** Runs a backoff request in the slot of the waiting transaction. Repeating it is harmless, so it has no marker. */
+/**
+ * Runs the small transaction that reads or writes a request that other processes wait (`backoffRequest.ts`). It uses
+ * the slot of the waiting transaction. Repeating it is harmless, so it has no marker.
+ */
 const runSeparately = (target: TransactionTarget): RunSeparately => (body) =>
   Effect.withFiber((fiber) => {
     const state = new TransactionState(fiber, target, withAttempt(body), { maxAttempts: 1 })

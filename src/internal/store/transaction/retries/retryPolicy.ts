@@ -4,14 +4,15 @@
  * 1. A transaction gives up on an error that is not retryable, or when it has spent `RETRY_BUDGET_MILLIS` or
  *    `MAX_ATTEMPTS`. The option `maxAttempts` also ends it, unless a commit has had an unknown result.
  * 2. If it gives up after such a commit, it fails with that commit's error, even if a later attempt found the commit
- *    not applied. The commit can still arrive until the commit marker is written.
- * 3. An attempt is _deferred_ if it must wait for another writer of the same server (`reservation.ts`), or if its
- *    shared commit (`sharedCommit.ts`) refuses it or conflicts. Its own keys may not be the cause, so it counts neither
- *    for `maxAttempts` nor for `onRetry`. Waiting for a reservation does not spend the budget, unless the transaction
- *    itself backs off.
+ *    not applied. The commit can still arrive until a later attempt writes the _commit marker_, a key on which all
+ *    attempts of the transaction conflict.
+ * 3. An attempt is _deferred_ if it must wait for another writer of the same server (`reservation.ts`), or if the
+ *    commit that it shares with other transactions as a `member` (`sharedCommit.ts`) refuses it or conflicts. Its own
+ *    keys may not be the cause, so it counts neither for `maxAttempts` nor for `onRetry`. The wait for other writers
+ *    does not spend `RETRY_BUDGET_MILLIS`, but the delay after a conflict does.
  * 4. An attempt can run out of time because the store or the process has stalled, or because it does too much. A
- *    transaction with `hasFixedSize` gives up once such attempts have wasted `MAX_LOST_OPERATIONS` reads and writes, so
- *    only a small one is retried for long.
+ *    transaction that does the same in each attempt (`hasFixedSize`) gives up once such attempts have wasted
+ *    `MAX_LOST_OPERATIONS` reads and writes, so only a small one is retried for long.
  */
 import * as Effect from "effect/Effect"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../../Backend.ts"
@@ -119,7 +120,10 @@ const recordUnknownCommit = <A, E>(state: TransactionState<A, E>, error: Backend
   if (state.marker !== undefined) state.marker.hasUnknownCommit = true
 }
 
-/** The recovery decides whether these errors are final, because it creates a directory again that the store has lost. */
+/**
+ * Returns whether an error says that the tenant is removed or has another format. `recovery.ts` decides whether that is
+ * final, because it can create a tenant again that the store has lost.
+ */
 const needsRecovery = ({ recovery }: TransactionTarget, error: BackendError): boolean => {
   if (recovery === undefined) return false
   if (isRemovedError(error)) return true

@@ -53,7 +53,7 @@ const beginAndRun = <A, E>(state: TransactionState<A, E>): Outcome<A, E> =>
   Effect.uninterruptibleMask((restore) => {
     state.attempts++
     state.startedMillis = state.clock.currentTimeMillisUnsafe()
-    // The member of a shared commit already has its snapshot.
+    // A transaction that commits together with others uses their snapshot, through `member` (`sharedCommit.ts`).
     const begin = state.member === undefined ? evaluateEager(state.target.backend.begin) : Effect.succeed(state.member)
     if (isResolved(begin)) return runWithDriver(state, begin.value, restore)
     return Effect.matchEffect(begin, {
@@ -62,14 +62,17 @@ const beginAndRun = <A, E>(state: TransactionState<A, E>): Outcome<A, E> =>
     })
   })
 
-/** Runs the attempt on an open transaction of the driver. `restore` restores the caller's interruptibility. */
+/**
+ * Runs the attempt on an open transaction of the driver. `restore` restores the caller's interruptibility. A retry
+ * first reads `marker`, a key that shows whether an earlier commit without a response was applied.
+ */
 const runWithDriver = <A, E>(
   state: TransactionState<A, E>,
   driver: DriverTransaction,
   restore: Restore
 ): Outcome<A, E> => {
   const { marker, target: { recovery } } = state
-  // This check follows `begin`, which can itself detect a change of the store.
+  // This check follows `begin`, which can itself detect a restore or a failover.
   if (recovery?.isPending === true) {
     driver.close()
     state.member = undefined
@@ -134,7 +137,10 @@ const runBodyAndCommit = <A, E>(state: TransactionState<A, E>, tx: Attempt, rest
   return Effect.matchCauseEffect(restore(body), { onSuccess, onFailure })
 }
 
-/** Commits an attempt, or defers it if another transaction must commit first. */
+/**
+ * Commits an attempt, or fails it with `NOT_GRANTED` if another transaction must commit first. `requests` come from
+ * transactions that keep conflicting on the same servers, and ask other writers to wait.
+ */
 const commitIfGranted = <A, E>(
   state: TransactionState<A, E>,
   tx: Attempt,
@@ -184,8 +190,8 @@ const isResultUnknown = <A, E>(commit: Exit.Exit<AttemptOutcome<A, E>>): boolean
 }
 
 /**
- * Runs `body` once inside a caller-managed transaction, without retries and without running `onPreCommitted` or
- * `onCommit` hooks. The driver's `commit` only stages the writes, and the application decides whether they are
+ * Runs `body` once inside the application's own SQL transaction, without retries and without running `onPreCommitted`
+ * or `onCommit` hooks. The driver's `commit` only stages the writes, and the application decides whether they are
  * committed. Staging is one statement and has no hooks, so it can be interrupted.
  */
 export const runOnce = <A, E>(

@@ -21,7 +21,10 @@ import { StrictMode } from "../strictMode.ts"
 import type { AttemptOutcome, BodyResult } from "./attemptOutcome.ts"
 import type { CommitMarker, CommitMarkerPool } from "./commitMarkers.ts"
 
-/** The part of a tenant layer's `Recovery` that transactions wait for. */
+/**
+ * The part of a tenant layer's `Recovery` that transactions wait for. A recovery checks the tenant and writes lost rows
+ * again after a restore or a failover.
+ */
 export interface RecoveryGate {
   /** Whether the store may have lost commits, as in a restore, since the last recovery. */
   readonly isPending: boolean
@@ -46,7 +49,7 @@ export interface TransactionTarget extends Keyspace {
   readonly waitingRequests?: WaitingRequests | undefined
   /** Learns of each attempt that the store has failed. */
   readonly readiness?: { recordError(error: BackendError): void } | undefined
-  /** Counts the attempts that have written, except those of polls. */
+  /** Counts the attempts that have written, except those of periodic background checks (`isPoll`). */
   readonly writes?: { count: number } | undefined
 }
 
@@ -56,19 +59,25 @@ export interface TransactionOptions<A> {
   readonly onPreCommitted?: (value: A) => void
   /** Called when an attempt has failed and will be retried. */
   readonly onRetry?: (error: BackendError, attempts: number) => void
-  /** Maximum number of attempts. A lone inline call uses 1. */
+  /** Maximum number of attempts. It does not apply after a commit with an unknown result. */
   readonly maxAttempts?: number
   /** Whether the body does the same in each attempt, so that one that is too large for the time limit never fits. */
   readonly hasFixedSize?: boolean
-  /** Default: the class of the calling fiber. */
+  /** What the work is for, which decides its share of a busy process. Default: the class of the calling fiber. */
   readonly workClass?: WorkClass
-  /** Whether an operation of the application begins with this transaction. From a new request, it has the class `request`. */
+  /**
+   * Whether an operation of the application begins with this transaction. Unless the caller is background or running
+   * work, such as a job, it then gets the class `request`, which an overload can reject.
+   */
   readonly isRequest?: boolean
   /** Called if the transaction must wait for its slot on the store. */
   readonly onWait?: (slot: StoreSlot) => void
   /** Whether the body can run the application's code, which strict mode then checks (`strictMode.ts`). */
   readonly runsUserCode?: boolean
-  /** Whether a poll runs the transaction. Its writes then do not keep polls running (`base/time/polling.ts`). */
+  /**
+   * Whether a periodic check (a _poll_) runs the transaction. Under a `TestClock`, polls pause until the next write,
+   * and their own writes do not count (`base/time/polling.ts`).
+   */
   readonly isPoll?: boolean
 }
 
@@ -106,16 +115,19 @@ export class TransactionState<A, E> implements AttemptHistory {
   number = 0
 
   // What the transaction holds.
+  /** Its place within the limit on concurrent transactions. */
   slot: StoreSlot | undefined = undefined
   marker: CommitMarker | undefined = undefined
+  /** Its place among this process's writers of the same servers. */
   reservation: Reservation | undefined = undefined
 
   // The latest attempt.
   startedMillis = 0
+  /** Whether it has used a predicted value in place of a read. */
   hasSpeculated = false
   /** The number of its reads and writes. */
   operations = 0
-  /** The attempt's driver, if it is part of a shared commit. */
+  /** The attempt's driver, if it commits together with other transactions. */
   member: Member | undefined = undefined
   /** The commit that was in flight when the calling fiber was interrupted. */
   interruptedCommit: Fiber.Fiber<AttemptOutcome<A, E>> | undefined = undefined

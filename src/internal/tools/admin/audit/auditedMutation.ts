@@ -51,7 +51,10 @@ const MAX_FIELD_CHARS = 2_000
 /** A new record deletes this many expired ones. That outpaces the growth, and limits what a wrong clock can delete. */
 const DELETIONS_PER_RECORD = 8
 
-/** Users are hashed into buckets with a quota each. That bounds the total, and one user cannot use up everyone's quota. */
+/**
+ * Only `DENIALS_PER_DAY` denials are recorded for each bucket into which users are hashed. That bounds the total, and
+ * one user cannot use up everyone's quota.
+ */
 const DENIAL_BUCKETS = 32
 const DENIALS_PER_DAY = 30
 const DAY_MILLIS = 24 * 3_600_000
@@ -66,6 +69,7 @@ export const makeOperator = (tool: Operator["tool"], user: string | undefined, h
 export const localOperator = (tool: Operator["tool"]): Operator =>
   makeOperator(tool, tryOr(() => os.userInfo().username, `uid ${process.getuid?.()}`), os.hostname())
 
+/** Formats the input for the record. It omits private fields: payloads, secrets and ids that are being erased. */
 const formatInput = (mutation: Mutation, input: Readonly<Record<string, unknown>>): Trail.AuditRecord["input"] => {
   const texts: Record<string, string> = {}
   for (const [name, { isPrivate, syntax, toText = String }] of Object.entries(Input.fieldsOf(mutation))) {
@@ -100,8 +104,9 @@ const append = (tx: Attempt, record: Trail.AuditRecord) =>
   )
 
 /**
- * Removes the input that an error has shown to be wrong, or that was not looked up before it. Such a text can be a
- * misplaced payload or password, or the id of a server that has been purged.
+ * Keeps only the input fields that were found valid before the error. After "server not found", for example, the
+ * definition stays and the tuid goes. An unverified text can be a misplaced payload or password, or the id of a server
+ * that has been purged.
  */
 const withoutRejectedInput = (record: Trail.AuditRecord, error: Failure): Trail.AuditRecord => {
   if (error._tag === "JobNotFound") return Trail.keepInput(record, ["type"])
@@ -109,7 +114,8 @@ const withoutRejectedInput = (record: Trail.AuditRecord, error: Failure): Trail.
     if (error instanceof RefusedByTarget || error.option === "payload") return record
     return Trail.keepInput(record, error.option === "tag" ? ["definition", "tuid"] : [])
   }
-  // A cast is refused for a missing manifest before its server is looked up, so only the definition is known to exist.
+  // `servers.cast` is refused if the definition has no stored description (manifest). That happens before the server is
+  // looked up, so only the definition is known to exist.
   if (error instanceof OperationRefused && record.operation === "servers.cast") {
     return Trail.keepInput(record, ["definition"])
   }

@@ -174,7 +174,7 @@ const formatInput = ({ input, isRedacted }: AuditRow): string => {
   return fields.join(" ")
 }
 
-/** The mutations have no target and therefore no endpoint, so that no user of the dashboard can remove their own traces. */
+/** The dashboard offers no operation whose `target` is `undefined`, so its users cannot remove their own traces. */
 export const auditOperations = {
   list: Operation.list("audit.list", {
     description: "List who has changed what through the CLI or the dashboard, newest first",

@@ -35,7 +35,7 @@ import { type CheckedRow, rule } from "./rule.ts"
 
 type LogRow = CheckedRow<readonly [string, Tuple.Tuple], unknown, unknown>
 
-/** A kill finds a log by its head. */
+/** Requires the log's head. Killing a server finds its log by that key, and would otherwise leave the events behind. */
 const checkHead = (tx: Attempt, { expect, path }: LogRow) =>
   expect(LogHeads.in(tx.prefix, path).has(tx, [], "snapshot"), "missing", "the event log has no head")
 

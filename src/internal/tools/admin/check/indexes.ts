@@ -2,6 +2,10 @@
  * The part of `Admin.tenants.check` for secondary indexes (`server/features/indexes/storage.ts`). It finds servers that
  * a query would miss, and entries that were left behind. Without the application's code it cannot compare the keys with
  * the states. No finding contains an index key, because keys can be secret.
+ *
+ * An *index key* is computed from a server's state, and stored twice: with the server (`ServerIndexKeys`), and as an
+ * *entry* that queries read (`IndexEntries`). The server's *header* row lists the indexes that *cover* it, which means
+ * that they have its keys. The *catalog* lists the definition's registered indexes.
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../../Tuple.ts"
@@ -55,8 +59,8 @@ export const checkServerIndexes = Effect.fnUntraced(function*(
       SkippedServers.of(layout).has(tx, [keys.tuid], "snapshot"),
       readBackfill(tx, layout, "snapshot")
     ])
-    // A server need not be indexed yet if it is marked for indexing, is recorded as skipped, or is ahead of the
-    // backfill.
+    // A server need not be indexed yet if a mark asks a host to index it, if it was skipped because its keys could not
+    // be computed, or if the backfill, which visits all servers in tuid order, has not reached it.
     const isAhead = position !== undefined && Tuple.compare(position.last ?? [], keys.tuid) < 0
     if (!isMarked && !isSkipped && !isAhead) {
       findings.add("missing", `the index ${id} does not cover the server, and no host will index it`)

@@ -6,6 +6,9 @@
  * A claim finds the jobs of a concurrency key through a *ready marker* for each *level*, which is a priority and a lane
  * (such as new or retried jobs). A *hold* keeps the markers while the key is paused or at a limit, and a *wake entry*
  * becomes a marker when a delayed job is due.
+ *
+ * A *claim* is the transaction in which a worker takes due jobs. A *concurrency key* groups jobs that share limits. A
+ * running job has no index entry. It is named by a *lease record*, whose *heartbeat* row reveals a crashed worker.
  */
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../../Transaction.ts"
@@ -65,7 +68,9 @@ const isNamedByLease = (tx: Attempt, keys: Layout.JobKeys, id: Tuple.Element, to
     (records) => records.some((record) => record?.jobIds.some((other) => sameElement(other, id)))
   )
 
-/** Returns whether claims will find a queued job with a concurrency key, by the time at which it is due or its key has room. */
+/**
+ * Returns whether a ready marker, a hold or a wake entry will lead claims to a pending job of the concurrency `key`.
+ */
 const isAnnounced = Effect.fnUntraced(
   function*(tx: Attempt, keys: Layout.JobKeys, key: Tuple.Element, row: StoredJobRow) {
     if ((yield* tx.get(markerKey(keys, key, row), "snapshot")) !== undefined) return true
@@ -77,11 +82,16 @@ const isAnnounced = Effect.fnUntraced(
     const level = Layout.levelColumns(row)
     const within = [...Layout.queueColumns(key), ...level] as const
     const [first] = yield* Scheduled.of(keys).range(tx, { within, limit: 1, snapshot: true })
+    // Column 4 of a `Scheduled` key is the due time.
     const firstMillis = first?.key?.[4] ?? row.scheduledAt
     return yield* WakeEntries.of(keys).has(tx, [firstMillis, key, ...level], "snapshot")
   }
 )
 
+/**
+ * Each rule runs for every decodable row of its table. `path` is `[job type]`, `key` has the row's other key columns,
+ * and `expect` reports a finding unless a read returns `true`.
+ */
 export const JOB_RULES = [
   rule(
     JobRows,
@@ -94,6 +104,7 @@ export const JOB_RULES = [
         const isComplete = chunks?.value?.length === sizeOf(body)
         if (!isComplete) report("chunks", `${name} has missing data chunks`)
       }
+      // The job is a durable action, and `requester` is the tuid of the server that asked for it.
       if (requester !== undefined) {
         const isIndexed = Requesters.of(keys).has(tx, [requester, id], "snapshot")
         yield* expect(isIndexed, "missing", `${name} is not indexed by its server, so a purge does not find it`)
@@ -102,6 +113,7 @@ export const JOB_RULES = [
           : Effect.succeed(true)
         yield* expect(isListed, "missing", `${name} is dead, but its server does not show it`)
       }
+      // `onEnd` is the job's continuation: the message that tells a server how the job has ended.
       if (onEnd?.hosted === false && !hasEnded(state)) {
         const manifest = decodeManifest(yield* tx.get(manifestKey(tx.prefix, onEnd.name), "snapshot"))
         const problem = `${name} was added before ${
@@ -167,6 +179,7 @@ export const JOB_RULES = [
     Holds,
     Effect.fnUntraced(function*(tx, { expect, key: [key], path, value: hold }) {
       const name = `the hold of concurrency key ${formatElement(key)}`
+      // `HoldEnds` lets claims find the holds that have expired, or were made under limits that a deploy has changed.
       const hasEnd = HoldEnds.in(tx.prefix, path).has(tx, [hold.limitsId, hold.untilMillis, key], "snapshot")
       yield* expect(hasEnd, "missing", `${name} is not indexed, so neither its time nor a deploy ends it`)
       if (!hold.endsWithRun) return

@@ -20,6 +20,10 @@ import { rule } from "./rule.ts"
 const isRequestedBy = (data: Uint8Array, tuid: Tuple.Tuple): boolean =>
   Tuple.compare(unpackActionTuid(data) ?? [], tuid) === 0
 
+/**
+ * Each rule runs for every decodable row of its table. In the outbox tables, `path[0]` is the name of the definition
+ * and `key[0]` the server's tuid. A `tag` names a kind of action.
+ */
 export const OUTBOX_RULES = [
   rule(
     Heads,

@@ -130,7 +130,7 @@ export const checkServer = Effect.fnUntraced(function*(
  * under another token.
  */
 const checkLock = ({ findings, header, keys, rowsOf }: ServerSnapshot): void => {
-  // `attempts` is `undefined` if an out-of-band message has taken the lock. Such a message is not stored.
+  // `attempts` is `undefined` if the lock's message has bypassed the queue. Such a message is not stored.
   const key = header?.lock?.attempts === undefined ? undefined : keys.lockMessage(header.lock.token)
   const rows = rowsOf(LockedMessages)
   const current = rows.filter(({ rawKey }) => key !== undefined && inSubtree(rawKey, key))
@@ -180,7 +180,7 @@ const checkState = Effect.fnUntraced(
   }
 )
 
-/** Checks the server's entries in the indexes of its definition. */
+/** Checks the rows by which a server is found: its entry in the server list, its ready marker and its alarm entry. */
 const checkIndexes = Effect.fnUntraced(function*(
   tx: Attempt,
   { agenda, findings, header, keys, rowsOf }: ServerSnapshot
@@ -203,6 +203,7 @@ const checkIndexes = Effect.fnUntraced(function*(
     findings.add("missing", "the server has messages but no ready marker, so hosts cannot find it")
   }
   if (hasReadyMarker) return
+  // The earliest timer is in the agenda or in `Timers`, whose keys begin with the due time.
   const due = Math.min(agenda.timers[0]?.due ?? Infinity, rowsOf(Timers)[0]?.key?.[0] ?? Infinity)
   const hasTimers = due < Infinity
   const isAlarmInTime = millis !== undefined && millis <= due

@@ -81,10 +81,12 @@ const splitIntoRuns = (tenant: Uint8Array, stored: ReadonlyArray<KeyValue>): Rea
 
 /** Decodes the last run of a full page. Returns its rows, and the key at which the next page begins. */
 const decodeLastRun = Effect.fnUntraced(function*(tx: Attempt, { rows, table }: Location, stored: Run["stored"]) {
-  // The page may end within a chunked value. The next page begins with that value, unless it is the first of the run.
+  // A large value is split into chunks, one per row, and the page may end among them. The next page then begins with
+  // that value. If it is the first of the run, it is read whole now.
   let decoded = rows.decode(stored, "partial")
   if (decoded.length === 0) decoded = yield* rows.range(tx, { begin: stored[0]!.key, limit: 1, snapshot: true })
-  // Every row of a table with arbitrary keys and values is valid, and a state can have very many.
+  // A table of raw keys and values without rules, such as a server's state, has nothing to check here. It can have very
+  // many rows, so the rest of it is skipped.
   const isOpaque = table.value === Value.bytes && table.columns[0]?.isRaw === true && !rulesByTable.has(table)
   const next = isOpaque ? Ranges.endOf(rows.prefix) : Cursor.decode(rows.cursorAfter(decoded.at(-1)!), rows.prefix)
   return [decoded, next] as const

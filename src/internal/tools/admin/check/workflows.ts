@@ -2,6 +2,11 @@
  * The rules of `Admin.tenants.check` for workflow executions (`workflows/storage/stateMachine.ts`). An execution has a
  * state row with its status, index entries by which it is listed, and a job that runs it and later expires it. The
  * rules find executions that lack one of these, and rows whose execution no longer exists.
+ *
+ * There are three indexes, of which the last two are an execution's `originRows`. `Statuses` has the key
+ * `[status, start time, id]`, `Keys` has `[idempotency key, id]`, and `StartedBy` has
+ * `[digest of the starting server, start time, workflow, id]`. A row's `path` is `[workflow]`, or `[workflow, id]` in
+ * the *history*, the recorded payload and steps of an execution. `StartedBy` has no path.
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../../Tuple.ts"
@@ -66,7 +71,7 @@ export const WORKFLOW_RULES = [
       return row.expect(hasState(tx, address), "orphan", noOwner(address))
     })
   ),
-  // Signals and a history can precede the state row, as long as the execution has a job.
+  // The counter of signals and the history can be stored before the state row, as long as the execution has a job.
   ...[
     Layout.Signals,
     Layout.Payloads,

@@ -2,6 +2,10 @@
  * Lists the concurrency keys of a job type with their backlogs, and says why each of them waits. An operator can thus
  * see whose jobs fill a queue, and whether a limit, a pause or a missing worker is the cause. A `Queue` here is one key
  * with its pending jobs, and a lane is a class of those jobs, such as new or retried ones.
+ *
+ * A *concurrency key*, or just "key", groups the jobs that share limits, such as those of one customer.
+ * (`jobScope.keys` is unrelated: it locates the type's rows in the store.) A *slot* is a worker's capacity for one
+ * running job.
  */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
@@ -128,7 +132,7 @@ const toReason = (kind: WaitReason["kind"], untilMillis?: number): WaitReason =>
   message: CAUSES[kind]
 })
 
-/** Returns the time of the next start, if a rate allows none now. */
+/** Returns when a rate limit next lets a job start, or `undefined` if one may start now. */
 const readRateEnd = (jobScope: JobScope, rate: Rate | undefined, concurrencyKey?: Tuple.Element) =>
   rate === undefined ? Effect.undefined : Effect.map(
     RateLog.read(jobScope, rate, concurrencyKey),
@@ -180,6 +184,7 @@ export const readObstacle = Effect.fnUntraced(function*(
   return running >= maxRunning ? { reason: "maxRunning", untilMillis: NEVER } : undefined
 })
 
+/** Whether rate limits apply to any of the lanes. In a workflow (`isResumable`), they apply only to new executions. */
 const isAnyRateLimited = ({ model }: JobScope, lanes: Iterable<Lane>): boolean =>
   [...lanes].some((lane) => isRateLimited({ ...model, isResumable: workflowOf(model.type) !== undefined }, lane))
 
@@ -198,7 +203,10 @@ const readReason = Effect.fnUntraced(function*(jobScope: JobScope, type: TypeSta
 
 const REDACTED = { text: "<redacted>", json: "<redacted>", isRedacted: true }
 
-/** Hides a key that a workflow has stored before its payload was redacted. `showsKeys` is the result of `mayShowKeys`. */
+/**
+ * A workflow's keys derive from its payload. If that has secret fields, `showsKeys` is false and keys are stored as
+ * digests. This hides a plain key that was stored before the fields were marked as secret.
+ */
 export const displayKey = (key: Tuple.Element, showsKeys: boolean): NonNullable<KeyRow["concurrencyKey"]> =>
   showsKeys || isDigest(key) ? toElementRow(key) : REDACTED
 
@@ -216,7 +224,7 @@ const readRow = (jobScope: JobScope, type: TypeState, queue: Queue, counts: JobC
     }
   })
 
-/** A running count of zero stays until maintenance clears it. */
+/** Whether a key has no jobs and no limits. The scan can find one, because a counter at zero is deleted only later. */
 const isEmpty = ({ immediate, limits, running, scheduled }: Queue): boolean =>
   immediate.length + scheduled.length === 0 && running === 0 && limits === undefined
 
@@ -237,6 +245,7 @@ export const listKeys = Effect.fnUntraced(function*(
   const rows: Array<Effect.Effect<KeyRow>> = []
   let scanned = 0
   for (let batches = 0; batches < MAX_BATCHES && rows.length < limit && scanned < scanLimit; batches++) {
+    // The list begins with the jobs that have no key, and then continues at `FIRST_KEY`.
     const batch: { readonly queues: ReadonlyArray<Queue>; readonly cursor: string | undefined } =
       isLookup || cursor === undefined
         ? { queues: [yield* readQueue(jobScope, concurrencyKey)], cursor: isLookup ? undefined : FIRST_KEY }

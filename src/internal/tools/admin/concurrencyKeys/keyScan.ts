@@ -3,6 +3,11 @@
  * counter has a key's pending jobs, because every `add` would have to write it. The scan therefore reads a batch of
  * rows from each table that is sorted by key. A batch counts many small keys at once, and the scan skips the rest of a
  * key that fills one.
+ *
+ * A *concurrency key* groups the jobs that share limits, such as those of one customer. Its pending jobs are in two
+ * tables: `Immediate` has those that were due when they were added, and `Scheduled` the others. The rows of both sort
+ * by `[has key, concurrency key, lane, priority]`, where "has key" is 1 or 0, and a *lane* is a class of jobs, such as
+ * new or retried ones. A `Position` is the lane, priority, due time and id of one job.
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../../Tuple.ts"
@@ -27,7 +32,7 @@ import { MAX_COUNT, toCount } from "../tenants/stats.ts"
 
 const BATCH_ROWS = MAX_COUNT + 1
 
-/** The cursor at which the keys begin. It is the least packed element. */
+/** The cursor before all concurrency keys. A cursor is a packed key in hexadecimal, and none sorts before this. */
 export const FIRST_KEY = "00"
 
 /** The running count and the own limits of one key, or of the jobs without a key. */
@@ -78,7 +83,10 @@ export const readQueue = Effect.fnUntraced(function*(jobScope: JobScope, concurr
   return queue
 })
 
-/** Reads a batch of the rows whose keys have `prefix` and then a concurrency key. `last` ends a full batch, without the prefix. */
+/**
+ * Reads a batch of the rows whose store keys are `prefix` and then a concurrency key. If the batch is full, `last` is
+ * the store key of its last row, without the prefix.
+ */
 const readBatch = <K extends Tuple.Tuple, V>(
   { tx }: JobScope,
   table: Table.Rows<K, V>,
@@ -135,7 +143,8 @@ export const countJobs = Effect.fnUntraced(function*(jobScope: JobScope, queue: 
   const isDue = ({ scheduledAt }: Position) => scheduledAt <= jobScope.tx.timeMillis
   // Whether the read has stopped at its limit, so that the key may have more scheduled jobs.
   const isCut = scheduled.length > MAX_COUNT
-  // The delayed jobs of one priority can fill the batch, and hide the due jobs of the next.
+  // The delayed jobs of one priority can fill the batch, and hide the due jobs of the next. In that case, also read the
+  // first job of each lane and priority.
   const heads = !isCut ? [] : (yield* readLevels(jobScope, concurrencyKey))
     .flatMap(({ first, index }) => index.table === Scheduled ? [first] : [])
   const due = [...immediate, ...(scheduled.some(isDue) ? scheduled : heads).filter(isDue)]

@@ -2,6 +2,8 @@
  * The admin operations `keys`, `getLimits` and `setLimits`, with which an operator finds a concurrency key that has a
  * backlog, and throttles or pauses it without a deploy. Executions run as jobs, so workflows share them with job types.
  * A workflow with a redacted payload stores a digest of each key, because the key may be secret.
+ *
+ * A *concurrency key* groups the jobs that share limits, such as those of one customer.
  */
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../../Transaction.ts"
@@ -58,7 +60,10 @@ interface OfKey {
 
 const typeOf = (owner: Owner): Tuple.Element => "workflow" in owner ? jobTypeOf(owner.workflow) : owner.type
 
-/** Looks up the type, and returns the key as the type stores it. */
+/**
+ * Looks up the job type, and returns the key as the type stores it. `isSecret` says that the operator has passed a
+ * plain key to a workflow that stores digests.
+ */
 const resolve = Effect.fnUntraced(function*(input: Owner & OfKey) {
   const tx = yield* CurrentAttempt
   yield* "workflow" in input ? requireWorkflow(tx, input.workflow) : requireJobType(tx, input.type)
@@ -109,7 +114,7 @@ const SET_LIMITS = {
     const { isSecret, jobScope, key } = yield* resolve(input)
     const { maxRunning, pausedUntil, rateLimit: rate } = input
     if (isSecret) {
-      // The audit trail keeps the input of a change, and drops it after this error.
+      // The audit trail would keep the plain key of a successful change. After `InvalidOption`, it drops the input.
       const problem = "must be a digest, because the workflow's payload has redacted fields"
       return yield* invalidOption("concurrencyKey", `${problem}. That of this key is ${formatElement(key!)}`)
     }
@@ -128,7 +133,7 @@ const SET_LIMITS = {
   }
 }
 
-/** The type of a workflow or a durable action also belongs to that workflow or definition. */
+/** Makes the dashboard also require access to the workflow or the server definition that owns the job type, if any. */
 const revealsType = (_: unknown, { type }: OfType): ReadonlyArray<Subject> => [
   { _tag: "JobType", type: toElementRow(type) }
 ]

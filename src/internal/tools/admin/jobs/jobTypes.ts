@@ -76,8 +76,8 @@ export interface JobTypeRow {
 }
 
 /**
- * Builds the model of a job type without its definition. When the job of a durable action ends, the action's outbox advances,
- * as it would with the definition.
+ * Builds the model (the settings and hooks) of a job type without its definition. A server's durable actions queue in
+ * its outbox and run one at a time, so `onEnded` must still turn the next action into a job.
  */
 export const makeAdminModel = (type: Tuple.Element): JobTypeModel => {
   const owner = parseActionJobType(type)
@@ -175,6 +175,7 @@ export const readJobTypeRow = Effect.fnUntraced(function*(
     withJobScope(model, earliestDueTime)
   ], { concurrency: "unbounded" })
   const owner = parseActionJobType(type)
+  // `Tags` counts, for each kind of durable action, those that wait in outboxes and are not jobs yet.
   const waiting = owner === undefined
     ? 0
     : Math.max(0, (yield* Tags.in(tx.prefix, [owner.name]).get(tx, [owner.tag], "snapshot")) ?? 0)
@@ -191,7 +192,10 @@ export const readJobTypeRow = Effect.fnUntraced(function*(
   }
 })
 
-/** Skips the types of workflows, because the job of a sleeping execution is pending without being a backlog. */
+/**
+ * Reads a page of job types, without those of workflows. A sleeping workflow execution has a pending job, which would
+ * look like a backlog.
+ */
 const readOwnTypes = Effect.fnUntraced(function*(tx: Attempt, cursor: string | undefined, limit: number) {
   const items: Array<Tuple.Element> = []
   do {

@@ -4,6 +4,10 @@
  *
  * A job can name other objects: its parents, the server whose durable action it is, and the recipient of its
  * continuation. The `withoutDenied…` functions hide what the viewer (the user of the dashboard) may not read.
+ *
+ * A *durable action* is a side effect that a server has requested. It waits in the server's *outbox*, a queue whose
+ * first action runs as a job. A *continuation* (`onEnd`) is the message that tells a server how a job has ended. A
+ * job's *parents* are the jobs that it waits for. A `mask` says which fields of a job's data are secret.
  */
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../../Transaction.ts"
@@ -172,7 +176,10 @@ export interface RequeueJobOptions {
   readonly state?: State | undefined
 }
 
-/** A job can start or succeed while an operator confirms its requeue, which would then repeat its work. */
+/**
+ * Fails unless the job is in the state that the operator has named, by default pending or dead. A job can start or
+ * succeed while an operator confirms its requeue, which would then repeat its work.
+ */
 const requireState = (actual: State, named: State | undefined): Effect.Effect<void, InvalidOption> => {
   const repeatsWork = actual === "running" || actual === "finished"
   if (named === undefined ? !repeatsWork : named === actual) return Effect.void
@@ -210,7 +217,8 @@ const requeueJob = onJob(Effect.fnUntraced(function*(
       "refers to a job whose parent is dead. Requeue or remove the parent first"
     )
   }
-  // Without a time, a pending job would keep its own. The engine alone decides when an execution's job is due.
+  // `resubmit` keeps a pending job's due time unless it is given one, so pass the present to run the job now. The job
+  // of a workflow execution keeps its time, which only the workflow engine may choose.
   const isDelayed = row.state === "pending" && row.scheduledAt > tx.timeMillis && workflowOf(type) === undefined
   return yield* Operations.resubmit(model, id, isDelayed ? { scheduledAt: tx.timeMillis } : {})
   // These errors cannot occur, because no data is passed.
@@ -270,7 +278,10 @@ export const withoutDeniedJob = <P extends Problem<string>>(problem: P, mayRead:
     (isVisible) => isVisible ? problem : { ...problem, job: undefined, error: undefined }
   )
 
-/** Ends the error of a job before the first parent that the viewer may not read, or that cannot be identified. */
+/**
+ * The error of a job whose parent has failed names that parent and can quote its error. This cuts the text before the
+ * first parent that the viewer may not read, or that cannot be identified.
+ */
 export const withoutDeniedParents = Effect.fnUntraced(function*(error: string, mayRead: Operation.MayRead) {
   for (const { index, parent } of parseParentFailure(error)) {
     const isVisible = parent !== undefined && (yield* mayRead({
@@ -293,6 +304,7 @@ export const withoutDeniedPayload = Effect.fnUntraced(function*(
   return { _tag: "Hidden", reason: "you may not read the durable actions of its server", bytes: payload.bytes }
 })
 
+/** The dashboard shows a job only if the viewer may read all objects in `reveals`, and then applies `redact`. */
 const disclosure = {
   reveals: jobSubjects,
   redact: Effect.fnUntraced(function*(row: JobRow, mayRead: Operation.MayRead): Effect.fn.Return<JobRow> {

@@ -14,7 +14,10 @@ import { validateTuid } from "../../../server/storage/tuid.ts"
 import { parseElement, parseElementArgument } from "../display/tupleSyntax.ts"
 import { InvalidOption } from "./errors.ts"
 
-/** How a value is written as text. `keys` are the last arguments of a command, and a JSON array in a URL. See also `parseNames`. */
+/**
+ * How a value is written as text. An `element` is a tuple element, such as `7` or `["mail","de"]`. `keys` is a path
+ * into a state: the last arguments of a command, or a JSON array in a URL. For `names`, see `parseNames`.
+ */
 export type Syntax = "text" | "flag" | "integer" | "element" | "tuid" | "json" | "keys" | "names"
 
 export interface Field<out A> {
@@ -28,7 +31,10 @@ export interface Field<out A> {
   readonly fromText?: (text: string) => unknown
   /** Writes a decoded value other than `null` for the audit trail. */
   readonly toText?: (value: any) => string
-  /** Fails with the end of a sentence that begins with the field's name. A `given` option can still be `undefined`. */
+  /**
+   * Validates a value. A failure is a text to follow the field's name, such as "must be a string". `presence` tells
+   * `{ state: undefined }`, which is `given`, from `{}`.
+   */
   readonly decode: (input: unknown, presence: "given" | "omitted") => Result.Result<A, string>
 }
 

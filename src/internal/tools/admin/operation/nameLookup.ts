@@ -34,7 +34,7 @@ export const definitionsPrefix = (tenant: Uint8Array): Uint8Array => DefinitionS
 
 const MANIFEST_CACHE = Symbol.for("effect-dgen/admin/manifests")
 
-/** Reads the manifest of a definition. The result is cached for the transaction attempt. */
+/** Reads a definition's manifest, its stored description for tools. It is cached for the transaction attempt. */
 export const readManifest = (
   tx: Attempt,
   name: string
@@ -137,6 +137,7 @@ export const isServerStored = Effect.fnUntraced(function*(tx: Attempt, { name, t
     if (yield* isStored(tx, tuid, prefix)) return true
   }
   const log = yield* Effect.orDie(readLog(tx, getEventLogKeys(tx.prefix, name, tuid), { after: undefined, limit: 0 }))
+  // With a limit of 0, `hasMore` says that the log has an event. `trimmed` is set if retention has deleted one.
   return log.hasMore || log.trimmed !== undefined
 })
 

@@ -54,12 +54,15 @@ export interface Target {
   readonly workflow: { readonly name: string; readonly id: string | undefined } | undefined
 }
 
-/** A job that is known only by its name. The servers to which it belongs are looked up before it is authorized. */
+/**
+ * A job that is known only by its type and id. The viewer must also be allowed to read the server that requested it and
+ * the server that receives its outcome, so authorization first looks those up.
+ */
 export interface NamedJob extends Omit<Extract<Subject, { readonly _tag: "Job" }>, "_tag"> {
   readonly _tag: "NamedJob"
 }
 
-/** A part of a server that has an operation of its own, which the viewer can be denied. */
+/** A part of a server, such as its state. A viewer may see it only if allowed to run the `operation` that reads it. */
 export interface ServerPart {
   readonly _tag: "ServerPart"
   readonly operation: "servers.state" | "servers.queue" | "servers.events" | "servers.durableActions"
@@ -91,7 +94,7 @@ interface Common<I> {
   readonly description: string
   /** What the dashboard authorizes. `undefined` if no target describes the operation, which then has no endpoint. */
   readonly target: ((input: I) => Partial<Target>) | undefined
-  /** Whether the operation requires `Tenant`. Otherwise it runs in the caller's transaction. */
+  /** Whether the operation starts its own transactions, and so requires `Tenant`. Otherwise it runs in the caller's. */
   readonly ownsTransactions?: boolean
 }
 
@@ -122,7 +125,10 @@ interface MutationFields<I, A, E, R> extends Common<I> {
 }
 
 interface QueryFields<I, A, E, R> extends Common<I>, Disclosure<I, A> {
-  /** A query that applies a limit must own its transactions, and skip the objects that `mayRead` denies. */
+  /**
+   * A query with a limit, such as a search, must itself skip the objects that `mayRead` denies, so that they do not use
+   * up the limit. It then needs `ownsTransactions`, because `mayRead` must not run in a transaction.
+   */
   readonly run: (input: I, mayRead: MayRead) => Effect.Effect<A, E, R>
 }
 

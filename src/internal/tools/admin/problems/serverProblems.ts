@@ -1,6 +1,10 @@
 /**
  * Tells an operator why a server is stuck, and what to do about it. Each rule derives one kind of problem from the
  * server's stored rows (`ServerFacts`), so the diagnosis also works when no process runs the server.
+ *
+ * A message holds the server's *lock* while its handler works outside a transaction. A *durable action* is a side
+ * effect that the server has requested. Such actions queue in its *outbox*, and only the first is a job, so a failing
+ * one blocks the rest. A *consumer* is the loop that handles the server's queue.
  */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
@@ -85,7 +89,7 @@ export const readOutbox = Effect.fnUntraced(function*(
     NextSequences.in(tx.prefix, [name]).get(tx, [tuid], "snapshot"),
     WaitingActions.in(tx.prefix, [name]).range(tx, { within: [tuid], limit: 1, snapshot: true })
   ], { concurrency: "unbounded" })
-  // The waiting actions have consecutive sequence numbers.
+  // The waiting actions have consecutive sequence numbers, from `first.key[1]` up to `next - 1`.
   const waiting = next === undefined || first?.key === undefined ? 0 : Math.max(1, next - first.key[1])
   return { ...head, type: model.type, row, waiting }
 })
@@ -95,6 +99,7 @@ export const readDeadAction = Effect.fnUntraced(function*(tx: Attempt, { name, t
   const readFirst = Effect.fnUntraced(function*(tag: string): Effect.fn.Return<Array<Problem>> {
     const { keys, model } = actionJobScope(tx, name, tag)
     const [entry] = yield* DeadActions.of(keys).range(tx, { within: [tuid], limit: 1, snapshot: true })
+    // The entry's key is `[tuid, job id]`.
     const row = entry?.key && (yield* JobRows.of(keys).get(tx, [entry.key[1]], "snapshot"))
     return row?.state !== "dead" ? [] : [{
       _tag: "deadActions",
@@ -108,7 +113,10 @@ export const readDeadAction = Effect.fnUntraced(function*(tx: Attempt, { name, t
   return (yield* allReads((yield* readStoredTags(tx, name)).map(readFirst))).flat()[0]
 })
 
-/** Reads one problem of a server in a secondary index. It names no other server, which a viewer may be denied. */
+/**
+ * Reads one problem of a server in a secondary index, such as a duplicate key. The result does not name the other
+ * server with that key, because the dashboard's user may not be allowed to see it.
+ */
 export const readIndexProblem = Effect.fnUntraced(function*(tx: Attempt, { name, tuid }: Address) {
   const catalog = (yield* readCatalog(tx, name, "snapshot")).filter(({ isDropping }) => !isDropping)
   const found = yield* allReads(
@@ -143,6 +151,7 @@ export interface ServerFacts {
   readonly lock: LockInfo | undefined
   /** Whether the server has messages that no live process can handle. */
   readonly isUnattended: boolean
+  /** Whether hosts run the server on demand. Otherwise it is a started server, which the application starts itself. */
   readonly hosted: boolean
   readonly outbox: OutboxSummary | undefined
   readonly deadLetters: number

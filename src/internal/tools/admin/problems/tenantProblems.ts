@@ -3,6 +3,9 @@
  * that needs attention, each with a remedy. A problem's *subject* is the object that has it, such as a server or a job
  * type. Each kind of subject is read in bounded transactions of its own, so a large tenant gives a truncated report
  * instead of a timeout.
+ *
+ * A *definition* is a kind of server, and a *host* runs its servers on demand. An *execution* is one instance of a
+ * workflow. It advances in *runs* of its job, so each workflow is also a job type.
  */
 import * as Clock from "effect/Clock"
 import type * as DateTime from "effect/DateTime"
@@ -129,10 +132,13 @@ const TIME_LIMIT_MILLIS = 5_000
 
 /** One search for problems. */
 interface Context {
+  /** The processes and what each runs. `lacks(["worker", type])` says that no live one has a worker for the type. */
   readonly registry: Registry
+  /** The present time minus `olderThan`. Work that has waited since then is a problem. */
   readonly cutoffMillis: number
   readonly olderThan: number
   readonly limit: number
+  /** Whether the viewer, the user who receives the report, may see a subject. */
   readonly mayRead: MayRead
   isTruncated: boolean
 }
@@ -144,7 +150,7 @@ const START_WORKER = "Start a process that runs it. `processes list` shows what 
 
 const indexProblems = Effect.fnUntraced(function*(definition: string, index: IndexRow, { registry }: Context) {
   const { name, problems: { count }, status, version } = index
-  // Only a host runs a backfill, and only for the versions that it declares.
+  // A backfill adds the existing servers to an index. Only a host that declares this version of the index runs it.
   const hasNoHost = registry.lacks(["index", definition, name, version])
   if (status === "ready" || status === "dropping") return []
   const isBlocked = count > 0 || hasNoHost
@@ -170,6 +176,7 @@ const definitionProblems = Effect.fnUntraced(function*(tx: Attempt, definition: 
   const indexes = yield* Effect.orElseSucceed(indexAdmin.list(definition), () => [])
   const problems = (yield* Effect.forEach(indexes, (index) => indexProblems(definition, index, context))).flat()
   if (!hasNoHost || (yield* readManifest(tx, definition))?.hosted !== true) return problems
+  // An alarm is the time at which a host must wake a server. Its key is `[shard, due time, tuid]`.
   const [first] = yield* readNextAlarms(tx, getIndexKeys(tx.prefix, definition))
   const dueMillis = first?.key?.[1]
   return dueMillis === undefined || dueMillis > context.cutoffMillis ? problems : [
@@ -184,6 +191,7 @@ const definitionProblems = Effect.fnUntraced(function*(tx: Attempt, definition: 
   ]
 })
 
+/** A projection consumes a definition's events, and its deletions, which say that a server was killed. */
 const projectionProblems = (row: ProjectionRow, context: Context): ReadonlyArray<TenantProblem> => {
   const { definition, lastError, name, oldestPendingAt: startedAt } = row
   const subject = { _tag: "Projection", definition, name } as const
@@ -244,7 +252,7 @@ const overdueProblem = ({ counts, isPaused, limits, type }: JobTypeRow, hasNoWor
   } as const
 }
 
-/** Looks for a problem in each execution that has a status, oldest first. */
+/** Calls `find` for each execution of a workflow that is in `status`, oldest first. */
 const executionReader = (
   workflow: string,
   status: State["status"],
@@ -254,6 +262,7 @@ const executionReader = (
     const tx = yield* CurrentAttempt
     const statuses = Statuses.in(tx.prefix, [workflow])
     const page = yield* statuses.page(tx, { within: [status], cursor, limit: Math.min(limit, scanLimit) })
+    // The key is `[status, start time, execution id]`.
     const ids = page.items.flatMap(({ key }) => key?.[2] ?? [])
     const examine = Effect.fnUntraced(function*(id: string): Effect.fn.Return<ReadonlyArray<TenantProblem>> {
       const problem = yield* find(tx, { workflow, id })
@@ -308,7 +317,8 @@ const failingExecution = Effect.fnUntraced(function*(tx: Attempt, { id, workflow
 const abandonedJobs = Effect.fnUntraced(function*(type: Tuple.Element, subject: Subject, registry: Registry) {
   const [first] = (yield* Effect.orDie(Listing.readPage(genericModel(type), { state: "running", limit: 1 }))).rows
   const owner = first?.row.token && registry.findOwner(Bytes.toHex(first.row.token), Infinity, ["worker", type])
-  // A process that accepts jobs without a worker is not listed. Executions always run in a worker.
+  // A process can run jobs through `accept`, without a worker, and the registry does not list it. An unknown owner may
+  // therefore be alive. Executions always run in a worker, so this does not apply to them.
   if (owner === undefined && subject._tag !== "Workflow") return []
   return [{
     _tag: "noWorker",

@@ -2,6 +2,9 @@
  * Reads the process registry (`store/processes/registry.ts`), and decides which processes are alive. Tools use it to
  * explain work that does not advance: no live process has a worker for a job type (`lacks`), or a lock belongs to a
  * process that has died (`findOwner`).
+ *
+ * A *role* is a tuple that says what a process runs, such as `["worker", "mail"]` or `["host", "Cart"]`. A *layer* is a
+ * `Tenant.layer`, which the registry lists as one process.
  */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../../Tuple.ts"
@@ -101,7 +104,7 @@ export const readRegistryFrom = Effect.fnUntraced(function*(tx: Attempt, from: U
     const key = Roles.in(tx.prefix, []).pack([instance])
     return [{ key, entry, roles, ref: { id, name: `${hostname}:${pid}`, hostname, pid, isAlive } }]
   })
-  // A live process deletes the expired roles only when its tenant has commits.
+  // A live process deletes the roles of long-dead ones only when its tenant has commits, so hide those that remain.
   const isRecent = ({ entry }: RegisteredProcess) => tx.timeMillis - entry.renewedMillis <= ROLE_EXPIRY_MILLIS
   return new Registry(processes.some(({ ref }) => ref.isAlive) ? processes.filter(isRecent) : processes, next)
 })

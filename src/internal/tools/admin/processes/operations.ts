@@ -2,6 +2,9 @@
  * Lists the processes of a tenant, with what they run and the locks and leases that they hold. An operator can thus
  * find the machine on which a handler hangs. The process registry has no locks or leases, so bounded scans of the
  * servers and the running jobs find them, and their tokens identify the owners.
+ *
+ * A process holds a server's *lock* while a handler works outside a transaction, and a *lease* on each job or
+ * projection that it runs. The *viewer* is the user who receives the list, and `mayRead` says what they may see.
  */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
@@ -83,7 +86,10 @@ const LOCK_SEARCH = { scanLimit: 5_000, timeLimitMillis: 3_000 }
 /** Bounds of the search for the leases of one job type. */
 const LEASE_SEARCH = { ...LOCK_SEARCH, limit: Listing.PAGE_LIMIT }
 
-/** Returns the remaining elements of a process's roles of one kind. */
+/**
+ * A role is a tuple that says what a process runs: `["host", definition]`, `["started", definition]`,
+ * `["worker", job type]` or `["projection", definition, name]`. Returns the roles of one kind, without that kind.
+ */
 const rolesOf = ({ roles }: RegisteredProcess, kind: string): ReadonlyArray<Tuple.Tuple> =>
   [...roles.values()].flatMap(([first, ...rest]) => first === kind && rest.length > 0 ? [rest] : [])
 

@@ -49,14 +49,17 @@ type Match = SearchResult["items"][number]
 
 const MAX_NAMES = 500
 
-/** The ids of one definition, job type or workflow. Each key continues with an id after `parent`. */
+/** A table to search, of one definition, job type or workflow. Its store keys are the prefix `parent`, then an id. */
 interface Source {
   readonly parent: Uint8Array
   /** The ids to look for, each as a whole and as a prefix. */
   readonly ids: ReadonlyArray<Tuple.Element>
   /** `next` is the element of the key that follows the id. */
   readonly toMatch: (id: Tuple.Element, next: Tuple.Element | undefined) => Match | undefined
-  /** The objects that a match reveals, given its stored value. Default: only the match itself. */
+  /**
+   * The objects that the viewer (the user who searches) must be allowed to read to see a match, given its stored value.
+   * Default: only the match itself.
+   */
   readonly reveals?: (id: Tuple.Element, value: Uint8Array) => ReadonlyArray<Subject>
 }
 
@@ -106,12 +109,13 @@ const readMatches = Effect.fnUntraced(
   }
 )
 
-/** The text can also be an address as tools print it, such as `Cart ["ada"]`. */
+/** Returns the tables in which to look for a server. `text` can also be a printed address, such as `Cart ["ada"]`. */
 const serverSources = (tx: Attempt, definition: string, text: string): ReadonlyArray<Source> => {
   const texts = text.startsWith(`${definition} `) ? [text, text.slice(definition.length + 1)] : [text]
   const ids = texts.flatMap(parseIds).map((id) => Array.isArray(id) ? id : [id])
   const toMatch = (tuid: Tuple.Element): Match | undefined =>
     Array.isArray(tuid) ? { _tag: "Server", definition, tuid: toTuidRow(tuid) } : undefined
+  // `Heads` has each server's first unfinished durable action, which can outlive the server's own rows.
   const parents = [Tuple.pack([definition], serversPrefix(tx.prefix)), Heads.in(tx.prefix, [definition]).prefix]
   return parents.map((parent) => ({ parent, ids, toMatch }))
 }
@@ -135,6 +139,7 @@ const jobSource = (tx: Attempt, type: Tuple.Element, ids: ReadonlyArray<Tuple.El
     }
 }
 
+/** Finds executions by idempotency key. A long key is stored shortened, so this also looks for its stored start. */
 const keySource = (tx: Attempt, workflow: string, text: string): Source => {
   const keys = [text, text.trim(), parseElementArgument(text.trim())].filter((key) => typeof key === "string")
   return {
@@ -154,10 +159,11 @@ const findRanges = Effect.fnUntraced(function*(untrimmed: string) {
   ], { concurrency: 2 })
   const ids = parseIds(text)
   const workflows = types.flatMap((type) => workflowOf(type) ?? [])
+  // An idempotency key derives from the payload, so it is not searched if the payload has secret fields.
   const withKeys = yield* Effect.filter(workflows, (workflow) => mayShowKeys(tx, workflow), { concurrency: 32 })
   const sources = [
     ...definitions.names.flatMap((name) => serverSources(tx, name, text)),
-    // Keys go first, because the id of an execution is a digest, which a short text can match by chance.
+    // Idempotency keys go first, because the id of an execution is a digest, which a short text can match by chance.
     ...withKeys.map((workflow) => keySource(tx, workflow, untrimmed)),
     ...types.map((type) => jobSource(tx, type, ids))
   ]

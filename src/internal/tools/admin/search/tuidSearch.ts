@@ -49,7 +49,10 @@ export const prefixRange = (id: Tuple.Element, parent: Uint8Array): Tuple.KeyRan
   return Ranges.subtree(packed.slice(0, packed.length - terminators))
 }
 
-/** A server that has no state yet is not in the list, but it waits for a host or has failed. */
+/**
+ * Returns the tables that list a definition's tuids. `ServerList` has only the servers with a state. One without a
+ * state has pending work (`ReadyMarkers`), has dead letters (`DeadIndex`) or has failed to load (`LoadFailures`).
+ */
 export const tuidRanges = (tenantPrefix: Uint8Array, name: string): ReadonlyArray<TuidRange> =>
   [ServerList, ReadyMarkers, DeadIndex, LoadFailures].map((rows) => {
     const table = rows.prefixOf(getIndexKeys(tenantPrefix, name))
@@ -71,7 +74,10 @@ const isEqual = (a: Tuple.Element, b: Tuple.Element): boolean =>
 const startsWith = (element: Tuple.Element, id: Tuple.Element): boolean =>
   typeof element === "string" && typeof id === "string" && element.startsWith(id)
 
-/** Returns the end of the group in which a full page ends, and the ranges in which the ids follow the group's elements. */
+/**
+ * Detects that a full page ends in a group of tuids with the same first elements, such as `["cart", …]`. Returns where
+ * the group ends, and for each id the range to read directly, such as that of `["cart", "zoe"]`.
+ */
 const findGroup = ({ table }: TuidRange, keys: ReadonlyArray<Uint8Array>, ids: Tuple.Tuple) => {
   const first = tuidOf(keys.at(-GROUP_ROWS)!, table)
   const last = tuidOf(keys.at(-1)!, table)

@@ -7,6 +7,9 @@
  * index, or an open or dead durable action. Each of these has an index, so the search for stuck servers reads nothing of
  * an idle hosted server. Started servers have no
  * ready markers, so each of them is a candidate.
+ *
+ * An *address* is the name of a definition and a tuid. A *hosted* server is run on demand by hosts, and a *started* one
+ * by the application. A server is *stuck* if it has a problem that needs an operator.
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../../Tuple.ts"
@@ -74,8 +77,9 @@ const max = (a: Uint8Array, b: Uint8Array): Uint8Array => Tuple.compareBytes(a, 
 const rebase = (key: Uint8Array, from: Uint8Array, to: Uint8Array) => Bytes.concat(to, key.subarray(from.length))
 
 /**
- * Finds the definition at or after a position. Returns its name, or the position after a key that has no name. A definition
- * can have only servers, or only keys of its own.
+ * Finds the definition at or after a position. Returns its name, which a damaged key lacks, and the position after it.
+ * It looks among the rows of servers and among those of definitions (manifests and indexes), because a definition can
+ * have either without the other.
  */
 const nextDefinition = Effect.fnUntraced(function*(tx: Attempt, { begin, end }: Tuple.KeyRange) {
   const servers = serversPrefix(tx.prefix)
@@ -108,7 +112,8 @@ const readIndex = (tx: Attempt, name: string, index: Uint8Array, { begin, end }:
 /** Scans the servers of one definition that can be stuck, including those that have only durable actions. */
 export const scanStuckCandidates: AddressScan = Effect.fnUntraced(function*(tx, { begin, end }, prefix, limit) {
   const root = serversPrefix(tx.prefix)
-  // The keys of a definition itself do not sort like those of its servers, so a scan that is inside one continues there.
+  // If `begin` lies among a definition's servers, stay in that definition. `nextDefinition` could skip it, because its
+  // manifest and indexes are not sorted by tuid and can lie before the position.
   const current = definitionAt(begin, root)
   const found = current ?? (yield* nextDefinition(tx, { begin, end }))
   if (found?.name === undefined) return { addresses: [], scanned: 0, next: found?.next }

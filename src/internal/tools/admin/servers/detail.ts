@@ -2,6 +2,10 @@
  * The admin queries with which an operator inspects one server: its state, lock, queue, dead letters, timers and
  * idempotency records. All reads are bounded snapshot reads, so they do not disturb the server. A damaged row is shown
  * as such, and does not fail the query.
+ *
+ * Tools do not have the application's code. They use the *manifest*, the stored description of a server's definition,
+ * whose *masks* say which fields are secret. A message holds the server's *lock* while its handler works outside a
+ * transaction. The *header* is the row with that lock and the state's size and version.
  */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
@@ -323,6 +327,7 @@ export const getServer = Effect.fnUntraced(function*(
   const { keys, manifest, tx } = context
   const summary = yield* readServerSummary(tx, keys.ref)
   const header = Header.tryDecode(yield* tx.get(keys.header, "snapshot"))
+  // Each call that waits for a reply has one key in this range, its waiting marker.
   const waiting = Tuple.range([], keys.waiting)
   const calls = yield* tx.getRange(waiting.begin, waiting.end, { limit: MAX_COUNTED_CALLS, snapshot: true })
   const failing = (yield* Queue.peek(tx, keys, MAX_EXAMINED_MESSAGES)).find(isFailing)
@@ -334,6 +339,7 @@ export const getServer = Effect.fnUntraced(function*(
     stateVersion: header?.stateVersion,
     lockedMessage: header?.lock && (yield* readLockedMessage(context, header.lock)),
     waitingCalls: calls.length,
+    // The agenda row stores the alarm: the next time at which the server must be woken.
     alarmAt: toOptionalDateTime(decodeAlarm(yield* tx.get(keys.agenda, "snapshot"))),
     manifest: manifest && toDefinitionInfo(input.definition, manifest)
   }

@@ -2,6 +2,10 @@
  * The admin operations that count and list durable actions, and requeue or remove dead ones. They need only the name of
  * a definition, because the CLI and the dashboard do not have its code. Payloads are redacted with the manifests of the
  * actions' job types.
+ *
+ * A *durable action* is a side effect that a server has requested. It waits in the server's *outbox*, a queue whose
+ * first action runs as a job, and is *dead* once that job is no longer retried. A job type's *manifest* is a stored
+ * *mask*, which says which fields of its data are secret.
  */
 import * as Effect from "effect/Effect"
 import * as Record from "effect/Record"
@@ -152,7 +156,10 @@ const onAll = {
   target: ({ definition }: OfDefinition) => ({ definition })
 }
 
-/** The id does not identify the action's server, so the dashboard changes a single action through its job. */
+/**
+ * An action's id does not name its server, so there is no `target` for the dashboard to authorize, and it does not
+ * offer these operations. It changes a single action through the action's job.
+ */
 const onOne = { arguments: { ...onAll.arguments, id: Input.text("Id of a dead durable action") }, target: undefined }
 
 export const durableActionOperations = {
@@ -222,7 +229,10 @@ type ByClass = Omit<typeof BY_CLASS, "list"> & {
   ) => Effect.Effect<Page<any>, Effect.Error<ReturnType<typeof list>>, Transaction>
 }
 
-/** The functions of `Admin.durableActions`. Given a class instead of a name, they call the outbox directly. */
+/**
+ * The functions of `Admin.durableActions`. Each takes the name of a definition, or the application's server class. With
+ * a class, it calls `OutboxAdmin` directly.
+ */
 export const durableActionAdmin = Record.map(
   durableActionOperations,
   ({ call }, verb) => (definition: unknown, second?: any) =>

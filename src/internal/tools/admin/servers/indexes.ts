@@ -1,6 +1,10 @@
 /**
  * Admin operations on secondary indexes, with which an operator follows a backfill, finds the servers that cannot be
  * indexed, and drops an obsolete version. They never return an index key, because keys can be secret.
+ *
+ * An index finds the servers of a definition by keys that are computed from their states. The *hosts*, the processes
+ * that run those servers, add the existing ones to a new index in a *backfill*. The *catalog* lists a definition's
+ * registered indexes. A *mark* (`IndexMarks`) asks the hosts to index one server, or to examine it for a duplicate key.
  */
 import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
@@ -45,7 +49,7 @@ export interface IndexRow {
   readonly status: "ready" | "dropping" | Exclude<IndexNotReady["reason"], "unregistered">
   /** During a backfill, the last server that it has visited. Servers are visited in tuid order. */
   readonly backfilledTo: Tuid | undefined
-  /** The number of marked servers. It only grows if no host has this version any more. */
+  /** The number of servers that wait for a host to index them. It only grows if no host has this version any more. */
   readonly unindexed: Count
   /** The number of servers that have a problem. */
   readonly problems: Count

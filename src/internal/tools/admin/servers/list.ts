@@ -1,6 +1,10 @@
 /**
  * Lists the servers of a tenant with their pending work, and detects stuck servers. All reads are snapshot reads, which
  * cause no conflicts. A page is bounded by the number of servers scanned, the bytes read and the elapsed time.
+ *
+ * A *hosted* server is run on demand by hosts, instead of being started by the application. The *manifest*, the stored
+ * description of its definition, says which it is. A server's *header* row has its lock and the size of its state, its
+ * *agenda* keeps track of its timers and idempotency records, and its *outbox* queues its durable actions.
  */
 import * as Clock from "effect/Clock"
 import type * as DateTime from "effect/DateTime"
@@ -130,8 +134,8 @@ export interface ServerListOptions {
 }
 
 /**
- * Returns the keys of a server without reading its manifest. Do not use these keys to notify the server, because they
- * assume that it is not hosted.
+ * Returns the store keys of a server without reading its manifest. Do not use them to give the server work: they assume
+ * that it is not hosted, so no host would be woken.
  */
 export const serverKeysFor = (tx: Attempt, { name, tuid }: Address): ServerKeys =>
   new ServerKeys(tx.prefix, tuid, { name, hosted: false })

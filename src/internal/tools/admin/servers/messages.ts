@@ -56,7 +56,8 @@ const onMessage = <A>(run: (tx: Attempt, keys: ServerKeys, found: Messages.Found
   Effect.fnUntraced(function*({ definition: name, id, tuid }: Message) {
     const tx = yield* CurrentAttempt
     yield* requireServer(tx, { name, tuid })
-    // Without a manifest, no host has run the definition, so there is none to notify.
+    // A host stores the manifest, the description of a definition, when it starts. Without one, there is no host to
+    // wake.
     const keys = new ServerKeys(tx.prefix, tuid, { name, hosted: (yield* readManifest(tx, name))?.hosted === true })
     const found = yield* Messages.findMessage(tx, keys, id)
     if (found !== undefined) return yield* Effect.tap(run(tx, keys, found), () => dieIfAborted(tx))

@@ -5,6 +5,9 @@
  * An operation that gives the server work must *notify* it, which means to write the key that wakes its host or its
  * consumer. That key differs between hosted and started servers, so such an operation is refused unless a manifest says
  * which it is.
+ *
+ * A *hosted* server is run on demand by a host process. A *started* one is started by the application, and has its own
+ * *consumer* of its queue. The *manifest* is the stored description of a definition and its messages.
  */
 import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
@@ -84,6 +87,7 @@ export const requeueDeadLetter = Effect.fnUntraced(function*(input: ServerItem) 
 })
 
 export const requeueAllDeadLetters = Effect.fnUntraced(function*(server: Input.Server) {
+  // Only the dead letters up to this store version are requeued, so the loop ends even if the messages fail again.
   const startVersion = yield* runTransaction((tx) => Effect.andThen(findServer(server), tx.readVersion))
   const requeueBatch = runTransaction((tx) =>
     Effect.flatMap(resolveServer(server), ({ keys }) => DeadLetters.requeueBatch(tx, keys, startVersion))
@@ -148,6 +152,7 @@ export interface CastOptions {
   readonly create?: boolean | undefined
 }
 
+/** Sends a message that has no reply, after validating its payload against the schema description in the manifest. */
 export const cast = Effect.fnUntraced(function*(
   input: Input.Server & CastOptions & { readonly tag: string; readonly payload: unknown }
 ) {

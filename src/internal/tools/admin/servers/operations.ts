@@ -29,6 +29,7 @@ const nameOf = ({ definition, tuid }: Input.Server) => formatAddress(definition,
 
 const onServer = { arguments: Input.server, target: ({ definition, tuid }: Input.Server) => ({ definition, tuid }) }
 
+/** Hides the jobs and processes that the viewer may not read. The subject `Store` stands for the list of processes. */
 const redactServer = Effect.fnUntraced(
   function*<Row extends ServerRow>(row: Row, mayRead: Operation.MayRead): Effect.fn.Return<Row> {
     const problems = yield* Effect.forEach(row.problems, (problem) => redactProblem(problem, mayRead))
@@ -239,7 +240,8 @@ export const serverOperations = {
     options: {
       prefix: Input.asPrivate(Input.described(Input.tuid, "A tuid or its first elements, such as [\"ada\"] (required)"))
     },
-    // A policy that denies one server could not tell that the prefix includes it.
+    // Without a target, the dashboard does not offer the operation. An `authorize` function that protects one server
+    // could not tell that the prefix includes it.
     target: undefined,
     ownsTransactions: true,
     confirm: ({ definition, prefix }) =>

@@ -5,6 +5,10 @@
  * Three positions in the order of events matter here. The projection began after `origin` and has consumed up to
  * `position`, and retention has deleted up to `trimmed`. `readIsolated` returns the event that has failed in a batch of
  * its own, and is therefore known to be the cause.
+ *
+ * A *projection* passes the events of all servers of a definition to a handler, in commit order, for example to fill a
+ * read model. It can also receive *deletions*, which say that a server was killed. Only the process with its *lease*
+ * runs it.
  */
 import * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
@@ -134,6 +138,7 @@ export interface ProjectionAdmin {
 
 const DAMAGE = { message: "the cursor is damaged. Reset or remove the projection", attempts: 0, hasStopped: true }
 
+/** Describes a projection. `stored` is `undefined` if its row is damaged. */
 const toRow = Effect.fnUntraced(
   function*(tx: Attempt, keys: ProjectionKeys, stored: StoredRow | undefined): Effect.fn.Return<ProjectionRow> {
     const { failure, lease, origin, position } = stored ??
@@ -183,6 +188,7 @@ const readPage = Effect.fnUntraced(function*(
   let from = Cursor.narrow(range, prefix, options.cursor).begin
   const items: Array<ProjectionRow> = []
   for (let scanned = 0; scanned < MAX_DEFINITIONS; scanned++) {
+    // Find the next definition. `found.key` is `[definition]`, and a row's `key` below is `[projection name]`.
     const [found] = (yield* EventSpace.children(tx, [], { range: { ...range, begin: from }, limit: 1 })).items
     if (found === undefined) return { items, cursor: undefined }
     if (found.key === undefined) {
@@ -248,7 +254,10 @@ const retry = Effect.fnUntraced(function*(input: Projection) {
   return keys.retry(tx, (yield* keys.read(tx))?.value)
 })
 
-/** The row is read again, with a read conflict, so of a skip and a successful retry only one commits. */
+/**
+ * Moves a projection past its failing event. The row is read again, with a read conflict, so that the skip and a
+ * concurrent successful delivery of the event cannot both commit.
+ */
 const skip = Effect.fnUntraced(function*(input: Projection & { readonly cursor: string }) {
   const { keys, tx } = yield* findProjection(input)
   const row = (yield* keys.read(tx))?.value

@@ -2,6 +2,9 @@
  * Reads a server's state for display, without its definition. A state can have megabytes, so an operator can also
  * browse it in parts, by a path such as `["items", 3]`. Each part carries its *mask* from the manifest, which says what
  * is redacted.
+ *
+ * The *manifest* is the stored description of the server's definition. `match(mask, data)` is `undefined` if the data
+ * must be hidden. The *header* is the server's row with the size and the schema version of its state.
  */
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
@@ -101,7 +104,9 @@ export interface ReadContext {
   readonly tx: Attempt
   readonly keys: ServerKeys
   readonly manifest: ServerManifest | undefined
+  /** Whether to show values even without a manifest, when nothing says which fields are secret. */
   readonly values: boolean
+  /** Whether to show long values without shortening them. */
   readonly full: boolean
 }
 
@@ -133,7 +138,8 @@ const readJson = Effect.fnUntraced(function*(
   if (bytes > maxBytes) return Result.fail({ _tag: "TooLarge", bytes })
   const mask = manifest === undefined ? ANY : maskOfVersion(manifest.states, header.stateVersion)
   if (manifest === undefined && !values) return Result.fail({ _tag: "Hidden", reason: NO_MANIFEST, bytes })
-  // The size in a damaged header can be wrong. The rows repeat the ids of items, which that size counts once.
+  // The size in a damaged header can be wrong, so the read has a limit of its own. It is higher, because the stored
+  // rows repeat the ids of array items, which the header's size counts only once.
   const maxRowBytes = 3 * maxBytes
   const sizeOf = (rows: ReadonlyArray<KeyValue>) =>
     rows.reduce((sum, { key, value }) => sum + rowSize(keys.state, key, value.length), 0)

@@ -75,7 +75,10 @@ export interface ActivityBucket {
   readonly jobsFailed: number
   /** Jobs that were marked dead. */
   readonly jobsDead: number
-  /** The greatest number of pending jobs of one type, while at least one of them was overdue. Executions do not count. */
+  /**
+   * The greatest number of pending jobs of one type, while at least one of them was overdue. The jobs that run workflow
+   * executions are excluded.
+   */
   readonly maxPendingJobs: number
   /** The longest time for which a due job or execution had not started. */
   readonly maxJobWaitMillis: number

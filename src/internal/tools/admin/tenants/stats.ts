@@ -1,6 +1,9 @@
 /**
  * The statistics of a tenant's definitions, servers and hosts, for `Admin.tenants.stats` and the dashboard's overview.
  * A definition can have millions of servers, so all reads are bounded, and large counts are reported as lower bounds.
+ *
+ * A *definition* is a kind of server, its *manifest* is its stored description, and a *host* is a process that runs its
+ * servers on demand. A *ready marker* tells hosts that a server has work now, and an *alarm* when to wake it later.
  */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
@@ -134,7 +137,9 @@ const readDefinitionRow = Effect.fnUntraced(function*(
     servers,
     ready,
     alarms,
+    // Hosts watch these counters, one of which is incremented to notify them of work.
     notifications: watchKeys.reduce((sum, { value = 0 }) => sum + value, 0),
+    // An alarm's key is `[shard, due time, tuid]`.
     nextAlarmAt: firstAlarm?.key && toDateTime(firstAlarm.key[1]),
     hosts: hosts.filter((definitions) => definitions.includes(name)).length
   }

@@ -23,7 +23,7 @@ const MAX_READ = 20
 /** Number of servers with pending work that are read for one definition. */
 const MAX_SERVERS = 32
 
-/** The fields of a bucket in which each kind of backlog is shown. */
+/** The fields in which a bucket, the figures of one time interval of the charts, shows each kind of backlog. */
 const KINDS = {
   server: { length: "maxQueueLength", wait: "maxQueueWaitMillis" },
   job: { length: "maxPendingJobs", wait: "maxJobWaitMillis" }
@@ -37,6 +37,7 @@ interface Backlog {
 
 type Read = Effect.Effect<ReadonlyArray<Backlog>, InvalidOption | NameNotFound, Transaction>
 
+/** Reads the queues of a definition's servers. With `olderThan: 0`, every server with a message counts as stuck. */
 const readQueues = (server: string): Read =>
   Effect.map(
     serverOperations.list.call({ definition: server, stuck: true, olderThan: 0, scanLimit: MAX_SERVERS }),
@@ -45,7 +46,7 @@ const readQueues = (server: string): Read =>
 
 const readJobs = (tx: Attempt, type: Tuple.Element): Read =>
   Effect.map(readJobTypeRow(tx, type), ({ counts, oldestDueAt }) => {
-    // The job of a sleeping execution is pending without being a backlog.
+    // A sleeping workflow execution has a pending job, so a workflow's pending count is not a backlog.
     const length = workflowOf(type) === undefined ? counts.pending : 0
     return [{ kind: "job", length, since: oldestDueAt }]
   })

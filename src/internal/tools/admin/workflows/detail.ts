@@ -1,6 +1,9 @@
 /**
  * Implements `workflows get`, which shows an operator one execution: its payload, steps and result, and why it makes no
  * progress. All reads are bounded snapshot reads, so they cause no conflicts.
+ *
+ * An execution runs as a job, so that job explains most delays. A _run_ is one attempt of the job, and a _slot_ is room
+ * under a limit on concurrent runs. The job type's _manifest_ says which parts of the workflow's values are secret.
  */
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../../Transaction.ts"
@@ -109,6 +112,7 @@ export interface ExecutionDetail extends List.ExecutionRow {
 const readParents = Effect.fnUntraced(function*({ address: { id, workflow }, tx }: Reader) {
   const options = { within: [fitToKey(id) as string], limit: MAX_PARENTS, snapshot: true } as const
   const rows = yield* Parents.in(tx.prefix, [workflow]).range(tx, options)
+  // The key is `[id, parent's workflow, parent's id]`. A link can outlive its parent, so each is checked.
   const linked = rows.flatMap(({ key }) => key ? [{ workflow: key[1], id: key[2] }] : [])
   const isParent = yield* allReads(linked.map((parent) => isParentOf(tx, parent, { workflow, id }, "snapshot")))
   return yield* List.readExecutionRows(tx, linked.filter((_, index) => isParent[index]))
@@ -135,6 +139,7 @@ const readQueueProblem = (tx: Attempt, { kind, name }: StepRow): Effect.Effect<E
   })
 }
 
+/** Reads what holds back the jobs with this job's concurrency key: a pause, a rate limit or a limit on running jobs. */
 const readJobObstacle = (jobScope: JobScope, job: StoredJobRow | undefined): Effect.Effect<Obstacle | undefined> =>
   job?.state !== "pending" || job.concurrencyKey === undefined
     ? Effect.undefined
@@ -147,6 +152,7 @@ const describeQueued = (
   nowMillis: number
 ): ExecutionDetail["queued"] => {
   if (job?.state !== "pending") return undefined
+  // A job without an `order` was scheduled for a time. In the lane `new`, that is a delayed start, and not a timer.
   if (job.order === undefined && job.scheduledAt > nowMillis) {
     const message = `Delayed until ${toDateTime(job.scheduledAt).toJSON()}.`
     return job.lane === "new" ? { kind: "delay", message } : undefined
@@ -278,6 +284,7 @@ export const getExecution = Effect.fnUntraced(function*(
       ? { _tag: "Server", definition: String(definition), tuid: toTuidRow(tuid) }
       : undefined,
     onEnd: recipient && toTaggedServer(recipient, recipient.tuid),
+    // The manifest's child `"0"` describes the payload.
     payload: payload?.entry === undefined
       ? unreadable(payload?.bytes ?? 0)
       : display(reader, payload.entry.value, payload.entry.mask, payload.bytes, child(manifest ?? UNKNOWN, "0")),

@@ -128,7 +128,8 @@ export const START_TIMES = {
 
 /**
  * Whether tools may show idempotency keys and concurrency keys. They derive from payloads, so not if any version
- * redacts part of the payload.
+ * redacts part of the payload. The job type's manifest says which parts are redacted, and its child `"0"` is the
+ * payload.
  */
 export const mayShowKeys = (tx: Attempt, workflow: string): Effect.Effect<boolean> =>
   Effect.map(readJobManifest(tx, jobTypeOf(workflow)), (mask) => mask === undefined || !marksSecret(child(mask, "0")))
@@ -236,6 +237,7 @@ export const listStartedBy = Effect.fnUntraced(function*(
   const tx = yield* CurrentAttempt
   const within = [Layout.digestOfServer(packStarter(definition, tuid))] as const
   const page = yield* Layout.StartedBy.in(tx.prefix, []).page(tx, { within, limit, cursor, reverse: true })
+  // The index key is `[digest of the server, start time, workflow, id]`.
   const addresses = page.items.flatMap(({ key }) => key ? [{ workflow: key[2], id: key[3] }] : [])
   return { items: yield* readExecutionRows(tx, addresses), cursor: page.cursor }
 })

@@ -1,4 +1,10 @@
-/** Admin operations on the executions of workflows. They use only the stored rows, so they work in any process. */
+/**
+ * Declares the admin operations on workflow executions, for `Admin.workflows`, the CLI and the dashboard. They use only
+ * the stored rows, so they work in any process.
+ *
+ * The dashboard authorizes its user, the _viewer_, for an operation's `target`. `reveals` lists the other objects that
+ * a result names, and `redact` removes the parts that the viewer may not read.
+ */
 import * as Effect from "effect/Effect"
 import * as Record from "effect/Record"
 import type * as Stream from "effect/Stream"
@@ -161,8 +167,8 @@ const changeExisting = Effect.fnUntraced(function*(
 })
 
 /**
- * Clears the index entries of an execution whose state row is damaged, and sends its continuation if they show it as
- * unfinished. The payload's entry has a copy of what this needs from the state row.
+ * Clears the index entries of an execution whose state row is damaged. If they show it as unfinished, it also sends the
+ * `onEnd` message. The stored payload has a copy of what this needs from the state row.
  */
 const removeDamaged = Effect.fnUntraced(function*(tx: Attempt, address: Layout.Address) {
   const payload = yield* Chunks.read(tx, Layout.keyOf(tx, address, "history", ["payload"]))
@@ -178,6 +184,7 @@ const removeDamaged = Effect.fnUntraced(function*(tx: Attempt, address: Layout.A
 const remove = Effect.fnUntraced(function*({ force, id, workflow }: Layout.Address & { readonly force: boolean }) {
   const tx = yield* CurrentAttempt
   const address = { workflow, id }
+  // A deferred can be completed for an execution that never starts. There is then nothing else to remove.
   const hadOnlySignals = yield* eraseEarlySignals(tx, address)
   if (hadOnlySignals) return
   const state = yield* List.requireExecution(tx, address, "conflict")
@@ -210,10 +217,13 @@ const executionSubject = ({ id, workflow }: Layout.Address): Subject => ({ _tag:
 const childOf = ({ childId, name }: StepRow): ReadonlyArray<Subject> =>
   childId === undefined ? [] : [executionSubject({ workflow: name, id: childId })]
 
-/** Maximum number of parents that a viewer receives. Denied parents do not count. */
+/** Maximum number of parents that a viewer receives, after those that the viewer may not read are left out. */
 const MAX_SHOWN_PARENTS = 100
 
-/** The cursor of the steps can name a denied child, so a viewer reads the steps with the list `workflows.steps`. */
+/**
+ * Removes the parents, children and servers that the viewer may not read. It also removes all steps, because even their
+ * cursor can name such a child. A viewer reads them with the list `workflows.steps`.
+ */
 const redactExecution = Effect.fnUntraced(function*(
   detail: ExecutionDetail,
   mayRead: Operation.MayRead

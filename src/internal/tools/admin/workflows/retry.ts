@@ -3,6 +3,9 @@
  * repeat a committed transaction, or count a refunded charge as paid. This module therefore makes a plan first, and
  * refuses a risky one until the operator decides with `from`, `undone` or `force`.
  *
+ * A _step_ is an activity, a sleep, a deferred or a child in the execution's history. A _key_ is an idempotency key
+ * that the execution sends to another system, and a _signal_ is a deferred that was completed from outside.
+ *
  * `cut` is the number of the history's events that the retry keeps, or `undefined` if it discards none.
  */
 import type * as DateTime from "effect/DateTime"
@@ -38,7 +41,7 @@ import {
 } from "./retryPlan.ts"
 import { isStoppedFor } from "./stop.ts"
 
-/** With a payload of the largest size, the states of its keys must still fit one page of a history. */
+/** Limits the list of changed keys. It is stored with the payload, and both must fit one page of a history read. */
 const MAX_KEY_STATE_BYTES = 1_000_000
 
 const REFUSALS = {
@@ -210,7 +213,8 @@ const retryAs = Effect.fnUntraced(function*({ dryRun, id, workflow, ...options }
   const result = yield* Layout.readEntry(tx, address, "result")
   const failed = options.from === undefined && !isStoppedByOperator ? Retry.findFailedStep(history, result) : undefined
   const isCompensated = Retry.isCompensated(history)
-  // A deployment can fix a defect of the function. An error would only be returned again.
+  // No failed step explains the result, so only the function would run again. That can help after a defect, which a
+  // deployment may have fixed, but a declared error would only be returned again.
   if (failed?.isCause === false && Retry.hasError(result) && !isCompensated) {
     return yield* refuse("ambiguous", REFUSALS.ambiguous)
   }
@@ -222,7 +226,7 @@ const retryAs = Effect.fnUntraced(function*({ dryRun, id, workflow, ...options }
   if (from !== undefined && chosen === undefined && !lost.includes(Layout.fitToKey(from) as string)) {
     return yield* failNotAmong("step", from, new Set([...Retry.listNames(history), ...lost]))
   }
-  // An operator can stop an execution before a run has made all the writes of an earlier retry.
+  // `state.cut` is left by an earlier retry whose deletions are not finished. What it discards must stay discarded.
   const cut = state.cut === undefined ? chosen : Math.min(state.cut, chosen ?? Infinity)
   const isSeenByParent = (yield* readParentLinks(tx, address)).parents.some(({ hasCopy }) => hasCopy)
   const { keptUse, keys, states } = yield* planKeys(history, cut, options)
@@ -318,7 +322,10 @@ export const RETRY_ALL_OPTIONS = {
 
 const MAX_RESULT_ROWS = 1_000
 
-/** Each name has its own limit, so that a step of every execution cannot hide the charges of a few. */
+/**
+ * Maximum number of execution ids for each step name. With one shared limit, a step that every execution repeats could
+ * hide a charge that only a few repeat.
+ */
 const MAX_AFFECTED_IDS = 100
 
 type Affected = Map<string, { readonly name: string; count: number; readonly ids: Array<string> }>

@@ -1,6 +1,11 @@
 /**
  * The plan for retrying a workflow execution, and its text in dry runs, confirmations and refusals. A retry can repeat
  * side effects, so the operator first sees which steps run again, which are kept and which idempotency keys change.
+ *
+ * A _step_ is a recorded activity, sleep, deferred or child. A _provider_ is another system, such as a payment service,
+ * that ignores a request whose idempotency key it has seen. The operator decides with three options: `from` is the
+ * first step to run again, `undone` names the keys whose requests were reversed, and `force` accepts the listed risks.
+ * For example, if a compensation has refunded "charge", `undone` gives it a new key, so that the retry charges again.
  */
 import { closestNames } from "../../../base/diagnostics/closestNames.ts"
 import type { RepeatedStep } from "../../../workflows/retry/fromStep.ts"
@@ -40,7 +45,10 @@ export interface RetryPlan {
   readonly needsForce: ReadonlyArray<string>
 }
 
-/** An execution's keys derive from the identity of the work that starts it, which a job keeps across its attempts. */
+/**
+ * Advice for starting a removed execution again. Its idempotency keys derive from whatever starts it, so a second
+ * attempt of the same job would give it the same keys.
+ */
 export const RESTART_ADVICE = "Start it again from outside, and not through a retry of the job that started it: " +
   "that would repeat its idempotency keys, so a provider would not charge again."
 
@@ -48,7 +56,10 @@ export const RESTART_ADVICE = "Start it again from outside, and not through a re
 export const sentence = (start: string, items: ReadonlyArray<string>, max = 30): string =>
   items.length === 0 ? "" : `${start}: ${items.slice(0, max).join("; ")}${items.length > max ? "; and more" : ""}. `
 
-/** The transactions have their own sentence, so that the limit of the others cannot hide them. */
+/**
+ * Lists the steps that run again. Committed transactions get their own sentence, so that they stay visible when a long
+ * list of other steps is cut off.
+ */
 export const formatRepeated = (repeated: ReadonlyArray<RepeatedStep>): string => {
   const select = (isSelected: (step: RepeatedStep) => boolean) =>
     repeated.filter(isSelected).map(({ kind, name }) => `${kind} ${formatElement(name)}`)
@@ -67,6 +78,7 @@ export const formatStartedLater = (names: ReadonlyArray<string>): string =>
 
 const formatNames = (items: ReadonlyArray<{ readonly name: string }>) => items.map(({ name }) => formatElement(name))
 
+/** Lists the keys by what the retry does with them. `isSpent` means that a discarded compensation has used the key. */
 const formatKeys = (keys: ReadonlyArray<RetryKey>): string => {
   const select = (isSelected: (key: RetryKey) => boolean) => formatNames(keys.filter(isSelected))
   return [

@@ -136,7 +136,7 @@ const formatStack = (defect: unknown, depth = 0): string => {
   return cause === undefined || depth >= MAX_CAUSES ? text : `${text}\nCaused by: ${formatStack(cause, depth + 1)}`
 }
 
-/** `manifest` has the masks of a workflow's payload, value and error. */
+/** `manifest` has the masks that a workflow declares: `"0"` for its payload, `"1"` its value and `"2"` its error. */
 export const toExitRow = (reader: Reader, { bytes, entry }: Stored, manifest: Mask = UNKNOWN): ExitRow => {
   const exit = entry?.value as StoredExit | null | undefined
   if (exit?._tag === "Success") {
@@ -176,6 +176,7 @@ export const makeStep = (kind: StepRow["kind"], name: string, at: number, rest?:
   ...rest
 })
 
+/** `copy` is the child's exit in the parent's history. Without it, the child's own status gives the outcome. */
 const readChild = Effect.fnUntraced(function*(reader: Reader, address: Address, at: number, copy?: Stored) {
   const { tx } = reader
   const [[row], manifest] = yield* allReads([
@@ -197,7 +198,7 @@ const readChild = Effect.fnUntraced(function*(reader: Reader, address: Address, 
 const toClockExit = (clock: Entry | undefined): ExitRow | undefined =>
   clock?.end && { outcome: clock.end.hasFired ? "succeeded" : "interrupted", value: undefined, defect: undefined }
 
-/** A stored sleep has a clock entry. A deferred of the same name can end it early. */
+/** A sleep is stored as a `"clock"` entry, whose value is its deadline. A deferred of that name can end it early. */
 const readSleep = (reader: Reader, name: string, clock: Entry | undefined): Effect.Effect<StepRow> =>
   Effect.map(readStored(reader, "history", ["deferred", name]), (end) =>
     makeStep("sleep", name, clock?.at ?? 0, {
@@ -208,6 +209,7 @@ const readSleep = (reader: Reader, name: string, clock: Entry | undefined): Effe
 
 /** Returns `undefined` for an entry that is not shown as a step of its own. */
 const readStep = (reader: Reader, path: Tuple.Tuple, stored: Stored): Effect.Effect<StepRow | undefined> => {
+  // For example, `["step", activity, attempt]`, `["child", workflow, id]` or `["deferred", name]`.
   const [kind, name, last] = path
   const { entry } = stored
   const at = entry?.at ?? 0
@@ -235,7 +237,7 @@ export const readSteps = Effect.fnUntraced(function*(reader: Reader, limit: numb
   yield* Pagination.validateCursor(cursor)
   const { address, tx } = reader
   const prefix = keyOf(tx, address, "history")
-  // The mark rows, the uses of keys and the values of operations follow the steps, and are not shown.
+  // Entries sort by kind. Those from `"turn"` on are the engine's own records, such as the order of events.
   const range = { ...Tuple.range([], prefix), end: Tuple.pack(["turn"], prefix) }
   let { begin } = Cursor.narrow(range, prefix, cursor)
   const items: Array<StepRow> = []

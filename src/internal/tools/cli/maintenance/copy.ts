@@ -16,6 +16,9 @@
  *    copy is rejected.
  * 5. The audit trail is part of the verified contents, so the copy's own records wait in the checkpoint. The commit that
  *    removes the checkpoint appends them to the target's trail.
+ *
+ * A *versionstamp* is the store's increasing number of a commit, which keys contain to order a queue. The *audit trail*
+ * is the tenant's list of who has changed what. A *run* is one invocation of the `copy` command.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"

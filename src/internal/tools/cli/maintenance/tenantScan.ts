@@ -87,7 +87,7 @@ export const forEachBatch = <E>(
       let begin = start !== undefined && Tuple.compareBytes(start, range.begin) > 0 ? start : range.begin
       while (Tuple.compareBytes(begin, end) < 0) {
         const from = begin
-        // Each retry asks for a tenth of the rows, because they may be too large for the link.
+        // Each retry asks for a tenth of the rows, because the read may have been too large for the network connection.
         let requested = 10 * limit
         const fetched = yield* readDurably(
           backend,

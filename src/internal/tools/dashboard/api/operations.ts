@@ -61,6 +61,7 @@ const toPlan = <A>(
   run: (input: unknown, context: RunContext) => Effect.Effect<A, Operation.Failure, Tenant>,
   onDenied?: (input: unknown) => Plan<A>["onDenied"]
 ): Effect.Effect<Plan<A>, RequestError> => {
+  // `values` shows data whose secret fields are unknown, so only the dashboard's configuration may set it.
   if ("values" in fields) {
     return Effect.fail(badRequest("\"values\" is an option of the dashboard, and not of a request."))
   }
@@ -103,7 +104,7 @@ export const parseMutation = (body: unknown, operator: Operator): Effect.Effect<
       const visible = operation.redact?.(output, (subject) => mayOpen(context, subject), input)
       return operation.report(visible === undefined ? output : yield* visible, input)
     }),
-    // An anonymous requester must not be able to load the store.
+    // Denials are recorded only for signed-in users, so that an anonymous requester cannot put load on the store.
     (input) => operator.user === undefined ? undefined : recordDenial(operation, input, operator)
   )
 }

@@ -16,7 +16,7 @@ import { adaptively, collect, type PageReader } from "../../admin/operation/scan
 import { serverPageReader } from "../../admin/servers/list.ts"
 import { readDefinitions } from "../../admin/tenants/stats.ts"
 
-/** Time for all definitions together. After it, each reads one more page. */
+/** The time limit for all definitions together. Once it has passed, each remaining scan reads only one page. */
 const TIME_LIMIT_MILLIS = 3_000
 
 /** Maximum numbers of index keys, and of servers, in one transaction. */
@@ -64,6 +64,7 @@ const readTotals = Effect.fnUntraced(function*(row: Omit<Admin.DefinitionRow, "s
     )
   }
   const backlog = collect(candidates, { timeLimitMillis, scanLimit: MAX_SERVERS })
+  // `ServerList` has a key for each server with a state, and `ReadyMarkers` for each that has work for a host.
   const reads = [count(row.servers, ServerList), count(row.ready, ReadyMarkers), backlog] as const
   const [servers, ready, { cursor, items }] = yield* Effect.all(reads, { concurrency: 3 })
   const sum = (count: (row: Admin.ServerRow) => number) => items.reduce((total, row) => total + count(row), 0)

@@ -22,7 +22,8 @@ const RetryForm = ({ body, set }: { readonly body: object; readonly set: (fields
   const [dryRun, setDryRun] = useState<DryRun>()
   useEffect(() => {
     let isCurrent = true
-    // An empty field is no answer, so that an operator cannot skip the question after a compensation.
+    // If compensations have run, the operator must say which requests they undid. An empty field is therefore sent as
+    // `undefined` (no answer), and only the checkbox sends `[]` (none).
     const names = undone.trim() === "" ? undefined : undone
     const fields = { from: from === "" ? undefined : from, undone: isNoneUndone ? [] : names, force }
     const show = (result: DryRun) => {

@@ -23,6 +23,10 @@ import { navigate, routeUrl, type ViewProps } from "../route.ts"
 import { ExecutionTable, StatusBadges } from "./workflows.tsx"
 
 type ExecutionPage = Responses["workflows.get"]
+/**
+ * A step of a workflow execution, such as an activity (a side effect whose result is recorded), a child execution, or a
+ * deferred (a value that it awaits from outside). A step is open until it has an `exit`, its result or failure.
+ */
 type StepRow = Row<"workflows.steps">
 type ExitRow = NonNullable<StepRow["exit"]>
 

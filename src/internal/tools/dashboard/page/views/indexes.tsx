@@ -7,6 +7,7 @@ import { ServerLink } from "../links.tsx"
 import { ACTIONS_COLUMN, MutationButton } from "../mutationButton.tsx"
 import type { ViewProps } from "../route.ts"
 
+/** One version of an index. Its backfill adds the servers that existed before it, in tuid order. */
 type IndexRow = Row<"indexes.list">
 
 const keyOf = ({ definition, name, version }: IndexRow) => JSON.stringify([definition, name, version])
