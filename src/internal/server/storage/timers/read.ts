@@ -56,7 +56,8 @@ export const readTimerPage = Effect.fnUntraced(function*(
 ): Effect.fn.Return<Page<TimerRow>> {
   const timers = Timers.of(keys)
   const [agenda, page] = yield* allReads([readAgenda(tx, keys), timers.page(tx, { cursor, limit })])
-  if (agenda.isSplit) return { items: page.items.map(toTimerRow), cursor: page.cursor }
+  // Only a split agenda should have timer rows, but an operator must also see a stray, damaged one.
+  if (agenda.row.timers.length === 0) return { items: page.items.map(toTimerRow), cursor: page.cursor }
   const keyOf = (timer: StoredTimer) => Chunks.chunkKey(timers.pack(toKey(timer)), 1, 1)
   const { begin } = Cursor.narrow(timers.bounds(), timers.prefix, cursor)
   const remaining = agenda.row.timers.filter((timer) => Tuple.compareBytes(begin, keyOf(timer)) <= 0)
