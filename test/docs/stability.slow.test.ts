@@ -24,7 +24,7 @@ const IMPLEMENTATION_DETAILS = [
   // These files only control whether a handler sees the reporters that an application has installed.
   { files: /\/(?:telemetry\/settings|lookAhead)\.ts$/, uses: "effect/ErrorReporter" },
   // These files only count fibers, and name the installed version in an error.
-  { files: /\/(?:dispatch\/purity|effectCheck)\.ts$/, uses: "effect/Supervisor" },
+  { files: /\/(?:handlers\/purity|effectCheck)\.ts$/, uses: "effect/Supervisor" },
   { files: /\/effectCheck\.ts$/, uses: "effect/Version" },
   // This file only lists schemas, so that the library recognizes those that an application uses.
   { files: /\/transformingSchemas\.ts$/, uses: "effect/Schema." }
