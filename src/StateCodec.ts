@@ -58,6 +58,10 @@ import {
 import { type StoredShape, toStoredShape } from "./internal/server/state/storedShape.ts"
 import { writeValue } from "./internal/server/state/write.ts"
 import { clearSubtree, StateWriteSet } from "./internal/server/state/writeSet.ts"
+
+// A _pack_ is one value that holds many rows of a state. It has two uses below. A _packed state_ is a small state as a
+// single pack in its server's header row. `packs` are rows in which a state is stored if it is too large to be rewritten
+// row by row in one transaction. A later write _evicts_ the rows that it changes from those packs.
 import type { Attempt } from "./internal/store/transaction/attempt/attempt.ts"
 import { CurrentAttempt } from "./internal/store/transaction/service.ts"
 import type { Transaction } from "./Transaction.ts"
