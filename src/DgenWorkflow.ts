@@ -544,7 +544,8 @@ export const completeTx = <Success extends Schema.Constraint, Error extends Sche
  * parent keeps its copy of the result. Succeeds with `false` if there is no such execution, and then deletes the signals
  * that were sent to that key, such as one that arrived after an earlier removal.
  *
- * If a retry of the job that started the execution starts it again, it has the same keys of {@link idempotencyKey}.
+ * If an automatic retry of the job that started the execution starts it again, it has the same keys of
+ * {@link idempotencyKey}. After a requeue of that job, it has new ones.
  *
  * Fails with `OperationRefused`, and changes nothing, if the execution or one of those children has not finished, or an
  * unfinished parent has not received the result.
@@ -691,8 +692,8 @@ export const activitySql = <
  * request. Call it in an activity or in the workflow's function, with a name for each request.
  *
  * The key stays the same in every attempt and replay, and in a copy of the tenant. It differs in every other execution, even
- * one with the same id in another tenant or after a removal, unless a retry of the same job or activity starts the removed
- * execution again. An operator's retry changes it only through its option `undone`.
+ * one with the same id in another tenant or after a removal, unless an automatic retry of the same job, or the same attempt
+ * of an activity, starts the removed execution again. An operator's retry changes it only through its option `undone`.
  * Under `Activity.retry`, an attempt gets new keys if an earlier one has run compensations of its own. The name is stored, and
  * tools show it like that of a step, so keep secrets out of it.
  *

@@ -67,6 +67,21 @@ workflowSuite("keys for other systems", (test) => {
   )
 
   test(
+    "an execution that a requeued job starts after its removal has new keys",
+    Effect.gen(function*() {
+      const { ledger, order } = makeShop()
+      const Orders = Jobs.make("orders", { data: Schema.Null, maxAttempts: 1 })
+      yield* startFlow(order)
+      yield* startProcess(Orders.layerWorker(() => Effect.asVoid(execute)))
+      yield* Tenant.transact(Orders.add("a", null))
+      assert.strictEqual((yield* Orders.awaitEnd("a")).state, "dead")
+      yield* Tenant.transact(Effect.andThen(DgenWorkflow.removeTx(Flow, "1"), Orders.requeue("a")))
+      assert.strictEqual((yield* Orders.awaitEnd("a")).state, "finished")
+      assert.deepStrictEqual(ledger(), ["charge", "refund", "charge"])
+    })
+  )
+
+  test(
     "an activity that has refunded its own charge gets a new key in its next attempt",
     Effect.gen(function*() {
       const { ledger, order } = makeShop()
