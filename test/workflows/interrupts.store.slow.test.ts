@@ -123,6 +123,45 @@ workflowSuite("interrupts", (test) => {
   )
 
   test(
+    "an interrupted parent compensates and ends while its child is in an activity, and the child compensates later",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const proceed = Latch.makeUnsafe()
+      const ship = Workflow.withCompensation(
+        step(log, "ship", proceed.await),
+        () => Effect.ignore(step(log, "undo ship"))
+      )
+      yield* startProcess(Layer.merge(
+        Flow.toLayer(({ n }) => Effect.andThen(undoable(log, "pay"), Child.execute({ n }))),
+        Child.toLayer(() => ship)
+      ))
+      const id = yield* start
+      yield* untilTrue(() => log.includes("ship"))
+      yield* Effect.andThen(interrupt(id), untilStatus(id, "interrupted"))
+      assert.deepStrictEqual(log, ["pay", "ship", "undo pay"])
+      yield* Effect.andThen(proceed.open, untilResult(Child, 1, "Complete"))
+      assert.deepStrictEqual(log, ["pay", "ship", "undo pay", "undo ship"])
+    })
+  )
+
+  test(
+    "the child of a parent that fails continues, and is not compensated",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const failLater = Effect.andThen(DurableDeferred.await(Gate), Effect.fail("declined"))
+      yield* startProcess(Layer.merge(
+        Flow.toLayer(({ n }) => Effect.as(Effect.all([Child.execute({ n }), failLater], { concurrency: 2 }), "")),
+        Child.toLayer(() => Effect.andThen(undoable(log, "ship"), DurableDeferred.await(Gate)))
+      ))
+      const id = yield* start
+      yield* untilResult(Child, 1, "Suspended")
+      yield* Effect.andThen(openGate(Flow, 1), untilStatus(id, "failed"))
+      yield* openGate(Child, 1)
+      assert.deepStrictEqual([yield* Child.execute({ n: 1 }), log], ["open", ["ship"]])
+    })
+  )
+
+  test(
     "a child that a compensation executes is not interrupted when its interrupted parent is replayed",
     Effect.gen(function*() {
       const refund = () => Effect.ignore(Child.execute({ n: 1 }))
