@@ -5,6 +5,7 @@ import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, DurableDeferred, Workflow } from "effect/workflow"
 import { Account, makeBank, Overdrawn } from "../server/extensions/transactional/bank.ts"
 import { until, untilTrue } from "../support/until.ts"
+import { undoable } from "./observe.ts"
 import { define, Gate, openGate, startProcess, step, UNCACHED, untilResult, workflowSuite } from "./support.ts"
 
 const Flow = define("Flow")
@@ -17,19 +18,13 @@ const interrupt = (id: string, unsafe = false) => Tenant.transact(Admin.workflow
 const untilStatus = (id: string, status: Admin.ExecutionRow["status"]) =>
   until(Tenant.transact(Admin.workflows.get("Flow", id)), (detail) => detail.status === status)
 
-const undoable = (log: Array<string>, name: string) =>
-  Workflow.withCompensation(step(log, name), () => Effect.ignore(step(log, `undo ${name}`)))
-
 workflowSuite("interrupts", (test) => {
   test(
     "an interrupt during the last activity lets it end, and compensates it",
     Effect.gen(function*() {
       const log: Array<string> = []
       const proceed = Latch.makeUnsafe()
-      const last = Workflow.withCompensation(
-        step(log, "pay", proceed.await),
-        () => Effect.ignore(step(log, "undo pay"))
-      )
+      const last = undoable(log, "pay", proceed.await)
       yield* startProcess(Flow.toLayer(() => Effect.andThen(undoable(log, "reserve"), last)))
       const id = yield* start
       yield* untilTrue(() => log.includes("pay"))
@@ -127,13 +122,9 @@ workflowSuite("interrupts", (test) => {
     Effect.gen(function*() {
       const log: Array<string> = []
       const proceed = Latch.makeUnsafe()
-      const ship = Workflow.withCompensation(
-        step(log, "ship", proceed.await),
-        () => Effect.ignore(step(log, "undo ship"))
-      )
       yield* startProcess(Layer.merge(
         Flow.toLayer(({ n }) => Effect.andThen(undoable(log, "pay"), Child.execute({ n }))),
-        Child.toLayer(() => ship)
+        Child.toLayer(() => undoable(log, "ship", proceed.await))
       ))
       const id = yield* start
       yield* untilTrue(() => log.includes("ship"))
