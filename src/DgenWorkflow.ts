@@ -79,7 +79,7 @@ export interface LayerOptions {
   /**
    * How long a finished execution is kept. Until then, executing it again returns its result. Afterwards, its id starts a
    * new execution. If the processes that register a workflow disagree, the shortest retention applies. It is stored, so
-   * other processes remove the executions once no process registers the workflow. Defaults to 7 days.
+   * other processes remove the executions once no process registers the workflow. Defaults to 30 days, as long as a dead job is kept.
    */
   readonly retention?: Duration.Input | undefined
   /**
@@ -110,7 +110,7 @@ export interface LayerOptions {
 const RULES = {
   retentionMillis: Options.optional(
     Options.rule(Options.MillisBetween(1), "a duration of at least 1 ms"),
-    Duration.toMillis("7 days")
+    Duration.toMillis("30 days")
   ),
   concurrency: Options.optional(Options.integer(1, 5_000), 200),
   maxCachedRuns: Options.optional(Options.integer(0, 1_000_000), 1_000),

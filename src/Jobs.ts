@@ -128,7 +128,7 @@ export interface Options<S extends Schema.Codec<any, any, never, never>> {
   readonly maxAttempts?: number | undefined
   /**
    * How long finished and dead jobs stay in the store. A single duration applies to finished jobs only. The defaults
-   * are 7 days for finished jobs and 90 days for dead jobs. `Infinity` retains jobs until they are removed, and 0
+   * are 7 days for finished jobs and 30 days for dead jobs. `Infinity` retains jobs until they are removed, and 0
    * removes a finished job as it finishes.
    *
    * A background loop removes the expired jobs. It runs only in processes that run a worker, call `accept` or have a

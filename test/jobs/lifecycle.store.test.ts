@@ -458,9 +458,9 @@ jobsSuite("lifecycle", ({ live, timed }) => {
 
   const DAY = 24 * 3_600_000
   const retentions = [
-    [undefined, 7 * DAY, 90 * DAY],
+    [undefined, 7 * DAY, 30 * DAY],
     [{ dead: "1 hour" }, 7 * DAY, DAY / 24],
-    ["1 day", DAY, 90 * DAY],
+    ["1 day", DAY, 30 * DAY],
     [{ finished: "2 hours", dead: "1 day" }, DAY / 12, DAY]
   ] as const
   for (const [retention, finishedMillis, deadMillis] of retentions) {

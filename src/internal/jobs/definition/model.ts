@@ -277,7 +277,8 @@ export const make = (type: Tuple.Element, input: JobTypeOptions): JobTypeModel =
     // Long enough to inspect recent work, while still bounding the size of the store.
     retentionMillis: finished ?? Duration.toMillis("7 days"),
     // Dead jobs need an operator's decision, which can take weeks.
-    deadRetentionMillis: dead ?? Duration.toMillis("90 days"),
+    // Executions are kept as long, so that a requeued job finds the one through which it has paid.
+    deadRetentionMillis: dead ?? Duration.toMillis("30 days"),
     hasExplicitRetention: retention !== undefined,
     onEnded: undefined
   }
