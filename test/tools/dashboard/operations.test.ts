@@ -46,6 +46,7 @@ describe("admin operations in the dashboard", () => {
         assert.deepStrictEqual(yield* send(operation, { isAllowed: false }), refused(401))
         assert.deepStrictEqual(yield* send(operation, { extra: { unknown: "1" } }), refused(400))
         assert.deepStrictEqual(yield* send(operation, { extra: { full: "true" } }), refused(400))
+        assert.isFalse((yield* send(operation, { extra: { warn: true }, isAllowed: false })).isStoreUsed)
         const readOnly = yield* send(operation, { readOnly: true })
         if (operation.kind === "mutation") assert.deepStrictEqual(readOnly, refused(403))
         else assert.isTrue(readOnly.isStoreUsed)

@@ -277,7 +277,7 @@ export const list = Effect.fnUntraced(function*(
 })
 
 /** Finds the job of the dead action with this id. */
-const findDeadAction = Effect.fnUntraced(function*(service: unknown, id: string) {
+export const findDeadAction = Effect.fnUntraced(function*(service: unknown, id: string) {
   const name = yield* resolveName(service)
   if (typeof id !== "string" || !isActionId(id)) {
     return yield* invalidOption(name, "id", `must be the id of a durable action, not ${formatValue(id)}`)

@@ -59,6 +59,7 @@ import {
   withTypeOfJob,
   workflowOf
 } from "./jobTypes.ts"
+import { warnOfAll, warnOfOne } from "./requeueWarning.ts"
 
 /**
  * A job, as returned by `Admin.jobs.list` and `Admin.jobs.get`.
@@ -234,6 +235,15 @@ const requeueJob = onJob(Effect.fnUntraced(function*(
   // These errors cannot occur, because no data is passed.
 }, Effect.catchTag(["InvalidData", "JobTooLarge"], Effect.die)))
 
+const nounOf = (type: Tuple.Element) => parseActionJobType(type) === undefined ? "job" : "durable action"
+
+const warnOfJob = onJob((jobScope, { id, type }: Job) =>
+  Effect.map(
+    tryLoad(jobScope, id),
+    (row) => typeof row === "object" ? warnOfOne(nounOf(type), row, jobScope.tx.timeMillis) : undefined
+  )
+)
+
 /** An execution without its job would never run again or expire. `Admin.workflows.resume` replaces a damaged job. */
 const rejectWorkflowType = (type: Tuple.Element): Effect.Effect<void, InvalidOption> =>
   workflowOf(type) !== undefined ? Pagination.refusedByTarget("type", WORKFLOW_JOB_PROBLEM) : Effect.void
@@ -389,6 +399,7 @@ export const jobOperations = {
     ...onOne,
     description: "Run a pending job now, or a dead job again. A running or finished job needs --state",
     options: { state: Input.optional(Input.oneOf(STATES, "The state that the job must be in")) },
+    warn: warnOfJob,
     run: requeueJob,
     report: (_, { id }) => `Requeued the job ${formatElement(id)}.`
   }),
@@ -397,6 +408,7 @@ export const jobOperations = {
     description: "Requeue the dead jobs of a type, or with --state its finished jobs",
     options: BULK_OPTIONS,
     ownsTransactions: true,
+    warn: ({ type, ...options }) => withExistingType(type, (model) => warnOfAll(nounOf(type), [model], options)),
     run: ({ type, ...options }) =>
       Effect.andThen(
         runTransaction((tx) => requireJobType(tx, type)),

@@ -122,6 +122,8 @@ interface MutationFields<I, A, E, R> extends Common<I> {
    * The CLI therefore tries a mutation and rolls it back, and one that owns its transactions looks its target up here.
    */
   readonly confirm?: (input: I) => string | undefined | Effect.Effect<string, Failure, Transaction>
+  /** What the operator should know first, which the CLI prints and the dashboard's dialog shows. It only reads. */
+  readonly warn?: (input: I) => Effect.Effect<string | undefined, Failure, Transaction>
 }
 
 interface QueryFields<I, A, E, R> extends Common<I>, Disclosure<I, A> {

@@ -18,6 +18,7 @@ import * as Options from "../../../base/options/options.ts"
 import { PAGE_LIMIT } from "../../../jobs/operations/list.ts"
 import { readJobManifest } from "../../../jobs/storage/manifest.ts"
 import * as OutboxAdmin from "../../../server/features/outbox/admin.ts"
+import { readJobScopes } from "../../../server/features/outbox/purge.ts"
 import { actionJobType } from "../../../server/features/outbox/storage.ts"
 import type { Tenant } from "../../../store/tenant/service.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
@@ -26,6 +27,7 @@ import { firstLine } from "../display/format.ts"
 import { toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
 import { decodeActionPayload, type Display, type Value } from "../display/values.ts"
 import { jobState, withoutDeniedPayload } from "../jobs/operations.ts"
+import { warnOfAll, warnOfOne } from "../jobs/requeueWarning.ts"
 import type { LookupError } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
 import { requireDefinition } from "../operation/nameLookup.ts"
@@ -166,6 +168,11 @@ export const durableActionOperations = {
   requeue: Operation.mutation("durableActions.requeue", {
     ...onOne,
     description: "Move a dead durable action to the end of its server's outbox",
+    warn: Effect.fnUntraced(function*({ definition, id }) {
+      yield* requireName(definition)
+      const { jobScope, row } = yield* OutboxAdmin.findDeadAction(definition, id)
+      return warnOfOne("durable action", row, jobScope.tx.timeMillis)
+    }),
     run: ({ definition, id }) => Effect.andThen(requireName(definition), OutboxAdmin.requeue(definition, id)),
     report: (_, { id }) => `Requeued the durable action ${id}.`
   }),
@@ -173,6 +180,11 @@ export const durableActionOperations = {
     ...onAll,
     description: "Requeue the dead durable actions of a definition",
     ownsTransactions: true,
+    warn: Effect.fnUntraced(function*({ definition }) {
+      yield* requireName(definition)
+      const scopes = yield* readJobScopes(yield* CurrentAttempt, definition)
+      return yield* warnOfAll("durable action", scopes.map(({ model }) => model), {})
+    }),
     run: ({ definition }) => Effect.andThen(requireNameFirst(definition), OutboxAdmin.requeueAll(definition)),
     report: (count) => `Requeued ${plural(count, "durable action")}.`
   }),

@@ -126,7 +126,16 @@ const askFirst = Effect.fnUntraced(function*(mutation: Operation.Mutation, input
   yield* confirm(typeof question === "string" ? question : yield* Tenant.transact(question))
 })
 
+/** Prints the warning of a mutation. In a terminal, the operator can then decline. */
+const warnFirst = Effect.fnUntraced(function*({ warn }: Operation.Mutation, input: unknown, { yes }: Flags) {
+  const warning = warn && (yield* Tenant.transact(warn(input)))
+  if (warning === undefined) return
+  yield* writeNote(warning)
+  if (!yes && (yield* CurrentOutput).input !== undefined) yield* confirm("Continue?")
+})
+
 export const printMutation = Effect.fnUntraced(function*(mutation: Operation.Mutation, input: any, flags: Flags) {
+  yield* warnFirst(mutation, input, flags)
   if (!flags.yes) yield* askFirst(mutation, input)
   const bar = yield* progress
   const onProgress = (count: number) => bar.show(mutation.report(count, input))
@@ -151,7 +160,9 @@ const toCommand = (operation: Operation.Any, customView: View | undefined) => {
   const config = {
     ...Arguments.tenantFlags,
     ...isPaged ? { limit: Arguments.optionalInt("limit", "Maximum number of rows"), all: Arguments.all } : {},
-    ...operation.kind === "mutation" && operation.confirm !== undefined ? { yes: Arguments.yes } : {},
+    ...operation.kind === "mutation" && (operation.confirm ?? operation.warn) !== undefined
+      ? { yes: Arguments.yes }
+      : {},
     input: Record.map(fields, (field, name) => toParameter(name, field, name in (operation.arguments ?? {})))
   } as typeof Arguments.tenantFlags & Partial<Record<"all" | "yes", Flag.Flag<boolean>>>
   const handler = Effect.fnUntraced(function*({ all, input: given, json, limit, yes = false, ...selection }: any) {

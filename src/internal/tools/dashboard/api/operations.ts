@@ -6,6 +6,7 @@
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
+import * as Record from "effect/Record"
 import type { Tenant } from "../../../../Tenant.ts"
 import type { Page } from "../../../base/encoding/page.ts"
 import { logWarning } from "../../../base/telemetry/logging.ts"
@@ -13,7 +14,7 @@ import { OPERATIONS } from "../../admin/allOperations.ts"
 import { type Operator, recordDenial, runMutation } from "../../admin/audit/auditedMutation.ts"
 import * as Input from "../../admin/operation/input.ts"
 import * as Operation from "../../admin/operation/operation.ts"
-import { collect, filterPages } from "../../admin/operation/scan.ts"
+import { collect, filterPages, runTransaction } from "../../admin/operation/scan.ts"
 import { DENIED, type RequestError } from "./authorization.ts"
 import { badRequest, type Endpoint, NO_TARGET, type Plan, type RunContext } from "./endpoint.ts"
 import { mayOpen } from "./subjects.ts"
@@ -90,11 +91,19 @@ export const endpoints = OFFERED.filter((operation) => operation.kind !== "mutat
 const NO_USER_WARNING = "the audit trail has no user for a change through the dashboard. " +
   "Give Dashboard.layer an identify function that returns the name of each authorized user"
 
-/** Parses the body of a mutation. The plan's result is a confirmation for the user. */
+/**
+ * Parses the body of a mutation. The plan's result is a confirmation for the user. With `warn: true`, the plan needs the
+ * same permission, but changes nothing and returns the mutation's warning.
+ */
 export const parseMutation = (body: unknown, operator: Operator): Effect.Effect<Plan<string>, RequestError> => {
   const { operation: requested, ...fields } = Predicate.isObject(body) ? body : {} as Record<string, unknown>
   const operation = OFFERED.find(({ name }) => name === requested)
   if (operation?.kind !== "mutation") return Effect.fail(badRequest("The body is not a valid operation."))
+  const { warn } = operation
+  if (warn !== undefined && fields["warn"] === true) {
+    const readWarning = (input: unknown) => Effect.map(runTransaction(() => warn(input)), (text) => text ?? "")
+    return toPlan(operation, Record.remove(fields, "warn"), readWarning)
+  }
   return toPlan(
     operation,
     fields,

@@ -54,7 +54,7 @@ const Dialog = ({ confirmation }: { readonly confirmation: Confirmation }) => {
   const [problem, setProblem] = useState("")
   useLayoutEffect(() => {
     dialog.current?.showModal()
-    // Focus the Cancel button, or the form's first field.
+    // Focus the form's first field, or else the Cancel button.
     dialog.current?.querySelector<HTMLElement>("[data-first]")?.focus()
   }, [])
   const close = () => {
@@ -88,7 +88,7 @@ const Dialog = ({ confirmation }: { readonly confirmation: Confirmation }) => {
           <button
             type="button"
             class="button plain"
-            data-first={confirmation.form === undefined ? "" : undefined}
+            data-first=""
             onClick={close}
           >
             Cancel

@@ -1,8 +1,32 @@
 // The dashboard's buttons that requeue or remove one job, or the durable action that it runs. A requeue sends the state
 // that the operator has seen, so it is refused if the job has started or finished in the meantime.
+import { useEffect, useState } from "preact/hooks"
 import type { JobState } from "../../../../../Jobs.ts"
+import { mutate } from "../api.ts"
 import type { JobRef } from "../links.tsx"
 import { MutationButton } from "../mutationButton.tsx"
+
+const Warning = ({ body, set }: { readonly body: object; readonly set: (fields: object) => void }) => {
+  const [text, setText] = useState("Finding what would be requeued …")
+  useEffect(() => {
+    // A failure is shown in place of the warning, and the operator still decides.
+    void mutate({ ...body, warn: true }).catch((error: Error) => error).then(({ message }) => {
+      setText(message)
+      set({})
+    })
+  }, [])
+  return (
+    <p role="status" aria-label="Warning">
+      <strong>{text}</strong>
+    </p>
+  )
+}
+
+/** The properties of a button whose dialog cannot be confirmed before it says how many jobs it requeues, and their age. */
+export const withWarning = (body: object) => ({
+  body,
+  form: (set: (fields: object) => void) => <Warning body={body} set={set} />
+})
 
 export const JobButtons = ({ job: { id, type }, large = false, name, noun, state }: {
   readonly job: JobRef
@@ -13,6 +37,7 @@ export const JobButtons = ({ job: { id, type }, large = false, name, noun, state
 }) => {
   const shared = { large, object: name }
   const verb = state === "pending" ? "Run now" : "Requeue"
+  const body = { operation: "jobs.requeue", type, id, state }
   const isLast = noun === "durable action" && state !== "pending"
   return (
     <>
@@ -23,7 +48,7 @@ export const JobButtons = ({ job: { id, type }, large = false, name, noun, state
             {...shared}
             verb={verb}
             question={state === "pending" ? `Run this ${noun} now?` : `Requeue this ${noun}?`}
-            body={{ operation: "jobs.requeue", type, id, state }}
+            {...state === "pending" ? { body } : withWarning(body)}
           >
             <code>{name}</code>{" "}
             {isLast ? "will run again, after the other durable actions of its server." : "will be due immediately."}

@@ -9,7 +9,7 @@ import { jobTypeName, jobUrl, ServerLink, toJobRef } from "../links.tsx"
 import { ACTIONS_COLUMN, MutationButton } from "../mutationButton.tsx"
 import { ErrorLine } from "../problems.tsx"
 import { navigate, type Route, routeUrl, type ViewProps } from "../route.ts"
-import { JobButtons } from "./jobButtons.tsx"
+import { JobButtons, withWarning } from "./jobButtons.tsx"
 import { type JobTypeRow, JobTypes, STATES, TONES } from "./jobTypes.tsx"
 
 export const Jobs = ({ route: { params } }: ViewProps) => {
@@ -225,7 +225,7 @@ const BulkButtons = ({ prefix, state, total, type }: Filter & { readonly state: 
         <MutationButton
           verb="Requeue all"
           question={`Requeue ${jobs}?`}
-          body={{ operation: "jobs.requeueAll", type, state, prefix }}
+          {...withWarning({ operation: "jobs.requeueAll", type, state, prefix })}
         >
           {subject} will return to pending.
         </MutationButton>
