@@ -28,6 +28,7 @@ import * as Options from "./internal/base/options/options.ts"
 import { findEffectProblem } from "./internal/base/platform/effectCheck.ts"
 import { KeyedTasks } from "./internal/base/runtime/coalescer.ts"
 import { forbidInDryRun } from "./internal/base/runtime/dryRun.ts"
+import { startCounters } from "./internal/base/telemetry/defects.ts"
 import { summarizeRepeats } from "./internal/base/telemetry/repeats.ts"
 import { captureContext } from "./internal/base/telemetry/userContext.ts"
 import { EnqueueBatcher } from "./internal/store/messaging/enqueueBatcher.ts"
@@ -55,6 +56,7 @@ import { CommitMarkerPool } from "./internal/store/transaction/retries/commitMar
 import { runTransaction, transactIn } from "./internal/store/transaction/retries/retryLoop.ts"
 import { awaitStoreDuringShutdown } from "./internal/store/transaction/storeWaits.ts"
 import { KeyWatcher } from "./internal/store/watches/keyWatcher.ts"
+import { fallbacks } from "./internal/store/watches/watchLoop.ts"
 import type { Transaction } from "./Transaction.ts"
 
 export { Tenant } from "./internal/store/tenant/service.ts"
@@ -91,6 +93,7 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
     )
   }
   yield* summarizeRepeats
+  yield* startCounters({ fallbacks })
   const instance = makeInstanceId(backend)
   const keyspace = { backend, prefix, userPrefix: userPrefix(prefix), services: Context.empty() }
   const context = yield* Effect.context<never>()

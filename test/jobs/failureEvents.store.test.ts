@@ -41,8 +41,8 @@ const readMetrics = (type: string) =>
   Effect.map(Metric.snapshot, (snapshot) =>
     Object.fromEntries(
       snapshot
-        .filter(({ attributes }) => (attributes as any)?.type === JSON.stringify(type))
-        .map(({ id, state }) => [id.replace("effect_dgen_jobs_", ""), state as any])
+        .filter(({ attributes }) => (attributes as any)?.type === type)
+        .map(({ id, state }) => [id.replace(/^effect_dgen_jobs_|_total$/g, ""), state as any])
     ))
 
 jobsSuite("failure events and metrics", ({ live }) => {

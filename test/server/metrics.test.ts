@@ -37,44 +37,44 @@ describe("failure counters", () => {
         })
         const server = yield* inTenant(tenant)(startFailureServer({ consumeK }))
         const before = [
-          yield* count("effect_dgen_retries", "FailureServer"),
-          yield* count("effect_dgen_conflicts", "FailureServer")
+          yield* count("effect_dgen_retries_total", "FailureServer"),
+          yield* count("effect_dgen_conflicts_total", "FailureServer")
         ] as const
         remainingConflicts = 2
         // An inline call that conflicts is enqueued, and its batch then conflicts again.
         yield* server.call("Ask", { item: "a", does: "" })
-        assert.strictEqual((yield* count("effect_dgen_retries", "FailureServer")) - before[0], 2)
-        assert.strictEqual((yield* count("effect_dgen_conflicts", "FailureServer")) - before[1], 2)
+        assert.strictEqual((yield* count("effect_dgen_retries_total", "FailureServer")) - before[0], 2)
+        assert.strictEqual((yield* count("effect_dgen_conflicts_total", "FailureServer")) - before[1], 2)
       })
     )
   }
   itInMemory(
     "a metric counts consumers whose restart schedule has ended",
     Effect.gen(function*() {
-      const before = yield* count("effect_dgen_consumers_ended", "FailureServer")
+      const before = yield* count("effect_dgen_consumers_ended_total", "FailureServer")
       const server = yield* startFailureServer({ restart: Schedule.recurs(0) })
       yield* server.castAll(submitMessages(["a", "crash"]))
       yield* until(
         Effect.exit(server.priorityCast("Submit", { item: "b", does: "" })),
         (exit) => exit._tag === "Failure"
       )
-      assert.strictEqual((yield* count("effect_dgen_consumers_ended", "FailureServer")) - before, 1)
+      assert.strictEqual((yield* count("effect_dgen_consumers_ended_total", "FailureServer")) - before, 1)
     })
   )
   itInMemory(
     "a metric counts waits that were ended by the fallback timer",
     Effect.gen(function*() {
       yield* startFailureServer()
-      const before = yield* count("effect_dgen_watch_fallbacks")
+      const before = yield* count("effect_dgen_watch_fallbacks_total")
       yield* idle
       // Watches on this backend are reliable, so the fallback interval is long.
       yield* TestClock.adjust("14 minutes")
       yield* idle
-      assert.strictEqual(yield* count("effect_dgen_watch_fallbacks"), before)
+      assert.strictEqual(yield* count("effect_dgen_watch_fallbacks_total"), before)
       yield* TestClock.adjust("16 minutes")
       yield* idle
       // The consumer and the work gate each wait.
-      assert.strictEqual((yield* count("effect_dgen_watch_fallbacks")) - before, 2)
+      assert.strictEqual((yield* count("effect_dgen_watch_fallbacks_total")) - before, 2)
     })
   )
 })

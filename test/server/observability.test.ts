@@ -89,10 +89,10 @@ describe("spans", () => {
           yield* Layer.build(Work.layerWorker(() => Effect.withSpan(Effect.void, "inside")))
           yield* Tenant.transact(Work.add("one", 1))
           yield* Jobs.wait(yield* Work.subscribe("one"), { state: "finished" })
-          const run = spans.find((span) => span.name === "Jobs/run")
+          const run = spans.find((span) => span.name === "Jobs.run")
           assert.deepStrictEqual(
             [...run!.attributes],
-            [["type", "\"work\""], ["id", "\"one\""], ["attempt", 1]]
+            [["kind", "job"], ["type", "work"], ["id", "one"], ["attempt", 1]]
           )
           assert.strictEqual(parentSpanId(spans.find((span) => span.name === "inside")), run!.spanId)
         })
@@ -114,7 +114,7 @@ describe("spans", () => {
           yield* Effect.withSpan(Layer.build(Layer.provide(worker, Layer.fresh(Tenant.layer(path)))), "building")
           for (const id of ["one", "alone"]) yield* Jobs.wait(yield* Work.subscribe(id), { state: "finished" })
           const runs = (id: string) =>
-            spans.filter(({ attributes, name }) => name === "Jobs/run" && attributes.get("id") === JSON.stringify(id))
+            spans.filter(({ attributes, name }) => name === "Jobs.run" && attributes.get("id") === id)
           const adding = spans.find(({ name }) => name === "adding")!
           assert.deepStrictEqual(runs("one").map(({ attributes }) => attributes.get("attempt")), [1, 2, 3])
           for (const run of runs("one")) {
@@ -365,7 +365,7 @@ describe("metrics", () => {
       Effect.gen(function*() {
         const { deadLettered, server } = yield* setup({ consumeK: 5, deadLetterThreshold: 2 })
         const count = (outcome: string) =>
-          Effect.map(metric("effect_dgen_messages", { outcome }), (state): number => state?.count ?? 0)
+          Effect.map(metric("effect_dgen_messages_total", { outcome }), (state): number => state?.count ?? 0)
         const counts = Effect.all({
           reply: count("reply"),
           error: count("error"),
@@ -385,7 +385,7 @@ describe("metrics", () => {
         const added = Object.entries(after).map(([name, value]) => [name, value - before[name as keyof typeof before]])
         // The reply of the locked handler also counts.
         assert.deepStrictEqual(Object.fromEntries(added), { reply: 2, error: 1, lock: 1, noReply: 1, crash: 2 })
-        assert.strictEqual((yield* metric("effect_dgen_dead_letters", {})).count, 1)
+        assert.strictEqual((yield* metric("effect_dgen_dead_letters_total", {})).count, 1)
         assert.isAbove((yield* metric("effect_dgen_batch_size", {})).count, 3)
         assert.isAbove((yield* metric("effect_dgen_handler_millis", {})).count, 3)
         assert.isDefined(yield* metric("effect_dgen_queue_length", {}))
@@ -406,7 +406,7 @@ describe("logging in job handlers", () => {
           const worker = kind === "layerWorker" ? Mails.layerWorker(handler) : Mails.layerBatchWorker(handler)
           yield* Effect.annotateLogs(Layer.build(worker), { region: "north" })
           yield* Tenant.transact(Mails.add(7, 0))
-          assert.deepStrictEqual(yield* Deferred.await(seen), { region: "north", job: "7", jobType: "\"mails\"" })
+          assert.deepStrictEqual(yield* Deferred.await(seen), { region: "north", job: "7", jobType: "mails" })
         }).pipe(Effect.scoped, Effect.provide(Layer.provide(Tenant.layer(["lines"]), MemoryBackend.layer)))
     )
   }

@@ -121,7 +121,7 @@ storeSuite((name, backend) => {
         const queue = yield* Effect.provide(PersistedQueue.make({ name: "work", schema: Schema.Int }), context)
         yield* queue.offer(1, { id: "a" })
         yield* Effect.exit(queue.take(() => Effect.fail(new Jobs.PermanentFailure({ cause: rejected }))))
-      }).pipe(reporting(["DeadJob", { job: `"a"` }, TEXT]))
+      }).pipe(reporting(["DeadJob", { job: "a" }, TEXT]))
     )
     test(
       "a crashed action, a dead durable action and a stopped projection are reported",

@@ -201,7 +201,7 @@ workflowSuite("costs", (test) => {
           )
         yield* startFlow(rounds(count, round), options).pipe(Effect.provide(logs.layer), Effect.withTracer(tracer))
         yield* Effect.all([start(), playRounds(0, count), Flow.execute({ n: 1 })])
-        const steps = (yield* Metric.snapshot).find(({ id }) => id === "effect_dgen_workflows_steps")
+        const steps = (yield* Metric.snapshot).find(({ id }) => id === "effect_dgen_workflows_steps_total")
         assert.deepStrictEqual({
           stepSpans: spans.filter((name) => name.startsWith("step ")).length,
           ownSpans: spans.filter((name) => name === "round").length,

@@ -128,14 +128,22 @@ workflowSuite("observability", (test) => {
       const read = Effect.map(Metric.snapshot, (all) =>
         Object.fromEntries(
           all.filter(({ attributes }) => attributes?.["workflow"] === "Flow").map(({ attributes, id, state }) => [
-            `${id.replace("effect_dgen_workflows_", "")} ${attributes?.["status"] ?? ""}`.trim(),
+            `${id.replace(/^effect_dgen_workflows_|_total$/g, "")} ${attributes?.["status"] ?? ""}`.trim(),
             state as { readonly count: number; readonly max?: number }
           ])
         ))
       const metrics = yield* until(read, (found) => found["duration_millis"]?.count === 2)
       assert.deepStrictEqual(
         Object.fromEntries(Object.entries(metrics).map(([name, { count }]) => [name, count])),
-        { "started": 2, "steps": 2, "replays": 1, "ended succeeded": 1, "ended failed": 1, "duration_millis": 2 }
+        {
+          "started": 2,
+          "steps": 2,
+          "replays": 1,
+          "ended succeeded": 1,
+          "ended failed": 1,
+          "ended interrupted": 0,
+          "duration_millis": 2
+        }
       )
       assert.isAtLeast(metrics["duration_millis"]!.max!, 90)
     }).pipe(Effect.provideServiceEffect(Metric.MetricRegistry, Effect.sync(() => new Map())))
@@ -153,7 +161,7 @@ workflowSuite("observability", (test) => {
         "request"
       )
       yield* Effect.all([untilResult(Flow, 1, "Suspended"), openGate(Flow, 1), Flow.execute({ n: 1 })])
-      const runs = spans.filter(({ name }) => name === "Jobs/run")
+      const runs = spans.filter(({ name }) => name === "Jobs.run")
       assert.deepStrictEqual(runs.map(({ links }) => links[0]?.span.traceId), [request.traceId, request.traceId])
       const parentOf = (activity: string) =>
         Option.getOrThrow(spans.find(({ name }) => name === activity)!.parent).spanId

@@ -64,7 +64,8 @@ const makeFleet = () => {
   )
   const delegations = Effect.map(
     Effect.provideService(Metric.snapshot, Metric.MetricRegistry, registry),
-    (metrics) => (metrics.find(({ id }) => id === "effect_dgen_host_delegations")?.state as any)?.count as number ?? 0
+    (metrics) =>
+      (metrics.find(({ id }) => id === "effect_dgen_host_delegations_total")?.state as any)?.count as number ?? 0
   )
   return { delegations, logs, start }
 }

@@ -304,8 +304,12 @@ storeSuite((name, backend) => {
               assert.lengthOf(spans.filter((name) => name === span), 10)
             }
             const countOf = (name: string) =>
-              metrics.flatMap(({ id, state }) => id === name && "count" in state ? [state.count] : [])
-            assert.deepStrictEqual([countOf("effect_dgen_handler_millis"), countOf("effect_dgen_messages")], [[10], [
+              metrics.flatMap(({ id, state }) =>
+                id === name && "count" in state && state.count > 0 ? [state.count] : []
+              )
+            assert.deepStrictEqual([countOf("effect_dgen_handler_millis"), countOf("effect_dgen_messages_total")], [[
+              10
+            ], [
               10
             ]])
             assert.strictEqual((yield* Metric.value(reads)).count, 0)

@@ -76,7 +76,7 @@ const makeGate = Effect.map(Deferred.make<void>(), (released) => {
 const limitsReached = (limit: string) =>
   Effect.map(Metric.snapshot, (metrics) => {
     const found = metrics.find(({ attributes, id }) =>
-      id === "effect_dgen_host_limits_reached" && attributes?.server === "Worker" && attributes.limit === limit
+      id === "effect_dgen_host_limits_reached_total" && attributes?.server === "Worker" && attributes.limit === limit
     )
     return found?.type === "Counter" ? Number(found.state.count) : 0
   })

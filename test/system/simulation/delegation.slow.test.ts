@@ -52,7 +52,8 @@ const makeFleet = Effect.fnUntraced(function*(world: World) {
     )
   const delegations = Effect.map(
     inRegistry(Metric.snapshot),
-    (metrics) => (metrics.find(({ id }) => id === "effect_dgen_host_delegations")?.state as any)?.count as number ?? 0
+    (metrics) =>
+      (metrics.find(({ id }) => id === "effect_dgen_host_delegations_total")?.state as any)?.count as number ?? 0
   )
   return { backup: world.backup, call, delegations, Diary, spawn, start }
 })

@@ -32,6 +32,7 @@ import { WaitGroup } from "../../base/runtime/waitGroup.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { type JobTypeModel, withJobScope } from "../../jobs/definition/model.ts"
 import { findRetryError, minimumDelayMillis } from "../../jobs/definition/retryErrors.ts"
+import { formatJobs } from "../../jobs/definition/typeNames.ts"
 import { acquireTypeRuntime, type JobTypeRuntime } from "../../jobs/maintenance/typeRuntime.ts"
 import { ClaimLoop, MAX_CLAIMS_PER_ITERATION } from "../../jobs/worker/claimLoop.ts"
 import { completeJobs, type HandlerOutcome } from "../../jobs/worker/completer.ts"
@@ -190,7 +191,7 @@ export class QueueConsumer {
       const outcome = yield* decide
       if (yield* this.#isClosed ? this.#recordAlone(leased, outcome) : this.#record(leased, outcome)) return
       yield* logWarning(
-        `jobs of type ${formatElement(type)}: the outcome of job ${formatElement(id)} was not recorded, ` +
+        `${formatJobs(type)}: the outcome of job ${formatElement(id)} was not recorded, ` +
           "because its lease was lost or the store has failed. Its element may be delivered again"
       )
     }))

@@ -5,6 +5,7 @@
 import * as Hex from "effect/encoding/Hex"
 import { isBytes } from "../platform/realms.ts"
 import { formatValue } from "./formatValue.ts"
+import { sanitizeText } from "./sanitize.ts"
 
 /** Telemetry has a space after each comma of a job type, but not of a tuid. */
 export const formatWithSeparator = (element: unknown, separator: string): string => {
@@ -17,3 +18,7 @@ export const formatWithSeparator = (element: unknown, separator: string): string
 
 /** Formats a tuple element, such as a job type, a job id or a concurrency key. */
 export const formatElement = (element: unknown): string => formatWithSeparator(element, ", ")
+
+/** Formats the value of a label, a span attribute or a log annotation. A string has no quotes, so that a query matches it. */
+export const formatAttribute = (element: unknown): string =>
+  typeof element === "string" ? sanitizeText(element) : formatElement(element)

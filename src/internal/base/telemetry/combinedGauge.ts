@@ -9,6 +9,7 @@ import * as Context from "effect/Context"
 import { memoize } from "effect/Function"
 import * as Metric from "effect/Metric"
 import { tryOr } from "../diagnostics/formatValue.ts"
+import type { Labels } from "./metrics.ts"
 
 /** A function is called at each collection. */
 type Value = number | (() => number)
@@ -18,8 +19,6 @@ type Value = number | (() => number)
  * the latest counts.
  */
 type Subject = readonly [store: object, key: string]
-
-type Labels = Readonly<Record<string, string>>
 
 /** The readings that are not 0, by source, from the earliest to the latest. */
 type Series = Map<object, { readonly value: Value; readonly subject: Subject | undefined }>

@@ -16,29 +16,48 @@ import { tryOr } from "../diagnostics/formatValue.ts"
 import { sanitizeText } from "../diagnostics/sanitize.ts"
 import { runForkClean } from "../platform/asyncContext.ts"
 import { logError } from "./logging.ts"
-import { recordMetricSync } from "./metrics.ts"
+import { counter, recordMetricSync, seriesByLabel } from "./metrics.ts"
 import { telemetrySettings } from "./settings.ts"
 
-const counter = Metric.counter("effect_dgen_internal_errors", {
-  description: "Unexpected failures of background work, and exceptions thrown by commit hooks",
-  incremental: true
-})
+const COMPONENTS = [
+  "commit_hook",
+  "consumer",
+  "dashboard",
+  "enqueue",
+  "events",
+  "expiry",
+  "hosts",
+  "jobs",
+  "message",
+  "projections",
+  "replies",
+  "subscriptions",
+  "tasks"
+] as const
 
 /** The component in which an internal error occurred. It is the metric's `component` label, so keep the set small. */
-export type InternalErrorSource =
-  | "commit_hook"
-  | "consumer"
-  | "dashboard"
-  | "enqueue"
-  | "events"
-  | "expiry"
-  | "hosts"
-  | "jobs"
-  | "message"
-  | "projections"
-  | "replies"
-  | "subscriptions"
-  | "tasks"
+export type InternalErrorSource = typeof COMPONENTS[number]
+
+const internalErrors = seriesByLabel(
+  counter(
+    "effect_dgen_internal_errors_total",
+    "Unexpected failures of background work, and exceptions thrown by commit hooks"
+  ),
+  {},
+  "component",
+  COMPONENTS
+)
+
+/**
+ * Creates the counters among `metrics` at 0, and those of internal errors, which any component can have. A series that
+ * begins at 1 shows no increase, so an alert would miss the first failure. Exceptions from the registry are ignored.
+ */
+export const startCounters = (...metrics: ReadonlyArray<Readonly<Record<string, unknown>>>): Effect.Effect<void> =>
+  Effect.map(Effect.context<never>(), (context) => {
+    for (const metric of [internalErrors, ...metrics].flatMap(Object.values)) {
+      if (Metric.isMetric(metric) && metric.type === "Counter") tryOr(() => metric.valueUnsafe(context), undefined)
+    }
+  })
 
 /** Updates a metric. Exceptions from the metric registry or its attributes are ignored. */
 export const recordMetric = <A>(metric: Metric.Metric<A, unknown>, value: A): Effect.Effect<void> =>
@@ -49,8 +68,7 @@ export const reportInternalError = (
   component: InternalErrorSource,
   message: string,
   detail: unknown
-): Effect.Effect<void> =>
-  Effect.andThen(recordMetric(Metric.withAttributes(counter, { component }), 1), logError(message, detail))
+): Effect.Effect<void> => Effect.andThen(recordMetric(internalErrors[component], 1), logError(message, detail))
 
 /** Work that has failed, and that does not run again without an operator. */
 export interface FinalFailure {

@@ -24,8 +24,8 @@ export const series = <Input, State>(
   attributes: Metric.Metric.Attributes
 ): Metric.Metric<Input, State> => Metric.withAttributes(make(), attributes)
 
-/** Returns a factory of a monotonic counter, for use with `series`. */
-export const counter = (name: string, description: string) => () =>
+/** Returns a factory of a monotonic counter, for use with `series`. Prometheus expects the suffix. */
+export const counter = (name: `${string}_total`, description: string) => () =>
   Metric.counter(name, { description, incremental: true })
 
 /** Returns a factory of a histogram, for use with `series`. */
@@ -45,27 +45,41 @@ export const allSeries = <Factories extends Record<string, () => Metric.Metric<a
   attributes: Metric.Metric.Attributes
 ) => Record.map(factories, (make) => series(make, attributes)) as AllSeries<Factories>
 
+/** Creates a series for each value of a bounded label. */
+export const seriesByLabel = <Input, State, Value extends string>(
+  make: () => Metric.Metric<Input, State>,
+  labels: Labels,
+  label: string,
+  values: ReadonlyArray<Value>
+) =>
+  Object.fromEntries(values.map((value) => [value, series(make, { ...labels, [label]: value })])) as Record<
+    Value,
+    Metric.Metric<Input, State>
+  >
+
+export type Labels = Readonly<Record<string, string>>
+
 /** Maximum number of distinct values of one label per process, and their maximum length in characters. */
 const MAX_LABELS = 100
 const MAX_LABEL_LENGTH = 100
 
 /**
- * Returns a function that finds the metrics for a label's value, such as a job type. Once there are `MAX_LABELS` values,
- * further ones share `overflowLabel`, which limits the cardinality.
+ * Returns a function that finds the metrics for a value, such as a job type. Once there are `MAX_LABELS` values,
+ * further ones share `overflowLabels`, which limits the cardinality.
  */
 export const byLabel = <Value, Metrics>(
-  make: (label: string) => Metrics,
-  overflowLabel: string,
+  make: (labels: Labels) => Metrics,
+  overflowLabels: Labels,
   toKey: (value: Value) => string,
-  toLabel = toKey
+  toLabels: (value: Value) => Labels
 ): (value: Value) => Metrics => {
   const cache = new Map<string, Metrics>()
-  const overflow = make(overflowLabel)
+  const overflow = make(overflowLabels)
   return (value) => {
     const key = toKey(value)
     let metrics = cache.get(key)
     if (metrics === undefined && cache.size < MAX_LABELS) {
-      metrics = make(prefixOf(toLabel(value), MAX_LABEL_LENGTH))
+      metrics = make(Record.map(toLabels(value), (label) => prefixOf(label, MAX_LABEL_LENGTH)))
       cache.set(key, metrics)
     }
     return metrics ?? overflow

@@ -37,6 +37,7 @@ import { withAttempt } from "../../store/transaction/service.ts"
 import { InvalidData, InvalidOption, JobTooLarge, UndecodableData } from "./errors.ts"
 import type { Lane } from "./lanes.ts"
 import { JobKeys, JobType } from "./layout.ts"
+import { formatJobs } from "./typeNames.ts"
 
 /**
  * Maximum size of a job's encoded data, in bytes. The current and the resubmitted data together must fit in one
@@ -454,4 +455,4 @@ export const toDateTime = (millis: number): DateTime.Utc =>
 
 /** Returns the options of a background loop that works on the jobs of a type. */
 export const loopOptions = (type: Tuple.Element, operation: string) =>
-  ({ component: "jobs", name: `jobs of type ${formatElement(type)}: ${operation}` }) as const
+  ({ component: "jobs", name: `${formatJobs(type)}: ${operation}` }) as const

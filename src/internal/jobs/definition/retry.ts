@@ -13,7 +13,6 @@ import * as Exit from "effect/Exit"
 import * as References from "effect/References"
 import * as Result from "effect/Result"
 import * as Schedule from "effect/Schedule"
-import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { tryOr } from "../../base/diagnostics/formatValue.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { packValue, unpackValue } from "../../base/encoding/codec.ts"
@@ -22,6 +21,7 @@ import { type ErrorSnapshot, restoreSnapshot, takeSnapshot } from "./errorSnapsh
 import { decodeHistory, encodeHistory, estimateFailure, type Failure } from "./failureHistory.ts"
 import { DEFAULT_RETRY, elementToMapKey, type JobTypeModel, MAX_TIME_MILLIS } from "./model.ts"
 import { findRetryError, minimumDelayMillis } from "./retryErrors.ts"
+import { formatJobs } from "./typeNames.ts"
 
 /**
  * Maximum number of steps of a replay. After that many attempts, a schedule still gets the current time, but its count
@@ -110,7 +110,7 @@ const replayInTime = (model: JobTypeModel, history: ReadonlyArray<Failure>, erro
       duration: Math.min(MAX_WAIT_MILLIS, Math.max(0, nowMillis + MAX_WAIT_MILLIS - millis)),
       orElse: () =>
         Effect.andThen(
-          logWarning(`jobs of type ${formatElement(model.type)}: ${problem}`),
+          logWarning(`${formatJobs(model.type)}: ${problem}`),
           replay({ ...model, retry: DEFAULT_RETRY }, history, error)
         )
     }))
@@ -145,7 +145,7 @@ export const nextRetry = (
       // A `Schedule` signals its end with a failure.
       if (!Cause.hasDies(cause)) return Effect.undefined
       const problem = "the retry Schedule threw a defect, which counts as its end"
-      return Effect.as(logError(`jobs of type ${formatElement(model.type)}: ${problem}`, cause), undefined)
+      return Effect.as(logError(`${formatJobs(model.type)}: ${problem}`, cause), undefined)
     }
   })
 }

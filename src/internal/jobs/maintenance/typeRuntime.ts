@@ -18,6 +18,7 @@ import * as Latch from "effect/Latch"
 import type * as Scope from "effect/Scope"
 import type * as Tuple from "../../../Tuple.ts"
 import { WaitGroup } from "../../base/runtime/waitGroup.ts"
+import { startCounters } from "../../base/telemetry/defects.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { forkTenantScope } from "../../store/tenant/lifetime.ts"
 import { CurrentTenant, type TenantRuntime } from "../../store/tenant/service.ts"
@@ -27,6 +28,7 @@ import { ClaimHistory } from "../claim/claimHistory.ts"
 import { damagedRowError } from "../definition/errors.ts"
 import { type JobKeys, SchedulesWatch } from "../definition/layout.ts"
 import { elementToMapKey, getJobKeys, type JobTypeModel } from "../definition/model.ts"
+import { getJobMetrics } from "../storage/metrics.ts"
 
 /**
  * Maximum number of unreadable jobs to log. Beyond this number, the jobs almost certainly share one cause, and further
@@ -167,5 +169,6 @@ export const retainTypeRuntime = (
 /** Returns a type's runtime in the current tenant, and registers the caller as a user until the scope closes. */
 export const acquireTypeRuntime = Effect.fnUntraced(function*(model: JobTypeModel) {
   const runtime = yield* retainTypeRuntime(yield* CurrentTenant, model)
+  yield* startCounters(getJobMetrics(model.type))
   return yield* Effect.as(runtime.acquire, runtime)
 }, Effect.uninterruptible)

@@ -4,32 +4,33 @@
  */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
-import { formatElement } from "../../base/diagnostics/formatElement.ts"
+import { formatAttribute, formatElement } from "../../base/diagnostics/formatElement.ts"
 import { formatTuid } from "../../base/diagnostics/formatTuid.ts"
 import { runForkClean } from "../../base/platform/asyncContext.ts"
 import { reportOnCommit } from "../../base/telemetry/defects.ts"
 import { logError, logWarning } from "../../base/telemetry/logging.ts"
 import { recordMetricSync } from "../../base/telemetry/metrics.ts"
 import type { JobScope } from "../definition/model.ts"
+import { formatJobs, labelsOfType } from "../definition/typeNames.ts"
 import { getJobMetrics, recordJobActivity } from "./metrics.ts"
 import type { StoredJobRow } from "./row.ts"
 
-/** Names the server and the tag of a durable action, whose job type ends with the definition's name and the tag. */
-const describeAction = (type: Tuple.Element, { requester }: StoredJobRow) =>
-  requester === undefined || !Array.isArray(type)
-    ? undefined
-    : { server: String(type.at(-2)), tuid: formatTuid(requester), action: String(type.at(-1)) }
+/** Names the server and the tag of a durable action. */
+const describeAction = (type: Tuple.Element, { requester }: StoredJobRow) => {
+  const { server, type: action } = labelsOfType(type)
+  return requester === undefined || server === undefined ? undefined : { server, tuid: formatTuid(requester), action }
+}
 
 const formatJob = (type: Tuple.Element, id: Tuple.Element, row: StoredJobRow): string => {
   const origin = describeAction(type, row)
   return origin === undefined
-    ? `jobs of type ${formatElement(type)}: job ${formatElement(id)}`
+    ? `${formatJobs(type)}: job ${formatElement(id)}`
     : `${origin.server} ${origin.tuid}: the durable action "${origin.action}" (job ${formatElement(id)})`
 }
 
 const annotationsOf = (type: Tuple.Element, id: Tuple.Element, row: StoredJobRow) => ({
-  job: formatElement(id),
-  jobType: formatElement(type),
+  job: formatAttribute(id),
+  jobType: labelsOfType(type).type,
   attempt: row.attempts,
   ...describeAction(type, row)
 })

@@ -1,21 +1,21 @@
 /** Job metrics, labelled by job type. docs/reference/telemetry.md lists them. */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"
-import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { allSeries, byLabel, counter, histogram, recordMetricSync } from "../../base/telemetry/metrics.ts"
 import { recordActivity } from "../../store/monitoring/activityRecorder.ts"
 import type { Field } from "../../store/monitoring/activityRows.ts"
 import type { Attempt, Keyspace } from "../../store/transaction/attempt/attempt.ts"
 import { elementToMapKey } from "../definition/model.ts"
+import { labelsOfType } from "../definition/typeNames.ts"
 
 const DURATION_BUCKETS = [1, 5, 10, 50, 100, 500, 1_000, 5_000, 10_000, 60_000, 600_000]
 
 const METRICS = {
-  claimed: counter("effect_dgen_jobs_claimed", "Job attempts that were claimed"),
-  finished: counter("effect_dgen_jobs_finished", "Job attempts that succeeded"),
-  failed: counter("effect_dgen_jobs_failed", "Job attempts that failed or whose lease expired"),
-  dead: counter("effect_dgen_jobs_dead", "Jobs that were marked dead"),
-  continuations: counter("effect_dgen_jobs_continuations", "Continuations that were sent"),
+  claimed: counter("effect_dgen_jobs_claimed_total", "Job attempts that were claimed"),
+  finished: counter("effect_dgen_jobs_finished_total", "Job attempts that succeeded"),
+  failed: counter("effect_dgen_jobs_failed_total", "Job attempts that failed or whose lease expired"),
+  dead: counter("effect_dgen_jobs_dead_total", "Jobs that were marked dead"),
+  continuations: counter("effect_dgen_jobs_continuations_total", "Continuations that were sent"),
   waitingMillis: histogram(
     "effect_dgen_jobs_waiting_millis",
     "Time from when a job became due until its handler started, in milliseconds",
@@ -30,10 +30,10 @@ const METRICS = {
 
 /** Returns the metrics of one job type. */
 export const getJobMetrics = byLabel(
-  (type) => ({ ...allSeries(METRICS, { type }), labels: { type } }),
-  "other types",
+  (labels) => ({ ...allSeries(METRICS, labels), labels }),
+  { kind: "other", type: "other types" },
   elementToMapKey,
-  formatElement
+  labelsOfType
 )
 
 export type JobMetrics = ReturnType<typeof getJobMetrics>

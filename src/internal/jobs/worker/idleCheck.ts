@@ -8,6 +8,7 @@ import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { type DueCheck, dueUnlessBusy, type IdleCheck } from "../../store/tenant/idleChecks.ts"
 import { runTransaction } from "../../store/transaction/retries/retryLoop.ts"
 import type { ScanEnd } from "../claim/claim.ts"
+import { formatJobs } from "../definition/typeNames.ts"
 import { maintainOnce } from "../maintenance/rescuer.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { hasUnresolvedOutcomes } from "../storage/dependents.ts"
@@ -38,7 +39,7 @@ export const checkWorker = (
       (yield* lastScan.watch.isUnchanged(lastScan.observed))
     return isWaiting ? [] : ["the worker has not yet claimed the due jobs"]
   })
-  return Effect.map(describe, (lines) => lines.map((line) => `jobs of type ${formatElement(type)}: ${line}`))
+  return Effect.map(describe, (lines) => lines.map((line) => `${formatJobs(type)}: ${line}`))
 }
 
 /** The next work of a worker is the job that its latest scan found to be due next, or the expiry of a lease. */

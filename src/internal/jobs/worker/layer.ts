@@ -11,7 +11,7 @@ import * as Layer from "effect/Layer"
 import type * as Scope from "effect/Scope"
 import * as Tracer from "effect/Tracer"
 import type { Tenant } from "../../../Tenant.ts"
-import { formatElement } from "../../base/diagnostics/formatElement.ts"
+import { formatAttribute } from "../../base/diagnostics/formatElement.ts"
 import { deriveIdentity, IdentitySource } from "../../base/encoding/identity.ts"
 import * as Options from "../../base/options/options.ts"
 import { forkScopedClean } from "../../base/platform/asyncContext.ts"
@@ -30,6 +30,7 @@ import type { InvalidOption } from "../definition/errors.ts"
 import { invalidOption, type JobTypeModel, parseOptions, requireHandler } from "../definition/model.ts"
 import { RegisteredWorkers } from "../definition/registries.ts"
 import { PermanentFailure } from "../definition/retryErrors.ts"
+import { formatJobs, labelsOfType } from "../definition/typeNames.ts"
 import { acquireTypeRuntime, type JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { getEarlierEnds, type Job } from "../storage/job.ts"
 import { writeJobManifest } from "../storage/manifest.ts"
@@ -119,7 +120,7 @@ export const startWorker = Effect.fnUntraced(function*<E, R>(
   capacity: WorkerCapacity,
   makeRun: (stopping: Effect.Effect<void>) => (job: Job<any>, signals: HandlerSignals) => Effect.Effect<unknown, E, R>
 ) {
-  const jobType = formatElement(model.type)
+  const labels = labelsOfType(model.type)
   // The manifest is a row that tells admin tools which fields of the data are secret. `storeRole` records in the same
   // transaction that this process is a worker of the type.
   const writeManifest = (storeRole: Effect.Effect<void, never, Transaction>) =>
@@ -127,7 +128,10 @@ export const startWorker = Effect.fnUntraced(function*<E, R>(
       transact(runtime.tenant, Effect.andThen(writeJobManifest(model), storeRole)),
       (cause) => !Cause.hasInterruptsOnly(cause),
       (cause) =>
-        logWarning(`jobs of type ${jobType}: writing the manifest failed, so admin tools may hide the job data`, cause)
+        logWarning(
+          `${formatJobs(model.type)}: writing the manifest failed, so admin tools may hide the job data`,
+          cause
+        )
     )
   // Fork the write, so that an unresponsive store does not delay the worker's start.
   yield* withRole(
@@ -137,15 +141,15 @@ export const startWorker = Effect.fnUntraced(function*<E, R>(
   )
   yield* runtime.tenant.recovery.addStep(writeJobManifest(model))
   const run: RunHandler<E> = (job, trace, signals) => {
-    const id = formatElement(job.id)
+    const id = formatAttribute(job.id)
     const origin = model.describeOrigin?.(job.data)
     const logged = Effect.annotateLogs(runOne(job, signals) as Effect.Effect<unknown, E>, {
       job: id,
-      jobType,
+      jobType: labels.type,
       ...origin
     })
-    return traced(logged, "Jobs/run", () => ({
-      attributes: { type: jobType, id, attempt: job.attempt, ...origin },
+    return traced(logged, "Jobs.run", () => ({
+      attributes: { ...labels, id, attempt: job.attempt, ...origin },
       root: true,
       links: trace === undefined ? [] : [{ span: Tracer.externalSpan(trace), attributes: {} }]
     }))
@@ -240,7 +244,7 @@ export const layerBatchWorker = <A, E, R>(
       // The tenant has stopped work, as in a pause. This defect returns the jobs to the queue without using an attempt.
       if (!runtime.tenant.gate.isOpen) return Effect.die(NOT_STARTED)
       // The batch inherits the log annotations of its first job, so override `job`.
-      const job = formatElement(jobs[0]!.id) + (jobs.length === 1 ? "" : ` and ${jobs.length - 1} more`)
+      const job = formatAttribute(jobs[0]!.id) + (jobs.length === 1 ? "" : ` and ${jobs.length - 1} more`)
       const handled = causedBy(jobs, callWithBatchContext((context) => handler(jobs, context), stopping))
       return Effect.annotateLogs(handled, { job }) as ReturnType<RunBatch<A, E>>
     }

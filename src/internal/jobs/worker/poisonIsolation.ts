@@ -32,6 +32,7 @@ import { logWarning } from "../../base/telemetry/logging.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { JobTypeModel } from "../definition/model.ts"
 import { TOLERATED_EXPIRIES } from "../definition/retry.ts"
+import { formatJobs } from "../definition/typeNames.ts"
 import type { Job } from "../storage/job.ts"
 import type { StoredJobRow } from "../storage/row.ts"
 
@@ -230,7 +231,7 @@ export class PoisonIsolator {
   }
 
   #warn({ id }: Job<any>, { sinceMillis, stage, untilMillis }: Admission): Effect.Effect<void> {
-    const prefix = `jobs of type ${formatElement(this.#type)}: poison-job isolation`
+    const prefix = `${formatJobs(this.#type)}: poison-job isolation`
     if (stage === "alone") {
       const text = `${prefix} runs the job ${formatElement(id)} alone. If this process crashes now, suspect that job`
       // It may be the last entry of this process, so it must not be counted as a repeat of another job's.

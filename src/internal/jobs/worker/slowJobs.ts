@@ -6,6 +6,7 @@ import * as Effect from "effect/Effect"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { logSlowWarning, warningIntervalMillis } from "../../base/telemetry/slowWarnings.ts"
 import type { JobTypeModel } from "../definition/model.ts"
+import { formatJobs } from "../definition/typeNames.ts"
 import type { Job } from "../storage/job.ts"
 import type { StoredJobRow } from "../storage/row.ts"
 
@@ -34,7 +35,7 @@ export const warnOfSlowJobs = Effect.fnUntraced(function*(
     const intervalStart = Math.max(since, held.warnedAt)
     if (now < intervalStart + warningIntervalMillis(intervalStart - since)) continue
     held.warnedAt = now
-    const job = `jobs of type ${formatElement(model.type)}: job ${formatElement(held.job.id)}`
+    const job = `${formatJobs(model.type)}: job ${formatElement(held.job.id)}`
     const warn = activity === undefined
       ? logSlowWarning(job, now - since, "without reporting progress")
       : logSlowWarning(activity.description, now - since, "and occupies a slot")

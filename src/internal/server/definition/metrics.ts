@@ -1,8 +1,11 @@
 /** Server metrics, labelled by definition name. docs/reference/telemetry.md lists them with their units. */
 import type * as Context from "effect/Context"
+import type * as Effect from "effect/Effect"
 import type * as Metric from "effect/Metric"
+import * as Struct from "effect/Struct"
 import type { BackendError } from "../../../BackendError.ts"
 import { memoizeByName } from "../../base/collections/memoizeByName.ts"
+import { startCounters } from "../../base/telemetry/defects.ts"
 import * as Metrics from "../../base/telemetry/metrics.ts"
 import { recordActivity } from "../../store/monitoring/activityRecorder.ts"
 import type { Field } from "../../store/monitoring/activityRows.ts"
@@ -20,15 +23,19 @@ export interface MetricSource {
 /** The series that also count towards the stored totals that `Admin.tenants.activity` shows. */
 const activityFields = new WeakMap<object, Field | undefined>()
 
-const OUTCOME_FIELDS: Readonly<Record<string, Field>> = {
+/** Every outcome of a message, with the stored total that it counts towards. */
+const OUTCOME_FIELDS = {
   reply: "messages",
   noReply: "messages",
   error: "messages",
   stop: "messages",
   rejected: "messages",
   crash: "crashes",
-  expired: "expired"
-}
+  expired: "expired",
+  lock: undefined,
+  staleTimer: undefined,
+  duplicate: undefined
+} as const
 
 /** Records a value in one of a server's metrics. */
 export const record = (server: MetricSource, metric: Metric.Metric<number, unknown>, value: number): void => {
@@ -45,12 +52,12 @@ export const recordRetry = (server: MetricSource, error: BackendError): void => 
 }
 
 const messages = Metrics.counter(
-  "effect_dgen_messages",
+  "effect_dgen_messages_total",
   "Messages processed, by outcome: reply, noReply, error, stop, lock, crash, rejected, or dropped as staleTimer, duplicate or expired"
 )
 
 const limitsReached = Metrics.counter(
-  "effect_dgen_host_limits_reached",
+  "effect_dgen_host_limits_reached_total",
   "Times that a host reached a limit, by limit: maxActions or maxLocked"
 )
 
@@ -59,16 +66,18 @@ const MILLIS_BUCKETS = [0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 25, 50, 100, 250, 1
 
 /** The metrics whose only label is the definition. */
 const METRICS = {
-  retries: Metrics.counter("effect_dgen_retries", "Transaction retries, for any reason"),
-  conflicts: Metrics.counter("effect_dgen_conflicts", "Transaction retries caused by a conflict"),
-  deadLetters: Metrics.counter("effect_dgen_dead_letters", "Messages that were dead-lettered"),
-  purged: Metrics.counter("effect_dgen_purged", "Servers that were purged"),
+  retries: Metrics.counter("effect_dgen_retries_total", "Transaction retries, for any reason"),
+  conflicts: Metrics.counter("effect_dgen_conflicts_total", "Transaction retries caused by a conflict"),
+  deadLetters: Metrics.counter("effect_dgen_dead_letters_total", "Messages that were dead-lettered"),
+  purged: Metrics.counter("effect_dgen_purged_total", "Servers that were purged"),
+  subscriptionLoads: Metrics.counter("effect_dgen_subscription_loads_total", "States that were loaded for subscribers"),
+  subscriptions: Metrics.gauge("effect_dgen_subscriptions", "Open subscriptions to the states of servers"),
   consumersEnded: Metrics.counter(
-    "effect_dgen_consumers_ended",
+    "effect_dgen_consumers_ended_total",
     "Consumers that stopped because their restart schedule was exhausted"
   ),
   delegations: Metrics.counter(
-    "effect_dgen_host_delegations",
+    "effect_dgen_host_delegations_total",
     "Times that a host could not decode a server's state or message and asked another host to run the server"
   ),
   batchSize: Metrics.histogram("effect_dgen_batch_size", "Queued messages per committed batch", BATCH_BUCKETS),
@@ -91,10 +100,14 @@ export type ServerMetrics = ReturnType<typeof getServerMetrics>
 export const getServerMetrics = memoizeByName((server) => {
   const series = Metrics.allSeries(METRICS, { server })
   activityFields.set(series.deadLetters, "deadLetters")
-  const outcome = memoizeByName((outcome) => {
-    const counter = Metrics.series(messages, { server, outcome })
-    activityFields.set(counter, OUTCOME_FIELDS[outcome])
-    return counter
-  })
-  return { ...series, outcome, limitReached: (limit: string) => Metrics.series(limitsReached, { server, limit }) }
+  const outcomes = Metrics.seriesByLabel(messages, { server }, "outcome", Struct.keys(OUTCOME_FIELDS))
+  for (const outcome of Struct.keys(outcomes)) activityFields.set(outcomes[outcome], OUTCOME_FIELDS[outcome])
+  const limits = Metrics.seriesByLabel(limitsReached, { server }, "limit", ["maxActions", "maxLocked"])
+  return { ...series, outcomes, limits }
 })
+
+/** Creates a definition's counters at 0. */
+export const startServerCounters = (name: string): Effect.Effect<void> => {
+  const metrics = getServerMetrics(name)
+  return startCounters(metrics, metrics.outcomes, metrics.limits)
+}

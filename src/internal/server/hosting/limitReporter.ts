@@ -25,10 +25,9 @@ export const makeLimitReporter = (
   limit: keyof typeof CONSEQUENCES
 ): () => void => {
   const metrics = getServerMetrics(name)
-  const counter = metrics.limitReached(limit)
   let warnedMillis = -Infinity
   return () => {
-    record({ context, metrics }, counter, 1)
+    record({ context, metrics }, metrics.limits[limit], 1)
     const nowMillis = Context.get(context, Clock.Clock).currentTimeMillisUnsafe()
     if (Math.abs(nowMillis - warnedMillis) < WARNING_INTERVAL_MILLIS) return
     warnedMillis = nowMillis

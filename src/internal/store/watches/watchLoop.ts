@@ -52,7 +52,7 @@ const RELIABLE_POLL_INTERVAL_MILLIS = 30 * 60_000
 /** Fallback deadlines are rounded down to a multiple of this interval, so that they share timers. */
 const TIMER_RESOLUTION_MILLIS = 1_000
 
-export const fallbacks = Metric.counter("effect_dgen_watch_fallbacks", {
+export const fallbacks = Metric.counter("effect_dgen_watch_fallbacks_total", {
   description: "Waits that ended on the fallback timer because no watch or local notification fired",
   incremental: true
 })

@@ -7,11 +7,12 @@
 import { hash } from "node:crypto"
 import type * as Tuple from "../../../Tuple.ts"
 import { QUEUE_ELEMENT_PATTERN } from "../../base/platform/effectInternals.ts"
+import { TYPE_PREFIXES } from "../../jobs/definition/typeNames.ts"
 
 /** Maximum number of UTF-16 code units of a name that a store key contains. */
 const MAX_NAME_LENGTH = 256
 
-export const QUEUE_TYPE_PREFIX = "PersistedQueue"
+export const QUEUE_TYPE_PREFIX = TYPE_PREFIXES.queue
 
 /** Hashes the code units of a string, so that strings with different lone surrogates have different digests. */
 const digestOf = (text: string): Uint8Array => new Uint8Array(hash("sha256", Buffer.from(text, "utf16le"), "buffer"))

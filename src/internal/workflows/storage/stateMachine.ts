@@ -42,6 +42,7 @@ import { allReads } from "../../base/runtime/eager.ts"
 import { decodeTraceContext, encodeTraceContext, type TraceContext } from "../../base/telemetry/traceContext.ts"
 import type { Lane } from "../../jobs/definition/lanes.ts"
 import { genericJobScope, type JobScope, MAX_TIME_MILLIS } from "../../jobs/definition/model.ts"
+import { TYPE_PREFIXES } from "../../jobs/definition/typeNames.ts"
 import { currentOrder } from "../../jobs/storage/commitOrder.ts"
 import { deferredWrites } from "../../jobs/storage/deferredWrites.ts"
 import * as Indexes from "../../jobs/storage/indexes.ts"
@@ -86,7 +87,7 @@ const NO_DATA = packValue(null)
 /** Maximum number of parents or children that one transaction handles. */
 export const PAGE_ROWS = 256
 
-export const JOB_TYPE_PREFIX = "effect-dgen/workflow"
+export const JOB_TYPE_PREFIX = TYPE_PREFIXES.workflow
 
 export const jobTypeOf = (workflow: string): Tuple.Element => [JOB_TYPE_PREFIX, workflow]
 

@@ -31,6 +31,7 @@ import type * as Workflow from "effect/workflow/Workflow"
 import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
 import { forkScopedClean } from "../../base/platform/asyncContext.ts"
 import { cappedBackoff } from "../../base/runtime/backgroundLoop.ts"
+import { startCounters } from "../../base/telemetry/defects.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { declineJob } from "../../jobs/claim/declinedJobs.ts"
 import { Halt } from "../../jobs/definition/errors.ts"
@@ -45,7 +46,7 @@ import { CurrentTenant, type TenantRuntime } from "../../store/tenant/service.ts
 import { transact } from "../../store/transaction/retries/retryLoop.ts"
 import { recordOffers } from "../durableQueue/offers.ts"
 import { expiryOptions } from "../maintenance/cleaner.ts"
-import { recordMetric } from "../metrics.ts"
+import { getWorkflowMetrics, recordMetric } from "../metrics.ts"
 import { finishRetry } from "../retry/fromStep.ts"
 import { advance } from "../run/driver.ts"
 import { History } from "../run/history.ts"
@@ -256,6 +257,7 @@ export const startWorkflowWorker = Effect.fnUntraced(function*<E>(
     maxExpiredLeases: maxLostRuns,
     mask: Values.maskOfWorkflow(workflow)
   }
+  yield* startCounters(getWorkflowMetrics(workflow._tag))
   let isStopping = false
   const eagerStarter = new EagerStarter(model)
   const worker: WorkflowWorker<E> = {

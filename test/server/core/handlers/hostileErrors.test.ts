@@ -178,7 +178,7 @@ storeSuite((name, backend) => {
         const log = inspectingLogger()
         const internalErrors = Effect.map(Metric.snapshot, (metrics): number => {
           const found = metrics.find(({ attributes, id }) =>
-            id === "effect_dgen_internal_errors" && (attributes as any)?.component === "consumer"
+            id === "effect_dgen_internal_errors_total" && (attributes as any)?.component === "consumer"
           )
           return (found?.state as any)?.count ?? 0
         })

@@ -101,8 +101,8 @@ storeSuite((store, backend) => {
         poison.clear()
         assert.isUndefined((yield* caughtUp()).lastError)
         assert.deepStrictEqual(seen(), range(0, 100))
-        yield* until(metric("events"), (state) => "count" in state && state.count >= 100)
-        assert.deepInclude(yield* metric("events"), { count: 100 })
+        yield* until(metric("events_total"), (state) => "count" in state && state.count >= 100)
+        assert.deepInclude(yield* metric("events_total"), { count: 100 })
       }).pipe(Effect.provideService(Metric.MetricRegistry, new Map()))
     )
 

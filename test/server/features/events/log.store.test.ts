@@ -120,7 +120,7 @@ storeSuite((store, backend) => {
         yield* chat.call("Say", ["a", "b"])
         yield* Effect.flip(chat.call("Refuse", ["refused"]))
         yield* chat.emit("c")
-        const metric = (yield* Metric.snapshot).find(({ id }) => id === "effect_dgen_events_emitted")
+        const metric = (yield* Metric.snapshot).find(({ id }) => id === "effect_dgen_events_emitted_total")
         assert.deepInclude(metric?.state, { count: 3 })
       }).pipe(Effect.provideService(Metric.MetricRegistry, new Map()))
     )

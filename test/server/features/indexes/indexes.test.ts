@@ -31,11 +31,11 @@ describe("secondary indexes", () => {
       yield* Effect.all([Unindexed.write("ada", "a@"), Unindexed.write("bob", "throw")])
       yield* Layer.build(Current.layer())
       yield* DgenTest.awaitIdle()
-      assert.strictEqual(yield* count("effect_dgen_index_problems"), 1)
+      assert.strictEqual(yield* count("effect_dgen_index_problems_total"), 1)
       yield* Unindexed.write("bob", "b@")
       yield* DgenTest.awaitIdle()
       assert.deepStrictEqual(yield* Current.emails, ["a@ ada", "b@ bob"])
-      assert.isAbove(yield* count("effect_dgen_index_backfills"), 0)
+      assert.isAbove(yield* count("effect_dgen_index_backfills_total"), 0)
     }).pipe(Effect.provideService(Metric.MetricRegistry, new Map()), Effect.provide(DgenTest.layer())))
 
   it.effect("a remote caller learns no tuid and no key from a UniqueViolation", () =>

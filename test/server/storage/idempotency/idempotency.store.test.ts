@@ -291,7 +291,9 @@ storeSuite((name, backend) => {
             const letters = (yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))).items
             assert.deepStrictEqual(letters.map(({ attempts }) => attempts), [0])
             assert.include(letters[0]!.cause, "already has 3 idempotency keys")
-            const counters = (yield* Metric.snapshot).filter(({ id }) => id === "effect_dgen_messages")
+            const counters = (yield* Metric.snapshot).filter(({ id, state }) =>
+              id === "effect_dgen_messages_total" && "count" in state && state.count > 0
+            )
             const outcomes = counters.map(({ attributes }) => attributes?.["outcome"])
             assert.include(outcomes, "rejected")
             assert.notInclude(outcomes, "duplicate")

@@ -21,6 +21,7 @@ import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { transact } from "../../../store/transaction/retries/retryLoop.ts"
 import { CurrentAttempt, type Transaction, withAttempt } from "../../../store/transaction/service.ts"
 import type { InvalidOption } from "../../definition/errors/errors.ts"
+import { startServerCounters } from "../../definition/metrics.ts"
 import type { Behaviour, Definition, Options } from "../../definition/model.ts"
 import { invalidOption } from "../../definition/parse.ts"
 import { openAgenda } from "../../storage/agenda/access.ts"
@@ -109,7 +110,7 @@ const adoptIdempotencyRecords = (tx: Attempt, keys: ServerKeys): Effect.Effect<b
     return hasAlarm
   })
 
-/** Registers a definition's name. Two definitions with one name would read each other's messages. */
+/** Registers a definition's counters, and its name. Two definitions with one name would read each other's messages. */
 export const registerDefinition = (
   definition: Definition,
   tenant: TenantRuntime
@@ -117,7 +118,7 @@ export const registerDefinition = (
   const { name } = definition
   const problem = "is used by another definition in this tenant layer: give each definition its own name"
   const nameTaken = Effect.suspend(() => invalidOption(name, "name", problem))
-  return registerName(tenant, ["definition", name], nameTaken, [definition])
+  return Effect.andThen(registerName(tenant, ["definition", name], nameTaken, [definition]), startServerCounters(name))
 }
 
 /** Returns the step that runs after the store has lost commits. It creates a consumer's server again if that is gone. */

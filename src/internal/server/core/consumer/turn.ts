@@ -253,7 +253,7 @@ export const handleTurnFailure = (
   const pause = error instanceof HandlerCrash ? error.pause : undefined
   const fault = findFault(consumer, error)
   const isRejected = fault !== undefined && consumer.items.length > 0 && isRejection(fault)
-  if (pause === undefined) record(server, server.metrics.outcome(isRejected ? "rejected" : "crash"), 1)
+  if (pause === undefined) record(server, server.metrics.outcomes[isRejected ? "rejected" : "crash"], 1)
   if (pause === undefined && !consumer.hasStoreFailed) {
     rememberCrash(server, describeFailedOperation(consumer, error), fault ?? cause, delayMillis)
   }

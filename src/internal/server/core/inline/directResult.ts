@@ -278,7 +278,7 @@ const handleCrash = Effect.fnUntraced(function*(
   if (isEnqueued) rememberCrash(server, description, cause)
   // The consumer records and logs the remembered crash, without running the handler again.
   if (isEnqueued && isImpure(cause)) return report(sender, { ...ENQUEUE, wasAttempted: true })
-  record(server, server.metrics.outcome(isRejection(cause) ? "rejected" : "crash"), 1)
+  record(server, server.metrics.outcomes[isRejection(cause) ? "rejected" : "crash"], 1)
   const error = Cause.squash(cause)
   if (!isInline && isInstanceOf(error, UniqueViolation)) return yield* error
   if (!isInline) {

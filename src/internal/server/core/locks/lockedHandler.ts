@@ -93,7 +93,7 @@ const runSection = Effect.fnUntraced(function*(
     if (result._tag === "Killed") stopKilled(server)
     if (result._tag === "Fenced") yield* logFenced(server, acquired, result.requeued, release.isOutOfReruns)
     if (result._tag === "Crashed" && findPause(result.cause) === undefined) {
-      record(server, server.metrics.outcome("crash"), 1)
+      record(server, server.metrics.outcomes.crash, 1)
     }
     yield* reportDeadLetter(server, deadLetter)
     if (applied !== undefined) {

@@ -104,7 +104,7 @@ const needsStoredServer = (batch: Batch, lock: ServerLock | undefined): boolean 
 const afterCommit = ({ applied, runner, server }: Batch, acquired: AcquiredLock | undefined): void => {
   if (acquired !== undefined) acquired.expiryMillis = monotonicMillis(runner.clock) + server.options.lockTimeoutMillis
   runner.logs.flush()
-  for (const { outcome } of applied) if (outcome !== "tooManyKeys") record(server, server.metrics.outcome(outcome), 1)
+  for (const { outcome } of applied) if (outcome !== "tooManyKeys") record(server, server.metrics.outcomes[outcome], 1)
   const { handled } = applied.at(-1)!
   if (handled?.outcome === "stop") stop(server, formatValue(handled.stopReason))
   if (handled?.terminates === true && !server.runsOnHostOrGuest) stopKilled(server)

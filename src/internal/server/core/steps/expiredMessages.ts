@@ -64,7 +64,7 @@ export const dropIfExpired = Effect.fnUntraced(function*(
   // A sender that resends the message's idempotency key must no longer find it queued.
   keys.onRemove(tx, item.message)
   const metrics = getServerMetrics(definition.name)
-  tx.onCommit.push(() => record({ ...server, metrics }, metrics.outcome("expired"), 1))
+  tx.onCommit.push(() => record({ ...server, metrics }, metrics.outcomes.expired, 1))
   if (envelope.caller !== undefined) yield* replyIfWaiting(keys, tx, envelope.caller, Replies.expired)
   const id = envelope.id ?? formatStamp(item.stamp)
   yield* recordUnhandled(tx, keys, { ...item, id }, "expired")

@@ -9,9 +9,10 @@ import { memoize } from "effect/Function"
 import * as Stream from "effect/Stream"
 import type { BackendError } from "../../../../BackendError.ts"
 import type { StateError } from "../../../../StateCodec.ts"
-import { allSeries, counter, gauge, recordMetricSync } from "../../../base/telemetry/metrics.ts"
+import { recordMetricSync } from "../../../base/telemetry/metrics.ts"
 import { guardOperation } from "../../../store/transaction/operationGuard.ts"
 import * as Feed from "../../../store/watches/feed.ts"
+import { getServerMetrics } from "../../definition/metrics.ts"
 import type { Definition } from "../../definition/model.ts"
 import { type AccessPeriod, accessPeriodKeys, readAccessPeriod } from "../../features/events/accessPeriod.ts"
 import { tryDecode } from "../../storage/header.ts"
@@ -19,13 +20,6 @@ import { decodeHeader, readState, withServerIdentity } from "../../storage/state
 import type { ClientTarget } from "../../storage/target.ts"
 
 const MISSING: Feed.Snapshot<unknown> = { version: "", value: undefined }
-
-const METRICS = {
-  subscriptions: gauge("effect_dgen_subscriptions", "Open subscriptions to the states of servers"),
-  loads: counter("effect_dgen_subscription_loads", "States that were loaded for subscribers")
-}
-
-const metricsOf = memoize(({ name }: Definition) => allSeries(METRICS, { server: name }))
 
 /** Takes the target apart, because a handle's target is its whole server instance, which the feed must not retain. */
 const stateSource = ({ definition, keys, tenant }: ClientTarget): Feed.Source<unknown, StateError> => ({
@@ -39,7 +33,7 @@ const stateSource = ({ definition, keys, tenant }: ClientTarget): Feed.Source<un
     if (bytes === undefined) return Effect.succeed(MISSING)
     const snapshot = Effect.flatMap(decodeHeader(bytes), (header) => {
       if (header.version === previous?.version) return Effect.succeed(previous)
-      tx.onCommit.push(() => recordMetricSync(metricsOf(definition).loads, 1, tenant.context))
+      tx.onCommit.push(() => recordMetricSync(getServerMetrics(definition.name).subscriptionLoads, 1, tenant.context))
       const read = readState(definition, keys, header, "feed")
       return Effect.map(read, ({ state }) => ({ version: header.version, value: state }))
     })
@@ -50,7 +44,7 @@ const stateSource = ({ definition, keys, tenant }: ClientTarget): Feed.Source<un
 /** Counts a subscription until the scope closes. */
 const countSubscription = ({ definition, tenant }: ClientTarget) => {
   const count = (change: number) =>
-    Effect.sync(() => metricsOf(definition).subscriptions.modifyUnsafe(change, tenant.context))
+    Effect.sync(() => getServerMetrics(definition.name).subscriptions.modifyUnsafe(change, tenant.context))
   return Effect.acquireRelease(count(1), () => count(-1))
 }
 

@@ -37,9 +37,9 @@ import { backgroundLoop } from "../../../base/runtime/backgroundLoop.ts"
 import { BatchSize } from "../../../base/runtime/batchSize.ts"
 import { CurrentWork } from "../../../base/scheduling/workClass.ts"
 import { ageSince, CombinedGauge } from "../../../base/telemetry/combinedGauge.ts"
-import { reportFinalFailure } from "../../../base/telemetry/defects.ts"
+import { reportFinalFailure, startCounters } from "../../../base/telemetry/defects.ts"
 import { logError, logWarning } from "../../../base/telemetry/logging.ts"
-import { allSeries, counter, recordMetricSync } from "../../../base/telemetry/metrics.ts"
+import { type AllSeries, allSeries, counter, recordMetricSync } from "../../../base/telemetry/metrics.ts"
 import { monotonicTimeMillis } from "../../../base/time/clock.ts"
 import { addIdleCheck } from "../../../store/tenant/idleChecks.ts"
 import { isConflict, isStoreFailure } from "../../../store/transaction/failures.ts"
@@ -73,10 +73,10 @@ const MAX_ERROR_CHARS = 2_000
 
 const METRICS = {
   events: counter(
-    "effect_dgen_projection_events",
+    "effect_dgen_projection_events_total",
     "Events and deletions in the batches that a projection has committed"
   ),
-  failures: counter("effect_dgen_projection_failures", "Batches of a projection that have failed")
+  failures: counter("effect_dgen_projection_failures_total", "Batches of a projection that have failed")
 }
 
 const lagGauge = new CombinedGauge(
@@ -111,6 +111,7 @@ export class Runner {
   readonly #options: RunnerOptions
   readonly #lease: Lease
   readonly #size: BatchSize
+  readonly #metrics: AllSeries<typeof METRICS>
   readonly #record: (metric: keyof typeof METRICS, value: number) => void
   /** Reports the time of the oldest unconsumed event, or `Infinity` if there is none. */
   readonly #setOldest: (millis: number) => void
@@ -133,8 +134,8 @@ export class Runner {
     this.#options = options
     this.#size = new BatchSize(options.batchSize)
     const attributes = { server: cursor.keys.events.name, projection: cursor.keys.name }
-    const metrics = allSeries(METRICS, attributes)
-    this.#record = (metric, value) => recordMetricSync<number>(metrics[metric], value, context)
+    this.#metrics = allSeries(METRICS, attributes)
+    this.#record = (metric, value) => recordMetricSync<number>(this.#metrics[metric], value, context)
     const source = { context }
     this.#setOldest = (millis) => lagGauge.set(source, attributes, millis === Infinity ? 0 : ageSince(context, millis))
     this.#lease = new Lease(cursor, changes, options, this.#setOldest)
@@ -157,10 +158,11 @@ export class Runner {
       Effect.suspend(() => this.#lease.hasDueEvents(this.#backoff)),
       (isDue) => isDue ? [`${this.#cursor.label} has unconsumed events`] : []
     )
-    return Effect.andThen(
+    return Effect.all([
+      startCounters(this.#metrics),
       Effect.acquireRelease(withCleanContext(Effect.forkDetach(loop)), (fiber) => this.#close(fiber)),
       addIdleCheck(this.#cursor.tenant, idleCheck, () => this.#lease.nextDueMillis(this.#backoff))
-    )
+    ], { discard: true })
   }
 
   // --- internal ---

@@ -283,7 +283,7 @@ const toCallerFailure = (
     case "ErrorReply":
       // The reply does not match its schema.
       if (isInstanceOf(failure.error, HandlerCrashed)) return Effect.die(failure.error)
-      tx.onResult.push(() => record(server, server.metrics.outcome("error"), 1))
+      tx.onResult.push(() => record(server, server.metrics.outcomes.error, 1))
       return Effect.fail(failure.error)
     case "Unreadable":
       return Effect.mapError(withServerIdentity(server, Effect.fail(failure.error)), (error) => {

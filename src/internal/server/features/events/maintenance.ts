@@ -15,7 +15,7 @@ import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../../../BackendError.ts"
 import { memoizeAcrossCopies } from "../../../base/platform/acrossCopies.ts"
 import { retryUntilSuccess } from "../../../base/runtime/backgroundLoop.ts"
-import { recordMetric } from "../../../base/telemetry/defects.ts"
+import { recordMetric, startCounters } from "../../../base/telemetry/defects.ts"
 import { addIdleCheck } from "../../../store/tenant/idleChecks.ts"
 import { CurrentTenantStarter, withTenantScope } from "../../../store/tenant/lifetime.ts"
 import type { TenantRuntime } from "../../../store/tenant/service.ts"
@@ -79,6 +79,7 @@ export const startEventMaintenance = (
   if (events === undefined) return Effect.void
   const keys = getEventKeys(tenant.prefix, name)
   const start = Effect.gen(function*() {
+    yield* startCounters(getEventMetrics(name))
     yield* addIdleCheck(tenant, runTransaction(tenant, (tx) => describeDueWork(tx, keys, events.retentionMillis)))
     yield* startSweeper(tenant, {
       ...cleanerOptions(name),

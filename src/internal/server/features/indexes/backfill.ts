@@ -25,7 +25,7 @@ import * as Bytes from "../../../base/encoding/bytes.ts"
 import { forkScopedClean } from "../../../base/platform/asyncContext.ts"
 import { backgroundLoop, jitteredMillis } from "../../../base/runtime/backgroundLoop.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
-import { recordMetric } from "../../../base/telemetry/defects.ts"
+import { recordMetric, startCounters } from "../../../base/telemetry/defects.ts"
 import { logWarning } from "../../../base/telemetry/logging.ts"
 import * as Metrics from "../../../base/telemetry/metrics.ts"
 import { traced } from "../../../base/telemetry/tracing.ts"
@@ -69,12 +69,17 @@ const MAX_PAGE_MILLIS = 5_000
 
 const MAX_PROBLEM_CHARS = 1_000
 
-const backfilled = Metrics.counter("effect_dgen_index_backfills", "Servers that a host indexed in the background")
+const backfilled = Metrics.counter("effect_dgen_index_backfills_total", "Servers that a host indexed in the background")
 
 const problems = Metrics.counter(
-  "effect_dgen_index_problems",
+  "effect_dgen_index_problems_total",
   "Servers that a host could not index, by kind: duplicate, invalidKeys or unreadableState"
 )
+
+const makeCounters = (labels: Metrics.Labels) => ({
+  backfilled: Metrics.series(backfilled, labels),
+  ...Metrics.seriesByLabel(problems, labels, "kind", Storage.PROBLEM_KINDS)
+})
 
 /** The result of one server's transaction. A problem is returned only if it is new. */
 type Visit = "indexed" | "unchanged" | "failed" | Storage.IndexProblem
@@ -273,9 +278,10 @@ class Backfill {
     const servers = [...tuids.slice(start), ...tuids.slice(0, start)].map((tuid) => this.#keysOf(tuid))
     const run = Effect.gen({ self: this }, function*() {
       const visits = yield* Effect.forEach(servers, (keys) => this.#visitOne(keys), { concurrency: "unbounded" })
-      yield* recordMetric(Metrics.series(backfilled, attributes), visits.filter((visit) => visit === "indexed").length)
+      const counters = makeCounters(attributes)
+      yield* recordMetric(counters.backfilled, visits.filter((visit) => visit === "indexed").length)
       const found = visits.filter((visit) => typeof visit === "object")
-      for (const { kind } of found) yield* recordMetric(Metrics.series(problems, { ...attributes, kind }), 1)
+      for (const { kind } of found) yield* recordMetric(counters[kind], 1)
       if (found.length > 0) {
         const others = found.length > 1 ? ` (and ${found.length - 1} more servers)` : ""
         yield* logWarning(
@@ -316,6 +322,7 @@ export const registerHostIndexes = Effect.fnUntraced(function*(tx: Attempt, defi
 export const startBackfills = Effect.fnUntraced(function*(tenant: TenantRuntime, definition: Definition) {
   const mutex = yield* Semaphore.make(1)
   for (const index of definition.indexes) {
+    yield* startCounters(makeCounters({ server: definition.name, index: index.name }))
     const backfill = new Backfill(tenant, definition, index, mutex)
     yield* addIdleCheck(tenant, backfill.idleCheck)
     yield* forkScopedClean(backfill.run)

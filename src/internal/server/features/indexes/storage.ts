@@ -193,7 +193,7 @@ export const deleteIndexRows = (tx: Attempt, keys: ServerKeys): Effect.Effect<vo
 
 // --- problems ---
 
-const PROBLEM_KINDS = ["duplicate", "invalidKeys", "unreadableState"] as const
+export const PROBLEM_KINDS = ["duplicate", "invalidKeys", "unreadableState"] as const
 
 /** The reason why a server is skipped or is a duplicate. `text` contains no index key. */
 export interface IndexProblem {

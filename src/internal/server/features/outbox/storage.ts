@@ -21,6 +21,7 @@ import * as Bytes from "../../../base/encoding/bytes.ts"
 import { packValue, unpackZeroCopy } from "../../../base/encoding/codec.ts"
 import { isBytes } from "../../../base/platform/realms.ts"
 import { genericJobScope, type JobScope } from "../../../jobs/definition/model.ts"
+import { TYPE_PREFIXES } from "../../../jobs/definition/typeNames.ts"
 import { addEncoded } from "../../../jobs/operations/operations.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { Heads, NextSequences, type OutboxEntry, Tags, WaitingActions, WaitingCount } from "./layout.ts"
@@ -28,7 +29,7 @@ import { Heads, NextSequences, type OutboxEntry, Tags, WaitingActions, WaitingCo
 /** The tag given to rows that cannot be decoded. */
 export const DAMAGED_TAG = ""
 
-const JOB_TYPE_PREFIX = "effect-dgen/durable"
+const JOB_TYPE_PREFIX = TYPE_PREFIXES.action
 
 /** Returns the job type for a definition name and an action tag. */
 export const actionJobType = (name: string, tag: string): Tuple.Element => [JOB_TYPE_PREFIX, name, tag]
