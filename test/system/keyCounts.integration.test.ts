@@ -72,7 +72,7 @@ describe("keys of jobs and workflows on PostgreSQL", () => {
     )
   }
 
-  for (const [steps, reads, writes] of [[0, 6, 19], [3, 12, 25], [10, 26, 39]] as const) {
+  for (const [steps, reads, writes] of [[0, 6, 21], [3, 12, 27], [10, 26, 41]] as const) {
     const Flow = define("Flow")
     const activities = Array.from({ length: steps }, (_, index) => step([], `step ${index}`))
     const worker = Flow.toLayer(() => Effect.as(Effect.forEach(activities, (each) => each), "x".repeat(20_000)))
@@ -123,7 +123,7 @@ describe("keys of calls on PostgreSQL", () => {
       const otherBackend = { ...yield* Backend.Backend, notifier: new LocalNotifier() }
       const elsewhere = inTenant(yield* Effect.provideService(otherTenantLayer, Backend.Backend, otherBackend))
       const routes = [
-        ["new", yield* measureCalls("a"), 6, 12],
+        ["new", yield* measureCalls("a"), 6, 13],
         ["cached", yield* measureCalls("b"), 5, 9],
         ["queued", yield* elsewhere(measureCalls("c")), 9, 23],
         ["not cached", yield* elsewhere(Effect.provide(measureCalls("d"), Cart.layerInline(cart))), 6, 9]

@@ -70,7 +70,7 @@ workflowSuite("admin", (test) => {
       const first = yield* transact(workflows.types({ limit: 1 }))
       const second = yield* transact(workflows.types({ limit: 1, cursor: first.cursor }))
       const counts = [...first.items, ...second.items]
-        .map(({ counts, name }) => [name, counts.running.count, counts.suspended.count, counts.succeeded.count])
+        .map(({ counts, name }) => [name, counts.running, counts.suspended, counts.succeeded])
       assert.deepStrictEqual([counts, second.cursor], [[["Child", 4, 0, 0], ["Flow", 0, 2, 2]], undefined])
       assert.deepInclude((yield* transact(workflows.find(batches[0]![1]!)))[0], { workflow: "Child" })
       assert.deepStrictEqual(yield* transact(workflows.find("none")), [])

@@ -326,7 +326,7 @@ workflowSuite("a canary", (test) => {
       yield* Effect.andThen(free.open, Effect.sleep("30 seconds"))
       assert.isAbove(older.counts.runs, numbers.length)
       const [flow] = (yield* Tenant.transact(Admin.workflows.types())).items
-      assert.deepStrictEqual([flow!.counts.stopped.count, flow!.oldestDueAt], [numbers.length, undefined])
+      assert.deepStrictEqual([flow!.counts.stopped, flow!.oldestDueAt], [numbers.length, undefined])
     })
   )
 })

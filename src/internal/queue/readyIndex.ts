@@ -1,7 +1,7 @@
 /**
  * The _ready index_ of a definition has a _ready marker_ for each hosted server with pending work, so that hosts find
  * these servers without watching every queue. A _host_ runs a definition's servers in one process whenever they have
- * work, and such servers are _hosted_. The module also declares the list of all servers.
+ * work, and such servers are _hosted_. The module also declares the list and the count of all servers.
  *
  * The invariants prevent a message that no host finds: a host reads to the end of a queue, a sender commits a message
  * and the marker, and the host then clears that marker.
@@ -32,8 +32,19 @@ export const LOG_NAMES: ReadonlyArray<LogName> = ["all", ...Array.from({ length:
 
 export const ServerList = Table.make(DefinitionSpace, "list", {
   key: [Key.tuid],
-  value: Value.empty,
-  about: "Every server that has a state."
+  value: Value.custom<"stored" | "killed">(
+    (entry) => entry === "stored" ? new Uint8Array(0) : Uint8Array.of(1),
+    (bytes) => bytes.length === 0 ? "stored" : "killed"
+  ),
+  about: "Every server that has a state. A kill that takes two transactions marks the entry in the first."
+})
+
+/** Changed by atomic addition and read only from snapshots, so that it causes no conflicts. */
+export const ServerCount = Table.make(DefinitionSpace, "count", {
+  key: [],
+  value: Value.counter,
+  about: "The number of servers that have a state.",
+  isHot: true
 })
 
 export const ReadyMarkers = Table.make(DefinitionSpace, "ready", {

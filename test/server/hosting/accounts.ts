@@ -100,7 +100,7 @@ export type Accounts = ReturnType<typeof accounts>
 
 /** Returns whether a row exists once per process, definition or job type, regardless of the number of servers. */
 const isShared = ([area, , kind]: Tuple.Tuple): boolean => {
-  if (area === "d") return kind === "manifest" || kind === "watch" || kind === "log"
+  if (area === "d") return kind === "manifest" || kind === "watch" || kind === "log" || kind === "count"
   if (area === "a") return kind === "rows" || kind === "tag"
   if (area === "j") return kind === "manifest" || kind === "watch" || kind === "count"
   return area === "h" || area === "m" || area === "w" || area === "r" || area === "reconciler"

@@ -1,12 +1,13 @@
 /** Caller-managed transactions at each isolation level, while other transactions use the same queues and counters. */
 import { assert, describe, it } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Layer, Random, Schema } from "effect"
-import { DgenServer, Jobs, PostgresBackend, Tenant, Transaction, Tuple } from "effect-dgen"
+import { Admin, DgenServer, DgenWorkflow, Jobs, PostgresBackend, Tenant, Transaction, Tuple } from "effect-dgen"
 import { MAX_BACKLOG } from "../../../src/internal/backend/postgres/userTransaction/pendingCommits.ts"
 import { freshSchema, holdPartitionLock, run as runAsAdmin, server, untilRows } from "../../backend/postgres/support.ts"
 import { withoutFallbackTimers } from "../../support/fallbackTimers.ts"
 import { seed } from "../../support/seed.ts"
 import { until } from "../../support/until.ts"
+import { define } from "../../workflows/support.ts"
 import { client, get, ISOLATION_LEVELS, live, record, set, start, stored, tenantLayer } from "./userClient.ts"
 
 const { transactWith } = PostgresBackend
@@ -28,6 +29,17 @@ const inboxHost = Inbox.layerHost(Inbox.behaviour({
     Items: (_, state) => DgenServer.reply(state.items, state)
   }
 }))
+
+class Seat extends DgenServer.Service<Seat>()("Seat", {
+  hosted: true,
+  state: Schema.Boolean,
+  messages: { Take: DgenServer.call({ transactional: true }) }
+}) {}
+const seat = Seat.behaviour({
+  init: Effect.succeed(false),
+  handlers: { Take: () => DgenServer.reply(undefined, true) }
+})
+
 const address = { tuid: ["inbox"] }
 
 describe.each(ISOLATION_LEVELS)("transactWith at %s", (level) => {
@@ -74,6 +86,32 @@ describe.each(ISOLATION_LEVELS)("transactWith at %s", (level) => {
       assert.strictEqual(yield* pendingMails, 12)
       assert.deepStrictEqual(yield* inbox.call("Items"), ["before", "between", "user 0", "user 1", "user 2", "user 3"])
     }))
+
+  live(
+    `transactions at ${level} that create servers and executions do not conflict, and their commits count`,
+    () =>
+      Effect.gen(function*() {
+        const create = (n: number) =>
+          Effect.all([seat.callTx("Take", undefined, { tuid: [n] }), DgenWorkflow.startTx(define("Flow"), { n })])
+        yield* Tenant.transact(create(0))
+        const clients = yield* Effect.replicateEffect(client, 3)
+        yield* Effect.forEach(
+          clients,
+          ({ pg, run }, index) => Effect.andThen(run(BEGIN), transactWith(pg, create(1 + index)))
+        )
+        yield* Tenant.transact(create(4))
+        yield* Effect.all([clients[0]!.run("COMMIT"), clients[1]!.run("ROLLBACK")])
+        const hasCommitted = (yield* clients[2]!.code("COMMIT")) === "none"
+        // At SERIALIZABLE, PostgreSQL itself can fail one of two transactions that have read the library's rows.
+        assert.isTrue(hasCommitted || level === "SERIALIZABLE")
+        const expected = hasCommitted ? 4 : 3
+        const [stats, workflows] = yield* Tenant.transact(Effect.all([Admin.tenants.stats(), Admin.workflows.types()]))
+        assert.deepStrictEqual([stats.definitions[0]!.servers, workflows.items[0]!.counts.running], [
+          expected,
+          expected
+        ])
+      })
+  )
 
   live(`of two transactions that add the same job at ${level}, only the first commits`, () =>
     Effect.gen(function*() {

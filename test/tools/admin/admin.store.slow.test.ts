@@ -160,7 +160,7 @@ storeSuite((store, backend) => {
           }
           const stats = yield* transact(Admin.tenants.stats())
           assert.deepInclude(stats.definitions.find((definition) => definition.name === name), {
-            servers: { count: 1, isAtLeast: false },
+            servers: 1,
             hosts: kind === "hosted" ? 1 : 0
           })
         })

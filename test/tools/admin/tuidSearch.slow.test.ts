@@ -11,7 +11,7 @@ const create = (count: number, tuidOf: (n: number) => Tuple.Tuple) =>
   Tenant.transact(withAttempt((tx) =>
     Effect.sync(() => {
       const list = ServerList.in(tx.prefix, ["Space"])
-      for (let n = 0; n < count; n++) list.set(tx, [tuidOf(n)], null)
+      for (let n = 0; n < count; n++) list.set(tx, [tuidOf(n)], "stored")
     })
   ))
 

@@ -106,7 +106,7 @@ describe("the dashboard's overview", () => {
       yield* scan(2)
       assert.deepInclude((yield* overview).definitions[0], {
         name: "Scanner",
-        servers: { count: 2, isAtLeast: false },
+        servers: 2,
         isComplete: true,
         waiting: 4,
         oldestAt: 1_000_000,
@@ -138,13 +138,12 @@ describe("the dashboard's overview", () => {
       }))
       yield* addToCarts(3)
       const { overview, store } = yield* instrumentedOverview
-      const servers = { count: serverCount, isAtLeast: false }
-      assert.deepInclude((yield* overview).definitions[0], { servers, isComplete: true, waiting: 3 })
+      assert.deepInclude((yield* overview).definitions[0], { servers: serverCount, isComplete: true, waiting: 3 })
       assert.isBelow(store.transactions, 10)
       yield* addToCarts(serverCount)
       yield* advanceSeconds(3)
       assert.deepInclude((yield* overview).definitions[0], {
-        ready: servers,
+        ready: { count: 1_000, isAtLeast: true },
         isComplete: true,
         waiting: serverCount + 3
       })

@@ -18,6 +18,9 @@
  *    deletes all of the server's keys except the alarm and the waiting markers, so new callers find no server. The
  *    second is the usual commit, which deletes the remaining keys. Until then the server stays in its
  *    definition's list, so that a purge finds it after a crash and the projections still receive its deletion.
+ * 5. The entry in that list decides whether the kill lowers the count of servers, because unlike the header it changes
+ *    only when the server is created or deleted. The first of two transactions lowers the count and marks the entry as
+ *    killed, since a message may create and count the server again before the second.
  */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
@@ -45,6 +48,7 @@ import { openAgenda } from "../storage/agenda/access.ts"
 import { KEEP_ONLY_ALARM } from "../storage/agenda/row.ts"
 import { type ServerKeys, WaitingMarkers } from "../storage/layout.ts"
 import { loadFailureKey } from "../storage/loadFailure.ts"
+import { removeFromList } from "../storage/state.ts"
 import { notifyDeleted } from "../storage/stateWrite.ts"
 
 interface KillTarget {
@@ -109,14 +113,19 @@ export const removeAll = <A>(
   })
 
 /**
- * Deletes all keys of a server except its alarm and its waiting markers, which `deleteServer` must read. Only a change of
- * the server's index keys conflicts with it. The cleared ranges assume that the agenda sorts before the waiting
- * markers.
+ * Deletes all keys of a server except its alarm and its waiting markers, which `deleteServer` must read. Only the
+ * server's creation, its deletion or a change of its index keys conflicts with it. The cleared ranges assume that the
+ * agenda sorts before the waiting markers.
  */
 const blindDelete = Effect.fnUntraced(function*(server: KillTarget) {
   const { keys } = server
   const tx = yield* CurrentAttempt
-  yield* deleteIndexRows(tx, keys)
+  const list = ServerList.of(keys.ref.indexes)
+  const [entry] = yield* allReads([list.get(tx, [keys.tuid]), deleteIndexRows(tx, keys)])
+  if (entry === "stored") {
+    removeFromList(tx, keys)
+    list.set(tx, [keys.tuid], "killed")
+  }
   for (const key of [loadFailureKey(keys), keys.deadIndexKey]) tx.clear(key)
   tx.clearRange(keys.prefix, keys.agenda)
   tx.add(keys.agenda, KEEP_ONLY_ALARM)
@@ -130,21 +139,20 @@ const deleteServer = Effect.fnUntraced(function*(server: KillTarget): Effect.fn.
   const { definition, keys } = server
   const tx = yield* CurrentAttempt
   const log = getEventLogKeys(tx.prefix, definition.name, keys.tuid)
-  const [events, receivers] = yield* allReads([
+  const list = ServerList.of(keys.ref.indexes)
+  const [entry, events, receivers] = yield* allReads([
+    list.get(tx, [keys.tuid]),
     killLog(tx, log),
     readReceivers(tx, log.shared),
     Effect.map(openAgenda(tx, keys), (agenda) => agenda.setAlarm(Infinity)),
     deleteIndexRows(tx, keys)
   ])
-  const list = ServerList.of(keys.ref.indexes)
-  if (receivers.length > 0) {
-    const hasExisted = events === "hidden" || (yield* list.has(tx, [keys.tuid], "snapshot"))
-    if (hasExisted) appendDeletion(tx, log, receivers)
-  }
+  if (receivers.length > 0 && (events === "hidden" || entry !== undefined)) appendDeletion(tx, log, receivers)
   const callers = yield* readWaitingCallers(tx, keys)
   tx.clearRange(keys.prefix, Ranges.endOf(keys.prefix))
   callers.send(tx, Replies.killed)
-  list.clear(tx, [keys.tuid])
+  if (entry === "stored") removeFromList(tx, keys)
+  else list.clear(tx, [keys.tuid])
   for (const key of [loadFailureKey(keys), keys.deadIndexKey]) tx.clear(key)
   if (definition.hosted) tx.clear(keys.ref.readyKey)
   notifyDeleted(server, tx)

@@ -12,7 +12,7 @@ import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
-import { ServerList } from "../../queue/readyIndex.ts"
+import { ServerCount, ServerList } from "../../queue/readyIndex.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { CHUNK_BYTES } from "../../store/transaction/chunks.ts"
 import { type RangeReader, readResumably } from "../../store/transaction/reads/resumableRead.ts"
@@ -185,7 +185,14 @@ export const readCurrentState = (definition: Definition, keys: ServerKeys) =>
     (header) => header ? Effect.map(readState(definition, keys, header), (read) => read.state) : Effect.undefined
   )
 
-/** Adds a server to its definition's list. Runs in the transaction that writes the server's first state. */
-export const addToList = (tx: Attempt, keys: ServerKeys): void => {
-  ServerList.of(keys.ref.indexes).set(tx, [keys.tuid], null)
+/** Lists and counts a server. The transaction must have read that the server has no header, and write one. */
+export const addToList = (tx: Attempt, { ref, tuid }: ServerKeys): void => {
+  ServerList.of(ref.indexes).set(tx, [tuid], "stored")
+  ServerCount.of(ref.indexes).add(tx, [], 1)
+}
+
+/** Reverses `addToList`. The transaction must have read that the server has a state, and delete it. */
+export const removeFromList = (tx: Attempt, { ref, tuid }: ServerKeys): void => {
+  ServerList.of(ref.indexes).clear(tx, [tuid])
+  ServerCount.of(ref.indexes).add(tx, [], -1)
 }

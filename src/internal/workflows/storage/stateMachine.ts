@@ -57,6 +57,7 @@ import { notifySubscribers } from "../../store/watches/keyWatcher.ts"
 import { recordMetric } from "../metrics.ts"
 import type { Queueing } from "../start/limitsAndOptions.ts"
 import { sendEnd } from "./continuation.ts"
+import { countChange } from "./counts.ts"
 import {
   type Address,
   decodeState,
@@ -152,6 +153,25 @@ const setJob = Effect.fnUntraced(function*(
   if (target === "finished") deferredWrites(tx).notify(jobScope.keys.changedWatchKey)
 })
 
+/**
+ * Moves an execution in the status index and in the counts, before its state row is written or cleared. `before` is the
+ * row as the caller has read it. A later write by this transaction takes precedence, so that no change counts twice.
+ */
+const changeStatus = (
+  tx: Attempt,
+  address: Address,
+  key: Uint8Array,
+  before: State | undefined,
+  after?: State
+): void => {
+  const written = tx.applyWrites(key, EMPTY)
+  const current = written === EMPTY ? before : written && decodeState(written)
+  if (current?.status === after?.status) return
+  if (current !== undefined) tx.clear(statusKey(tx, address, current))
+  if (after !== undefined) tx.set(statusKey(tx, address, after), EMPTY)
+  countChange(jobScopeOf(tx, address), current?.status, after?.status)
+}
+
 export const writeState = (tx: Attempt, address: Address, before: State | undefined, change: Partial<State>): State => {
   const after = Record.filter({
     ...before ?? { status: "running", startedAt: nextStartTime(tx, address), interrupt: "none", isResumed: false },
@@ -160,11 +180,9 @@ export const writeState = (tx: Attempt, address: Address, before: State | undefi
     revision: (before?.revision ?? 0) + 1
   } as Record<string, unknown>, Predicate.isNotUndefined) as State
   const key = keyOf(tx, address, "state")
+  changeStatus(tx, address, key, before, after)
   tx.set(key, packValue(after))
   notifySubscribers(tx, key)
-  if (before?.status === after.status) return after
-  if (before !== undefined) tx.clear(statusKey(tx, address, before))
-  tx.set(statusKey(tx, address, after), EMPTY)
   return after
 }
 
@@ -524,10 +542,12 @@ export const clearRows = (tx: Attempt, address: Address, state: State | undefine
   for (const kind of ["signal", "inbox", "parent", "result", "waits", "history"] as const) {
     Chunks.clear(tx, keyOf(tx, address, kind))
   }
-  removeRow(tx, keyOf(tx, address, "state"))
+  const stateKey = keyOf(tx, address, "state")
+  changeStatus(tx, address, stateKey, state)
+  removeRow(tx, stateKey)
   if (state !== undefined) {
     retireStartTime(tx, address, state.startedAt)
-    for (const key of [statusKey(tx, address, state), ...originRows(tx, address, state)]) tx.clear(key)
+    for (const key of originRows(tx, address, state)) tx.clear(key)
   }
-  notifySubscribers(tx, keyOf(tx, address, "state"))
+  notifySubscribers(tx, stateKey)
 }

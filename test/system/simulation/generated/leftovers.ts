@@ -17,6 +17,7 @@ const PERMANENT = [
   "a * rows",
   "a * tag",
   "d * catalog",
+  "d * count",
   "d * index * watch",
   "d * log",
   "d * manifest",
@@ -27,6 +28,7 @@ const PERMANENT = [
   "e * projection version",
   "e * watch",
   "j * count",
+  "j * executions",
   "j * manifest",
   "j * retention",
   "j * watch"

@@ -84,7 +84,7 @@ const writeInitialState = Effect.fnUntraced(
     const baseHeader = header ??
       { ...initialHeader(definition), hasIdempotencyRecords: yield* adoptIdempotencyRecords(tx, keys) }
     const indexes = yield* indexInitialState({ definition, keys }, tx, baseHeader, stored.value)
-    addToList(tx, keys)
+    if (header === undefined) addToList(tx, keys)
     writeHeader(tx, keys, {
       ...baseHeader,
       indexes,

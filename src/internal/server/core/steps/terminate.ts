@@ -9,7 +9,6 @@
  */
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../../Transaction.ts"
-import { ServerList } from "../../../queue/readyIndex.ts"
 import { getEventLogKeys } from "../../features/events/layout.ts"
 import { terminateLog } from "../../features/events/removal.ts"
 import { deleteIndexRows } from "../../features/indexes/storage.ts"
@@ -20,7 +19,7 @@ import { freeOpen, setAlarmToNextExpiry } from "../../storage/idempotency/record
 import { States, SubscriptionsEnded } from "../../storage/layout.ts"
 import { loadFailureKey } from "../../storage/loadFailure.ts"
 import { clearUnusedCounters } from "../../storage/queueCounters.ts"
-import type { ServerRecord } from "../../storage/state.ts"
+import { removeFromList, type ServerRecord } from "../../storage/state.ts"
 import { hasStateRows, notifyDeleted } from "../../storage/stateWrite.ts"
 import * as Replies from "../client/replyCodec.ts"
 import { CallerSet, readDeferredCalls } from "../client/replyDelivery.ts"
@@ -48,7 +47,7 @@ export const terminate = Effect.fnUntraced(function*(
   SubscriptionsEnded.of(keys).clear(tx, [])
   const agenda = yield* openAgenda(tx, keys)
   agenda.removeAllTimers()
-  ServerList.of(keys.ref.indexes).clear(tx, [keys.tuid])
+  if (loaded.stored !== undefined) removeFromList(tx, keys)
   tx.clear(loadFailureKey(keys))
   const { events, name } = server.definition
   if (events !== undefined) yield* terminateLog(tx, getEventLogKeys(tx.prefix, name, keys.tuid))

@@ -39,6 +39,7 @@ import * as Audit from "../../../store/monitoring/auditRows.ts"
 import * as Processes from "../../../store/processes/processTables.ts"
 import { tablesOf } from "../../../store/table/catalog.ts"
 import * as Tenant from "../../../store/tenant/layout.ts"
+import * as WorkflowCounts from "../../../workflows/storage/counts.ts"
 import * as Workflows from "../../../workflows/storage/layout.ts"
 import { AUDIT_RULES } from "./audit.ts"
 import { DEFINITION_RULES } from "./definitions.ts"
@@ -94,7 +95,8 @@ export const TABLES = tablesOf([
   Outboxes,
 
   // Workflows
-  Workflows
+  Workflows,
+  WorkflowCounts
 ])
 
 export const RULES = [

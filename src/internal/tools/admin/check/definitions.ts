@@ -6,14 +6,17 @@
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../../Tuple.ts"
 import { DeadLetterCount } from "../../../queue/layout.ts"
-import { ServerList } from "../../../queue/readyIndex.ts"
+import { ServerCount, ServerList } from "../../../queue/readyIndex.ts"
 import { DeadIndex, type DefinitionSpace, type ServerSpace } from "../../../queue/spaces.ts"
 import { Agendas } from "../../../server/storage/agenda/row.ts"
 import { Alarms } from "../../../server/storage/alarmIndex.ts"
 import { Headers } from "../../../server/storage/layout.ts"
 import { LoadFailures } from "../../../server/storage/loadFailure.ts"
 import type * as Table from "../../../store/table/table.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { formatElement } from "../display/tupleSyntax.ts"
+import { Findings } from "./finding.ts"
+import { countValues, ENTRIES_PER_READ } from "./rows.ts"
 import { rule } from "./rule.ts"
 
 /** Declares that each server in an index has a row in another table. */
@@ -45,3 +48,17 @@ export const DEFINITION_RULES = [
       `the alarm index entry of ${formatElement(tuid)} does not match the server's alarm`
     ))
 ]
+
+/** Checks a definition's counter of servers against its list, without the entries that a kill has marked. */
+export const checkServerCounter = Effect.fnUntraced(function*(tx: Attempt, name: string) {
+  const findings = new Findings("definition", name)
+  const storedCount = yield* ServerCount.in(tx.prefix, [name]).get(tx, [], "snapshot")
+  const actualCount = yield* countValues(
+    tx,
+    ServerList.in(tx.prefix, [name]).bounds(),
+    ENTRIES_PER_READ,
+    (key, value) => ServerList.value.decode(value) === "stored" ? key : undefined
+  )
+  findings.compareCount("servers", storedCount, actualCount)
+  return findings.all
+})

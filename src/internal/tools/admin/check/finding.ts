@@ -78,9 +78,12 @@ export class Findings {
     this.all.push(isLast ? { ...finding, kind: "skipped", problem: "further findings were omitted" } : finding)
   }
 
-  /** Reports a counter that differs from the number of `label` that were found. */
+  /** Reports a counter that differs from the number of `label` that were found, or `Infinity` if they were too many. */
   compareCount(label: string, stored: number | undefined, actual: number): void {
-    if ((stored ?? 0) !== actual) this.add("counter", `the counter shows ${stored ?? 0} ${label}, but found ${actual}`)
+    if (actual === Infinity) this.add("skipped", `too many ${label} to count in one transaction`)
+    else if ((stored ?? 0) !== actual) {
+      this.add("counter", `the counter shows ${stored ?? 0} ${label}, but found ${actual}`)
+    }
   }
 }
 

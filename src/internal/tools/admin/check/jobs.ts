@@ -34,11 +34,8 @@ import { isIntact, type Table } from "../../../store/table/table.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { formatElement } from "../display/tupleSyntax.ts"
 import { type Finding, Findings } from "./finding.ts"
-import { countValues, MAX_COUNTED_ROWS } from "./rows.ts"
+import { countValues, ENTRIES_PER_READ, MAX_COUNTED_ROWS } from "./rows.ts"
 import { rule } from "./rule.ts"
-
-/** Index entries are small, so one read counts many. */
-const ENTRIES_PER_READ = 10_000
 
 /** Maximum number of running jobs that are read to check the concurrency counters. */
 const MAX_RUNNING_JOBS = 2_000

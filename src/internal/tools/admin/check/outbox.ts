@@ -87,7 +87,6 @@ export const checkOutboxCounter = Effect.fnUntraced(function*(tx: Attempt, name:
   const waiting = WaitingActions.in(tx.prefix, [name]).bounds()
   const storedCount = yield* WaitingCount.in(tx.prefix, [name]).get(tx, [], "snapshot")
   const actualCount = yield* countValues(tx, waiting, ROWS_PER_READ, (key) => Chunks.keyOf({ keys: [key] }))
-  if (actualCount < Infinity) findings.compareCount("waiting durable actions", storedCount, actualCount)
-  else findings.add("skipped", "too many waiting durable actions to count in one transaction")
+  findings.compareCount("waiting durable actions", storedCount, actualCount)
   return findings.all
 })

@@ -23,6 +23,9 @@ const MAX_BYTES = 50_000_000
 /** Maximum number of rows that are counted in one range. */
 export const MAX_COUNTED_ROWS = 100_000
 
+/** Index entries are small, so one read counts many. */
+export const ENTRIES_PER_READ = 10_000
+
 export const sizeOfRows = (rows: ReadonlyArray<KeyValue>): number =>
   rows.reduce((sum, { key, value }) => sum + key.length + value.length, 0)
 
@@ -64,21 +67,21 @@ export const readAllRows = Effect.fnUntraced(function*(tx: Attempt, prefix: Uint
 })
 
 /**
- * Counts the values in a range, and holds only `limit` rows at a time. Adjacent rows with the same `keyOfValue` count once.
- * Returns `Infinity` if the rows exceed the limits.
+ * Counts the values in a range, and holds only `limit` rows at a time. Adjacent rows with the same `keyOfValue` count once,
+ * and rows without one do not count. Returns `Infinity` if the rows exceed the limits.
  */
 export const countValues = Effect.fnUntraced(function*(
   tx: Attempt,
   range: Tuple.KeyRange,
   limit: number,
-  keyOfValue: (key: Uint8Array) => Uint8Array = (key) => key
+  keyOfValue: (key: Uint8Array, value: Uint8Array) => Uint8Array | undefined = (key) => key
 ): Effect.fn.Return<number> {
   let count = 0
   let previous: Uint8Array | undefined
   const read = yield* readPages(tx, range, { limit }, (page) => {
     for (const row of page) {
-      const key = keyOfValue(row.key)
-      if (!sameValue(previous, key)) count++
+      const key = keyOfValue(row.key, row.value)
+      if (key !== undefined && !sameValue(previous, key)) count++
       previous = key
     }
     return count <= MAX_COUNTED_ROWS

@@ -1,6 +1,6 @@
 /**
  * `Admin.tenants.check`, with which an operator finds damaged or inconsistent rows. It checks all tables and then all
- * servers page by page, and each large server, job type and outbox counter in its own transaction. It uses only
+ * servers page by page, and each large server and each set of counters in its own transaction. It uses only
  * snapshot reads and writes nothing, so it causes no conflicts with the running application.
  *
  * Each server, and the counters of each job type, are checked in a single snapshot. A row and an index entry that are
@@ -16,7 +16,7 @@ import * as Tuple from "../../../../Tuple.ts"
 import * as Cursor from "../../../base/encoding/cursor.ts"
 import { BatchSize } from "../../../base/runtime/batchSize.ts"
 import { JobType } from "../../../jobs/definition/layout.ts"
-import { ServerSpace } from "../../../queue/spaces.ts"
+import { DefinitionSpace, ServerSpace } from "../../../queue/spaces.ts"
 import { Outboxes } from "../../../server/features/outbox/layout.ts"
 import type * as Table from "../../../store/table/table.ts"
 import { CurrentTenant, type Tenant } from "../../../store/tenant/service.ts"
@@ -26,12 +26,14 @@ import { withAttempt } from "../../../store/transaction/service.ts"
 import { formatAddress, formatElement } from "../display/tupleSyntax.ts"
 import { isTooOld, readAdaptively, runTransaction } from "../operation/scan.ts"
 import { checkActivity } from "./activity.ts"
+import { checkServerCounter } from "./definitions.ts"
 import type { CheckPage, CheckProgress, Finding } from "./finding.ts"
 import { checkJobCounters } from "./jobs.ts"
 import { checkOutboxCounter } from "./outbox.ts"
 import { PAGE_BYTES } from "./rows.ts"
 import { checkServer, checkServerPage } from "./server.ts"
 import { checkTables } from "./tables.ts"
+import { checkExecutionCounters } from "./workflows.ts"
 
 /** Checks the part of the tenant that begins at a key, in as many transactions as it needs. It is repeated until the end. */
 type Phase = (from: Uint8Array | undefined, pageSize: BatchSize) => Effect.Effect<CheckPage, BackendError, Tenant>
@@ -105,6 +107,8 @@ const PHASES: ReadonlyArray<Phase> = [
   (from, size) =>
     Effect.flatMap(smallServers(from, size), (page) => page ? Effect.succeed(page) : oneServer(from, size)),
   eachInstance(JobType, checkJobCounters, "jobs", formatElement),
+  eachInstance(JobType, checkExecutionCounters, "jobs", formatElement),
+  eachInstance(DefinitionSpace, checkServerCounter, "definition", String),
   eachInstance(Outboxes, checkOutboxCounter, "definition", String)
 ]
 

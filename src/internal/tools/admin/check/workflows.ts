@@ -10,9 +10,15 @@
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../../Tuple.ts"
+import { genericJobScope } from "../../../jobs/definition/model.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { countExecutions } from "../../../workflows/storage/counts.ts"
 import * as Layout from "../../../workflows/storage/layout.ts"
 import { jobScopeOf } from "../../../workflows/storage/stateMachine.ts"
+import { formatElement } from "../display/tupleSyntax.ts"
+import { workflowOf } from "../jobs/jobTypes.ts"
+import { Findings } from "./finding.ts"
+import { countValues, ENTRIES_PER_READ } from "./rows.ts"
 import { type CheckedRow, hasKey, rule } from "./rule.ts"
 
 const hasJob = (tx: Attempt, address: Layout.Address) => hasKey(tx, jobScopeOf(tx, address).keys.job(address.id))
@@ -90,3 +96,17 @@ export const WORKFLOW_RULES = [
     })
   )
 ]
+
+/** If a job type is that of a workflow, checks its counters of executions against the status index. */
+export const checkExecutionCounters = Effect.fnUntraced(function*(tx: Attempt, type: Tuple.Element) {
+  const workflow = workflowOf(type)
+  if (workflow === undefined) return []
+  const findings = new Findings("jobs", formatElement(type))
+  const storedCounts = yield* countExecutions(genericJobScope(tx, type))
+  for (const status of Layout.STATUSES) {
+    const entries = Layout.Statuses.in(tx.prefix, [workflow]).bounds({ within: [status] })
+    const actualCount = yield* countValues(tx, entries, ENTRIES_PER_READ)
+    findings.compareCount(`${status} executions`, storedCounts[status], actualCount)
+  }
+  return findings.all
+})

@@ -1,6 +1,7 @@
 /**
  * The statistics of a tenant's definitions, servers and hosts, for `Admin.tenants.stats` and the dashboard's overview.
- * A definition can have millions of servers, so all reads are bounded, and large counts are reported as lower bounds.
+ * A definition can have millions of servers, so all reads are bounded. Servers have a counter, and other large counts
+ * are reported as lower bounds.
  *
  * A *definition* is a kind of server, its *manifest* is its stored description, and a *host* is a process that runs its
  * servers on demand. A *ready marker* tells hosts that a server has work now, and an *alarm* when to wake it later.
@@ -13,7 +14,7 @@ import * as Bytes from "../../../base/encoding/bytes.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import { toDateTime } from "../../../jobs/definition/model.ts"
 import { WatchKeys } from "../../../queue/notificationLog.ts"
-import { getIndexKeys, ReadyMarkers, ServerList } from "../../../queue/readyIndex.ts"
+import { getIndexKeys, ReadyMarkers, ServerCount } from "../../../queue/readyIndex.ts"
 import { DefinitionSpace } from "../../../queue/spaces.ts"
 import { Members } from "../../../server/hosting/membership.ts"
 import { Alarms, readNextAlarms } from "../../../server/storage/alarmIndex.ts"
@@ -59,7 +60,7 @@ export interface DefinitionRow {
   /** `undefined` if the definition has no manifest. */
   readonly manifest: DefinitionInfo | undefined
   /** The number of servers that have a state. */
-  readonly servers: Count
+  readonly servers: number
   /** The number of hosted servers that have pending work. */
   readonly ready: Count
   /** The total number of times that hosts were notified of a ready server. Sample it twice to compute a rate. */
@@ -124,9 +125,9 @@ const readDefinitionRow = Effect.fnUntraced(function*(
   hosts: ReadonlyArray<ReadonlyArray<string>>
 ): Effect.fn.Return<Omit<DefinitionRow, "sizeBytes">> {
   const indexes = getIndexKeys(tx.prefix, name)
-  const [manifest, servers, ready, alarms, watchKeys, [firstAlarm]] = yield* allReads([
+  const [manifest, servers = 0, ready, alarms, watchKeys, [firstAlarm]] = yield* allReads([
     readManifest(tx, name),
-    countKeys(tx, ServerList.prefixOf(indexes)),
+    ServerCount.of(indexes).get(tx, [], "snapshot"),
     countKeys(tx, ReadyMarkers.prefixOf(indexes)),
     countKeys(tx, Alarms.prefixOf(indexes)),
     WatchKeys.of(indexes).range(tx, { limit: MAX_COUNT, snapshot: true }),

@@ -5,7 +5,6 @@
  */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
-import * as Record from "effect/Record"
 import * as Stream from "effect/Stream"
 import type { Transaction } from "../../../../Transaction.ts"
 import * as Tuple from "../../../../Tuple.ts"
@@ -19,7 +18,7 @@ import { child } from "../../../base/redaction/mask.ts"
 import { marksSecret } from "../../../base/redaction/storedMask.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import { JobType } from "../../../jobs/definition/layout.ts"
-import { ID_LIMIT_BYTES, toDateTime } from "../../../jobs/definition/model.ts"
+import { genericJobScope, ID_LIMIT_BYTES, toDateTime } from "../../../jobs/definition/model.ts"
 import { readJobManifest } from "../../../jobs/storage/manifest.ts"
 import { readTypeNames } from "../../../jobs/storage/typeFamilies.ts"
 import { CurrentTenant } from "../../../store/tenant/service.ts"
@@ -27,6 +26,7 @@ import type { Attempt, ReadMode } from "../../../store/transaction/attempt/attem
 import { transact } from "../../../store/transaction/retries/retryLoop.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { packStarter } from "../../../workflows/start/startingServer.ts"
+import { countExecutions } from "../../../workflows/storage/counts.ts"
 import * as Layout from "../../../workflows/storage/layout.ts"
 import { JOB_TYPE_PREFIX, jobTypeOf } from "../../../workflows/storage/stateMachine.ts"
 import type { LimitsRow } from "../concurrencyKeys/limitFormat.ts"
@@ -37,7 +37,6 @@ import * as Input from "../operation/input.ts"
 import * as Pagination from "../operation/listOptions.ts"
 import { failNotAmong, suggestNames } from "../operation/nameLookup.ts"
 import { streamRows } from "../operation/scan.ts"
-import { type Count, countKeys } from "../tenants/stats.ts"
 
 /** Maximum number of workflows that an operation on all workflows reads. */
 const MAX_WORKFLOWS = 500
@@ -68,7 +67,7 @@ export type ExecutionStatus = "running" | "suspended" | "stopped" | "succeeded" 
  */
 export interface WorkflowRow {
   readonly name: string
-  readonly counts: Readonly<Record<ExecutionStatus, Count>>
+  readonly counts: Readonly<Record<ExecutionStatus, number>>
   /** When the next execution is due for a run. A time in the past means that it waits for a process or a slot. */
   readonly oldestDueAt: DateTime.Utc | undefined
   /** Whether `jobs.pause` was called for the type `["effect-dgen/workflow", name]`, so that no run starts. */
@@ -201,28 +200,20 @@ export const requireIntact = (state: Layout.State | undefined): Effect.Effect<La
 
 // --- workflows ---
 
-const readWorkflowRow = (tx: Attempt, name: string): Effect.Effect<WorkflowRow, never, Transaction> => {
-  const counts = Record.fromIterableWith(
-    Layout.STATUSES,
-    (status) => [status, countKeys(tx, Layout.statusPrefix(tx, name, status))]
-  )
-  return Effect.zipWith(
-    Effect.all(counts, { concurrency: "unbounded" }),
+const readWorkflowRow = (tx: Attempt, name: string): Effect.Effect<WorkflowRow, never, Transaction> =>
+  Effect.zipWith(
+    countExecutions(genericJobScope(tx, jobTypeOf(name))),
     readJobTypeRow(tx, jobTypeOf(name)),
-    (
-      counts,
-      { isPaused, isTenantPaused, limits, oldestDueAt }
-    ) => ({
+    (counts, { isPaused, isTenantPaused, limits, oldestDueAt }) => ({
       name,
       counts,
       oldestDueAt,
       isPaused,
       ...isTenantPaused && { isTenantPaused },
       ...limits && { limits }
-    } as WorkflowRow),
+    }),
     { concurrent: true }
   )
-}
 
 export const listWorkflows = Effect.fnUntraced(function*(
   { limit, ...options }: Pagination.ListOptions & { readonly limit: number }

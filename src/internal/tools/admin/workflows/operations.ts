@@ -19,6 +19,7 @@ import * as Chunks from "../../../store/transaction/chunks.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { erase, eraseEarlySignals, readParentLinks, removalRefused } from "../../../workflows/maintenance/removal.ts"
 import { sendEnd } from "../../../workflows/storage/continuation.ts"
+import { countChange } from "../../../workflows/storage/counts.ts"
 import * as Layout from "../../../workflows/storage/layout.ts"
 import { defectExit } from "../../../workflows/storage/payloadsAndExits.ts"
 import * as Executions from "../../../workflows/storage/stateMachine.ts"
@@ -176,8 +177,10 @@ const removeDamaged = Effect.fnUntraced(function*(tx: Attempt, address: Layout.A
   for (const key of Layout.originRows(tx, address, { ...origin, startedAt })) tx.clear(key)
   for (const status of Layout.STATUSES) {
     const key = Layout.statusKey(tx, address, { status, startedAt })
-    if (!Layout.isFinished({ status }) && (yield* tx.get(key)) !== undefined) sendEnd(tx, address, origin, "removed")
+    if ((yield* tx.get(key)) === undefined) continue
+    if (!Layout.isFinished({ status })) sendEnd(tx, address, origin, "removed")
     tx.clear(key)
+    countChange(Executions.jobScopeOf(tx, address), status, undefined)
   }
 })
 

@@ -1,6 +1,6 @@
 /**
- * Reads the totals of the dashboard's overview, in bounded time however large the tenant is. Jobs are counted by their
- * counters, and servers by the keys of an index. A backlog is the sum over the servers that can have one
+ * Reads the totals of the dashboard's overview, in bounded time however large the tenant is. Jobs, executions and servers
+ * have counters. A backlog is the sum over the servers that can have one
  * (`tools/admin/servers/addressScan.ts`), so an idle hosted server is never read. A figure whose read reaches a limit
  * is a lower bound.
  */
@@ -8,19 +8,14 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Admin from "../../../../Admin.ts"
 import { transact } from "../../../../Tenant.ts"
-import * as Tuple from "../../../../Tuple.ts"
-import * as Cursor from "../../../base/encoding/cursor.ts"
-import { ReadyMarkers, ServerList } from "../../../queue/readyIndex.ts"
-import { withAttempt } from "../../../store/transaction/service.ts"
-import { adaptively, collect, type PageReader } from "../../admin/operation/scan.ts"
+import { adaptively, collect } from "../../admin/operation/scan.ts"
 import { serverPageReader } from "../../admin/servers/list.ts"
 import { readDefinitions } from "../../admin/tenants/stats.ts"
 
 /** The time limit for all definitions together. Once it has passed, each remaining scan reads only one page. */
 const TIME_LIMIT_MILLIS = 3_000
 
-/** Maximum numbers of index keys, and of servers, in one transaction. */
-const KEYS_PER_PAGE = 10_000
+/** Maximum number of servers in one transaction. */
 const SERVERS_PER_PAGE = 50
 
 /** Maximum number of servers that are read for the backlog of one definition. */
@@ -41,32 +36,10 @@ export const readJobTypes = (cursor?: string) => transact(Admin.jobs.types({ lim
 
 export const readWorkflows = (cursor?: string) => transact(Admin.workflows.types({ cursor }))
 
-const keyCounter = (prefixOf: (tenantPrefix: Uint8Array) => Uint8Array): PageReader<never, never> => (limit, cursor) =>
-  withAttempt((tx) => {
-    const prefix = prefixOf(tx.prefix)
-    const { begin, end } = Cursor.narrow(Tuple.range([], prefix), prefix, cursor)
-    return Effect.map(tx.getRange(begin, end, { limit: limit + 1, snapshot: true }), (rows) => ({
-      items: [],
-      scanned: Math.min(limit, rows.length),
-      cursor: rows[limit] && Cursor.encode(rows[limit].key, prefix)
-    }))
-  })
-
 const readTotals = Effect.fnUntraced(function*(row: Omit<Admin.DefinitionRow, "sizeBytes">, timeLimitMillis: number) {
-  const { hosts, manifest, name } = row
+  const { hosts, manifest, name, ready, servers } = row
   const candidates = adaptively(SERVERS_PER_PAGE, serverPageReader({ definition: name, candidates: true }))
-  const count = (first: Admin.Count, index: typeof ServerList | typeof ReadyMarkers) => {
-    if (!first.isAtLeast) return Effect.succeed(first)
-    const keys = adaptively(KEYS_PER_PAGE, keyCounter((tenant) => index.in(tenant, [name]).prefix))
-    return Effect.map(
-      collect(keys, { timeLimitMillis }),
-      ({ cursor, scanned }) => ({ count: scanned, isAtLeast: cursor !== undefined })
-    )
-  }
-  const backlog = collect(candidates, { timeLimitMillis, scanLimit: MAX_SERVERS })
-  // `ServerList` has a key for each server with a state, and `ReadyMarkers` for each that has work for a host.
-  const reads = [count(row.servers, ServerList), count(row.ready, ReadyMarkers), backlog] as const
-  const [servers, ready, { cursor, items }] = yield* Effect.all(reads, { concurrency: 3 })
+  const { cursor, items } = yield* collect(candidates, { timeLimitMillis, scanLimit: MAX_SERVERS })
   const sum = (count: (row: Admin.ServerRow) => number) => items.reduce((total, row) => total + count(row), 0)
   const oldestAt = Math.min(...items.map((row) => row.oldestAt?.epochMilliseconds ?? Infinity))
   return {

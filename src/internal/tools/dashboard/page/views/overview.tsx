@@ -61,8 +61,8 @@ const Tiles = ({ data }: { readonly data: Data }) => {
         label="Servers"
         age={readAt}
         value={boundedCount({
-          count: sum(definitions.map((row) => row.servers.count)),
-          isAtLeast: data.hasMoreDefinitions || definitions.some((row) => row.servers.isAtLeast)
+          count: sum(definitions.map((row) => row.servers)),
+          isAtLeast: data.hasMoreDefinitions
         })}
         note={`with a state, in ${plural(definitions.length, "definition")}`}
         href={routeUrl("servers")}
@@ -114,10 +114,7 @@ const Tiles = ({ data }: { readonly data: Data }) => {
 const WorkflowTile = ({ data }: { readonly data: Data }) => {
   const total = (...statuses: ReadonlyArray<"running" | "suspended" | "stopped">) => {
     const counts = data.workflows.flatMap((row) => statuses.map((status) => row.counts[status]))
-    return {
-      count: sum(counts.map(({ count }) => count)),
-      isAtLeast: data.hasMoreWorkflows || counts.some(({ isAtLeast }) => isAtLeast)
-    }
+    return { count: sum(counts), isAtLeast: data.hasMoreWorkflows }
   }
   const stopped = total("stopped")
   return (
@@ -152,7 +149,7 @@ const Definitions = ({ data }: { readonly data: Data }) => (
         key: row.name,
         cells: [
           <a key="name" href={routeUrl("servers", { definition: row.name })}>{row.name}</a>,
-          boundedCount(row.servers),
+          number(row.servers),
           row.hosted === true ? boundedCount(row.ready) : <None key="ready" />,
           row.notificationsPerSecond === undefined ? <None key="notifications" /> : rate(row.notificationsPerSecond),
           row.hosted === true ? <Count key="hosts" value={row.hosts} /> : <None key="hosts" />,

@@ -2,7 +2,7 @@
 import { useState } from "preact/hooks"
 import { type Row, useOperation } from "../api.ts"
 import { Age, Badge, Card, Loaded, None, Page, Pager, RelativeTime, Table, type Tone } from "../components.tsx"
-import { boundedCount } from "../format.ts"
+import { number } from "../format.ts"
 import { WORKFLOW_FAMILY } from "../links.tsx"
 import { MutationButton } from "../mutationButton.tsx"
 import { RetryButton } from "../retryButton.tsx"
@@ -182,11 +182,11 @@ export const WorkflowTable = ({ now, rows }: { readonly rows: ReadonlyArray<Work
       cells: [
         <a key="name" class="mono" href={routeUrl("workflows", { workflow: name })}>{name}</a>,
         ...STATUSES.map((status) =>
-          counts[status].count === 0
+          counts[status] === 0
             ? <span key={status} class="zero">0</span>
             : (
               <a key={status} href={routeUrl("workflows", { workflow: name, status })}>
-                <Badge tone={TONES[status]}>{boundedCount(counts[status])}</Badge>
+                <Badge tone={TONES[status]}>{number(counts[status])}</Badge>
               </a>
             )
         ),
