@@ -17,9 +17,9 @@ describe("interruption of a job in a batch", () => {
         const handler = (jobs: typeof last) => Effect.sync(() => void (last = jobs))
         const batches = new JobBatcher(handler, { maxJobs, maxWaitMillis: 1_000, maxBatches: 1 }, Effect.void)
         yield* interruptAtEveryStep(
-          batches.run(job("interrupted")),
+          batches.run(job("interrupted"), false),
           Effect.fnUntraced(function*(operations) {
-            const next = yield* Effect.forkChild(batches.run(job("next")))
+            const next = yield* Effect.forkChild(batches.run(job("next"), false))
             yield* idle
             assert.isDefined(next.pollUnsafe(), `the next job hangs after an interruption at operation ${operations}`)
             assert.deepStrictEqual(last, [job("next")])
@@ -39,8 +39,8 @@ describe("interruption of a job in a batch", () => {
       for (let operations = 1; operations < 20; operations++) {
         let left = operations
         const scheduler = Object.assign(new Scheduler.MixedScheduler(), { shouldYield: () => --left === 0 })
-        const first = Effect.runFork(batches.run(job("interrupted")), { scheduler })
-        const second = yield* Effect.forkChild(batches.run(job("next")), { startImmediately: true })
+        const first = Effect.runFork(batches.run(job("interrupted"), false), { scheduler })
+        const second = yield* Effect.forkChild(batches.run(job("next"), false), { startImmediately: true })
         yield* Fiber.interrupt(first)
         yield* idle
         assert.isDefined(second.pollUnsafe(), `interrupted at operation ${operations}`)

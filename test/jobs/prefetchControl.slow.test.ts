@@ -1,11 +1,11 @@
 /** Tests when a worker starts and stops prefetching. */
 import { assert, describe } from "@effect/vitest"
-import { Clock, Effect } from "effect"
+import { Clock, Deferred, Effect, Layer, Schedule } from "effect"
 import { Tenant } from "effect-dgen"
 import { genericModel } from "../../src/internal/jobs/definition/model.ts"
 import { runs as countClaims } from "../../src/internal/jobs/operations/list.ts"
 import { until } from "../support/until.ts"
-import { addJobs, customers, makeWork, memoryTest, Runs, StoreCounts } from "./queues.ts"
+import { addJobs, customers, makeWork, memoryTest, NO_KEY, Runs, StoreCounts } from "./queues.ts"
 
 const { transact } = Tenant
 
@@ -33,6 +33,41 @@ describe("the start and the end of prefetching", () => {
       assert.strictEqual(yield* countAhead, 0)
     })
   }
+
+  for (const maxAttempts of [1, 2, 3]) {
+    memoryTest(`no job is claimed for the last of ${maxAttempts} attempts before a handler is free`, function*() {
+      const work = makeWork({ maxAttempts, retry: Schedule.spaced(1) })
+      const store = new StoreCounts()
+      // A crash would leave dead the jobs that are running for the last time.
+      const countAtRisk = Effect.map(
+        transact(work.list({ state: "running" })),
+        ({ items }) => items.filter(({ attempts }) => attempts === maxAttempts).length
+      )
+      let mostAtRisk = 0
+      store.beforeCommit = () => Effect.sleep(10)
+      yield* addJobs(work, [NO_KEY, "acme"], 30)
+      const worker = work.layerWorker(
+        Effect.fnUntraced(function*({ attempt }) {
+          mostAtRisk = Math.max(mostAtRisk, yield* Effect.provideContext(countAtRisk, context))
+          if (attempt < maxAttempts) return yield* Effect.fail("again")
+        }),
+        { concurrency: 2 }
+      )
+      const context = yield* Effect.context<Tenant.Tenant>()
+      yield* store.of(Layer.build(Layer.fresh(Layer.provide(worker, Tenant.layer(["queues"])))))
+      yield* until(transact(work.counts), ({ finished }) => finished === 60)
+      assert.strictEqual(mostAtRisk, 2)
+    })
+  }
+
+  memoryTest("jobs on their last attempt start together, without waiting for their batch to fill", function*() {
+    const work = makeWork({ maxAttempts: 1 })
+    const started = yield* Deferred.make<number>()
+    yield* addJobs(work, NO_KEY, 3)
+    const handler = (jobs: ReadonlyArray<unknown>) => Effect.asVoid(Deferred.succeed(started, jobs.length))
+    yield* Layer.build(work.layerBatchWorker(handler, { maxJobs: 10, maxWait: "1 minute" }))
+    assert.strictEqual(yield* Effect.timeout(Deferred.await(started), "1 second"), 3)
+  })
 
   memoryTest("a worker stops prefetching when its backlog has ended", function*() {
     yield* addJobs(Work, "quick", 100)

@@ -59,6 +59,8 @@ export interface ClaimResult {
   readonly hasMore: boolean
   /** Whether the type or any concurrency key may have a limit, even a key that this scan has not visited. */
   readonly mayBeLimited: boolean
+  /** Whether the scan stopped at a job that must not be prefetched. */
+  readonly needsFreeHandler: boolean
   /** A count that grows when other processes claim jobs. It is `undefined` without `countsRemoteClaims`. */
   readonly remoteClaims: number | undefined
   /** The type's current lease timeout. */
@@ -165,6 +167,7 @@ export const claimJobs = Effect.fnUntraced(function*(
     nextDueAt: Infinity,
     hasMore: false,
     mayBeLimited,
+    needsFreeHandler: false,
     remoteClaims: request.countsRemoteClaims ? claims.remoteClaims : undefined,
     leaseTimeoutMillis,
     isPaused
@@ -195,7 +198,8 @@ export const claimJobs = Effect.fnUntraced(function*(
   }
   yield* countOnCommit(tx, model.type, "claimed", jobs.length)
   const nextDueAt = Math.min(scan.nextDueAt, nextMarkerAt)
-  return { ...empty, jobs, nextDueAt, hasMore: scan.hasMore || nextMarkerAt <= tx.timeMillis }
+  const { hasMore, needsFreeHandler } = scan
+  return { ...empty, jobs, nextDueAt, needsFreeHandler, hasMore: hasMore || nextMarkerAt <= tx.timeMillis }
 })
 
 /**

@@ -29,6 +29,7 @@ import type * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { type Lane, LaneShares, type LaneSlots } from "../definition/lanes.ts"
 import { decodeData, isRateLimited, type JobScope } from "../definition/model.ts"
+import { isLastAttempt } from "../definition/retry.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { deferredWrites } from "../storage/deferredWrites.ts"
 import { clearOrphan, isCurrentIndexKey, prefetchData, prefetchRows, tryLoad, writeJob } from "../storage/indexes.ts"
@@ -137,6 +138,8 @@ export interface ScanSetup {
 export class Scan {
   /** Whether more jobs may be claimable at once. */
   hasMore = false
+  /** Whether the scan has stopped at a job on its last attempt, which it would have had to prefetch. */
+  needsFreeHandler = false
   /** The time at which another scan could find more, without a notification. */
   nextDueAt = Infinity
   readonly #setup: ScanSetup
@@ -212,6 +215,7 @@ export class Scan {
   }
 
   #isFull(limit: number): boolean {
+    if (this.needsFreeHandler) return true
     if (this.#claimed.length >= limit || this.#dequeuedUnclaimed >= MAX_DEQUEUED_UNCLAIMED) return true
     return this.#dataBytes >= MAX_CLAIM_DATA_BYTES || this.#setup.jobScope.tx.size >= MAX_CLAIM_WRITE_BYTES
   }
@@ -255,7 +259,7 @@ export class Scan {
 
   /** Claims a job, or leaves it in its queue, or takes it out without running it. */
   *#try(choice: Choice): Effect.fn.Return<"claimed" | "left" | "dequeued"> {
-    const { jobScope, random, request: { isolator }, runtime } = this.#setup
+    const { jobScope, random, request: { isolator, limit, prefetched = 0 }, runtime } = this.#setup
     const { keys, model, tx } = jobScope
     const { id, key } = choice.entry
     const passed = <const A>(outcome: A): A => {
@@ -277,6 +281,10 @@ export class Scan {
     // A caller with a future `maxScheduledTime` must still respect the delay of an undecodable job.
     if (row.undecodableSince !== undefined && row.scheduledAt > tx.timeMillis) return "left"
     if (this.#declined.leaveDeclined(key, id, row)) return passed("left")
+    if (this.#claimed.length >= limit - prefetched && isLastAttempt(model, row)) {
+      this.needsFreeHandler = true
+      return "left"
+    }
     if (isolator && !isolator.admit(id, stageOf(model, row), this.#claimed.length)) {
       return this.#holdBack(id, row) ? passed("dequeued") : "left"
     }

@@ -149,3 +149,9 @@ export const nextRetry = (
     }
   })
 }
+
+/** Returns whether a pending job would not be retried if it lost the lease of its next attempt. */
+export const isLastAttempt = (
+  { maxAttempts, maxExpiredLeases = Infinity }: JobTypeModel,
+  row: { readonly attempts: number; readonly expiredLeases: number }
+): boolean => row.attempts + 1 >= maxAttempts || row.expiredLeases + 1 >= maxExpiredLeases

@@ -7,7 +7,8 @@
  * handler that ignores interruption.
  *
  * 1. A batch starts when it has `maxJobs` jobs, when `maxWait` has passed since its first job joined, or when the
- *    worker shuts down. At most `maxBatches` batches run concurrently. The worker claims jobs only for batches that can
+ *    worker shuts down. A job on its last attempt ends the wait too, because a crash would leave it dead without a
+ *    start. At most `maxBatches` batches run concurrently. The worker claims jobs only for batches that can
  *    start without waiting for another batch to end.
  * 2. A job whose run is interrupted leaves its batch, and its result is ignored. A batch with no jobs left is
  *    interrupted.
@@ -51,7 +52,7 @@ interface BatchMember<A, E> {
 
 interface Batch<A, E> {
   readonly members: Array<BatchMember<A, E>>
-  readonly full: Latch.Latch
+  readonly ready: Latch.Latch
   isRunning: boolean
   fiber: Fiber.Fiber<unknown> | undefined
 }
@@ -82,17 +83,16 @@ export class JobBatcher<A, E> {
   }
 
   /** Adds a job to the open batch, waits for the batch to end and returns the job's result. */
-  run(job: Job<A>): Effect.Effect<A | void | UnstorableResult, E> {
+  run(job: Job<A>, isLastAttempt: boolean): Effect.Effect<A | void | UnstorableResult, E> {
     return withFinalizer((addFinalizer, { context }) => {
       const member: BatchMember<A, E> = { job, result: Deferred.makeUnsafe(), hasLeft: false }
       const batch = this.#openBatch ??
-        { members: [], full: Latch.makeUnsafe(false), isRunning: false, fiber: undefined }
+        { members: [], ready: Latch.makeUnsafe(false), isRunning: false, fiber: undefined }
       batch.members.push(member)
       this.#openBatch = batch
-      if (batch.members.length >= this.#limits.maxJobs) {
-        this.#openBatch = undefined
-        batch.full.openUnsafe()
-      }
+      const isFull = batch.members.length >= this.#limits.maxJobs
+      if (isFull) this.#openBatch = undefined
+      if (isFull || isLastAttempt) batch.ready.openUnsafe()
       batch.fiber ??= this.#forkBatch(batch, context)
       addFinalizer((exit) => Exit.hasInterrupts(exit) ? this.#leave(batch, member) : undefined)
       return Deferred.await(member.result)
@@ -104,7 +104,7 @@ export class JobBatcher<A, E> {
    * interrupted before it forks, and the jobs that had joined meanwhile would never run.
    */
   #forkBatch(batch: Batch<A, E>, context: Context.Context<never>): Fiber.Fiber<unknown> {
-    const isReady = Effect.raceAllFirst([batch.full.await, this.#stopping, Effect.sleep(this.#limits.maxWaitMillis)])
+    const isReady = Effect.raceAllFirst([batch.ready.await, this.#stopping, Effect.sleep(this.#limits.maxWaitMillis)])
     // Yield first, so that jobs that were claimed together join the same batch.
     return runForkClean(context)(
       Effect.yieldNow.pipe(Effect.andThen(isReady), Effect.andThen(this.#runBatch(batch)))

@@ -80,7 +80,7 @@ export interface BatchWorkerOptions extends WorkerOptions {
   readonly maxJobs?: number | undefined
   /**
    * Maximum time that a batch waits for more jobs after its first job. Defaults to 100 ms. With 0, it starts
-   * immediately.
+   * immediately. So does a batch with a job on its last attempt, which a crash during the wait would leave dead.
    */
   readonly maxWait?: Duration.Input | undefined
 }
@@ -255,6 +255,6 @@ export const layerBatchWorker = <A, E, R>(
       batchWaitMillis: limits.maxWaitMillis
     }, (workerStopping) => {
       stopping = workerStopping
-      return (job: Job<A>) => batcher.run(job)
+      return (job: Job<A>) => batcher.run(job, job.attempt >= model.maxAttempts)
     })
   }))

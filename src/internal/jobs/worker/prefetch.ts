@@ -10,8 +10,10 @@
  *    as one is slower, or when no job is due, because the next jobs may be of another kind.
  * 2. A prefetched job that waits longer than a refill takes is released with all others, because a handler ahead of it
  *    is unexpectedly slow.
+ * 3. No job is prefetched for its last attempt, because a crash would end it without a start (`claim/scan.ts`).
  */
 import type { JobTypeModel } from "../definition/model.ts"
+import { isLastAttempt } from "../definition/retry.ts"
 import type { LeasedJob } from "./leases.ts"
 
 /** Maximum number of prefetched jobs. */
@@ -27,9 +29,11 @@ const MIN_QUICK_RUNS = 8
 const MIN_PREFETCH_TIMEOUT_MILLIS = 5
 
 /** Returns the maximum number of jobs that a worker may prefetch. */
-export const prefetchLimit = (model: JobTypeModel, concurrency: number): number =>
+export const prefetchLimit = (model: JobTypeModel, concurrency: number): number => {
+  if (isLastAttempt(model, { attempts: 0, expiredLeases: 0 })) return 0
   // A prefetched job loses an attempt if this process crashes.
-  model.maxAttempts === Infinity ? MAX_PREFETCH : Math.min(concurrency, MAX_PREFETCH)
+  return model.maxAttempts === Infinity ? MAX_PREFETCH : Math.min(concurrency, MAX_PREFETCH)
+}
 
 /** What an iteration of the worker has found. */
 interface Iteration {
@@ -44,6 +48,8 @@ interface Iteration {
    * start after its key has been paused.
    */
   readonly isLimited: boolean
+  /** Whether the next job must wait in the queue for a free handler. Asking for it before then would only repeat the scan. */
+  readonly needsFreeHandler: boolean
 }
 
 export class PrefetchController {
@@ -71,7 +77,8 @@ export class PrefetchController {
     // The previous refill counts too, because any handler is faster than one commit that has stalled.
     if (this.#longestRunMillis > Math.min(this.#refillMillis, 2 * millis)) this.#quickRuns = 0
     this.#refillMillis = 2 * millis
-    if (iteration.isLimited || iteration.isQueueEmpty || this.#quickRuns < MIN_QUICK_RUNS) this.count = 0
+    const isPointless = iteration.isLimited || iteration.isQueueEmpty || iteration.needsFreeHandler
+    if (isPointless || this.#quickRuns < MIN_QUICK_RUNS) this.count = 0
     else if (iteration.hasBacklog) this.count = Math.floor(this.count / 2)
     else if (iteration.wasStarved) this.count = Math.min(this.#limit, Math.max(1, this.count * 2))
     this.#longestRunMillis = 0

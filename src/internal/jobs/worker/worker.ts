@@ -163,7 +163,8 @@ export class Worker<E> {
       wasStarved,
       isQueueEmpty: requested > 0 && claim?.jobs.length === 0 && !claim.hasMore,
       hasBacklog: this.#handlers.hasPrefetched,
-      isLimited: this.#mayBeLimited
+      isLimited: this.#mayBeLimited,
+      needsFreeHandler: claim?.needsFreeHandler === true
     })
     this.#needsSample.openUnsafe()
   }
