@@ -24,7 +24,7 @@
  * `OperationRefused`.
  *
  * **Unknown names.** A name that does not exist is an error, in queries and filters too: `JobNotFound` for a job, and
- * otherwise `NameNotFound`, whose `kind` says what is missing. The error's `suggestions` has the closest existing names,
+ * otherwise `NameNotFound`, whose `kind` says what is missing. The error's `suggestions` has similar names of definitions and types,
  * and nothing is created or changed. An invalid argument fails with `InvalidOption`.
  *
  * @stability unstable

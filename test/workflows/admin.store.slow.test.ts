@@ -394,7 +394,9 @@ workflowSuite("admin", (test) => {
       const errorOf = (effect: Effect.Effect<unknown, object, Transaction.Transaction>) => Effect.flip(transact(effect))
       for (const operation of [workflows.get, workflows.interrupt, workflows.resume, workflows.remove]) {
         assert.deepInclude(yield* errorOf(operation("flow", id)), { kind: "workflow", suggestions: ["\"Flow\""] })
-        assert.deepInclude(yield* errorOf(operation("Flow", typo)), { kind: "execution", suggestions: [`"${id}"`] })
+        const missing = yield* errorOf(operation("Flow", typo))
+        assert.deepInclude(missing, { kind: "execution" })
+        assert.notInclude(JSON.stringify(missing), id)
         assert.deepInclude(yield* errorOf(operation("Flow", "\ud800")), { option: "id" })
         assert.deepInclude(yield* errorOf(operation("x".repeat(20_000), id)), { option: "workflow" })
       }
@@ -402,6 +404,29 @@ workflowSuite("admin", (test) => {
       assert.deepInclude(yield* errorOf(workflows.list({ status: "dead" as never })), { option: "status" })
       assert.deepInclude(yield* errorOf(workflows.list({ cursor: "ff" })), { option: "cursor" })
       assert.deepInclude(yield* errorOf(workflows.remove("Flow", id, { force: "no" as never })), { option: "force" })
+    })
+  )
+
+  test(
+    "an execution is found by its idempotency key, even one that is long or looks like an id, but an id goes first",
+    Effect.gen(function*() {
+      const Keyed = Workflow.make("Keyed", { payload: { key: Schema.String }, idempotencyKey: ({ key }) => key })
+      const startWith = (key: string) => Keyed.execute({ key }, { discard: true })
+      const idOf = (text: string) => Effect.map(transact(workflows.get("Keyed", text)), ({ id }) => id)
+      const other = yield* startWith("old10")
+      for (const key of ["old1", "0123456789abcdef".repeat(2), "long".repeat(500)]) {
+        const id = yield* startWith(key)
+        const shown = (yield* transact(workflows.get("Keyed", id))).idempotencyKey!
+        assert.deepStrictEqual([yield* idOf(key), yield* idOf(shown)], [id, id])
+        assert.deepStrictEqual((yield* transact(workflows.find(key))).map((row) => row.id), [id])
+        assert.deepInclude(yield* Effect.flip(transact(workflows.retry("Keyed", key))), { reason: "status" })
+        assert.isTrue(yield* transact(workflows.resume("Keyed", key)))
+        assert.isTrue(yield* transact(workflows.interrupt("Keyed", key)))
+        yield* transact(workflows.remove("Keyed", key, { force: true }))
+        assert.deepInclude(yield* Effect.flip(idOf(key)), { kind: "execution" })
+      }
+      yield* startWith(other)
+      assert.deepInclude(yield* transact(workflows.get("Keyed", other)), { id: other, isInterrupting: false })
     })
   )
 

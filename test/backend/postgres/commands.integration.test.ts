@@ -48,7 +48,7 @@ describe("the CLI on PostgreSQL", () => {
       assert.include(yield* list(`${server.url}?schema=chosen`), "elsewhere")
     }))
 
-  it.live("a command with a misspelt PostgreSQL schema creates no store and suggests the closest name", () =>
+  it.live("a command with a misspelt PostgreSQL schema creates no store and names no other", () =>
     Effect.gen(function*() {
       yield* Effect.scoped(backends(1, "billing"))
       const misspelt = `${server.url}?dgen_schema=biling`
@@ -60,7 +60,8 @@ describe("the CLI on PostgreSQL", () => {
       ]
       for (const args of commands) {
         const error = yield* Effect.flip(run(args, { write: () => true }))
-        assert.include(error.message, "The closest existing name is billing")
+        assert.include(error.message, "there is no store in schema biling")
+        assert.notInclude(error.message, "billing")
       }
       assert.isEmpty(yield* Effect.promise(() => server.run("SELECT 1 FROM pg_namespace WHERE nspname LIKE 'biling%'")))
     }))
@@ -77,7 +78,7 @@ describe("the CLI on PostgreSQL", () => {
         ]
       ) {
         const args = [...command.split(" "), "--store", `${server.url}?dgen_schema=names`]
-        assert.include((yield* Effect.flip(run(args, { write: () => true }))).message, "The closest existing name is")
+        assert.include((yield* Effect.flip(run(args, { write: () => true }))).message, "there is no")
       }
       assert.deepStrictEqual(yield* allRows, before)
     }).pipe(Effect.provide(PostgresBackend.layer({ url: server.url, schema: "names" }))))

@@ -37,16 +37,22 @@ const scheduleOperations = (type: string, name: string): ReadonlyArray<Operation
   [Admin.schedules.pause, Admin.schedules.resume, Admin.schedules.reset, Admin.schedules.remove, Admin.schedules.run]
     .map((operation) => transact<unknown, Effect.Error<ReturnType<typeof operation>>>(operation(type, name)))
 
+/** The name that an error must suggest. A similar id or address is that of another customer, so it has none. */
+type Closest = string | undefined
+
+const suggestionOf = (message: string): Closest => /The closest existing name is (.*)/.exec(message)?.[1]
+
 const missing = (kind: Admin.NameNotFound["kind"]) => ({ _tag: "NameNotFound", kind })
 
 /** Returns the test cases: the fields of the error, the name that the error must suggest, and the operations to run. */
-const unknownNameCases = (deadLetterId: string): ReadonlyArray<readonly [object, string, ReadonlyArray<Operation>]> => [
+const unknownNameCases = (
+  deadLetterId: string
+): ReadonlyArray<readonly [object, Closest, ReadonlyArray<Operation>]> => [
   [missing("job type"), `"llm"`, [
     transact(Admin.jobs.pause("lmm")),
     transact(Admin.jobs.resume("lmm")),
     transact(Admin.jobs.pause("ll")),
     transact(Admin.jobs.pause("LLM")),
-    transact(Admin.jobs.pause(["llm"])),
     transact(Admin.jobs.list("lmm")),
     transact(Admin.schedules.list("lmm")),
     Stream.runDrain(Admin.jobs.listAll("lmm")),
@@ -55,28 +61,30 @@ const unknownNameCases = (deadLetterId: string): ReadonlyArray<readonly [object,
     ...jobOperations("lmm", "prompt-1"),
     ...scheduleOperations("lmm", "nightly")
   ]],
-  [{ _tag: "JobNotFound" }, `"prompt-1"`, jobOperations("llm", "promt-1")],
-  [missing("schedule"), `"nightly"`, scheduleOperations("llm", "nighty")],
-  [missing("schedule"), `"nightly"`, scheduleOperations("llm", "longer than any key".repeat(1_000))],
+  [missing("job type"), undefined, [transact(Admin.jobs.pause("invoices"))]],
+  [missing("definition"), undefined, serverOperations("Warehouse", ["ada"])],
+  [{ _tag: "JobNotFound" }, undefined, jobOperations("llm", "promt-1")],
+  [missing("schedule"), undefined, scheduleOperations("llm", "nighty")],
+  [missing("schedule"), undefined, scheduleOperations("llm", "longer than any key".repeat(1_000))],
   [missing("definition"), `"Cart"`, [
     ...serverOperations("Crat", ["ada"]),
     transact(Admin.servers.cast("Crat", ["ada"], "Add")),
     transact(Admin.servers.list({ definition: "Crat" })),
     Stream.runDrain(Admin.servers.listAll({ definition: "cart" }))
   ]],
-  [missing("server"), `["ada"]`, [
+  [missing("server"), undefined, [
     ...serverOperations("Cart", ["aad"]),
     transact(Admin.servers.cast("Cart", ["aad"], "Add"))
   ]],
-  [missing("server"), `["page views"]`, [
+  [missing("server"), undefined, [
     transact(Admin.servers.cast("Counter", ["page-views"], "Add")),
     transact(Admin.servers.cast("Counter", ["page-views"], "Add", undefined, { create: true }))
   ]],
   [{ _tag: "InvalidOption", option: "tag" }, `"Add"`, [
     transact(Admin.servers.cast("Cart", ["new"], "Ad", undefined, { create: true }))
   ]],
-  [missing("timer"), `"reminder"`, [transact(Admin.servers.cancelTimer("Cart", ["ada"], "remainder"))]],
-  [missing("dead letter"), `"${deadLetterId}"`, [
+  [missing("timer"), undefined, [transact(Admin.servers.cancelTimer("Cart", ["ada"], "remainder"))]],
+  [missing("dead letter"), undefined, [
     transact(Admin.deadLetters.requeue("Cart", ["ada"], deadLetterId.slice(1))),
     transact(Admin.deadLetters.remove("Cart", ["ada"], deadLetterId.slice(1)))
   ]]
@@ -84,26 +92,26 @@ const unknownNameCases = (deadLetterId: string): ReadonlyArray<readonly [object,
 
 const ada = { definition: "Cart", tuid: `["ada"]` }
 
-/** Dashboard requests with a misspelt name, each paired with the correct name. */
-const REQUESTS: ReadonlyArray<readonly [request: string | object, closest: string]> = [
+/** Dashboard requests with a misspelt name, each paired with the name to suggest. */
+const REQUESTS: ReadonlyArray<readonly [request: string | object, closest: Closest]> = [
   [`jobs.list?type="lmm"`, `"llm"`],
   ["servers?definition=Crat", `"Cart"`],
   [`server?definition=Crat&tuid=["ada"]`, `"Cart"`],
-  [`server?definition=Cart&tuid=["aad"]`, `["ada"]`],
+  [`server?definition=Cart&tuid=["aad"]`, undefined],
   ...["jobs.pause", "jobs.resume"].map((operation) => [{ operation, type: `"lmm"` }, `"llm"`] as const),
   ...["jobs.requeueAll", "jobs.removeAll"].map((operation) =>
     [{ operation, type: `"lmm"`, state: "dead" }, `"llm"`] as const
   ),
   ...["deadLetters.requeueAll", "deadLetters.removeAll"].map((operation) =>
-    [{ ...ada, operation, tuid: `["aad"]` }, `["ada"]`] as const
+    [{ ...ada, operation, tuid: `["aad"]` }, undefined] as const
   ),
   ...["servers.unlock", "servers.kill"].map((operation) =>
-    [{ ...ada, operation, tuid: `["aad"]` }, `["ada"]`] as const
+    [{ ...ada, operation, tuid: `["aad"]` }, undefined] as const
   ),
-  [{ ...ada, operation: "servers.cast", tuid: `["aad"]`, tag: "Add" }, `["ada"]`],
+  [{ ...ada, operation: "servers.cast", tuid: `["aad"]`, tag: "Add" }, undefined],
   [{ ...ada, operation: "servers.cast", definition: "Crat", tag: "Add" }, `"Cart"`],
-  [{ operation: "jobs.remove", type: `"llm"`, id: `"promt-1"` }, `"prompt-1"`],
-  [{ operation: "schedules.run", type: `"llm"`, name: "nighty" }, `"nightly"`]
+  [{ operation: "jobs.remove", type: `"llm"`, id: `"promt-1"` }, undefined],
+  [{ operation: "schedules.run", type: `"llm"`, name: "nighty" }, undefined]
 ]
 
 storeSuite((store, backend) => {
@@ -120,21 +128,22 @@ storeSuite((store, backend) => {
     })
 
   describe(`${store}: unknown names`, () => {
-    test("every Admin operation rejects an unknown name, suggests the closest one, and changes no row", (deadLetterId) =>
+    test("every Admin operation rejects an unknown name, suggests no id, and changes no row", (deadLetterId) =>
       Effect.gen(function*() {
         const before = yield* tenantRows
         for (const [fields, closest, operations] of unknownNameCases(deadLetterId)) {
           for (const [index, operation] of operations.entries()) {
             const error = yield* Effect.flip(operation)
             assert.deepInclude(error, fields, `${closest} ${index}: ${error.message}`)
-            assert.include(error.message, `The closest existing name is ${closest}`)
+            assert.strictEqual(suggestionOf(error.message), closest)
+            if (closest === undefined) assert.isEmpty((error as Admin.NameNotFound).suggestions ?? [])
           }
         }
         assert.deepStrictEqual(yield* tenantRows, before)
         // FoundationDB creates parent directories, but the fake client does not.
         yield* Layer.build(Tenant.layer(["names"]))
         const below = yield* Effect.flip(Stream.runDrain(Admin.tenants.listAll({ under: ["names", "shpo 1"] })))
-        assert.include(below.message, `The closest existing name is ["names","shop 1"]`)
+        assert.notInclude(below.message, "shop 1")
       }))
 
     test("Admin.tenants.exists and Admin.tenants.listAll reject a path that Tenant.layer rejects", () =>
@@ -175,13 +184,12 @@ storeSuite((store, backend) => {
 
     test("the closest name is suggested even among thousands of names", () =>
       Effect.gen(function*() {
-        const Llm = jobType("llm")
         for (let from = 0; from < 1_500; from += 500) {
           yield* transact(
-            Effect.forEach(Array.from({ length: 500 }, (_, n) => `job-${from + n}-done`), (id) => Llm.add(id, null))
+            Effect.forEach(Array.from({ length: 500 }, (_, n) => `job-${from + n}-done`), (type) => jobType(type).pause)
           )
         }
-        const error = yield* Effect.flip(transact(Admin.jobs.get("llm", "job-777-doen")))
+        const error = yield* Effect.flip(transact(Admin.jobs.list("job-777-doen")))
         assert.include(error.message, `The closest existing name is "job-777-done"`)
       }))
 
@@ -203,7 +211,7 @@ storeSuite((store, backend) => {
         for (const [request, closest] of REQUESTS) {
           const { status, text } = yield* send(request)
           assert.strictEqual(status, 404, JSON.stringify(request))
-          assert.include(text, `The closest existing name is ${closest}`)
+          assert.strictEqual(suggestionOf(text), closest)
         }
         const misspelt = [
           `jobs.list?type="llm"&state=deadd`,
@@ -219,10 +227,10 @@ storeSuite((store, backend) => {
         const send = yield* dashboard(({ definition, isWrite, job, tuid }) =>
           isWrite || job?.type !== "llm" && !(definition === "Cart" && tuid?.[0] !== "aad")
         )
-        for (const [request, closest] of REQUESTS) {
+        for (const [request] of REQUESTS) {
           const { status, text } = yield* send(request)
           assert.strictEqual(status, 404, JSON.stringify(request))
-          assert.notInclude(text, `name is ${closest}`)
+          assert.isUndefined(suggestionOf(text))
         }
       }))
   })

@@ -30,8 +30,10 @@ const jobCommands = (job: string) => ["get", "requeue", "remove"].map((command) 
 const scheduleCommands = (schedule: string) =>
   ["reset", "pause", "resume", "run", "remove"].map((change) => `schedules ${change} ${schedule}`)
 
-/** Returns pairs of the name that the CLI must suggest and the commands that misspell that name. */
-const misspellings = (letter: string): ReadonlyArray<readonly [closest: string, commands: ReadonlyArray<string>]> => [
+/** Returns pairs of the name that the CLI must suggest, if any, and the commands that misspell that name. */
+const misspellings = (
+  letter: string
+): ReadonlyArray<readonly [closest: string | undefined, commands: ReadonlyArray<string>]> => [
   [`"llm"`, [
     ...["jobs pause", "jobs resume", "jobs list", "schedules list"].map((command) => `${command} lmm`),
     "jobs requeue-all lmm",
@@ -40,14 +42,14 @@ const misspellings = (letter: string): ReadonlyArray<readonly [closest: string, 
     ...jobCommands("lmm prompt-1"),
     ...scheduleCommands("lmm nightly")
   ]],
-  [`"prompt-1"`, jobCommands("llm promt-1")],
-  [`"nightly"`, scheduleCommands("llm nighty")],
+  [undefined, jobCommands("llm promt-1")],
+  [undefined, scheduleCommands("llm nighty")],
   [`"Cart"`, [...serverCommands("Crat ada"), "servers list --definition Crat", "servers cast Crat ada Add"]],
-  [`["ada"]`, [...serverCommands("Cart aad"), "servers cast Cart aad Add"]],
-  [`["ada"]`, serverCommands(`Cart ["user:ada@example.com"]`)],
-  [`["page views"]`, ["servers cast Counter page-views Add"]],
-  [`"reminder"`, ["servers cancel-timer Cart ada remainder", "servers cancel-timer Cart ada remainder --yes"]],
-  [`"${letter}"`, [
+  [undefined, [...serverCommands("Cart aad"), "servers cast Cart aad Add"]],
+  [undefined, serverCommands(`Cart ["user:ada@example.com"]`)],
+  [undefined, ["servers cast Counter page-views Add"]],
+  [undefined, ["servers cancel-timer Cart ada remainder", "servers cancel-timer Cart ada remainder --yes"]],
+  [undefined, [
     `dead-letters requeue Cart ada ${letter.slice(1)}`,
     `dead-letters remove Cart ada ${letter.slice(1)}`
   ]]
@@ -61,10 +63,10 @@ describe("unknown names on the command line", () => {
     return Effect.gen(function*() {
       const letter = yield* populate(["shop", "carts"])
       const before = [yield* allRows, fs.readdirSync(folder)]
-      const rejects = Effect.fnUntraced(function*(args: ReadonlyArray<string>, closest: string) {
+      const rejects = Effect.fnUntraced(function*(args: ReadonlyArray<string>, closest?: string) {
         const { code, message } = yield* runFailing(args)
         assert.strictEqual(code, 3, `${args.join(" ")}: ${message}`)
-        assert.include(message, `The closest existing name is ${closest}`)
+        assert.strictEqual(/The closest existing name is (.*)/.exec(message)?.[1], closest)
       })
       for (const [closest, commands] of misspellings(letter)) {
         for (const command of commands) {
@@ -73,11 +75,11 @@ describe("unknown names on the command line", () => {
       }
       for (const tenant of ["shop/crats", "shpo/carts", "carts", "shop"]) {
         for (const command of ["tenants stats", "tenants check", "servers list", "dashboard", "jobs pause llm"]) {
-          yield* rejects([...command.split(" "), "--store", store, "--tenant", tenant], "shop/carts")
+          yield* rejects([...command.split(" "), "--store", store, "--tenant", tenant])
         }
-        yield* rejects(["copy", "--from", store, "--to", `sqlite:${folder}/new.db`, "--tenant", tenant], "shop/carts")
+        yield* rejects(["copy", "--from", store, "--to", `sqlite:${folder}/new.db`, "--tenant", tenant])
       }
-      yield* rejects(["tenants", "list", "--store", store, "--under", "shpo"], "shop/carts")
+      yield* rejects(["tenants", "list", "--store", store, "--under", "shpo"])
       assert.deepStrictEqual([yield* allRows, fs.readdirSync(folder)], before)
     }).pipe(Effect.provide(SqliteBackend.layer({ filename })))
   })
@@ -100,7 +102,7 @@ describe("unknown names on the command line", () => {
       const files = () => fs.readdirSync(folder).map((name) => [name, fs.readFileSync(inFolder(name), "hex")])
       const before = files()
       const messages = {
-        "ohter.db": `is ${inFolder("other.db")}`,
+        "ohter.db": "does not exist. Check the path",
         "empty.db": "is empty",
         "other.db": "another application"
       }

@@ -63,7 +63,11 @@ it.live("the CLI lists and shows executions, and interrupts or removes one only 
     assert.strictEqual(yield* codeOf("remove", "Flow", id, "--yes"), 1)
     assert.strictEqual(yield* codeOf("remove", "Flow", id, "--force"), 4)
     assert.isTrue(JSON.parse(yield* cli("workflows", "resume", "Flow", id, "--json")).result)
-    yield* cli("workflows", "interrupt", "Flow", id, "--yes")
+    assert.strictEqual(
+      yield* cli("workflows", "get", "Flow", "1", "--json").pipe(Effect.map((text) => JSON.parse(text).id)),
+      id
+    )
+    assert.include(yield* cli("workflows", "interrupt", "Flow", "1", "--yes"), id)
     assert.isTrue(Exit.hasInterrupts(yield* Effect.exit(Flow.execute({ n: 1 }))))
     assert.include(yield* cli("workflows", "resume", "Flow", id), "already finished")
     assert.include(yield* cli("workflows", "remove", "Flow", id, "--yes"), "would repeat its idempotency keys")

@@ -1,11 +1,11 @@
 /** The result of one operation does not show what the viewer is denied in another. */
 import { assert } from "@effect/vitest"
 import { Effect, Schema } from "effect"
-import { Admin, type Dashboard, DgenServer, DgenWorkflow, Tenant } from "effect-dgen"
+import { type Dashboard, DgenServer, DgenWorkflow, Tenant } from "effect-dgen"
 import { Workflow } from "effect/workflow"
 import * as os from "node:os"
 import { Order, orderRoute, seedIncident } from "./incident.ts"
-import { mountDashboard, MUTATION_HEADERS, seedStuckCarts, test, until } from "./support.ts"
+import { mountDashboard, MUTATION_HEADERS, seedStuckCarts, test } from "./support.ts"
 import { seedInvoices } from "./workflowFixture.ts"
 
 const { transact } = Tenant
@@ -30,26 +30,12 @@ const assertGuards = Effect.fnUntraced(
 )
 
 test(
-  "timers, dead letters, durable actions, events and processes are shown only to those who may list them",
+  "timers, durable actions, events and processes are shown only to those who may list them",
   Effect.gen(function*() {
     yield* Effect.andThen(seedIncident, seedStuckCarts())
     const timer = { tuid: ["locked"], id: "reminder", delay: "1 day" } as const
     yield* transact(Order.castLaterTx("Add", { product: "insulin", count: 1 }, timer))
     yield* assertGuards("servers.timers", "insulin", orderRoute("locked"))
-    const cancel = { operation: "servers.cancelTimer", definition: "Order", tuid: "locked", id: "remainder" }
-    yield* assertGuards("servers.timers", "reminder", cancel)
-
-    const { items } = yield* until(
-      transact(Admin.deadLetters.list("Cart", ["cart", 1])),
-      ({ items }) => items.length > 0
-    )
-    const requeue = {
-      operation: "deadLetters.requeue",
-      definition: "Cart",
-      tuid: `["cart",1]`,
-      id: items[0]!.id.slice(1)
-    }
-    yield* assertGuards("deadLetters.list", items[0]!.id, requeue)
 
     const jobs = `jobs.list?type=["effect-dgen/durable","Order","Email"]`
     yield* assertGuards("servers.durableActions", "Receipt", jobs, "durableActions.list?definition=Order")

@@ -87,16 +87,6 @@ describe("dashboard lists with denied rows", () => {
   )
 
   test(
-    "denied names do not use up the suggestions for a missing name",
-    Effect.gen(function*() {
-      for (let n = 0; n < 8; n++) yield* cast("Add", "", ["bob", n])
-      yield* cast("Add", "", ["zoe"])
-      const read = yield* viewer(({ tuid }) => tuid?.[0] === "bob" && tuid[1] !== 9)
-      assert.match(yield* read("servers.get?definition=Cart&tuid=[\"bob\",9]"), /closest existing name is ...zoe/)
-    })
-  )
-
-  test(
     "a cursor does not contain the tuid of a denied server, and continues the list",
     Effect.gen(function*() {
       for (const name of ["ada", "bob", "zoe"]) yield* cast("Add", "", [name])
@@ -298,7 +288,7 @@ describe("dashboard lists of jobs and executions with denied rows", () => {
   )
 
   test(
-    "a denied execution is not named by a list, its parent, its job or a suggestion",
+    "a denied execution is not named by a list, its parent or its job",
     Effect.gen(function*() {
       const { childId, id } = yield* seedOrder
       const [parent, type] = [`workflow=Order&id=${id}`, "type=[\"effect-dgen/workflow\",\"Shipment\"]"]
@@ -306,8 +296,7 @@ describe("dashboard lists of jobs and executions with denied rows", () => {
         "workflows.list",
         `workflows.get?${parent}`,
         `workflows.steps?${parent}`,
-        `jobs.list?${type}`,
-        `jobs.get?${type}&id=x`
+        `jobs.list?${type}`
       ])
       yield* assertHidden(({ workflow }) => workflow?.name === "Shipment", "Shipment", [
         "workflows.types",
@@ -319,7 +308,7 @@ describe("dashboard lists of jobs and executions with denied rows", () => {
 
 describe("dashboard errors that are about a denied object", () => {
   test(
-    "the job of a denied server is not named or quoted by a problem, a suggestion or its child",
+    "the job of a denied server is not named or quoted by a problem or its child",
     Effect.gen(function*() {
       const Filings = Jobs.make("filings", { data: Schema.Int, maxAttempts: 1 })
       yield* Tenant.transact(Filings.add("bob-1", 0, { onEnd: Inbox.continuation("Ended", { tuid: ["bob"] }) }))
@@ -328,7 +317,7 @@ describe("dashboard errors that are about a denied object", () => {
       yield* Tenant.transact(Filings.fail(job, new Error("divorce")))
       const paths = ["problems", "tenants.problems", "jobs.list?type=reports"]
       yield* assertHidden(isBob, "divorce", paths)
-      yield* assertHidden(isBob, "bob-1", [...paths, "jobs.get?type=filings&id=bob-2"])
+      yield* assertHidden(isBob, "bob-1", paths)
     })
   )
 

@@ -1,10 +1,11 @@
 /** The dashboard's HTTP API for workflows. */
 import { assert } from "@effect/vitest"
 import { Effect, Latch, Layer } from "effect"
-import { type Dashboard, DgenWorkflow, Tenant } from "effect-dgen"
+import { Admin, type Dashboard, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
+import { dashboard } from "../admin/requests.ts"
 import { mountDashboard, MUTATION_HEADERS, serveAndSignIn, test } from "./support.ts"
-import { seedOrder, untilStatus } from "./workflowFixture.ts"
+import { seedOrder, seedPayments, untilStatus } from "./workflowFixture.ts"
 
 test(
   "the dashboard lists executions, shows their steps with redaction, and interrupts and removes them",
@@ -85,7 +86,7 @@ test(
     const child = yield* read(`workflows.get?workflow=Shipment&id=${childId}`)
     assert.match(child, /^200/)
     assert.notInclude(child, id)
-    assert.match(yield* read("workflows.get?workflow=Shipment&id=x"), new RegExp(`^404.*${childId}`))
+    assert.match(yield* read("workflows.get?workflow=Shipment&id=x"), new RegExp(`^404(?!.*${childId})`))
     const operations = ["workflows.interrupt", "workflows.resume", "workflows.retry", "workflows.remove"]
     for (const operation of operations) {
       const body = { operation, workflow: "Shipment", id: childId }
@@ -101,5 +102,23 @@ test(
       403
     )
     yield* untilStatus("Order", id, "suspended")
+  })
+)
+
+test(
+  "the dashboard accepts an idempotency key, but authorizes and audits the id of its execution",
+  Effect.gen(function*() {
+    const { failed, hanging } = yield* seedPayments
+    const send = yield* dashboard(({ workflow }) => workflow?.id !== hanging)
+    const statusesOf = (id: string) =>
+      Effect.forEach([
+        ...["get", "steps"].map((verb) => `workflows.${verb}?workflow=Payment&id=${id}`),
+        ...["interrupt", "retry", "resume"].map((verb) => ({ operation: `workflows.${verb}`, workflow: "Payment", id }))
+      ], (request) => Effect.map(send(request), ({ status }) => status))
+    assert.deepStrictEqual(yield* statusesOf("order-1042"), [401, 401, 401, 401, 401])
+    assert.deepStrictEqual(yield* statusesOf("order-1043"), [200, 200, 200, 200, 200])
+    const trail = JSON.stringify(yield* Tenant.transact(Admin.audit.list()))
+    assert.include(trail, failed)
+    assert.notInclude(trail, "order-104")
   })
 )

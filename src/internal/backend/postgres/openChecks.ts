@@ -2,7 +2,6 @@
  * Checks that run before a store is used: the PostgreSQL version, that the PostgreSQL server is a primary, and the
  * store's format version. A missing store is created. An existing store is never altered.
  */
-import { closestNames, formatSuggestion, MAX_CANDIDATES } from "../../base/diagnostics/closestNames.ts"
 import { backendError } from "../shared/errors.ts"
 import { FORMAT_VERSION, formatMismatch } from "../shared/format.ts"
 import type { Connection } from "./connections/connection.ts"
@@ -64,16 +63,6 @@ const readStoreId = async (connection: Connection, schema: string, mustWrite: bo
   )
 }
 
-/** Returns the names of the schemas that contain a store, the most similar to `schema` first. */
-const closestStores = async (connection: Connection, schema: string): Promise<ReadonlyArray<string>> => {
-  const rows = await connection.query(
-    "SELECT n.nspname::text FROM pg_attribute a JOIN pg_class c ON c.oid = a.attrelid " +
-      "JOIN pg_namespace n ON n.oid = c.relnamespace " +
-      `WHERE c.relname = 'meta' AND a.attname = 'store' ORDER BY 1 LIMIT ${MAX_CANDIDATES}`
-  )
-  return closestNames(schema, rows.map(([name]) => name!))
-}
-
 /** Checks the store in a schema and returns its id. Creates a missing store if `migrate` is true. */
 export const openStore = async (
   connection: Connection,
@@ -83,10 +72,9 @@ export const openStore = async (
   if (!readOnly) await requirePrimary(connection)
   if (!exists) {
     if (!migrate) {
-      const suggestion = formatSuggestion(await closestStores(connection, schema))
       return rejectOption(
         `there is no store in schema ${schema}, and migrate is false. Correct the schema name, or run the output of ` +
-          `npx effect-dgen sql as a role that can create tables${suggestion}`
+          "npx effect-dgen sql as a role that can create tables"
       )
     }
     // Under another isolation level the script would not see a store that was created while it waited for its lock.

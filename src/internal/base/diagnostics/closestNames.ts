@@ -1,17 +1,14 @@
-/** Suggestions for a name that does not exist: the existing names, ranked by edit distance. */
-import * as Context from "effect/Context"
-import * as Effect from "effect/Effect"
-import * as Schema from "effect/Schema"
+/**
+ * Suggestions for a name that does not exist: the existing names, ranked by edit distance.
+ *
+ * Suggest only names that the application's code defines. The id, address or tenant that is closest to a missing one is
+ * that of another customer, and an operator would then change the wrong object.
+ */
 
 /** Maximum number of names that are compared. */
-export const MAX_CANDIDATES = 2_500
+const MAX_CANDIDATES = 2_500
 
 const MAX_SUGGESTIONS = 5
-
-/** Maximum number of suggestions in an error. The dashboard raises it, because it omits the denied names afterwards. */
-export const SuggestionLimit = Context.Reference<number>("effect-dgen/SuggestionLimit", {
-  defaultValue: () => MAX_SUGGESTIONS
-})
 
 /** The distance is quadratic in the length, so only this many characters after the common prefix are compared. */
 const COMPARED_CHARS = 64
@@ -42,28 +39,16 @@ const distance = (a: string, b: string): number => {
   return editDistance(compared(a), compared(b))
 }
 
-/** Returns the names closest to `wanted`, best match first. Case is ignored. */
-export const closestNames = (
-  wanted: string,
-  names: ReadonlyArray<string>,
-  limit = MAX_SUGGESTIONS
-): ReadonlyArray<string> =>
+/** Returns the other names, closest to `wanted` first. Case is ignored. */
+export const sortByDistance = (wanted: string, names: ReadonlyArray<string>): ReadonlyArray<string> =>
   Array.from(new Set(names.slice(0, MAX_CANDIDATES)), (name) => ({ name, distance: distance(wanted, name) }))
     .filter(({ name }) => name !== wanted)
     .toSorted((a, b) => a.distance - b.distance)
-    .slice(0, limit)
     .map(({ name }) => name)
 
-/** Returns the name of which `wanted` is likely to be a misspelling: at most a third of its characters differ. */
-export const similarName = (wanted: string, names: ReadonlyArray<string>): string | undefined =>
-  closestNames(wanted, names, 1).find((name) => 3 * distance(wanted, name) <= name.length)
-
-/** Returns the closest names for an error that the dashboard can receive, up to `SuggestionLimit`. */
-export const suggest = (wanted: string, names: ReadonlyArray<string>): Effect.Effect<ReadonlyArray<string>> =>
-  Effect.map(SuggestionLimit, (limit) => closestNames(wanted, names, limit))
-
-/** Schema of the error field that holds the result of `closestNames`. */
-export const Suggestions = Schema.optionalKey(Schema.Array(Schema.String))
+/** Returns the names of which `wanted` is likely to be a misspelling: at most a third of their characters differ. */
+export const similarNames = (wanted: string, names: ReadonlyArray<string>): ReadonlyArray<string> =>
+  sortByDistance(wanted, names).slice(0, MAX_SUGGESTIONS).filter((name) => 3 * distance(wanted, name) <= name.length)
 
 /** Returns a suffix for an error message that names the first suggestion, or an empty string if there is none. */
 export const formatSuggestion = (suggestions: ReadonlyArray<string> | undefined): string =>

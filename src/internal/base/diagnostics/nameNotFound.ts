@@ -1,7 +1,7 @@
 /** The error for a name that does not exist, shared by queues, schedules, durable actions and admin operations. */
 import * as Record from "effect/Record"
 import * as Schema from "effect/Schema"
-import { formatSuggestion, Suggestions } from "./closestNames.ts"
+import { formatSuggestion } from "./closestNames.ts"
 import { formatElement } from "./formatElement.ts"
 
 const HINTS = {
@@ -33,8 +33,11 @@ export class NameNotFound extends Schema.TaggedError<NameNotFound>("effect-dgen/
   kind: Schema.Literals(Record.keys(HINTS)),
   /** The name as the message shows it. */
   missing: Schema.String,
-  /** Up to five existing names, closest first, in the syntax of `Admin.parseElement`. Only `Admin` sets this field. */
-  suggestions: Suggestions,
+  /**
+   * Up to five similar names of definitions, job types, workflows, indexes, projections or steps, closest first, in the
+   * syntax of `Admin.parseElement`. Only `Admin` sets this field, and never for an id, an address or a tenant.
+   */
+  suggestions: Schema.optionalKey(Schema.Array(Schema.String)),
   /** The definition of a missing server, message or durable action. */
   definition: Schema.optionalKey(Schema.String),
   /** The server of a missing message. */

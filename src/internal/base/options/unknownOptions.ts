@@ -1,6 +1,6 @@
 /** Finds an option that an operation does not have. Ignoring it would silently drop a limit, a retry policy or a filter. */
 import * as Predicate from "effect/Predicate"
-import { similarName } from "../diagnostics/closestNames.ts"
+import { similarNames } from "../diagnostics/closestNames.ts"
 
 /** The names that other job queues use for our options. */
 const SYNONYMS: ReadonlyMap<string, string> = new Map(
@@ -28,7 +28,7 @@ const advise = (option: string, names: ReadonlyArray<string>, places: OptionPlac
   if (names.includes(meant)) return `Did you mean ${meant}? `
   const place = Object.keys(places).find((place) => places[place]!.includes(meant))
   if (place !== undefined) return `Set ${meant} ${place}. `
-  const similar = similarName(option, names)
+  const [similar] = similarNames(option, names)
   return similar === undefined ? "" : `Did you mean ${similar}? `
 }
 
@@ -53,4 +53,4 @@ export const throwIfUnknownOption = (subject: string, ...args: Parameters<typeof
 /** Returns whether `value` has a property that is one of `names` or a misspelling of one. */
 export const resemblesOptions = (value: unknown, names: ReadonlyArray<string>): boolean =>
   Predicate.isObject(value) &&
-  Object.keys(value).some((name) => names.includes(name) || similarName(name, names) !== undefined)
+  Object.keys(value).some((name) => names.includes(name) || similarNames(name, names).length > 0)

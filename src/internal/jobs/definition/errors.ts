@@ -1,6 +1,5 @@
 /** The typed errors of job operations. Each message names the job type, the job and any affected field. */
 import * as Schema from "effect/Schema"
-import { formatSuggestion, Suggestions } from "../../base/diagnostics/closestNames.ts"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
 
 export { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
@@ -34,13 +33,11 @@ export class JobExists extends Schema.TaggedError<JobExists>("effect-dgen/Jobs/J
  * @since 0.1.0
  * @category errors
  */
-export class JobNotFound extends Schema.TaggedError<JobNotFound>("effect-dgen/Jobs/JobNotFound")("JobNotFound", {
-  ...jobFields,
-  /** The most similar existing ids. Only `Admin` sets this field. */
-  suggestions: Suggestions
-}) {
+export class JobNotFound
+  extends Schema.TaggedError<JobNotFound>("effect-dgen/Jobs/JobNotFound")("JobNotFound", jobFields)
+{
   override get message(): string {
-    return `${formatJob(this)} does not exist: it was never added, or was removed${formatSuggestion(this.suggestions)}`
+    return `${formatJob(this)} does not exist: it was never added, or was removed`
   }
 }
 

@@ -8,7 +8,6 @@ import * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"
 import type * as Scope from "effect/Scope"
 import * as fs from "node:fs"
-import { basename, dirname, join } from "node:path"
 import { Backend } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
 import * as FoundationDbBackend from "../../../FoundationDbBackend.ts"
@@ -16,7 +15,6 @@ import * as PostgresBackend from "../../../PostgresBackend.ts"
 import * as SqliteBackend from "../../../SqliteBackend.ts"
 import * as Tenant from "../../../Tenant.ts"
 import { parseConnectionUrl, URL_ADVICE } from "../../backend/postgres/connections/url.ts"
-import { closestNames, formatSuggestion } from "../../base/diagnostics/closestNames.ts"
 import { tryOr } from "../../base/diagnostics/formatValue.ts"
 import { isPathName } from "../../store/tenant/layout.ts"
 import { NameNotFound } from "../admin/operation/errors.ts"
@@ -91,12 +89,7 @@ const parseSqliteStore = (
   // Opening a missing or empty file would create a store in it.
   const size = tryOr(() => fs.statSync(filename).size, undefined)
   if (mustExist && (size === undefined || size === 0)) {
-    const folder = dirname(filename)
-    const files = tryOr(() => fs.readdirSync(folder), []).filter((name) => !AUXILIARY_SUFFIX.test(name))
-    const closest = closestNames(basename(filename), files).map((name) => join(folder, name))
-    const advice = closest.length > 0
-      ? formatSuggestion(closest)
-      : ". Check the path, or run the application that creates it"
+    const advice = ". Check the path, or run the application that creates it"
     return failUsage(`${source}: the file ${filename} ${size === 0 ? "is empty" : "does not exist"}${advice}`)
   }
   const layer = SqliteBackend.layer({ filename })
@@ -182,9 +175,7 @@ export const openStore = Effect.fnUntraced(function*(selection: TenantSelection)
 export const inStore = <A, E, R>(backend: Backend["Service"], use: Effect.Effect<A, E, R>) =>
   Effect.mapError(Effect.provideService(use, Backend, backend), (error) => {
     if (!(error instanceof NameNotFound) || error.kind !== "tenant") return error
-    const format = (json: string) => formatTenantPath(JSON.parse(json))
-    const { kind, missing, suggestions = [] } = error
-    return new NameNotFound({ kind, missing: format(missing), suggestions: suggestions.map(format) })
+    return new NameNotFound({ kind: "tenant", missing: formatTenantPath(JSON.parse(error.missing)) })
   })
 
 /** Runs an effect in the selected tenant. Fails if the tenant does not exist. */

@@ -9,7 +9,9 @@ import * as Effect from "effect/Effect"
 import type { HttpRouter } from "effect/http/HttpRouter"
 import type { HttpServerRequest } from "effect/http/HttpServerRequest"
 import type * as HttpServerResponse from "effect/http/HttpServerResponse"
+import type { Tenant } from "../../../Tenant.ts"
 import { logError, logWarning } from "../../base/telemetry/logging.ts"
+import type { Failure } from "../admin/operation/operation.ts"
 import { type AccessPolicy, checkAccess, checkOrigin, DENIED, RequestError } from "./api/authorization.ts"
 import { type Params, type Plan, readSubject, type RunContext } from "./api/endpoint.ts"
 import { parseMutation } from "./api/operations.ts"
@@ -35,8 +37,8 @@ export interface DashboardSource {
   readonly isReadOnly: boolean
   /** Returns the store's last error during a wait that ends now. It can contain host and user names, so it is only logged. */
   readonly lastStoreError: (waitedMillis: number) => Effect.Effect<string | undefined>
-  /** Records a denied mutation in the audit trail. */
-  readonly runDenied: (plan: Plan<unknown>) => Effect.Effect<void, RequestError>
+  /** Runs a step whose result is not sent, such as recording a denied mutation in the audit trail. */
+  readonly runInTenant: <A>(effect: Effect.Effect<A, Failure, Tenant>) => Effect.Effect<A, RequestError>
   readonly run: <A>(plan: Plan<A>, mayRead: RunContext["mayRead"]) => Effect.Effect<A, RequestError>
 }
 
@@ -93,19 +95,27 @@ export const add = Effect.fnUntraced(
     const checkPage = (request: HttpServerRequest) =>
       checkAccess(policy, { ...readSubject("page"), tenant: source.tenant, request })
 
+    /** Fails unless the requester may run a plan. */
+    const authorize = (request: HttpServerRequest, { onDenied = Effect.void, subject }: Plan<unknown>) => {
+      const access = { ...subject, tenant: source.tenant, request }
+      // A failure to record the denial is ignored, so that a denied requester does not even learn that the store is
+      // down.
+      const record = () =>
+        policy.readOnly ? Effect.void : Effect.ignore(withQueryTimeout(source, source.runInTenant(onDenied)))
+      return Effect.as(Effect.tapError(checkAccess(policy, access), record), access)
+    }
+
     /** Parses a request, authorizes its plan, and runs that plan. */
     const authorized = Effect.fnUntraced(function*<A>(
       request: HttpServerRequest,
       parse: Effect.Effect<Plan<A>, RequestError>
     ) {
       // A malformed request has no subject. Only a requester that may open the page receives the validation error.
-      const plan = yield* Effect.tapError(parse, (error) => error === DENIED ? Effect.void : checkPage(request))
-      const access = { ...plan.subject, tenant: source.tenant, request }
-      // A failure to record the denial is ignored, so that a denied requester does not even learn that the store is
-      // down.
-      const onDenied = () =>
-        policy.readOnly ? Effect.void : Effect.ignore(withQueryTimeout(source, source.runDenied(plan)))
-      yield* Effect.tapError(checkAccess(policy, access), onDenied)
+      const requested = yield* Effect.tapError(parse, (error) => error === DENIED ? Effect.void : checkPage(request))
+      const requestedAccess = yield* authorize(request, requested)
+      // The lookup reads the store, so it follows the first check. What it finds needs a check of its own.
+      const resolved = requested.resolve && (yield* withQueryTimeout(source, source.runInTenant(requested.resolve)))
+      const [plan, access] = resolved ? [resolved, yield* authorize(request, resolved)] : [requested, requestedAccess]
       const result = source.run(
         plan,
         (operation, target) =>

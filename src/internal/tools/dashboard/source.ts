@@ -1,6 +1,6 @@
 /**
  * Runs the dashboard's authorized requests (*plans*) against one tenant. It is the routes' only access to the store, so
- * every response passes through it. It removes the store's details from failures, and hides errors and suggestions that
+ * every response passes through it. It removes the store's details from failures, and hides errors that
  * name objects which the user may not read.
  */
 import * as Clock from "effect/Clock"
@@ -9,7 +9,6 @@ import * as Redacted from "effect/Redacted"
 import type * as Scope from "effect/Scope"
 import type { Tenant } from "../../../Tenant.ts"
 import type * as Tuple from "../../../Tuple.ts"
-import { MAX_CANDIDATES, SuggestionLimit } from "../../base/diagnostics/closestNames.ts"
 import { isUnreadableSecret, UNREADABLE_SECRET } from "../../base/redaction/unreadableSecret.ts"
 import { CurrentTenant } from "../../store/tenant/service.ts"
 import { transact } from "../../store/transaction/retries/retryLoop.ts"
@@ -22,7 +21,6 @@ import { redactErrors } from "./api/errorTexts.ts"
 import * as Samples from "./api/samples.ts"
 import { mayOpen } from "./api/subjects.ts"
 import type { DashboardSource } from "./routes.ts"
-import { withoutDeniedJobs } from "./suggestions.ts"
 
 export interface SourceOptions {
   /** Whether to show values that have no redaction mask. */
@@ -49,19 +47,20 @@ export const make = Effect.fnUntraced(function*(
     values: options.values,
     cursors: makeCursorCipher(options.cursorSecret && Redacted.value(options.cursorSecret))
   }
+  const runInTenant: DashboardSource["runInTenant"] = (effect) =>
+    sanitizeErrors(Effect.provideService(effect, CurrentTenant, tenant))
   return {
     tenant: tenant.path,
     store: options.store,
     isReadOnly: tenant.backend.inspection?.isReadOnly === true,
     lastStoreError: (waitedMillis) =>
       Clock.clockWith((clock) => Effect.succeed(lastStoreError(tenant.backend, clock, waitedMillis))),
-    runDenied: ({ onDenied = Effect.void }) => sanitizeErrors(Effect.provideService(onDenied, CurrentTenant, tenant)),
+    runInTenant,
     run: (plan, mayRead) => {
       const request = { ...context, mayRead }
-      const result = sanitizeErrors(Effect.provideService(plan.run(request), CurrentTenant, tenant)).pipe(
-        Effect.provideService(SuggestionLimit, MAX_CANDIDATES),
-        Effect.flatMap((body) => redactErrors(body, (subject) => mayOpen(request, subject))),
-        Effect.catch((error) => Effect.flip(withoutDeniedJobs(request, plan.subject, error)))
+      const result = Effect.flatMap(
+        runInTenant(plan.run(request)),
+        (body) => redactErrors(body, (subject) => mayOpen(request, subject))
       )
       return plan.subject.isWrite ? Effect.ensuring(result, samples.invalidate) : result
     }

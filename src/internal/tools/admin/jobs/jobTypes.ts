@@ -8,18 +8,15 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { Transaction } from "../../../../Transaction.ts"
 import * as Tuple from "../../../../Tuple.ts"
-import { NameNotFound } from "../../../base/diagnostics/nameNotFound.ts"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import * as Cursor from "../../../base/encoding/cursor.ts"
 import type { Page } from "../../../base/encoding/page.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import { earliestDueTime } from "../../../jobs/claim/dueTime.ts"
-import { JobNotFound } from "../../../jobs/definition/errors.ts"
 import { JobType } from "../../../jobs/definition/layout.ts"
 import {
   genericModel,
-  getJobKeys,
   type JobTypeModel,
   MAX_TYPE_BYTES,
   toDateTime,
@@ -29,7 +26,6 @@ import * as Listing from "../../../jobs/operations/list.ts"
 import { Schedules } from "../../../jobs/schedules/row.ts"
 import { getLimits } from "../../../jobs/storage/limits.ts"
 import { readJobManifest } from "../../../jobs/storage/manifest.ts"
-import { JobRows } from "../../../jobs/storage/row.ts"
 import * as Settings from "../../../jobs/storage/settings.ts"
 import { readTypes } from "../../../jobs/storage/typeFamilies.ts"
 import { Tags } from "../../../server/features/outbox/layout.ts"
@@ -44,7 +40,7 @@ import { formatOverdue, formatTypeStatus } from "../display/format.ts"
 import { formatElement } from "../display/tupleSyntax.ts"
 import * as Input from "../operation/input.ts"
 import type { ListOptions } from "../operation/listOptions.ts"
-import { requireJobType, suggestNames } from "../operation/nameLookup.ts"
+import { requireJobType } from "../operation/nameLookup.ts"
 import * as Operation from "../operation/operation.ts"
 import { type ElementRow, type Subject, toElementRow } from "../problems/problem.ts"
 
@@ -135,17 +131,11 @@ export const ownerOf = (
   return id === undefined ? { _tag: "Workflow", workflow } : { _tag: "Execution", workflow, id: String(id) }
 }
 
-/** Runs an operation on a type that exists, and adds suggestions to the error for a missing job or schedule. */
+/** Runs an operation on a type that exists. */
 export const withExistingType = <A, E>(
   type: Tuple.Element,
   use: (model: JobTypeModel) => Effect.Effect<A, E, Transaction>
-) =>
-  withAttempt((tx) =>
-    Effect.andThen(
-      requireJobType(tx, type),
-      Effect.catch(use(makeAdminModel(type)), (error) => Effect.flip(withSuggestions(tx, type, error)))
-    )
-  )
+) => withAttempt((tx) => Effect.flatMap(requireJobType(tx, type), () => use(makeAdminModel(type))))
 
 /**
  * Like `withExistingType`, for an operation that fails unless its job exists. Only a failure checks the type, because that
@@ -155,19 +145,6 @@ export const withTypeOfJob = <A, E>(
   type: Tuple.Element,
   use: (model: JobTypeModel) => Effect.Effect<A, E, Transaction>
 ) => Effect.catch(use(makeAdminModel(type)), (error) => withExistingType(type, () => Effect.fail(error)))
-
-const withSuggestions = Effect.fnUntraced(function*<E>(tx: Attempt, type: Tuple.Element, error: E) {
-  const keys = getJobKeys(tx.prefix, type)
-  if (error instanceof JobNotFound) {
-    const suggestions = yield* suggestNames(tx, error.id as Tuple.Element, JobRows.prefixOf(keys))
-    return new JobNotFound({ type, id: error.id, suggestions }) as E
-  }
-  if (!(error instanceof NameNotFound) || error.kind !== "schedule") return error
-  const { kind, missing } = error
-  const name: string = JSON.parse(missing)
-  const suggestions = yield* suggestNames(tx, name.slice(0, MAX_TYPE_BYTES).toWellFormed(), Schedules.prefixOf(keys))
-  return new NameNotFound({ kind, type, missing, suggestions }) as E
-})
 
 /** Reads the counts and settings of one job type. */
 export const readJobTypeRow = Effect.fnUntraced(function*(

@@ -1,11 +1,11 @@
 /**
  * Checks that the names passed to an admin operation exist. An operation on an unknown name fails before it writes, and
- * its error suggests the closest existing names. All reads are snapshot reads, and the scan for suggestions is bounded.
+ * the error for a definition or a type suggests similar names. All reads are snapshot reads, and the scan for suggestions is bounded.
  * Without this check, pausing a misspelt job type would report success while the real one keeps running.
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../../Tuple.ts"
-import { suggest } from "../../../base/diagnostics/closestNames.ts"
+import { similarNames } from "../../../base/diagnostics/closestNames.ts"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
@@ -96,7 +96,7 @@ export const suggestNames = Effect.fnUntraced(function*(
       scanNames(tx, prefix, { begin: pivot, end }, "forward")
     ]
   })
-  return yield* suggest(formatElement(missing), (yield* allReads(scans)).flat())
+  return similarNames(formatElement(missing), (yield* allReads(scans)).flat())
 })
 
 const isStored = (tx: Attempt, name: Tuple.Element, prefix: Uint8Array): Effect.Effect<boolean> => {
@@ -105,7 +105,7 @@ const isStored = (tx: Attempt, name: Tuple.Element, prefix: Uint8Array): Effect.
 }
 
 /** Fails unless a row is stored for the name under one of the prefixes. */
-export const requireName = Effect.fnUntraced(function*(
+const requireName = Effect.fnUntraced(function*(
   tx: Attempt,
   kind: NameNotFound["kind"],
   name: Tuple.Element,
@@ -116,12 +116,12 @@ export const requireName = Effect.fnUntraced(function*(
   return yield* new NameNotFound({ kind, missing: formatElement(name), suggestions })
 })
 
-/** Fails for a name that is not among the existing `names`, with the closest of those. */
-export const failNotAmong = (kind: NameNotFound["kind"], name: Tuple.Element, names: Iterable<Tuple.Element>) =>
-  Effect.flatMap(
-    suggest(formatElement(name), Array.from(names, (other) => formatElement(other))),
-    (suggestions) => Effect.fail(new NameNotFound({ kind, missing: formatElement(name), suggestions }))
-  )
+/** Fails for a name that is not among the existing `names`, with the similar ones. */
+export const failNotAmong = (kind: NameNotFound["kind"], name: Tuple.Element, names: Iterable<Tuple.Element>) => {
+  const missing = formatElement(name)
+  const suggestions = similarNames(missing, Array.from(names, (other) => formatElement(other)))
+  return Effect.fail(new NameNotFound({ kind, missing, suggestions }))
+}
 
 /** Fails unless the job type exists: a job was added, a worker or a schedule was started, or a setting was changed. */
 export const requireJobType = (tx: Attempt, type: Tuple.Element): Effect.Effect<void, NameNotFound> =>
@@ -150,12 +150,10 @@ export const requireServer = Effect.fnUntraced(function*(
 ): Effect.fn.Return<void, NameNotFound> {
   if (yield* isServerStored(tx, { name, tuid })) return
   yield* requireDefinition(tx, name)
-  const suggestions = yield* suggestNames(tx, tuid, Tuple.pack([name], serversPrefix(tx.prefix)))
   return yield* new NameNotFound({
     kind: "server",
     definition: sanitizeText(name),
     missing: formatElement(tuid),
-    suggestions,
     canCreate
   })
 })

@@ -94,6 +94,11 @@ interface Common<I> {
   readonly description: string
   /** What the dashboard authorizes. `undefined` if no target describes the operation, which then has no endpoint. */
   readonly target: ((input: I) => Partial<Target>) | undefined
+  /**
+   * Replaces another name of the target, such as an idempotency key, with its id. It returns the same object if there is
+   * nothing to replace. It runs first, so that authorization and the audit trail see the id.
+   */
+  readonly resolve?: (input: NoInfer<I>) => Effect.Effect<NoInfer<I>, never, Transaction>
   /** Whether the operation starts its own transactions, and so requires `Tenant`. Otherwise it runs in the caller's. */
   readonly ownsTransactions?: boolean
 }
@@ -174,12 +179,19 @@ export interface List<Name = string, I = any, P extends Page<unknown> = Page<any
 
 export type Any = Mutation | Query | List
 
-const declare = (kind: Any["kind"], name: string, declaration: Input.Signature & Pick<Query, "run">): any => ({
+const declare = (
+  kind: Any["kind"],
+  name: string,
+  declaration: Input.Signature & Pick<Query, "resolve" | "run">
+): any => ({
   ...declaration,
   kind,
   name,
   call: (...parameters: ReadonlyArray<unknown>) =>
-    Effect.flatMap(Input.decodeCall(declaration, parameters), (input) => declaration.run(input, mayReadAll))
+    Input.decodeCall(declaration, parameters).pipe(
+      Effect.flatMap(declaration.resolve ?? Effect.succeed),
+      Effect.flatMap((input) => declaration.run(input, mayReadAll))
+    )
 })
 
 type Fields = Input.Fields

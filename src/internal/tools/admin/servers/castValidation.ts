@@ -3,8 +3,7 @@
  * uses their description in the manifest. A mistyped payload would otherwise be enqueued, and no consumer could decode
  * it.
  */
-import { closestNames, formatSuggestion } from "../../../base/diagnostics/closestNames.ts"
-import { formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { formatSuggestion, similarNames } from "../../../base/diagnostics/closestNames.ts"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import { findMismatches, type Mismatch } from "../../../base/encoding/schemaDescription.ts"
 import { child, type Mask } from "../../../base/redaction/mask.ts"
@@ -25,7 +24,7 @@ export const explainInvalidTag = ({ messages }: ServerManifest, tag: string): st
   const kind = messages.find((message) => message.tag === tag)?.kind
   const choices = `The definition's casts are: ${sanitizeText(casts.join(", ")) || "none"}`
   if (kind !== undefined) return `it is ${kind === "info" ? "an info message" : "a call"}. ${choices}`
-  const suggestion = formatSuggestion(closestNames(formatValue(tag), casts.map(formatElement)))
+  const suggestion = formatSuggestion(similarNames(JSON.stringify(tag), casts.map(formatElement)))
   return `there is no such message. ${choices}${suggestion}`
 }
 

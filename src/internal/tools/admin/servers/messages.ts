@@ -5,11 +5,8 @@
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../../Transaction.ts"
 import type * as Tuple from "../../../../Tuple.ts"
-import { closestNames } from "../../../base/diagnostics/closestNames.ts"
 import { NameNotFound } from "../../../base/diagnostics/nameNotFound.ts"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
-import { formatId } from "../../../queue/ids.ts"
-import * as Queue from "../../../queue/queue.ts"
 import * as Messages from "../../../server/api/messageAdmin.ts"
 import { ServerKeys } from "../../../server/storage/layout.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
@@ -45,9 +42,6 @@ export interface MessageAdmin {
   readonly remove: MessageOperation<void>
 }
 
-/** Number of queue rows that are read for suggestions. */
-const MAX_SUGGESTION_CANDIDATES = 50
-
 const message = { ...Input.server, id: Input.text("Id of a message, as shown by `servers get` or `servers queue`") }
 
 type Message = Input.Decoded<typeof message>
@@ -62,13 +56,11 @@ const onMessage = <A>(run: (tx: Attempt, keys: ServerKeys, found: Messages.Found
     const found = yield* Messages.findMessage(tx, keys, id)
     if (found !== undefined) return yield* Effect.tap(run(tx, keys, found), () => dieIfAborted(tx))
     const missing = formatElement(sanitizeText(id, 100))
-    const items = yield* Queue.peek(tx, keys, MAX_SUGGESTION_CANDIDATES)
     return yield* new NameNotFound({
       kind: "message",
       definition: sanitizeText(name),
       tuid: formatElement(tuid),
-      missing,
-      suggestions: closestNames(missing, items.map((item) => formatElement(formatId(keys.items, item))))
+      missing
     })
   })
 

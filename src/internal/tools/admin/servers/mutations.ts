@@ -13,7 +13,6 @@ import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
 import * as Result from "effect/Result"
-import { suggest } from "../../../base/diagnostics/closestNames.ts"
 import { formatValue } from "../../../base/diagnostics/formatValue.ts"
 import { InvalidOption } from "../../../base/diagnostics/invalidOption.ts"
 import { NameNotFound } from "../../../base/diagnostics/nameNotFound.ts"
@@ -30,27 +29,21 @@ import * as Purge from "../../../server/api/purge.ts"
 import { metadataInTransaction } from "../../../server/core/client/enqueue.ts"
 import { checkSendOptions } from "../../../server/core/client/sendOptions.ts"
 import type { PurgeOptions } from "../../../server/definition/types/purge.ts"
-import { readAgenda } from "../../../server/storage/agenda/access.ts"
 import { ServerKeys } from "../../../server/storage/layout.ts"
 import { MAX_MESSAGE_BYTES } from "../../../server/storage/payloadErrors.ts"
 import { cancelTimer as cancelStoredTimer } from "../../../server/storage/timers/set.ts"
-import { TimerIds } from "../../../server/storage/timers/storage.ts"
 import { CurrentTenant } from "../../../store/tenant/service.ts"
-import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { dieIfAborted } from "../../../store/transaction/failures.ts"
 import { nextIdentity } from "../../../store/transaction/identities.ts"
 import { transact } from "../../../store/transaction/retries/retryLoop.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { formatAddress, formatElement } from "../display/tupleSyntax.ts"
 import * as Input from "../operation/input.ts"
-import { failNotAmong, readManifest, requireDefinition, requireName, requireServer } from "../operation/nameLookup.ts"
+import { readManifest, requireDefinition, requireServer } from "../operation/nameLookup.ts"
 import { runTransaction } from "../operation/scan.ts"
 import { readLockInfo } from "../problems/serverProblems.ts"
 import { explainInvalidTag, formatMismatch, validatePayload } from "./castValidation.ts"
 import { findServer } from "./list.ts"
-
-/** Number of dead letters that are read for suggestions. */
-const MAX_SUGGESTION_CANDIDATES = 100
 
 /** Returns the manifest of a server's definition, and keys with which the server can be notified. */
 const resolveServer = Effect.fnUntraced(function*({ definition: name, tuid }: Input.Server) {
@@ -73,17 +66,12 @@ const resolveServer = Effect.fnUntraced(function*({ definition: name, tuid }: In
 /** A dead letter or a timer of a server. */
 export type ServerItem = Input.Server & { readonly id: string }
 
-/** Fails with `NameNotFound`, with suggestions from the oldest dead letters. */
-const deadLetterNotFound = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys, id: string) {
-  const rows = yield* DeadLetters.peek(tx, keys, MAX_SUGGESTION_CANDIDATES, undefined)
-  const suggestions = yield* suggest(formatValue(id), rows.map((row) => formatElement(row.id)))
-  return yield* new NameNotFound({ kind: "dead letter", missing: formatValue(id), suggestions })
-})
+const deadLetterNotFound = (id: string) => new NameNotFound({ kind: "dead letter", missing: formatValue(id) })
 
 export const requeueDeadLetter = Effect.fnUntraced(function*(input: ServerItem) {
   const { keys, tx } = yield* Effect.andThen(findServer(input), resolveServer(input))
   const wasFound = yield* DeadLetters.requeue(tx, keys, input.id)
-  if (!wasFound) return yield* deadLetterNotFound(tx, keys, input.id)
+  if (!wasFound) return yield* deadLetterNotFound(input.id)
 })
 
 export const requeueAllDeadLetters = Effect.fnUntraced(function*(server: Input.Server) {
@@ -103,7 +91,7 @@ export const requeueAllDeadLetters = Effect.fnUntraced(function*(server: Input.S
 export const removeDeadLetter = Effect.fnUntraced(function*(input: ServerItem) {
   const { keys, tx } = yield* findServer(input)
   const wasFound = yield* discardDeadLetter(tx, keys, input.id)
-  if (!wasFound) return yield* deadLetterNotFound(tx, keys, input.id)
+  if (!wasFound) return yield* deadLetterNotFound(input.id)
 })
 
 export const removeAllDeadLetters = (server: Input.Server) =>
@@ -192,10 +180,5 @@ export const cast = Effect.fnUntraced(function*(
 export const cancelTimer = Effect.fnUntraced(function*(input: ServerItem) {
   const { keys, tx } = yield* findServer(input)
   const wasFound = yield* cancelStoredTimer(tx, keys, input.id)
-  if (wasFound) return
-  // Fail with the ids of similar timers. They are in the server's agenda row, or in rows of their own if `isSplit`.
-  const { isSplit, row } = yield* readAgenda(tx, keys)
-  yield* isSplit
-    ? requireName(tx, "timer", input.id, TimerIds.prefixOf(keys))
-    : failNotAmong("timer", input.id, row.timers.map(({ id }) => id))
+  if (!wasFound) return yield* new NameNotFound({ kind: "timer", missing: formatElement(input.id) })
 })

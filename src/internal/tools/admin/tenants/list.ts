@@ -9,7 +9,6 @@ import * as Stream from "effect/Stream"
 import { Backend } from "../../../../Backend.ts"
 import type { BackendError } from "../../../../BackendError.ts"
 import * as Tuple from "../../../../Tuple.ts"
-import { closestNames, MAX_CANDIDATES } from "../../../base/diagnostics/closestNames.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import type { Page } from "../../../base/encoding/page.ts"
 import { checkPath } from "../../../store/tenant/path.ts"
@@ -50,29 +49,8 @@ const descendants = (
     }
   )
 
-/**
- * Timeout of the search for suggestions, in milliseconds. Limiting the number of candidates is not enough, because
- * listing a directory reads all its children at once.
- */
-const SUGGESTION_TIMEOUT_MILLIS = 2_000
-
-const tenantNotFound = Effect.fnUntraced(function*(
-  path: ReadonlyArray<string>
-): Effect.fn.Return<never, NameNotFound | BackendError, Backend> {
-  const { directory } = yield* Backend
-  const siblings = path.length > 1 ? descendants(directory, path.slice(0, -1)) : Stream.empty
-  const candidates = yield* Stream.concat(siblings, descendants(directory, [])).pipe(
-    Stream.take(MAX_CANDIDATES),
-    Stream.interruptWhen(Effect.sleep(SUGGESTION_TIMEOUT_MILLIS)),
-    Stream.runCollect
-  )
-  const missing = formatElement(path)
-  return yield* new NameNotFound({
-    kind: "tenant",
-    missing,
-    suggestions: closestNames(missing, candidates.map(formatElement))
-  })
-})
+const tenantNotFound = (path: ReadonlyArray<string>) =>
+  Effect.fail(new NameNotFound({ kind: "tenant", missing: formatElement(path) }))
 
 /** Fails if the tenant is known not to exist. Call it before `Tenant.layer`, which would create the tenant. */
 export const requireTenant = (path: ReadonlyArray<string>): Effect.Effect<void, NameNotFound | BackendError, Backend> =>

@@ -28,6 +28,7 @@ import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { packStarter } from "../../../workflows/start/startingServer.ts"
 import { countExecutions } from "../../../workflows/storage/counts.ts"
 import * as Layout from "../../../workflows/storage/layout.ts"
+import { toStoredKey } from "../../../workflows/storage/payloadsAndExits.ts"
 import { JOB_TYPE_PREFIX, jobTypeOf } from "../../../workflows/storage/stateMachine.ts"
 import type { LimitsRow } from "../concurrencyKeys/limitFormat.ts"
 import { formatElement } from "../display/tupleSyntax.ts"
@@ -35,7 +36,7 @@ import { readJobTypeRow } from "../jobs/jobTypes.ts"
 import { type InvalidOption, NameNotFound } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
 import * as Pagination from "../operation/listOptions.ts"
-import { failNotAmong, suggestNames } from "../operation/nameLookup.ts"
+import { failNotAmong } from "../operation/nameLookup.ts"
 import { streamRows } from "../operation/scan.ts"
 
 /** Maximum number of workflows that an operation on all workflows reads. */
@@ -189,8 +190,22 @@ export const requireExecution = Effect.fnUntraced(function*(tx: Attempt, address
   const bytes = yield* tx.get(Layout.keyOf(tx, address, "state"), mode)
   if (bytes !== undefined) return Layout.decodeState(bytes)
   yield* requireWorkflow(tx, workflow)
-  const suggestions = yield* suggestNames(tx, id, Tuple.pack([workflow, "state"], Layout.workflowsPrefix(tx.prefix)))
-  return yield* new NameNotFound({ kind: "execution", missing: formatElement(id), suggestions })
+  return yield* new NameNotFound({ kind: "execution", missing: formatElement(id) })
+})
+
+/**
+ * Replaces an idempotency key in `id` with the id of its execution. The text stays if it is itself the id of an execution,
+ * or unless exactly one execution has that key. A long key can be given whole, or shortened as the tools show it.
+ */
+export const resolveKey = Effect.fnUntraced(function*<I extends Layout.Address>(input: I) {
+  const { id, workflow } = input
+  const tx = yield* CurrentAttempt
+  if ((yield* tx.get(Layout.keyOf(tx, input, "state"), "snapshot")) !== undefined) return input
+  for (const key of new Set([toStoredKey(workflow, id), id])) {
+    const rows = yield* Layout.Keys.in(tx.prefix, [workflow]).range(tx, { within: [key], limit: 2, snapshot: true })
+    if (rows.length === 1 && rows[0]!.key !== undefined) return { ...input, id: rows[0]!.key[1] }
+  }
+  return input
 })
 
 export const requireIntact = (state: Layout.State | undefined): Effect.Effect<Layout.State, InvalidOption> =>
@@ -228,7 +243,7 @@ export const listWorkflows = Effect.fnUntraced(function*(
 export const findExecutions = Effect.fnUntraced(function*(id: string) {
   const tx = yield* CurrentAttempt
   const { items: names } = yield* readNames(tx, MAX_WORKFLOWS)
-  return yield* readExecutionRows(tx, names.map((workflow) => ({ workflow, id })))
+  return yield* readExecutionRows(tx, yield* allReads(names.map((workflow) => resolveKey({ workflow, id }))))
 })
 
 export const listStartedBy = Effect.fnUntraced(function*(

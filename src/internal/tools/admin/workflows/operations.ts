@@ -39,7 +39,7 @@ import { formatPlan, RESTART_ADVICE, type RetryPlan } from "./retryPlan.ts"
 import { MAX_STEPS_PER_PAGE, type StepRow } from "./steps.ts"
 import { STOP_ALL_OPTIONS, stopAll, type StopAllOptions } from "./stop.ts"
 
-/** The type of `Admin.workflows`. */
+/** The type of `Admin.workflows`. An `id` can also be an execution's idempotency key, unless it is another's id. */
 export interface WorkflowAdmin extends KeyAdmin<string> {
   /**
    * Returns a page of the workflows that a process has registered or started, in order of name, with their numbers of
@@ -67,7 +67,7 @@ export interface WorkflowAdmin extends KeyAdmin<string> {
     options?: ListOptions
   ) => Effect.Effect<Page<List.ExecutionRow>, InvalidOption, Transaction>
 
-  /** Returns the executions that have this id, in the first 500 workflows. There is normally at most one. */
+  /** Returns the executions that have this id or idempotency key, in the first 500 workflows. */
   readonly find: (id: string) => Effect.Effect<ReadonlyArray<List.ExecutionRow>, InvalidOption, Transaction>
 
   /**
@@ -207,11 +207,12 @@ const remove = Effect.fnUntraced(function*({ force, id, workflow }: Layout.Addre
 
 const EXECUTION = {
   workflow: List.nameField("Name of the workflow, such as Order"),
-  id: List.nameField("Id of the execution")
+  id: List.nameField("Id or idempotency key of the execution")
 }
 
 const onOne = {
   arguments: EXECUTION,
+  resolve: List.resolveKey,
   target: ({ id, workflow }: Layout.Address) => ({ workflow: { name: workflow, id } })
 }
 

@@ -7,7 +7,7 @@
  * first step to run again, `undone` names the keys whose requests were reversed, and `force` accepts the listed risks.
  * For example, if a compensation has refunded "charge", `undone` gives it a new key, so that the retry charges again.
  */
-import { closestNames } from "../../../base/diagnostics/closestNames.ts"
+import { sortByDistance } from "../../../base/diagnostics/closestNames.ts"
 import type { RepeatedStep } from "../../../workflows/retry/fromStep.ts"
 import type { CompensationStep, RetryKey } from "../../../workflows/retry/retryKeys.ts"
 import { formatElement } from "../display/tupleSyntax.ts"
@@ -89,7 +89,7 @@ const formatKeys = (keys: ReadonlyArray<RetryKey>): string => {
 }
 
 export const formatUnknownKey = (name: string, known: ReadonlyArray<string>): string => {
-  const closest = closestNames(name, known, Infinity).map((other) => formatElement(other))
+  const closest = sortByDistance(name, known).map((other) => formatElement(other))
   const keys = sentence("Its keys are", closest) || "It has recorded none. "
   return `names ${formatElement(name)}, but the execution has recorded no such key. ${keys}` +
     "Only names that it has passed to DgenWorkflow.idempotencyKey count, and not those of its children"

@@ -170,7 +170,10 @@ const toCommand = (operation: Operation.Any, customView: View | undefined) => {
     const input = yield* Input.decodeNamed(operation, Record.filter(given, (value) => value !== undefined))
     const rowLimit = limit ?? input.limit
     const flags = { json, yes, limit: all ? Infinity : rowLimit }
-    const printed = customView === undefined ? print(operation, input, flags) : customView.print(input, flags)
+    const printed = Effect.flatMap(
+      operation.resolve ? Tenant.transact(operation.resolve(input)) : Effect.succeed(input),
+      (resolved) => customView === undefined ? print(operation, resolved, flags) : customView.print(resolved, flags)
+    )
     yield* inTenant(selection, printed)
   })
   return Command.withDescription(

@@ -72,10 +72,7 @@ export class RequestError
      * Existing names that are similar to a missing name. They are not sent without authorization: see `suggestions.ts`.
      */
     suggestions: Schema.optionalKey(Schema.Struct({
-      kind: Schema.Literals([
-        ...NameNotFound.fields.kind.literals.filter((kind) => kind !== "message" && kind !== "dead durable action"),
-        "job"
-      ]),
+      kind: NameNotFound.fields.kind,
       names: Schema.Array(Schema.String)
     }))
   })

@@ -42,6 +42,8 @@ type Run<A> = (context: RunContext) => Effect.Effect<A, Failure, Tenant>
 export interface Plan<A> {
   readonly subject: Subject
   readonly run: Run<A>
+  /** Returns the plan to run instead, if the request has named its target by something other than its id. */
+  readonly resolve?: Effect.Effect<Plan<A> | undefined, Failure, Tenant> | undefined
   /** Runs in place of `run` if `authorize` denies the subject. */
   readonly onDenied?: Effect.Effect<void, Failure, Tenant> | undefined
 }

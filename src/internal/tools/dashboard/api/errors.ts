@@ -6,25 +6,16 @@ import * as Effect from "effect/Effect"
 import { BackendError } from "../../../../BackendError.ts"
 import { isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
 import { logWarning } from "../../../base/telemetry/logging.ts"
-import { JobNotFound } from "../../../jobs/definition/errors.ts"
 import { NameNotFound } from "../../admin/operation/errors.ts"
 import type { Failure } from "../../admin/operation/operation.ts"
 import { RequestError } from "./authorization.ts"
 
-type NotFoundFailure = JobNotFound | NameNotFound
-
 /** Creates a 404 whose message omits the suggested name, because the requester may not be allowed to see it. */
-const notFound = (failure: NotFoundFailure): RequestError => {
-  const { suggestions: names = [] } = failure
-  const { message: withoutSuggestion } = failure._tag === "NameNotFound"
-    ? new NameNotFound({ ...failure, suggestions: [] })
-    : new JobNotFound({ ...failure, suggestions: [] })
-  const kind = failure._tag === "NameNotFound" ? failure.kind : "job"
-  // The page never misspells these ids, so a similar id is that of another message or action.
-  if (kind === "message" || kind === "dead durable action") {
-    return new RequestError({ status: 404, message: withoutSuggestion })
-  }
-  return new RequestError({ status: 404, message: withoutSuggestion, suggestions: { kind, names } })
+const notFound = (failure: Failure): RequestError => {
+  if (!(failure instanceof NameNotFound)) return new RequestError({ status: 404, message: failure.message })
+  const { kind, suggestions: names = [] } = failure
+  const { message } = new NameNotFound({ ...failure, suggestions: [] })
+  return new RequestError({ status: 404, message, suggestions: { kind, names } })
 }
 
 /**
@@ -36,7 +27,7 @@ export const sanitizeErrors = <A, R>(
 ): Effect.Effect<A, RequestError, R> =>
   Effect.catch(effect, (failure) => {
     if (failure instanceof RequestError) return Effect.fail(failure)
-    if (failure._tag.endsWith("NotFound")) return Effect.fail(notFound(failure as NotFoundFailure))
+    if (failure._tag.endsWith("NotFound")) return Effect.fail(notFound(failure))
     if (!isInstanceOf(failure, BackendError)) {
       const status = failure._tag.startsWith("Invalid") ? 400 : 409
       return Effect.fail(new RequestError({ status, message: failure.message }))

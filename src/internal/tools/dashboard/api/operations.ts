@@ -69,12 +69,18 @@ const toPlan = <A>(
   // A page of whole values could exhaust the memory of the application that mounts the dashboard.
   if ("full" in fields) return Effect.fail(badRequest("\"full\" is an option of the CLI and of Admin."))
   const isWrite = operation.kind === "mutation"
+  const { resolve } = operation
+  const planFor = (input: object): Plan<A> => ({
+    subject: { ...NO_TARGET, ...operation.target!(input), operation: operation.name as never, isWrite },
+    run: (context) => run({ ...input, values: context.values }, context),
+    onDenied: onDenied?.(input)
+  })
   return Effect.mapBoth(Input.decodeNamed(operation, fields, isWrite), {
     onFailure: ({ message }) => badRequest(message),
     onSuccess: (input) => ({
-      subject: { ...NO_TARGET, ...operation.target!(input), operation: operation.name as never, isWrite },
-      run: (context) => run({ ...input, values: context.values }, context),
-      onDenied: onDenied?.(input)
+      ...planFor(input),
+      resolve: resolve &&
+        Effect.map(runTransaction(() => resolve(input)), (other) => other === input ? undefined : planFor(other))
     })
   })
 }
