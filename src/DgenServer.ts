@@ -436,7 +436,7 @@ export const noReply = <const State, Server extends string = never>(
 
 /**
  * Creates an outcome that stores `state` and then stops this process's handle. A waiting call fails with
- * `ServerStopped`. The stored state and queue are not deleted.
+ * `ServerStopped`, which has `reason` only for the call that is being handled. The stored state and queue are not deleted.
  *
  * @since 0.1.0
  * @category outcomes

@@ -125,8 +125,8 @@ storeSuite((name, backend) => {
             )
             const { error } = exit.cause.reasons[0]
             assert.strictEqual(error._tag, "ServerStopped")
-            assert.include(error.reason, "does not match its schema")
-            if (label === "the wrong type") assert.include(error.reason, "inner.count")
+            assert.include(error.reason, "cannot be read (SchemaMismatch)")
+            assert.notInclude(error.message, "inner.count")
             assert.strictEqual(logs.count("state cannot be read"), 1)
             // The cast stays queued, with no failed attempt, for a version that can read the state.
             const after = (yield* rows).filter((row) => before.some(({ key }) => Buffer.compare(key, row.key) === 0))
@@ -145,7 +145,7 @@ storeSuite((name, backend) => {
             const before = yield* rows
             const error: any = yield* Effect.flip(server[operation]("Add", { by: 1 }))
             assert.strictEqual(error._tag, "ServerStopped")
-            assert.include(error.reason, "does not match its schema")
+            assert.include(error.reason, "cannot be read (SchemaMismatch)")
             assert.strictEqual((yield* Effect.flip(server.call("Add", { by: 1 })))._tag, "ServerStopped")
             assert.deepStrictEqual(yield* rows, before)
           })

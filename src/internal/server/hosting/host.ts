@@ -38,7 +38,7 @@
  *    that declines records an unreadable state. A delegate that declines counts no delivery attempt.
  * 8. During `runUntilIdle`, this host places every server on itself, because its peers may be dead or frozen.
  */
-import * as Cause from "effect/Cause"
+import type * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Deferred from "effect/Deferred"
@@ -408,7 +408,7 @@ export class Host implements LocalHost {
       // logs any other error, such as a failed migration, even if old hosts can still run the server.
       const isExpected = isNewerState || isDelegate
       if (isExpected && !isLast) return Effect.succeed(millis)
-      rememberCrash(server, "loading the state", Cause.fail(error.error), millis)
+      rememberCrash(server, "loading the state", millis)
       const logged = logError(`${server.name}: cannot read the stored state; retrying with backoff`, error.error)
       return Effect.as(isLast ? Effect.andThen(logged, reportUnreadable(server, error)) : logged, millis)
     }

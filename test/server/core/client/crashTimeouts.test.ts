@@ -52,15 +52,19 @@ for (const [kind, open] of [["started", start], ["hosted", host]] as const) {
     for (
       const [how, text] of Object.entries({ throw: "out of ink", overflow: "count", secret: "pin", lock: "paper" })
     ) {
-      itVirtual(`the call that crashes (${how}) and a later one both name the crash`, () =>
-        Effect.gen(function*() {
-          const client = yield* open({ consumeK })
-          for (const { message } of [yield* timeoutOf(client, how), yield* timeoutOf(client, "reply")]) {
-            assert.match(message, new RegExp(`"Do" crashed: .*${text}`))
-            assert.notMatch(message, /hunter2|may be slow/)
-            assert.isBelow(message.length, 1_000)
-          }
-        }).pipe(Effect.scoped, inMemory))
+      itVirtual(
+        `the call that crashes (${how}) and a later one both name its tag, and not its error`,
+        () =>
+          Effect.gen(function*() {
+            const client = yield* open({ consumeK })
+            for (const { message } of [yield* timeoutOf(client, how), yield* timeoutOf(client, "reply")]) {
+              assert.include(message, `"Do" crashed. The log has the details`)
+              assert.notInclude(message, text)
+              assert.notMatch(message, /hunter2|may be slow/)
+              assert.isBelow(message.length, 1_000)
+            }
+          }).pipe(Effect.scoped, inMemory)
+      )
     }
 
     for (const how of ["throw", "throw once"]) {
@@ -82,19 +86,21 @@ for (const [kind, open] of [["started", start], ["hosted", host]] as const) {
 itVirtual("a timeout names the crash of a hosted server's init", () =>
   Effect.gen(function*() {
     const client = yield* host({}, Effect.die(new Error("no default")))
-    assert.include((yield* timeoutOf(client, "reply")).message, "no default")
+    const { message } = yield* timeoutOf(client, "reply")
+    assert.match(message, /In this process, .* crashed/)
+    assert.notInclude(message, "no default")
   }).pipe(Effect.scoped, inMemory))
 
 itVirtual(
-  "a timeout that an application sends as JSON or by its schema omits another caller's crash",
+  "a timeout that an application sends as a defect, as JSON or by its schema omits another caller's crash",
   () =>
     Effect.gen(function*() {
       const client = yield* host({})
       yield* timeoutOf(client, "throw")
       const error = yield* timeoutOf(client, "reply")
-      assert.include(error.crash, "out of ink")
+      const defect = yield* Schema.encodeEffect(Schema.Defect())(error)
       const encoded = yield* Schema.encodeEffect(DgenServer.CallTimeout)(error)
-      assert.notInclude(JSON.stringify([error, encoded]), "out of ink")
+      assert.notInclude(JSON.stringify([error, encoded, defect, error.crash, error.stack]), "out of ink")
     }).pipe(Effect.scoped, inMemory)
 )
 

@@ -191,7 +191,7 @@ storeSuite((name, backend) => {
         const server = yield* startCrashServer({ restart, consumeK: 2 }).pipe(Effect.provide(log.layer))
         const error: any = yield* Effect.flip(server.call("Ping"))
         assert.strictEqual(error._tag, "ServerStopped")
-        assert.include(error.reason, "no schedule")
+        assert.include(error.reason, "internal error")
         assert.strictEqual(
           log.count("CrashServer [\\\"CrashServer\\\"]: the consumer failed with an internal error"),
           1

@@ -112,7 +112,7 @@ const timeoutSignal = (target: ClientTarget, call: OutgoingCall): CancelSignal<u
     const fields = { ...serverIdentity(target), tag: checked.message.tag, timeoutMillis }
     const storeError = lastStoreError(target.tenant.backend, clock, timeoutMillis)
     const error = new CallTimeout(storeError === undefined ? fields : { ...fields, storeError })
-    // The crash can quote another caller's data, so it must stay out of the error's JSON.
+    // The crash is not a field of the error's schema.
     Object.defineProperty(error, "crash", { value: findCrash(target, startMillis), enumerable: false })
     cancel(Effect.succeed(error))
   }

@@ -1,14 +1,12 @@
 /**
  * Remembers the last crash of each server. A message that crashes is retried and blocks its queue, so its caller and
- * those behind it only time out. With this record, their error can say why without reading the store.
+ * those behind it only time out. With this record, their error can name the message's tag without reading the store.
+ * The record omits what was thrown, because that can quote the data of one caller, and the others would receive it.
  *
  * Owner: each tenant layer has one record, and knows only the crashes of the handlers that it has run.
  */
-import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
-import { formatThrownMessage } from "../../../base/diagnostics/formatError.ts"
-import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import { memoizeAcrossCopies } from "../../../base/platform/acrossCopies.ts"
 import { monotonicMillis } from "../../../base/time/clock.ts"
 import type { Keyspace } from "../../../store/transaction/attempt/attempt.ts"
@@ -16,8 +14,6 @@ import type { ClientTarget } from "../../storage/target.ts"
 
 /** Beyond this number of servers, the oldest crash is forgotten. */
 const MAX_SERVERS = 1_000
-
-const MAX_TEXT_CHARS = 500
 
 interface Crash {
   readonly text: string
@@ -31,7 +27,6 @@ const crashesOf = memoizeAcrossCopies("recentCrashes", (_services: Keyspace["ser
 export const rememberCrash = (
   { context, keys, tenant }: ClientTarget & { readonly context: Context.Context<never> },
   operation: string,
-  cause: Cause.Cause<unknown>,
   delayMillis = 0
 ): void => {
   const crashes = crashesOf(tenant.services)
@@ -39,7 +34,7 @@ export const rememberCrash = (
   crashes.delete(keys.prefixString)
   if (crashes.size >= MAX_SERVERS) crashes.delete(crashes.keys().next().value!)
   crashes.set(keys.prefixString, {
-    text: sanitizeText(`${operation} crashed: ${formatThrownMessage(Cause.squash(cause))}`, MAX_TEXT_CHARS),
+    text: `${operation} crashed`,
     untilMillis: monotonicMillis(Context.get(context, Clock.Clock)) + delayMillis
   })
 }

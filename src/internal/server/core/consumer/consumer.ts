@@ -15,7 +15,6 @@ import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type { BackendError } from "../../../../BackendError.ts"
-import { formatCause } from "../../../base/diagnostics/formatError.ts"
 import { sleepWithJitter } from "../../../base/runtime/backgroundLoop.ts"
 import type { SharedClass } from "../../../base/scheduling/workClass.ts"
 import { reportInternalError } from "../../../base/telemetry/defects.ts"
@@ -44,7 +43,7 @@ export const consume = (server: ServerInstance, sampler: QueueSampler): Effect.E
     withWatchLoop(server.tenant, (loop) => consumerLoop(server, loop, sampler)),
     (cause) =>
       Effect.andThen(
-        Effect.sync(() => stop(server, `the consumer failed with an internal error: ${formatCause(cause)}`)),
+        Effect.sync(() => stop(server, "the consumer failed with an internal error. The log has the details")),
         reportInternalError(
           "consumer",
           `${server.name}: the consumer failed with an internal error, and the handle has stopped`,

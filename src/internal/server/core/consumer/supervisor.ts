@@ -214,7 +214,7 @@ export class Supervisor {
       const awaitsRollout = pause === undefined && findRolloutError(cause) !== undefined
       const delay = awaitsRollout && scheduled.millis < ROLLOUT_DELAY_MILLIS ? delayOf(ROLLOUT_DELAY_MILLIS) : scheduled
       const operation = `the locked handler of "${input.message.tag}"`
-      if (pause === undefined) rememberCrash(this.#server, operation, cause, delay.millis)
+      if (pause === undefined) rememberCrash(this.#server, operation, delay.millis)
       const run = isInstanceOf(pause?.error, Locked) ? Effect.andThen(delay.run, jitter) : delay.run
       yield* this.#delayUntil({ ...delay, run }, endOfRequeuedDelay(this.#server.keys, input.id, delay.millis))
     })

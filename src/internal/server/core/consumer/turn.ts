@@ -255,7 +255,7 @@ export const handleTurnFailure = (
   const isRejected = fault !== undefined && consumer.items.length > 0 && isRejection(fault)
   if (pause === undefined) record(server, server.metrics.outcomes[isRejected ? "rejected" : "crash"], 1)
   if (pause === undefined && !consumer.hasStoreFailed) {
-    rememberCrash(server, describeFailedOperation(consumer, error), fault ?? cause, delayMillis)
+    rememberCrash(server, describeFailedOperation(consumer, error), delayMillis)
   }
   // The dead letter of a rejected message is logged with its cause.
   const log = isRejected ? Effect.void : logTurnFailure(server, consumer, error, cause)

@@ -19,7 +19,7 @@ import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import { BackendError } from "../../../../BackendError.ts"
-import { formatCause, formatThrownMessage } from "../../../base/diagnostics/formatError.ts"
+import { formatCause } from "../../../base/diagnostics/formatError.ts"
 import { isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
 import { runForkClean } from "../../../base/platform/asyncContext.ts"
 import { trackStackDepth } from "../../../base/runtime/stackDepth.ts"
@@ -197,7 +197,7 @@ const runLockedSection = Effect.fnUntraced(function*(
       return yield* new LockFenced({ ...fields, requeued: false })
     case "Crashed":
       if (!result.isDeadLettered && findPause(result.cause) === undefined) {
-        rememberCrash(server, `the locked handler of "${tag}"`, result.cause)
+        rememberCrash(server, `the locked handler of "${tag}"`)
       }
       return report(sender, REPLY_PENDING)
     case "Killed":
@@ -215,7 +215,7 @@ const failServer = (server: ServerInstance, error: ServerFailure): Effect.Effect
   if (error._tag !== "Unreadable") return Effect.fail(error)
   return Effect.andThen(
     stopUnreadable(server, error),
-    new ServerStopped({ ...serverIdentity(server), reason: formatThrownMessage(error.error) })
+    new ServerStopped({ ...serverIdentity(server), reason: error.stopReason })
   )
 }
 
@@ -275,7 +275,7 @@ const handleCrash = Effect.fnUntraced(function*(
   logs.flush()
   // The call waits in its own server's queue until the pause ends.
   if (isInline && pause !== undefined) return report(sender, { ...ENQUEUE, wasAttempted: true })
-  if (isEnqueued) rememberCrash(server, description, cause)
+  if (isEnqueued) rememberCrash(server, description)
   // The consumer records and logs the remembered crash, without running the handler again.
   if (isEnqueued && isImpure(cause)) return report(sender, { ...ENQUEUE, wasAttempted: true })
   record(server, server.metrics.outcomes[isRejection(cause) ? "rejected" : "crash"], 1)

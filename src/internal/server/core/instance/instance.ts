@@ -23,7 +23,6 @@ import * as Result from "effect/Result"
 import type { BackendError } from "../../../../BackendError.ts"
 import * as StateCodec from "../../../../StateCodec.ts"
 import type { LinkedList } from "../../../base/collections/linkedList.ts"
-import { formatThrownMessage } from "../../../base/diagnostics/formatError.ts"
 import { WaitGroup } from "../../../base/runtime/waitGroup.ts"
 import { logError } from "../../../base/telemetry/logging.ts"
 import type { StoreSlot } from "../../../store/overload/storeLoad.ts"
@@ -183,7 +182,7 @@ const end = (server: ServerInstance, info: StopInfo): void => {
   server.wakeIdle?.()
 }
 
-/** Stops a server's handle. Has no effect if the handle has already stopped. */
+/** Stops a server's handle, unless it has stopped. Every caller receives `reason`, so it must not quote a message or a state. */
 export const stop = (server: ServerInstance, reason: string): void => end(server, { reason, killed: false })
 
 /** Stops the handle of a server that was killed. Has no effect if the handle has already stopped. */
@@ -197,7 +196,7 @@ const recordUnreadable = (server: ServerInstance, failure: UnreadableState): Eff
 export const stopUnreadable = (server: ServerInstance, failure: UnreadableState): Effect.Effect<void> =>
   logError(`${server.name}: stopping, because the state cannot be read`, failure.error).pipe(
     Effect.andThen(recordUnreadable(server, failure)),
-    Effect.ensuring(Effect.sync(() => stop(server, formatThrownMessage(failure.error))))
+    Effect.ensuring(Effect.sync(() => stop(server, failure.stopReason)))
   )
 
 /** Records that a host cannot load a state, and makes the next load delete that record. */
@@ -225,6 +224,12 @@ export class UnreadableState {
   constructor(error: StateCodec.StateError, version?: string) {
     this.error = error
     this.version = version
+  }
+
+  /** The text for callers. Unless it only names versions, the error can quote what other callers have stored. */
+  get stopReason(): string {
+    if (this.error.reason === "NewerVersion") return this.error.message
+    return `the stored state cannot be read (${this.error.reason}). The log has the details`
   }
 }
 

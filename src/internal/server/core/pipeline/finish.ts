@@ -9,6 +9,8 @@
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../../Transaction.ts"
 import { formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { runForkClean } from "../../../base/platform/asyncContext.ts"
+import { logDebug } from "../../../base/telemetry/logging.ts"
 import { monotonicMillis } from "../../../base/time/clock.ts"
 import { asLocked } from "../../../queue/envelope.ts"
 import { markReady } from "../../../queue/readyIndex.ts"
@@ -105,7 +107,12 @@ const afterCommit = ({ applied, runner, server }: Batch, acquired: AcquiredLock 
   if (acquired !== undefined) acquired.expiryMillis = monotonicMillis(runner.clock) + server.options.lockTimeoutMillis
   runner.logs.flush()
   for (const { outcome } of applied) if (outcome !== "tooManyKeys") record(server, server.metrics.outcomes[outcome], 1)
-  const { handled } = applied.at(-1)!
-  if (handled?.outcome === "stop") stop(server, formatValue(handled.stopReason))
+  const { delivery, handled } = applied.at(-1)!
+  if (handled?.outcome === "stop") {
+    // The handler's reason can quote its message, so only that message's reply and the log have it.
+    const text = `the handler of "${delivery.input.message.tag}" has stopped the server`
+    runForkClean(server.context)(logDebug(`${server.name}: ${text}`, formatValue(handled.stopReason)))
+    stop(server, `${text}. The debug log has its reason`)
+  }
   if (handled?.terminates === true && !server.runsOnHostOrGuest) stopKilled(server)
 }

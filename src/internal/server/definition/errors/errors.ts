@@ -30,8 +30,8 @@ export class CallTimeout extends Schema.TaggedError<CallTimeout>("effect-dgen/Dg
   { ...messageFields, timeoutMillis: Schema.Number, storeError: Schema.optionalKey(Schema.String) }
 ) {
   /**
-   * Describes a crash that has blocked the server during the wait, if it occurred in the caller's tenant layer. It can be
-   * that of another caller's message, so the error's schema and its JSON omit it. `message` includes it.
+   * Names the tag of a message whose crash has blocked the server during the wait, if it occurred in the caller's tenant layer.
+   * Only the log has what was thrown, because the message can be another caller's. The error's schema and JSON omit this field.
    */
   declare readonly crash?: string | undefined
 
