@@ -3,11 +3,8 @@
  * its definition returns it. All operations except `requeueAll` and `removeAllDeadLetters` are transaction effects, so
  * they commit atomically with the other writes of their transaction.
  *
- * Items are ordered by commit, and within a commit by the order in which they were pushed. A push never conflicts with
- * another push or with a consumer. Two consumers that take the same item conflict, and one of them is retried.
- *
- * Anything pushed to a server's queue must be an encoded message of that server. Send messages with `cast` or `castTx`,
- * and use this module to inspect the queue and to manage its dead letters.
+ * Messages are ordered by commit, and within a commit by the order in which they were sent. Send them with `cast` or
+ * `castTx`, and use this module to inspect the queue and to manage its dead letters.
  *
  * @stability unstable
  * @since 0.1.0
@@ -22,13 +19,11 @@ import { formatValue } from "./internal/base/diagnostics/formatValue.ts"
 import { NameNotFound } from "./internal/base/diagnostics/nameNotFound.ts"
 import type { Page } from "./internal/base/encoding/page.ts"
 import { findUnknownOption } from "./internal/base/options/unknownOptions.ts"
-import { isBytes } from "./internal/base/platform/realms.ts"
 import { allReads } from "./internal/base/runtime/eager.ts"
 import { CurrentWork } from "./internal/base/scheduling/workClass.ts"
 import * as DeadLetters from "./internal/queue/deadLetters.ts"
-import { discardDeadLetter, discardDeadLetters, discardQueue, releaseTimer } from "./internal/queue/discard.ts"
+import { discardDeadLetter, discardDeadLetters } from "./internal/queue/discard.ts"
 import * as Envelopes from "./internal/queue/envelope.ts"
-import { formatStamp } from "./internal/queue/ids.ts"
 import {
   DeadLetterCount,
   isQueueRef,
@@ -42,15 +37,14 @@ import * as Queue from "./internal/queue/queue.ts"
 import { CurrentTenant } from "./internal/store/tenant/service.ts"
 import type { Attempt } from "./internal/store/transaction/attempt/attempt.ts"
 import { oneAtATime } from "./internal/store/transaction/attempt/oneAtATime.ts"
-import { abortBody, dieIfAborted } from "./internal/store/transaction/failures.ts"
+import { abortBody } from "./internal/store/transaction/failures.ts"
 import { CurrentAttempt } from "./internal/store/transaction/service.ts"
-import { watchKey } from "./internal/store/watches/watch.ts"
 import { type Tenant, transact } from "./Tenant.ts"
-import type { Transaction, Watch } from "./Transaction.ts"
+import type { Transaction } from "./Transaction.ts"
 
 export type { Page } from "./internal/base/encoding/page.ts"
 
-/** Default and maximum number of items that one operation consumes or lists. */
+/** Default and maximum number of items that one operation lists. */
 const DEFAULT_LIMIT = 100
 const MAX_LIMIT = 1_000
 
@@ -65,21 +59,6 @@ const MAX_ARGUMENT_CHARACTERS = 60
  * @category models
  */
 export interface DgenQueue extends QueueRef {}
-
-/**
- * An item that was consumed from a queue.
- *
- * @stability unstable
- * @since 0.1.0
- * @category models
- */
-export interface Item {
-  /** The id of the item, unique within its queue. Later items have greater ids. */
-  readonly id: string
-  /** The number of failed delivery attempts. */
-  readonly attempts: number
-  readonly bytes: Uint8Array
-}
 
 /**
  * A message that was moved out of the queue, usually after too many failed delivery attempts.
@@ -133,55 +112,6 @@ const validateLimit = (limit: unknown): string | undefined =>
     : `limit must be an integer from 1 to ${MAX_LIMIT}, not ${formatValue(limit)}`
 
 /**
- * Appends items to the queue, in order.
- *
- * @stability unstable
- * @since 0.1.0
- * @category writing
- */
-export const pushAll = (
-  queue: DgenQueue,
-  items: ReadonlyArray<Uint8Array>
-): Effect.Effect<void, never, Transaction> =>
-  withQueue(queue, (tx, keys) => {
-    if (!Array.isArray(items) || !Array.from(items).every(isBytes)) {
-      return failInvalidArgument(tx, "the items must be an array of Uint8Arrays", ".pushAll")
-    }
-    for (const item of items) Queue.push(tx, keys, item)
-    if (items.length > 0) keys.notify(tx)
-    return dieIfAborted(tx)
-  })
-
-/**
- * Removes and returns up to `limit` items from the head of the queue, oldest first. A `limit` that is not an integer
- * from 1 to 1,000 fails the transaction with `InvalidArgument`.
- *
- * @stability unstable
- * @since 0.1.0
- * @category writing
- */
-export const consume = (
-  queue: DgenQueue,
-  limit: number
-): Effect.Effect<ReadonlyArray<Item>, never, Transaction> =>
-  changeQueue(queue, (tx, keys) => {
-    const problem = validateLimit(limit)
-    if (problem !== undefined) return failInvalidArgument(tx, problem, ".consume")
-    return Effect.flatMap(Queue.peek(tx, keys, limit), (items) => {
-      Queue.take(tx, keys, items)
-      for (const { message } of items) keys.onRemove(tx, message)
-      const consumed = items.map(({ attempts, message, stamp }): Item => ({
-        id: formatStamp(stamp),
-        attempts,
-        bytes: new Uint8Array(message)
-      }))
-      if (items.length === 0) return Effect.succeed(consumed)
-      const released = allReads(items.map(({ message }) => releaseTimer(tx, keys, message)))
-      return Effect.as(Effect.flatMap(released, () => keys.afterConsume(tx)), consumed)
-    })
-  })
-
-/**
  * Returns the number of items in the queue, including a message that holds the server's lock while it is handled. This
  * is a snapshot read, so it causes no conflicts.
  *
@@ -190,33 +120,6 @@ export const consume = (
  * @category reading
  */
 export const length = (queue: DgenQueue): Effect.Effect<number, never, Transaction> => withQueue(queue, Queue.length)
-
-/**
- * Creates a watch that fires when an item is pushed. The watch becomes active when the transaction commits; await its
- * `changed` effect after that.
- *
- * Create the watch in a read-only transaction. The watch counts as a read, so a concurrent push would make a writing
- * transaction conflict.
- *
- * @stability unstable
- * @since 0.1.0
- * @category reading
- */
-export const watchPush = (queue: DgenQueue): Effect.Effect<Watch, never, Transaction> =>
-  withQueue(queue, (tx, keys) => Effect.sync(() => watchKey(tx, keys.push)))
-
-/**
- * Deletes all items, dead letters and counters of the queue.
- *
- * It frees the ids of the timers whose messages it deletes. To find them, it reads one row for each of the server's timers
- * that has an id, and that read counts towards the time limit of the transaction.
- *
- * @stability unstable
- * @since 0.1.0
- * @category deleting
- */
-export const deleteQueue = (queue: DgenQueue): Effect.Effect<void, never, Transaction> =>
-  changeQueue(queue, discardQueue)
 
 /**
  * Returns a page of dead letters, in the order in which they were dead-lettered. `limit` is the maximum page size, from

@@ -158,11 +158,8 @@ export * as DgenProxyServer from "./DgenProxyServer.ts"
  * its definition returns it. All operations except `requeueAll` and `removeAllDeadLetters` are transaction effects, so
  * they commit atomically with the other writes of their transaction.
  *
- * Items are ordered by commit, and within a commit by the order in which they were pushed. A push never conflicts with
- * another push or with a consumer. Two consumers that take the same item conflict, and one of them is retried.
- *
- * Anything pushed to a server's queue must be an encoded message of that server. Send messages with `cast` or `castTx`,
- * and use this module to inspect the queue and to manage its dead letters.
+ * Messages are ordered by commit, and within a commit by the order in which they were sent. Send them with `cast` or
+ * `castTx`, and use this module to inspect the queue and to manage its dead letters.
  *
  * @stability unstable
  * @since 0.1.0
@@ -307,8 +304,7 @@ export * as Protocol from "./Protocol.ts"
 export * as SqliteBackend from "./SqliteBackend.ts"
 
 /**
- * Maps a server's state to keys in the store. A codec reads and writes one value under a key prefix as part of a
- * transaction, and an update writes only the parts that changed.
+ * Annotations that choose how a server's state is split into keys. An update writes only the keys that have changed.
  *
  * The schema of the state determines how it is split into keys:
  *
@@ -323,8 +319,7 @@ export * as SqliteBackend from "./SqliteBackend.ts"
  * as a term, and so are the inner levels of a recursive schema. The annotations `term`, `assigns` and `components`
  * override these defaults.
  *
- * A hosted server packs the keys of a small state into one row, unless its schema has one of these annotations. A codec
- * from `make` writes separate keys, except that it may pack the keys of a very large write.
+ * A hosted server packs the keys of a small state into one row, unless its schema has one of these annotations.
  *
  * The storage kind of each part is stored with the part. A state therefore remains readable after its schema changes to
  * another kind, and each part is converted the next time it changes. The checks of a struct or list run on every read
@@ -336,7 +331,7 @@ export * as SqliteBackend from "./SqliteBackend.ts"
  * fields are copied to the new value. This includes the unknown fields of nested structs. In a list whose items have no
  * `id`, unknown fields stay with the item that has the same content or, failing that, the same index.
  *
- * Never mutate a state in place. The codec compares parts by reference and treats an identical object as unchanged. To
+ * Never mutate a state in place. A server compares parts by reference and treats an identical object as unchanged. To
  * keep writes small, a handler should replace only the parts that change and reuse the other objects.
  *
  * @since 0.1.0

@@ -32,7 +32,7 @@ const CHUNKS = {
     /src.(?:Tenant|Transaction|Backend)\.ts$|src.internal.(?:base.runtime|store.table|store.tenant|backend.shared).(?!webCrypto)/,
   userTransaction: /store.userTransaction./,
   queue: /src.DgenQueue\.ts$|queue.inbox\.ts$/,
-  client: /src.(?:StateCodec|DgenClient)\.ts$|server.api.(?:client|continuation)\.ts$/,
+  client: /src.(?:StateCodec|DgenClient)\.ts$|server.(?:api.(?:client|continuation)|state.codec)\.ts$/,
   jobs: /src.Jobs\.ts$/,
   server: /src.DgenServer\.ts$/
 }

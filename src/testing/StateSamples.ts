@@ -16,13 +16,13 @@ import { join } from "node:path"
 import { formatThrownMessage } from "../internal/base/diagnostics/formatError.ts"
 import { fromHex, toHex } from "../internal/base/encoding/bytes.ts"
 import { type Definition, DefinitionKey } from "../internal/server/definition/model.ts"
+import * as StateCodec from "../internal/server/state/codec.ts"
 import * as Header from "../internal/server/storage/header.ts"
 import { ServerKeys } from "../internal/server/storage/layout.ts"
 import { readState } from "../internal/server/storage/state.ts"
 import type { Attempt } from "../internal/store/transaction/attempt/attempt.ts"
 import { withAttempt } from "../internal/store/transaction/service.ts"
 import * as MemoryBackend from "../MemoryBackend.ts"
-import * as StateCodec from "../StateCodec.ts"
 import * as Tenant from "../Tenant.ts"
 import type { Transaction } from "../Transaction.ts"
 import * as Tuple from "../Tuple.ts"
@@ -100,7 +100,7 @@ export const write = (
     const version = Header.latestStateVersion(definition)
     const file = join(options.folder, `version-${version}.json`)
     const rows = yield* inEmptyStore(file, definition, function*(tx, keys) {
-      yield* StateCodec.make(definition.state).write(keys.state, undefined, options.state)
+      yield* StateCodec.make(definition.state).writeIn(tx, keys.state, undefined, options.state)
       const { begin, end } = Tuple.range([], keys.state)
       const written = yield* tx.getRange(begin, end)
       return written.map(({ key, value }) => [toHex(key.subarray(keys.state.length)), toHex(value)] as const)

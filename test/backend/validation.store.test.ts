@@ -71,7 +71,6 @@ storeSuite((name, backend) => {
           setVersionstampedValue: Transaction.setVersionstampedValue(["k"], [Tuple.Versionstamp.incomplete()]),
           watch: Transaction.watch(["k"]),
           currentTimeMillis: Transaction.currentTimeMillis,
-          "DgenQueue.pushAll": DgenQueue.pushAll(Log.queue(), [bytes(1)]),
           "DgenQueue.length": DgenQueue.length(Log.queue()),
           "castTx": Log.castTx("Add"),
           "job add": Work.add("a", "data")

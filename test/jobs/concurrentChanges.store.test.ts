@@ -1,7 +1,7 @@
 /** Tests fibers of one transaction that change the same jobs. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Schema, Stream } from "effect"
-import { Admin, Backend, DgenQueue, DgenServer, Jobs, Tenant, type Transaction } from "effect-dgen"
+import { Admin, Backend, DgenServer, Jobs, Tenant, type Transaction } from "effect-dgen"
 import { storeSuite } from "../support/storeSuite.ts"
 import { transactWithSlowReads } from "./slowReads.ts"
 import { acceptNow, harness, inOtherProcess } from "./support.ts"
@@ -91,18 +91,6 @@ storeSuite((name, backend) =>
       Effect.gen(function*() {
         yield* together(Mail.pause, Mail.setLeaseTimeout(500))
         assert.isTrue(yield* transact(Mail.isPaused))
-      })
-    )
-
-    live(
-      "concurrent consumers of a queue get different messages",
-      Effect.gen(function*() {
-        const queue = Clerk.queue({ tuid: [1] })
-        yield* transact(DgenQueue.pushAll(queue, [Uint8Array.of(1), Uint8Array.of(2)]))
-        const taken = yield* transactWithSlowReads(
-          Effect.replicateEffect(DgenQueue.consume(queue, 1), 2, { concurrency: 2 })
-        )
-        assert.sameMembers(taken.flat().map(({ bytes }) => bytes[0]), [1, 2])
       })
     )
 

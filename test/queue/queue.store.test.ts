@@ -1,16 +1,16 @@
-/** Tests the operations of `DgenQueue`: push, consume, watch and delete. */
+/** Tests the order and the atomicity of a queue. */
 import { assert, describe } from "@effect/vitest"
-import { Effect, Exit, Fiber } from "effect"
+import { Effect } from "effect"
 import { DgenQueue, Tenant } from "effect-dgen"
 import { FailureServer } from "../server/core/deadLetters/failureServer.ts"
-import { inTenant, makeTests, otherTenantLayer, scan } from "../server/support.ts"
+import { inTenant, makeTests, otherTenantLayer } from "../server/support.ts"
+import { pushRaw, takeRaw } from "../support/rawQueue.ts"
 import { storeSuite } from "../support/storeSuite.ts"
 
 const queue = FailureServer.queue({ tuid: ["queue"] })
 const bytes = (...numbers: ReadonlyArray<number>) => numbers.map((number) => Uint8Array.of(number))
-const push = (...numbers: ReadonlyArray<number>) => DgenQueue.pushAll(queue, bytes(...numbers))
-const take = (limit: number) =>
-  Effect.map(DgenQueue.consume(queue, limit), (items) => items.map((item) => item.bytes[0]))
+const push = (...numbers: ReadonlyArray<number>) => pushRaw(queue, bytes(...numbers))
+const take = (limit: number) => Effect.map(takeRaw(queue, limit), (items) => items.map((item) => item.bytes[0]))
 const length = Tenant.transact(DgenQueue.length(queue))
 
 storeSuite((name, backend) => {
@@ -34,7 +34,7 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         yield* Tenant.transact(push(1, 2))
         yield* Tenant.transact(push(3))
-        const items = yield* Tenant.transact(DgenQueue.consume(queue, 3))
+        const items = yield* Tenant.transact(takeRaw(queue, 3))
         const ids = items.map(({ id }) => id)
         assert.deepStrictEqual(ids, [...new Set(ids)].sort())
         assert.deepStrictEqual(items.map(({ attempts }) => attempts), [0, 0, 0])
@@ -56,31 +56,7 @@ storeSuite((name, backend) => {
       })
     )
     live(
-      "consume returns copies of the items, so mutating them does not affect the queue",
-      Effect.gen(function*() {
-        const pushed = [Uint8Array.of(1, 2), new Uint8Array(100).fill(3)]
-        yield* Tenant.transact(DgenQueue.pushAll(queue, pushed))
-        const mutateAndFail = Effect.flatMap(DgenQueue.consume(queue, 2), (items) => {
-          for (const { bytes } of items) bytes.fill(9)
-          return Effect.fail("no")
-        })
-        assert.strictEqual(yield* Effect.flip(Tenant.transact(mutateAndFail)), "no")
-        const items = yield* Tenant.transact(DgenQueue.consume(queue, 2))
-        assert.deepStrictEqual(items.map((item) => item.bytes), pushed)
-        assert.deepStrictEqual(items.map((item) => item.bytes.buffer.byteLength), [2, 100])
-      })
-    )
-    live(
-      "pushAll stores the actual bytes of an item whose length property is spoofed",
-      Effect.gen(function*() {
-        const spoofed = Object.defineProperty(Uint8Array.of(1, 2), "length", { value: 500 })
-        yield* Tenant.transact(DgenQueue.pushAll(queue, [spoofed]))
-        const [item] = yield* Tenant.transact(DgenQueue.consume(queue, 1))
-        assert.deepStrictEqual(item!.bytes, Uint8Array.of(1, 2))
-      })
-    )
-    live(
-      "consume and pushAll commit or roll back with their transaction",
+      "a push and a take commit or roll back with their transaction",
       Effect.gen(function*() {
         yield* Tenant.transact(push(1))
         yield* Effect.flip(Tenant.transact(Effect.andThen(Effect.andThen(take(1), push(2)), Effect.fail("no"))))
@@ -93,44 +69,11 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const long = Uint8Array.from({ length: 3_000_000 }, (_, i) => i)
         const items = [new Uint8Array(0), Uint8Array.of(1), long, Uint8Array.of(2)]
-        yield* Tenant.transact(DgenQueue.pushAll(queue, items))
+        yield* Tenant.transact(pushRaw(queue, items))
         const taken = []
-        for (let i = 0; i < items.length; i++) taken.push(...yield* Tenant.transact(DgenQueue.consume(queue, 1)))
+        for (let i = 0; i < items.length; i++) taken.push(...yield* Tenant.transact(takeRaw(queue, 1)))
         assert.isTrue(taken.every((item, i) => Buffer.compare(item.bytes, items[i]!) === 0))
         assert.strictEqual(taken.length, 4)
-      })
-    )
-    live(
-      "watchPush fires when an item is pushed",
-      Effect.gen(function*() {
-        const watch = yield* Tenant.transact(DgenQueue.watchPush(queue))
-        const changed = yield* Effect.forkChild(watch.changed, { startImmediately: true })
-        assert.isUndefined(changed.pollUnsafe())
-        yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(Tenant.transact(push(1))))
-        assert.deepStrictEqual(yield* Fiber.await(changed), Exit.void)
-      })
-    )
-    live(
-      "deleting a queue removes all its keys",
-      Effect.gen(function*() {
-        yield* Tenant.transact(push(1, 2))
-        yield* Tenant.transact(take(1))
-        yield* Tenant.transact(DgenQueue.deleteQueue(queue))
-        assert.deepStrictEqual(yield* scan(["queue"]), [])
-        assert.strictEqual(yield* length, 0)
-        yield* Tenant.transact(push(3))
-        assert.deepStrictEqual(yield* Tenant.transact(take(10)), [3])
-      })
-    )
-    live(
-      "consume rejects an invalid limit",
-      Effect.gen(function*() {
-        yield* Tenant.transact(push(1))
-        for (const limit of [0, -1, 1.5, 1_001, NaN, Infinity, "1" as any]) {
-          const error = yield* Effect.flip(Tenant.transact(take(limit)))
-          assert.strictEqual(error.reason._tag, "InvalidArgument")
-        }
-        assert.strictEqual(yield* length, 1)
       })
     )
   })

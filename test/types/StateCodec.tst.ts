@@ -1,6 +1,6 @@
 /** Annotated schemas keep their types. */
-import { type Effect, Schema } from "effect"
-import { StateCodec, type Transaction } from "effect-dgen"
+import { Schema } from "effect"
+import { StateCodec } from "effect-dgen"
 import { expect, it } from "tstyche"
 
 class Point extends Schema.Class<Point>("Point")({ x: Schema.Finite }) {}
@@ -18,12 +18,4 @@ it("a StateCodec annotation preserves the type of its schema", () => {
     readonly items: ReadonlyArray<{ readonly id: string; readonly point: Point }>
   }>()
   expect(StateCodec.term(Item).fields).type.toBe<typeof Item.fields>()
-})
-
-it("a codec reads and writes the decoded type of its schema", () => {
-  const codec = StateCodec.make(Item)
-  expect(codec).type.toBe<StateCodec.StateCodec<{ readonly id: string; readonly point: Point }>>()
-  expect(codec.read(new Uint8Array())).type.toBe<
-    Effect.Effect<StateCodec.Stored<typeof Item.Type> | undefined, StateCodec.StateError, Transaction.Transaction>
-  >()
 })

@@ -8,7 +8,6 @@
 import * as Effect from "effect/Effect"
 import * as Bytes from "../base/encoding/bytes.ts"
 import type { Attempt } from "../store/transaction/attempt/attempt.ts"
-import { dieIfAborted } from "../store/transaction/failures.ts"
 import * as DeadLetters from "./deadLetters.ts"
 import * as Envelopes from "./envelope.ts"
 import { DeadLetterCount, type QueueKeys } from "./layout.ts"
@@ -31,14 +30,6 @@ const removeDeadLetter = (tx: Attempt, keys: QueueKeys, id: string): Effect.Effe
 /** Deletes a dead letter, and returns whether it existed. */
 export const discardDeadLetter = (tx: Attempt, keys: QueueKeys, id: string): Effect.Effect<boolean> =>
   Effect.tap(removeDeadLetter(tx, keys, id), () => keys.timers.afterRelease(tx))
-
-/** Deletes all items and dead letters, and the id records of all timers that fire no more. */
-export const discardQueue = Effect.fnUntraced(function*(tx: Attempt, keys: QueueKeys) {
-  yield* keys.timers.releaseAll(tx)
-  yield* keys.timers.afterRelease(tx)
-  Queue.remove(tx, keys)
-  yield* dieIfAborted(tx)
-})
 
 interface Progress {
   readonly count: number

@@ -73,10 +73,9 @@ export const DeadLetterCount = Table.make(ServerSpace, "deadCount", {
 export interface QueueTimers {
   /** Frees the id of the timer that sent a deleted message, unless that timer fires again. */
   readonly release: (tx: Attempt, timer: NonNullable<Envelope["timer"]>) => Effect.Effect<unknown>
-  readonly releaseAll: (tx: Attempt) => Effect.Effect<void>
   /** Returns `false`, with a read conflict, only if there is nothing to release. */
   readonly mayHaveFired: (tx: Attempt) => Effect.Effect<boolean>
-  /** Runs after the last release of a transaction. `afterConsume` includes it. */
+  /** Runs after the last release of a transaction. */
   readonly afterRelease: (tx: Attempt) => Effect.Effect<void>
 }
 
@@ -95,10 +94,6 @@ export interface QueueKeys extends Table.Instance<typeof ServerSpace> {
    * outside a transaction, under the server's lock. Uses a snapshot read.
    */
   readonly countDetached: (tx: Attempt) => Effect.Effect<number>
-  /** Runs when a message is removed without being handled. Without `message`, all messages are removed. */
-  readonly onRemove: (tx: Attempt, message?: Uint8Array) => void
-  /** Runs after messages were dequeued by code other than the queue's consumer. */
-  readonly afterConsume: (tx: Attempt) => Effect.Effect<void>
   /** Notifies the queue's consumers when the transaction commits. */
   readonly notify: (tx: Attempt) => void
 }

@@ -21,7 +21,7 @@ import type { Attempt } from "../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../store/transaction/chunks.ts"
 import { findById, stampOf } from "./ids.ts"
 import { decodeHeader, type ItemHeader, withHeader } from "./itemHeader.ts"
-import { DeadLetterCount, DeadLetterRows, QueueItems, type QueueKeys } from "./layout.ts"
+import { DeadLetterCount, type QueueKeys } from "./layout.ts"
 
 export interface Item extends Chunks.ChunkedValue, ItemHeader {
   /** The versionstamp in the item's keys, or all zeros if the key is invalid. */
@@ -187,13 +187,4 @@ export const updateHeader = (
 export const clearDeadCount = (tx: Attempt, keys: QueueKeys): void => {
   DeadLetterCount.of(keys).clear(tx, [])
   tx.clear(keys.deadIndexKey)
-}
-
-/** Removes all items, dead letters and counters. */
-export const remove = (tx: Attempt, keys: QueueKeys): void => {
-  QueueItems.of(keys).clear(tx, [])
-  DeadLetterRows.of(keys).clear(tx, [])
-  for (const key of [keys.push, keys.pop]) tx.clear(key)
-  clearDeadCount(tx, keys)
-  keys.onRemove(tx)
 }

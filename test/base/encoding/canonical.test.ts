@@ -2,12 +2,13 @@
 import { assert, describe, it } from "@effect/vitest"
 import * as E from "effect"
 import { Effect, Equal, Layer, Option, Random, Result, Schema, SchemaTransformation } from "effect"
-import { DgenServer, Jobs, MemoryBackend, StateCodec, Tenant } from "effect-dgen"
+import { DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { Check } from "effect-dgen/testing"
 import { TestClock } from "effect/testing"
 import { getCodec } from "../../../src/internal/base/encoding/codec.ts"
 import type { Message } from "../../../src/internal/server/definition/model.ts"
 import { computeFingerprint, isSameMessage } from "../../../src/internal/server/storage/idempotency/fingerprint.ts"
+import { makeCodec } from "../../server/state/support.ts"
 import { seed } from "../../support/seed.ts"
 
 type AnySchema = Schema.Codec<any, any>
@@ -273,7 +274,7 @@ describe("equality of decoded values", () => {
 
   it.effect("merging a locked handler's state keeps a change that only private fields show", () =>
     Effect.gen(function*() {
-      const codec = StateCodec.make(Schema.Struct({ balance: Cents, note: Schema.String }))
+      const codec = makeCodec(Schema.Struct({ balance: Cents, note: Schema.String }))
       const state = (cents: number, note = "") => ({ balance: new Money(cents), note })
       const merged = Option.getOrThrow(yield* codec.merge(state(1), state(2), state(1, "fresh")))
       assert.deepStrictEqual([merged.balance.toCents(), merged.note], [2, "fresh"])

@@ -278,14 +278,9 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const queue = Account.queue({ tuid })
         const operations: any = DgenQueue
-        const items = [undefined, "abc", ["abc"], [5], [null], [new Uint16Array(2)], {}]
         const invalid = [
-          ...items.map((all) => operations.pushAll(queue, all)),
-          ...[undefined, null, "5", 0, 1.5, bare].map((limit) => operations.consume(queue, limit)),
           ...[null, 5, { cursor: 5 }, { cursor: "x" }, { limit: "5" }].map((o) => operations.peekDeadLetters(queue, o)),
-          ...["length", "watchPush", "deleteQueue", "deadLetterCount", "removeAllDeadLetters"].map((operation) =>
-            operations[operation](bare)
-          )
+          ...["length", "deadLetterCount", "removeAllDeadLetters"].map((operation) => operations[operation](bare))
         ]
         for (const transaction of invalid) {
           const error: any = yield* Effect.flip(Tenant.transact(transaction))

@@ -4,6 +4,7 @@ import { Deferred, Effect, Exit, Fiber, Layer, Option, Schema, Scope } from "eff
 import { Admin, DgenQueue, Tenant, Transaction, Tuple } from "effect-dgen"
 import { libraryPrefix } from "../../../src/internal/store/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
+import { pushRaw } from "../../support/rawQueue.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { outlastingStore } from "../../support/suiteTime.ts"
 import { FailureServer, type Run, startFailureServer, submitMessages } from "../core/deadLetters/failureServer.ts"
@@ -233,7 +234,7 @@ storeSuite((name, backend) => {
         const { begun, go, locked } = yield* makeBlockingHandler
         // Create a dead letter.
         const deadLettering = yield* startLockServer(locked, { deadLetterThreshold: 1 })
-        yield* Tenant.transact(DgenQueue.pushAll(LockServer.queue(), [Uint8Array.of(0xc1)]))
+        yield* Tenant.transact(pushRaw(LockServer.queue(), [Uint8Array.of(0xc1)]))
         yield* until(Tenant.transact(DgenQueue.deadLetterCount(LockServer.queue())), (count) => count === 1)
         yield* deadLettering.stop()
         // Take the lock in another tenant layer.

@@ -1,7 +1,8 @@
 /** Tests that servers of different definitions are independent even if they have the same tuid. */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Stream } from "effect"
-import { Admin, DgenQueue, Tenant, type Tuple } from "effect-dgen"
+import { Admin, Tenant, type Tuple } from "effect-dgen"
+import { takeRaw } from "../../support/rawQueue.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { makeTests } from "../support.ts"
 import { type Accounts, accounts } from "./accounts.ts"
@@ -73,7 +74,7 @@ storeSuite((store, backend) => {
           yield* transact(Admin.servers.cast("Cart", tuid, "Add", "manual"))
           assert.deepStrictEqual(yield* cart.call("Append", "last"), ["Cart", "manual", "last"])
           assert.strictEqual(yield* Admin.deadLetters.removeAll("Cart", tuid), 1)
-          assert.deepStrictEqual(yield* transact(DgenQueue.consume(carts.Account.queue({ tuid }), 10)), [])
+          assert.deepStrictEqual(yield* transact(takeRaw(carts.Account.queue({ tuid }), 10)), [])
           yield* cart.call("Close")
           yield* (yield* carts.open(tuid)).kill
           yield* (yield* carts.open(tuid)).call("Append", "again")

@@ -4,7 +4,8 @@
  */
 import { assert } from "@effect/vitest"
 import { Effect } from "effect"
-import { Admin, DgenQueue, Tenant, type Tuple } from "effect-dgen"
+import { Admin, Tenant, type Tuple } from "effect-dgen"
+import { takeRaw } from "../../support/rawQueue.ts"
 import { type TestServices, until } from "../support.ts"
 import type { Accounts } from "./accounts.ts"
 
@@ -72,7 +73,7 @@ export const terminations: Record<string, Termination> = {
   "before a message is queued and consumed by an operator": Effect.fnUntraced(function*({ Account, open }, tuid) {
     yield* (yield* open(tuid)).call("Close")
     yield* Tenant.transact(Account.castTx("Ignore", undefined, { tuid }))
-    yield* Tenant.transact(DgenQueue.consume(Account.queue({ tuid }), 1))
+    yield* Tenant.transact(takeRaw(Account.queue({ tuid }), 1))
   }),
   "after a call timed out": Effect.fnUntraced(function*({ open }, tuid) {
     const account = yield* open(tuid)

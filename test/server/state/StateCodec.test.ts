@@ -3,7 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Schema } from "effect"
 import { StateCodec } from "effect-dgen"
 import { byTier } from "../../support/tier.ts"
-import { makeTestState, rows, takeMutations, testLayer, transactOnState } from "./support.ts"
+import { makeCodec, makeTestState, rows, takeMutations, testLayer, transactOnState } from "./support.ts"
 
 const MANY = byTier({ quick: 5_000, full: 100_000 })
 
@@ -128,14 +128,14 @@ describe("StateCodec", () => {
         assert.deepStrictEqual((yield* rows).map((row) => row.key), [[1], [1, "a", 2], [1, "b", 0, 1, 1], [1, "c", 2]])
       })
     )
-    it("StateCodec.make rejects an inapplicable annotation and reports its path", () => {
+    it("a codec rejects an inapplicable annotation and reports its path", () => {
       const renamed = Schema.Struct({ a: Schema.Int }).pipe(Schema.encodeKeys({ a: "b" }))
       assert.throws(
-        () => StateCodec.make(Schema.Struct({ x: StateCodec.assigns(renamed) })),
+        () => makeCodec(Schema.Struct({ x: StateCodec.assigns(renamed) })),
         "StateCodec.assigns: the state at \"x\""
       )
       assert.throws(
-        () => StateCodec.make(StateCodec.components(Schema.Array(Schema.String))),
+        () => makeCodec(StateCodec.components(Schema.Array(Schema.String))),
         "StateCodec.components: the state is not"
       )
     })
@@ -281,7 +281,7 @@ describe("StateCodec", () => {
           return [update.length, move.length, insert.length]
         })
         assert.deepStrictEqual(yield* change(10), [1, 2, 2])
-        yield* transactOnState((prefix) => StateCodec.make(Schema.Null).write(prefix, undefined, null))
+        yield* transactOnState((prefix) => makeCodec(Schema.Null).write(prefix, undefined, null))
         assert.deepStrictEqual(yield* change(MANY), [1, 2, 2])
       })
     )
@@ -396,7 +396,7 @@ describe("StateCodec", () => {
         }
         // A transaction that catches the error commits no part of the rejected state either.
         yield* transactOnState((prefix) =>
-          Effect.ignore(StateCodec.make(State).write(prefix, undefined, { ...valid, list: items("q", "q") }))
+          Effect.ignore(makeCodec(State).write(prefix, undefined, { ...valid, list: items("q", "q") }))
         )
         assert.deepStrictEqual(yield* rows, before)
       })

@@ -8,7 +8,7 @@ import { diffEntries } from "../../../src/internal/server/state/hashMapDiff.ts"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { seed } from "../../support/seed.ts"
 import { byTier } from "../../support/tier.ts"
-import { makeTestState, rows, testLayer, transactOnState } from "./support.ts"
+import { makeCodec, makeTestState, rows, testLayer, transactOnState } from "./support.ts"
 
 const Value = Schema.Struct({ n: Schema.Int })
 const TermMap = Schema.HashMap(Schema.String, Value)
@@ -47,7 +47,7 @@ describe("a HashMap as components", () => {
   it.effect(`a HashMap matches its model and keeps its order across codecs and aborted writes (seed ${seed})`, () =>
     Effect.gen(function*() {
       assert.isAbove(colliding.length, 2)
-      const [componentCodec, termCodec] = [StateCodec.make(ComponentMap), StateCodec.make(TermMap)]
+      const [componentCodec, termCodec] = [makeCodec(ComponentMap), makeCodec(TermMap)]
       const model = new Map<string, { n: number }>()
       let stored = yield* transactOnState((at) => componentCodec.write(at, undefined, HashMap.empty()))
       for (let step = 0; step < byTier({ quick: 80, full: 400 }); step++) {
@@ -142,7 +142,7 @@ describe("a HashMap as components", () => {
         assert.instanceOf(yield* Effect.flip(state.write(bad as ComponentMap)), StateCodec.StateError)
       }
       yield* state.checkShape
-      assert.throws(() => StateCodec.make(StateCodec.components(Schema.HashMap(Schema.Int, Value))), /string keys/)
+      assert.throws(() => makeCodec(StateCodec.components(Schema.HashMap(Schema.Int, Value))), /string keys/)
     }).pipe(Effect.provide(testLayer)))
 
   it.effect("a HashMap is still split when it is optional or has a default", () =>
@@ -177,7 +177,7 @@ describe("a HashMap as components", () => {
   it.effect("changes to different entries of a HashMap are merged", () =>
     Effect.gen(function*() {
       const merge = (mine: ComponentMap) =>
-        StateCodec.make(ComponentMap).merge(makeMap({ a: 1, b: 1 }), mine, makeMap({ a: 2, b: 1, c: 1 }))
+        makeCodec(ComponentMap).merge(makeMap({ a: 1, b: 1 }), mine, makeMap({ a: 2, b: 1, c: 1 }))
       assert.deepStrictEqual([...Option.getOrThrow(yield* merge(makeMap({ a: 1, d: 1 })))], [
         ...makeMap({ a: 2, c: 1, d: 1 })
       ])

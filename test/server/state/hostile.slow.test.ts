@@ -1,17 +1,17 @@
 /** Tests that corrupt rows are rejected with an error that names the field, and never cause a defect. */
 import { assert, describe, it } from "@effect/vitest"
 import { Arbitrary, Effect, Schema } from "effect"
-import { StateCodec, Tuple } from "effect-dgen"
+import { type StateCodec, Tuple } from "effect-dgen"
 import { Packr } from "msgpackr"
 import { CodecError } from "../../../src/internal/base/encoding/codecError.ts"
 import { decodeMsgpack, encodeMsgpack } from "../../../src/internal/base/encoding/msgpack.ts"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { byTier } from "../../support/tier.ts"
-import { makeTestState, rows, testLayer, transactOnState } from "./support.ts"
+import { makeCodec, makeTestState, rows, testLayer, transactOnState } from "./support.ts"
 
 const Item = Schema.Struct({ id: Schema.String, n: Schema.Int })
 const State = Schema.Struct({ a: Schema.Int, list: Schema.Array(Item) })
-const codec = StateCodec.make(State)
+const codec = makeCodec(State)
 
 type Row = readonly [Tuple.Tuple | Uint8Array, Uint8Array | string]
 const bytes = (value: Uint8Array | string) => typeof value === "string" ? Buffer.from(value, "latin1") : value

@@ -2,6 +2,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Option, Schema } from "effect"
 import { StateCodec } from "effect-dgen"
+import { makeCodec } from "./support.ts"
 
 class Position extends Schema.Class<Position>("Position")({ x: Schema.Int, y: Schema.Int }) {}
 
@@ -16,7 +17,7 @@ const State = Schema.Struct({
 
 type State = typeof State["Type"]
 
-const codec = StateCodec.make(State)
+const codec = makeCodec(State)
 
 const base: State = {
   title: "t",

@@ -6,7 +6,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Arbitrary, DateTime, Effect, HashMap, HashSet, Option, Schema, SchemaGetter } from "effect"
 import { StateCodec } from "effect-dgen"
 import { byTier } from "../../support/tier.ts"
-import { makeTestState, rows, testLayer } from "./support.ts"
+import { makeCodec, makeTestState, rows, testLayer } from "./support.ts"
 
 class Point extends Schema.Class<Point>("Point")({ x: Schema.Finite, y: Schema.Finite }) {
   get sum() {
@@ -289,13 +289,13 @@ describe("StateCodec", () => {
       }).pipe(Effect.provide(testLayer)))
   }
 
-  it("StateCodec.make finishes quickly for 14 mutually recursive types", () => {
+  it("a codec finishes quickly for 14 mutually recursive types", () => {
     const types: Array<any> = []
     const fields = Object.fromEntries(
       Array.from({ length: 14 }, (_, i) => [`f${i}`, Schema.optionalKey(Schema.suspend((): any => types[i]))])
     )
     for (let i = 0; i < 14; i++) types.push(Schema.Struct(fields).annotate({ title: `T${i}` }))
-    StateCodec.make(types[0])
+    makeCodec(types[0])
   })
 
   it.effect("an instance that fails a check of its class is not written", () =>

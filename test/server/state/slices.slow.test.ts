@@ -1,8 +1,9 @@
 /** Tests the decoding of a large state in time slices, as subscriptions do it. */
 import { assert, it } from "@effect/vitest"
 import { Effect, Layer, Schema } from "effect"
-import { MemoryBackend, StateCodec, Tenant, Tuple } from "effect-dgen"
+import { MemoryBackend, type StateCodec, Tenant, Tuple } from "effect-dgen"
 import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { makeCodec } from "./support.ts"
 
 type Rows = ReadonlyArray<{ readonly key: Uint8Array; readonly value: Uint8Array }>
 type Decode = (prefix: Uint8Array, rows: Rows) => Effect.Effect<{ readonly value: unknown }, StateCodec.StateError>
@@ -14,7 +15,7 @@ interface Internals {
   readonly fromRowsInSlices: Decode
 }
 
-const codec = StateCodec.make(Schema.Struct({
+const codec = makeCodec(Schema.Struct({
   items: Schema.Array(Schema.Struct({ id: Schema.String, text: Schema.String }))
 })) as unknown as Internals
 

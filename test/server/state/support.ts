@@ -1,7 +1,8 @@
 /** Helpers that store a state in its own tenant and record the mutations of every commit. */
 import { assert } from "@effect/vitest"
 import { Context, Effect, Layer } from "effect"
-import { Backend, MemoryBackend, StateCodec, Tenant, type Transaction, Tuple } from "effect-dgen"
+import { Backend, MemoryBackend, Tenant, type Transaction, Tuple } from "effect-dgen"
+import { make, type Stored } from "../../../src/internal/server/state/codec.ts"
 import * as PersistentMap from "../../../src/internal/server/state/persistentMap.ts"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
 
@@ -55,12 +56,26 @@ export const rows = Tenant.transact(Effect.flatMap(CurrentAttempt, (tx) => {
   )
 }))
 
-export type StateSchema<A> = Parameters<typeof StateCodec.make<A, any>>[0]
+export type StateSchema<A> = Parameters<typeof make<A, any>>[0]
+
+/** Returns the codec of a schema, with functions that read and write in the current transaction. */
+export const makeCodec = <A>(schema: StateSchema<A>) => {
+  const codec = make(schema)
+  return {
+    ...codec,
+    read: Effect.fnUntraced(function*(prefix: Uint8Array) {
+      const { begin, end } = Tuple.range([], prefix)
+      return yield* codec.fromRows(prefix, yield* (yield* CurrentAttempt).getRange(begin, end))
+    }),
+    write: (prefix: Uint8Array, previous: Stored<A> | undefined, value: A) =>
+      Effect.flatMap(CurrentAttempt, (tx) => codec.writeIn(tx, prefix, previous, value))
+  }
+}
 
 /** Creates a state whose writes are diffed against a cached copy, as in a server. */
 export const makeTestState = <A>(schema: StateSchema<A>) => {
-  const codec = StateCodec.make(schema)
-  let stored: StateCodec.Stored<A> | undefined
+  const codec = makeCodec(schema)
+  let stored: Stored<A> | undefined
   const read = transactOnState((prefix) => codec.read(prefix))
   const write = (value: A) =>
     Effect.map(transactOnState((prefix) => codec.write(prefix, stored, value)), (next) => {

@@ -1,19 +1,10 @@
 /** A scenario that leaves a tenant with rows of every feature, while its process runs. It must run in a simulation, on virtual time. */
 import { type Duration, Effect, flow, Layer, Option, Redacted, Schedule, Schema } from "effect"
-import {
-  Admin,
-  Backend,
-  DgenPersistence,
-  DgenQueue,
-  DgenServer,
-  DgenWorkflow,
-  Jobs,
-  Tenant,
-  Transaction
-} from "effect-dgen"
+import { Admin, Backend, DgenPersistence, DgenServer, DgenWorkflow, Jobs, Tenant, Transaction } from "effect-dgen"
 import { PersistedQueue } from "effect/persistence"
 import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workflow"
 import { transactionCounter } from "../../../src/internal/store/transaction/retries/transactionState.ts"
+import { pushRaw, takeRaw } from "../../support/rawQueue.ts"
 
 const BLOCK = 2 ** 16
 
@@ -139,8 +130,8 @@ const otherServers = Effect.gen(function*() {
   }))
   yield* (yield* Counter.client({ tuid: ["moved"] })).cast("Add", 2)
   yield* transact(Effect.flatMap(
-    DgenQueue.consume(Counter.queue({ tuid: ["moved"] }), 1),
-    (items) => DgenQueue.pushAll(Counter.queue({ tuid: ["views", 1] }), items.map(({ bytes }) => bytes))
+    takeRaw(Counter.queue({ tuid: ["moved"] }), 1),
+    (items) => pushRaw(Counter.queue({ tuid: ["views", 1] }), items.map(({ bytes }) => bytes))
   ))
 
   // The second host of `Note` cannot load the state that the first one wrote.

@@ -5,7 +5,7 @@ import { StateCodec, Tuple } from "effect-dgen"
 import type { SeededRandom } from "../../../src/internal/backend/memory/simulation/random.ts"
 import { packValue } from "../../../src/internal/base/encoding/codec.ts"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
-import { testLayer, transactOnState } from "../../server/state/support.ts"
+import { makeCodec, testLayer, transactOnState } from "../../server/state/support.ts"
 import { makeRandom, seed } from "../../support/seed.ts"
 import { byTier } from "../../support/tier.ts"
 import { mutateBytes, randomValue } from "./bytes.ts"
@@ -29,7 +29,7 @@ const State = Schema.Struct({
   note: Schema.optionalKey(Schema.String)
 })
 
-const codec = StateCodec.make(State)
+const codec = makeCodec(State)
 
 const valid: (typeof State)["Type"] = {
   list: [{ id: "1", _tag: "a", n: 1 }, { id: "2", _tag: "b", at: new Date(0) }],

@@ -2,6 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Clock, Effect, Layer, Schedule, Schema, Stream } from "effect"
 import { Admin, DgenQueue, DgenServer, Tenant } from "effect-dgen"
+import { takeRaw } from "../../support/rawQueue.ts"
 import { tenant, test } from "./counters.ts"
 
 const tuid = ["ticker"]
@@ -137,7 +138,7 @@ for (const kind of ["started", "hosted"]) {
         yield* assertContinues
       }))
 
-    test("a timer queues one message behind an undecodable message, and continues after the queue is deleted", (world) =>
+    test("a timer queues one message behind an undecodable message, and continues after both are removed", (world) =>
       Effect.gen(function*() {
         const { assertContinues, mostTicks, queue, run, Ticker } = define(kind === "hosted")
         const Newer = DgenServer.Service<any>()("Ticker", {
@@ -149,7 +150,7 @@ for (const kind of ["started", "hosted"]) {
         yield* (yield* Ticker.client({ tuid })).castLater("Tick", schedules.every)
         yield* world.spawn("server", run())
         assert.strictEqual(yield* mostTicks, 1)
-        yield* Tenant.transact(DgenQueue.deleteQueue(queue))
+        yield* Tenant.transact(takeRaw(queue, 2))
         yield* assertContinues
       }))
 

@@ -1,12 +1,13 @@
 /** Tests the figures of the dashboard's overview and the reads that its viewers share, on virtual time. */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Layer, Logger, Schema } from "effect"
-import { Admin, BackendError, DgenQueue, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
+import { Admin, BackendError, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import * as Samples from "../../../src/internal/tools/dashboard/api/samples.ts"
 import type { Overview } from "../../../src/internal/tools/dashboard/queries/overview.ts"
 import { idle } from "../../support/idle.ts"
+import { takeRaw } from "../../support/rawQueue.ts"
 import { until } from "../../support/until.ts"
 import { Cart, cartHostLayer, Letters, mountDashboard } from "./support.ts"
 
@@ -113,7 +114,7 @@ describe("the dashboard's overview", () => {
         dead: 0
       })
       yield* Tenant.transact(Effect.gen(function*() {
-        yield* DgenQueue.consume(Scanner.queue({ tuid: ["scanner", 1] }), 2)
+        yield* takeRaw(Scanner.queue({ tuid: ["scanner", 1] }), 2)
         yield* Letters.add("x", { text: "t" })
       }))
       yield* Letters.accept()

@@ -184,7 +184,8 @@ export class ServerKeys extends InboxKeys implements QueueKeys {
     return DeadIndex.of(this.ref.indexes).pack([this.tuid])
   }
 
-  onRemove(tx: Attempt, message?: Uint8Array): void {
+  /** Runs when a message is removed without being handled. */
+  onRemove(tx: Attempt, message: Uint8Array): void {
     clearQueuedMessage(tx, this, message)
   }
 

@@ -7,7 +7,7 @@ import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
 import * as Result from "effect/Result"
 import type { KeyValue } from "../../../Backend.ts"
-import * as StateCodec from "../../../StateCodec.ts"
+import { StateError } from "../../../StateCodec.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
 import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
@@ -19,6 +19,7 @@ import { type RangeReader, readResumably } from "../../store/transaction/reads/r
 import { withAttempt } from "../../store/transaction/service.ts"
 import type { Definition } from "../definition/model.ts"
 import { migrate } from "../definition/versions.ts"
+import * as StateCodec from "../state/codec.ts"
 import { unpackState } from "../state/packedState.ts"
 import { type StateRows, toPackRow } from "../state/packs.ts"
 import { parseRows, toJson } from "../state/read.ts"
@@ -30,13 +31,13 @@ import { ReadHint } from "./readHint.ts"
 /** Adds the server's name and tuid to any `StateError` that `effect` fails with. */
 export const withServerIdentity = <A, E, R>(server: AddressedServer, effect: Effect.Effect<A, E, R>) =>
   Effect.mapError(effect, (error): E => {
-    if (!isInstanceOf(error, StateCodec.StateError)) return error
+    if (!isInstanceOf(error, StateError)) return error
     const { field, operation, problem, reason } = error
-    return new StateCodec.StateError({ operation, reason, field, problem, ...serverIdentity(server) }) as E
+    return new StateError({ operation, reason, field, problem, ...serverIdentity(server) }) as E
   })
 
 /** Decodes a header, or fails with a `StateError`. */
-export const decodeHeader = (bytes: Uint8Array): Effect.Effect<Header.ServerHeader, StateCodec.StateError> =>
+export const decodeHeader = (bytes: Uint8Array): Effect.Effect<Header.ServerHeader, StateError> =>
   Effect.fromResult(Result.mapError(Header.decode(bytes), (problem) => decodeError("Damaged", problem)))
 
 type Draft = StateCodec.Stored<unknown> & StateRows
@@ -71,8 +72,8 @@ export interface ServerRecord {
   readonly stored: StateCodec.Stored<unknown> | OutdatedState | undefined
 }
 
-export const decodeError = (reason: StateCodec.StateError["reason"], problem: string) =>
-  new StateCodec.StateError({ operation: "decode", reason, field: "", problem })
+export const decodeError = (reason: StateError["reason"], problem: string) =>
+  new StateError({ operation: "decode", reason, field: "", problem })
 
 /** Returns whether the small states of a definition are packed into their headers. */
 export const mayPack = memoize(({ hosted, state }: Definition): boolean => hosted && !isAnnotated(state))
@@ -125,7 +126,7 @@ export const readState = (
   keys: ServerKeys,
   header: Header.ServerHeader,
   purpose?: "write" | "feed" | "check"
-): Effect.Effect<StateReadResult, StateCodec.StateError, Transaction> => {
+): Effect.Effect<StateReadResult, StateError, Transaction> => {
   const { previousVersions, state } = definition
   const { packedState, stateSize = 0, stateVersion } = header
   const latest = Header.latestStateVersion(definition)

@@ -3,9 +3,10 @@
  * transaction (`server/state/packs.ts`). Loading it can take several attempts (`state.ts`).
  */
 import * as Effect from "effect/Effect"
-import * as StateCodec from "../../../StateCodec.ts"
+import { StateError } from "../../../StateCodec.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import { CurrentAttempt } from "../../store/transaction/service.ts"
+import type * as StateCodec from "../state/codec.ts"
 import type { OutdatedState } from "./state.ts"
 
 /**
@@ -24,22 +25,22 @@ const MIGRATED_STATE_BYTES = 9_500_000
 const groupDigits = (bytes: number): string => bytes.toLocaleString("en")
 
 /** Returns the error for a valid state that cannot be stored. */
-export const rejectedState = (problem: string): StateCodec.StateError =>
-  new StateCodec.StateError({ operation: "encode", reason: "Rejected", field: "", problem })
+export const rejectedState = (problem: string): StateError =>
+  new StateError({ operation: "encode", reason: "Rejected", field: "", problem })
 
-const tooLarge = (size: number): StateCodec.StateError =>
+const tooLarge = (size: number): StateError =>
   rejectedState(
     `it would grow to ${groupDigits(size)} bytes, and the limit is ${groupDigits(STATE_LIMIT_BYTES)}. ` +
       "Remove data from the state, or divide it among several servers"
   )
 
-const tooManyWrites = (size: number): StateCodec.StateError =>
+const tooManyWrites = (size: number): StateError =>
   rejectedState(
     `the message writes ${groupDigits(size)} bytes, which is too much for one transaction. Split the message`
   )
 
 /** Returns the error for a write that changes the size of a state, if the write must be rejected. */
-export const checkGrowth = (size: number, previousSize: number): StateCodec.StateError | undefined =>
+export const checkGrowth = (size: number, previousSize: number): StateError | undefined =>
   size > STATE_LIMIT_BYTES && size > previousSize ? tooLarge(size) : undefined
 
 /**
@@ -51,7 +52,7 @@ export const writeMigrated = Effect.fnUntraced(function*(
   prefix: Uint8Array,
   { draft, migrated, state }: OutdatedState & { readonly migrated: unknown; readonly state: unknown },
   [from, to]: readonly [from: number, to: number]
-): Effect.fn.Return<StateCodec.Stored<unknown>, StateCodec.StateError, Transaction> {
+): Effect.fn.Return<StateCodec.Stored<unknown>, StateError, Transaction> {
   const tx = yield* CurrentAttempt
   const checkSize = (size: number, fits: boolean) => {
     if (fits && size <= STATE_LIMIT_BYTES) return undefined
@@ -64,7 +65,7 @@ export const writeMigrated = Effect.fnUntraced(function*(
   }
   const stored = yield* codec.replaceIn(tx, prefix, state, checkSize, draft)
   if (stored !== undefined) return stored
-  return yield* new StateCodec.StateError({
+  return yield* new StateError({
     operation: "encode",
     reason: "MigrationFailed",
     field: "",

@@ -10,7 +10,7 @@
  * 3. A split state is never packed again, so a size near the limit does not rewrite the state with every message.
  */
 import * as Effect from "effect/Effect"
-import * as StateCodec from "../../../StateCodec.ts"
+import type { StateError } from "../../../StateCodec.ts"
 import type { Transaction } from "../../../Transaction.ts"
 import { tryOr } from "../../base/diagnostics/formatValue.ts"
 import { hash } from "../../queue/readyIndex.ts"
@@ -18,6 +18,7 @@ import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { recordChange } from "../../store/watches/keyWatcher.ts"
 import { signalKey } from "../../store/watches/watch.ts"
 import type { Definition } from "../definition/model.ts"
+import * as StateCodec from "../state/codec.ts"
 import { NO_ROWS, unpackState } from "../state/packedState.ts"
 import * as Header from "./header.ts"
 import type { ServerKeys } from "./layout.ts"
@@ -43,7 +44,7 @@ export const writeState = (
   tx: Attempt,
   { header, state: migrated, stored }: ServerRecord,
   state: unknown
-): Effect.Effect<StateCodec.Written<unknown>, StateCodec.StateError, Transaction> => {
+): Effect.Effect<StateCodec.Written<unknown>, StateError, Transaction> => {
   const codec = StateCodec.make(definition.state)
   const packedState = stored === undefined ? NO_ROWS : header.packedState
   const maxSize = mayPack(definition) ? MAX_COMPRESSION * (MAX_HEADER_BYTES - keys.header.length) : 0

@@ -1,8 +1,9 @@
 /** Tests calls from actions, locked handlers and dead-letter handlers to their own server. */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber } from "effect"
-import { DgenQueue, DgenServer, Tenant } from "effect-dgen"
+import { DgenServer, Tenant } from "effect-dgen"
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
+import { pushRaw } from "../../../support/rawQueue.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { fastRestart, makeTests, until } from "../../support.ts"
 import { appendLog, finishWork, type LockedHandler, LockServer, lockServerHandlers } from "../locks/lockServer.ts"
@@ -85,7 +86,7 @@ storeSuite((name, backend) => {
             if (from === "a locked handler") yield* client.cast("WorkCast", { item: "a" })
             if (inline) assert.strictEqual(yield* server.call("Work", { item: "a" }), "a 1")
             if (from === "a dead-letter handler") {
-              yield* Tenant.transact(DgenQueue.pushAll(LockServer.queue(), [Uint8Array.of(0xc1)]))
+              yield* Tenant.transact(pushRaw(LockServer.queue(), [Uint8Array.of(0xc1)]))
             }
             const error = errorOf(yield* requestExit)
             assert.deepStrictEqual([error?._tag, error?.server, error?.tag], ["WouldDeadlock", "LockServer", "Log"])

@@ -1,8 +1,9 @@
 /** Tests messages with a `timeToLive`. */
 import { assert, describe } from "@effect/vitest"
 import { Clock, Effect, Fiber, Layer, Metric, Schema } from "effect"
-import { Admin, DgenQueue, DgenServer, Tenant } from "effect-dgen"
+import { Admin, DgenServer, Tenant } from "effect-dgen"
 import * as Envelopes from "../../../../src/internal/queue/envelope.ts"
+import { pushRaw } from "../../../support/rawQueue.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import {
   assertConsistent,
@@ -216,7 +217,7 @@ storeSuite((name, backend) => {
           millis: 1,
           expiresMillis
         }
-        yield* Tenant.transact(DgenQueue.pushAll(Desk.queue({ tuid: TUID }), [Envelopes.encode(envelope)]))
+        yield* Tenant.transact(pushRaw(Desk.queue({ tuid: TUID }), [Envelopes.encode(envelope)]))
         yield* until(detail, (row) => row.failingMessage?.lastError?.message.includes("no handler") === true)
         assert.deepStrictEqual(yield* promptly(server.call("Ids", { timeout: "1 minute" })), [])
       })

@@ -1,8 +1,9 @@
 /** Tests that the restart schedule is reset when the message that crashed leaves the queue (rule R13). */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Schedule } from "effect"
-import { DgenQueue, Tenant } from "effect-dgen"
+import { Tenant } from "effect-dgen"
 import { idle } from "../../../support/idle.ts"
+import { takeRaw } from "../../../support/rawQueue.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { untilTrue } from "../../../support/until.ts"
 import { withoutHost } from "../../hostable.ts"
@@ -84,7 +85,7 @@ storeSuite((name, backend) => {
         yield* server.castAll(submitMessages("b"))
         yield* idle
         assert.lengthOf(runs, 1)
-        yield* Tenant.transact(DgenQueue.consume(FailureServer.queue(), 1))
+        yield* Tenant.transact(takeRaw(FailureServer.queue(), 1))
         assert.deepStrictEqual(yield* server.call("Log"), ["b"])
       })
     )
@@ -97,7 +98,7 @@ storeSuite((name, backend) => {
         yield* untilTrue(() => delays.count === 1)
         yield* server.cast("Note", { item: "b" })
         yield* idle
-        yield* Tenant.transact(DgenQueue.consume(LockServer.queue(), 1))
+        yield* Tenant.transact(takeRaw(LockServer.queue(), 1))
         assert.deepStrictEqual(yield* server.call("Log"), ["lock a", "b"])
       })
     )

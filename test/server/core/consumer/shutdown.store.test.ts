@@ -4,7 +4,8 @@
  */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Scope } from "effect"
-import { DgenQueue, DgenServer, Tenant } from "effect-dgen"
+import { DgenServer, Tenant } from "effect-dgen"
+import { pushRaw } from "../../../support/rawQueue.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { captureLogs, failureOf, fastRestart, makeTests, until } from "../../support.ts"
 import {
@@ -78,7 +79,7 @@ storeSuite((name, backend) => {
             if (mode === "call") yield* server.call("Count", { by: 1 })
             if (mode === "info") yield* Effect.forkChild(server.info("NoteInfo", { item: "a" }))
             if (mode === "dead letter") {
-              yield* Tenant.transact(DgenQueue.pushAll(LockServer.queue(), [Uint8Array.of(0xc1)]))
+              yield* Tenant.transact(pushRaw(LockServer.queue(), [Uint8Array.of(0xc1)]))
             }
             yield* Deferred.await(begun)
             yield* close

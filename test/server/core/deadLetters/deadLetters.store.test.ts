@@ -5,6 +5,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Context, DateTime, Effect, Layer } from "effect"
 import { DgenQueue, type DgenServer, Tenant } from "effect-dgen"
+import { pushRaw } from "../../../support/rawQueue.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import {
   captureLogs,
@@ -157,7 +158,7 @@ storeSuite((name, backend) => {
         Effect.gen(function*() {
           const letters: Array<DgenServer.DeadLetter> = []
           yield* startFailureServer({ deadLetterThreshold: 1 }).pipe(Effect.provide(layerRecording(letters)))
-          yield* Tenant.transact(DgenQueue.pushAll(queue, [Uint8Array.of(0xc1)]))
+          yield* Tenant.transact(pushRaw(queue, [Uint8Array.of(0xc1)]))
           yield* until(Effect.sync(() => letters.length), (length) => length === 1)
           assert.strictEqual(letters[0]!.attempts, 1)
           assert.isUndefined(letters[0]!.payload)

@@ -2,6 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Redacted, Schedule, Schema } from "effect"
 import { DgenQueue, Tenant } from "effect-dgen"
+import { pushRaw } from "../../../support/rawQueue.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import * as DgenServer from "../../hostable.ts"
 import {
@@ -340,7 +341,7 @@ storeSuite((name, backend) => {
             Effect.provide(logs.layer)
           )
           const garbage = [new Uint8Array(0), Uint8Array.of(1, 2, 3), Uint8Array.of(0xc1), new Uint8Array(300_000)]
-          yield* Tenant.transact(DgenQueue.pushAll(FailureServer.queue(), garbage))
+          yield* Tenant.transact(pushRaw(FailureServer.queue(), garbage))
           yield* server.castAll(submitMessages("a"))
           yield* until(readLog, (log) => log.length === 1)
           const letters = yield* deadLetters

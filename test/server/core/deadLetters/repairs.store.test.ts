@@ -6,6 +6,7 @@ import { toRow } from "../../../../src/internal/server/storage/agenda/row.ts"
 import { serversPrefix } from "../../../../src/internal/server/storage/layout.ts"
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
 import { idle } from "../../../support/idle.ts"
+import { pushRaw, takeRaw } from "../../../support/rawQueue.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import {
   assertConsistent,
@@ -145,7 +146,7 @@ storeSuite((name, backend) => {
       "an operator can remove a message from the middle of a queue, and an undecodable one",
       Effect.gen(function*() {
         const { server } = yield* startElsewhere()
-        yield* Tenant.transact(DgenQueue.pushAll(Desk.queue({ tuid: TUID }), [Uint8Array.of(0xc1)]))
+        yield* Tenant.transact(pushRaw(Desk.queue({ tuid: TUID }), [Uint8Array.of(0xc1)]))
         yield* server.castAll([["Put", "a"], ["Put", "b"], ["Put", "c"]])
         const { id } = yield* failing()
         yield* operate("remove", (yield* queued)[2]!.id)
@@ -190,7 +191,7 @@ storeSuite((name, backend) => {
         yield* assertConsistent
       })
     )
-    for (const operation of ["remove", "removeAll", "delete"] as const) {
+    for (const operation of ["remove", "removeAll"] as const) {
       test(
         `a timer can be set again with ifExists ignore after ${operation} has deleted its dead letter`,
         Effect.gen(function*() {
@@ -201,7 +202,6 @@ storeSuite((name, backend) => {
           yield* operate("deadLetter", (yield* failing()).id)
           const [letter] = yield* deadLetters
           if (operation === "removeAll") assert.strictEqual(yield* Admin.deadLetters.removeAll("Desk", TUID), 1)
-          else if (operation === "delete") yield* Tenant.transact(DgenQueue.deleteQueue(Desk.queue({ tuid: TUID })))
           else yield* Tenant.transact(Admin.deadLetters.remove("Desk", TUID, letter!.id))
           assert.lengthOf(yield* timerIds, 1)
           yield* setTimer("next")
@@ -210,15 +210,6 @@ storeSuite((name, backend) => {
         })
       )
     }
-    test(
-      "deleting a queue frees the id of a timer whose message is queued",
-      Effect.gen(function*() {
-        const { server } = yield* startElsewhere()
-        yield* Effect.andThen(server.castLater("Put", "crash", { delay: 1 }), failing())
-        yield* Tenant.transact(DgenQueue.deleteQueue(Desk.queue({ tuid: TUID })))
-        assert.deepStrictEqual(yield* timerIds, [])
-      })
-    )
     test(
       "removeAll frees the id of a server's first timer, whose message becomes a dead letter during the removal",
       Effect.gen(function*() {
@@ -256,7 +247,7 @@ storeSuite((name, backend) => {
         )
         const { items } = yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))
         yield* Tenant.transact(DgenQueue.requeue(queue, items[0]!.id))
-        yield* Tenant.transact(DgenQueue.consume(queue, 1))
+        yield* Tenant.transact(takeRaw(queue, 1))
         assert.strictEqual(yield* DgenQueue.removeAllDeadLetters(queue), 101)
         assert.deepStrictEqual(yield* timerIds, [])
         yield* assertConsistent

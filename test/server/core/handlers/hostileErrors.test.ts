@@ -7,6 +7,7 @@ import { Cause, Effect, Exit, Layer, Logger, Metric, References, Schedule, Schem
 import { DgenQueue, Tenant, Transaction } from "effect-dgen"
 import { CurrentAttempt } from "../../../../src/internal/store/transaction/service.ts"
 import { hostileNames, hostileValues, isPresentable } from "../../../support/hostileValues.ts"
+import { pushRaw } from "../../../support/rawQueue.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { byTier } from "../../../support/tier.ts"
 import * as DgenServer from "../../hostable.ts"
@@ -310,7 +311,7 @@ storeSuite((name, backend) => {
         yield* Counter.start(counterBehaviour, { tuid: ["Counter"], deadLetterThreshold: 1, ...fastRestart }).pipe(
           Effect.provide(log.layer)
         )
-        yield* Tenant.transact(DgenQueue.pushAll(Counter.queue(), [Uint8Array.of(0xc1)]))
+        yield* Tenant.transact(pushRaw(Counter.queue(), [Uint8Array.of(0xc1)]))
         yield* until(
           Effect.sync(() => log.count("handling an undecodable message crashed")),
           (total) => total === 1

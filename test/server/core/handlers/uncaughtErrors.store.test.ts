@@ -1,7 +1,8 @@
 /** Tests what happens to the library's errors that a handler neither catches nor declares. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Schema } from "effect"
-import { DgenQueue, Jobs, Tenant, Transaction } from "effect-dgen"
+import { Jobs, Tenant, Transaction } from "effect-dgen"
+import { takeRaw } from "../../../support/rawQueue.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import * as DgenServer from "../../hostable.ts"
 import { captureLogs, fastRestart, makeTests, until } from "../../support.ts"
@@ -102,7 +103,7 @@ storeSuite((name, backend) => {
         yield* Effect.forkChild(Effect.provide(desk.call("UpdateFull", { timeout: "1 minute" }), logs.layer))
         const pauses = Effect.sync(() => logs.lines.filter((line) => line.includes("blocked by a full queue")).length)
         yield* until(pauses, (count) => count > 3)
-        yield* Tenant.transact(DgenQueue.consume(Small.queue({ tuid: ["small"] }), 1))
+        yield* Tenant.transact(takeRaw(Small.queue({ tuid: ["small"] }), 1))
         yield* until(desk.state, (count) => count === 1)
       })
     )

@@ -1,7 +1,7 @@
 /** Tests that a resent message needs neither queue capacity nor an unlocked server. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Latch, Layer, Schema } from "effect"
-import { DgenQueue, DgenServer, Tenant } from "effect-dgen"
+import { Admin, DgenServer, Tenant } from "effect-dgen"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { inTenant, interceptedTenant, makeTests, otherTenantLayer, scan, until } from "../../support.ts"
 
@@ -46,11 +46,6 @@ const lockAfterPayment = Effect.gen(function*() {
   yield* entered.await
   return { holder, local, release, remote }
 })
-
-const REMOVALS = {
-  "DgenQueue.consume": Effect.asVoid(DgenQueue.consume(Till.queue(address), 1)),
-  "DgenQueue.deleteQueue": DgenQueue.deleteQueue(Till.queue(address))
-}
 
 storeSuite((name, backend) => {
   const test = makeTests(backend, "resent")
@@ -157,18 +152,17 @@ storeSuite((name, backend) => {
         assert.strictEqual(yield* Fiber.join(resent), 11)
       })
     )
-    for (const [name, remove] of Object.entries(REMOVALS)) {
-      test(
-        `a message can be sent again after ${name} has removed its original`,
-        Effect.gen(function*() {
-          const client = yield* Till.client(address)
-          yield* client.cast("Note", 1, noted)
-          yield* Tenant.transact(remove)
-          yield* client.cast("Note", 1, noted)
-          assert.strictEqual(yield* client.queueLength, 1)
-        })
-      )
-    }
+    test(
+      "a message can be sent again after an operator has removed its original",
+      Effect.gen(function*() {
+        const client = yield* Till.client(address)
+        yield* client.cast("Note", 1, noted)
+        const { items: [original] } = yield* Tenant.transact(Admin.servers.queue("Till", address.tuid))
+        yield* Tenant.transact(Admin.messages.remove("Till", address.tuid, original!.id))
+        yield* client.cast("Note", 1, noted)
+        assert.strictEqual(yield* client.queueLength, 1)
+      })
+    )
     test(
       "a resent call waits at a full queue for its original, which is in progress",
       Effect.gen(function*() {

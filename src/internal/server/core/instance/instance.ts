@@ -21,7 +21,7 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Result from "effect/Result"
 import type { BackendError } from "../../../../BackendError.ts"
-import * as StateCodec from "../../../../StateCodec.ts"
+import type { StateError } from "../../../../StateCodec.ts"
 import type { LinkedList } from "../../../base/collections/linkedList.ts"
 import { WaitGroup } from "../../../base/runtime/waitGroup.ts"
 import { logError } from "../../../base/telemetry/logging.ts"
@@ -29,6 +29,7 @@ import type { StoreSlot } from "../../../store/overload/storeLoad.ts"
 import { ServerKilled, ServerStopped } from "../../definition/errors/errors.ts"
 import { getServerMetrics, type ServerMetrics } from "../../definition/metrics.ts"
 import type { Behaviour, Options, SideEffectHandlers } from "../../definition/model.ts"
+import * as StateCodec from "../../state/codec.ts"
 import { serverIdentity } from "../../storage/layout.ts"
 import { recordLoadFailure } from "../../storage/loadFailure.ts"
 import { decodeError } from "../../storage/state.ts"
@@ -218,10 +219,10 @@ export const toStopError = (server: ServerInstance, info: StopInfo): ServerStopp
 /** The failure for a stored state that cannot be read or migrated. It stops the server. */
 export class UnreadableState {
   readonly _tag = "Unreadable"
-  readonly error: StateCodec.StateError
+  readonly error: StateError
   /** The version of the stored state, if it is known. */
   readonly version: string | undefined
-  constructor(error: StateCodec.StateError, version?: string) {
+  constructor(error: StateError, version?: string) {
     this.error = error
     this.version = version
   }

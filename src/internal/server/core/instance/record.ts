@@ -15,13 +15,14 @@
  *    therefore only guesses, for example of what to prefetch.
  */
 import * as Effect from "effect/Effect"
-import type { StateError, Stored } from "../../../../StateCodec.ts"
+import type { StateError } from "../../../../StateCodec.ts"
 import type { Transaction } from "../../../../Transaction.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { suspendEager } from "../../../base/runtime/eager.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import type { Read } from "../../../store/transaction/reads/reads.ts"
 import { withAttempt } from "../../../store/transaction/service.ts"
+import type { Stored } from "../../state/codec.ts"
 import { NO_ROWS, toRetained } from "../../state/packedState.ts"
 import * as Header from "../../storage/header.ts"
 import { clearingLoadFailure, loadFailureKey } from "../../storage/loadFailure.ts"

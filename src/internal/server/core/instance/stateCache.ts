@@ -13,12 +13,12 @@
 import * as Effect from "effect/Effect"
 import { constVoid } from "effect/Function"
 import * as Scope from "effect/Scope"
-import * as StateCodec from "../../../../StateCodec.ts"
 import { CacheEntry } from "../../../base/memory/cacheBudget.ts"
 import { valueBytes } from "../../../base/memory/valueSize.ts"
 import { sharedWeakMap } from "../../../base/platform/acrossCopies.ts"
 import type { TenantRuntime } from "../../../store/tenant/service.ts"
 import type { Definition } from "../../definition/model.ts"
+import * as StateCodec from "../../state/codec.ts"
 import type { ServerKeys } from "../../storage/layout.ts"
 import { OutdatedState, type ServerRecord } from "../../storage/state.ts"
 

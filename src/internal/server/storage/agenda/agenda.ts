@@ -206,13 +206,6 @@ export class Agenda {
     if (row.timers.length + row.fired.length > 0) this.#write({ ...row, timers: [], fired: [] })
   }
 
-  /** Invalidates the messages of all timers that fire no more. */
-  removeFiredTimers(): Effect.Effect<void> {
-    if (this.isSplit) return TimerStorage.removeFired(this.tx, this.keys)
-    if (this.row.fired.length > 0) this.#write({ ...this.row, fired: [] })
-    return Effect.void
-  }
-
   // --- Changing the form ---
 
   get isSplit(): boolean {

@@ -34,9 +34,9 @@ export const clearQueuedKey = (tx: Attempt, keys: Keys, { isKeyIndexed, key }: E
   signalKey(tx.keyspace, tx, storeKey)
 }
 
-/** Clears the entry of a dequeued message, or all entries if the message is unknown or damaged. */
-export const clearQueuedMessage = (tx: Attempt, keys: Keys, message: Uint8Array | undefined): void => {
-  const envelope = message && Envelopes.tryDecode(message)
+/** Clears the entry of a dequeued message, or all entries if the message is damaged. */
+export const clearQueuedMessage = (tx: Attempt, keys: Keys, message: Uint8Array): void => {
+  const envelope = Envelopes.tryDecode(message)
   if (envelope !== undefined) return clearQueuedKey(tx, keys, envelope)
   QueuedKeys.of(keys).clear(tx, [])
 }

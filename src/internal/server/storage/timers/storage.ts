@@ -10,7 +10,6 @@
  *    is valid only while the id record still has it. After a timer's last firing, the id record stays until
  *    the message is handled.
  */
-import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
@@ -178,21 +177,6 @@ export const remove = (tx: Attempt, keys: Keys, id: string, record: TimerIdRecor
   if (keepsMessage) TimerIds.of(keys).set(tx, [id], { generation: record.generation, position: undefined })
   else TimerIds.of(keys).clear(tx, [id])
 }
-
-/** Deletes the id records of all timers that fire no more. */
-export const removeFired = (tx: Attempt, keys: Keys): Effect.Effect<void> =>
-  Effect.map(TimerIds.of(keys).range(tx), (rows) => {
-    // Adjacent records are cleared as one range, so that a long backlog fits in the transaction.
-    let begin: Uint8Array | undefined
-    for (const { rawKey, value } of rows) {
-      if (value?.position === undefined) begin ??= rawKey
-      else if (begin !== undefined) {
-        tx.clearRange(begin, rawKey)
-        begin = undefined
-      }
-    }
-    if (begin !== undefined) tx.clearRange(begin, TimerIds.of(keys).bounds().end)
-  })
 
 /** Forgets the latest message of a repeating timer (`messages.ts`), unless the timer continues as generation `next`. */
 export const untrackMessage = (tx: Attempt, keys: Keys, record: TimerIdRecord | undefined, next?: Uint8Array): void => {

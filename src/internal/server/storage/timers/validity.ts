@@ -35,7 +35,6 @@ export const acceptTimerMessage = Effect.fnUntraced(function*(
 
 export const makeQueueTimers = (keys: AgendaKeys): QueueTimers => ({
   release: (tx, timer) => acceptTimerMessage(tx, keys, timer),
-  releaseAll: (tx) => Effect.flatMap(openAgenda(tx, keys), (agenda) => agenda.removeFiredTimers()),
   mayHaveFired: Effect.fnUntraced(function*(tx) {
     const agenda = yield* openAgenda(tx, keys)
     if (!agenda.isSplit) return agenda.row.fired.length > 0
