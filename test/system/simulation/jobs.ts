@@ -109,6 +109,8 @@ export const settle = (world: World, observed: Observations) =>
       for (let waited = 0; waited < DRAIN_TIMEOUT_MILLIS && !(yield* isDone); waited += 10_000) {
         yield* Effect.sleep("10 seconds")
       }
+      // A lease record that jobs have shared stays until their worker's next heartbeat, or until it expires.
+      yield* Effect.sleep("30 seconds")
       const jobs = (yield* Tenant.transact(Work.list({ limit: 1_000 }))).items
       const done = yield* Tenant.transact(Transaction.getRange(["finishes"]))
       const rows = yield* Tenant.transact(
