@@ -87,7 +87,7 @@ for (const [kind, hosted] of [["started", false], ["hosted", true]] as const) {
         yield* account.call("Close", { idempotencyKey: "close" })
         assert.deepStrictEqual(yield* account.state, ["a"])
         yield* Effect.sleep("3 minutes")
-        assert.deepStrictEqual((yield* serverRows).filter((key) => String(key).match(/idem|alarm/)), [])
+        assert.deepStrictEqual((yield* serverRows).filter((key) => String(key).match(/idem|alarm|expiry/)), [])
       })
     )
   })

@@ -16,6 +16,8 @@ export class LimitedStore {
   roundTripMillis = 0
   isAway = false
   requestCount = 0
+  /** The time for which the store has worked. */
+  workMillis = 0
   #busyUntilMillis = 0
   #stallMillis = 0
 
@@ -46,6 +48,7 @@ export class LimitedStore {
         this.#busyUntilMillis = Math.max(now, this.#busyUntilMillis) + this.#stallMillis +
           1_000 * cost / this.keysPerSecond
         this.#stallMillis = 0
+        this.workMillis += 1_000 * cost / this.keysPerSecond
         return Effect.flatMap(clock.sleep(Duration.millis(this.#busyUntilMillis - now + this.roundTripMillis)), run)
       })
     // A speculative read has its result at once, and does not reach the store.

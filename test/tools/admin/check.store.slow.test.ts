@@ -247,6 +247,10 @@ storeSuite((store, backend) => {
               "the alarm index entry of [\"gone\"] does not match",
               Effect.succeed(set(Tuple.pack(["d", "HostedJournal", "alarm", 0, 7, ["gone"]], base), new Uint8Array(0)))
             )
+            yield* assertFinding(
+              "the expiry alarm index entry of [\"gone\"] does not match",
+              Effect.succeed(set(Tuple.pack(["d", "HostedJournal", "expiry", 0, 7, ["gone"]], base), new Uint8Array(0)))
+            )
           }
         })
       )

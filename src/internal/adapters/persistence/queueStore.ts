@@ -21,6 +21,7 @@ import * as Bytes from "../../base/encoding/bytes.ts"
 import { DURABLE_QUEUE_PREFIX } from "../../base/platform/effectInternals.ts"
 import { CurrentDryRun } from "../../base/runtime/dryRun.ts"
 import { allReads } from "../../base/runtime/eager.ts"
+import { MAX_CLEANUP_ITEMS } from "../../base/scheduling/workClass.ts"
 import { captureContext } from "../../base/telemetry/userContext.ts"
 import * as Model from "../../jobs/definition/model.ts"
 import { RegisteredWorkers } from "../../jobs/definition/registries.ts"
@@ -45,9 +46,6 @@ type Store = PersistedQueueStore["Service"]
 
 /** Time for which a consumer outlives its last taker, so that a loop of takes reuses it. */
 const CONSUMER_IDLE_MILLIS = 30_000
-
-/** Maximum number of jobs that one transaction of `cleanup` removes. */
-const CLEANUP_BATCH_JOBS = 200
 
 /** The data is JSON text, which can represent lone surrogates. It contains the id, because the job's id may be a digest. */
 const Data = Schema.fromJsonString(Schema.Struct({ id: Schema.String, element: Schema.optional(Schema.Unknown) }))
@@ -142,7 +140,7 @@ const removeEndedJobs = Effect.fnUntraced(function*(
         if (!(yield* tenant.gate.isOpenIn(jobScope.tx))) return undefined
         cutoffMillis = Math.min(cutoffMillis, jobScope.tx.timeMillis - ageMillis)
         const before = [state, Math.floor(cutoffMillis) + 1] as const
-        const limit = jobScope.tx.pageSize(CLEANUP_BATCH_JOBS)
+        const limit = jobScope.tx.pageSize(MAX_CLEANUP_ITEMS)
         const entries = yield* readEnded(jobScope, state, { begin, before, limit, snapshot: true })
         yield* prefetchRows(jobScope, () => entries.map(({ id }) => id))
         for (const { id, key } of entries) {
@@ -151,8 +149,9 @@ const removeEndedJobs = Effect.fnUntraced(function*(
         }
         return entries.length < limit ? undefined : Bytes.keyAfter(entries.at(-1)!.key)
       }))
-  let next = yield* transact(tenant, removeBatch())
-  while (next !== undefined) next = yield* transact(tenant, removeBatch(next))
+  const remove = (begin?: Uint8Array) => transact(tenant, removeBatch(begin), { workClass: "cleanup" })
+  let next = yield* remove()
+  while (next !== undefined) next = yield* remove(next)
 })
 
 export const makeQueueStore: Effect.Effect<Store, never, Tenant | Scope.Scope> = Effect.gen(function*() {

@@ -11,12 +11,18 @@
  * 2. In each iteration, as many waiters resume as fit in one time slice. The classes get computing time in proportion
  *    to their shares. Within a class, waiters resume in order, and new arrivals queue behind them.
  * 3. A transaction on a remote store takes several iterations, and a long task in each would multiply its latency.
- *    After a long task of background work or of a retry, these two classes therefore _rest_ (get no time slice) for as
+ *    After a long task of background work, a retry or cleanup, these classes therefore _rest_ (get no time slice) for as
  *    long as the task took. The rest ends early if no transaction of another (_foreground_) class is in progress.
- * 4. A manual clock, such as `TestClock`, has no scheduler, because a test must not depend on the machine's speed. A
+ * 4. Cleanup yields to all other work. Shares alone would not do: jobs often wait for a commit, and cleanup would fill
+ *    each such gap with a batch that takes far longer. After an attempt of cleanup, no transaction of that class starts
+ *    for `CLEANUP_PAUSE_FACTOR` times as long as the attempt took. The pause ends early if no other transaction is in
+ *    progress, and none has done work (`recordWork`) for as long as the attempt took. Cleanup thus gets a third of a busy
+ *    process, and all of an idle one.
+ * 5. A manual clock, such as `TestClock`, has no scheduler, because a test must not depend on the machine's speed. A
  *    clock is recognised as manual by its behaviour, so wrapping a clock changes nothing.
  */
 import * as Clock from "effect/Clock"
+import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import { sharedValue } from "../platform/acrossCopies.ts"
 import { systemClock } from "../platform/effectInternals.ts"
@@ -41,6 +47,11 @@ const MAX_PROBE_READS = 100_000
  * rest.
  */
 const MAX_REST_MILLIS = 500
+
+const CLEANUP_PAUSE_FACTOR = 2
+
+/** Interval at which cleanup checks whether the other transactions have ended. */
+const CLEANUP_CHECK_MILLIS = 2
 
 interface EventLoop {
   readonly clock: Clock.Clock
@@ -69,6 +80,11 @@ export class WorkScheduler {
   #sliceStartMillis: number | undefined
   #restEndMillis: number | undefined
   #foregroundTransactions = 0
+  /** The transactions in progress to which cleanup yields. */
+  #otherTransactions = 0
+  #lastWorkMillis = -Infinity
+  /** The latest end of the pause of cleanup, and the duration of the attempt that has caused it. */
+  #cleanupPause = { endMillis: -Infinity, attemptMillis: 0 }
   /**
    * The global functions with which the pending tasks were scheduled. A test can discard fake timers with their tasks, and
    * a flag would then stay set and block every later transaction of the process.
@@ -110,10 +126,34 @@ export class WorkScheduler {
     return now - this.#sliceStartMillis > TIME_SLICE_MILLIS || !this.#mayRun(workClass)
   }
 
-  /** Records that a transaction begins or ends, because background work rests only while foreground transactions run. */
+  /** Records that a transaction begins or ends, because a rest or a pause lasts only while other transactions run. */
   countTransactions(workClass: WorkClass, change: 1 | -1): void {
     if (isForeground(workClass)) this.#foregroundTransactions += change
+    if (workClass !== "cleanup" && workClass !== "liveness") this.#otherTransactions += change
   }
+
+  /** Records the end of an attempt that has written or has served the application. After a mere poll, no more work is likely. */
+  recordWork(): void {
+    this.#lastWorkMillis = this.now()
+  }
+
+  /** Records that an attempt of cleanup has ended, which starts or extends the pause of that class (4). */
+  recordCleanup(startMillis: number): void {
+    const now = this.now()
+    const attemptMillis = Math.min(now - startMillis, MAX_REST_MILLIS)
+    const endMillis = now + CLEANUP_PAUSE_FACTOR * attemptMillis
+    if (endMillis > this.#cleanupPause.endMillis) this.#cleanupPause = { endMillis, attemptMillis }
+  }
+
+  /** Completes when a transaction of cleanup may start. */
+  readonly awaitCleanupTurn: Effect.Effect<void> = Effect.suspend(() => {
+    const now = this.now()
+    const { attemptMillis, endMillis } = this.#cleanupPause
+    const checkMillis = this.#otherTransactions > 0 ? now + CLEANUP_CHECK_MILLIS : now
+    const millis = Math.min(endMillis, Math.max(checkMillis, this.#lastWorkMillis + attemptMillis)) - now
+    if (millis <= 0) return Effect.void
+    return Effect.andThen(this.clock.sleep(Duration.millis(Math.ceil(millis))), this.awaitCleanupTurn)
+  })
 
   readonly #mayRun = (workClass: SharedClass): boolean => this.#restEndMillis === undefined || isForeground(workClass)
 

@@ -15,10 +15,11 @@ import { optionalReference } from "../runtime/optionalReference.ts"
  * - `request`: the transactions that the application starts anew (`isNewRequest`). No fiber has this class, because the library's
  *   own transactions must neither lose their place nor be rejected.
  * - `interactive`: whatever else someone waits for.
- * - `background`: casts, timers, jobs, activities, projections and cleaners.
+ * - `background`: casts, timers, jobs, activities, projections and repairs.
  * - `retry`: work that has failed before. A conflict is no failure.
+ * - `cleanup`: the deletion of expired or removed data, for which nobody waits.
  */
-export type SharedClass = "call" | "delivery" | "request" | "interactive" | "background" | "retry"
+export type SharedClass = "call" | "delivery" | "request" | "interactive" | "background" | "retry" | "cleanup"
 
 /** `liveness` is for heartbeats, lease renewals and health checks. They are few and short, and wait for no other work. */
 export type WorkClass = SharedClass | "liveness"
@@ -30,8 +31,12 @@ export const SHARES: Readonly<Record<SharedClass, number>> = {
   interactive: 8,
   call: 8,
   background: 3,
-  retry: 1
+  retry: 1,
+  cleanup: 2
 }
+
+/** The most items that a transaction of the class `cleanup` deletes. Other work can have to wait for one such transaction. */
+export const MAX_CLEANUP_ITEMS = 200
 
 export const SHARED_CLASSES = Object.keys(SHARES) as ReadonlyArray<SharedClass>
 
@@ -42,11 +47,13 @@ export const byClass = <A>(make: (workClass: SharedClass) => A): Record<SharedCl
   interactive: make("interactive"),
   call: make("call"),
   background: make("background"),
-  retry: make("retry")
+  retry: make("retry"),
+  cleanup: make("cleanup")
 })
 
 /** Returns whether someone waits for the work of a class. */
-export const isForeground = (workClass: WorkClass): boolean => workClass !== "background" && workClass !== "retry"
+export const isForeground = (workClass: WorkClass): boolean =>
+  workClass !== "background" && workClass !== "retry" && workClass !== "cleanup"
 
 /** The class of the current fiber's work. No fiber has `liveness`, which it would pass on to the fibers that it starts. */
 export const CurrentWorkClass = Context.Reference<SharedClass>("effect-dgen/WorkClass", {

@@ -3,7 +3,8 @@
  * the cleaners of all processes simply took the oldest jobs, they would read the same ones, and all but one would
  * conflict. They therefore divide the work.
  *
- * Owner: its caller, which is usually a type's maintenance loop (`rescuer.ts`). Every process may run one.
+ * Owner: its caller, which is usually a task that a type's maintenance loop starts (`rescuer.ts`). Every process may run
+ * one. Its transactions have the work class `cleanup`, which yields to other work.
  *
  * 1. A cleaner takes a range of the expired jobs by moving a stored cursor past it, and then removes these jobs.
  *    Cleaners therefore work in parallel, and do not read each other's jobs.
@@ -20,6 +21,7 @@ import * as Schema from "effect/Schema"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { jitteredMillis, retryUntilSuccess } from "../../base/runtime/backgroundLoop.ts"
+import { CurrentWorkClass, MAX_CLEANUP_ITEMS } from "../../base/scheduling/workClass.ts"
 import { sleepAfterContention } from "../../base/time/clock.ts"
 import * as Key from "../../store/table/key.ts"
 import * as Table from "../../store/table/table.ts"
@@ -120,7 +122,7 @@ const takeRange = Effect.fnUntraced(function*(
 const cleanBatch =
   (runtime: JobTypeRuntime, state: EndedState, range: Tuple.KeyRange): SweepBatch => (jobScope, limit, skip) =>
     Effect.flatMap(
-      readEnded(jobScope, state, { ...range, limit: skip + limit, snapshot: true }),
+      readEnded(jobScope, state, { ...range, limit: skip + Math.min(limit, MAX_CLEANUP_ITEMS), snapshot: true }),
       (entries) =>
         processEntries(
           runtime,
@@ -173,7 +175,7 @@ export const clean = Effect.fnUntraced(function*(
       limit = Math.min(MAX_RANGE_JOBS, RANGE_GROWTH * limit)
     }
   }
-})
+}, Effect.provideService(CurrentWorkClass, "cleanup"))
 
 /** Removes the finished jobs whose retention has ended, for a type whose loop this process does not run. */
 export const removeExpired = Effect.fnUntraced(function*(tenant: TenantRuntime, model: JobTypeModel) {

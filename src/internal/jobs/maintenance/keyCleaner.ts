@@ -2,7 +2,7 @@
  * Deletes the rows that concurrency keys no longer need: running counts that are zero, rate logs whose window has
  * passed, and pauses that have ended. Every job can have a different key, so they would otherwise accumulate. It also
  * prunes `DelayCounts`, a histogram of the jobs' due times, of the buckets that are past or empty. A type's maintenance
- * loop runs the cleaner (`rescuer.ts`).
+ * loop starts the cleaner (`rescuer.ts`).
  *
  * A deletion conflicts with a worker that claims a job of the same concurrency key. The cleaner then leaves that batch
  * to its next pass, in which the busy keys are a smaller part of what it finds. `runBatches` would instead repeat the
@@ -119,7 +119,7 @@ const runPass = Effect.fnUntraced(function*({ keys, tenant }: JobTypeRuntime, mo
     const run = runTransaction(tenant, (tx) =>
       batch({ keys, model, tx }, from, (rows) => {
         begin = rows.length < BATCH_ROWS ? undefined : Bytes.keyAfter(rows.at(-1)!.rawKey)
-      }), { maxAttempts: 1 })
+      }), { maxAttempts: 1, workClass: "cleanup" })
     yield* Effect.catchIf(run, isConflict, () => Effect.void)
   } while (begin !== undefined)
 })

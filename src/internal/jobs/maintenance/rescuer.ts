@@ -1,6 +1,7 @@
 /**
  * The maintenance loop of a job type. As the rescuer, it returns jobs with expired leases to pending or marks them
- * dead. As the cleaner, it removes finished and dead jobs after their retention.
+ * dead. It also starts the cleaners, which remove ended jobs and unused rows. It does not wait for them, because they
+ * yield to other work and can have a backlog of hours.
  *
  * A _lease record_ is a row that lists one or more running jobs of one owner. Each renewal replaces the record's
  * _heartbeat key_. That key's only column, `key[0]`, is the versionstamp (`stamp`) of the commit, so heartbeat keys
@@ -49,7 +50,7 @@ import { NOW } from "../../store/tenant/idleChecks.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { runTransaction, transactReportingFailures } from "../../store/transaction/retries/retryLoop.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
-import { type JobScope, type JobTypeModel, loopOptions, sameElement } from "../definition/model.ts"
+import { elementToMapKey, type JobScope, type JobTypeModel, loopOptions, sameElement } from "../definition/model.ts"
 import { hasUnresolvedOutcomes, startResolver } from "../storage/dependents.ts"
 import { coversRun, Heartbeats, type LeaseName, leaseRecords, Leases } from "../storage/leaseRecords.ts"
 import type { StoredJobRow } from "../storage/row.ts"
@@ -243,14 +244,23 @@ export const maintainOnce = Effect.fnUntraced(function*(runtime: JobTypeRuntime,
         )
       ]))
   const [checkpoint, keyWork, ...hasExpired] = yield* update()
+  if (checkpoint?.isExpired) {
+    yield* sweep(runtime, model, rescueBatch(runtime, checkpoint, checkpoint.stamp))
+    return yield* Effect.as(update(checkpoint.stamp), NOW)
+  }
   yield* cleanKeys(runtime, model, keyWork, yield* Clock.currentTimeMillis)
   for (const state of ENDED_STATES.filter((_, index) => hasExpired[index])) {
     yield* clean(runtime, model, state)
   }
-  if (!checkpoint?.isExpired) return checkpoint?.expiryMillis ?? Infinity
-  yield* sweep(runtime, model, rescueBatch(runtime, checkpoint, checkpoint.stamp))
-  return yield* Effect.as(update(checkpoint.stamp), NOW)
+  return checkpoint?.expiryMillis ?? Infinity
 })
+
+/** Runs a cleaner in the background. If it is already running, it runs once more afterwards. */
+const startCleaner = ({ tenant, type }: JobTypeRuntime, name: string, work: Effect.Effect<unknown, BackendError>) =>
+  tenant.tasks.request(
+    `${name} ${elementToMapKey(type)}`,
+    retryUntilSuccess(loopOptions(type, name), tenant.gate.whenOpen(work))
+  )
 
 /** Runs one iteration and then waits until the next is due. Returns whether the loop is still needed. */
 const runIteration = Effect.fnUntraced(function*(
@@ -290,12 +300,10 @@ const runIteration = Effect.fnUntraced(function*(
     checkpoints.splice(0, expiredCount)
   }
   if (nextRemovalAt <= now) {
-    yield* Effect.forEach(
-      ENDED_STATES,
-      (endedState) => clean(runtime, model, endedState, onStoreFailure)
-    )
+    const cleanState = (ended: "finished" | "dead") => clean(runtime, runtime.activeModel, ended, onStoreFailure)
+    yield* startCleaner(runtime, "the cleaner", Effect.forEach(ENDED_STATES, cleanState))
   }
-  yield* cleanKeys(runtime, model, status.keyWork, now)
+  yield* startCleaner(runtime, "the cleaner of concurrency keys", cleanKeys(runtime, model, status.keyWork, now))
   const nextCleaningAt = Math.min(nextRemovalAt, status.keyWork.nextExpiryAt)
   // No job is running, so no lease can expire until a job changes.
   if (newestStamp === undefined && nextCleaningAt > now) {

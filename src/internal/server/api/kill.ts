@@ -113,7 +113,7 @@ export const removeAll = <A>(
   })
 
 /**
- * Deletes all keys of a server except its alarm and its waiting markers, which `deleteServer` must read. Only the
+ * Deletes all keys of a server except its alarms and its waiting markers, which `deleteServer` must read. Only the
  * server's creation, its deletion or a change of its index keys conflicts with it. The cleared ranges assume that the
  * agenda sorts before the waiting markers.
  */
@@ -144,7 +144,10 @@ const deleteServer = Effect.fnUntraced(function*(server: KillTarget): Effect.fn.
     list.get(tx, [keys.tuid]),
     killLog(tx, log),
     readReceivers(tx, log.shared),
-    Effect.map(openAgenda(tx, keys), (agenda) => agenda.setAlarm(Infinity)),
+    Effect.map(openAgenda(tx, keys), (agenda) => {
+      agenda.setAlarm(Infinity)
+      agenda.setExpiry(Infinity)
+    }),
     deleteIndexRows(tx, keys)
   ])
   if (receivers.length > 0 && (events === "hidden" || entry !== undefined)) appendDeletion(tx, log, receivers)

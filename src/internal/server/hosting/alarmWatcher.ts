@@ -1,7 +1,7 @@
 /**
  * Sleeps until the earliest alarm of a host's servers is due, and fires the due alarms.
  *
- * An alarm is a stored entry with the time at which a server next has work, such as a timer. It lets a timer fire while
+ * An alarm is a stored entry with the time at which a server's next timer is due. It lets a timer fire while
  * no process has its server in memory. The alarm index orders the alarms by shard (a group of servers) and time. Firing
  * an alarm makes its server's work run. The placement says which servers and shards belong to this host.
  *

@@ -1,6 +1,6 @@
 /**
- * The transaction that fires due alarms. An alarm is the stored entry that tells the hosts when a server next has work.
- * Firing it enqueues the messages of the due timers and deletes expired idempotency records, without loading the state.
+ * The transaction that fires due alarms. An alarm is the stored entry that tells the hosts when a server's next timer is due.
+ * Firing it enqueues the messages of the due timers, without loading the state.
  * Each alarm is read with a read conflict, so only one host fires it.
  *
  * If work remains, `agenda.fireAlarm()` marks the server as ready, so that its next turn does the rest.
@@ -63,7 +63,7 @@ const fireEach = Effect.fnUntraced(function*(
     }
     const fired = yield* fireDueTimers({ definition, keys, name: definition.name }, tx)
     bytes += fired.bytes
-    const hasMoreWork = Math.min(fired.dueMillis, fired.keysDueMillis) <= tx.timeMillis
+    const hasMoreWork = fired.dueMillis <= tx.timeMillis
     // The alarm has not moved if the clock was set back.
     const lacksEntry = agenda.alarmMillis !== undefined && !tx.hasSet(alarmKey(keys.ref, agenda.alarmMillis))
     if (hasMoreWork || lacksEntry) agenda.fireAlarm()

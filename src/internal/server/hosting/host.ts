@@ -71,6 +71,7 @@ import { recordRetryTime } from "../core/consumer/pendingWork.ts"
 import type { TurnError } from "../core/consumer/supervisor.ts"
 import { type HostServices, reportUnreadable, signalShutdown } from "../core/instance/instance.ts"
 import type { Behaviour } from "../definition/model.ts"
+import { notifyExpiry, runExpiry } from "../storage/agenda/expiry.ts"
 import { isHostedTuid } from "../storage/tuid.ts"
 import { Activation, type HostConfig, recordRemoteWork, type ResidentServer } from "./activation.ts"
 import { ActivationTable } from "./activationTable.ts"
@@ -251,6 +252,7 @@ export class Host implements LocalHost {
   #onMembershipChange(): void {
     const { hostIds, selfId } = this.#membership.liveHosts(this.definition.name)
     this.#watcher.setHosts(selfId, this.#shortRuns.size > 0 ? [selfId] : hostIds)
+    notifyExpiry(this.tenant, this.definition.name)
     this.activations.passivateIdle((activation) => !this.isPreferred(activation.hash))
     for (const activation of this.activations.all) {
       if (activation.declined !== undefined && this.isPreferred(activation.hash)) {
@@ -497,7 +499,13 @@ export class Host implements LocalHost {
       yield* this.tenant.gate.listen(() => this.#onGateChange())
       // The gate may have opened since a local send has queued a server.
       this.#startTurns()
-      yield* forkScopedClean(Effect.raceFirst(this.#alarms.run, this.#closing.await))
+      // Hosts can share a shard. The host of its first segment, whose number is the shard's, deletes its expired rows.
+      const expiry = runExpiry(
+        this.tenant,
+        this.definition,
+        () => this.#watcher.placement.shards.filter((shard) => this.isPreferred(shard))
+      )
+      yield* forkScopedClean(Effect.raceAllFirst([this.#alarms.run, expiry, this.#closing.await]))
       yield* forkScopedClean(
         backgroundLoop(
           { component: "hosts", name: `${this.definition.name}: passivation` },

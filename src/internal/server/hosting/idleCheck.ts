@@ -4,7 +4,7 @@
  * of the next work, and starts what is due.
  *
  * The host may not have been notified of all work yet, so both read the store: the ready markers, which name the
- * servers with work, and the alarms, which say when their timers are due.
+ * servers with work, and the alarms, which say when their timers are due and their records expire.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -18,8 +18,8 @@ import { type DueCheck, type IdleCheck, NOW } from "../../store/tenant/idleCheck
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { runTransaction } from "../../store/transaction/retries/retryLoop.ts"
 import { describeStoredWork, isRunning, readDueMillis, RUNNING_WORK } from "../core/consumer/pendingWork.ts"
-import type { Definition } from "../definition/model.ts"
-import { dueMillisOf, readNextAlarms } from "../storage/alarmIndex.ts"
+import { notifyExpiry } from "../storage/agenda/expiry.ts"
+import { dueMillisOf, ExpiryAlarms, readNextAlarms } from "../storage/alarmIndex.ts"
 import { formatTuid, ServerKeys } from "../storage/layout.ts"
 import type { Host } from "./host.ts"
 
@@ -27,7 +27,8 @@ import type { Host } from "./host.ts"
 const MAX_LINES = 20
 
 /** Describes the work of the definition's ready servers, whichever host they are placed on, and a due alarm. */
-const describeReadyServers = Effect.fnUntraced(function*(tx: Attempt, definition: Definition) {
+const describeReadyServers = Effect.fnUntraced(function*(tx: Attempt, host: Host) {
+  const { definition } = host
   const indexes = getIndexKeys(tx.prefix, definition.name)
   const lines: Array<string> = []
   const described = new Set<string>()
@@ -43,14 +44,25 @@ const describeReadyServers = Effect.fnUntraced(function*(tx: Attempt, definition
     lines.push(...work)
     if (lines.length >= MAX_LINES) break
   }
+  if ((yield* readExpiryMillis(tx, host)) <= tx.timeMillis) {
+    lines.push(`${definition.name}: expired rows are being deleted`)
+  }
   const [alarm] = yield* readNextAlarms(tx, indexes)
   const isDue = alarm !== undefined && dueMillisOf(alarm) <= tx.timeMillis
   return { described, lines: isDue ? [...lines, `${definition.name}: a timer is due`] : lines }
 })
 
-export const checkHost = ({ activations, definition, tenant }: Host): IdleCheck =>
-  Effect.map(runTransaction(tenant, (tx) => describeReadyServers(tx, definition)), ({ described, lines }) => {
-    const running = activations.servers.filter(({ inFlight, name }) => !inFlight.isIdle && !described.has(name))
+/** Returns the time of the earliest expiry alarm. If it is due, the sweeper is woken, which may not have polled yet. */
+const readExpiryMillis = (tx: Attempt, { definition: { name }, tenant }: Host): Effect.Effect<number> =>
+  Effect.map(readNextAlarms(tx, getIndexKeys(tx.prefix, name), ExpiryAlarms), ([first]) => {
+    const millis = first === undefined ? Infinity : dueMillisOf(first)
+    if (millis <= tx.timeMillis) notifyExpiry(tenant, name)
+    return millis
+  })
+
+export const checkHost = (host: Host): IdleCheck =>
+  Effect.map(runTransaction(host.tenant, (tx) => describeReadyServers(tx, host)), ({ described, lines }) => {
+    const running = host.activations.servers.filter(({ inFlight, name }) => !inFlight.isIdle && !described.has(name))
     return [...lines, ...running.map(({ name }) => `${name}: ${RUNNING_WORK}`)]
   })
 
@@ -61,8 +73,9 @@ const PAGE_ROWS = 32
 const findDueMillis = (host: Host, begin?: Uint8Array): Effect.Effect<number, BackendError> => {
   const read = Effect.fnUntraced(function*(tx: Attempt) {
     const indexes = getIndexKeys(tx.prefix, host.definition.name)
-    const [[alarm], rows] = yield* allReads([
+    const [[alarm], expiryMillis, rows] = yield* allReads([
       readNextAlarms(tx, indexes),
+      readExpiryMillis(tx, host),
       ReadyMarkers.of(indexes).range(tx, { begin, limit: PAGE_ROWS, snapshot: true })
     ])
     const alarmMillis = alarm === undefined ? Infinity : dueMillisOf(alarm)
@@ -79,7 +92,7 @@ const findDueMillis = (host: Host, begin?: Uint8Array): Effect.Effect<number, Ba
       })
     )
     const millis = Math.min(alarmMillis, ...times)
-    return { millis, last: millis > tx.timeMillis ? rows[PAGE_ROWS - 1] : undefined }
+    return { millis: Math.min(millis, expiryMillis), last: millis > tx.timeMillis ? rows[PAGE_ROWS - 1] : undefined }
   })
   return Effect.flatMap(runTransaction(host.tenant, read), ({ last, millis }) =>
     last === undefined

@@ -40,7 +40,7 @@ import { runSweeper } from "../../store/tenant/sweeper.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { runTransaction, transact } from "../../store/transaction/retries/retryLoop.ts"
 import { CurrentAttempt } from "../../store/transaction/service.ts"
-import { ensureAlarmDueBy, openAgenda, readAgenda } from "../storage/agenda/access.ts"
+import { ensureExpiryDueBy, openAgenda, readAgenda } from "../storage/agenda/access.ts"
 import { nextMarkerExpiry } from "../storage/agenda/markerExpiry.ts"
 import { alarmKey, type AlarmRow, Alarms, dueMillisOf, readEachShard, shardRange } from "../storage/alarmIndex.ts"
 import * as Header from "../storage/header.ts"
@@ -188,7 +188,7 @@ const reconcileServer = Effect.fnUntraced(function*(tx: Attempt, { name, tuid }:
     readFirstDue(tx, keys)
   ])
   // The waiting markers of a ready server are normally about to be cleared by their replies.
-  if (readyMarker === undefined || expiryMillis <= tx.timeMillis) yield* ensureAlarmDueBy(tx, keys, expiryMillis)
+  if (readyMarker === undefined || expiryMillis <= tx.timeMillis) yield* ensureExpiryDueBy(tx, keys, expiryMillis)
   if (readyMarker !== undefined) return
   if (item !== undefined || Header.countLockedMessages(Header.tryDecode(header)) > 0) return markReady(tx, keys.ref)
   if (dueMillis === Infinity) return

@@ -38,10 +38,13 @@ export const reportDelay = (delayMillis: () => number): Effect.Effect<void, neve
 /** Reports the waits for the admission of a tenant layer's calls, for its store, and for the CPU. */
 export const reportTenantDelay = Effect.fnUntraced(function*(tenant: TenantRuntime) {
   const scheduler = getScheduler(yield* Clock.Clock)
-  const pools = scheduler === undefined ? [] : Object.values(getStoreLoad(scheduler, tenant.backend).pools)
+  // Cleanup waits by design, which is no reason to add processes.
+  const classes = SHARED_CLASSES.filter((workClass) => workClass !== "cleanup")
+  const load = scheduler && getStoreLoad(scheduler, tenant.backend)
+  const pools = classes.flatMap((workClass) => load?.pools[workClass] ?? [])
   yield* reportDelay(() =>
     Math.max(
-      ...SHARED_CLASSES.map((workClass) => scheduler?.delayMillis(workClass) ?? 0),
+      ...classes.map((workClass) => scheduler?.delayMillis(workClass) ?? 0),
       ...[...pools, tenant.enqueueBatcher, ...admissionQueuesOf(tenant)].map((queue) => queue.delayMillis)
     )
   )

@@ -7,7 +7,8 @@
  * Owner: each backend layer has one `StoreLoad`, which its tenants share. A transaction owns its slot.
  *
  * 1. Each work class has its own limit, so no class waits behind another. The limits of background work and retries are
- *    lower, and stop growing at a shorter delay. These classes therefore yield a busy store, and use an idle one.
+ *    lower, and stop growing at a shorter delay. These classes therefore yield a busy store, and use an idle one. The
+ *    limit of cleanup is fixed, because each of its transactions is a whole batch.
  * 2. A transaction keeps its slot across its attempts. It can wait for other transactions that write the same server
  *    (`reservation.ts`), and those have their slots already.
  * 3. A transaction loses its slot if others wait while its body waits for something other than the store.
@@ -44,7 +45,8 @@ const POLICIES: Record<SharedClass, LimitPolicy> = {
   interactive: { min: 16, initial: 128, max: 1_024, fastFraction: 0.2 },
   call: { min: 8, initial: 128, max: 1_024, fastFraction: 0.2 },
   background: { min: 4, initial: 32, max: 128, fastFraction: 0.1 },
-  retry: { min: 2, initial: 8, max: 64, fastFraction: 0.1 }
+  retry: { min: 2, initial: 8, max: 64, fastFraction: 0.1 },
+  cleanup: { min: 4, initial: 4, max: 4, fastFraction: 0.1 }
 }
 
 /** Interval at which the running bodies are examined while transactions wait for a slot. */

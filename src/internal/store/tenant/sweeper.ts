@@ -12,9 +12,12 @@
  * 2. A batch that exceeds the store's limits runs again with fewer items. It fails if one item exceeds them.
  * 3. A process whose batch keeps conflicting sleeps, and so leaves the work to the process that it conflicts with.
  * 4. Passes and batches wait while the tenant is paused or the clock is wrong (`workGate.ts`).
+ * 5. A batch has the work class `cleanup`, which yields to other work, and at most `MAX_CLEANUP_ITEMS` items. A repair
+ *    that work waits for runs transactions of its own instead.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
+import * as Option from "effect/Option"
 import * as Random from "effect/Random"
 import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../../BackendError.ts"
@@ -22,6 +25,7 @@ import * as Bytes from "../../base/encoding/bytes.ts"
 import { forkScopedClean } from "../../base/platform/asyncContext.ts"
 import { backgroundLoop, cappedBackoff, type RetryOptions } from "../../base/runtime/backgroundLoop.ts"
 import { BatchSize } from "../../base/runtime/batchSize.ts"
+import { MAX_CLEANUP_ITEMS } from "../../base/scheduling/workClass.ts"
 import { sleepAfterContention } from "../../base/time/clock.ts"
 import type { Attempt } from "../transaction/attempt/attempt.ts"
 import { isCausedByTransaction } from "../transaction/failures.ts"
@@ -47,8 +51,8 @@ export type RunBatch = <A>(
 export interface Sweeper extends Omit<RetryOptions, "retry"> {
   /** Returns the wall-clock time at which the next work is due, or `Infinity`. */
   readonly pass: (batch: RunBatch, loop: WatchLoop) => Effect.Effect<number, BackendError>
-  /** The largest `limit` of a batch. Default: 1. */
-  readonly batchSize?: number
+  /** The number of conflicting attempts after which the process sleeps. Default: `MAX_ATTEMPTS`. */
+  readonly maxAttempts?: number
   /** The time between passes that look for work of which the process is not notified. Such passes watch no key. */
   readonly pollMillis?: number
   /** Whether that time varies by a fifth, so that processes do not poll together. */
@@ -67,12 +71,12 @@ export interface Sweeper extends Omit<RetryOptions, "retry"> {
 }
 
 /** Returns a runner that shrinks a batch that exceeds the store's limits, and sleeps if a batch keeps conflicting. */
-export const makeBatchRunner = (tenant: TenantRuntime, maxItems: number): RunBatch => {
-  const size = new BatchSize(maxItems)
+export const makeBatchRunner = (tenant: TenantRuntime, maxAttempts = MAX_ATTEMPTS): RunBatch => {
+  const size = new BatchSize(MAX_CLEANUP_ITEMS)
   const batch: RunBatch = (step) =>
     Effect.catchIf(
       size.fit(
-        (limit) => runTransaction(tenant, (tx) => step(tx, limit), { maxAttempts: MAX_ATTEMPTS }),
+        (limit) => runTransaction(tenant, (tx) => step(tx, limit), { maxAttempts, workClass: "cleanup" }),
         isCausedByTransaction
       ),
       ({ reason }) => {
@@ -88,12 +92,21 @@ export const makeBatchRunner = (tenant: TenantRuntime, maxItems: number): RunBat
   return batch
 }
 
+/** The gate can close while a batch waits for its turn, so the batch's transaction checks it again. */
+const whileGateIsOpen = ({ gate }: TenantRuntime, runBatch: RunBatch): RunBatch => {
+  const batch: RunBatch = (step) =>
+    Effect.flatMap(
+      gate.whenOpen(runBatch((tx, limit) => gate.isOpen ? Effect.asSome(step(tx, limit)) : Effect.succeedNone)),
+      Option.match({ onNone: () => batch(step), onSome: Effect.succeed })
+    )
+  return batch
+}
+
 /** Runs a sweeper until the fiber is interrupted. */
 export const runSweeper = (tenant: TenantRuntime, sweeper: Sweeper): Effect.Effect<never> =>
   withWatchLoop(tenant, (loop) => {
-    const { batchSize = 1, isCaughtUp, isJittered, minDelayMillis = 0, pollMillis, wakeKey } = sweeper
-    const runBatch = makeBatchRunner(tenant, batchSize)
-    const batch: RunBatch = (step) => tenant.gate.whenOpen(runBatch(step))
+    const { isCaughtUp, isJittered, maxAttempts, minDelayMillis = 0, pollMillis, wakeKey } = sweeper
+    const batch = whileGateIsOpen(tenant, makeBatchRunner(tenant, maxAttempts))
     let isNotified = false
     let hasPassed = false
     const gate = new PollGate(tenant)

@@ -31,7 +31,7 @@ const leavesNoMarker = Effect.fnUntraced(function*(hosted: boolean) {
   assert.lengthOf(yield* waitingCalls([1]), 1)
   yield* Effect.sleep("15 minutes")
   assert.deepStrictEqual(yield* waitingCalls([1]), [])
-  assert.deepStrictEqual((yield* serverRows).filter((key) => /alarm|agenda/.test(String(key))), [])
+  assert.deepStrictEqual((yield* serverRows).filter((key) => /alarm|expiry|agenda/.test(String(key))), [])
 })
 
 for (const [kind, hosted] of [["started", false], ["hosted", true]] as const) {
@@ -122,5 +122,5 @@ simulated("the idempotency records of a started server that no longer runs expir
     const { open } = accounts("Account", false, { idempotencyRetention: "1 minute" })
     yield* Effect.scoped(Effect.flatMap(open([1]), (account) => account.call("Append", "a", { idempotencyKey: "a" })))
     yield* Effect.sleep("1 hour")
-    assert.deepStrictEqual((yield* serverRows).filter((key) => String(key).match(/idem|alarm/)), [])
+    assert.deepStrictEqual((yield* serverRows).filter((key) => String(key).match(/idem|alarm|expiry/)), [])
   }))

@@ -99,14 +99,14 @@ const writeInitialState = Effect.fnUntraced(
 )
 
 /**
- * A terminated server leaves its idempotency records behind, with an alarm: the stored time at which they expire
+ * A terminated server leaves its idempotency records behind, with an expiry alarm: the stored time at which they expire
  * (`storage/agenda/expiry.ts`). This deletes that alarm, because the new consumer takes over. Returns whether one
  * existed.
  */
 const adoptIdempotencyRecords = (tx: Attempt, keys: ServerKeys): Effect.Effect<boolean> =>
   keys.isDefinitionHosted ? Effect.succeed(false) : Effect.map(openAgenda(tx, keys), (agenda) => {
-    const hasAlarm = agenda.alarmMillis !== undefined
-    agenda.setAlarm(Infinity)
+    const hasAlarm = agenda.row.expiryMillis !== undefined
+    agenda.setExpiry(Infinity)
     return hasAlarm
   })
 

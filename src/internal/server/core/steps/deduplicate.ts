@@ -12,8 +12,10 @@
  *    is rejected. The handler does not run in any of these cases.
  * 2. A new message opens the record, and its reply completes the record. This happens in the same transaction or, for a
  *    later reply, in `replyTo` or in the commit that releases the lock.
- * 3. A started server notes in its header that it has idempotency records. A hosted server sets its alarm, the stored
- *    time at which a host next runs it, for their expiry instead.
+ * 3. A started server notes in its header that it has idempotency records. A hosted server instead sets its expiry alarm,
+ *    the stored time at which a host deletes them.
+ * 4. That deletion yields to other work. A message that would exceed `maxIdempotencyKeys` therefore first deletes expired
+ *    records itself.
  */
 import * as Effect from "effect/Effect"
 import { logWarning } from "../../../base/telemetry/logging.ts"
@@ -82,7 +84,8 @@ export const deduplicate = Effect.fnUntracedEager(function*(
   const agenda = yield* openAgenda(tx, keys)
   const addsRecord = record?._tag !== "Done"
   if (addsRecord && (yield* agenda.countRecords()) >= definition.maxIdempotencyKeys) {
-    return { _tag: "TooManyKeys" }
+    yield* IdempotencyRecords.sweep(tx, keys)
+    if ((yield* agenda.countRecords()) >= definition.maxIdempotencyKeys) return { _tag: "TooManyKeys" }
   }
   IdempotencyRecords.open(agenda, keys, { key, storeKey, messageId: id, fingerprint }, record)
   return FRESH

@@ -15,7 +15,7 @@ import { decodeAlarm } from "../../storage/agenda/row.ts"
 import type { ConsumerState } from "../consumer/consumerState.ts"
 import type { ServerInstance } from "../instance/instance.ts"
 
-/** Returns the time of a hosted server's next timer or idempotency record expiry, or `Infinity`. */
+/** Returns the time of a hosted server's next timer, or `Infinity`. */
 export const readAlarmMillis = ({ keys }: ServerInstance, tx: Attempt): Effect.Effect<number> =>
   Effect.mapEager(tx.get(keys.agenda, "snapshot"), (alarm) => decodeAlarm(alarm) ?? Infinity)
 

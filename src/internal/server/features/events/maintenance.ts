@@ -27,7 +27,7 @@ import type { WatchLoop } from "../../../store/watches/watchLoop.ts"
 import type { Definition } from "../../definition/model.ts"
 import { type DefinitionEventKeys, Floors, getEventKeys } from "./layout.ts"
 import { getEventMetrics } from "./metrics.ts"
-import { cleanKilledLogs, findTrimmable, MAX_EVENTS, trimExpired } from "./removal.ts"
+import { cleanKilledLogs, findTrimmable, trimExpired } from "./removal.ts"
 
 /** The minimum time between two trims, so that a steady stream of events is trimmed in batches. */
 const trimIntervalMillis = (retentionMillis: number): number => Math.min(retentionMillis / 10, 1_000)
@@ -83,14 +83,12 @@ export const startEventMaintenance = (
     yield* addIdleCheck(tenant, runTransaction(tenant, (tx) => describeDueWork(tx, keys, events.retentionMillis)))
     yield* startSweeper(tenant, {
       ...cleanerOptions(name),
-      batchSize: MAX_EVENTS,
       pass: (batch, loop) => Effect.map(clean(batch, keys, loop), (isDone) => isDone ? Infinity : -Infinity)
     })
     if (events.retentionMillis === Infinity) return
     yield* startSweeper(tenant, {
       component: "events",
       name: `${name}: the retention of events`,
-      batchSize: MAX_EVENTS,
       minDelayMillis: trimIntervalMillis(events.retentionMillis),
       pass: (batch, loop) => trim(batch, keys, events.retentionMillis, loop)
     })
@@ -121,7 +119,7 @@ export const ensureRetention = ({ services }: Keyspace, definition: Definition):
 
 /** Deletes the events of a definition's killed servers. */
 export const cleanKilledEvents = (tenant: TenantRuntime, name: string): Effect.Effect<unknown, BackendError> =>
-  Effect.repeat(clean(makeBatchRunner(tenant, MAX_EVENTS), getEventKeys(tenant.prefix, name)), {
+  Effect.repeat(clean(makeBatchRunner(tenant), getEventKeys(tenant.prefix, name)), {
     until: (isDone) => isDone
   })
 

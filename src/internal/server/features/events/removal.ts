@@ -48,8 +48,8 @@ import {
 import { changeWatchKey, orderRangeAfter } from "./log.ts"
 import { DeletionReceivers, lowestProjectionPosition, NO_POSITION } from "./projectionRows.ts"
 
-/** Maximum number of events that one transaction deletes. */
-export const MAX_EVENTS = 1_000
+/** Maximum number of events that one transaction of a purge deletes. */
+const MAX_EVENTS = 1_000
 
 /** Maximum total size of the events that one transaction deletes, in bytes. It deletes at least one. */
 const MAX_BYTES = 20_000_000

@@ -1,5 +1,5 @@
 /**
- * Gives a transaction access to a server's agenda: its timers, its alarm (the time at which it next needs attention)
+ * Gives a transaction access to a server's agenda: its timers, its alarms (the times at which it next needs attention)
  * and its count of idempotency records. A packed agenda is one row. In a split one, each timer has rows of its own.
  *
  * Reading an agenda causes no conflict. Opening it adds the read conflict that a change needs: on the row if it is
@@ -61,11 +61,11 @@ export const openForTimer = (agenda: Agenda, id: string): Effect.Effect<Agenda> 
     ? Effect.flatMap(agenda.findTimer(id), (record) => record === undefined ? open(agenda) : Effect.succeed(agenda))
     : open(agenda)
 
-/** Ensures that a server's alarm is due no later than `dueMillis`. */
-export const ensureAlarmDueBy = (tx: Attempt, keys: AgendaKeys, dueMillis: number): Effect.Effect<void> =>
+/** Ensures that a server's expiry alarm is due no later than `dueMillis`. */
+export const ensureExpiryDueBy = (tx: Attempt, keys: AgendaKeys, dueMillis: number): Effect.Effect<void> =>
   dueMillis === Infinity
     ? Effect.void
-    : Effect.map(openAgenda(tx, keys), (agenda) => agenda.ensureAlarmDueBy(dueMillis))
+    : Effect.map(openAgenda(tx, keys), (agenda) => agenda.ensureExpiryDueBy(dueMillis))
 
 /** Deletes what remains of a split agenda if its server has no state, and so may never run again. */
 export const clearUnusedAgenda = Effect.fnUntraced(function*(tx: Attempt, keys: AgendaKeys) {

@@ -1,9 +1,9 @@
 /**
- * A server's agenda: its timers, its alarm (the time at which it next needs attention) and the number of its
+ * A server's agenda: its timers, its alarms (the times at which it next needs attention) and the number of its
  * idempotency records. This class hides its two forms:
  *
  * - *Packed*: everything is in one row (`row.ts`), so a call that uses it reads and writes few keys.
- * - *Split*: the row keeps only the alarm. Each timer and each count has rows of its own (`storage/timers/storage.ts`), so that
+ * - *Split*: the row keeps only the alarms. Each timer and each count has rows of its own (`storage/timers/storage.ts`), so that
  *   their writers do not conflict.
  *
  * A change of form must lose no timer. Suppose that A finds the agenda split and writes a timer's own rows, while B
@@ -30,7 +30,7 @@ import { markReady, type ServerRef } from "../../../queue/readyIndex.ts"
 import type { ServerSpace } from "../../../queue/spaces.ts"
 import * as Table from "../../../store/table/table.ts"
 import type { Attempt, ContendedObject } from "../../../store/transaction/attempt/attempt.ts"
-import { alarmKey } from "../alarmIndex.ts"
+import { alarmKey, ExpiryAlarms } from "../alarmIndex.ts"
 import * as TimerStorage from "../timers/storage.ts"
 import {
   type StoredTimer,
@@ -100,14 +100,14 @@ export class Agenda {
     else this.#moveToOwnRows(row)
   }
 
-  // --- The alarm ---
+  // --- The alarms ---
 
   get alarmMillis(): number | undefined {
     return Row.alarmOf(this.row)
   }
 
   /**
-   * Moves the alarm, or deletes it if `dueMillis` is `Infinity`. The alarm also has an entry in the alarm index, which
+   * Moves a hosted server's alarm, or deletes it if `dueMillis` is `Infinity`. The alarm also has an entry in the alarm index, which
    * lists servers by due time. `indexedMillis` is the time of that entry.
    */
   setAlarm(dueMillis: number): void {
@@ -119,7 +119,7 @@ export class Agenda {
     this.#write({ ...row, indexedMillis, hasAlarmFired: false })
     if (indexedMillis === undefined) return
     tx.set(alarmKey(keys.ref, indexedMillis), tx.attemptId)
-    if (keys.isDefinitionHosted) notifyAlarm(tx, keys.ref, indexedMillis)
+    notifyAlarm(tx, keys.ref, indexedMillis)
   }
 
   ensureAlarmDueBy(dueMillis: number): void {
@@ -135,6 +135,21 @@ export class Agenda {
     this.setAlarm(Infinity)
     this.#write({ ...this.row, hasAlarmFired: true })
     markReady(this.tx, this.keys.ref)
+  }
+
+  /** Moves the expiry alarm, or deletes it if `dueMillis` is `Infinity`. Nobody is notified, because a poll finds it. */
+  setExpiry(dueMillis: number): void {
+    const { keys, row, tx } = this
+    const expiryMillis = dueMillis === Infinity ? undefined : dueMillis
+    this.addReadConflict()
+    if (expiryMillis === row.expiryMillis) return
+    if (row.expiryMillis !== undefined) tx.clear(alarmKey(keys.ref, row.expiryMillis, ExpiryAlarms))
+    this.#write({ ...row, expiryMillis })
+    if (expiryMillis !== undefined) tx.set(alarmKey(keys.ref, expiryMillis, ExpiryAlarms), new Uint8Array(0))
+  }
+
+  ensureExpiryDueBy(dueMillis: number): void {
+    this.setExpiry(Math.min(dueMillis, this.row.expiryMillis ?? Infinity))
   }
 
   // --- Counts, which are read without a read conflict ---
@@ -264,6 +279,6 @@ export class Agenda {
 
   /** Like `tryPack`, for an agenda without an alarm, which no background work would visit again. */
   packIfUnused(): Effect.Effect<void> {
-    return this.alarmMillis === undefined ? this.tryPack() : Effect.void
+    return Row.hasAnyAlarm(this.row) ? Effect.void : this.tryPack()
   }
 }

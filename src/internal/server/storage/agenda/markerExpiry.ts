@@ -1,7 +1,7 @@
 /**
  * A waiting marker is the stored key that says that a caller still awaits its reply. This file deletes those that
  * crashed callers leave, which would otherwise accumulate. A marker expires when it is older than the maximum call
- * timeout plus the clock skew. The server's alarm, a stored time that background loops act on, triggers the deletion,
+ * timeout plus the clock skew. The server's expiry alarm, a stored time that a sweeper acts on, triggers the deletion,
  * so the server need not run.
  *
  * A call sets that alarm when it is deferred, or when it is a priority call and loses its lock. Other calls do not,
@@ -14,7 +14,7 @@ import { isTime, MAX_CALL_TIMEOUT_MILLIS } from "../../../store/table/limits.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import * as IdempotencyRecords from "../idempotency/records.ts"
 import { type ServerKeys, WaitingMarkers } from "../layout.ts"
-import { ensureAlarmDueBy } from "./access.ts"
+import { ensureExpiryDueBy } from "./access.ts"
 
 /** The maximum call timeout, plus an hour for clock skew. */
 const LIFETIME_MILLIS = MAX_CALL_TIMEOUT_MILLIS + 60 * 60_000
@@ -36,7 +36,7 @@ export const nextMarkerExpiry = (tx: Attempt, keys: ServerKeys): Effect.Effect<n
 
 /** Sets the alarm for the marker of a call that was sent at `sentMillis`. */
 export const scheduleMarkerExpiry = (tx: Attempt, keys: ServerKeys, sentMillis: number): Effect.Effect<void> =>
-  ensureAlarmDueBy(tx, keys, sentMillis + LIFETIME_MILLIS)
+  ensureExpiryDueBy(tx, keys, sentMillis + LIFETIME_MILLIS)
 
 /** Deletes a bounded number of expired markers and idempotency records, and returns when the next of each expires. */
 export const sweepExpired = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys) {

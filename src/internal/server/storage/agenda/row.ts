@@ -1,5 +1,5 @@
 /**
- * The encoding of a server's agenda (`agenda.ts`): the row with its alarm (the time at which it next needs attention),
+ * The encoding of a server's agenda (`agenda.ts`): the row with its alarms (the times at which it next needs attention),
  * its count of idempotency records and its first few timers. They share a row because the cost of a call grows with the
  * number of its keys. If the timers do not fit, the agenda is split, and they get rows of their own.
  *
@@ -26,6 +26,8 @@ export interface AgendaRow {
   readonly hasAlarmFired: boolean
   /** The time of the server's entry in the alarm index, which lists a definition's servers by due time. */
   readonly indexedMillis: number | undefined
+  /** The time of the server's entry in the index of expiry alarms. */
+  readonly expiryMillis: number | undefined
   /** The time until which a split agenda that is in use stays split, or 0. */
   readonly splitUntilMillis: number
   /** The number of idempotency records whose message is in progress or was handled. */
@@ -39,6 +41,7 @@ export const EMPTY: AgendaRow = {
   isSplit: false,
   hasAlarmFired: false,
   indexedMillis: undefined,
+  expiryMillis: undefined,
   splitUntilMillis: 0,
   recordCount: 0,
   timers: [],
@@ -48,14 +51,16 @@ export const EMPTY: AgendaRow = {
 /** The positions in the row. `timerCount` is for the SQL view of the servers (`backend/postgres/sql/views.ts`). */
 const OFFSET = {
   isSplit: 0,
-  hasAlarmFired: 4,
-  hasAlarm: 8,
-  indexedMillis: 9,
-  splitUntilMillis: 17,
-  recordCount: 25,
+  hasAlarmFired: 1,
+  hasAlarm: 2,
+  hasExpiry: 3,
+  indexedMillis: 5,
+  expiryMillis: 13,
+  splitUntilMillis: 21,
   timerCount: 29,
-  bodyLength: 30,
-  body: 34
+  recordCount: 30,
+  bodyLength: 34,
+  body: 38
 }
 
 /** Maximum size of the row without its key. */
@@ -111,6 +116,8 @@ const encode = (row: AgendaRow): Uint8Array => {
   head.setUint8(OFFSET.hasAlarmFired, row.hasAlarmFired ? 1 : 0)
   head.setUint8(OFFSET.hasAlarm, row.indexedMillis === undefined ? 0 : 1)
   head.setFloat64(OFFSET.indexedMillis, row.indexedMillis ?? 0)
+  head.setUint8(OFFSET.hasExpiry, row.expiryMillis === undefined ? 0 : 1)
+  head.setFloat64(OFFSET.expiryMillis, row.expiryMillis ?? 0)
   head.setFloat64(OFFSET.splitUntilMillis, row.splitUntilMillis)
   head.setUint32(OFFSET.recordCount, row.recordCount)
   head.setUint8(OFFSET.timerCount, row.timers.length)
@@ -142,14 +149,18 @@ const decode = (bytes: Uint8Array): AgendaRow | undefined => {
   const body = Bytes.readonlySlice(bytes, OFFSET.body, OFFSET.body + bodyLength)
   const contents = body.length === bodyLength ? decodeBody(body) : undefined
   const indexedMillis = head.getFloat64(OFFSET.indexedMillis)
+  const expiryMillis = head.getFloat64(OFFSET.expiryMillis)
   const splitUntilMillis = head.getFloat64(OFFSET.splitUntilMillis)
-  if (contents === undefined || !isTime(indexedMillis) || !isTime(splitUntilMillis)) return undefined
+  if (contents === undefined || !isTime(indexedMillis) || !isTime(expiryMillis) || !isTime(splitUntilMillis)) {
+    return undefined
+  }
   const isSplit = head.getUint8(OFFSET.isSplit) !== 0
   if (isSplit && bodyLength > 0) return undefined
   return {
     isSplit,
     hasAlarmFired: head.getUint8(OFFSET.hasAlarmFired) !== 0,
     indexedMillis: head.getUint8(OFFSET.hasAlarm) === 0 ? undefined : indexedMillis,
+    expiryMillis: head.getUint8(OFFSET.hasExpiry) === 0 ? undefined : expiryMillis,
     splitUntilMillis,
     recordCount: head.getUint32(OFFSET.recordCount),
     timers: contents.timers,
@@ -161,7 +172,7 @@ export const Agendas = Table.make(ServerSpace, "agenda", {
   key: [],
   value: Value.custom(encode, decode),
   about:
-    "The due time of the server's alarm. Unless the agenda is split, also the timers and the number of idempotency records.",
+    "The due times of the server's alarms. Unless the agenda is split, also the timers and the number of idempotency records.",
   isHot: true
 })
 
@@ -180,11 +191,14 @@ export const toRow = (bytes: Uint8Array | undefined): AgendaRow =>
 /** Returns the time at which a server's alarm is due. Time 0 is overdue on any clock. */
 export const alarmOf = (row: AgendaRow): number | undefined => row.hasAlarmFired ? 0 : row.indexedMillis
 
+/** Returns whether background work will visit the server. */
+export const hasAnyAlarm = (row: AgendaRow): boolean => alarmOf(row) !== undefined || row.expiryMillis !== undefined
+
 export const decodeAlarm = (bytes: Uint8Array | undefined): number | undefined => alarmOf(toRow(bytes))
 
 /** Returns whether a row is an empty agenda, which need not be stored. */
 export const isEmpty = (row: AgendaRow): boolean =>
-  !row.isSplit && alarmOf(row) === undefined && row.recordCount + row.timers.length + row.fired.length === 0
+  !row.isSplit && !hasAnyAlarm(row) && row.recordCount + row.timers.length + row.fired.length === 0
 
 /** Returns whether a row can hold its timers. */
 export const fits = (row: AgendaRow, key: Uint8Array): boolean => {
@@ -195,7 +209,7 @@ export const fits = (row: AgendaRow, key: Uint8Array): boolean => {
 }
 
 /**
- * Adding these zeros atomically to the row deletes everything after its alarm, because an atomic addition cuts or pads
+ * Adding these zeros atomically to the row deletes everything after its alarms, because an atomic addition cuts or pads
  * a value to the length of its operand. A kill thus drops the timers and the count without reading the row. The fields
  * that were cut off decode as zeros.
  */

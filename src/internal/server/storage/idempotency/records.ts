@@ -12,8 +12,8 @@
  * 3. Only the message that opened a record can complete it, and only once. A late reply to an earlier message with the
  *    same key changes nothing.
  * 4. Callers that wait for a result watch the record's key. They are not registered or counted.
- * 5. Expired records are deleted in bounded sweeps, in order of expiry. For a hosted server, its alarm triggers the
- *    sweep. The alarm is a stored wake-up time, which the server's `Agenda` keeps together with the count of records.
+ * 5. Expired records are deleted in bounded sweeps, in order of expiry. For a hosted server, its expiry alarm triggers the
+ *    sweep. That is a stored time, which the server's `Agenda` keeps together with the count of records.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -242,7 +242,7 @@ const finish = (
     if (_tag === "Done" && !keys.isDefinitionHosted) return Effect.succeed(expiryMillis)
     return Effect.mapEager(openAgenda(tx, keys), (agenda) => {
       if (_tag === "Free") agenda.addRecords(-1)
-      if (keys.isDefinitionHosted) agenda.ensureAlarmDueBy(expiryMillis)
+      if (keys.isDefinitionHosted) agenda.ensureExpiryDueBy(expiryMillis)
       return expiryMillis
     })
   })
@@ -272,12 +272,13 @@ export const nextExpiry = (tx: Attempt, keys: ServerKeys): Effect.Effect<number>
   )
 
 /**
- * Sets the alarm of a server without timers to the earliest expiry of its records. Returns whether any record has an
- * expiry.
+ * Deletes the alarm of a server without timers, and sets its expiry alarm to the earliest expiry of its records. Returns
+ * whether any record has an expiry.
  */
 export const setAlarmToNextExpiry = (tx: Attempt, keys: ServerKeys): Effect.Effect<boolean> =>
   Effect.flatMap(allReads([openAgenda(tx, keys), nextExpiry(tx, keys)]), ([agenda, expiry]) => {
-    agenda.setAlarm(Math.max(0, expiry))
+    agenda.setAlarm(Infinity)
+    agenda.setExpiry(Math.max(0, expiry))
     return Effect.as(agenda.packIfUnused(), expiry < Infinity)
   })
 

@@ -34,8 +34,6 @@ import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { storeTimeMillis } from "../../../store/transaction/storeTime.ts"
 import { openAgenda, readAgenda } from "../agenda/access.ts"
 import type { Agenda } from "../agenda/agenda.ts"
-import { sweepExpired } from "../agenda/markerExpiry.ts"
-import { sweep } from "../idempotency/records.ts"
 import type { ServerKeys } from "../layout.ts"
 import type { Recipient } from "../target.ts"
 import * as TimerMessages from "./messages.ts"
@@ -46,9 +44,6 @@ import { type StoredTimer, TimerCount, type TimerIdRecord, TimerIds, Timers, toT
 /** Maximum number of timers, and of message bytes, per transaction. The limits leave space for the batch's state. */
 const MAX_TIMERS_PER_TRANSACTION = 500
 const MAX_BYTES_PER_TRANSACTION = 1_000_000
-
-/** Estimated transaction size in bytes of deleting one expired idempotency record. */
-const BYTES_PER_SWEPT_RECORD = 2_000
 
 /** Number of timer rows that are read first. Most servers have fewer timers than this, so they need no second read. */
 const INITIAL_READ_ROWS = 4
@@ -71,28 +66,18 @@ interface RescheduleState {
 }
 
 export interface TimerFireResult {
-  /** Number of timers and expired idempotency records that were processed. */
+  /** Number of timers that were processed. */
   readonly processedCount: number
   /** Estimated number of bytes written. */
   readonly bytes: number
   /** Due time of the next timer, or `Infinity` if there is none. */
   readonly dueMillis: number
-  /** Time at which the next idempotency record expires. */
-  readonly keysDueMillis: number
 }
 
-/**
- * Fires the due timers, deletes expired idempotency records, and returns the next due time.
- *
- * A started server looks for expired records only if `hasIdempotencyRecords`, the flag from its header, is true. A
- * hosted server's alarm covers timers, records and the expiry of waiting markers, the rows which say that a caller
- * awaits a reply. The server therefore skips the sweep if it has no alarm, or if no timer fired and the alarm is set to
- * the next timer.
- */
+/** Fires the due timers, and returns the next due time. */
 export const fireDueTimers = Effect.fnUntraced(function*(
   server: Recipient & { readonly name: string },
   tx: Attempt,
-  hasIdempotencyRecords: boolean = false,
   rescheduleState: RescheduleState = { rescheduledMillis: -Infinity }
 ): Effect.fn.Return<TimerFireResult> {
   const { keys } = server
@@ -116,23 +101,11 @@ export const fireDueTimers = Effect.fnUntraced(function*(
     tx.addReadConflict(Timers.of(keys).bounds(Number.isFinite(dueMillis) ? { before: [dueMillis] } : {}))
     if (processedCount > 0 && dueMillis === Infinity) TimerCount.of(keys).clear(tx, [])
   }
-  const { hosted } = server.definition
-  const { alarmMillis } = agenda
-  const shouldSweep = hosted
-    ? alarmMillis !== undefined && (alarmMillis !== dueMillis || processedCount > 0)
-    : hasIdempotencyRecords
-  const sweepRows = hosted ? sweepExpired : sweep
-  const swept = shouldSweep ? yield* sweepRows(tx, keys) : { sweptCount: 0, dueMillis: Infinity }
-  const nextMillis = Math.min(dueMillis, swept.dueMillis, isStarving ? tx.timeMillis : Infinity)
-  if (hosted) agenda.setAlarm(nextMillis)
+  const nextMillis = Math.min(dueMillis, isStarving ? tx.timeMillis : Infinity)
+  if (server.definition.hosted) agenda.setAlarm(nextMillis)
   if (nextMillis === Infinity) yield* agenda.packIfUnused()
   for (const warning of warnings) yield* logWarning(`${server.name}: ${warning}`)
-  return {
-    bytes: bytes + swept.sweptCount * BYTES_PER_SWEPT_RECORD,
-    processedCount: processedCount + swept.sweptCount,
-    dueMillis,
-    keysDueMillis: swept.dueMillis
-  }
+  return { bytes, processedCount, dueMillis }
 })
 
 /** Reads up to one page of due timers. */

@@ -9,7 +9,8 @@
  *    across its attempts, and releases them on every exit path. Only a _request_ (a transaction that the application
  *    starts anew) that keeps conflicting _gives way_: it leaves its slot to the waiting requests, and takes one of the
  *    class `retry`.
- * 2. Each attempt first waits for its share of the CPU (`base/scheduling/scheduler.ts`).
+ * 2. Each attempt first waits for its share of the CPU (`base/scheduling/scheduler.ts`). Cleanup pauses only before
+ *    its first attempt, because other transactions can be queued behind a later one.
  */
 import * as Cause from "effect/Cause"
 import type * as Context from "effect/Context"
@@ -126,7 +127,8 @@ const runWithSlot = <A, E>(state: TransactionState<A, E>, scheduler: WorkSchedul
       // The application's code loses its slot if it waits for something other than the store. The batches of servers,
       // which pass a `workClass`, need no such check: their handlers can wait only for the store.
       if (options.runsUserCode === true && options.workClass === undefined) slot.watchBody(fiber.context)
-      return runWithMarker(state)
+      if (workClass !== "cleanup") return runWithMarker(state)
+      return Effect.flatMap(scheduler.awaitCleanupTurn, () => runWithMarker(state))
     }
     if (!slot.isWaiting) return run()
     if (workClass === "request" && target.waitingRequests !== undefined) {
@@ -156,7 +158,7 @@ const retryLoop = Effect.fnUntraced(function*<A, E>(
   while (true) {
     state.slot?.beginAttempt()
     yield* awaitCpu(state)
-    const outcome = yield* runAttempt(state)
+    const outcome = yield* state.workClass === "cleanup" ? runCleanupAttempt(state) : runAttempt(state)
     state.slot?.endAttempt(outcome._tag === "Failed" ? outcome.error : undefined)
     if (outcome._tag === "Done") return yield* outcome.exit
     if (isGateClosed(outcome.error) && state.unknownCommitError === undefined) return yield* outcome.error
@@ -176,6 +178,13 @@ const retryLoop = Effect.fnUntraced(function*<A, E>(
     }
   }
 })
+
+/** Runs an attempt, and tells the scheduler how long it took. */
+const runCleanupAttempt = <A, E>(state: TransactionState<A, E>) => {
+  const scheduler = getScheduler(state.clock)
+  const startMillis = scheduler?.now() ?? 0
+  return Effect.tap(runAttempt(state), () => Effect.sync(() => scheduler?.recordCleanup(startMillis)))
+}
 
 /** A commit with an unknown result must be resolved first, because the wait for a slot can fail with another error. */
 const mustGiveWay = <A, E>({ attempts, slot, unknownCommitError }: TransactionState<A, E>): boolean =>

@@ -169,7 +169,9 @@ const awaitCommit = <A, E>(state: TransactionState<A, E>, commit: Outcome<A, E>,
 
 /** Closes an attempt now or, if its fiber was interrupted during the commit, when that commit has ended. */
 const closeAttempt = <A, E>(state: TransactionState<A, E>, tx: Attempt): void => {
-  const { interruptedCommit, marker } = state
+  const { interruptedCommit, marker, slot, workClass } = state
+  const isWork = workClass === "request" || workClass === "call" || (tx.hasWrites && workClass !== "cleanup")
+  if (isWork) slot?.load.scheduler.recordWork()
   state.hasSpeculated = tx.hasSpeculated
   state.operations = tx.readCount + tx.writeCount
   if (interruptedCommit === undefined) return tx.close()

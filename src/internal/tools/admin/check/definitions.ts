@@ -9,7 +9,7 @@ import { DeadLetterCount } from "../../../queue/layout.ts"
 import { ServerCount, ServerList } from "../../../queue/readyIndex.ts"
 import { DeadIndex, type DefinitionSpace, type ServerSpace } from "../../../queue/spaces.ts"
 import { Agendas } from "../../../server/storage/agenda/row.ts"
-import { Alarms } from "../../../server/storage/alarmIndex.ts"
+import { Alarms, ExpiryAlarms } from "../../../server/storage/alarmIndex.ts"
 import { Headers } from "../../../server/storage/layout.ts"
 import { LoadFailures } from "../../../server/storage/loadFailure.ts"
 import type * as Table from "../../../store/table/table.ts"
@@ -36,17 +36,21 @@ const requires = (
       )
   )
 
+const matchesAgenda = (index: typeof Alarms, field: "indexedMillis" | "expiryMillis", label: string) =>
+  rule(index, (tx, { expect, key: [, millis, tuid], path: [name] }) =>
+    expect(
+      Effect.map(Agendas.in(tx.prefix, [name, tuid]).get(tx, [], "snapshot"), (row) =>
+        Math.floor(row?.[field] ?? NaN) === millis),
+      "orphan",
+      `the ${label} index entry of ${formatElement(tuid)} does not match the server's ${label}`
+    ))
+
 export const DEFINITION_RULES = [
   requires(ServerList, Headers, "the server list", "state"),
   requires(LoadFailures, Headers, "the index of stuck servers", "state"),
   requires(DeadIndex, DeadLetterCount, "the index of stuck servers", "dead letters"),
-  rule(Alarms, (tx, { expect, key: [, millis, tuid], path: [name] }) =>
-    expect(
-      Effect.map(Agendas.in(tx.prefix, [name, tuid]).get(tx, [], "snapshot"), (row) =>
-        Math.floor(row?.indexedMillis ?? NaN) === millis),
-      "orphan",
-      `the alarm index entry of ${formatElement(tuid)} does not match the server's alarm`
-    ))
+  matchesAgenda(Alarms, "indexedMillis", "alarm"),
+  matchesAgenda(ExpiryAlarms, "expiryMillis", "expiry alarm")
 ]
 
 /** Checks a definition's counter of servers against its list, without the entries that a kill has marked. */

@@ -24,7 +24,7 @@ import { ServerSpace } from "../../../queue/spaces.ts"
 import { History } from "../../../server/features/history/storage.ts"
 import { parseRows, rowSize, toJson } from "../../../server/state/read.ts"
 import { Agendas, alarmOf, DAMAGED, EMPTY } from "../../../server/storage/agenda/row.ts"
-import { alarmKey } from "../../../server/storage/alarmIndex.ts"
+import { alarmKey, ExpiryAlarms } from "../../../server/storage/alarmIndex.ts"
 import * as Header from "../../../server/storage/header.ts"
 import { type Address, Headers, LockedMessages } from "../../../server/storage/layout.ts"
 import { loadResumably } from "../../../server/storage/state.ts"
@@ -185,12 +185,15 @@ const checkIndexes = Effect.fnUntraced(function*(
 ): Effect.fn.Return<void> {
   const { indexes, name, tuid } = keys.ref
   const millis = alarmOf(agenda)
-  const [isListed, manifest, hasReadyMarker, isAlarmIndexed] = yield* allReads([
+  const { expiryMillis } = agenda
+  const [isListed, manifest, hasReadyMarker, isAlarmIndexed, isExpiryIndexed] = yield* allReads([
     ServerList.of(indexes).has(tx, [tuid], "snapshot"),
     readManifest(tx, name),
     hasKey(tx, keys.ref.readyKey),
-    millis === undefined ? Effect.succeed(true) : hasKey(tx, alarmKey(keys.ref, millis))
+    millis === undefined ? Effect.succeed(true) : hasKey(tx, alarmKey(keys.ref, millis)),
+    expiryMillis === undefined ? Effect.succeed(true) : hasKey(tx, alarmKey(keys.ref, expiryMillis, ExpiryAlarms))
   ])
+  if (!isExpiryIndexed) findings.add("missing", "the server's expiry alarm is missing from its index")
   if (rowsOf(Headers).length > 0 && !isListed) {
     findings.add("missing", "the server is missing from its definition's server list")
   }

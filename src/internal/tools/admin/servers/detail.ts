@@ -183,7 +183,7 @@ export interface ServerDetail extends ServerRow {
   readonly lockedMessage: MessageRow | undefined
   /** The number of calls that wait for a reply, counted up to 1,000. */
   readonly waitingCalls: number
-  /** When the server's alarm is due: for a hosted server's timer, or to delete expired records and waiting markers. */
+  /** When a host next looks at the server's timers. */
   readonly alarmAt: DateTime.Utc | undefined
   /** `undefined` if the definition has no manifest. */
   readonly manifest: DefinitionInfo | undefined

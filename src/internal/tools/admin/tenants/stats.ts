@@ -65,7 +65,7 @@ export interface DefinitionRow {
   readonly ready: Count
   /** The total number of times that hosts were notified of a ready server. Sample it twice to compute a rate. */
   readonly notifications: number
-  /** The number of hosted servers that have an alarm. */
+  /** The number of hosted servers that have an alarm for a timer. */
   readonly alarms: Count
   /** When the earliest alarm is due. */
   readonly nextAlarmAt: DateTime.Utc | undefined
