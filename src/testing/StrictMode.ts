@@ -8,6 +8,8 @@
  * place dies with `StateChanged`, because the mutation would be lost. Maps, byte arrays and class instances cannot be
  * frozen, so they are compared with their earlier contents instead.
  *
+ * A workflow's execution ends with a defect if its function awaits a promise or a callback outside an activity.
+ *
  * Use strict mode only in tests, because it doubles the work. It detects only differences that actually occur: a body
  * that reads external state and gets the same value twice passes.
  *

@@ -46,6 +46,16 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
     shipAll: `const Parent = Order.toLayer(({ orderId }) => Effect.map(shipAll(orderId, ["ink", "pen"]), String))
       const App = Layer.provideMerge(Layer.merge(Parent, ParcelWorker), DgenWorkflow.layer())
       $equal(await $run(Order.execute({ orderId: "a" }), App), "shipped ink,shipped pen")`,
+    shipEach: `const shipped: Array<string> = []
+      const Batch = Order.toLayer(({ orderId }) => Effect.map(shipEach(orderId, ["ink", "pen"]), String))
+      const Worker = Parcel.toLayer(({ item }) =>
+        item === "ink" ? Effect.die("lost") : Effect.delay(Effect.sync(() => String(shipped.push(item))), 50))
+      const BatchApp = Layer.provideMerge(Layer.merge(Batch, Worker), DgenWorkflow.layer())
+      $equal((await $run(Effect.exit(Order.execute({ orderId: "a" })), BatchApp))._tag, "Failure")
+      $equal(shipped.join(), "pen")`,
+    pay: `const Parent = Order.toLayer(({ orderId }) => Effect.as(pay(orderId), "paid"))
+      const App = Layer.provideMerge(Layer.merge(Parent, PaymentWorker), DgenWorkflow.layer())
+      $equal(await $run(Order.execute({ orderId: "a" }), App), "paid")`,
     takeSeat: `const Host = Seats.layerHost(Seats.behaviour({
         init: Effect.succeed(1),
         handlers: { Take: ({ count }, free) => count > free ? Effect.fail(new SoldOut()) : DgenServer.reply(undefined, free - count) }

@@ -136,23 +136,6 @@ workflowSuite("interrupts", (test) => {
   )
 
   test(
-    "the child of a parent that fails continues, and is not compensated",
-    Effect.gen(function*() {
-      const log: Array<string> = []
-      const failLater = Effect.andThen(DurableDeferred.await(Gate), Effect.fail("declined"))
-      yield* startProcess(Layer.merge(
-        Flow.toLayer(({ n }) => Effect.as(Effect.all([Child.execute({ n }), failLater], { concurrency: 2 }), "")),
-        Child.toLayer(() => Effect.andThen(undoable(log, "ship"), DurableDeferred.await(Gate)))
-      ))
-      const id = yield* start
-      yield* untilResult(Child, 1, "Suspended")
-      yield* Effect.andThen(openGate(Flow, 1), untilStatus(id, "failed"))
-      yield* openGate(Child, 1)
-      assert.deepStrictEqual([yield* Child.execute({ n: 1 }), log], ["open", ["ship"]])
-    })
-  )
-
-  test(
     "a child that a compensation executes is not interrupted when its interrupted parent is replayed",
     Effect.gen(function*() {
       const refund = () => Effect.ignore(Child.execute({ n: 1 }))

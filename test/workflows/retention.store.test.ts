@@ -116,6 +116,12 @@ workflowSuite("retention", (test) => {
         yield* startProcess(Flow.toLayer(() => Effect.andThen(first, child)))
         const children = Child.toLayer(({ n }) => n === 1 && isRetried ? call : DurableDeferred.await(Gate))
         yield* startProcess(children, { retention: "2 seconds" })
+        if (!isRetried) {
+          // The failure spares the child, because another parent awaits it.
+          const Other = define("Other")
+          yield* startProcess(Other.toLayer(() => child))
+          yield* Effect.andThen(Other.execute({ n: 1 }, { discard: true }), untilResult(Other, 1, "Suspended"))
+        }
         assert.strictEqual(yield* Effect.flip(Flow.execute({ n: 1 })), "down")
         const failedAt = yield* Clock.currentTimeMillis
         yield* until(Clock.currentTimeMillis, (now) => now > failedAt)

@@ -24,7 +24,7 @@ import {
   untilWaiting,
   withAndWithoutCache
 } from "./observe.ts"
-import { type Body, countRows, increment, readCounter, startProcess, step, workflowSuite } from "./support.ts"
+import { type Body, countRows, define, increment, readCounter, startProcess, step, workflowSuite } from "./support.ts"
 
 const retry = (options?: Admin.RetryOptions, workflow = Flow, n = 1) =>
   Effect.flatMap(
@@ -333,6 +333,10 @@ workflowSuite("retry", (test) => {
       const { charge, log } = provider
       yield* startProcess(Child.toLayer(({ n }) => inOrder(step(log, `child ${n}`), storedSleep("work", n * 1_200))))
       const first = inOrder(step(log, "quote"), Child.execute({ n: 0 }), charge)
+      // The failure spares the second child, because another parent awaits it.
+      const Other = define("Other")
+      yield* startProcess(Other.toLayer(() => Child.execute({ n: 1 })))
+      yield* Effect.andThen(Other.execute({ n: 1 }, { discard: true }), untilStatus("suspended", 1, Other))
       yield* failOnce(provider, concurrently(first, Child.execute({ n: 1 })))
       yield* Child.execute({ n: 1 })
       yield* retry({ from: "quote" })

@@ -89,7 +89,7 @@ workflowSuite("retries that keep children", (test) => {
     ["paid", "later work that has finished", inOrder(reserve, discarded, element)],
     ["unfinished", "a detached execution of an earlier activity", inOrder(step([], "pay", detached), reserve)],
     ["refunded", "earlier work", inOrder(child, element, reserve)],
-    ["unfinished", "an unfinished child of an earlier activity", inOrder(step([], "pay", discarded), reserve)]
+    ["paid", "a child of an earlier activity", inOrder(step([], "pay", child), reserve)]
   ] as const
   for (const [charge, work, pay] of accepted) {
     test(

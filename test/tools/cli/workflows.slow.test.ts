@@ -99,6 +99,16 @@ it.live("an operator who follows the refusal of a retry has a refunded order cha
   }).pipe(application(filename, ({ n }) => bodies[n]!))
 })
 
+it.live("the CLI refuses a retry that would keep an interrupted child, and advises a removal", () => {
+  const filename = path.join(temporaryFolder(), "app.db")
+  const order = Effect.andThen(Flow.execute({ n: 1 }, { discard: true }), step([], "charge", Effect.fail("down")))
+  return Effect.gen(function*() {
+    yield* Effect.flip(Flow.execute({ n: 0 }))
+    const retry = cliFor(filename)("workflows", "retry", "Flow", yield* Flow.executionId({ n: 0 }), "--yes")
+    assert.match((yield* Effect.flip(retry)).message, /interrupted.*"Flow".*start it again.*`workflows remove`/)
+  }).pipe(application(filename, ({ n }) => n === 0 ? order : DurableDeferred.await(Gate)))
+})
+
 it.live("the CLI shows why an execution that does not fit the code is stopped, and what continues it", () => {
   const filename = path.join(temporaryFolder(), "app.db")
   const cli = cliFor(filename)

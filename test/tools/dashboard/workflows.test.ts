@@ -3,6 +3,7 @@ import { assert } from "@effect/vitest"
 import { Effect, Latch, Layer } from "effect"
 import { Admin, type Dashboard, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
+import { define } from "../../workflows/support.ts"
 import { dashboard } from "../admin/requests.ts"
 import { mountDashboard, MUTATION_HEADERS, serveAndSignIn, test } from "./support.ts"
 import { seedOrder, seedPayments, untilStatus } from "./workflowFixture.ts"
@@ -55,6 +56,25 @@ test(
     assert.isFalse((yield* query(`workflows.get?workflow=Stuck&id=${id}`)).json.canResume)
     yield* mutate({ operation: "workflows.interrupt", workflow: "Stuck", id, unsafe: true })
     yield* untilStatus("Stuck", id, "interrupted")
+  })
+)
+
+test(
+  "the dashboard refuses a retry that would keep an interrupted child, and its dry run says why",
+  Effect.gen(function*() {
+    const [Parent, Parcel] = [define("Parent"), define("Parcel")]
+    const worker = Parent.toLayer(({ n }) =>
+      Effect.andThen(Parcel.execute({ n }, { discard: true }), Effect.fail("no"))
+    )
+    yield* Layer.build(Layer.provide(worker, DgenWorkflow.layer()))
+    const { executionId: id } = yield* Tenant.transact(DgenWorkflow.startTx(Parent, { n: 1 }))
+    yield* untilStatus("Parent", id, "failed")
+    const { mutate } = yield* serveAndSignIn()
+    for (const [dryRun, expected] of [[true, 200], [false, 409]] as const) {
+      const { status, text } = yield* mutate({ operation: "workflows.retry", workflow: "Parent", id, dryRun })
+      assert.strictEqual(status, expected)
+      assert.match(text, /interrupted.*Parcel.*remove the execution/)
+    }
   })
 )
 

@@ -11,6 +11,7 @@ import * as Cause from "effect/Cause"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
+import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
 import * as Activity from "effect/workflow/Activity"
 import * as Workflow from "effect/workflow/Workflow"
@@ -18,6 +19,7 @@ import { WorkflowInstance } from "effect/workflow/WorkflowEngine"
 import { StateError } from "../../../StateCodec.ts"
 import { equalsBytes } from "../../../Tuple.ts"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
+import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
 import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
 import { findUnknownOption } from "../../base/options/unknownOptions.ts"
 import { SLEEP_PREFIX } from "../../base/platform/effectInternals.ts"
@@ -112,6 +114,23 @@ const waitInActivity = (run: Run, millis: number) => {
   return run.loop.wait(key, { kind: "timer", isOrdered: false, deadline: run.now + millis })
 }
 
+/** Number of waits for a newer version after which a rollback is more likely than a rolling deploy. */
+const MAX_VERSION_WAITS = 10
+
+/**
+ * Counts an activity's waits for a state or an event of a newer version, and stops the run after too many. The history
+ * has the count, because each wait can end in another process.
+ */
+const countVersionWait = (run: Run, name: string, error: Error): Effect.Effect<void> => {
+  if (!Predicate.hasProperty(error, "reason") || error.reason !== "NewerVersion") return Effect.void
+  const path = ["value", `versionWaits/${name}`] as const
+  const waits = run.history.get(path)?.value as number | undefined ?? 0
+  if (waits < MAX_VERSION_WAITS) return Effect.sync(() => run.history.put(path, { at: run.now, value: waits + 1 }))
+  run.stopsAtOnce = true
+  const problem = `the activity "${name}" has waited ${waits} times for code that can read a newer version`
+  return run.reportMismatch(`${problem}. Deploy that code: ${formatThrownMessage(error)}`)
+}
+
 /**
  * Runs an activity's body, and repeats it after a `RetryAfter` or after an error that a rolling deploy causes. If the
  * activity's schema declares the latter, the workflow receives it instead, and only its next attempt is delayed. A
@@ -131,6 +150,7 @@ const obeyRetryErrors = Effect.fnUntraced(function*<A, E, R>(
     if (request?._tag === "PermanentFailure") return yield* Effect.die(request)
     const reason = request ?? findRolloutError(exit.cause)
     if (reason === undefined) return yield* exit
+    if (request === undefined) yield* countVersionWait(run, activity.name, reason)
     if (request === undefined && Values.hasDeclaredError(activity, exit.cause)) {
       run.retryTimes.set(activity.name, run.now + minimumDelayMillis(exit.cause))
       return yield* exit
@@ -258,6 +278,7 @@ const transactionalBody = Effect.fnUntraced(function*<E, R, R2>(
     // This code cannot decode the state of a server that the activity calls, so the execution is left to another
     // version.
     if (isInstanceOf(pause.error, StateError)) return yield* run.reportMismatch(`${waits}: ${pause.error.message}`)
+    yield* countVersionWait(run, name, pause.error)
     if (pauses === 0) yield* logWarning(`${formatAddress(run.address)}: ${waits}`, pause.error)
     // The activity has had no effect yet.
     yield* waitInActivity(run, yield* backoffMillis(pauses))

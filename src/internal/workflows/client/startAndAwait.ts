@@ -26,6 +26,7 @@ import { type Watch, watchKey } from "../../store/watches/watch.ts"
 import { POLL_INTERVAL_MILLIS } from "../../store/watches/watchLoop.ts"
 import { decodeStored } from "../activities/activities.ts"
 import { placeOf } from "../activities/calls.ts"
+import { CurrentKeyScope } from "../activities/idempotencyKeys.ts"
 import { type Frame, noteStart, withFrame } from "../run/runState.ts"
 import type { EagerRun, Status } from "../start/eagerStart.ts"
 import { queueingOf } from "../start/limitsAndOptions.ts"
@@ -181,7 +182,7 @@ const prepareStart = Effect.fnUntraced(function*(
 })
 
 /** Starts and links a child. One that the history knows is not started again, because an operator may have removed it. */
-const startChild = (frame: Frame, child: Address, start: Start): Effect.Effect<void> => {
+const startChild = (frame: Frame, child: Address, start: Start, isOfFinalizer: boolean): Effect.Effect<void> => {
   const { address: parent, calls, history, salt } = frame.run
   const path = ["child", child.workflow, child.id] as const
   // A replay skips finished activities, so their starts must not shift the numbers of the function's operations.
@@ -190,7 +191,7 @@ const startChild = (frame: Frame, child: Address, start: Start): Effect.Effect<v
     : ["value", Layout.toEventKey(path)] as const
   const link = (tx: Attempt) =>
     history.get(path) !== undefined ? Effect.void : Effect.flatMap(start.run(tx, salt, "child"), ({ state }) => {
-      const entry = Executions.linkChild(tx, parent, child, {})
+      const entry = Executions.linkChild(tx, parent, child, isOfFinalizer ? { tie: "finalizer" } : {})
       tx.onCommit.push(() => history.remember(path, entry))
       return isFinished(state!) ? Effect.asVoid(Executions.wakeParents(tx, child, [parent])) : Effect.void
     })
@@ -256,8 +257,9 @@ export const execute = Effect.fnUntraced(function*(
     )
     return discard ? undefined : yield* toOutcome(workflow, address, status!)
   }
-  const { call, run: { history, loop } } = frame!
-  yield* startChild(frame!, address, start)
+  const { call, run: { history, isFinalizing, loop } } = frame!
+  // An activity can have compensations of its own, which run before the function ends.
+  yield* startChild(frame!, address, start, isFinalizing || (yield* CurrentKeyScope)!.role !== "forward")
   if (discard) return
   const path = ["child", address.workflow, id] as const
   yield* loop.wait(Layout.toEventKey(path), { kind: "signal", ...placeOf(call) })

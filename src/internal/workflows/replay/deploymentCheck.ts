@@ -50,6 +50,7 @@ const follow = Effect.fnUntraced(function*(run: Run): Effect.fn.Return<ReplayPro
     if (progress === "spinning") return { kind: "divergence", message: Replay.SPINNING }
     const limit = deliveredAt + Replay.HOLD_TIMEOUT_MILLIS
     if (progress === "yielded" || iterations % Replay.ITERATIONS_PER_SLICE === 0) yield* Effect.yieldNow
+    else if (run.isFailing) loop.release(Replay.FAILURE)
     else if (!loop.fibers.isBusy && Replay.deliver(run)) deliveredAt = run.now
     else if (loop.fibers.isBusy || (Replay.isBehind(run) && Replay.mayCatchUp(run, { isPatient: false }))) {
       if (run.now >= limit) return { kind: "timeout", message: Replay.BLOCKED }
@@ -95,6 +96,8 @@ export const checkReplay = Effect.fnUntraced(function*<E>(
     tenant,
     workflow,
     isReadOnly: true,
+    isStrict: false,
+    hasWarned: false,
     isStopping: () => false,
     hasSpareSlot: () => false,
     reportActivity: () => Effect.never

@@ -32,6 +32,9 @@ export const ITERATIONS_PER_SLICE = 256
 /** The key for which a function that has ended waits until its finalizers may run. */
 export const END = "end"
 
+/** The key for which a function that has failed waits until its children are interrupted. */
+export const FAILURE = "failure"
+
 export const SPINNING =
   `the function has run ${MAX_OPS} operations without waiting. A loop needs a new name in each round`
 

@@ -2,16 +2,27 @@
  * A supervisor that counts what the fibers of a workflow's function, or of one activity, wait for.
  *
  * The engine needs this to deliver an event only when no fiber is busy, since a promise could otherwise end before the
- * event in one run and after it in a replay. It also shows when an activity only waits, so that its run can suspend.
+ * event in one run and after it in a replay. It also shows when an activity only waits, so that its run can suspend,
+ * and when the function awaits a promise outside an activity.
  */
 import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
 import * as Pool from "effect/Pool"
 import * as Semaphore from "effect/Semaphore"
 import type { Supervisor } from "effect/Supervisor"
+import { isBeingInterrupted } from "../../base/platform/effectInternals.ts"
+import { optionalReference } from "../../base/runtime/optionalReference.ts"
 
 /** The object on which a fiber blocks while it waits for an event. */
 export const EVENT = {}
+
+const IsRepeatable = optionalReference<true>("workflows/IsRepeatable")
+
+/** Marks asynchronous work that a replay is meant to repeat, so that it is not reported as a misplaced side effect. */
+export const repeatable = Effect.provideService(IsRepeatable, true)
+
+/** The fibers whose next wait is repeatable too: it is for a digest with which Effect computes an id. */
+export const digestingFibers = new WeakSet<object>()
 
 /**
  * - `fiber`: it waits for other fibers of this supervisor, or forever.
@@ -20,8 +31,14 @@ export const EVENT = {}
  */
 type State = "running" | "event" | "fiber" | "semaphore" | "shared" | "async"
 
+/** `Workflow.suspend` is a callback that interrupts its own fiber. */
+const isHarmless = (fiber: Fiber.Fiber<unknown, unknown>): boolean =>
+  digestingFibers.delete(fiber) || fiber.getRef(IsRepeatable) === true || isBeingInterrupted(fiber)
+
 export class FiberStates implements Supervisor {
   readonly counts: Record<State, number> = { running: 0, event: 0, fiber: 0, semaphore: 0, shared: 0, async: 0 }
+  /** Whether a fiber has waited for a promise or a callback of the application. */
+  hasAwaitedPromise = false
   readonly #states = new Map<unknown, State>()
   readonly #onChange: () => void
 
@@ -57,7 +74,8 @@ export class FiberStates implements Supervisor {
     this.#set(fiber, "running")
   }
 
-  onBlock(fiber: unknown, on: object | undefined): void {
+  onBlock(fiber: Fiber.Fiber<unknown, unknown>, on: object | undefined): void {
+    if (on === undefined && !isHarmless(fiber)) this.hasAwaitedPromise = true
     this.#set(fiber, this.#classify(on))
   }
 

@@ -74,7 +74,7 @@ export const listStartedLater = (
   return all.filter(({ starts }) => !starts.some((key) => earlier.has(key)))
 }
 
-/** A parent that has failed is not told of the end of its children, so their own states decide. */
+/** A parent that has failed is not told of the end of its children, so their own states decide. Interrupted ones do not go on. */
 export const selectUnfinished = Effect.fnUntraced(
   function*(tx: Attempt, { entries }: Recorded, work: ReadonlyArray<StartedWork>) {
     const open = work.filter(({ result }) => result === undefined || !hasSucceeded(entries.get(result)))
@@ -82,12 +82,29 @@ export const selectUnfinished = Effect.fnUntraced(
       open.map(({ execution }, index) =>
         execution === undefined || index >= MAX_STATE_READS
           ? Effect.succeed(true)
-          : Effect.map(Layout.peekState(tx, execution), Layout.isUnfinished)
+          : Effect.map(Layout.peekState(tx, execution), (state) =>
+            Layout.isUnfinished(state) && state.interrupt === "none")
       )
     )
     return open.filter((_, index) => isUnfinished[index])
   }
 )
+
+/**
+ * Returns the workflows of the children that are interrupted or about to be, wherever they were started. A retry does
+ * not start them again, so their work would stay undone. If a child's state is not known, the parent's entry decides.
+ */
+export const listInterrupted = Effect.fnUntraced(function*(tx: Attempt, { entries }: Recorded) {
+  const children = [...entries].flatMap(([key, entry]) => {
+    const path = Layout.fromEventKey(key)
+    return path[0] === "child" && !hasSucceeded(entry) ? [{ workflow: path[1], id: path[2], tie: entry.tie }] : []
+  })
+  const states = yield* allReads(children.slice(0, MAX_STATE_READS).map((child) => Layout.peekState(tx, child)))
+  const interrupted = children.filter(({ tie }, index) =>
+    states[index] === undefined ? tie === "released" : Layout.isInterrupted(states[index])
+  )
+  return [...new Set(interrupted.map(({ workflow }) => workflow))]
+})
 
 export const namesOf = (
   work: ReadonlyArray<StartedWork>

@@ -20,7 +20,8 @@
  * 3. A timer fires only after the inbox has been read at or after its deadline, so an earlier signal goes first.
  * 4. Events are held back while the function does asynchronous work, because it is not yet where it will receive them.
  * 5. An interrupt first reaches the children, which the run takes from the history, and is then recorded. Until its
- *    delivery, the function starts no call.
+ *    delivery, the function starts no call. A failure reaches them before the compensations begin, and no event is
+ *    delivered in between.
  * 6. Every signal changes a counter in the store, the _signal key_. A run watches it only while it sleeps with a wait,
  *    so a run of only activities costs no watch.
  * 7. A run that is behind its history (`divergence.ts`) starts no call, records no event and commits none of its staged writes.
@@ -28,19 +29,18 @@
  * 8. In Effect, what follows a race or a timeout starts after the loser's finalizers. The function therefore starts no call
  *    while a cancelled one is ending, for at most `LINGER_MILLIS`.
  */
-import * as Arr from "effect/Array"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Tracer from "effect/Tracer"
 import * as Bytes from "../../base/encoding/bytes.ts"
-import { allReads } from "../../base/runtime/eager.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import * as Replay from "../replay/divergence.ts"
 import { compareArrivals, type Wait } from "../replay/eventLoop.ts"
 import { CUT } from "../replay/marks.ts"
 import * as Layout from "../storage/layout.ts"
-import { interruptChild, PAGE_ROWS, writeState } from "../storage/stateMachine.ts"
+import { writeState } from "../storage/stateMachine.ts"
 import { logForkFailures } from "../worker/failureLog.ts"
+import { interruptChildren, interruptChildrenOfFailure } from "./children.ts"
 import type { Lease } from "./lease.ts"
 import { type Idle, LINGER_MILLIS, type Run } from "./runState.ts"
 
@@ -52,6 +52,11 @@ const MAX_STATE_AGE_MILLIS = 100
  * queues the execution again.
  */
 const DEADLOCK_MILLIS = 30_000
+
+const AWAITS_PROMISE =
+  "the function awaits a promise or a callback outside an activity, so every replay repeats that " +
+  `work. Move it into an activity, such as Activity.make({ name: "charge", execute: Effect.promise(charge) }). ` +
+  "Compensations and finalizers can run activities too"
 
 type Outcome =
   | { readonly _tag: "Complete"; readonly exit: Exit.Exit<unknown, unknown> }
@@ -173,8 +178,10 @@ class Driver {
     this.#iterations++
     if (this.#iterations % Replay.ITERATIONS_PER_SLICE === 0) return Effect.yieldNow
     if (run.services.forkFailures.causes.size > 0) return logForkFailures(run)
+    if (loop.fibers.hasAwaitedPromise && (run.owner.isStrict || !run.owner.hasWarned)) return this.#reportPromise()
     const { exit, now } = run
     if (run.mismatch !== undefined && exit === undefined && !this.#isForced) return this.#stop(run.mismatch)
+    if (run.isFailing) return this.#fail()
     if (this.#isReportedBlocked && this.#isPatient(now)) return this.#reportBlocked({ isBlocked: false })
     if (Replay.isBehind(run)) return progress === "spinning" ? this.#replaySpinning() : this.#replay(now)
     if (!loop.isCaughtUp && !loop.fibers.isBusy) loop.catchUp()
@@ -373,17 +380,27 @@ class Driver {
 
   /** Interrupts the children that the history names, and then records the interrupt. */
   #interrupt(wait: Wait): Effect.Effect<void> {
-    const entries = wait.isRecorded ? [] : [...this.#run.history.entries]
-    const children = entries.flatMap(([key, { value }]) => {
-      const path = Layout.fromEventKey(key)
-      return path[0] === "child" && value === undefined ? [{ workflow: path[1], id: path[2] }] : []
-    })
-    const interruptPage = (page: ReadonlyArray<Layout.Address>) =>
-      this.#lease.commit(() => Effect.void, (tx) => allReads(page.map((child) => interruptChild(tx, child))))
-    return Effect.map(Effect.forEach(Arr.chunksOf(children, PAGE_ROWS), interruptPage), () => {
+    return Effect.map(wait.isRecorded ? Effect.void : interruptChildren(this.#run), () => {
       this.#run.loop.record([{ wait, at: this.#run.now }], this.#run.now)
       this.#isInterruptDue = true
     })
+  }
+
+  /** Lets a function that has failed compensate. An earlier run that has marked its end has interrupted the children. */
+  #fail(): Effect.Effect<unknown> {
+    const run = this.#run
+    const interrupted = run.loop.marks.end === undefined ? interruptChildrenOfFailure(run) : Effect.void
+    return Effect.map(interrupted, () => run.loop.release(Replay.FAILURE))
+  }
+
+  /** Strict mode ends the execution at once, so that the function can neither catch the defect nor be stopped by it. */
+  #reportPromise(): Next {
+    const { address, owner } = this.#run
+    if (owner.isStrict) return { _tag: "Complete", exit: Exit.die(new Layout.ExecutionError(address, AWAITS_PROMISE)) }
+    owner.hasWarned = true
+    // The text is its own kind, so that the warnings of different workflows do not count as repeats.
+    const text = `${Layout.formatAddress(address)}: ${AWAITS_PROMISE}`
+    return logWarning(text, undefined, { kind: text })
   }
 
   #reportBlocked({ isBlocked }: { readonly isBlocked: boolean }): Effect.Effect<void> {

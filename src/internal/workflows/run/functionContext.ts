@@ -5,9 +5,11 @@
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
+import { Digest } from "effect/crypto/Digest"
 import { WebCrypto } from "effect/crypto/WebCrypto"
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
+import * as Fiber from "effect/Fiber"
 import * as Logger from "effect/Logger"
 import * as Metric from "effect/Metric"
 import * as Option from "effect/Option"
@@ -23,10 +25,15 @@ import { logWarning } from "../../base/telemetry/logging.ts"
 import { makeClock } from "../../base/time/clock.ts"
 import { OperationGuard } from "../../store/transaction/operationGuard.ts"
 import type { EventLoop } from "../replay/eventLoop.ts"
+import { digestingFibers, repeatable } from "../replay/fiberStates.ts"
 import { ForkFailures } from "./forkFailures.ts"
 
 /** Its digests take the same number of microtasks, so they complete in request order. */
-const orderedCrypto = makeWebCrypto((task) => task())
+const orderedCrypto = makeWebCrypto((task) => {
+  const fiber = Fiber.getCurrent()
+  if (fiber !== undefined) digestingFibers.add(fiber)
+  task()
+})
 
 /** A span that no tracer sees. The span of the current run takes its place as a parent. */
 class SilentSpan extends Tracer.NativeSpan {}
@@ -58,6 +65,18 @@ export class FunctionContext {
     replace(Random.Random, () => seededRandom(() => seed))
     replace(OperationGuard, () => guard)
     replace(WebCrypto, () => orderedCrypto)
+    // This service has captured the process's Web Crypto.
+    const digests = Context.getOrUndefined(real, Digest)
+    if (digests !== undefined) {
+      services.set(
+        Digest.key,
+        Digest.of({
+          ...digests,
+          digest: (...input) => repeatable(digests.digest(...input)),
+          digestHex: (...input) => repeatable(digests.digestHex(...input))
+        })
+      )
+    }
     this.forkFailures = new ForkFailures(() => loop.isReplaying)
     const supervisor = Supervisor.combine(loop.fibers, this.forkFailures)
     replace(Supervisor.Supervisor, (outer) => outer ? Supervisor.combine(outer, supervisor) : supervisor)
@@ -124,7 +143,7 @@ export class FunctionContext {
         const fiber = runForkClean(this.leave(context) as Context.Context<R>)(effect)
         fiber.addObserver(resume)
         return Effect.sync(() => fiber.interruptUnsafe())
-      }))
+      }).pipe(repeatable))
   }
 }
 

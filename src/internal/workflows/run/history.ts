@@ -386,7 +386,7 @@ export class History {
       // If this history has no entry for the child, an earlier execution with the same id has started it.
       if (copy === undefined || copy.value !== undefined) return copy
       // A child that has been resumed since has no result now. Its next end adds another row to the inbox.
-      if (state !== undefined) return Layout.isFinished(state) ? result : undefined
+      if (state !== undefined) return Layout.isFinished(state) ? result && { ...copy, ...result } : undefined
       return { at: tx.timeMillis, value: defectExit(Layout.missingExecution(child)) }
     })
   }

@@ -60,6 +60,9 @@ export interface RunOwner {
   readonly workflow: Workflow.Any
   /** Whether the runs only replay, without a lease (`deploymentCheck.ts`). */
   readonly isReadOnly: boolean
+  /** Whether a promise outside an activity fails the execution. Otherwise the first one logs a warning, and sets `hasWarned`. */
+  readonly isStrict: boolean
+  hasWarned: boolean
   readonly isStopping: () => boolean
   /** Shows an activity to tools while its body runs (`activityReports.ts`). */
   readonly reportActivity: <A>(run: Run, body: Effect.Effect<A>) => Effect.Effect<A>
@@ -119,6 +122,8 @@ export class Run {
    * Set by `runFunction` when the function ends, before the workflow's finalizers. An interrupt can still replace it.
    */
   functionExit: Exit.Exit<unknown, unknown> | undefined
+  /** Set by `runFunction` while a function that has failed waits for the driver to interrupt its children. */
+  isFailing = false
   /** The execution's result. Set by `startFunction` once the compensations and finalizers have ended too. */
   exit: Exit.Exit<unknown, unknown> | undefined
   /**
@@ -133,6 +138,8 @@ export class Run {
    * or refusal of `#guard`. The driver clears it when an interrupt ends the function.
    */
   mismatch: string | undefined
+  /** Set with a `mismatch` that another run would find only by repeating an activity. The worker then does not retry. */
+  stopsAtOnce = false
   /** Set by the worker when it creates the run, if the transaction that started the execution also leased its job. */
   isEager = false
   /** Set by `activityReports.ts` when it tries to store the activities in progress. The result must clear that row. */

@@ -14,7 +14,8 @@
  *    interrupt reaches a compensation.
  * 2. A function that suspends itself, or fails under `SuspendOnFailure`, is still open to an interrupt.
  * 3. A dropped run releases its resources, and runs no compensation or workflow finalizer.
- * 4. A function that ends on a path that does not fit its history runs no compensation either.
+ * 4. A function that ends on a path that does not fit its history runs no compensation either, and interrupts no child.
+ * 5. The end of a function that fails is marked only after the driver has interrupted its children.
  */
 import * as Cause from "effect/Cause"
 import * as Context from "effect/Context"
@@ -26,7 +27,7 @@ import * as Workflow from "effect/workflow/Workflow"
 import { WorkflowInstance } from "effect/workflow/WorkflowEngine"
 import { runForkClean } from "../../base/platform/asyncContext.ts"
 import { suspendUserEffect } from "../../base/telemetry/defects.ts"
-import { END, endingOf, mayEnd } from "../replay/divergence.ts"
+import { END, endingOf, FAILURE, mayEnd } from "../replay/divergence.ts"
 import { formatAddress, INTERRUPT, problemOf, START } from "../storage/layout.ts"
 import * as Values from "../storage/payloadsAndExits.ts"
 import { noteCompensations } from "./compensations.ts"
@@ -129,6 +130,11 @@ const runFunction = Effect.fnUntraced(function*<E>(run: Run, instance: Instance,
   }
   // Holds the compensations back while this end does not fit the history (invariant 4).
   if (!mayEnd(run)) yield* loop.wait(END, { kind: "manual", isOrdered: false })
+  if (hasFailed && !isInterrupted) {
+    run.isFailing = true
+    yield* loop.wait(FAILURE, { kind: "manual", isOrdered: false })
+    run.isFailing = false
+  }
   loop.end(endingOf(run)!)
   if (Exit.isSuccess(exit) && !isInterrupted) {
     // The success must be durable before a finalizer acts on it, or a replay could apply a later interrupt.

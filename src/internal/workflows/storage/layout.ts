@@ -248,6 +248,10 @@ export const isFinished = ({ status }: Pick<State, "status">): boolean =>
 
 export const isUnfinished = (state: State | undefined): state is State => state !== undefined && !isFinished(state)
 
+/** Whether an interrupt has ended the execution, or can still do so. One that came too late for a success does not count. */
+export const isInterrupted = ({ interrupt, status }: State): boolean =>
+  status === "interrupted" || (interrupt !== "none" && status !== "succeeded")
+
 /**
  * Whether an unsafe interrupt has found the execution stopped. It then ends even if the code does not fit its history.
  */
@@ -329,6 +333,11 @@ export interface Entry extends Masked, Origin {
    * element again, until it has a new result.
    */
   readonly isRetried?: boolean
+  /**
+   * Only on the entry of a child. `finalizer`: a compensation or a finalizer has started the child, so no parent
+   * interrupts it. `released`: the parent has failed or was interrupted before the child ended, and no longer needs it.
+   */
+  readonly tie?: "finalizer" | "released"
   readonly value?: unknown
 }
 

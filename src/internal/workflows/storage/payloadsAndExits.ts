@@ -29,6 +29,7 @@ import { encodeMask } from "../../base/redaction/storedMask.ts"
 import { isUnreadableSecretError, UNREADABLE_SECRET } from "../../base/redaction/unreadableSecret.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
 import { DATA_LIMIT_BYTES } from "../../jobs/definition/model.ts"
+import { repeatable } from "../replay/fiberStates.ts"
 import { currentStarter } from "../start/startingServer.ts"
 import { type Address, ExecutionError, type Masked, type Origin } from "./layout.ts"
 
@@ -116,7 +117,9 @@ const convert =
     Effect.catchCauseIf(
       Effect.withFiber((fiber) => {
         if (direction === "decoded") fiber.getRef(CurrentDecodeObserver)?.(subject.name, schema, value)
-        return codecOf(schema)[direction](value)
+        const converted = codecOf(schema)[direction](value)
+        // A schema can await a promise, and every replay must decode the stored values.
+        return Exit.isExit(converted) ? converted : repeatable(converted)
       }),
       (cause) => !Cause.hasInterruptsOnly(cause),
       (cause) => {

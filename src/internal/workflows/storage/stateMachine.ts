@@ -60,10 +60,11 @@ import { sendEnd } from "./continuation.ts"
 import { countChange } from "./counts.ts"
 import {
   type Address,
+  decodeEntry,
   decodeState,
   type Entry,
   fitToKey,
-  isFinished,
+  isInterrupted,
   isUnfinished,
   keyOf,
   type Origin,
@@ -372,22 +373,30 @@ export const readParentState = (tx: Attempt, parent: Address, child: Address): E
     ([state, isParent]) => isParent ? state : undefined
   )
 
-/** Interrupts the child of an interrupted parent, unless it has another parent that is neither finished nor interrupted. */
-export const interruptChild = Effect.fnUntraced(function*(tx: Attempt, child: Address) {
-  let from: Uint8Array | undefined
-  do {
-    const { next, parents } = yield* readParents(tx, child, from)
-    const states = yield* allReads(parents.map((parent) => readParentState(tx, parent, child)))
-    if (states.some((state) => state?.interrupt === "none" && !isFinished(state))) return
-    from = next
-  } while (from !== undefined)
-  yield* interrupt(tx, child, "safe")
+/**
+ * Lets a failed execution start the children that it has released once more. Returns `false`, and changes nothing, if
+ * one of them is interrupted, because the execution would go on without that child's work.
+ */
+const forgetReleased = Effect.fnUntraced(function*(tx: Attempt, parent: Address) {
+  const prefix = keyOf(tx, parent, "history", ["child"])
+  const links = Chunks.assemble(yield* tx.getRange(prefix, Ranges.endOf(prefix)))
+  const keys = links.filter((link) => decodeEntry(link)?.tie === "released").map(Chunks.keyOf)
+  const states = yield* allReads(keys.map((key) => {
+    const [workflow, id] = Tuple.unpack(key, prefix.length) as [string, string]
+    return readState(tx, { workflow, id })
+  }))
+  if (states.some((state) => state !== undefined && isInterrupted(state))) return false
+  for (const key of keys) Chunks.clear(tx, key)
+  return true
 })
 
-/** Runs an execution now. Returns `false` if it does not exist, or has finished for good. */
+/** Runs an execution now. Returns `false` if it does not exist, or has finished and cannot run again. */
 export const resume = Effect.fnUntraced(function*(tx: Attempt, address: Address) {
+  const found = yield* readState(tx, address)
+  const mayRun = found?.canRunAgain === true ? yield* forgetReleased(tx, address) : isUnfinished(found)
+  // Another fiber of this transaction may have changed the execution during the reads.
   const state = yield* readState(tx, address)
-  if (state === undefined || (isFinished(state) && state.canRunAgain !== true)) return false
+  if (!mayRun || state === undefined) return false
   const change = { canRunAgain: false, isResumed: true }
   if (state.status !== "running") {
     yield* wake(tx, address, state, change)

@@ -31,6 +31,7 @@ import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../../store/transaction/chunks.ts"
 import { allowLateNotification } from "../../store/watches/watch.ts"
+import { interruptChildrenOfFailure } from "../run/children.ts"
 import { MAX_COMMIT_BYTES } from "../run/history.ts"
 import type { Lease } from "../run/lease.ts"
 import type { Idle, Run } from "../run/runState.ts"
@@ -59,16 +60,17 @@ const hasCompensated = ({ loop }: Run): boolean =>
 
 /**
  * Lets `resume` repeat the activities that have died, and those that their defects have cancelled. It also repeats the
- * starts of children, because a finished parent neither keeps an unfinished child nor learns of its end.
+ * starts of children, because a finished parent neither keeps an unfinished child nor learns of its end. The
+ * entries of released children stay until then, so that `resume` and a retry can find those that were interrupted.
  */
 const discardDefects = ({ history, loop, patches }: Run): void => {
   patches.retireAll()
   const hasDied = (key: string) =>
     fromEventKey(key)[0] === "step" && Exit.hasDies(Values.fromStoredExit(history.entries.get(key)!.value))
   loop.rewind(hasDied)
-  for (const [key, { value }] of history.entries) {
+  for (const [key, { tie, value }] of history.entries) {
     const path = fromEventKey(key)
-    if (value !== undefined && (!hasDied(key) || loop.isKnown(key))) continue
+    if (tie === "released" || (value !== undefined && (!hasDied(key) || loop.isKnown(key)))) continue
     history.stageUpdate((tx) => Effect.sync(() => Chunks.clear(tx, history.keyOf(path))))
   }
 }
@@ -83,6 +85,8 @@ export const commitResult = Effect.fnUntraced(
   function*(callers: Callers, run: Run, exit: Values.AnyExit, eager?: EagerRun) {
     const { address, history, lease, owner: { workflow } } = run
     const result = yield* encodeResult(run, exit)
+    // An execution can fail although its function has not, as when its value cannot be stored or a finalizer dies.
+    if (result._tag === "Failure" && run.functionExit?._tag !== "Failure") yield* interruptChildrenOfFailure(run)
     const hasDied = Exit.hasDies(Values.fromStoredExit(result))
     // After a compensation, the recorded steps may have been undone, so only an operator's retry may run the execution again.
     const canRunAgain = !Context.get(workflow.annotations, Workflow.CaptureDefects) && hasDied && !hasCompensated(run)

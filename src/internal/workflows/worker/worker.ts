@@ -19,7 +19,8 @@
  * 4. If this code cannot replay an execution's history, its job is released once, and retried once, so that other
  *    versions can claim it. Then the execution is stopped, until a process registers the workflow or calls `resume`.
  *    While some worker has not tried it, its job also becomes due with a backoff, because that worker may only have
- *    been busy. A worker that has already tried it postpones the job without a run.
+ *    been busy. A worker that has already tried it postpones the job without a run. An execution whose activity has
+ *    waited too often for a newer version is stopped at once, because each further run would repeat that activity.
  * 5. An execution that was started without a concurrency key, for example by an earlier version, gets its key before it runs.
  *    A key is never replaced, so two versions cannot keep returning an execution to the queue.
  */
@@ -44,6 +45,7 @@ import { startWorker } from "../../jobs/worker/layer.ts"
 import { addIdleCheck, NOW } from "../../store/tenant/idleChecks.ts"
 import { CurrentTenant, type TenantRuntime } from "../../store/tenant/service.ts"
 import { transact } from "../../store/transaction/retries/retryLoop.ts"
+import { StrictMode } from "../../store/transaction/strictMode.ts"
 import { recordOffers } from "../durableQueue/offers.ts"
 import { expiryOptions } from "../maintenance/cleaner.ts"
 import { getWorkflowMetrics, recordMetric } from "../metrics.ts"
@@ -207,13 +209,13 @@ const runJob = Effect.fnUntraced(
     if (outcome._tag === "Complete" || outcome._tag === "Idle") return COMPLETED
     if (outcome._tag === "Mismatch") yield* recordMismatch(lease, address, worker.tenant)
     // Another process, whose code may fit the history, continues a released job at once.
-    if (outcome._tag === "Shutdown" || declineJob(worker.model, job.id, run.now)) {
+    if (outcome._tag === "Shutdown" || (!run.stopsAtOnce && declineJob(worker.model, job.id, run.now))) {
       yield* Effect.ignore(transact(worker.tenant, release(worker.model, job)))
       return yield* Effect.interrupt
     }
     const message = `${formatAddress(address)}: ${outcome.message}`
     // One retry gives the other versions a further chance before the execution is stopped.
-    if (job.attempt < 2) return yield* Effect.die(new Error(message))
+    if (job.attempt < 2 && !run.stopsAtOnce) return yield* Effect.die(new Error(message))
     yield* commitStop(lease, address, { kind: "mismatch", message }, [])
     return COMPLETED
   }
@@ -271,6 +273,8 @@ export const startWorkflowWorker = Effect.fnUntraced(function*<E>(
     active,
     reportActivity: yield* startReports(tenant, active),
     isReadOnly: false,
+    isStrict: yield* StrictMode,
+    hasWarned: false,
     isStopping: () => isStopping || !tenant.gate.isOpen,
     hasSpareSlot: () => eagerStarter.jobWorker?.hasSpareSlot === true
   }

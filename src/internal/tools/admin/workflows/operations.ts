@@ -94,7 +94,7 @@ export interface WorkflowAdmin extends KeyAdmin<string> {
   /**
    * Runs a stopped, suspended or retrying execution now. Its recorded steps do not run again, and it is suspended again
    * if it still has to wait. It also runs an execution again that has failed with a defect while
-   * `Workflow.CaptureDefects` was `false`, unless it has compensated.
+   * `Workflow.CaptureDefects` was `false`, unless it has compensated or has interrupted a child that still exists.
    * Returns `false` for any other execution that had already finished.
    */
   readonly resume: (workflow: string, id: string) => Effect.Effect<boolean, LookupError, Transaction>
@@ -111,7 +111,8 @@ export interface WorkflowAdmin extends KeyAdmin<string> {
    * Fails with `NameNotFound` for an unknown step, and with `InvalidOption` for an unknown key. Fails with `OperationRefused` for
    * any other status, or if a kept step has used an undone key. Without `force`, it is also refused if it would repeat a committed
    * transaction, unless `from` is a step that has succeeded and no compensation has run. It also needs `force` to keep a child, a
-   * detached execution or a queue's element that was started at or after `from`, if that is unfinished or a compensation has run.
+   * detached execution or a queue's element that was started at or after `from`, if that is unfinished or a compensation has run,
+   * and to keep any child that was interrupted, as by the failure of this execution.
    */
   readonly retry: (
     workflow: string,

@@ -58,6 +58,11 @@ const keepsUndone = ({ key, step }: Keys.KeyPlan["keptUse"] & {}): string =>
   `it would keep the result of ${formatElement(step)}, which may have used the undone key ${formatElement(key)}. ` +
   "Name that step or an earlier one with --from or { from }"
 
+const REMOVAL_ADVICE = "First note the ids of its children and of theirs, which `workflows get` shows. " +
+  "Then run `workflows remove` for each of them and for the execution, because a child that stays keeps its result. " +
+  "In code, DgenWorkflow.removeTx also removes the children that no other execution shares. " +
+  `In both cases, find detached executions with \`workflows list\`, and remove them too. ${RESTART_ADVICE}`
+
 /** The texts of what `force` overrides. The names of the steps go between the problem and the advice. */
 const RISKS = {
   wrong: {
@@ -70,14 +75,16 @@ const RISKS = {
     problem: "An activityTx or activitySql has committed, and would write a second time",
     advice: ""
   },
+  interrupted: {
+    reason: "startedLater",
+    problem: "Children were interrupted, and would not run again",
+    advice: "If their work is needed, do not force the retry, but remove the execution and start it again, " +
+      "which repeats all its steps."
+  },
   undone: {
     reason: "startedLater",
     problem: "Children or elements of queues would not run again, although a compensation may have undone them",
-    advice: "If their charge was refunded, do not force the retry, but remove the execution and its children. " +
-      "First note the ids of its children and of theirs, which `workflows get` shows. " +
-      "Then run `workflows remove` for each of them and for the execution, because a child that stays counts as paid. " +
-      "In code, DgenWorkflow.removeTx also removes the children that no other execution shares. " +
-      `In both cases, find detached executions with \`workflows list\`, and remove them too. ${RESTART_ADVICE}`
+    advice: "If their charge was refunded, do not force the retry, but remove the execution and its children."
   },
   unfinished: {
     reason: "startedLater",
@@ -86,11 +93,15 @@ const RISKS = {
   }
 } as const
 
-const listRisks = (names: Record<keyof typeof RISKS, ReadonlyArray<string>>) =>
-  Struct.keys(RISKS).filter((kind) => names[kind].length > 0).map((kind) => {
+const listRisks = (names: Record<keyof typeof RISKS, ReadonlyArray<string>>) => {
+  const kinds = Struct.keys(RISKS).filter((kind) => names[kind].length > 0)
+  const lastRemoval = kinds.findLast((kind) => kind === "interrupted" || kind === "undone")
+  return kinds.map((kind) => {
     const { advice, problem, reason } = RISKS[kind]
-    return { reason, text: (sentence(problem, names[kind].map((name) => formatElement(name))) + advice).trimEnd() }
+    const text = sentence(problem, names[kind].map((name) => formatElement(name))) + advice
+    return { reason, text: kind === lastRemoval ? `${text} ${REMOVAL_ADVICE}` : text.trimEnd() }
   })
+}
 
 const retryRefused = (
   address: Layout.Address,
@@ -127,7 +138,7 @@ export interface RetryOptions {
   readonly discardSignals?: boolean | undefined
   /**
    * Retries despite everything in the plan's `needsForce`. The retry may then repeat a committed `activityTx` or `activitySql`.
-   * It may also keep work of `startedLater` that is unfinished, or that a compensation may have undone.
+   * It may also keep an interrupted child, or work of `startedLater` that is unfinished or that a compensation may have undone.
    */
   readonly force?: boolean | undefined
   /** Changes nothing, and returns what a retry would do. It needs no `force`, `from` or `undone`. */
@@ -142,7 +153,9 @@ export const RETRY_OPTIONS = {
     )
   ),
   discardSignals: Input.flag("Also discard the signals that have arrived since the step of --from began"),
-  force: Input.flag("Retry even if a committed transaction is repeated, or an unfinished or undone child is kept"),
+  force: Input.flag(
+    "Retry even if a committed transaction is repeated, or an unfinished, interrupted or undone child is kept"
+  ),
   dryRun: Input.flag("Only show what would be repeated")
 }
 
@@ -240,6 +253,7 @@ const retryAs = Effect.fnUntraced(function*({ dryRun, id, workflow, ...options }
     wrong: isBulk ? kept.filter((name) => isStoppedFor(state, name)) : [],
     // Whoever chooses to name a successful step of one execution asks for finished work to be done again.
     committed: listCommitted(repeated, isBulk || isCompensated ? undefined : options.from),
+    interrupted: yield* Started.listInterrupted(tx, history),
     undone: isCompensated ? Started.namesOf(started) : [],
     unfinished: Started.namesOf(yield* Started.selectUnfinished(tx, history, started))
   })

@@ -72,7 +72,7 @@ export const formatRepeated = (repeated: ReadonlyArray<RepeatedStep>): string =>
 
 export const formatStartedLater = (names: ReadonlyArray<string>): string =>
   sentence(
-    "Was started at or after that step, is not stopped, and keeps its payload",
+    "Was started at or after that step, and keeps its payload",
     names.map((name) => formatElement(name))
   )
 

@@ -81,7 +81,9 @@ const RetryForm = ({ body, set }: { readonly body: object; readonly set: (fields
       </label>
       <label class="check">
         <input type="checkbox" onChange={({ currentTarget: { checked } }) => change(() => setForce(checked))} />
-        <span>Force, even if a committed transaction is repeated, or an unfinished or undone child is kept</span>
+        <span>
+          Force, even if a committed transaction is repeated, or an unfinished, interrupted or undone child is kept
+        </span>
       </label>
       <p class={dryRun?.isRefused ? "dry-run problem" : "dry-run"} role="status" aria-label="Dry run" tabIndex={0}>
         {dryRun?.text.replaceAll(/(?<=\.) (?=[A-Z])/g, "\n") ?? "Finding what would be repeated …"}
