@@ -2,6 +2,7 @@
 import type { StartRound } from "../coldStart/benchmark.ts"
 import type { LockRound } from "../commitLock/benchmark.ts"
 import type { Costs, IdleRound } from "../idle/benchmark.ts"
+import type { CatchUpRound, RetentionRound } from "../largeStore/benchmark.ts"
 import { LOADS, type OverloadRound, type Period } from "../overload/benchmark.ts"
 import type { Results, Row } from "../support/benchmark.ts"
 import { formatNumber, median, sum } from "../support/statistics.ts"
@@ -95,6 +96,46 @@ const coldStartTable = ({ cases }: Results<StartRound>): string => {
   )
 }
 
+const catchUpTables = ({ cases }: Results<CatchUpRound>): string => {
+  const { rows } = cases[0]!
+  const titles = [
+    "Due jobs, share of usual rate",
+    "Timer late by, ms",
+    "Job runs again after, ms",
+    "Removed per second"
+  ]
+  const backlogs = rows.map((row) =>
+    table(
+      [withProblems(`Expired, on ${row.contender}`, row), ...titles],
+      row.rounds.flatMap((round) => round.backlogs).map((backlog) => [
+        `${formatNumber(backlog.count)} ${backlog.kind}${backlog.left === 0 ? " (all gone before the end)" : ""}`,
+        (backlog.rate / backlog.usualRate).toFixed(2),
+        ...[backlog.timerMillis, backlog.rescueMillis, backlog.removalRate].map(Math.round).map(formatNumber)
+      ])
+    )
+  )
+  const kinds = ["servers", "jobs", "executions"] as const
+  const sizes = table(
+    ["Bytes on disk", "A server", "A job", "An execution"],
+    rows.map((row) => [row.contender, ...kinds.map((kind) => spread(row.rounds.map((round) => round.diskBytes[kind])))])
+  )
+  return [...backlogs, sizes].join("\n\n")
+}
+
+const retentionTable = ({ cases }: Results<RetentionRound>): string => {
+  const loads = { kept: "no removal", full: "retention", half: "retention, half the rate" }
+  return table(
+    ["Jobs, one by one", "Per second", "Most finished jobs stored, in each 10 s"],
+    cases[0]!.rows.flatMap((row) =>
+      (["kept", "full", "half"] as const).map((load) => [
+        withProblems(`${row.contender}, ${loads[load]}`, row),
+        spread(row.rounds.map((round) => round[load].rate)),
+        load === "kept" ? "–" : row.rounds.flatMap((round) => round[load].mostStored.map(formatNumber)).join("; ")
+      ])
+    )
+  )
+}
+
 /** The formatter of each benchmark of the page. */
 export const TABLES = {
   carts: rateTables,
@@ -107,5 +148,7 @@ export const TABLES = {
   workflows: rateTables,
   tpcb: rateTables,
   idle: idleTable,
-  coldStart: coldStartTable
+  coldStart: coldStartTable,
+  catchUp: catchUpTables,
+  retention: retentionTable
 }

@@ -6,6 +6,7 @@ import { commitLock } from "../commitLock/benchmark.ts"
 import { fastPaths } from "../fastPaths/benchmark.ts"
 import { idle } from "../idle/benchmark.ts"
 import { bulkJobs, jobs } from "../jobs/benchmark.ts"
+import { catchUp, retention } from "../largeStore/benchmark.ts"
 import { overload } from "../overload/benchmark.ts"
 import { tpcb } from "../tpcb/benchmark.ts"
 import { workflows } from "../workflows/benchmark.ts"
@@ -23,6 +24,8 @@ export const BENCHMARKS: Record<string, Benchmark> = {
   tpcb,
   idle,
   coldStart,
+  catchUp,
+  retention,
   fastPaths
 }
 

@@ -7,7 +7,7 @@ export const startApplication = async <A, E>(url: string, application: Layer.Lay
   const backend = url.startsWith("file:")
     ? SqliteBackend.layer({ filename: fileURLToPath(url) })
     : PostgresBackend.layer({ url })
-  const tenant = Layer.provide(Tenant.layer(["bench"]), backend)
+  const tenant = Layer.provideMerge(Tenant.layer(["bench"]), backend)
   const runtime = ManagedRuntime.make(Layer.provideMerge(application, tenant))
   await runtime.context()
   return runtime
