@@ -50,6 +50,9 @@ const MAX_REST_MILLIS = 500
 
 const CLEANUP_PAUSE_FACTOR = 2
 
+/** A longer attempt of cleanup counts as this long, because its cause is more likely an outage than its work. */
+const MAX_CLEANUP_ATTEMPT_MILLIS = 2_000
+
 /** Interval at which cleanup checks whether the other transactions have ended. */
 const CLEANUP_CHECK_MILLIS = 2
 
@@ -140,7 +143,7 @@ export class WorkScheduler {
   /** Records that an attempt of cleanup has ended, which starts or extends the pause of that class (4). */
   recordCleanup(startMillis: number): void {
     const now = this.now()
-    const attemptMillis = Math.min(now - startMillis, MAX_REST_MILLIS)
+    const attemptMillis = Math.min(now - startMillis, MAX_CLEANUP_ATTEMPT_MILLIS)
     const endMillis = now + CLEANUP_PAUSE_FACTOR * attemptMillis
     if (endMillis > this.#cleanupPause.endMillis) this.#cleanupPause = { endMillis, attemptMillis }
   }

@@ -35,7 +35,7 @@ export const SHARES: Readonly<Record<SharedClass, number>> = {
   cleanup: 2
 }
 
-/** The most items that a transaction of the class `cleanup` deletes. Other work can have to wait for one such transaction. */
+/** The jobs or records that a transaction of the class `cleanup` deletes. Other work can have to wait for one such batch. */
 export const MAX_CLEANUP_ITEMS = 200
 
 export const SHARED_CLASSES = Object.keys(SHARES) as ReadonlyArray<SharedClass>

@@ -12,8 +12,8 @@
  * 2. A batch that exceeds the store's limits runs again with fewer items. It fails if one item exceeds them.
  * 3. A process whose batch keeps conflicting sleeps, and so leaves the work to the process that it conflicts with.
  * 4. Passes and batches wait while the tenant is paused or the clock is wrong (`workGate.ts`).
- * 5. A batch has the work class `cleanup`, which yields to other work, and at most `MAX_CLEANUP_ITEMS` items. A repair
- *    that work waits for runs transactions of its own instead.
+ * 5. A batch has the work class `cleanup`, which yields to other work. A repair that work waits for runs
+ *    transactions of its own instead.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -48,11 +48,16 @@ export type RunBatch = <A>(
   step: (tx: Attempt, limit: number) => Effect.Effect<A, never, Transaction>
 ) => Effect.Effect<A, BackendError>
 
-export interface Sweeper extends Omit<RetryOptions, "retry"> {
-  /** Returns the wall-clock time at which the next work is due, or `Infinity`. */
-  readonly pass: (batch: RunBatch, loop: WatchLoop) => Effect.Effect<number, BackendError>
+interface BatchOptions {
+  /** The largest `limit` of a batch. Default: `MAX_CLEANUP_ITEMS`. */
+  readonly batchSize?: number
   /** The number of conflicting attempts after which the process sleeps. Default: `MAX_ATTEMPTS`. */
   readonly maxAttempts?: number
+}
+
+export interface Sweeper extends BatchOptions, Omit<RetryOptions, "retry"> {
+  /** Returns the wall-clock time at which the next work is due, or `Infinity`. */
+  readonly pass: (batch: RunBatch, loop: WatchLoop) => Effect.Effect<number, BackendError>
   /** The time between passes that look for work of which the process is not notified. Such passes watch no key. */
   readonly pollMillis?: number
   /** Whether that time varies by a fifth, so that processes do not poll together. */
@@ -71,8 +76,9 @@ export interface Sweeper extends Omit<RetryOptions, "retry"> {
 }
 
 /** Returns a runner that shrinks a batch that exceeds the store's limits, and sleeps if a batch keeps conflicting. */
-export const makeBatchRunner = (tenant: TenantRuntime, maxAttempts = MAX_ATTEMPTS): RunBatch => {
-  const size = new BatchSize(MAX_CLEANUP_ITEMS)
+export const makeBatchRunner = (tenant: TenantRuntime, options: BatchOptions): RunBatch => {
+  const { batchSize = MAX_CLEANUP_ITEMS, maxAttempts = MAX_ATTEMPTS } = options
+  const size = new BatchSize(batchSize)
   const batch: RunBatch = (step) =>
     Effect.catchIf(
       size.fit(
@@ -105,8 +111,8 @@ const whileGateIsOpen = ({ gate }: TenantRuntime, runBatch: RunBatch): RunBatch 
 /** Runs a sweeper until the fiber is interrupted. */
 export const runSweeper = (tenant: TenantRuntime, sweeper: Sweeper): Effect.Effect<never> =>
   withWatchLoop(tenant, (loop) => {
-    const { isCaughtUp, isJittered, maxAttempts, minDelayMillis = 0, pollMillis, wakeKey } = sweeper
-    const batch = whileGateIsOpen(tenant, makeBatchRunner(tenant, maxAttempts))
+    const { isCaughtUp, isJittered, minDelayMillis = 0, pollMillis, wakeKey } = sweeper
+    const batch = whileGateIsOpen(tenant, makeBatchRunner(tenant, sweeper))
     let isNotified = false
     let hasPassed = false
     const gate = new PollGate(tenant)

@@ -29,6 +29,9 @@ import { type DefinitionEventKeys, Floors, getEventKeys } from "./layout.ts"
 import { getEventMetrics } from "./metrics.ts"
 import { cleanKilledLogs, findTrimmable, trimExpired } from "./removal.ts"
 
+/** An event is cheap to delete, so this many take about as long as a batch of other cleanup. */
+const BATCH_EVENTS = 500
+
 /** The minimum time between two trims, so that a steady stream of events is trimmed in batches. */
 const trimIntervalMillis = (retentionMillis: number): number => Math.min(retentionMillis / 10, 1_000)
 
@@ -83,12 +86,14 @@ export const startEventMaintenance = (
     yield* addIdleCheck(tenant, runTransaction(tenant, (tx) => describeDueWork(tx, keys, events.retentionMillis)))
     yield* startSweeper(tenant, {
       ...cleanerOptions(name),
+      batchSize: BATCH_EVENTS,
       pass: (batch, loop) => Effect.map(clean(batch, keys, loop), (isDone) => isDone ? Infinity : -Infinity)
     })
     if (events.retentionMillis === Infinity) return
     yield* startSweeper(tenant, {
       component: "events",
       name: `${name}: the retention of events`,
+      batchSize: BATCH_EVENTS,
       minDelayMillis: trimIntervalMillis(events.retentionMillis),
       pass: (batch, loop) => trim(batch, keys, events.retentionMillis, loop)
     })
@@ -119,7 +124,7 @@ export const ensureRetention = ({ services }: Keyspace, definition: Definition):
 
 /** Deletes the events of a definition's killed servers. */
 export const cleanKilledEvents = (tenant: TenantRuntime, name: string): Effect.Effect<unknown, BackendError> =>
-  Effect.repeat(clean(makeBatchRunner(tenant), getEventKeys(tenant.prefix, name)), {
+  Effect.repeat(clean(makeBatchRunner(tenant, { batchSize: BATCH_EVENTS }), getEventKeys(tenant.prefix, name)), {
     until: (isDone) => isDone
   })
 

@@ -87,17 +87,15 @@ export const startExpiry = (tenant: TenantRuntime, definition: Definition): Effe
   const scan = runSweeper(tenant, {
     component: "expiry",
     name: `${name}: the scan for expired rows`,
+    batchSize: SERVERS_PER_SCAN,
     pollMillis: SCAN_INTERVAL_MILLIS,
     firstPollMillis: SCAN_INTERVAL_MILLIS,
     isCaughtUp: () => cursor === undefined,
     pass: (batch) =>
-      Effect.map(
-        batch((tx, limit) => setMissingAlarms(tx, definition, cursor, Math.min(limit, SERVERS_PER_SCAN))),
-        (next) => {
-          cursor = next
-          return Infinity
-        }
-      )
+      Effect.map(batch((tx, limit) => setMissingAlarms(tx, definition, cursor, limit)), (next) => {
+        cursor = next
+        return Infinity
+      })
   })
   const sweepers = Effect.all([runExpiry(tenant, definition), scan], { concurrency: "unbounded" })
   return tenant.tasks.request(`expiry ${name}`, sweepers)
