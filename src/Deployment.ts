@@ -41,15 +41,15 @@ export interface Options {
    */
   readonly complete?: boolean | undefined
   /**
-   * Checks only about this many states, events, jobs and executions of each name: the first in key order, and the messages
-   * of those servers. By default, everything is checked.
+   * Checks only about this many states, events, jobs and executions of each name: the first ones, and the messages of
+   * those servers. It reads no more finished jobs and executions than that. By default, everything is checked.
    */
   readonly sample?: number | undefined
-  /** Receives the counts so far, after each page of objects. */
-  readonly onProgress?: ((checked: Counts) => void) | undefined
+  /** After each page of objects, receives the counts so far, and the number of finished jobs and executions that were passed over. */
+  readonly onProgress?: ((checked: Counts, finished: number) => void) | undefined
 }
 
-const isCallback = (value: unknown): value is (checked: Counts) => void => Predicate.isFunction(value)
+const isCallback = (value: unknown): value is NonNullable<Options["onProgress"]> => Predicate.isFunction(value)
 
 const RULES = {
   complete: Rules.optional(Rules.boolean, false),

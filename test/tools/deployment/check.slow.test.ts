@@ -1,6 +1,7 @@
 import { assert, it } from "@effect/vitest"
 import { Array as Arr, Effect, Layer, Logger, Schema, type Scope } from "effect"
-import { Deployment, Jobs, MemoryBackend, PostgresBackend, SqliteBackend, Tenant } from "effect-dgen"
+import { Deployment, DgenWorkflow, Jobs, MemoryBackend, PostgresBackend, SqliteBackend, Tenant } from "effect-dgen"
+import { Workflow } from "effect/workflow"
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { Groups } from "../../../src/internal/tools/deployment/report.ts"
@@ -96,6 +97,36 @@ test("a check counts each object once across pages and chunks, and a sample says
   assert.lengthOf(all.findings[0]!.examples, 5)
   const sample = yield* Deployment.check(layer, { sample: 3 })
   assert.deepStrictEqual([all.isSampled, sample.isSampled, sample.checked.states], [false, true, 3])
+})
+
+/** Stores 30 finished jobs and executions, and one unfinished of each kind. The unfinished jobs have the last ids. */
+const storeMostlyFinished = Effect.gen(function*() {
+  const Mails = Jobs.make("mails", { data: Schema.Null })
+  const Order = Workflow.make("Order", { payload: { n: Schema.Int }, idempotencyKey: ({ n }) => `${n}` })
+  yield* Effect.scoped(Effect.gen(function*() {
+    const engine = yield* Layer.build(Layer.provideMerge(Order.toLayer(() => Effect.void), DgenWorkflow.layer()))
+    for (const n of Arr.range(1, 30)) {
+      yield* Effect.provide(Order.execute({ n }), engine)
+      yield* Tenant.transact(Mails.add(n, null))
+      const job = yield* Effect.flatMap(Mails.accept(), Effect.fromOption)
+      yield* Tenant.transact(Mails.finish(job))
+    }
+  }))
+  yield* Tenant.transact(Effect.all([Mails.add(31, null), DgenWorkflow.startTx(Order, { n: 31 })]))
+})
+
+const checkWithOtherCode = Effect.fnUntraced(function*(sample?: number) {
+  const layer = Jobs.make("other", { data: Schema.Null }).layerWorker(() => Effect.void)
+  let passedOver = 0
+  const report = yield* Deployment.check(layer, { sample, onProgress: (_, finished) => passedOver = finished })
+  return [summarize(report.warnings), report.isSampled, passedOver]
+})
+
+test("a full check reports the finished work that it passes over, and a sample does not read it", function*() {
+  yield* storeMostlyFinished
+  const warnings = ["1 missingCode Order", "1 missingCode mails"]
+  assert.deepStrictEqual(yield* checkWithOtherCode(), [warnings, false, 60])
+  assert.deepStrictEqual(yield* checkWithOtherCode(5), [warnings, true, 0])
 })
 
 test("a problem that is gone at the second read is not reported", function*() {

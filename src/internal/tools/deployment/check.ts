@@ -8,11 +8,13 @@ import type { BackendError } from "../../../BackendError.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { BatchSize } from "../../base/runtime/batchSize.ts"
 import type { DryRun } from "../../base/runtime/dryRun.ts"
+import { genericModel } from "../../jobs/definition/model.ts"
+import { countStates } from "../../jobs/operations/list.ts"
 import type * as Table from "../../store/table/table.ts"
 import type { Tenant } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { type Transaction, withAttempt } from "../../store/transaction/service.ts"
-import { adaptively, readAdaptively, streamRows } from "../admin/operation/scan.ts"
+import { adaptively, readAdaptively, runTransaction, streamRows } from "../admin/operation/scan.ts"
 import { type Counts, type Finding, Groups, type Problem, type Report } from "./report.ts"
 
 export type Checking<A = void> = Effect.Effect<A, BackendError, Tenant>
@@ -26,6 +28,8 @@ const PAGE_NAMES = 20
 /** The result of checking one page. `next` is the position of the following page, if there is one. */
 export interface CheckedPage<Position> {
   readonly counts: Partial<Counts>
+  /** The number of finished jobs or executions that the page has read, and that need no check. */
+  readonly finished?: number
   readonly problems: ReadonlyArray<Problem>
   readonly next: Position | undefined
   /** The scans of whatever belongs to the page, but did not fit in its transaction. */
@@ -39,7 +43,7 @@ interface Settings {
   /** Whether the layer has all of the tenant's code. Stored data without code is then a finding, and not a warning. */
   readonly complete: boolean
   readonly sample: number
-  readonly onProgress: ((checked: Counts) => void) | undefined
+  readonly onProgress: ((checked: Counts, finished: number) => void) | undefined
 }
 
 export class Check {
@@ -48,6 +52,7 @@ export class Check {
   readonly #settings: Settings
   readonly #groups = new Groups()
   readonly #checked = { states: 0, messages: 0, events: 0, jobs: 0, executions: 0 }
+  #finished = 0
   #isSampled = false
 
   constructor(dryRun: DryRun, settings: Settings) {
@@ -86,6 +91,18 @@ export class Check {
     })
   }
 
+  /**
+   * Returns whether to find the unfinished jobs of a type, or executions of a workflow, through the indexes of their
+   * states. That can miss one whose state changes, so only a sample does it, and only if there are many finished ones.
+   */
+  avoidsFinished(type: Tuple.Element): Checking<boolean> {
+    return Effect.map(runTransaction(() => countStates(genericModel(type))), ({ finished }) => {
+      const hasMany = finished > this.#settings.sample
+      this.#isSampled ||= hasMany
+      return hasMany
+    })
+  }
+
   /** Checks all rows of a table, even in a sample. Damaged rows are left to the consistency check. */
   scanRows<K extends Tuple.Tuple, V>(
     rowsOf: (tx: Attempt) => Table.Rows<K, V>,
@@ -114,10 +131,11 @@ export class Check {
     }
   }
 
-  #record({ counts, problems }: CheckedPage<unknown>): void {
+  #record({ counts, finished = 0, problems }: CheckedPage<unknown>): void {
     for (const problem of problems) this.#groups.add(problem)
     for (const [unit, count] of Object.entries(counts)) this.#checked[unit as keyof Counts] += count
-    this.#settings.onProgress?.({ ...this.#checked })
+    this.#finished += finished
+    this.#settings.onProgress?.({ ...this.#checked }, this.#finished)
   }
 }
 

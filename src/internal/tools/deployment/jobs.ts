@@ -1,6 +1,6 @@
 /**
  * The part of `Deployment.check` that tests whether new code has a worker for, and can decode, the unfinished jobs,
- * durable actions and elements of persisted queues. It also checks the continuations that they will send. The scan
+ * durable actions and elements of persisted queues. It also checks the continuations that they will send. A full scan
  * reads the rows of jobs, because a job that moves between the indexes of its states could be missed there.
  *
  * A _durable action_ is a side effect that a server (a durable actor) has requested. It runs as a job, and may first
@@ -10,16 +10,18 @@
 import * as Arr from "effect/Array"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
+import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { unpackValue } from "../../base/encoding/codec.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import type { ContinuationTarget } from "../../jobs/definition/continuation.ts"
-import { JobType } from "../../jobs/definition/layout.ts"
-import { decodeData, getJobKeys } from "../../jobs/definition/model.ts"
+import { JobType, type State, STATES } from "../../jobs/definition/layout.ts"
+import { decodeData, genericModel, getJobKeys } from "../../jobs/definition/model.ts"
 import { RegisteredSchedules, RegisteredWorkers } from "../../jobs/definition/registries.ts"
+import * as Listing from "../../jobs/operations/list.ts"
 import { Schedules } from "../../jobs/schedules/row.ts"
-import { JobRows, readData, sizeOf } from "../../jobs/storage/row.ts"
+import { JobRows, readData, sizeOf, type StoredJobRow } from "../../jobs/storage/row.ts"
 import { RegisteredOutboxes } from "../../server/definition/registries.ts"
 import { getActionJobModel } from "../../server/features/outbox/jobs.ts"
 import { Outboxes, WaitingActions } from "../../server/features/outbox/layout.ts"
@@ -35,6 +37,8 @@ import type { Problem } from "./report.ts"
 
 /** Maximum size of the data of a page, unless it has only one job. */
 const MAX_PAGE_BYTES = 1_000_000
+
+const UNFINISHED_STATES = STATES.filter((state) => state !== "finished")
 
 interface StoredJob {
   readonly type: Tuple.Element
@@ -99,6 +103,12 @@ const checkContinuation = (check: Check, { data, id, isDead, onEnd, type }: Stor
   return checkRecipient(check, onEnd, formatElement(type), { id: nameOf(id), outcome })
 }
 
+const readJob = (tx: Attempt, type: Tuple.Element, id: Tuple.Element, row: StoredJobRow) =>
+  Effect.map(
+    readData(tx, getJobKeys(tx.prefix, type), id, row),
+    (data): StoredJob => ({ ...data, type, id, onEnd: row.onEnd, isDead: row.state === "dead" })
+  )
+
 const readJobs = Effect.fnUntraced(function*(tx: Attempt, type: Tuple.Element, limit: number, cursor?: string) {
   const keys = getJobKeys(tx.prefix, type)
   const page = yield* JobRows.of(keys).page(tx, { cursor, limit })
@@ -108,16 +118,16 @@ const readJobs = Effect.fnUntraced(function*(tx: Attempt, type: Tuple.Element, l
     bytes += sizeOf(value.body)
     return index === 0 || bytes <= MAX_PAGE_BYTES
   })
-  const jobs = yield* allReads(
-    rows.map(({ key: [id], value: row }) =>
-      Effect.map(
-        readData(tx, keys, id, row),
-        (data) => ({ ...data, type, id, onEnd: row.onEnd, isDead: row.state === "dead" })
-      )
-    )
-  )
-  return { jobs, next: rows.length < unfinished.length ? JobRows.of(keys).cursorAfter(rows.at(-1)!) : page.cursor }
+  const jobs = yield* allReads(rows.map(({ key: [id], value: row }) => readJob(tx, type, id, row)))
+  if (rows.length < unfinished.length) return { jobs, next: JobRows.of(keys).cursorAfter(rows.at(-1)!) }
+  return { jobs, finished: page.items.length - rows.length, next: page.cursor }
 })
+
+const readJobsInState = (state: State) =>
+  Effect.fnUntraced(function*(tx: Attempt, type: Tuple.Element, limit: number, cursor?: string) {
+    const page = yield* Effect.orDie(Listing.readPage(genericModel(type), { state, limit, cursor }))
+    return { jobs: yield* allReads(page.rows.map(({ id, row }) => readJob(tx, type, id, row))), next: page.cursor }
+  })
 
 const readWaitingActions = (tx: Attempt, name: string, limit: number, cursor?: string) =>
   Effect.map(WaitingActions.in(tx.prefix, [name]).page(tx, { cursor, limit }), (page) => ({
@@ -127,27 +137,29 @@ const readWaitingActions = (tx: Attempt, name: string, limit: number, cursor?: s
 
 interface JobPage {
   readonly jobs: ReadonlyArray<StoredJob>
+  readonly finished?: number
   readonly next: string | undefined
 }
 
 const scanJobs = <Name>(
   check: Check,
   name: Name,
-  readPage: (tx: Attempt, name: Name, limit: number, cursor?: string) => Effect.Effect<JobPage>
+  readPage: (tx: Attempt, name: Name, limit: number, cursor?: string) => Effect.Effect<JobPage, never, Transaction>
 ): Checking =>
   check.scan<string>(
     "jobs",
     Effect.fnUntraced(function*(read, cursor) {
-      const { jobs, next } = yield* read((tx, limit) => readPage(tx, name, limit, cursor))
+      const { finished = 0, jobs, next } = yield* read((tx, limit) => readPage(tx, name, limit, cursor))
       const problems: Array<Problem> = []
       for (const job of jobs) problems.push(...yield* checkData(check, job), ...checkContinuation(check, job))
-      return { counts: { jobs: jobs.length }, problems, next }
+      return { counts: { jobs: jobs.length }, finished, problems, next }
     })
   )
 
 const checkType = Effect.fnUntraced(function*(check: Check, type: Tuple.Element) {
   if (workflowOf(type) !== undefined) return
-  yield* scanJobs(check, type, readJobs)
+  const readers = (yield* check.avoidsFinished(type)) ? UNFINISHED_STATES.map(readJobsInState) : [readJobs]
+  for (const reader of readers) yield* scanJobs(check, type, reader)
   const schedules = new Set(RegisteredSchedules.get(check.dryRun, type))
   yield* check.scanRows(
     (tx) => Schedules.in(tx.prefix, [type]),

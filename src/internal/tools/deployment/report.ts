@@ -69,7 +69,7 @@ export interface Report {
   /** Stored names without code, changed idempotency keys of workflows, and dead letters and dead jobs with a problem. */
   readonly warnings: ReadonlyArray<Finding>
   readonly checked: Counts
-  /** Whether the option `sample` has ended a scan early, so that objects may be unchecked. */
+  /** Whether the option `sample` has shortened a scan, so that objects may be unchecked. */
   readonly isSampled: boolean
 }
 

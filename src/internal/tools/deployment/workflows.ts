@@ -1,18 +1,24 @@
 /**
  * The part of `Deployment.check` that replays unfinished executions against new code, without running an activity, to
- * find those that the deployment would stop. The scan reads their state rows, because an execution whose status changes
+ * find those that the deployment would stop. A full scan reads their state rows, because an execution whose status changes
  * could be missed in the index by status.
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
+import type { Transaction } from "../../../Transaction.ts"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
+import type { Page } from "../../base/encoding/page.ts"
+import { allReads } from "../../base/runtime/eager.ts"
 import { decodeTarget } from "../../jobs/definition/continuation.ts"
 import * as Table from "../../store/table/table.ts"
 import { CurrentTenant } from "../../store/tenant/service.ts"
+import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { RegisteredWorkflows } from "../../workflows/client/engineService.ts"
 import { checkReplay } from "../../workflows/replay/deploymentCheck.ts"
-import { isFinished, problemOf, type State, States } from "../../workflows/storage/layout.ts"
+import { isFinished, peekState, problemOf, type State, States } from "../../workflows/storage/layout.ts"
 import { CurrentDecodeObserver } from "../../workflows/storage/payloadsAndExits.ts"
+import { jobTypeOf } from "../../workflows/storage/stateMachine.ts"
+import { listExecutions } from "../admin/workflows/list.ts"
 import { type Check, type Checking, forEachName, missingCode } from "./check.ts"
 import { checkRecipient } from "./continuations.ts"
 import { describeIgnored, toIgnoredProblems } from "./ignoredFields.ts"
@@ -30,6 +36,22 @@ const checkContinuation = (check: Check, workflow: string, id: string, { onEnd }
   if (target === undefined) return []
   return checkRecipient(check, target, formatElement(workflow), { id, outcome: { _tag: "Interrupted" } })
 }
+
+type ExecutionPage = Effect.Effect<Page<{ readonly id: string; readonly state: State }>, never, Transaction>
+
+const readAll = (tx: Attempt, workflow: string, limit: number, cursor?: string): ExecutionPage =>
+  Effect.map(States.in(tx.prefix, [workflow]).page(tx, { cursor, limit }), (page) => ({
+    items: page.items.filter(Table.isIntact).map(({ key: [id], value: state }) => ({ id, state })),
+    cursor: page.cursor
+  }))
+
+const readUnfinished: typeof readAll = Effect.fnUntraced(function*(tx, workflow, limit, cursor) {
+  const page = yield* Effect.orDie(
+    listExecutions({ workflow, status: ["running", "suspended", "stopped"], limit, cursor })
+  )
+  const states = yield* allReads(page.items.map((address) => peekState(tx, address)))
+  return { items: page.items.map(({ id }, index) => ({ id, state: states[index]! })), cursor: page.cursor }
+})
 
 const checkWorkflow = (check: Check, name: string): Checking => {
   const [registered] = RegisteredWorkflows.get(check.dryRun, name)
@@ -57,17 +79,19 @@ const checkWorkflow = (check: Check, name: string): Checking => {
       ...toIgnoredProblems({ kind: "execution", name, example: id }, ignored)
     ]
   })
-  return check.scan<string>(
-    "executions",
-    Effect.fnUntraced(function*(read, cursor) {
-      const page = yield* read((tx, limit) => States.in(tx.prefix, [name]).page(tx, { cursor, limit }))
-      const unfinished = page.items.filter(Table.isIntact).filter(({ value }) => !isFinished(value))
-      const ids = unfinished.map(({ key: [id] }) => id)
-      const problems = yield* Effect.forEach(ids, checkExecution, { concurrency: CONCURRENCY })
-      for (const { key: [id], value } of unfinished) problems.push(checkContinuation(check, name, id, value))
-      return { counts: { executions: ids.length }, problems: problems.flat(), next: page.cursor }
-    })
-  )
+  const scan = (readPage: typeof readAll) =>
+    check.scan<string>(
+      "executions",
+      Effect.fnUntraced(function*(read, cursor) {
+        const { items, cursor: next } = yield* read((tx, limit) => readPage(tx, name, limit, cursor))
+        const unfinished = items.filter(({ state }) => !isFinished(state))
+        const problems = yield* Effect.forEach(unfinished, ({ id }) => checkExecution(id), { concurrency: CONCURRENCY })
+        for (const { id, state } of unfinished) problems.push(checkContinuation(check, name, id, state))
+        const finished = items.length - unfinished.length
+        return { counts: { executions: unfinished.length }, finished, problems: problems.flat(), next }
+      })
+    )
+  return Effect.flatMap(check.avoidsFinished(jobTypeOf(name)), (avoids) => scan(avoids ? readUnfinished : readAll))
 }
 
 export const checkWorkflows = (check: Check): Checking =>
