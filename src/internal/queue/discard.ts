@@ -58,13 +58,15 @@ const discardPage = Effect.fnUntraced(function*(tx: Attempt, keys: QueueKeys, fr
 
 /** Deletes all dead letters, and returns their number. `transact` runs one transaction on their queue. */
 export const discardDeadLetters = Effect.fnUntraced(function*<E, R>(
-  transact: (body: (tx: Attempt, keys: QueueKeys) => Effect.Effect<Progress>) => Effect.Effect<Progress, E, R>
+  transact: (body: (tx: Attempt, keys: QueueKeys) => Effect.Effect<Progress>) => Effect.Effect<Progress, E, R>,
+  onProgress?: (total: number) => void
 ) {
   let total = 0
   let from: string | undefined
   for (;;) {
     const { count, cursor }: Progress = yield* transact((tx, keys) => discardPage(tx, keys, from))
     total += count
+    onProgress?.(total)
     if (cursor === undefined) return total
     from = cursor
   }

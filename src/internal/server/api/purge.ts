@@ -179,21 +179,24 @@ const cleanIndexes = Effect.fnUntraced(function*(tenant: TenantRuntime, name: st
 })
 
 /** Purges the servers that one scan finds, and returns their number. */
-const runPass = Effect.fnUntraced(function*(tenant: TenantRuntime, name: string, prefix: Tuple.Tuple) {
-  let count = 0
-  for (const first of yield* runTransaction(tenant, (tx) => makeScans(tx, name, prefix))) {
-    let scan: Scan | undefined = first
-    while (scan !== undefined) {
-      const current: Scan = scan
-      const { rest, tuids } = yield* runTransaction(tenant, (tx) => readGroup(tx, current))
-      yield* purgeAll(tenant, name, tuids)
-      yield* recordMetric(getServerMetrics(name).purged, tuids.length)
-      count += tuids.length
-      scan = rest
+const runPass = Effect.fnUntraced(
+  function*(tenant: TenantRuntime, name: string, prefix: Tuple.Tuple, onProgress?: (count: number) => void) {
+    let count = 0
+    for (const first of yield* runTransaction(tenant, (tx) => makeScans(tx, name, prefix))) {
+      let scan: Scan | undefined = first
+      while (scan !== undefined) {
+        const current: Scan = scan
+        const { rest, tuids } = yield* runTransaction(tenant, (tx) => readGroup(tx, current))
+        yield* purgeAll(tenant, name, tuids)
+        yield* recordMetric(getServerMetrics(name).purged, tuids.length)
+        count += tuids.length
+        onProgress?.(count)
+        scan = rest
+      }
     }
+    return count
   }
-  return count
-})
+)
 
 /**
  * Warns of the projections (consumers of events) without `onDelete`. They keep what they derived from the purged
@@ -223,11 +226,12 @@ const checkPurgeOptions = (
 export const purge = (
   name: string,
   options: unknown,
-  schema?: AnyCodec
+  schema?: AnyCodec,
+  onProgress?: (count: number) => void
 ): Effect.Effect<number, InvalidOption | BackendError, Tenant> => {
   const run = Effect.fnUntraced(function*(tenant: TenantRuntime) {
     const prefix = yield* checkPurgeOptions(name, options, schema)
-    const count = yield* runPass(tenant, name, prefix)
+    const count = yield* runPass(tenant, name, prefix, onProgress)
     let found = count
     for (let passes = 1; found > 0 && passes < MAX_PASSES; passes++) {
       found = yield* runPass(tenant, name, prefix)

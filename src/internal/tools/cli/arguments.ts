@@ -45,7 +45,7 @@ export const values = flag("values", Input.values.description)
 
 export const yes = flag("yes", "Do not ask for confirmation")
 
-export const all = flag("all", "List all rows, without a limit")
+export const all = flag("all", "Read the whole list, however long it is")
 
 /** Flags of every command that operates on a tenant. */
 export const tenantFlags = {

@@ -58,12 +58,21 @@ const finish = (tx: Attempt, name: string, id: string, catalog: Storage.Catalog)
   Storage.writeCatalog(tx, name, catalog.filter((index) => index.id !== id))
 }
 
-export const dropIndex = Effect.fnUntraced(function*(tenant: TenantRuntime, name: string, id: string) {
-  const drop = (tuid: Tuple.Tuple) => runTransaction(tenant, (tx) => dropFromServer(tx, name, id, tuid))
-  yield* runTransaction(tenant, (tx) => begin(tx, name, id))
-  yield* scanServers(tenant, name, id, {
-    isWanted: (catalog) => isDropping(catalog, id),
-    visit: (tuids) => Effect.as(Effect.forEach(tuids, drop, { concurrency: "unbounded" }), []),
-    onEnd: (tx, catalog) => finish(tx, name, id, catalog)
-  })
-})
+/** `onProgress` receives the number of servers that this call has visited so far. */
+export const dropIndex = Effect.fnUntraced(
+  function*(tenant: TenantRuntime, name: string, id: string, onProgress?: (count: number) => void) {
+    let count = 0
+    const drop = (tuid: Tuple.Tuple) => runTransaction(tenant, (tx) => dropFromServer(tx, name, id, tuid))
+    yield* runTransaction(tenant, (tx) => begin(tx, name, id))
+    yield* scanServers(tenant, name, id, {
+      isWanted: (catalog) => isDropping(catalog, id),
+      visit: Effect.fnUntraced(function*(tuids) {
+        yield* Effect.forEach(tuids, drop, { concurrency: "unbounded" })
+        count += tuids.length
+        onProgress?.(count)
+        return []
+      }),
+      onEnd: (tx, catalog) => finish(tx, name, id, catalog)
+    })
+  }
+)

@@ -335,7 +335,8 @@ const removeDeadBatch = Effect.fnUntraced(function*(name: string, limit: number)
 
 export const removeAll = Effect.fnUntraced(function*(
   service: unknown,
-  options: unknown = {}
+  options: unknown = {},
+  onProgress?: (total: number) => void
 ): Effect.fn.Return<number, InvalidOption | BackendError, Tenant> {
   const name = yield* resolveName(service)
   const invalid = validateFilterOptions(options, ["limit"])
@@ -350,19 +351,25 @@ export const removeAll = Effect.fnUntraced(function*(
     const count = yield* transact(tenant, removeDeadBatch(name, Math.min(limit - total, Listing.PAGE_LIMIT)))
     if (count === 0) break
     total += count
+    onProgress?.(total)
   }
   return total
 })
 
 /** Requeues the dead actions of a definition, one tag after another, and returns their number. */
-export const requeueAll = Effect.fnUntraced(function*(service: unknown) {
+export const requeueAll = Effect.fnUntraced(function*(service: unknown, onProgress?: (total: number) => void) {
   const name = yield* resolveName(service)
   const tenant = yield* CurrentTenant
   const tags = yield* runTransaction(tenant, (tx) => readStoredTags(tx, name))
   let total = 0
   for (const tag of tags) {
     const model = genericModel(actionJobType(name, tag))
-    total += yield* Bulk.requeueAll(model, {}, (scope, id, row) => requeueAction(scope, name, tag, String(id), row))
+    const options = { onProgress: (count: number) => onProgress?.(total + count) }
+    total += yield* Bulk.requeueAll(
+      model,
+      options,
+      (scope, id, row) => requeueAction(scope, name, tag, String(id), row)
+    )
   }
   return total
 })

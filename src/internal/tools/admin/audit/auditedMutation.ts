@@ -10,12 +10,13 @@
  *
  * 1. The record is durable before the mutation begins. If it cannot be written, the mutation does not run.
  * 2. A mutation of one transaction commits together with its outcome. Any other outcome is written afterwards, so a crash
- *    leaves the record as `started`.
+ *    leaves the record as `started`, with the count that a long mutation has stored last.
  * 3. A record has no private input, no result other than a count or a flag, and no message of an error.
  */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
+import { constVoid, identity } from "effect/Function"
 import * as Predicate from "effect/Predicate"
 import { hash } from "node:crypto"
 import * as os from "node:os"
@@ -58,6 +59,9 @@ const DELETIONS_PER_RECORD = 8
 const DENIAL_BUCKETS = 32
 const DENIALS_PER_DAY = 30
 const DAY_MILLIS = 24 * 3_600_000
+
+/** How often a running mutation stores its count, from which an operator who has lost its output learns the progress. */
+const PROGRESS_INTERVAL = "5 seconds"
 
 export const makeOperator = (tool: Operator["tool"], user: string | undefined, host: string | undefined): Operator => ({
   tool,
@@ -148,20 +152,41 @@ const withOutcome = (record: Trail.AuditRecord, mutation: Mutation, exit: Exit.E
   return { ...withoutRejectedInput(record, error), outcome: "failed", error: error._tag } as const
 }
 
-/** Runs a mutation with a decoded input. A dry run changes nothing, so it has no record. */
+/**
+ * Runs a mutation with a decoded input, and passes sentences about its progress to `show`. A dry run changes nothing, so
+ * it has no record.
+ */
 export const runMutation = Effect.fnUntraced(function*(
   mutation: Mutation,
   input: any,
-  operator: Operator
+  operator: Operator,
+  show: (progress: string) => void = constVoid
 ): Effect.fn.Return<unknown, Failure | BackendError, Tenant> {
-  const alone = Effect.suspend(() => mutation.run(input)) as Effect.Effect<unknown, Failure, Tenant>
+  let progress: Pick<Trail.AuditRecord, "result"> | undefined
+  const onProgress = (changed: number, examined?: number) => {
+    progress = { result: changed }
+    const text = (mutation.reportProgress ?? mutation.report)(changed, input)
+    show(examined === undefined ? text : `${text} Examined ${examined.toLocaleString("en")}.`)
+  }
+  const alone = Effect.suspend(() => mutation.run({ ...input, onProgress })) as Effect.Effect<unknown, Failure, Tenant>
   const inTransaction = Effect.suspend(() => mutation.run(input)) as Effect.Effect<unknown, Failure, Transaction>
   if (input.dryRun === true) return yield* mutation.ownsTransactions ? alone : runTransaction(() => inTransaction)
 
   const tenant = yield* CurrentTenant
   const number = yield* runTransaction((tx) => append(tx, makeRecord(tx, mutation, input, operator)))
+  const update = (tx: Attempt, change: (record: Trail.AuditRecord) => Trail.AuditRecord) =>
+    Trail.updateRecord(
+      tx,
+      number,
+      (record) => change(record.outcome === "started" ? { ...record, ...progress } : record)
+    )
   const writeOutcome = (tx: Attempt, exit: Exit.Exit<unknown, Failure>) =>
-    Trail.updateRecord(tx, number, (record) => ({ ...withOutcome(record, mutation, exit), endedMillis: tx.timeMillis }))
+    update(tx, (record) => ({ ...withOutcome(record, mutation, exit), endedMillis: tx.timeMillis }))
+  // A failure of the store also reaches the mutation, which reports it.
+  const storeProgress = Effect.ignore(runTransaction((tx) => update(tx, identity))).pipe(
+    Effect.delay(PROGRESS_INTERVAL),
+    Effect.forever
+  )
   // The operator must learn the mutation's own result, or they might repeat one that has succeeded.
   const commitOutcome = (exit: Exit.Exit<unknown, Failure>) =>
     runTransaction((tx) => writeOutcome(tx, exit)).pipe(
@@ -169,7 +194,7 @@ export const runMutation = Effect.fnUntraced(function*(
       Effect.provideService(CurrentTenant, tenant)
     )
   const run = mutation.ownsTransactions
-    ? Effect.tap(alone, (output) => commitOutcome(Exit.succeed(output)))
+    ? Effect.tap(Effect.raceFirst(alone, storeProgress), (output) => commitOutcome(Exit.succeed(output)))
     : runTransaction((tx) => Effect.tap(inTransaction, (output) => writeOutcome(tx, Exit.succeed(output))))
   // The store may be the cause of the failure, so the wait for it is limited.
   return yield* Effect.onError(

@@ -26,7 +26,7 @@ import type { InvalidOption } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
 import type { ListOptions } from "../operation/listOptions.ts"
 import * as Operation from "../operation/operation.ts"
-import { collect, runTransaction } from "../operation/scan.ts"
+import { runTransaction } from "../operation/scan.ts"
 import { plural, serverSubject, type Subject } from "../problems/problem.ts"
 
 /**
@@ -64,7 +64,10 @@ export interface AuditRow {
   readonly startedAt: DateTime.Utc
   readonly endedAt: DateTime.Utc | undefined
   readonly outcome: "started" | "succeeded" | "failed" | "interrupted" | "denied"
-  /** How many objects were changed, or whether anything was, if the mutation returns that. */
+  /**
+   * How many objects were changed, or whether anything was, if the mutation returns that. If a bulk operation has not
+   * succeeded, it has changed at least this many so far.
+   */
   readonly result: number | boolean | undefined
   /** The tag of a failure, such as `NameNotFound`, or `Defect`. */
   readonly error: string | undefined
@@ -138,17 +141,20 @@ const subjectOf = (input: AuditRow["input"]): Subject | Operation.NamedJob => {
 const withoutDeniedInput = (row: AuditRow, mayRead: Operation.MayRead): Effect.Effect<AuditRow> =>
   Effect.map(mayRead(subjectOf(row.input)), (isVisible) => isVisible ? row : { ...row, input: {}, isRedacted: true })
 
-const setRetention = Effect.fnUntraced(function*({ retention }: { readonly retention: number }) {
+const setRetention = Effect.fnUntraced(function*(
+  { onProgress, retention }: { readonly retention: number } & Operation.WithProgress
+) {
   yield* runTransaction((tx) => Effect.sync(() => Trail.AuditRetention.in(tx.prefix, []).set(tx, [], retention)))
   let total = 0
   while (true) {
     const count = yield* runTransaction((tx) => Trail.deleteExpiredRecords(tx, Trail.RECORDS_PER_TRANSACTION))
-    if (count === 0) return total
     total += count
+    onProgress?.(total)
+    if (count === 0) return total
   }
 })
 
-const erase = ({ id }: { readonly id: string }) => {
+const erase = Effect.fnUntraced(function*({ id, onProgress }: { readonly id: string } & Operation.WithProgress) {
   // A tuid or a job id is recorded with the escapes of JSON.
   const spellings = [sanitizeText(id), formatJson(id).slice(1, -1)].map(RegExps.escape).join("|")
   const word = new RegExp(`(?<![\\p{L}\\p{N}])(?:${spellings})(?![\\p{L}\\p{N}])`, "u")
@@ -159,14 +165,23 @@ const erase = ({ id }: { readonly id: string }) => {
     const page = yield* Trail.AuditRecords.in(tx.prefix, []).page(tx, { cursor, limit: Trail.RECORDS_PER_TRANSACTION })
     const numbers = page.items.filter(Table.isIntact).filter(({ value }) => hasId(value)).map(({ key }) => key[0])
     yield* Effect.forEach(numbers, (number) => Trail.updateRecord(tx, number, withoutId), { concurrency: 16 })
-    return { items: numbers, cursor: page.cursor }
+    return { ...page, erased: numbers.length }
   })
-  const erased = collect<number, never>((_, cursor) => runTransaction((tx) => erasePage(tx, cursor)), {})
   // Make the appends in progress retry. Otherwise the record of a denied mutation, prepared while the id's object still
   // existed, could commit after the scan and store the id again.
-  const restart = runTransaction((tx) => Effect.sync(() => Trail.restartAppends(tx)))
-  return restart.pipe(Effect.andThen(erased), Effect.map(({ items }) => items.length))
-}
+  yield* runTransaction((tx) => Effect.sync(() => Trail.restartAppends(tx)))
+  let erased = 0
+  let examined = 0
+  let cursor: string | undefined
+  do {
+    const page = yield* runTransaction((tx) => erasePage(tx, cursor))
+    erased += page.erased
+    examined += page.items.length
+    onProgress?.(erased, examined)
+    cursor = page.cursor
+  } while (cursor !== undefined)
+  return erased
+})
 
 const formatInput = ({ input, isRedacted }: AuditRow): string => {
   const fields = Object.entries(input).map(([name, text]) => `${name}=${text}`)
@@ -207,7 +222,7 @@ export const auditOperations = {
     report: (count) => `Set the retention, and deleted ${plural(count, "audit record")}.`
   }),
   erase: Operation.mutation("audit.erase", {
-    description: "Permanently remove an id from all audit records",
+    description: "Permanently remove an id from all audit records. Reads the whole trail",
     arguments: {
       id: Input.asPrivate(
         Input.fromRule(Options.rule(Schema.NonEmptyString, "a non-empty string"), "text", "An id, such as user-7")

@@ -84,7 +84,11 @@ const KEYS = {
   options: {
     concurrencyKey: Input.optional(concurrencyKey("Only this key")),
     minDue: Input.optional(
-      Input.fromRule(Options.integer(0, MAX_COUNT), "integer", "Only the keys with at least this many due"),
+      Input.fromRule(
+        Options.integer(0, MAX_COUNT),
+        "integer",
+        "Only the keys with at least this many due. Can read every key"
+      ),
       0
     )
   },

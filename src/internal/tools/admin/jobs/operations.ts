@@ -344,7 +344,7 @@ export const jobState = Input.oneOf(STATES, "Only jobs in this state")
 const idPrefix = Input.fromRule(
   Listing.PREFIX,
   "tuid",
-  "Only jobs whose id begins with these whole elements, such as acme or [\"acme\",7]"
+  "Only jobs whose id begins with these whole elements, such as acme or [\"acme\",7]. Reads each of them, in any state"
 )
 
 const BULK_OPTIONS = { state: Input.filter(jobState), prefix: Input.filter(idPrefix), onProgress: Input.onProgress }

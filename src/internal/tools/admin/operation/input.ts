@@ -113,7 +113,7 @@ export const values = flag("Show values that have no redaction mask (they may co
 /** The options of an operation that shows stored values. */
 export const display = { values, full: flag("Show long values without shortening them") }
 
-/** The CLI passes this option itself, to show a progress indicator. */
+/** The CLI and the dashboard pass this option themselves, to show the progress. */
 export const onProgress = optional(fromValidator<(count: number) => void>(
   (input) => typeof input === "function" ? undefined : `must be a function, not ${formatValue(input)}`,
   undefined,

@@ -114,14 +114,25 @@ export interface Disclosure<I, A> {
 /** The `reveals` of a value that is part of the operation's target, such as a message of the targeted server. */
 export const onlyTarget = (): ReadonlyArray<Subject> => []
 
+/** What a tool adds to the input of a mutation. */
+export interface WithProgress {
+  /**
+   * A mutation whose work grows with the store calls this after each batch, with its totals so far. It passes `examined`
+   * if it can read many objects without changing one.
+   */
+  readonly onProgress?: ((changed: number, examined?: number) => void) | undefined
+}
+
 interface MutationFields<I, A, E, R> extends Common<I> {
-  readonly run: (input: I) => Effect.Effect<A, E, R>
+  readonly run: (input: I & WithProgress) => Effect.Effect<A, E, R>
   /** The number of changed objects, for the audit trail. An output that is itself that number needs none. */
   readonly count?: (output: NoInfer<A>) => number
   /** Removes what the viewer may not read from the output, before `report` receives it. */
   readonly redact?: (output: NoInfer<A>, mayRead: MayRead, input: I) => Effect.Effect<NoInfer<A>>
   /** One sentence that tells the operator what has happened. */
   readonly report: (output: NoInfer<A>, input: I) => string
+  /** One sentence for the totals of `onProgress`. Default: the `report` of the number of changed objects. */
+  readonly reportProgress?: (changed: number, input: I) => string
   /**
    * The question that the CLI asks first, unless it is `undefined`. A missing target must fail before the question.
    * The CLI therefore tries a mutation and rolls it back, and one that owns its transactions looks its target up here.

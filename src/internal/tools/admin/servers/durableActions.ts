@@ -185,7 +185,8 @@ export const durableActionOperations = {
       const scopes = yield* readJobScopes(yield* CurrentAttempt, definition)
       return yield* warnOfAll("durable action", scopes.map(({ model }) => model), {})
     }),
-    run: ({ definition }) => Effect.andThen(requireNameFirst(definition), OutboxAdmin.requeueAll(definition)),
+    run: ({ definition, onProgress }) =>
+      Effect.andThen(requireNameFirst(definition), OutboxAdmin.requeueAll(definition, onProgress)),
     report: (count) => `Requeued ${plural(count, "durable action")}.`
   }),
   remove: Operation.mutation("durableActions.remove", {
@@ -206,14 +207,14 @@ export const durableActionOperations = {
     ownsTransactions: true,
     confirm: ({ definition }) =>
       Effect.as(requireName(definition), `Permanently remove the dead durable actions of ${definition}?`),
-    run: ({ definition, limit }) =>
-      Effect.andThen(requireNameFirst(definition), OutboxAdmin.removeAll(definition, { limit })),
+    run: ({ definition, limit, onProgress }) =>
+      Effect.andThen(requireNameFirst(definition), OutboxAdmin.removeAll(definition, { limit }, onProgress)),
     report: (count) => `Removed ${plural(count, "durable action")}.`
   })
 }
 
 const { counts, list, remove, removeAll, requeue, requeueAll } = OutboxAdmin
-const BY_CLASS = { counts, list, remove, removeAll, requeue, requeueAll }
+const BY_CLASS = { counts, list, remove, removeAll, requeue, requeueAll: (service: unknown) => requeueAll(service) }
 
 type ByName = { readonly [Verb in keyof typeof durableActionOperations]: typeof durableActionOperations[Verb]["call"] }
 

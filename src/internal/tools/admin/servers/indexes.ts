@@ -29,7 +29,7 @@ import * as Input from "../operation/input.ts"
 import type { ListOptions } from "../operation/listOptions.ts"
 import { failNotAmong, requireDefinition } from "../operation/nameLookup.ts"
 import * as Operation from "../operation/operation.ts"
-import { serverSubject } from "../problems/problem.ts"
+import { plural, serverSubject } from "../problems/problem.ts"
 import { type Count, countKeys } from "../tenants/stats.ts"
 import { readDefinitionNames } from "./addressScan.ts"
 
@@ -224,18 +224,19 @@ export const indexOperations = {
   }),
   drop: Operation.mutation("indexes.drop", {
     ...onOne,
-    description: "Delete one version of an index",
+    description: "Delete one version of an index. Reads every server of the definition",
     ownsTransactions: true,
     confirm: (input) =>
       Effect.as(
         requireIndex(input),
         `Drop version ${input.version} of the index ${input.index} of ${input.definition}?`
       ),
-    run: Effect.fnUntraced(function*(input: Index) {
+    run: Effect.fnUntraced(function*(input: Index & Operation.WithProgress) {
       const tenant = yield* CurrentTenant
       const { id } = yield* transact(tenant, requireIndex(input))
-      yield* dropIndex(tenant, input.definition, id)
+      yield* dropIndex(tenant, input.definition, id, input.onProgress)
     }),
+    reportProgress: (count) => `Removed the index from ${plural(count, "server")}.`,
     report: (_, { index, version }) => `Dropped version ${version} of the index ${index}.`
   })
 }

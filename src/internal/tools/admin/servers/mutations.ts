@@ -40,6 +40,7 @@ import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { formatAddress, formatElement } from "../display/tupleSyntax.ts"
 import * as Input from "../operation/input.ts"
 import { readManifest, requireDefinition, requireServer } from "../operation/nameLookup.ts"
+import type { WithProgress } from "../operation/operation.ts"
 import { runTransaction } from "../operation/scan.ts"
 import { readLockInfo } from "../problems/serverProblems.ts"
 import { explainInvalidTag, formatMismatch, validatePayload } from "./castValidation.ts"
@@ -74,7 +75,7 @@ export const requeueDeadLetter = Effect.fnUntraced(function*(input: ServerItem) 
   if (!wasFound) return yield* deadLetterNotFound(input.id)
 })
 
-export const requeueAllDeadLetters = Effect.fnUntraced(function*(server: Input.Server) {
+export const requeueAllDeadLetters = Effect.fnUntraced(function*(server: Input.Server & WithProgress) {
   // Only the dead letters up to this store version are requeued, so the loop ends even if the messages fail again.
   const startVersion = yield* runTransaction((tx) => Effect.andThen(findServer(server), tx.readVersion))
   const requeueBatch = runTransaction((tx) =>
@@ -85,6 +86,7 @@ export const requeueAllDeadLetters = Effect.fnUntraced(function*(server: Input.S
     const count = yield* requeueBatch
     if (count === 0) return total
     total += count
+    server.onProgress?.(total)
   }
 })
 
@@ -94,8 +96,11 @@ export const removeDeadLetter = Effect.fnUntraced(function*(input: ServerItem) {
   if (!wasFound) return yield* deadLetterNotFound(input.id)
 })
 
-export const removeAllDeadLetters = (server: Input.Server) =>
-  discardDeadLetters((body) => runTransaction((tx) => Effect.flatMap(findServer(server), ({ keys }) => body(tx, keys))))
+export const removeAllDeadLetters = (server: Input.Server & WithProgress) =>
+  discardDeadLetters(
+    (body) => runTransaction((tx) => Effect.flatMap(findServer(server), ({ keys }) => body(tx, keys))),
+    server.onProgress
+  )
 
 /**
  * Returns the lock of a server, or `None` if it is not locked. Unlike the other queries, this is not a snapshot read.
@@ -121,8 +126,13 @@ export const kill = Effect.fnUntraced(function*(server: Input.Server) {
   yield* remove({ definition, tenant, keys: new ServerKeys(tenant.prefix, server.tuid, definition) })
 })
 
-export const purge = ({ definition, prefix }: PurgeOptions & { readonly definition: string }) =>
-  Effect.andThen(runTransaction((tx) => requireDefinition(tx, definition)), Purge.purge(definition, { prefix }))
+export const purge = (
+  { definition, onProgress, prefix }: PurgeOptions & WithProgress & { readonly definition: string }
+) =>
+  Effect.andThen(
+    runTransaction((tx) => requireDefinition(tx, definition)),
+    Purge.purge(definition, { prefix }, undefined, onProgress)
+  )
 
 /**
  * Options of `Admin.servers.cast`.

@@ -115,7 +115,7 @@ export const serverOperations = {
     options: {
       definition: Input.optional(Input.described(Input.definition, "Only servers of this definition")),
       prefix: Input.optional(prefix),
-      stuck: Input.flag("Only servers that have a problem"),
+      stuck: Input.flag("Only servers that have a problem. Reads every server that is not hosted"),
       olderThan,
       // The default lets the transaction end within five seconds even on a remote store.
       scanLimit: { ...Input.limit(1_000, 1_000), syntax: undefined }

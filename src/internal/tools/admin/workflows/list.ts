@@ -374,12 +374,21 @@ const CONCURRENCY = 8
 
 /**
  * Visits each selected execution at most once, for a bulk operation. The scan ends, because a change of status does not
- * move an execution, and new ones precede the cursor.
+ * move an execution, and new ones precede the cursor. `afterPage` receives the number of visits so far.
  */
 export const forEachExecution = Effect.fnUntraced(
-  function*<E, R>(selection: Selection, visit: (address: Layout.Address) => Effect.Effect<void, E, R>) {
+  function*<E, R>(
+    selection: Selection,
+    visit: (address: Layout.Address) => Effect.Effect<void, E, R>,
+    afterPage: (visited: number) => void
+  ) {
     const tenant = yield* CurrentTenant
     const page = (limit: number, cursor?: string) => transact(tenant, listExecutions({ ...selection, limit, cursor }))
-    yield* Stream.runForEachArray(streamRows(page, PAGE_ROWS), Effect.forEach(visit, { concurrency: CONCURRENCY }))
+    let visited = 0
+    yield* Stream.runForEachArray(
+      streamRows(page, PAGE_ROWS),
+      (rows) =>
+        Effect.map(Effect.forEach(rows, visit, { concurrency: CONCURRENCY }), () => afterPage(visited += rows.length))
+    )
   }
 )

@@ -279,6 +279,9 @@ const EXECUTION_ROWS = {
   })
 }
 
+const formatStopped = (stopped: number, { dryRun }: { readonly dryRun: boolean }) =>
+  `${dryRun ? "Would stop" : "Stopped"} ${plural(stopped, "execution")}.`
+
 export const workflowOperations = {
   types: Operation.list("workflows.types", {
     description: "List workflows with their numbers of executions by status",
@@ -355,7 +358,9 @@ export const workflowOperations = {
     report: (plan, input) => input.dryRun ? formatPlan(plan) : report(input, "queued to run again")
   }),
   stopAll: Operation.mutation("workflows.stopAll", {
-    description: "Stop the unfinished executions that have recorded an activity, without running their compensations",
+    description:
+      "Stop the unfinished executions that have recorded an activity, without running their compensations. " +
+      "Reads every unfinished execution of the workflow",
     arguments: { workflow: EXECUTION.workflow, activity: Input.text("Name of the activity") },
     options: STOP_ALL_OPTIONS,
     target: ({ workflow }) => ({ workflow: { name: workflow, id: undefined } }),
@@ -367,14 +372,15 @@ export const workflowOperations = {
       ),
     run: stopAll,
     count: (stopped) => stopped,
-    report: (stopped, { dryRun }) =>
-      `${dryRun ? "Would stop" : "Stopped"} ${plural(stopped, "execution")}.` +
+    reportProgress: formatStopped,
+    report: (stopped, input) =>
+      formatStopped(stopped, input) +
       (stopped === 0
         ? " Unless they are already stopped, check the activity's name and the times with `workflows get`."
         : "")
   }),
   retryAll: Operation.mutation("workflows.retryAll", {
-    description: "Retry the failed executions of a workflow, or those that stop-all has stopped",
+    description: "Retry the failed executions of a workflow, or those that stop-all has stopped. Reads each of them",
     arguments: { workflow: EXECUTION.workflow },
     options: Retry.RETRY_ALL_OPTIONS,
     target: ({ workflow }) => ({ workflow: { name: workflow, id: undefined } }),
@@ -399,6 +405,7 @@ export const workflowOperations = {
       })
       return Effect.map(readable, (lists) => ({ ...result, ...lists }))
     },
+    reportProgress: Retry.formatRetried,
     report: Retry.formatRetryAll
   }),
   remove: Operation.mutation("workflows.remove", {

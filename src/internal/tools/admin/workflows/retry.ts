@@ -27,6 +27,7 @@ import { formatElement } from "../display/tupleSyntax.ts"
 import { InvalidOption } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
 import { failNotAmong } from "../operation/nameLookup.ts"
+import type { WithProgress } from "../operation/operation.ts"
 import { plural } from "../problems/problem.ts"
 import * as List from "./list.ts"
 import {
@@ -355,7 +356,7 @@ const addAffected = (affected: Affected, id: string, { from, repeated, startedLa
 }
 
 export const retryAll = Effect.fnUntraced(function*(
-  input: Input.Decoded<typeof RETRY_ALL_OPTIONS> & { readonly workflow: string }
+  input: Input.Decoded<typeof RETRY_ALL_OPTIONS> & WithProgress & { readonly workflow: string }
 ) {
   yield* checkOptions(input)
   const tenant = yield* CurrentTenant
@@ -391,7 +392,11 @@ export const retryAll = Effect.fnUntraced(function*(
       Effect.catchDefect(refuseWithId)
     )
   }
-  yield* List.forEachExecution({ ...input, status: input.stopped ? "stopped" : "failed" }, retryOne)
+  yield* List.forEachExecution(
+    { ...input, status: input.stopped ? "stopped" : "failed" },
+    retryOne,
+    (visited) => input.onProgress?.(result.retried, visited)
+  )
   return {
     ...result,
     repeated: [...repeated.values()],
@@ -407,12 +412,15 @@ const formatAffected = ({ count, ids, name }: RetryAllResult["affected"][number]
   return `${formatElement(name)} in ${[...shown, ...more].join(", ")}`
 }
 
+export const formatRetried = (retried: number, { dryRun }: RetryOptions) =>
+  `${dryRun ? "Would retry" : "Retried"} ${plural(retried, "execution")}.`
+
 export const formatRetryAll = (
   { affected, discarded, discardedSignals, refusals, refused, repeated, retried, startedLater }: RetryAllResult,
   { dryRun }: RetryOptions
 ) =>
   [
-    `${dryRun ? "Would retry" : "Retried"} ${plural(retried, "execution")}. `,
+    `${formatRetried(retried, { dryRun })} `,
     dryRun && retried > 0 ? formatRepeated(repeated) : "",
     formatStartedLater(startedLater),
     dryRun ? sentence("Executions to review", affected.map(formatAffected)) : "",

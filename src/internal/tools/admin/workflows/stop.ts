@@ -15,6 +15,7 @@ import * as Executions from "../../../workflows/storage/stateMachine.ts"
 import { formatElement } from "../display/tupleSyntax.ts"
 import * as Input from "../operation/input.ts"
 import { invalidOption } from "../operation/listOptions.ts"
+import type { WithProgress } from "../operation/operation.ts"
 import { forEachExecution } from "./list.ts"
 
 /**
@@ -68,7 +69,7 @@ const stopIfSelected = Effect.fnUntraced(function*(address: Layout.Address, inpu
   return true
 })
 
-export const stopAll = Effect.fnUntraced(function*(input: StopInput) {
+export const stopAll = Effect.fnUntraced(function*(input: StopInput & WithProgress) {
   if ((input.endedAfter ?? -Infinity) > (input.endedBefore ?? Infinity)) {
     return yield* invalidOption("endedAfter", "must not be later than the end of the range")
   }
@@ -79,7 +80,8 @@ export const stopAll = Effect.fnUntraced(function*(input: StopInput) {
     (address) =>
       Effect.map(transact(tenant, stopIfSelected(address, input)), (isSelected) => {
         if (isSelected) stopped++
-      })
+      }),
+    (visited) => input.onProgress?.(stopped, visited)
   )
   return stopped
 })

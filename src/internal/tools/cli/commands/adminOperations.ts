@@ -24,7 +24,8 @@ import {
   confirm,
   CurrentOutput,
   type Output,
-  progress,
+  type ProgressLine,
+  withProgress,
   write,
   writeJson,
   writeLine,
@@ -88,29 +89,30 @@ const FLUSH_INTERVAL_MILLIS = 1_000
 const MAX_TABLE_ROWS = 500
 
 /** Prints a list, page by page, followed by the number of rows scanned and the next cursor. */
-const printList = Effect.fnUntraced(function*(list: Operation.List, input: any, { json, limit }: Flags) {
-  const source = Operation.pages(list, input)
-  const bar = yield* progress
-  const { isOutClosed } = yield* CurrentOutput
-  let cursor = input.cursor as string | undefined
-  let scanned = 0
-  let shown = 0
-  do {
-    if (isOutClosed?.()) return yield* bar.end
-    const bounds = { limit: Math.min(limit - shown, MAX_TABLE_ROWS), timeLimitMillis: FLUSH_INTERVAL_MILLIS, cursor }
-    const page: ScanPage<unknown> = yield* collect(source, bounds)
-    scanned += page.scanned
-    cursor = page.cursor
-    if (page.items.length > 0) yield* bar.end
-    yield* writeTable(page.items, list.columns, { json, full: input.full })
-    shown += page.items.length
-    bar.show(`scanned ${scanned.toLocaleString("en")}, found ${shown.toLocaleString("en")}`)
-  } while (cursor !== undefined && shown < limit)
-  yield* bar.end
-  if (json) return yield* writeJson({ scanned, cursor: cursor ?? null })
-  const more = cursor === undefined ? "" : ` There may be more: --cursor ${cursor}`
-  yield* writeNote(`${shown.toLocaleString("en")} shown, ${scanned.toLocaleString("en")} scanned.${more}`)
-})
+const printList = Effect.fnUntraced(
+  function*(list: Operation.List, input: any, { json, limit }: Flags, bar: ProgressLine) {
+    const source = Operation.pages(list, input)
+    const { isOutClosed } = yield* CurrentOutput
+    let cursor = input.cursor as string | undefined
+    let scanned = 0
+    let shown = 0
+    do {
+      if (isOutClosed?.()) return
+      const bounds = { limit: Math.min(limit - shown, MAX_TABLE_ROWS), timeLimitMillis: FLUSH_INTERVAL_MILLIS, cursor }
+      const page: ScanPage<unknown> = yield* collect(source, bounds)
+      scanned += page.scanned
+      cursor = page.cursor
+      if (page.items.length > 0) yield* bar.end
+      yield* writeTable(page.items, list.columns, { json, full: input.full })
+      shown += page.items.length
+      bar.show(`scanned ${scanned.toLocaleString("en")}, found ${shown.toLocaleString("en")}`)
+    } while (cursor !== undefined && shown < limit)
+    yield* bar.end
+    if (json) return yield* writeJson({ scanned, cursor: cursor ?? null })
+    const more = cursor === undefined ? "" : ` There may be more: --cursor ${cursor}`
+    yield* writeNote(`${shown.toLocaleString("en")} shown, ${scanned.toLocaleString("en")} scanned.${more}`)
+  }
+)
 
 const ROLLBACK = Symbol.for("effect-dgen/cli/rollback")
 
@@ -137,16 +139,14 @@ const warnFirst = Effect.fnUntraced(function*({ warn }: Operation.Mutation, inpu
 export const printMutation = Effect.fnUntraced(function*(mutation: Operation.Mutation, input: any, flags: Flags) {
   yield* warnFirst(mutation, input, flags)
   if (!flags.yes) yield* askFirst(mutation, input)
-  const bar = yield* progress
-  const onProgress = (count: number) => bar.show(mutation.report(count, input))
-  const result = yield* Effect.ensuring(runMutation(mutation, { ...input, onProgress }, localOperator("cli")), bar.end)
+  const result = yield* withProgress((bar) => runMutation(mutation, input, localOperator("cli"), bar.show))
   const message = mutation.report(result, input)
   yield* flags.json ? writeJson({ result: result ?? null, message }) : writeLine(message)
 })
 
 const print = (operation: Operation.Any, input: unknown, flags: Flags): Printed => {
   if (operation.kind === "mutation") return printMutation(operation, input, flags)
-  if (operation.kind === "list") return printList(operation, input, flags)
+  if (operation.kind === "list") return withProgress((bar) => printList(operation, input, flags, bar))
   return detailView(operation, (result) => write(`${formatJson(result, 2)}\n`)).print(input, flags)
 }
 

@@ -12,23 +12,10 @@ import { pathToFileURL } from "node:url"
 import * as Deployment from "../../../../Deployment.ts"
 import type { Tenant } from "../../../../Tenant.ts"
 import { formatThrownMessage } from "../../../base/diagnostics/formatError.ts"
-import { forkScopedClean } from "../../../base/platform/asyncContext.ts"
 import * as Arguments from "../arguments.ts"
 import { CheckFailed, StoreUnreadable } from "../errors.ts"
 import { inTenant } from "../stores.ts"
-import {
-  CurrentOutput,
-  progress,
-  toLines,
-  write,
-  writeFields,
-  writeJson,
-  writeLine,
-  writeNote
-} from "../terminal/output.ts"
-
-/** Interval between the lines of progress in a log, where a line cannot be redrawn. */
-const LOG_INTERVAL = "10 seconds"
+import { toLines, withProgress, write, writeFields, writeJson, writeLine, writeNote } from "../terminal/output.ts"
 
 /** Node makes `module.exports` the default export, and a compiler or a bundler can each add one more `default` inside it. */
 const MAX_DEFAULT_DEPTH = 3
@@ -52,7 +39,7 @@ const importLayer = Effect.fnUntraced(function*(file: string) {
   })
 })
 
-const formatCounts = (counts: Deployment.Counts): string =>
+const formatCounts = (counts: Deployment.Counts & { readonly finished?: number }): string =>
   `checked ${Object.entries(counts).map(([unit, count]) => `${count.toLocaleString("en")} ${unit}`).join(", ")}`
 
 const writeFinding = (title: string, { cause, count, examples, kind, name, remedy }: Deployment.Finding) =>
@@ -74,25 +61,16 @@ const writeReport = Effect.fnUntraced(function*({ checked, findings, isSampled, 
   if (findings.length === 0) yield* writeLine("no findings")
 })
 
-const checkWithProgress = Effect.fnUntraced(
-  function*(layer: Layer.Layer<never, never, Tenant>, options: Deployment.Options) {
-    const bar = yield* Effect.acquireRelease(progress, ({ end }) => end)
-    let status = "building the layer"
+const checkWithProgress = (layer: Layer.Layer<never, never, Tenant>, options: Deployment.Options) =>
+  withProgress(Effect.fnUntraced(function*(bar) {
     yield* writeNote("checking the layer against the stored work")
-    if ((yield* CurrentOutput).err.isTTY !== true) {
-      yield* forkScopedClean(Effect.forever(Effect.delay(Effect.suspend(() => writeNote(status)), LOG_INTERVAL)))
-    }
-    const onProgress = (counts: Deployment.Counts) => {
-      status = formatCounts(counts)
-      bar.show(status)
-    }
+    bar.show("building the layer")
+    const onProgress = (counts: Deployment.Counts, finished: number) => bar.show(formatCounts({ ...counts, finished }))
     // The application's log lines must not mix with the report.
     const console = yield* Console.Console
     const toStderr = { ...console, log: console.error, info: console.error }
     return yield* Effect.provideService(Deployment.check(layer, { ...options, onProgress }), Console.Console, toStderr)
-  },
-  Effect.scoped
-)
+  }))
 
 export const deployCheckCommand = Command.make(
   "check",
@@ -119,4 +97,9 @@ export const deployCheckCommand = Command.make(
     if (report.findings.length === 0) return
     return yield* new CheckFailed({ message: `findings: ${report.findings.length}. Do not deploy this code` })
   })
-).pipe(Command.withDescription("Report what new code would break in a tenant, without running it or writing anything"))
+).pipe(
+  Command.withDescription(
+    "Report what new code would break in a tenant, without running it or writing anything. " +
+      "Without --sample, reads every state, message, event and job, and replays every unfinished execution"
+  )
+)

@@ -22,7 +22,7 @@ import {
   selectedStore,
   type StoreSpec
 } from "../stores.ts"
-import { confirm, CurrentOutput, progress, write, writeJson, writeLine } from "../terminal/output.ts"
+import { confirm, CurrentOutput, withProgress, write, writeJson, writeLine } from "../terminal/output.ts"
 
 const copyCommand = Command.make(
   "copy",
@@ -67,7 +67,8 @@ const copyCommand = Command.make(
     }))
 ).pipe(
   Command.withDescription(
-    "Copy a tenant to another store, and verify the row count and checksum. Stop all processes that use the tenant first. " +
+    "Copy a tenant to another store, and verify the row count and checksum. Reads every row four times. " +
+      "Stop all processes that use the tenant first. " +
       "To resume an interrupted copy, run it again without --restart"
   ),
   Command.withShortDescription("Copy a tenant to another store and verify it")
@@ -90,12 +91,15 @@ const vacuumCommand = Command.make(
     const store = yield* selectedStore(options)
     // Opening the store rejects an unrelated database before anything is changed.
     yield* Effect.scoped(openStore(options))
-    const bar = yield* progress
-    const result = yield* Effect.ensuring(vacuum(store, bar.show), bar.end)
+    const result = yield* withProgress((bar) => vacuum(store, bar.show))
     if (options.json) return yield* writeJson(result)
     const freed = result.freedBytes === undefined ? "" : `${result.freedBytes.toLocaleString("en")} bytes freed; `
     yield* writeLine(`${freed}${result.note}`)
   })
-).pipe(Command.withDescription("Reclaim unused disk space while the application keeps running"))
+).pipe(
+  Command.withDescription(
+    "Reclaim unused disk space while the application keeps running. On PostgreSQL, this can read the whole store"
+  )
+)
 
 export const copyCommands = [copyCommand, vacuumCommand, sql] as const

@@ -16,7 +16,7 @@ import { workflowOperations } from "../../admin/workflows/operations.ts"
 import * as Arguments from "../arguments.ts"
 import { CheckFailed } from "../errors.ts"
 import { formatTenantPath, inStore, inTenant, openStore, parseTenantPath } from "../stores.ts"
-import { CurrentOutput, progress, write, writeJson, writeLine, writeNote } from "../terminal/output.ts"
+import { CurrentOutput, withProgress, write, writeJson, writeLine, writeNote } from "../terminal/output.ts"
 import { writeTable } from "../terminal/values.ts"
 
 const tenants = Command.make(
@@ -84,32 +84,26 @@ const findingColumns = (row: Admin.Finding) => ({
   PROBLEM: row.problem
 })
 
-/** The time between two lines of progress in a log, which cannot redraw one. */
-const PROGRESS_NOTE_INTERVAL = "5 seconds"
-
 const check = Command.make(
   "check",
   Arguments.tenantFlags,
   Effect.fnUntraced(function*(options) {
-    const bar = yield* progress
     const startedAt = yield* Clock.currentTimeMillis
     let checked = ""
-    let status = "checked 0 rows"
-    const onProgress = ({ definitions, jobs, rows, servers }: Admin.CheckProgress) => {
-      const count = (value: number, unit: string) => `${value.toLocaleString("en")} ${unit}`
-      checked = `${count(servers, "servers")}, ${count(definitions, "index entries")}, ${count(jobs, "job rows")}`
-      status = `checked ${count(rows, "rows")} and ${count(servers, "servers")}`
-      bar.show(status)
-    }
-    const { err, out } = yield* CurrentOutput
-    const note = Effect.delay(Effect.suspend(() => writeNote(status)), PROGRESS_NOTE_INTERVAL)
-    const notes = err.isTTY === true ? Effect.never : Effect.forever(note)
     let problems = 0
-    const run = Stream.runForEachArray(Admin.tenants.check({ onProgress }), (findings) => {
-      problems += findings.filter(({ kind }) => kind !== "skipped").length
-      return Effect.andThen(bar.end, writeTable(findings, findingColumns, { json: options.json }))
+    yield* withProgress((bar) => {
+      const onProgress = ({ definitions, jobs, rows, servers }: Admin.CheckProgress) => {
+        const count = (value: number, unit: string) => `${value.toLocaleString("en")} ${unit}`
+        checked = `${count(servers, "servers")}, ${count(definitions, "index entries")}, ${count(jobs, "job rows")}`
+        bar.show(`checked ${count(rows, "rows")} and ${count(servers, "servers")}`)
+      }
+      const run = Stream.runForEachArray(Admin.tenants.check({ onProgress }), (findings) => {
+        problems += findings.filter(({ kind }) => kind !== "skipped").length
+        return Effect.andThen(bar.end, writeTable(findings, findingColumns, { json: options.json }))
+      })
+      return inTenant(options, run)
     })
-    yield* Effect.ensuring(inTenant(options, Effect.raceFirst(run, notes)), bar.end)
+    const { out } = yield* CurrentOutput
     const seconds = ((yield* Clock.currentTimeMillis) - startedAt) / 1_000
     const summary = `checked ${checked} in ${seconds.toFixed(1)} s`
     if (options.json) yield* writeJson({ problems, checked })
@@ -122,6 +116,10 @@ const check = Command.make(
     }
     if (!options.json) yield* writeLine("no problems found")
   })
-).pipe(Command.withDescription("Check a tenant for inconsistent or corrupt data"))
+).pipe(
+  Command.withDescription(
+    "Check a tenant for inconsistent or corrupt data. Reads every row, while the application can keep running"
+  )
+)
 
 export const tenantCommands = [tenants, stats, check] as const

@@ -55,10 +55,10 @@ export interface CopyEndpoint {
 
 /** The current phase of a copy and its progress. */
 export interface CopyProgress {
-  readonly phase: "counting" | "copying" | "reading" | "verifying"
+  readonly phase: "counting" | "resuming" | "copying" | "reading" | "verifying"
   readonly rows: number
   readonly bytes: number
-  /** Undefined during the `counting` phase. */
+  /** Undefined while `counting` and `resuming`. */
   readonly totalRows: number | undefined
 }
 
@@ -177,7 +177,8 @@ const resume = Effect.fnUntraced(function*(
   source: OpenEndpoint,
   target: OpenEndpoint,
   checkpoint: Checkpoint,
-  expected: TenantDigest
+  expected: TenantDigest,
+  progress: (rows: number, bytes: number) => Effect.Effect<void>
 ): Effect.fn.Return<CopyPosition, CopyError> {
   const reject = (reason: string) =>
     failCopy(
@@ -186,8 +187,8 @@ const resume = Effect.fnUntraced(function*(
   if (checkpoint.from !== source.name) return yield* reject(`because the source is now ${source.name}`)
   if (checkpoint.checksum !== expected.checksum) return yield* reject("because the source's contents have changed")
   const lastKey = Bytes.fromHex(checkpoint.lastKey)
-  const copied = yield* digestTenant(target)
-  const original = yield* digestTenant(source, undefined, lastKey)
+  const copied = yield* digestTenant(target, progress)
+  const original = yield* digestTenant(source, progress, lastKey)
   if (copied.checksum !== original.checksum) return yield* reject("because the target has been written to since")
   return { ...copied, lastKey }
 })
@@ -306,7 +307,7 @@ export const copy = Effect.fnUntraced(function*<E = never>(
   if (mustClear) yield* clear(target, checkpoint)
   const start = mustClear || typeof targetState === "string"
     ? START
-    : yield* resume(source, target, targetState, expected)
+    : yield* resume(source, target, targetState, expected, report("resuming", undefined))
   yield* writeBatches(source, target, checkpoint, start, report("copying", expected.rows))
 
   for (const [side, phase] of [[source, "reading"], [target, "verifying"]] as const) {

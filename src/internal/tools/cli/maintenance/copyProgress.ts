@@ -1,12 +1,16 @@
-/** Progress display for `copy`: a bar that is redrawn in place on a terminal, and otherwise one line per 10%. */
+/** Progress display for `copy`: a bar that is redrawn in place on a terminal, and otherwise one line per step. */
 import * as Effect from "effect/Effect"
 import { makeProgressLine, type OutputStream } from "../terminal/output.ts"
 import type { CopyProgress } from "./copy.ts"
 
 const BAR_CELLS = 30
 
+/** The rows of a step while the total is unknown. Afterwards a step is 10%. */
+const ROWS_PER_STEP = 1_000_000
+
 const titles = {
   counting: "counting",
+  resuming: "checking the copy",
   copying: "copying",
   reading: "verifying the source",
   verifying: "verifying the target"
@@ -35,8 +39,8 @@ export const make = (stream: OutputStream) => {
   let last = ""
   const show = Effect.fnUntraced(function*(progress: CopyProgress) {
     const { phase, rows, totalRows } = progress
-    const tenths = totalRows === undefined ? 0 : Math.floor(rows / totalRows * 10)
-    const step = stream.isTTY === true ? phase : `${phase} ${tenths}`
+    const steps = Math.floor(totalRows === undefined ? rows / ROWS_PER_STEP : rows / totalRows * 10)
+    const step = stream.isTTY === true ? phase : `${phase} ${steps}`
     const isNewStep = step !== last
     last = step
     if (isNewStep) yield* line.keep

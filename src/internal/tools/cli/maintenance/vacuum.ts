@@ -4,6 +4,7 @@
  * space automatically.
  */
 import * as Effect from "effect/Effect"
+import * as Stream from "effect/Stream"
 import { DatabaseSync } from "node:sqlite"
 import * as PostgresBackend from "../../../../PostgresBackend.ts"
 import { pragma } from "../../../backend/sqlite/openChecks.ts"
@@ -55,6 +56,11 @@ export const vacuum = Effect.fnUntraced(function*(store: StoreSpec, show: (text:
   if (store.kind === "sqlite") {
     return result("the file shrinks at the next checkpoint", yield* vacuumSqlite(store, show))
   }
-  yield* PostgresBackend.vacuum(yield* store.postgres!)
+  // The statement reports nothing before its end.
+  const showTime = Stream.runForEach(
+    Stream.zipWithIndex(Stream.tick("1 second")),
+    ([, seconds]) => Effect.sync(() => show(`vacuuming for ${seconds} s`))
+  )
+  yield* Effect.raceFirst(PostgresBackend.vacuum(yield* store.postgres!), showTime)
   return result("the store's tables were vacuumed")
 })

@@ -166,8 +166,23 @@ export const makeProgressLine = (stream: OutputStream) => {
   return { show, end: close(`\r${ERASE_REST_OF_LINE}`), keep: close("\n") }
 }
 
-/** A progress indicator on stderr. */
-export const progress = Effect.map(CurrentOutput, ({ err }) => makeProgressLine(err))
+export type ProgressLine = Pick<ReturnType<typeof makeProgressLine>, "show" | "end">
+
+/** The time between two lines of progress in a log, which cannot redraw one. */
+const LOG_INTERVAL = "5 seconds"
+
+/** Runs an effect with a progress indicator on stderr. Without a terminal, the latest text is written at an interval. */
+export const withProgress = Effect.fnUntraced(function*<A, E, R>(use: (bar: ProgressLine) => Effect.Effect<A, E, R>) {
+  const { err } = yield* CurrentOutput
+  if (err.isTTY === true) {
+    const bar = makeProgressLine(err)
+    return yield* Effect.ensuring(use(bar), bar.end)
+  }
+  let latest: string | undefined
+  const note = Effect.suspend(() => latest === undefined ? Effect.void : writeNote(latest))
+  const notes = Effect.forever(Effect.delay(note, LOG_INTERVAL))
+  return yield* Effect.raceFirst(use({ show: (text) => latest = text, end: Effect.void }), notes)
+})
 
 /** Minimum interval between progress redraws, in milliseconds. */
 const REDRAW_INTERVAL_MILLIS = 100
