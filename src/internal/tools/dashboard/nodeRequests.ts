@@ -1,9 +1,10 @@
 /**
  * Passes the requests of a Node HTTP server to a fetch-style handler, which is how the CLI's server and the Express
- * middleware reach the dashboard's routes. Responses are small, so they are buffered.
+ * middleware reach the dashboard's routes.
  */
 import * as Result from "effect/Result"
 import type { IncomingMessage, ServerResponse } from "node:http"
+import { pipeline } from "node:stream/promises"
 import { consumedBody } from "./body.ts"
 
 export type WebHandler = (request: Request) => Promise<Response>
@@ -45,9 +46,8 @@ const toWebHeaders = ({ rawHeaders }: IncomingMessage): Headers => {
   return headers
 }
 
-const writeResponse = (webResponse: Response, response: ServerResponse): Promise<void> =>
-  webResponse.arrayBuffer().then((body) => {
-    response.statusCode = webResponse.status
-    response.setHeaders(webResponse.headers)
-    response.end(Buffer.from(body))
-  })
+const writeResponse = ({ body, headers, status }: Response, response: ServerResponse): Promise<void> => {
+  response.statusCode = status
+  response.setHeaders(headers)
+  return pipeline(body ?? [], response)
+}

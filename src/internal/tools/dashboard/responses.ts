@@ -3,8 +3,13 @@
  * It does not frame the page, cache responses or send a referrer.
  */
 import * as DateTime from "effect/DateTime"
+import * as Effect from "effect/Effect"
+import * as Fiber from "effect/Fiber"
 import * as HttpServerResponse from "effect/http/HttpServerResponse"
+import * as Option from "effect/Option"
+import * as Stream from "effect/Stream"
 import { hash } from "node:crypto"
+import { STREAM_HEADERS } from "../../adapters/proxy/server/transports.ts"
 import type { RequestError } from "./api/authorization.ts"
 import type { Asset } from "./assets.ts"
 
@@ -76,6 +81,43 @@ export const page = ({ text, type }: Asset, path: string): HttpServerResponse.Ht
 
 export const jsonError = ({ message, status }: RequestError): HttpServerResponse.HttpServerResponse =>
   json({ message }, status)
+
+const PROGRESS_MILLIS = 500
+
+/** How long a mutation without progress keeps its response back, so that a refusal still has its HTTP status. */
+const MAX_SILENT_MILLIS = 5_000
+
+/**
+ * Runs a mutation and responds with its message. A proxy closes a silent request, so a slow mutation sends its JSON
+ * document line by line, with the latest progress on each. The status then follows in the document:
+ *
+ *     {"progress":[""
+ *     ,"Requeued 200 jobs."
+ *     ],"status":200,"message":"Requeued 320 jobs."}
+ */
+export const withProgress = Effect.fnUntraced(
+  function*(run: (show: (progress: string) => void) => Effect.Effect<Pick<RequestError, "message" | "status">>) {
+    let progress = ""
+    const fiber = yield* Effect.forkScoped(run((text) => progress = text), { startImmediately: true })
+    const poll = Effect.timeoutOption(Fiber.join(fiber), PROGRESS_MILLIS)
+    const early = yield* Effect.repeat(poll, {
+      until: (result) => Option.isSome(result) || progress !== "",
+      times: MAX_SILENT_MILLIS / PROGRESS_MILLIS - 1
+    })
+    if (Option.isSome(early)) return json({ message: early.value.message }, early.value.status)
+    const lines = Stream.fromEffectRepeat(poll).pipe(
+      Stream.takeUntil(Option.isSome),
+      Stream.map(Option.match({
+        onNone: () => `,${JSON.stringify(progress)}\n`,
+        onSome: ({ message, status }) => `],"status":${status},"message":${JSON.stringify(message)}}`
+      })),
+      Stream.prepend([`{"progress":[""\n,${JSON.stringify(progress)}\n`]),
+      Stream.encodeText
+    )
+    const headers = { ...SECURITY_HEADERS, ...STREAM_HEADERS }
+    return HttpServerResponse.stream(lines, { contentType: "application/json", headers })
+  }
+)
 
 /** Responds with a plain-text error, for requests of the page and its assets. */
 export const textError = ({ message, status }: RequestError): HttpServerResponse.HttpServerResponse =>

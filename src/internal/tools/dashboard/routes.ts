@@ -6,6 +6,7 @@
  * function that runs it. The application's `authorize` decides on the subject.
  */
 import * as Effect from "effect/Effect"
+import { identity } from "effect/Function"
 import type { HttpRouter } from "effect/http/HttpRouter"
 import type { HttpServerRequest } from "effect/http/HttpServerRequest"
 import type * as HttpServerResponse from "effect/http/HttpServerResponse"
@@ -77,10 +78,10 @@ const withQueryTimeout = <A>(source: DashboardSource, query: Effect.Effect<A, Re
   Effect.timeoutOrElse(query, { duration: QUERY_TIMEOUT_MILLIS, orElse: () => failWithTimeout(source) })
 
 /** Converts request errors to responses. A defect is logged and becomes a 500. */
-const handleErrors = (
-  effect: Effect.Effect<HttpServerResponse.HttpServerResponse, RequestError>,
-  toResponse: (error: RequestError) => HttpServerResponse.HttpServerResponse
-): Effect.Effect<HttpServerResponse.HttpServerResponse> =>
+const handleErrors = <A, B>(
+  effect: Effect.Effect<A, RequestError>,
+  toResponse: (error: RequestError) => B
+): Effect.Effect<A | B> =>
   effect.pipe(
     Effect.catchTag("RequestError", (error) => Effect.succeed(toResponse(error))),
     Effect.catchDefect((defect) =>
@@ -145,13 +146,15 @@ export const add = Effect.fnUntraced(
     for (const { parse, path } of QUERIES) {
       yield* api("read", path, (request) => authorized(request, parse(parseParams(request))))
     }
-    yield* api("write", "mutate", (request) => {
-      const mutation = Effect.gen(function*() {
-        const body = yield* readBody(request, checkPage(request))
-        return yield* parseMutation(body, yield* policy.identify(request))
-      })
-      return Effect.map(authorized(request, mutation), (message) => ({ message }))
-    })
+    yield* router.add("POST", `${base}/api/mutate` as "/", (request) =>
+      Responses.withProgress((show) => {
+        const mutation = Effect.gen(function*() {
+          const body = yield* readBody(request, checkPage(request))
+          return yield* parseMutation(body, yield* policy.identify(request), show)
+        })
+        const result = Effect.andThen(checkOrigin(policy, request, "write"), authorized(request, mutation))
+        return handleErrors(Effect.map(result, (message) => ({ status: 200, message })), identity)
+      }))
     if (session === undefined) return
     yield* api("write", "session", (request) => {
       const secret = session.exchange(request)

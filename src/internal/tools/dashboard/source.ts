@@ -3,13 +3,17 @@
  * every response passes through it. It removes the store's details from failures, and hides errors that
  * name objects which the user may not read.
  */
+import type * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
+import * as Fiber from "effect/Fiber"
 import * as Redacted from "effect/Redacted"
 import type * as Scope from "effect/Scope"
 import type { Tenant } from "../../../Tenant.ts"
 import type * as Tuple from "../../../Tuple.ts"
+import { withCleanContext } from "../../base/platform/asyncContext.ts"
 import { isUnreadableSecret, UNREADABLE_SECRET } from "../../base/redaction/unreadableSecret.ts"
+import { logError } from "../../base/telemetry/logging.ts"
 import { CurrentTenant } from "../../store/tenant/service.ts"
 import { transact } from "../../store/transaction/retries/retryLoop.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
@@ -31,7 +35,19 @@ export interface SourceOptions {
   readonly cursorSecret?: Redacted.Redacted<string> | undefined
 }
 
-/** Creates the data source for the current tenant. Its shared reads stop when the scope closes. */
+/** Runs an effect in the dashboard's scope. A failure that no request receives any more is logged. */
+const outlastRequest = (scope: Scope.Scope) => <A, E, R>(effect: Effect.Effect<A, E, R>) =>
+  Effect.suspend(() => {
+    let isAwaited = true
+    const logIfUnseen = (cause: Cause.Cause<E>) =>
+      isAwaited ? Effect.void : logError("a change through the dashboard has not finished. See the audit trail", cause)
+    return withCleanContext(Effect.forkIn(Effect.onError(effect, logIfUnseen), scope)).pipe(
+      Effect.flatMap(Fiber.join),
+      Effect.onInterrupt(() => Effect.sync(() => isAwaited = false))
+    )
+  })
+
+/** Creates the data source for the current tenant. Its shared reads and bulk operations stop when the scope closes. */
 export const make = Effect.fnUntraced(function*(
   options: SourceOptions
 ): Effect.fn.Return<DashboardSource, never, Tenant | Scope.Scope> {
@@ -42,6 +58,7 @@ export const make = Effect.fnUntraced(function*(
   const samples = yield* Samples.make
   const context = {
     samples,
+    outlastRequest: outlastRequest(yield* Effect.scope),
     jobServers: (type: Tuple.Element, id: Tuple.Element) =>
       transact(tenant, withAttempt((tx) => readJobServers(tx, type, id))),
     values: options.values,

@@ -21,7 +21,7 @@ import type { IncomingRequest } from "./forward.ts"
 import { type Element, type Subscription, toElement } from "./subscriptions.ts"
 
 /** Keeps compression and reverse proxies from holding elements back. A compressor also needs memory for each stream. */
-const STREAM_HEADERS = { "cache-control": "no-store, no-transform", "x-accel-buffering": "no" }
+export const STREAM_HEADERS = { "cache-control": "no-store, no-transform", "x-accel-buffering": "no" }
 
 /** The range of the delay after which an `EventSource` reconnects, in milliseconds. */
 const RECONNECT_MILLIS = [500, 3_000] as const

@@ -27,6 +27,8 @@ export interface RunContext {
   readonly values: boolean
   readonly cursors: CursorCipher
   readonly samples: Samples
+  /** Runs an effect until it ends or the dashboard stops, even if the request is closed before. */
+  readonly outlastRequest: <A, E, R>(effect: Effect.Effect<A, E, R>) => Effect.Effect<A, E, R>
   /** Looks up the servers to which a job belongs. */
   readonly jobServers: (
     type: Tuple.Element,

@@ -98,10 +98,14 @@ const NO_USER_WARNING = "the audit trail has no user for a change through the da
   "Give Dashboard.layer an identify function that returns the name of each authorized user"
 
 /**
- * Parses the body of a mutation. The plan's result is a confirmation for the user. With `warn: true`, the plan needs the
- * same permission, but changes nothing and returns the mutation's warning.
+ * Parses the body of a mutation. The plan's result is a confirmation for the user, and `show` receives its progress. With
+ * `warn: true`, the plan needs the same permission, but changes nothing and returns the mutation's warning.
  */
-export const parseMutation = (body: unknown, operator: Operator): Effect.Effect<Plan<string>, RequestError> => {
+export const parseMutation = (
+  body: unknown,
+  operator: Operator,
+  show: (progress: string) => void
+): Effect.Effect<Plan<string>, RequestError> => {
   const { operation: requested, ...fields } = Predicate.isObject(body) ? body : {} as Record<string, unknown>
   const operation = OFFERED.find(({ name }) => name === requested)
   if (operation?.kind !== "mutation") return Effect.fail(badRequest("The body is not a valid operation."))
@@ -113,9 +117,12 @@ export const parseMutation = (body: unknown, operator: Operator): Effect.Effect<
   return toPlan(
     operation,
     fields,
-    Effect.fnUntraced(function*(input, context) {
+    Effect.fnUntraced(function*(input: any, context) {
       if (operator.user === undefined) yield* logWarning(NO_USER_WARNING)
-      const output = yield* runMutation(operation, input, operator)
+      const run = runMutation(operation, input, operator, show)
+      // A closed request must not leave a change of several transactions half done.
+      const canEndHalfway = operation.ownsTransactions === true && input.dryRun !== true
+      const output = yield* canEndHalfway ? context.outlastRequest(run) : run
       const visible = operation.redact?.(output, (subject) => mayOpen(context, subject), input)
       return operation.report(visible === undefined ? output : yield* visible, input)
     }),

@@ -4,9 +4,9 @@ import { useEffect, useState } from "preact/hooks"
 import type { Responses } from "../api/types.ts"
 import { credentials } from "./session.ts"
 
-/** Request timeouts, in milliseconds. A bulk mutation needs many commits, so its timeout is longer. */
+/** How long the server may be silent, in milliseconds. It keeps sending the progress of a slow mutation. */
 const TIMEOUT_MILLIS = 15_000
-const MUTATION_TIMEOUT_MILLIS = 600_000
+const MUTATION_TIMEOUT_MILLIS = 60_000
 
 /** The default polling interval, and its upper limits after slow responses and after errors, in milliseconds. */
 const POLL_MILLIS = 2_000
@@ -19,43 +19,61 @@ const DELAY_FACTOR = 50
 /** A failed request. `status` is 0 if there was no response. */
 export class RequestFailed extends Error {
   readonly status: number
-  constructor(status: number, message: string) {
+  /** Whether the dashboard has sent this error. Otherwise it may have run the request. */
+  readonly isAnswer: boolean
+  constructor(status: number, message: string, isAnswer = false) {
     super(message)
     this.status = status
+    this.isAnswer = isAnswer
   }
 }
 
-const request = async <A>(path: string, init: RequestInit, timeout: number, signal?: AbortSignal): Promise<A> => {
-  const signals = [AbortSignal.timeout(timeout), ...(signal === undefined ? [] : [signal])]
-  let response: Response
+/** Fetches the text of a response, and passes each complete line to `onLine` as it arrives. */
+const fetchText = async (path: string, init: RequestInit, timeout: number, onLine?: (line: string) => void) => {
+  const silence = new AbortController()
+  let timer = setTimeout(() => silence.abort(), timeout)
   try {
-    const headers = { ...init.headers as Record<string, string>, ...credentials() }
     // A framework can redirect in order to add a trailing slash.
-    response = await fetch(new URL(`api/${path}`, import.meta.url), {
+    const response = await fetch(new URL(`api/${path}`, import.meta.url), {
       ...init,
-      headers,
-      signal: AbortSignal.any(signals),
+      headers: { ...init.headers as Record<string, string>, ...credentials() },
+      signal: AbortSignal.any(init.signal ? [silence.signal, init.signal] : [silence.signal]),
       mode: "same-origin"
     })
+    const reader = response.body?.pipeThrough(new TextDecoderStream()).getReader()
+    const lines = [""]
+    for (let chunk; (chunk = (await reader?.read())?.value) !== undefined;) {
+      clearTimeout(timer)
+      timer = setTimeout(() => silence.abort(), timeout)
+      const received = (lines.pop() + chunk).split("\n")
+      for (const line of received.slice(0, -1)) onLine?.(line)
+      lines.push(...received)
+    }
+    return { response, text: lines.join("\n") }
   } catch (cause) {
-    if (signal?.aborted) throw cause
+    if (init.signal?.aborted) throw cause
     throw new RequestFailed(0, "The dashboard server is not responding. Check that its process is still running.")
+  } finally {
+    clearTimeout(timer)
   }
-  let body: unknown
+}
+
+const request = async <A>(...parameters: Parameters<typeof fetchText>): Promise<A> => {
+  const { response, text } = await fetchText(...parameters)
+  let body: { readonly message?: unknown; readonly progress?: unknown; readonly status?: number } | undefined
   try {
-    body = await response.json()
+    body = JSON.parse(text)
   } catch {
-    body = undefined
+    if (response.redirected) {
+      throw new RequestFailed(0, "The request was redirected to another page. Reload this page to sign in again.")
+    }
+    if (response.ok) throw new RequestFailed(0, "The response of the dashboard server was cut off.")
   }
-  if (response.redirected && body === undefined) {
-    throw new RequestFailed(0, "The request was redirected to another page. Reload this page to sign in again.")
-  }
-  if (response.ok) return body as A
-  const message = (body as { message?: unknown } | undefined)?.message
-  throw new RequestFailed(
-    response.status,
-    typeof message === "string" ? message : `The server responded with status ${response.status}.`
-  )
+  // A slow mutation has begun its response before it knew the status.
+  const status = body?.progress === undefined ? response.status : body.status!
+  if (status === 200) return body as A
+  if (typeof body?.message === "string") throw new RequestFailed(status, body.message, true)
+  throw new RequestFailed(status, `The server responded with status ${status}.`)
 }
 
 type Params = Readonly<Record<string, string | number | boolean | undefined>>
@@ -77,10 +95,13 @@ export const refreshQueries = (): void => {
   document.dispatchEvent(new Event(MUTATED))
 }
 
-/** Sends a mutation. */
-export const mutate = (body: object): Promise<{ readonly message: string }> => {
+/** Sends a mutation, and passes the progress of a slow one to `show`. `responses.ts` of the server has the format. */
+export const mutate = (body: object, show?: (progress: string) => void, signal: AbortSignal | null = null) => {
   const headers = { "content-type": "application/json", "x-effect-dgen": "dashboard" }
-  return request("mutate", { method: "POST", headers, body: JSON.stringify(body) }, MUTATION_TIMEOUT_MILLIS)
+  const init = { method: "POST", headers, body: JSON.stringify(body), signal }
+  return request<{ readonly message: string }>("mutate", init, MUTATION_TIMEOUT_MILLIS, (line) => {
+    if (line.startsWith(",\"")) show?.(JSON.parse(line.slice(1)))
+  })
 }
 
 export interface Polled<A> {
@@ -103,7 +124,7 @@ export const usePolled = <A>(path: string, everyMillis: number = POLL_MILLIS): P
       if (document.hidden) return
       const startedAt = performance.now()
       try {
-        const data = await request<A>(path, {}, TIMEOUT_MILLIS, signal)
+        const data = await request<A>(path, { signal }, TIMEOUT_MILLIS)
         if (signal.aborted) return
         const elapsed = performance.now() - startedAt
         pause = Math.max(everyMillis, Math.min(MAX_SLOW_POLL_MILLIS, elapsed * DELAY_FACTOR))

@@ -1,8 +1,9 @@
-// The confirmation dialog that precedes every mutation, and the toast that reports the result. The dialog is a native
-// modal `<dialog>`, which traps the keyboard focus and cancels on Escape.
+// The confirmation dialog that precedes every mutation, and the toasts that report its progress and result. The dialog
+// is a native modal `<dialog>`, which traps the keyboard focus and cancels on Escape.
 import type { ComponentChildren } from "preact"
-import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks"
+import { useLayoutEffect, useRef, useState } from "preact/hooks"
 import { mutate, refreshQueries, RequestFailed } from "./api.ts"
+import { Button } from "./components.tsx"
 import { createSignal } from "./signal.ts"
 
 export interface Confirmation {
@@ -25,8 +26,16 @@ export interface Confirmation {
 /** The open dialog. Each opening gets a new id, so that the component's state is reset. */
 const openDialog = createSignal<{ readonly confirmation: Confirmation; readonly id: number } | undefined>(undefined)
 let lastDialogId = 0
-const toast = createSignal<{ readonly text: string; readonly id: number } | undefined>(undefined)
-let lastToastId = 0
+
+interface ToastState {
+  readonly text: string
+  /** The question of a slow mutation. Its user may have looked away, so its toast stays until it is closed. */
+  readonly title?: string | undefined
+  readonly phase: "running" | "succeeded" | "failed"
+}
+
+/** The toast of each mutation. */
+const toasts = createSignal<ReadonlyMap<symbol, ToastState>>(new Map())
 
 /** Opens a confirmation dialog, and sends the mutation if the user confirms. */
 export const confirmMutation = (confirmation: Confirmation): void => {
@@ -34,12 +43,20 @@ export const confirmMutation = (confirmation: Confirmation): void => {
   openDialog.set({ confirmation, id: lastDialogId })
 }
 
-const showToast = (text: string): void => {
-  lastToastId++
-  toast.set({ text, id: lastToastId })
+const TOAST_MILLIS = 8_000
+
+const closeToast = (id: symbol): void => toasts.set(new Map([...toasts.get()].filter(([other]) => other !== id)))
+
+/** Replaces the mutation's earlier toast, and the results of other mutations that need not stay. */
+const showToast = (id: symbol, toast: ToastState): void => {
+  toasts.set(new Map([...toasts.get()].filter(([, { title }]) => title !== undefined)).set(id, toast))
+  if (toast.title === undefined) setTimeout(() => closeToast(id), TOAST_MILLIS)
 }
 
-const TOAST_MILLIS = 8_000
+const describeFailure = (cause: unknown): string => {
+  if (!(cause instanceof RequestFailed)) return String(cause)
+  return cause.isAnswer ? cause.message : `${cause.message} The change may still be made: see the audit trail.`
+}
 
 /** Renders the open dialog, if any. */
 export const ConfirmDialog = () => {
@@ -66,15 +83,23 @@ const Dialog = ({ confirmation }: { readonly confirmation: Confirmation }) => {
     event.preventDefault()
     if (fields === undefined || isBusy) return
     setBusy(true)
-    try {
-      const { message } = await mutate({ ...confirmation.body, ...fields })
+    const id = Symbol()
+    let title: string | undefined
+    const showProgress = (text: string) => {
+      title = confirmation.title
       close()
-      showToast(message)
+      showToast(id, { title, text, phase: "running" })
+    }
+    try {
+      const { message } = await mutate({ ...confirmation.body, ...fields }, showProgress)
+      close()
+      showToast(id, { title, text: message, phase: "succeeded" })
       const { onSuccess = refreshQueries } = confirmation
       onSuccess()
     } catch (cause) {
       setBusy(false)
-      setProblem(cause instanceof RequestFailed ? cause.message : String(cause))
+      if (dialog.current?.open) setProblem(describeFailure(cause))
+      else showToast(id, { title: confirmation.title, text: describeFailure(cause), phase: "failed" })
     }
   }
   return (
@@ -106,17 +131,28 @@ const Dialog = ({ confirmation }: { readonly confirmation: Confirmation }) => {
   )
 }
 
-/** Shows the result of a mutation for a few seconds, and announces it to screen readers. */
-export const Toast = () => {
-  const last = toast.use()
-  useEffect(() => {
-    if (last === undefined) return
-    const timer = setTimeout(() => toast.set(undefined), TOAST_MILLIS)
-    return () => clearTimeout(timer)
-  }, [last])
-  return (
-    <div class="toasts" role="status" aria-live="polite">
-      {last === undefined ? null : <p key={last.id} class="toast">{last.text}</p>}
-    </div>
-  )
-}
+/** Shows the progress and the results of mutations, and announces the results to screen readers. */
+export const Toasts = () => (
+  <div class="toasts" role="status" aria-live="polite" aria-atomic="false">
+    {Array.from(
+      toasts.use(),
+      ([id, { phase, text, title }]) => (
+        <div key={id} class={`toast ${phase}`} aria-busy={phase === "running"}>
+          {title === undefined ? null : <strong>{title.replace(/\?$/, "")}</strong>}
+          <span>{text}</span>
+          {phase === "running"
+            ? <progress aria-label="In progress" />
+            : title !== undefined && (
+              <Button
+                small
+                tone="plain"
+                onPress={() => closeToast(id)}
+              >
+                Close
+              </Button>
+            )}
+        </div>
+      )
+    )}
+  </div>
+)

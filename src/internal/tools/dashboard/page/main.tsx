@@ -5,7 +5,7 @@ import { useLayoutEffect, useRef } from "preact/hooks"
 import type { About } from "../api/types.ts"
 import { usePolled } from "./api.ts"
 import { Badge, Loading } from "./components.tsx"
-import { ConfirmDialog, Toast } from "./confirmDialog.tsx"
+import { ConfirmDialog, Toasts } from "./confirmDialog.tsx"
 import { Icon } from "./icons.tsx"
 import { CanWrite } from "./mutationButton.tsx"
 import { WithPauseBanner } from "./pauseBanner.tsx"
@@ -62,7 +62,7 @@ const App = () => {
           )}
       </main>
       <ConfirmDialog />
-      <Toast />
+      <Toasts />
     </>
   )
 }

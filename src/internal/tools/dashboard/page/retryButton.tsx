@@ -20,31 +20,34 @@ const RetryForm = ({ body, set }: { readonly body: object; readonly set: (fields
   const [isNoneUndone, setNoneUndone] = useState(false)
   const [force, setForce] = useState(false)
   const [dryRun, setDryRun] = useState<DryRun>()
+  const [progress, setProgress] = useState("")
   useEffect(() => {
-    let isCurrent = true
+    // The dry run of many executions takes long, and ends with its request.
+    const controller = new AbortController()
     // If compensations have run, the operator must say which requests they undid. An empty field is therefore sent as
     // `undefined` (no answer), and only the checkbox sends `[]` (none).
     const names = undone.trim() === "" ? undefined : undone
     const fields = { from: from === "" ? undefined : from, undone: isNoneUndone ? [] : names, force }
     const show = (result: DryRun) => {
-      if (!isCurrent) return
+      if (controller.signal.aborted) return
       setDryRun(result)
       set(result.isRefused ? undefined : fields)
     }
     const run = () =>
-      mutate({ ...body, ...fields, dryRun: true }).then(
+      mutate({ ...body, ...fields, dryRun: true }, setProgress, controller.signal).then(
         ({ message }) => show({ text: message, isRefused: false }),
         ({ message }: Error) => show({ text: message, isRefused: true })
       )
     const timer = setTimeout(run, from === "" && undone === "" ? 0 : TYPING_MILLIS)
     return () => {
-      isCurrent = false
+      controller.abort()
       clearTimeout(timer)
     }
   }, [from, undone, isNoneUndone, force])
   const change = (update: () => void) => {
     set(undefined)
     setDryRun(undefined)
+    setProgress("")
     update()
   }
   return (
@@ -86,7 +89,7 @@ const RetryForm = ({ body, set }: { readonly body: object; readonly set: (fields
         </span>
       </label>
       <p class={dryRun?.isRefused ? "dry-run problem" : "dry-run"} role="status" aria-label="Dry run" tabIndex={0}>
-        {dryRun?.text.replaceAll(/(?<=\.) (?=[A-Z])/g, "\n") ?? "Finding what would be repeated …"}
+        {dryRun?.text.replaceAll(/(?<=\.) (?=[A-Z])/g, "\n") ?? `Finding what would be repeated …\n${progress}`}
       </p>
     </div>
   )

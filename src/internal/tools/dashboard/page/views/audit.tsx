@@ -36,9 +36,11 @@ export const Audit = ({ route: { params: { cursor } } }: ViewProps) => (
 )
 
 const describeOutcome = ({ error, outcome, result }: AuditRow): string | undefined => {
-  if (outcome === "started") return "running, or cut off"
-  if (typeof result === "number") return `${exact(result)} changed`
-  return result === false ? "nothing changed" : error
+  const note = outcome === "started" ? "running, or cut off" : error
+  if (typeof result !== "number") return result === false ? "nothing changed" : note
+  const changed = `${exact(result)} changed`
+  if (outcome === "succeeded") return changed
+  return note === undefined ? `at least ${changed}` : `${note}: at least ${changed}`
 }
 
 const toCells = (row: AuditRow) => [
