@@ -36,7 +36,7 @@ const [restoreCopy, restoreTenant, ...otherRestores] = blocksOf("how-to/partial-
 const [vacuum, ...otherSqlite] = blocksOf("operations/sqlite")
 const [grantApp, grantReaders, reindex, diagnose, ...otherSql] = blocksOf("operations/postgresql", "sql")
 const [subscribe, switchOver, ...otherPostgres] = blocksOf("operations/postgresql")
-const [pause, check, resume, ...otherSteps] = read("docs/operations/backups.md").match(/(?<=^\d\. Run `)[^`]+/gm)!
+const [pause, resume, check, ...otherSteps] = read("docs/operations/backups.md").match(/(?<=^\d\. Run `)[^`]+/gm)!
 
 const makeShell = (variables: NodeJS.ProcessEnv = {}) => {
   skipUnless("bash")
@@ -101,10 +101,11 @@ const startPaused = Effect.fnUntraced(function*(backend: Layer.Layer<Backend.Bac
     const count = Effect.map(client.state, (state) => state!.count)
     const restored = yield* count
     yield* client.cast("AddLater")
-    assert.include((yield* shell(check!)).stdout, "no problems found")
+    assert.include((yield* shell("npx effect-dgen tenants problems")).stdout, "The tenant is paused")
     assert.strictEqual(yield* count, restored)
     yield* shell(resume!)
     yield* until(count, (current) => current === restored + 1)
+    assert.include((yield* shell(check!)).stdout, "no problems found")
     return restored
   }).pipe(Effect.provide(application(backend)))
 })
