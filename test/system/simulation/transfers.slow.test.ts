@@ -1,8 +1,9 @@
 /** Tests that transactions with `callTx` make progress under contention (rule T7), on a simulated remote store. */
 import { assert, it } from "@effect/vitest"
 import { Clock, Effect, Layer, Logger, Random } from "effect"
-import { type Backend, Tenant, Transaction } from "effect-dgen"
+import { Backend, Tenant, Transaction } from "effect-dgen"
 import { run, type World } from "../../../src/testing/Simulation.ts"
+import { interceptCommits } from "../../support/commits.ts"
 import { Account, account, at, hostLayer, tenant } from "./bank.ts"
 import { type Conflicts, countConflicts } from "./contention.ts"
 
@@ -143,3 +144,72 @@ it.live("a transaction that waits for something else with a granted reservation 
     const { exit } = yield* world.spawn("caller", Effect.provide(program, tenant))
     assert.isBelow(yield* durationOf(Effect.flatten(exit)), 4_000)
   })))
+
+const transferAmong = (accounts: number) =>
+  Effect.map(Random.shuffle([...Array(accounts).keys()]), ([from, to]) => transfer(from!, to!))
+
+it.live.each([1, 2])(
+  "transfers between 100 accounts share their commits in %d processes",
+  (processes) =>
+    simulate(Effect.fnUntraced(function*(world) {
+      let commits = 0
+      const count = Effect.updateService(
+        Backend.Backend,
+        (backend) => interceptCommits(backend, (_, commit) => Effect.andThen(Effect.sync(() => commits++), commit))
+      )
+      const counted: World = { ...world, spawn: (name, program) => world.spawn(name, count(program)) }
+      const seen = yield* keepBusy(counted, processes, transferAmong(100), new Map(), 64 / processes)
+      yield* Effect.repeat(Effect.sleep(2), { until: () => seen.runs > 300 })
+      commits = seen.runs = 0
+      yield* Effect.repeat(Effect.sleep(2), { until: () => seen.runs > 600 })
+      // A process has 32 or 64 transfers in progress. At least 12 of them share a commit, including those that conflict.
+      assert.isBelow(commits, seen.runs / 12)
+    }))
+)
+
+type Body = Effect.Effect<unknown, unknown, Transaction.Transaction>
+
+/** Returns the time of 300 transactions by `callers`, while three more callers of the process keep running `other`. */
+const timeBeside = (makeBody: Effect.Effect<Body>, callers: number, other: Effect.Effect<Body> | undefined) =>
+  simulate(Effect.fnUntraced(function*(world) {
+    const rival = Effect.forever(Tenant.transact(Transaction.add(["contended"], 1)))
+    yield* world.spawn("rival", Effect.provide(Effect.all([rival, rival], { concurrency: 2 }), tenant))
+    const run = (body: Effect.Effect<Body>) => Effect.flatMap(body, Tenant.transact)
+    const all = Effect.replicateEffect(run(makeBody), 300, { concurrency: callers })
+    const program = Effect.gen(function*() {
+      if (other) yield* Effect.replicateEffect(Effect.forkChild(Effect.forever(Effect.ignore(run(other)))), 3)
+      yield* all
+      return yield* durationOf(all)
+    })
+    const { exit } = yield* world.spawn("caller", Effect.provide(program, tenant))
+    return Number(yield* Effect.flatten(exit))
+  }))
+
+const elsewhere = (extra: Body) => Effect.succeed(Effect.andThen(transfer(100, 101), extra))
+
+it.live.each(
+  [
+    ["take 50 ms", elsewhere(Effect.sleep(50))],
+    ["take 500 ms", elsewhere(Effect.sleep(500))],
+    ["keep conflicting", elsewhere(Transaction.get(["contended"]))]
+  ] as const
+)(
+  "transfers that %s do not hold up the contended transfers between other accounts",
+  ([, other]) =>
+    Effect.gen(function*() {
+      const alone = yield* timeBeside(transferAmong(20), 16, undefined)
+      assert.isBelow(yield* timeBeside(transferAmong(20), 16, other), 1.25 * alone)
+    })
+)
+
+it.live.each(
+  [
+    ["calls of a server without contention", account.callTx("Add", 1, at(200)), 1],
+    ["transfers without contention", transfer(200, 201), 1],
+    ["calls of one busy server", account.callTx("Add", 1, at(200)), 16]
+  ] as const
+)("%s do not wait for the contended transfers between other accounts", ([, body, callers]) =>
+  Effect.gen(function*() {
+    const alone = yield* timeBeside(Effect.succeed(body), callers, undefined)
+    assert.isBelow(yield* timeBeside(Effect.succeed(body), callers, transferAmong(4)), 1.15 * alone)
+  }))

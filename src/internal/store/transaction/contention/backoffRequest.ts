@@ -125,14 +125,20 @@ export class Requester {
 
   /**
    * Waits for the requests of older transactions, and then makes at most one of its own. `neededMillis` returns the duration
-   * of an attempt if the transaction starves, and otherwise 0.
+   * of an attempt if the transaction starves, and otherwise 0. `onWait` is told the length of each wait.
    */
-  backOff(runSeparately: RunSeparately, uses: ReadonlyArray<Use>, neededMillis: () => number): Effect.Effect<void> {
+  backOff(
+    runSeparately: RunSeparately,
+    uses: ReadonlyArray<Use>,
+    neededMillis: () => number,
+    onWait: (millis: number) => void
+  ): Effect.Effect<void> {
     return Effect.gen({ self: this }, function*() {
       const check = (isBlind: boolean) => runSeparately((tx) => this.#findOrRequest(tx, uses, neededMillis(), isBlind))
       while (true) {
         const wait = (yield* check(false)) ?? (yield* check(true))
         if (wait === undefined || wait.millis === 0) return
+        onWait(wait.millis)
         yield* Effect.sleep(wait.millis)
         if (wait.isOwn) return
       }

@@ -45,7 +45,7 @@ import { storeTimeMillis } from "../storeTime.ts"
 const MAX_START_MILLIS = 100
 
 /** Time after which the member that is still running counts as slow. */
-const SLOW_MILLIS = 300
+export const SLOW_MILLIS = 300
 
 /**
  * Ends an attempt that must be repeated once the transactions ahead of it have committed. The store has not seen its
