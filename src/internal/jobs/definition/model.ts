@@ -33,6 +33,7 @@ import { cappedBackoff } from "../../base/runtime/backgroundLoop.ts"
 import { isResolved } from "../../base/runtime/eager.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { abortBody } from "../../store/transaction/failures.ts"
+import type { Read } from "../../store/transaction/reads/reads.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
 import { InvalidData, InvalidOption, JobTooLarge, UndecodableData } from "./errors.ts"
 import type { Lane } from "./lanes.ts"
@@ -109,6 +110,8 @@ export interface JobTypeModel {
    * the job's encoded data.
    */
   readonly onEnded: ((jobScope: JobScope, id: Tuple.Element, data: Uint8Array) => Effect.Effect<void>) | undefined
+  /** Returns what `onEnded` usually reads for a job with this decoded data, so that a worker can prefetch it. */
+  readonly readsOfEnd?: ((tx: Attempt, data: any) => ReadonlyArray<Read>) | undefined
   /** For a workflow, returns the oldest activity in progress of each job, by fencing token. Only an activity counts as slow. */
   readonly findOldestActivities?: () => ReadonlyMap<Uint8Array, { description: string; startedAt: number }>
   /** Returns the attributes that name the origin of a job in its log lines and its span. */

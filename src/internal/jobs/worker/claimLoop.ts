@@ -15,7 +15,9 @@
  * Owner: the claimant, in whose scope the loop and its heartbeats live.
  *
  * 1. A job has a renewed lease from its claim until its completion commits, or until the claimant removes it.
- * 2. One transaction runs at a time. A failure of the store is logged and retried, and does not reach the claimant.
+ * 2. One iteration runs at a time. It is one transaction, unless the ends of jobs have recently conflicted: its
+ *    completions then first commit in small groups. A failure of the store is logged and retried, and does not reach
+ *    the claimant.
  * 3. `isDrained` is true only while the latest claim has left no due job behind. It becomes false when a job arrives
  *    for which the claimant has no room.
  */
@@ -32,6 +34,7 @@ import { allReads } from "../../base/runtime/eager.ts"
 import { WaitGroup } from "../../base/runtime/waitGroup.ts"
 import { monotonicTimeMillis, preciseMonotonicMillis } from "../../base/time/clock.ts"
 import { addIdleCheck, NOW } from "../../store/tenant/idleChecks.ts"
+import { runTransaction } from "../../store/transaction/retries/retryLoop.ts"
 import {
   awaitClaimable,
   claimJobs,
@@ -42,11 +45,12 @@ import {
 } from "../claim/claim.ts"
 import { awaitsDeclinedUntil } from "../claim/declinedJobs.ts"
 import type { ClaimAttempt, ClaimRequest } from "../claim/scan.ts"
-import { elementToMapKey, type JobTypeModel } from "../definition/model.ts"
+import { elementToMapKey, type JobScope, type JobTypeModel } from "../definition/model.ts"
 import { startMaintenance } from "../maintenance/rescuer.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
+import { JobRows } from "../storage/row.ts"
 import { ClaimBackoff } from "./claimBackoff.ts"
-import { completeJobs, type Completion, CompletionQueue } from "./completer.ts"
+import { completeJobs, type Completion, CompletionQueue, prefetchCompletions } from "./completer.ts"
 import { closeRecord, type HeldRecord, keysOfRecord } from "./heldRecords.ts"
 import { checkWorker, dueOfWorker } from "./idleCheck.ts"
 import { type LeaseCallbacks, type LeasedJob, LeaseManager, makeLeasedJob } from "./leases.ts"
@@ -96,13 +100,30 @@ export interface Claimant extends LeaseCallbacks {
 }
 
 /**
- * Returns whether a claim that has conflicted tries again at once, instead of backing off. It does if there is a
- * backlog, from which it can take other jobs. It also does if it has marked a concurrency key as empty or at its limit,
- * because the conflict may then have been with a producer or the end of a run, and not with another claim. `lost` is
- * the attempt that has conflicted, and its `removals` and `hasHeld` report those two marks.
+ * Returns whether a first attempt has marked a concurrency key as empty or at its limit. Its conflict may then have been
+ * with a producer or the end of a run, and not with another claim, so it is repeated at once.
  */
+const hasMarkedKeys = (lost: ClaimAttempt): boolean => lost.conflicts === 0 && (lost.removals > 0 || lost.hasHeld)
+
+/**
+ * Returns whether the completions, and not `claim`, have probably made the previous attempt conflict. They have if no
+ * other process has taken one of the claim's jobs. Under a limit, even claims of different jobs conflict.
+ */
+const haveCompletionsConflicted = Effect.fnUntraced(function*(
+  jobScope: JobScope,
+  completions: ReadonlyArray<Completion>,
+  claim: ClaimResult | undefined
+): Effect.fn.Return<boolean> {
+  if (completions.length === 0 || claim?.mayBeLimited === true) return false
+  const jobs = claim?.jobs ?? []
+  const rows = allReads(jobs.map(({ job }) => JobRows.of(jobScope.keys).get(jobScope.tx, [job.id], "snapshot")))
+  const [stored] = yield* allReads([rows, prefetchCompletions(jobScope, completions)])
+  // A job that the attempt has added itself has no stored row.
+  return jobs.every(({ row }, index) => (stored[index]?.revision ?? -1) < row.revision)
+})
+
+/** Returns whether a claim that has lost to another tries again at once. It does if it can take other jobs from a backlog. */
 const isWorthRetrying = (claim: ClaimResult, lost: ClaimAttempt): boolean => {
-  if (lost.conflicts === 0 && (lost.removals > 0 || lost.hasHeld)) return true
   const queues = new Set(
     claim.jobs.map(({ row }) => row.concurrencyKey === undefined ? "" : elementToMapKey(row.concurrencyKey))
   )
@@ -209,19 +230,27 @@ export class ClaimLoop {
     // deleted in the same transaction.
     const spent = this.leases.findSpent(completions.map(({ leased }) => leased))
     this.#lastScan = undefined
-    const exit = yield* Effect.exit(this.#transact(completions, spent, request))
+    const groups = this.#completions.split(completions)
+    const rest = groups.length === 0 ? completions : yield* this.#writeGroups(completions, groups)
+    const exit = yield* Effect.exit(this.#transact(rest, spent, request, groups.length === 0))
     this.#isDrained = false
     if (Exit.isFailure(exit)) {
-      const dropped = this.#completions.recordFailure(completions, exit.cause)
-      if (dropped !== undefined) this.#settle(dropped, false)
+      const dropped = this.#completions.recordFailure(rest, exit.cause)
+      if (dropped !== undefined) this.#settle([dropped], [dropped])
       if (isolator) yield* isolator.endScan([])
       return yield* Effect.failCause(exit.cause)
+    }
+
+    if (exit.value === undefined) {
+      for (const completion of rest) this.#completions.add(completion)
+      if (isolator) yield* isolator.endScan([])
+      return "busy"
     }
 
     const { claim, skipped, startMillis } = exit.value
     const millis = this.#now - startMillis
     this.#adapt({ completed: completions.length, requested: request?.limit ?? 0, claim, millis })
-    for (const completion of completions) this.#settle(completion, !skipped.includes(completion))
+    this.#settle(rest, skipped)
     this.leases.forget(spent)
     if (isolator) yield* isolator.endScan(claim?.jobs.map(({ job }) => job) ?? [])
     if (claim === undefined) return "busy"
@@ -244,24 +273,59 @@ export class ClaimLoop {
     return typeof request !== "string" && this.backoff.remainingMillis(this.#now) > 0 ? "backingOff" : request
   }
 
-  /** Runs the transaction of an iteration. A claim that is not worth retrying is left out, and the worker backs off. */
+  /** Makes one attempt for each group, and returns the completions that are still to be written. */
+  *#writeGroups(
+    completions: ReadonlyArray<Completion>,
+    groups: ReadonlyArray<ReadonlyArray<Completion>>
+  ): Effect.fn.Return<ReadonlyArray<Completion>> {
+    const { model, runtime: { keys, tenant } } = this.#claimant
+    const written = new Set<Completion>()
+    const write = (group: ReadonlyArray<Completion>) =>
+      Effect.map(
+        runTransaction(tenant, (tx) => completeJobs({ model, tx, keys }, group), { maxAttempts: 1 }),
+        (skipped) => {
+          for (const completion of group) written.add(completion)
+          this.#settle(group, skipped)
+        }
+      )
+    // The iteration's own transaction repeats a group that has failed, and so reports a failure that lasts.
+    const exits = yield* Effect.forEach(groups, (group) => Effect.exit(write(group)), { concurrency: "unbounded" })
+    this.#completions.recordGroups(groups.length, exits.filter(Exit.isFailure).length)
+    return completions.filter((completion) => !written.has(completion))
+  }
+
+  /**
+   * Runs the transaction of an iteration. After a conflict:
+   *
+   * - If another process has won the claim, and it is not worth retrying, it is left out and the worker backs off.
+   * - If the completions are the likely cause, the claim is left to the next iteration. With `maySplit`, a batch that
+   *   is better written in groups is not repeated, and the result is `undefined`.
+   */
   #transact(
     completions: ReadonlyArray<Completion>,
     spent: ReadonlyArray<HeldRecord<LeasedJob>>,
-    request: ClaimRequest | undefined
+    request: ClaimRequest | undefined,
+    maySplit: boolean
   ) {
     const { model, runtime } = this.#claimant
     let startMillis = 0
     let claim: ClaimResult | undefined
     return transactClaim(runtime, (tx, attempt, lost) =>
       Effect.gen({ self: this }, function*() {
-        if (lost !== undefined && claim !== undefined && claim.jobs.length > 0 && !isWorthRetrying(claim, lost)) {
-          request = undefined
-          this.backoff.recordLoss(this.#now - startMillis, yield* Random.nextBetween(1.5, 2.5))
+        const jobScope = { model, tx, keys: runtime.keys }
+        const lostMillis = this.#now - startMillis
+        startMillis = yield* monotonicTimeMillis
+        if (lost !== undefined && !hasMarkedKeys(lost)) {
+          if (yield* haveCompletionsConflicted(jobScope, completions, claim)) {
+            request = undefined
+            this.#completions.recordConflict()
+            if (maySplit && this.#completions.split(completions).length > 0) return undefined
+          } else if (claim !== undefined && claim.jobs.length > 0 && !isWorthRetrying(claim, lost)) {
+            request = undefined
+            this.backoff.recordLoss(lostMillis, yield* Random.nextBetween(1.5, 2.5))
+          }
         }
         claim = undefined
-        startMillis = yield* monotonicTimeMillis
-        const jobScope = { model, tx, keys: runtime.keys }
         const [, , skipped] = yield* allReads([
           tx.prefetch(() => spent.flatMap((record) => keysOfRecord(jobScope, record))),
           request === undefined ? Effect.void : prefetchClaim(jobScope, runtime, request),
@@ -287,9 +351,11 @@ export class ClaimLoop {
     this.#isDrained = wasScanComplete && !claim.isPaused && !this.#isHoldingBack
   }
 
-  #settle({ leased, onSettled }: Completion, wasRecorded: boolean): void {
-    this.remove(leased)
-    onSettled?.(wasRecorded)
+  #settle(completions: ReadonlyArray<Completion>, unrecorded: ReadonlyArray<Completion>): void {
+    for (const completion of completions) {
+      this.remove(completion.leased)
+      completion.onSettled?.(!unrecorded.includes(completion))
+    }
   }
 
   /** Reports the unfinished and upcoming work to tests and to `Tenant.runUntilIdle`. */

@@ -5,7 +5,12 @@
  *
  * Sharing a transaction must not let one job harm the others. If the store refuses one job's result, the whole batch
  * fails. Repeating that batch would never complete any of its jobs, so it is halved until that job is alone.
+ *
+ * Likewise, the end of any one job can conflict: with a server that requests its next durable action, with a new
+ * dependent, or with a resubmit. A large batch would then rarely commit. After such a conflict, batches are therefore
+ * written in small _groups_, each in a transaction of its own. The groups commit concurrently, so the worker keeps its rate.
  */
+import * as Arr from "effect/Array"
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
@@ -18,6 +23,7 @@ import { BatchSize } from "../../base/runtime/batchSize.ts"
 import type { WorkGate } from "../../store/tenant/workGate.ts"
 import { isConflict, isGateClosed, isStoreFailure, isUnstorable } from "../../store/transaction/failures.ts"
 import { lookAheadOnMiss } from "../../store/transaction/reads/lookAhead.ts"
+import type { Read } from "../../store/transaction/reads/reads.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
 import { encodeData, type JobScope, type JobTypeModel, MAX_TIME_MILLIS } from "../definition/model.ts"
 import { findRetryError, findRolloutError, PermanentFailure } from "../definition/retryErrors.ts"
@@ -138,6 +144,12 @@ const releaseIfStoreFailed = (completion: Completion): Completion =>
     ? { ...completion, outcome: { _tag: "Release" } }
     : completion
 
+/** Number of completions in a group. If one end in a hundred conflicts, about one group in twelve is repeated. */
+const GROUP_SIZE = 8
+
+/** Number of batches in a row without a conflict after which a batch is again written in one transaction. */
+const CALM_BATCHES = 8
+
 /**
  * The completions that a worker has yet to write. Their batches stay well below the size limit of a transaction, and halve
  * after each failure. A completion that always fails therefore ends up alone, and can be dropped.
@@ -148,6 +160,8 @@ export class CompletionQueue {
   #waiting: Array<Completion> = []
   readonly #batchSize = new BatchSize(MAX_BATCH_JOBS)
   readonly #model: JobTypeModel
+  /** Number of further batches that are written in groups. */
+  #groupedBatches = 0
 
   constructor(model: JobTypeModel) {
     this.#model = model
@@ -173,6 +187,29 @@ export class CompletionQueue {
       count++
     }
     return this.#waiting.splice(0, count)
+  }
+
+  /**
+   * Returns the groups in which a batch is written, or none if it takes one transaction. All jobs with dependents are
+   * in one group, because they often have the same dependent, over which several groups would conflict.
+   */
+  split(batch: ReadonlyArray<Completion>): ReadonlyArray<ReadonlyArray<Completion>> {
+    if (this.#groupedBatches === 0) return []
+    const parents = batch.filter(({ leased }) => leased.hasDependents)
+    const others = batch.filter(({ leased }) => !leased.hasDependents)
+    if (others.length <= GROUP_SIZE) return []
+    return [...Arr.chunksOf(others, GROUP_SIZE), ...parents.length > 0 ? [parents] : []]
+  }
+
+  /** Records that the end of a job has conflicted. */
+  recordConflict(): void {
+    this.#groupedBatches = CALM_BATCHES
+  }
+
+  /** Records how many of a batch's groups have failed. If half have, they probably conflict with each other. */
+  recordGroups(count: number, failed: number): void {
+    if (failed === 0) this.#groupedBatches--
+    else this.#groupedBatches = 2 * failed < count ? CALM_BATCHES : 0
   }
 
   recordCommit(): void {
@@ -212,19 +249,24 @@ const completeJob = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, o
 }
 
 /**
- * Returns the store keys that a completion usually reads: the job's row, its lease, and the row in `Holds` that says
- * whether other jobs with its concurrency key are waiting for it to stop.
+ * Returns what a completion usually reads: the job's row, its lease, the row in `Holds` that says whether other jobs
+ * with its concurrency key are waiting for it to stop, and what its type reads at the end of a job.
  */
-const keysOfCompletion = ({ keys }: JobScope, { leased }: Completion): ReadonlyArray<Uint8Array> => {
+const readsOfCompletion = ({ keys, model, tx }: JobScope, { leased, outcome }: Completion): ReadonlyArray<Read> => {
   const { concurrencyKey, job, token } = leased
-  const jobKeys = leasedKeys(keys, job.id, token)
-  return concurrencyKey === undefined ? jobKeys : [...jobKeys, Holds.of(keys).pack([concurrencyKey])]
+  const reads: Array<Read> = [...leasedKeys(keys, job.id, token)]
+  if (concurrencyKey !== undefined) reads.push(Holds.of(keys).pack([concurrencyKey]))
+  if (outcome._tag === "Finish" && model.readsOfEnd !== undefined) reads.push(...model.readsOfEnd(tx, job.data))
+  return reads
 }
+
+export const prefetchCompletions = (jobScope: JobScope, completions: ReadonlyArray<Completion>): Effect.Effect<void> =>
+  jobScope.tx.prefetch(() => completions.flatMap((completion) => readsOfCompletion(jobScope, completion)))
 
 /**
  * Writes the outcome of each completion. It skips and returns those whose lease was lost.
  *
- * The end of a job can read further keys, for example to start the next side effect that the same server has requested.
+ * The end of a job can read further keys, for example those of its dependents.
  * To save a round trip per job, a _look-ahead_ then runs the remaining completions only to fetch their keys. It leaves
  * out failed jobs, whose retry schedule is application code.
  */
@@ -232,7 +274,7 @@ export const completeJobs = Effect.fnUntraced(function*(
   jobScope: JobScope,
   completions: ReadonlyArray<Completion>
 ): Effect.fn.Return<ReadonlyArray<Completion>> {
-  yield* jobScope.tx.prefetch(() => completions.flatMap((completion) => keysOfCompletion(jobScope, completion)))
+  yield* prefetchCompletions(jobScope, completions)
   const skipped: Array<Completion> = []
   let finished = 0
   let started = 0

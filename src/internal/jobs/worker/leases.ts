@@ -84,6 +84,8 @@ export interface LeasedJob {
   readonly concurrencyKey: Tuple.Element | undefined
   /** Whether the job was claimed although another concurrency key had fewer running jobs (`claim/selection.ts`). */
   readonly isRoundRobin: boolean
+  /** Whether other jobs were waiting for this one at the claim. */
+  readonly hasDependents: boolean
   readonly addedAt: number
   /** The span in which the job was added. */
   readonly trace: TraceContext | undefined
@@ -127,6 +129,7 @@ export const makeLeasedJob = (
   lane: row.lane,
   concurrencyKey: row.concurrencyKey,
   isRoundRobin,
+  hasDependents: row.dependentsId !== undefined,
   addedAt: row.addedAt,
   trace: row.trace,
   claimedAtMillis,

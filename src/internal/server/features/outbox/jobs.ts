@@ -14,7 +14,14 @@ import * as Jobs from "../../../jobs/definition/model.ts"
 import type { Action, Definition } from "../../definition/model.ts"
 import { formatTuid } from "../../storage/layout.ts"
 import { decodeTuid } from "../../storage/tuid.ts"
-import { actionJobType, advanceOutbox, DAMAGED_TAG, decodeActionTuid, encodeActionData } from "./storage.ts"
+import {
+  actionJobType,
+  advanceOutbox,
+  DAMAGED_TAG,
+  decodeActionTuid,
+  encodeActionData,
+  readsOfAdvance
+} from "./storage.ts"
 
 /** Retention of finished actions, so that operators can inspect them. */
 const FINISHED_RETENTION = "1 hour"
@@ -75,6 +82,7 @@ const makeActionJobModel = (definition: Definition, action: Action): Jobs.JobTyp
   resultCodec: action.durable!.success && resultCodec(getCodec(action.durable!.success)),
   mask: () => tuple(ANY, getMask(action.payload), ANY),
   onEnded: advanceOutbox(definition.name, action.tag),
+  readsOfEnd: (tx, { tuid }: DurableActionData) => readsOfAdvance(tx, definition.name, tuid),
   describeOrigin: ({ tuid }: DurableActionData) => ({
     server: definition.name,
     tuid: formatTuid(tuid),

@@ -24,6 +24,7 @@ import { genericJobScope, type JobScope } from "../../../jobs/definition/model.t
 import { TYPE_PREFIXES } from "../../../jobs/definition/typeNames.ts"
 import { addEncoded } from "../../../jobs/operations/operations.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import type { Read } from "../../../store/transaction/reads/reads.ts"
 import { Heads, NextSequences, type OutboxEntry, Tags, WaitingActions, WaitingCount } from "./layout.ts"
 
 /** The tag given to rows that cannot be decoded. */
@@ -141,6 +142,12 @@ export const promoteNextAction = Effect.fnUntraced(function*(
   countWaiting(tx, name, row.value?.tag, -1)
   yield* makeHead(tx, name, tuid, entry)
 })
+
+/** Returns the reads with which `advanceOutbox` finds the head and the first row. */
+export const readsOfAdvance = (tx: Attempt, name: string, tuid: Tuple.Tuple): ReadonlyArray<Read> => [
+  Heads.in(tx.prefix, [name]).pack([tuid]),
+  { ...WaitingActions.in(tx.prefix, [name]).bounds({ within: [tuid] }), limit: 1, reverse: false }
+]
 
 /**
  * Returns the hook that promotes the next action when a job ends. The hook ignores a job that is no
