@@ -1,12 +1,13 @@
 /** Formats results as Markdown, for the terminal and for the page. */
 import type { StartRound } from "../coldStart/benchmark.ts"
 import type { LockRound } from "../commitLock/benchmark.ts"
+import { type EverydayRound, type Operation, OPERATIONS } from "../everyday/benchmark.ts"
 import type { Costs, IdleRound } from "../idle/benchmark.ts"
 import type { CatchUpRound, RetentionRound } from "../largeStore/benchmark.ts"
 import { LOADS, type OverloadRound, type Period } from "../overload/benchmark.ts"
 import type { Results, Row } from "../support/benchmark.ts"
 import { formatNumber, median, sum } from "../support/statistics.ts"
-import { compare, formatRatio, ratesOf } from "./comparison.ts"
+import { compare, formatRatio, isOurs, ratesOf } from "./comparison.ts"
 
 export const table = (header: ReadonlyArray<string>, lines: ReadonlyArray<ReadonlyArray<string>>): string =>
   [header, header.map((_, column) => column === 0 ? "---" : "---:"), ...lines]
@@ -45,6 +46,26 @@ export const rateTables = ({ cases }: Results): string =>
       lines
     )
   }).join("\n\n")
+
+/** The cases are those with one and with two processes. */
+const everydayTable = ({ cases }: Results<EverydayRound>): string => {
+  const requests = ["attempts", "reads", "writes"] as const
+  const toLine = (title: string, rows: ReadonlyArray<Row<any>>, hasRequests: boolean) => [
+    rows.reduce(withProblems, title),
+    ...rows.map((row) => spread(ratesOf(row))),
+    ...requests.map((name) =>
+      hasRequests ? rows.map(({ rounds }) => median(rounds.map((round) => round[name])).toFixed(1)).join(", ") : "–"
+    )
+  ]
+  const [ours, sql] = [isOurs, (row: Row) => !isOurs(row)].map((test) => cases.flatMap(({ rows }) => rows.filter(test)))
+  const rowsOf = (operation: Operation) =>
+    ours!.map((row) => ({ ...row, rounds: row.rounds.map((round) => round.operations![operation]) }))
+  const rateTitles = cases.map(({ title }) => `Per second, ${title.split(", ")[1]}`)
+  return table(["Operation", ...rateTitles, "Attempts", "Reads", "Writes"], [
+    ...Object.entries(OPERATIONS).map(([operation, title]) => toLine(title, rowsOf(operation as Operation), true)),
+    toLine("Transfer in prepared SQL", sql!, false)
+  ])
+}
 
 const lockTable = ({ cases }: Results<LockRound>): string =>
   table(
@@ -141,6 +162,7 @@ export const TABLES = {
   carts: rateTables,
   sqlite: rateTables,
   delayed: rateTables,
+  everyday: everydayTable,
   overload: overloadTable,
   commitLock: lockTable,
   jobs: rateTables,

@@ -3,6 +3,7 @@ import { parseArgs } from "node:util"
 import { carts, delayed, sqlite } from "../carts/benchmark.ts"
 import { coldStart } from "../coldStart/benchmark.ts"
 import { commitLock } from "../commitLock/benchmark.ts"
+import { everyday } from "../everyday/benchmark.ts"
 import { fastPaths } from "../fastPaths/benchmark.ts"
 import { idle } from "../idle/benchmark.ts"
 import { bulkJobs, jobs } from "../jobs/benchmark.ts"
@@ -16,6 +17,7 @@ export const BENCHMARKS: Record<string, Benchmark> = {
   carts,
   sqlite,
   delayed,
+  everyday,
   overload,
   commitLock,
   jobs,
