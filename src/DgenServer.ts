@@ -684,7 +684,7 @@ export const index = <State, Tuid = unknown>(
  * - `hosted`: if `true`, the servers are virtual actors. The first message creates a server, and any process that
  *   provides `layerHost` runs it when it has work (see the second example). Default: `false`.
  * - `events`: the schema of the events in each server's log, or its `versions`. Default: no event log.
- * - `eventRetention`: how long events are kept. Default: forever.
+ * - `eventRetention`: how long events are kept. They expire only while a process runs the definition. Default: forever.
  * - `indexes`: the secondary indexes by name, each created with `index`. Requires `hosted: true`.
  * - `history`: the number of handled messages that each server keeps for `Admin.servers.history`, up to 1,000.
  *   Default: 0, which keeps none.
@@ -693,7 +693,7 @@ export const index = <State, Tuid = unknown>(
  *   that wait in the sender's process count too. Priority and info messages are rejected only if that many of them are
  *   waiting. Default: no limit.
  * - `idempotencyRetention`: how long the result of a message with an idempotency key is retained after its reply.
- *   Default: 24 hours.
+ *   It is deleted only while a process runs the definition. Default: 24 hours.
  * - `maxIdempotencyKeys`: maximum number of retained idempotency keys per server. Default and maximum: 1,000,000.
  *
  * Throws a `TypeError` if the definition is invalid.

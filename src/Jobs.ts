@@ -131,8 +131,10 @@ export interface Options<S extends Schema.Codec<any, any, never, never>> {
    * are 7 days for finished jobs and 30 days for dead jobs. `Infinity` retains jobs until they are removed, and 0
    * removes a finished job as it finishes.
    *
-   * A background loop removes the expired jobs. It runs only in processes that run a worker, call `accept` or have a
-   * subscription for this job type.
+   * Processes that run a worker, call `accept` or have a subscription for this type remove the expired jobs. A worker
+   * also stores the retention of finished jobs, and `accept` raises the stored value. If the type has no worker, as after
+   * it was renamed, any process with another worker or a server removes finished jobs after that time. Its dead and
+   * unfinished jobs stay until you remove them.
    */
   readonly retention?:
     | Duration.Input

@@ -1,7 +1,8 @@
 /** Tests that the gauges report work that waits while nothing consumes it. */
 import { assert } from "@effect/vitest"
-import { Effect, Latch, Layer, Logger, Metric, Schema, type Scope } from "effect"
-import { type Backend, DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
+import { type Duration, Effect, Latch, Layer, Logger, Metric, Schema, type Scope } from "effect"
+import { Admin, type Backend, DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
+import { interceptedTenant } from "../server/support.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 import { byTier } from "../support/tier.ts"
 
@@ -43,7 +44,9 @@ const define = (hosted: boolean) => {
       Box.client({ tuid: [id] }),
       (client) => client.castAll(Array.from({ length: count }, () => [tag as "Put"] as const))
     )
-  return { cast, gate, run }
+  const putLater = (id: number, delay: Duration.Input) =>
+    Effect.flatMap(Box.client({ tuid: [id] }), (client) => client.castLater("Put", undefined, { delay }))
+  return { cast, gate, putLater, run }
 }
 
 for (const kind of ["hosted", "started"]) {
@@ -66,6 +69,47 @@ for (const kind of ["hosted", "started"]) {
     })
   )
 }
+
+/** The subject's kind and the age of each problem with late timers. */
+const lateTimers = Effect.map(
+  Admin.tenants.problems(),
+  ({ at, items }) =>
+    items.filter(({ _tag }) => _tag === "lateTimers")
+      .map(({ startedAt, subject }) => [subject._tag, at.epochMilliseconds - startedAt!.epochMilliseconds])
+)
+
+test(
+  "timers that a running host has not fired are a problem, and the gauge has their lateness until they fire",
+  Effect.fnUntraced(function*() {
+    const { putLater, run } = define(true)
+    const firing = Latch.makeUnsafe(false)
+    const isFiring = ({ mutations }: Backend.CommitRequest) =>
+      mutations.some((each) => each.op === "clear" && Buffer.from(each.key).includes("alarm"))
+    const host = yield* interceptedTenant({ before: (request) => isFiring(request) ? firing.await : Effect.void })
+    yield* Effect.all([putLater(1, "10 seconds"), putLater(2, "20 seconds"), putLater(3, "1 day")])
+    yield* Effect.andThen(Effect.provide(run, host), Effect.sleep("5 seconds"))
+    assert.deepStrictEqual([yield* gauge("timer_lateness_millis"), yield* lateTimers], [0, []])
+    yield* Effect.sleep("95 seconds")
+    assert.deepStrictEqual([yield* gauge("timer_lateness_millis"), yield* lateTimers], [90_000, [[
+      "Definition",
+      90_000
+    ]]])
+    yield* Effect.andThen(firing.open, Effect.sleep("10 seconds"))
+    assert.deepStrictEqual([yield* gauge("timer_lateness_millis"), yield* lateTimers], [0, []])
+  })
+)
+
+test(
+  "the timer of a blocked started server is a problem, and the gauge has its lateness until it fires",
+  Effect.fnUntraced(function*() {
+    const { cast, gate, putLater, run } = define(false)
+    yield* Effect.all([run, cast(0, "Block"), putLater(0, "10 seconds"), Effect.sleep("100 seconds")])
+    assert.closeTo(yield* gauge("timer_lateness_millis"), 90_000, 15_000)
+    assert.deepStrictEqual(yield* lateTimers, [["Server", 90_000]])
+    yield* Effect.andThen(gate.open, Effect.sleep("3 seconds"))
+    assert.deepStrictEqual([yield* gauge("timer_lateness_millis"), yield* lateTimers], [0, []])
+  })
+)
 
 test(
   "the queue length includes servers that have had no turn, and one long queue among them",

@@ -35,7 +35,7 @@ import { type JobScope, type JobTypeModel, loopOptions } from "../definition/mod
 import { readEnded } from "../storage/indexes.ts"
 import { removeEnded } from "../storage/removal.ts"
 import { processEntries, sweep, type SweepBatch } from "./sweep.ts"
-import { type JobTypeRuntime, retainTypeRuntime } from "./typeRuntime.ts"
+import { JobTypeRuntime } from "./typeRuntime.ts"
 
 /** Minimum time between the starts of two _passes_. A pass is one walk of the cursor from the oldest job onwards. */
 const PASS_MILLIS = 10_000
@@ -177,7 +177,10 @@ export const clean = Effect.fnUntraced(function*(
   }
 }, Effect.provideService(CurrentWorkClass, "cleanup"))
 
-/** Removes the finished jobs whose retention has ended, for a type whose loop this process does not run. */
+/**
+ * Removes the finished jobs whose retention has ended, for code without the type's definition. It does not share the
+ * type's runtime, whose maintenance loop could otherwise adopt the default options of `model`.
+ */
 export const removeExpired = Effect.fnUntraced(function*(tenant: TenantRuntime, model: JobTypeModel) {
-  yield* clean(yield* retainTypeRuntime(tenant, model), model, "finished")
+  yield* clean(new JobTypeRuntime(tenant, yield* Effect.scope, model), model, "finished")
 }, Effect.scoped)

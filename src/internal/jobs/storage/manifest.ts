@@ -6,8 +6,8 @@
  * Masks are merged, so data that one version of the application redacts stays redacted even if another version does not
  * redact it.
  *
- * The type of a workflow, which has an `onExpired` hook, also stores its retention, so that a process without the
- * definition can remove its jobs.
+ * A type also stores the retention of its finished jobs, so that a process without the definition can remove them
+ * (`maintenance/retention.ts`).
  */
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
@@ -18,6 +18,7 @@ import { packValue, unpackValue } from "../../base/encoding/codec.ts"
 import { type Mask, SECRET, UNKNOWN } from "../../base/redaction/mask.ts"
 import { mergeMasks } from "../../base/redaction/maskVersions.ts"
 import { decodeMask, encodeMask, marksSecret } from "../../base/redaction/storedMask.ts"
+import { allReads } from "../../base/runtime/eager.ts"
 import * as Table from "../../store/table/table.ts"
 import * as Value from "../../store/table/value.ts"
 import { ManifestCache } from "../../store/tenant/manifestCache.ts"
@@ -51,7 +52,7 @@ export const Retention = Table.make(JobType, "retention", {
     const millis = bytes.length === 8 ? Bytes.viewAt(bytes, 0).getFloat64(0) : NaN
     return millis >= 0 ? millis : undefined
   }),
-  about: "The retention of a workflow's executions."
+  about: "The retention of finished jobs, or of a workflow's executions."
 })
 
 /** Reads a type's redaction mask. Returns `undefined` if there is no valid manifest. */
@@ -63,25 +64,36 @@ const manifestCache = new ManifestCache()
 /** Creates or updates a type's manifest. */
 export const writeJobManifest = Effect.fnUntraced(function*(model: JobTypeModel) {
   const tx = yield* CurrentAttempt
-  yield* mergeMask(tx, model)
-  if (model.onExpired) yield* writeRetention(tx, model.type, model.retentionMillis)
+  yield* allReads([mergeMask(tx, model), writeRetention(tx, model.type, model.retentionMillis)])
 })
 
 /** Reads the stored retention of finished jobs, in milliseconds. A damaged value counts as `Infinity`. */
 export const readRetention = (tx: Attempt, type: Tuple.Element): Effect.Effect<number | undefined> =>
   Effect.map(Retention.in(tx.prefix, [type]).read(tx, []), (row) => row && (row.value || Infinity))
 
+/** A value of only zeros counts as damaged, so a retention of 0 is stored as one millisecond. */
+const toStored = (millis: number): number => Math.max(1, millis)
+
 /** Stores the retention of finished jobs. */
 const writeRetention = (tx: Attempt, type: Tuple.Element, millis: number): Effect.Effect<void> =>
-  Effect.map(readRetention(tx, type), (stored = 0) => {
-    if (stored !== millis) Retention.in(tx.prefix, [type]).set(tx, [], millis)
+  Effect.map(readRetention(tx, type), (stored) => {
+    if (stored !== toStored(millis)) Retention.in(tx.prefix, [type]).set(tx, [], toStored(millis))
   })
 
 /** Like `writeRetention`, but a longer stored retention stays. */
 export const extendRetention = (tx: Attempt, type: Tuple.Element, millis: number): Effect.Effect<void> =>
   Effect.map(readRetention(tx, type), (stored = 0) => {
-    if (stored < millis) Retention.in(tx.prefix, [type]).set(tx, [], millis)
+    if (stored < toStored(millis)) Retention.in(tx.prefix, [type]).set(tx, [], toStored(millis))
   })
+
+/**
+ * Extends the stored retention once per tenant layer, for a process that claims jobs without a worker. It never lowers
+ * the value, because other such processes are not registered, and would not raise it again.
+ */
+export const declareRetention = (tx: Attempt, model: JobTypeModel): Effect.Effect<void> =>
+  manifestCache.isDone(tx, model)
+    ? Effect.void
+    : Effect.map(extendRetention(tx, model.type, model.retentionMillis), () => manifestCache.markDone(tx, model))
 
 type MaskedType = Pick<JobTypeModel, "type" | "mask">
 

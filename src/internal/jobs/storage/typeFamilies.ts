@@ -41,6 +41,10 @@ export const readTypeNames = Effect.fnUntraced(function*(
   }
 })
 
+/** Returns all types that have keys. */
+export const listTypes = (tenant: TenantRuntime) =>
+  readAllPages((cursor) => runTransaction(tenant, (tx) => readTypes(tx, { limit: PAGE_TYPES, cursor })))
+
 /** Returns all names of a family, even those that this process has never used. A name can be a digest. */
 export const listTypeNames = (tenant: TenantRuntime, family: string) =>
   readAllPages((cursor) => runTransaction(tenant, (tx) => readTypeNames(tx, family, PAGE_TYPES, cursor)))

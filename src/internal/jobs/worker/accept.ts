@@ -23,9 +23,11 @@ import type { InvalidOption } from "../definition/errors.ts"
 import { applyRules, type JobTypeModel, requireOptions, WAIT_RULES } from "../definition/model.ts"
 import { RegisteredWorkers } from "../definition/registries.ts"
 import { startMaintenance } from "../maintenance/rescuer.ts"
+import { ensureJobRetention } from "../maintenance/retention.ts"
 import { acquireTypeRuntime, type JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { parseTimeOption, release } from "../operations/operations.ts"
 import type { Job } from "../storage/job.ts"
+import { declareRetention } from "../storage/manifest.ts"
 
 /**
  * Tries once to claim one job. If the caller is interrupted, a job that the commit claims is released in the
@@ -52,7 +54,11 @@ const claimOne = (
     })
     return transactClaim(
       runtime,
-      (tx, attempt) => claimJobs(runtime, model, tx, { limit: 1, maxScheduledTime }, attempt),
+      (tx, attempt) =>
+        Effect.flatMapEager(
+          declareRetention(tx, model),
+          () => claimJobs(runtime, model, tx, { limit: 1, maxScheduledTime }, attempt)
+        ),
       ({ jobs }) => {
         job = jobs[0]?.job
         startRelease()
@@ -102,5 +108,6 @@ export const accept = (
     }
     runtime.setDefaultModel(model)
     yield* startMaintenance(runtime)
+    ensureJobRetention(runtime.tenant)
     return yield* acceptOne(runtime, model, maxScheduledTime, timeoutMillis)
   }).pipe(Effect.scoped, (claim) => guardOperation("accept", claim))

@@ -31,6 +31,7 @@ import { invalidOption, type JobTypeModel, parseOptions, requireHandler } from "
 import { RegisteredWorkers } from "../definition/registries.ts"
 import { PermanentFailure } from "../definition/retryErrors.ts"
 import { formatJobs, labelsOfType } from "../definition/typeNames.ts"
+import { keepRetentionStored } from "../maintenance/retention.ts"
 import { acquireTypeRuntime, type JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { getEarlierEnds, type Job } from "../storage/job.ts"
 import { writeJobManifest } from "../storage/manifest.ts"
@@ -140,6 +141,7 @@ export const startWorker = Effect.fnUntraced(function*<E, R>(
     (role) => forkScopedClean(Effect.interruptible(writeManifest(role)))
   )
   yield* runtime.tenant.recovery.addStep(writeJobManifest(model))
+  yield* keepRetentionStored(runtime.tenant, model)
   const run: RunHandler<E> = (job, trace, signals) => {
     const id = formatAttribute(job.id)
     const origin = model.describeOrigin?.(job.data)

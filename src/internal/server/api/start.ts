@@ -7,6 +7,7 @@
 import * as Effect from "effect/Effect"
 import * as Scope from "effect/Scope"
 import { logWarning } from "../../base/telemetry/logging.ts"
+import { ensureJobRetention } from "../../jobs/maintenance/retention.ts"
 import { addIdleCheck } from "../../store/tenant/idleChecks.ts"
 import { addShutdown } from "../../store/tenant/lifetime.ts"
 import { CurrentTenant } from "../../store/tenant/service.ts"
@@ -67,6 +68,7 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
     )
   }
   yield* startExpiry(tenant, definition)
+  ensureJobRetention(tenant)
   yield* Scope.provide(startEventMaintenance(tenant, definition), scope)
   if (options.consume) yield* runConsumer(server, sampler)
   return makeHandle(server)

@@ -78,6 +78,11 @@ class ShardAlarms {
     this.shard = shard
   }
 
+  /** The earliest known alarm of this host's servers. A due time of 0 only requests a read. */
+  get firstAlarmMillis(): number {
+    return this.#dueMillis || Infinity
+  }
+
   get readAtMillis(): number {
     return Math.min(this.#dueMillis, this.#check?.atMillis ?? Infinity)
   }
@@ -148,6 +153,8 @@ export class AlarmWatcher {
   readonly #shards = new Map<number, ShardAlarms>()
   /** The time at which the loop next reads a shard. */
   #readAtMillis = Infinity
+  /** The earliest of the alarms that are being read or fired, which their shards have forgotten meanwhile. */
+  #firingMillis = Infinity
   #needsScan = true
   /** The time of the last scan or poll. */
   #pollMillis = 0
@@ -170,6 +177,11 @@ export class AlarmWatcher {
   /** Whether the definition may have an alarm. */
   get hasAlarm(): boolean {
     return this.#needsScan || this.#shards.size > 0
+  }
+
+  /** The due time of the earliest alarm that this host knows and has not fired yet, or `Infinity`. */
+  get firstAlarmMillis(): number {
+    return Math.min(this.#firingMillis, ...[...this.#shards.values()].map((shard) => shard.firstAlarmMillis))
   }
 
   wakeAt(alarmMillis: number, shard: number): void {
@@ -217,7 +229,10 @@ export class AlarmWatcher {
 
   /** Runs a read of the index, after which the loop plans again. A failed read has forgotten due times, so a scan follows it. */
   #read(read: Effect.Effect<void, BackendError>): Effect.Effect<void, BackendError> {
-    return Effect.map(Effect.onError(read, () => Effect.sync(() => this.#needsScan = true)), () => this.#loop?.wake())
+    return Effect.map(Effect.onError(read, () => Effect.sync(() => this.#needsScan = true)), () => {
+      this.#firingMillis = Infinity
+      this.#loop?.wake()
+    })
   }
 
   /** Finds the first alarm of each shard. */
@@ -251,6 +266,7 @@ export class AlarmWatcher {
 
   /** Reads a page of each of the shards, and fires the due alarms. */
   #fireDue(shards: ReadonlyArray<ShardAlarms>): Effect.Effect<void, BackendError> {
+    this.#firingMillis = this.firstAlarmMillis
     const maxLimit = Math.floor(MAX_ALARMS_PER_READ / shards.length)
     const ranges = shards.map((shard) => ({
       shard,

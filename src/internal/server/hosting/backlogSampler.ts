@@ -11,6 +11,7 @@
  *    and are left out of the extrapolation, so one hot server is neither forgotten nor multiplied.
  * 3. An index of several pages takes a pass of several samples. Until a pass ends, it can only raise the gauges.
  */
+import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import { sumAll } from "effect/Number"
 import * as Tuple from "../../../Tuple.ts"
@@ -20,7 +21,15 @@ import { startSampler } from "../../store/monitoring/sampler.ts"
 import * as Table from "../../store/table/table.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { runTransaction } from "../../store/transaction/retries/retryLoop.ts"
-import { measureQueues, type QueueSample, resetGauges, SAMPLED_QUEUES, setGauges } from "../core/instance/gauges.ts"
+import { storeTimeMillis } from "../../store/transaction/storeTime.ts"
+import {
+  measureQueues,
+  type QueueSample,
+  resetGauges,
+  SAMPLED_QUEUES,
+  setGauges,
+  timerLatenessGauge
+} from "../core/instance/gauges.ts"
 import { ServerKeys } from "../storage/layout.ts"
 import { isHostedTuid } from "../storage/tuid.ts"
 import type { Host } from "./host.ts"
@@ -115,6 +124,10 @@ export const startBacklogSampler = Effect.fnUntraced(function*(host: Host) {
   const mayHaveBacklog = () => activations.hasWork || previous.total.queueLength > 0 || pass.begin !== undefined
   const reset = Effect.sync(() => resetGauges(source))
   yield* Effect.acquireRelease(reset, () => reset)
+  // The host already knows its next alarms, so this gauge needs no sample.
+  const clock = yield* Clock.Clock
+  const lateness = () => Math.max(0, storeTimeMillis(tenant.backend, clock) - host.firstAlarmMillis)
+  timerLatenessGauge.set(source, { server: definition.name }, lateness)
   const name = `${definition.name}: sampling the queues`
   yield* startSampler(tenant, { component: "hosts", name, request: activations.workChanged, sample, mayHaveBacklog })
 })

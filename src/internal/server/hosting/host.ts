@@ -160,6 +160,11 @@ export class Host implements LocalHost {
     this.#watcher.notify({ packedTuid, readyMarker: Bytes.toLatin1(marker), source: "local", awaitedUntilMillis })
   }
 
+  /** The due time of the earliest alarm that this host has yet to fire, or `Infinity`. */
+  get firstAlarmMillis(): number {
+    return this.#alarms.firstAlarmMillis
+  }
+
   wakeAt(alarmMillis: number, shard: number): void {
     if (this.#isClosed) this.#watcher.handOver()
     else this.#alarms.wakeAt(alarmMillis, shard)

@@ -12,6 +12,7 @@ import * as Effect from "effect/Effect"
 import * as Scope from "effect/Scope"
 import { limitCache } from "../../base/memory/cacheBudget.ts"
 import { guardContext } from "../../base/telemetry/userContext.ts"
+import { ensureJobRetention } from "../../jobs/maintenance/retention.ts"
 import { CurrentLocalHosts } from "../../store/messaging/localHosts.ts"
 import { reportDelay } from "../../store/overload/delayGauge.ts"
 import { type Role, withRoles } from "../../store/processes/registry.ts"
@@ -102,6 +103,7 @@ export const startHost = Effect.fnUntraced(
     yield* Scope.provide(startBacklogSampler(host), parent)
     yield* Scope.provide(reportDelay(host.delayMillis), parent)
     yield* startReconciler(tenant)
+    ensureJobRetention(tenant)
     yield* Scope.provide(startEventMaintenance(tenant, definition), parent)
     yield* Scope.provide(startBackfills(tenant, definition), parent)
     // Stop the host and the outbox worker, which runs durable actions, concurrently, to share one grace period.

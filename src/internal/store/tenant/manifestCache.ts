@@ -18,7 +18,7 @@ export class ManifestCache {
 
   /**
    * Marks a manifest as up to date when the transaction commits. `subject` is the object that the manifest is derived
-   * from: a server definition, or the redaction mask of a job type.
+   * from: a server definition, or the model or the redaction mask of a job type.
    */
   markDone(tx: Attempt, subject: object): void {
     const { epoch, keyspace } = tx

@@ -159,7 +159,7 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
   yield* withTenantScope(tenant, Effect.addFinalizer(() => engine.stopped.open))
   yield* Effect.addFinalizer(() => engine.closed.open)
   if ((yield* CurrentDryRun) === undefined) {
-    yield* startCleaner(tenant, settings.retentionMillis, (workflow) => engine.registered.has(workflow))
+    yield* startCleaner(tenant, settings.retentionMillis)
   }
   const callers = new Callers()
   const cache = new RunCache(settings.maxCachedRuns)

@@ -1,34 +1,27 @@
 /**
  * Removes finished executions after their retention, and likewise signals whose execution never started. A workflow's
- * worker does that with `expiryOptions`. The loop here covers the workflows that this engine does not run. It needs no
+ * worker does that with `expiryOptions`. The sweeper here covers the workflows that have no worker. It needs no
  * definition, so a workflow that no process registers still expires.
  *
  * Owner: the engine's scope.
  *
- * 1. The stored retention of a workflow applies. The engine's own applies only if no process has ever registered it.
- * 2. Registering a workflow stores the engine's retention, and each pass only raises the stored value to it. A process of
- *    the earlier version therefore cannot undo a deployment that has raised the retention.
+ * The stored retention of a workflow applies (`jobs/maintenance/retention.ts`). The engine's own applies only if no
+ * process has ever registered the workflow.
  */
-import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import type * as Scope from "effect/Scope"
 import { allReads } from "../../base/runtime/eager.ts"
-import { genericModel, getJobKeys, type JobTypeModel } from "../../jobs/definition/model.ts"
-import { nextRemovalTime, removeExpired } from "../../jobs/maintenance/cleaner.ts"
-import { extendRetention, readRetention } from "../../jobs/storage/manifest.ts"
+import type { JobTypeModel } from "../../jobs/definition/model.ts"
+import { startRetentionSweeper } from "../../jobs/maintenance/retention.ts"
 import { listTypeNames } from "../../jobs/storage/typeFamilies.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
-import { startSweeper } from "../../store/tenant/sweeper.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
-import { runTransaction } from "../../store/transaction/retries/retryLoop.ts"
 import { type Address, isUnfinished, keyOf, readState, type State } from "../storage/layout.ts"
 import { clearRows, JOB_TYPE_PREFIX, jobTypeOf, readParents, readParentState } from "../storage/stateMachine.ts"
 
-/** The shortest and the longest time between two passes. A short retention reduces both, down to `FLOOR_MILLIS`. */
-const MIN_DELAY_MILLIS = 60_000
-const MAX_DELAY_MILLIS = 3_600_000
-const FLOOR_MILLIS = 1_000
+/** A short retention makes the passes more frequent, down to this time between them. */
+const MIN_DELAY_MILLIS = 1_000
 
 /**
  * Whether a parent may still read the result of a child. A parent that failed before the child ended has no copy of the
@@ -68,37 +61,14 @@ export const expiryOptions = (
   onExpired: ({ tx }, id) => expire(tx, { workflow, id: String(id) })
 })
 
-/** Runs the cleaner until the scope closes. */
-export const startCleaner = (
-  tenant: TenantRuntime,
-  retentionMillis: number,
-  isRegistered: (workflow: string) => boolean
-): Effect.Effect<void, never, Scope.Scope> => {
-  const limit = (delayMillis: number) => Math.min(delayMillis, Math.max(FLOOR_MILLIS, retentionMillis))
-  const inspect = Effect.fnUntraced(function*(tx: Attempt, workflow: string) {
-    const type = jobTypeOf(workflow)
-    const stored = yield* readRetention(tx, type)
-    const model = { ...genericModel(type), ...expiryOptions(workflow, stored ?? retentionMillis) }
-    // The removal excludes the millisecond in which the retention ends.
-    return { model, dueAt: 1 + (yield* nextRemovalTime(tx, getJobKeys(tx.prefix, type), model, "finished")) }
+/** Runs the sweeper until the scope closes. */
+export const startCleaner = (tenant: TenantRuntime, retentionMillis: number): Effect.Effect<void, never, Scope.Scope> =>
+  startRetentionSweeper(tenant, {
+    name: "the removal of expired workflow executions",
+    maxDelayMillis: Math.max(MIN_DELAY_MILLIS, retentionMillis),
+    types: Effect.map(
+      listTypeNames(tenant, JOB_TYPE_PREFIX),
+      (names) => names.filter(Predicate.isString).map(jobTypeOf)
+    ),
+    optionsOf: (type, storedMillis = retentionMillis) => expiryOptions((type as [string, string])[1], storedMillis)
   })
-  /** Returns the time at which the workflow needs the next pass. */
-  const clean = Effect.fnUntraced(function*(workflow: string) {
-    if (isRegistered(workflow)) {
-      yield* runTransaction(tenant, (tx) => extendRetention(tx, jobTypeOf(workflow), retentionMillis))
-      return Infinity
-    }
-    const { dueAt, model } = yield* runTransaction(tenant, (tx) => inspect(tx, workflow))
-    if (dueAt <= (yield* Clock.currentTimeMillis)) yield* removeExpired(tenant, model)
-    return dueAt
-  })
-  const pass = Effect.gen(function*() {
-    const workflows = (yield* listTypeNames(tenant, JOB_TYPE_PREFIX)).filter(Predicate.isString)
-    const dueAt = (yield* Effect.forEach(workflows, clean)).reduce((a, b) => Math.min(a, b), Infinity)
-    // An execution that cannot be removed stays due, and must not start the next pass at once.
-    return Math.max(dueAt, (yield* Clock.currentTimeMillis) + limit(MIN_DELAY_MILLIS))
-  })
-  const name = "the removal of expired workflow executions"
-  const polls = { firstPollMillis: limit(MIN_DELAY_MILLIS), pollMillis: limit(MAX_DELAY_MILLIS) }
-  return startSweeper(tenant, { component: "jobs", name, ...polls, pass: () => pass })
-}

@@ -1,5 +1,5 @@
 /**
- * Keeps the gauges of queue length and message age current for started servers. A consumer that is blocked by an
+ * Keeps the gauges of queues and timers current for started servers. A consumer that is blocked by an
  * action, a lock or a crash runs no batch that would update them, so a background loop measures the queues of busy
  * consumers.
  *
@@ -10,11 +10,15 @@
  */
 import * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
+import { allReads } from "../../../base/runtime/eager.ts"
 import { startSampler } from "../../../store/monitoring/sampler.ts"
 import type { TenantRuntime } from "../../../store/tenant/service.ts"
 import { acquireShared } from "../../../store/tenant/sharedResources.ts"
+import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
-import { measureQueues, resetGauges, SAMPLED_QUEUES, setGauges } from "../instance/gauges.ts"
+import type { ServerKeys } from "../../storage/layout.ts"
+import { readFirstDue } from "../../storage/timers/read.ts"
+import { measureQueues, resetGauges, SAMPLED_QUEUES, setGauges, timerLatenessGauge } from "../instance/gauges.ts"
 import { isEnded, type ServerInstance } from "../instance/instance.ts"
 
 /** A consumer reports the start of each turn, and that it has found its queue empty or has ended. */
@@ -23,13 +27,20 @@ export interface QueueSampler {
   readonly remove: (server: ServerInstance) => void
 }
 
+const readTimerLateness = (tx: Attempt, keys: ServerKeys): Effect.Effect<number> =>
+  Effect.map(readFirstDue(tx, keys), (dueMillis) => Math.max(0, tx.timeMillis - dueMillis))
+
 const makeSampler = Effect.fnUntraced(function*(tenant: TenantRuntime) {
   /** From least to most recently measured. */
   const busy = new Set<ServerInstance>()
   const request = yield* Latch.make()
   const sample = Effect.gen(function*() {
     const servers = [...busy].slice(0, SAMPLED_QUEUES)
-    const { reads, samples } = yield* runTransaction(tenant, (tx) => measureQueues(tx, servers.map(({ keys }) => keys)))
+    const queues = servers.map(({ keys }) => keys)
+    const [{ reads, samples }, lateness] = yield* runTransaction(
+      tenant,
+      (tx) => allReads([measureQueues(tx, queues), allReads(queues.map((keys) => readTimerLateness(tx, keys)))])
+    )
     servers.forEach((server, index) => {
       const isStillBusy = busy.delete(server)
       if (!isStillBusy || isEnded(server)) return
@@ -37,8 +48,9 @@ const makeSampler = Effect.fnUntraced(function*(tenant: TenantRuntime) {
       const { oldestMillis, queueLength } = samples[index]!
       const isAgeUnknown = queueLength > 0 && oldestMillis === 0
       setGauges(server, isAgeUnknown ? { queueLength } : { queueLength, oldestMillis })
+      timerLatenessGauge.set(server, { server: server.definition.name }, lateness[index]!)
     })
-    return reads
+    return reads + queues.length
   })
   const mayHaveBacklog = () => busy.size > 0
   yield* startSampler(tenant, { component: "consumer", name: "sampling the queues", request, sample, mayHaveBacklog })

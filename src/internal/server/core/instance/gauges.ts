@@ -1,6 +1,7 @@
 /**
- * The metrics that show a backlog: the length of a definition's queues, and the age of their oldest message. Consumers
- * report what their batches read. Background samplers use `measureQueues` for the queues that no batch is reading.
+ * The metrics that show a backlog: the length of a definition's queues, the age of their oldest message, and the
+ * lateness of timers. Consumers report what their batches read. Background samplers use `measureQueues` for the queues
+ * that no batch is reading.
  */
 import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
@@ -38,6 +39,13 @@ const ageGauge = new CombinedGauge(
   "max"
 )
 
+/** A host reports the timers that it knows from the alarm index, and the sampler those of busy started servers. */
+export const timerLatenessGauge = new CombinedGauge(
+  "effect_dgen_timer_lateness_millis",
+  "Time for which the oldest due timer of this definition's servers has waited to fire, in milliseconds; 0 if none is due",
+  "max"
+)
+
 export const setGauges = (source: GaugeSource, { oldestMillis, queueLength }: Partial<QueueSample>): void => {
   const { definition, keys, tenant } = source
   const labels = { server: definition.name }
@@ -63,6 +71,7 @@ export const resetGauges = (source: GaugeSource): void => {
   const labels = { server: source.definition.name }
   lengthGauge.set(source, labels, 0)
   ageGauge.set(source, labels, 0)
+  timerLatenessGauge.set(source, labels, 0)
 }
 
 /** Number of queues whose length one sample reads, and of those whose first message it also reads. */

@@ -35,6 +35,7 @@ export const toElementRow = (element: Tuple.Element): ElementRow => ({
  * - `noHost`: it is hosted and has messages, but no live process hosts its definition.
  * - `blockedActions`: its first durable action has failed, or has been due for longer than `olderThan`.
  * - `oldMessage`: the message at the head of its queue is older than `olderThan`.
+ * - `lateTimers`: a timer has been due for longer than `olderThan`, and waits for the server and not for a host.
  * - `deadLetters`: it has dead letters.
  * - `deadActions`: it has requested a durable action that is dead.
  * - `unindexed`: it is a duplicate in a unique index, or its keys in an index cannot be computed.
@@ -54,6 +55,7 @@ export type StuckReason =
   | "noHost"
   | "blockedActions"
   | "oldMessage"
+  | "lateTimers"
   | "deadLetters"
   | "deadActions"
   | "unindexed"

@@ -154,6 +154,8 @@ export interface ServerFacts {
   /** Whether hosts run the server on demand. Otherwise it is a started server, which the application starts itself. */
   readonly hosted: boolean
   readonly outbox: OutboxSummary | undefined
+  /** When the earliest timer is due, unless an alarm covers it, whose lateness is a problem of the definition. */
+  readonly timerDueAt: DateTime.Utc | undefined
   readonly deadLetters: number
 }
 
@@ -308,6 +310,15 @@ const oldMessage: Rule = (facts) =>
     messageId: facts.head.id
   }
 
+const lateTimers: Rule = (facts) =>
+  isOld(facts, facts.timerDueAt) && {
+    _tag: "lateTimers",
+    description: "A timer is overdue.",
+    startedAt: facts.timerDueAt,
+    remedy:
+      "If the server has no other problem, it is busy or no process runs it. Start one, or use `servers cancel-timer`."
+  }
+
 const deadLetters: Rule = ({ deadLetters: count }) =>
   count > 0 && {
     _tag: "deadLetters",
@@ -326,6 +337,7 @@ const RULES = [
   noHost,
   blockedActions,
   oldMessage,
+  lateTimers,
   deadLetters
 ]
 

@@ -56,7 +56,8 @@ import { readUnreadyProblems } from "./unreadyProblems.ts"
  * - `blockedVacuum`: on PostgreSQL, a session, a prepared transaction, a standby or a replication slot has kept vacuum from
  *   removing dead rows for longer than `olderThan`. Every 100 later transactions also count as a second.
  * - `unreadyProcess`: a process of the store fails `Tenant.ping`, because its clock is wrong or it keeps losing queries.
- * - `noHost`: a definition has overdue timers, and no live process hosts it.
+ * - `noHost`, `lateTimers`: a hosted definition has a timer that has been due for longer than `olderThan`. No live process
+ *   hosts it, or its hosts are behind.
  * - `overloaded`: a process has rejected calls to a definition with `Overloaded` within the last ten seconds. If the subject is
  *   the store, its transactions, reads or casts have waited for too long or were rejected.
  * - `blockedBackfill`: an index is not ready, because some servers cannot be indexed or no live host declares its version.
@@ -110,7 +111,7 @@ export interface TenantProblem extends
  * @category models
  */
 export interface ProblemOptions {
-  /** The age after which a message, a lock, an event, a due job or a run without progress counts as a problem. Default: 1 minute. */
+  /** The age after which a message, a lock, an event, a due job or timer, or a run without progress counts as a problem. Default: 1 minute. */
   readonly olderThan?: Duration.Input | undefined
   /** Maximum number of stuck servers per definition, and of other subjects per kind, from 1 to 1,000. Default: 100. */
   readonly limit?: number | undefined
@@ -182,24 +183,29 @@ const indexProblems = Effect.fnUntraced(function*(definition: string, index: Ind
   }] satisfies Array<TenantProblem>
 })
 
+const TIMERS_WITHOUT_HOST = {
+  _tag: "noHost",
+  description: "Timers or other scheduled work are overdue, and no live process hosts the definition.",
+  remedy: "Start a process that provides the definition's layerHost."
+} as const
+
+const LATE_TIMERS = {
+  _tag: "lateTimers",
+  description: "Timers are overdue, although a live process hosts the definition.",
+  remedy: "After downtime, wait while the hosts catch up. If the lateness does not fall, read their logs, or add hosts."
+} as const
+
 const definitionProblems = Effect.fnUntraced(function*(tx: Attempt, definition: string, context: Context) {
   const hasNoHost = context.registry.lacks(...serverRoles(definition))
   const indexes = yield* Effect.orElseSucceed(indexAdmin.list(definition), () => [])
   const problems = (yield* Effect.forEach(indexes, (index) => indexProblems(definition, index, context))).flat()
-  if (!hasNoHost || (yield* readManifest(tx, definition))?.hosted !== true) return problems
+  if ((yield* readManifest(tx, definition))?.hosted !== true) return problems
   // An alarm is the time at which a host must wake a server. Its key is `[shard, due time, tuid]`.
   const [first] = yield* readNextAlarms(tx, getIndexKeys(tx.prefix, definition))
   const dueMillis = first?.key?.[1]
-  return dueMillis === undefined || dueMillis > context.cutoffMillis ? problems : [
-    ...problems,
-    {
-      _tag: "noHost",
-      subject: { _tag: "Definition", definition },
-      description: "Timers or other scheduled work are overdue, and no live process hosts the definition.",
-      startedAt: toDateTime(dueMillis),
-      remedy: "Start a process that provides the definition's layerHost."
-    } satisfies TenantProblem
-  ]
+  if (dueMillis === undefined || dueMillis > context.cutoffMillis) return problems
+  const subject = { _tag: "Definition", definition } as const
+  return [...problems, { ...hasNoHost ? TIMERS_WITHOUT_HOST : LATE_TIMERS, subject, startedAt: toDateTime(dueMillis) }]
 })
 
 /** A projection consumes a definition's events, and its deletions, which say that a server was killed. */

@@ -26,6 +26,8 @@ import { readAgenda } from "../../../server/storage/agenda/access.ts"
 import * as Header from "../../../server/storage/header.ts"
 import { type Address, ServerKeys, serversPrefix } from "../../../server/storage/layout.ts"
 import { LoadFailures } from "../../../server/storage/loadFailure.ts"
+import { readFirstDue } from "../../../server/storage/timers/read.ts"
+import { isTime } from "../../../store/table/limits.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { CurrentAttempt, withAttempt } from "../../../store/transaction/service.ts"
 import { toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
@@ -145,6 +147,13 @@ export const serverKeysFor = (tx: Attempt, { name, tuid }: Address): ServerKeys 
 export const findServer = ({ definition: name, tuid }: Input.Server) =>
   withAttempt((tx) => Effect.as(requireServer(tx, { name, tuid }), { tx, keys: serverKeysFor(tx, { name, tuid }) }))
 
+/** Returns when a server's earliest timer is due, unless it has none or has an alarm, at which a host fires it. */
+const readFirstDueWithoutAlarm = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys) {
+  if ((yield* readAgenda(tx, keys)).alarmMillis !== undefined) return undefined
+  const dueMillis = yield* readFirstDue(tx, keys)
+  return isTime(dueMillis) ? dueMillis : undefined
+})
+
 /** Reads the summary of a server that exists, and the size in bytes of the first message in its queue. */
 export const readServerSummary = Effect.fnUntraced(function*(
   tx: Attempt,
@@ -160,6 +169,7 @@ export const readServerSummary = Effect.fnUntraced(function*(
     dequeued,
     deadLetters,
     timers,
+    timerDueMillis,
     idempotencyKeys,
     outbox,
     loadFailure,
@@ -172,6 +182,7 @@ export const readServerSummary = Effect.fnUntraced(function*(
     counter(keys.pop),
     counter(DeadLetterCount.prefixOf(keys)),
     Effect.flatMap(readAgenda(tx, keys), (agenda) => agenda.countTimers()),
+    readFirstDueWithoutAlarm(tx, keys),
     Effect.flatMap(readAgenda(tx, keys), (agenda) => agenda.countRecords()),
     readOutbox(tx, address),
     LoadFailures.of(keys.ref.indexes).get(tx, [keys.tuid], "snapshot"),
@@ -196,6 +207,7 @@ export const readServerSummary = Effect.fnUntraced(function*(
     // the server has work, so that key shows that the definition is hosted.
     hosted: hosted ?? (hasMessages && (yield* tx.get(keys.ref.readyKey, "snapshot")) !== undefined),
     outbox,
+    timerDueAt: toOptionalDateTime(timerDueMillis),
     deadLetters
   }).concat([deadAction, indexProblem].filter((problem) => problem !== undefined))
   const row: ServerRow = {

@@ -8,6 +8,7 @@ const WARNINGS = new Set([
   "blockedVacuum",
   "overloaded",
   "oldMessage",
+  "lateTimers",
   "longLock",
   "slowJob",
   "slowActivity",
