@@ -60,3 +60,22 @@ itVirtual("the debug log has the reason for which a handler has stopped its serv
     assert.include((yield* Effect.flip(room.call("Do", ""))).message, `"Do" has stopped the server. The debug log has`)
     assert.strictEqual(logs.count(`${SECRET} has left`), 1)
   }).pipe(Effect.scoped, inMemory))
+
+itVirtual("only the log says why the state of a server that callTx calls cannot be read", () =>
+  Effect.gen(function*() {
+    const messages = { Pay: DgenServer.call({ transactional: true }) }
+    const state = DgenServer.versions(Schema.String).to(Schema.String, (email): string => {
+      throw new Error(`unknown domain in ${email}`)
+    })
+    class Old extends DgenServer.Service<Old>()("Payee", { hosted: true, state: Schema.String, messages }) {}
+    class Payee extends DgenServer.Service<Payee>()("Payee", { hosted: true, state, messages }) {}
+    const parts = { init: Effect.succeed(""), handlers: { Pay: () => DgenServer.reply(undefined, SECRET) } }
+    const address = { tuid: ["payee"] }
+    const logs = captureLogs()
+    yield* Tenant.transact(Old.behaviour(parts).callTx("Pay", undefined, address))
+    const pay = Tenant.transact(Payee.behaviour(parts).callTx("Pay", undefined, address))
+    const error = yield* Effect.flip(Effect.provide(pay, logs.layer))
+    assert.deepInclude(error, { _tag: "StateError", server: "Payee", reason: "MigrationFailed" })
+    assert.notInclude(textOf(Exit.fail(error)), SECRET)
+    assert.strictEqual(logs.count(SECRET), 1)
+  }).pipe(inMemory))

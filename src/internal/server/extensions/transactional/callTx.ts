@@ -25,13 +25,16 @@ import type * as Fiber from "effect/Fiber"
 import * as Result from "effect/Result"
 import * as Tracer from "effect/Tracer"
 import { TransactionTooLarge } from "../../../../BackendError.ts"
+import type { StateError } from "../../../../StateCodec.ts"
 import type { Transaction } from "../../../../Transaction.ts"
 import * as Tuple from "../../../../Tuple.ts"
 import { isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
 import { InvalidOption } from "../../../base/diagnostics/invalidOption.ts"
+import { runForkClean } from "../../../base/platform/asyncContext.ts"
 import { withoutAsyncGuard } from "../../../base/runtime/asyncGuard.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import { CurrentWork, isNewRequest } from "../../../base/scheduling/workClass.ts"
+import { logError } from "../../../base/telemetry/logging.ts"
 import { telemetrySettings } from "../../../base/telemetry/settings.ts"
 import type { TenantRuntime } from "../../../store/tenant/service.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
@@ -57,7 +60,7 @@ import { prefetchHistory } from "../../features/history/storage.ts"
 import { serverIdentity, ServerKeys } from "../../storage/layout.ts"
 import { declareSecrets, undeclaredManifestKeys } from "../../storage/manifest.ts"
 import { restoreCurrentServer } from "../../storage/serverAccess.ts"
-import { withServerIdentity } from "../../storage/state.ts"
+import { decodeError, withServerIdentity } from "../../storage/state.ts"
 import type { Recipient } from "../../storage/target.ts"
 import { AttemptStates } from "./attemptStates.ts"
 
@@ -271,6 +274,14 @@ const handleCall = Effect.fnUntraced(function*(
   return reply.value
 })
 
+/** Moves the details to the log. Unless they only name versions, they can quote the state, which may be another customer's. */
+const withoutData = (server: ServerInstance, tx: Attempt, { error }: UnreadableState): StateError => {
+  if (error.reason === "NewerVersion") return error
+  const log = logError(`${formatServer(server)}: callTx cannot read the stored state`, error)
+  tx.onResult.push(() => runForkClean(server.context)(log))
+  return decodeError(error.reason, "the log has the details")
+}
+
 /** Converts the failure of a call into the caller's error, or into the caller's defect if the callee crashed. */
 const toCallerFailure = (
   server: ServerInstance,
@@ -286,7 +297,7 @@ const toCallerFailure = (
       tx.onResult.push(() => record(server, server.metrics.outcomes.error, 1))
       return Effect.fail(failure.error)
     case "Unreadable":
-      return Effect.mapError(withServerIdentity(server, Effect.fail(failure.error)), (error) => {
+      return Effect.mapError(withServerIdentity(server, Effect.fail(withoutData(server, tx, failure))), (error) => {
         calleeStateErrors.add(error)
         return error
       })
