@@ -83,6 +83,7 @@ const VECTORS: Record<string, ReadonlyArray<unknown>> = {
   ].flat(),
   "agenda with a fired timer": [Agendas.value.encode({ ...EMPTY, fired: [{ id: "timer", generation: id }] })],
   "traced action": [WaitingActions.value.encode({ id: "id", tag: "Tag", data: id, trace, earlierEnds: 1 })],
+  "requeued action": [WaitingActions.value.encode({ id: "id", tag: "Tag", data: id, trace, addedAt: 2 })],
   "traced entry of a history": [
     History.value.encode({
       id: "id",

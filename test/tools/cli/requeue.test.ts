@@ -21,6 +21,11 @@ class Shop extends DgenServer.Service<Shop>()("Shop", {
   actions: { Charge: DgenServer.durable({ maxAttempts: 1 }) }
 }) {}
 
+const shopBehaviour = Shop.behaviour({
+  init: Effect.succeed(0),
+  handlers: { Order: (_, state) => DgenServer.reply(undefined, state, [Shop.action("Charge")]) }
+})
+
 /** Runs a test with a CLI. `answer` is what the operator types, or `undefined` if there is no terminal. */
 const withCli = <E>(
   test: (
@@ -90,13 +95,7 @@ it.live(
 it.live("the CLI says how many durable actions it requeues, also without a terminal", () =>
   withCli(Effect.fnUntraced(function*(cli) {
     yield* Effect.scoped(Effect.gen(function*() {
-      const shop = yield* Shop.start(
-        Shop.behaviour({
-          init: Effect.succeed(0),
-          handlers: { Order: (_, state) => DgenServer.reply(undefined, state, [Shop.action("Charge")]) }
-        }),
-        { tuid: ["shop"] }
-      )
+      const shop = yield* Shop.start(shopBehaviour, { tuid: ["shop"] })
       yield* Effect.replicateEffect(shop.call("Order"), 3)
       yield* until(Tenant.transact(Admin.durableActions.counts("Shop")), ({ dead }) => dead === 3)
     })).pipe(Effect.provide(Shop.layerActions({ Charge: () => Effect.fail("no") })))
@@ -106,6 +105,22 @@ it.live("the CLI says how many durable actions it requeues, also without a termi
       yield* cli("durable-actions requeue-all Shop"),
       /^This requeues 2 durable actions. The oldest is \d+ \w+ old.*\nRequeued 2/
     )
+  })))
+
+it.live("a durable action keeps its age when it is requeued, because it keeps its idempotency key", () =>
+  withCli(Effect.fnUntraced(function*(cli) {
+    const untilDead = until(Tenant.transact(Admin.durableActions.counts("Shop")), ({ dead }) => dead === 2)
+    const actions = Shop.layerActions({ Charge: () => Effect.fail("no") })
+    const order = Effect.flatMap(Shop.start(shopBehaviour, { tuid: ["shop"] }), (shop) => shop.call("Order"))
+    yield* withManualTime(Date.now() - 8 * DAY)(
+      Effect.provide(Effect.scoped(Effect.all([order, order, untilDead])), actions)
+    )
+    // The first action becomes a job at once, and the second waits behind it.
+    assert.include(yield* cli("durable-actions requeue-all Shop"), "The oldest is 8 days old")
+    yield* Effect.provide(untilDead, Layer.provide(Shop.layerDurable(), actions))
+    const { items } = yield* Tenant.transact(Admin.durableActions.list("Shop"))
+    assert.lengthOf(items, 2)
+    for (const { id } of items) assert.include(yield* cli(`durable-actions requeue Shop ${id}`, "n"), "is 8 days old")
   })))
 
 it.effect("a job that has paid through a workflow and is requeued on its last day does not pay again", () => {

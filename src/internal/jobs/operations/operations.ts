@@ -281,11 +281,12 @@ export const addEncoded = (
   id: Tuple.Element,
   job: Pick<StoredJobRow, "identity" | "requester" | "trace"> & Partial<Pick<StoredJobRow, "earlierEnds" | "onEnd">> & {
     readonly data: Uint8Array
+    readonly addedAt?: number | undefined
   }
 ): Effect.Effect<void> =>
   Effect.map(currentOrder(jobScope.tx), (order) => {
     const now = jobScope.tx.timeMillis
-    const row = { ...job, priority: 0, concurrencyKey: undefined, scheduledAt: now, addedAt: now, order }
+    const row = { ...job, priority: 0, concurrencyKey: undefined, scheduledAt: now, addedAt: job.addedAt ?? now, order }
     Indexes.writeJob(jobScope, id, undefined, StateMachine.newRow({ ...row, sequence: jobScope.tx.nextUserVersion() }))
   })
 

@@ -312,8 +312,8 @@ export const requeueAction = Effect.fnUntraced(
     const tuid = unpackActionTuid(data)
     if (tuid === undefined) return false
     yield* removeJob(jobScope, id, row)
-    const { earlierEnds, onEnd, trace } = row
-    yield* appendToOutbox(tx, name, tuid, [{ id, tag, data, trace, onEnd, earlierEnds: earlierEnds + 1 }])
+    const { addedAt, earlierEnds, onEnd, trace } = row
+    yield* appendToOutbox(tx, name, tuid, [{ id, tag, data, trace, onEnd, addedAt, earlierEnds: earlierEnds + 1 }])
     return true
   }
 )

@@ -22,11 +22,13 @@ export interface OutboxEntry {
   readonly onEnd?: ContinuationTarget | undefined
   /** The number of times that the action has ended and was requeued. */
   readonly earlierEnds?: number
+  /** When a requeued action first became a job. It keeps its idempotency key, so operators must see its whole age. */
+  readonly addedAt?: number | undefined
 }
 
 const FORMAT = 1
 
-const encodeEntry = ({ data, earlierEnds = 0, id, onEnd, tag, trace }: OutboxEntry): Uint8Array =>
+const encodeEntry = ({ addedAt, data, earlierEnds = 0, id, onEnd, tag, trace }: OutboxEntry): Uint8Array =>
   packValue([
     FORMAT,
     id,
@@ -34,18 +36,20 @@ const encodeEntry = ({ data, earlierEnds = 0, id, onEnd, tag, trace }: OutboxEnt
     data,
     trace === undefined ? null : encodeTraceContext(trace),
     onEnd === undefined ? null : encodeTarget(onEnd),
-    earlierEnds
+    earlierEnds,
+    ...addedAt === undefined ? [] : [addedAt]
   ])
 
 const decodeEntry = (bytes: Uint8Array): OutboxEntry | undefined => {
   const fields = Result.getOrUndefined(unpackZeroCopy(bytes))
   if (!Array.isArray(fields) || fields[0] !== FORMAT) return undefined
-  const [, id, tag, data, trace, target, earlierEnds] = fields as Array<unknown>
+  const [, id, tag, data, trace, target, earlierEnds, addedAt] = fields as Array<unknown>
   const onEnd = decodeTarget(target)
-  if (fields.length !== 7 || (onEnd === undefined && target !== null) || !isCount(earlierEnds)) return undefined
+  if (fields.length > 8 || (onEnd === undefined && target !== null) || !isCount(earlierEnds)) return undefined
+  if (addedAt !== undefined && typeof addedAt !== "number") return undefined
   if (typeof id !== "string" || id === "") return undefined
   if (typeof tag !== "string" || !isBytes(data)) return undefined
-  return { id, tag, data, trace: decodeTraceContext(trace), onEnd, earlierEnds }
+  return { id, tag, data, trace: decodeTraceContext(trace), onEnd, earlierEnds, addedAt }
 }
 
 export const Outboxes = Table.space(Table.Library, "a", [Key.string("name")], "The outboxes of a definition")
