@@ -431,6 +431,17 @@ workflowSuite("admin", (test) => {
   )
 
   test(
+    "an execution is found by a key that is not stored, because its payload has a secret",
+    Effect.gen(function*() {
+      const payload = { order: Schema.String, card: Schema.Redacted(Schema.String) }
+      const Pay = Workflow.make("Pay", { payload, idempotencyKey: ({ order }) => order })
+      const id = yield* Pay.execute({ order: "order-1", card: Redacted.make("4242") }, { discard: true })
+      const execution = yield* transact(workflows.get("Pay", "order-1"))
+      assert.deepStrictEqual([execution.id, execution.idempotencyKey], [id, undefined])
+    })
+  )
+
+  test(
     "no operation on the jobs of a workflow strands an execution or ends a sleep early",
     Effect.gen(function*() {
       const [log, type] = [[] as Array<string>, jobTypeOf("Flow")]

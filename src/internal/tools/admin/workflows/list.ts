@@ -28,7 +28,7 @@ import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { packStarter } from "../../../workflows/start/startingServer.ts"
 import { countExecutions } from "../../../workflows/storage/counts.ts"
 import * as Layout from "../../../workflows/storage/layout.ts"
-import { toStoredKey } from "../../../workflows/storage/payloadsAndExits.ts"
+import { computeExecutionId } from "../../../workflows/storage/payloadsAndExits.ts"
 import { JOB_TYPE_PREFIX, jobTypeOf } from "../../../workflows/storage/stateMachine.ts"
 import type { LimitsRow } from "../concurrencyKeys/limitFormat.ts"
 import { formatElement } from "../display/tupleSyntax.ts"
@@ -195,17 +195,17 @@ export const requireExecution = Effect.fnUntraced(function*(tx: Attempt, address
 
 /**
  * Replaces an idempotency key in `id` with the id of its execution. The text stays if it is itself the id of an execution,
- * or unless exactly one execution has that key. A long key can be given whole, or shortened as the tools show it.
+ * or if no execution has that key. The id is derived from the key, because a payload with a secret keeps the key out of
+ * the index of keys. That index finds a long key that is shortened as the tools show it.
  */
 export const resolveKey = Effect.fnUntraced(function*<I extends Layout.Address>(input: I) {
   const { id, workflow } = input
   const tx = yield* CurrentAttempt
-  if ((yield* tx.get(Layout.keyOf(tx, input, "state"), "snapshot")) !== undefined) return input
-  for (const key of new Set([toStoredKey(workflow, id), id])) {
-    const rows = yield* Layout.Keys.in(tx.prefix, [workflow]).range(tx, { within: [key], limit: 2, snapshot: true })
-    if (rows.length === 1 && rows[0]!.key !== undefined) return { ...input, id: rows[0]!.key[1] }
+  for (const candidate of [input, { ...input, id: computeExecutionId(workflow, id) }]) {
+    if ((yield* tx.get(Layout.keyOf(tx, candidate, "state"), "snapshot")) !== undefined) return candidate
   }
-  return input
+  const rows = yield* Layout.Keys.in(tx.prefix, [workflow]).range(tx, { within: [id], limit: 2, snapshot: true })
+  return rows.length === 1 && rows[0]!.key !== undefined ? { ...input, id: rows[0]!.key[1] } : input
 })
 
 export const requireIntact = (state: Layout.State | undefined): Effect.Effect<Layout.State, InvalidOption> =>
