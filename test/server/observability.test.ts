@@ -91,7 +91,7 @@ describe("spans", () => {
           yield* Jobs.wait(yield* Work.subscribe("one"), { state: "finished" })
           const run = spans.find((span) => span.name === "Jobs.run")
           assert.deepStrictEqual(
-            [...run!.attributes],
+            [...run!.attributes].filter(([key]) => !key.startsWith("messaging.")),
             [["kind", "job"], ["type", "work"], ["id", "one"], ["attempt", 1]]
           )
           assert.strictEqual(parentSpanId(spans.find((span) => span.name === "inside")), run!.spanId)

@@ -1,11 +1,24 @@
 /** Tests what Effect's `ErrorReporter` and a tracer learn about work that has failed for good. */
 import { assert, describe } from "@effect/vitest"
-import { Cause, Context, Effect, ErrorReporter, Fiber, Layer, Option, Redacted, Schedule, Schema, Tracer } from "effect"
+import {
+  Cause,
+  Context,
+  Effect,
+  ErrorReporter,
+  Exit,
+  Fiber,
+  Layer,
+  Option,
+  Redacted,
+  Schedule,
+  Schema,
+  Tracer
+} from "effect"
 import { Admin, Backend, DgenPersistence, DgenServer, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
 import { PersistedQueue } from "effect/persistence"
 import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workflow"
 import { inspect } from "node:util"
-import { Desk, failing, operate, startDesk } from "../server/desk.ts"
+import { Desk, failing, operate, startDesk, TUID } from "../server/desk.ts"
 import { captureLogs, inTenant, makeTests, otherTenantLayer, until } from "../server/support.ts"
 import { type CommitHook, failWith, interceptCommits } from "../support/commits.ts"
 import { storeSuite } from "../support/storeSuite.ts"
@@ -31,7 +44,23 @@ class Sender extends DgenServer.Service<Sender>()("Sender", {
   eventRetention: "1 day"
 }) {}
 
-const Flow = Workflow.make("Flow", { payload: { id: Schema.String }, error: Rejected, idempotencyKey: ({ id }) => id })
+/** An ordinary refusal, of which an error tracker is not to hear. */
+class SoldOut extends Schema.TaggedError<SoldOut>()("SoldOut", {}) {
+  override readonly [ErrorReporter.ignore] = true
+}
+
+const Declared = Schema.Union([Rejected, SoldOut])
+const define = <Name extends string>(name: Name) =>
+  Workflow.make(name, { payload: { id: Schema.String }, error: Declared, idempotencyKey: ({ id }) => id })
+const Flow = define("Flow")
+const Child = define("Child")
+
+/** Starts an engine, and returns a function that runs effects with it. */
+const withEngine = <R>(workflows: Layer.Layer<never, never, R>) =>
+  Effect.map(
+    Layer.build(Layer.provideMerge(workflows, DgenWorkflow.layer())),
+    (engine) => Effect.provideContext(engine)
+  )
 
 type Expected = readonly [name: string, ids: Record<string, unknown>, text: string]
 
@@ -189,7 +218,7 @@ storeSuite((name, backend) => {
       }).pipe(reporting(["DeadLetter", { tag: "Put" }, "an operator"], ["DeadLetter", { tag: "Ask" }, "timeToLive"]))
     )
     test(
-      "a workflow's defect is reported once and keeps its fields, and a declared error is not reported",
+      "a workflow's defect is reported once and keeps its fields, and a declared error that its caller receives is not",
       Effect.gen(function*() {
         const Signal = DurableDeferred.make("signal")
         const layer = Flow.toLayer(Effect.fnUntraced(function*({ id }) {
@@ -216,6 +245,121 @@ storeSuite((name, backend) => {
       )
     )
     test(
+      "a declared error that nobody awaits is reported after the last retry, unless it is a refusal",
+      Effect.gen(function*() {
+        const run = yield* withEngine(Flow.toLayer(({ id }) => {
+          if (id === "defect") return Effect.die(new SoldOut())
+          const execute = Effect.fail(id === "refusal" ? new SoldOut() : rejected)
+          return Activity.retry(Activity.make({ name: "send", error: Declared, execute }), { times: 2 })
+        }))
+        for (const id of ["refusal", "error", "defect"]) yield* run(Flow.execute({ id }, { discard: true }))
+      }).pipe(reporting(
+        ["FailedWorkflow", { workflow: "Flow", key: "error" }, TEXT],
+        ["WorkflowDefect", { key: "defect" }, "SoldOut"]
+      ))
+    )
+    for (const [kind, defect] of [["an error", rejected], ["a string", TEXT]] as const) {
+      test(
+        `a child's defect that is ${kind} makes one report, however its parents receive it`,
+        Effect.gen(function*() {
+          const parent = Flow.toLayer(Effect.fnUntraced(function*({ id }) {
+            const child = Child.execute({ id })
+            if (id === "grandparent") yield* Effect.orDie(Flow.execute({ id: "direct" }))
+            if (id === "activity") yield* Activity.make({ name: "call", error: Declared, execute: child })
+            if (id === "own") yield* Effect.catchDefect(child, () => Effect.die("the parent's bug"))
+            yield* child
+          }))
+          const run = yield* withEngine(Layer.merge(parent, Child.toLayer(() => Effect.die(defect))))
+          for (const id of ["grandparent", "activity", "own"]) yield* Effect.exit(run(Flow.execute({ id })))
+        }).pipe(reporting(
+          ["WorkflowDefect", { workflow: "Child", key: "direct" }, TEXT],
+          ["WorkflowDefect", { workflow: "Child", key: "activity" }, TEXT],
+          ["WorkflowDefect", { workflow: "Child", key: "own" }, TEXT],
+          ["WorkflowDefect", { workflow: "Flow", key: "own" }, "the parent's bug"]
+        ))
+      )
+    }
+    test(
+      "the defect of a forked branch is reported once, whether or not the function joins it later",
+      Effect.gen(function*() {
+        const run = yield* withEngine(Flow.toLayer(Effect.fnUntraced(function*({ id }) {
+          const branch = yield* Effect.forkChild(crash())
+          yield* Activity.make({ name: "work", execute: Effect.sleep(100) })
+          if (id === "joined") yield* Fiber.join(branch)
+        })))
+        for (const id of ["joined", "forgotten"]) yield* Effect.exit(run(Flow.execute({ id })))
+      }).pipe(reporting(["WorkflowDefect", { key: "joined" }, TEXT], ["WorkflowDefect", { key: "forgotten" }, TEXT]))
+    )
+    test(
+      "no job, element of a queue, projection or stopped execution reports a refusal",
+      Effect.gen(function*() {
+        const refuse = () => Effect.fail(new SoldOut())
+        yield* Tenant.transact(Effect.all([Once.add("manual", null), Hooks.add(1, null), Hooks.add(2, null)]))
+        yield* Tenant.transact(Once.fail(Option.getOrThrow(yield* Once.accept()), new SoldOut()))
+        const permanent = new Jobs.PermanentFailure({ cause: new SoldOut() })
+        yield* Layer.build(Hooks.layerWorker(({ id }) => Effect.fail(id === 1 ? new SoldOut() : permanent)))
+        const context = yield* Layer.build(Layer.provide(PersistedQueue.layer, DgenPersistence.layerPersistedQueue))
+        const queue = yield* Effect.provide(PersistedQueue.make({ name: "work", schema: Schema.Int }), context)
+        yield* Effect.andThen(queue.offer(1), Effect.exit(queue.take(() => Effect.fail(permanent))))
+        yield* Layer.build(Sender.layerProjection("totals", refuse, { retry: Schedule.recurs(0) }))
+        yield* (yield* Sender.client({ tuid: ["a"] })).emit("sent")
+        const Stops = Flow.annotate(Workflow.SuspendOnFailure, true)
+        yield* (yield* withEngine(Stops.toLayer(refuse)))(Stops.execute({ id: "a" }, { discard: true }))
+        yield* Effect.all([Hooks.awaitEnd(1), Hooks.awaitEnd(2)])
+      }).pipe(reporting())
+    )
+    test(
+      "a job's result that cannot be stored and a schedule's occurrence without data are reported",
+      Effect.gen(function*() {
+        yield* Layer.build(Once.layerWorker(() => Effect.succeed("not null" as never)))
+        yield* Tenant.transact(Once.add("a", null))
+        const data = () => assert.fail("no data")
+        yield* Layer.build(Hooks.layerCron("yearly", { cron: "0 3 29 2 *", data }))
+        yield* until(Effect.exit(Tenant.transact(Admin.schedules.run("hooks", "yearly"))), Exit.isSuccess)
+      }).pipe(reporting(
+        ["DroppedResult", { jobType: "once", job: "a" }, "cannot be stored"],
+        ["SkippedOccurrence", { jobType: "hooks", schedule: "yearly" }, "no data"]
+      ))
+    )
+    test(
+      "a lost out-of-band message is reported once, although its sender reports its errors",
+      Effect.gen(function*() {
+        const { server } = yield* startDesk({ lockTimeout: "1 second" })
+        yield* Effect.flip(Effect.withErrorReporting(server.info("Tell", "crash")))
+        for (const tag of ["Ask", "Work"] as const) {
+          yield* Effect.flip(Effect.withErrorReporting(server.priorityCall(tag, "crash")))
+        }
+      }).pipe(reporting(
+        ["LostMessage", { server: "Desk", tag: "Tell" }, "crash failed"],
+        ["LostMessage", { tag: "Ask" }, "crash failed"],
+        ["LostMessage", { tag: "Work" }, "crash failed"]
+      ))
+    )
+    test(
+      "a dead-letter handler that crashes is reported",
+      Effect.gen(function*() {
+        const { server } = yield* Effect.provide(startDesk({ deadLetterThreshold: 1 }), Desk.layerDeadLetter(crash))
+        yield* server.cast("Put", "crash")
+      }).pipe(reporting(["DeadLetter", {}, "crash failed"], ["CrashedDeadLetterHandler", { tag: "Put" }, TEXT]))
+    )
+    test(
+      "a started server whose restart schedule is exhausted is reported with its last crash",
+      Effect.flatMap(startDesk({ restart: Schedule.recurs(1) }), ({ server }) => server.cast("Put", "crash")).pipe(
+        reporting(["StoppedServer", { server: "Desk", tuid: `["Desk"]` }, "crash failed"])
+      )
+    )
+    test(
+      "a started server that stops because it cannot read its state is reported once",
+      Effect.gen(function*() {
+        const { server } = yield* startDesk()
+        class Other extends DgenServer.Service<Other>()("Desk", { state: Schema.Int, messages: {} }) {}
+        const behaviour = Other.behaviour({ init: Effect.succeed(0), handlers: {} })
+        const options = { tuid: TUID, reset: true, consume: false }
+        yield* inTenant(yield* otherTenantLayer)(Other.start(behaviour, options))
+        yield* Effect.all([server.call("Ids"), server.call("Ids")], { concurrency: 2, mode: "result" })
+      }).pipe(reporting(["StoppedServer", { server: "Desk" }, "does not match its schema"]))
+    )
+    test(
       "an execution that changed code stops is reported",
       Effect.gen(function*() {
         const sleep = DurableClock.sleep({ name: "wait", duration: "3 seconds" })
@@ -229,7 +373,7 @@ storeSuite((name, backend) => {
           version("old")
         )
         yield* Layer.build(version("new"))
-      }).pipe(reporting(["StoppedWorkflow", { workflow: "Flow" }, `"old"`]))
+      }).pipe(reporting(["StoppedWorkflow", { workflow: "Flow", key: "a" }, `"old"`]))
     )
     test(
       "an execution that a failure stops is reported",

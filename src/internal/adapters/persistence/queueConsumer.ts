@@ -34,6 +34,7 @@ import { type JobTypeModel, withJobScope } from "../../jobs/definition/model.ts"
 import { findRetryError, minimumDelayMillis } from "../../jobs/definition/retryErrors.ts"
 import { formatJobs } from "../../jobs/definition/typeNames.ts"
 import { acquireTypeRuntime, type JobTypeRuntime } from "../../jobs/maintenance/typeRuntime.ts"
+import { isIgnoredFailure } from "../../jobs/storage/failureEvents.ts"
 import { ClaimLoop, MAX_CLAIMS_PER_ITERATION } from "../../jobs/worker/claimLoop.ts"
 import { completeJobs, type HandlerOutcome } from "../../jobs/worker/completer.ts"
 import type { LeasedJob } from "../../jobs/worker/leases.ts"
@@ -56,7 +57,12 @@ interface Taker {
 const RELEASE: HandlerOutcome = { _tag: "Release" }
 
 /** Fails an attempt. Without a delay, the job is dead: it is not tried again. */
-const fail = (message: string, delayMillis?: number): HandlerOutcome => ({ _tag: "FailDecided", message, delayMillis })
+const fail = (message: string, delayMillis?: number, isIgnored = false): HandlerOutcome => ({
+  _tag: "FailDecided",
+  message,
+  delayMillis,
+  isIgnored
+})
 
 /** Returns the outcome for the exit of a taker's scope. */
 const outcomeOf = (
@@ -76,7 +82,9 @@ const outcomeOf = (
   // While the tenant is paused, a taker's calls fail, which must not use an attempt. The gate decides, because the
   // taker may have replaced that error with its own.
   if (request === undefined && !gate.isOpen) return Effect.succeed(RELEASE)
-  if (job.attempt >= model.maxAttempts || request?._tag === "PermanentFailure") return Effect.succeed(fail(error))
+  if (job.attempt >= model.maxAttempts || request?._tag === "PermanentFailure") {
+    return Effect.succeed(fail(error, undefined, isIgnoredFailure(exit.cause)))
+  }
   return Effect.matchCause(Effect.suspend(() => retryDelay(job.attempt)), {
     onSuccess: (delay) => fail(error, Math.max(minimumDelayMillis(exit.cause), Duration.toMillis(delay))),
     onFailure: (cause) => fail(`the retry schedule failed: ${formatCause(cause)}\n${error}`)

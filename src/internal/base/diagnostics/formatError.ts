@@ -123,8 +123,9 @@ export const moveFieldsToStack = (error: unknown): void => {
 }
 
 /** Keeps Effect's HTTP and RPC servers from reporting a caller's copy of a failure that the library reports itself. */
-export const markReported = (error: unknown): void => {
+export const markReported = <A>(error: A): A => {
   if (isError(error)) defineHidden(error, ErrorReporter.ignore, true)
+  return error
 }
 
 const toPlainError = (thrown: object, depth: number): Error => {

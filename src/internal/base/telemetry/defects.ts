@@ -72,12 +72,32 @@ export const reportInternalError = (
 
 /** Work that has failed, and that does not run again without an operator. */
 export interface FinalFailure {
-  readonly name: "DeadJob" | "DeadLetter" | "WorkflowDefect" | "StoppedWorkflow" | "StoppedProjection" | "CrashedAction"
+  readonly name:
+    | "DeadJob"
+    | "DroppedResult"
+    | "SkippedOccurrence"
+    | "DeadLetter"
+    | "LostMessage"
+    | "CrashedAction"
+    | "CrashedDeadLetterHandler"
+    | "FailedWorkflow"
+    | "WorkflowDefect"
+    | "StoppedWorkflow"
+    | "StoppedProjection"
+    | "StoppedServer"
+    | "FailedRecovery"
   readonly text: string
   readonly ids: Readonly<Record<string, string | number | undefined>>
   /** A `Cause`, or its text from `formatCause`. */
   readonly cause: string | Cause.Cause<unknown>
 }
+
+/** Whether `cause` has only declared errors with `ErrorReporter.ignore`. Such a failure is logged, but not reported. */
+export const isIgnoredCause = (cause: Cause.Cause<unknown>, unwrap: (error: unknown) => unknown = identity): boolean =>
+  Cause.hasFails(cause) && !Cause.hasDies(cause) &&
+  cause.reasons.every((reason) =>
+    reason._tag !== "Fail" || tryOr(() => ErrorReporter.isIgnored(unwrap(reason.error)), false)
+  )
 
 /**
  * Returns a new error for each failure, because a reporter skips an object that it has seen, and the jobs of a batch
@@ -104,6 +124,10 @@ export const reportFinalFailure = Effect.fnUntraced(function*(failure: FinalFail
     )
   }
 })
+
+/** Logs and reports a failure for which nothing is committed. */
+export const logFinalFailure = (failure: FinalFailure): Effect.Effect<void> =>
+  Effect.andThen(Effect.annotateLogs(logError(failure.text, failure.cause), failure.ids), reportFinalFailure(failure))
 
 /** Reports a failure once the transaction attempt is durable, so an attempt that is retried or rolled back reports nothing. */
 export const reportOnCommit = (

@@ -15,6 +15,7 @@ import { memoize, memoizeIdempotent } from "effect/Function"
 import * as Logger from "effect/Logger"
 import * as Predicate from "effect/Predicate"
 import * as References from "effect/References"
+import * as Tracer from "effect/Tracer"
 import { sanitizeCause } from "../diagnostics/formatError.ts"
 import { formatValue, tryOr } from "../diagnostics/formatValue.ts"
 import { sanitizeText } from "../diagnostics/sanitize.ts"
@@ -57,7 +58,10 @@ const sanitizeDetail = (detail: unknown): Detail => {
 
 const writeLog = (level: Level, text: string, detail?: Detail): Effect.Effect<void> => {
   const log = Effect.logWithLevel(level)
-  return Effect.ignoreCause(withGuardedLoggers(detail === undefined ? log(text) : log(text, detail)))
+  // Effect's default logger puts only a space between a text and its detail.
+  const separator = typeof detail === "string" ? ":" : "."
+  const entry = detail === undefined ? log(text) : log(text.replace(/[.:]?$/, separator), detail)
+  return Effect.ignoreCause(withGuardedLoggers(entry))
 }
 
 let loggerCount = 0
@@ -96,6 +100,19 @@ export const logUnlessRepeated = (
     })
     return Effect.as(writeLog(repeatedId === undefined ? level : "Debug", text, detail), repeatedId ?? id)
   })
+
+/**
+ * Returns an entry that names `span` as its span, and that a logger can still read after the fiber has ended. A logger
+ * takes the annotations, the console and the span from the fiber, which drops them when it ends.
+ */
+export const detachEntry = (entry: LogEntry, span = entry.fiber.cache.span): LogEntry => {
+  const { cache, context } = entry.fiber
+  const fiber = Object.create(entry.fiber, {
+    context: { value: span === cache.span ? context : Context.add(context, Tracer.ParentSpan, span!) },
+    cache: { value: { ...cache, span } }
+  })
+  return { ...entry, fiber }
+}
 
 const withGuardedLoggers = (effect: Effect.Effect<void>): Effect.Effect<void> =>
   Effect.withFiber((fiber) =>

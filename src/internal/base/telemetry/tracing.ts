@@ -12,6 +12,7 @@ import { withMessages } from "../diagnostics/formatError.ts"
 import { tryOr } from "../diagnostics/formatValue.ts"
 import { defaultTracer } from "../platform/effectInternals.ts"
 import { withoutAsyncGuard } from "../runtime/asyncGuard.ts"
+import type { TraceContext } from "./traceContext.ts"
 
 /** Returns whether the application has installed a tracer. */
 export const isTraced = (context: Context.Context<never>): boolean =>
@@ -45,6 +46,39 @@ export const traced = <A, E>(
  */
 export const parentOption = (span: Tracer.AnySpan | undefined): Pick<Tracer.SpanOptions, "parent"> =>
   span === undefined ? {} : { parent: span }
+
+/** Returns span options that start a new trace, with a link to the span that has caused the work. */
+export const linkedRoot = (cause: TraceContext | undefined): Pick<Tracer.SpanOptions, "root" | "links"> => ({
+  root: true,
+  links: cause === undefined ? [] : [{ span: Tracer.externalSpan(cause), attributes: {} }]
+})
+
+const MESSAGE_ID = "messaging.message.id"
+
+/** Returns span options that follow OpenTelemetry's conventions for messaging, which the queue views of vendors need. */
+export const messagingOptions = (
+  operation: "send" | "process",
+  destination: string,
+  messageId: string | undefined,
+  attributes: Record<string, unknown>
+): Pick<Tracer.SpanOptions, "kind" | "attributes"> => ({
+  kind: operation === "send" ? "producer" : "consumer",
+  attributes: {
+    ...attributes,
+    "messaging.system": "effect-dgen",
+    "messaging.destination.name": destination,
+    "messaging.operation.name": operation,
+    "messaging.operation.type": operation,
+    ...messageId !== undefined && { [MESSAGE_ID]: messageId }
+  }
+})
+
+/** Adds the id of a message to the span in which it is sent, which must be the current one. Returns the id. */
+export const traceMessageId = (context: Context.Context<never>, id: string): string => {
+  const span = Context.getOrUndefined(context, Tracer.ParentSpan)
+  if (span?._tag === "Span" && span.kind === "producer" && isTraced(context)) span.attribute(MESSAGE_ID, id)
+  return id
+}
 
 /** Returns a wrapper of the tracer whose exceptions cannot fail the traced effect. */
 export const guardedTracer = memoizeIdempotent((tracer: Tracer.Tracer): Tracer.Tracer =>

@@ -113,9 +113,14 @@ export interface JobTypeModel {
   /** Returns what `onEnded` usually reads for a job with this decoded data, so that a worker can prefetch it. */
   readonly readsOfEnd?: ((tx: Attempt, data: any) => ReadonlyArray<Read>) | undefined
   /** For a workflow, returns the oldest activity in progress of each job, by fencing token. Only an activity counts as slow. */
-  readonly findOldestActivities?: () => ReadonlyMap<Uint8Array, { description: string; startedAt: number }>
+  readonly findOldestActivities?: () => ReadonlyMap<
+    Uint8Array,
+    { description: string; startedAt: number; ids: Record<string, string> }
+  >
   /** Returns the attributes that name the origin of a job in its log lines and its span. */
-  readonly describeOrigin?: ((data: any) => Record<string, string>) | undefined
+  readonly describeOrigin?:
+    | ((job: { readonly id: Tuple.Element; readonly data: any }) => Record<string, string>)
+    | undefined
   /**
    * A hook that runs in the transaction that removes a job after its retention. It can keep the job for another period,
    * or have the next transaction call it again.

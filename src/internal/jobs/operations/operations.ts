@@ -7,6 +7,7 @@
  * `idempotencyKey` that its handler sees. A job's _parents_ are the jobs in its `dependsOn`, and its _continuation_
  * (`onEnd`) is a message that tells a server of its end.
  */
+import * as Cause from "effect/Cause"
 import type * as Context from "effect/Context"
 import type * as DateTime from "effect/DateTime"
 import type * as Duration from "effect/Duration"
@@ -57,6 +58,7 @@ import { recordRequeue } from "../schedules/row.ts"
 import { currentOrder } from "../storage/commitOrder.ts"
 import { resolveContinuation, sendRemoval } from "../storage/continuations.ts"
 import { addDependentJob, loadParentRows } from "../storage/dependents.ts"
+import { isIgnoredFailure } from "../storage/failureEvents.ts"
 import * as Indexes from "../storage/indexes.ts"
 import { getFencingToken, type Job, makeJob, trackLocalCompletion } from "../storage/job.ts"
 import { checkKey } from "../storage/limits.ts"
@@ -435,7 +437,15 @@ export const isResubmitted = leaseOperation(({ row }) => Effect.succeed(row.resu
 
 export const fail = leaseOperation(Effect.fnUntraced(function*(lease, error: unknown) {
   const failure = findRetryError(error) ?? error
-  const state = yield* StateMachine.failWithRetry(lease, lease.job.id, lease.row, failure, formatThrown(failure))
+  const isIgnored = isIgnoredFailure(Cause.fail(error))
+  const state = yield* StateMachine.failWithRetry(
+    lease,
+    lease.job.id,
+    lease.row,
+    failure,
+    formatThrown(failure),
+    isIgnored
+  )
   trackLocalCompletion(lease.tx, lease.token)
   return state
 }))

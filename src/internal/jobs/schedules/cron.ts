@@ -25,6 +25,7 @@
  */
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
+import * as Context from "effect/Context"
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"
@@ -38,7 +39,8 @@ import { latestDue } from "../../base/recurrence/missed.ts"
 import { catchUpStart, occurrencesBetween } from "../../base/recurrence/occurrences.ts"
 import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
 import { allReads } from "../../base/runtime/eager.ts"
-import { logError, logWarning } from "../../base/telemetry/logging.ts"
+import { logFinalFailure } from "../../base/telemetry/defects.ts"
+import { logWarning } from "../../base/telemetry/logging.ts"
 import { sleepUntil } from "../../base/time/clock.ts"
 import { addIdleCheck, dueUnlessBusy } from "../../store/tenant/idleChecks.ts"
 import { withTenantScope } from "../../store/tenant/lifetime.ts"
@@ -51,6 +53,7 @@ import { type InvalidOption } from "../definition/errors.ts"
 import { SchedulesWatch } from "../definition/layout.ts"
 import { invalidOption, type JobScope, type JobTypeModel } from "../definition/model.ts"
 import { RegisteredSchedules } from "../definition/registries.ts"
+import { labelsOfType } from "../definition/typeNames.ts"
 import { acquireTypeRuntime, type JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { addInScope } from "../operations/operations.ts"
 import { deferredWrites } from "../storage/deferredWrites.ts"
@@ -154,7 +157,8 @@ const selectOccurrences = Effect.fnUntraced(function*(
 const addJob = Effect.fnUntraced(
   function*(jobScope: JobScope, { makeData, name, priority }: CronSchedule, salt: string, at: number) {
     const data = yield* Effect.try({ try: () => makeData(at), catch: Cause.die })
-    const context = yield* Effect.context<never>()
+    // No request causes the job, so it must not link to the span in which the layer was built.
+    const context = Context.empty()
     const identity = deriveIdentity(salt, "due", at)
     const added = addInScope(jobScope, [name, at], data, { priority, ifExists: "ignore" }, context, { identity })
     yield* Effect.mapError(added, Cause.fail)
@@ -189,7 +193,9 @@ const addJobs = Effect.fnUntraced(
       }
       const label = labelOf(jobScope.model, schedule)
       const problem = `added no job for occurrence ${millis} (${formatTime(millis)})`
-      errors.push(logError(`${label} ${problem} because its data could not be produced`, added.failure))
+      const text = `${label} ${problem} because its data could not be produced`
+      const ids = { jobType: labelsOfType(jobScope.model.type).type, schedule: schedule.name }
+      errors.push(logFinalFailure({ name: "SkippedOccurrence", text, ids, cause: added.failure }))
     })
 
     const requestedRuns = [...row?.requestedRuns ?? []]

@@ -2,15 +2,18 @@
  * Reports failed job attempts and dropped results to the log and the metrics, once the commit is durable. A transaction attempt that does not
  * commit reports nothing, and one that commits reports each failure once. A dead job also goes to Effect's `ErrorReporter`.
  */
+import type * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
+import * as ErrorReporter from "effect/ErrorReporter"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatAttribute, formatElement } from "../../base/diagnostics/formatElement.ts"
 import { formatTuid } from "../../base/diagnostics/formatTuid.ts"
 import { runForkClean } from "../../base/platform/asyncContext.ts"
-import { reportOnCommit } from "../../base/telemetry/defects.ts"
+import { isIgnoredCause, logFinalFailure, reportOnCommit } from "../../base/telemetry/defects.ts"
 import { logError, logWarning } from "../../base/telemetry/logging.ts"
 import { recordMetricSync } from "../../base/telemetry/metrics.ts"
 import type { JobScope } from "../definition/model.ts"
+import { findRetryError } from "../definition/retryErrors.ts"
 import { formatJobs, labelsOfType } from "../definition/typeNames.ts"
 import { getJobMetrics, recordJobActivity } from "./metrics.ts"
 import type { StoredJobRow } from "./row.ts"
@@ -28,12 +31,12 @@ const formatJob = (type: Tuple.Element, id: Tuple.Element, row: StoredJobRow): s
     : `${origin.server} ${origin.tuid}: the durable action "${origin.action}" (job ${formatElement(id)})`
 }
 
-const annotationsOf = (type: Tuple.Element, id: Tuple.Element, row: StoredJobRow) => ({
-  job: formatAttribute(id),
-  jobType: labelsOfType(type).type,
-  attempt: row.attempts,
-  ...describeAction(type, row)
-})
+const annotationsOf = (type: Tuple.Element, id: Tuple.Element, row: StoredJobRow) => {
+  const { kind, type: jobType } = labelsOfType(type)
+  const job = formatAttribute(id)
+  const origin = kind === "workflow" ? { workflow: jobType, executionId: job } : describeAction(type, row)
+  return { job, jobType, attempt: row.attempts, ...origin }
+}
 
 /** Formats the log message for a failed job attempt. */
 const formatFailure = ({ model, tx }: JobScope, id: Tuple.Element, row: StoredJobRow, newRow: StoredJobRow): string => {
@@ -47,16 +50,29 @@ const formatFailure = ({ model, tx }: JobScope, id: Tuple.Element, row: StoredJo
   return `${prefix} failed on attempt ${row.attempts} and ${next} ${millis === 0 ? "immediately" : `in ${millis} ms`}`
 }
 
+/** Whether a job that dies of `cause` is left out of the error reports. `PermanentFailure` and `RetryAfter` only wrap an error. */
+export const isIgnoredFailure = (cause: Cause.Cause<unknown>): boolean =>
+  isIgnoredCause(cause, (error) => ErrorReporter.isIgnored(error) ? error : findRetryError(error)?.cause)
+
 /** Reports a failed job attempt once the transaction is durable. */
 export const reportFailure = Effect.fnUntraced(
-  function*(jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, newRow: StoredJobRow, error: string) {
+  function*(
+    jobScope: JobScope,
+    id: Tuple.Element,
+    row: StoredJobRow,
+    newRow: StoredJobRow,
+    error: string,
+    isIgnored = false
+  ) {
     const { model: { type }, tx } = jobScope
     const isDead = newRow.state === "dead"
     const context = yield* Effect.context<never>()
     const metrics = getJobMetrics(type)
     const text = formatFailure(jobScope, id, row, newRow)
     const log = (isDead ? logError : logWarning)(text, error)
-    if (isDead) yield* reportOnCommit(tx, { name: "DeadJob", text, ids: annotationsOf(type, id, row), cause: error })
+    if (isDead && !isIgnored) {
+      yield* reportOnCommit(tx, { name: "DeadJob", text, ids: annotationsOf(type, id, row), cause: error })
+    }
     tx.onCommit.push(() => {
       recordMetricSync(metrics.failed, 1, context)
       if (isDead) recordMetricSync(metrics.dead, 1, context)
@@ -76,8 +92,7 @@ export const reportDroppedResult = (
 ) =>
   Effect.map(Effect.context<never>(), (context) => {
     const remedy = "Make the handler return the job's data or nothing"
-    const log = logError(`${formatJob(type, id, row)} has finished without its result. ${remedy}`, error)
-    tx.onCommit.push(() => {
-      runForkClean(context)(Effect.annotateLogs(log, annotationsOf(type, id, row)))
-    })
+    const text = `${formatJob(type, id, row)} has finished without its result. ${remedy}`
+    const log = logFinalFailure({ name: "DroppedResult", text, ids: annotationsOf(type, id, row), cause: error })
+    tx.onCommit.push(() => void runForkClean(context)(log))
   })

@@ -239,6 +239,8 @@ export interface AttemptFailure {
   readonly failures?: Uint8Array | undefined
   /** Whether the attempt failed because its lease expired. */
   readonly isLeaseExpired?: boolean
+  /** Whether the error has `ErrorReporter.ignore`. */
+  readonly isIgnored?: boolean | undefined
 }
 
 /** Completes a failed job attempt and returns the new state: pending if the job will run again, and otherwise dead. */
@@ -246,7 +248,7 @@ export const failAttempt = Effect.fnUntraced(function*(
   jobScope: JobScope,
   id: Tuple.Element,
   row: StoredJobRow,
-  { error, failures, isLeaseExpired, retryAt }: AttemptFailure
+  { error, failures, isIgnored, isLeaseExpired, retryAt }: AttemptFailure
 ): Effect.fn.Return<State> {
   const now = jobScope.tx.timeMillis
   const failed = { ...row, error, failures, expiredLeases: isLeaseExpired ? row.expiredLeases + 1 : 0 }
@@ -261,17 +263,24 @@ export const failAttempt = Effect.fnUntraced(function*(
     const order = retryAt <= now ? yield* currentOrder(jobScope.tx) : undefined
     after = { ...withoutLease(failed, "pending"), lane: "retried", scheduledAt: retryAt, order }
   } else after = { ...withoutLease(failed, "dead"), order: undefined, endedAt: now, dependentsId: undefined }
-  yield* reportFailure(jobScope, id, row, after, error)
+  yield* reportFailure(jobScope, id, row, after, error, isIgnored)
   yield* writeJobAndResumeKey(jobScope, id, row, after)
   if (after.state === "dead") yield* propagateOutcome(jobScope, id, row, { state: "dead", error, body: row.body })
   return after.state
 })
 
 /** Like `failAttempt`. The retry policy of the type receives `cause`, and decides on the next attempt. */
-export const failWithRetry = (scope: JobScope, id: Tuple.Element, row: StoredJobRow, cause: unknown, error: string) =>
+export const failWithRetry = (
+  scope: JobScope,
+  id: Tuple.Element,
+  row: StoredJobRow,
+  cause: unknown,
+  error: string,
+  isIgnored?: boolean
+) =>
   Effect.flatMap(nextRetry(scope.model, row, scope.tx.timeMillis, cause), (retry) => {
     const retryAt = retry && scope.tx.timeMillis + retry.delayMillis
-    return failAttempt(scope, id, row, { error, retryAt, failures: retry?.failures })
+    return failAttempt(scope, id, row, { error, isIgnored, retryAt, failures: retry?.failures })
   })
 
 /** Minimum and maximum delay before a job with undecodable data is tried again, in milliseconds. */

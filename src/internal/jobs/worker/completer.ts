@@ -28,7 +28,7 @@ import { withAttempt } from "../../store/transaction/service.ts"
 import { encodeData, type JobScope, type JobTypeModel, MAX_TIME_MILLIS } from "../definition/model.ts"
 import { findRetryError, findRolloutError, PermanentFailure } from "../definition/retryErrors.ts"
 import { isPermanentFailure, MAX_BATCH_BYTES, MAX_BATCH_JOBS } from "../storage/batchLimits.ts"
-import { reportDroppedResult } from "../storage/failureEvents.ts"
+import { isIgnoredFailure, reportDroppedResult } from "../storage/failureEvents.ts"
 import { isLeasedWith, leasedKeys, tryLoad } from "../storage/indexes.ts"
 import { wasCompletedLocally } from "../storage/job.ts"
 import { countOnCommit } from "../storage/metrics.ts"
@@ -40,9 +40,14 @@ import { estimateIdBytes, type LeasedJob } from "./leases.ts"
 export type HandlerOutcome =
   /** `error` says why the handler's result is dropped, if it is. */
   | { readonly _tag: "Finish"; readonly data: Uint8Array | undefined; readonly error?: string }
-  | { readonly _tag: "Fail"; readonly failure: unknown; readonly message: string }
+  | { readonly _tag: "Fail"; readonly failure: unknown; readonly message: string; readonly isIgnored?: boolean }
   /** A failure whose retry is not left to the type's schedule. Without a delay, the job is dead. */
-  | { readonly _tag: "FailDecided"; readonly message: string; readonly delayMillis: number | undefined }
+  | {
+    readonly _tag: "FailDecided"
+    readonly message: string
+    readonly delayMillis: number | undefined
+    readonly isIgnored?: boolean
+  }
   | { readonly _tag: "Release" }
 
 /** The result of a handler that has durably ended its own lease, so that the worker has nothing to write or check. */
@@ -125,7 +130,12 @@ export const toHandlerOutcome = (
     const error = Cause.squash(cause)
     const isStopped = leased.interruptReason !== undefined || (isStopping && hasObeyedStop(cause))
     if (isStopped || isConflict(error) || error === NOT_STARTED || wasRefusedBy(gate, cause)) return { _tag: "Release" }
-    return { _tag: "Fail", failure: decisiveError(cause), message: formatCause(cause) }
+    return {
+      _tag: "Fail",
+      failure: decisiveError(cause),
+      message: formatCause(cause),
+      isIgnored: isIgnoredFailure(cause)
+    }
   }
   if (exit.value === undefined) return { _tag: "Finish", data: undefined }
   if (isInstanceOf(exit.value, UnstorableResult)) return withoutResult(model, exit.value.problem)
@@ -241,11 +251,13 @@ const completeJob = (jobScope: JobScope, id: Tuple.Element, row: StoredJobRow, o
     return error === undefined ? finished : Effect.andThen(reportDroppedResult(jobScope, id, row, error), finished)
   }
   if (outcome._tag === "Release") return release(jobScope, id, row)
-  if (outcome._tag === "Fail") return failWithRetry(jobScope, id, row, outcome.failure, outcome.message)
+  if (outcome._tag === "Fail") {
+    return failWithRetry(jobScope, id, row, outcome.failure, outcome.message, outcome.isIgnored)
+  }
   const retryAt = outcome.delayMillis === undefined
     ? undefined
     : Math.min(MAX_TIME_MILLIS, Math.ceil(jobScope.tx.timeMillis + Math.max(0, outcome.delayMillis)))
-  return failAttempt(jobScope, id, row, { error: outcome.message, retryAt })
+  return failAttempt(jobScope, id, row, { error: outcome.message, isIgnored: outcome.isIgnored, retryAt })
 }
 
 /**

@@ -9,7 +9,6 @@ import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"
 import type * as Scope from "effect/Scope"
-import * as Tracer from "effect/Tracer"
 import type { Tenant } from "../../../Tenant.ts"
 import { formatAttribute } from "../../base/diagnostics/formatElement.ts"
 import { deriveIdentity, IdentitySource } from "../../base/encoding/identity.ts"
@@ -17,7 +16,7 @@ import * as Options from "../../base/options/options.ts"
 import { forkScopedClean } from "../../base/platform/asyncContext.ts"
 import { suspendUserEffect } from "../../base/telemetry/defects.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
-import { traced } from "../../base/telemetry/tracing.ts"
+import { linkedRoot, messagingOptions, traced } from "../../base/telemetry/tracing.ts"
 import { captureContext, guardContext } from "../../base/telemetry/userContext.ts"
 import { withRole } from "../../store/processes/registry.ts"
 import { withTenantScope } from "../../store/tenant/lifetime.ts"
@@ -122,6 +121,7 @@ export const startWorker = Effect.fnUntraced(function*<E, R>(
   makeRun: (stopping: Effect.Effect<void>) => (job: Job<any>, signals: HandlerSignals) => Effect.Effect<unknown, E, R>
 ) {
   const labels = labelsOfType(model.type)
+  const destination = labels.server === undefined ? labels.type : `${labels.server}.${labels.type}`
   // The manifest is a row that tells admin tools which fields of the data are secret. `storeRole` records in the same
   // transaction that this process is a worker of the type.
   const writeManifest = (storeRole: Effect.Effect<void, never, Transaction>) =>
@@ -144,16 +144,15 @@ export const startWorker = Effect.fnUntraced(function*<E, R>(
   yield* keepRetentionStored(runtime.tenant, model)
   const run: RunHandler<E> = (job, trace, signals) => {
     const id = formatAttribute(job.id)
-    const origin = model.describeOrigin?.(job.data)
+    const origin = model.describeOrigin?.(job)
     const logged = Effect.annotateLogs(runOne(job, signals) as Effect.Effect<unknown, E>, {
       job: id,
       jobType: labels.type,
       ...origin
     })
     return traced(logged, "Jobs.run", () => ({
-      attributes: { ...labels, id, attempt: job.attempt, ...origin },
-      root: true,
-      links: trace === undefined ? [] : [{ span: Tracer.externalSpan(trace), attributes: {} }]
+      ...linkedRoot(trace),
+      ...messagingOptions("process", destination, id, { ...labels, id, attempt: job.attempt, ...origin })
     }))
   }
   const services = guardContext(captureContext(yield* Effect.context<R>()))

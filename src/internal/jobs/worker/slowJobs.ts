@@ -3,10 +3,10 @@
  * hangs never fails. The check uses the rows that a heartbeat has read, and so needs no timer and no read of its own.
  */
 import * as Effect from "effect/Effect"
-import { formatElement } from "../../base/diagnostics/formatElement.ts"
+import { formatAttribute, formatElement } from "../../base/diagnostics/formatElement.ts"
 import { logSlowWarning, warningIntervalMillis } from "../../base/telemetry/slowWarnings.ts"
 import type { JobTypeModel } from "../definition/model.ts"
-import { formatJobs } from "../definition/typeNames.ts"
+import { formatJobs, labelsOfType } from "../definition/typeNames.ts"
 import type { Job } from "../storage/job.ts"
 import type { StoredJobRow } from "../storage/row.ts"
 
@@ -39,6 +39,14 @@ export const warnOfSlowJobs = Effect.fnUntraced(function*(
     const warn = activity === undefined
       ? logSlowWarning(job, now - since, "without reporting progress")
       : logSlowWarning(activity.description, now - since, "and occupies a slot")
-    yield* Effect.annotateLogs(warn, model.describeOrigin?.(held.job.data) ?? {})
+    yield* Effect.annotateLogs(
+      warn,
+      activity?.ids ??
+        {
+          job: formatAttribute(held.job.id),
+          jobType: labelsOfType(model.type).type,
+          ...model.describeOrigin?.(held.job)
+        }
+    )
   }
 })

@@ -26,7 +26,7 @@ export const makeCallMethod =
   (target: ClientTarget, operation: CallOperation, handle?: HandleRunner): CallMethod =>
   (tag, payload, timeoutMillis, terms) => {
     const checked = checkMessage(target, ["call"], operation, tag, payload, terms && inStoreTime(target, terms))
-    if (Result.isFailure(checked)) return inSendSpan(Effect.fail(checked.failure), target, "call", tag)
+    if (Result.isFailure(checked)) return inSendSpan(Effect.fail(checked.failure), target, operation, tag)
     const send = (ticket: Ticket | undefined, remainingMillis: number) =>
       sendCall(target, operation, { checked: checked.success, timeoutMillis, remainingMillis, ticket }, handle)
     const admit = (remainingMillis: number) =>
@@ -38,7 +38,7 @@ export const makeCallMethod =
         ? Effect.flatMap(passGate(target, tag, timeoutMillis, handle?.onStop), admit)
         : admit(timeoutMillis)
     )
-    return inSendSpan(reply, target, "call", tag)
+    return inSendSpan(reply, target, operation, tag)
   }
 
 /** Corrects a deadline that was computed from a wrong clock. */

@@ -35,6 +35,7 @@ import * as Bytes from "../../base/encoding/bytes.ts"
 import { runForkClean } from "../../base/platform/asyncContext.ts"
 import { addScoped } from "../../base/runtime/addScoped.ts"
 import { finalErrors } from "../../base/runtime/backgroundLoop.ts"
+import { logFinalFailure, reportFinalFailure } from "../../base/telemetry/defects.ts"
 import { logError } from "../../base/telemetry/logging.ts"
 import { TRANSACTION_ID_BYTES } from "./attempt/attempt.ts"
 import { isCausedByTransaction, isFormatMismatch, toWaiterError } from "./failures.ts"
@@ -182,7 +183,10 @@ export class Recovery implements RecoveryGate {
         this.finalError = error
         finalErrors.add(error)
         this.#stopWith(error)
-        return yield* Effect.andThen(logError(error.reason.message), Effect.uninterruptible(this.#options.stop))
+        const cause = error.reason.message
+        yield* logError(cause)
+        yield* reportFinalFailure({ name: "FailedRecovery", text: "a tenant layer has stopped", ids: {}, cause })
+        return yield* Effect.uninterruptible(this.#options.stop)
       }
       const steps = Array.from(this.#steps)
       yield* Effect.forEach(steps, (step) => this.#runStep(step), { concurrency: STEP_CONCURRENCY, discard: true })
@@ -212,7 +216,12 @@ export class Recovery implements RecoveryGate {
       const error = Cause.squash(cause)
       return isBackendError(error) && !isCausedByTransaction(error)
         ? Effect.fail(error)
-        : logError("the store has changed, and data that this process wrote at its start cannot be restored", cause)
+        : logFinalFailure({
+          name: "FailedRecovery",
+          text: "the store has changed, and data that this process wrote at its start cannot be restored",
+          ids: {},
+          cause
+        })
     })
   }
 }

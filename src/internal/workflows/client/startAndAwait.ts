@@ -237,6 +237,12 @@ const executeRoot = Effect.fnUntraced(function*(
   return isLost ? yield* executeRoot(engine, address, start, isDone) : settled
 })
 
+/** Tells the calling run, if there is one, that the defects of an outcome have been reported. */
+const noteDefects = (frame: Frame | undefined, outcome: Outcome): Outcome => {
+  if (outcome._tag === "Complete" && Exit.isFailure(outcome.exit)) frame?.run.reportedDefects.add(outcome.exit.cause)
+  return outcome
+}
+
 export const execute = Effect.fnUntraced(function*(
   engine: Engine,
   workflow: Workflow.Any,
@@ -255,7 +261,7 @@ export const execute = Effect.fnUntraced(function*(
       address,
       executeRoot(engine, address, start, discard ? undefined : isDone)
     )
-    return discard ? undefined : yield* toOutcome(workflow, address, status!)
+    return discard ? undefined : noteDefects(frame, yield* toOutcome(workflow, address, status!))
   }
   const { call, run: { history, isFinalizing, loop } } = frame!
   // An activity can have compensations of its own, which run before the function ends.
@@ -263,5 +269,5 @@ export const execute = Effect.fnUntraced(function*(
   if (discard) return
   const path = ["child", address.workflow, id] as const
   yield* loop.wait(Layout.toEventKey(path), { kind: "signal", ...placeOf(call) })
-  return yield* decodeResult(workflow, address, history.get(path)!.value)
+  return noteDefects(frame, yield* decodeResult(workflow, address, history.get(path)!.value))
 })

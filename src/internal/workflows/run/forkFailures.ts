@@ -6,6 +6,7 @@
 import * as Cause from "effect/Cause"
 import * as Exit from "effect/Exit"
 import type { Supervisor } from "effect/Supervisor"
+import { sanitizeThrown } from "../../base/diagnostics/formatError.ts"
 
 interface FiberState {
   readonly parent: FiberState | undefined
@@ -58,5 +59,22 @@ export class ForkFailures implements Supervisor {
     else if (Cause.hasDies(exit.cause) || (parent?.isBlocked && !Cause.isDone(error))) {
       this.causes.set(error, exit.cause)
     }
+  }
+}
+
+const textsOfDefects = (cause: Cause.Cause<unknown>): ReadonlyArray<string> =>
+  cause.reasons.flatMap((reason) => reason._tag === "Die" ? [String(sanitizeThrown(reason.defect))] : [])
+
+/** A set of defects. It compares their texts, because a defect that passes through an activity is stored and decoded again. */
+export class ReportedDefects {
+  readonly #texts = new Set<string>()
+
+  add(cause: Cause.Cause<unknown>): void {
+    for (const text of textsOfDefects(cause)) this.#texts.add(text)
+  }
+
+  /** Whether `cause` has defects, and all of them are in the set. */
+  covers(cause: Cause.Cause<unknown>): boolean {
+    return Cause.hasDies(cause) && textsOfDefects(cause).every((text) => this.#texts.has(text))
   }
 }

@@ -21,7 +21,7 @@ import * as DurableClock from "effect/workflow/DurableClock"
 import { runForkClean } from "../../base/platform/asyncContext.ts"
 import { makeWebCrypto } from "../../base/platform/webCrypto.ts"
 import { seededRandom } from "../../base/runtime/seededRandom.ts"
-import { logWarning } from "../../base/telemetry/logging.ts"
+import { detachEntry, logWarning } from "../../base/telemetry/logging.ts"
 import { makeClock } from "../../base/time/clock.ts"
 import { OperationGuard } from "../../store/transaction/operationGuard.ts"
 import type { EventLoop } from "../replay/eventLoop.ts"
@@ -80,13 +80,13 @@ export class FunctionContext {
     this.forkFailures = new ForkFailures(() => loop.isReplaying)
     const supervisor = Supervisor.combine(loop.fibers, this.forkFailures)
     replace(Supervisor.Supervisor, (outer) => outer ? Supervisor.combine(outer, supervisor) : supervisor)
-    replace(
-      Logger.CurrentLoggers,
-      (loggers) =>
-        new Set([Logger.make((options) => {
-          if (!loop.isReplaying) loggers.forEach((logger) => logger.log(options))
-        })])
-    )
+    const isRunSpan = (span: unknown) => span instanceof SilentSpan || span === services.get(Tracer.ParentSpan.key)
+    replace(Logger.CurrentLoggers, (loggers) =>
+      new Set([Logger.make((entry) => {
+        if (loop.isReplaying) return
+        const current = isRunSpan(entry.fiber.cache.span) ? detachEntry(entry, Option.getOrUndefined(this.span)) : entry
+        loggers.forEach((logger) => logger.log(current))
+      })]))
     replace(Metric.MetricRegistry, (registry) =>
       new Proxy(registry, {
         get: (_, name) => {
@@ -98,9 +98,8 @@ export class FunctionContext {
     replace(Tracer.Tracer, (tracer) => ({
       ...tracer.context && { context: tracer.context.bind(tracer) },
       span: (options) => {
-        const parent = Option.getOrUndefined(options.parent)
-        const isRunSpan = parent instanceof SilentSpan || parent === services.get(Tracer.ParentSpan.key)
-        const linked = isRunSpan && !options.root ? { ...options, parent: this.span } : options
+        const isChildOfRun = isRunSpan(Option.getOrUndefined(options.parent)) && !options.root
+        const linked = isChildOfRun ? { ...options, parent: this.span } : options
         return loop.isReplaying ? new SilentSpan(linked) : tracer.span(linked)
       }
     }))

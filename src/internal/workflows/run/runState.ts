@@ -32,6 +32,7 @@ import { EventLoop } from "../replay/eventLoop.ts"
 import type { Mark } from "../replay/marks.ts"
 import { Patches } from "../replay/patches.ts"
 import * as Layout from "../storage/layout.ts"
+import { ReportedDefects } from "./forkFailures.ts"
 import { FunctionContext } from "./functionContext.ts"
 import type { History } from "./history.ts"
 import type { Lease } from "./lease.ts"
@@ -114,6 +115,8 @@ export class Run {
    * error that a rolling deploy causes.
    */
   readonly retryTimes = new Map<string, number>()
+  /** The defects that a child or a forked branch has reported, and that the run therefore does not report again. */
+  readonly reportedDefects = new ReportedDefects()
   /**
    * Set by the driver whenever it begins to advance the run. A cached run gets a new lease, and a read-only run none.
    */

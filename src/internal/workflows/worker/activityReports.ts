@@ -25,6 +25,7 @@ import type { Lease } from "../run/lease.ts"
 import type { Run, RunOwner } from "../run/runState.ts"
 import { type Address, formatAddress, fromEventKey, Steps, Waits } from "../storage/layout.ts"
 import { writeWaits } from "../storage/stateMachine.ts"
+import { idsOf } from "./failureLog.ts"
 
 const REPORT_MILLIS = 1_000
 
@@ -48,12 +49,13 @@ export const readActivities = Effect.fnUntraced(function*(tx: Attempt, address: 
 
 /** Returns the oldest activity of each run that does more than wait for events, by the fencing token of the run's lease. */
 export const findOldestActivities = (runs: ReadonlySet<Run>) => {
-  const oldest = new Map<Uint8Array, { description: string; startedAt: number }>()
-  for (const { address, calls, lease } of runs) {
+  const oldest = new Map<Uint8Array, { description: string; startedAt: number; ids: Record<string, string> }>()
+  for (const { address, calls, lease, owner } of runs) {
     for (const { fibers, startedAt, suspended, wait } of calls.open) {
       const [kind, name] = fromEventKey(wait.key)
       if (kind !== "step" || suspended !== undefined || fibers.isWaiting) continue
-      oldest.set(lease.token, { description: `${formatAddress(address)}: the activity "${name}"`, startedAt })
+      const description = `${formatAddress(address)}: the activity "${name}"`
+      oldest.set(lease.token, { description, startedAt, ids: idsOf(owner.workflow, address, lease.state) })
       break
     }
   }

@@ -5,14 +5,16 @@
  */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
+import type * as Workflow from "effect/workflow/Workflow"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
 import { hasSecret } from "../../base/redaction/deriveMask.ts"
 import { allReads } from "../../base/runtime/eager.ts"
+import { isIgnoredCause, logFinalFailure } from "../../base/telemetry/defects.ts"
 import { logError, logWarning } from "../../base/telemetry/logging.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { type Frame, type Run, withFrame } from "../run/runState.ts"
-import { type Address, formatAddress, toEventKey, Waits } from "../storage/layout.ts"
+import { type Address, formatAddress, type State, toEventKey, Waits } from "../storage/layout.ts"
 
 const childKey = ({ id, workflow }: Address): string => toEventKey(["child", workflow, id])
 
@@ -51,23 +53,42 @@ export class Callers {
   }
 }
 
+/** The key is left out if the payload, from which it is derived, has a secret. */
+const visibleKey = (workflow: Workflow.Any, state: State | undefined): string | undefined =>
+  hasSecret(workflow.payloadSchema) ? undefined : state?.key
+
+/** Returns the attributes that name an execution in log lines, spans and reports. */
+export const idsOf = (workflow: Workflow.Any, address: Address, state?: State): Record<string, string> => {
+  const key = visibleKey(workflow, state)
+  return { workflow: address.workflow, executionId: address.id, ...key !== undefined && { key: sanitizeText(key) } }
+}
+
 /** `cause` must hold decoded errors, whose redacted parts hide themselves. */
 export const describeFailure = ({ address, lease, owner }: Run, problem: string, cause: Cause.Cause<unknown>) => {
-  const key = hasSecret(owner.workflow.payloadSchema) ? undefined : lease.state?.key
+  const key = visibleKey(owner.workflow, lease.state)
   return {
     text: `${formatAddress(address)}${key === undefined ? "" : `, key ${formatElement(key)}`}: ${problem}`,
-    ids: { workflow: address.workflow, executionId: address.id, ...key !== undefined && { key: sanitizeText(key) } },
+    ids: idsOf(owner.workflow, address, lease.state),
     cause
   }
 }
 
+/** Whether the failure with which a run ends goes to the `ErrorReporter`. */
+export const needsReport = (run: Run, cause: Cause.Cause<unknown>): boolean =>
+  !isIgnoredCause(cause) && !run.reportedDefects.covers(cause)
+
 /** An error is only a warning, because the function may still join the branch and handle it. */
 export const logForkFailures = (run: Run): Effect.Effect<void> => {
   const { causes } = run.services.forkFailures
-  const logs = Array.from(causes.values(), (cause) =>
-    Cause.hasDies(cause)
-      ? logError(describeFailure(run, "a forked branch has died", cause).text, cause)
-      : logWarning(`${formatAddress(run.address)}: a forked branch has failed before it was joined`, cause))
+  const logs = Array.from(causes.values(), (cause) => {
+    if (!Cause.hasDies(cause)) {
+      return logWarning(`${formatAddress(run.address)}: a forked branch has failed before it was joined`, cause)
+    }
+    const failure = describeFailure(run, "a forked branch has died", cause)
+    if (run.reportedDefects.covers(cause)) return logError(failure.text, cause)
+    run.reportedDefects.add(cause)
+    return logFinalFailure({ name: "WorkflowDefect", ...failure })
+  })
   causes.clear()
   return Effect.all(logs, { discard: true })
 }

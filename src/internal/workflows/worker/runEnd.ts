@@ -12,6 +12,7 @@
  * 1. A suspension commits only if no signal or interrupt has arrived that the run has not seen. Otherwise the run continues.
  * 2. A run enters the cache only after its suspension has committed.
  */
+import * as Cause from "effect/Cause"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Equal from "effect/Equal"
@@ -40,7 +41,7 @@ import { type Address, formatAddress, fromEventKey, hasTried, readState, type St
 import * as Values from "../storage/payloadsAndExits.ts"
 import { persist } from "../storage/persist.ts"
 import * as Executions from "../storage/stateMachine.ts"
-import { type Callers, describeFailure } from "./failureLog.ts"
+import { type Callers, describeFailure, idsOf, needsReport } from "./failureLog.ts"
 import type { RunCache } from "./runCache.ts"
 
 /** Maximum number of waits that are stored for tools. */
@@ -76,9 +77,11 @@ const discardDefects = ({ history, loop, patches }: Run): void => {
 }
 
 const describeResult = (run: Run, exit: Values.AnyExit, result: Values.StoredExit) => {
-  // If the function succeeded but its value cannot be stored, the failure is in the stored result.
-  const failure = Exit.isFailure(exit) ? exit : Values.fromStoredExit(result, Values.decodeDefect)
-  return describeFailure(run, "the execution has failed", (failure as Exit.Failure<never, unknown>).cause)
+  const stored = (Values.fromStoredExit(result, Values.decodeDefect) as Exit.Failure<never, unknown>).cause
+  const own = Exit.isFailure(exit) ? exit.cause : Cause.empty
+  // If the function's value or error cannot be stored, the stored result is a defect that says why.
+  const isReplaced = Cause.hasDies(stored) && !Cause.hasDies(own)
+  return describeFailure(run, "the execution has failed", isReplaced ? Cause.combine(own, stored) : own)
 }
 
 export const commitResult = Effect.fnUntraced(
@@ -110,7 +113,10 @@ export const commitResult = Effect.fnUntraced(
         if (mayHaveReport) Executions.writeWaits(tx, address, [])
         const isAwaited = result._tag === "Failure" && (yield* callers.isAwaited(tx, address, page.parents))
         const finished = yield* Executions.finish(tx, address, state!, page, result, canRunAgain)
-        if (hasDied) yield* reportOnCommit(tx, { name: "WorkflowDefect", ...describeResult(run, exit, result) })
+        const failure = (hasDied || (finished.status === "failed" && !isAwaited)) && describeResult(run, exit, result)
+        if (failure && needsReport(run, failure.cause)) {
+          yield* reportOnCommit(tx, { name: hasDied ? "WorkflowDefect" : "FailedWorkflow", ...failure })
+        }
         trackLocalCompletion(tx, lease.token)
         if (eager !== undefined && page.parents.length === 0) allowLateNotification(tx)
         return [finished, isAwaited] as const
@@ -153,7 +159,10 @@ export const commitSuspension = Effect.fnUntraced(function*(cache: RunCache, run
       if (hasNews || state.interrupt !== interrupt) return Effect.succeed(false)
       trackLocalCompletion(tx, lease.token)
       const written = Effect.as(Executions.suspend(tx, address, state, suspension), true)
-      return failure ? Effect.tap(written, reportOnCommit(tx, { name: "StoppedWorkflow", ...failure })) : written
+      // The suspension has turned a declared error into a defect.
+      const cause = run.functionExit?._tag === "Failure" ? run.functionExit.cause : Cause.empty
+      if (!failure || !needsReport(run, cause)) return written
+      return Effect.tap(written, reportOnCommit(tx, { name: "StoppedWorkflow", ...failure }))
     }
   })
   // The callers of a stopped execution keep waiting and never receive the failure, so it is logged.
@@ -217,12 +226,14 @@ export const commitPostponement = (lease: Lease, address: Address): Effect.Effec
 
 /** Stops an execution without compensating it. */
 export const commitStop = Effect.fnUntraced(function*(
+  workflow: Workflow.Any,
   lease: Lease,
   address: Address,
   problem: State["problem"] & {},
   waits: Executions.Suspension["waits"]
 ) {
   const { interrupt } = lease.state!
+  const ids = idsOf(workflow, address, lease.state)
   const cause = Values.defectExit(new Error(problem.message))
   const stop = Effect.fnUntraced(function*(tx: Attempt, state: State) {
     trackLocalCompletion(tx, lease.token)
@@ -233,9 +244,8 @@ export const commitStop = Effect.fnUntraced(function*(
     yield* Executions.suspend(tx, address, state, { status: "stopped", waits, wakeAt, cause, problem, revision })
     // A stopped execution is offered to every other worker, which may stop it again.
     if (state.status === "stopped") return
-    const ids = { workflow: address.workflow, executionId: address.id }
     yield* reportOnCommit(tx, { name: "StoppedWorkflow", text: "an execution is stopped", ids, cause: problem.message })
   })
   yield* lease.commit((tx) => Executions.readToEndRun(tx, address), stop)
-  yield* logError(`${problem.message}. The execution is stopped`)
+  yield* Effect.annotateLogs(logError(`${problem.message}. The execution is stopped`), ids)
 })

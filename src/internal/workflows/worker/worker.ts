@@ -62,7 +62,7 @@ import * as Values from "../storage/payloadsAndExits.ts"
 import { persist } from "../storage/persist.ts"
 import * as Executions from "../storage/stateMachine.ts"
 import { findOldestActivities, readActivities, startReports } from "./activityReports.ts"
-import type { Callers } from "./failureLog.ts"
+import { type Callers, idsOf } from "./failureLog.ts"
 import type { RunCache } from "./runCache.ts"
 import { commitPostponement, commitResult, commitStop, commitSuspension, recordMismatch } from "./runEnd.ts"
 
@@ -168,14 +168,15 @@ const acquireRun = Effect.fnUntraced(
       const names = reports.map(([, name]) => `"${name}"`).join(" or ")
       const message = `${formatAddress(address)}: ${lease.lostRuns} runs in a row were lost without completing an ` +
         `activity. The ${names ? `activity ${sanitizeText(names, 500)}` : "next activity"} may crash its process`
-      yield* commitStop(lease, address, { kind: "lostRuns", message }, reports)
+      yield* commitStop(worker.workflow, lease, address, { kind: "lostRuns", message }, reports)
       return undefined
     }
     if (eager === undefined && (yield* assignKey(worker.workflow, lease, address, history, state))) return undefined
     if (history.entries.size > 1 || history.marks.length > 0) {
       yield* recordMetric(undefined, address.workflow, "replays")
     }
-    const run = new Run(worker, address, history, yield* Effect.context<never>())
+    const context = yield* Effect.annotateLogs(Effect.context<never>(), idsOf(worker.workflow, address, state))
+    const run = new Run(worker, address, history, context)
     run.isEager = eager !== undefined
     run.isGivenUp = isGivenUp(state)
     startFunction(run, worker.execute, recordOffers(run.services.context, state))
@@ -205,7 +206,9 @@ const runJob = Effect.fnUntraced(
       worker.active.delete(run)
       return worker.cache.has(run) ? Effect.void : run.close
     }
-    const outcome = yield* Effect.onExit(drive(worker, run, lease, eager), leave)
+    const ids = idsOf(worker.workflow, address, lease.state)
+    const driven = Effect.andThen(Effect.annotateCurrentSpan(ids), drive(worker, run, lease, eager))
+    const outcome = yield* Effect.onExit(Effect.annotateLogs(driven, ids), leave)
     if (outcome._tag === "Complete" || outcome._tag === "Idle") return COMPLETED
     if (outcome._tag === "Mismatch") yield* recordMismatch(lease, address, worker.tenant)
     // Another process, whose code may fit the history, continues a released job at once.
@@ -216,7 +219,7 @@ const runJob = Effect.fnUntraced(
     const message = `${formatAddress(address)}: ${outcome.message}`
     // One retry gives the other versions a further chance before the execution is stopped.
     if (job.attempt < 2 && !run.stopsAtOnce) return yield* Effect.die(new Error(message))
-    yield* commitStop(lease, address, { kind: "mismatch", message }, [])
+    yield* commitStop(worker.workflow, lease, address, { kind: "mismatch", message }, [])
     return COMPLETED
   }
 )
@@ -256,6 +259,7 @@ export const startWorkflowWorker = Effect.fnUntraced(function*<E>(
     ...limitsOf(workflow).flow,
     isResumable: true,
     findOldestActivities: () => findOldestActivities(active),
+    describeOrigin: ({ id }) => idsOf(workflow, { workflow: workflow._tag, id: String(id) }),
     maxExpiredLeases: maxLostRuns,
     mask: Values.maskOfWorkflow(workflow)
   }

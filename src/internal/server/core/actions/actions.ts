@@ -8,8 +8,7 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type * as Tracer from "effect/Tracer"
 import { IdentitySource } from "../../../base/encoding/identity.ts"
-import { reportFinalFailure } from "../../../base/telemetry/defects.ts"
-import { logError } from "../../../base/telemetry/logging.ts"
+import { logFinalFailure } from "../../../base/telemetry/defects.ts"
 import { warnWhileRunning } from "../../../base/telemetry/slowWarnings.ts"
 import { parentOption, traced } from "../../../base/telemetry/tracing.ts"
 import { SideEffectIdentities } from "../../../store/transaction/identities.ts"
@@ -83,8 +82,7 @@ const runMessageActions = Effect.fnUntraced(
       if (Exit.isFailure(exit)) {
         const text = `${server.name}: ${description} crashed`
         const ids = { ...serverIdentity(server), action: request.tag, messageId: id }
-        yield* logError(text, exit.cause)
-        return yield* reportFinalFailure({ name: "CrashedAction", text, ids, cause: exit.cause })
+        return yield* logFinalFailure({ name: "CrashedAction", text, ids, cause: exit.cause })
       }
       if (isHalt(exit.value)) return
     }

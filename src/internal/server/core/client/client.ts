@@ -8,6 +8,7 @@ import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import type { BackendError } from "../../../../BackendError.ts"
 import { newIdentity } from "../../../base/encoding/identity.ts"
+import { traceMessageId } from "../../../base/telemetry/tracing.ts"
 import type { TenantRuntime } from "../../../store/tenant/service.ts"
 import { guardOperation } from "../../../store/transaction/operationGuard.ts"
 import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
@@ -19,7 +20,7 @@ import { ServerKeys } from "../../storage/layout.ts"
 import type { ClientTarget } from "../../storage/target.ts"
 import { encodeTuid } from "../../storage/tuid.ts"
 import type { CancelSignal } from "./cancellation.ts"
-import { currentSendMetadata, encodeCasts, enqueueCasts } from "./enqueue.ts"
+import { encodeCasts, enqueueCasts, getSendMetadata } from "./enqueue.ts"
 import { type OutgoingCall, runCall } from "./pendingCall.ts"
 import { deliverQueued } from "./queuedCall.ts"
 import { type CallOperation, type CallRunner, chooseRoute, getRunners } from "./route.ts"
@@ -47,8 +48,12 @@ const findRunners = ({ definition, tenant }: ClientTarget, handle?: HandleRunner
 
 /** Validates casts and enqueues them in one transaction. */
 export const sendCasts = (target: ClientTarget, operation: string, messages: ReadonlyArray<CastInput>) => {
-  const send = Effect.flatMap(currentSendMetadata(target), (metadata): Effect.Effect<void, CastError> => {
-    const items = encodeCasts(target, operation, messages, metadata, () => newIdentity(target.tenant.backend))
+  const send = Effect.withFiber((fiber): Effect.Effect<void, CastError> => {
+    const identify = () => {
+      const id = newIdentity(target.tenant.backend)
+      return operation === "castAll" ? id : traceMessageId(fiber.context, id)
+    }
+    const items = encodeCasts(target, operation, messages, getSendMetadata(target, fiber), identify)
     return Result.isFailure(items) ? Effect.fail(items.failure) : enqueueCasts(target, items.success)
   })
   const tag = operation === "castAll" ? undefined : messages[0]![0]

@@ -20,6 +20,7 @@ import type { BackendError } from "../../../../BackendError.ts"
 import { isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
 import { newIdentity } from "../../../base/encoding/identity.ts"
 import { withFinalizer } from "../../../base/runtime/withFinalizer.ts"
+import { traceMessageId } from "../../../base/telemetry/tracing.ts"
 import { monotonicMillis } from "../../../base/time/clock.ts"
 import { EXACT_RESOLUTION, setSharedTimeout } from "../../../base/time/sharedTimers.ts"
 import type { Caller } from "../../../queue/envelope.ts"
@@ -139,7 +140,8 @@ const whileRegistered = (target: ClientTarget, { checked, remainingMillis, ticke
       const isStoreSlow = !hasWritten()
       return clearWaitingMarker(tenant, keys, caller, isStoreSlow)
     })
-    return deliver({ id: newIdentity(tenant.backend), checked, remainingMillis, ticket, caller, reply })
+    const messageId = traceMessageId(fiber.context, newIdentity(tenant.backend))
+    return deliver({ id: messageId, checked, remainingMillis, ticket, caller, reply })
   })
 
 /**

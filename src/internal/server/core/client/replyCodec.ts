@@ -6,7 +6,7 @@
 import * as Exit from "effect/Exit"
 import * as Result from "effect/Result"
 import { equalsBytes } from "../../../../Tuple.ts"
-import { formatThrownMessage } from "../../../base/diagnostics/formatError.ts"
+import { formatThrownMessage, markReported } from "../../../base/diagnostics/formatError.ts"
 import { isInstanceOf, tryOr } from "../../../base/diagnostics/formatValue.ts"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import { getCodec, packValue, tryPackValue, unpackValue } from "../../../base/encoding/codec.ts"
@@ -42,6 +42,9 @@ const MAX_REPLY_BYTES = 5_000_000
 
 /** Encodes a reply that fails the call with `HandlerCrashed`. */
 export const crashed = (cause: string): Uint8Array => packValue([CRASHED, sanitizeText(cause)])
+
+/** Like `crashed`, for an out-of-band message whose only attempt has crashed. That crash has been reported. */
+export const lost = (cause: string): Uint8Array => packValue([CRASHED, sanitizeText(cause), 1])
 
 /** Encodes a reply that fails the call with `ServerStopped`. */
 export const stopped = (reason: string): Uint8Array => packValue([STOPPED, sanitizeText(reason)])
@@ -147,8 +150,10 @@ export const decode = (server: AddressedServer, message: Message, bytes: Uint8Ar
 const toLibraryError = (call: Record<"server" | "tuid" | "tag", string>, kind: unknown, value: any, attempts: any) => {
   const { server, tuid } = call
   switch (kind) {
-    case CRASHED:
-      return new HandlerCrashed({ ...call, cause: value })
+    case CRASHED: {
+      const error = new HandlerCrashed({ ...call, cause: value })
+      return attempts === undefined ? error : markReported(error)
+    }
     case STOPPED:
       return new ServerStopped({ server, tuid, reason: value })
     case DEAD_LETTERED:

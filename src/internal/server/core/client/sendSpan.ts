@@ -1,7 +1,12 @@
 /** The span in which a message is sent. The span of the message's handler is its child, in any process. */
 import type * as Effect from "effect/Effect"
-import { traced } from "../../../base/telemetry/tracing.ts"
+import * as Tracer from "effect/Tracer"
+import type { TraceContext } from "../../../base/telemetry/traceContext.ts"
+import { linkedRoot, messagingOptions, parentOption, traced } from "../../../base/telemetry/tracing.ts"
 import { type AddressedServer, serverIdentity } from "../../storage/layout.ts"
+
+/** The operations whose messages never pass through the server's queue. */
+const UNQUEUED = new Set(["priorityCall", "priorityCast", "info", "callTx"])
 
 /** Runs `send` in a span that is named after the operation. `tag` is absent if the operation sends several messages. */
 export const inSendSpan = <A, E>(
@@ -10,6 +15,15 @@ export const inSendSpan = <A, E>(
   operation: string,
   tag?: string
 ): Effect.Effect<A, E> =>
-  traced(send, `DgenServer.${operation}`, () => ({
-    attributes: tag === undefined ? serverIdentity(recipient) : { ...serverIdentity(recipient), tag }
-  }))
+  traced(send, `DgenServer.${operation === "priorityCall" ? "call" : operation}`, () => {
+    const attributes = tag === undefined ? serverIdentity(recipient) : { ...serverIdentity(recipient), tag }
+    return UNQUEUED.has(operation) ? { attributes } : messagingOptions("send", attributes.server, undefined, attributes)
+  })
+
+/**
+ * Returns the options that relate the span of a message's handling to its sender. A timer starts a new trace, because
+ * one that repeats would otherwise extend the trace of its request for ever.
+ */
+export const senderOptions = (
+  { timer, trace }: { readonly timer?: unknown; readonly trace?: TraceContext | undefined }
+) => timer === undefined ? parentOption(trace && Tracer.externalSpan(trace)) : linkedRoot(trace)

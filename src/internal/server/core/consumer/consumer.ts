@@ -11,17 +11,20 @@
  * 3. The consumer never ends silently. Any other failure is logged, is counted as an internal error, and stops the
  *    handle.
  */
+import * as Cause from "effect/Cause"
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type { BackendError } from "../../../../BackendError.ts"
 import { sleepWithJitter } from "../../../base/runtime/backgroundLoop.ts"
 import type { SharedClass } from "../../../base/scheduling/workClass.ts"
-import { reportInternalError } from "../../../base/telemetry/defects.ts"
-import { logError, logWarning } from "../../../base/telemetry/logging.ts"
+import { logFinalFailure, reportFinalFailure, reportInternalError } from "../../../base/telemetry/defects.ts"
+import { logWarning } from "../../../base/telemetry/logging.ts"
 import { isClosed } from "../../../store/tenant/lifetime.ts"
 import { type WatchLoop, withWatchLoop } from "../../../store/watches/watchLoop.ts"
 import { record } from "../../definition/metrics.ts"
+import { serverIdentity } from "../../storage/layout.ts"
+import { HandlerCrash } from "../handlers/invoke.ts"
 import {
   isEnded,
   type ServerInstance,
@@ -41,15 +44,12 @@ const WATCH_RETRY_MILLIS = 500
 export const consume = (server: ServerInstance, sampler: QueueSampler): Effect.Effect<void> =>
   Effect.catchCause(
     withWatchLoop(server.tenant, (loop) => consumerLoop(server, loop, sampler)),
-    (cause) =>
-      Effect.andThen(
-        Effect.sync(() => stop(server, "the consumer failed with an internal error. The log has the details")),
-        reportInternalError(
-          "consumer",
-          `${server.name}: the consumer failed with an internal error, and the handle has stopped`,
-          cause
-        )
-      )
+    Effect.fnUntraced(function*(cause) {
+      stop(server, "the consumer failed with an internal error. The log has the details")
+      const text = `${server.name}: the consumer failed with an internal error, and the handle has stopped`
+      yield* reportInternalError("consumer", text, cause)
+      yield* reportFinalFailure({ name: "StoppedServer", text, ids: serverIdentity(server), cause })
+    })
   )
 
 /** Runs turns until the handle stops, and restarts after crashes. */
@@ -94,7 +94,7 @@ const consumerLoop = Effect.fnUntraced(function*(server: ServerInstance, loop: W
       return yield* logWarning(`${server.name}: stopping because the store was closed`)
     }
     consumer.workClass = "retry"
-    yield* supervisor.recover(exit.cause, { report: stopAfterLastRestart(server), delayMillis: Infinity })
+    yield* supervisor.recover(exit.cause, { report: stopAfterLastRestart(server, exit.cause), delayMillis: Infinity })
   }
 })
 
@@ -107,10 +107,17 @@ const nextClass = ({ workClass }: ConsumerState, batch: BatchResult): SharedClas
   return batch.applied.some(({ delivery }) => delivery.input.caller !== undefined) ? "call" : "background"
 }
 
-const stopAfterLastRestart = (server: ServerInstance): Effect.Effect<void> =>
-  logError(
-    `${server.name}: the restart schedule is exhausted; stopping the consumer. Fix the cause of the crashes and start the server again`
-  ).pipe(
+const stopAfterLastRestart = (server: ServerInstance, cause: Cause.Cause<unknown>): Effect.Effect<void> =>
+  Effect.suspend(() => {
+    const error = Cause.squash(cause)
+    return logFinalFailure({
+      name: "StoppedServer",
+      text:
+        `${server.name}: the restart schedule is exhausted; stopping the consumer. Fix the cause of the crashes and start the server again`,
+      ids: serverIdentity(server),
+      cause: error instanceof HandlerCrash ? error.cause : cause
+    })
+  }).pipe(
     Effect.andThen(Effect.sync(() => {
       record(server, server.metrics.consumersEnded, 1)
       stop(server, "the consumer crashed and its restart schedule is exhausted")

@@ -27,11 +27,11 @@ import type * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Result from "effect/Result"
-import * as Tracer from "effect/Tracer"
 import type { BackendError } from "../../../../BackendError.ts"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
-import { logError, logWarning } from "../../../base/telemetry/logging.ts"
-import { parentOption, traced } from "../../../base/telemetry/tracing.ts"
+import { logFinalFailure } from "../../../base/telemetry/defects.ts"
+import { logWarning } from "../../../base/telemetry/logging.ts"
+import { traced } from "../../../base/telemetry/tracing.ts"
 import * as Envelopes from "../../../queue/envelope.ts"
 import { formatStamp } from "../../../queue/ids.ts"
 import type { ErrorText } from "../../../queue/itemHeader.ts"
@@ -42,6 +42,7 @@ import { withAttempt } from "../../../store/transaction/service.ts"
 import { record } from "../../definition/metrics.ts"
 import { redactPayload } from "../../storage/layout.ts"
 import { runAfterCommit } from "../actions/actions.ts"
+import { senderOptions } from "../client/sendSpan.ts"
 import { isRejection } from "../handlers/backpressure.ts"
 import { decodeIncoming, makeHandlerContext } from "../handlers/invoke.ts"
 import type { ServerInstance } from "../instance/instance.ts"
@@ -121,13 +122,18 @@ export const reportDeadLetter = (
   const payload = redactPayload(server.definition, envelope?.tag, envelope?.payload)
   const letter = { tag, payload, attempts, cause, ...makeDeadLetterContext(server, deadLetter, envelope) }
   const run = traced(Effect.suspend(() => handler(letter)), "DgenServer.deadLetter", () => ({
-    ...parentOption(envelope?.trace && Tracer.externalSpan(envelope.trace)),
+    ...senderOptions(envelope ?? {}),
     attributes: ids
   }))
   const logCrash = (exit: Exit.Exit<void>) =>
     Exit.isSuccess(exit)
       ? Effect.void
-      : logError(`${server.name}: the dead-letter handler crashed on "${tag}"`, exit.cause)
+      : logFinalFailure({
+        name: "CrashedDeadLetterHandler",
+        text: `${server.name}: the dead-letter handler crashed on "${tag}"`,
+        ids,
+        cause: exit.cause
+      })
   return Effect.andThen(
     logged,
     Effect.flatMap(runAfterCommit(server, `the dead-letter handler for "${tag}"`, run), logCrash)

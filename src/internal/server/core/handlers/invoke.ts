@@ -17,7 +17,7 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
-import * as Tracer from "effect/Tracer"
+import type * as Tracer from "effect/Tracer"
 import type { Transaction } from "../../../../Transaction.ts"
 import { formatThrownMessage } from "../../../base/diagnostics/formatError.ts"
 import { formatValue, isInstanceOf, tryOr } from "../../../base/diagnostics/formatValue.ts"
@@ -25,7 +25,7 @@ import { getCodec, getValidator } from "../../../base/encoding/codec.ts"
 import { describeSchema, descriptionChecksum } from "../../../base/encoding/schemaDescription.ts"
 import { isResolved, suspendEager } from "../../../base/runtime/eager.ts"
 import type { TraceContext } from "../../../base/telemetry/traceContext.ts"
-import { parentOption, traced } from "../../../base/telemetry/tracing.ts"
+import { messagingOptions, traced } from "../../../base/telemetry/tracing.ts"
 import { preciseMonotonicMillis } from "../../../base/time/clock.ts"
 import type { Caller, Envelope } from "../../../queue/envelope.ts"
 import { INSTANCE_ID_BYTES } from "../../../store/table/limits.ts"
@@ -44,6 +44,7 @@ import { isTerminate } from "../../definition/outcome.ts"
 import { serverIdentity } from "../../storage/layout.ts"
 import { describeMismatch } from "../../storage/payloadErrors.ts"
 import * as Replies from "../client/replyCodec.ts"
+import { senderOptions } from "../client/sendSpan.ts"
 import type { ServerInstance } from "../instance/instance.ts"
 import { findErrorReply, findPause, type Pause } from "./backpressure.ts"
 import { detectStateMutation } from "./freezeState.ts"
@@ -180,16 +181,21 @@ export const decodeIncoming = (
   })
 }
 
-/** Runs the handler of a message. The handler starts synchronously, before the returned effect is run. */
+/**
+ * Runs the handler of a message. The handler starts synchronously, before the returned effect is run. `isOfQueue` says
+ * whether the message was sent to the queue, as an inline call is too, which makes the handler's span a consumer's.
+ */
 export const handle = (
   server: ServerInstance,
   runner: PureRunner,
   input: IncomingMessage,
-  state: unknown
+  state: unknown,
+  isOfQueue: boolean
 ): Effect.Effect<HandlerResult, HandlerCrash> => {
   const handler = server.behaviour.handlers.get(input.message.tag)!
   const context = makeHandlerContext(server, input)
-  return runHandler(server, runner, input, state, suspendEager(() => toEffect(handler(input.payload, state, context))))
+  const effect = suspendEager(() => toEffect(handler(input.payload, state, context)))
+  return runHandler(server, runner, input, state, effect, isOfQueue)
 }
 
 /** Converts what a handler returns, which is an outcome or an effect, to an effect. */
@@ -202,14 +208,15 @@ export const runHandler = (
   runner: PureRunner,
   input: IncomingMessage,
   state: unknown,
-  handlerEffect: Effect.Effect<Outcome, unknown, Transaction>
+  handlerEffect: Effect.Effect<Outcome, unknown, Transaction>,
+  isOfQueue = false
 ): Effect.Effect<HandlerResult, HandlerCrash> => {
   const { message } = input
   const pure = runner.isStrict
     ? detectStateMutation(server, `the handler of "${message.tag}"`, state, handlerEffect)
     : handlerEffect
   let span: Tracer.AnySpan | undefined
-  const run = runInstrumented(server, runner, input, pure, (handlerSpan) => {
+  const run = runInstrumented(server, runner, input, pure, isOfQueue, (handlerSpan) => {
     span = handlerSpan
   })
   return Effect.matchCauseEffectEager(run, {
@@ -241,20 +248,27 @@ export const runHandler = (
 }
 
 /**
- * Runs a handler and records its duration. If tracing is enabled, the handler's span is a child of the sender's span.
+ * Runs a handler in its span, and records its duration.
  */
 const runInstrumented = <A, E>(
   server: ServerInstance,
   runner: PureRunner,
   input: IncomingMessage,
   handlerEffect: Effect.Effect<A, E, Transaction>,
+  isOfQueue: boolean,
   onSpan: (span: Tracer.AnySpan) => void
 ): Effect.Effect<A, E> => {
   if (!runner.isTraced) return runTimed(server, runner, input, handlerEffect)
-  return traced(Effect.suspend(() => runTimed(server, runner, input, handlerEffect)), "DgenServer.handler", () => ({
-    ...parentOption(input.trace && Tracer.externalSpan(input.trace)),
-    attributes: { ...serverIdentity(server), tag: input.message.tag, messageId: input.id, attempt: input.attempt }
-  }), onSpan)
+  return traced(Effect.suspend(() => runTimed(server, runner, input, handlerEffect)), "DgenServer.handler", () => {
+    const attributes = {
+      ...serverIdentity(server),
+      tag: input.message.tag,
+      messageId: input.id,
+      attempt: input.attempt
+    }
+    const options = isOfQueue ? messagingOptions("process", attributes.server, input.id, attributes) : { attributes }
+    return { ...senderOptions(input), ...options }
+  }, onSpan)
 }
 
 const runTimed = <A, E>(
@@ -397,7 +411,7 @@ const validateAction = ({ definition }: ServerInstance, action: Partial<ActionRe
  */
 export const encodeResultReply = (message: Message, result: HandlerResult): Uint8Array | undefined => {
   if (message.kind !== "call") return undefined
-  if (result.crashCause !== undefined) return Replies.crashed(result.crashCause)
+  if (result.crashCause !== undefined) return Replies.lost(result.crashCause)
   if (result.outcome === "stop") return Replies.stopped(formatValue(result.stopReason))
   return result.reply === undefined ? undefined : Replies.encode(message, result.reply)
 }

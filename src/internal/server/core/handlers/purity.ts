@@ -43,7 +43,7 @@ import { evaluateEager } from "../../../base/runtime/eager.ts"
 import { optionalReference } from "../../../base/runtime/optionalReference.ts"
 import { seededRandom } from "../../../base/runtime/seededRandom.ts"
 import { CountingScheduler } from "../../../base/scheduling/countingScheduler.ts"
-import { logSafely } from "../../../base/telemetry/logging.ts"
+import { detachEntry, logSafely } from "../../../base/telemetry/logging.ts"
 import { telemetrySettings } from "../../../base/telemetry/settings.ts"
 import { guardedTracer, isTraced } from "../../../base/telemetry/tracing.ts"
 import { monotonicMillis } from "../../../base/time/clock.ts"
@@ -64,11 +64,7 @@ export class LogBuffer {
 
   /** Returns a logger that appends to this buffer, on behalf of the loggers of `context`. */
   loggerFor(context: Context.Context<never>): Logger.Logger<unknown, void> {
-    return Logger.make((line) => {
-      // A logger reads the annotations and the console from the fiber, which drops its context when it ends.
-      const fiber = Object.create(line.fiber, { context: { value: line.fiber.context } })
-      this.#lines.push([{ ...line, fiber }, context])
-    })
+    return Logger.make((line) => void this.#lines.push([detachEntry(line), context]))
   }
 
   /** Writes the buffered lines and empties the buffer. */

@@ -19,11 +19,11 @@ import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import { BackendError } from "../../../../BackendError.ts"
-import { formatCause } from "../../../base/diagnostics/formatError.ts"
+import { formatCause, markReported } from "../../../base/diagnostics/formatError.ts"
 import { isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
 import { runForkClean } from "../../../base/platform/asyncContext.ts"
 import { trackStackDepth } from "../../../base/runtime/stackDepth.ts"
-import { reportInternalError } from "../../../base/telemetry/defects.ts"
+import { logFinalFailure, reportInternalError } from "../../../base/telemetry/defects.ts"
 import { logError } from "../../../base/telemetry/logging.ts"
 import { currentTraceContext } from "../../../base/telemetry/traceContext.ts"
 import * as Envelopes from "../../../queue/envelope.ts"
@@ -187,7 +187,7 @@ const runLockedSection = Effect.fnUntraced(function*(
     case "Completed":
       if (result.crashCause !== undefined && kind !== "call") {
         if (result.violation !== undefined) return yield* result.violation
-        return yield* new HandlerCrashed({ ...fields, cause: result.crashCause })
+        return yield* markReported(new HandlerCrashed({ ...fields, cause: result.crashCause }))
       }
       if (result.reply === undefined && kind === "call") return report(sender, REPLY_PENDING)
       return report(sender, { _tag: "Handled", reply: result.reply })
@@ -282,8 +282,9 @@ const handleCrash = Effect.fnUntraced(function*(
   const error = Cause.squash(cause)
   if (!isInline && isInstanceOf(error, UniqueViolation)) return yield* error
   if (!isInline) {
-    yield* logError(`${server.name}: ${description} crashed; the out-of-band message is lost`, cause)
-    return yield* new HandlerCrashed({ ...fields, cause: formatCause(cause) })
+    const text = `${server.name}: ${description} crashed; the out-of-band message is lost`
+    yield* logFinalFailure({ name: "LostMessage", text, ids: { ...fields, messageId: sender.input.id }, cause })
+    return yield* markReported(new HandlerCrashed({ ...fields, cause: formatCause(cause) }))
   }
   if (isEnqueued) {
     yield* logError(`${server.name}: ${description} inline crashed; enqueuing the message for another attempt`, cause)

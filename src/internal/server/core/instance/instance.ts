@@ -14,7 +14,7 @@
  *    `graceExpired` completes when the shutdown grace period is over, and application code that is still running is
  *    then interrupted (`core/consumer/shutdown.ts`).
  */
-import type * as Cause from "effect/Cause"
+import * as Cause from "effect/Cause"
 import type * as Context from "effect/Context"
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
@@ -24,6 +24,7 @@ import type { BackendError } from "../../../../BackendError.ts"
 import type { StateError } from "../../../../StateCodec.ts"
 import type { LinkedList } from "../../../base/collections/linkedList.ts"
 import { WaitGroup } from "../../../base/runtime/waitGroup.ts"
+import { reportFinalFailure } from "../../../base/telemetry/defects.ts"
 import { logError } from "../../../base/telemetry/logging.ts"
 import type { StoreSlot } from "../../../store/overload/storeLoad.ts"
 import { ServerKilled, ServerStopped } from "../../definition/errors/errors.ts"
@@ -194,11 +195,22 @@ const recordUnreadable = (server: ServerInstance, failure: UnreadableState): Eff
   Effect.ensuring(recordLoadFailure(server, failure), Effect.sync(() => server.hostServices?.loadFailures.onRecorded()))
 
 /** Stops the handle of a server whose state cannot be read. No failed delivery attempt is recorded. */
-export const stopUnreadable = (server: ServerInstance, failure: UnreadableState): Effect.Effect<void> =>
-  logError(`${server.name}: stopping, because the state cannot be read`, failure.error).pipe(
+export const stopUnreadable = (server: ServerInstance, failure: UnreadableState): Effect.Effect<void> => {
+  const text = `${server.name}: stopping, because the state cannot be read`
+  const stopAndReport = Effect.suspend(() => {
+    // A host loads the server again, and several messages can find the same state unreadable.
+    const isFinal = !server.runsOnHostOrGuest && !isEnded(server)
+    stop(server, failure.stopReason)
+    const cause = Cause.fail(failure.error)
+    return isFinal
+      ? reportFinalFailure({ name: "StoppedServer", text, ids: serverIdentity(server), cause })
+      : Effect.void
+  })
+  return logError(text, failure.error).pipe(
     Effect.andThen(recordUnreadable(server, failure)),
-    Effect.ensuring(Effect.sync(() => stop(server, failure.stopReason)))
+    Effect.ensuring(stopAndReport)
   )
+}
 
 /** Records that a host cannot load a state, and makes the next load delete that record. */
 export const reportUnreadable = (server: ServerInstance, failure: UnreadableState): Effect.Effect<void> => {

@@ -21,6 +21,7 @@ import { formatCause } from "../../../base/diagnostics/formatError.ts"
 import { isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
 import { cappedBackoff } from "../../../base/runtime/backgroundLoop.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
+import { logFinalFailure } from "../../../base/telemetry/defects.ts"
 import { logError, logWarning } from "../../../base/telemetry/logging.ts"
 import { describeCause, describeProblem, type ErrorText } from "../../../queue/itemHeader.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
@@ -31,6 +32,7 @@ import { signalKey } from "../../../store/watches/watch.ts"
 import { UniqueViolation } from "../../definition/indexes.ts"
 import type { LockedOutcome, Message } from "../../definition/model.ts"
 import { holdsLock, type ServerLock } from "../../storage/header.ts"
+import { serverIdentity } from "../../storage/layout.ts"
 import { thresholdFor } from "../deadLetters/attempts.ts"
 import { isImpure, rememberImpure } from "../deadLetters/impureMessages.ts"
 import type { NewDeadLetter } from "../deadLetters/requeue.ts"
@@ -203,10 +205,19 @@ const logCrash = (
   isBlameless: boolean
 ): Effect.Effect<void> => {
   const subject = `${server.name}: the locked handler of "${input.message.tag}"`
-  if (isBlameless && hasStoredMessage(lock)) {
+  if (!hasStoredMessage(lock)) {
+    const ids = { ...serverIdentity(server), tag: input.message.tag, messageId: input.id }
+    return logFinalFailure({
+      name: "LostMessage",
+      text: `${subject} crashed; the out-of-band message is lost`,
+      ids,
+      cause
+    })
+  }
+  if (isBlameless) {
     return logError(`${subject} finished, but its outcome could not be committed; requeuing the message`, cause)
   }
-  const pause = hasStoredMessage(lock) ? findPause(cause) : undefined
+  const pause = findPause(cause)
   return pause === undefined
     ? logError(`${subject} crashed; ${describeCrashConsequence(lock, crashThreshold(server, cause))}`, cause)
     : logWarning(`${subject} is blocked by ${pause.blockedBy}; requeuing the message:`, pause.error.message)
@@ -241,7 +252,6 @@ const crashThreshold = (server: ServerInstance, cause: Cause.Cause<unknown>): nu
 
 /** Describes, for a log line, what happens to the message of a crashed handler. */
 const describeCrashConsequence = (lock: ServerLock, threshold: number): string => {
-  if (!hasStoredMessage(lock)) return "the out-of-band message is lost"
   return lock.attempts + 1 < threshold ? "requeuing the message" : "dead-lettering the message"
 }
 

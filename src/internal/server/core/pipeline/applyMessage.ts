@@ -45,7 +45,10 @@ const applyMessage = Effect.fnUntracedEager(function*(
   const earlierCrash = recallCrash(batch, input)
   if (earlierCrash !== undefined) return yield* Effect.fail(earlierCrash)
 
-  const result = yield* delivery.run === undefined ? handle(server, runner, input, state) : delivery.run(runner, state)
+  const isOfQueue = source.kind === "queue" || delivery.toEnvelope !== undefined
+  const result = yield* delivery.run === undefined
+    ? handle(server, runner, input, state, isOfQueue)
+    : delivery.run(runner, state)
   // A priority or info message runs while another message holds the lock, but must not take that lock away.
   const isLockedByOther = loaded.header.lock !== undefined && source.kind !== "lock"
   if (isLockedByOther && (result.locks || result.terminates)) {

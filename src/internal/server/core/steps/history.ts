@@ -26,12 +26,15 @@ export const deleteHistory = ({ loaded, server, tx }: Batch): void => {
   if (loaded.header.historyLength !== undefined) clearHistory(tx, server.keys)
 }
 
-/** Returns the trace in a message's envelope, or else that of its handler, or else that of its sender in this process. */
+/**
+ * Returns the trace in a message's envelope, or else that of its handler, or else that of its sender in this process.
+ * The handler of a timer has its own trace.
+ */
 const traceOf = ({ runner, source }: Batch, { delivery, handled }: AppliedMessage) => {
-  if (delivery.input.trace !== undefined) return delivery.input.trace
+  if (delivery.input.trace !== undefined && delivery.input.timer === undefined) return delivery.input.trace
   const handlerTrace = handled?.span && spanTraceContext(handled.span)
   if (handlerTrace !== undefined) return handlerTrace
-  return source.kind === "queue" ? undefined : currentTraceContext(delivery.context ?? runner.context)
+  return source.kind === "queue" ? delivery.input.trace : currentTraceContext(delivery.context ?? runner.context)
 }
 
 const toEntry = (batch: Batch, message: AppliedMessage): NewEntry | undefined => {

@@ -37,7 +37,7 @@ import { backgroundLoop } from "../../../base/runtime/backgroundLoop.ts"
 import { BatchSize } from "../../../base/runtime/batchSize.ts"
 import { CurrentWork } from "../../../base/scheduling/workClass.ts"
 import { ageSince, CombinedGauge } from "../../../base/telemetry/combinedGauge.ts"
-import { reportFinalFailure, startCounters } from "../../../base/telemetry/defects.ts"
+import { isIgnoredCause, reportFinalFailure, startCounters } from "../../../base/telemetry/defects.ts"
 import { logError, logWarning } from "../../../base/telemetry/logging.ts"
 import { type AllSeries, allSeries, counter, recordMetricSync } from "../../../base/telemetry/metrics.ts"
 import { monotonicTimeMillis } from "../../../base/time/clock.ts"
@@ -250,7 +250,7 @@ export class Runner {
         const text = `${cursor.label} ${problem} at ${describeBatch(batch)}`
         const ids = { server: cursor.keys.events.name, projection: cursor.keys.name }
         yield* logError(`${text}. ${advice}`, cause)
-        yield* reportFinalFailure({ name: "StoppedProjection", text, ids, cause })
+        if (!isIgnoredCause(cause)) yield* reportFinalFailure({ name: "StoppedProjection", text, ids, cause })
       }
       yield* runTransaction(cursor.tenant, (tx) => cursor.fail(tx, batch, message, delayMillis === Infinity))
     })

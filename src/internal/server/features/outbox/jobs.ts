@@ -83,9 +83,9 @@ const makeActionJobModel = (definition: Definition, action: Action): Jobs.JobTyp
   mask: () => tuple(ANY, getMask(action.payload), ANY),
   onEnded: advanceOutbox(definition.name, action.tag),
   readsOfEnd: (tx, { tuid }: DurableActionData) => readsOfAdvance(tx, definition.name, tuid),
-  describeOrigin: ({ tuid }: DurableActionData) => ({
+  describeOrigin: ({ data }) => ({
     server: definition.name,
-    tuid: formatTuid(tuid),
+    tuid: formatTuid((data as DurableActionData).tuid),
     action: action.tag
   })
 })
