@@ -16,7 +16,7 @@ jobs:
     steps:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/setup
-      - run: sudo apt-get update && sudo apt-get install --yes postgresql pgbouncer nginx spin strace
+      - run: sudo apt-get update && sudo apt-get install --yes postgresql pgbouncer nginx prometheus spin strace
       - run: SEED=random npm run test:all
         env:
           CHROMIUM: /usr/bin/google-chrome

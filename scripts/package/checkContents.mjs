@@ -6,12 +6,12 @@ import { readText } from "../portable.mjs"
 
 const ALLOWED = [
   /^(?:package\.json|LICENSE|(?:README|AGENTS|CHANGELOG)\.md)$/,
-  /^docs\/llms\.txt$/,
+  /^docs\/(?:llms\.txt|operations\/alerts\.yml)$/,
   /^docs\/(?:README|(?:concepts|guides|how-to|operations|reference)\/[\w-]+)\.md$/,
   /^dist\/.+\.(?:js|d\.ts)$/,
   /^examples\/starter\//
 ]
-const REQUIRED = ["LICENSE", "docs/llms.txt", "AGENTS.md", "README.md"]
+const REQUIRED = ["LICENSE", "docs/llms.txt", "docs/operations/alerts.yml", "AGENTS.md", "README.md"]
 
 /** About a fifth above the present size. Raise it for new code, and not for files that users do not need. */
 const MAX_BYTES = 5_800_000

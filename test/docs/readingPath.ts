@@ -23,7 +23,8 @@ export const env = { ...process.env, DATABASE_URL: undefined, NODE_NO_WARNINGS: 
 export const writeProject = (folder: string, document: string) => {
   for (const block of readingPath.slice(0, readingPath.indexOf(document) + 1).flatMap(markdownBlocks)) {
     const name = fileName(block)
-    if (name !== undefined) write(path.join(folder, name), block.code)
+    // `monitoring.nightly.test.ts` installs the OpenTelemetry SDK, and compiles the file that imports it.
+    if (name !== undefined && !block.code.includes("@opentelemetry/")) write(path.join(folder, name), block.code)
   }
 }
 

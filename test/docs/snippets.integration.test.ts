@@ -110,6 +110,7 @@ describe("snippets in the documentation", () => {
       "docs/how-to/bullmq.md",
       "docs/how-to/nextjs.md",
       "docs/operations/deploying.md",
+      "docs/operations/monitoring.md",
       "docs/operations/stores.md"
     ])
   })

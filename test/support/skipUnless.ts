@@ -4,7 +4,8 @@ import { TestRunner } from "vitest"
 
 const isPosix = () => process.platform !== "win32"
 
-const hasProgram = (name: string) => () => isPosix() && spawnSync(name, { stdio: "ignore" }).error === undefined
+const hasProgram = (name: string, ...args: Array<string>) => () =>
+  isPosix() && spawnSync(name, args, { stdio: "ignore" }).error === undefined
 
 const FEATURES = {
   Linux: () => process.platform === "linux",
@@ -16,6 +17,8 @@ const FEATURES = {
   "removal of open files": isPosix,
   bash: hasProgram("bash"),
   mkfifo: hasProgram("mkfifo"),
+  prometheus: hasProgram("prometheus", "--version"),
+  promtool: hasProgram("promtool"),
   ps: hasProgram("ps"),
   sh: hasProgram("sh"),
   sqlite3: hasProgram("sqlite3")

@@ -1,0 +1,103 @@
+# Prometheus alert rules for effect-dgen. monitoring.md explains them.
+groups:
+  # Each of these fires for ten minutes after a failure. The part after `or` finds a failure that a new process has had
+  # before its first scrape, which `increase` cannot see.
+  - name: effect-dgen-failures
+    rules:
+      - alert: DgenDeadJob
+        expr: |
+          increase(effect_dgen_jobs_dead_total[10m]) > 0
+          or (effect_dgen_jobs_dead_total > 0
+            unless last_over_time(effect_dgen_jobs_dead_total[1h] offset 10m))
+        labels: { severity: critical }
+        annotations:
+          summary: "A job is dead: {{ $labels.kind }} {{ $labels.type }}"
+
+      - alert: DgenDeadLetter
+        expr: |
+          increase(effect_dgen_dead_letters_total[10m]) > 0
+          or (effect_dgen_dead_letters_total > 0
+            unless last_over_time(effect_dgen_dead_letters_total[1h] offset 10m))
+        labels: { severity: critical }
+        annotations:
+          summary: "A message to {{ $labels.server }} was dead-lettered"
+
+      - alert: DgenFailedWorkflow
+        expr: |
+          increase(effect_dgen_workflows_ended_total{status="failed"}[10m]) > 0
+          or (effect_dgen_workflows_ended_total{status="failed"} > 0
+            unless last_over_time(effect_dgen_workflows_ended_total{status="failed"}[1h] offset 10m))
+        labels: { severity: warning }
+        annotations:
+          summary: "An execution of {{ $labels.workflow }} has failed"
+
+      - alert: DgenStoppedServer
+        expr: |
+          increase(effect_dgen_consumers_ended_total[10m]) > 0
+          or (effect_dgen_consumers_ended_total > 0
+            unless last_over_time(effect_dgen_consumers_ended_total[1h] offset 10m))
+        labels: { severity: critical }
+        annotations:
+          summary: "A server of {{ $labels.server }} has exhausted its restart schedule"
+
+      - alert: DgenInternalError
+        expr: |
+          increase(effect_dgen_internal_errors_total[10m]) > 0
+          or (effect_dgen_internal_errors_total > 0
+            unless last_over_time(effect_dgen_internal_errors_total[1h] offset 10m))
+        labels: { severity: warning }
+        annotations:
+          summary: "The library's component {{ $labels.component }} has failed unexpectedly"
+
+      - alert: DgenHostLimit
+        expr: |
+          increase(effect_dgen_host_limits_reached_total[10m]) > 0
+          or (effect_dgen_host_limits_reached_total > 0
+            unless last_over_time(effect_dgen_host_limits_reached_total[1h] offset 10m))
+        labels: { severity: warning }
+        annotations:
+          summary: "A host of {{ $labels.server }} has reached {{ $labels.limit }}"
+
+  - name: effect-dgen-backlogs
+    rules:
+      - alert: DgenJobBacklog
+        expr: effect_dgen_jobs_oldest_age_millis > 5 * 60 * 1000
+        labels: { severity: warning }
+        annotations:
+          summary: "A job has waited for more than five minutes: {{ $labels.kind }} {{ $labels.type }}"
+
+      - alert: DgenMessageBacklog
+        expr: effect_dgen_oldest_message_age_millis > 60 * 1000
+        labels: { severity: critical }
+        annotations:
+          summary: "A message to {{ $labels.server }} has waited for more than a minute"
+
+      - alert: DgenLateTimer
+        expr: effect_dgen_timer_lateness_millis > 60 * 1000
+        labels: { severity: warning }
+        annotations:
+          summary: "A timer of {{ $labels.server }} is more than a minute late"
+
+      - alert: DgenProjectionLag
+        expr: effect_dgen_projection_lag_millis > 5 * 60 * 1000
+        labels: { severity: warning }
+        annotations:
+          summary: "The projection {{ $labels.projection }} is more than five minutes behind"
+
+      - alert: DgenOverload
+        expr: avg_over_time(effect_dgen_delay_millis[1m]) > 500
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The work of a process waits for more than half a second"
+
+  - name: effect-dgen-limits
+    rules:
+      # Exporters write the bucket's bound as 4000000, and Prometheus 3 stores it as 4e+06.
+      - alert: DgenLargeState
+        expr: |
+          increase(effect_dgen_state_bytes_count[1h])
+          > ignoring (le) increase(effect_dgen_state_bytes_bucket{le=~"4000000(.0)?|4e.06"}[1h])
+        labels: { severity: warning }
+        annotations:
+          summary: "A state of {{ $labels.server }} has used half of its size limit"

@@ -1,0 +1,145 @@
+/** Runs the alert rules of the package in Prometheus, against this process and against made-up series. */
+import { NodeHttpServer } from "@effect/platform-node"
+import { assert, beforeEach, it } from "@effect/vitest"
+import { Clock, Effect, Layer, Logger, Metric, Schema } from "effect"
+import { Jobs, MemoryBackend, Tenant } from "effect-dgen"
+import { HttpRouter } from "effect/http"
+import { PrometheusMetrics } from "effect/observability"
+import { spawn, spawnSync } from "node:child_process"
+import { once } from "node:events"
+import * as fs from "node:fs"
+import { createServer } from "node:http"
+import * as path from "node:path"
+import { freePort } from "../../backend/postgres/throwawayServer.ts"
+import { read, root } from "../../docs/documents.ts"
+import { skipUnless } from "../../support/skipUnless.ts"
+import { temporaryFolder } from "../../support/temporary.ts"
+import { until } from "../../support/until.ts"
+import { BAD, Cart, Ship, Shop } from "./shop.ts"
+
+const RULES = "docs/operations/alerts.yml"
+const ALERTS = read(RULES).match(/(?<=- alert: )\w+/g)!
+const folder = temporaryFolder()
+
+beforeEach(() => skipUnless("prometheus", "promtool"))
+
+/** Writes a configuration that uses the rules. JSON is valid YAML. */
+const writeConfig = (name: string, config: object) => {
+  const file = path.join(folder, name)
+  fs.writeFileSync(file, JSON.stringify({ rule_files: [path.join(root, RULES)], ...config }))
+  return file
+}
+
+const promtool = (args: ReadonlyArray<string>, input = "") => {
+  const { status, stderr, stdout } = spawnSync("promtool", args, { input, encoding: "utf8" })
+  assert.strictEqual(status, 0, stdout + stderr)
+}
+
+/** Starts a Prometheus that scrapes `target`, and returns a function that reads its HTTP API. */
+const startPrometheus = Effect.fnUntraced(function*(target: string) {
+  const address = `127.0.0.1:${yield* Effect.promise(freePort)}`
+  const config = writeConfig("prometheus.yml", {
+    global: { scrape_interval: "1s", evaluation_interval: "1s" },
+    scrape_configs: [{ job_name: "shop", static_configs: [{ targets: [target] }] }]
+  })
+  const flags = [`--config.file=${config}`, `--storage.tsdb.path=${folder}/data`, `--web.listen-address=${address}`]
+  yield* Effect.acquireRelease(
+    Effect.sync(() => spawn("prometheus", flags, { stdio: "ignore" })),
+    (child) => Effect.promise(async () => child.kill("SIGKILL") && once(child, "close"))
+  )
+  return (route: string) =>
+    Effect.promise((): Promise<any> =>
+      fetch(`http://${address}/api/v1/${route}`).then(async (response) => (await response.json() as any).data).catch(
+        () => undefined
+      )
+    )
+})
+
+it.live("no alert fires for a healthy process, and then one for each failure and for a backlog", () =>
+  Effect.gen(function*() {
+    const Reports = Jobs.make("reports", { data: Schema.Null })
+    const port = yield* Effect.promise(freePort)
+    yield* Layer.build(Layer.mergeAll(
+      Reports.layerWorker(() => Effect.never, { shutdownGrace: 0 }),
+      HttpRouter.serve(PrometheusMetrics.layerHttp()).pipe(
+        Layer.provide(NodeHttpServer.layer(createServer, { host: "127.0.0.1", port }))
+      )
+    ))
+    const api = yield* startPrometheus(`127.0.0.1:${port}`)
+    const alerts = Effect.map(
+      api("alerts"),
+      (data): Array<string> =>
+        data.alerts.map(({ annotations, labels, state }: any) => `${labels.alertname} ${state}: ${annotations.summary}`)
+    )
+
+    const cart = yield* Cart.client({ tuid: ["ada"] })
+    yield* Effect.all([cart.call("Order", "o-1"), cart.cast("Note", "o-1"), Ship.execute({ order: "o-1" })])
+    const query = encodeURIComponent(`effect_dgen_jobs_finished_total{type="mails"} == 1`)
+    yield* until(api(`query?query=${query}`), (data) => data?.result.length === 1)
+    const scrapedAt = yield* Clock.currentTimeMillis
+    const rules = Effect.map(api("rules"), ({ groups }): Array<any> => groups.flatMap(({ rules }: any) => rules))
+    const evaluated = yield* until(rules, (all) => all.every((rule) => Date.parse(rule.lastEvaluation) > scrapedAt))
+    assert.sameMembers(evaluated.filter(({ health }) => health === "ok").map(({ name }) => name), ALERTS)
+    assert.deepStrictEqual(yield* alerts, [])
+
+    yield* Effect.all([cart.call("Order", BAD), cart.cast("Note", BAD)])
+    // The first job occupies the worker's only slot, and the second has been due for ten minutes.
+    yield* Tenant.transact(Effect.forEach([1, 2], (id) => Reports.add(id, null, { scheduledAt: scrapedAt - 600_000 })))
+    const expected = [
+      "DgenDeadJob firing: A job is dead: job mails",
+      "DgenDeadJob firing: A job is dead: action Charge",
+      "DgenDeadLetter firing: A message to Cart was dead-lettered",
+      "DgenFailedWorkflow firing: An execution of Ship has failed",
+      "DgenJobBacklog firing: A job has waited for more than five minutes: job reports"
+    ]
+    assert.sameMembers(yield* until(alerts, (firing) => expected.every((alert) => firing.includes(alert))), expected)
+
+    const scraped = yield* Effect.promise(async () => (await fetch(`http://127.0.0.1:${port}/metrics`)).text())
+    promtool(["check", "metrics"], scraped)
+    // No state of the shop is large enough for the histogram of sizes.
+    const used = read(RULES).match(/effect_dgen_(?!state_bytes)\w+/g)!
+    assert.deepStrictEqual(used.filter((name) => !scraped.includes(`# TYPE ${name} `)), [])
+  }).pipe(
+    Effect.provide(Shop),
+    Effect.scoped,
+    Effect.provide(Layer.provideMerge(Tenant.layer(["shop"]), [MemoryBackend.layer, Logger.layer([])])),
+    Effect.provideService(Metric.MetricRegistry, new Map())
+  ))
+
+/** Each case has series with one sample a minute, and the alerts that fire after 15 minutes. */
+const CASES: ReadonlyArray<readonly [series: Record<string, string>, ...alerts: Array<string>]> = [
+  // A failure before the first scrape, and one that is older than ten minutes.
+  [{ jobs_dead_total: "_x12 1x3" }, "DgenDeadJob"],
+  [{ jobs_dead_total: "0 1x14" }],
+  // A scrape has failed ten minutes ago.
+  [{ jobs_dead_total: "1x4 stale 1x9" }],
+  [{ dead_letters_total: "0x12 1x2" }, "DgenDeadLetter"],
+  [{ [`workflows_ended_total{status="failed"}`]: "0x12 1x2" }, "DgenFailedWorkflow"],
+  [{ [`workflows_ended_total{status="succeeded"}`]: "0x12 1x2" }],
+  [{ consumers_ended_total: "0x12 1x2" }, "DgenStoppedServer"],
+  [{ internal_errors_total: "0x12 1x2" }, "DgenInternalError"],
+  [{ host_limits_reached_total: "0x12 1x2" }, "DgenHostLimit"],
+  [{ jobs_oldest_age_millis: "0+60000x15" }, "DgenJobBacklog"],
+  [{ oldest_message_age_millis: "0+60000x15" }, "DgenMessageBacklog"],
+  [{ timer_lateness_millis: "0+60000x15" }, "DgenLateTimer"],
+  [{ projection_lag_millis: "0+60000x15" }, "DgenProjectionLag"],
+  [{ delay_millis: "2000x15" }, "DgenOverload"],
+  [{ delay_millis: "0x13 2000x1" }],
+  [{ state_bytes_count: "0+1x15", [`state_bytes_bucket{le="4000000"}`]: "0+1x12 12x2" }, "DgenLargeState"],
+  [{ state_bytes_count: "0+1x15", [`state_bytes_bucket{le="4000000"}`]: "0+1x15" }]
+]
+
+it("each rule fires for the series that it is about, and the monitoring page explains it", () => {
+  assert.sameMembers(CASES.flatMap(([, ...alerts]) => alerts), ALERTS)
+  assert.sameMembers(read("docs/operations/monitoring.md").match(/(?<=`)Dgen\w+(?=`)/g)!, ALERTS)
+  const tests = CASES.map(([series, ...alerts]) => ({
+    interval: "1m",
+    input_series: Object.entries(series).map(([name, values]) => ({ series: `effect_dgen_${name}`, values })),
+    promql_expr_test: [{
+      expr: `count by (alertname) (ALERTS{alertstate="firing"})`,
+      eval_time: "15m",
+      exp_samples: alerts.map((alert) => ({ labels: `{alertname="${alert}"}`, value: 1 }))
+    }]
+  }))
+  promtool(["test", "rules", writeConfig("cases.yml", { tests })])
+})
