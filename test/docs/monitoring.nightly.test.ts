@@ -18,9 +18,15 @@ import { fileName, write } from "./programs.ts"
 
 const PACKAGES = [
   `@effect/opentelemetry@${JSON.parse(read("node_modules/effect/package.json")).version}`,
-  ...["api@1", "resources@3", "semantic-conventions@1", "sdk-trace@3", "sdk-logs@3", "sdk-metrics@3"],
-  ...["exporter-trace-otlp-http@0.302", "exporter-logs-otlp-http@0.302"]
-].map((name) => name.startsWith("@") ? name : `@opentelemetry/${name}`)
+  "@opentelemetry/api@1",
+  "@opentelemetry/resources@3",
+  "@opentelemetry/semantic-conventions@1",
+  "@opentelemetry/sdk-trace@3",
+  "@opentelemetry/sdk-logs@3",
+  "@opentelemetry/sdk-metrics@3",
+  "@opentelemetry/exporter-trace-otlp-http@0.302",
+  "@opentelemetry/exporter-logs-otlp-http@0.302"
+]
 
 const SHIPPING = `
   import { Effect, Schema } from "effect"
@@ -48,7 +54,7 @@ const EDITS: Record<string, readonly [string, ...Array<readonly [string | RegExp
 
 /** Inside the repository and without a manifest, so that the project shares its Effect and imports the library's sources. */
 const project = path.join(root, ".data", `monitoring-${process.pid}`)
-const PATIENTLY = { timeout: 120_000, interval: 200 }
+const PATIENTLY = { timeout: 45_000, interval: 200 }
 
 const run = (command: string, ...args: Array<string>) => {
   const { status, stderr, stdout } = runCommand(command, args, { cwd: project, encoding: "utf8" })
@@ -141,25 +147,17 @@ const exportOf = async (orders: Record<string, boolean>, TRACE_RATIO: string) =>
 }
 
 it("the page's set-up compiles", () => {
-  const options = [
-    "--ignoreConfig",
-    "--noEmit",
-    "--strict",
-    "--skipLibCheck",
-    "--module",
-    "nodenext",
-    "--types",
-    "node"
-  ]
-  run(process.execPath, path.join(root, "node_modules/typescript/bin/tsc"), ...options, "src/telemetry.ts")
+  const config = { extends: path.join(root, "examples/starter/tsconfig.json"), include: ["src/telemetry.ts"] }
+  write(path.join(project, "tsconfig.json"), JSON.stringify(config))
+  run(process.execPath, path.join(root, "node_modules/typescript/bin/tsc"), "-p", ".")
 })
 
 it("the export leads from an order's request to its handler, its job and its workflow, as the reference says", async () => {
   const { logs, metrics, spans, traces } = await exportOf({ "o-7": true }, "1")
   const spanOf = ({ spanId }: any) => spans.find((span) => span.spanId === spanId)
-  /** The names of a span and of its causes: its parent, or else the span to which it links. */
+  /** A span and its causes: its parent, or else the span to which it links. */
   const causes = (span: any): Array<any> =>
-    span === undefined ? [] : [span, ...causes(spanOf(span.links[0] ?? { spanId: span.parentSpanId }))]
+    span === undefined ? [] : [span, ...causes(spanOf(span.links?.[0] ?? { spanId: span.parentSpanId }))]
   const lineOf = (text: string) => logs.find(({ body }) => body.stringValue?.startsWith(text))
   const chain = causes(spanOf(lineOf("Packed")))
   expect(chain.map(({ name }) => name)).toEqual([

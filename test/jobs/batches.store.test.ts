@@ -63,7 +63,7 @@ jobsSuite("batch workers and shutdown", ({ live }) => {
       )
       yield* untilCounts(Logging, ({ finished }) => finished === 3)
       const jobs = lines.filter((line) => line.includes("working")).map((line) =>
-        / job="?([^"]*)"? /.exec(`${line} `)?.[1]
+        / job="?([^"]*?)"? jobType=logging\b/.exec(line)?.[1]
       )
       assert.deepStrictEqual(jobs, ["0 and 1 more", "2"])
     })

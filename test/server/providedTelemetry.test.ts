@@ -76,13 +76,15 @@ describe("provided telemetry", () => {
       yield* Tenant.runUntilIdle()
     })
 
-    itVirtual(`${route} has one span, which is the parent of the handler's span`, () =>
+    itVirtual(`${route} has one span, to which the handler's span refers`, () =>
       Effect.gen(function*() {
         const { assertOneRun, context, named } = makeTelemetry()
         yield* handle.pipe(Effect.provide(Meter.layerHost(meter)), inMemory, Effect.provide(context))
         const spans = named(`DgenServer.${operation}`)
         assert.deepStrictEqual(spans.map((span) => span.attributes.get("server")), ["Meter"])
-        assert.strictEqual(Option.getOrThrow(named("DgenServer.handler")[0]!.parent).spanId, spans[0]!.spanId)
+        const { links, parent } = named("DgenServer.handler")[0]!
+        const sender = operation === "castLater" ? links[0]!.span : Option.getOrThrow(parent)
+        assert.strictEqual(sender.spanId, spans[0]!.spanId)
         assertOneRun()
       }))
 

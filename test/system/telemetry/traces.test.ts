@@ -60,7 +60,7 @@ const messaging = ({ attributes, kind }: Tracer.Span) => ({
 })
 
 const conventional = (operation: "send" | "process", destination: string, id: unknown) => ({
-  "kind": operation === "send" ? "producer" : "consumer",
+  "kind": operation === "send" ? "producer" as const : "consumer" as const,
   "system": "effect-dgen",
   "destination.name": destination,
   "operation.name": operation,

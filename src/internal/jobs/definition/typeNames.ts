@@ -33,5 +33,5 @@ export const labelsOfType = (type: Tuple.Element): TypeLabels => {
 export const formatJobs = (type: Tuple.Element): string => {
   const { kind, server, type: name } = labelsOfType(type)
   if (kind === "job") return `jobs of type ${formatElement(type)}`
-  return kind === "action" ? `the durable action "${name}" of ${server}` : `the ${kind} "${name}"`
+  return kind === "action" ? `${server}: the durable action "${name}"` : `the ${kind} "${name}"`
 }

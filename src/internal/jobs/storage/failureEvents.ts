@@ -94,5 +94,7 @@ export const reportDroppedResult = (
     const remedy = "Make the handler return the job's data or nothing"
     const text = `${formatJob(type, id, row)} has finished without its result. ${remedy}`
     const log = logFinalFailure({ name: "DroppedResult", text, ids: annotationsOf(type, id, row), cause: error })
-    tx.onCommit.push(() => void runForkClean(context)(log))
+    tx.onCommit.push(() => {
+      runForkClean(context)(log)
+    })
   })

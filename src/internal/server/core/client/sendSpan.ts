@@ -15,7 +15,7 @@ export const inSendSpan = <A, E>(
   operation: string,
   tag?: string
 ): Effect.Effect<A, E> =>
-  traced(send, `DgenServer.${operation === "priorityCall" ? "call" : operation}`, () => {
+  traced(send, operation === "priorityCall" ? "DgenServer.call" : `DgenServer.${operation}`, () => {
     const attributes = tag === undefined ? serverIdentity(recipient) : { ...serverIdentity(recipient), tag }
     return UNQUEUED.has(operation) ? { attributes } : messagingOptions("send", attributes.server, undefined, attributes)
   })

@@ -64,7 +64,9 @@ export class LogBuffer {
 
   /** Returns a logger that appends to this buffer, on behalf of the loggers of `context`. */
   loggerFor(context: Context.Context<never>): Logger.Logger<unknown, void> {
-    return Logger.make((line) => void this.#lines.push([detachEntry(line), context]))
+    return Logger.make((line) => {
+      this.#lines.push([detachEntry(line), context])
+    })
   }
 
   /** Writes the buffered lines and empties the buffer. */

@@ -31,7 +31,7 @@ import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { signalKey } from "../../../store/watches/watch.ts"
 import { UniqueViolation } from "../../definition/indexes.ts"
 import type { LockedOutcome, Message } from "../../definition/model.ts"
-import { holdsLock, type ServerLock } from "../../storage/header.ts"
+import { holdsLock } from "../../storage/header.ts"
 import { serverIdentity } from "../../storage/layout.ts"
 import { thresholdFor } from "../deadLetters/attempts.ts"
 import { isImpure, rememberImpure } from "../deadLetters/impureMessages.ts"
@@ -218,8 +218,9 @@ const logCrash = (
     return logError(`${subject} finished, but its outcome could not be committed; requeuing the message`, cause)
   }
   const pause = findPause(cause)
+  const consequence = lock.attempts + 1 < crashThreshold(server, cause) ? "requeuing" : "dead-lettering"
   return pause === undefined
-    ? logError(`${subject} crashed; ${describeCrashConsequence(lock, crashThreshold(server, cause))}`, cause)
+    ? logError(`${subject} crashed; ${consequence} the message`, cause)
     : logWarning(`${subject} is blocked by ${pause.blockedBy}; requeuing the message:`, pause.error.message)
 }
 
@@ -249,11 +250,6 @@ const withoutFailures = (cause: Cause.Cause<unknown>): Cause.Cause<unknown> =>
  */
 const crashThreshold = (server: ServerInstance, cause: Cause.Cause<unknown>): number =>
   server.options.deadLetterThreshold === Infinity && !isImpure(cause) ? 1 : thresholdFor(server, cause)
-
-/** Describes, for a log line, what happens to the message of a crashed handler. */
-const describeCrashConsequence = (lock: ServerLock, threshold: number): string => {
-  return lock.attempts + 1 < threshold ? "requeuing the message" : "dead-lettering the message"
-}
 
 /**
  * Returns whether a crash is due to the store, the stored state or a passing condition such as another server's full
