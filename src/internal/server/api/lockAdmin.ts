@@ -8,7 +8,8 @@ import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import type { DefinitionInfo } from "../../queue/inbox.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
-import { endLock, LOCK_BROKEN_CAUSE } from "../core/locks/lockedMessage.ts"
+import { NO_THRESHOLDS } from "../core/deadLetters/policy.ts"
+import { breakLock } from "../core/locks/lockedMessage.ts"
 import { Headers, ServerKeys } from "../storage/layout.ts"
 
 /** Returns the lock of a server, if it is held. */
@@ -28,6 +29,6 @@ export const unlock = (definition: DefinitionInfo, tuid: Tuple.Tuple): Effect.Ef
       if (header?.lock === undefined) return Effect.succeed(false)
       // Wakes the consumers or hosts that wait for the lock.
       keys.notify(tx)
-      return Effect.as(endLock(tx, keys, header, Infinity, LOCK_BROKEN_CAUSE), true)
+      return Effect.as(breakLock(tx, { keys, options: NO_THRESHOLDS }, header), true)
     })
   })

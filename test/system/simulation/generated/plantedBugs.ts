@@ -90,8 +90,8 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
   {
     name: "a lock that ends without an outcome loses its message",
     file: "server/core/deadLetters/requeue.ts",
-    text: "if (!isCounted || attempts < threshold) {",
-    replacement: "if (!isCounted || attempts < threshold) {\nreturn Effect.undefined",
+    text: "if (error === undefined || fate !== \"deadLetter\") {",
+    replacement: "if (error === undefined || fate !== \"deadLetter\") {\nreturn Effect.undefined",
     seeds: [227, 429],
     features: ["locks"],
     problem: /was lost/

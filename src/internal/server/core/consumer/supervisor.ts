@@ -47,16 +47,16 @@ import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
 import { waitUntil } from "../../../store/watches/watchLoop.ts"
 import { Locked } from "../../definition/errors/errors.ts"
 import { forgetCrash, rememberCrash } from "../client/recentCrashes.ts"
-import { forgetImpure, isImpure } from "../deadLetters/impureMessages.ts"
-import { findPause } from "../handlers/backpressure.ts"
-import { HandlerCrash, type IncomingMessage } from "../handlers/invoke.ts"
+import { forgetImpure } from "../deadLetters/impureMessages.ts"
+import type { Verdict } from "../deadLetters/policy.ts"
+import type { HandlerCrash, IncomingMessage } from "../handlers/invoke.ts"
 import type { ServerInstance, UnreadableState } from "../instance/instance.ts"
 import { runLocked } from "../locks/lockedHandler.ts"
 import type { AcquiredLock } from "../pipeline/model.ts"
 import type { BatchResult, ConsumerState } from "./consumerState.ts"
 import { type DelayEnd, endOfItemDelay, endOfRequeuedDelay } from "./delayEnd.ts"
 import { recordRetryTime, retryTimes } from "./pendingWork.ts"
-import { failedItem, handleTurnFailure, runTurn } from "./turn.ts"
+import { failedItem, handleTurnFailure, judgeTurn, runTurn } from "./turn.ts"
 
 /**
  * Maximum delay after a failure of the store. An operator ends a delay by retrying the failed message, but such a
@@ -86,9 +86,11 @@ class LockedHandlerCrash {
   readonly _tag = "LockedHandlerCrash"
   readonly cause: Cause.Cause<unknown>
   readonly input: IncomingMessage
-  constructor(cause: Cause.Cause<unknown>, input: IncomingMessage) {
+  readonly verdict: Verdict
+  constructor(cause: Cause.Cause<unknown>, input: IncomingMessage, verdict: Verdict) {
     this.cause = cause
     this.input = input
+    this.verdict = verdict
   }
 }
 
@@ -139,7 +141,7 @@ export class Supervisor {
         runLocked(server, acquired, consumer.lockPermit),
         (result) =>
           result._tag === "Crashed" && !result.isDeadLettered
-            ? Effect.fail(new LockedHandlerCrash(result.cause, acquired.input))
+            ? Effect.fail(new LockedHandlerCrash(result.cause, acquired.input, result.verdict))
             : Effect.void
       )
     this.turn = Effect.map(Effect.suspend(() => runTurn(server, consumer, runSection)), (batch) => {
@@ -180,13 +182,14 @@ export class Supervisor {
     return Effect.gen({ self: this }, function*() {
       const item = failedItem(this.#consumer)
       if (item !== undefined) this.#onFailed(item.keys[0]!)
-      const impure = error instanceof HandlerCrash && isImpure(error.cause) ? this.#consumer.input : undefined
+      const failure = cause as Cause.Cause<Exclude<TurnError, LockedHandlerCrash>>
+      const verdict = judgeTurn(this.#server, this.#consumer, failure)
+      const impure = verdict?.fault === "impurity" ? this.#consumer.input : undefined
       const scheduled = impure === undefined
         ? yield* this.#untilStopped(this.#nextDelay(error, exhaustion), NO_RETRY)
         : NO_RETRY
       const delay = item === undefined ? scheduled : this.#endAtExpiry(scheduled, item, yield* Clock.currentTimeMillis)
-      const failure = cause as Cause.Cause<Exclude<TurnError, LockedHandlerCrash>>
-      const isRecorded = yield* handleTurnFailure(this.#server, this.#consumer, failure, delay.millis)
+      const isRecorded = yield* handleTurnFailure(this.#server, this.#consumer, failure, verdict, delay.millis)
       this.#consumer.releaseAttempt()
       // Without the record, the message would be neither dead nor reported. The next turn only repeats the remembered crash.
       if (impure !== undefined && !isRecorded) {
@@ -200,10 +203,10 @@ export class Supervisor {
   }
 
   #recoverLocked(crash: LockedHandlerCrash, exhaustion: Exhaustion): Effect.Effect<void> {
-    const { cause, input } = crash
+    const { cause, input, verdict } = crash
     return Effect.gen({ self: this }, function*() {
       // A message is paused if the cause lies elsewhere, as with a full queue. That counts as no delivery attempt.
-      const pause = findPause(cause)
+      const { pause } = verdict
       // Several requeued messages fail one after another, so only the first failure of each delivery attempt advances the schedule.
       const isRepeated = pause === undefined && input.attempt <= this.#lockedAttempt
       if (pause === undefined) this.#lockedAttempt = Math.max(this.#lockedAttempt, input.attempt)

@@ -1,7 +1,7 @@
 /**
  * Runs a turn: the transaction of one batch of queued messages, then their actions, and then the locked handler if a
  * message has acquired the lock. If the batch fails, this module finds the message that is at fault, so that the others
- * are not blamed. `core/deadLetters/attempts.ts` states the policy for dead letters.
+ * are not blamed. `core/deadLetters/policy.ts` decides what happens to that message.
  *
  * Actions are side effects that handlers request. A locked handler runs outside any transaction while the queue is
  * blocked. `consumeK` is a fixed batch size. Without it, a host adapts the size (`isAdaptive`).
@@ -35,14 +35,14 @@ import { record, recordRetry } from "../../definition/metrics.ts"
 import { serverIdentity } from "../../storage/layout.ts"
 import { runActions } from "../actions/actions.ts"
 import { rememberCrash } from "../client/recentCrashes.ts"
-import { recordDeliveryFailure, reportDeadLetter, thresholdFor } from "../deadLetters/attempts.ts"
+import { recordDeliveryFailure, reportDeadLetter } from "../deadLetters/attempts.ts"
 import { isImpure } from "../deadLetters/impureMessages.ts"
+import { type Failure, judgeFailure, type Verdict } from "../deadLetters/policy.ts"
 import { isRejection } from "../handlers/backpressure.ts"
 import { HandlerCrash } from "../handlers/invoke.ts"
 import type { ServerInstance, UnreadableState } from "../instance/instance.ts"
 import { runWhileLocked } from "../locks/lockExpiry.ts"
 import { nextBatchSize, shorterBatchSize } from "../pipeline/batchSize.ts"
-import { isCausedByMessage } from "../pipeline/failures.ts"
 import type { AcquiredLock } from "../pipeline/model.ts"
 import { batchBody } from "./batch.ts"
 import type { BatchResult, ConsumerState } from "./consumerState.ts"
@@ -213,10 +213,18 @@ const runActionsAndLockedSection = <E>(
 /** Returns the message that the latest batch started last, or its first message if it failed earlier. */
 export const failedItem = ({ items, startedCount }: ConsumerState) => items.at(Math.max(0, startedCount - 1))
 
-/** Returns the cause of a failed turn if a message is at fault, so that it counts as a delivery attempt. */
-const findFault = (consumer: ConsumerState, error: TurnFailure | undefined): Cause.Cause<unknown> | undefined => {
-  if (error?._tag === "Crash") return error.pause === undefined ? error.cause : undefined
-  return error?._tag === "BackendError" && isCausedByMessage(consumer, error) ? Cause.die(error) : undefined
+type TurnCause = Cause.Cause<TurnFailure | UnreadableState>
+
+const findError = (cause: TurnCause) => cause.reasons.find(Cause.isFailReason)?.error as TurnFailure | undefined
+
+/** Returns the verdict on the message of a failed turn, or `undefined` if the turn has died of an internal error. */
+export const judgeTurn = (server: ServerInstance, consumer: ConsumerState, cause: TurnCause): Verdict | undefined => {
+  const error = findError(cause)
+  if (error === undefined) return undefined
+  const failure: Failure = error._tag === "Crash"
+    ? { _tag: "Crash", cause: error.cause }
+    : { _tag: "Transaction", error, progress: consumer }
+  return judgeFailure(server.options, { place: "queue", attempts: failedItem(consumer)?.attempts ?? 0 }, failure)
 }
 
 /**
@@ -227,42 +235,39 @@ const recordFailure = (
   server: ServerInstance,
   consumer: ConsumerState,
   error: TurnFailure,
+  verdict: Verdict,
   delayMillis: number
 ): Effect.Effect<void, BackendError> => {
   consumer.logs.flush()
   const item = failedItem(consumer)
   if (item === undefined) return Effect.void
   if (error._tag === "BackendError" && !exceedsStoreLimits(error)) return Effect.void
-  const fault = findFault(consumer, error)
-  return recordDeliveryFailure(server, item, {
-    error: describeCause(error._tag === "Crash" ? error.cause : Cause.die(error)),
-    threshold: fault && thresholdFor(server, fault),
-    delayMillis
-  })
+  const cause = error._tag === "Crash" ? error.cause : Cause.die(error)
+  return recordDeliveryFailure(server, item, { error: describeCause(cause), verdict, delayMillis })
 }
 
 /** Logs a failed turn and records the failure. The next turn follows after `delayMillis`. Returns false if recording fails. */
 export const handleTurnFailure = (
   server: ServerInstance,
   consumer: ConsumerState,
-  cause: Cause.Cause<HandlerCrash | UnreadableState | BackendError>,
+  cause: TurnCause,
+  verdict: Verdict | undefined,
   delayMillis: number
 ): Effect.Effect<boolean> => {
-  const error = cause.reasons.find((reason) => reason._tag === "Fail")?.error as TurnFailure | undefined
+  const error = findError(cause)
   consumer.hasStoreFailed = isStoreFailure(error)
-  const pause = error instanceof HandlerCrash ? error.pause : undefined
-  const fault = findFault(consumer, error)
-  const isRejected = fault !== undefined && consumer.items.length > 0 && isRejection(fault)
-  if (pause === undefined) record(server, server.metrics.outcomes[isRejected ? "rejected" : "crash"], 1)
-  if (pause === undefined && !consumer.hasStoreFailed) {
+  const isPaused = verdict?.pause !== undefined
+  const isRejected = verdict?.fault === "data" && consumer.items.length > 0
+  if (!isPaused) record(server, server.metrics.outcomes[isRejected ? "rejected" : "crash"], 1)
+  if (!isPaused && !consumer.hasStoreFailed) {
     rememberCrash(server, describeFailedOperation(consumer, error), delayMillis)
   }
   // The dead letter of a rejected message is logged with its cause.
-  const log = isRejected ? Effect.void : logTurnFailure(server, consumer, error, cause)
-  if (error === undefined) return Effect.as(log, true)
+  const log = isRejected ? Effect.void : logTurnFailure(server, consumer, cause, verdict)
+  if (error === undefined || verdict === undefined) return Effect.as(log, true)
   return Effect.andThen(
     log,
-    Effect.matchEffect(Effect.uninterruptible(recordFailure(server, consumer, error, delayMillis)), {
+    Effect.matchEffect(Effect.uninterruptible(recordFailure(server, consumer, error, verdict, delayMillis)), {
       onSuccess: () => Effect.succeed(true),
       onFailure: (failure) =>
         Effect.as(logWarning(`${server.name}: could not record a failed delivery attempt`, failure), false)
@@ -273,21 +278,20 @@ export const handleTurnFailure = (
 const logTurnFailure = (
   server: ServerInstance,
   consumer: ConsumerState,
-  error: TurnFailure | undefined,
-  cause: Cause.Cause<unknown>
+  cause: TurnCause,
+  verdict: Verdict | undefined
 ): Effect.Effect<void> => {
   const { name } = server
+  const error = findError(cause)
   const subject = describeFailedOperation(consumer, error)
-  const crash = error instanceof HandlerCrash ? error : undefined
-  const pause = crash?.pause
+  const pause = verdict?.pause
   if (pause !== undefined) {
     return logWarning(`${name}: ${subject} is blocked by ${pause.blockedBy} and will be retried:`, pause.error.message)
   }
-  const isWaiting = crash !== undefined && isImpure(crash.cause) && thresholdFor(server, crash.cause) > 1
-  const consequence = isWaiting
+  const consequence = verdict?.fate === "awaitFix"
     ? "the message blocks the queue, and is not retried until you deploy a fix or retry it"
     : "restarting the consumer"
-  return logError(`${name}: ${subject} crashed; ${consequence}`, crash?.cause ?? cause)
+  return logError(`${name}: ${subject} crashed; ${consequence}`, error instanceof HandlerCrash ? error.cause : cause)
 }
 
 /**

@@ -1,21 +1,7 @@
 /**
  * Counts the failed delivery attempts of queued messages, and dead-letters a message that keeps failing, so that it
  * stops blocking its queue. A crashed batch commits nothing, so each failure is counted in a transaction of its own.
- *
- * The policy for a message that fails:
- *
- * - It counts an attempt only if it is at fault. A conflict, an outage, an unreadable state and a condition that pauses
- *   it, such as another server's full queue, do not count (`findFault` in `core/consumer/turn.ts`).
- * - It is dead-lettered at `deadLetterThreshold` attempts (`thresholdFor`).
- * - It is dead-lettered at once if a limit or an index rejects its data, because it would fail again.
- * - If its handler is impure (tries a side effect), it is dead-lettered at once. Without a threshold it waits in the
- *   queue for a fix.
- * - A crash of its locked handler and a broken lock count too, in the commit that ends the lock (`endLock` in
- *   `core/locks/lockedMessage.ts`). Without a threshold a broken lock requeues the message without limit. But the first
- *   crash of a locked handler then dead-letters it, because endless retries would repeat side effects (`crashThreshold`
- *   in `core/locks/lockRelease.ts`).
- * - The crash of an inline call, which was tried without the queue, is its first attempt. A priority or info message is
- *   never retried or dead-lettered, and its sender gets the error (`core/inline/directResult.ts`).
+ * `policy.ts` decides which failures count, and when a message is dead-lettered.
  *
  * Invariants:
  *
@@ -23,7 +9,6 @@
  *    them. Two consumers that fail on the same message therefore count one attempt.
  * 2. One commit dequeues the message, updates the counters, replies to the caller and writes the dead letter.
  */
-import type * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Result from "effect/Result"
@@ -43,39 +28,31 @@ import { record } from "../../definition/metrics.ts"
 import { redactPayload } from "../../storage/layout.ts"
 import { runAfterCommit } from "../actions/actions.ts"
 import { senderOptions } from "../client/sendSpan.ts"
-import { isRejection } from "../handlers/backpressure.ts"
 import { decodeIncoming, makeHandlerContext } from "../handlers/invoke.ts"
 import type { ServerInstance } from "../instance/instance.ts"
-import { isImpure } from "./impureMessages.ts"
+import type { Verdict } from "./policy.ts"
 import { describeDeadLetter, type NewDeadLetter, writeDeadLetter } from "./requeue.ts"
 
-/** Returns the number of failed delivery attempts at which a message that crashed with `cause` is dead-lettered. */
-export const thresholdFor = ({ options }: ServerInstance, cause: Cause.Cause<unknown>): number => {
-  const isFinal = isRejection(cause) || (isImpure(cause) && options.deadLetterThreshold < Infinity)
-  return isFinal ? 1 : options.deadLetterThreshold
-}
-
-/** A failure of a queued message. `threshold` is `undefined` if it does not count as a delivery attempt. */
+/** A failure of a queued message. */
 export interface DeliveryFailure {
   readonly error: ErrorText
-  readonly threshold: number | undefined
+  readonly verdict: Verdict
   /** The time until the next turn, or `Infinity`. */
   readonly delayMillis: number
 }
 
-/** Stores the error of a queued message, counts the attempt, and dead-letters the message at the threshold. */
+/** Stores the error of a queued message, and counts the attempt or dead-letters the message as the verdict says. */
 export const recordDeliveryFailure = (
   server: ServerInstance,
   item: Queue.Item,
-  { delayMillis, error, threshold }: DeliveryFailure
+  { delayMillis, error, verdict: { attempts, fate } }: DeliveryFailure
 ): Effect.Effect<void, BackendError> => {
-  const attempts = threshold === undefined ? item.attempts : item.attempts + 1
   const run = withAttempt((tx) => {
     const failure = { ...error, millis: tx.timeMillis, nextRetryMillis: tx.timeMillis + delayMillis }
     return Effect.flatMap(
       Queue.updateHeader(tx, item, () => ({ attempts, failure })),
       (isRecorded): Effect.Effect<NewDeadLetter | undefined> => {
-        if (!isRecorded || attempts < (threshold ?? Infinity)) return Effect.undefined
+        if (!isRecorded || fate !== "deadLetter") return Effect.undefined
         Queue.take(tx, server.keys, [item])
         return deadLetterItem(server, tx, { ...item, attempts }, sanitizeText(error.stack))
       }

@@ -1,5 +1,5 @@
 /**
- * Writes where a message goes that could not be handled: back to the queue, or to the dead letters. `attempts.ts` states
+ * Writes where a message goes that could not be handled: back to the queue, or to the dead letters. `policy.ts` states
  * the policy. These functions need only a server's keys, so an operator's tools can use them without its definition.
  */
 import * as Effect from "effect/Effect"
@@ -17,6 +17,7 @@ import * as TimerMessages from "../../storage/timers/messages.ts"
 import * as Replies from "../client/replyCodec.ts"
 import { replyIfWaiting } from "../client/replyDelivery.ts"
 import { recordUnhandled } from "../steps/unhandled.ts"
+import type { Verdict } from "./policy.ts"
 
 /** A message that is being dead-lettered. */
 export interface NewDeadLetter {
@@ -28,21 +29,18 @@ export interface NewDeadLetter {
 }
 
 /**
- * Moves a message whose lock has ended to the tail of the queue, with `error` as its last error. With a `threshold`, an
- * error counts as a failed delivery attempt, and the message is dead-lettered instead if it reaches that threshold.
+ * Moves a message whose lock has ended to the tail of the queue, with `error` as its last error, or to the dead letters
+ * if the verdict says so.
  */
 export const requeueOrDeadLetter = (
   tx: Attempt,
   keys: ServerKeys,
-  locked: { readonly message: Uint8Array; readonly token: Uint8Array; readonly attempts: number },
-  threshold: number | undefined,
+  { message, token }: { readonly message: Uint8Array; readonly token: Uint8Array },
+  { attempts, fate }: Pick<Verdict, "attempts" | "fate">,
   error: ErrorText | undefined
 ): Effect.Effect<NewDeadLetter | undefined> => {
-  const { message, token } = locked
-  const isCounted = error !== undefined && threshold !== undefined
-  const attempts = isCounted ? locked.attempts + 1 : locked.attempts
   const envelope = Envelopes.tryDecode(message)
-  if (!isCounted || attempts < threshold) {
+  if (error === undefined || fate !== "deadLetter") {
     const item = Queue.push(tx, keys, message, { attempts, failure: error && { ...error, millis: tx.timeMillis } })
     // `Queue.push` counts the message as enqueued a second time. The queue length stays correct, because the message
     // was counted as dequeued when the lock was acquired.

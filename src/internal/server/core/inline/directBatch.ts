@@ -32,7 +32,7 @@ import { awaitEager } from "../../../base/runtime/eager.ts"
 import { withFinalizer } from "../../../base/runtime/withFinalizer.ts"
 import { withDefaultTelemetry } from "../../../base/telemetry/settings.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import { isCausedByTransaction } from "../../../store/transaction/failures.ts"
+import { exceedsStoreLimits } from "../../../store/transaction/failures.ts"
 import type { Read } from "../../../store/transaction/reads/reads.ts"
 import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
 import type { TransactionOptions } from "../../../store/transaction/retries/transactionState.ts"
@@ -54,6 +54,7 @@ import {
   type DirectMessage,
   encodeAsQueued,
   forkInServer,
+  judgeDirect,
   type MessageProgress,
   report,
   reportApplied,
@@ -208,7 +209,7 @@ export abstract class DirectBatcher implements ReadPolicy {
       this.#handle(tx, context, batch.slice(0, tx.pageSize(batch.length)), progress)
     return Effect.map(Effect.exit(runTransaction(this.server.tenant, body, options)), (exit) => {
       if (Exit.isSuccess(exit)) this.#reportCommit(batch, exit.value)
-      else this.onFailed(batch, diagnose(batch[0]!, progress, exit.cause))
+      else this.onFailed(batch, diagnose(this.server, batch[0]!, progress, exit.cause))
       for (const sender of batch) removeHolder(sender)
     })
   }
@@ -290,7 +291,12 @@ export abstract class DirectBatcher implements ReadPolicy {
   }
 }
 
-const diagnose = (first: Sender, progress: BatchProgress, cause: Cause.Cause<BatchFailure>): Diagnosis => {
+const diagnose = (
+  server: ServerInstance,
+  first: Sender,
+  progress: BatchProgress,
+  cause: Cause.Cause<BatchFailure>
+): Diagnosis => {
   const toCrash = (defect: unknown) => new HandlerCrash(first.input.message.tag, Cause.die(defect))
   const defect = Cause.squash(cause)
   const error = cause.reasons.find(Cause.isFailReason)?.error ?? toCrash(defect)
@@ -302,9 +308,10 @@ const diagnose = (first: Sender, progress: BatchProgress, cause: Cause.Cause<Bat
   if (isInstanceOf(defect, ImpureTransaction)) return { _tag: "Impure", defect, error }
   if (error._tag === "Crash") return { _tag: "Crashed", error, logs }
   if (error._tag !== "BackendError") return { _tag: "Fatal", error }
-  if (!isCausedByTransaction(error)) return { _tag: error.isRetryable ? "Recoverable" : "Fatal", error }
-  // The transaction has exceeded a limit of the store, either for the state or for the message.
-  return progress.isInStateTransfer ? { _tag: "Recoverable", error } : { _tag: "Crashed", error: toCrash(error), logs }
+  const { fault } = judgeDirect(server, first, { _tag: "Transaction", error, progress })
+  if (fault !== "outside") return { _tag: "Crashed", error: toCrash(error), logs }
+  // If the state has exceeded a limit of the store, a consumer may still be able to transfer it.
+  return { _tag: error.isRetryable || exceedsStoreLimits(error) ? "Recoverable" : "Fatal", error }
 }
 
 /** Releases what a message holds, once its sender has stopped waiting and no transaction includes it. */

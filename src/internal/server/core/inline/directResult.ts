@@ -41,9 +41,9 @@ import { rememberCrash } from "../client/recentCrashes.ts"
 import { executionContext } from "../client/reentrancy.ts"
 import * as Replies from "../client/replyCodec.ts"
 import { failWithStop } from "../consumer/shutdown.ts"
-import { deadLetterUnqueued, reportDeadLetter, thresholdFor } from "../deadLetters/attempts.ts"
-import { forgetImpure, isImpure } from "../deadLetters/impureMessages.ts"
-import { findPause, isRejection } from "../handlers/backpressure.ts"
+import { deadLetterUnqueued, reportDeadLetter } from "../deadLetters/attempts.ts"
+import { forgetImpure } from "../deadLetters/impureMessages.ts"
+import { type Failure, judgeFailure, type Verdict } from "../deadLetters/policy.ts"
 import type { HandlerCrash } from "../handlers/invoke.ts"
 import type { LogBuffer } from "../handlers/purity.ts"
 import { type ServerInstance, stopKilled, stopUnreadable, type UnreadableState } from "../instance/instance.ts"
@@ -196,7 +196,7 @@ const runLockedSection = Effect.fnUntraced(function*(
       if (result.requeued) return report(sender, REPLY_PENDING)
       return yield* new LockFenced({ ...fields, requeued: false })
     case "Crashed":
-      if (!result.isDeadLettered && findPause(result.cause) === undefined) {
+      if (!result.isDeadLettered && result.verdict.pause === undefined) {
         rememberCrash(server, `the locked handler of "${tag}"`)
       }
       return report(sender, REPLY_PENDING)
@@ -256,6 +256,9 @@ export const enqueueUnlessKilled = (server: ServerInstance, sender: Sender): voi
   forkInServer(server, sender, run)
 }
 
+export const judgeDirect = ({ options }: ServerInstance, { toEnvelope }: Sender, failure: Failure): Verdict =>
+  judgeFailure(options, { place: toEnvelope === undefined ? "outOfBand" : "inline", attempts: 0 }, failure)
+
 /** Reports the crash of a message. An inline call is enqueued or dead-lettered, and an out-of-band message fails. */
 export const reportCrash = (server: ServerInstance, sender: Sender, crash: HandlerCrash, logs: LogBuffer): void =>
   forkInServer(server, sender, handleCrash(server, sender, crash, logs))
@@ -268,20 +271,20 @@ const handleCrash = Effect.fnUntraced(function*(
 ): Effect.fn.Return<void, DirectFailure> {
   const fields = { ...serverIdentity(server), tag: sender.input.message.tag }
   if (crash instanceof AlreadyLockedCrash) return yield* new Locked(fields)
-  const { cause, description, pause } = crash as HandlerCrash
-  const isInline = sender.toEnvelope !== undefined
-  const isEnqueued = isInline && thresholdFor(server, cause) > 1
+  const { cause, description } = crash as HandlerCrash
+  const { attempts, fate, fault } = judgeDirect(server, sender, { _tag: "Crash", cause })
+  const isEnqueued = fate === "retry" || fate === "awaitFix"
   if (!isEnqueued) forgetImpure(server, sender.input)
   logs.flush()
   // The call waits in its own server's queue until the pause ends.
-  if (isInline && pause !== undefined) return report(sender, { ...ENQUEUE, wasAttempted: true })
+  if (isEnqueued && fault === "outside") return report(sender, { ...ENQUEUE, wasAttempted: true })
   if (isEnqueued) rememberCrash(server, description)
   // The consumer records and logs the remembered crash, without running the handler again.
-  if (isEnqueued && isImpure(cause)) return report(sender, { ...ENQUEUE, wasAttempted: true })
-  record(server, server.metrics.outcomes[isRejection(cause) ? "rejected" : "crash"], 1)
-  const error = Cause.squash(cause)
-  if (!isInline && isInstanceOf(error, UniqueViolation)) return yield* error
-  if (!isInline) {
+  if (fate === "awaitFix") return report(sender, { ...ENQUEUE, wasAttempted: true })
+  record(server, server.metrics.outcomes[fault === "data" ? "rejected" : "crash"], 1)
+  if (fate === "drop") {
+    const error = Cause.squash(cause)
+    if (isInstanceOf(error, UniqueViolation)) return yield* error
     const text = `${server.name}: ${description} crashed; the out-of-band message is lost`
     yield* logFinalFailure({ name: "LostMessage", text, ids: { ...fields, messageId: sender.input.id }, cause })
     return yield* markReported(new HandlerCrashed({ ...fields, cause: formatCause(cause) }))
@@ -289,14 +292,14 @@ const handleCrash = Effect.fnUntraced(function*(
   if (isEnqueued) {
     yield* logError(`${server.name}: ${description} inline crashed; enqueuing the message for another attempt`, cause)
     const failure = { ...describeCause(cause), millis: yield* Clock.currentTimeMillis }
-    return report(sender, { _tag: "Enqueue", header: { attempts: 1, failure }, wasAttempted: true })
+    return report(sender, { _tag: "Enqueue", header: { attempts, failure }, wasAttempted: true })
   }
   yield* logError(`${server.name}: ${description} inline crashed; dead-lettering the message`, cause)
   const message = encodeAsQueued(sender, yield* Clock.currentTimeMillis)
   const deadLetter = yield* deadLetterUnqueued(server, {
     id: sender.input.id,
     message,
-    attempts: 1,
+    attempts,
     cause: formatCause(cause)
   })
   report(sender, { _tag: "Handled", reply: Replies.deadLettered(deadLetter.attempts, deadLetter.cause) })

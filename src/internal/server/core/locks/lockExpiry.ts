@@ -27,7 +27,7 @@ import { type BatchResult, type ConsumerState, millisUntilNextTimer } from "../c
 import { reportDeadLetter } from "../deadLetters/attempts.ts"
 import type { ServerInstance } from "../instance/instance.ts"
 import type { AcquiredLock } from "../pipeline/model.ts"
-import { endLock, LOCK_BROKEN_CAUSE } from "./lockedMessage.ts"
+import { breakLock } from "./lockedMessage.ts"
 
 /**
  * Breaks the lock if it has expired. Otherwise returns an `Idle` result, which makes the consumer wait
@@ -51,9 +51,7 @@ export const awaitOrBreakLock = (
       const dueMillis = Math.min(remainingMillis, millisUntilNextTimer(server, consumer, tx.timeMillis))
       return Effect.succeed({ _tag: "Idle", dueMillis })
     }
-    // A lock that expired while the store was failing does not count against its message.
-    const cause = consumer.hasStoreFailed ? undefined : LOCK_BROKEN_CAUSE
-    const ended = endLock(tx, server.keys, header, server.options.deadLetterThreshold, cause)
+    const ended = breakLock(tx, server, header, consumer.hasStoreFailed)
     return Effect.map(ended, (deadLetter) => ({ _tag: "Continue", deadLetter }))
   })
 
@@ -95,7 +93,7 @@ export const breakOwnLock = (server: ServerInstance, lock: ServerLock): Effect.E
       if (!holdsLock(header, lock)) return Effect.undefined
       // Wakes the consumers or hosts that wait for the lock.
       server.keys.notify(tx)
-      return endLock(tx, server.keys, header, server.options.deadLetterThreshold, LOCK_BROKEN_CAUSE)
+      return breakLock(tx, server, header)
     })
   )
   return Effect.matchEffect(transact(server.tenant, body), {

@@ -33,10 +33,10 @@ import { UniqueViolation } from "../../definition/indexes.ts"
 import type { LockedOutcome, Message } from "../../definition/model.ts"
 import { holdsLock } from "../../storage/header.ts"
 import { serverIdentity } from "../../storage/layout.ts"
-import { thresholdFor } from "../deadLetters/attempts.ts"
-import { isImpure, rememberImpure } from "../deadLetters/impureMessages.ts"
+import { rememberImpure } from "../deadLetters/impureMessages.ts"
+import { type Failure, judgeFailure, type Verdict } from "../deadLetters/policy.ts"
 import type { NewDeadLetter } from "../deadLetters/requeue.ts"
-import { findErrorReply, findPause } from "../handlers/backpressure.ts"
+import { findErrorReply } from "../handlers/backpressure.ts"
 import {
   HandlerCrash,
   type HandlerResult,
@@ -50,11 +50,10 @@ import {
 import type { ServerInstance, UnreadableState } from "../instance/instance.ts"
 import { decodeHeaderOrUnreadable, type LoadedRecord, loadRecord } from "../instance/record.ts"
 import { applyMessages } from "../pipeline/apply.ts"
-import { isCausedByMessage } from "../pipeline/failures.ts"
 import { finishTransaction } from "../pipeline/finish.ts"
 import { type AcquiredLock, type AppliedMessage, BatchProgress, type Delivery } from "../pipeline/model.ts"
 import { prefetchHistory } from "../steps/reads.ts"
-import { clearLockedMessage, endLock, hasStoredMessage } from "./lockedMessage.ts"
+import { clearLockedMessage, endLock, hasStoredMessage, messageOfLock } from "./lockedMessage.ts"
 
 /** Maximum number of reruns of a locked handler whose changes overlap with concurrent changes to the state. */
 export const MAX_RERUNS = 5
@@ -76,7 +75,7 @@ export type LockedSectionResult =
    */
   | { readonly _tag: "Fenced"; readonly requeued: boolean }
   /** The locked handler crashed, and the message was requeued or dead-lettered. */
-  | { readonly _tag: "Crashed"; readonly cause: Cause.Cause<unknown> }
+  | { readonly _tag: "Crashed"; readonly cause: Cause.Cause<unknown>; readonly verdict: Verdict }
   /** The server stopped in this process. The message was requeued, unless it was an out-of-band message. */
   | { readonly _tag: "Interrupted" }
   | { readonly _tag: "Killed" }
@@ -116,8 +115,8 @@ interface Release {
    * that crash then counts as no delivery attempt.
    */
   hasStoreFailed: boolean
-  /** Whether the outcome exceeded a limit because of a slow store or the stored state, and not because of the message. */
-  isBlameless: boolean
+  /** The error with which the store has refused the outcome, because it exceeded a limit. */
+  limitError: BackendError | undefined
   /** The error of a transaction that may have committed nevertheless. */
   unknownCommitError: BackendError | undefined
 }
@@ -134,7 +133,7 @@ export const finishLockedRun = Effect.fnUntraced(function*(
     run,
     progress: new BatchProgress(),
     hasStoreFailed: false,
-    isBlameless: false,
+    limitError: undefined,
     unknownCommitError: undefined
   }
   const crash = Exit.isFailure(run.exit) ? toCrashCause(acquired.input.message, run.exit.cause) : undefined
@@ -151,18 +150,18 @@ const releaseWithOutcome = (release: Release) =>
     Effect.catch((error) => {
       if (error._tag === "Crash") return releaseAfterCrash(release, withoutFailures(error.cause))
       if (error._tag !== "BackendError" || !exceedsStoreLimits(error)) return Effect.fail(error)
-      release.isBlameless = !isCausedByMessage(release.progress, error)
+      release.limitError = error
       return releaseAfterCrash(release, Cause.die(error))
     }),
     Effect.catchDefect((defect) => releaseAfterCrash(release, Cause.die(defect)))
   )
 
 const releaseAfterCrash = Effect.fnUntraced(function*(release: Release, cause: Cause.Cause<unknown>) {
-  const { acquired, isBlameless, progress, server } = release
+  const { acquired, progress, server } = release
   progress.logs.flush()
-  const staysQueued = hasStoredMessage(acquired.lock) && crashThreshold(server, cause) > 1
-  if (staysQueued && isImpure(cause)) rememberImpure(server, acquired.input, cause)
-  yield* logCrash(server, acquired, cause, isBlameless)
+  const verdict = judgeCrash(release, cause)
+  if (verdict.fate === "awaitFix") rememberImpure(server, acquired.input, cause)
+  yield* logCrash(release, cause, verdict)
   return yield* dieOnCrash(commitRelease(release, Exit.failCause(cause)))
 })
 
@@ -198,30 +197,32 @@ type ReleaseError = BackendError | HandlerCrash | UnreadableState
 const dieOnCrash = <A>(release: Effect.Effect<A, ReleaseError>) =>
   Effect.catchTag(release, "Crash", (crash) => Effect.die(Cause.squash(crash.cause)))
 
+const judge = ({ acquired, server }: Release, failure: Failure): Verdict =>
+  judgeFailure(server.options, messageOfLock(acquired.lock), failure)
+
+const judgeCrash = (release: Release, cause: Cause.Cause<unknown>): Verdict => {
+  const { hasStoreFailed, limitError: error, progress } = release
+  return judge(release, error ? { _tag: "Transaction", error, progress } : { _tag: "Crash", cause, hasStoreFailed })
+}
+
 const logCrash = (
-  server: ServerInstance,
-  { input, lock }: AcquiredLock,
+  { acquired: { input }, limitError, server }: Release,
   cause: Cause.Cause<unknown>,
-  isBlameless: boolean
+  { fate, fault, pause }: Verdict
 ): Effect.Effect<void> => {
   const subject = `${server.name}: the locked handler of "${input.message.tag}"`
-  if (!hasStoredMessage(lock)) {
+  if (fate === "drop") {
+    const text = `${subject} crashed; the out-of-band message is lost`
     const ids = { ...serverIdentity(server), tag: input.message.tag, messageId: input.id }
-    return logFinalFailure({
-      name: "LostMessage",
-      text: `${subject} crashed; the out-of-band message is lost`,
-      ids,
-      cause
-    })
+    return logFinalFailure({ name: "LostMessage", text, ids, cause })
   }
-  if (isBlameless) {
+  if (pause !== undefined) {
+    return logWarning(`${subject} is blocked by ${pause.blockedBy}; requeuing the message:`, pause.error.message)
+  }
+  if (fault === "outside" && limitError !== undefined) {
     return logError(`${subject} finished, but its outcome could not be committed; requeuing the message`, cause)
   }
-  const pause = findPause(cause)
-  const consequence = lock.attempts + 1 < crashThreshold(server, cause) ? "requeuing" : "dead-lettering"
-  return pause === undefined
-    ? logError(`${subject} crashed; ${consequence} the message`, cause)
-    : logWarning(`${subject} is blocked by ${pause.blockedBy}; requeuing the message:`, pause.error.message)
+  return logError(`${subject} crashed; ${fate === "deadLetter" ? "dead-lettering" : "requeuing"} the message`, cause)
 }
 
 /** Delay between retries while the store is unavailable or full. */
@@ -242,30 +243,12 @@ const toCrashCause = (message: Message, cause: Cause.Cause<unknown>): Cause.Caus
 const withoutFailures = (cause: Cause.Cause<unknown>): Cause.Cause<unknown> =>
   Cause.hasFails(cause) ? Cause.die(Cause.squash(cause)) : cause
 
-/**
- * Returns the number of failed delivery attempts at which a crash of the locked handler dead-letters its message.
- * Without a `deadLetterThreshold`, the first crash does, because endless retries would repeat the handler's side
- * effects. A message whose `update` callback was impure (tried a side effect) does not run again in this process, so it
- * can wait in the queue for a fix.
- */
-const crashThreshold = (server: ServerInstance, cause: Cause.Cause<unknown>): number =>
-  server.options.deadLetterThreshold === Infinity && !isImpure(cause) ? 1 : thresholdFor(server, cause)
-
-/**
- * Returns whether a crash is due to the store, the stored state or a passing condition such as another server's full
- * queue (`findPause`), and so counts as no delivery attempt.
- */
-const hasOutsideCause = (release: Release, cause: Cause.Cause<unknown>): boolean => {
-  const isCausedByStore = release.hasStoreFailed && isStoreFailure(Cause.squash(cause))
-  return isCausedByStore || release.isBlameless || findPause(cause) !== undefined
-}
-
 const releaseBody = Effect.fnUntraced(function*(
   release: Release
 ): Effect.fn.Return<ReleaseResult, HandlerCrash | UnreadableState, Transaction> {
   const { acquired, progress, run, server } = release
   const tx = yield* CurrentAttempt
-  const { keys, options } = server
+  const { keys } = server
   const { input, lock } = acquired
   const [headerBytes] = yield* allReads([
     tx.get(keys.header),
@@ -276,30 +259,33 @@ const releaseBody = Effect.fnUntraced(function*(
   const header = yield* decodeHeaderOrUnreadable(headerBytes)
   const fenced = { _tag: "Fenced", requeued: hasStoredMessage(lock) } as const
   if (!holdsLock(header, lock)) return { _tag: "Finished", result: fenced }
-  const threshold = Exit.isFailure(run.exit) ? crashThreshold(server, run.exit.cause) : options.deadLetterThreshold
   /** Releases the lock and requeues its message. */
   const releaseAndRequeue = (
     result: LockedSectionResult,
-    error?: ErrorText,
-    { isCounted } = { isCounted: true }
+    verdict?: Verdict,
+    error?: ErrorText
   ): Effect.Effect<Extract<ReleaseResult, { _tag: "Finished" }>> => {
     notifyUnlocked(server, tx)
-    const ended = endLock(tx, keys, header, isCounted ? threshold : undefined, error)
+    const ended = endLock(tx, keys, header, verdict, error)
     return Effect.map(ended, (deadLetter) => ({ _tag: "Finished", result, deadLetter }))
   }
   if (Exit.isFailure(run.exit) && !Cause.hasFails(run.exit.cause)) {
     const { cause } = run.exit
     if (Cause.hasInterruptsOnly(cause)) return yield* releaseAndRequeue({ _tag: "Interrupted" })
     if (hasStoredMessage(lock)) {
-      const isCounted = !hasOutsideCause(release, cause)
-      return yield* releaseAndRequeue({ _tag: "Crashed", cause }, describeCause(cause), { isCounted })
+      const verdict = judgeCrash(release, cause)
+      return yield* releaseAndRequeue({ _tag: "Crashed", cause, verdict }, verdict, describeCause(cause))
     }
   }
   const loaded = yield* loadRecord(server, header)
   const outcome = yield* mergeOutcome(server, input, run, loaded)
   if (outcome === undefined) {
     if (!run.isLast) return { _tag: "Rerun", state: loaded.state, version: header.version }
-    return { ...yield* releaseAndRequeue(fenced, describeProblem(RERUNS_EXHAUSTED_CAUSE)), isOutOfReruns: true }
+    const verdict = judge(release, { _tag: "LockLost" })
+    return {
+      ...yield* releaseAndRequeue(fenced, verdict, describeProblem(RERUNS_EXHAUSTED_CAUSE)),
+      isOutOfReruns: true
+    }
   }
   const delivery = { input, data: acquired.data, run: outcome }
   const source = { kind: "lock", next: (index: number) => index === 0 ? delivery : undefined } as const

@@ -44,7 +44,6 @@ import { runActions } from "../actions/actions.ts"
 import type { LimitPermit } from "../actions/limit.ts"
 import { runSideEffect } from "../actions/sideEffectRunner.ts"
 import { reportDeadLetter } from "../deadLetters/attempts.ts"
-import { findPause } from "../handlers/backpressure.ts"
 import { detectStateMutation } from "../handlers/freezeState.ts"
 import { makeHandlerContext, toEffect } from "../handlers/invoke.ts"
 import { type ServerInstance, stopKilled, stopUnreadable, type UnreadableState } from "../instance/instance.ts"
@@ -92,7 +91,7 @@ const runSection = Effect.fnUntraced(function*(
     if (unreadable !== undefined) yield* stopUnreadable(server, unreadable)
     if (result._tag === "Killed") stopKilled(server)
     if (result._tag === "Fenced") yield* logFenced(server, acquired, result.requeued, release.isOutOfReruns)
-    if (result._tag === "Crashed" && findPause(result.cause) === undefined) {
+    if (result._tag === "Crashed" && result.verdict.pause === undefined) {
       record(server, server.metrics.outcomes.crash, 1)
     }
     yield* reportDeadLetter(server, deadLetter)

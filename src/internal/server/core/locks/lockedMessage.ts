@@ -14,6 +14,7 @@ import { scheduleMarkerExpiry } from "../../storage/agenda/markerExpiry.ts"
 import type { ServerHeader, ServerLock } from "../../storage/header.ts"
 import type { ServerKeys } from "../../storage/layout.ts"
 import { writeHeader } from "../../storage/stateWrite.ts"
+import { type FailedMessage, judgeFailure, type Thresholds, type Verdict } from "../deadLetters/policy.ts"
 import { type NewDeadLetter, requeueOrDeadLetter } from "../deadLetters/requeue.ts"
 
 /**
@@ -22,6 +23,10 @@ import { type NewDeadLetter, requeueOrDeadLetter } from "../deadLetters/requeue.
  */
 export const hasStoredMessage = (lock: ServerLock): lock is ServerLock & { readonly attempts: number } =>
   lock.attempts !== undefined
+
+/** Describes the message that holds a lock, for `judgeFailure`. */
+export const messageOfLock = (lock: ServerLock): FailedMessage =>
+  hasStoredMessage(lock) ? { place: "lock", attempts: lock.attempts } : { place: "outOfBand", attempts: 0 }
 
 /** Stores a message under the lock token while its locked handler runs. */
 export const storeLockedMessage = (tx: Attempt, keys: ServerKeys, token: Uint8Array, message: Uint8Array): void =>
@@ -38,14 +43,14 @@ export const clearLock = (tx: Attempt, keys: ServerKeys, header: ServerHeader): 
 }
 
 /**
- * Ends a lock, and moves its message, if one is stored, to the tail of the queue with `error` as its last error. With a
- * `threshold`, an error counts as a failed delivery attempt, and can dead-letter the message instead.
+ * Ends a lock, and moves its message, if one is stored, to the tail of the queue with `error` as its last error. The
+ * `verdict` on a failure can count a delivery attempt, and can dead-letter the message instead.
  */
 export const endLock = (
   tx: Attempt,
   keys: ServerKeys,
   header: ServerHeader,
-  threshold: number | undefined,
+  verdict: Verdict | undefined,
   error: ErrorText | undefined
 ): Effect.Effect<NewDeadLetter | undefined> => {
   const lock = header.lock!
@@ -58,9 +63,20 @@ export const endLock = (
   return Effect.flatMap(Chunks.read(tx, keys.lockMessage(token)), (stored) => {
     if (stored === undefined) return Effect.undefined
     clearLockedMessage(tx, keys, token)
-    return requeueOrDeadLetter(tx, keys, { message: stored.bytes, token, attempts: lock.attempts }, threshold, error)
+    const next = verdict ?? { attempts: lock.attempts, fate: "retry" }
+    return requeueOrDeadLetter(tx, keys, { message: stored.bytes, token }, next, error)
   })
 }
 
-/** The error recorded for a message whose lock was broken. */
-export const LOCK_BROKEN_CAUSE = describeProblem("the lock was broken before the locked handler finished")
+const LOCK_BROKEN_CAUSE = describeProblem("the lock was broken before the locked handler finished")
+
+/** Ends a lock whose handler has not finished. If the store `hasStoreFailed`, the message is not at fault. */
+export const breakLock = (
+  tx: Attempt,
+  { keys, options }: { readonly keys: ServerKeys; readonly options: Thresholds },
+  header: ServerHeader,
+  hasStoreFailed = false
+): Effect.Effect<NewDeadLetter | undefined> => {
+  const verdict = judgeFailure(options, messageOfLock(header.lock!), { _tag: "LockLost", hasStoreFailed })
+  return endLock(tx, keys, header, verdict, verdict.fault === "outside" ? undefined : LOCK_BROKEN_CAUSE)
+}

@@ -1,14 +1,12 @@
 /**
- * Decides whether a message is at fault when its batch fails. Only then may the failure count as a delivery attempt:
- * otherwise a slow store or an unreadable state would turn valid messages into dead letters.
+ * Turns the failures of a batch into the crash of one message, or into an unreadable state, for which no message is at
+ * fault. `core/deadLetters/policy.ts` decides what happens to a message that has crashed.
  */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
-import type { BackendError } from "../../../../BackendError.ts"
 import { StateError } from "../../../../StateCodec.ts"
 import { isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
 import { isResolved } from "../../../base/runtime/eager.ts"
-import { isCausedByTransaction } from "../../../store/transaction/failures.ts"
 import { OutdatedState } from "../../storage/state.ts"
 import type { Limit } from "../actions/limit.ts"
 import { isImpure, recallImpure, rememberImpure } from "../deadLetters/impureMessages.ts"
@@ -62,15 +60,6 @@ export const rememberingImpure = <A, R>(
 /** Returns the crash of a message that must not run again: its handler was impure, or its state was too slow to encode. */
 export const recallCrash = (batch: Batch, input: IncomingMessage): HandlerCrash | undefined =>
   (batch.source.kind === "lock" ? undefined : recallImpure(batch.server, input)) ?? rejectIfSlow(batch, input)
-
-/**
- * Returns whether the message that ran last caused an error of its transaction. A transaction also takes too long if
- * the store is slow or the state is large, so that counts only if the handler itself was slow.
- */
-export const isCausedByMessage = (progress: BatchProgress, error: BackendError): boolean =>
-  error.reason._tag === "TransactionTooOld"
-    ? progress.startedCount > 0 && progress.runner?.isHandlerSlow === true
-    : isCausedByTransaction(error) && !progress.isInStateTransfer
 
 /**
  * Attributes a failed write of the state. If the loaded state cannot be written either, for example because a migration

@@ -78,6 +78,10 @@ export class BatchProgress {
     this.runner = runner
   }
 
+  get isHandlerSlow(): boolean {
+    return this.startedCount > 0 && this.runner?.isHandlerSlow === true
+  }
+
   get tag(): string | undefined {
     return this.input?.message.tag
   }
