@@ -9,7 +9,7 @@ import { guardOperation } from "../../store/transaction/operationGuard.ts"
 import { type HandleRunner, makeServerKeys } from "../core/client/client.ts"
 import { makeOneWayMethod, sendOnRoute } from "../core/client/localSend.ts"
 import type { OwnerRoute } from "../core/client/route.ts"
-import { onServerEnd, shutDown } from "../core/consumer/shutdown.ts"
+import { awaitStop, onServerEnd, shutDown } from "../core/consumer/shutdown.ts"
 import type { ServerInstance } from "../core/instance/instance.ts"
 import { ServerStopped } from "../definition/errors/errors.ts"
 import type { CallMethod, Definition } from "../definition/model.ts"
@@ -40,6 +40,7 @@ export const makeHandle = (server: ServerInstance): Erased.WithRawCalls<Erased.H
     info: makeOneWayMethod(server, "info", "info"),
     stop: (reason?: unknown) =>
       guardOperation("stop", shutDown(server, reason === undefined ? "stop was called" : formatValue(reason))),
+    awaitStop: awaitStop(server),
     kill: Effect.suspend(() => Effect.andThen(kill(server), shutDown(server, "the server was killed")))
   }
 }

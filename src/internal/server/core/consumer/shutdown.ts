@@ -47,6 +47,10 @@ export const onServerEnd = (server: ServerInstance): CancelSignal<ReturnType<typ
   return () => listeners.remove(node)
 }
 
+/** Waits until a handle stops, and returns its error. It yields, so that the waiter does not run in the middle of the stop. */
+export const awaitStop = (server: ServerInstance) =>
+  Effect.flatMap(Deferred.await(server.ended), (end) => Effect.as(Effect.yieldNow, toStopError(server, end)))
+
 /** Fails with the error of a handle that has stopped. */
 export const failWithStop = (server: ServerInstance) =>
   Effect.flatMap(Deferred.await(server.ended), (end) => Effect.fail(toStopError(server, end)))

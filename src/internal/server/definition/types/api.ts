@@ -336,6 +336,38 @@ export interface Handle<M, State, Event = never, Tuid = Tuple.Tuple> extends Cli
    */
   readonly stop: (reason?: unknown) => Effect.Effect<void>
   /**
+   * Waits until this handle has stopped, like a monitor in Erlang, and succeeds with the error that its calls then get:
+   *
+   * - `ServerStopped`, whose `reason` says why: `stop`, a handler, the end of the scope or of the `restart` schedule, or
+   *   an unreadable state
+   * - `ServerKilled`, after `kill` or `terminate`. With `consume: false`, only a call notices another process's kill.
+   * - a `BackendError`, if the tenant layer has stopped, for example because its tenant was removed
+   *
+   * Actions can still be running. To end a program when its server stops, run `Effect.flatMap(handle.awaitStop, Effect.fail)`.
+   *
+   * **Example** (Noticing that the restart schedule has ended)
+   *
+   * ```ts import.meta.vitest
+   * import { Effect, Logger, Schedule, Schema } from "effect"
+   * import { DgenServer } from "effect-dgen"
+   * import { DgenTest } from "effect-dgen/testing"
+   *
+   * class Pump extends DgenServer.Service<Pump>()("Pump", { state: Schema.Int, messages: { Run: DgenServer.cast() } }) {}
+   *
+   * const behaviour = Pump.behaviour({ init: Effect.succeed(0), handlers: { Run: () => Effect.die("a bug") } })
+   *
+   * const program = Effect.gen(function*() {
+   *   const pump = yield* Pump.start(behaviour, { tuid: ["pump"], restart: Schedule.recurs(2) })
+   *   yield* pump.cast("Run")
+   *   return (yield* pump.awaitStop)._tag
+   * })
+   *
+   * await Effect.runPromise(Effect.provide(Effect.scoped(program), [DgenTest.layer(), Logger.layer([])]))
+   * // => "ServerStopped"
+   * ```
+   */
+  readonly awaitStop: Effect.Effect<Errors.ServerStopped | Errors.ServerKilled | BackendError>
+  /**
    * Deletes the server's state, queue, dead letters and lock. Waiting calls fail with `ServerKilled`, as do later
    * calls, priority messages and info messages on a handle in any process. Only starting the server creates it again; a
    * later `cast` stays queued until then.
