@@ -44,8 +44,8 @@ import { traceToStore } from "./internal/store/transaction/strictMode.ts"
 import { checkLease, transactionalActivity, withPatches } from "./internal/workflows/activities/activities.ts"
 import { deriveKey } from "./internal/workflows/activities/idempotencyKeys.ts"
 import { commitSqlStep } from "./internal/workflows/activities/sqlActivities.ts"
-import { parseToken } from "./internal/workflows/client/deferredTokens.ts"
 import { makeEngine } from "./internal/workflows/client/engineService.ts"
+import { parseTarget } from "./internal/workflows/client/signalTarget.ts"
 import { removeWithChildren } from "./internal/workflows/maintenance/removal.ts"
 import * as FlowControl from "./internal/workflows/start/limitsAndOptions.ts"
 import { chooseSaltTx, describeStart } from "./internal/workflows/start/salt.ts"
@@ -67,6 +67,7 @@ import type * as Tuple from "./Tuple.ts"
 
 export { OperationRefused } from "./internal/base/diagnostics/operationRefused.ts"
 export type { ExecutionEnd, StartOptions, StartResult } from "./internal/workflows/start/startTxTypes.ts"
+export type { CompleteResult } from "./internal/workflows/storage/stateMachine.ts"
 
 /**
  * The options of `layer`. They apply to the workflows that are registered with that layer.
@@ -398,9 +399,8 @@ export const Ended = <A, E>(
  * })
  *
  * const startApproved = Effect.gen(function*() {
- *   const { executionId } = yield* DgenWorkflow.startTx(Order, { id: "a" })
- *   const token = DurableDeferred.tokenFromExecutionId(Approval, { workflow: Order, executionId })
- *   yield* DgenWorkflow.completeTx(Approval, { token, exit: Exit.succeed(true) })
+ *   yield* DgenWorkflow.startTx(Order, { id: "a" })
+ *   yield* DgenWorkflow.completeTx(Approval, { workflow: Order, key: "a", exit: Exit.succeed(true) })
  * })
  *
  * const program = Effect.andThen(Tenant.transact(startApproved), Order.execute({ id: "a" }))
@@ -511,9 +511,14 @@ export const interruptTx = (
 export const checkLeaseTx: Effect.Effect<void, Halt, Transaction> = withAttempt(checkLease)
 
 /**
- * Completes a deferred in the current transaction, and wakes its execution. The first exit stays. The execution need not
- * exist yet. A token that is malformed or names another deferred is an `InvalidOption` defect.
- * An exit that does not match the deferred's schemas is a defect too. An exit that is larger
+ * Completes a deferred in the current transaction, wakes its execution, and says what became of the signal
+ * ({@link CompleteResult}). The first exit stays, and the execution need not exist yet. Address it with one of:
+ *
+ * - `workflow` and `key`, the value that the workflow's `idempotencyKey` returns
+ * - `token`, as from `DurableDeferred.token`
+ *
+ * A token that is malformed, names another deferred, or has a string that cannot be an execution's id is an
+ * `InvalidOption` defect. An exit that does not match the deferred's schemas is a defect too. An exit that is larger
  * than 4 MB completes the deferred with a defect that says so. See `startTx` for an example.
  *
  * @stability unstable
@@ -522,19 +527,25 @@ export const checkLeaseTx: Effect.Effect<void, Halt, Transaction> = withAttempt(
  */
 export const completeTx = <Success extends Schema.Constraint, Error extends Schema.Constraint>(
   deferred: DurableDeferred.DurableDeferred<Success, Error>,
-  options: { readonly token: DurableDeferred.Token; readonly exit: Exit.Exit<Success["Type"], Error["Type"]> }
-): Effect.Effect<void, never, Transaction | Success["EncodingServices"] | Error["EncodingServices"]> =>
+  options:
+    & { readonly exit: Exit.Exit<Success["Type"], Error["Type"]> }
+    & ({ readonly token: DurableDeferred.Token } | { readonly workflow: Workflow.Any; readonly key: string })
+): Effect.Effect<
+  Executions.CompleteResult,
+  never,
+  Transaction | Success["EncodingServices"] | Error["EncodingServices"]
+> =>
   withAttempt(Effect.fnUntraced(function*(tx) {
-    const unknown = findUnknownOption(options, ["token", "exit"])
+    const unknown = findUnknownOption(options, ["token", "workflow", "key", "exit"])
     if (unknown !== undefined) return yield* Effect.die(new InvalidOption(unknown))
     const { deferredName, executionId: id, workflowName: workflow } = yield* Effect.orDie(
-      parseToken(deferred, options.token)
+      parseTarget(deferred, options)
     )
     const address = { workflow, id }
     const subject = { address, name: `the exit of the deferred "${deferredName}"` }
     const exit = yield* Effect.orDie(Values.encodeExitValues(subject, deferred, options.exit))
     const stored = yield* Values.orDefectExit(Values.fitExit(subject, deferred, exit))
-    yield* Executions.writeOnce(tx, address, ["deferred", deferredName], stored)
+    return (yield* Executions.writeOnce(tx, address, ["deferred", deferredName], stored)).result
   }))
 
 /**

@@ -28,7 +28,7 @@ const makeOperations = Effect.gen(function*() {
   const chat = yield* chats().client
   const queue = yield* PersistedQueue.make({ name: "used", schema: Schema.Int })
   const unused = yield* PersistedQueue.make({ name: "unused", schema: Schema.Int })
-  const token = DurableDeferred.tokenFromExecutionId(Signal, { workflow: Local, executionId: "id" })
+  const token = DurableDeferred.tokenFromExecutionId(Signal, { workflow: Local, executionId: "0".repeat(32) })
   yield* Effect.all([client.call("Add"), Tenant.transact(Mail.add(1, null, { delay: "1 day" }))])
   const waiting: Operations = {
     executeRemote: Remote.execute({ id: "remote" }),

@@ -117,7 +117,12 @@ const CASES: ReadonlyArray<readonly [operation: string, option: string, advice: 
   ["DgenWorkflow.layer", "rateLimit", "DgenWorkflow.Limits", (o) => Layer.build(DgenWorkflow.layer(o))],
   ["startTx", "attempts", "Activity.retry", (o) => transact(DgenWorkflow.startTx(Flow, { id: "a" }, o))],
   ["interruptTx", "force", "Valid options are unsafe", (o) => transact(DgenWorkflow.interruptTx(Flow, "a", o))],
-  ["completeTx", "value", "are token, exit", (o) => transact(DgenWorkflow.completeTx(DurableDeferred.make("d"), o))],
+  [
+    "completeTx",
+    "value",
+    "are token, workflow, key, exit",
+    (o) => transact(DgenWorkflow.completeTx(DurableDeferred.make("d"), o))
+  ],
   ["activityTx", "retry", "Activity.retry", (o) => DgenWorkflow.activityTx({ name: "a", execute: Effect.void, ...o })]
 ]
 

@@ -21,8 +21,14 @@ describe("DgenWorkflow", () => {
     >()
     expect(DgenWorkflow.startTx).type.not.toBeCallableWith(Order, { id: 1 })
     expect(DgenWorkflow.completeTx(Approval, { token, exit: Exit.succeed(true) })).type.toBe<
-      Effect.Effect<void, never, Transaction.Transaction>
+      Effect.Effect<DgenWorkflow.CompleteResult, never, Transaction.Transaction>
     >()
+    expect(DgenWorkflow.completeTx).type.toBeCallableWith(Approval, {
+      workflow: Order,
+      key: "a",
+      exit: Exit.succeed(true)
+    })
+    expect(DgenWorkflow.completeTx).type.not.toBeCallableWith(Approval, { key: "a", exit: Exit.succeed(true) })
     expect(DgenWorkflow.completeTx).type.not.toBeCallableWith(Approval, { token, exit: Exit.succeed("yes") })
   })
 

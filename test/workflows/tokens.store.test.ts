@@ -1,17 +1,88 @@
-/** Tests that an edited token completes nothing. */
+/** Tests how a signal is addressed, that an edited token completes nothing, and what `completeTx` says of a signal. */
 import { assert } from "@effect/vitest"
 import { Effect, Exit } from "effect"
 import { DgenWorkflow, Tenant } from "effect-dgen"
 import { DurableDeferred } from "effect/workflow"
-import { awaitSignal, concurrently, detailOf, Flow, start, startFlow, storedSleep, untilWaiting } from "./observe.ts"
-import { defectOf, Gate, workflowSuite } from "./support.ts"
+import {
+  awaitGate,
+  awaitSignal,
+  concurrently,
+  detailOf,
+  Flow,
+  start,
+  startFlow,
+  storedSleep,
+  untilStatus,
+  untilWaiting
+} from "./observe.ts"
+import { countRows, defectOf, Gate, workflowSuite } from "./support.ts"
 
 const naming = (name: string, executionId: string) => ({
   token: DurableDeferred.tokenFromExecutionId(DurableDeferred.make(name), { workflow: Flow, executionId }),
   exit: Exit.succeed("done")
 })
 
+const complete = (n: number, value = "done") =>
+  DgenWorkflow.completeTx(Gate, { workflow: Flow, key: Flow.idempotencyKey({ n }), exit: Exit.succeed(value) })
+
 workflowSuite("tokens", (test) => {
+  test(
+    "completeTx says whether a signal was stored, was early, or was a repetition",
+    Effect.gen(function*() {
+      yield* startFlow(awaitGate)
+      const twice = (n: number) => Tenant.transact(Effect.all([complete(n), complete(n, "again")], { concurrency: 2 }))
+      yield* Effect.andThen(start(1), untilWaiting("gate"))
+      assert.deepStrictEqual(yield* twice(1), ["stored", "alreadyCompleted"])
+      assert.deepStrictEqual(yield* twice(2), ["storedBeforeStart", "alreadyCompleted"])
+      const started = Effect.andThen(DgenWorkflow.startTx(Flow, { n: 3 }), complete(3))
+      assert.strictEqual(yield* Tenant.transact(started), "stored")
+      for (const n of [1, 2, 3]) {
+        assert.strictEqual(yield* Flow.execute({ n }), "done")
+        assert.strictEqual(yield* Tenant.transact(complete(n)), "alreadyCompleted")
+      }
+    })
+  )
+
+  for (
+    const [status, body] of [
+      ["succeeded", Effect.succeed("early")],
+      ["failed", Effect.die("a bug")],
+      ["interrupted", awaitSignal("other")]
+    ] as const
+  ) {
+    test(
+      `completeTx says that a signal came after the end of an execution that has the status ${status}`,
+      Effect.gen(function*() {
+        yield* startFlow(body)
+        const id = yield* start()
+        if (status === "interrupted") yield* Flow.interrupt(id)
+        yield* untilStatus(status)
+        assert.strictEqual(yield* Tenant.transact(complete(1)), "afterEnd")
+      })
+    )
+  }
+
+  test(
+    "a signal with a key in place of an execution's id, or without one address, is refused and stores nothing",
+    Effect.gen(function*() {
+      yield* startFlow(awaitGate)
+      const [id] = yield* Effect.all([start(), untilWaiting("gate")])
+      const before = yield* countRows
+      const refusal = (options: any) => defectOf(Tenant.transact(DgenWorkflow.completeTx(Gate, options)))
+      for (const wrong of ["1", "", `${id}0`, id.toUpperCase()]) {
+        assert.include(yield* refusal(naming("gate", wrong)), "cannot be the id of an execution")
+        const done = DurableDeferred.done(Gate, naming("gate", wrong))
+        assert.include(yield* defectOf(done), "cannot be the id of an execution")
+      }
+      const { exit, token } = naming("gate", id)
+      assert.include(yield* refusal({ exit }), "token")
+      assert.include(yield* refusal({ exit, token, workflow: Flow, key: "1" }), "not both")
+      assert.include(yield* refusal({ exit, workflow: Flow, key: 1 }), "must be a string")
+      assert.include(yield* refusal({ exit, workflow: "Flow", key: "1" }), "must be a workflow")
+      assert.strictEqual(yield* countRows, before)
+    })
+  )
+
   test(
     "a token that names another deferred or a timer is rejected, and changes nothing",
     Effect.gen(function*() {

@@ -1,7 +1,8 @@
 /**
  * Checks that a token, which usually comes from a request, names the deferred that the application means to complete.
  *
- * Otherwise the holder of a token for one `DurableDeferred` could complete it through the endpoint of another.
+ * Otherwise the holder of a token for one `DurableDeferred` could complete it through the endpoint of another. A signal
+ * is stored even if its execution does not exist yet, so one with a wrong id, such as an order's number, would be lost.
  */
 import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
@@ -15,12 +16,23 @@ import { DURABLE_QUEUE_PREFIX } from "../../base/platform/effectInternals.ts"
 const ELEMENT_SUFFIX = /^\/[0-9a-f]{32}$/
 const ATTEMPT_SUFFIX = /^\/[1-9][0-9]*$/
 
+const EXECUTION_ID = /^[0-9a-f]{32}$/
+
 const decodeToken = Schema.decodeUnknownOption(DurableDeferred.TokenParsed.FromString)
 
 const quote = (name: string): string => `"${sanitizeText(name, 200)}"`
 
-const invalidToken = (problem: string) =>
-  Effect.fail(new InvalidOption({ option: "token", problem: `${problem}. Nothing was completed` }))
+export const refuseSignal = (option: string, problem: string) =>
+  Effect.fail(new InvalidOption({ option, problem: `${problem}. Nothing was completed` }))
+
+const invalidToken = (problem: string) => refuseSignal("token", problem)
+
+/** Fails unless the id in a token has the form of an execution's id. The error omits it, because a key can be private. */
+export const checkExecutionId = (id: string): Effect.Effect<void, InvalidOption> =>
+  EXECUTION_ID.test(id) ? Effect.void : invalidToken(
+    "has a string that cannot be the id of an execution, which is 32 hexadecimal digits. Take the id from the " +
+      "workflow's executionId, or give completeTx the workflow and its key"
+  )
 
 /** Fails unless `named`, the name in a token, belongs to the deferred. */
 export const checkDeferredName = ({ name }: DurableDeferred.Any, named: string): Effect.Effect<void, InvalidOption> => {
@@ -41,5 +53,8 @@ export const parseToken = (
   if (workflow !== undefined && parsed.workflowName !== workflow) {
     return invalidToken(`must name the workflow ${quote(workflow)}, not ${quote(parsed.workflowName)}`)
   }
-  return Effect.as(checkDeferredName(deferred, parsed.deferredName), parsed)
+  return checkDeferredName(deferred, parsed.deferredName).pipe(
+    Effect.andThen(checkExecutionId(parsed.executionId)),
+    Effect.as(parsed)
+  )
 }

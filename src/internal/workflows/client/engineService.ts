@@ -50,7 +50,7 @@ import * as Executions from "../storage/stateMachine.ts"
 import { Callers } from "../worker/failureLog.ts"
 import { RunCache } from "../worker/runCache.ts"
 import { type Settings, startWorkflowWorker } from "../worker/worker.ts"
-import { checkDeferredName } from "./deferredTokens.ts"
+import { checkDeferredName, checkExecutionId } from "./deferredTokens.ts"
 import { addressOf, type Engine, operate, ownFrame, query } from "./recordedOperations.ts"
 import { awaitStatus, CurrentCall, execute, isSettled, readStatus, toOutcome } from "./startAndAwait.ts"
 
@@ -89,11 +89,15 @@ const deferredDone = Effect.fnUntraced(function*(
   const checked = yield* Effect.result(Values.toDeferredExit(address, deferredName, yield* CurrentDeferred, exit))
   const stored = checked._tag === "Success" ? checked.success : Values.defectExit(checked.failure)
   const store = (tx: Attempt) =>
-    Effect.map(Executions.writeOnce(tx, address, path, stored, frame === undefined ? "client" : "ownRun"), (entry) => {
-      if (frame !== undefined) tx.onCommit.push(() => frame.run.history.remember(path, entry!))
-    })
+    Effect.map(
+      Executions.writeOnce(tx, address, path, stored, frame === undefined ? "client" : "ownRun"),
+      ({ entry }) => {
+        if (frame !== undefined) tx.onCommit.push(() => frame.run.history.remember(path, entry!))
+      }
+    )
   // A `DurableQueue` worker reports its result through a deferred. `taken` is the element that this fiber works on.
   const taken = takenElements.get(yield* Effect.fiber)
+  if (frame === undefined && taken === undefined) yield* Effect.orDie(checkExecutionId(executionId))
   // While the tenant is paused, its gate is closed and the calls of the element's handler fail. That must not become
   // the element's result. The defect makes the queue release the element.
   if (taken?.name === deferredName && exit._tag === "Failure" && !taken.tenant.gate.isOpen) {

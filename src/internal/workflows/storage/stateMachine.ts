@@ -286,8 +286,23 @@ const addToInbox = (tx: Attempt, address: Address, state: State, path: Path, ord
 }
 
 /**
- * Writes a deferred or a clock unless it exists, wakes the execution, and returns the entry that stays.
- * Returns `undefined` if the execution has finished for good. A failed one keeps the entry, because it may be retried.
+ * What `completeTx` has done with a signal:
+ *
+ * - `"stored"`: the execution has not ended, and gets the signal if it awaits the deferred. The signal can still lose a
+ *   race, for example against a timeout.
+ * - `"storedBeforeStart"`: the execution does not exist. It gets the signal if it starts within the engine's `retention`.
+ * - `"alreadyCompleted"`: an earlier exit stays, whether or not the execution has ended.
+ * - `"afterEnd"`: the execution has ended. A failed one gets the signal only if an operator retries it.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
+ */
+export type CompleteResult = "stored" | "storedBeforeStart" | "alreadyCompleted" | "afterEnd"
+
+/**
+ * Writes a deferred or a clock unless it exists, and wakes the execution. `entry` is the one that stays, or `undefined`
+ * if the execution has finished for good. A failed one keeps the entry, because it may be retried.
  * The execution's own run needs no signal.
  */
 export const writeOnce = Effect.fnUntraced(function*(
@@ -296,7 +311,7 @@ export const writeOnce = Effect.fnUntraced(function*(
   path: Path,
   value: unknown,
   writer: "client" | "ownRun" = "client"
-) {
+): Effect.fn.Return<{ readonly entry: Entry | undefined; readonly result: CompleteResult }> {
   const isOwn = writer === "ownRun"
   const [storedState, storedEntry, ordinal] = yield* allReads([
     tx.get(keyOf(tx, address, "state"), "snapshot"),
@@ -304,23 +319,27 @@ export const writeOnce = Effect.fnUntraced(function*(
     readOrdinal(tx, address)
   ])
   // A repeated write does not depend on the state, and so does not conflict with the execution's runs.
-  if (storedEntry !== undefined) return storedEntry
+  if (storedEntry !== undefined) return { entry: storedEntry, result: "alreadyCompleted" }
   if (storedState === undefined) yield* Indexes.load(jobScopeOf(tx, address), address.id)
   // Another fiber of this transaction may have changed the execution during the reads.
   const existing = yield* readEntry(tx, address, "history", path)
   const state = yield* readState(tx, address)
-  if (existing !== undefined || state?.status === "succeeded" || state?.status === "interrupted") return existing
+  if (existing !== undefined) return { entry: existing, result: "alreadyCompleted" }
   // A `DurableQueue` worker reports its result through a deferred. The execution has offered that work, so if it is
   // missing now, it was removed.
-  if (state === undefined && String(path[1]).startsWith(DURABLE_QUEUE_PREFIX)) return undefined
+  const isRemoved = state === undefined && String(path[1]).startsWith(DURABLE_QUEUE_PREFIX)
+  const isOver = isRemoved || state?.status === "succeeded" || state?.status === "interrupted"
+  if (isOver) return { entry: undefined, result: "afterEnd" }
   const entry: Entry = { at: tx.timeMillis, ordinal, value, ...isOwn && { isOwn } }
   writeEntry(tx, keyOf(tx, address, "history", path), entry)
   // An execution that has not started needs no inbox row, because its first run reads the whole history.
   if (state === undefined) {
     signal(tx, address, state)
     yield* setJob(tx, address, "finished", state)
-  } else if (!isOwn) yield* addToInbox(tx, address, state, path, ordinal)
-  return entry
+    return { entry, result: "storedBeforeStart" }
+  }
+  if (!isOwn) yield* addToInbox(tx, address, state, path, ordinal)
+  return { entry, result: isFinished(state) ? "afterEnd" : "stored" }
 })
 
 /**
