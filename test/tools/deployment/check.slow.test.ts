@@ -1,6 +1,15 @@
 import { assert, it } from "@effect/vitest"
 import { Array as Arr, Effect, Layer, Logger, Schema, type Scope } from "effect"
-import { Deployment, DgenWorkflow, Jobs, MemoryBackend, PostgresBackend, SqliteBackend, Tenant } from "effect-dgen"
+import {
+  Deployment,
+  DgenServer,
+  DgenWorkflow,
+  Jobs,
+  MemoryBackend,
+  PostgresBackend,
+  SqliteBackend,
+  Tenant
+} from "effect-dgen"
 import { Workflow } from "effect/workflow"
 import * as fs from "node:fs"
 import * as path from "node:path"
@@ -27,6 +36,24 @@ test("a stored name without code is only a warning unless the layer is complete"
   const { findings, warnings } = yield* Deployment.check(makeShop("rename mails").layer)
   assert.deepStrictEqual([findings, summarize(warnings)], [[], ["1 missingCode mails"]])
 })
+
+for (const hosted of [true, false]) {
+  test(`the first release of a state version gets a warning about rollbacks (hosted: ${hosted})`, function*() {
+    const release = (state: any) => {
+      const Note: any = DgenServer.Service<any>()("Note", { hosted, state, messages: {} })
+      const behaviour = Note.behaviour({ init: Effect.succeed(0), handlers: {} })
+      return (hosted ? Note.layerHost(behaviour) : Note.layer(behaviour)) as Layer.Layer<never, never, Tenant.Tenant>
+    }
+    const [first, second] = [release(Schema.Int), release(DgenServer.versions(Schema.Int).to(Schema.Int, (n) => n))]
+    assert.isEmpty((yield* Deployment.check(second)).warnings)
+    yield* Effect.scoped(Layer.build(first))
+    const { findings, warnings } = yield* Deployment.check(second, { complete: true })
+    assert.deepStrictEqual([findings, summarize(warnings)], [[], ["1 stateVersion Note"]])
+    assert.match(warnings[0]!.cause, /from version 1 to 2.*cannot be rolled back/)
+    yield* Effect.scoped(Layer.build(second))
+    assert.isEmpty((yield* Deployment.check(second)).warnings)
+  })
+}
 
 test("a job type with a bigint has its worker, although the store returns a number", function*() {
   const Mails = Jobs.make(["mails", 7n], { data: Schema.Null })

@@ -82,7 +82,7 @@ const makeWallet = (state: AnySchema | DgenServer.StateVersions<AnySchema>, valu
 
 const causesOf = <A, E, R>(layer: Layer.Layer<A, E, R>) =>
   Effect.map(Deployment.check(layer), ({ findings, warnings }) => {
-    assert.isEmpty(warnings)
+    assert.isEmpty(warnings.filter(({ kind }) => kind !== "stateVersion"))
     return findings.map(({ cause }) => cause)
   })
 

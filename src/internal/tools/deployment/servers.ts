@@ -20,7 +20,9 @@ import type { Behaviour, Definition } from "../../server/definition/model.ts"
 import { RegisteredBehaviours } from "../../server/definition/registries.ts"
 import { computeAllKeys } from "../../server/features/indexes/keys.ts"
 import * as Indexes from "../../server/features/indexes/storage.ts"
+import { latestStateVersion } from "../../server/storage/header.ts"
 import { formatTuid, LockedMessages, ServerKeys } from "../../server/storage/layout.ts"
+import * as Manifest from "../../server/storage/manifest.ts"
 import { firstStateRows, isLikelySplit, readHeader, readState } from "../../server/storage/state.ts"
 import { Timers } from "../../server/storage/timers/storage.ts"
 import { tuidMismatch } from "../../server/storage/tuid.ts"
@@ -222,8 +224,31 @@ const checkCatalog = (check: Check, name: string): Checking => {
   )
 }
 
+/**
+ * Warns of a state version that no release has run yet. States are converted only when they are next written, so old ones
+ * remain long after that release, and the manifest decides. Only hosts publish their version in it.
+ */
+const checkStateVersion = (check: Check, name: string): Checking => {
+  const definition = RegisteredBehaviours.get(check.dryRun, name)[0]?.behaviour.definition
+  if (definition === undefined) return Effect.void
+  const version = latestStateVersion(definition)
+  const inspect = (bytes: Uint8Array | undefined): ReadonlyArray<Problem> => {
+    const manifest = Manifest.decode(bytes)
+    const running = manifest?.published.at(-1) ?? manifest?.states.length
+    if (!running || running >= version) return []
+    const cause = `the state goes from version ${running} to ${version}. The old code cannot read a converted state, ` +
+      "so this release cannot be rolled back"
+    return [{ kind: "stateVersion", name, cause, example: `version ${version}` }]
+  }
+  return check.scan(undefined, (read) =>
+    Effect.map(
+      read((tx) => tx.get(Manifest.manifestKey(tx.prefix, name), "snapshot")),
+      (bytes) => ({ counts: {}, problems: inspect(bytes), next: undefined })
+    ))
+}
+
 export const checkServers = (check: Check): Checking =>
   Effect.andThen(
-    forEachName(DefinitionSpace, (name) => checkCatalog(check, name)),
+    forEachName(DefinitionSpace, (name) => Effect.andThen(checkCatalog(check, name), checkStateVersion(check, name))),
     forEachName(ServersByName, (name) => checkDefinition(check, name))
   )
