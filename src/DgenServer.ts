@@ -62,6 +62,7 @@ export {
 } from "./internal/server/definition/errors/errors.ts"
 export { CursorExpired, UndecodableEvent } from "./internal/server/definition/errors/eventErrors.ts"
 export { MessageExpired, MessageRemoved } from "./internal/server/definition/errors/messageErrors.ts"
+export { isRetryable } from "./internal/server/definition/errors/retryable.ts"
 export type { TransactionError } from "./internal/server/definition/errors/transactionError.ts"
 export type {
   EmitError,

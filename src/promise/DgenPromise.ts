@@ -193,7 +193,7 @@ const toRuntime = <R>(runner: Runner, context?: Context.Context<any>): Runtime<R
 
 /**
  * Returns the HTTP status with which `DgenProxyServer` answers an error: 400 for `InvalidPayload`, 429 for `QueueFull`,
- * 503 for `Overloaded` and `BackendError`, 504 for `CallTimeout`, and so on. A declared error has its `httpApiStatus` annotation, or 409.
+ * 503 for `Overloaded` and an outage, 504 for `CallTimeout`, and so on. A declared error has its `httpApiStatus` annotation, or 409.
  * Anything unknown has the status 500.
  *
  * The declared errors that a promise client has rejected with are recognized by their identity. Pass the `definition`

@@ -128,7 +128,7 @@ describe("servers", () => {
     expect(await rejection(counter.call("Other" as never))).toMatchObject({ option: "tag", tag: "Other" })
     expect(await outcome(dgen.client(Counter, { tuid: 1 as never }).state())).toEqual(["InvalidTuid", 400])
     const tooLong = await rejection(dgen.transact(Transaction.get(["x".repeat(20_000)])))
-    expect([tooLong instanceof BackendError.BackendError, DgenPromise.httpStatus(tooLong)]).toEqual([true, 503])
+    expect([tooLong instanceof BackendError.BackendError, DgenPromise.httpStatus(tooLong)]).toEqual([true, 500])
     expect(DgenPromise.httpStatus(await rejection(counter.call("Refuse")), Counter)).toBe(409)
     expect([new Error(), undefined, { _tag: "QueueFull" }].map((e) => DgenPromise.httpStatus(e))).toEqual([
       500,
@@ -224,7 +224,7 @@ describe("jobs and workflows", () => {
     const executionId = await review.start({ id: "a" })
     expect(await review.executionId({ id: "a" })).toBe(executionId)
     const own = { workflowName: Review._tag, executionId, deferredName: Approval.name }
-    const edited = [{ workflowName: "Payout" }, { deferredName: "payout" }].map((edit) =>
+    const edited = [{ workflowName: "Payout" }, { deferredName: "payout" }, { executionId: "a" }].map((edit) =>
       new DurableDeferred.TokenParsed({ ...own, ...edit }).asToken
     )
     await Promise.all([...edited, "malformed"].map(async (token) => {

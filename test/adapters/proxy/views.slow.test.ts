@@ -30,6 +30,18 @@ class Misread extends DgenServer.Service<Misread>()("Note", {
   messages: {}
 }) {}
 
+/** The same servers in the next release. */
+class NextNote extends DgenServer.Service<NextNote>()("Note", {
+  hosted: true,
+  state: DgenServer.versions(State).to(State, (state) => state),
+  messages: { Set: DgenServer.call({ payload: State, transactional: true }) }
+}) {}
+
+const nextNote = NextNote.behaviour({
+  init: Effect.succeed({ title: "", secret: "" }),
+  handlers: { Set: (state) => DgenServer.reply(undefined, state) }
+})
+
 const NoteHost = Note.layerHost(Note.behaviour({
   init: Effect.succeed({ title: "", secret: "" }),
   handlers: { Set: (state) => DgenServer.reply(undefined, state) }
@@ -157,6 +169,14 @@ describe("views over HTTP", () => {
           assert.strictEqual(logs.count(/"InternalError".*"id":"(\w+)"/.exec(response)![1]!), 1)
         }
       }
+    }))
+
+  test("the view of a state that a newer release has written answers 503, so that the client retries", () =>
+    Effect.gen(function*() {
+      yield* Tenant.transact(nextNote.callTx("Set", { title: "next", secret: "a secret" }, { tuid: ["ada", 1] }))
+      const { headers, status } = yield* get("/open/summary/1")
+      assert.deepStrictEqual([status, headers.get("retry-after")], [503, "1"])
+      assert.match(yield* read("/open/summary/1/changes"), /"StoreUnavailable"/)
     }))
 
   test("subscriptions beyond maxSubscriptions are refused until a client disconnects", () =>

@@ -16,8 +16,8 @@ const requestFields = { server: Schema.String, tag: Schema.String } as const
 const loggedErrorFields = { ...requestFields, id: Schema.String }
 
 /**
- * An unexpected failure whose details are hidden from the client, such as a defect, or a server definition that differs
- * between processes. The process that served the request logs the cause with the same `id`. The message may or may not
+ * An unexpected failure whose details are hidden from the client, such as a defect, a damaged store, or a server definition
+ * that differs between processes. The process that served the request logs the cause with the same `id`. The message may or may not
  * have been processed.
  *
  * @stability unstable
@@ -33,8 +33,9 @@ export class InternalError
 }
 
 /**
- * The store did not respond or reported an error. The process that served the request logs the cause with the same
- * `id`. The message may or may not have been processed; it is safe to retry with the same idempotency key.
+ * The store did not respond, is busy, or has data that only a newer release can read, as in a rolling deploy. The process
+ * that served the request logs the cause with the same `id`.
+ * The message may or may not have been processed; it is safe to retry with the same idempotency key.
  *
  * With `isPaused`, the store is healthy, but the tenant is paused. The call was not sent, and had no effect.
  *
@@ -162,11 +163,11 @@ export const callErrors = [
     Errors.IdempotencyKeyReused,
     "The idempotency key was already used for a different message or payload."
   ),
-  withStatus(423, Errors.Locked, "The message requested a lock, but the server is already locked."),
   withStatus(500, Errors.HandlerCrashed, "The handler crashed. The cause is logged with this id."),
   withStatus(500, Errors.DeadLettered, "The message was dead-lettered. The cause is logged with this id."),
   withStatus(503, Errors.Overloaded, "The process is overloaded. The call was not sent, and had no effect."),
   withStatus(503, MessageExpired, "The message expired before it was handled, and had no effect."),
+  withStatus(503, Errors.Locked, "The message requested a lock, but the server is already locked."),
   withStatus(503, Errors.LockFenced, "The lock was broken while the message was handled."),
   withStatus(503, Errors.ServerStopped, "The server has stopped in this process."),
   withStatus(503, Errors.TooManyIdempotencyKeys, "The server has reached its limit of idempotency keys."),

@@ -1,7 +1,7 @@
 /**
  * Serves an event log. A client receives only the events that the application's function returns, and only what the
  * group's schema encodes. A function that throws or returns an invalid value, and an event that cannot be decoded, are
- * internal errors. They end the stream after the events before them, so the client skips nothing.
+ * defects. They end the stream after the events before them, so the client skips nothing.
  */
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"

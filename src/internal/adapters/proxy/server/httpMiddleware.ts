@@ -24,8 +24,8 @@ import { isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import { schemaErrorToProblem } from "../../../base/encoding/codec.ts"
 import * as Errors from "../../../server/definition/errors/errors.ts"
-import { MessageExpired } from "../../../server/definition/errors/messageErrors.ts"
-import { BodyTimeout, StoreUnavailable, TooManySubscriptions } from "../definition/errors.ts"
+import { isRetryable } from "../../../server/definition/errors/retryable.ts"
+import { BodyTimeout } from "../definition/errors.ts"
 import { Exposed, type Exposure } from "../definition/options.ts"
 import { admit } from "./admission.ts"
 import { requireAllowedOrigin } from "./origins.ts"
@@ -39,19 +39,11 @@ const RETRY_AFTER_SECONDS = 1
  */
 const RETRY_AFTER_KEYS_SECONDS = 60
 
-const RETRYABLE_ERRORS: ReadonlyArray<new(fields: any) => object> = [
-  Errors.LockFenced,
-  Errors.Overloaded,
-  Errors.QueueFull,
-  Errors.ServerStopped,
-  MessageExpired,
-  StoreUnavailable,
-  TooManySubscriptions
-]
-
 const retryAfter = (error: unknown): number | undefined => {
   if (isInstanceOf(error, Errors.TooManyIdempotencyKeys)) return RETRY_AFTER_KEYS_SECONDS
-  return RETRYABLE_ERRORS.some((type) => isInstanceOf(error, type)) ? RETRY_AFTER_SECONDS : undefined
+  // After a timeout, the client has already waited.
+  if (isInstanceOf(error, Errors.CallTimeout) || isInstanceOf(error, BodyTimeout)) return undefined
+  return isRetryable(error) ? RETRY_AFTER_SECONDS : undefined
 }
 
 /**

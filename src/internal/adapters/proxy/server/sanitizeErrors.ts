@@ -10,9 +10,11 @@ import { formatValue, isInstanceOf } from "../../../base/diagnostics/formatValue
 import { withoutStackTrace } from "../../../base/diagnostics/withoutStackTrace.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { logUnlessRepeated } from "../../../base/telemetry/logging.ts"
+import { findRolloutError } from "../../../jobs/definition/retryErrors.ts"
 import * as Errors from "../../../server/definition/errors/errors.ts"
 import { CursorExpired } from "../../../server/definition/errors/eventErrors.ts"
 import { MessageExpired, MessageRemoved } from "../../../server/definition/errors/messageErrors.ts"
+import { isRetryable } from "../../../server/definition/errors/retryable.ts"
 import { UniqueViolation } from "../../../server/definition/indexes.ts"
 import { isGateClosed } from "../../../store/transaction/failures.ts"
 import {
@@ -60,11 +62,16 @@ const logWithId = (
 export const sanitizeCause = (request: FailedRequest, cause: Cause.Cause<unknown>): Effect.Effect<unknown> => {
   const failure = cause.reasons.find((reason) => reason._tag === "Fail")
   if (failure !== undefined) return sanitizeError(request, failure.error, cause)
-  return Cause.hasDies(cause) ? toInternalError(request, cause) : Effect.failCause(cause as Cause.Cause<never>)
+  if (!Cause.hasDies(cause)) return Effect.failCause(cause as Cause.Cause<never>)
+  // A retry can reach a process of the new release.
+  return findRolloutError(cause) === undefined ? toInternalError(request, cause) : toUnavailable(request, cause)
 }
 
 const toInternalError = (request: FailedRequest, cause: Cause.Cause<unknown>): Effect.Effect<unknown> =>
   logWithId(request, cause, (fields) => new InternalError(fields))
+
+const toUnavailable = (request: FailedRequest, cause: Cause.Cause<unknown>): Effect.Effect<unknown> =>
+  logWithId(request, cause, (fields) => new StoreUnavailable(fields))
 
 /** The part of an error class that `copyError` uses. */
 type ErrorClass = (new(fields: any) => object) & { readonly fields: object }
@@ -76,8 +83,9 @@ const copyError = (type: ErrorClass, error: unknown, values: object): unknown =>
   return new type(Object.fromEntries(replaced.filter(([, value]) => value !== undefined)))
 }
 
-/** Returns whether an error indicates a bug in the serving application. */
+/** Returns whether an error indicates a bug in the serving application, or a store that waiting does not repair. */
 const isInternalError = (error: unknown): boolean => {
+  if (isInstanceOf(error, BackendError)) return !isRetryable(error)
   if (isInstanceOf(error, Errors.WouldDeadlock)) return true
   return isInstanceOf(error, Errors.InvalidOption) && !CLIENT_OPTIONS.has(error.option)
 }
@@ -86,9 +94,9 @@ const isInternalError = (error: unknown): boolean => {
 export const libraryStatus = (error: unknown): number | undefined => {
   const fields = { server: "", tag: "", id: "" }
   const schemas = [...callErrors, ...readErrors, ...eventErrors, ...httpGuardErrors]
-  if (isInstanceOf(error, BackendError)) return findStatus(schemas, new StoreUnavailable(fields))
   if (isInternalError(error)) return findStatus(schemas, new InternalError(fields))
-  return findStatus(schemas, error)
+  return findStatus(schemas, error) ??
+    (isRetryable(error) ? findStatus(schemas, new StoreUnavailable(fields)) : undefined)
 }
 
 /** Errors with a field that contains internal details. */
@@ -120,8 +128,8 @@ const sanitizeError = (request: FailedRequest, error: unknown, cause: Cause.Caus
   if (isGateClosed(error)) {
     return logWithId(request, cause, (fields) => new StoreUnavailable({ ...fields, isPaused: true }))
   }
-  if (isInstanceOf(error, BackendError)) return logWithId(request, cause, (fields) => new StoreUnavailable(fields))
   if (isInternalError(error)) return toInternalError(request, cause)
+  if (isInstanceOf(error, BackendError)) return toUnavailable(request, cause)
   const withCause = ERRORS_WITH_CAUSE.find(([type]) => isInstanceOf(error, type))
   if (withCause !== undefined) {
     const [type, field] = withCause
