@@ -5,7 +5,7 @@
  * ```
  * <attempts: 4 bytes>      the two highest bits say which of the following parts are present
  * <first seen: 8 bytes>
- * <length: 2 bytes> [retry requests, message, stack, time, next retry time]
+ * <length: 2 bytes> [retry requests, message, stack, time, next retry time, crashes unless 0]
  * ```
  *
  * A header always fits into the room that the item's first chunk leaves below the store's value limit.
@@ -55,6 +55,8 @@ export interface Failure extends ErrorText {
 export interface ItemHeader {
   /** Number of failed delivery attempts. */
   readonly attempts: number
+  /** How many of `attempts` were crashes of a call's ordinary handler. It is stored only with a `failure`. */
+  readonly crashes?: number | undefined
   /** The time at which a consumer first failed to decode the message, if that has happened. */
   readonly firstSeenMillis?: number | undefined
   readonly failure?: Failure | undefined
@@ -92,7 +94,10 @@ export const decodeHeader = (bytes: Uint8Array): DecodedHeader => {
   return Array.isArray(details) && end <= bytes.length ? { ...header, ...decodeDetails(details), length: end } : header
 }
 
-const decodeDetails = ([requests, message, stack, millis, next]: ReadonlyArray<unknown>): Partial<ItemHeader> => ({
+const decodeDetails = (
+  [requests, message, stack, millis, next, crashes]: ReadonlyArray<unknown>
+): Partial<ItemHeader> => ({
+  ...isCount(crashes) && { crashes },
   retryRequests: isCount(requests) && requests > 0 ? requests : undefined,
   failure: typeof message === "string" && typeof stack === "string" && isTime(millis)
     ? { message, stack, millis, nextRetryMillis: isTime(next) ? next : undefined }
@@ -107,12 +112,13 @@ const fit = (text: string, limitBytes: number): string => {
   }
 }
 
-const encodeDetails = ({ failure, retryRequests = 0 }: ItemHeader): Uint8Array | undefined => {
+const encodeDetails = ({ crashes = 0, failure, retryRequests = 0 }: ItemHeader): Uint8Array | undefined => {
   if (failure === undefined) return retryRequests === 0 ? undefined : packValue([retryRequests])
   const { millis, nextRetryMillis } = failure
   const message = sanitizeText(failure.message, MAX_MESSAGE_CHARS)
   const stack = fit(failure.stack, MAX_ERROR_BYTES - Buffer.byteLength(message))
-  return packValue([retryRequests, message, stack, millis, isTime(nextRetryMillis) ? nextRetryMillis : null])
+  const details = [retryRequests, message, stack, millis, isTime(nextRetryMillis) ? nextRetryMillis : null]
+  return packValue(crashes === 0 ? details : [...details, crashes])
 }
 
 /** Returns a header followed by `message`. */

@@ -31,13 +31,14 @@ export interface Item extends Chunks.ChunkedValue, ItemHeader {
 }
 
 const toItem = (keys: QueueKeys, value: Chunks.ChunkedValue): Item => {
-  const { attempts, failure, firstSeenMillis, length, retryRequests } = decodeHeader(value.bytes)
+  const { attempts, crashes, failure, firstSeenMillis, length, retryRequests } = decodeHeader(value.bytes)
   return {
     stamp: stampOf(keys.items, value),
     problem: value.problem,
     keys: value.keys,
     bytes: value.bytes,
     attempts,
+    crashes,
     firstSeenMillis,
     failure,
     retryRequests,

@@ -185,7 +185,7 @@ storeSuite((name, backend) => {
       "restart accepts any Effect Schedule",
       Effect.gen(function*() {
         const restart = Schedule.max([Schedule.exponential("1 millis"), Schedule.recurs(20)])
-        const server = yield* start({ restart })
+        const server = yield* start({ restart, deadLetterThreshold: Infinity })
         assert.strictEqual(yield* server.call("Add", { item: "crash" }), 1)
       })
     )

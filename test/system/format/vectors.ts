@@ -73,6 +73,7 @@ const VECTORS: Record<string, ReadonlyArray<unknown>> = {
     withHeader(id, { attempts: 1, retryRequests: 2 }),
     withHeader(id, {
       attempts: 1,
+      crashes: 1,
       firstSeenMillis: 2,
       failure: { message: "m", stack: "s", millis: 3, nextRetryMillis: 4 }
     })

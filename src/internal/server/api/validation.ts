@@ -10,7 +10,7 @@ import * as Cursor from "../../base/encoding/cursor.ts"
 import { namesOf } from "../../base/options/options.ts"
 import type { InvalidOption, InvalidTuid } from "../definition/errors/errors.ts"
 import type * as Model from "../definition/model.ts"
-import { HOST_RULES, START_RULES } from "../definition/optionRules.ts"
+import { HOST_RULES, MAX_CALL_CRASHES, START_RULES } from "../definition/optionRules.ts"
 import type { Address, HostOptions, Options } from "../definition/options.ts"
 import { invalidOption, parseOptions, rejectUnknownOptions } from "../definition/parse.ts"
 import { PAGE_RULES } from "../features/indexes/find.ts"
@@ -42,14 +42,15 @@ export const checkStartOptions = (
   Effect.map(
     // The options are required. The parser accepts `undefined`, but rejects `null`.
     parseOptions(server, START_RULES, options ?? null),
-    (parsed) => ({ ...parsed, tuid: options.tuid, isAdaptive: false })
+    (parsed) => ({ ...parsed, tuid: options.tuid, isAdaptive: false, maxCallCrashes: Infinity })
   )
 
 /** Validates the options of `layerHost` and applies the defaults. */
 export const checkHostOptions = Effect.fnUntraced(function*(server: string, input: HostOptions | undefined) {
   const options = input ?? {}
   const parsed = yield* parseOptions(server, HOST_RULES, options)
-  return { ...parsed, isAdaptive: options.consumeK === undefined } satisfies Model.HostOptions
+  const maxCallCrashes = options.deadLetterThreshold === undefined ? MAX_CALL_CRASHES : Infinity
+  return { ...parsed, isAdaptive: options.consumeK === undefined, maxCallCrashes } satisfies Model.HostOptions
 })
 
 /** Validates the options of `list` and applies the defaults. */

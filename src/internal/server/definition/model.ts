@@ -211,10 +211,12 @@ export interface Options extends Parsed<typeof START_RULES> {
   readonly tuid: unknown
   /** True for a host without an explicit `consumeK`. It chooses the size of each batch itself. */
   readonly isAdaptive: boolean
+  /** The crashes of its ordinary handler at which a call is dead-lettered. Finite on a host without an explicit threshold. */
+  readonly maxCallCrashes: number
 }
 
 /** The validated options of a host, with defaults applied. */
-export type HostOptions = Parsed<typeof HOST_RULES> & Pick<Options, "isAdaptive">
+export type HostOptions = Parsed<typeof HOST_RULES> & Pick<Options, "isAdaptive" | "maxCallCrashes">
 
 /** The validated options of a message: its idempotency key and its expiry time. */
 export interface SendTerms {

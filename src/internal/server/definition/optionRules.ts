@@ -11,6 +11,12 @@ const MAX_HOST_LIMIT = 1_000_000
 /** The shortest `heartbeatTimeout` that a host accepts. */
 export const MIN_HEARTBEAT_TIMEOUT_MILLIS = 100
 
+/**
+ * The crashes at which a host without a `deadLetterThreshold` dead-letters a call. The default restart delays between them
+ * add up to at most 750 ms, so the caller learns of it well within the default timeout.
+ */
+export const MAX_CALL_CRASHES = 5
+
 const { boolean, duration, integer, optional, positiveDuration } = Rules
 
 /** The default is shorter than process supervisors usually wait before they kill a process. */

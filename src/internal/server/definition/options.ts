@@ -71,6 +71,16 @@ export interface Options {
  */
 export interface HostOptions extends Omit<Options, "consume" | "reset"> {
   /**
+   * Number of failed delivery attempts after which any message is dead-lettered, or `Infinity`. With a finite threshold, a
+   * message whose handler is impure is dead-lettered at once. Without this option:
+   *
+   * - A call is dead-lettered after five crashes of its handler, or of the `init` that it causes.
+   * - A message is dead-lettered after the first crash of its locked handler, as with `Infinity`.
+   * - A cast that crashes, and a message that is impure or undecodable, block their server until you fix or remove them.
+   * - A message whose lock is broken is requeued without limit.
+   */
+  readonly deadLetterThreshold?: number | undefined
+  /**
    * The backoff for running a server again after a crash. A commit resets it, and so does dead-lettering or removing
    * the message that crashed. If the schedule ends, the host waits one minute and starts the schedule again. Default:
    * exponential with jitter, from 50 ms up to 30 seconds.

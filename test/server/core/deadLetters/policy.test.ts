@@ -105,7 +105,40 @@ const TABLE: ReadonlyArray<Row> = [
 it.each(TABLE)(
   "%s (place %s, threshold %d, %d earlier attempts) has the fault %s and the fate %s",
   (failure, place, deadLetterThreshold, attempts, ...expected) => {
-    const verdict = judgeFailure({ deadLetterThreshold }, { place, attempts }, FAILURES[failure])
+    const verdict = judgeFailure(
+      { deadLetterThreshold, maxCallCrashes: Infinity },
+      { place, attempts },
+      FAILURES[failure]
+    )
     assert.deepStrictEqual([verdict.fault, verdict.fate, verdict.attempts], expected)
+  }
+)
+
+type HostRow = readonly [
+  failure: keyof typeof FAILURES,
+  isInCallHandler: boolean,
+  crashesBefore: number,
+  fate: Verdict["fate"],
+  crashesAfter: number
+]
+
+const HOST_TABLE: ReadonlyArray<HostRow> = [
+  ["a thrown error", true, 3, "retry", 4],
+  ["a thrown error", true, 4, "deadLetter", 5],
+  ["a thrown error", false, 4, "retry", 4],
+  ["a slow handler", true, 4, "deadLetter", 5],
+  ["a slow store", true, 4, "retry", 4],
+  ["an outage", true, 4, "retry", 4],
+  ["a full queue", true, 4, "retry", 4],
+  ["a side effect", true, 4, "awaitFix", 4],
+  ["refused data", true, 0, "deadLetter", 0]
+]
+
+it.each(HOST_TABLE)(
+  "on a host without a threshold, %s (in a call's handler: %s, %d earlier crashes) has the fate %s",
+  (failure, isInCallHandler, crashes, ...expected) => {
+    const message = { place: "queue", attempts: 99, crashes, isInCallHandler } as const
+    const verdict = judgeFailure({ deadLetterThreshold: NONE, maxCallCrashes: 5 }, message, FAILURES[failure])
+    assert.deepStrictEqual([verdict.fate, verdict.crashes], expected)
   }
 )

@@ -89,6 +89,7 @@ const transactBatch = (server: ServerInstance, consumer: ConsumerState) => {
 
 const resetAttempt = (consumer: ConsumerState): void => {
   consumer.items = []
+  consumer.input = undefined
   consumer.startedCount = 0
 }
 
@@ -224,7 +225,10 @@ export const judgeTurn = (server: ServerInstance, consumer: ConsumerState, cause
   const failure: Failure = error._tag === "Crash"
     ? { _tag: "Crash", cause: error.cause }
     : { _tag: "Transaction", error, progress: consumer }
-  return judgeFailure(server.options, { place: "queue", attempts: failedItem(consumer)?.attempts ?? 0 }, failure)
+  const { attempts = 0, crashes } = failedItem(consumer) ?? {}
+  // An undecodable message has no `input`.
+  const isInCallHandler = consumer.input?.message.kind === "call"
+  return judgeFailure(server.options, { place: "queue", attempts, crashes, isInCallHandler }, failure)
 }
 
 /**

@@ -45,12 +45,12 @@ export interface DeliveryFailure {
 export const recordDeliveryFailure = (
   server: ServerInstance,
   item: Queue.Item,
-  { delayMillis, error, verdict: { attempts, fate } }: DeliveryFailure
+  { delayMillis, error, verdict: { attempts, crashes, fate } }: DeliveryFailure
 ): Effect.Effect<void, BackendError> => {
   const run = withAttempt((tx) => {
     const failure = { ...error, millis: tx.timeMillis, nextRetryMillis: tx.timeMillis + delayMillis }
     return Effect.flatMap(
-      Queue.updateHeader(tx, item, () => ({ attempts, failure })),
+      Queue.updateHeader(tx, item, () => ({ attempts, crashes, failure })),
       (isRecorded): Effect.Effect<NewDeadLetter | undefined> => {
         if (!isRecorded || fate !== "deadLetter") return Effect.undefined
         Queue.take(tx, server.keys, [item])

@@ -8,15 +8,17 @@
  */
 import * as Cause from "effect/Cause"
 import type { BackendError } from "../../../../BackendError.ts"
+import { isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
 import { isCausedByTransaction, isStoreFailure } from "../../../store/transaction/failures.ts"
+import { ImpureTransaction } from "../../../store/transaction/strictMode.ts"
 import type { Options } from "../../definition/model.ts"
 import { findPause, isRejection, type Pause } from "../handlers/backpressure.ts"
 import { isImpure } from "./impureMessages.ts"
 
-export type Thresholds = Pick<Options, "deadLetterThreshold">
+export type Thresholds = Pick<Options, "deadLetterThreshold" | "maxCallCrashes">
 
 /** For an operator's tools, which do not know the options of a server. */
-export const NO_THRESHOLDS: Thresholds = { deadLetterThreshold: Infinity }
+export const NO_THRESHOLDS: Thresholds = { deadLetterThreshold: Infinity, maxCallCrashes: Infinity }
 
 export interface FailedMessage {
   /**
@@ -26,6 +28,10 @@ export interface FailedMessage {
   readonly place: "queue" | "lock" | "inline" | "outOfBand"
   /** The failed delivery attempts before this failure. */
   readonly attempts: number
+  /** Whether the failure is in the ordinary handler of a call. It is not if the call is undecodable or holds the lock. */
+  readonly isInCallHandler?: boolean
+  /** How many of `attempts` were crashes of such a handler. Default: 0. */
+  readonly crashes?: number | undefined
 }
 
 /** What a transaction was doing when it failed. */
@@ -57,6 +63,8 @@ export interface Verdict {
   readonly fate: "retry" | "awaitFix" | "deadLetter" | "drop"
   /** The failed delivery attempts after this failure. */
   readonly attempts: number
+  /** How many of those were crashes of a call's ordinary handler. */
+  readonly crashes: number
   /** Set if the fault is a condition that pauses the message. */
   readonly pause: Pause | undefined
 }
@@ -65,8 +73,18 @@ export const judgeFailure = (thresholds: Thresholds, message: FailedMessage, fai
   const pause = failure._tag === "Crash" ? findPause(failure.cause) : undefined
   const fault = pause === undefined ? findFault(message, failure) : "outside"
   const attempts = fault === "outside" ? message.attempts : message.attempts + 1
-  return { fault, fate: chooseFate(thresholds, { ...message, attempts }, failure, fault), attempts, pause }
+  const isCallCrash = fault === "handler" && message.isInCallHandler === true && !isNondeterministic(failure)
+  const crashes = (message.crashes ?? 0) + (isCallCrash ? 1 : 0)
+  // A call has a caller to tell. A cast has none, and the casts behind it may depend on it, so it keeps its place.
+  const fate = isCallCrash && crashes >= thresholds.maxCallCrashes
+    ? "deadLetter"
+    : chooseFate(thresholds, { ...message, attempts }, failure, fault)
+  return { fault, fate, attempts, crashes, pause }
 }
+
+/** Strict mode has found that the handler is not pure, although it has tried no side effect. */
+const isNondeterministic = (failure: Failure): boolean =>
+  failure._tag === "Crash" && isInstanceOf(Cause.squash(failure.cause), ImpureTransaction)
 
 const findFault = (message: FailedMessage, failure: Failure): Verdict["fault"] => {
   switch (failure._tag) {
@@ -91,7 +109,7 @@ const isCausedByMessage = ({ place }: FailedMessage, error: BackendError, progre
     ? progress.isHandlerSlow && (place === "queue" || place === "lock")
     : isCausedByTransaction(error) && !progress.isInStateTransfer
 
-/** `message` includes this failure in its counts. */
+/** `message` includes this failure in its `attempts`. */
 const chooseFate = (
   { deadLetterThreshold }: Thresholds,
   message: FailedMessage,

@@ -256,8 +256,11 @@ export const enqueueUnlessKilled = (server: ServerInstance, sender: Sender): voi
   forkInServer(server, sender, run)
 }
 
-export const judgeDirect = ({ options }: ServerInstance, { toEnvelope }: Sender, failure: Failure): Verdict =>
-  judgeFailure(options, { place: toEnvelope === undefined ? "outOfBand" : "inline", attempts: 0 }, failure)
+export const judgeDirect = ({ options }: ServerInstance, { toEnvelope }: Sender, failure: Failure): Verdict => {
+  const isInline = toEnvelope !== undefined
+  const place = isInline ? "inline" : "outOfBand"
+  return judgeFailure(options, { place, attempts: 0, isInCallHandler: isInline }, failure)
+}
 
 /** Reports the crash of a message. An inline call is enqueued or dead-lettered, and an out-of-band message fails. */
 export const reportCrash = (server: ServerInstance, sender: Sender, crash: HandlerCrash, logs: LogBuffer): void =>
@@ -272,7 +275,7 @@ const handleCrash = Effect.fnUntraced(function*(
   const fields = { ...serverIdentity(server), tag: sender.input.message.tag }
   if (crash instanceof AlreadyLockedCrash) return yield* new Locked(fields)
   const { cause, description } = crash as HandlerCrash
-  const { attempts, fate, fault } = judgeDirect(server, sender, { _tag: "Crash", cause })
+  const { attempts, crashes, fate, fault } = judgeDirect(server, sender, { _tag: "Crash", cause })
   const isEnqueued = fate === "retry" || fate === "awaitFix"
   if (!isEnqueued) forgetImpure(server, sender.input)
   logs.flush()
@@ -292,7 +295,7 @@ const handleCrash = Effect.fnUntraced(function*(
   if (isEnqueued) {
     yield* logError(`${server.name}: ${description} inline crashed; enqueuing the message for another attempt`, cause)
     const failure = { ...describeCause(cause), millis: yield* Clock.currentTimeMillis }
-    return report(sender, { _tag: "Enqueue", header: { attempts, failure }, wasAttempted: true })
+    return report(sender, { _tag: "Enqueue", header: { attempts, crashes, failure }, wasAttempted: true })
   }
   yield* logError(`${server.name}: ${description} inline crashed; dead-lettering the message`, cause)
   const message = encodeAsQueued(sender, yield* Clock.currentTimeMillis)

@@ -84,8 +84,9 @@ export class HandlerCrashed extends Schema.TaggedError<HandlerCrashed>("effect-d
 }
 
 /**
- * The message was moved from the queue to the dead letters: it failed `deadLetterThreshold` delivery attempts, its
- * locked handler crashed on a server without a threshold, its writes can never be stored, or an operator moved it.
+ * The message was moved from the queue to the dead letters: it failed `deadLetterThreshold` delivery attempts, its writes
+ * can never be stored, or an operator moved it. Without a threshold, its locked handler crashed, or it is a call whose
+ * handler crashed five times on a host.
  * Requeue it after fixing the cause. An `ErrorReporter` ignores this error, because the dead letter itself is reported.
  *
  * @since 0.1.0
