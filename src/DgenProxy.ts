@@ -16,8 +16,8 @@
  * `fromRequest`. Provide `idempotencyKey` for messages that must not take effect twice,
  * because clients retry requests whose responses were lost.
  *
- * Run an exposed server with a `deadLetterThreshold`. By default, a message that crashes is retried forever, so one visitor's
- * number that overflows the state's schema would block a shared server.
+ * If you expose a cast or a started server, set `deadLetterThreshold`. Otherwise one visitor's message that crashes is retried
+ * forever, and blocks a shared server.
  *
  * @stability unstable
  * @since 0.1.0
@@ -336,7 +336,7 @@ export class RpcGuard extends RpcMiddleware.Service<RpcGuard>()("effect-dgen/Dge
  *     Items: (_, items) => DgenServer.reply(items, items),
  *     Close: () => DgenServer.noReply(DgenServer.terminate)
  *   }
- * }), { deadLetterThreshold: 5 })
+ * }))
  *
  * const program = Effect.gen(function*() {
  *   // An in-memory client. Use RpcClient.make(CartRpcs) to connect over a network.
@@ -460,10 +460,13 @@ export const follow: {
  *
  * ```ts
  * import { Effect } from "effect"
- * import { DgenProxy } from "effect-dgen"
+ * import { DgenProxy, DgenServer } from "effect-dgen"
  *
  * const safely = <A, E>(call: Effect.Effect<A, E>) =>
- *   call.pipe(Effect.retry({ times: 3 }), DgenProxy.withIdempotencyKey(crypto.randomUUID()))
+ *   call.pipe(
+ *     Effect.retry({ times: 3, while: DgenServer.isRetryable }),
+ *     DgenProxy.withIdempotencyKey(crypto.randomUUID())
+ *   )
  * ```
  *
  * @stability unstable
@@ -605,7 +608,7 @@ export type ConvertHttpApi<
  *     Add: ({ sku }, items) => DgenServer.noReply([...items, sku]),
  *     Items: (_, items) => DgenServer.reply(items, items)
  *   }
- * }), { deadLetterThreshold: 5 })
+ * }))
  *
  * const program = Effect.gen(function*() {
  *   const client = yield* HttpApiClient.make(Api)

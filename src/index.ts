@@ -131,8 +131,8 @@ export * as DgenPersistence from "./DgenPersistence.ts"
  * `fromRequest`. Provide `idempotencyKey` for messages that must not take effect twice,
  * because clients retry requests whose responses were lost.
  *
- * Run an exposed server with a `deadLetterThreshold`. By default, a message that crashes is retried forever, so one visitor's
- * number that overflows the state's schema would block a shared server.
+ * If you expose a cast or a started server, set `deadLetterThreshold`. Otherwise one visitor's message that crashes is retried
+ * forever, and blocks a shared server.
  *
  * @stability unstable
  * @since 0.1.0

@@ -30,7 +30,7 @@ HttpRouter.serve(Routes, { disableLogger: true, disableListenLog: true }).pipe(
   Layer.provide(
     NodeHttpServer.layer(createServer, { host: "127.0.0.1", port: Number(PORT), websocket: { maxPayload: 1_000_000 } })
   ),
-  Layer.provide([Conversation.layerHost(conversation, { deadLetterThreshold: 5 }), AnswerWorker]),
+  Layer.provide([Conversation.layerHost(conversation), AnswerWorker]),
   Layer.provide([DgenWorkflow.layer(), OPENAI_API_KEY ? OpenAiModel : ScriptedModel]),
   Layer.provide(Tenant.layer(["demo", "agent"])),
   Layer.provide(backendAt(store)),

@@ -10,7 +10,7 @@ import { Show, show } from "./show.ts"
 const store = process.env["TICKETS_STORE"] ?? ".data/tickets.db"
 
 export const dgen = await DgenPromise.make(
-  Layer.merge(Show.layerHost(show, { deadLetterThreshold: 5 }), CheckoutWorker).pipe(
+  Layer.merge(Show.layerHost(show), CheckoutWorker).pipe(
     // When a process is killed, another one continues its checkouts after this time.
     Layer.provideMerge(DgenWorkflow.layer({ leaseTimeout: "5 seconds" })),
     Layer.provideMerge(Tenant.layer(["demo", "tickets"])),

@@ -45,7 +45,6 @@ const OrderLocked = Order.layerLocked({
 /** Each process provides its own layer of actions. */
 export const OrderHost = Order.layerHost(behaviour, {
   restart: Schedule.exponential("100 millis"),
-  deadLetterThreshold: 5,
   lockTimeout: "30 seconds",
   // By default a host would handle the whole queue in one commit, before the tour could kill it.
   consumeK: 1,

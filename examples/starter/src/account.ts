@@ -36,5 +36,5 @@ const behaviour = Account.behaviour({
   }
 })
 
-/** A message that crashes its handler ten times is set aside as a dead letter, so that it does not block its account. */
-export const AccountHost = Account.layerHost(behaviour, { deadLetterThreshold: 10 })
+/** A call that crashes its handler five times is set aside as a dead letter, so that it does not block its account. */
+export const AccountHost = Account.layerHost(behaviour)
