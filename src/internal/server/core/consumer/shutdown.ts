@@ -49,7 +49,10 @@ export const onServerEnd = (server: ServerInstance): CancelSignal<ReturnType<typ
 
 /** Waits until a handle stops, and returns its error. It yields, so that the waiter does not run in the middle of the stop. */
 export const awaitStop = (server: ServerInstance) =>
-  Effect.flatMap(Deferred.await(server.ended), (end) => Effect.as(Effect.yieldNow, toStopError(server, end)))
+  Effect.flatMap(Deferred.await(server.ended), (end) => {
+    const error = toStopError(server, { ...end, reason: end.ownerReason ?? end.reason })
+    return Effect.as(Effect.yieldNow, error)
+  })
 
 /** Fails with the error of a handle that has stopped. */
 export const failWithStop = (server: ServerInstance) =>

@@ -131,6 +131,8 @@ export interface HostServices extends ShutdownSignal {
 /** The reason why a handle has stopped. */
 export interface StopInfo {
   readonly reason: string
+  /** Replaces `reason` for the handle's owner. It can quote a message, so no caller gets it. */
+  readonly ownerReason?: string | undefined
   readonly killed: boolean
 }
 
@@ -185,7 +187,8 @@ const end = (server: ServerInstance, info: StopInfo): void => {
 }
 
 /** Stops a server's handle, unless it has stopped. Every caller receives `reason`, so it must not quote a message or a state. */
-export const stop = (server: ServerInstance, reason: string): void => end(server, { reason, killed: false })
+export const stop = (server: ServerInstance, reason: string, ownerReason?: string): void =>
+  end(server, { reason, ownerReason, killed: false })
 
 /** Stops the handle of a server that was killed. Has no effect if the handle has already stopped. */
 export const stopKilled = (server: ServerInstance): void =>

@@ -109,10 +109,11 @@ const afterCommit = ({ applied, runner, server }: Batch, acquired: AcquiredLock 
   for (const { outcome } of applied) if (outcome !== "tooManyKeys") record(server, server.metrics.outcomes[outcome], 1)
   const { delivery, handled } = applied.at(-1)!
   if (handled?.outcome === "stop") {
-    // The handler's reason can quote its message, so only that message's reply and the log have it.
+    // The handler's reason can quote its message, so only that message's reply, the owner and the log have it.
     const text = `the handler of "${delivery.input.message.tag}" has stopped the server`
-    runForkClean(server.context)(logDebug(`${server.name}: ${text}`, formatValue(handled.stopReason)))
-    stop(server, `${text}. The debug log has its reason`)
+    const reason = formatValue(handled.stopReason)
+    runForkClean(server.context)(logDebug(`${server.name}: ${text}`, reason))
+    stop(server, `${text}. The debug log has its reason`, reason)
   }
   if (handled?.terminates === true && !server.runsOnHostOrGuest) stopKilled(server)
 }

@@ -336,7 +336,7 @@ export interface Handle<M, State, Event = never, Tuid = Tuple.Tuple> extends Cli
    */
   readonly stop: (reason?: unknown) => Effect.Effect<void>
   /**
-   * Waits until this handle has stopped, like a monitor in Erlang, and succeeds with the error that its calls then get:
+   * Waits until this handle has stopped, like a monitor in Erlang, and succeeds with the reason:
    *
    * - `ServerStopped`, whose `reason` says why: `stop`, a handler, the end of the scope or of the `restart` schedule, or
    *   an unreadable state
