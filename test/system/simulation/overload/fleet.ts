@@ -82,7 +82,9 @@ export class Application {
     }
   })
 
-  readonly layerHost = Layer.provide(Hosted.layerHost(this.#hosted, { lockTimeout: "2 hours", shutdownGrace: 0 }), [
+  readonly #options = { lockTimeout: "2 hours", shutdownGrace: 0, deadLetterThreshold: Infinity } as const
+
+  readonly layerHost = Layer.provide(Hosted.layerHost(this.#hosted, this.#options), [
     Hosted.layerActions({ Sleep: () => Effect.sleep("1 hour") }),
     Hosted.layerLocked({
       Lock: (_, state) => Effect.as(Effect.sleep("1 hour"), DgenServer.reply(undefined, state)),
