@@ -25,7 +25,7 @@ const PAGE_SIZE = 200
 /** Maximum number of names per transaction. Each takes a round trip. */
 const PAGE_NAMES = 20
 
-const WARNING_KINDS: ReadonlyArray<Finding["kind"]> = ["stateVersion", "deadLetter", "deadJob", "idempotencyKey"]
+const WARNING_KINDS = new Set<Finding["kind"]>(["stateVersion", "deadLetter", "deadJob", "idempotencyKey"])
 
 /** The result of checking one page. `next` is the position of the following page, if there is one. */
 export interface CheckedPage<Position> {
@@ -123,7 +123,7 @@ export class Check {
 
   get report(): Report {
     const isWarning = ({ kind }: Finding) =>
-      kind === "missingCode" ? !this.#settings.complete : WARNING_KINDS.includes(kind)
+      kind === "missingCode" ? !this.#settings.complete : WARNING_KINDS.has(kind)
     const { all } = this.#groups
     return {
       findings: all.filter((group) => !isWarning(group)),
