@@ -122,8 +122,7 @@ export class Check {
   }
 
   get report(): Report {
-    const isWarning = ({ kind }: Finding) =>
-      kind === "missingCode" ? !this.#settings.complete : WARNING_KINDS.has(kind)
+    const isWarning = ({ kind }: Finding) => kind === "missingCode" ? !this.#settings.complete : WARNING_KINDS.has(kind)
     const { all } = this.#groups
     return {
       findings: all.filter((group) => !isWarning(group)),
