@@ -339,7 +339,7 @@ export const writeOnce = Effect.fnUntraced(function*(
     return { entry, result: "storedBeforeStart" }
   }
   if (!isOwn) yield* addToInbox(tx, address, state, path, ordinal)
-  return { entry, result: isFinished(state) ? "afterEnd" : "stored" }
+  return { entry, result: isUnfinished(state) ? "stored" : "afterEnd" }
 })
 
 /**
