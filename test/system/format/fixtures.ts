@@ -5,7 +5,7 @@ import { FORMAT_VERSION } from "../../../src/internal/backend/shared/format.ts"
 const FOLDER = new URL("fixtures/", import.meta.url)
 
 /** The format of the first release. */
-const FIRST_FORMAT = 21
+const FIRST_FORMAT = 22
 
 export const FORMATS = Array.from({ length: FORMAT_VERSION - FIRST_FORMAT + 1 }, (_, index) => FIRST_FORMAT + index)
 

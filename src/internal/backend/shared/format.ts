@@ -13,7 +13,7 @@
 import type { BackendError } from "../../../BackendError.ts"
 import { backendError } from "./errors.ts"
 
-export const FORMAT_VERSION = 21
+export const FORMAT_VERSION = 22
 
 /**
  * Creates the error for a store whose version is not `FORMAT_VERSION`. `found` is `undefined` if the store has no
