@@ -5,7 +5,7 @@ import { Backend, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, DurableDeferred, Workflow } from "effect/workflow"
 import * as fs from "node:fs"
 import { until, untilTrue } from "../support/until.ts"
-import { aroundCommits, withAndWithoutCache } from "./observe.ts"
+import { aroundCommits, refuse, withAndWithoutCache } from "./observe.ts"
 import { Gate, startProcess, workflowSuite } from "./support.ts"
 
 const byOrder = {
@@ -19,22 +19,24 @@ const makeShop = () => {
   const bookings: Array<string> = []
   const book = (name: string) =>
     Activity.make({ name, execute: Effect.delay(Effect.sync(() => void bookings.push(name)), 10) })
-  const [charge, refund] = [book("charge"), book("refund")]
+  const refundIfCharged = (_orderId: string) =>
+    Activity.make({
+      name: "refund",
+      execute: Effect.sync(() => void (bookings.includes("charge") && bookings.push("refund")))
+    })
   // recipe
   const pay = Effect.fnUntraced(function*(orderId: string) {
     const undo = Effect.fnUntraced(function*(id: string) {
       yield* Payment.interrupt(id)
-      if (Exit.isSuccess(yield* Effect.exit(Payment.execute({ orderId })))) yield* refund
+      yield* Effect.exit(Payment.execute({ orderId })) // Waits for a charge in progress.
+      yield* refundIfCharged(orderId)
     })
     yield* Effect.uninterruptible(Order.withCompensation(Payment.execute({ orderId }, { discard: true }), undo))
     yield* Payment.execute({ orderId })
   })
   // recipe
   const wait = (name: string) => Activity.make({ name, execute: Effect.sleep(10) })
-  const payment = Effect.all(
-    [wait("check"), Payment.withCompensation(charge, () => refund), Effect.sleep(2_000), wait("receipt")],
-    { discard: true }
-  )
+  const payment = Effect.all([wait("check"), book("charge"), Effect.sleep(2_000), wait("receipt")], { discard: true })
   const failure = Effect.flatMap(DurableDeferred.await(Gate), Effect.fail)
   const order = (orderId: string) =>
     Effect.all([Effect.all([wait("reserve"), pay(orderId), book("paid")]), failure], { concurrency: 2, discard: true })
@@ -82,6 +84,28 @@ workflowSuite("a payment in a child", (test) => {
           }
           assert.strictEqual(outcomes.size, 3)
         })
+    )
+
+    test(
+      `an order that is ${ending} after a crash at any commit leaves nothing charged`,
+      Effect.gen(function*() {
+        const { bookings, layer } = makeShop()
+        const options = { leaseTimeout: "1 second", shutdownGrace: 0 } as const
+        let commitsLeft = Infinity
+        const backend = yield* aroundCommits((commit) => --commitsLeft < 0 ? refuse : commit)
+        for (let commits = 0; !bookings.splice(0).includes("paid"); commits++) {
+          const payload = { orderId: String(commits) }
+          commitsLeft = Infinity
+          const first = yield* Effect.provideService(startProcess(layer, options), Backend.Backend, backend)
+          commitsLeft = commits
+          const { executionId } = yield* Tenant.transact(DgenWorkflow.startTx(Order, payload))
+          yield* untilTrue(() => commitsLeft < 0 || bookings.includes("paid"))
+          yield* Effect.andThen(first.stop, end(executionId))
+          const second = yield* startProcess(layer, options)
+          yield* Effect.andThen(Effect.exit(Order.execute(payload)), second.stop)
+          assert.strictEqual(bookings.at(-1), bookings.includes("charge") ? "refund" : undefined, `commit ${commits}`)
+        }
+      })
     )
   }
 })
