@@ -219,8 +219,9 @@ workflowSuite("parents that fail", (test) => {
         const refusal = yield* Effect.flip(retry())
         assert.strictEqual(refusal._tag, "OperationRefused")
         const { refusals } = yield* Admin.workflows.retryAll("Flow")
+        const id = yield* Child.executionId({ n: 1 })
         for (const text of [refusal.message, refusals[0]!.message, ...(yield* retry({ dryRun: true })).needsForce]) {
-          assert.match(text, /interrupted.*"Child".*remove the execution and start it again/)
+          assert.match(text, RegExp(`interrupted.*"Child".*"${id}".*remove the execution and start it again`))
         }
         assert.strictEqual((yield* detailOf()).status, "failed")
       })

@@ -105,7 +105,9 @@ it.live("the CLI refuses a retry that would keep an interrupted child, and advis
   return Effect.gen(function*() {
     yield* Effect.flip(Flow.execute({ n: 0 }))
     const retry = cliFor(filename)("workflows", "retry", "Flow", yield* Flow.executionId({ n: 0 }), "--yes")
-    assert.match((yield* Effect.flip(retry)).message, /interrupted.*"Flow".*start it again.*`workflows remove`/)
+    const { message } = yield* Effect.flip(retry)
+    assert.match(message, /interrupted.*"Flow".*start it again.*`workflows remove`/)
+    assert.include(message, yield* Flow.executionId({ n: 1 }))
   }).pipe(application(filename, ({ n }) => n === 0 ? order : DurableDeferred.await(Gate)))
 })
 

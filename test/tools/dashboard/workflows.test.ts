@@ -60,20 +60,28 @@ test(
 )
 
 test(
-  "the dashboard refuses a retry that would keep an interrupted child, and its dry run says why",
+  "the dashboard refuses a retry that would keep interrupted children, and names those that the user may read",
   Effect.gen(function*() {
     const [Parent, Parcel] = [define("Parent"), define("Parcel")]
-    const worker = Parent.toLayer(({ n }) =>
-      Effect.andThen(Parcel.execute({ n }, { discard: true }), Effect.fail("no"))
-    )
+    const parcels = Effect.forEach([1, 2], (n) => Parcel.execute({ n }, { discard: true }))
+    const worker = Parent.toLayer(() => Effect.andThen(parcels, Effect.fail("no")))
     yield* Layer.build(Layer.provide(worker, DgenWorkflow.layer()))
     const { executionId: id } = yield* Tenant.transact(DgenWorkflow.startTx(Parent, { n: 1 }))
     yield* untilStatus("Parent", id, "failed")
-    const { mutate } = yield* serveAndSignIn()
-    for (const [dryRun, expected] of [[true, 200], [false, 409]] as const) {
-      const { status, text } = yield* mutate({ operation: "workflows.retry", workflow: "Parent", id, dryRun })
-      assert.strictEqual(status, expected)
-      assert.match(text, /interrupted.*Parcel.*remove the execution/)
+    const [allowed, denied] = [yield* Parcel.executionId({ n: 1 }), yield* Parcel.executionId({ n: 2 })]
+    const authorize = ({ workflow }: Dashboard.Access) => Effect.succeed(workflow?.id !== denied)
+    const request = yield* mountDashboard({ path: "/admin", authorize })
+    const requests = [
+      [{ operation: "workflows.retry", workflow: "Parent", id, dryRun: true }, 200],
+      [{ operation: "workflows.retry", workflow: "Parent", id }, 409],
+      [{ operation: "workflows.retryAll", workflow: "Parent" }, 200]
+    ] as const
+    for (const [body, status] of requests) {
+      const response = yield* request("/admin/api/mutate", { method: "POST", headers: MUTATION_HEADERS, body })
+      const text = yield* Effect.promise(() => response.text())
+      assert.strictEqual(response.status, status)
+      assert.match(text, RegExp(`interrupted.*Parcel.*${allowed}.*remove the execution`))
+      assert.notInclude(text, denied)
     }
   })
 )

@@ -91,8 +91,8 @@ export const selectUnfinished = Effect.fnUntraced(
 )
 
 /**
- * Returns the workflows of the children that are interrupted or about to be, wherever they were started. A retry does
- * not start them again, so their work would stay undone. If a child's state is not known, the parent's entry decides.
+ * Returns the children that are interrupted or about to be, wherever they were started. A retry does not start them
+ * again, so their work would stay undone. If a child's state is not known, the parent's entry decides.
  */
 export const listInterrupted = Effect.fnUntraced(function*(tx: Attempt, { entries }: Recorded) {
   const children = [...entries].flatMap(([key, entry]) => {
@@ -100,10 +100,9 @@ export const listInterrupted = Effect.fnUntraced(function*(tx: Attempt, { entrie
     return path[0] === "child" && !hasSucceeded(entry) ? [{ workflow: path[1], id: path[2], tie: entry.tie }] : []
   })
   const states = yield* allReads(children.slice(0, MAX_STATE_READS).map((child) => Layout.peekState(tx, child)))
-  const interrupted = children.filter(({ tie }, index) =>
+  return children.filter(({ tie }, index) =>
     states[index] === undefined ? tie === "released" : Layout.isInterrupted(states[index])
   )
-  return [...new Set(interrupted.map(({ workflow }) => workflow))]
 })
 
 export const namesOf = (

@@ -31,6 +31,7 @@ import type { WithProgress } from "../operation/operation.ts"
 import { plural } from "../problems/problem.ts"
 import * as List from "./list.ts"
 import {
+  formatChild,
   formatNeedsForce,
   formatRepeated,
   formatStartedLater,
@@ -94,12 +95,14 @@ const RISKS = {
   }
 } as const
 
+const quote = (names: ReadonlyArray<string>) => names.map((name) => formatElement(name))
+
 const listRisks = (names: Record<keyof typeof RISKS, ReadonlyArray<string>>) => {
   const kinds = Struct.keys(RISKS).filter((kind) => names[kind].length > 0)
   const lastRemoval = kinds.findLast((kind) => kind === "interrupted" || kind === "undone")
   return kinds.map((kind) => {
     const { advice, problem, reason } = RISKS[kind]
-    const text = sentence(problem, names[kind].map((name) => formatElement(name))) + advice
+    const text = sentence(problem, names[kind]) + advice
     return { reason, text: kind === lastRemoval ? `${text} ${REMOVAL_ADVICE}` : text.trimEnd() }
   })
 }
@@ -251,12 +254,12 @@ const retryAs = Effect.fnUntraced(function*({ dryRun, id, workflow, ...options }
   const onlyContinues = isStoppedByOperator && from === undefined && options.undone === undefined
   const risks = onlyContinues ? [] : listRisks({
     // A bulk retry also selects the executions that were stopped because of another activity.
-    wrong: isBulk ? kept.filter((name) => isStoppedFor(state, name)) : [],
+    wrong: isBulk ? quote(kept.filter((name) => isStoppedFor(state, name))) : [],
     // Whoever chooses to name a successful step of one execution asks for finished work to be done again.
-    committed: listCommitted(repeated, isBulk || isCompensated ? undefined : options.from),
-    interrupted: yield* Started.listInterrupted(tx, history),
-    undone: isCompensated ? Started.namesOf(started) : [],
-    unfinished: Started.namesOf(yield* Started.selectUnfinished(tx, history, started))
+    committed: quote(listCommitted(repeated, isBulk || isCompensated ? undefined : options.from)),
+    interrupted: (yield* Started.listInterrupted(tx, history)).map(formatChild),
+    undone: isCompensated ? quote(Started.namesOf(started)) : [],
+    unfinished: quote(Started.namesOf(yield* Started.selectUnfinished(tx, history, started)))
   })
   const plan: RetryPlan = {
     from,

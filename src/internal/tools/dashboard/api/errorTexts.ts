@@ -4,6 +4,7 @@
  * server's event cannot be decoded. Such a message of the library starts with the address and a colon.
  *
  * Errors are stored as text, often inside the application's own, so this module looks for the notation of addresses.
+ * It also removes the ids of denied children from the plan and the refusal of a retry.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -13,6 +14,7 @@ import { formatAddress } from "../../../workflows/storage/layout.ts"
 import { parseElement } from "../../admin/display/tupleSyntax.ts"
 import type { MayRead } from "../../admin/operation/operation.ts"
 import { DENIED_ERROR, serverSubject, type Subject } from "../../admin/problems/problem.ts"
+import { formatChild } from "../../admin/workflows/retryPlan.ts"
 
 /** The properties of rows and pages that hold the text of an error. */
 const ERROR_FIELDS: ReadonlySet<string> = new Set(["error", "cause", "defect", "message", "stack"])
@@ -44,6 +46,18 @@ const redactText = Effect.fnUntraced(function*(text: string, mayRead: MayRead) {
     }
   }
   return text
+})
+
+/** Captures the quoted workflow and id of a child. They have no bound, so that a long id cannot escape the check. */
+const CHILD = new RegExp(formatChild({ workflow: "", id: "" }).replaceAll(`""`, String.raw`("(?:[^"\\]|\\.)*")`), "g")
+
+/** Names each child that the viewer may not read only by its workflow. */
+export const redactChildren = Effect.fnUntraced(function*(text: string, mayRead: MayRead) {
+  let redacted = text
+  for (const match of text.matchAll(CHILD)) {
+    if (!(yield* mayRead(toSubject(match)!))) redacted = redacted.replace(match[0], () => `child workflow ${match[1]}`)
+  }
+  return redacted
 })
 
 /** Returns a copy of a response with its errors redacted. The response can be shared, so it is not changed. */

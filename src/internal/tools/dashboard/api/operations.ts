@@ -8,6 +8,7 @@ import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import * as Record from "effect/Record"
 import type { Tenant } from "../../../../Tenant.ts"
+import { OperationRefused } from "../../../base/diagnostics/operationRefused.ts"
 import type { Page } from "../../../base/encoding/page.ts"
 import { logWarning } from "../../../base/telemetry/logging.ts"
 import { OPERATIONS } from "../../admin/allOperations.ts"
@@ -15,8 +16,9 @@ import { type Operator, recordDenial, runMutation } from "../../admin/audit/audi
 import * as Input from "../../admin/operation/input.ts"
 import * as Operation from "../../admin/operation/operation.ts"
 import { collect, filterPages, runTransaction } from "../../admin/operation/scan.ts"
-import { DENIED, type RequestError } from "./authorization.ts"
+import { DENIED, RequestError } from "./authorization.ts"
 import { badRequest, type Endpoint, NO_TARGET, type Plan, type RunContext } from "./endpoint.ts"
+import { redactChildren } from "./errorTexts.ts"
 import { mayOpen } from "./subjects.ts"
 
 /** The bounds of the scan for one page. If it reaches one, the page is shorter than its limit and has a cursor. */
@@ -122,9 +124,18 @@ export const parseMutation = (
       const run = runMutation(operation, input, operator, show)
       // A closed request must not leave a change of several transactions half done.
       const canEndHalfway = operation.ownsTransactions === true && input.dryRun !== true
-      const output = yield* canEndHalfway ? context.outlastRequest(run) : run
-      const visible = operation.redact?.(output, (subject) => mayOpen(context, subject), input)
-      return operation.report(visible === undefined ? output : yield* visible, input)
+      const mayRead: Operation.MayRead = (subject) => mayOpen(context, subject)
+      const output = yield* Effect.catchIf(
+        canEndHalfway ? context.outlastRequest(run) : run,
+        (error) => error instanceof OperationRefused,
+        (error) =>
+          Effect.flatMap(
+            redactChildren(error.message, mayRead),
+            (message) => new RequestError({ status: 409, message })
+          )
+      )
+      const visible = operation.redact === undefined ? output : yield* operation.redact(output, mayRead, input)
+      return yield* redactChildren(operation.report(visible, input), mayRead)
     }),
     // Denials are recorded only for signed-in users, so that an anonymous requester cannot put load on the store.
     (input) => operator.user === undefined ? undefined : recordDenial(operation, input, operator)
