@@ -83,7 +83,7 @@ const COMMANDS = {
   ),
   scale: { about: "A simulation of how rates and costs change from 1 to 64 processes", run: simulateScale },
   all: {
-    about: "All benchmarks of the page except scale, in about 50 minutes",
+    about: "All benchmarks of the page except scale, in about an hour",
     run: () => measure(Object.keys(TABLES))
   },
   page: withoutOptions("Renews the benchmarks page and the charts from the stored results", writePage),
