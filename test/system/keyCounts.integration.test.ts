@@ -7,7 +7,7 @@ import { temporaryDatabase } from "../backend/postgres/sharedServer.ts"
 import { harness, openLayer } from "../jobs/support.ts"
 import { inTenant, otherTenantLayer } from "../server/support.ts"
 import { idle } from "../support/idle.ts"
-import { withLocalDigest } from "../support/virtualTime.ts"
+import { pass, withLocalDigest } from "../support/virtualTime.ts"
 import { define, step } from "../workflows/support.ts"
 
 const counts = { reads: 0, writes: 0 }
@@ -129,6 +129,25 @@ describe("keys of calls on PostgreSQL", () => {
         ["not cached", yield* elsewhere(Effect.provide(measureCalls("d"), Cart.layerInline(cart))), 6, 9]
       ] as const
       for (const [route, measured, reads, writes] of routes) assertWithin(measured, { reads, writes }, route)
+    })
+  )
+
+  timed(
+    "a call that sets a timer takes at most 14 reads and 20 writes, with the firing and the handling of that timer",
+    1_000_000,
+    Effect.gen(function*() {
+      yield* openLayer(Cart.layerHost(Cart.behaviour({
+        init: Effect.succeed([]),
+        handlers: {
+          Add: (id) =>
+            Effect.as(Cart.castLaterSelfTx("Abandon", { delay: 10 }), DgenServer.reply(undefined, [{ id, cents: 1 }])),
+          Abandon: () => DgenServer.noReply([])
+        }
+      })))
+      const client = yield* Cart.client({ tuid: ["timer"] })
+      const measured = yield* measure(() => Effect.andThen(client.call("Add", "a"), pass(10)))
+      assert.deepStrictEqual(yield* client.state, [])
+      assertWithin(measured, { reads: 14, writes: 20 }, "timer")
     })
   )
 
