@@ -222,6 +222,7 @@ workflowSuite("parents that fail", (test) => {
         const id = yield* Child.executionId({ n: 1 })
         for (const text of [refusal.message, refusals[0]!.message, ...(yield* retry({ dryRun: true })).needsForce]) {
           assert.match(text, RegExp(`interrupted.*"Child".*"${id}".*remove the execution and start it again`))
+          assert.include(text, "Remove those children too")
         }
         assert.strictEqual((yield* detailOf()).status, "failed")
       })

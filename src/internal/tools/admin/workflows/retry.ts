@@ -81,7 +81,7 @@ const RISKS = {
     reason: "startedLater",
     problem: "Children were interrupted, and would not run again",
     advice: "If their work is needed, do not force the retry, but remove the execution and start it again, " +
-      "which repeats all its steps."
+      "which repeats all its steps. Remove those children too, or the new execution finds them interrupted."
   },
   undone: {
     reason: "startedLater",
