@@ -1,9 +1,11 @@
 /** A scenario that leaves a tenant with rows of every feature, while its process runs. It must run in a simulation, on virtual time. */
 import { type Duration, Effect, flow, Layer, Option, Redacted, Schedule, Schema } from "effect"
 import { Admin, Backend, DgenPersistence, DgenServer, DgenWorkflow, Jobs, Tenant, Transaction } from "effect-dgen"
+import { StateError } from "effect-dgen/StateCodec"
 import { PersistedQueue } from "effect/persistence"
 import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workflow"
 import { transactionCounter } from "../../../src/internal/store/transaction/retries/transactionState.ts"
+import { newerState } from "../../support/newerVersion.ts"
 import { pushRaw, takeRaw } from "../../support/rawQueue.ts"
 
 const BLOCK = 2 ** 16
@@ -239,6 +241,17 @@ const paymentWorker = Payment.toLayer(() =>
   Effect.andThen(Payment.withCompensation(request("charge"), () => request("refund")), Effect.fail("not shipped"))
 )
 
+const Booking = Workflow.make("Booking", { ...workflow, error: Schema.String })
+const Letter = Workflow.make("Letter", workflow)
+
+/** Counts a wait for a newer version, and fails with one child that it releases and one of a compensation. */
+const bookingWorker = Booking.toLayer(Effect.fnUntraced(function*() {
+  const send = (n: number) => Effect.asVoid(Letter.execute({ n }, { discard: true }))
+  yield* Booking.withCompensation(send(1), () => send(2))
+  const read = Activity.make({ name: "read", error: StateError, execute: Effect.fail(newerState) })
+  return yield* Effect.mapError(read, () => "not booked")
+}))
+
 export const workflowWorkers = Layer.merge(checkoutWorker, shipmentWorker).pipe(
   Layer.provideMerge(DgenWorkflow.layer())
 )
@@ -255,7 +268,8 @@ const workflows = Effect.gen(function*() {
   const { executionId } = yield* transact(DgenWorkflow.startTx(Payment, { n: 1 }))
   yield* Effect.andThen(Effect.provide(Layer.build(paymentWorker), engine), settle)
   yield* transact(Admin.workflows.retry("Payment", executionId, { from: "charge", undone: ["charge"] }))
-  yield* settle
+  yield* Effect.andThen(settle, transact(DgenWorkflow.startTx(Booking, { n: 1 })))
+  yield* Effect.andThen(Effect.provide(Layer.build(bookingWorker), engine), settle)
 })
 
 export const stores = Layer.provide(PersistedQueue.layer, DgenPersistence.layerPersistedQueue)
