@@ -785,8 +785,8 @@ export const durableActions: DurableActions.DurableActionsByName & {
   /**
    * Requeues all dead actions and returns their number. Runs its own transactions.
    *
-   * Actions are requeued one tag after another, so actions with different tags can run in a different order than they
-   * were requested in. Use `requeue` to control the order.
+   * The actions can run in a different order than they were requested in, even if they have the same tag. Use `requeue`
+   * to control the order.
    */
   readonly requeueAll: <Actions>(
     definition: DefinitionWithDurableActions<Actions>
