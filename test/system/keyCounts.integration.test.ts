@@ -123,7 +123,8 @@ describe("keys of calls on PostgreSQL", () => {
       const otherBackend = { ...yield* Backend.Backend, notifier: new LocalNotifier() }
       const elsewhere = inTenant(yield* Effect.provideService(otherTenantLayer, Backend.Backend, otherBackend))
       const routes = [
-        ["new", yield* measureCalls("a"), 6, 13],
+        // A new server also adds itself to the list, to the count and to both indexes of alarms.
+        ["new", yield* measureCalls("a"), 6, 14],
         ["cached", yield* measureCalls("b"), 5, 9],
         ["queued", yield* elsewhere(measureCalls("c")), 9, 23],
         ["not cached", yield* elsewhere(Effect.provide(measureCalls("d"), Cart.layerInline(cart))), 6, 9]
