@@ -1,11 +1,12 @@
 /** Tests that the finished jobs of a type expire without its definition, and that nothing else does. */
 import { assert } from "@effect/vitest"
-import { type Duration, Effect, Exit, Layer, Logger, Option, Schema, Scope } from "effect"
+import { Array, type Duration, Effect, Exit, Layer, Logger, Option, Schema, Scope } from "effect"
 import { Admin, type Backend, DgenServer, Jobs, MemoryBackend, Tenant, type Tuple } from "effect-dgen"
 import { Retention } from "../../src/internal/jobs/storage/manifest.ts"
 import { withAttempt } from "../../src/internal/store/transaction/service.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 import { until } from "../support/until.ts"
+import { LimitedStore } from "../system/simulation/limitedStore.ts"
 
 const { transact } = Tenant
 
@@ -83,6 +84,30 @@ test(
     yield* Effect.andThen(until(actions, (all) => all?.finished === 1), stop)
     yield* startProcess(shopHost)
     assert.strictEqual((yield* Effect.delay(actions, "62 minutes"))!.finished, 0)
+  })
+)
+
+test(
+  "a short run removes the expired jobs of a renamed type",
+  Effect.fnUntraced(function*() {
+    const run = Effect.suspend(() => Effect.provide(Tenant.runUntilIdle(), Layer.provideMerge(renamed(), tenant())))
+    yield* leaveFinished("1 hour")
+    assert.strictEqual(yield* Effect.andThen(run, finishedAfter("1 hour")), 1)
+    assert.strictEqual(yield* Effect.andThen(run, finishedAfter(0)), 0)
+  })
+)
+
+test(
+  "a short run also waits for the expired jobs that the cleaner in the background has taken",
+  Effect.fnUntraced(function*() {
+    const layer = mail("1 hour").layerWorker(() => Effect.void, { concurrency: 100 })
+    const { stop } = yield* startProcess(layer)
+    yield* transact(mail().addAll(Array.makeBy(1_500, (id) => ({ id, data: "ok" }))))
+    yield* Effect.delay(stop, "10 seconds")
+    assert.strictEqual(yield* finishedAfter("2 hours"), 1_500)
+    const run = Effect.provide(Tenant.runUntilIdle(), Layer.provideMerge(worker(mail("1 hour")), tenant()))
+    yield* new LimitedStore(5_000).provide(run)
+    assert.strictEqual(yield* finishedAfter(0), 0)
   })
 )
 

@@ -100,6 +100,16 @@ test(
 )
 
 test(
+  "the timers of a blocked hosted server are a problem if they are too many to fire at once",
+  Effect.fnUntraced(function*() {
+    const { cast, putLater, run } = define(true)
+    yield* Effect.replicateEffect(putLater(0, "10 seconds"), 501)
+    yield* Effect.all([run, cast(0, "Block"), Effect.sleep("100 seconds")])
+    assert.deepStrictEqual(yield* lateTimers, [["Server", 90_000]])
+  })
+)
+
+test(
   "the timer of a blocked started server is a problem, and the gauge has its lateness until it fires",
   Effect.fnUntraced(function*() {
     const { cast, gate, putLater, run } = define(false)

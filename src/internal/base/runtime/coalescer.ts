@@ -159,6 +159,10 @@ export class KeyedTasks {
     coalescer.add(task)
   }
 
+  isRunning(key: string | object): boolean {
+    return this.#coalescers.has(key)
+  }
+
   /** Like `requestUnsafe`, in the current context. */
   request(key: string | object, task: Effect.Effect<unknown>): Effect.Effect<void> {
     return Effect.map(Effect.context<never>(), (context) => this.requestUnsafe(key, task, context))

@@ -21,6 +21,7 @@ import * as Schema from "effect/Schema"
 import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { jitteredMillis, retryUntilSuccess } from "../../base/runtime/backgroundLoop.ts"
+import { allReads } from "../../base/runtime/eager.ts"
 import { CurrentWorkClass, MAX_CLEANUP_ITEMS } from "../../base/scheduling/workClass.ts"
 import { sleepAfterContention } from "../../base/time/clock.ts"
 import * as Key from "../../store/table/key.ts"
@@ -33,6 +34,7 @@ import { withAttempt } from "../../store/transaction/service.ts"
 import { Ended, type JobKeys, JobType } from "../definition/layout.ts"
 import { type JobScope, type JobTypeModel, loopOptions } from "../definition/model.ts"
 import { readEnded } from "../storage/indexes.ts"
+import { readRetention } from "../storage/manifest.ts"
 import { removeEnded } from "../storage/removal.ts"
 import { processEntries, sweep, type SweepBatch } from "./sweep.ts"
 import { JobTypeRuntime } from "./typeRuntime.ts"
@@ -133,12 +135,16 @@ const cleanBatch =
         )
     )
 
-/** Removes the jobs in `state` whose retention has ended by now, except for those that other processes have taken. */
+/**
+ * Removes the jobs in `state` whose retention has ended by now, except for those that other processes have taken. It
+ * ends in the first transaction in which `mayRemove` is false.
+ */
 export const clean = Effect.fnUntraced(function*(
   runtime: JobTypeRuntime,
   model: JobTypeModel,
   state: EndedState,
-  onStoreFailure: () => void = constVoid
+  onStoreFailure: () => void = constVoid,
+  mayRemove: (tx: Attempt) => Effect.Effect<boolean> = () => Effect.succeed(true)
 ) {
   const { keys, tenant } = runtime
   const upTo = Math.floor((yield* Clock.currentTimeMillis) - getRetentionMillis(model, state))
@@ -156,8 +162,8 @@ export const clean = Effect.fnUntraced(function*(
         // The clock may have been wrong when the cleaner began.
         request.upTo = Math.min(request.upTo, Math.floor(tx.timeMillis - getRetentionMillis(model, state)))
         return Effect.flatMapEager(
-          tenant.gate.isOpenIn(tx),
-          (isOpen) => isOpen ? takeRange({ keys, tx }, state, request) : Effect.undefined
+          allReads([tenant.gate.isOpenIn(tx), mayRemove(tx)]),
+          ([isOpen, isAllowed]) => isOpen && isAllowed ? takeRange({ keys, tx }, state, request) : Effect.undefined
         )
       })
       return transactReportingFailures(tenant, body, onStoreFailure)
@@ -169,7 +175,10 @@ export const clean = Effect.fnUntraced(function*(
       delayMillis = Math.min(MAX_DELAY_MILLIS, 2 * delayMillis)
       limit = Math.max(FIRST_RANGE_JOBS, Math.floor(limit / RANGE_GROWTH))
     } else {
-      yield* sweep(runtime, model, cleanBatch(runtime, state, range), onStoreFailure)
+      const remove = cleanBatch(runtime, state, range)
+      const batch: SweepBatch = (scope, ...page) =>
+        Effect.flatMapEager(mayRemove(scope.tx), (isAllowed) => isAllowed ? remove(scope, ...page) : Effect.undefined)
+      yield* sweep(runtime, model, batch, onStoreFailure)
       mayRestart = false
       delayMillis = FIRST_DELAY_MILLIS
       limit = Math.min(MAX_RANGE_JOBS, RANGE_GROWTH * limit)
@@ -179,8 +188,11 @@ export const clean = Effect.fnUntraced(function*(
 
 /**
  * Removes the finished jobs whose retention has ended, for code without the type's definition. It does not share the
- * type's runtime, whose maintenance loop could otherwise adopt the default options of `model`.
+ * type's runtime, whose maintenance loop could otherwise adopt the default options of `model`. A backlog can take hours,
+ * so the removal ends as soon as a worker has stored a longer retention.
  */
 export const removeExpired = Effect.fnUntraced(function*(tenant: TenantRuntime, model: JobTypeModel) {
-  yield* clean(new JobTypeRuntime(tenant, yield* Effect.scope, model), model, "finished")
+  const mayRemove = (tx: Attempt) =>
+    Effect.map(readRetention(tx, model.type), (storedMillis = 0) => storedMillis <= model.retentionMillis)
+  yield* clean(new JobTypeRuntime(tenant, yield* Effect.scope, model), model, "finished", constVoid, mayRemove)
 }, Effect.scoped)

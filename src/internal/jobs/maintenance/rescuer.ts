@@ -231,6 +231,10 @@ const updateCheckpoint = Effect.fnUntraced(function*(jobScope: JobScope, spent: 
   return { stamp: checkpoint.stamp, epoch: tx.epoch, expiryMillis, isExpired: expiryMillis <= tx.timeMillis }
 })
 
+const JOB_CLEANER = "the cleaner"
+
+const taskKey = ({ type }: JobTypeRuntime, name: string): string => `${name} ${elementToMapKey(type)}`
+
 /** Does the loop's due work for `runUntilIdle`, and returns the time at which the next lease expires. */
 export const maintainOnce = Effect.fnUntraced(function*(runtime: JobTypeRuntime, model: JobTypeModel) {
   const { keys, tenant } = runtime
@@ -252,14 +256,15 @@ export const maintainOnce = Effect.fnUntraced(function*(runtime: JobTypeRuntime,
   for (const state of ENDED_STATES.filter((_, index) => hasExpired[index])) {
     yield* clean(runtime, model, state)
   }
-  return checkpoint?.expiryMillis ?? Infinity
+  // The cleaner in the background may have taken some of the jobs.
+  return tenant.tasks.isRunning(taskKey(runtime, JOB_CLEANER)) ? NOW : checkpoint?.expiryMillis ?? Infinity
 })
 
 /** Runs a cleaner in the background. If it is already running, it runs once more afterwards. */
-const startCleaner = ({ tenant, type }: JobTypeRuntime, name: string, work: Effect.Effect<unknown, BackendError>) =>
-  tenant.tasks.request(
-    `${name} ${elementToMapKey(type)}`,
-    retryUntilSuccess(loopOptions(type, name), tenant.gate.whenOpen(work))
+const startCleaner = (runtime: JobTypeRuntime, name: string, work: Effect.Effect<unknown, BackendError>) =>
+  runtime.tenant.tasks.request(
+    taskKey(runtime, name),
+    retryUntilSuccess(loopOptions(runtime.type, name), runtime.tenant.gate.whenOpen(work))
   )
 
 /** Runs one iteration and then waits until the next is due. Returns whether the loop is still needed. */
@@ -301,7 +306,7 @@ const runIteration = Effect.fnUntraced(function*(
   }
   if (nextRemovalAt <= now) {
     const cleanState = (ended: "finished" | "dead") => clean(runtime, runtime.activeModel, ended, onStoreFailure)
-    yield* startCleaner(runtime, "the cleaner", Effect.forEach(ENDED_STATES, cleanState))
+    yield* startCleaner(runtime, JOB_CLEANER, Effect.forEach(ENDED_STATES, cleanState))
   }
   yield* startCleaner(runtime, "the cleaner of concurrency keys", cleanKeys(runtime, model, status.keyWork, now))
   const nextCleaningAt = Math.min(nextRemovalAt, status.keyWork.nextExpiryAt)

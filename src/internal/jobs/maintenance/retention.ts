@@ -19,6 +19,7 @@ import type { BackendError } from "../../../BackendError.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
 import { hasLostRoles, readRegistered } from "../../store/processes/processHeartbeat.ts"
+import { addIdleCheck, type DueCheck } from "../../store/tenant/idleChecks.ts"
 import { CurrentTenantStarter } from "../../store/tenant/lifetime.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { startSweeper } from "../../store/tenant/sweeper.ts"
@@ -96,6 +97,16 @@ const runPass = Effect.fnUntraced(function*(tenant: TenantRuntime, sweeper: Rete
   return nextAt
 })
 
+/** A process that calls `Tenant.runUntilIdle` usually ends before the sweeper's first pass, so each call makes one. */
+const passOncePerRun = (tenant: TenantRuntime, sweeper: RetentionSweeper): DueCheck => {
+  const passed = new WeakSet<Scope.Scope>()
+  return Effect.fnUntraced(function*(run) {
+    if (!passed.has(run)) yield* runPass(tenant, sweeper)
+    passed.add(run)
+    return Infinity
+  })
+}
+
 /** Runs a sweeper until the scope closes. */
 export const startRetentionSweeper = (
   tenant: TenantRuntime,
@@ -103,7 +114,7 @@ export const startRetentionSweeper = (
 ): Effect.Effect<void, never, Scope.Scope> => {
   const { maxDelayMillis = MAX_DELAY_MILLIS, name } = sweeper
   const minDelayMillis = Math.min(MIN_DELAY_MILLIS, maxDelayMillis)
-  return startSweeper(tenant, {
+  const start = startSweeper(tenant, {
     component: "jobs",
     name,
     firstPollMillis: minDelayMillis,
@@ -112,6 +123,7 @@ export const startRetentionSweeper = (
     pass: () =>
       Effect.zipWith(runPass(tenant, sweeper), Clock.currentTimeMillis, (at, now) => Math.max(at, now + minDelayMillis))
   })
+  return Effect.andThen(addIdleCheck(tenant, Effect.succeed([]), passOncePerRun(tenant, sweeper)), start)
 }
 
 const startForJobs = (tenant: TenantRuntime) =>

@@ -214,6 +214,30 @@ test("a batch that waits for its turn deletes nothing after the tenant was pause
     assert.strictEqual(yield* countKeys(backlog.keyPart), left)
   }))
 
+test("the removal of jobs without a worker ends when a worker stores a longer retention", (world) =>
+  Effect.gen(function*() {
+    const backlog = { ...BACKLOGS.jobs, size: 1_000 }
+    const left = countKeys(backlog.keyPart)
+    yield* expire(world, backlog)
+    yield* launch(world, Due.layerWorker(() => Effect.void), new LimitedStore(300))
+    yield* Effect.sleep("59 seconds")
+    yield* Effect.repeat(Effect.delay(left, 100), { until: (count) => count < backlog.size })
+    const Kept = Jobs.make("mails", { data: Schema.Null, retention: Infinity })
+    yield* launch(world, Kept.layerWorker(() => Effect.void))
+    const kept = yield* Effect.delay(left, "1 second")
+    assert.isAbove(kept, 0)
+    assert.strictEqual(yield* Effect.delay(left, "1 minute"), kept)
+  }))
+
+test("a short run ends only when the expired records of a started server are deleted", (world) =>
+  Effect.gen(function*() {
+    const backlog = { ...BACKLOGS["records of a started server"], size: 1_500 }
+    yield* expire(world, backlog)
+    const run = Effect.provide(Tenant.runUntilIdle(), Layer.provideMerge(backlog.layer, Layer.fresh(tenant)))
+    yield* Effect.flatten((yield* world.spawn("run", new LimitedStore(KEYS_PER_SECOND).provide(run))).exit)
+    assert.strictEqual(yield* countKeys(backlog.keyPart), 0)
+  }))
+
 test("an otherwise idle process removes expired jobs without pauses", (world) =>
   Effect.gen(function*() {
     const backlog = BACKLOGS.jobs

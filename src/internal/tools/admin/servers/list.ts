@@ -147,9 +147,9 @@ export const serverKeysFor = (tx: Attempt, { name, tuid }: Address): ServerKeys 
 export const findServer = ({ definition: name, tuid }: Input.Server) =>
   withAttempt((tx) => Effect.as(requireServer(tx, { name, tuid }), { tx, keys: serverKeysFor(tx, { name, tuid }) }))
 
-/** Returns when a server's earliest timer is due, unless it has none or has an alarm, at which a host fires it. */
+/** Returns when a server's earliest timer is due, unless it has none or the alarm index lists it for a host. */
 const readFirstDueWithoutAlarm = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys) {
-  if ((yield* readAgenda(tx, keys)).alarmMillis !== undefined) return undefined
+  if ((yield* readAgenda(tx, keys)).row.indexedMillis !== undefined) return undefined
   const dueMillis = yield* readFirstDue(tx, keys)
   return isTime(dueMillis) ? dueMillis : undefined
 })
