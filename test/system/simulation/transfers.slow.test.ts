@@ -1,9 +1,9 @@
 /** Tests that transactions with `callTx` make progress under contention (rule T7), on a simulated remote store. */
 import { assert, it } from "@effect/vitest"
 import { Clock, Effect, Layer, Logger, Random } from "effect"
-import { Backend, Tenant, Transaction } from "effect-dgen"
+import { Backend, type BackendError, Tenant, Transaction } from "effect-dgen"
 import { run, type World } from "../../../src/testing/Simulation.ts"
-import { interceptCommits } from "../../support/commits.ts"
+import { failWith, interceptCommits } from "../../support/commits.ts"
 import { Account, account, at, hostLayer, tenant } from "./bank.ts"
 import { type Conflicts, countConflicts } from "./contention.ts"
 
@@ -145,8 +145,46 @@ it.live("a transaction that waits for something else with a granted reservation 
     assert.isBelow(yield* durationOf(Effect.flatten(exit)), 4_000)
   })))
 
-const transferAmong = (accounts: number) =>
-  Effect.map(Random.shuffle([...Array(accounts).keys()]), ([from, to]) => transfer(from!, to!))
+it.live("a transaction that has passed another in the common list and then waits for something else delays others briefly", () =>
+  simulate(
+    Effect.fnUntraced(function*(world) {
+      const commits: Array<Effect.Effect<unknown, BackendError.BackendError>> = []
+      const control = (backend: Backend.Backend["Service"]) => {
+        const { begin } = interceptCommits(
+          backend,
+          (_, commit) => Effect.andThen(commits.shift() ?? Effect.void, commit)
+        )
+        return { ...backend, begin: Effect.delay(begin, 10) }
+      }
+      const start = (body: Body, millis: number) => Effect.forkChild(Effect.delay(Tenant.transact(body), millis))
+      const program = Effect.gen(function*() {
+        // Each concurrent transaction first commits a marker of its own, which later transactions reuse.
+        yield* Effect.replicateEffect(Tenant.transact(Effect.sleep(50)), 4, { concurrency: 4 })
+        // After this conflict, transfers that use the accounts 1 to 4 join the common list.
+        commits.push(failWith("Conflict"))
+        yield* Tenant.transact(Effect.andThen(transfer(1, 2), transfer(3, 4)))
+        // The second transaction waits for the first. The third passes it, and conflicts just before the first ends.
+        commits.push(Effect.sleep(100), Effect.delay(failWith("Conflict"), 55))
+        let attempts = 0
+        yield* start(account.callTx("Add", 1, at(0)), 0)
+        yield* start(transfer(0, 1), 20)
+        yield* start(
+          Effect.andThen(transfer(2, 3), () => ++attempts === 2 ? Effect.sleep("20 seconds") : Effect.void),
+          40
+        )
+        yield* Effect.sleep(200)
+        assert.strictEqual(attempts, 2)
+        return yield* durationOf(Tenant.transact(transfer(4, 5)))
+      })
+      const caller = Effect.updateService(Effect.provide(program, tenant), Backend.Backend, control)
+      assert.isBelow(Number(yield* Effect.flatten((yield* world.spawn("caller", caller)).exit)), 3_000)
+    }),
+    1,
+    0
+  ))
+
+const transferAmong = (accounts: number, first = 0) =>
+  Effect.map(Random.shuffle([...Array(accounts).keys()]), ([from, to]) => transfer(first + from!, first + to!))
 
 it.live.each([1, 2])(
   "transfers between 100 accounts share their commits in %d processes",
@@ -169,15 +207,20 @@ it.live.each([1, 2])(
 
 type Body = Effect.Effect<unknown, unknown, Transaction.Transaction>
 
-/** Returns the time of 300 transactions by `callers`, while three more callers of the process keep running `other`. */
-const timeBeside = (makeBody: Effect.Effect<Body>, callers: number, other: Effect.Effect<Body> | undefined) =>
+/** Returns the time of 300 transactions by `callers`, while `others` more callers of the process keep running `other`. */
+const timeBeside = (
+  makeBody: Effect.Effect<Body>,
+  callers: number,
+  other: Effect.Effect<Body> | undefined,
+  others = 3
+) =>
   simulate(Effect.fnUntraced(function*(world) {
     const rival = Effect.forever(Tenant.transact(Transaction.add(["contended"], 1)))
     yield* world.spawn("rival", Effect.provide(Effect.all([rival, rival], { concurrency: 2 }), tenant))
     const run = (body: Effect.Effect<Body>) => Effect.flatMap(body, Tenant.transact)
     const all = Effect.replicateEffect(run(makeBody), 300, { concurrency: callers })
     const program = Effect.gen(function*() {
-      if (other) yield* Effect.replicateEffect(Effect.forkChild(Effect.forever(Effect.ignore(run(other)))), 3)
+      if (other) yield* Effect.replicateEffect(Effect.forkChild(Effect.forever(Effect.ignore(run(other)))), others)
       yield* all
       return yield* durationOf(all)
     })
@@ -185,20 +228,22 @@ const timeBeside = (makeBody: Effect.Effect<Body>, callers: number, other: Effec
     return Number(yield* Effect.flatten(exit))
   }))
 
-const elsewhere = (extra: Body) => Effect.succeed(Effect.andThen(transfer(100, 101), extra))
+const elsewhere = (extra: Body, accounts = 2) => Effect.map(transferAmong(accounts, 100), Effect.andThen(extra))
 
 it.live.each(
   [
-    ["take 50 ms", elsewhere(Effect.sleep(50))],
-    ["take 500 ms", elsewhere(Effect.sleep(500))],
-    ["keep conflicting", elsewhere(Transaction.get(["contended"]))]
+    ["take 20 ms", elsewhere(Effect.sleep(20)), 3],
+    ["take 50 ms on changing accounts", elsewhere(Effect.sleep(50), 100), 8],
+    ["take 50 ms", elsewhere(Effect.sleep(50)), 3],
+    ["take 500 ms", elsewhere(Effect.sleep(500)), 3],
+    ["keep conflicting", elsewhere(Transaction.get(["contended"])), 3]
   ] as const
 )(
   "transfers that %s do not hold up the contended transfers between other accounts",
-  ([, other]) =>
+  ([, other, others]) =>
     Effect.gen(function*() {
       const alone = yield* timeBeside(transferAmong(20), 16, undefined)
-      assert.isBelow(yield* timeBeside(transferAmong(20), 16, other), 1.25 * alone)
+      assert.isBelow(yield* timeBeside(transferAmong(20), 16, other, others), 1.25 * alone)
     })
 )
 
