@@ -45,6 +45,8 @@ const OrderLocked = Order.layerLocked({
 /** Each process provides its own layer of actions. */
 export const OrderHost = Order.layerHost(behaviour, {
   restart: Schedule.exponential("100 millis"),
+  // Without a threshold, the first crash of a locked handler would dead-letter its message.
+  deadLetterThreshold: 5,
   lockTimeout: "30 seconds",
   // By default a host would handle the whole queue in one commit, before the tour could kill it.
   consumeK: 1,
