@@ -336,7 +336,7 @@ export class RpcGuard extends RpcMiddleware.Service<RpcGuard>()("effect-dgen/Dge
  *     Items: (_, items) => DgenServer.reply(items, items),
  *     Close: () => DgenServer.noReply(DgenServer.terminate)
  *   }
- * }))
+ * }), { deadLetterThreshold: 5 })
  *
  * const program = Effect.gen(function*() {
  *   // An in-memory client. Use RpcClient.make(CartRpcs) to connect over a network.
@@ -608,7 +608,7 @@ export type ConvertHttpApi<
  *     Add: ({ sku }, items) => DgenServer.noReply([...items, sku]),
  *     Items: (_, items) => DgenServer.reply(items, items)
  *   }
- * }))
+ * }), { deadLetterThreshold: 5 })
  *
  * const program = Effect.gen(function*() {
  *   const client = yield* HttpApiClient.make(Api)
