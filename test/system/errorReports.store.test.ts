@@ -342,13 +342,13 @@ storeSuite((name, backend) => {
         yield* server.cast("Put", "crash")
       }).pipe(reporting(["DeadLetter", {}, "crash failed"], ["CrashedDeadLetterHandler", { tag: "Put" }, TEXT]))
     )
-    test(
+    test.startedOnly("a host has no handle that could stop")(
       "a started server whose restart schedule is exhausted is reported with its last crash",
       Effect.flatMap(startDesk({ restart: Schedule.recurs(1) }), ({ server }) => server.cast("Put", "crash")).pipe(
         reporting(["StoppedServer", { server: "Desk", tuid: `["Desk"]` }, "crash failed"])
       )
     )
-    test(
+    test.startedOnly("a host has no handle that could stop")(
       "a started server that stops because it cannot read its state is reported once",
       Effect.gen(function*() {
         const { server } = yield* startDesk()
