@@ -96,7 +96,7 @@ export interface FinalFailure {
 export const isIgnoredCause = (cause: Cause.Cause<unknown>, unwrap: (error: unknown) => unknown = identity): boolean =>
   Cause.hasFails(cause) && !Cause.hasDies(cause) &&
   cause.reasons.every((reason) =>
-    reason._tag !== "Fail" || tryOr(() => ErrorReporter.isIgnored(unwrap(reason.error)), false)
+    reason._tag !== "Fail" || tryOr(() => [reason.error, unwrap(reason.error)].some(ErrorReporter.isIgnored), false)
   )
 
 /**

@@ -4,7 +4,6 @@
  */
 import type * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
-import * as ErrorReporter from "effect/ErrorReporter"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatAttribute, formatElement } from "../../base/diagnostics/formatElement.ts"
 import { formatTuid } from "../../base/diagnostics/formatTuid.ts"
@@ -52,7 +51,7 @@ const formatFailure = ({ model, tx }: JobScope, id: Tuple.Element, row: StoredJo
 
 /** Whether a job that dies of `cause` is left out of the error reports. `PermanentFailure` and `RetryAfter` only wrap an error. */
 export const isIgnoredFailure = (cause: Cause.Cause<unknown>): boolean =>
-  isIgnoredCause(cause, (error) => ErrorReporter.isIgnored(error) ? error : findRetryError(error)?.cause)
+  isIgnoredCause(cause, (error) => findRetryError(error)?.cause)
 
 /** Reports a failed job attempt once the transaction is durable. */
 export const reportFailure = Effect.fnUntraced(
