@@ -86,7 +86,8 @@ it.live.each([1, 2])(
     Effect.gen(function*() {
       const idle = yield* measure({ ...actions, owners: 1_000_000, processes })
       const busy = yield* measure({ ...actions, owners: 2_000, processes })
-      assert.isBelow(busy.attempts, 1.3)
+      // The ends of jobs are also repeated when two workers conflict over a claim.
+      assert.isBelow(busy.attempts, processes === 1 ? 1.3 : 1.5)
       assert.isAbove(busy.rate, 0.8 * idle.rate)
     })
 )
