@@ -129,9 +129,11 @@ storeSuite((store, backend) => {
   test("a job that is claimed but has not started keeps its attempt", function*() {
     const attempts: Array<number> = []
     const untilState = (state: string) => until(transact(Admin.jobs.get("tasks", "job")), (job) => job.state === state)
-    yield* transact(Tasks.add("job", "job"))
+    // A job on its last attempt would not wait for its batch to fill.
+    const Batched = Jobs.make("tasks", { data: Schema.String, maxAttempts: 2 })
+    yield* transact(Batched.add("job", "job"))
     yield* Layer.build(
-      Tasks.layerBatchWorker(([job]) => Effect.sync(() => void attempts.push(job!.attempt)), {
+      Batched.layerBatchWorker(([job]) => Effect.sync(() => void attempts.push(job!.attempt)), {
         maxJobs: 2,
         maxWait: 1_000
       })
@@ -139,7 +141,7 @@ storeSuite((store, backend) => {
     yield* Effect.all([untilState("running"), pause, untilState("pending")])
     assert.lengthOf(attempts, 0)
 
-    yield* Effect.all([transact(Tasks.add("second", "job")), resume, untilState("finished")])
+    yield* Effect.all([transact(Batched.add("second", "job")), resume, untilState("finished")])
     assert.deepStrictEqual(attempts, [1])
   })
 
