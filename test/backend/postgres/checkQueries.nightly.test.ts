@@ -46,8 +46,9 @@ it.live(
       assert.deepStrictEqual(yield* Effect.provide(check, store(url)), [])
       assert.strictEqual(reports.at(-1)!.servers, SERVERS)
       assert.isAtMost(proxy.roundTrips(), 2 * SERVERS / 20)
-      // The activity, the job type, the end of the job types and the outboxes take one step each, which counts nothing.
-      assert.isAtMost(reports.length - new Set(reports.map(({ rows, servers }) => rows + servers)).size, 4)
+      // These steps count nothing: one each for the activity and the outboxes, and two each for the counters of jobs,
+      // executions and servers (the only type or definition, and the end of the list).
+      assert.isAtMost(reports.length - new Set(reports.map(({ rows, servers }) => rows + servers)).size, 2 + 3 * 2)
     }),
   180_000
 )
