@@ -17,7 +17,7 @@ import { withAsyncGuard } from "../runtime/asyncGuard.ts"
 import * as Internals from "./effectInternals.ts"
 
 /** The range of the peer dependency in `package.json`, which a bundle does not contain. */
-const SUPPORTED_EFFECT = "~4.2.2"
+const SUPPORTED_EFFECT = "~4.2.3"
 
 const runGuarded = (effect: Effect.Effect<unknown>) =>
   Effect.runForkWith(Context.make(Tracer.Tracer, withAsyncGuard(Internals.defaultTracer, () => "refused")))(effect)
