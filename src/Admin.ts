@@ -701,6 +701,9 @@ export const projections: ProjectionAdmin = toFunctions(projectionOperations)
  * `retry`, `retryAll` and `remove`. An execution is addressed by the name of its workflow and its id. The operations fail with `NameNotFound` if either
  * does not exist.
  *
+ * After `remove`, a run in progress writes nothing more, but its activity can still have a side effect. Waiting callers
+ * and parents get a defect, and only a new `execute` starts the execution again.
+ *
  * **Example** (Listing executions)
  *
  * ```ts import.meta.vitest
@@ -899,17 +902,32 @@ export const tenants: {
    * keys and missing index entries.
    *
    * The check changes nothing and reads each server in one transaction, so it can run against a live application.
-   * `onProgress` is called after each transaction.
+   * `onProgress` is called after each transaction. It reports a server as `skipped` if that has more than 50,000 rows
+   * or 50 MB or, on SQLite, if another process keeps writing to it.
    */
   readonly check: (
     options?: { readonly onProgress?: ((progress: CheckProgress) => void) | undefined }
   ) => Stream.Stream<Finding, BackendError, Tenant>
 
   /**
-   * Stops all work of the tenant until `resume`: no handler, timer, job, further activity, projection or deletion of old
-   * data starts. Reads, casts, the tools and the results of running work still commit. Other processes follow within
-   * seconds, and one that starts later does no work at all. In a process that runs work, new calls fail without effect,
-   * and those of running work wait.
+   * Stops all work of the tenant until `resume`. No handler, timer, job, further activity, projection or deletion of
+   * old data starts. Running processes follow within seconds, and one that starts later does no work at all.
+   *
+   * During the pause:
+   *
+   * - Reads, casts, the tools and the results of running work still commit. Starting a server still runs its `init`.
+   * - Processes stay ready and renew their leases, but deadlines such as `lockTimeout` keep running.
+   * - Priority casts and info messages wait in their process.
+   *
+   * What happens to a call depends on its sender:
+   *
+   * - A request, the work of another tenant, a job from `accept` and the handler of a persisted queue get a
+   *   `BackendError` with the code `WorkStopped`, and the call has no effect. So does a transaction with `callTx`. The
+   *   queue's element keeps its attempt, and a job from `accept` does if you `release` it.
+   * - A running job, activity, locked handler, durable action or projection waits for the resume before it sends the
+   *   call. It can still cast and use `callTx`.
+   * - An action, a dead-letter handler and a process that only sends enqueue the call, which runs at the resume. After
+   *   a pause of more than a day, it can lose its reply and time out.
    */
   readonly pause: () => Effect.Effect<void, InvalidOption, Transaction>
 

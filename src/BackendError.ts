@@ -172,9 +172,12 @@ export class ClientMissing extends reason<ClientMissing>()("ClientMissing") {}
 export class Closed extends reason<Closed>()("Closed") {}
 
 /**
- * So many transactions, reads and casts of this process were waiting for the store that their memory had reached its limit,
- * which is about a quarter of the heap. The request had no effect, so it is safe to send again, but not at once.
- * `Tenant.transact` does not retry it. Job handlers, activities, actions and locked handlers never get this error.
+ * The process has rejected a transaction, a read or a cast, because those that wait for the store take about a quarter
+ * of its heap. The request had no effect, so it is safe to send again after a delay. `Tenant.transact` does not retry
+ * it.
+ *
+ * Job handlers, activities, projections, actions and locked handlers never get this error. Code in a fiber of your own
+ * can, even if it finishes a job from `accept` or an element of a `PersistedQueue`.
  *
  * @since 0.1.0
  * @category errors

@@ -17,10 +17,15 @@ import type { Tenant } from "./Tenant.ts"
  * Provides the store of Effect's `PersistedQueue`. The queue `name` is the job type `["PersistedQueue", name]`, and an
  * element is a job of at most 4 MB.
  *
- * If the handler of `take` succeeds, the element is completed. If it fails, the element is retried until it has used
- * `maxAttempts`. If it is interrupted, the element is released and the attempt is not counted. If its process crashes, the
- * element is delivered again after about 30 seconds. Completed and failed elements remain until
- * `PersistedQueue.layerCleanup` removes them.
+ * What happens to an element depends on the handler of `take`:
+ *
+ * - If it succeeds, the element is completed.
+ * - If it fails, the element is retried until it has used `maxAttempts`, which must be the same in every process.
+ * - If it is interrupted, the element is released, and the attempt is not counted.
+ * - If its process crashes or freezes, the element is delivered again after about 30 seconds. The old handler is not
+ *   interrupted, and its outcome is discarded.
+ *
+ * Completed and failed elements remain until `PersistedQueue.layerCleanup` removes them.
  *
  * **Example** (Offering an element twice)
  *

@@ -169,15 +169,16 @@ export interface Options<
   /**
    * The schema of the address that a request contains, and the function that converts the address to a tuid. `toTuid`
    * can return an effect that uses the services of the authorization middleware, for example to restrict each user to
-   * their own servers.
+   * their own servers. Effect's HTTP router limits an address to 100 characters, unless you raise `maxParamLength`.
    */
   readonly tuid: {
     readonly schema: Address
     readonly toTuid: (address: Address["Type"]) => Tuid | Effect.Effect<Tuid, never, R>
   }
   /**
-   * The middleware that authorizes requests, or `"public"` to allow any client to use everything that is exposed. It runs
-   * twice for a subscription: before and after the first read of the server. See `DgenProxyServer.oncePerRequest`.
+   * The middleware that authorizes requests, or `"public"` to allow any client to use everything that is exposed. It
+   * runs twice for a subscription: before and after the first read of the server. See `DgenProxyServer.oncePerRequest`.
+   * It has no time limit unless you give it one.
    */
   readonly authorization: Authorization
   /**
@@ -187,9 +188,10 @@ export interface Options<
    */
   readonly allowedOrigins?: ReadonlyArray<string> | undefined
   /**
-   * The payload fields that come from the authenticated request, such as `{ user: CurrentUser }`. Each is an effect that can
-   * use the services of the authorization middleware, or a function of the request. It applies to every exposed message
-   * whose payload has a field with that name. The field is absent from the public schema, so a client cannot set it.
+   * The payload fields that come from the authenticated request, such as `{ user: CurrentUser }`. Each is an effect
+   * that can use the services of the authorization middleware, or a function of the request. It applies to every
+   * exposed message whose payload has a field with that name. The field is absent from the public schema, so a client
+   * cannot set it. Its value must be the same in a retry, so it must not contain the time.
    */
   readonly fromRequest?: Sources | undefined
   /** Computes a request's idempotency key. Requests with the same key take effect once and get the same reply. */
@@ -413,9 +415,12 @@ const requireDistinct = ({ invalid }: ResolvedGroup, problem: string, values: Re
  * - For an event log, pass a function that adds `start` to the request: as the `query` over HTTP, and spread into the payload
  *   over RPC. Each element is `{ status, events, cursor, expired }`, and each event arrives once.
  *
- * The stream never ends. It fails if the data cannot be decoded, or if access is refused: with `InvalidTuid`, with the status 401
- * or 403, or with an error of a middleware, unless the class of that error has the status 429 or 5xx. Effect's RPC client
- * reports the status of a gateway only over HTTP, with `transformClient: HttpClient.filterStatusOk`.
+ * The stream never ends. It fails if the data cannot be decoded, or if access is refused with:
+ *
+ * - `InvalidTuid`
+ * - the status 401 or 403. Effect's RPC client reports the status of a gateway only over HTTP, with `transformClient:
+ *   HttpClient.filterStatusOk`. A browser hides why a WebSocket's handshake has failed, so that is retried.
+ * - an error of a middleware, unless the class of that error has the status 429 or 5xx
  *
  * **Example** (Following a view and a log)
  *
@@ -495,9 +500,12 @@ const IdempotencyKeyHeaders = Schema.Struct({ "idempotency-key": Schema.optional
 
 /**
  * Returns an `IdempotencyKeyFn` that reads the `Idempotency-Key` header and scopes it to the caller, so that different
- * users can send the same header value without a collision. A request without the header has no idempotency key. A
- * request is rejected if the header is empty or too long. The key contains a digest in place of the caller's id, so a shared
- * server keeps no id of a user who has been erased.
+ * users can send the same value without a collision.
+ *
+ * - A request without the header has no idempotency key.
+ * - A request whose header is empty or longer than 233 bytes is rejected.
+ *
+ * The key contains a digest in place of the caller's id, so a shared server keeps no id of a user who has been erased.
  *
  * @stability unstable
  * @since 0.1.0

@@ -210,13 +210,21 @@ const handle = (
 
 /**
  * Provides the handlers for any group that `DgenProxy.toRpcGroup` created from this definition or its protocol. The
- * group determines which procedures exist and how requests become messages. `RpcServer.layer` also requires the group's
- * authorization middleware, and a function in `views` for each view of the group, and `events` if the group has events.
- * This layer does not know the group, so the compiler cannot check that its middleware provides the services which those
- * functions use. A missing service is an `InternalError`.
+ * group determines which procedures exist and how requests become messages.
  *
- * The transport reads a request before this layer sees it, so limit its size there: with `MaxBodySize` for HTTP, and with
- * `maxPayload` and the `maxBufferSize` of the serialization for WebSockets.
+ * You must also provide:
+ *
+ * - the group's authorization middleware, which `RpcServer.layer` requires
+ * - a function in `views` for each view of the group
+ * - `events`, if the group has events
+ * - a WebSocket or NDJSON as the transport, for subscriptions
+ *
+ * This layer does not know the group, so the compiler cannot check that its middleware provides the services which
+ * those functions use. A missing service is an `InternalError`.
+ *
+ * The transport reads a request before this layer sees it, so limit its size there: with `MaxBodySize` for HTTP, and
+ * with `maxPayload` and the `maxBufferSize` of the serialization for WebSockets. Also set the RPC server's
+ * `concurrency`, because replies stay in memory while a WebSocket client does not read them.
  *
  * **Example** (Serving RPC over HTTP)
  *

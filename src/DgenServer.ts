@@ -574,7 +574,8 @@ export const at = <const State, const Tuid = Tuple.Tuple>(
  *
  * A state is stored with its version number. An older state is migrated when it is read, and is rewritten in full on
  * its first change. A state with an unknown version is rejected before it is read. A schema without declared versions
- * is version 1. Adding an optional field does not require a new version.
+ * is version 1. Adding an optional field does not require a new version. The result of a migration must fit in one
+ * transaction with the writes of a message, or the server waits.
  *
  * **Example** (Adding an owner to a cart)
  *
@@ -627,8 +628,9 @@ export const versions = <S extends ProtocolTypes.PureSchema>(schema: S): StateVe
  * - `version`: raise it whenever the keys of a stored state change, or `unique` does. The hosts then build the index
  *   again. Meanwhile it stays unique, and `find` answers correctly or fails with `IndexNotReady`. Default: 1.
  *
- * A packed key can have 4,096 bytes, and the entries of one server 500,000 bytes. If `keysOf` throws or exceeds a limit,
- * the message is dead-lettered at once. Throws a `TypeError` if an option is invalid.
+ * A packed key can have 4,096 bytes, and the entries of one server 500,000 bytes. If `keysOf` throws or exceeds a
+ * limit, the message is dead-lettered at once. Throws a `TypeError` if an option is invalid. A definition can have 32
+ * indexes, and 256 versions that have not been dropped.
  *
  * **Example** (Unique email addresses)
  *

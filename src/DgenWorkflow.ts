@@ -78,14 +78,22 @@ export type { CompleteResult } from "./internal/workflows/storage/stateMachine.t
  */
 export interface LayerOptions {
   /**
-   * How long a finished execution is kept. Until then, executing it again returns its result. Afterwards, its id starts a
-   * new execution. If the processes that register a workflow disagree, the shortest retention applies. It is stored, so
-   * other processes remove the executions once no process registers the workflow. Defaults to 30 days, as long as a dead job is kept.
+   * How long a finished execution is kept. Until then, executing it again returns its result. Afterwards, its id starts
+   * a new execution. Defaults to 30 days, as long as a dead job is kept.
+   *
+   * - If the processes that register a workflow disagree, the shortest retention applies.
+   * - Once no process registers the workflow, other processes remove its executions after that time.
+   * - A child stays for as long as a parent is unfinished, or had failed before the child ended and can still be
+   *   retried.
+   * - An unfinished execution never expires.
    */
   readonly retention?: Duration.Input | undefined
   /**
    * Maximum number of executions of each workflow that this process runs at a time. Executions that are suspended do
    * not count. Defaults to 200.
+   *
+   * While both wait, woken executions currently get about nine slots for each slot of new ones, and new ones keep at
+   * least one.
    */
   readonly concurrency?: number | undefined
   /**
@@ -127,6 +135,12 @@ const RULES = {
  *
  * A call, a cast, a read or a transaction of this library belongs in an activity. In a workflow's function, it has no effect
  * and stops the execution. In a compensation or a workflow's finalizer, it runs with a warning.
+ *
+ * During a rolling deploy, an activity can get `NewerVersion` or `IndexNotReady`:
+ *
+ * - If it does not declare the error, it starts again every minute within the same attempt.
+ * - If it does, the workflow receives the error, and `Activity.retry` normally waits for a minute.
+ * - After ten waits for `NewerVersion`, the execution is stopped until another version runs.
  *
  * If the store is fenced for a migration, closed or corrupt, or the tenant was removed, `execute` and the other operations
  * fail with that `BackendError`. Effect's signatures cannot declare it, so test for it with `BackendError.isBackendError`
@@ -213,8 +227,9 @@ export interface Limits<in Payload = any> {
 }
 
 /**
- * The annotation that gives the executions of a workflow the flow control of jobs. The process that starts an execution derives
- * its key and its priority, and the processes that run the workflow apply the limits.
+ * The annotation that gives the executions of a workflow the flow control of jobs. The process that starts an execution
+ * derives its key and its priority, and the processes that run the workflow apply the limits. Each applies those of its
+ * own version. An execution that is woken or interrupted waits neither for a rate limit nor behind a backlog of starts.
  *
  * An invalid or unknown option is an `InvalidOption` defect of the workflow's layer and of each start. A function that throws
  * or returns an invalid value is such a defect of that start. Nothing is written in either case.
@@ -650,10 +665,17 @@ export const activityTx = <
  * lease and records the result, so the statements take effect exactly once. `execute` can run more than once, so any other
  * side effect runs at least once. For the library's transaction effects, call `PostgresBackend.transactWith` in it.
  *
- * A failure rolls the statements back and is recorded as the activity's result. An error that `error` does not declare, such
- * as a `SqlError`, is a defect. The activity runs again after a serialization failure, a deadlock, a lost connection, or an
- * error that would pause a message. The body must not run activities, or wait for the workflow's events. A statement that
- * would end the transaction, such as `COMMIT`, is a defect.
+ * A failure rolls the statements back:
+ *
+ * - An error that `error` declares is recorded as the activity's result.
+ * - After a serialization failure, a deadlock, a lost connection or an error that would pause a message, the activity
+ *   runs again.
+ * - Any other error, such as a `SqlError`, is a defect.
+ *
+ * The body must not run activities, wait for the workflow's events, or end the transaction. A statement such as
+ * `COMMIT` is a defect, and is not sent. The library does not see the statements of `PgClient.queryTextValues`, or the
+ * later statements of one query. If one of those ends the transaction, the statements after it commit on their own and
+ * can be repeated. That is reported as a defect when the body returns, as is `CLOSE ALL`.
  *
  * The tenant's store must be PostgreSQL, in the client's database. Otherwise the body does not run, and the execution is
  * left to other processes and then stopped, with a problem that says why.

@@ -114,11 +114,20 @@ export interface Options<S extends Schema.Codec<any, any, never, never>> {
    * `Schedule` ends. The default starts at one second, doubles up to five minutes and never ends. Jitter
    * shortens each of its delays by up to half.
    *
-   * The `Schedule` sees the real times of the failures, as in `Effect.retry`. Each failure replays its earlier steps, with small
-   * copies of their errors. A handler overrides it with `PermanentFailure` or `RetryAfter`.
+   * The `Schedule` decides as in `Effect.retry`, with the real times of the failures. A requeue or new data starts it
+   * again. Each failure replays its earlier steps, so:
    *
-   * It receives an expired lease as a plain `Error`. If it ends there, the job is dead only from the fifth expiry in a row.
-   * After `NewerVersion` or `IndexNotReady`, which rolling deploys cause, the delay is at least one minute.
+   * - It must have no side effects but logs, and must decide within two seconds.
+   * - It sees earlier errors as small copies. Test their `_tag` and not `instanceof`, and wrap secrets in `Redacted`.
+   * - Beyond 3 kB of history, earlier failures are estimates. It stops counting at 10,000 attempts, unlike
+   *   `maxAttempts`.
+   *
+   * Some failures are treated differently:
+   *
+   * - A handler overrides the `Schedule` with `PermanentFailure` or `RetryAfter`.
+   * - An expired lease arrives as a plain `Error`. If the `Schedule` ends there, the job is dead only from the fifth
+   *   expiry in a row.
+   * - After `NewerVersion` or `IndexNotReady`, which rolling deploys cause, the delay is at least one minute.
    */
   readonly retry?: Schedule.Schedule<unknown, unknown> | undefined
   /**
@@ -151,6 +160,7 @@ export interface Options<S extends Schema.Codec<any, any, never, never>> {
   readonly maxRunningPerConcurrencyKey?: number | undefined
   /**
    * Limits how many attempts of this type start per time window, across all processes. There is no limit by default.
+   * The window is measured by the clocks of your machines, and a high rate can stay slightly below its limit.
    */
   readonly rateLimit?: RateLimit | undefined
   /**
@@ -521,6 +531,9 @@ export interface JobType<in out A> {
    *
    * When the layer's scope closes, running handlers have `shutdownGrace` to complete. Their jobs are released after
    * that, or when they fail with the reason of their `stopSignal`.
+   *
+   * A job whose lease keeps expiring may be crashing its process. Such jobs run in ever smaller groups, and finally
+   * alone, so that the others survive. With `maxAttempts: 1`, the first crash makes all jobs of the process dead.
    */
   layerWorker<E, R>(
     handler: (job: Job<A>, context: HandlerContext<A>) => Effect.Effect<A | void, E, R>,

@@ -90,6 +90,11 @@ export interface Options<R = never> {
    * How far the clock of this process may be from the database's. Beyond that, the process starts no work, gives up its servers
    * and fails `Tenant.ping`, until the clocks agree. `Infinity` turns the check off, and a provided `Clock` is exempt.
    * Default: 5 minutes.
+   *
+   * The process compares the clocks at its start, once a minute and when its clock jumps, and warns from 5 seconds.
+   * Beyond the limit, its requests are still sent, with the database's time. The check does not cover a time that your
+   * code reads outside a handler, that is read in the second after a jump, or that a running workflow reads while the
+   * database is unreachable.
    */
   readonly maxClockSkew?: Duration.Input | undefined
   /**
@@ -239,10 +244,18 @@ export type { ClientAdapter, UserClient as Client } from "./internal/store/userT
  * run and replies are delivered only after that `COMMIT`. Requires a `Tenant` on this backend whose store is in the
  * client's database.
  *
- * The effect runs once and reads through `client`, so it needs no other connection. It sees the writes of earlier
- * `transactWith` calls in the same transaction. The `COMMIT` may follow at any later time. It fails with a serialization
- * failure (`40001`) if another transaction has changed data that the effect read. In that case, roll back and retry the
- * whole transaction. A cast without `Redacted` fields depends on no data.
+ * The effect runs once and reads through `client`. It sees the writes of earlier `transactWith` calls in the same
+ * transaction. It needs a connection of the backend only after a restart of the server, or to confirm that what it has
+ * read is durable.
+ *
+ * The `COMMIT` may follow at any later time. If it fails with a serialization failure (`40001`), roll back and retry
+ * the whole transaction. That happens:
+ *
+ * - if another transaction has changed data that the effect read, or has removed the tenant. A cast without `Redacted`
+ *   fields depends on no data.
+ * - above `READ COMMITTED`, also for a key that another such transaction has just written, or for an ignored `add` of a
+ *   job that changes very often
+ * - at `SERIALIZABLE`, also if two concurrent effects read keys that exist
  *
  * Restrictions:
  *
@@ -252,6 +265,7 @@ export type { ClientAdapter, UserClient as Client } from "./internal/store/userT
  *   constraints immediate. Together they have the size limits of one transaction.
  * - Rolling back to a savepoint also discards the writes of the calls made after that savepoint.
  * - The transaction cannot be prepared for two-phase commit.
+ * - `SET CONSTRAINTS ALL IMMEDIATE` after a call blocks the tenant's other commits until your transaction ends.
  *
  * The library does not change the transaction's `synchronous_commit`. If the effect writes, its result is provisional
  * until the `COMMIT` succeeds. Otherwise `transactWith` returns only when the data that it read is durable.

@@ -1,7 +1,8 @@
 /**
  * The embedded backend: one SQLite file, shared by any number of processes on one machine. It requires no installation.
  * An acknowledged commit survives a crash or a power loss, and concurrent commits of a process share one disk sync. On
- * Linux, syncs and WAL checkpoints run on other threads and do not block the event loop.
+ * Linux, syncs and WAL checkpoints run on other threads and do not block the event loop. Processes take turns to write,
+ * so one that is frozen while it holds the write lock blocks all commits.
  *
  * Requirements:
  *

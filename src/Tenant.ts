@@ -158,9 +158,16 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
  * Layers with the same path on the same store share their keys. Different paths share no keys, even if one path is a
  * prefix of the other. When the layer's scope closes, its pending calls fail with `ServerStopped`.
  *
- * The layer keeps working if the store loses commits in a restore or a failover. It stops if the
- * tenant is removed or replaced. Its hosts, workers and servers end, and its transactions fail with the reason `Closed`.
- * It stops in the same way, with the reason `FormatMismatch`, when a newer library begins to migrate the store.
+ * The layer keeps working if the store loses commits in a restore or a failover. It creates its tenant, started servers
+ * and schedules again if their creation was lost, except for a handle with `consume: false`.
+ *
+ * In the following cases, the layer stops. Its hosts, workers and servers end, and its transactions fail with the
+ * reason:
+ *
+ * - `Closed`, if the tenant is removed or replaced
+ * - `Closed`, if a restore has lost the tenant's creation, and the store is FoundationDB or some tenant was removed
+ *   since
+ * - `FormatMismatch`, when a newer library begins to migrate the store
  *
  * Fails with `BackendError`. The reason is `InvalidArgument` if the path is invalid or names an unfinished copy, or if
  * the library cannot run safely on the installed version of Effect. It is `FormatMismatch` if the tenant has a different
@@ -195,17 +202,27 @@ export const layer = (path: ReadonlyArray<string>): Layer.Layer<Tenant, BackendE
 /**
  * Runs a transaction effect and commits its writes atomically and durably. Requires a `Tenant`.
  *
- * If the effect fails, `transact` fails with its error and writes nothing. Failures of the store are reported as
- * `BackendError`. An interruption before the commit writes nothing. An interruption during the commit does not cancel
- * it, but waits for it until 250 ms after the commit began. The transaction may therefore be applied later, at most once.
+ * The effect is retried after a conflict, so it can run many times, and only the last attempt takes effect. Keep side
+ * effects out of it: unlike in a handler, a promise is not refused, and starts again in every attempt.
  *
- * The effect is retried after a conflict, so it can run many times. Only the last attempt takes effect. An attempt may
- * take up to 5 seconds. No attempt starts more than 30 seconds after the first; `transact` then fails with the error of
- * the last attempt. An effect that makes thousands of reads and writes and runs out of time gives up sooner, so import data
- * in batches. Time spent waiting for other transactions of this process that call the same servers does not count.
- * In an overloaded process, a transaction waits in a queue, and newer ones can overtake it. If too many wait, it fails with the
- * reason `TooManyRequests`, and has had no effect.
- * Unlike in a handler, a promise in the effect is not refused, and starts again in every attempt.
+ * If the transaction does not succeed:
+ *
+ * - **The effect fails.** `transact` fails with its error, and writes nothing.
+ * - **The store fails.** `transact` fails with `BackendError`.
+ * - **The process is overloaded.** The transaction waits, and newer ones can overtake it. If too many wait, it fails
+ *   with the reason `TooManyRequests`, and has had no effect.
+ * - **It is interrupted before the commit.** Nothing is written.
+ * - **It is interrupted during the commit.** The interruption waits until 250 ms after the commit began, and does not
+ *   cancel it. The commit may be applied later, at most once. Later transactions of the tenant layer wait for it,
+ *   except on SQLite.
+ *
+ * Its time is limited:
+ *
+ * - An attempt may take up to 5 seconds.
+ * - No attempt starts more than 30 seconds after the first. `transact` then fails with the error of the last attempt.
+ *   Waiting for other transactions of this process that call the same servers does not count.
+ * - An effect that makes thousands of reads and writes and runs out of time gives up sooner, so import data in batches.
+ * - In an uninterruptible region, only these limits end the transaction.
  *
  * **Example** (Incrementing a value)
  *
@@ -282,9 +299,15 @@ export const ping: Effect.Effect<void, BackendError, Tenant> = Effect.withFiber(
  * layer, and returns the time of the next due work. It is meant for a short-lived process that a scheduler starts. Build
  * those layers first, with `Layer.provideMerge`. During the call, each host runs every server, wherever it is placed.
  *
- * The result covers timers, delayed jobs, retries, schedules and the sleeps of workflows. It also covers the expiry of the
- * locks and leases of other processes: the call stores what it has seen of a lease, and a call at the returned time, in
- * any process, takes the work over unless the owner has shown that it is alive. The result is `None` if nothing is pending.
+ * The result is `None` if nothing is pending. It covers:
+ *
+ * - timers, delayed jobs, retries, schedules and the sleeps of workflows
+ * - the expiry of the locks and leases of other processes. A call at the returned time, in any process, takes their
+ *   work over unless the owner has shown that it is alive. An outage of the store between the two calls can cost a
+ *   running job one attempt.
+ *
+ * Timers that a wrong clock has set, and durable actions that no version declares, are repaired only by a process that
+ * runs for minutes.
  *
  * When `timeout` has elapsed (default: 30 seconds), the result is the current time, and the work continues until its layer
  * closes. Under `TestClock`, the timeout is real time. Fails with `BackendError` if the store is failing at that point, and
@@ -337,6 +360,8 @@ export const runUntilIdle = (
  * Every layer of a removed tenant stops, in every process: its hosts, workers and servers end, and its transactions fail
  * with the reason `Closed`. None of them commits after the removal. This also holds if a tenant is created again at the
  * same path, which needs a new layer.
+ *
+ * On PostgreSQL, the removal takes time in proportion to the tenant's rows.
  *
  * **Example** (Removing a tenant and its nested tenants)
  *

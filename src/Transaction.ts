@@ -210,6 +210,9 @@ export const clear = (key: Tuple.Tuple): Effect.Effect<void, never, Transaction>
 /**
  * Deletes all keys in a range without reading them. The number of keys does not affect the size of the transaction.
  *
+ * On PostgreSQL, the commit takes time in proportion to the rows, and **the tenant's other commits wait for it**. That
+ * also applies to `kill`, and to removing all dead letters. On SQLite, the space is freed over the following seconds.
+ *
  * **Example** (Deleting all keys under a tuple)
  *
  * ```ts import.meta.vitest

@@ -140,6 +140,9 @@ const open = async (source: unknown): Promise<[Runner, Context.Context<any>]> =>
  * The first operation builds the layer, so importing the module needs no store. If the layer fails, that operation rejects
  * like `make`, and the next one tries again.
  *
+ * The bundles must have the same versions of this library and of Effect. Each has its own error classes and `Redacted`
+ * values, and each copy of Effect has its own default registry of metrics.
+ *
  * Unless `NODE_ENV` is `production`, a later call with the same name is a hot reload. The next operation gives the pending ones
  * two seconds, disposes of the old layer and builds the new one. Runtimes and clients from earlier calls use it too. If the old
  * layer takes over half a second to close, for example because a job is running, the new one opens beside it. A reload stops

@@ -2,6 +2,10 @@
  * The usual set-up of a test: `layer` provides an empty store, a tenant and strict mode, and `awaitIdle` waits until the
  * background work that the test has caused is finished. Both work under `TestClock` and under the live clock.
  *
+ * On memory and SQLite, `TestClock.adjust` itself handles the work that becomes due, each at its due time. It does not
+ * wait for your own I/O, for the notifications of other stores, or for more than two seconds of transactions. Use
+ * `awaitIdle` in those cases.
+ *
  * @since 0.1.0
  */
 import * as Clock from "effect/Clock"

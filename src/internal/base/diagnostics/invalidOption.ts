@@ -5,7 +5,8 @@ import * as Schema from "effect/Schema"
 import { formatElement } from "./formatElement.ts"
 
 /**
- * An option or an argument is invalid. Nothing was started or written.
+ * An option or an argument is invalid. Nothing was started or written. An unknown option, such as `idempotencykey`, is
+ * invalid too, and the error lists the valid ones.
  *
  * `option` is `"tag"` for a message that the definition does not have or the operation cannot send, `"payload"` for a
  * payload that `Admin.servers.cast` rejects, and `"id"` for an invalid id. The id of a job must be a tuple element of at

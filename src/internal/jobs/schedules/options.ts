@@ -32,10 +32,16 @@ export interface CronOptions<A> extends CronExpressionOptions {
    */
   readonly missed?: MissedPolicy | "all" | undefined
   /**
-   * What to do when an occurrence is due while the schedule's previous job is still pending or running. `"allow"`, the
-   * default, adds another job. `"skip"` adds none, so jobs do not accumulate while workers are absent, slow or failing.
-   * The job of `Admin.schedules.run` counts too, and is itself added only when the previous job has ended. The schedule's last
-   * 100 requeued jobs also count, but do not wait. `"skip"` cannot be combined with `missed: "all"`.
+   * What to do when an occurrence is due while the schedule's previous job is still pending or running.
+   *
+   * - `"allow"`, the default, adds another job.
+   * - `"skip"` adds none, so jobs do not accumulate while workers are absent, slow or failing. A job that is retried
+   *   forever therefore stops the schedule. It cannot be combined with `missed: "all"`.
+   *
+   * With `"skip"`, two more kinds of job count as a previous job:
+   *
+   * - the job of `Admin.schedules.run`, which itself waits for the previous job
+   * - the schedule's last 100 requeued jobs, which do not wait
    */
   readonly overlap?: "allow" | "skip" | undefined
   /**

@@ -140,6 +140,9 @@ export interface EventOperations<Event, NeedsTuid extends boolean, Tuid> {
   /**
    * Returns one page of a server's events. The page's `cursor` is `undefined` if no more events follow; to wait for new
    * events, pass the last item's cursor to a client's `events`. A transaction does not read its own events.
+   *
+   * A handler does not read the events of earlier messages in its batch either. With `transactWith`, a read that
+   * reaches an event of the same SQL transaction fails with `AccessedUnreadable`.
    */
   readonly readEvents: (
     ...options: NeedsTuid extends true ? [options: HostedAddress<Tuid> & ReadEventsOptions]

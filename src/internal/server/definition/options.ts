@@ -28,6 +28,9 @@ export interface Options {
   /**
    * Maximum number of queued messages per transaction, from 1 to 1,000. Calls do not run inline if it is above 1.
    * Default: 1 for a started server. A host handles all waiting messages together, with the same results as with 1.
+   *
+   * The messages of a batch share one clock reading and one commit, and a handler runs again if a later message of its
+   * batch fails. Above 1, actions get the state at the end of the batch as `context.state`.
    */
   readonly consumeK?: number | undefined
   /**
@@ -54,6 +57,10 @@ export interface Options {
   /**
    * Total time that running actions and locked handlers have to finish when the scope closes or the handle stops. They
    * are then interrupted, and a message that holds the lock is requeued. Default: 10 seconds.
+   *
+   * The handle ends at most one second and one transaction later, unless code blocks the event loop. Uninterruptible
+   * code keeps running, but its result is not written. An action that has not started by then still starts, and is
+   * interrupted as soon as it suspends.
    */
   readonly shutdownGrace?: Duration.Input | undefined
   /**
@@ -169,6 +176,9 @@ export type TuidPrefix<Tuid> = Tuid extends readonly [infer First, ...infer Rest
  *
  * `id` is a string of 1 to 256 bytes, and defaults to a unique id. Only a timer that fires once can have an
  * `idempotencyKey`.
+ *
+ * The message of a repeating timer can have 3,000,000 bytes. After a change of the clock, a timer can be up to a minute
+ * late. If a wrong clock has set a repeating timer too far ahead, the hosts repair it over time.
  *
  * `ifExists` applies if a timer with this `id` is pending, or has fired and its message has not been handled yet.
  * `"replace"` (the default) replaces that timer and discards its message. `"ignore"` changes nothing, even if the

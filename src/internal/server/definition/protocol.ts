@@ -260,6 +260,13 @@ export interface SendOptions {
   /**
    * A positive duration, measured from the send by the sender's clock. A message that has not begun by then is
    * dropped, and a waiting call fails with `MessageExpired`. Default: the message never expires.
+   *
+   * - The server's clock checks the deadline when a transaction starts, so the commit can come after it.
+   * - A message that has taken the lock, or that an operator has requeued, does not expire.
+   * - A message whose handler has crashed becomes a dead letter. If its caller writes that dead letter, because the
+   *   server is blocked or not running, the dead-letter handler does not run.
+   * - The caller gets `CallTimeout` instead if it cannot tell that the message had no effect, as with a possible
+   *   duplicate.
    */
   readonly timeToLive?: Duration.Input | undefined
 }

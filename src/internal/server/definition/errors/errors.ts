@@ -84,10 +84,15 @@ export class HandlerCrashed extends Schema.TaggedError<HandlerCrashed>("effect-d
 }
 
 /**
- * The message was moved from the queue to the dead letters: it failed `deadLetterThreshold` delivery attempts, its writes
- * can never be stored, or an operator moved it. Without a threshold, its locked handler crashed, or it is a call whose
- * handler crashed five times on a host.
- * Requeue it after fixing the cause. An `ErrorReporter` ignores this error, because the dead letter itself is reported.
+ * The message was moved from the queue to the dead letters. Requeue it after fixing the cause, which is one of:
+ *
+ * - It has failed `deadLetterThreshold` delivery attempts.
+ * - There is no threshold, and its locked handler has crashed, or it is a call whose handler has crashed five times on
+ *   a host.
+ * - Its writes can never be stored, such as a value that is too large or nested more than 500 levels deep.
+ * - An operator has moved it.
+ *
+ * An `ErrorReporter` ignores this error, because the dead letter itself is reported.
  *
  * @since 0.1.0
  * @category errors
@@ -330,6 +335,9 @@ export class TooManyTimers extends Schema.TaggedError<TooManyTimers>("effect-dge
  * process. Nothing was written, so it is safe to retry later.
  * A handler that does not catch this error is retried after a delay.
  *
+ * The limit is approximate. It does not apply to timers, continuations, requeued messages, a handler's casts to its own
+ * server, or a resent message whose original a client has enqueued or the server has begun to handle.
+ *
  * @since 0.1.0
  * @category errors
  */
@@ -345,6 +353,15 @@ export class QueueFull extends Schema.TaggedError<QueueFull>("effect-dgen/DgenSe
 
 /**
  * The idempotency key was already used on this server for a different message or payload. This message was not handled.
+ *
+ * Payloads are compared after decoding, with `Equal.equals`, and instances of custom classes by their encodings. They
+ * also count as different:
+ *
+ * - if they cannot be compared
+ * - if a set inside a custom class has another order
+ * - if a retry after a deploy gives a new field a value other than its default
+ *
+ * Read the first outcome with the client's `result(key)` in those cases.
  *
  * @since 0.1.0
  * @category errors

@@ -5,7 +5,7 @@ import { serverFields } from "./errors.ts"
 /**
  * The event of a cursor is no longer in the log, so the events after it may be incomplete. Retention has deleted later
  * events, the server was killed or purged, or the store has lost the event in a restore. Discard what was derived from
- * the log, and read it again without a cursor.
+ * the log, and read it again without a cursor. The last cursor of a terminated server expires with its last event.
  *
  * @since 0.1.0
  * @category errors

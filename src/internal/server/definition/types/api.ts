@@ -227,7 +227,8 @@ export interface Client<M, State, Event = never> extends EventClient<Event> {
    *
    * It waits during an outage of the store. It fails with `StateError` if a state cannot be decoded, and with
    * `BackendError` if the store fails permanently or the tenant layer closes. Subscribers of one server share the
-   * emitted objects, so they must not modify them.
+   * emitted objects, so they must not modify them. After the store has lost commits, the stream goes back to the
+   * store's current state.
    *
    * **Example** (Waiting for a state)
    *
@@ -268,7 +269,8 @@ export interface Client<M, State, Event = never> extends EventClient<Event> {
 export interface KillableClient<M, State, Event = never> extends Client<M, State, Event> {
   /**
    * Deletes the server's state, queue, dead letters, lock, timers and index entries. Waiting calls fail with
-   * `ServerKilled`. The next message creates the server again.
+   * `ServerKilled`. The next message creates the server again. For a very busy server this takes two commits, so call
+   * it again after a crash.
    */
   readonly kill: Effect.Effect<void, BackendError>
 }
@@ -370,7 +372,8 @@ export interface Handle<M, State, Event = never, Tuid = Tuple.Tuple> extends Cli
   /**
    * Deletes the server's state, queue, dead letters and lock. Waiting calls fail with `ServerKilled`, as do later
    * calls, priority messages and info messages on a handle in any process. Only starting the server creates it again; a
-   * later `cast` stays queued until then.
+   * later `cast` stays queued until then. For a very busy server this takes two commits, so call it again after a
+   * crash.
    */
   readonly kill: Effect.Effect<void, BackendError>
 }
@@ -391,6 +394,10 @@ export interface Behaviour<Self, E = never> {
    * The call commits with the transaction, and later calls of the transaction see it. If it fails, with its declared
    * error or a `CallTxError`, only its own writes are undone. A crash of the handler, an invalid argument and a call to a
    * server whose handler is running in the same transaction are defects.
+   *
+   * Transactions that write one server wait for each other. With many or slow ones, or if an attempt takes seconds
+   * while a host keeps changing the server, they can fail with a conflict, and calls to that server can time out. Send
+   * such writes as calls or casts instead.
    *
    * A behaviour that its own handlers refer to needs a type annotation, such as `DgenServer.Behaviour<Account>`.
    *

@@ -122,6 +122,9 @@ interface CommonOperations<
   /**
    * Creates a behaviour from `init`, which produces the initial state, and one handler per message. Throws a
    * `TypeError` if `init` or a handler is missing.
+   *
+   * `init` runs at every start, but its result is used only if the server has no state, or with `reset`. An `init` that
+   * fails writes nothing.
    */
   readonly behaviour: <E = never, H extends object = object, I = unknown>(
     this: Explain<
@@ -216,10 +219,15 @@ interface HostOperations<Self, Name extends string, State, M, A, Event, Tuid> {
    * Lets this process run its own calls without hosting any server. A call then normally takes one read and one commit.
    * In the background, the layer only watches for a pause of its tenant, so it suits API frontends and short-lived functions.
    *
-   * Some process must still run `layerHost`. The hosts handle casts, timers, durable actions and the calls that cannot run
-   * inline: for example, those to a busy server, and all calls of a definition with ordinary actions or locked handlers.
-   * A call creates a server only after a host with the same state version has started. `maxCacheBytes` is the
-   * same option as that of `layerHost`.
+   * A call has the same effect, order and reply as on a host. Some process must still run `layerHost`, which handles
+   * casts, timers and durable actions. A call also goes to a host if:
+   *
+   * - the definition has ordinary actions or locked handlers
+   * - the server is busy, or the call's one attempt conflicts or crashes
+   * - the state has 100 kB or more, or another version
+   * - the server is new, and no host has started with this state version
+   *
+   * `maxCacheBytes` is the same option as that of `layerHost`.
    *
    * Requires an `init` that has no errors of its own. Fails with `InvalidOption` if the tenant layer has
    * another definition with this name.
@@ -323,7 +331,7 @@ interface ReplyOperations<M> {
   /**
    * Sends a deferred reply, in the current transaction, to a call whose handler returned `noReply`. Succeeds even if
    * the caller is no longer waiting. A `from` of another definition, or a reply that does not match the call's schemas,
-   * is a defect.
+   * is a defect. A call gets at most one reply, from any process.
    */
   readonly replyTo: <C = any>(
     from: ProtocolTypes.From<C>,
@@ -437,6 +445,8 @@ interface ActionOperations<Name extends string, State, M, A, Tuid> {
    * Provides the action handlers, which can require any services. Each receives `(payload, context)`, where the context
    * has `id` and `tuid`. For an ordinary action it also has the committed `state`, and for a durable action `attempt`
    * and `stopSignal`. A durable action's handler may fail, which counts as a failed attempt.
+   *
+   * The ordinary actions of concurrent inline calls from different callers are not ordered.
    */
   readonly layerActions: <H extends object = ProtocolTypes.ActionHandlers<A, State, any, Tuid>>(
     this: Explain<ActionMistakes<H, A>>,
