@@ -18,6 +18,20 @@ const UNSTABLE_MEMBERS = [
   }
 ]
 
+/** The members and types of stable modules that are unstable because their own design may still change. */
+const UNSETTLED = {
+  "src/internal/server/definition/types/serviceClass.ts": ["layerInline"],
+  "src/internal/server/definition/types/projections.ts": [
+    "ProjectedEvent",
+    "ProjectedDeletion",
+    "ProjectionOptions",
+    "SqlProjectionOptions",
+    "layerProjection",
+    "layerProjectionTx",
+    "layerProjectionSql"
+  ]
+}
+
 /** Uses of unstable APIs on which no public type depends. */
 const IMPLEMENTATION_DETAILS = [
   { files: /\/(?:gauges|combinedGauge)\.ts$/, uses: "effect/Metric.registerUnsafe" },
@@ -114,10 +128,15 @@ describe("stability", () => {
     assert.deepStrictEqual(unmarked, [])
   })
 
+  it("projections and layerInline are marked as unstable", () => {
+    for (const [file, names] of Object.entries(UNSETTLED)) assert.includeMembers(markedNames(file), names)
+  })
+
   it("the page on supported versions names every unstable module and member", () => {
     const section = read("docs/reference/supported-versions.md").split("**Unstable parts.**")[1]!
     for (const module of unstableModules) assert.include(section, `\`${posix.basename(module, ".ts")}\``)
-    for (const { name } of UNSTABLE_MEMBERS) assert.include(section, `\`${name}\``)
+    const layers = Object.values(UNSETTLED).flat().filter((name) => name.startsWith("layer"))
+    for (const name of [...UNSTABLE_MEMBERS.map(({ name }) => name), ...layers]) assert.include(section, `\`${name}\``)
   })
 })
 

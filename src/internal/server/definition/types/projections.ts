@@ -16,6 +16,7 @@ import type { InvalidOption } from "../errors/errors.ts"
  * An event that a projection receives, with the tuid of its server. `cursor` is the event's cursor in that server's
  * log. It is the same in every delivery, so it can serve as an idempotency key.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -30,6 +31,7 @@ export interface ProjectedEvent<Event, Tuid = Tuple.Tuple> {
  * The deletion of a server by `kill` or `purge`, which a projection's `onDelete` receives. `cursor` identifies it in
  * every delivery, but is not a cursor of a log.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -42,6 +44,7 @@ export interface ProjectedDeletion<Tuid = Tuple.Tuple> {
 /**
  * The options of a projection. `R` is what `onDelete` requires.
  *
+ * @stability unstable
  * @since 0.1.0
  * @category models
  */
@@ -134,6 +137,8 @@ export interface ProjectionOperations<Event, Tuid> {
    * await Effect.runPromise(program.pipe(Effect.scoped, Effect.provide(TestStore)))
    * // => ["ada: hello", "bob: goodbye"]
    * ```
+   *
+   * @stability unstable
    */
   readonly layerProjection: <E = never, R = never, R2 = never>(
     name: string,
@@ -144,6 +149,8 @@ export interface ProjectionOperations<Event, Tuid> {
    * Like `layerProjection`, for a transaction effect. Its writes commit together with the cursor, so each event
    * takes effect exactly once. The handler must be pure, as a message handler must. A batch that exceeds the limits of
    * a transaction is split.
+   *
+   * @stability unstable
    */
   readonly layerProjectionTx: <E = never>(
     name: string,

@@ -261,6 +261,8 @@ interface HostOperations<Self, Name extends string, State, M, A, Event, Tuid> {
    * await Effect.runPromise(Effect.provide(program, TestStore))
    * // => [1, 2]
    * ```
+   *
+   * @stability unstable
    */
   readonly layerInline: (
     behaviour: Behaviour<Self, TransactionError>,
