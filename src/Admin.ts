@@ -587,8 +587,9 @@ export const jobs: KeyAdmin<Tuple.Element> & {
   /**
    * Makes a pending job due immediately, or a dead job pending, and returns its new state. The job keeps its idempotency key.
    *
-   * A running or finished job is requeued only if `state` names that state. It then runs once more, with a new idempotency key.
-   * A durable action that has ended moves to the end of its server's outbox.
+   * - A running or finished job is requeued only if `state` names that state. It then runs once more, with a new
+   *   idempotency key.
+   * - A durable action that has ended moves to the end of its server's outbox.
    *
    * Fails with `InvalidOption` if the job is in another state than expected, is a running durable action, or has failed with a
    * parent that is still dead. `requeueAll` leaves out the jobs with such a parent.
@@ -916,18 +917,20 @@ export const tenants: {
    * During the pause:
    *
    * - Reads, casts, the tools and the results of running work still commit. Starting a server still runs its `init`.
-   * - Processes stay ready and renew their leases, but deadlines such as `lockTimeout` keep running.
+   * - Processes stay ready and renew their leases. One that was frozen can start work before it notices the pause.
+   * - Deadlines such as `lockTimeout` keep running, and schedules later catch up as after an outage.
    * - Priority casts and info messages wait in their process.
    *
-   * What happens to a call depends on its sender:
+   * A tenant layer that only reads and sends does not know of the pause, so its calls are queued, and run at the
+   * resume. In a layer that runs work, it depends on the sender:
    *
    * - A request, the work of another tenant, a job from `accept` and the handler of a persisted queue get a
    *   `BackendError` with the code `WorkStopped`, and the call has no effect. So does a transaction with `callTx`. The
    *   queue's element keeps its attempt, and a job from `accept` does if you `release` it.
    * - A running job, activity, locked handler, durable action or projection waits for the resume before it sends the
    *   call. It can still cast and use `callTx`.
-   * - An action, a dead-letter handler and a process that only sends enqueue the call, which runs at the resume. After
-   *   a pause of more than a day, it can lose its reply and time out.
+   * - An action or a dead-letter handler enqueues its call and waits for the reply. After a pause of more than a day, a
+   *   call that was already sent can lose its reply and time out.
    */
   readonly pause: () => Effect.Effect<void, InvalidOption, Transaction>
 

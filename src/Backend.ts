@@ -125,10 +125,12 @@ export type Mutation =
 /**
  * A watch that becomes active when its transaction commits. If the transaction does not commit, the watch is discarded.
  *
- * The driver calls `fire` once, when the key's value differs from the value that the transaction read or wrote.
- * Spurious calls are allowed, but not for every commit to another key. A change may be missed only if the connection is
- * lost. The driver calls `fail` if it can no longer watch the key, and sets `onCancel` to a function that releases its
- * resources for the watch.
+ * The driver's duties are:
+ *
+ * - Call `fire` once, when the key's value differs from the value that the transaction read or wrote. Spurious calls
+ *   are allowed, but not for every commit to another key. A change may be missed only if the connection is lost.
+ * - Call `fail` if it can no longer watch the key.
+ * - Set `onCancel` to a function that releases its resources for the watch.
  *
  * @stability unstable
  * @since 0.1.0
@@ -310,10 +312,13 @@ export interface ClockCheck {
  * Tells the library that the store may have lost commits, as after a restore or a failover to an asynchronous standby,
  * or that it is a different store. The library then drops everything that it remembers about the store.
  *
- * A driver that detects such a change starts a new epoch before it delivers any data of the changed store. A
- * transaction that began in an earlier epoch fails with a retryable error, or with `CommitUnknown` if its commit may
- * have been applied. All watches fire. Later versions and versionstamps are greater than all earlier ones, including
- * those of the lost commits.
+ * A driver that detects such a change starts a new epoch before it delivers any data of the changed store. From then
+ * on:
+ *
+ * - A transaction that began in an earlier epoch fails with a retryable error, or with `CommitUnknown` if its commit
+ *   may have been applied.
+ * - All watches fire.
+ * - Versions and versionstamps are greater than all earlier ones, including those of the lost commits.
  *
  * @stability unstable
  * @since 0.1.0

@@ -5,12 +5,16 @@
  *
  * Every request, including the request for the page itself, must pass `authorize`. Cross-origin requests are rejected,
  * and writes require a custom header that an HTML form cannot send. Stored data is always rendered as text. Reads are
- * bounded, never conflict with other transactions, and stop when no browser has the page open.
+ * bounded, never conflict with other transactions, and stop when no browser has the page open. With very many servers,
+ * statistics can be 30 seconds old.
  *
- * You must provide an `authorize` function that authenticates the user, by an `HttpOnly` and `SameSite` cookie or by a
- * header. Use TLS on any network that you do not control. Set `hosts` if `authorize` relies on the client's network
- * address. Browsers send a cookie to every port of its host, so do not use cookies on a host name that untrusted
- * servers share.
+ * To secure the dashboard:
+ *
+ * - Provide an `authorize` function that authenticates the user, by an `HttpOnly` and `SameSite` cookie or by a header.
+ * - Use TLS on any network that you do not control.
+ * - Set `hosts` if `authorize` relies on the client's network address.
+ * - Do not use cookies on a host name that untrusted servers share, because browsers send a cookie to every port of its
+ *   host.
  *
  * @stability unstable
  * @since 0.1.0
@@ -49,8 +53,10 @@ export interface Options<E, R> {
   readonly authorize: (access: Access) => Effect.Effect<boolean, E, R>
   /**
    * Returns the name of the signed-in user for the audit trail, or `undefined` if there is none. It is called for each
-   * mutation, and a failure or defect is logged and denies it. A denied mutation is recorded only if it has a user.
-   * An allowed mutation without a user logs a warning. Default: records have no user.
+   * mutation. Default: records have no user.
+   *
+   * - If it fails or dies, that is logged, and the mutation is denied.
+   * - Without a user, an allowed mutation logs a warning, and a denied one is not recorded.
    */
   readonly identify?: ((request: HttpServerRequest) => Effect.Effect<string | undefined, E, R>) | undefined
   /** The URL path of the dashboard. Default: `/dgen`. */

@@ -61,10 +61,15 @@ const RULES = {
  * Reports what the code in `layer` would break in the current tenant. `layer` is the application's own layer of hosts, started
  * servers, workers, schedules, workflows and projections, without the store. In a check, they register and do not run.
  *
- * The check decodes and migrates states and events. It decodes queued messages, timers, durable actions, continuations and the
- * data of unfinished jobs. It compares index entries with the keys that the index functions now return, and replays unfinished
- * executions without starting a step. A stored field that the new schema ignores is a finding too, because that is how a
- * renamed optional field appears. The check goes on after a problem, reads each again, and groups them by cause.
+ * The check:
+ *
+ * - decodes and migrates states and events
+ * - decodes queued messages, timers, durable actions, continuations and the data of unfinished jobs
+ * - compares index entries with the keys that the index functions now return
+ * - replays unfinished executions, without starting a step
+ * - reports a stored field that the new schema ignores, because that is how a renamed optional field appears
+ *
+ * It goes on after a problem, confirms each by reading it again, and groups them by cause.
  *
  * **The application's own constructors run, and so does workflow code outside activities.** The layer's tenant rejects their
  * writes, and its servers handle no message. Other side effects, and services from outside the layer, are not restricted.

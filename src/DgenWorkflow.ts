@@ -142,10 +142,12 @@ const RULES = {
  * - If it does, the workflow receives the error, and `Activity.retry` normally waits for a minute.
  * - After ten waits for `NewerVersion`, the execution is stopped until another version runs.
  *
- * If the store is fenced for a migration, closed or corrupt, or the tenant was removed, `execute` and the other operations
- * fail with that `BackendError`. Effect's signatures cannot declare it, so test for it with `BackendError.isBackendError`
- * in a handler of all errors. It says nothing about the execution, which may still succeed. In an overloaded process they can also
- * fail with the reason `TooManyRequests`, and then have had no effect.
+ * `execute` and the other operations can fail with a `BackendError`. Effect's signatures cannot declare it, so test for
+ * it with `BackendError.isBackendError` in a handler of all errors. There are two cases:
+ *
+ * - The store is fenced for a migration, closed or corrupt, or the tenant was removed. The error says nothing about the
+ *   execution, which may still succeed.
+ * - The process is overloaded. The reason is `TooManyRequests`, and the operation has had no effect.
  *
  * **Example** (Running a workflow)
  *
@@ -203,10 +205,12 @@ export interface Limits<in Payload = any> {
   /** Maximum number of running executions. One that waits holds no slot, and needs one to continue. Defaults to `Infinity`. */
   readonly maxRunning?: number | undefined
   /**
-   * Returns the key that groups executions, or `undefined` for none. Keys share the slots, and can have limits. It must be pure.
-   * If the payload
-   * has redacted fields, or the key packs to over 1,000 bytes, only a digest of the key is stored. An engine cannot read a
-   * `Redacted` from another bundle's copy of Effect, so under Next.js, return `Redacted.value` of such a field.
+   * Returns the key that groups executions, such as a customer's id, or `undefined` for none. Keys share the slots, and
+   * can have limits. The function must be pure.
+   *
+   * - If the payload has redacted fields, or the key packs to over 1,000 bytes, only a digest of the key is stored.
+   * - Under Next.js, return `Redacted.value` of a redacted field, because an engine cannot read a `Redacted` from
+   *   another bundle's copy of Effect.
    */
   readonly concurrencyKey?:
     | ((payload: Payload) => Tuple.Element | Redacted.Redacted<Tuple.Element> | undefined)
@@ -461,10 +465,14 @@ export const startTx = <
   }))
 
 /**
- * Requests an interrupt in the current transaction. Like the workflow's `interrupt`, it lets the activities in progress end
- * and then runs the compensations. With `unsafe: true` it also cancels those activities, like `interruptUnsafe`, and their
- * `checkLeaseTx` fails from this commit on. Succeeds with `false` if the execution has finished or does not exist. An interrupt
- * can come too late even after `true`, so take the outcome from `onEnd` or from the result.
+ * Requests an interrupt of an execution in the current transaction.
+ *
+ * - By default, the activities in progress end, and then the compensations run, as with the workflow's `interrupt`.
+ * - With `unsafe: true`, those activities are cancelled, as with `interruptUnsafe`. Their `checkLeaseTx` fails from
+ *   this commit on.
+ *
+ * Succeeds with `false` if the execution has finished or does not exist. An interrupt can come too late even after
+ * `true`, so take the outcome from `onEnd` or from the result.
  *
  * **Example** (Cancelling an export and its mail in one commit)
  *
@@ -564,14 +572,22 @@ export const completeTx = <Success extends Schema.Constraint, Error extends Sche
   }))
 
 /**
- * Deletes a finished execution in the current transaction, by the value that the workflow's `idempotencyKey` returns. A
- * later start with that key, even in the same transaction, runs afresh. It also deletes the execution's elements of
- * `DurableQueue`s and the children that it has started, except those that another stored execution has as a child. A
- * parent keeps its copy of the result. Succeeds with `false` if there is no such execution, and then deletes the signals
- * that were sent to that key, such as one that arrived after an earlier removal.
+ * Deletes a finished execution in the current transaction, to erase its data or to start it afresh. `key` is the value
+ * that the workflow's own `idempotencyKey` function returns. A later start with that key runs from the beginning, even
+ * in the same transaction.
  *
- * If an automatic retry of the job that started the execution starts it again, it has the same keys of
- * {@link idempotencyKey}. After a requeue of that job, it has new ones.
+ * It also deletes:
+ *
+ * - the children that the execution has started, except those that another stored execution has as a child
+ * - its elements of `DurableQueue`s
+ *
+ * A parent keeps its copy of the result. If there is no such execution, it succeeds with `false`, and deletes the
+ * signals that were sent to that key, such as one that arrived after an earlier removal.
+ *
+ * Whether a provider acts again depends on what starts the next execution:
+ *
+ * - A request, or a job that was requeued: it has new keys of {@link idempotencyKey}, so the provider acts again.
+ * - An automatic retry of the job that started the old one: it has the same keys, so the provider ignores its requests.
  *
  * Fails with `OperationRefused`, and changes nothing, if the execution or one of those children has not finished, or an
  * unfinished parent has not received the result.
@@ -721,14 +737,24 @@ export const activitySql = <
   )
 
 /**
- * Returns a key of 32 hexadecimal digits with which another system, such as a payment provider, can recognize a repeated
- * request. Call it in an activity or in the workflow's function, with a name for each request.
+ * Returns a key for another system, such as a payment provider, so that a repeated request takes effect once. Call it
+ * in an activity or in the workflow's function, with a name for each request. The key has 32 hexadecimal digits.
  *
- * The key stays the same in every attempt and replay, and in a copy of the tenant. It differs in every other execution, even
- * one with the same id in another tenant or after a removal, unless an automatic retry of the same job, or the same attempt
- * of an activity, starts the removed execution again. An operator's retry changes it only through its option `undone`.
- * Under `Activity.retry`, an attempt gets new keys if an earlier one has run compensations of its own. The name is stored, and
- * tools show it like that of a step, so keep secrets out of it.
+ * The key stays the same:
+ *
+ * - in every attempt and replay of this execution, and in a copy of the tenant
+ * - after an operator's retry without the option `undone`
+ * - if you remove the execution, and an automatic retry of the same job, or the same attempt of an activity, starts it
+ *   again
+ *
+ * The key changes, so that the provider acts again:
+ *
+ * - in every other execution, even one with the same id in another tenant
+ * - after a removal, if anything else starts the execution again
+ * - through the option `undone` of an operator's retry
+ * - in the next attempt of `Activity.retry`, if an earlier attempt has run compensations of its own
+ *
+ * The name is stored, and tools show it like that of a step, so keep secrets out of it.
  *
  * Effect's `Activity.idempotencyKey` is another key, which never changes: not between tenants, after a removal, or with `undone`.
  *
@@ -763,11 +789,16 @@ export const activitySql = <
 export const idempotencyKey = (name: string): Effect.Effect<string, never, WorkflowInstance> => deriveKey(name)
 
 /**
- * Chooses between the old and the new code of a workflow's function. It is `false` in an execution that may have passed this
- * point with the old code, and `true` in any other, which then stores a marker under `name` before its next side effect. One
- * name has one answer in all branches, rounds and replays of an execution. Code that replays an execution without asking for
- * one of its markers stops it, so a rollback cannot run the old code as well. An empty name, or a call in an activity or
- * outside a workflow, is a defect.
+ * Chooses between the old and the new code of a workflow's function, so that you can change it while executions are
+ * unfinished. It returns:
+ *
+ * - `false` in an execution that may have passed this point with the old code
+ * - `true` in any other, which then stores a marker under `name` before its next side effect
+ *
+ * One name has one answer in all branches, rounds and replays of an execution. If code does not ask for a marker that
+ * an execution has, it stops that execution, so a rollback cannot run the old code as well.
+ *
+ * An empty name, or a call in an activity or outside a workflow, is a defect.
  *
  * **Example** (Replacing an activity while executions run)
  *
@@ -799,9 +830,13 @@ export const patched = (name: string): Effect.Effect<boolean, never, WorkflowIns
   withPatches("patched", name, (patches) => patches.ask(name))
 
 /**
- * Takes the place of `patched(name)` when its old code is deleted. It retires the execution's marker, so that a later version
- * need not ask for it, while `patched` stays `true` in versions that still do. An execution that has recorded steps of the
- * old code is stopped before it runs the new code as well. It has the same defects as `patched`.
+ * Takes the place of `patched(name)` when you delete the old code.
+ *
+ * - In an execution that has the marker, it retires the marker, so that a later version need not ask for it. `patched`
+ *   stays `true` in versions that still do.
+ * - An execution that has recorded steps of the old code is stopped before it runs the new code as well.
+ *
+ * It has the same defects as `patched`.
  *
  * @stability unstable
  * @since 0.1.0

@@ -5,9 +5,11 @@
  *
  * A job runs at least once. If the lease owner crashes or sends no heartbeat for `leaseTimeout`, the job returns to
  * pending and another worker claims it. Each attempt has its own fencing token: after the lease is lost, `update`,
- * `finish` and `resubmitJob` fail with `Halt`, and their transaction writes nothing. Due jobs are claimed by priority,
- * highest first, and then by due time. New and retried jobs of one priority share the workers, so that neither kind
- * starves the other. A job can be scheduled for a later time and can depend on other jobs.
+ * `finish` and `resubmitJob` fail with `Halt`, and their transaction writes nothing.
+ *
+ * Due jobs are claimed by priority, highest first, and then by due time. New and retried jobs of one priority share the
+ * workers, so that neither kind starves the other. A job can be scheduled for a later time and can depend on other
+ * jobs.
  *
  * Side effects outside the store can happen more than once, so handlers must make them idempotent. Write to the store
  * in the same transaction as `update` or `finish`, so that only the lease owner's writes commit.
@@ -140,10 +142,13 @@ export interface Options<S extends Schema.Codec<any, any, never, never>> {
    * are 7 days for finished jobs and 30 days for dead jobs. `Infinity` retains jobs until they are removed, and 0
    * removes a finished job as it finishes.
    *
-   * Processes that run a worker, call `accept` or have a subscription for this type remove the expired jobs. A worker
-   * also stores the retention of finished jobs, and `accept` raises the stored value. If the type has no worker, as after
-   * it was renamed, any process with another worker or a server removes finished jobs after that time. Its dead and
-   * unfinished jobs stay until you remove them.
+   * Expired jobs are removed only while some process looks after them:
+   *
+   * - A process that runs a worker, calls `accept` or has a subscription for this type removes finished and dead jobs.
+   * - If the type has no worker, as after it was renamed, any process with another worker or a server removes its
+   *   finished jobs. Its dead and unfinished jobs stay until you remove them.
+   *
+   * The second case uses the retention that a worker has stored, or that `accept` has raised.
    */
   readonly retention?:
     | Duration.Input
@@ -544,11 +549,15 @@ export interface JobType<in out A> {
    * Runs a worker whose handler receives jobs in batches. A batch starts when it has `maxJobs` jobs, or `maxWait` after
    * its first job was claimed.
    *
-   * The handler returns one `Result` per job, in the same order. A success finishes the job, with optional final data,
-   * and a failure fails the attempt of that job only. If the handler returns nothing, all jobs are finished. If the
-   * handler itself fails or dies, the attempt of every job fails. If it returns anything else, the jobs finish
-   * with an error in the log; they are dead if it contains a failure. Leases, retries, limits and shutdown apply to each
-   * job as in `layerWorker`.
+   * What the handler does decides the end of each job:
+   *
+   * - It returns one `Result` per job, in the same order. A success finishes the job, with optional final data. A
+   *   failure fails the attempt of that job only.
+   * - It returns nothing. All jobs are finished.
+   * - It fails or dies. The attempt of every job fails.
+   * - It returns anything else. The jobs finish with an error in the log, or are dead if the value contains a failure.
+   *
+   * Leases, retries, limits and shutdown apply to each job as in `layerWorker`.
    *
    * **Example** (One request for many jobs)
    *
@@ -725,11 +734,13 @@ export const Ended = <S extends Schema.Codec<any, any, never, never>>(
  * the subscription started, or since the previous `wait`, is returned immediately. Returns `Option.none()` when
  * `timeout` passes or when no further change is possible.
  *
- * With `state`, waits until the job is in that state. If the job is already in that state, returns immediately. Waits
- * with `state` return each change only once, so a second such wait blocks until the job changes again.
+ * With `state`, it waits until the job is in that state. **Check the `state` of the result,** because the job may never
+ * reach it:
  *
- * The job may never reach `state`, so check the `state` of the result. The wait also ends when the job is finished or
- * dead, except if `state` is `"removed"`. A removal ends every wait and is the last change.
+ * - If the job is already in that state, it returns immediately, but only once. A second such wait blocks until the job
+ *   changes again.
+ * - The wait also ends when the job is finished or dead, except if `state` is `"removed"`.
+ * - A removal ends every wait, and is the last change.
  *
  * Fails with `BackendError` if the tenant layer has closed, with `UndecodableData` if the job's data cannot be decoded,
  * and with `InvalidOption` if a subscription or an option is invalid.

@@ -270,10 +270,12 @@ export type { ClientAdapter, UserClient as Client } from "./internal/store/userT
  * The library does not change the transaction's `synchronous_commit`. If the effect writes, its result is provisional
  * until the `COMMIT` succeeds. Otherwise `transactWith` returns only when the data that it read is durable.
  *
- * If the effect fails, `transactWith` fails with its error and stages nothing. It can also fail with `BackendError`.
- * The reason is `InvalidArgument` if no transaction is open, the client is connected to another database, the store's
- * trigger is disabled, a restriction is violated, or the effect creates a watch. It is `ReadOnly` on a standby. After
- * any other reason, or an interruption, roll back.
+ * If the effect fails, `transactWith` fails with its error and stages nothing. It can also fail with `BackendError`:
+ *
+ * - `InvalidArgument`: no transaction is open, the client is connected to another database, the store's trigger is
+ *   disabled, a restriction is violated, or the effect creates a watch.
+ * - `ReadOnly`: the server is a standby.
+ * - After any other reason, or an interruption, roll back.
  *
  * **Example** (Inserting an order and sending a message atomically)
  *

@@ -21,10 +21,12 @@
  * and whenever one of its parts changes. A state that does not match its schema is rejected with the path of the
  * mismatch, and nothing is written.
  *
- * Data that the current schema does not declare is preserved, such as entries, item fields and record entries written
- * by a newer version of the application. Unknown entries are left untouched. When a part is rewritten, its unknown
- * fields are copied to the new value. This includes the unknown fields of nested structs. In a list whose items have no
- * `id`, unknown fields stay with the item that has the same content or, failing that, the same index.
+ * Data that the current schema does not declare is preserved, so that old code keeps what a newer version has written:
+ *
+ * - Unknown entries of a struct or a record are left untouched.
+ * - When a part is rewritten, its unknown fields are copied to the new value, including those of nested structs.
+ * - In a list whose items have no `id`, unknown fields stay with the item that has the same content or, failing that,
+ *   the same index.
  *
  * Never mutate a state in place. A server compares parts by reference and treats an identical object as unchanged. To
  * keep writes small, a handler should replace only the parts that change and reuse the other objects.

@@ -70,12 +70,16 @@ export * as BackendError from "./BackendError.ts"
  *
  * Every request, including the request for the page itself, must pass `authorize`. Cross-origin requests are rejected,
  * and writes require a custom header that an HTML form cannot send. Stored data is always rendered as text. Reads are
- * bounded, never conflict with other transactions, and stop when no browser has the page open.
+ * bounded, never conflict with other transactions, and stop when no browser has the page open. With very many servers,
+ * statistics can be 30 seconds old.
  *
- * You must provide an `authorize` function that authenticates the user, by an `HttpOnly` and `SameSite` cookie or by a
- * header. Use TLS on any network that you do not control. Set `hosts` if `authorize` relies on the client's network
- * address. Browsers send a cookie to every port of its host, so do not use cookies on a host name that untrusted
- * servers share.
+ * To secure the dashboard:
+ *
+ * - Provide an `authorize` function that authenticates the user, by an `HttpOnly` and `SameSite` cookie or by a header.
+ * - Use TLS on any network that you do not control.
+ * - Set `hosts` if `authorize` relies on the client's network address.
+ * - Do not use cookies on a host name that untrusted servers share, because browsers send a cookie to every port of its
+ *   host.
  *
  * @stability unstable
  * @since 0.1.0
@@ -228,9 +232,11 @@ export * as FoundationDbBackend from "./FoundationDbBackend.ts"
  *
  * A job runs at least once. If the lease owner crashes or sends no heartbeat for `leaseTimeout`, the job returns to
  * pending and another worker claims it. Each attempt has its own fencing token: after the lease is lost, `update`,
- * `finish` and `resubmitJob` fail with `Halt`, and their transaction writes nothing. Due jobs are claimed by priority,
- * highest first, and then by due time. New and retried jobs of one priority share the workers, so that neither kind
- * starves the other. A job can be scheduled for a later time and can depend on other jobs.
+ * `finish` and `resubmitJob` fail with `Halt`, and their transaction writes nothing.
+ *
+ * Due jobs are claimed by priority, highest first, and then by due time. New and retried jobs of one priority share the
+ * workers, so that neither kind starves the other. A job can be scheduled for a later time and can depend on other
+ * jobs.
  *
  * Side effects outside the store can happen more than once, so handlers must make them idempotent. Write to the store
  * in the same transaction as `update` or `finish`, so that only the lease owner's writes commit.
@@ -282,7 +288,8 @@ export * as Protocol from "./Protocol.ts"
 /**
  * The embedded backend: one SQLite file, shared by any number of processes on one machine. It requires no installation.
  * An acknowledged commit survives a crash or a power loss, and concurrent commits of a process share one disk sync. On
- * Linux, syncs and WAL checkpoints run on other threads and do not block the event loop.
+ * Linux, syncs and WAL checkpoints run on other threads and do not block the event loop. Processes take turns to write,
+ * so one that is frozen while it holds the write lock blocks all commits.
  *
  * Requirements:
  *
@@ -326,10 +333,12 @@ export * as SqliteBackend from "./SqliteBackend.ts"
  * and whenever one of its parts changes. A state that does not match its schema is rejected with the path of the
  * mismatch, and nothing is written.
  *
- * Data that the current schema does not declare is preserved, such as entries, item fields and record entries written
- * by a newer version of the application. Unknown entries are left untouched. When a part is rewritten, its unknown
- * fields are copied to the new value. This includes the unknown fields of nested structs. In a list whose items have no
- * `id`, unknown fields stay with the item that has the same content or, failing that, the same index.
+ * Data that the current schema does not declare is preserved, so that old code keeps what a newer version has written:
+ *
+ * - Unknown entries of a struct or a record are left untouched.
+ * - When a part is rewritten, its unknown fields are copied to the new value, including those of nested structs.
+ * - In a list whose items have no `id`, unknown fields stay with the item that has the same content or, failing that,
+ *   the same index.
  *
  * Never mutate a state in place. A server compares parts by reference and treats an identical object as unchanged. To
  * keep writes small, a handler should replace only the parts that change and reuse the other objects.

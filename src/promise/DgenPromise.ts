@@ -143,10 +143,13 @@ const open = async (source: unknown): Promise<[Runner, Context.Context<any>]> =>
  * The bundles must have the same versions of this library and of Effect. Each has its own error classes and `Redacted`
  * values, and each copy of Effect has its own default registry of metrics.
  *
- * Unless `NODE_ENV` is `production`, a later call with the same name is a hot reload. The next operation gives the pending ones
- * two seconds, disposes of the old layer and builds the new one. Runtimes and clients from earlier calls use it too. If the old
- * layer takes over half a second to close, for example because a job is running, the new one opens beside it. A reload stops
- * the workers that `work` has started, so put a worker into the layer, with `layerWorker`.
+ * Unless `NODE_ENV` is `production`, a later call with the same name is a hot reload:
+ *
+ * - The next operation gives the pending ones two seconds, disposes of the old layer and builds the new one.
+ * - Runtimes and clients from earlier calls use the new layer too.
+ * - If the old layer takes over half a second to close, for example because a job is running, the new one opens beside
+ *   it.
+ * - The workers that `work` has started are stopped, so put a worker into the layer, with `layerWorker`.
  *
  * **Example** (A runtime at the top level of a module)
  *

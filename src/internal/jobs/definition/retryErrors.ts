@@ -20,9 +20,12 @@ const withCause = (text: string, cause: unknown): string =>
   cause === undefined ? text : `${text}: ${formatThrownMessage(cause)}`
 
 /**
- * Ends the retries of a job or a durable action: it is dead at once, whatever attempts it has left. A handler can fail with
- * this error or throw it, also as the `cause` of another error, or pass it to `fail`. `cause` is any value that says why.
- * In a workflow's activity, the error becomes a defect, which `Activity.retry` does not retry.
+ * Ends the retries of a job or a durable action: it is dead at once, whatever attempts it has left. `cause` is any
+ * value that says why.
+ *
+ * - A handler can fail with this error or throw it, also as the `cause` of another error.
+ * - The caller of `accept` passes it to `fail`.
+ * - In a workflow's activity, it becomes a defect, which `Activity.retry` does not retry.
  *
  * **Example** (An address that does not exist)
  *

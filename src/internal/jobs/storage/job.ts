@@ -26,8 +26,11 @@ export interface Job<out A> {
   readonly type: Tuple.Element
   readonly id: Tuple.Element
   /**
-   * A key of 32 hexadecimal digits for another system. It is the same on every attempt, after a dead job is requeued, and
-   * after a restore. It differs for every other job, even one with the same id, and for each run that a resubmit adds.
+   * A key for another system, such as a payment provider, so that a repeated request takes effect once. It has 32
+   * hexadecimal digits.
+   *
+   * - It stays the same on every attempt, after a dead job is requeued, and after a restore.
+   * - It differs for every other job, even one with the same id, and for each run that a resubmit adds.
    */
   readonly idempotencyKey: string
   readonly data: A

@@ -118,10 +118,16 @@ export interface HostOptions extends Omit<Options, "consume" | "reset"> {
   /** Maximum number of idle servers whose state is cached in memory. Default: 10,000. */
   readonly maxResident?: number | undefined
   /**
-   * The budget for all caches of the process, in estimated bytes of memory: the states of hosts, guests, started servers and
-   * `callTx`, suspended workflow runs, pages of followed event logs, and values read from SQLite. All definitions, tenants and
-   * backends share it, and the least recently used data is dropped first. If the open layers of a process have different values,
-   * the smallest applies. Default: up to a quarter of the heap's limit (`--max-old-space-size`), and at most 256,000,000.
+   * The budget for all caches of the process, in estimated bytes of memory. Default: up to a quarter of the heap's
+   * limit (`--max-old-space-size`), and at most 256,000,000. It covers:
+   *
+   * - the states of hosts, guests, started servers and `callTx`
+   * - suspended workflow runs
+   * - pages of followed event logs
+   * - values read from SQLite
+   *
+   * All definitions, tenants and backends share it, and the least recently used data is dropped first. If the open
+   * layers of a process have different values, the smallest applies.
    */
   readonly maxCacheBytes?: number | undefined
 }
@@ -180,10 +186,12 @@ export type TuidPrefix<Tuid> = Tuid extends readonly [infer First, ...infer Rest
  * The message of a repeating timer can have 3,000,000 bytes. After a change of the clock, a timer can be up to a minute
  * late. If a wrong clock has set a repeating timer too far ahead, the hosts repair it over time.
  *
- * `ifExists` applies if a timer with this `id` is pending, or has fired and its message has not been handled yet.
- * `"replace"` (the default) replaces that timer and discards its message. `"ignore"` changes nothing, even if the
- * message or the schedule differs. Use it for a timer that is set at every start. A dead letter counts as an
- * unhandled message until it is removed.
+ * `ifExists` applies if a timer with this `id` is pending, or has fired and its message has not been handled yet. A
+ * dead letter counts as unhandled until it is removed.
+ *
+ * - `"replace"`, the default, replaces that timer and discards its message.
+ * - `"ignore"` changes nothing, even if the message or the schedule differs. Use it for a timer that is set at every
+ *   start.
  *
  * @since 0.1.0
  * @category models

@@ -47,10 +47,13 @@ export class CallTimeout extends Schema.TaggedError<CallTimeout>("effect-dgen/Dg
 }
 
 /**
- * A call was not sent, because this process already had as many calls in progress as can be answered in time, and the call
- * has waited for up to half of its `timeout` (`waitedMillis`). It has had no effect and will have none, so it is safe to retry
- * without an idempotency key. Retry with backoff and jitter. If an import causes the error, limit its concurrency, for example to 64.
- * `storeError` is the message of the store's last error, if the store was failing during the wait. A proxy omits it.
+ * A call was not sent, because this process already had as many calls in progress as can be answered in time. It has
+ * had no effect and will have none, so it is safe to retry without an idempotency key.
+ *
+ * Retry with backoff and jitter. If an import causes the error, limit its concurrency, for example to 64.
+ *
+ * - `waitedMillis` is how long the call has waited, which is up to half of its `timeout`.
+ * - `storeError` is the message of the store's last error, if the store was failing during the wait. A proxy omits it.
  *
  * @since 0.1.0
  * @category errors
@@ -288,10 +291,14 @@ export class HandlerTimeout extends Schema.TaggedError<HandlerTimeout>("effect-d
 }
 
 /**
- * The defect raised when a handler would wait for something other than its transaction, or uses an `operation` that would
- * take effect outside the transaction. An asynchronous effect, such as `Effect.promise`, is refused before it starts.
- * Catching the defect does not save the message. With a `deadLetterThreshold`, the message is dead-lettered at once.
- * Otherwise it blocks its server, and each process tries it once.
+ * The defect of a handler that is not pure: it would wait for something other than its transaction, or it uses an
+ * `operation` that would take effect outside the transaction. An asynchronous effect, such as `Effect.promise`, is
+ * refused before it starts.
+ *
+ * Catching the defect does not save the message:
+ *
+ * - With a `deadLetterThreshold`, the message is dead-lettered at once.
+ * - Without one, it blocks its server, and each process tries it once.
  *
  * @since 0.1.0
  * @category errors

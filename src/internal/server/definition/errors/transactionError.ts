@@ -39,10 +39,14 @@ const TRANSACTION_ERRORS = [
  * The typed errors of the library's transaction effects. A handler, the `init` of a hosted server and the function of
  * an `update` can catch them, but need not catch or declare them.
  *
- * If a call declares such an error, it is the reply. Otherwise an error that ends without a change to the message, such
- * as `QueueFull`, pauses the message without counting a delivery attempt, and any other error is a crash of the handler.
- * An uncaught `UniqueViolation`, `PayloadTooLarge`, `JobTooLarge` or `TooManyTimers` rejects the message: it is
- * dead-lettered at once, as if its own state could not be stored.
+ * If one is not caught, the first of these cases applies:
+ *
+ * - The call declares the error. It is the reply.
+ * - It can end without a change to the message, as `QueueFull` can. The message is paused, and uses no delivery
+ *   attempt.
+ * - It is `UniqueViolation`, `PayloadTooLarge`, `JobTooLarge` or `TooManyTimers`. The message is rejected as if its own
+ *   state could not be stored: it is dead-lettered at once, except that a call fails with its `UniqueViolation`.
+ * - It is any other error. The handler has crashed.
  *
  * @since 0.1.0
  * @category errors

@@ -59,9 +59,13 @@ export interface ProjectionOptions<R = never, Tuid = Tuple.Tuple> {
    */
   readonly onDelete?: ((deletion: ProjectedDeletion<Tuid>) => Effect.Effect<unknown, unknown, R>) | undefined
   /**
-   * Where a projection begins that is not registered yet: at the oldest retained event (`"start"`), or after the newest
-   * one (`"end"`). Default: the oldest retained event, but if retention has deleted any, the layer logs a warning, or
-   * fails if a projection of this name was removed.
+   * Where a projection begins that is not registered yet.
+   *
+   * - `"start"`: at the oldest retained event.
+   * - `"end"`: after the newest event.
+   *
+   * The default is like `"start"`, but notices if retention has already deleted events. The layer then logs a warning,
+   * or fails if a projection of this name was removed.
    */
   readonly from?: "start" | "end" | undefined
   /**
@@ -71,9 +75,10 @@ export interface ProjectionOptions<R = never, Tuid = Tuple.Tuple> {
   readonly batchSize?: number | undefined
   /**
    * The delays between consecutive failures of one event in this process. The schedule's input is the error, and
-   * progress restarts it. When it ends, this process logs an error and stops running the projection, until an operator
-   * retries, skips or resets, or another process gets past the event. Default: exponential with jitter from 100 ms, capped at 30
-   * seconds, without an end.
+   * progress restarts it. Default: exponential with jitter from 100 ms, capped at 30 seconds, without an end.
+   *
+   * When the schedule ends, this process logs an error and stops running the projection. It continues when an operator
+   * retries, skips or resets, or when another process gets past the event.
    */
   readonly retry?: Schedule.Schedule<unknown, unknown> | undefined
   /**

@@ -17,9 +17,12 @@ interface PageOptions<States extends boolean> {
   /** The `cursor` of the previous page. */
   readonly cursor?: string | undefined
   /**
-   * If `true`, each item also has its server's `state`, read as by `statesTx`. A page then ends before its states exceed
-   * 1 MB, unless it has only one item, so only a missing `cursor` shows that it is the last. An item whose state cannot
-   * be read, for example because a newer version has written it, has a `StateError` in `error` instead. Default: `false`.
+   * If `true`, each item also has its server's `state`, read as by `statesTx`. Default: `false`.
+   *
+   * - A page then ends before its states exceed 1 MB, unless it has only one item. Only a missing `cursor` shows that a
+   *   page is the last.
+   * - An item whose state cannot be read, for example because a newer version has written it, has a `StateError` in
+   *   `error` instead.
    */
   readonly states?: States | undefined
 }

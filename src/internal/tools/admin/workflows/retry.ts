@@ -129,10 +129,16 @@ export interface RetryOptions {
   /** The name of the first step to discard, with all its attempts. Defaults to the step that has failed. */
   readonly from?: string | undefined
   /**
-   * The names, as passed to `DgenWorkflow.idempotencyKey`, of the requests that were undone, such as a charge that was refunded.
-   * They get new keys, so a provider acts on them again. If there is any, so do the keys that only discarded compensations have
-   * used, if they did so successfully. No other key changes. After a compensation, `from` and this option are required, and it
-   * may be empty. `from` cannot be later than the first use of one of these keys.
+   * The requests that were undone, such as a charge that was refunded, so that a provider acts on them again. Give the
+   * names that were passed to `DgenWorkflow.idempotencyKey`.
+   *
+   * These keys change, and no others:
+   *
+   * - the keys that you name
+   * - if you name any, also the keys that only discarded compensations have used, if they did so successfully
+   *
+   * After a compensation, `from` and this option are required, and the list may be empty. `from` cannot be later than
+   * the first use of a named key. A key cannot be named if the only run that derived it crashed before its next commit.
    */
   readonly undone?: ReadonlyArray<string> | undefined
   /**
@@ -141,8 +147,11 @@ export interface RetryOptions {
    */
   readonly discardSignals?: boolean | undefined
   /**
-   * Retries despite everything in the plan's `needsForce`. The retry may then repeat a committed `activityTx` or `activitySql`.
-   * It may also keep an interrupted child, or work of `startedLater` that is unfinished or that a compensation may have undone.
+   * Retries despite the risks that the plan lists in `needsForce`. The retry may then:
+   *
+   * - repeat a committed `activityTx` or `activitySql`
+   * - keep an interrupted child
+   * - keep work of `startedLater` that is unfinished, or that a compensation may have undone
    */
   readonly force?: boolean | undefined
   /** Changes nothing, and returns what a retry would do. It needs no `force`, `from` or `undone`. */
