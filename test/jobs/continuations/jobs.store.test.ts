@@ -19,6 +19,7 @@ const Work = Jobs.make("work", { data: Schema.String, maxAttempts: 2, retry: Sch
 
 class Chat extends DgenServer.Service<Chat>()("Chat", {
   hosted: true,
+  history: 5,
   maxQueueLength: 1,
   state: Schema.Array(Jobs.Ended(Schema.String)),
   messages: { Ended: DgenServer.cast({ payload: Jobs.Ended(Schema.String) }), Other: DgenServer.cast() }
@@ -216,9 +217,36 @@ storeSuite((name, backend) => {
   test(
     "a job id of any type arrives unchanged",
     Effect.gen(function*() {
-      const ids = [["a", 1], 7, 1.5, 2n ** 70n, Uint8Array.of(1), null, true, ""]
+      const numbers = [7, 1.5, 0, -0, 2 ** 53, 2n ** 53n, NaN, -Infinity, new Tuple.Double(7), new Tuple.Float(0.1)]
+      const binary = [
+        Uint8Array.of(1),
+        new Tuple.Uuid(new Uint8Array(16)),
+        new Tuple.Versionstamp(new Uint8Array(10), 1)
+      ]
+      const nested = Array.from({ length: 90 }).reduce<Tuple.Element>((inner) => [inner], 1)
+      const others = [Tuple.Double.fromBits(0xfff8000000000001n), null, true, "", "0x01", `["a",1]`, ["a", 1], []]
+      const ids = [...numbers, ...binary, ...others, [numbers, binary, others], nested]
       for (const id of ids) yield* Effect.andThen(add(id), transact(Work.remove(id)))
       assert.deepStrictEqual((yield* received).map(({ id }) => Tuple.pack([id])), ids.map((id) => Tuple.pack([id])))
+    })
+  )
+
+  test(
+    "the tools show a job id as it was written, in the server's queue, history and state",
+    Effect.gen(function*() {
+      // A host writes the manifest, without which the tools show no value.
+      yield* received
+      const ids = [["shop", "invoice-7"], 7n, ["scan", Uint8Array.of(0, 255)]]
+      for (const id of ids) yield* Effect.andThen(add(id), transact(Work.remove(id)))
+      const expected = [["shop", "invoice-7"], 7, ["scan", { text: "0x00ff" }]]
+        .map((id) => ({ id, outcome: { _tag: "Removed" } }))
+      const shown = (value: Admin.Value | undefined) => value?._tag === "Shown" ? value.value : value
+      const queue = yield* transact(Admin.servers.queue("Chat", tuid))
+      assert.deepStrictEqual(queue.items.map(({ payload }) => shown(payload)), expected)
+      yield* received
+      const history = yield* transact(Admin.servers.history("Chat", tuid))
+      assert.sameDeepMembers(history.items.map(({ payload }) => shown(payload)), expected)
+      assert.deepStrictEqual(shown((yield* transact(Admin.servers.get("Chat", tuid))).state), expected)
     })
   )
 

@@ -5,8 +5,9 @@ import { notifyStatement } from "../../../src/internal/backend/postgres/notifica
 import { hashKey } from "../../../src/internal/backend/postgres/notifications/writeSummary.ts"
 import { partitionLockId } from "../../../src/internal/backend/postgres/partitions.ts"
 import { toCanonicalString } from "../../../src/internal/base/encoding/canonical.ts"
-import { packValue } from "../../../src/internal/base/encoding/codec.ts"
+import { getCodec, packValue } from "../../../src/internal/base/encoding/codec.ts"
 import { canonicalPayload, IdentitySource } from "../../../src/internal/base/encoding/identity.ts"
+import { ElementSchema } from "../../../src/internal/base/encoding/tuple/schema.ts"
 import { encodeHistory } from "../../../src/internal/jobs/definition/failureHistory.ts"
 import { JobRows } from "../../../src/internal/jobs/storage/row.ts"
 import { newRow } from "../../../src/internal/jobs/storage/stateMachine.ts"
@@ -54,6 +55,11 @@ const VECTORS: Record<string, ReadonlyArray<unknown>> = {
     identities.next({ subject: ["job", "type", 1], payload: () => canonicalPayload(Payload, { b: 1, a: "é" }) })
   ),
   "value": [-0, -33, 128, 2 ** 31, 0.5, "é", "\ud800", "x".repeat(300)].map((value) => packValue(value)),
+  "id in a message or a state": [
+    ["shop", 7, 0.5, true, null],
+    [-0, NaN, 2n ** 70n, new Tuple.Double(7), new Tuple.Float(0.5), Tuple.Float.fromBits(0x7fc00001)],
+    [id, new Tuple.Uuid(id.slice(0, 16)), new Tuple.Versionstamp(id.slice(0, 10), 1)]
+  ].map((element) => packValue(Result.getOrThrow(getCodec(ElementSchema).encode(element)))),
   "pack of a state": pack(
     ["first", "second"].map((name) => ({ key: Tuple.pack([2, name, 0, 1, 1], id), value: packValue({ id: name }) })),
     id

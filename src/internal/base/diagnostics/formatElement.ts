@@ -1,6 +1,6 @@
 /**
  * Formats tuple elements for error messages and log lines. Browser bundles include this module, so it must not use
- * `Buffer`. It accepts invalid elements too. The tools have a syntax that can be parsed again (`tupleSyntax.ts`).
+ * `Buffer`. It accepts invalid elements too. The tools have a syntax that can be parsed again (`encoding/tuple/syntax.ts`).
  */
 import * as Hex from "effect/encoding/Hex"
 import { isBytes } from "../platform/realms.ts"

@@ -2,13 +2,12 @@
  * The types and schemas of continuations: the message that reports the end of a job or a durable action to a server
  * (decision 24). `storage/continuations.ts` sends them.
  */
-import * as Effect from "effect/Effect"
+import type * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
-import * as SchemaGetter from "effect/SchemaGetter"
-import * as SchemaIssue from "effect/SchemaIssue"
 import * as Tuple from "../../../Tuple.ts"
+import { ElementSchema } from "../../base/encoding/tuple/schema.ts"
 import { isBytes } from "../../base/platform/realms.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 
@@ -99,26 +98,6 @@ export interface ActionEnd<out A> {
     | { readonly _tag: "Dead"; readonly error: string }
 }
 
-const isElement = (value: unknown): value is Tuple.Element =>
-  Result.isSuccess(Tuple.packResult([value as Tuple.Element]))
-
-const unpackId = ({ packed }: { readonly packed: Uint8Array }) => {
-  const elements = Result.getOrUndefined(Tuple.unpackResult(packed))
-  return elements?.length === 1
-    ? Effect.succeed(elements[0] as Tuple.Element)
-    : Effect.fail(new SchemaIssue.InvalidValue({ message: "must be a packed tuple element" }))
-}
-
-/** A job id. Strings and integers are stored as they are, so that tools show them. */
-export const JobId: Schema.Codec<Tuple.Element, unknown> = Schema.Union([
-  Schema.String,
-  Schema.Int,
-  Schema.Struct({ packed: Schema.Uint8Array }).pipe(Schema.decodeTo(Schema.declare(isElement), {
-    decode: SchemaGetter.transformEffect(unpackId),
-    encode: SchemaGetter.transform((id: Tuple.Element) => ({ packed: Tuple.pack([id]) }))
-  }))
-])
-
 type PureSchema = Schema.Codec<any, any, never, never>
 
 const Dead = Schema.TaggedStruct("Dead", { error: Schema.String })
@@ -130,7 +109,7 @@ const requireSchema = (operation: string, schema: PureSchema): PureSchema => {
 
 export const jobEndSchema = (data: PureSchema): Schema.Codec<JobEnd<any>, unknown> =>
   Schema.Struct({
-    id: JobId,
+    id: ElementSchema,
     outcome: Schema.Union([
       Schema.TaggedStruct("Finished", { data: requireSchema("Jobs.Ended", data) }),
       Dead,

@@ -12,10 +12,11 @@ import * as Result from "effect/Result"
 import type * as Tuple from "../../../Tuple.ts"
 import { getCodec, unpackValue } from "../../base/encoding/codec.ts"
 import { deriveIdentity } from "../../base/encoding/identity.ts"
+import { ElementSchema } from "../../base/encoding/tuple/schema.ts"
 import * as Envelopes from "../../queue/envelope.ts"
 import { InboxKeys, push } from "../../queue/inbox.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
-import { type ContinuationTarget, getContinuationSource, JobId } from "../definition/continuation.ts"
+import { type ContinuationTarget, getContinuationSource } from "../definition/continuation.ts"
 import type { InvalidOption } from "../definition/errors.ts"
 import { invalidOption, type JobScope } from "../definition/model.ts"
 import { countOnCommit } from "./metrics.ts"
@@ -35,7 +36,7 @@ export interface JobEnding {
  */
 export type ContinuationFields = Pick<StoredJobRow, "identity" | "earlierEnds" | "onEnd" | "requester" | "trace">
 
-const encodeId = (id: Tuple.Element): unknown => Result.getOrThrow(getCodec(JobId).encode(id))
+const encodeId = (id: Tuple.Element): unknown => Result.getOrThrow(getCodec(ElementSchema).encode(id))
 
 const dead = (error: string) => ({ _tag: "Dead", error: truncateError(error) })
 

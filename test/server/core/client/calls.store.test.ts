@@ -1,7 +1,7 @@
 /** Tests calls, casts and replies: transaction boundaries, cleanup and deferred replies. */
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Schema } from "effect"
-import { Tenant, Transaction } from "effect-dgen"
+import { Admin, Tenant, Transaction } from "effect-dgen"
 import { failWithDefect } from "../../../support/defects.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { outlastingStore } from "../../../support/suiteTime.ts"
@@ -324,6 +324,19 @@ storeSuite((name, backend) => {
           const again = yield* Effect.flatMap(otherTenantLayer, (context) => inTenant(context)(startGate()))
           yield* again.cast("Leave", { as: "at last" })
           assert.deepStrictEqual(yield* Effect.forEach(calls, Fiber.join), ["at last", "at last"])
+        })
+      )
+      live(
+        "the tools show the tuid of a stored caller as it was written, and the caller gets its reply",
+        Effect.gen(function*() {
+          const tuid = ["gate", 7, Uint8Array.of(1)]
+          const server = yield* Gate.start(gate, { ...fastRestart, tuid })
+          const call = yield* Effect.forkChild(server.call("Enter"))
+          yield* until(server.state, (state) => state!.waiting.length === 1)
+          const { state } = yield* Tenant.transact(Admin.servers.get("Gate", tuid))
+          assert.include(JSON.stringify(state), `"tuid":["gate",7,{"text":"0x01"}]`)
+          yield* server.cast("Leave", { as: "entered" })
+          assert.strictEqual(yield* Fiber.join(call), "entered")
         })
       )
       live(
