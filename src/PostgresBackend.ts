@@ -32,7 +32,7 @@ import {
   toSettings,
   validateSchemaName
 } from "./internal/backend/postgres/settings.ts"
-import { creationScript } from "./internal/backend/postgres/sql/schema.ts"
+import { ownerScript } from "./internal/backend/postgres/sql/schema.ts"
 import { backendError } from "./internal/backend/shared/errors.ts"
 import { formatValue } from "./internal/base/diagnostics/formatValue.ts"
 import { withCleanContext } from "./internal/base/platform/asyncContext.ts"
@@ -102,7 +102,10 @@ export interface Options<R = never> {
    * such as the password or TLS, is as for the other connections.
    */
   readonly listen?: { readonly url: string | Redacted.Redacted } | undefined
-  /** Whether the layer creates missing tables. If `false`, the layer fails when they are missing. Default: `true`. */
+  /**
+   * Whether the layer creates a missing store, and replaces the SQL routines of an older release. If `false`, it fails
+   * without a store, and continues with older routines after a warning. Default: `true`.
+   */
   readonly migrate?: boolean | undefined
   /**
    * Opens the store only for inspection with `Admin`, which also works on a standby and for a role with only `SELECT`.
@@ -125,15 +128,20 @@ const parseOptions = <R>(options: Options<R>): Effect.Effect<PostgresSettings<R>
  * Returns the SQL script that creates a store in `schema` (default `"effect_dgen"`). Use it if the application's role
  * may not create tables: run the script once as a privileged role, and build the layer with `migrate: false`.
  *
- * The script is atomic. In an existing store it only renews the SQL views and the comments, and it raises an error if that
- * store has another format version. This function throws a `BackendError` if the schema name is invalid.
+ * The script is atomic, and can be repeated while processes run. In an existing store:
+ *
+ * - It replaces the routines and the SQL views, and keeps their owners and grants.
+ * - It changes nothing, and warns, if a newer release has replaced the routines.
+ * - It raises an error if the store has another format version, or if a query keeps a view locked for 2 seconds.
+ *
+ * This function throws a `BackendError` if the schema name is invalid.
  *
  * @since 0.1.0
  * @category migrations
  */
 export const sql = (schema: string = DEFAULT_SCHEMA): string => {
   const problem = validateSchemaName(schema)
-  if (problem === undefined) return `${creationScript(schema, { replacesViews: true })};\n`
+  if (problem === undefined) return `${ownerScript(schema)};\n`
   throw backendError("InvalidArgument", `PostgresBackend.sql: ${problem}`)
 }
 

@@ -35,7 +35,7 @@ const [sqliteBackup, sqliteRestore, dump, restore, fdbBackup, fdbRestore, move, 
 const [restoreCopy, restoreTenant, ...otherRestores] = blocksOf("how-to/partial-restore")
 const [vacuum, ...otherSqlite] = blocksOf("operations/sqlite")
 const [grantApp, grantReaders, reindex, diagnose, ...otherSql] = blocksOf("operations/postgresql", "sql")
-const [subscribe, switchOver, ...otherPostgres] = blocksOf("operations/postgresql")
+const [installRoutines, subscribe, switchOver, ...otherPostgres] = blocksOf("operations/postgresql")
 const [pause, resume, check, ...otherSteps] = read("docs/operations/backups.md").match(/(?<=^\d\. Run `)[^`]+/gm)!
 
 const makeShell = (variables: NodeJS.ProcessEnv = {}) => {
@@ -187,14 +187,18 @@ it.live(
         )
       const urlOf = (role: string) => Object.assign(new URL(url), { username: uniqueName(role) }).href
       const { last } = yield* underTraffic(sqlite("tickets.db"), Effect.void)
-      yield* shell(`npx effect-dgen sql | psql -v ON_ERROR_STOP=1 "$DATABASE_URL"`)
+      yield* shell(installRoutines!)
       yield* shell(move!)
       yield* sql(
         `CREATE ROLE app LOGIN; CREATE ROLE grafana LOGIN; CREATE ROLE support LOGIN;\n${grantApp}\n${grantReaders}`
       )
       const { found } = yield* underTraffic(
         PostgresBackend.layer({ url: urlOf("app"), migrate: false }),
-        Effect.andThen(shell(`npx effect-dgen vacuum --store "$DATABASE_URL"`), sql(`${reindex}\n${diagnose}`))
+        Effect.all([
+          shell(installRoutines!),
+          shell(`npx effect-dgen vacuum --store "$DATABASE_URL"`),
+          sql(`${reindex}\n${diagnose}`)
+        ])
       )
       assert.strictEqual(found, last)
       assert.include((yield* shell(`psql "${urlOf("grafana")}" -c "TABLE effect_dgen.servers"`)).stdout, "Counter")

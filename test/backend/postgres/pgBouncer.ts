@@ -6,8 +6,9 @@ import * as fs from "node:fs"
 import * as path from "node:path"
 import { Client } from "pg"
 import { runIfInstalled } from "../../support/installed.ts"
+import { temporaryFolder } from "../../support/temporary.ts"
 import { until } from "../../support/until.ts"
-import { asUser } from "./throwawayServer.ts"
+import { asUser, type Database, freePort } from "./throwawayServer.ts"
 
 export const isPgBouncerInstalled = runIfInstalled("pgbouncer", ["--version"])
 
@@ -36,3 +37,27 @@ export const startPgBouncer = Effect.fnUntraced(function*(folder: string, config
   yield* start
   return { url, restart: Effect.asVoid(Effect.andThen(kill, start)) }
 })
+
+/** Number of PgBouncer's server connections. It is lower than the number of connections that a layer opens. */
+export const POOL_SIZE = 4
+
+/** Starts PgBouncer in transaction mode, in front of a database. */
+export const startPooler = (server: Database, ...settings: ReadonlyArray<string>) =>
+  Effect.flatMap(Effect.promise(freePort), (port) =>
+    startPgBouncer(
+      temporaryFolder(),
+      [
+        "[databases]",
+        `${server.database} = host=127.0.0.1 port=${server.port} user=postgres`,
+        "[pgbouncer]",
+        "listen_addr = 127.0.0.1",
+        `listen_port = ${port}`,
+        "unix_socket_dir =",
+        "auth_type = any",
+        "pool_mode = transaction",
+        `default_pool_size = ${POOL_SIZE}`,
+        ...settings,
+        ""
+      ].join("\n"),
+      server.url.replace(String(server.port), String(port))
+    ))

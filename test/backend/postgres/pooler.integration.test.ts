@@ -7,40 +7,15 @@ import { caughtUp, emit, Feed, run as runProjection } from "../../server/extensi
 import { clientOf, ISOLATION_LEVELS, tenantLayer } from "../../store/userTransaction/userClient.ts"
 import { bytes, get, withDriver, write } from "../../support/driver.ts"
 import { withoutFallbackTimers } from "../../support/fallbackTimers.ts"
-import { temporaryFolder } from "../../support/temporary.ts"
-import { isPgBouncerInstalled, startPgBouncer } from "./pgBouncer.ts"
+import { isPgBouncerInstalled, POOL_SIZE, startPooler } from "./pgBouncer.ts"
 import { createTables, insertEvents } from "./projectedTable.ts"
 import { scopedProxy } from "./proxy.ts"
 import { backends, freshSchema, server } from "./support.ts"
 import { assertSurvivesFaults } from "./survives.ts"
-import { freePort } from "./throwawayServer.ts"
 
 const skipNote = isPgBouncerInstalled ? "" : " (pgbouncer is not installed)"
 
-/** Number of PgBouncer's server connections. It is lower than the number of connections that a layer opens. */
-const POOL_SIZE = 4
-
-const startPooler = (...settings: ReadonlyArray<string>) =>
-  Effect.flatMap(Effect.promise(freePort), (port) =>
-    startPgBouncer(
-      temporaryFolder(),
-      [
-        "[databases]",
-        `${server.database} = host=127.0.0.1 port=${server.port} user=postgres`,
-        "[pgbouncer]",
-        "listen_addr = 127.0.0.1",
-        `listen_port = ${port}`,
-        "unix_socket_dir =",
-        "auth_type = any",
-        "pool_mode = transaction",
-        `default_pool_size = ${POOL_SIZE}`,
-        ...settings,
-        ""
-      ].join("\n"),
-      server.url.replace(String(server.port), String(port))
-    ))
-
-const pooler = startPooler()
+const pooler = startPooler(server)
 
 /** The start of the message BackendKeyData, after which comes the process id. */
 const KEY_DATA = Buffer.from("K\0\0\0\x0c")
@@ -69,7 +44,7 @@ describe(`PostgresBackend through a pooler in transaction mode${skipNote}`, () =
       `two stores work through a pooler that looks like a direct connection and ${kind}`,
       () =>
         Effect.gen(function*() {
-          const { url } = yield* startPooler("default_pool_size = 1", setting)
+          const { url } = yield* startPooler(server, "default_pool_size = 1", setting)
           const [{ pid }] = yield* (yield* clientOf(url)).run("SELECT pg_backend_pid() AS pid")
           const proxy = yield* scopedProxy({ port: Number(new URL(url).port), database: server.database })
           let hasPrepared = false
@@ -98,7 +73,7 @@ describe(`PostgresBackend through a pooler in transaction mode${skipNote}`, () =
 
   live("reads, commits and watches also work in session mode", () =>
     Effect.gen(function*() {
-      const { url } = yield* startPooler("pool_mode = session", "default_pool_size = 20")
+      const { url } = yield* startPooler(server, "pool_mode = session", "default_pool_size = 20")
       yield* wake({ url, schema: freshSchema() })
     }).pipe(Effect.scoped))
 

@@ -35,7 +35,7 @@ import { deleteLogsStatement } from "./maintenance/removedPartitions.ts"
 import { NotificationListener } from "./notifications/listener.ts"
 import { WatchRegistry, type WatchRegistryOptions } from "./notifications/watches.ts"
 import { SummaryCodec } from "./notifications/writeSummary.ts"
-import { openStore, requirePrimary } from "./openChecks.ts"
+import { MayReplaceRoutines, openStore, requirePrimary, updateRoutines } from "./openChecks.ts"
 import { partitionOf } from "./partitions.ts"
 import { SnapshotManager } from "./reads/snapshots.ts"
 import type { PostgresSettings } from "./settings.ts"
@@ -50,7 +50,14 @@ const CONNECT_RETRY_DELAY_MILLIS = 100
 
 type Connect = Connector["connect"]
 
-const prepareOnce = async (connect: Connect, settings: PostgresSettings<unknown>, signal: AbortSignal) => {
+interface Opening {
+  readonly connect: Connect
+  readonly settings: PostgresSettings<unknown>
+  readonly mayReplaceRoutines: boolean
+  readonly log: DriverLog
+}
+
+const prepareOnce = async ({ connect, log, mayReplaceRoutines, settings }: Opening, signal: AbortSignal) => {
   // Several hosts can be checked at once.
   const trackers = new Map<Connection, IncarnationTracker>()
   const connection = await connect(async (candidate) => {
@@ -58,19 +65,24 @@ const prepareOnce = async (connect: Connect, settings: PostgresSettings<unknown>
     await tracker.verify(candidate)
     trackers.set(candidate, tracker)
   }, signal)
-  const clock = await measureClock(connection).finally(() => connection.end())
-  return { clock, incarnations: trackers.get(connection)! }
+  try {
+    const clock = await measureClock(connection)
+    await updateRoutines(connection, settings.schema, mayReplaceRoutines, log)
+    return { clock, incarnations: trackers.get(connection)! }
+  } finally {
+    await connection.end()
+  }
 }
 
 /**
- * Opens the first connection, checks or creates the store, and reads its identity and its clock. Retries until the connect timeout,
- * because the PostgreSQL server may still be starting.
+ * Opens the first connection, checks or creates the store, reads its identity and its clock, and updates its routines.
+ * Retries until the connect timeout, because the PostgreSQL server may still be starting.
  */
-const prepare = async (connect: Connect, settings: PostgresSettings<unknown>, signal: AbortSignal) => {
-  const deadline = performance.now() + settings.connectTimeoutMillis
+const prepare = async (opening: Opening, signal: AbortSignal) => {
+  const deadline = performance.now() + opening.settings.connectTimeoutMillis
   for (;;) {
     try {
-      return await prepareOnce(connect, settings, signal)
+      return await prepareOnce(opening, signal)
     } catch (cause) {
       const error = toBackendError(cause, "connect")
       if (!error.isRetryable || performance.now() > deadline) throw error
@@ -251,8 +263,9 @@ export const make = Effect.fnUntraced(
     const connectListener = settings.listen === undefined
       ? connect
       : new Connector({ ...options, target: settings.listen }).connect
+    const mayReplaceRoutines = settings.migrate && (yield* MayReplaceRoutines)
     const { clock, incarnations } = yield* Effect.tryPromise({
-      try: (signal) => prepare(connect, settings, signal),
+      try: (signal) => prepare({ connect, settings, mayReplaceRoutines, log }, signal),
       catch: (cause) => toBackendError(cause, "connect")
     })
     const resources = yield* Effect.acquireRelease(

@@ -1,7 +1,12 @@
 /**
  * Checks that run before a store is used: the PostgreSQL version, that the PostgreSQL server is a primary, and the
- * store's format version. A missing store is created. An existing store is never altered.
+ * store's format version. A missing store is created. In an existing store, only outdated routines are replaced.
  */
+import * as Context from "effect/Context"
+import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
+import { quoteArgument } from "../../base/diagnostics/sanitize.ts"
+import { VERSION } from "../../base/platform/version.ts"
+import type { DriverLog } from "../shared/driverLog.ts"
 import { backendError } from "../shared/errors.ts"
 import { FORMAT_VERSION, formatMismatch } from "../shared/format.ts"
 import type { Connection } from "./connections/connection.ts"
@@ -9,7 +14,14 @@ import { rejectOption } from "./errors.ts"
 import type { PostgresSettings } from "./settings.ts"
 import { IS_FENCED_SQL } from "./sql/incarnationFunctions.ts"
 import * as Literals from "./sql/literals.ts"
-import { creationScript, storeExistsSql } from "./sql/schema.ts"
+import {
+  creationScript,
+  LIMIT_LOCK_WAITS,
+  outdatedRevisionSql,
+  replacementScript,
+  ROUTINES_REVISION,
+  storeExistsSql
+} from "./sql/schema.ts"
 
 /** PostgreSQL 14, in the format of `server_version_num`. */
 const MIN_SERVER_VERSION = 140_000
@@ -81,4 +93,37 @@ export const openStore = async (
     await connection.query("BEGIN ISOLATION LEVEL READ COMMITTED", creationScript(schema), "COMMIT")
   }
   return readStoreId(connection, schema, !readOnly)
+}
+
+/** The CLI turns this off. It may create a store, but an operator's release must not change the application's routines. */
+export const MayReplaceRoutines = Context.Reference("effect-dgen/MayReplaceRoutines", { defaultValue: () => true })
+
+/**
+ * Replaces the store's routines if they are older than this library's, or else warns. It never fails, because the
+ * library works with every revision. The connection may be lost afterwards.
+ */
+export const updateRoutines = async (connection: Connection, schema: string, mayReplace: boolean, log: DriverLog) => {
+  const readOutdated = () => connection.query(outdatedRevisionSql(schema)).then(([row]) => row?.[0])
+  let revision = await readOutdated().catch((cause) => log.warn("could not read the revision of the routines", cause))
+  let reason = "it may not replace them"
+  if (revision !== undefined && mayReplace) {
+    try {
+      // The commit does not wait for a standby. If it is lost, so is its revision, and the next layer repeats it.
+      const settings = [LIMIT_LOCK_WAITS, "SET LOCAL synchronous_commit = local"]
+      await connection.query("BEGIN ISOLATION LEVEL READ COMMITTED", ...settings, replacementScript(schema), "COMMIT")
+      return
+    } catch (cause) {
+      reason = `it could not replace them (${formatThrownMessage(cause)})`
+      // Another process may have replaced them while this one waited.
+      connection.needsRollback = true
+      revision = await readOutdated().catch(() => revision)
+    }
+  }
+  if (revision === undefined) return
+  log.warn(
+    `the routines in schema ${schema} have revision ${revision}, and effect-dgen ${VERSION} has revision ` +
+      `${ROUTINES_REVISION}. The layer continues with them, because ${reason}. To replace them, run this with that ` +
+      "release installed, where OWNER_URL connects to the primary as their owner",
+    `npx effect-dgen sql --schema=${quoteArgument(schema)} | psql -v ON_ERROR_STOP=1 OWNER_URL`
+  )
 }

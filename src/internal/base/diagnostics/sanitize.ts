@@ -35,3 +35,7 @@ export const sanitizeText = (text: string, limit: number = MAX_TEXT_CHARS): stri
   const escapedText = prefix.replaceAll("\r\n", "\n").replace(UNPRINTABLE, escapeCharacter)
   return text.length > limit || escapedText.length > limit ? `${prefixOf(escapedText, limit - 1)}…` : escapedText
 }
+
+/** Quotes an argument for a POSIX shell. */
+export const quoteArgument = (text: string): string =>
+  /^\w[\w.-]*$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`

@@ -15,6 +15,7 @@ import * as PostgresBackend from "../../../PostgresBackend.ts"
 import * as SqliteBackend from "../../../SqliteBackend.ts"
 import * as Tenant from "../../../Tenant.ts"
 import { parseConnectionUrl, URL_ADVICE } from "../../backend/postgres/connections/url.ts"
+import { MayReplaceRoutines } from "../../backend/postgres/openChecks.ts"
 import { tryOr } from "../../base/diagnostics/formatValue.ts"
 import { isPathName } from "../../store/tenant/layout.ts"
 import { NameNotFound } from "../admin/operation/errors.ts"
@@ -37,7 +38,9 @@ export interface StoreSpec {
 }
 
 const postgresLayer = (options: NonNullable<StoreSpec["postgres"]>, mode: PostgresBackend.Options) =>
-  Layer.unwrap(Effect.map(options, (options) => PostgresBackend.layer({ ...options, ...mode })))
+  Layer.unwrap(Effect.map(options, (options) => PostgresBackend.layer({ ...options, ...mode }))).pipe(
+    Layer.provide(Layer.succeed(MayReplaceRoutines, false))
+  )
 
 /**
  * A URL that is shared with an ORM can have `?schema=NAME`, which the backend ignores. If that schema contains a store,

@@ -299,14 +299,17 @@ const TABLE_COMMENTS = {
 
 export const VIEW_NAMES = Object.keys(VIEWS)
 
-/** Returns the statements that create or replace the views, their functions and all comments. */
+/** These run only in a new store. In a running one they would wait for a VACUUM or a REINDEX of their table. */
+export const tableComments = (s: string): ReadonlyArray<string> =>
+  Object.entries(TABLE_COMMENTS).map(([name, text]) =>
+    `COMMENT ON TABLE ${s}.${name} IS ${Literals.text(`effect-dgen: ${text}`)}`
+  )
+
+/** Returns the statements that create or replace the views, their functions and their comments. */
 export const viewStatements = (s: string): ReadonlyArray<string> => [
   ...decodeStatements(s),
   ...Object.entries(VIEWS).flatMap(([name, [comment, query]]) => [
     `CREATE OR REPLACE VIEW ${s}.${name} AS ${query(s)}`,
     `COMMENT ON VIEW ${s}.${name} IS ${Literals.text(comment)}`
-  ]),
-  ...Object.entries(TABLE_COMMENTS).map(([name, text]) =>
-    `COMMENT ON TABLE ${s}.${name} IS ${Literals.text(`effect-dgen: ${text}`)}`
-  )
+  ])
 ]

@@ -82,7 +82,7 @@ const sql = Command.make(
       Effect.try({ try: () => PostgresBackend.sql(schema), catch: (error) => error as BackendError }),
       (text) => write(text)
     )
-).pipe(Command.withDescription("Print the SQL that creates a PostgreSQL store, for use with migrate: false"))
+).pipe(Command.withDescription("Print the SQL that creates a PostgreSQL store, or renews its routines and views"))
 
 const vacuumCommand = Command.make(
   "vacuum",

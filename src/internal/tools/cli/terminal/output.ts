@@ -48,10 +48,6 @@ const ESCAPES: Readonly<Record<string, string>> = { "\r": "\\r", "\n": "\\n", "\
 
 const INVISIBLE = /[\u00ad\u200b-\u200f\u2060-\u206f\ufff9-\ufffb]/g
 
-/** Quotes an argument for a POSIX shell. */
-export const quoteArgument = (text: string): string =>
-  /^\w[\w.-]*$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`
-
 /** Writes one escaped line to stdout. */
 export const writeLine = (text: string): Effect.Effect<void, never, Output> => write(`${escapeLine(text)}\n`)
 

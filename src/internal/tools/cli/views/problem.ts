@@ -4,8 +4,9 @@
  */
 import * as Effect from "effect/Effect"
 import type * as Admin from "../../../../Admin.ts"
+import { quoteArgument } from "../../../base/diagnostics/sanitize.ts"
 import { formatAge } from "../../admin/display/format.ts"
-import { type Output, quoteArgument, writeLine } from "../terminal/output.ts"
+import { type Output, writeLine } from "../terminal/output.ts"
 
 /** Prints up to `errorLines` lines of the problem's error. */
 export const writeProblem = (

@@ -4,12 +4,13 @@
  */
 import * as Effect from "effect/Effect"
 import type * as Admin from "../../../../Admin.ts"
+import { quoteArgument } from "../../../base/diagnostics/sanitize.ts"
 import { cleanKilledEvents } from "../../../server/features/events/maintenance.ts"
 import { CurrentTenant } from "../../../store/tenant/service.ts"
 import { formatAge, formatAgo, formatTime } from "../../admin/display/format.ts"
 import { serverOperations } from "../../admin/servers/operations.ts"
 import { detailView, printMutation, view } from "../commands/adminOperations.ts"
-import { type Field, quoteArgument, toLines, write, writeFields } from "../terminal/output.ts"
+import { type Field, toLines, write, writeFields } from "../terminal/output.ts"
 import { formatValueBlock, formatValueInline } from "../terminal/values.ts"
 import { writeProblem } from "./problem.ts"
 
