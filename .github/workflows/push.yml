@@ -18,6 +18,9 @@ jobs:
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v6
+        # The gate compares the fixtures of the stored format with the tags of the releases.
+        with:
+          fetch-depth: 0
       - uses: ./.github/actions/setup
       - run: sudo apt-get update && sudo apt-get install --yes postgresql pgbouncer nginx spin strace
       - run: .ci/run

@@ -1,11 +1,12 @@
 /** Finishes the work in flight of a fixture, on any backend. */
 import { assert } from "@effect/vitest"
-import { Clock, Effect, HashMap, Layer, Logger, Stream } from "effect"
+import { Cause, Clock, Effect, HashMap, Layer, Logger, Stream } from "effect"
 import { Admin, type Backend, type BackendError, Tenant } from "effect-dgen"
 import { tracked } from "../../support/idle.ts"
 import { withClockOffset } from "../../support/setClock.ts"
 import { withVirtualTime } from "../../support/virtualTime.ts"
 import * as Crashes from "./crashes.ts"
+import { ADVICE } from "./fixtures.ts"
 import * as Scenario from "./scenario.ts"
 
 /** Two hours after the scenarios began. */
@@ -82,6 +83,12 @@ const finishCrashed = Effect.gen(function*() {
   assert.strictEqual((yield* Crashes.copyTo("target")).rows, 2)
 })
 
+export const withAdvice = <A, E, R>(use: Effect.Effect<A, E, R>) =>
+  Effect.catchCause(
+    use,
+    (cause) => Effect.die(new Error(`${ADVICE}. Using the fixture failed: ${Cause.pretty(cause)}`))
+  )
+
 /** Opens a store, runs `first`, and finishes the work of both scenarios. Their tenants must be consistent before and after. */
 export const finish = (
   store: Layer.Layer<Backend.Backend, BackendError.BackendError>,
@@ -97,5 +104,5 @@ export const finish = (
   return withVirtualTime(
     Effect.flatMap(Clock.currentTimeMillis, (now) => withClockOffset({ aheadMillis: NOW_MILLIS - now }, program)),
     "30 minutes"
-  )
+  ).pipe(withAdvice)
 }

@@ -14,3 +14,9 @@ export const fileOf = (name: string, format = FORMAT_VERSION) => new URL(`${form
 export const read = (name: string, format?: number): string => readText(fileOf(name, format), "latin1")
 
 export const readDumps = (format?: number) => [read("running.txt", format), read("crashed.txt", format)]
+
+/** The message of every test that finds a difference from a fixture. */
+export const ADVICE =
+  `This changes the stored format ${FORMAT_VERSION}. Undo the change, or make it an addition that ` +
+  "older code may ignore (CONTRIBUTING.md). Otherwise run `npm run fixtures`. If it refuses, because the format has been " +
+  "released, first raise FORMAT_VERSION and ship a migration (test/README.md)"

@@ -2,8 +2,6 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Stream } from "effect"
 import { Admin, Backend, MemoryBackend, SqliteBackend, Tenant } from "effect-dgen"
-import { hash } from "node:crypto"
-import * as fs from "node:fs"
 import * as path from "node:path"
 import { SummaryCodec } from "../../../src/internal/backend/postgres/notifications/writeSummary.ts"
 import { TABLES } from "../../../src/internal/tools/admin/check/catalog.ts"
@@ -12,29 +10,28 @@ import { range, withDriver } from "../../support/driver.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import * as Dump from "./dump.ts"
 import { finish } from "./finish.ts"
-import { fileOf, FORMATS, read, readDumps } from "./fixtures.ts"
+import { ADVICE, FORMATS, read, readDumps } from "./fixtures.ts"
 import { dumpTenants, loadTenants } from "./foundationDb.ts"
 import { clearManyRows, crashedRows, load, runningRows } from "./rows.ts"
 import { PATH } from "./scenario.ts"
-import { expand, postgresSchema, sqliteSchema, withSqlite } from "./sql.ts"
+import { expand, postgresDefinitions, postgresSchema, sqliteSchema, withSqlite } from "./sql.ts"
 import { SUMMARY, vectors } from "./vectors.ts"
-
-/** Users have stores of a released format, so its digest never changes. A new format adds a line. */
-const DIGESTS: Record<number, string> = {
-  22: "9d5214636924afdf012654cdcba137974f95d758eb68f97f6059ad7490ebbd29"
-}
+import { vectorsWithoutAdditions, withoutAdditions, withoutMessageAdditions } from "./withoutAdditions.ts"
 
 const folder = temporaryFolder()
 
-const assertSameRows = (
-  ...sides: [written: ReadonlyArray<Backend.KeyValue>, frozen: ReadonlyArray<Backend.KeyValue>]
-) => {
-  const [written, frozen] = sides.map((rows) => Dump.normalize(Dump.format(rows))) as [Array<string>, Array<string>]
+/** Reports only the lines that differ. */
+const assertSame = (written: ReadonlyArray<string>, frozen: ReadonlyArray<string>) =>
   assert.deepStrictEqual(
     written.filter((line) => !frozen.includes(line)),
-    frozen.filter((line) => !written.includes(line))
+    frozen.filter((line) => !written.includes(line)),
+    ADVICE
   )
-}
+
+const toLines = (rows: ReadonlyArray<Backend.KeyValue>) => Dump.normalize(Dump.format(rows))
+
+const assertSameRows = (written: ReadonlyArray<Backend.KeyValue>, frozen: ReadonlyArray<Backend.KeyValue>) =>
+  assertSame(toLines(withoutAdditions(written)), toLines(frozen))
 
 /** Whether a process has written these tables before it ends is a race. The scenario of the running process covers them. */
 const BACKGROUND_TABLE = /^(1\/(h|heartbeat|m|p\/registry|r\/hours)|p\/record|r|r\/tenant|d\/(log|watch))$/
@@ -44,37 +41,60 @@ const isForeground = ({ key }: Backend.KeyValue) => {
   return table === undefined || !BACKGROUND_TABLE.test(Dump.nameOf(table))
 }
 
+/** The key of a value's only chunk ends with the numbers 1 and 1. */
+const isWholeValue = (key: Uint8Array) => {
+  const table = Dump.tableOf(key)
+  return table !== undefined && (!table.value.isChunked || Dump.escape(key).endsWith("%15%01%15%01"))
+}
+
 describe("the current format", () => {
-  it("the fixture of the current format has a row of every table", () => {
-    const found = new Set(readDumps().flatMap(Dump.parse).map(({ key }) => Dump.tableOf(key)))
-    assert.deepStrictEqual(TABLES.filter((table) => !found.has(table)).map(Dump.nameOf), [])
-  })
+  it.live("the scenarios write a row of every table", () =>
+    Effect.gen(function*() {
+      const frozen = new Set(readDumps().flatMap(Dump.parse).map(({ key }) => Dump.tableOf(key)))
+      const added = TABLES.filter((table) => !frozen.has(table))
+      if (added.length === 0) return
+      const written = new Set([...yield* runningRows, ...yield* crashedRows].map(({ key }) => Dump.tableOf(key)))
+      const missing = added.filter((table) => !written.has(table)).map(Dump.nameOf)
+      assert.deepStrictEqual(missing, [], "Make scenario.ts or crashes.ts write a row of each new table")
+    }))
 
   it.live("a running process writes the keys and bytes of the fixture", () =>
-    Effect.map(runningRows, (rows) => assertSameRows(rows, Dump.parse(read("running.txt")))))
+    Effect.map(withoutMessageAdditions(runningRows), (rows) => assertSameRows(rows, Dump.parse(read("running.txt")))))
 
   it.live("processes that crash leave the keys and bytes of the fixture", () =>
     Effect.map(
-      crashedRows,
+      withoutMessageAdditions(crashedRows),
       (rows) => assertSameRows(rows.filter(isForeground), Dump.parse(read("crashed.txt")).filter(isForeground))
     ))
 
-  it("hashes, notifications and rare variants of values are those of the fixture", () => {
-    assert.strictEqual(vectors, read("vectors.txt"))
-    assert.deepStrictEqual(new SummaryCodec("store").decode(read("postgresSummary.txt")), SUMMARY)
-  })
+  it.effect("each value of the fixture is decoded to one that is encoded as the same bytes", () =>
+    withoutMessageAdditions(Effect.sync(() => {
+      const rows = readDumps().flatMap(Dump.parse).filter(({ key }) => isWholeValue(key))
+      const rewritten = rows.map(({ key, value }) => {
+        const codec = Dump.tableOf(key)!.value
+        const decoded = codec.decode(value)
+        return { key, value: decoded === undefined ? Buffer.from("damaged") : codec.encode(decoded) }
+      })
+      assertSameRows(rewritten, rows)
+    })))
 
-  it("a new PostgreSQL store gets the tables and functions of the fixture", () =>
-    assert.strictEqual(postgresSchema(), read("postgresSchema.sql")))
+  it.effect("hashes, notifications and rare variants of values are those of the fixture", () =>
+    withoutMessageAdditions(Effect.sync(() => {
+      assert.strictEqual(vectorsWithoutAdditions(vectors()), read("vectors.txt"), ADVICE)
+      assert.deepStrictEqual(new SummaryCodec("store").decode(read("postgresSummary.txt")), SUMMARY, ADVICE)
+    })))
+
+  it("a new PostgreSQL store gets the tables, the types and the signatures of routines that the fixture has", () =>
+    assertSame(postgresDefinitions(postgresSchema()), postgresDefinitions(read("postgresSchema.sql"))))
 
   it.live("new FoundationDB tenants get the format markers of the fixture", () =>
-    Effect.map(dumpTenants(readDumps()), (dump) => assert.strictEqual(dump, read("foundationdb.txt"))))
+    Effect.map(dumpTenants(readDumps()), (dump) => assert.strictEqual(dump, read("foundationdb.txt"), ADVICE)))
 
   it.live("a new SQLite store has the header and the tables of the fixture", () =>
     Effect.gen(function*() {
       const filename = path.join(folder, "new.db")
       yield* Effect.provide(clearManyRows, SqliteBackend.layer({ filename }))
-      assert.strictEqual(withSqlite(filename, sqliteSchema).trim(), read("sqlite.sql").split("\n\n")[0])
+      assert.strictEqual(withSqlite(filename, sqliteSchema).trim(), read("sqlite.sql").split("\n\n")[0], ADVICE)
     }))
 
   it.live("the consistency check reports how many servers, rows of definitions and rows of jobs it has checked", () =>
@@ -94,11 +114,6 @@ describe("the current format", () => {
 })
 
 describe.each(FORMATS)("format %i", (format) => {
-  it("the fixture of a released format exists and has not been rewritten", () => {
-    const files = fs.readdirSync(fileOf("", format)).sort().map((name) => read(name, format))
-    assert.strictEqual(hash("sha256", files.join("")), DIGESTS[format], "Restore the files, and raise FORMAT_VERSION")
-  })
-
   it.live("a new process finishes the work in the rows of a released format", () =>
     finish(MemoryBackend.layer, load(readDumps(format))))
 

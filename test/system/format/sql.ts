@@ -1,7 +1,8 @@
 /** SQLite and PostgreSQL stores as SQL. Byte strings are written as `bytes'...'`, with the escapes of `dump.ts`. */
+import { hash } from "node:crypto"
 import { DatabaseSync } from "node:sqlite"
 import { identifier } from "../../../src/internal/backend/postgres/sql/literals.ts"
-import { creationScript } from "../../../src/internal/backend/postgres/sql/schema.ts"
+import { creationScript, ROUTINES_REVISION } from "../../../src/internal/backend/postgres/sql/schema.ts"
 import { pinFunction } from "../../../src/internal/backend/postgres/sql/searchPath.ts"
 import { viewStatements } from "../../../src/internal/backend/postgres/sql/views.ts"
 import { escape, unescape } from "./dump.ts"
@@ -49,3 +50,25 @@ export const postgresSchema = (): string =>
     creationScript(SCHEMA)
   )
     .replace(/^CREATE VIEW .*\n\n/gm, "") + "\n"
+
+const ROUTINE = /^(CREATE (?:FUNCTION|PROCEDURE) [^]*?)\sLANGUAGE [^$]*\$\$[^]*?\$\$[^;]*;/gm
+
+/**
+ * Returns what the format fixes of a creation script: the signatures of its routines, all its other definitions, and the
+ * keys of the locks that processes of different releases must share.
+ */
+export const postgresDefinitions = (script: string): Array<string> =>
+  [
+    ...script.replace(ROUTINE, "$1;").match(/^(?:CREATE|ALTER|INSERT|DROP|GRANT|REVOKE) [^;]*/gm)!,
+    ...new Set(script.match(/pg_advisory_xact_lock\(\d+\)/g))
+  ].map((statement) => statement.replace(/\s+/g, " ").trim()).sort()
+
+export const postgresRoutines = (): Array<string> => postgresSchema().match(ROUTINE)!.toSorted()
+
+/** The routines of the latest release, or of the first one until that is published. */
+export const ROUTINES_FILE = "test/system/format/routines.json"
+
+export const describeRoutines = () => ({
+  revision: ROUTINES_REVISION,
+  digest: hash("sha256", postgresRoutines().join(""))
+})

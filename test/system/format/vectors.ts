@@ -28,12 +28,11 @@ import { escape } from "./dump.ts"
 const id = new Uint8Array(20).fill(0x69)
 const trace = { traceId: "trace", spanId: "span", sampled: true }
 
-const identities = new IdentitySource("cause", 0)
 const Payload = Schema.Struct({ a: Schema.String, b: Schema.Int })
 
 export const SUMMARY = { keyHashes: [1, -2], ranges: [["a", "b"]] } as const
 
-const VECTORS: Record<string, ReadonlyArray<unknown>> = {
+const makeVectors = (identities: IdentitySource): Record<string, ReadonlyArray<unknown>> => ({
   "hash of a tuid": [["a"], ["user", 7]].map((tuid) => hash(Tuple.pack(tuid))),
   "shards of a host": [place("b", ["a", "b", "c"]).shards],
   "channel and advisory lock of a partition": [notifyStatement(partitionLockId("store", "tenant")).values],
@@ -127,9 +126,12 @@ const VECTORS: Record<string, ReadonlyArray<unknown>> = {
   ],
   "statuses of an execution": [STATUSES],
   "long name in a history": [fitToKey("n".repeat(1_001))]
-}
+})
 
 const show = (value: unknown) => escape(value instanceof Uint8Array ? value : Buffer.from(String(value)))
 
-export const vectors = Object.entries(VECTORS).flatMap(([name, all]) => all.map((value) => `${name}\t${show(value)}\n`))
-  .join("")
+export const vectors = () =>
+  Object.entries(makeVectors(new IdentitySource("cause", 0))).flatMap(([name, all]) =>
+    all.map((value) => `${name}\t${show(value)}\n`)
+  )
+    .join("")

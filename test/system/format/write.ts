@@ -1,4 +1,7 @@
-/** Writes the missing files of the current format's fixture. It never changes a file that exists. */
+/**
+ * `npm run fixtures`: writes the fixture of the current format and records the routines, unless the format has been
+ * released. With the argument `routines`, which `npm run release:version` passes, it only records the routines.
+ */
 import { Effect, Layer } from "effect"
 import { PostgresBackend, SqliteBackend, Tenant, Transaction } from "effect-dgen"
 import * as fs from "node:fs"
@@ -6,12 +9,14 @@ import * as os from "node:os"
 import * as path from "node:path"
 import { Client, types } from "pg"
 import { SummaryCodec } from "../../../src/internal/backend/postgres/notifications/writeSummary.ts"
+import { FORMAT_VERSION } from "../../../src/internal/backend/shared/format.ts"
 import { startServer } from "../../backend/postgres/throwawayServer.ts"
 import * as Dump from "./dump.ts"
 import { fileOf, readDumps } from "./fixtures.ts"
 import { dumpTenants } from "./foundationDb.ts"
+import { findRelease, hasHistory, NO_HISTORY, packageVersion } from "./releases.ts"
 import { clearManyRows, crashedRows, load, runningRows } from "./rows.ts"
-import { inserts, postgresSchema, SCHEMA, sqliteSchema, withSqlite } from "./sql.ts"
+import { describeRoutines, inserts, postgresSchema, ROUTINES_FILE, SCHEMA, sqliteSchema, withSqlite } from "./sql.ts"
 import { SUMMARY, vectors } from "./vectors.ts"
 
 const sqlite = Effect.gen(function*() {
@@ -69,7 +74,7 @@ const postgres = Effect.gen(function*() {
 })
 
 const FILES: Record<string, Effect.Effect<string, unknown>> = {
-  "vectors.txt": Effect.succeed(vectors),
+  "vectors.txt": Effect.sync(vectors),
   "running.txt": Effect.map(runningRows, Dump.format),
   "crashed.txt": Effect.map(crashedRows, Dump.format),
   "sqlite.sql": Effect.scoped(sqlite),
@@ -79,7 +84,22 @@ const FILES: Record<string, Effect.Effect<string, unknown>> = {
   "postgresRows.sql": Effect.scoped(postgres)
 }
 
-fs.mkdirSync(fileOf(""), { recursive: true })
-for (const [name, contents] of Object.entries(FILES)) {
-  if (!fs.existsSync(fileOf(name))) fs.writeFileSync(fileOf(name), await Effect.runPromise(contents))
+const refuse = (reason: string): never => {
+  console.error(`Nothing was written. ${reason}`)
+  process.exit(1)
 }
+
+if (process.argv[2] !== "routines") {
+  if (!hasHistory()) refuse(`This command ${NO_HISTORY}.`)
+  const tag = findRelease(FORMAT_VERSION)
+  if (tag !== undefined) {
+    refuse(
+      `Users have stores of format ${FORMAT_VERSION} since ${tag}. Undo your change of it, or raise FORMAT_VERSION.`
+    )
+  }
+  fs.mkdirSync(fileOf(""), { recursive: true })
+  for (const [name, contents] of Object.entries(FILES)) {
+    fs.writeFileSync(fileOf(name), await Effect.runPromise(contents))
+  }
+}
+fs.writeFileSync(ROUTINES_FILE, `${JSON.stringify({ version: packageVersion(), ...describeRoutines() }, null, 2)}\n`)

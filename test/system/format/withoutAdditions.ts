@@ -1,0 +1,105 @@
+/**
+ * Removes from what the library writes the additions that keep the format's number: the rows of new tables, and the
+ * trailing fields of four kinds of value. What remains must equal the fixture.
+ */
+import { Effect, Result } from "effect"
+import type { Backend } from "effect-dgen"
+import { vi } from "vitest"
+import { packValue, unpackValue } from "../../../src/internal/base/encoding/codec.ts"
+import { MsgpackWriter } from "../../../src/internal/base/encoding/msgpack.ts"
+import * as Dump from "./dump.ts"
+import { read, readDumps } from "./fixtures.ts"
+
+/** The least and the greatest number of fields in the format. Absent fields at the end are left out. */
+const FIELDS = { header: [5, 8], message: [10, 13], job: [17, 17] } as const
+
+const HEADER_VERSION_BYTES = 22
+
+const unpack = (bytes: Uint8Array): any => Result.getOrUndefined(unpackValue(bytes))
+
+/** Also drops the absent fields that were written only because an added one follows them. */
+const dropTrailing = (fields: ReadonlyArray<unknown>, [least, greatest]: readonly [number, number]) => {
+  if (fields.length <= greatest) return fields
+  const kept = fields.slice(0, greatest)
+  while (kept.length > least && (kept.at(-1) === null || kept.at(-1) === false)) kept.pop()
+  return kept
+}
+
+/** Leaves the bytes of a value without additions as they are, so that a change of their encoding still shows. */
+const rewrite = (bytes: Uint8Array, change: (value: any) => unknown): Uint8Array => {
+  const value = unpack(bytes)
+  if (value === undefined) return bytes
+  const changed = packValue(change(value))
+  return changed.length < packValue(value).length ? changed : bytes
+}
+
+/** A message begins with 1, its tag, its payload, its caller and its trace, each an array or null, and its time. */
+const isMessage = (value: unknown): value is ReadonlyArray<unknown> =>
+  Array.isArray(value) && value[0] === 1 && typeof value[1] === "string" && typeof value[5] === "number" &&
+  value.slice(3, 5).every((field) => field === null || Array.isArray(field))
+
+/** Timers, agendas, locks and dead letters contain messages, so their fields are dropped when they are encoded. */
+export const withoutMessageAdditions = <A, E, R>(effect: Effect.Effect<A, E, R>) =>
+  Effect.acquireUseRelease(
+    Effect.sync(() => {
+      const { finish } = MsgpackWriter.prototype
+      return vi.spyOn(MsgpackWriter.prototype, "finish").mockImplementation(function(this: MsgpackWriter) {
+        const bytes = finish.call(this)
+        const value = unpack(bytes)
+        return isMessage(value) && value.length > FIELDS.message[1]
+          ? packValue(dropTrailing(value, FIELDS.message))
+          : bytes
+      })
+    }),
+    () => effect,
+    (spy) => Effect.sync(() => spy.mockRestore())
+  )
+
+const tableNameOf = ({ key }: Backend.KeyValue) => {
+  const table = Dump.tableOf(key)
+  return table && Dump.nameOf(table)
+}
+
+const frozen = Map.groupBy(readDumps().flatMap(Dump.parse), tableNameOf)
+const frozenValues = (table: string) => frozen.get(table)!.map(({ value }) => value)
+
+const JOB_VECTOR = /(?<=^undecodable job\t).*/m
+
+/** The last field of a job's row lists the names and the values of its optional fields. */
+const optionalFields = (job: ReadonlyArray<any>): ReadonlyArray<unknown> => job[FIELDS.job[1] - 1] ?? []
+
+const JOB_NAMES = new Set(
+  [...frozenValues("j/job"), Dump.unescape(JOB_VECTOR.exec(read("vectors.txt"))![0])]
+    .flatMap((job) => optionalFields(unpack(job)).filter((_, index) => index % 2 === 0))
+)
+const STATE_NAMES = new Set(frozenValues("f/state").flatMap((state) => Object.keys(unpack(state))))
+
+const DROP_FIELDS: Record<string, (bytes: Uint8Array) => Uint8Array> = {
+  "s/header": (bytes) =>
+    Buffer.concat([
+      bytes.subarray(0, HEADER_VERSION_BYTES),
+      rewrite(bytes.subarray(HEADER_VERSION_BYTES), (fields) => dropTrailing(fields, FIELDS.header))
+    ]),
+  "j/job": (bytes) =>
+    rewrite(bytes, (job) => [
+      ...job.slice(0, FIELDS.job[1] - 1),
+      optionalFields(job).filter((_, index, all) => JOB_NAMES.has(all[index - index % 2]))
+    ]),
+  "f/state": (bytes) =>
+    rewrite(bytes, (state) => Object.fromEntries(Object.entries(state).filter(([name]) => STATE_NAMES.has(name))))
+}
+
+export const withoutAdditions = (rows: ReadonlyArray<Backend.KeyValue>): Array<Backend.KeyValue> =>
+  rows.flatMap((row) => {
+    const table = tableNameOf(row)
+    if (table === undefined) return [row]
+    return frozen.has(table) ? [{ key: row.key, value: DROP_FIELDS[table]?.(row.value) ?? row.value }] : []
+  })
+
+/** Also drops the vectors whose names the fixture does not have. */
+export const vectorsWithoutAdditions = (vectors: string): string => {
+  const names = new Set<string>(read("vectors.txt").match(/^.*\t/gm))
+  return vectors
+    .replace(JOB_VECTOR, (job) => Dump.escape(DROP_FIELDS["j/job"]!(Dump.unescape(job))))
+    .replace(/^(.*\t).*\n/gm, (line, name) => names.has(name) ? line : "")
+}
