@@ -16,9 +16,9 @@ import type * as Schema from "effect/Schema"
 import type * as Stream from "effect/Stream"
 import type * as Workflow from "effect/workflow/Workflow"
 import type { WorkflowEngine } from "effect/workflow/WorkflowEngine"
+import { type Bridge, makeBridge } from "../internal/adapters/promise/bridge.ts"
 import * as Clients from "../internal/adapters/promise/clients.ts"
-import { makeRunner, type Runner } from "../internal/adapters/promise/runner.ts"
-import { makeSharedRunner } from "../internal/adapters/promise/sharedRunner.ts"
+import { makeSharedBridge } from "../internal/adapters/promise/sharedBridge.ts"
 import { statusOf } from "../internal/adapters/promise/statuses.ts"
 import type {
   Abortable,
@@ -33,7 +33,7 @@ import type { Protocol } from "../Protocol.ts"
 import * as Tenant from "../Tenant.ts"
 import type { Transaction } from "../Transaction.ts"
 
-export { Interrupted } from "../internal/adapters/promise/runner.ts"
+export { Interrupted } from "../internal/adapters/promise/bridge.ts"
 export type {
   Abortable,
   DeferredAddress,
@@ -119,7 +119,7 @@ export const make = async <R, E>(
     & ([Tenant.Tenant] extends [R] ? unknown : "add Tenant.layer to the layer, with Layer.provideMerge")
 ): Promise<Runtime<R>> => toRuntime(...await open(source))
 
-const open = async (source: unknown): Promise<[Runner, Context.Context<any>]> => {
+const open = async (source: unknown): Promise<[Bridge, Context.Context<any>]> => {
   const isLayer = Layer.isLayer(source)
   Clients.check(isLayer || ManagedRuntime.isManagedRuntime(source), "make", "a Layer or a ManagedRuntime", source)
   const runtime = isLayer
@@ -130,7 +130,7 @@ const open = async (source: unknown): Promise<[Runner, Context.Context<any>]> =>
     if (isLayer) await runtime.dispose()
     throw new TypeError("DgenPromise.make: the layer provides no tenant. Add Tenant.layer with Layer.provideMerge")
   }
-  return [makeRunner(runtime, context), context]
+  return [makeBridge(runtime, context), context]
 }
 
 /**
@@ -175,26 +175,26 @@ export const shared = <R, E>(
 ): Runtime<R> => {
   Clients.check(typeof name === "string", "shared", "a name", name)
   Clients.check(Layer.isLayer(layer), "shared", "a Layer", layer)
-  return toRuntime(makeSharedRunner(name, (abandoned) => {
+  return toRuntime(makeSharedBridge(name, (abandoned) => {
     const build = Effect.raceFirst(Effect.andThen(abandoned, Effect.interrupt), Layer.build<never, E, R>(layer))
-    return open(Layer.effectContext(build)).then(([runner]) => runner)
+    return open(Layer.effectContext(build)).then(([bridge]) => bridge)
   }))
 }
 
-const toRuntime = <R>(runner: Runner, context?: Context.Context<any>): Runtime<R> => ({
-  run: runner.run,
-  iterate: runner.iterate,
-  dispose: runner.dispose,
-  client: (definition, ...[address]) => Clients.makeServerClient(runner, definition, address) as never,
-  jobs: (type) => Clients.makeJobsClient(runner, type),
-  workflow: (workflow) => Clients.makeWorkflowClient(runner, context, workflow),
-  transact: (effect, options) => runner.run(Tenant.transact(effect), options),
+const toRuntime = <R>(bridge: Bridge, context?: Context.Context<any>): Runtime<R> => ({
+  run: bridge.run,
+  iterate: bridge.iterate,
+  dispose: bridge.dispose,
+  client: (definition, ...[address]) => Clients.makeServerClient(bridge, definition, address) as never,
+  jobs: (type) => Clients.makeJobsClient(bridge, type),
+  workflow: (workflow) => Clients.makeWorkflowClient(bridge, context, workflow),
+  transact: (effect, options) => bridge.run(Tenant.transact(effect), options),
   runUntilIdle: async (options) => {
     const { signal: _, ...runOptions } = options ?? {}
-    const nextDue = await runner.run(Tenant.runUntilIdle(runOptions), options)
+    const nextDue = await bridge.run(Tenant.runUntilIdle(runOptions), options)
     return Option.isSome(nextDue) ? DateTime.toDateUtc(nextDue.value) : undefined
   },
-  [Symbol.asyncDispose]: runner.dispose
+  [Symbol.asyncDispose]: bridge.dispose
 })
 
 /**

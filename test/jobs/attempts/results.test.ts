@@ -4,7 +4,7 @@ import { Effect, Logger, Result, Schedule, Schema } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
 import { jobsSuite } from "../suite.ts"
 import { openLayer, pass } from "../support.ts"
-import { activity, batchWorker, durableAction, runFor, worker } from "./runners.ts"
+import { activity, batchWorker, durableAction, runFor, worker } from "./executors.ts"
 
 const { transact } = Tenant
 const retry = Schedule.spaced("1 second")
@@ -25,7 +25,7 @@ const results: Record<string, unknown> = {
 }
 
 jobsSuite("results", ({ timed }) => {
-  for (const [kind, runner] of Object.entries({ worker, batchWorker, durableAction, activity })) {
+  for (const [kind, executor] of Object.entries({ worker, batchWorker, durableAction, activity })) {
     timed(
       `${kind}: a result that cannot be stored is logged and ends the work after one run`,
       0,
@@ -37,11 +37,11 @@ jobsSuite("results", ({ timed }) => {
           const logger = Logger.make(({ logLevel, message }) => logLevel === "Error" && lines.push(String(message)))
           const handler = () => Effect.sync(() => (runs++, result))
           const status = yield* Effect.provide(
-            runFor(runner(`work${i}`, { retry, handler }), 5_000),
+            runFor(executor(`work${i}`, { retry, handler }), 5_000),
             Logger.layer([logger])
           )
           // A server or a workflow cannot go on without the value.
-          const state = runner === worker || runner === batchWorker ? "finished" : "dead"
+          const state = executor === worker || executor === batchWorker ? "finished" : "dead"
           assert.deepStrictEqual([status.state, runs, lines.length], [state, 1, 1], problem)
           assert.match(status.error, /its result cannot be stored|the result of the activity "work"/, problem)
         }),

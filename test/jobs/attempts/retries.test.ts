@@ -7,7 +7,7 @@ import { makeRandom } from "../../support/seed.ts"
 import { byTier } from "../../support/tier.ts"
 import { jobsSuite } from "../suite.ts"
 import { acceptNow, pass } from "../support.ts"
-import { acceptLoop, activity, batchWorker, durableAction, runFor, scripted, worker } from "./runners.ts"
+import { acceptLoop, activity, batchWorker, durableAction, runFor, scripted, worker } from "./executors.ts"
 import * as Schedules from "./schedules.ts"
 
 const { transact } = Tenant
@@ -38,7 +38,7 @@ class CopiedFailure
 {}
 
 jobsSuite("retries", ({ timed }) => {
-  for (const [kind, runner] of Object.entries({ worker, batchWorker, acceptLoop, durableAction, activity })) {
+  for (const [kind, executor] of Object.entries({ worker, batchWorker, acceptLoop, durableAction, activity })) {
     timed(
       `${kind}: four 503s and a Retry-After of 20 minutes succeed after 1,215 s within a window of one hour`,
       0,
@@ -51,7 +51,7 @@ jobsSuite("retries", ({ timed }) => {
           new RateLimited({ wait: Duration.minutes(20) })
         ]
         const { handler, starts } = scripted(errors.map((error) => ({ error })))
-        assert.strictEqual((yield* runFor(runner("work", { retry, error, handler }), 1_215_000)).state, "finished")
+        assert.strictEqual((yield* runFor(executor("work", { retry, error, handler }), 1_215_000)).state, "finished")
         assert.deepStrictEqual(starts, [0, 1_000, 3_000, 7_000, 15_000, 1_215_000])
       })
     )
@@ -64,7 +64,7 @@ jobsSuite("retries", ({ timed }) => {
         const { handler, starts } = scripted(
           Array.from({ length: 200 }, () => ({ millis: 30_000, error: unavailable }))
         )
-        assert.strictEqual((yield* runFor(runner("work", { retry, error, handler }), 700_000)).state, "dead")
+        assert.strictEqual((yield* runFor(executor("work", { retry, error, handler }), 700_000)).state, "dead")
         assert.strictEqual(starts.length, 19)
       })
     )
@@ -80,7 +80,7 @@ jobsSuite("retries", ({ timed }) => {
           // A cron schedule depends on the time within the minute.
           yield* pass(60_000 - (yield* Clock.currentTimeMillis) % 60_000)
           const { handler, starts } = scripted(script)
-          const { state } = yield* runFor(runner(`work${i}`, { retry, error, handler }), expected.at(-1)! + 5_000)
+          const { state } = yield* runFor(executor(`work${i}`, { retry, error, handler }), expected.at(-1)! + 5_000)
           assert.deepStrictEqual(starts.map((millis) => millis - starts[0]!), expected, text)
           assert.strictEqual(state, expected.length > script.length ? "finished" : "dead", text)
         }
@@ -98,7 +98,7 @@ jobsSuite("retries", ({ timed }) => {
             new Jobs.PermanentFailure({ cause: "no mailbox" })
           ]
           const handler = () => Effect.flatMap(Clock.currentTimeMillis, (now) => deliver(errors[starts.push(now) - 1]))
-          const status = yield* runFor(runner("work", { handler }), 30_000)
+          const status = yield* runFor(executor("work", { handler }), 30_000)
           assert.deepStrictEqual([status.state, starts], ["dead", [0, 20_000]])
           assert.include(status.error, "no mailbox")
         })
@@ -110,7 +110,7 @@ jobsSuite("retries", ({ timed }) => {
         Effect.gen(function*() {
           const { handler, starts } = scripted(rolloutErrors.map((error) => ({ error })))
           const work = { maxAttempts: 4, handler: () => Effect.catch(handler(), deliver) }
-          const { state } = yield* runFor(runner("work", work), 180_000)
+          const { state } = yield* runFor(executor("work", work), 180_000)
           assert.deepStrictEqual([state, starts], ["finished", [0, 60_000, 120_000, 180_000]])
         })
       )
@@ -138,9 +138,9 @@ jobsSuite("retries", ({ timed }) => {
     0,
     Effect.gen(function*() {
       const both = () => Effect.failCause(Cause.combine(Cause.fail("other"), Cause.die(newerState)))
-      const runner = worker("both", { maxAttempts: 2, handler: both })
-      assert.deepInclude(yield* runFor(runner, 30_000), { state: "pending", attempts: 1 })
-      assert.deepInclude(yield* runFor({ ...runner, add: Effect.void }, 30_000), { state: "dead", attempts: 2 })
+      const executor = worker("both", { maxAttempts: 2, handler: both })
+      assert.deepInclude(yield* runFor(executor, 30_000), { state: "pending", attempts: 1 })
+      assert.deepInclude(yield* runFor({ ...executor, add: Effect.void }, 30_000), { state: "dead", attempts: 2 })
       const { handler } = scripted([{ error: new Jobs.PermanentFailure({ cause: newerState }) }])
       assert.strictEqual((yield* runFor(worker("permanent", { handler }), 1)).state, "dead")
     })

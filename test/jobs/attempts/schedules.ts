@@ -2,7 +2,7 @@
 import { Duration, Effect, Fiber, Schedule, Schema } from "effect"
 import { TestClock } from "effect/testing"
 import type { SeededRandom } from "../../../src/internal/backend/memory/simulation/random.ts"
-import { scripted } from "./runners.ts"
+import { scripted } from "./executors.ts"
 
 export class Unavailable extends Schema.TaggedError<Unavailable>()("Unavailable", { status: Schema.Int }) {}
 

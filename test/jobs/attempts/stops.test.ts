@@ -5,7 +5,7 @@ import { Jobs, Tenant } from "effect-dgen"
 import { EventEmitter, once } from "node:events"
 import { jobsSuite } from "../suite.ts"
 import { openLayer, pass } from "../support.ts"
-import { activity, batchWorker, durableAction, type MakeRunner, runFor, shutDown, worker } from "./runners.ts"
+import { activity, batchWorker, durableAction, type MakeExecutor, runFor, shutDown, worker } from "./executors.ts"
 
 const { transact } = Tenant
 
@@ -25,28 +25,28 @@ const stops: Record<string, Handler> = {
 }
 
 /** Runs work with one attempt through a shutdown, and then in another process, where it succeeds. */
-const deploy = Effect.fnUntraced(function*(makeRunner: MakeRunner, first: Handler) {
+const deploy = Effect.fnUntraced(function*(makeExecutor: MakeExecutor, first: Handler) {
   let runs = 0
   const handler = (signal: AbortSignal | undefined) => runs++ === 0 ? first(signal!) : Effect.void
-  const runner = makeRunner("work", { maxAttempts: 1, handler })
-  const stop = yield* runner.start
-  yield* Effect.all([runner.add, pass(1), shutDown(stop)])
-  const { state } = yield* runFor({ ...runner, add: Effect.void }, 1_000)
+  const executor = makeExecutor("work", { maxAttempts: 1, handler })
+  const stop = yield* executor.start
+  yield* Effect.all([executor.add, pass(1), shutDown(stop)])
+  const { state } = yield* runFor({ ...executor, add: Effect.void }, 1_000)
   return [state, runs]
 })
 
 jobsSuite("stops", ({ timed }) => {
-  const expectDeploy = (title: string, runner: MakeRunner, handler: Handler, expected: [string, number]) =>
-    timed(title, 0, Effect.map(deploy(runner, handler), (outcome) => assert.deepStrictEqual(outcome, expected)))
+  const expectDeploy = (title: string, executor: MakeExecutor, handler: Handler, expected: [string, number]) =>
+    timed(title, 0, Effect.map(deploy(executor, handler), (outcome) => assert.deepStrictEqual(outcome, expected)))
 
-  for (const [kind, runner] of Object.entries({ worker, batchWorker, durableAction })) {
+  for (const [kind, executor] of Object.entries({ worker, batchWorker, durableAction })) {
     for (const [how, handler] of Object.entries(stops)) {
-      expectDeploy(`${kind}: a handler that ${how} at a shutdown uses no attempt`, runner, handler, ["finished", 2])
+      expectDeploy(`${kind}: a handler that ${how} at a shutdown uses no attempt`, executor, handler, ["finished", 2])
     }
     const fails: Handler = (signal) => Effect.andThen(aborted(signal), Effect.fail(new Error("declined")))
-    expectDeploy(`${kind}: another failure at a shutdown uses an attempt`, runner, fails, ["dead", 1])
+    expectDeploy(`${kind}: another failure at a shutdown uses an attempt`, executor, fails, ["dead", 1])
     const returns: Handler = (signal) => Effect.asVoid(aborted(signal))
-    expectDeploy(`${kind}: a handler that returns at a shutdown has finished`, runner, returns, ["finished", 1])
+    expectDeploy(`${kind}: a handler that returns at a shutdown has finished`, executor, returns, ["finished", 1])
   }
 
   const request: Handler = () =>

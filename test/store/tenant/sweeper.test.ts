@@ -4,7 +4,7 @@ import { Clock, Effect, Layer, Logger } from "effect"
 import { BackendError, MemoryBackend, Tenant, Transaction } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
-import { makeBatchRunner, startSweeper, type Sweeper } from "../../../src/internal/store/tenant/sweeper.ts"
+import { makeRunBatch, startSweeper, type Sweeper } from "../../../src/internal/store/tenant/sweeper.ts"
 import { withVirtualTime } from "../../support/virtualTime.ts"
 
 const services = Layer.merge(Tenant.layer(["sweeper"]).pipe(Layer.provide(MemoryBackend.layer)), Logger.layer([]))
@@ -43,7 +43,7 @@ describe("a sweeper", () => {
 
   it.effect("repeats a batch that is too large for the store with fewer items", () =>
     Effect.gen(function*() {
-      const batch = makeBatchRunner(yield* CurrentTenant, { batchSize: 400 })
+      const batch = makeRunBatch(yield* CurrentTenant, { batchSize: 400 })
       const write = (n: number) => Transaction.set([n], new Uint8Array(90_000))
       const count = yield* batch((_, limit) =>
         Effect.as(Effect.forEach(Array.from({ length: limit }, (_, n) => n), write), limit)
@@ -54,7 +54,7 @@ describe("a sweeper", () => {
   it.effect("repeats a batch that keeps conflicting while the TestClock stands still", () =>
     Effect.gen(function*() {
       let attempts = 0
-      yield* makeBatchRunner(yield* CurrentTenant, { batchSize: 1 })((tx) =>
+      yield* makeRunBatch(yield* CurrentTenant, { batchSize: 1 })((tx) =>
         Effect.sync(() => ++attempts <= 3 && tx.fail(new BackendError.Conflict({ message: "lost" })))
       )
       assert.strictEqual(attempts, 4)
@@ -63,7 +63,7 @@ describe("a sweeper", () => {
   it.live("fails if even a batch of one item takes too long", () =>
     Effect.gen(function*() {
       const limits = new Set<number>()
-      const batch = makeBatchRunner(yield* CurrentTenant, { batchSize: 4 })((tx, limit) =>
+      const batch = makeRunBatch(yield* CurrentTenant, { batchSize: 4 })((tx, limit) =>
         Effect.sync(() => {
           limits.add(limit)
           tx.fail(new BackendError.TransactionTooOld({ message: "too slow" }))

@@ -59,7 +59,7 @@ const check = (title: string, search: () => Promise<Search>, verify: (result: Se
     verify(result)
   })
 
-describe("the runner", () => {
+describe("the model checker", () => {
   const file = path.join(folder, "counter.pml")
   fs.writeFileSync(file, "int n; active proctype count() { end: do :: n < 1000 -> n++ :: n < 0 -> n = 0 od }")
   let verifier: ReturnType<typeof compile> | undefined

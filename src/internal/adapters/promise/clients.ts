@@ -35,7 +35,7 @@ import type * as Erased from "../../server/definition/types/erased.ts"
 import { describeMismatch } from "../../server/storage/payloadErrors.ts"
 import { parseToken } from "../../workflows/client/deferredTokens.ts"
 import { CurrentStartTx } from "../../workflows/start/startTxTypes.ts"
-import { inHandler, type Runner } from "./runner.ts"
+import { type Bridge, inHandler } from "./bridge.ts"
 import { declaredStatus, withStatus } from "./statuses.ts"
 import type { HandlerContext, JobsClient, ServerClient, WorkflowClient } from "./types.ts"
 
@@ -68,7 +68,7 @@ const convert = <Name extends string, Result>(
   })
 
 export const makeServerClient = (
-  { iterate, run }: Runner,
+  { iterate, run }: Bridge,
   definition: any,
   address: unknown
 ): ServerClient<HostedDefinition> => {
@@ -102,7 +102,7 @@ export const makeServerClient = (
   }
 }
 
-const toPromiseContext = ({ run }: Runner, context: Jobs.HandlerContext<unknown>): HandlerContext<unknown> => ({
+const toPromiseContext = ({ run }: Bridge, context: Jobs.HandlerContext<unknown>): HandlerContext<unknown> => ({
   signal: context.signal,
   stopSignal: context.stopSignal,
   update: (data) => run(context.update(data)),
@@ -111,10 +111,10 @@ const toPromiseContext = ({ run }: Runner, context: Jobs.HandlerContext<unknown>
   results: (type) => run(context.results(type))
 })
 
-const makeWork = (runner: Runner, type: Jobs.JobType<any>): JobsClient<any>["work"] => async (handler, options) => {
+const makeWork = (bridge: Bridge, type: Jobs.JobType<any>): JobsClient<any>["work"] => async (handler, options) => {
   check(Predicate.isFunction(handler), "jobs().work", "an async function", handler)
   const handle = async (job: Jobs.Job<unknown>, context: Jobs.HandlerContext<unknown>, work?: RunningWork) => {
-    const result = inHandler.run(work, handler, job, toPromiseContext(runner, context))
+    const result = inHandler.run(work, handler, job, toPromiseContext(bridge, context))
     // An effect that nobody runs would finish the job without its work.
     check(!Effect.isEffect(result), "jobs().work", "an async function. Use layerWorker for effects", handler)
     return result
@@ -129,12 +129,12 @@ const makeWork = (runner: Runner, type: Jobs.JobType<any>): JobsClient<any>["wor
       ),
     workerOptions
   )
-  const stop = await runner.start(layer, options)
+  const stop = await bridge.start(layer, options)
   return { stop, [Symbol.asyncDispose]: stop }
 }
 
-export const makeJobsClient = (runner: Runner, type: any): JobsClient<any> => {
-  const { iterate, run } = runner
+export const makeJobsClient = (bridge: Bridge, type: any): JobsClient<any> => {
+  const { iterate, run } = bridge
   check(Predicate.isFunction(type?.layerWorker), "jobs", "the result of Jobs.make", type)
   const transact = (invoke: (client: any) => any) => Tenant.transact(Effect.suspend(() => invoke(type)))
   // Each number is the position of a member's options. The Effect versions of these members take none, so any option
@@ -142,7 +142,7 @@ export const makeJobsClient = (runner: Runner, type: any): JobsClient<any> => {
   const reads = { getData: 1, getState: 1, counts: 0, getLimits: 1, isPaused: 0 }
   const writes = { remove: 1, requeue: 1, setLimits: 1, pause: 0, resume: 0 }
   return {
-    work: makeWork(runner, type),
+    work: makeWork(bridge, type),
     ...convert({ ...reads, ...writes }, (invoke, options): Promise<any> => {
       const checked = requireOptions(getModel(type)!, ["signal"], options as object | undefined)
       return run(Effect.andThen(checked, transact(invoke)), options)
@@ -174,7 +174,7 @@ const explainDefect = ({ _tag: name }: Workflow.Any, payload: unknown, defect: u
 }
 
 export const makeWorkflowClient = (
-  { run }: Runner,
+  { run }: Bridge,
   context: Context.Context<any> | undefined,
   input: Workflow.Any
 ): WorkflowClient<unknown, any, any> => {

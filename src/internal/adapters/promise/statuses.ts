@@ -12,7 +12,7 @@ import { InvalidData, JobExists, JobNotFound, JobTooLarge } from "../../jobs/def
 import { type Protocol, ProtocolTypeId } from "../../server/definition/protocol.ts"
 import { declaredErrors, findStatus } from "../proxy/definition/errors.ts"
 import { libraryStatus } from "../proxy/server/sanitizeErrors.ts"
-import { Interrupted } from "./runner.ts"
+import { Interrupted } from "./bridge.ts"
 
 /** The errors that the proxy never meets. */
 const OTHER_STATUSES: ReadonlyArray<readonly [new(...args: any) => unknown, number]> = [

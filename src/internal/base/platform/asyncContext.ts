@@ -13,7 +13,7 @@ import type * as Scope from "effect/Scope"
 import { sharedValue } from "./acrossCopies.ts"
 import { isInterruptible } from "./effectInternals.ts"
 
-type Runner = <A>(task: () => A) => A
+type RunClean = <A>(task: () => A) => A
 
 /**
  * Node has no public way to leave a context. A resource keeps the inherited stores under these symbols, on Node 24 and on
@@ -21,7 +21,7 @@ type Runner = <A>(task: () => A) => A
  */
 const STORE_SYMBOLS = new Set<string | undefined>(["context_frame", "kResourceStore"])
 
-const makeRunner = (): Runner => {
+const makeRunClean = (): RunClean => {
   const hooks = globalThis.process?.getBuiltinModule?.("node:async_hooks")
   if (hooks === undefined) return (task) => task()
   const makeResource = () => new hooks.AsyncResource("effect-dgen", { requireManualDestroy: true })
@@ -38,7 +38,7 @@ const makeRunner = (): Runner => {
 }
 
 /** Calls a function in a clean context, which the timers, promises and sockets that it creates inherit. */
-export const runClean: Runner = sharedValue("cleanContext", makeRunner)
+export const runClean: RunClean = sharedValue("cleanContext", makeRunClean)
 
 /** `Effect.runForkWith` in a clean context. */
 export const runForkClean =

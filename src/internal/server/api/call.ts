@@ -11,7 +11,7 @@
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import { type HandleRunner, sendCall } from "../core/client/client.ts"
+import { type HandleDispatcher, sendCall } from "../core/client/client.ts"
 import { checkMessage } from "../core/client/enqueue.ts"
 import type { Ticket } from "../core/client/pendingCall.ts"
 import type { CallOperation } from "../core/client/route.ts"
@@ -23,7 +23,7 @@ import type { ClientTarget } from "../storage/target.ts"
 
 /** Creates `call` or `priorityCall`. Without a handle, calls use the host and the guests of the tenant layer. */
 export const makeCallMethod =
-  (target: ClientTarget, operation: CallOperation, handle?: HandleRunner): CallMethod =>
+  (target: ClientTarget, operation: CallOperation, handle?: HandleDispatcher): CallMethod =>
   (tag, payload, timeoutMillis, terms) => {
     const checked = checkMessage(target, ["call"], operation, tag, payload, terms && inStoreTime(target, terms))
     if (Result.isFailure(checked)) return inSendSpan(Effect.fail(checked.failure), target, operation, tag)

@@ -8,7 +8,7 @@ import * as Queue from "../../queue/queue.ts"
 import { CurrentTenant } from "../../store/tenant/service.ts"
 import { runTransaction, transact } from "../../store/transaction/retries/retryLoop.ts"
 import { AS_REQUEST } from "../../store/transaction/retries/transactionState.ts"
-import { type HandleRunner, makeServerKeys, sendCasts } from "../core/client/client.ts"
+import { type HandleDispatcher, makeServerKeys, sendCasts } from "../core/client/client.ts"
 import { checkSendOptions } from "../core/client/sendOptions.ts"
 import { readResult } from "../core/steps/awaitResult.ts"
 import type { CastInput, Definition } from "../definition/model.ts"
@@ -46,7 +46,7 @@ const assembleClient = (target: ClientTarget): Erased.Client | Erased.KillableCl
 /** Creates the methods that clients and handles share. `call` does not take the public options yet. */
 export const makeClientMethods = (
   target: ClientTarget,
-  handle?: HandleRunner
+  handle?: HandleDispatcher
 ): Erased.WithRawCalls<Erased.Client> => {
   const { definition, keys, tenant } = target
   return {

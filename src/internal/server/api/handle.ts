@@ -6,7 +6,7 @@
 import * as Effect from "effect/Effect"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import { guardOperation } from "../../store/transaction/operationGuard.ts"
-import { type HandleRunner, makeServerKeys } from "../core/client/client.ts"
+import { type HandleDispatcher, makeServerKeys } from "../core/client/client.ts"
 import { makeOneWayMethod, sendOnRoute } from "../core/client/localSend.ts"
 import type { OwnerRoute } from "../core/client/route.ts"
 import { awaitStop, onServerEnd, shutDown } from "../core/consumer/shutdown.ts"
@@ -23,7 +23,7 @@ import { kill, remove } from "./kill.ts"
 
 /** Creates the handle of a server. */
 export const makeHandle = (server: ServerInstance): Erased.WithRawCalls<Erased.Handle> => {
-  const runner: HandleRunner = {
+  const dispatcher: HandleDispatcher = {
     role: "handle",
     definition: server.definition,
     owns: () => true,
@@ -33,9 +33,9 @@ export const makeHandle = (server: ServerInstance): Erased.WithRawCalls<Erased.H
     onStop: onServerEnd(server)
   }
   return {
-    ...makeClientMethods(server, runner),
+    ...makeClientMethods(server, dispatcher),
     tuid: server.tuid,
-    priorityCall: makeCallMethod(server, "priorityCall", runner),
+    priorityCall: makeCallMethod(server, "priorityCall", dispatcher),
     priorityCast: makeOneWayMethod(server, "cast", "priorityCast"),
     info: makeOneWayMethod(server, "info", "info"),
     stop: (reason?: unknown) =>

@@ -22,7 +22,7 @@ import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import { monotonicMillis } from "../../base/time/clock.ts"
 import type { ServerRef } from "../../queue/readyIndex.ts"
 import { sendOnRoute } from "../core/client/localSend.ts"
-import type { CallRunner } from "../core/client/route.ts"
+import type { CallDispatcher } from "../core/client/route.ts"
 import { shutDown } from "../core/consumer/shutdown.ts"
 import { resetGauges } from "../core/instance/gauges.ts"
 import { type HostServices, isEnded, make, type ServerInstance, stop } from "../core/instance/instance.ts"
@@ -195,7 +195,7 @@ export class ActivationTable {
     })
   }
 
-  readonly sendCall: CallRunner["send"] = (ref, route, call) =>
+  readonly sendCall: CallDispatcher["send"] = (ref, route, call) =>
     this.withPinned(ref, (server) => route === "guest" ? sendAsGuest(server, call) : sendOnRoute(server, route, call))
 
   /** Stops all instances at once. The returned effect waits for their in-flight work. */

@@ -22,7 +22,7 @@ import { registerName } from "../../store/tenant/names.ts"
 import { CurrentTenant, type TenantRuntime } from "../../store/tenant/service.ts"
 import { transact } from "../../store/transaction/retries/retryLoop.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
-import { addRunner, type CallRunner } from "../core/client/route.ts"
+import { addDispatcher, type CallDispatcher } from "../core/client/route.ts"
 import { registerDefinition } from "../core/consumer/start.ts"
 import { NO_SIDE_EFFECTS } from "../core/instance/instance.ts"
 import type { Behaviour, HostOptions, SideEffectHandlers } from "../definition/model.ts"
@@ -46,7 +46,7 @@ const registerBehaviour = (behaviour: Behaviour, tenant: TenantRuntime) => {
   return registerName(tenant, ["behaviour", name], invalidOption(name, "behaviour", problem), [behaviour])
 }
 
-const runnerOf = (host: Host): CallRunner => ({
+const dispatcherOf = (host: Host): CallDispatcher => ({
   role: "host",
   definition: host.definition,
   owns: (server) => host.isPreferred(server.hash),
@@ -92,10 +92,10 @@ export const startHost = Effect.fnUntraced(
     yield* tenant.gate.follow
     const host = new Host({ tenant, behaviour, effects, options, context })
     hosts.set(name, host)
-    const removeRunner = addRunner(tenant, name, runnerOf(host))
+    const removeDispatcher = addDispatcher(tenant, name, dispatcherOf(host))
     const unregister = () => {
       hosts.delete(name)
-      removeRunner()
+      removeDispatcher()
     }
     yield* Scope.addFinalizer(parent, Effect.sync(unregister))
     yield* Scope.provide(tenant.recovery.addStep(Effect.andThen(storeManifest, host.forgetWork)), parent)
@@ -130,14 +130,14 @@ export const startGuest = Effect.fnUntraced(function*(behaviour: Behaviour, opti
   const context = guardContext(yield* Effect.context<never>())
   const activations = new ActivationTable({ tenant, behaviour, effects: NO_SIDE_EFFECTS, options, context })
   yield* withTenantScope(tenant, limitCache(options.maxCacheBytes))
-  const runner: CallRunner = {
+  const dispatcher: CallDispatcher = {
     role: "guest",
     definition: behaviour.definition,
     owns: () => false,
     mayRunInline: () => options.consumeK === 1,
     send: activations.sendCall
   }
-  const open = Effect.sync(() => [addRunner(tenant, name, runner), leaveRetentionToHosts(tenant, name)])
+  const open = Effect.sync(() => [addDispatcher(tenant, name, dispatcher), leaveRetentionToHosts(tenant, name)])
   const close = (registrations: ReadonlyArray<() => void>) => {
     for (const unregister of registrations) unregister()
     return activations.close("the guest's scope closed")

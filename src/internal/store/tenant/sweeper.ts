@@ -75,8 +75,8 @@ export interface Sweeper extends BatchOptions, Omit<RetryOptions, "retry"> {
   readonly wakeKey?: Uint8Array
 }
 
-/** Returns a runner that shrinks a batch that exceeds the store's limits, and sleeps if a batch keeps conflicting. */
-export const makeBatchRunner = (tenant: TenantRuntime, options: BatchOptions): RunBatch => {
+/** Returns a function that shrinks a batch that exceeds the store's limits, and sleeps if a batch keeps conflicting. */
+export const makeRunBatch = (tenant: TenantRuntime, options: BatchOptions): RunBatch => {
   const { batchSize = MAX_CLEANUP_ITEMS, maxAttempts = MAX_ATTEMPTS } = options
   const size = new BatchSize(batchSize)
   const batch: RunBatch = (step) =>
@@ -112,7 +112,7 @@ const whileGateIsOpen = ({ gate }: TenantRuntime, runBatch: RunBatch): RunBatch 
 export const runSweeper = (tenant: TenantRuntime, sweeper: Sweeper): Effect.Effect<never> =>
   withWatchLoop(tenant, (loop) => {
     const { isCaughtUp, isJittered, minDelayMillis = 0, pollMillis, wakeKey } = sweeper
-    const batch = whileGateIsOpen(tenant, makeBatchRunner(tenant, sweeper))
+    const batch = whileGateIsOpen(tenant, makeRunBatch(tenant, sweeper))
     let isNotified = false
     let hasPassed = false
     const gate = new PollGate(tenant)

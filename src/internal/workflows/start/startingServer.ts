@@ -2,7 +2,7 @@
 import * as Context from "effect/Context"
 import * as Tuple from "../../../Tuple.ts"
 import { CurrentExecution } from "../../server/core/client/reentrancy.ts"
-import { CurrentRunner } from "../../server/core/handlers/purity.ts"
+import { CurrentInvoker } from "../../server/core/handlers/purity.ts"
 import { CurrentRequester } from "../../server/features/outbox/worker.ts"
 
 export const packStarter = (definition: string, tuid: Tuple.Tuple): Uint8Array => Tuple.pack([definition, tuid])
@@ -14,7 +14,7 @@ export const currentStarter = (
 ): Uint8Array | undefined => {
   const acting = Context.get(context, CurrentExecution)?.server ?? Context.get(context, CurrentRequester)
   const isOfTenant = acting !== undefined && Tuple.equalsBytes(acting.tenant.prefix, prefix)
-  const server = Context.get(context, CurrentRunner)?.server ?? (isOfTenant ? acting : undefined)
+  const server = Context.get(context, CurrentInvoker)?.server ?? (isOfTenant ? acting : undefined)
   // The runner of a projection has no tuid.
   return server?.keys.tuid.length ? packStarter(server.definition.name, server.keys.tuid) : undefined
 }

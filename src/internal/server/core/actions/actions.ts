@@ -18,7 +18,7 @@ import { isHalt } from "../../definition/outcome.ts"
 import { serverIdentity } from "../../storage/layout.ts"
 import { detectStateMutation } from "../handlers/freezeState.ts"
 import type { ServerInstance } from "../instance/instance.ts"
-import { runSideEffect, type SideEffectResult } from "./sideEffectRunner.ts"
+import { runSideEffect, type SideEffectResult } from "./runSideEffect.ts"
 
 /** Runs application code after a commit, with `actionTimeout` and slowness warnings. Returns its exit. */
 export const runAfterCommit = <A>(

@@ -23,27 +23,33 @@ import type { CancelSignal } from "./cancellation.ts"
 import { encodeCasts, enqueueCasts, getSendMetadata } from "./enqueue.ts"
 import { type OutgoingCall, runCall } from "./pendingCall.ts"
 import { deliverQueued } from "./queuedCall.ts"
-import { type CallOperation, type CallRunner, chooseRoute, getRunners } from "./route.ts"
+import { type CallDispatcher, type CallOperation, chooseRoute, getDispatchers } from "./route.ts"
 import { inSendSpan } from "./sendSpan.ts"
 
-/**
- * A runner is a handle, a host or a guest that can run the handlers. The calls of a handle fail when `onStop` fires.
- */
-export interface HandleRunner extends CallRunner {
+/** The dispatcher of a handle, whose calls fail when `onStop` fires. */
+export interface HandleDispatcher extends CallDispatcher {
   readonly onStop: CancelSignal<unknown>
 }
 
 /** Sends a validated call on its route, and returns its decoded reply. */
-export const sendCall = (target: ClientTarget, operation: CallOperation, call: OutgoingCall, handle?: HandleRunner) => {
-  const { route, runner } = chooseRoute(target, operation, findRunners(target, handle))
+export const sendCall = (
+  target: ClientTarget,
+  operation: CallOperation,
+  call: OutgoingCall,
+  handle?: HandleDispatcher
+) => {
+  const { route, dispatcher } = chooseRoute(target, operation, findDispatchers(target, handle))
   // `send` leads to `sendOnRoute` in `localSend.ts`, or for a guest's call to `sendAsGuest` in `hosting/guestCalls.ts`.
-  if (runner !== undefined) return runner.send(target.keys.ref, route, call)
+  if (dispatcher !== undefined) return dispatcher.send(target.keys.ref, route, call)
   return runCall(target, call, (pending) => deliverQueued(target, pending))
 }
 
-const findRunners = ({ definition, tenant }: ClientTarget, handle?: HandleRunner): ReadonlyArray<CallRunner> => {
+const findDispatchers = (
+  { definition, tenant }: ClientTarget,
+  handle?: HandleDispatcher
+): ReadonlyArray<CallDispatcher> => {
   if (handle !== undefined) return [handle]
-  return definition.hosted ? getRunners(tenant, definition.name) : []
+  return definition.hosted ? getDispatchers(tenant, definition.name) : []
 }
 
 /** Validates casts and enqueues them in one transaction. */

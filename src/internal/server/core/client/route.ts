@@ -28,7 +28,7 @@ export type OwnerRoute = Exclude<Route, "guest">
 export type CallOperation = "call" | "priorityCall"
 
 /** A part of this process that has the handlers of a definition: a handle, a host or a `layerInline`. */
-export interface CallRunner {
+export interface CallDispatcher {
   readonly role: "handle" | "host" | "guest"
   readonly definition: Recipient["definition"]
   /** Returns whether the server runs here, and not on another host. */
@@ -42,39 +42,39 @@ export interface CallRunner {
   send(server: ServerRef, route: Route, call: OutgoingCall): Effect.Effect<unknown, unknown>
 }
 
-/** Returns the route of a call, and the runner that sends it. Without a runner, the client enqueues the call itself. */
+/** Returns the route of a call, and the dispatcher that sends it. Without a dispatcher, the client enqueues the call itself. */
 export const chooseRoute = (
   { keys }: Recipient,
   operation: CallOperation,
-  runners: ReadonlyArray<CallRunner>
-): { readonly route: Route; readonly runner: CallRunner | undefined } => {
-  const owner = runners.find((runner) => runner.owns(keys.ref))
+  dispatchers: ReadonlyArray<CallDispatcher>
+): { readonly route: Route; readonly dispatcher: CallDispatcher | undefined } => {
+  const owner = dispatchers.find((dispatcher) => dispatcher.owns(keys.ref))
   if (owner !== undefined) {
-    if (operation === "priorityCall") return { route: "priority", runner: owner }
-    return { route: owner.mayRunInline() ? "inline" : "queued", runner: owner }
+    if (operation === "priorityCall") return { route: "priority", dispatcher: owner }
+    return { route: owner.mayRunInline() ? "inline" : "queued", dispatcher: owner }
   }
   // A host is a guest for the servers of other hosts.
-  const guest = runners.find((runner) => runner.mayRunInline())
-  if (guest?.definition.allowsGuests === true) return { route: "guest", runner: guest }
-  return { route: "queued", runner: undefined }
+  const guest = dispatchers.find((dispatcher) => dispatcher.mayRunInline())
+  if (guest?.definition.allowsGuests === true) return { route: "guest", dispatcher: guest }
+  return { route: "queued", dispatcher: undefined }
 }
 
-const runnersByName = memoizeAcrossCopies(
-  "callRunners",
-  (_services: Keyspace["services"]) => new Map<string, ReadonlyArray<CallRunner>>()
+const dispatchersByName = memoizeAcrossCopies(
+  "callDispatchers",
+  (_services: Keyspace["services"]) => new Map<string, ReadonlyArray<CallDispatcher>>()
 )
 
 /** Returns the host and the guests that a tenant layer has for a definition. */
-export const getRunners = ({ services }: Keyspace, name: string): ReadonlyArray<CallRunner> =>
-  runnersByName(services).get(name) ?? []
+export const getDispatchers = ({ services }: Keyspace, name: string): ReadonlyArray<CallDispatcher> =>
+  dispatchersByName(services).get(name) ?? []
 
 /** Lets a host or a guest run the calls to a definition. Returns a function that ends this. */
-export const addRunner = (tenant: Keyspace, name: string, runner: CallRunner): () => void => {
-  const byName = runnersByName(tenant.services)
-  const others = getRunners(tenant, name)
+export const addDispatcher = (tenant: Keyspace, name: string, dispatcher: CallDispatcher): () => void => {
+  const byName = dispatchersByName(tenant.services)
+  const others = getDispatchers(tenant, name)
   // The host goes first, so that a process with both caches each state once.
-  byName.set(name, runner.role === "host" ? [runner, ...others] : [...others, runner])
+  byName.set(name, dispatcher.role === "host" ? [dispatcher, ...others] : [...others, dispatcher])
   return () => {
-    byName.set(name, getRunners(tenant, name).filter((other) => other !== runner))
+    byName.set(name, getDispatchers(tenant, name).filter((other) => other !== dispatcher))
   }
 }

@@ -33,7 +33,7 @@ import { addToList, decodeHeader, readState, withServerIdentity } from "../../st
 import { writeHeader, writeState } from "../../storage/stateWrite.ts"
 import * as Clients from "../client/client.ts"
 import { type ServerExecution, withExecution } from "../client/reentrancy.ts"
-import { PureRunner } from "../handlers/purity.ts"
+import { HandlerInvoker } from "../handlers/purity.ts"
 import { isEnded, type ServerInstance } from "../instance/instance.ts"
 import { indexInitialState } from "../steps/indexes.ts"
 import { consume } from "./consumer.ts"
@@ -54,9 +54,9 @@ const initialise = Effect.fnUntraced(function*(
   const tx = yield* CurrentAttempt
   // The manifest is the stored description of the definition, for tools that do not have its code.
   yield* writeManifest(tx, definition)
-  const runner = new PureRunner({ definition, keys: defaultKeys }, tx, yield* Effect.context<never>())
-  const { logs } = runner
-  const init = runner.run("init", Effect.suspend(() => behaviour.init({ tuid: options.tuid })))
+  const invoker = new HandlerInvoker({ definition, keys: defaultKeys }, tx, yield* Effect.context<never>())
+  const { logs } = invoker
+  const init = invoker.run("init", Effect.suspend(() => behaviour.init({ tuid: options.tuid })))
   const initial = yield* Effect.tapCause(init, () => Effect.sync(() => logs.flush()))
   const keys = initial.tuid === undefined
     ? defaultKeys

@@ -48,7 +48,7 @@ import { senderOptions } from "../client/sendSpan.ts"
 import type { ServerInstance } from "../instance/instance.ts"
 import { findErrorReply, findPause, type Pause } from "./backpressure.ts"
 import { detectStateMutation } from "./freezeState.ts"
-import type { PureRunner } from "./purity.ts"
+import type { HandlerInvoker } from "./purity.ts"
 
 /** A handler failure that must abort the transaction. */
 export class HandlerCrash {
@@ -187,7 +187,7 @@ export const decodeIncoming = (
  */
 export const handle = (
   server: ServerInstance,
-  runner: PureRunner,
+  invoker: HandlerInvoker,
   input: IncomingMessage,
   state: unknown,
   isOfQueue: boolean
@@ -195,7 +195,7 @@ export const handle = (
   const handler = server.behaviour.handlers.get(input.message.tag)!
   const context = makeHandlerContext(server, input)
   const effect = suspendEager(() => toEffect(handler(input.payload, state, context)))
-  return runHandler(server, runner, input, state, effect, isOfQueue)
+  return runHandler(server, invoker, input, state, effect, isOfQueue)
 }
 
 /** Converts what a handler returns, which is an outcome or an effect, to an effect. */
@@ -205,18 +205,18 @@ export const toEffect = <A, R>(result: A | Effect.Effect<A, unknown, R>): Effect
 /** Runs `handlerEffect` under the purity rules and converts its outcome into a result or a crash. */
 export const runHandler = (
   server: ServerInstance,
-  runner: PureRunner,
+  invoker: HandlerInvoker,
   input: IncomingMessage,
   state: unknown,
   handlerEffect: Effect.Effect<Outcome, unknown, Transaction>,
   isOfQueue = false
 ): Effect.Effect<HandlerResult, HandlerCrash> => {
   const { message } = input
-  const pure = runner.isStrict
+  const pure = invoker.isStrict
     ? detectStateMutation(server, `the handler of "${message.tag}"`, state, handlerEffect)
     : handlerEffect
   let span: Tracer.AnySpan | undefined
-  const run = runInstrumented(server, runner, input, pure, isOfQueue, (handlerSpan) => {
+  const run = runInstrumented(server, invoker, input, pure, isOfQueue, (handlerSpan) => {
     span = handlerSpan
   })
   return Effect.matchCauseEffectEager(run, {
@@ -225,15 +225,15 @@ export const runHandler = (
       if (failure === undefined) {
         const crash = new HandlerCrash(message.tag, cause)
         // The handler may have changed the cached state in place, and the next message would store that change.
-        if (crash.pause === undefined && !runner.isInconclusive) server.cache.drop()
+        if (crash.pause === undefined && !invoker.isInconclusive) server.cache.drop()
         return Effect.fail(crash)
       }
-      runner.rollback()
+      invoker.rollback()
       return Effect.succeed({ ...unchangedResult(state), reply: Exit.fail(failure.error) })
     },
     onSuccess: (outcome) => {
       if (isInstanceOf(outcome, Promise)) {
-        return Effect.fail(new HandlerCrash(message.tag, Cause.die(runner.refusePromise(message.tag, outcome))))
+        return Effect.fail(new HandlerCrash(message.tag, Cause.die(invoker.refusePromise(message.tag, outcome))))
       }
       const problem = validateOutcome(server, message, outcome)
       // The outcome can have getters that throw or return a different value on each access.
@@ -252,14 +252,14 @@ export const runHandler = (
  */
 const runInstrumented = <A, E>(
   server: ServerInstance,
-  runner: PureRunner,
+  invoker: HandlerInvoker,
   input: IncomingMessage,
   handlerEffect: Effect.Effect<A, E, Transaction>,
   isOfQueue: boolean,
   onSpan: (span: Tracer.AnySpan) => void
 ): Effect.Effect<A, E> => {
-  if (!runner.isTraced) return runTimed(server, runner, input, handlerEffect)
-  return traced(Effect.suspend(() => runTimed(server, runner, input, handlerEffect)), "DgenServer.handler", () => {
+  if (!invoker.isTraced) return runTimed(server, invoker, input, handlerEffect)
+  return traced(Effect.suspend(() => runTimed(server, invoker, input, handlerEffect)), "DgenServer.handler", () => {
     const attributes = {
       ...serverIdentity(server),
       tag: input.message.tag,
@@ -273,20 +273,20 @@ const runInstrumented = <A, E>(
 
 const runTimed = <A, E>(
   server: ServerInstance,
-  runner: PureRunner,
+  invoker: HandlerInvoker,
   input: IncomingMessage,
   handlerEffect: Effect.Effect<A, E, Transaction>
 ): Effect.Effect<A, E> => {
-  const startMillis = preciseMonotonicMillis(runner.clock)
-  const run = runner.run(input.message.tag, handlerEffect)
-  if (!isResolved(run)) return Effect.onExitPrimitive(run, () => recordDuration(server, runner, startMillis))
-  recordDuration(server, runner, startMillis)
+  const startMillis = preciseMonotonicMillis(invoker.clock)
+  const run = invoker.run(input.message.tag, handlerEffect)
+  if (!isResolved(run)) return Effect.onExitPrimitive(run, () => recordDuration(server, invoker, startMillis))
+  recordDuration(server, invoker, startMillis)
   return run
 }
 
-const recordDuration = (server: ServerInstance, runner: PureRunner, startMillis: number): undefined => {
-  runner.handlerMillis = preciseMonotonicMillis(runner.clock) - startMillis
-  record(server, server.metrics.handlerMillis, runner.handlerMillis)
+const recordDuration = (server: ServerInstance, invoker: HandlerInvoker, startMillis: number): undefined => {
+  invoker.handlerMillis = preciseMonotonicMillis(invoker.clock) - startMillis
+  record(server, server.metrics.handlerMillis, invoker.handlerMillis)
 }
 
 /** Returns a result that leaves the state unchanged and has no reply or actions. */

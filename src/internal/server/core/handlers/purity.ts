@@ -163,11 +163,11 @@ const MAX_LOOK_AHEAD_TASKS = 100
 /** The mean duration of a handler's waits for reads from which the store is considered slow. */
 const SLOW_READ_MILLIS = 100
 
-/** The runner of the handler that the current fiber belongs to. */
-export const CurrentRunner = optionalReference<PureRunner>("server/CurrentRunner")
+/** The invoker of the handler that the current fiber belongs to. */
+export const CurrentInvoker = optionalReference<HandlerInvoker>("server/CurrentInvoker")
 
 /** Runs the handlers of one server in one transaction attempt. */
-export class PureRunner {
+export class HandlerInvoker {
   readonly #tx: Attempt
   #countingScheduler: CountingScheduler | undefined
   readonly server: AddressedServer
@@ -213,9 +213,9 @@ export class PureRunner {
     return this.#tx.isLookAhead || this.#tx.isAborted()
   }
 
-  /** The runner of the handler that called this server with `callTx`. */
-  get caller(): PureRunner | undefined {
-    return Context.get(this.#outer, CurrentRunner)
+  /** The invoker of the handler that called this server with `callTx`. */
+  get caller(): HandlerInvoker | undefined {
+    return Context.get(this.#outer, CurrentInvoker)
   }
 
   get scheduler(): CountingScheduler {
@@ -295,7 +295,7 @@ export class PureRunner {
     const refuse = (operation?: string) => this.#refuse(run, this.#impureError(operation))
     const services = telemetrySettings(outer)
       .set(CurrentAttempt.key, this.#tx)
-      .set(CurrentRunner.key, this)
+      .set(CurrentInvoker.key, this)
       .set(StrictMode.key, this.isStrict)
       .set(OperationGuard.key, (operation: string) => Effect.die(refuse(operation)))
       .set(Supervisor.Supervisor.key, run)

@@ -37,7 +37,7 @@ import {
   splitStates
 } from "../../storage/state.ts"
 import { hasStateRows, writeHeader, writeState } from "../../storage/stateWrite.ts"
-import type { PureRunner } from "../handlers/purity.ts"
+import type { HandlerInvoker } from "../handlers/purity.ts"
 import { catalogKey } from "../steps/reads.ts"
 import { type ServerInstance, UnreadableState } from "./instance.ts"
 import { LARGE_STATE_BYTES, reportLargeState } from "./largeStates.ts"
@@ -121,25 +121,25 @@ const readAndCache = (
 export const loadOrInit = (
   server: ServerInstance,
   tx: Attempt,
-  runner: PureRunner,
+  invoker: HandlerInvoker,
   header: Header.ServerHeader | undefined
 ): Effect.Effect<LoadedRecord, UnreadableState, Transaction> => {
   if (header !== undefined) return loadRecord(server, header)
-  if (tx.keyspace.backend.isSharded !== true) return runInit(server, tx, runner)
+  if (tx.keyspace.backend.isSharded !== true) return runInit(server, tx, invoker)
   // A read in the middle of the batch would start a look-ahead, an extra run of the handlers to find their reads.
   const catalog = tx.prefetch(() => [catalogKey(server.keys)])
-  return Effect.flatMap(catalog, () => runInit(server, tx, runner))
+  return Effect.flatMap(catalog, () => runInit(server, tx, invoker))
 }
 
 /** Runs `init` for a server that has no state, such as a hosted server on its first message. */
 const runInit = (
   server: ServerInstance,
   tx: Attempt,
-  runner: PureRunner
+  invoker: HandlerInvoker
 ): Effect.Effect<LoadedRecord, never> => {
   const { writeCount } = tx
   splitStates.record(tx, server.definition, "unneeded")
-  const init = runner.run("init", suspendEager(() => server.behaviour.init({ tuid: server.tuid })))
+  const init = invoker.run("init", suspendEager(() => server.behaviour.init({ tuid: server.tuid })))
   return Effect.map(Effect.orDie(init), ({ state }) => {
     const header = Header.initialHeader(server.definition)
     const normalized = server.codec.preview(server.keys.state, undefined, state)

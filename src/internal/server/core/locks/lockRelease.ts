@@ -333,7 +333,7 @@ const mergeOutcome = Effect.fnUntraced(function*(
   if (problem !== undefined) return yield* Effect.fail(toCrash(new TypeError(problem)))
   if (outcome._tag === "Update") {
     const callback = Effect.suspend(() => toEffect(outcome.apply(loaded.state)))
-    return (runner) => runHandler(server, runner, input, loaded.state, callback)
+    return (invoker) => runHandler(server, invoker, input, loaded.state, callback)
   }
   const handled = toHandlerResult(outcome, loaded.state)
   if (handled.terminates === true || run.version === loaded.header.version) return ready(handled)

@@ -3,7 +3,7 @@
  * the commit that releases it. The lock blocks the server's queue, so that the message's locked handler can perform
  * side effects before it returns a new state.
  *
- * Owner: the fiber that committed the lock. The handler runs in its own fiber (`core/actions/sideEffectRunner.ts`).
+ * Owner: the fiber that committed the lock. The handler runs in its own fiber (`core/actions/runSideEffect.ts`).
  *
  * 1. The new state, the reply and the release commit together, and only if the header still contains the lock token.
  *    Breaking a lock therefore fences its owner: it can no longer commit. The transaction that breaks the lock requeues
@@ -42,7 +42,7 @@ import * as Header from "../../storage/header.ts"
 import { serverIdentity } from "../../storage/layout.ts"
 import { runActions } from "../actions/actions.ts"
 import type { LimitPermit } from "../actions/limit.ts"
-import { runSideEffect } from "../actions/sideEffectRunner.ts"
+import { runSideEffect } from "../actions/runSideEffect.ts"
 import { reportDeadLetter } from "../deadLetters/attempts.ts"
 import { detectStateMutation } from "../handlers/freezeState.ts"
 import { makeHandlerContext, toEffect } from "../handlers/invoke.ts"

@@ -28,7 +28,7 @@ import { setCurrentServer } from "../../storage/serverAccess.ts"
 import { STATE_LIMIT_BYTES } from "../../storage/stateSize.ts"
 import { recallImpure } from "../deadLetters/impureMessages.ts"
 import type { HandlerCrash } from "../handlers/invoke.ts"
-import { PureRunner } from "../handlers/purity.ts"
+import { HandlerInvoker } from "../handlers/purity.ts"
 import { type ServerInstance, UnreadableState } from "../instance/instance.ts"
 import { type LoadedRecord, loadOrInit, makeStateNormalizer } from "../instance/record.ts"
 import { endDuration, startDuration } from "../steps/history.ts"
@@ -53,9 +53,9 @@ export const applyMessages = (
   progress: BatchProgress
 ): Effect.Effect<Batch, HandlerCrash | UnreadableState, Transaction> => {
   if (server.tuid instanceof UnreadableState) return Effect.fail(server.tuid)
-  const runner = new PureRunner(server, tx, context)
+  const invoker = new HandlerInvoker(server, tx, context)
   const first = source.next(0)!
-  progress.beginAttempt(runner, first.input)
+  progress.beginAttempt(invoker, first.input)
   progress.isInStateTransfer = stored !== undefined
   // An `init` that has tried a side effect must not run again for the same message.
   const earlierCrash = stored === undefined ? recallImpure(server, first.input) : undefined
@@ -67,14 +67,14 @@ export const applyMessages = (
     const batch: Batch = {
       server,
       tx,
-      runner,
+      invoker,
       progress,
       source,
       loaded,
       applied: [],
       normalize: makeStateNormalizer(server, loaded),
       indexWriter: undefined,
-      limitMillis: timeLimit(server, tx, runner, source),
+      limitMillis: timeLimit(server, tx, invoker, source),
       endMillis: Infinity,
       maxCount: Infinity,
       hasLookedAhead: false
@@ -84,7 +84,7 @@ export const applyMessages = (
   }
   if (stored === undefined) tx.identities = new IdentitySource(first.input.id, `init ${first.lockCount ?? 0}`)
   const isLoaded = stored !== undefined && "header" in stored
-  const applied = isLoaded ? run(stored) : Effect.flatMapEager(loadOrInit(server, tx, runner, stored), run)
+  const applied = isLoaded ? run(stored) : Effect.flatMapEager(loadOrInit(server, tx, invoker, stored), run)
   const checked = crashOnDefect(progress, applied)
   // The release of a lock decides itself whether its message runs again.
   return tx.isLookAhead || source.kind === "lock" ? checked : rememberingImpure(server, progress, checked)

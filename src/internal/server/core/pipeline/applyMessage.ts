@@ -24,8 +24,8 @@ export const applyInContext = (batch: Batch, delivery: Delivery, state: unknown)
   const { context, input, lockCount = 0 } = delivery
   // A handler commits each time that it takes the lock, whereas the outcome of the locked handler commits only once.
   batch.tx.identities = new IdentitySource(input.id, batch.source.kind === "lock" ? "release" : lockCount)
-  batch.runner.beginMessage(input.attempt, context)
-  return context === undefined || !batch.runner.isTraced
+  batch.invoker.beginMessage(input.attempt, context)
+  return context === undefined || !batch.invoker.isTraced
     ? applyMessage(batch, delivery, state)
     : Effect.setContext(Effect.suspend(() => applyMessage(batch, delivery, state)), context)
 }
@@ -35,7 +35,7 @@ const applyMessage = Effect.fnUntracedEager(function*(
   delivery: Delivery,
   state: unknown
 ): Effect.fn.Return<AppliedMessage, HandlerCrash> {
-  const { loaded, runner, server, source, tx } = batch
+  const { loaded, invoker, server, source, tx } = batch
   const { input } = delivery
   const { caller, key, message } = input
   if (source.kind === "direct") registerInlineCall(tx, caller)
@@ -47,8 +47,8 @@ const applyMessage = Effect.fnUntracedEager(function*(
 
   const isOfQueue = source.kind === "queue" || delivery.toEnvelope !== undefined
   const result = yield* delivery.run === undefined
-    ? handle(server, runner, input, state, isOfQueue)
-    : delivery.run(runner, state)
+    ? handle(server, invoker, input, state, isOfQueue)
+    : delivery.run(invoker, state)
   // A priority or info message runs while another message holds the lock, but must not take that lock away.
   const isLockedByOther = loaded.header.lock !== undefined && source.kind !== "lock"
   if (isLockedByOther && (result.locks || result.terminates)) {

@@ -11,7 +11,7 @@ import { waitToContinue } from "../../../base/scheduling/scheduler.ts"
 import { preciseMonotonicMillis } from "../../../base/time/clock.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { exceedsStoreLimits } from "../../../store/transaction/failures.ts"
-import type { PureRunner } from "../handlers/purity.ts"
+import type { HandlerInvoker } from "../handlers/purity.ts"
 import type { ServerInstance } from "../instance/instance.ts"
 import type { BatchProgress } from "./model.ts"
 import { type Batch, type MessageSource } from "./model.ts"
@@ -39,24 +39,29 @@ export const isAdaptive = ({ options }: ServerInstance, { kind }: MessageSource)
   kind !== "queue" || options.isAdaptive
 
 /** Returns how long a batch may start further messages, in milliseconds. */
-export const timeLimit = (server: ServerInstance, tx: Attempt, runner: PureRunner, source: MessageSource): number => {
+export const timeLimit = (
+  server: ServerInstance,
+  tx: Attempt,
+  invoker: HandlerInvoker,
+  source: MessageSource
+): number => {
   // Strict mode compares two runs of the body, so the clock must not decide where the batch ends.
-  const isTimed = isAdaptive(server, source) && !runner.isStrict
+  const isTimed = isAdaptive(server, source) && !invoker.isStrict
   if (!isTimed) return tx.isLookAhead ? MAX_LOOK_AHEAD_MILLIS : Infinity
   const { waitedMillis = 0 } = source
   return Math.min(MAX_LOOK_AHEAD_MILLIS, Math.max(MAX_BATCH_MILLIS, MILLIS_PER_WAITED_MILLI * waitedMillis))
 }
 
 export const startTimeLimit = (batch: Batch): void => {
-  batch.endMillis = preciseMonotonicMillis(batch.runner.clock) + batch.limitMillis
+  batch.endMillis = preciseMonotonicMillis(batch.invoker.clock) + batch.limitMillis
 }
 
 /** Returns whether the batch has the time and the space for another message. */
 export const hasRoomForMessage = (batch: Batch): boolean => {
-  const { applied, runner, server, source, tx } = batch
+  const { applied, invoker, server, source, tx } = batch
   if (batch.hasLookedAhead) startTimeLimit(batch)
   batch.hasLookedAhead = false
-  if (preciseMonotonicMillis(runner.clock) > batch.endMillis) batch.maxCount = applied.length
+  if (preciseMonotonicMillis(invoker.clock) > batch.endMillis) batch.maxCount = applied.length
   if (applied.length >= batch.maxCount) return false
   return !isAdaptive(server, source) || tx.size <= MAX_BATCH_BYTES
 }
@@ -66,7 +71,7 @@ export const hasRoomForMessage = (batch: Batch): boolean => {
  * may have to wait, because the reads of hundreds of servers can complete together.
  */
 export const waitForCpu = (batch: Batch): Effect.Effect<void> | undefined => {
-  const { runner: { clock }, source, tx } = batch
+  const { invoker: { clock }, source, tx } = batch
   const wait = source.kind === "transaction" ? undefined : waitToContinue(clock, tx.workClass)
   if (wait === undefined) return undefined
   const pausedMillis = preciseMonotonicMillis(clock)

@@ -103,9 +103,9 @@ const needsStoredServer = (batch: Batch, lock: ServerLock | undefined): boolean 
 }
 
 /** Runs before the hooks that deliver replies, so that a caller that resumes sees the logs, the metrics and a stop. */
-const afterCommit = ({ applied, runner, server }: Batch, acquired: AcquiredLock | undefined): void => {
-  if (acquired !== undefined) acquired.expiryMillis = monotonicMillis(runner.clock) + server.options.lockTimeoutMillis
-  runner.logs.flush()
+const afterCommit = ({ applied, invoker, server }: Batch, acquired: AcquiredLock | undefined): void => {
+  if (acquired !== undefined) acquired.expiryMillis = monotonicMillis(invoker.clock) + server.options.lockTimeoutMillis
+  invoker.logs.flush()
   for (const { outcome } of applied) if (outcome !== "tooManyKeys") record(server, server.metrics.outcomes[outcome], 1)
   const { delivery, handled } = applied.at(-1)!
   if (handled?.outcome === "stop") {

@@ -14,7 +14,7 @@ import type { ServerRecord } from "../../storage/state.ts"
 import type { Limit } from "../actions/limit.ts"
 import type { PreparedActions } from "../actions/prepare.ts"
 import type { HandlerCrash, HandlerResult, IncomingMessage } from "../handlers/invoke.ts"
-import { LogBuffer, type PureRunner } from "../handlers/purity.ts"
+import { type HandlerInvoker, LogBuffer } from "../handlers/purity.ts"
 import type { ServerInstance } from "../instance/instance.ts"
 import type { LoadedRecord } from "../instance/record.ts"
 
@@ -32,7 +32,7 @@ export interface Delivery {
   /** Returns the envelope to store if the message acquires the lock. A priority or info message has none. */
   readonly toEnvelope?: ((tx: Attempt) => Uint8Array) | undefined
   /** Replaces the message's handler. It produces the outcome of a locked handler. */
-  readonly run?: (runner: PureRunner, state: unknown) => Effect.Effect<HandlerResult, HandlerCrash>
+  readonly run?: (invoker: HandlerInvoker, state: unknown) => Effect.Effect<HandlerResult, HandlerCrash>
 }
 
 /** The messages of one transaction. */
@@ -67,19 +67,19 @@ export class BatchProgress {
   isFinishing = false
   /** True while the attempt loads the stored state or writes a migrated one. No message causes a limit error then. */
   isInStateTransfer = false
-  /** The runner of the attempt's handlers. */
-  runner: PureRunner | undefined = undefined
+  /** The invoker of the attempt's handlers. */
+  invoker: HandlerInvoker | undefined = undefined
 
-  beginAttempt(runner: PureRunner, first: IncomingMessage): void {
-    this.logs = runner.logs
+  beginAttempt(invoker: HandlerInvoker, first: IncomingMessage): void {
+    this.logs = invoker.logs
     this.input = first
     this.startedCount = 0
     this.isFinishing = false
-    this.runner = runner
+    this.invoker = invoker
   }
 
   get isHandlerSlow(): boolean {
-    return this.startedCount > 0 && this.runner?.isHandlerSlow === true
+    return this.startedCount > 0 && this.invoker?.isHandlerSlow === true
   }
 
   get tag(): string | undefined {
@@ -106,7 +106,7 @@ export interface AppliedMessage {
 export interface Batch {
   readonly server: ServerInstance
   readonly tx: Attempt
-  readonly runner: PureRunner
+  readonly invoker: HandlerInvoker
   readonly progress: BatchProgress
   readonly source: MessageSource
   readonly loaded: LoadedRecord

@@ -18,13 +18,13 @@ const MAX_SLOW_ATTEMPTS = 2
 
 /** Runs the synchronous `encode` for the state that a message returned, and counts the attempt if it is too slow. */
 export const timeEncoding = <A>(
-  { loaded, progress, runner, server }: Batch,
+  { loaded, progress, invoker, server }: Batch,
   { id }: IncomingMessage,
   encode: () => A
 ): A => {
-  const startMillis = preciseMonotonicMillis(runner.clock)
+  const startMillis = preciseMonotonicMillis(invoker.clock)
   const result = encode()
-  const isSlow = preciseMonotonicMillis(runner.clock) - startMillis > TRANSACTION_LIMIT_MILLIS
+  const isSlow = preciseMonotonicMillis(invoker.clock) - startMillis > TRANSACTION_LIMIT_MILLIS
   if (isSlow && progress.startedCount === 1 && !(loaded.stored instanceof OutdatedState)) {
     const earlierAttempts = server.slowEncoding?.id === id ? server.slowEncoding.attempts : 0
     server.slowEncoding = { id, attempts: earlierAttempts + 1 }

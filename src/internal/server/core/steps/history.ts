@@ -30,11 +30,11 @@ export const deleteHistory = ({ loaded, server, tx }: Batch): void => {
  * Returns the trace in a message's envelope, or else that of its handler, or else that of its sender in this process.
  * The handler of a timer has its own trace.
  */
-const traceOf = ({ runner, source }: Batch, { delivery, handled }: AppliedMessage) => {
+const traceOf = ({ invoker, source }: Batch, { delivery, handled }: AppliedMessage) => {
   if (delivery.input.trace !== undefined && delivery.input.timer === undefined) return delivery.input.trace
   const handlerTrace = handled?.span && spanTraceContext(handled.span)
   if (handlerTrace !== undefined) return handlerTrace
-  return source.kind === "queue" ? delivery.input.trace : currentTraceContext(delivery.context ?? runner.context)
+  return source.kind === "queue" ? delivery.input.trace : currentTraceContext(delivery.context ?? invoker.context)
 }
 
 const toEntry = (batch: Batch, message: AppliedMessage): NewEntry | undefined => {
@@ -62,9 +62,9 @@ const toEntry = (batch: Batch, message: AppliedMessage): NewEntry | undefined =>
 }
 
 /** Returns the time at which a message starts, if the server has a history that shows its duration. */
-export const startDuration = ({ runner, server }: Batch): number | undefined =>
-  server.definition.history === 0 ? undefined : preciseMonotonicMillis(runner.clock)
+export const startDuration = ({ invoker, server }: Batch): number | undefined =>
+  server.definition.history === 0 ? undefined : preciseMonotonicMillis(invoker.clock)
 
-export const endDuration = ({ runner }: Batch, message: AppliedMessage, startMillis: number | undefined): void => {
-  if (startMillis !== undefined) message.durationMillis = preciseMonotonicMillis(runner.clock) - startMillis
+export const endDuration = ({ invoker }: Batch, message: AppliedMessage, startMillis: number | undefined): void => {
+  if (startMillis !== undefined) message.durationMillis = preciseMonotonicMillis(invoker.clock) - startMillis
 }

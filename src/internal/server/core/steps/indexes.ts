@@ -27,7 +27,7 @@ export const updateIndexes = (
   state: unknown,
   handled: HandlerResult
 ): Effect.Effect<HandlerResult, HandlerCrash> => {
-  const { loaded, runner, server, tx } = batch
+  const { loaded, invoker, server, tx } = batch
   const { caller, message } = input
   const isNew = batch.indexWriter?.isNew ?? loaded.stored === undefined
   const isDeferred = caller !== undefined && handled.outcome === "noReply"
@@ -51,7 +51,7 @@ export const updateIndexes = (
     if (message.kind !== "call" || !isInstanceOf(rejection, UniqueViolation)) {
       return Effect.fail(new HandlerCrash(message.tag, Cause.die(rejection)))
     }
-    runner.rollback()
+    invoker.rollback()
     return Effect.succeed({ ...unchangedResult(state), reply: Exit.fail(rejection), outcome: "rejected" })
   })
 }

@@ -16,7 +16,7 @@ import { traced } from "../../../base/telemetry/tracing.ts"
 import { isConflict } from "../../../store/transaction/failures.ts"
 import { runTransaction, transact } from "../../../store/transaction/retries/retryLoop.ts"
 import { withAttempt } from "../../../store/transaction/service.ts"
-import { PureRunner } from "../../core/handlers/purity.ts"
+import { HandlerInvoker } from "../../core/handlers/purity.ts"
 import { HandlerTimeout, PROJECTION_TUID } from "../../definition/errors/errors.ts"
 import type { Batch, NoBatch, ProjectionCursor } from "./cursor.ts"
 import { conflictWithKills } from "./log.ts"
@@ -88,12 +88,12 @@ export const deliverInTransaction = (handler: Handler<Transaction>): Delivery =>
     const { keys, tenant } = cursor
     const subject = { definition: keys.events, keys: { tuid: [], tuidText: PROJECTION_TUID } }
     /** The batch and the handler's sandbox of the latest attempt that has read a batch. */
-    let latest: { readonly batch: Batch; readonly runner: PureRunner } | undefined
+    let latest: { readonly batch: Batch; readonly runner: HandlerInvoker } | undefined
     const body = withAttempt(Effect.fnUntraced(function*(tx, context) {
       const batch = yield* cursor.read(tx, size.limit)
       if (typeof batch === "string") return batch
       onRead(batch)
-      const runner = new PureRunner(subject, tx, context)
+      const runner = new HandlerInvoker(subject, tx, context)
       latest = { batch, runner }
       if (batch.error !== undefined) return yield* Effect.fail(batch.error)
       // The batch comes from this transaction's snapshot, so the cursor can always be advanced.

@@ -46,7 +46,7 @@ import * as Replies from "../../core/client/replyCodec.ts"
 import { inSendSpan } from "../../core/client/sendSpan.ts"
 import { calleeStateErrors, isRejectedState } from "../../core/handlers/backpressure.ts"
 import type { HandlerCrash } from "../../core/handlers/invoke.ts"
-import { CurrentRunner, type PureRunner } from "../../core/handlers/purity.ts"
+import { CurrentInvoker, type HandlerInvoker } from "../../core/handlers/purity.ts"
 import { make, NO_SIDE_EFFECTS, type ServerInstance, type UnreadableState } from "../../core/instance/instance.ts"
 import { decodeHeaderOrUnreadable, likelyStateReads } from "../../core/instance/record.ts"
 import { applyMessages } from "../../core/pipeline/apply.ts"
@@ -87,7 +87,7 @@ const refuseCallees = (tx: Attempt, { name }: Behaviour["definition"]): Effect.E
  */
 const passGate = (tx: Attempt, fiber: Fiber.Fiber<unknown, unknown>): Effect.Effect<void> => {
   const { gate } = tx.keyspace as TenantRuntime
-  if (fiber.getRef(CurrentRunner) !== undefined || gate.isOpen) return Effect.void
+  if (fiber.getRef(CurrentInvoker) !== undefined || gate.isOpen) return Effect.void
   if (!isNewRequest(fiber) && fiber.getRef(CurrentWork)?.gate.isOpen !== true) return Effect.void
   return Effect.flatMapEager(gate.isOpenIn(tx), (isOpen) => {
     if (isOpen) return Effect.void
@@ -143,7 +143,7 @@ const runCall = (
   call: CheckedCall
 ): Effect.Effect<unknown, unknown> => {
   const { definition } = behaviour
-  const caller = Context.get(callerContext, CurrentRunner)
+  const caller = Context.get(callerContext, CurrentInvoker)
   const cycle = caller && findCycle(caller, { definition, keys }, "callTx", call.message.tag)
   if (cycle !== undefined) return Effect.die(cycle)
   const context = caller === undefined ? callerContext : leaveSandbox(tx, caller, callerContext)
@@ -197,15 +197,15 @@ const runCall = (
 
 /** Returns the defect for a call to a server whose handler is running, or for a read of its state. */
 export const findCycle = (
-  caller: PureRunner,
+  caller: HandlerInvoker,
   callee: Recipient,
   operation: string,
   tag?: string
 ): TypeError | undefined => {
-  const chain: Array<PureRunner> = []
-  for (let runner: PureRunner | undefined = caller; runner !== undefined; runner = runner.caller) {
-    chain.unshift(runner)
-    const { definition, keys } = runner.server
+  const chain: Array<HandlerInvoker> = []
+  for (let invoker: HandlerInvoker | undefined = caller; invoker !== undefined; invoker = invoker.caller) {
+    chain.unshift(invoker)
+    const { definition, keys } = invoker.server
     if (definition.name !== callee.definition.name) continue
     if (!Tuple.equalsBytes(Tuple.pack(keys.tuid), callee.keys.ref.packed)) continue
     const steps = [...chain, { server: callee, tag: tag ?? operation }].map(({ server, tag }) =>
@@ -220,15 +220,15 @@ export const findCycle = (
   return undefined
 }
 
-const formatServer = (server: PureRunner["server"]): string => Object.values(serverIdentity(server)).join(" ")
+const formatServer = (server: HandlerInvoker["server"]): string => Object.values(serverIdentity(server)).join(" ")
 
 /** Returns the transaction's context, with the span and the telemetry of the calling handler. */
-const leaveSandbox = (tx: Attempt, caller: PureRunner, sandbox: Context.Context<never>): Context.Context<never> =>
+const leaveSandbox = (tx: Attempt, caller: HandlerInvoker, sandbox: Context.Context<never>): Context.Context<never> =>
   Context.mergeAll(
     Context.add(caller.context, CurrentAttempt, tx),
     Context.makeUnsafe<never>(telemetrySettings(sandbox)),
     Context.make(Tracer.Tracer, withoutAsyncGuard(Context.get(sandbox, Tracer.Tracer))),
-    Context.pick(CurrentRunner, Tracer.ParentSpan)(sandbox as Context.Context<Tracer.ParentSpan>)
+    Context.pick(CurrentInvoker, Tracer.ParentSpan)(sandbox as Context.Context<Tracer.ParentSpan>)
   )
 
 /** A reply that undoes its call. */

@@ -18,7 +18,7 @@ import type * as Tuple from "../../../../Tuple.ts"
 import { exclusiveSection } from "../../../store/transaction/attempt/exclusiveSection.ts"
 import { withAttempt } from "../../../store/transaction/service.ts"
 import { calleeStateErrors } from "../../core/handlers/backpressure.ts"
-import { CurrentRunner } from "../../core/handlers/purity.ts"
+import { CurrentInvoker } from "../../core/handlers/purity.ts"
 import type { Definition } from "../../definition/model.ts"
 import { ServerKeys } from "../../storage/layout.ts"
 import { firstStateRows, isLikelySplit, readCurrentState, withServerIdentity } from "../../storage/state.ts"
@@ -32,7 +32,7 @@ export const readStates = (
 ): Effect.Effect<Array<Result.Result<unknown, StateError>>, never, Transaction> =>
   withAttempt((tx, context) => {
     const servers = tuids.map((tuid) => ({ definition, keys: new ServerKeys(tx.prefix, tuid, definition) }))
-    const caller = Context.get(context, CurrentRunner)
+    const caller = Context.get(context, CurrentInvoker)
     for (const server of servers) {
       const cycle = caller && findCycle(caller, server, operation)
       if (cycle !== undefined) return Effect.die(cycle)

@@ -20,7 +20,7 @@ import { addIdleCheck } from "../../../store/tenant/idleChecks.ts"
 import { CurrentTenantStarter, withTenantScope } from "../../../store/tenant/lifetime.ts"
 import type { TenantRuntime } from "../../../store/tenant/service.ts"
 import { acquireShared } from "../../../store/tenant/sharedResources.ts"
-import { makeBatchRunner, type RunBatch, startSweeper } from "../../../store/tenant/sweeper.ts"
+import { makeRunBatch, type RunBatch, startSweeper } from "../../../store/tenant/sweeper.ts"
 import type { Attempt, Keyspace } from "../../../store/transaction/attempt/attempt.ts"
 import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
 import type { WatchLoop } from "../../../store/watches/watchLoop.ts"
@@ -124,7 +124,7 @@ export const ensureRetention = ({ services }: Keyspace, definition: Definition):
 
 /** Deletes the events of a definition's killed servers. */
 export const cleanKilledEvents = (tenant: TenantRuntime, name: string): Effect.Effect<unknown, BackendError> =>
-  Effect.repeat(clean(makeBatchRunner(tenant, { batchSize: BATCH_EVENTS }), getEventKeys(tenant.prefix, name)), {
+  Effect.repeat(clean(makeRunBatch(tenant, { batchSize: BATCH_EVENTS }), getEventKeys(tenant.prefix, name)), {
     until: (isDone) => isDone
   })
 

@@ -259,12 +259,12 @@ const overdueProblem = ({ counts, isPaused, limits, type }: JobTypeRow, hasNoWor
   if (hasNoWorker && counts.running === 0) {
     return { _tag: "noWorker", reason: "no live process has a worker for it", remedy: START_WORKER } as const
   }
-  const [noun, owner, runners] = isWorkflow ? ["workflows", "workflow", "processes"] : ["jobs", "type", "workers"]
+  const [noun, owner, capacity] = isWorkflow ? ["workflows", "workflow", "processes"] : ["jobs", "type", "workers"]
   const stored = limits ? ` \`${noun} set-limits\` has overridden the definition's limits: ${limits.text}.` : ""
   return {
     _tag: "overdueJobs",
     reason: "the workers have not claimed it",
-    remedy: `Add ${runners}, or raise their concurrency or the limits of the ${owner}.${stored} ` +
+    remedy: `Add ${capacity}, or raise their concurrency or the limits of the ${owner}.${stored} ` +
       `\`${noun} keys\` shows whose backlog it is.`
   } as const
 }

@@ -1,6 +1,6 @@
 /**
- * Runs effects as promises, and streams as async iterators, for the clients of `effect-dgen/promise`. Their callers
- * have no fibers or scopes, so an `AbortSignal` and the runtime's `dispose` take the place of interruption.
+ * A _bridge_ runs effects as promises, and streams as async iterators, for the clients of `effect-dgen/promise`. Their
+ * callers have no fibers or scopes, so an `AbortSignal` and the runtime's `dispose` replace interruption.
  *
  * Owner: the scope of the managed runtime. Every operation and every started layer is a fiber, which the disposal interrupts.
  *
@@ -70,9 +70,9 @@ export const signalOf = (options: unknown = {}): AbortSignal | undefined => {
  */
 export const inHandler = sharedValue("promise/inHandler", () => new AsyncLocalStorage<RunningWork | undefined>())
 
-export type Runner = ReturnType<typeof makeRunner>
+export type Bridge = ReturnType<typeof makeBridge>
 
-export const makeRunner = (runtime: ManagedRuntime.ManagedRuntime<any, unknown>, context: Context.Context<any>) => {
+export const makeBridge = (runtime: ManagedRuntime.ManagedRuntime<any, unknown>, context: Context.Context<any>) => {
   // A scope closes its children in reverse order.
   const operations = Scope.forkUnsafe(runtime.scope, "parallel")
   const startedLayers = Scope.forkUnsafe(runtime.scope, "parallel")

@@ -23,21 +23,21 @@ export interface Status {
   readonly error: string
 }
 
-interface Runner {
+interface Executor {
   /** Starts a process that runs the work, and returns the effect that shuts it down. */
   readonly start: Effect.Effect<Effect.Effect<void>, unknown, Tenant.Tenant | Scope.Scope>
   readonly add: Effect.Effect<unknown, unknown, Tenant.Tenant | Scope.Scope>
   readonly status: Effect.Effect<Status, unknown, Tenant.Tenant>
 }
 
-export type MakeRunner = (name: string, work: Work) => Runner
+export type MakeExecutor = (name: string, work: Work) => Executor
 
 /** Few heartbeats keep long runs of the clock cheap. */
 const leaseTimeout = "10 minutes"
 
-const jobRunner = (
+const jobExecutor = (
   worker: (Type: Jobs.JobType<typeof Receipt.Type>, work: Work) => Layer.Layer<never, unknown, Tenant.Tenant>
-): MakeRunner =>
+): MakeExecutor =>
 (name, work) => {
   const Type = Jobs.make(name, { data: Receipt, leaseTimeout, maxAttempts: work.maxAttempts, retry: work.retry })
   return {
@@ -47,15 +47,15 @@ const jobRunner = (
   }
 }
 
-export const worker = jobRunner((Type, { handler }) => Type.layerWorker((_, { stopSignal }) => handler(stopSignal)))
+export const worker = jobExecutor((Type, { handler }) => Type.layerWorker((_, { stopSignal }) => handler(stopSignal)))
 
-export const batchWorker = jobRunner((Type, { handler }) =>
+export const batchWorker = jobExecutor((Type, { handler }) =>
   Type.layerBatchWorker((_, { stopSignal }) => Effect.map(Effect.result(handler(stopSignal)), (result) => [result]), {
     maxJobs: 1
   })
 )
 
-export const acceptLoop = jobRunner((Type, { handler }) =>
+export const acceptLoop = jobExecutor((Type, { handler }) =>
   Effect.gen(function*() {
     const job = Option.getOrThrow(yield* Type.accept())
     const exit = yield* Effect.exit(handler(undefined))
@@ -63,7 +63,7 @@ export const acceptLoop = jobRunner((Type, { handler }) =>
   }).pipe(Effect.forever, Effect.forkScoped, Layer.effectDiscard)
 )
 
-export const durableAction: MakeRunner = (name, { handler, maxAttempts, retry }) => {
+export const durableAction: MakeExecutor = (name, { handler, maxAttempts, retry }) => {
   class Server extends DgenServer.Service<Server>()(name, {
     hosted: true,
     state: Schema.Null,
@@ -84,7 +84,7 @@ export const durableAction: MakeRunner = (name, { handler, maxAttempts, retry })
 const WORKFLOW_STATES: Record<string, string> = { succeeded: "finished", failed: "dead" }
 
 /** Without a cache, the workflow is replayed after each delay. */
-export const activity: MakeRunner = (name, { error = Schema.Never, handler, maxAttempts, retry }) => {
+export const activity: MakeExecutor = (name, { error = Schema.Never, handler, maxAttempts, retry }) => {
   const Flow = Workflow.make(name, { payload: {}, error, idempotencyKey: () => "1" })
   const step = Activity.make({
     name: "work",
@@ -123,11 +123,11 @@ export const scripted = (script: ReadonlyArray<{ readonly millis?: number; reado
 }
 
 /** Starts the work, advances the manual clock, and returns the status. */
-export const runFor = Effect.fnUntraced(function*(runner: Runner, millis: number) {
-  const stop = yield* runner.start
-  yield* runner.add
+export const runFor = Effect.fnUntraced(function*(executor: Executor, millis: number) {
+  const stop = yield* executor.start
+  yield* executor.add
   yield* pass(millis)
-  const status = yield* runner.status
+  const status = yield* executor.status
   yield* shutDown(stop)
   return status
 })

@@ -1,5 +1,5 @@
 /**
- * The runner of `DgenPromise.shared`, which passes each operation to the runtime of the newest code. A development
+ * The bridge of `DgenPromise.shared`, which passes each operation to the runtime of the newest code. A development
  * server evaluates a module again at each reload, and would otherwise leave one more runtime running old handlers each
  * time. A `Slot` is the process-wide entry for one name, and a `Generation` is one build of its layer.
  *
@@ -18,7 +18,7 @@ import { sharedValue } from "../../base/platform/acrossCopies.ts"
 import { runClean } from "../../base/platform/asyncContext.ts"
 import { WaitGroup } from "../../base/runtime/waitGroup.ts"
 import { completesWithin } from "../../base/time/clock.ts"
-import { Interrupted, type Runner, signalOf } from "./runner.ts"
+import { type Bridge, Interrupted, signalOf } from "./bridge.ts"
 
 /**
  * Time for which a reload waits for the operations in progress. A development server evaluates the module again at the first
@@ -30,11 +30,11 @@ const RELOAD_GRACE_MILLIS = 2_000
 const CLOSE_WAIT_MILLIS = 500
 
 /** Rejects if `abandoned` completes before the layer is built. */
-type Build = (abandoned: Effect.Effect<void>) => Promise<Runner>
+type Build = (abandoned: Effect.Effect<void>) => Promise<Bridge>
 
 interface Generation {
   readonly build: Build
-  readonly runner: Promise<Runner>
+  readonly bridge: Promise<Bridge>
   readonly operations: WaitGroup
   readonly abandoned: Latch.Latch
 }
@@ -54,18 +54,18 @@ const slots = sharedValue("promise/runtimes", () => new Map<string, Slot>())
 const awaitAtMost = async (effect: Effect.Effect<unknown>, millis: number): Promise<boolean> =>
   millis > 0 && Effect.runPromise(completesWithin(effect, millis))
 
-/** Gives the current build and its operations time to end, and returns the runner to dispose of. */
-const retire = async ({ current, previousDisposal }: Slot, graceMillis: number): Promise<Runner | undefined> => {
+/** Gives the current build and its operations time to end, and returns the bridge to dispose of. */
+const retire = async ({ current, previousDisposal }: Slot, graceMillis: number): Promise<Bridge | undefined> => {
   if (current === undefined) return previousDisposal?.then(constUndefined)
-  const built = current.runner.catch(constUndefined)
+  const built = current.bridge.catch(constUndefined)
   await awaitAtMost(Effect.promise(() => built), graceMillis)
   current.abandoned.openUnsafe()
-  const runner = await built
+  const bridge = await built
   await awaitAtMost(current.operations.idle, graceMillis)
-  return runner
+  return bridge
 }
 
-const replaceRunner = async (slot: Slot, build: () => Promise<Runner>): Promise<Runner> => {
+const replaceBridge = async (slot: Slot, build: () => Promise<Bridge>): Promise<Bridge> => {
   const old = await retire(slot, RELOAD_GRACE_MILLIS)
   if (old === undefined) return build()
   const closed = old.dispose()
@@ -76,9 +76,9 @@ const replaceRunner = async (slot: Slot, build: () => Promise<Runner>): Promise<
 }
 
 const close = async (slot: Slot): Promise<void> => {
-  const runner = await retire(slot, 0)
+  const bridge = await retire(slot, 0)
   try {
-    await runner?.dispose()
+    await bridge?.dispose()
   } finally {
     await slot.replacedLayers
   }
@@ -86,43 +86,43 @@ const close = async (slot: Slot): Promise<void> => {
 
 const currentGeneration = (slot: Slot): Generation => {
   const { build, current, disposal } = slot
-  // A runner that is being disposed of still serves the handlers of its workers, and then rejects by itself.
+  // A bridge that is being disposed of still serves the handlers of its workers, and then rejects by itself.
   if (current !== undefined && (current.build === build || disposal !== undefined)) return current
   if (disposal !== undefined) throw new Interrupted({ disposed: true })
   const abandoned = Latch.makeUnsafe()
-  const runner = runClean(() => replaceRunner(slot, () => build(abandoned.await)))
-  runner.catch(() => {
-    if (slot.current?.runner === runner) slot.current = undefined
+  const bridge = runClean(() => replaceBridge(slot, () => build(abandoned.await)))
+  bridge.catch(() => {
+    if (slot.current?.bridge === bridge) slot.current = undefined
   })
-  slot.current = { build, runner, operations: new WaitGroup(), abandoned }
+  slot.current = { build, bridge, operations: new WaitGroup(), abandoned }
   return slot.current
 }
 
 /** An abort ends only this wait, because other operations need the build. */
-const awaitRunner = ({ runner }: Generation, signal: AbortSignal | undefined): Promise<Runner> => {
-  if (signal === undefined) return runner
-  return Effect.runPromise(Effect.promise(() => runner), { signal }).catch((error) => {
+const awaitBridge = ({ bridge }: Generation, signal: AbortSignal | undefined): Promise<Bridge> => {
+  if (signal === undefined) return bridge
+  return Effect.runPromise(Effect.promise(() => bridge), { signal }).catch((error) => {
     throw signal.aborted ? signal.reason : error
   })
 }
 
-const withRunner = async <A>(slot: Slot, options: unknown, use: (runner: Runner) => A | Promise<A>): Promise<A> => {
+const withBridge = async <A>(slot: Slot, options: unknown, use: (bridge: Bridge) => A | Promise<A>): Promise<A> => {
   const signal = signalOf(options)
   const generation = currentGeneration(slot)
   generation.operations.enter()
   try {
-    const runner = await awaitRunner(generation, signal).catch((error) => {
+    const bridge = await awaitBridge(generation, signal).catch((error) => {
       if (!generation.abandoned.isOpen()) throw error
     })
-    if (runner !== undefined) return await use(runner)
+    if (bridge !== undefined) return await use(bridge)
   } finally {
     generation.operations.leave()
   }
   // The operation has not begun, so the next generation can run it.
-  return withRunner(slot, options, use)
+  return withBridge(slot, options, use)
 }
 
-export const makeSharedRunner = (name: string, build: Build): Runner => {
+export const makeSharedBridge = (name: string, build: Build): Bridge => {
   const existing = slots.get(name)
   const slot: Slot = existing !== undefined && existing.disposal === undefined
     ? existing
@@ -131,12 +131,12 @@ export const makeSharedRunner = (name: string, build: Build): Runner => {
   // @effect-diagnostics-next-line processEnv:off
   if (process.env.NODE_ENV !== "production") slot.build = build
   return {
-    run: (effect, options) => withRunner(slot, options, ({ run }) => run(effect, options)),
-    start: (layer, options) => withRunner(slot, options, ({ start }) => start(layer, options)),
+    run: (effect, options) => withBridge(slot, options, ({ run }) => run(effect, options)),
+    start: (layer, options) => withBridge(slot, options, ({ start }) => start(layer, options)),
     // An async generator would delay `return` until a pending `next` has ended.
     iterate: (stream, options) => ({
       [Symbol.asyncIterator]() {
-        const opened = withRunner(slot, options, ({ iterate }) => iterate(stream, options)[Symbol.asyncIterator]())
+        const opened = withBridge(slot, options, ({ iterate }) => iterate(stream, options)[Symbol.asyncIterator]())
         const ifOpened = opened.catch(constUndefined)
         return {
           next: async () => (await opened).next(),
