@@ -140,7 +140,7 @@ export class CallReader implements Reads {
       const entry: { readonly read: RangeRead; result?: RangeResult } = { read }
       this.#queue.push(entry)
       const send = Effect.suspend(() => {
-        // The previous holder of the permit may have sent this read with its own.
+        // The previous holder of the mutex may have sent this read with its own.
         if (entry.result !== undefined) return Effect.void
         const reads = this.#queue.map((queued) => queued.read)
         return Effect.map(this.#call.read(this.#partition, reads), (results) => {

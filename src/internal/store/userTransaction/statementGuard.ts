@@ -64,12 +64,12 @@ type Method = (query: string | ReadonlyArray<readonly [text: string]>, ...args: 
 
 /** Runs statements one at a time in savepoints, so that one that fails or is interrupted undoes only itself. */
 const makeSavepoints = (connection: Connection) => {
-  const permit = Semaphore.makeUnsafe(1)
+  const mutex = Semaphore.makeUnsafe(1)
   const control = (verb: string) => connection.executeUnprepared(`${verb} effect_dgen_statement`, [], undefined)
   const release = (_: unknown, exit: Exit.Exit<unknown, SqlError>) =>
     Effect.andThen(Exit.isSuccess(exit) ? Effect.void : control("ROLLBACK TO"), control("RELEASE"))
   return (statement: Statement, isBare: boolean): Statement =>
-    permit.withPermit(isBare ? statement : Effect.acquireUseRelease(control("SAVEPOINT"), () => statement, release))
+    mutex.withPermit(isBare ? statement : Effect.acquireUseRelease(control("SAVEPOINT"), () => statement, release))
 }
 
 /** Runs `code` in the transaction that is open on `sql`, and returns its exit. Fails if a new transaction is needed. */

@@ -6,7 +6,7 @@
  * call's end or a timer, to the function one at a time. A _step_ is the entry of an activity. A call is _cancelled_
  * when no fiber awaits it any more, and `wait.generation` counts the earlier, cancelled calls of the same name.
  *
- * A transactional activity commits only with the _commit permit_, during which the run's driver delivers no other
+ * A transactional activity commits only with the _commit grant_, during which the run's driver delivers no other
  * event. Otherwise it could commit a debit just as its timeout fires, and the function would go on as if nothing was
  * debited.
  *
@@ -15,10 +15,10 @@
  * 1. A call's entry commits with its mark, before the call is delivered. The caller reads the stored form, so a
  *    first run and a replay behave alike.
  * 2. A call that has an entry does not start, unless it follows a cancelled call of the same name.
- * 3. The body of an `activityTx` or `activitySql` can be cancelled like any call. Before it commits, it asks for the commit permit.
+ * 3. The body of an `activityTx` or `activitySql` can be cancelled like any call. Before it commits, it asks for the commit grant.
  *    The driver then waits for the commit, and delivers the result next, so no event cancels a call whose transaction has committed.
- *    An enclosing activity can cancel it at any time. The call then keeps the commit permit until its commit can no longer arrive.
- * 4. A run has one `activityTx` at a time. Otherwise the one that has the commit permit could wait for a store key that
+ *    An enclosing activity can cancel it at any time. The call then keeps the commit grant until its commit can no longer arrive.
+ * 4. A run has one `activityTx` at a time. Otherwise the one that has the commit grant could wait for a store key that
  *    another holds. Two calls never share a commit, because the delivery of the first could cancel the second.
  */
 import type * as Context from "effect/Context"
@@ -86,7 +86,7 @@ export class Calls {
   hasLastActivityFailed = false
   /** Number of open calls that are transactions. */
   transactionCount = 0
-  /** The transactions that ask for the commit permit. Each effect grants it, and completes when the transaction has ended. */
+  /** The transactions that ask for the commit grant. Each effect grants it, and completes when the transaction has ended. */
   readonly commitRequests = new Set<Effect.Effect<void>>()
   #transactions: Semaphore.Semaphore | undefined
   readonly #run: Run
@@ -147,12 +147,12 @@ export class Calls {
     const isOwn = call.wait.key === toEventKey(path)
     const granted = Latch.makeUnsafe(false)
     const ended = Latch.makeUnsafe(false)
-    let permit: { readonly path: Path; readonly mark: Mark } | undefined
+    let commitGrant: { readonly path: Path; readonly mark: Mark } | undefined
     const grant: Effect.Effect<void> = Effect.suspend(() => {
       this.commitRequests.delete(grant)
       // A cancelled call may still be rolling back.
       if (!this.open.has(call)) return Effect.void
-      permit = { path: history.nextMarkRow(), mark: loop.markOf(call.wait, run.now) }
+      commitGrant = { path: history.nextMarkRow(), mark: loop.markOf(call.wait, run.now) }
       return Effect.andThen(granted.open, ended.await)
     })
     let value: unknown
@@ -169,13 +169,13 @@ export class Calls {
         prepare: (existing) =>
           Effect.flatMap(existing ? Effect.void : produce, (produced) => {
             value = produced
-            if (permit === undefined) this.commitRequests.add(grant)
+            if (commitGrant === undefined) this.commitRequests.add(grant)
             run.onChange()
             return granted.await
           }),
         write: (tx, existing) => {
           const at = tx.timeMillis
-          if (isOwn) writeEntry(tx, history.keyOf(permit!.path), { at, value: [permit!.mark] })
+          if (isOwn) writeEntry(tx, history.keyOf(commitGrant!.path), { at, value: [commitGrant!.mark] })
           if (existing) return Effect.succeed(existing)
           const counted = this.#countStep(tx, run.lease)
           return Effect.as(counted, writeEntry(tx, key, { at, startedAt, isTransaction: true, value }))
@@ -184,13 +184,13 @@ export class Calls {
     ).pipe(
       Effect.map((entry) => {
         history.remember(path, entry)
-        if (isOwn) loop.record([{ wait: call.wait, at: entry.at }], run.now, permit!.mark)
+        if (isOwn) loop.record([{ wait: call.wait, at: entry.at }], run.now, commitGrant!.mark)
         return entry
       }),
       // `lease.fence` changes the job's row, so that a commit that is still under way fails. A `transactor` has its own
       // way to do that.
       Effect.onInterrupt(() => {
-        const mayStillCommit = permit !== undefined && transactor === undefined
+        const mayStillCommit = commitGrant !== undefined && transactor === undefined
         return mayStillCommit && !loop.isDropped && !run.lease.isLost ? run.lease.fence : Effect.void
       }),
       Effect.ensuring(Effect.suspend(() => {

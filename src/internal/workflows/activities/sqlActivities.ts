@@ -1,7 +1,7 @@
 /**
  * Commits the _step_ of an `activitySql`, its stored result, in the SQL transaction of its body, so that the
  * application's SQL takes effect once (decision 41). The _record_ is the library's part of that transaction. A _run_ is
- * one pass through the workflow's function. While a step has the _commit permit_, the function receives no other event,
+ * one pass through the workflow's function. While a step has the _commit grant_, the function receives no other event,
  * such as a timeout that would cancel the step.
  *
  * The fence of invariant 2 prevents this: the connection breaks during the COMMIT, the run finds no step and runs the
@@ -14,7 +14,7 @@
  * 2. The record also reads an unused key of the execution's history, its _fence_. If the result of the COMMIT is
  *    unknown, a transaction of the store finds the step or writes the fence, after which that COMMIT can no longer
  *    succeed.
- * 3. The call keeps the driver's commit permit until it knows the result. The run's history therefore has every step that has committed.
+ * 3. The call keeps the driver's commit grant until it knows the result. The run's history therefore has every step that has committed.
  * 4. The body cannot use the run. A step that it recorded would outlive a rollback of the body.
  */
 import * as Cause from "effect/Cause"
@@ -41,7 +41,7 @@ import type { Step, StepFailure } from "./activities.ts"
 /** Number of conflicts that are retried at once. After more, the step pauses: it runs again after a backoff. */
 const IMMEDIATE_RETRIES = 16
 
-/** Time in which a step must get the commit permit and commit. It doubles with the first pauses, in case the COMMIT is just slow. */
+/** Time in which a step must get the commit grant and commit. It doubles with the first pauses, in case the COMMIT is just slow. */
 const COMMIT_MILLIS = 5_000
 const MAX_DOUBLINGS = 6
 

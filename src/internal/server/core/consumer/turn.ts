@@ -69,7 +69,7 @@ export const runTurn = <E = never>(
 ): Effect.Effect<BatchResult, HandlerCrash | UnreadableState | BackendError | E> => {
   const attempt = transactBatch(server, consumer)
   const checked = Context.get(server.context, StrictMode) ? crashIfImpure(consumer, attempt) : attempt
-  const batch = Effect.catch(server.permit.run(checked), (error) => shortenBatchOrFail(server, consumer, error))
+  const batch = Effect.catch(server.mutex.run(checked), (error) => shortenBatchOrFail(server, consumer, error))
   return Effect.flatMap(
     // A consumer outlives the span in which it started, so it must inherit neither its trace nor its sampling.
     traced(batch, "DgenServer.consume", () => ({ root: true, attributes: serverIdentity(server) })),

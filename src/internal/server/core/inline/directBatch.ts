@@ -16,7 +16,7 @@
  * cannot lose an action or leak a lock.
  *
  * 1. The senders of a batcher are in arrival order, and `core/client/occupancy.ts` bounds their number. A batcher has
- *    at most one batch that runs or waits for the server's permit, the mutex for its transactions in this process.
+ *    at most one batch that runs or waits for the server's mutex, which orders its transactions in this process.
  * 2. A message stays in its batcher until it has a result or its sender stops waiting. After that no new transaction
  *    includes it, so it is handled at most once, and a call is never both replied to and enqueued.
  */
@@ -110,7 +110,7 @@ export abstract class DirectBatcher implements ReadPolicy {
   abstract skipsAttempt(idempotencyKey: string | undefined): boolean
   /** Waits for a reply that comes after the call's transaction. */
   abstract awaitReply<A>(reply: Effect.Effect<A, unknown>): Effect.Effect<A, unknown>
-  /** Runs the next batch, with `transact`, or settles the waiting messages without one. It holds the server's permit. */
+  /** Runs the next batch, with `transact`, or settles the waiting messages without one. It holds the server's mutex. */
   protected abstract runBatch(): Effect.Effect<void>
   abstract stateReads(tx: Attempt): ReadonlyArray<Read>
   /** Returns `Blocked` if the messages must not run on the server as the transaction has found it. */
@@ -182,18 +182,18 @@ export abstract class DirectBatcher implements ReadPolicy {
     if (this.#hasBatch || this.senders.size === 0) return
     const first = this.senders.values().next().value!
     this.#hasBatch = true
-    const run = Effect.onExitPrimitive(this.withPermit(Effect.suspend(() => this.runBatch())), () => {
+    const run = Effect.onExitPrimitive(this.withMutex(Effect.suspend(() => this.runBatch())), () => {
       this.#hasBatch = false
       this.#startBatch()
     })
     forkInServer(this.server, first, run)
-    // A batch of queued messages may hold the permit while it waits for the store. It gets the priority of a call.
+    // A batch of queued messages may hold the mutex while it waits for the store. It gets the priority of a call.
     this.server.waitingTurn?.raise()
   }
 
-  /** Senders get their results while the permit is held. Those that send again at once therefore form one batch. */
-  protected withPermit(batch: Effect.Effect<void>): Effect.Effect<void> {
-    return this.server.permit.run(batch)
+  /** Senders get their results while the mutex is held. Those that send again at once therefore form one batch. */
+  protected withMutex(batch: Effect.Effect<void>): Effect.Effect<void> {
+    return this.server.mutex.run(batch)
   }
 
   protected nextBatch(): ReadonlyArray<Sender> {

@@ -118,9 +118,9 @@ class InlineCalls extends DirectBatcher {
     this.server.wakeIdle?.()
   }
 
-  /** While the queue drains, the consumer must get the chance to ask first for the permit, the server's mutex. */
-  protected override withPermit(batch: Effect.Effect<void>): Effect.Effect<void> {
-    const run = super.withPermit(batch)
+  /** While the queue drains, the consumer must get the chance to ask first for the server's mutex. */
+  protected override withMutex(batch: Effect.Effect<void>): Effect.Effect<void> {
+    const run = super.withMutex(batch)
     return this.#drain === undefined ? run : Effect.andThen(Effect.yieldNow, run)
   }
 }

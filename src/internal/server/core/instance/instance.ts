@@ -9,7 +9,7 @@
  *
  * 1. `cache` holds the server's record (its header row and its state) as the latest commit left it. Only `record.ts`
  *    decides whether it is current.
- * 2. Transactions that run handlers hold `permit`, so they run one at a time in this process (`permit.ts`).
+ * 2. Transactions that run handlers hold `mutex`, so they run one at a time in this process (`mutex.ts`).
  * 3. `ended` completes once. After that, no message is dequeued and no call of this handle keeps waiting.
  *    `graceExpired` completes when the shutdown grace period is over, and application code that is still running is
  *    then interrupted (`core/consumer/shutdown.ts`).
@@ -39,7 +39,7 @@ import { decodeTuid } from "../../storage/tuid.ts"
 import type { Limit } from "../actions/limit.ts"
 import { Occupancy } from "../client/occupancy.ts"
 import { resetGauges } from "./gauges.ts"
-import { Permit } from "./permit.ts"
+import { Mutex } from "./mutex.ts"
 import { StateEntry } from "./stateCache.ts"
 
 /** The state shared by the parts of a running server. */
@@ -57,9 +57,9 @@ export interface ServerInstance extends ClientTarget, ShutdownSignal {
    * the wait must be bounded, and because a fiber may close its scope before it first suspends and is attached to it.
    */
   readonly inFlight: WaitGroup
-  readonly permit: Permit
+  readonly mutex: Mutex
   /**
-   * Set while the consumer's batch holds `permit` but waits for capacity on the store. A caller who is stuck behind
+   * Set while the consumer's batch holds `mutex` but waits for capacity on the store. A caller who is stuck behind
    * that batch uses this to give it the priority of a call.
    */
   waitingTurn: StoreSlot | undefined
@@ -159,7 +159,7 @@ export const make = (
   name: `${parts.definition.name} ${parts.keys.tuidText}`,
   codec: StateCodec.make(parts.definition.state),
   inFlight: new WaitGroup(),
-  permit: new Permit(),
+  mutex: new Mutex(),
   waitingTurn: undefined,
   hasBacklog: false,
   occupancy: parts.isCallee === true ? undefined : Occupancy.acquire(parts),

@@ -6,7 +6,7 @@
  * A record's `state` is the decoded value. `stored` describes its form in the store, and is `undefined` for a new
  * server. A load failure is a row that tells the tools that the state could not be read. A successful load deletes it.
  *
- * Owner: the batch, which holds the server's mutex (`permit`). Between batches, the record is in the state cache
+ * Owner: the batch, which holds the server's mutex. Between batches, the record is in the state cache
  * (`stateCache.ts`).
  *
  * 1. The cached state is used only if the stored header still has its version. A version is unique to the transaction

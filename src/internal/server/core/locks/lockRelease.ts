@@ -184,7 +184,7 @@ const commitRelease = (release: Release, exit: LockedRun["exit"]) => {
     error._tag === "BackendError" && isTransientFailure(error) && !Deferred.isDoneUnsafe(server.graceExpired)
   return Effect.suspend(() => {
     const body = releaseBody({ ...release, run: { ...run, exit } })
-    return server.permit.run(transact(server.tenant, body, { runsUserCode: true }))
+    return server.mutex.run(transact(server.tenant, body, { runsUserCode: true }))
   }).pipe(
     Effect.tapError((error) => Effect.sync(() => recordFailure(error))),
     Effect.retry({ while: shouldRetry, schedule: cappedBackoff(STORE_RETRY_MILLIS) })
