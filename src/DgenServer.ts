@@ -13,7 +13,7 @@
  *
  * - An action runs after the commit, in the process that committed, at most once.
  * - A durable action is written to a transactional outbox and runs at least once.
- * - A locked handler runs between two commits while the queue is paused. Use it when the reply depends on a side
+ * - A locked handler runs between two commits while the queue is blocked. Use it when the reply depends on a side
  *   effect. It can run more than once.
  *
  * @since 0.1.0

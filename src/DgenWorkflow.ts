@@ -511,7 +511,7 @@ export const interruptTx = (
 
 /**
  * Fences a transaction that an activity runs itself: it commits only while this process has the execution's lease. Without
- * the check, a process that was paused can go on writing after another one has taken over.
+ * the check, a process that was frozen can go on writing after another one has taken over.
  *
  * Fails with `Jobs.Halt` if the lease has ended, or if the fiber has outlived its activity. A run without a lease records
  * nothing, so `Effect.orDie` on that error does not fail the execution. A use outside an activity, in `activitySql`, or on
@@ -635,7 +635,7 @@ export const removeTx = ({ _tag }: Workflow.Any, key: string): Effect.Effect<boo
  * transaction effect, `execute` can run many times and must have no other side effects.
  *
  * A failure discards the writes and is recorded as the activity's result. An error that `error` does not declare is a
- * defect, except that the activity waits and runs again after an error that would pause a message, such as `QueueFull`.
+ * defect, except that the activity waits and runs again after an error that would block a message, such as `QueueFull`.
  *
  * **Example** (Adding a job exactly once)
  *
@@ -684,7 +684,7 @@ export const activityTx = <
  * A failure rolls the statements back:
  *
  * - An error that `error` declares is recorded as the activity's result.
- * - After a serialization failure, a deadlock, a lost connection or an error that would pause a message, the activity
+ * - After a serialization failure, a deadlock, a lost connection or an error that would block a message, the activity
  *   runs again.
  * - Any other error, such as a `SqlError`, is a defect.
  *

@@ -15,7 +15,7 @@ interface Settings {
   readonly backlogFile: string
 }
 
-/** The callers pause while this many casts, actions or timers are unfinished. */
+/** The callers wait while this many casts, actions or timers are unfinished. */
 const MAX_BACKLOG = 1_000
 
 class Account extends DgenServer.Service<Account>()("Account", {

@@ -1,4 +1,4 @@
-/** The workers call `fetch` and `complete`. With `work`, the result would mostly show its pauses of half a second or more. */
+/** The workers call `fetch` and `complete`. With `work`, the result would mostly show its delays of half a second or more. */
 import { setTimeout as sleep } from "node:timers/promises"
 import { PgBoss } from "pg-boss"
 import { CONNECTIONS } from "../support/benchmark.ts"

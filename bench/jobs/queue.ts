@@ -9,7 +9,7 @@ export interface Load {
   readonly batchSize: number
   /** The number of producers, and of workers. */
   readonly concurrency: number
-  /** The producers pause while this many jobs wait for each process. */
+  /** The producers wait while this many jobs wait for each process. */
   readonly maxBacklog: number
 }
 

@@ -10,7 +10,7 @@ import cluster from "node:cluster"
 import { join } from "node:path"
 import "./page/build.mjs"
 
-// Each process accepts its own connections, so one that is paused gets no new ones.
+// Each process accepts its own connections, so one that is frozen gets no new ones.
 cluster.schedulingPolicy = cluster.SCHED_NONE
 cluster.setupPrimary({
   exec: join(import.meta.dirname, "server.ts"),

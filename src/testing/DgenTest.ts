@@ -117,7 +117,7 @@ const RULES = {
   advanceMillis: Options.optional(Options.finiteDuration(0), 0)
 }
 
-/** The pause between two rounds of checks doubles up to this time while nothing changes. */
+/** The delay between two rounds of checks doubles up to this time while nothing changes. */
 const MAX_DELAY_MILLIS = 16
 
 /** Runs all checks of a tenant. A check that cannot read the store counts as busy. */

@@ -4,7 +4,7 @@
  *
  * `run` creates a world with an in-memory store and a virtual clock that advances whenever all fibers are waiting. Each
  * simulated process runs a program that requires a `Backend`, such as a server, a client or a job worker. The
- * simulation injects conflicts, unknown commit results, lost watches, store outages, clock skew, and process pauses and
+ * simulation injects conflicts, unknown commit results, lost watches, store outages, clock skew, and process freezes and
  * crashes between any two steps. A seed produces the same history on every machine, and minutes of simulated time take
  * milliseconds.
  *
@@ -49,8 +49,8 @@ import { seededRandom } from "../internal/base/runtime/seededRandom.ts"
 export interface Faults extends StoreFaults {
   /** The process crashes: its fibers stop immediately and no finalizers run. */
   readonly death?: number | undefined
-  /** The process pauses for up to a minute and then resumes. */
-  readonly pause?: number | undefined
+  /** The process freezes for up to a minute and then resumes. */
+  readonly freeze?: number | undefined
   /**
    * The store goes back in time by up to a minute, as in a restore or a failover to an asynchronous standby. The later
    * commits are lost although they were acknowledged, so `allFaults` does not include this fault.
@@ -77,11 +77,11 @@ export const allFaults: Faults = {
   lostWatch: 0.1,
   spuriousWatch: 0.1,
   death: 0.001,
-  pause: 0.001,
+  freeze: 0.001,
   clockSkewMillis: 2_000
 }
 
-const MAX_PAUSE_MILLIS = 60_000
+const MAX_FREEZE_MILLIS = 60_000
 
 /** Maximum delay in milliseconds before a crashed process restarts. */
 const MAX_RESTART_MILLIS = 5_000
@@ -122,8 +122,8 @@ export interface Process {
   readonly name: string
   /** Kills the process without a restart. Its fibers stop immediately and no finalizers run. */
   readonly kill: Effect.Effect<void>
-  /** Pauses the process for `millis` of simulated time. */
-  readonly pause: (millis: number) => Effect.Effect<void>
+  /** Freezes the process for `millis` of simulated time. */
+  readonly freeze: (millis: number) => Effect.Effect<void>
   /** Waits for the exit of the process's program. If the process restarts, this is the exit of its last run. */
   readonly exit: Effect.Effect<Exit.Exit<unknown, unknown>>
 }
@@ -146,7 +146,7 @@ export interface World {
     program: Effect.Effect<A, E, Backend | Scope.Scope>,
     options?: { readonly restart?: boolean | undefined }
   ) => Effect.Effect<Process>
-  /** Stops injecting faults and resumes all paused processes. */
+  /** Stops injecting faults and resumes all frozen processes. */
   readonly stopFaults: Effect.Effect<void>
   /**
    * Takes a backup of the store, and returns an effect that restores it while the processes keep running. Only the
@@ -245,7 +245,7 @@ const runProgramOnce = <A, E>(
   const step = (stepName: string): Effect.Effect<void> =>
     Effect.suspend(() => {
       if (runtime.state === "dead") return Effect.never
-      if (runtime.state === "paused") {
+      if (runtime.state === "frozen") {
         return Effect.callback<void>((resume) => runtime.dispatch(() => resume(Effect.void)))
       }
       world.injectRewind(random)
@@ -255,11 +255,11 @@ const runProgramOnce = <A, E>(
         onCrash()
         return Effect.never
       }
-      if (!random.chance(world.faults.pause)) return Effect.void
-      const millis = random.between(1, MAX_PAUSE_MILLIS)
-      world.record(`${name} pauses for ${millis} ms at ${stepName}`)
+      if (!random.chance(world.faults.freeze)) return Effect.void
+      const millis = random.between(1, MAX_FREEZE_MILLIS)
+      world.record(`${name} freezes for ${millis} ms at ${stepName}`)
       return Effect.callback<void>((resume) => {
-        runtime.pause()
+        runtime.freeze()
         runtime.dispatch(() => resume(Effect.void))
         world.time.setTimer(millis, () => runtime.resume())
       })
@@ -318,11 +318,11 @@ const spawn = <A, E>(
       runtime.kill()
       end(Exit.die("the process was killed"))
     }),
-    pause: (millis) =>
+    freeze: (millis) =>
       Effect.sync(() => {
-        const paused = runtime
-        paused.pause()
-        world.time.setTimer(millis, () => paused.resume())
+        const frozen = runtime
+        frozen.freeze()
+        world.time.setTimer(millis, () => frozen.resume())
       }),
     exit: Effect.callback((resume) => {
       if (exit !== undefined) resume(Effect.succeed(exit))

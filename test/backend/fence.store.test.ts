@@ -156,13 +156,13 @@ storeSuite((name, store, { location, root }) => {
       "a process that misses the whole migration is refused, and so is one that starts during or after it",
       Effect.gen(function*() {
         const fence = yield* makeFence
-        const paused = yield* newProcess
-        yield* inTenant(paused)(increment)
+        const frozen = yield* newProcess
+        yield* inTenant(frozen)(increment)
         yield* fence.set(-NEXT)
         yield* assertRefused(newProcess)
         yield* fence.set(NEXT)
         const before = yield* fence.contents
-        yield* assertRefused(inTenant(paused)(increment), `format version ${NEXT}`)
+        yield* assertRefused(inTenant(frozen)(increment), `format version ${NEXT}`)
         yield* assertRefused(newProcess, MIGRATED)
         assert.deepStrictEqual(yield* fence.contents, before)
       })

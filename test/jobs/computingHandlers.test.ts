@@ -47,7 +47,7 @@ const makeProcess = (virtual: Clock.Clock) => {
     nowMillis: now,
     computeMillis: now,
     schedule,
-    scheduleAfterPause: schedule
+    scheduleAfterDelay: schedule
   })
   return { clock, compute, stalls }
 }

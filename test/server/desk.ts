@@ -47,7 +47,7 @@ export const startDesk = Effect.fnUntraced(function*(options: DgenServer.Options
     if (id.startsWith("crash") && !control.isFixed) {
       throw new Error(`${id.slice(0, 50_000)} failed`, { cause: new Error("the root cause") })
     }
-    if (id === "paused" && !control.isFixed && !control.hasRoom) {
+    if (id === "blocked" && !control.isFixed && !control.hasRoom) {
       return yield* new DgenServer.QueueFull({ server: "Other", tuid: "[1]", length: 1, limit: 1 })
     }
     yield* WRITES[id] ?? Effect.void

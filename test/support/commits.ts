@@ -81,11 +81,11 @@ const controlCommits = Effect.gen(function*() {
     })
 
   /** The end of the test releases the commit too, because a layer cannot close while its commit is held. */
-  const holdNext = Effect.fnUntraced(function*(choice: Choice, hook: (pause: Effect.Effect<void>) => CommitHook) {
+  const holdNext = Effect.fnUntraced(function*(choice: Choice, hook: (hold: Effect.Effect<void>) => CommitHook) {
     const [reached, ended] = [Latch.makeUnsafe(), Latch.makeUnsafe()]
     const released = yield* Effect.acquireRelease(Latch.make(), (latch) => latch.open)
-    const pausing = hook(Effect.andThen(reached.open, released.await))
-    faults.push({ choice, hook: (...args) => Effect.ensuring(pausing(...args), ended.open) })
+    const holding = hook(Effect.andThen(reached.open, released.await))
+    faults.push({ choice, hook: (...args) => Effect.ensuring(holding(...args), ended.open) })
     return { reached: awaitChosen(reached), release: Effect.andThen(released.open, ended.await) }
   })
 
@@ -95,13 +95,13 @@ const controlCommits = Effect.gen(function*() {
     whileAsleep: <A, E, R>(effect: Effect.Effect<A, E, R>) =>
       Effect.ensuring(Effect.andThen(awake.close, effect), awake.open),
     /** Keeps a commit from the store until `release`. */
-    hold: (choice: Choice = "") => holdNext(choice, (pause) => (_, commit) => Effect.andThen(pause, commit)),
+    hold: (choice: Choice = "") => holdNext(choice, (hold) => (_, commit) => Effect.andThen(hold, commit)),
     /** Applies a commit. Until `release`, neither it nor a later commit of this backend is reported as durable. */
     holdDurability: (choice: Choice = "") =>
-      holdNext(choice, (pause) => (_, commit, onPreCommit) =>
+      holdNext(choice, (hold) => (_, commit, onPreCommit) =>
         durable.close.pipe(
           Effect.andThen(commit),
-          Effect.tap(Effect.andThen(Effect.sync(onPreCommit), pause)),
+          Effect.tap(Effect.andThen(Effect.sync(onPreCommit), hold)),
           Effect.ensuring(durable.open)
         )),
     /** Rejects a commit. */

@@ -178,10 +178,10 @@ Support.workflowSuite("leases", (test) => {
       yield* Quick.execute({}, { discard: true })
       yield* untilTrue(() => log.length === 1)
       first.store.isDown = true
-      const pausedAt = yield* Clock.currentTimeMillis
+      const blockedAt = yield* Clock.currentTimeMillis
       yield* startProcess(worker, { leaseTimeout: "1 hour" })
       yield* untilTrue(() => log.length === 2)
-      assert.isBelow((yield* Clock.currentTimeMillis) - pausedAt, 30_000)
+      assert.isBelow((yield* Clock.currentTimeMillis) - blockedAt, 30_000)
       first.store.isDown = false
       yield* Deferred.succeed(resumed, undefined)
       yield* untilTrue(() => log.length === 4)

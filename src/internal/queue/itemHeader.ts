@@ -64,7 +64,7 @@ export interface ItemHeader {
   readonly retryRequests?: number | undefined
 }
 
-/** Returns whether a message has failed, is paused, or waits for a version of the application that can decode it. */
+/** Returns whether a message has failed, is blocked, or waits for a version of the application that can decode it. */
 export const isFailing = ({ attempts, failure, firstSeenMillis }: ItemHeader): boolean =>
   attempts > 0 || failure !== undefined || firstSeenMillis !== undefined
 

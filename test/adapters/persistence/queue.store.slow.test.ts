@@ -73,9 +73,9 @@ const Mails = Jobs.make(["PersistedQueue", "mails"], { data: Schema.String })
 const counts = Tenant.transact(Mails.counts)
 
 /** A tenant layer whose commits fail while the latch is closed, as if its process were suspended. */
-const pausableTenant = Effect.gen(function*() {
+const freezableTenant = Effect.gen(function*() {
   const latch = Latch.makeUnsafe(true)
-  const unavailable = new BackendError.BackendError({ reason: new BackendError.Unavailable({ message: "paused" }) })
+  const unavailable = new BackendError.BackendError({ reason: new BackendError.Unavailable({ message: "frozen" }) })
   return {
     latch,
     context: yield* interceptedTenant({ before: () => latch.isOpen() ? Effect.void : Effect.fail(unavailable) })
@@ -204,10 +204,10 @@ storeSuite((name, backend) => {
     virtual(
       "a waiting taker and the outcome of a handler survive an outage of the store",
       Effect.gen(function*() {
-        const { context, latch } = yield* pausableTenant
-        const [paused, other] = [yield* inTenant(context)(open()), yield* open()]
+        const { context, latch } = yield* freezableTenant
+        const [frozen, other] = [yield* inTenant(context)(open()), yield* open()]
         yield* other.queue.offer("before")
-        const held = yield* paused.hold
+        const held = yield* frozen.hold
         yield* latch.close
         const ended = yield* Effect.forkScoped(held.end(Exit.void))
         yield* Effect.sleep("10 seconds")
@@ -215,7 +215,7 @@ storeSuite((name, backend) => {
         yield* latch.open
         yield* Fiber.join(ended)
         assert.strictEqual((yield* counts).finished, 1)
-        const taker = yield* Effect.forkScoped(paused.next)
+        const taker = yield* Effect.forkScoped(frozen.next)
         yield* Effect.all([
           latch.close,
           other.queue.offer("during", { id: "b" }),
@@ -250,7 +250,7 @@ storeSuite((name, backend) => {
     virtual(
       "a handler keeps its element while its process lives, and cannot settle it after its lease has expired",
       Effect.gen(function*() {
-        const { context, latch } = yield* pausableTenant
+        const { context, latch } = yield* freezableTenant
         const [first, second] = [yield* inTenant(context)(open()), yield* open()]
         yield* first.queue.offer("mail", { id: "a" })
         const stale = yield* first.hold
@@ -315,7 +315,7 @@ storeSuite((name, backend) => {
       "a take stops waiting for the store after two minutes, or when its layer has closed",
       Effect.fnUntraced(
         function*() {
-          const { context, latch } = yield* pausableTenant
+          const { context, latch } = yield* freezableTenant
           const scope = yield* Scope.fork(yield* Effect.scope)
           const { hold, queue } = yield* Scope.provide(inTenant(context)(open()), scope)
           const [first, second] = yield* Effect.replicateEffect(Effect.andThen(queue.offer("mail"), hold), 2)
@@ -334,7 +334,7 @@ storeSuite((name, backend) => {
     virtual(
       "an element whose process stops during the last attempt has failed",
       Effect.gen(function*() {
-        const { context, latch } = yield* pausableTenant
+        const { context, latch } = yield* freezableTenant
         const [first, second] = [yield* inTenant(context)(open({ maxAttempts: 1 })), yield* open({ maxAttempts: 1 })]
         yield* first.queue.offer("mail")
         const { fiber } = yield* first.hold

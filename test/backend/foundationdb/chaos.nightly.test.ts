@@ -1,4 +1,4 @@
-/** Runs the soak workload and its checks on a cluster of five processes that are killed, paused and reconfigured. */
+/** Runs the soak workload and its checks on a cluster of five processes that are killed, frozen and reconfigured. */
 import { assert, beforeEach, describe, it } from "@effect/vitest"
 import { Effect, Logger } from "effect"
 import { skipUnless } from "../../support/skipUnless.ts"
@@ -23,7 +23,7 @@ const kill = (index: number): Fault =>
   })
 
 /** The process returns only after the cluster has gone on without it, and still believes that it has its roles. */
-const pause = (index: number): Fault =>
+const freeze = (index: number): Fault =>
   Effect.fnUntraced(function*({ servers }, awaitProgress) {
     servers[index]!.signal("SIGSTOP")
     yield* awaitProgress
@@ -40,21 +40,21 @@ const changeCoordinators = (...indexes: ReadonlyArray<number>): Fault => ({ comm
   return Effect.asVoid(Effect.promise(() => command(`coordinators ${addresses.join(" ")}`)))
 }
 
-/** Each process is killed once and paused once, and finally all are killed together. */
+/** Each process is killed once and frozen once, and finally all are killed together. */
 const FAULTS: ReadonlyArray<Fault> = [
   kill(0),
-  pause(1),
+  freeze(1),
   kill(2),
   changeCoordinators(2, 3, 4),
-  pause(3),
+  freeze(3),
   kill(4),
-  pause(0),
+  freeze(0),
   changeCoordinators(0, 1, 4),
   kill(1),
-  pause(2),
+  freeze(2),
   kill(3),
   changeCoordinators(1, 2, 3),
-  pause(4),
+  freeze(4),
   killAll
 ]
 
@@ -70,7 +70,7 @@ const awaitFaultTolerance = ({ command }: Cluster) =>
 
 describe("FoundationDbBackend on five processes with double redundancy", () => {
   it.live(
-    "a bank loses nothing, repeats nothing and goes on through 14 kills, pauses and changes of coordinators",
+    "a bank loses nothing, repeats nothing and goes on through 14 kills, freezes and changes of coordinators",
     () =>
       Effect.gen(function*() {
         const cluster = yield* scopedCluster({ processes: 5, redundancy: "double" })

@@ -20,7 +20,7 @@ import { freshSchema, server, session } from "./support.ts"
 const MAX_ROUND_TRIPS_PER_CALL = 6
 const READY_SERVERS = 500
 const IDLE_TIMER_MILLIS = 100
-const PAUSE_MILLIS = 11
+const DELAY_MILLIS = 11
 
 class Counter extends DgenServer.Service<Counter>()("Counter", {
   hosted: true,
@@ -99,7 +99,7 @@ const makeDeployment = Effect.gen(function*() {
 
   const count = Effect.fnUntraced(function*<A, E, R>(effect: Effect.Effect<A, E, R>) {
     // Commits at one instant would be a series, whose notifications a timer sends and every listener answers with a poll.
-    advance(PAUSE_MILLIS)
+    advance(DELAY_MILLIS)
     const [roundTrips, commits] = [yield* awaitQuiet, yield* writingCommits]
     yield* effect
     return { roundTrips: (yield* awaitQuiet) - roundTrips, commits: (yield* writingCommits) - commits }

@@ -21,12 +21,12 @@ const databasePath = (name: string) => path.join(folder, `${name}.db`)
 
 type Done = (failure: Error | null) => void
 
-/** Runs `use` while every WAL sync is paused until the test releases it. */
-const withPausedSyncs = <A, E>(use: (syncs: PausedSyncs) => Effect.Effect<A, E>): Effect.Effect<A, E> =>
+/** Runs `use` while every WAL sync is held until the test releases it. */
+const withHeldSyncs = <A, E>(use: (syncs: HeldSyncs) => Effect.Effect<A, E>): Effect.Effect<A, E> =>
   Effect.acquireUseRelease(
     Effect.sync(() => {
       const { fdatasync } = nodeFs
-      const syncs = new PausedSyncs((fd, done) => fdatasync(fd, done))
+      const syncs = new HeldSyncs((fd, done) => fdatasync(fd, done))
       const intercept = (fd: number, done: Done) => syncs.add(fd, done)
       vi.spyOn(nodeFs, "fdatasync").mockImplementation(intercept as typeof fdatasync)
       syncBuiltinESMExports()
@@ -41,12 +41,12 @@ const withPausedSyncs = <A, E>(use: (syncs: PausedSyncs) => Effect.Effect<A, E>)
       })
   )
 
-class PausedSyncs {
+class HeldSyncs {
   started = 0
   readonly #sync: (fd: number, done: Done) => void
-  readonly #paused: Array<() => void> = []
+  readonly #held: Array<() => void> = []
   #onStarted: () => void = () => {}
-  #isPaused = true
+  #isHeld = true
 
   constructor(sync: (fd: number, done: Done) => void) {
     this.#sync = sync
@@ -55,7 +55,7 @@ class PausedSyncs {
   add(fd: number, done: Done): void {
     this.started++
     const start = () => this.#sync(fd, done)
-    if (this.#isPaused) this.#paused.push(start)
+    if (this.#isHeld) this.#held.push(start)
     else start()
     this.#onStarted()
   }
@@ -70,13 +70,13 @@ class PausedSyncs {
     })
   }
 
-  /** Releases the oldest paused sync. */
-  readonly releaseNext = Effect.sync(() => this.#paused.shift()!())
+  /** Releases the oldest held sync. */
+  readonly releaseNext = Effect.sync(() => this.#held.shift()!())
 
-  /** Releases all paused syncs and stops pausing new ones. */
+  /** Releases all held syncs and stops holding new ones. */
   resumeAll(): void {
-    this.#isPaused = false
-    for (const start of this.#paused.splice(0)) start()
+    this.#isHeld = false
+    for (const start of this.#held.splice(0)) start()
   }
 }
 
@@ -92,7 +92,7 @@ describe("SqliteBackend WAL syncs", () => {
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
           yield* write(backend, put("before", "1"))
-          yield* withPausedSyncs((syncs) =>
+          yield* withHeldSyncs((syncs) =>
             Effect.gen(function*() {
               const first = yield* Effect.forkChild(write(backend, put("a", "1")), { startImmediately: true })
               yield* syncs.awaitStarted(1)
@@ -120,7 +120,7 @@ describe("SqliteBackend WAL syncs", () => {
     withBackend(databasePath("readers"), (backend) =>
       Effect.gen(function*() {
         yield* write(backend, put("a", "1"))
-        yield* withPausedSyncs((syncs) =>
+        yield* withHeldSyncs((syncs) =>
           Effect.gen(function*() {
             const early = yield* backend.begin
             assert.strictEqual(yield* get(early, "a"), "1")
@@ -144,7 +144,7 @@ describe("SqliteBackend WAL syncs", () => {
       yield* withBackend(filename, (backend) =>
         Effect.gen(function*() {
           yield* write(backend, put("a", "1"))
-          yield* withPausedSyncs((syncs) =>
+          yield* withHeldSyncs((syncs) =>
             Effect.gen(function*() {
               commitUnsynced(filename, "a", "2")
               const reader = yield* Effect.forkChild(read(backend, "a"), { startImmediately: true })
@@ -156,7 +156,7 @@ describe("SqliteBackend WAL syncs", () => {
               assert.strictEqual(syncs.started, 1)
             })
           )
-          yield* withPausedSyncs((syncs) =>
+          yield* withHeldSyncs((syncs) =>
             Effect.gen(function*() {
               const version = commitUnsynced(filename, "a", "3")
               recordDurableVersion(filename, version)
@@ -173,7 +173,7 @@ describe("SqliteBackend WAL syncs", () => {
       const layer = SqliteBackend.layer({ filename: databasePath("closing") })
       const backend = Context.get(yield* Scope.provide(Layer.build(layer), scope), Backend.Backend)
       yield* write(backend, put("before", "1"))
-      yield* withPausedSyncs((syncs) =>
+      yield* withHeldSyncs((syncs) =>
         Effect.gen(function*() {
           const writer = yield* Effect.forkChild(write(backend, put("a", "1")), { startImmediately: true })
           yield* syncs.awaitStarted(1)
@@ -254,7 +254,7 @@ describe("a WAL that is truncated during a sync", () => {
       (backend) =>
         Effect.andThen(
           writeKeys(backend, 0, commitsBefore),
-          withPausedSyncs((syncs) =>
+          withHeldSyncs((syncs) =>
             Effect.gen(function*() {
               const writer = yield* Effect.forkChild(outcome(write(backend, put("cut", "1"))))
               yield* syncs.awaitStarted(1)

@@ -15,7 +15,7 @@ class EventLoop {
     nowMillis: () => this.millis,
     computeMillis: () => this.millis,
     schedule: (task) => this.#tasks.push(task),
-    scheduleAfterPause: (task) => this.#tasks.push(task)
+    scheduleAfterDelay: (task) => this.#tasks.push(task)
   })
 
   /** Adds tasks that each compute for `millis`. */

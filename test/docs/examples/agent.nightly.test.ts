@@ -58,9 +58,9 @@ const finalTranscript = async (page: Page, length: number) => {
   return texts
 }
 
-// A process that is paused in a commit holds SQLite's write lock, so this test needs PostgreSQL.
+// A process that is frozen in a commit holds SQLite's write lock, so this test needs PostgreSQL.
 browserTest(
-  "the agent's answer goes on after a reload, a kill and a pause, and its transcript stays clean",
+  "the agent's answer goes on after a reload, a kill and a freeze, and its transcript stays clean",
   Effect.gen(function*() {
     const { pids, untilReported, url } = yield* startExample(database.url)
     const [{ page }, { page: other }] = [yield* newPage, yield* newPage]
@@ -79,10 +79,10 @@ browserTest(
       await finalTranscript(page, 4)
       await untilReported("serves", 3)
 
-      await ask(page, "pause")
-      // Each process is paused once, so one of them is the one that serves the page.
+      await ask(page, "freeze")
+      // Each process is frozen once, so one of them is the one that serves the page.
       let draft = await untilDraft(page)
-      for (let pauses = 0; pauses < 2; pauses++) {
+      for (let freezes = 0; freezes < 2; freezes++) {
         const pid = pids("answering").at(-1)!
         process.kill(pid, "SIGSTOP")
         draft = await untilDraft(page, draft, { timeout: TAKEOVER_MILLIS })
@@ -91,7 +91,7 @@ browserTest(
       starts.push(draft)
 
       const transcript = await finalTranscript(page, 6)
-      for (const [index, question] of ["reload", "kill", "pause"].entries()) {
+      for (const [index, question] of ["reload", "kill", "freeze"].entries()) {
         assert.strictEqual(transcript[2 * index], question)
         assert.match(transcript[2 * index + 1]!, WHOLE_ANSWER)
         assert.include(transcript[2 * index + 1], starts[index])

@@ -180,7 +180,7 @@ storeSuite((name, backend) => {
     )
 
     test(
-      "a call that a full queue pauses is handled once that queue has room",
+      "a call that a full queue blocks is handled once that queue has room",
       Effect.gen(function*() {
         const { host, runs } = makeTill()
         yield* host(SOON)

@@ -146,12 +146,12 @@ storeSuite((name, backend) => {
     test(
       "a host retries a crashed locked handler on the restart schedule, even if another message arrives earlier",
       Effect.gen(function*() {
-        let pauses = 0
+        let delays = 0
         const release = yield* Deferred.make<void>()
         const crashed = yield* Deferred.make<void>()
         const restart = Schedule.tap(Schedule.forever, () =>
           Effect.andThen(
-            Effect.sync(() => void pauses++),
+            Effect.sync(() => void delays++),
             Effect.andThen(Deferred.succeed(crashed, undefined), Deferred.await(release))
           ))
         const attempts: Array<number> = []
@@ -166,7 +166,7 @@ storeSuite((name, backend) => {
         assert.deepStrictEqual(attempts, [1])
         yield* Deferred.succeed(release, undefined)
         yield* until(journal.state, (state) => state?.length === 2)
-        assert.deepStrictEqual([pauses, attempts], [1, [1, 2]])
+        assert.deepStrictEqual([delays, attempts], [1, [1, 2]])
       })
     )
     test(

@@ -19,12 +19,12 @@ const passTimes = Effect.fnUntraced(function*(options: Partial<Sweeper>, dueTime
 }, Effect.provide(services))
 
 describe("a sweeper", () => {
-  it.effect("continues at once with overdue work, and otherwise sleeps until the due time or its least pause", () =>
+  it.effect("continues at once with overdue work, and otherwise sleeps until the due time or its least delay", () =>
     Effect.gen(function*() {
       assert.deepStrictEqual(yield* passTimes({ minDelayMillis: 1_000 }, [0, 5_000, 5_001]), [0, 0, 5_000, 6_000])
     }))
 
-  it.effect("keeps its least pause if the next work becomes due during a pass", () =>
+  it.effect("keeps its least delay if the next work becomes due during a pass", () =>
     Effect.gen(function*() {
       const times: Array<number> = []
       const pass = Effect.flatMap(

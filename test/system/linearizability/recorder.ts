@@ -22,7 +22,7 @@ import {
 
 /** How long a caller waits before it goes on to its next operation. A later response is still recorded. */
 const CALLER_WAIT = "300 millis"
-const MAX_PAUSE_MILLIS = 20
+const MAX_DELAY_MILLIS = 20
 const MAX_SENDS = 4
 
 export interface Recorded extends Operation, Request {
@@ -147,5 +147,5 @@ export const runCaller = (history: History, children: ReadonlyArray<Child>) =>
       Random.next,
       (random) => (random < 0.08 ? sendBurst : random < 0.13 ? sendBatch : sendRandomOperation)(history, children)
     ),
-    Effect.flatMap(Random.next, (random) => Effect.sleep(random * MAX_PAUSE_MILLIS))
+    Effect.flatMap(Random.next, (random) => Effect.sleep(random * MAX_DELAY_MILLIS))
   ))

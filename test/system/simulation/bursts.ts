@@ -163,7 +163,7 @@ const sendBursts = Effect.fnUntraced(function*(observed: Observations, clients: 
       )
     if (burst % 2 === 1) yield* Effect.replicateEffect(send(OPERATIONS), 24, { concurrency: 12 })
     else {
-      // The first calls build a hit streak. The pauses between the others give it time to become wrong.
+      // The first calls build a hit streak. The delays between the others give it time to become wrong.
       const call = send(["Next", "Peek", "Refuse"])
       yield* Effect.replicateEffect(call, 30)
       yield* Effect.replicateEffect(Effect.delay(call, 300), 4)

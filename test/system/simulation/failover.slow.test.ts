@@ -1,4 +1,4 @@
-/** Tests when hosts take over each other's servers, with simulated processes that are killed, paused and slowed (rule H12). */
+/** Tests when hosts take over each other's servers, with simulated processes that are killed, frozen and slowed (rule H12). */
 import { assert, it } from "@effect/vitest"
 import { Array, Clock, Deferred, type Duration, Effect, Layer, Logger, Schema, type Scope } from "effect"
 import { Backend, BackendError, DgenServer, Tenant, Tuple } from "effect-dgen"
@@ -118,13 +118,13 @@ test("calls with the default timeout succeed after all hosts but one are killed 
     assert.deepStrictEqual(yield* hosts(), ["a"])
   }))
 
-test("calls succeed while a host is paused, and the host rejoins when it resumes", ({ hosts, placement, start }) =>
+test("calls succeed while a host is frozen, and the host rejoins when it resumes", ({ hosts, placement, start }) =>
   Effect.gen(function*() {
     yield* start("a")
-    const paused = yield* start("b")
+    const frozen = yield* start("b")
     yield* Effect.sleep("10 seconds")
     const before = yield* placement()
-    yield* paused.pause(20_000)
+    yield* frozen.freeze(20_000)
     assert.deepStrictEqual(yield* hosts(), ["a"])
     yield* Effect.sleep("20 seconds")
     assert.deepStrictEqual(yield* placement("300 millis"), before)
@@ -175,7 +175,7 @@ test("a host is judged by the heartbeatTimeout that it published", ({ hosts, sta
     const strict = yield* start("strict", { heartbeatTimeout: "500 millis" })
     const patient = yield* start("patient", { heartbeatTimeout: "20 seconds" })
     yield* settle
-    yield* patient.pause(15_000)
+    yield* patient.freeze(15_000)
     assert.deepStrictEqual(yield* hosts("1 minute"), ["patient", "strict"])
     yield* strict.kill
     assert.deepStrictEqual(yield* hosts("1500 millis"), ["patient"])
@@ -206,11 +206,11 @@ for (const [description, condition] of Object.entries(conditions)) {
     }))
 }
 
-test("hosts that are paused together do not take over from each other", ({ start, store }) =>
+test("hosts that are frozen together do not take over from each other", ({ start, store }) =>
   Effect.gen(function*() {
     const [a, b] = yield* Effect.all([start("a"), start("b")])
     yield* Effect.sleep("10 seconds")
-    yield* Effect.all([a.pause(30_000), b.pause(30_700)])
+    yield* Effect.all([a.freeze(30_000), b.freeze(30_700)])
     yield* Effect.sleep("1 minute")
     assert.strictEqual(store.takeovers, 0)
   }))

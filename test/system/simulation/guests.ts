@@ -117,7 +117,7 @@ export const settle = (world: World, observed: Observations) =>
     const problems: Array<string> = []
     for (const [id, server] of observed.servers.entries()) {
       const book = yield* Book.client({ tuid: [id] })
-      // The call also ends a load failure, which an old host records while every new host is paused.
+      // The call also ends a load failure, which an old host records while every new host is frozen.
       yield* Effect.andThen(book.call("Add", "Add last"), Effect.sleep("1 second"))
       const { lines } = (yield* book.state)!
       problems.push(...Check.exactlyOnce(server, lines), ...checkLaterWork(lines))

@@ -1,5 +1,5 @@
 /**
- * Workload for hosted servers while hosts crash, pause, shut down and disagree about membership. It covers messages
+ * Workload for hosted servers while hosts crash, freeze, shut down and disagree about membership. It covers messages
  * from clients, between servers and from a server to itself, locks, timers that are replaced or cancelled, and servers
  * that terminate and are created again.
  *

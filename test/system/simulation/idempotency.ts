@@ -218,7 +218,7 @@ const sendOnce = (
       else yield* Effect.sleep("1 second")
       return Exit.isSuccess(exit)
     }
-    // Some calls time out early, and some outlast a process pause.
+    // Some calls time out early, and some outlast a process freeze.
     const timeout = 500 + (yield* Random.next) ** 2 * 90_000
     const calling = yield* Effect.forkChild(Effect.exit(client.call(kind, key, { idempotencyKey: key, timeout })))
     // A separate message triggers the deferred reply.

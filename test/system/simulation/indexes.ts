@@ -57,7 +57,7 @@ const inTenant = Effect.provide(Tenant.layer(["indexes"]))
 
 const below = (limit: number) => Effect.map(Random.next, (value) => Math.floor(value * limit))
 
-const pause = (maxMillis: number) => Effect.flatMap(below(maxMillis), (millis) => Effect.sleep(millis))
+const delay = (maxMillis: number) => Effect.flatMap(below(maxMillis), (millis) => Effect.sleep(millis))
 
 export const host = (version: number) =>
   Layer.launch(versions[version]!.Guest.layerHost(versions[version]!.behaviour)).pipe(
@@ -113,11 +113,11 @@ export const send = (observed: Observations, version: number, count: number) =>
       ]
       yield* Effect.exit(changes[yield* below(changes.length)]!)
       yield* compare(observed, 1 + (yield* below(2)))
-      yield* pause(1_500)
+      yield* delay(1_500)
     }
   }).pipe(inTenant)
 
-export const drop = Effect.andThen(pause(20_000), Effect.exit(Admin.indexes.drop("Guest", "seat", 1))).pipe(inTenant)
+export const drop = Effect.andThen(delay(20_000), Effect.exit(Admin.indexes.drop("Guest", "seat", 1))).pipe(inTenant)
 
 /** Removes the duplicates that the version without the index has created. Both versions must then become ready. */
 export const settle = (world: World, observed: Observations) =>

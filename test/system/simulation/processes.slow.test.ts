@@ -1,4 +1,4 @@
-/** Tests the process registry with simulated processes that are killed and paused, and the keys that a layer leaves. */
+/** Tests the process registry with simulated processes that are killed and frozen, and the keys that a layer leaves. */
 import { assert, it } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Layer, Logger, Schema, Scope, Stream } from "effect"
 import { Admin, Backend, DgenServer, Jobs, MemoryBackend, Tenant, Transaction } from "effect-dgen"
@@ -58,7 +58,7 @@ simulate(
   (world) =>
     Effect.gen(function*() {
       yield* launch(world, "one", host({ heartbeatTimeout: "2 seconds" }))
-      yield* (yield* launch(world, "two", host({ heartbeatTimeout: "2 seconds" }))).pause(10_000)
+      yield* (yield* launch(world, "two", host({ heartbeatTimeout: "2 seconds" }))).freeze(10_000)
       assert.deepStrictEqual(yield* Effect.delay(liveness, "5 seconds"), [false, true])
       assert.deepStrictEqual(yield* Effect.delay(liveness, "10 seconds"), [true, true])
     })

@@ -156,7 +156,7 @@ describe(`replicas (seed ${seed})`, () => {
         if (fault !== "busy") {
           yield* fault === "dead"
             ? processes[last.index]!.kill
-            : processes[last.index]!.pause(60_000)
+            : processes[last.index]!.freeze(60_000)
         }
         yield* sendMany(KINDS.job, COUNT + 1, 1)
         const next = yield* Queue.take(starts)
@@ -199,7 +199,7 @@ describe(`replicas (seed ${seed})`, () => {
         ids,
         (id) => Tenant.transact(Cell.castLaterTx("Note", now, { tuid: [id], at: now + 2_000 }))
       )
-      yield* processes[0]!.pause(60_000)
+      yield* processes[0]!.freeze(60_000)
       const clients = yield* Effect.forEach(ids, (id) => Cell.client({ tuid: [id] }))
       const countQueuedAt = (millis: number) =>
         Effect.flatMap(Clock.currentTimeMillis, (time) => Effect.sleep(now + millis - time)).pipe(

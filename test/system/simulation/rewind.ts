@@ -99,7 +99,7 @@ const REQUESTS: ReadonlyArray<
 ]
 
 /** Makes requests of all kinds, each followed by a call. */
-export const send = (world: World, observed: Observations, sender: string, count: number, pauseMillis = 2_000) =>
+export const send = (world: World, observed: Observations, sender: string, count: number, delayMillis = 2_000) =>
   Effect.gen(function*() {
     for (let i = 0; i < count; i++) {
       const id = `${sender}-${i}`
@@ -109,7 +109,7 @@ export const send = (world: World, observed: Observations, sender: string, count
       if (yield* Effect.isSuccess(Tenant.transact(request))) observed.acknowledged.set(id, rewinds)
       const client = yield* Hosted.client({ tuid })
       if (i % 3 === 0) yield* Effect.ignore(client.call("Count", { timeout: "5 seconds" }))
-      yield* Effect.sleep((yield* Random.next) * pauseMillis)
+      yield* Effect.sleep((yield* Random.next) * delayMillis)
     }
   }).pipe(Effect.provide(tenant), Effect.retry(retryOnBackendError))
 

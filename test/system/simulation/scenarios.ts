@@ -83,11 +83,11 @@ const scenario = <Observations, A, E>(options: {
 /** All faults except process crashes. Without crashes, scenarios can also check that actions run exactly once. */
 const { death: _death, ...noCrashes } = allFaults
 
-/** Store faults only: no process crashes or pauses. */
-const { pause: _pause, ...noCrashesOrPauses } = noCrashes
+/** Store faults only: no process crashes or freezes. */
+const { freeze: _freeze, ...noCrashesOrFreezes } = noCrashes
 
 /** Store faults only, and no commit has an unknown result. */
-const { commitUnknown: _unknown, ...knownCommitsOnly } = noCrashesOrPauses
+const { commitUnknown: _unknown, ...knownCommitsOnly } = noCrashesOrFreezes
 
 const RESTART = { restart: true }
 
@@ -579,7 +579,7 @@ export const rareFaults: Faults = {
   unavailable: 0.0003,
   slowCommit: 0.005,
   death: 0.0001,
-  pause: 0.0001
+  freeze: 0.0001
 }
 
 export const scenarios: ReadonlyArray<Scenario> = [
@@ -588,9 +588,9 @@ export const scenarios: ReadonlyArray<Scenario> = [
   poison("poison", allFaults),
   poison("poison-no-crashes", noCrashes),
   repairs("repairs", allFaults),
-  callers("callers", { ...noCrashesOrPauses, death: 0.001 }, false),
+  callers("callers", { ...noCrashesOrFreezes, death: 0.001 }, false),
   callers("call-timeouts", knownCommitsOnly, true),
-  kill("kill", noCrashesOrPauses),
+  kill("kill", noCrashesOrFreezes),
   erasure("erasure", allFaults),
   linearizability("linearizability", allFaults),
   bursts("bursts", rareFaults, false),
@@ -609,8 +609,8 @@ export const scenarios: ReadonlyArray<Scenario> = [
   idempotency("idempotency-hosted-no-crashes", noCrashes, true),
   live("live", allFaults),
   rewind("rewind", allFaults),
-  rewind("rewind-no-crashes", noCrashesOrPauses),
-  projections("projections", { ...allFaults, death: 0.003, pause: 0.003 }),
+  rewind("rewind-no-crashes", noCrashesOrFreezes),
+  projections("projections", { ...allFaults, death: 0.003, freeze: 0.003 }),
   projections("projections-rewind", { ...allFaults, rewind: 0.002 }),
   continuations("continuations", { ...allFaults, death: 0.003 }),
   persistence,

@@ -1,6 +1,6 @@
 /**
  * Runs the soak test on SQLite for a given time. Every few hundred milliseconds, a process is killed with SIGKILL or
- * paused. Each round uses a new file, which is checked at the end of the round.
+ * frozen. Each round uses a new file, which is checked at the end of the round.
  */
 import { Effect, Logger } from "effect"
 import * as fs from "node:fs"
@@ -64,7 +64,7 @@ export const runKillRounds = async (values: { seconds: string; seed: string; fol
 
   const { acknowledged, actions, applied, fragile, kills, processCount, stops, tickets } = totals
   console.log(
-    `\n${processCount} processes, ${kills} kills, ${stops} pauses; ${acknowledged} messages ` +
+    `\n${processCount} processes, ${kills} kills, ${stops} freezes; ${acknowledged} messages ` +
       `acknowledged, ${applied} applied, ${actions} actions reported; ${fragile} messages to accounts, ${tickets} tickets`
   )
   if (problems.length === 0) console.log(`All checks passed: ${CHECKED}.`)

@@ -1,7 +1,7 @@
 /**
  * Runs a soak test for a given time.
  *
- * - `npm run soak -- --seconds 120` kills and pauses processes that share a SQLite file (`killRounds.ts`).
+ * - `npm run soak -- --seconds 120` kills and freezes processes that share a SQLite file (`killRounds.ts`).
  * - `npm run soak -- --store postgres --seconds 3600 --plot soak.svg` measures how tables, the cost of a call and the
  *   heap grow under a mixed load and a held snapshot (`growth/growth.ts`).
  */

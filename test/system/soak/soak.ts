@@ -45,7 +45,7 @@ const SPARES = 3
 const MIN_KILL_INTERVAL_MILLIS = 100
 const MAX_KILL_INTERVAL_MILLIS = 500
 
-/** Probability that a process is paused instead of killed. A pause can outlast the lock timeout. */
+/** Probability that a process is frozen instead of killed. A freeze can outlast the lock timeout. */
 const STOP_PROBABILITY = 0.2
 const MIN_STOP_MILLIS = 500
 const MAX_STOP_MILLIS = 2_500
@@ -93,7 +93,7 @@ export interface Report extends Progress {
   readonly processCount: number
   readonly applied: number
   readonly actions: number
-  /** Number of times that a process was paused. */
+  /** Number of times that a process was frozen. */
   readonly stops: number
   /** Number of fragile messages that the accounts accepted. */
   readonly fragile: number
@@ -204,7 +204,7 @@ class Processes {
     }
   }
 
-  /** Kills or pauses a random worker, if a replacement is ready. */
+  /** Kills or freezes a random worker, if a replacement is ready. */
   kill(random: SeededRandom): void {
     if (this.#ready.length === 0) return
     const candidates = [...this.#workers.values()].filter(({ hasWorked }) =>
@@ -217,7 +217,7 @@ class Processes {
     child.kill("SIGKILL")
   }
 
-  /** Pauses a process for `millis`. */
+  /** Freezes a process for `millis`. */
   #stop(child: ChildProcess, millis: number): void {
     this.stops++
     child.kill("SIGSTOP")

@@ -120,12 +120,12 @@ storeSuite((store, backend) => {
 
   describe(`${store}: stuck servers`, () => {
     test(
-      "a crashing message and a paused message are problems, with their errors",
+      "a crashing message and a blocked message are problems, with their errors",
       Effect.gen(function*() {
         yield* hostCarts()
         yield* (yield* Full.client({ tuid: ["full"] })).cast("Add")
         yield* Effect.all([cast("ada", "Crash"), cast("bob", "Forward"), cast("eve", "Add")])
-        yield* untilStuck("Cart [\"ada\"] crashing", "Cart [\"bob\"] paused", "Full [\"full\"] noHost")
+        yield* untilStuck("Cart [\"ada\"] crashing", "Cart [\"bob\"] blocked", "Full [\"full\"] noHost")
         const { hasState, problems: [problem] } = yield* transact(Admin.servers.get("Cart", ["ada"]))
         assert.isFalse(hasState)
         assert.include(problem!.error, "out of ink")

@@ -36,7 +36,7 @@ describe("Check.durableActions", () => {
     const run = (number: number, id = `${number}`) => ({ server: "s", number, id })
     const found = (runs: ReadonlyArray<Check.DurableRun>, count: number) =>
       Check.durableActions(runs, new Map([["s", count]])).length
-    // A process that was paused runs its action again, late.
+    // A process that was frozen runs its action again, late.
     assert.strictEqual(found([run(1), run(1), run(2), run(1), run(3)], 3), 0)
     assert.strictEqual(found([run(2), run(1)], 2), 1)
     assert.strictEqual(found([run(1)], 2), 1)

@@ -15,7 +15,7 @@
  * 2. While the cluster's version is below one that was seen, no transaction begins, because new versionstamps would sort
  *    before existing ones.
  * 3. An attempt delivers data or commits only in the epoch in which it began, and only if a recent check has succeeded.
- *    After an outage or a pause of the process, it therefore waits for a check.
+ *    After an outage or a freeze of the process, it therefore waits for a check.
  */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"

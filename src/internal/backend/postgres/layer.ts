@@ -173,7 +173,7 @@ const makeResources = (
     maxConnections: settings.maxConnections,
     schema,
     ...makeOpeners(connectors, incarnations),
-    onPause: () => listener.check(),
+    onFreeze: () => listener.check(),
     log
   })
   const { commits: commitPool, reads: readPool } = pool

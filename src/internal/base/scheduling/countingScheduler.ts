@@ -1,13 +1,13 @@
 /**
- * A scheduler that counts its pending tasks, can limit how many more tasks run, and can pause all of its fibers. A
+ * A scheduler that counts its pending tasks, can limit how many more tasks run, and can park all of its fibers. A
  * fiber that yields is always resumed by a task of its scheduler. A suspended fiber without a pending task is therefore
  * waiting for an external event.
  *
  * Transaction bodies and handlers run on it. The count reveals one that waits for something other than the store, and
- * the pause lets a `callTx` run while no other fiber of its transaction writes.
+ * parking lets a `callTx` run while no other fiber of its transaction writes.
  *
- * 1. While the scheduler is paused, each of its fibers yields before its next operation, and its task is held back.
- * 2. An interruption of `root` ends the pause, so that a pause never delays an interruption from outside.
+ * 1. While the scheduler is parked, each of its fibers yields before its next operation, and its task is held back.
+ * 2. An interruption of `root` unparks them, so that parking never delays an interruption from outside.
  */
 import type * as Fiber from "effect/Fiber"
 import type * as Scheduler from "effect/Scheduler"
@@ -22,7 +22,7 @@ export class CountingScheduler implements Scheduler.Scheduler {
     recognizeCopies(this, "CountingScheduler")
   }
 
-  /** Number of tasks that have not run yet. A pause counts as one. */
+  /** Number of tasks that have not run yet. Being parked counts as one. */
   pending = 0
   /** Number of tasks that may still run. Later ones are dropped, so their fibers do not continue. */
   taskBudget = Infinity
@@ -30,7 +30,7 @@ export class CountingScheduler implements Scheduler.Scheduler {
   /** The fiber from which all other fibers of this scheduler descend. */
   root: AnyFiber | undefined
   readonly inner: Scheduler.Scheduler
-  #isPaused = false
+  #isParked = false
   #held: LinkedList<() => void> | undefined
 
   constructor(inner: Scheduler.Scheduler) {
@@ -41,13 +41,13 @@ export class CountingScheduler implements Scheduler.Scheduler {
     return this.inner.executionMode
   }
 
-  get isPaused(): boolean {
-    return this.#isPaused
+  get isParked(): boolean {
+    return this.#isParked
   }
 
   shouldYield(fiber: AnyFiber): boolean {
-    if (this.#isPaused && fiber === this.root && isBeingInterrupted(fiber)) this.resume()
-    return this.#isPaused || this.inner.shouldYield(fiber)
+    if (this.#isParked && fiber === this.root && isBeingInterrupted(fiber)) this.unpark()
+    return this.#isParked || this.inner.shouldYield(fiber)
   }
 
   makeDispatcher(): Scheduler.SchedulerDispatcher {
@@ -57,7 +57,7 @@ export class CountingScheduler implements Scheduler.Scheduler {
       scheduleTask: (task, priority) => {
         this.pending++
         inner.scheduleTask(() => {
-          if (!this.#isPaused) return this.#run(task)
+          if (!this.#isParked) return this.#run(task)
           this.#held ??= new LinkedList()
           this.#held.append(task)
         }, priority)
@@ -65,19 +65,19 @@ export class CountingScheduler implements Scheduler.Scheduler {
     }
   }
 
-  pause(): void {
-    this.#isPaused = true
+  park(): void {
+    this.#isParked = true
     this.pending++
   }
 
-  /** Ends the pause. The tasks that were held back run in order, in a later task, which also calls `onTask`. */
-  resume(): void {
-    if (!this.#isPaused) return
-    this.#isPaused = false
+  /** The tasks that were held back run in order, in a later task, which also calls `onTask`. */
+  unpark(): void {
+    if (!this.#isParked) return
+    this.#isParked = false
     this.pending--
     if (this.#held === undefined && this.onTask === undefined) return
     this.makeDispatcher().scheduleTask(() => {
-      while (!this.#isPaused && this.#held?.first !== undefined) this.#run(this.#held.shift()!)
+      while (!this.#isParked && this.#held?.first !== undefined) this.#run(this.#held.shift()!)
       if (this.#held?.first === undefined) this.#held = undefined
     }, 0)
   }

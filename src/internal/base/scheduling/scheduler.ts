@@ -15,7 +15,7 @@
  *    long as the task took. The rest ends early if no transaction of another (_foreground_) class is in progress.
  * 4. Cleanup yields to all other work. Shares alone would not do: jobs often wait for a commit, and cleanup would fill
  *    each such gap with a batch that takes far longer. After an attempt of cleanup, no transaction of that class starts
- *    for `CLEANUP_PAUSE_FACTOR` times as long as the attempt took. The pause ends early if no other transaction is in
+ *    for `CLEANUP_DELAY_FACTOR` times as long as the attempt took. The delay ends early if no other transaction is in
  *    progress, and none has done work (`recordWork`) for as long as the attempt took. Cleanup thus gets a third of a busy
  *    process, and all of an idle one.
  * 5. A manual clock, such as `TestClock`, has no scheduler, because a test must not depend on the machine's speed. A
@@ -43,12 +43,12 @@ const PROBE_MILLIS = 1.5
 const MAX_PROBE_READS = 100_000
 
 /**
- * Maximum length of a rest. A longer task is more likely a pause of the process, after which there is no reason to
+ * Maximum length of a rest. A longer task is more likely a freeze of the process, after which there is no reason to
  * rest.
  */
 const MAX_REST_MILLIS = 500
 
-const CLEANUP_PAUSE_FACTOR = 2
+const CLEANUP_DELAY_FACTOR = 2
 
 /** A longer attempt of cleanup counts as this long, because its cause is more likely an outage than its work. */
 const MAX_CLEANUP_ATTEMPT_MILLIS = 2_000
@@ -65,7 +65,7 @@ interface EventLoop {
   /** Runs a task in the next iteration. */
   readonly schedule: (task: () => void) => void
   /** Runs a task soon, but lets the event loop wait for I/O first. */
-  readonly scheduleAfterPause: (task: () => void) => void
+  readonly scheduleAfterDelay: (task: () => void) => void
 }
 
 interface Waiter {
@@ -86,14 +86,14 @@ export class WorkScheduler {
   /** The transactions in progress to which cleanup yields. */
   #otherTransactions = 0
   #lastWorkMillis = -Infinity
-  /** The latest end of the pause of cleanup, and the duration of the attempt that has caused it. */
-  #cleanupPause = { endMillis: -Infinity, attemptMillis: 0 }
+  /** The latest end of the delay of cleanup, and the duration of the attempt that has caused it. */
+  #cleanupDelay = { endMillis: -Infinity, attemptMillis: 0 }
   /**
    * The global functions with which the pending tasks were scheduled. A test can discard fake timers with their tasks, and
    * a flag would then stay set and block every later transaction of the process.
    */
   #scheduledWith: unknown = null
-  #pausingWith: unknown = null
+  #sleepingWith: unknown = null
 
   constructor(eventLoop: EventLoop) {
     this.#eventLoop = eventLoop
@@ -129,7 +129,7 @@ export class WorkScheduler {
     return now - this.#sliceStartMillis > TIME_SLICE_MILLIS || !this.#mayRun(workClass)
   }
 
-  /** Records that a transaction begins or ends, because a rest or a pause lasts only while other transactions run. */
+  /** Records that a transaction begins or ends, because a rest or a delay lasts only while other transactions run. */
   countTransactions(workClass: WorkClass, change: 1 | -1): void {
     if (isForeground(workClass)) this.#foregroundTransactions += change
     if (workClass !== "cleanup" && workClass !== "liveness") this.#otherTransactions += change
@@ -140,18 +140,18 @@ export class WorkScheduler {
     this.#lastWorkMillis = this.now()
   }
 
-  /** Records that an attempt of cleanup has ended, which starts or extends the pause of that class (4). */
+  /** Records that an attempt of cleanup has ended, which starts or extends the delay of that class (4). */
   recordCleanup(startMillis: number): void {
     const now = this.now()
     const attemptMillis = Math.min(now - startMillis, MAX_CLEANUP_ATTEMPT_MILLIS)
-    const endMillis = now + CLEANUP_PAUSE_FACTOR * attemptMillis
-    if (endMillis > this.#cleanupPause.endMillis) this.#cleanupPause = { endMillis, attemptMillis }
+    const endMillis = now + CLEANUP_DELAY_FACTOR * attemptMillis
+    if (endMillis > this.#cleanupDelay.endMillis) this.#cleanupDelay = { endMillis, attemptMillis }
   }
 
   /** Completes when a transaction of cleanup may start. */
   readonly awaitCleanupTurn: Effect.Effect<void> = Effect.suspend(() => {
     const now = this.now()
-    const { attemptMillis, endMillis } = this.#cleanupPause
+    const { attemptMillis, endMillis } = this.#cleanupDelay
     const checkMillis = this.#otherTransactions > 0 ? now + CLEANUP_CHECK_MILLIS : now
     const millis = Math.min(endMillis, Math.max(checkMillis, this.#lastWorkMillis + attemptMillis)) - now
     if (millis <= 0) return Effect.void
@@ -174,7 +174,7 @@ export class WorkScheduler {
     let now = startMillis
     while (now - startMillis <= TIME_SLICE_MILLIS) {
       const waiter = this.#waiters.take(this.#mayRun)
-      if (waiter === undefined) return this.#pauseIfResting()
+      if (waiter === undefined) return this.#sleepIfResting()
       this.#sliceStartMillis = startMillis
       this.#schedule()
       waiter.resume(Effect.void)
@@ -186,11 +186,11 @@ export class WorkScheduler {
     }
   }
 
-  #pauseIfResting(): void {
-    if (this.#waiters.size === 0 || this.#pausingWith === globalThis.setTimeout) return
-    this.#pausingWith = globalThis.setTimeout
-    this.#eventLoop.scheduleAfterPause(() => {
-      this.#pausingWith = null
+  #sleepIfResting(): void {
+    if (this.#waiters.size === 0 || this.#sleepingWith === globalThis.setTimeout) return
+    this.#sleepingWith = globalThis.setTimeout
+    this.#eventLoop.scheduleAfterDelay(() => {
+      this.#sleepingWith = null
       this.#schedule()
     })
   }
@@ -203,7 +203,7 @@ const processScheduler = sharedValue("processScheduler", () =>
     computeMillis: () => performance.now(),
     schedule: scheduleAfterAccepts,
     // @effect-diagnostics-next-line globalTimers:off
-    scheduleAfterPause: (task) => setTimeout(task, 1)
+    scheduleAfterDelay: (task) => setTimeout(task, 1)
   }))
 
 /** The scheduler of each clock that has been used, or `undefined` for a manual clock. */
@@ -218,7 +218,7 @@ const advancesByItself = (clock: Clock.Clock): boolean => {
   const wall = clock.currentTimeMillisUnsafe()
   const endMillis = performance.now() + PROBE_MILLIS
   for (let reads = 0; reads <= MAX_PROBE_READS; reads++) {
-    // The clock is read once more after the time is up, in case the process was paused.
+    // The clock is read once more after the time is up, in case the process was frozen.
     const isTimeUp = performance.now() > endMillis
     if (clock.monotonicTimeNanosUnsafe() !== monotonic || clock.currentTimeMillisUnsafe() !== wall) return true
     if (isTimeUp) break

@@ -1,6 +1,6 @@
 /**
  * Measures for how long a process has seen no heartbeat from a peer, without comparing their clocks. The observer
- * checks at intervals. A longer gap means that the observer was paused, perhaps together with the peer, so it counts for
+ * checks at intervals. A longer gap means that the observer was frozen, perhaps together with the peer, so it counts for
  * little more than one interval. A `Silence` is immutable, because a check runs in a transaction that can be repeated.
  */
 

@@ -11,7 +11,7 @@
  *    for its tasks like those of any sleeper.
  * 2. The barrier ends after `QUIET_TASKS` scheduler tasks without a write and without an attempt that waits for I/O.
  * 3. Work that has not ended after `MAX_HOLD_MILLIS` of real time may never end, or may itself wait for the clock. No
- *    barrier is then set until the transactions pause.
+ *    barrier is then set until the transactions cease.
  */
 import type * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -35,7 +35,7 @@ const ROUND_MILLIS = 200
 const MAX_HOLD_MILLIS = 2_000
 
 /** Real time without transactions after which suspended barriers are set again. */
-const PAUSE_MILLIS = 100
+const IDLE_MILLIS = 100
 
 /** More than the resolution of a floating-point time. */
 const ROUNDING_ERROR_MILLIS = 0.001
@@ -62,8 +62,8 @@ export class TestTime {
     return Effect.suspend(() => {
       if (this.#suspendedMillis !== undefined) {
         const now = performance.now()
-        const hasPaused = this.#attemptsWithIo === 0 && now - this.#suspendedMillis > PAUSE_MILLIS
-        this.#suspendedMillis = hasPaused ? undefined : now
+        const wasIdle = this.#attemptsWithIo === 0 && now - this.#suspendedMillis > IDLE_MILLIS
+        this.#suspendedMillis = wasIdle ? undefined : now
       }
       if (!this.#hasBarrier && this.#suspendedMillis === undefined) this.#addBarrier(undefined)
       return hasIo

@@ -8,7 +8,7 @@
  *
  * 1. A cleaner takes a range of the expired jobs by moving a stored cursor past it, and then removes these jobs.
  *    Cleaners therefore work in parallel, and do not read each other's jobs.
- * 2. A cleaner that conflicts over the cursor takes what is left of the range that it has read, or pauses if nothing
+ * 2. A cleaner that conflicts over the cursor takes what is left of the range that it has read, or backs off if nothing
  *    is. Ranges start small and grow only with success, so that processes which start together read little in vain.
  * 3. A cleaner that starts returns the cursor to the oldest job, unless that was done within `PASS_MILLIS`. In this way
  *    it finds the jobs that a process had taken but not removed before it died. A wrong clock only makes cleaners take
@@ -47,7 +47,7 @@ const FIRST_RANGE_JOBS = 16
 const RANGE_GROWTH = 4
 const MAX_RANGE_JOBS = 2_000
 
-/** The pause of a cleaner that has lost a range to another. It doubles with each loss in a row. */
+/** The backoff of a cleaner that has lost a range to another. It doubles with each loss in a row. */
 const FIRST_DELAY_MILLIS = 100
 const MAX_DELAY_MILLIS = 1_000
 

@@ -227,7 +227,7 @@ const runIteration = Effect.fnUntraced(function*(
     const inactive = { ...state, epoch: undefined, wasInactive: true, awaitsJob: false }
     return { ...inactive, wakeAtMillis: nextHeartbeatMillis, logEntries: [] }
   }
-  // After a pause of the process, `now` can be older than the row, which would then seem to come from a wrong clock.
+  // After a freeze of the process, `now` can be older than the row, which would then seem to come from a wrong clock.
   if (storeTimeMillis(tx.keyspace.backend, yield* Clock.Clock) - now > TRANSACTION_LIMIT_MILLIS) {
     return { ...state, wakeAtMillis: now, logEntries: [] }
   }
@@ -321,7 +321,7 @@ const transactIteration = (
     if (result.awaitsJob) watches.push([changedWatch, yield* observeJobs(tx)])
     return { ...result, watches }
   }))
-  // Under a `TestClock`, polls of the store pause until something is written. Most iterations write only the heartbeat,
+  // Under a `TestClock`, polls of the store are dormant until something is written. Most iterations write only the heartbeat,
   // so `isPoll` keeps them from resuming the polls. If one adds a job, the worker that claims it does so.
   return transact(tenant, body, { isPoll: true })
 }

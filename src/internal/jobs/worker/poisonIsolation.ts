@@ -42,8 +42,8 @@ const COOLDOWN_FACTOR = 4
 /** Time for which a running suspect holds other jobs back, as a multiple of its type's lease timeout. */
 const ISOLATION_LEASE_TIMEOUTS = 4
 
-/** The pause after a suspect has run alone, as a share of that run. The jobs that it has held back start in this pause. */
-const PAUSE_SHARE = 0.1
+/** The gap after a suspect has run alone, as a share of that run. The jobs that it has held back start in this gap. */
+const GAP_SHARE = 0.1
 
 /**
  * How a job may run. A `"free"` job can afford a crash. An `"exposed"` one has just lost a lease or has one attempt
@@ -97,7 +97,7 @@ export class PoisonIsolator {
   #drainUntilMillis = -Infinity
   #drainTimeoutMillis = 0
   #cooldownUntilMillis = -Infinity
-  #pauseUntilMillis = -Infinity
+  #gapUntilMillis = -Infinity
   /** The time until which each group stage is not logged again. */
   readonly #quietUntilMillis = new Map<Stage, number>()
 
@@ -173,7 +173,7 @@ export class PoisonIsolator {
     if (admission === this.#alone) {
       const now = this.#worker.nowMillis()
       this.#alone = undefined
-      this.#pauseUntilMillis = now + PAUSE_SHARE * (Math.min(now, admission.untilMillis) - admission.sinceMillis)
+      this.#gapUntilMillis = now + GAP_SHARE * (Math.min(now, admission.untilMillis) - admission.sinceMillis)
     }
     this.#wakeWaiting()
   }
@@ -207,7 +207,7 @@ export class PoisonIsolator {
     if (all.some((isolator) => isolator.#alone !== undefined)) return Infinity
     const draining = all.find((isolator) => isolator !== this && isolator.#drainUntilMillis > now)
     if (draining !== undefined) return draining.#drainUntilMillis
-    if (now < this.#pauseUntilMillis) return this.#pauseUntilMillis
+    if (now < this.#gapUntilMillis) return this.#gapUntilMillis
     const hasExposedJobs = all.some((isolator) => isolator.#running.size + isolator.#claiming.size > 0)
     this.#isDrainNeeded = hasExposedJobs || claimed + this.#worker.usedSlots() > 0
     if (!this.#isDrainNeeded) return now

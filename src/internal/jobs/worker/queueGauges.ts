@@ -74,7 +74,7 @@ export const sampleQueue = (
       recordJobActivity(runtime.tenant, model.type, "maxPendingJobs", pending)
       recordJobActivity(runtime.tenant, model.type, "maxJobWaitMillis", ageMillis)
     })
-    const pause = Effect.repeat(Effect.sleep(MIN_SAMPLE_INTERVAL_MILLIS), {
+    const wait = Effect.repeat(Effect.sleep(MIN_SAMPLE_INTERVAL_MILLIS), {
       while: () => backoff.isStandby,
       times: STANDBY_INTERVALS
     })
@@ -83,6 +83,6 @@ export const sampleQueue = (
       if (!request.isOpen()) ageGauge.set(source, labels, ageSince(context, lastDueMillis), subject)
     })
     // The worker's own loops already log store failures.
-    const step = whenRequested(request, Effect.all([Effect.ignore(sample), pause, letAge]))
+    const step = whenRequested(request, Effect.all([Effect.ignore(sample), wait, letAge]))
     return Effect.ensuring(Effect.forever(step), reset)
   })

@@ -30,7 +30,7 @@ import { type DelegationRequest, requestDelegations } from "../../queue/notifica
 import { getIndexKeys, hash } from "../../queue/readyIndex.ts"
 import { runTransaction } from "../../store/transaction/retries/retryLoop.ts"
 import type { BatchResult } from "../core/consumer/consumerState.ts"
-import { findPause, isNewerEvent } from "../core/handlers/backpressure.ts"
+import { findBlockage, isNewerEvent } from "../core/handlers/backpressure.ts"
 import { getServerMetrics, record } from "../definition/metrics.ts"
 import type { Behaviour } from "../definition/model.ts"
 import type { Activation, HostConfig, ResidentServer } from "./activation.ts"
@@ -85,7 +85,7 @@ const headItemId = ({ consumer: { items }, server }: ResidentServer): string | u
 /** Returns whether a turn crashed on a message that stayed undecodable, on a newer event, or on the newer state of a `callTx` callee. */
 export const needsOtherVersion = (resident: ResidentServer, cause: Cause.Cause<unknown>): boolean => {
   const { undecodableWait } = resident.consumer
-  const error = findPause(cause)?.error
+  const error = findBlockage(cause)?.error
   if (isNewerEvent(error) || (isInstanceOf(error, StateError) && error.reason === "NewerVersion")) return true
   return undecodableWait !== undefined && undecodableWait.itemId === headItemId(resident)
 }

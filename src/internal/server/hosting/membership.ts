@@ -16,7 +16,7 @@
  *    which every layer watches. Nothing here is periodic.
  * 2. A row counts only while its heartbeat is seen to change (`store/processes/backendHeartbeat.ts`). Once that has been silent
  *    for the timeout in the row, this layer ignores the row, and deletes it for the layers that watch other heartbeats.
- * 3. A layer that finds its own row missing writes it again, so a process that was paused rejoins. Until then,
+ * 3. A layer that finds its own row missing writes it again, so a process that was frozen rejoins. Until then,
  *    the process registry shows it as failed.
  * 4. If a layer fails to leave, its heartbeat takes a new id, so that the row expires and other hosts take its servers.
  * 5. A short-lived host ends before it has watched any heartbeat for a whole timeout. A layer's first transaction

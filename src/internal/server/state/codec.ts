@@ -267,9 +267,9 @@ const tryCodec = <A>(operation: "encode" | "decode", evaluate: () => A): Effect.
 const ROWS_PER_STEP = 2_000
 
 /** Decoding a large state is background work, so that the calls of the process do not wait for it. */
-const pause = Effect.clockWith((clock) => waitToContinue(clock, "background") ?? Effect.void)
+const yieldIfDue = Effect.clockWith((clock) => waitToContinue(clock, "background") ?? Effect.void)
 
-const decodeStep = <A>(evaluate: () => A) => Effect.flatMap(pause, () => tryCodec("decode", evaluate))
+const decodeStep = <A>(evaluate: () => A) => Effect.flatMap(yieldIfDue, () => tryCodec("decode", evaluate))
 
 const fromRowsInSlices = Effect.fnUntraced(function*<A>(
   codec: Parameters<typeof decode>[0],

@@ -52,7 +52,7 @@ const sampleBacklog = Effect.fnUntraced(function*({ backend }: Keyspace, sampler
   // A sample must not wait behind the backlog that it measures.
   const promptSample = Effect.provideService(sample, CurrentWorkClass, "interactive")
   // The loops that do the work already log the failures of the store.
-  const sampleAndPause = Effect.flatMap(
+  const sampleAndSleep = Effect.flatMap(
     Effect.orElseSucceed(promptSample, () => 0),
     (reads) => Effect.sleep(Math.ceil(DELAY_MILLIS_PER_SAMPLE + DELAY_MILLIS_PER_READ * reads))
   )
@@ -63,7 +63,7 @@ const sampleBacklog = Effect.fnUntraced(function*({ backend }: Keyspace, sampler
     const nowMillis = yield* monotonicTimeMillis
     if (request.closeUnsafe()) requestedMillis = nowMillis
     if (!mayHaveBacklog()) return
-    yield* mutexOf(backend).withPermit(sampleAndPause)
+    yield* mutexOf(backend).withPermit(sampleAndSleep)
     const quietMillis = Math.min(MAX_QUIET_MILLIS, Math.ceil(QUIET_SHARE * (nowMillis - requestedMillis)))
     yield* Effect.raceFirst(request.await, sleepBeforePoll(quietMillis))
   }

@@ -16,7 +16,7 @@
  *    that starts later.
  * 3. A peer's silence counts only the time between this layer's own successful heartbeats, and a long gap between two
  *    of them counts as little more than one interval. A store error restarts the count. A slow or unavailable store, or
- *    a pause of this process, therefore expires no peer. Clocks are never compared across processes.
+ *    a freeze of this process, therefore expires no peer. Clocks are never compared across processes.
  * 4. The hosts of each tenant form a ring, and a heartbeat watches the rows of its _successors_: the next peer in each
  *    ring. It reads all peers' rows only if one of those watches has not fired, or if a peer is not yet live. A
  *    heartbeat is therefore normally one blind write, and hosts that fail together still expire together. If the
@@ -25,8 +25,8 @@
  * 5. Every row that names the id counts as alive while the heartbeat runs. The layer therefore takes a new id whenever
  *    the store may hold such a row that no user wants: after a failed deletion, and after a restore or a failover of
  *    the store. Its users then write their rows again.
- * 6. Under a `TestClock`, heartbeats pause while the test writes nothing (`base/time/polling.ts`). After its last
- *    write, they continue just long enough for a failed layer to expire, and then all layers pause together. A paused
+ * 6. Under a `TestClock`, heartbeats are dormant while the test writes nothing (`base/time/polling.ts`). After its last
+ *    write, they continue just long enough for a failed layer to expire, and then all layers stop together. A dormant
  *    layer counts as alive.
  * 7. While the process's clock is _wrong_ (too far from the store's), the row says that the layer is _unready_ (alive,
  *    but unfit for traffic), and is written every `RETRY_MILLIS`.
@@ -45,7 +45,7 @@ import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { logDebug } from "../../base/telemetry/logging.ts"
 import { monotonicMillis } from "../../base/time/clock.ts"
-import { arePollsPaused } from "../../base/time/polling.ts"
+import { arePollsDormant } from "../../base/time/polling.ts"
 import { observeSilence, type Silence } from "../../base/time/silence.ts"
 import { makeIdSource } from "../table/limits.ts"
 import type { Attempt } from "../transaction/attempt/attempt.ts"
@@ -112,18 +112,18 @@ interface Peer {
 }
 
 /**
- * The time until which each paused heartbeat is known to be alive (invariant 6). It is `Infinity` while the pause
+ * The time until which each dormant heartbeat is known to be alive (invariant 6). It is `Infinity` while that state
  * lasts.
  */
-const pausedUntil = memoize((_clock: Clock.Clock) => new Map<string, number>())
+const dormantUntil = memoize((_clock: Clock.Clock) => new Map<string, number>())
 
 const nextId = makeIdSource("heartbeat")
 
 /** Returns the time of a heartbeat's last renewal, or `-Infinity`. */
 export const readRenewal = (tx: Attempt, id: Uint8Array): Effect.Effect<number> =>
   Effect.zipWith(rows.get(tx, [id], "snapshot"), Clock.Clock, (row, clock) => {
-    const paused = Math.min(tx.timeMillis, pausedUntil(clock).get(Bytes.toLatin1(id)) ?? -Infinity)
-    return Math.max(row?.renewedMillis ?? -Infinity, paused)
+    const dormant = Math.min(tx.timeMillis, dormantUntil(clock).get(Bytes.toLatin1(id)) ?? -Infinity)
+    return Math.max(row?.renewedMillis ?? -Infinity, dormant)
   })
 
 /** Returns the `sequence` of a layer's row, or 0 if there is no row. */
@@ -282,7 +282,7 @@ export class BackendHeartbeat {
   }
 
   #takeNewId(): void {
-    pausedUntil(this.#clock).delete(this.id)
+    dormantUntil(this.#clock).delete(this.id)
     this.id = Bytes.toLatin1(nextId(this.#target.backend))
     this.#loop?.wake()
     for (const user of this.#users) user.onNewId()
@@ -307,7 +307,7 @@ export class BackendHeartbeat {
       // The interruption cancels the watches of a commit in flight.
       fiber.interruptUnsafe()
       this.#keepPeers(new Set())
-      pausedUntil(this.#clock).delete(this.id)
+      dormantUntil(this.#clock).delete(this.id)
       this.#loop = undefined
       this.#storedId = undefined
       const clear = id === undefined
@@ -342,8 +342,8 @@ export class BackendHeartbeat {
     this.#intervalMillis = intervalMillis
     const lingerMillis = hasPeers ? Math.max(...timeouts) + 2 * intervalMillis : LIVENESS_MILLIS
     const isRenewal = this.#now() - this.#renewedMillis >= RENEWAL_MILLIS
-    const paused = pausedUntil(this.#clock)
-    if (paused.get(this.id) === Infinity) paused.set(this.id, this.#clock.currentTimeMillisUnsafe())
+    const dormant = dormantUntil(this.#clock)
+    if (dormant.get(this.id) === Infinity) dormant.set(this.id, this.#clock.currentTimeMillisUnsafe())
     const reportsClock = this.#isClockWrong || this.#wrongSinceMillis !== undefined
     return Effect.matchEffect(hasPeers || isRenewal || reportsClock ? this.#beat(successors) : Effect.void, {
       onFailure: (error) => {
@@ -360,7 +360,7 @@ export class BackendHeartbeat {
           const delays = pending.map(([id]) => Math.max(INITIAL_INTERVAL_MILLIS, this.silenceOf(id)))
           if (reportsClock) delays.push(RETRY_MILLIS)
           const renewalMillis = Math.ceil(this.#renewedMillis + RENEWAL_MILLIS - this.#now())
-          if (arePollsPaused(this.#clock, lingerMillis)) paused.set(this.id, Infinity)
+          if (arePollsDormant(this.#clock, lingerMillis)) dormant.set(this.id, Infinity)
           loop.pollAfter(Math.min(hasPeers ? intervalMillis : Infinity, renewalMillis, ...delays), lingerMillis)
         })
     })

@@ -7,7 +7,7 @@
  * Owner: the fiber that runs the sweeper. Every process may run the same one.
  *
  * 1. The next pass starts when the work that the last pass reported is due, when a key that it watched changes, on a
- *    notification of `wakeKey`, or at the next poll that `store/watches/pollGate.ts` admits. Polls pause under a
+ *    notification of `wakeKey`, or at the next poll that `store/watches/pollGate.ts` admits. Polls are dormant under a
  *    `TestClock`, but a due time has its own timer.
  * 2. A batch that exceeds the store's limits runs again with fewer items. It fails if one item exceeds them.
  * 3. A process whose batch keeps conflicting sleeps, and so leaves the work to the process that it conflicts with.

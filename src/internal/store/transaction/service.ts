@@ -35,7 +35,7 @@ export const withAttempt = <A, E, R>(
 ): Effect.Effect<A, E, R | Transaction> =>
   Effect.withFiber(({ context }) => use(Context.getUnsafe(context, CurrentAttempt), context))
 
-/** Runs a body in an attempt. Its fibers get their own scheduler, which an exclusive section can pause. */
+/** Runs a body in an attempt. Its fibers get their own scheduler, which an exclusive section can park. */
 export const provideAttempt = <A, E>(body: Effect.Effect<A, E, Transaction>, tx: Attempt): Effect.Effect<A, E> =>
   Effect.withFiber((fiber) => {
     const scheduler = new CountingScheduler(unwrapScheduler(fiber.getRef(Scheduler.Scheduler)))

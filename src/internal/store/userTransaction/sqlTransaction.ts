@@ -10,7 +10,7 @@
  *
  * 1. The record follows the code, so a transaction that the code has aborted commits neither.
  * 2. Each transaction holds the advisory lock of its record. A session that holds it when the next attempt begins
- *    belongs to a paused process or a lost connection. It is terminated, because its row locks would block the code.
+ *    belongs to a frozen process or a lost connection. It is terminated, because its row locks would block the code.
  * 3. PostgreSQL aborts a transaction at its first error. If the code catches an error and goes on, it runs again in a
  *    new transaction, with a savepoint around each statement (`statementGuard.ts`).
  * 4. A failure is the code's only if the connection has survived it. Any other one is a `BackendError`.

@@ -32,7 +32,7 @@ import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
 import { Coalescer, type CoalescerOptions } from "../../base/runtime/coalescer.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { recordMetricSync } from "../../base/telemetry/metrics.ts"
-import { arePollsPaused, setTimeoutAfterWrite } from "../../base/time/polling.ts"
+import { arePollsDormant, setTimeoutAfterWrite } from "../../base/time/polling.ts"
 import { EXACT_RESOLUTION, setSharedTimeout } from "../../base/time/sharedTimers.ts"
 import { WatchBuckets } from "../tenant/layout.ts"
 import type { Attempt, Keyspace } from "../transaction/attempt/attempt.ts"
@@ -225,7 +225,7 @@ export class KeyWatcher {
       group.entries.clear()
       group.cancelTimer = undefined
     }
-    group.cancelTimer = arePollsPaused(clock, POLL_INTERVAL_MILLIS)
+    group.cancelTimer = arePollsDormant(clock, POLL_INTERVAL_MILLIS)
       ? setTimeoutAfterWrite(clock, context, group.delayMillis, poll)
       : setSharedTimeout(clock, context, group.delayMillis, EXACT_RESOLUTION, poll)
   }

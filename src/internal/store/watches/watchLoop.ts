@@ -31,7 +31,7 @@ import { systemClock } from "../../base/platform/effectInternals.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import { recordMetricSync } from "../../base/telemetry/metrics.ts"
 import { monotonicMillis } from "../../base/time/clock.ts"
-import { arePollsPaused, setTimeoutAfterWrite } from "../../base/time/polling.ts"
+import { arePollsDormant, setTimeoutAfterWrite } from "../../base/time/polling.ts"
 import { EXACT_RESOLUTION, setSharedTimeout } from "../../base/time/sharedTimers.ts"
 import { getTestTime } from "../../base/time/testTime.ts"
 import type { Attempt } from "../transaction/attempt/attempt.ts"
@@ -102,8 +102,8 @@ export class WatchLoop {
   #failure: BackendError | undefined
   /** The monotonic time that the current iteration has set with `wakeAfter`. */
   #deadlineMillis: number | undefined
-  /** The delay of a poll that the current iteration has requested while a `TestClock` pauses polls, or `Infinity`. */
-  #pausedPollMillis = Infinity
+  /** The delay of a poll that the current iteration has requested while polls are dormant (`TestClock`), or `Infinity`. */
+  #dormantPollMillis = Infinity
   /** Whether the current iteration is a poll, which must not rely on the watches. */
   #isPoll = false
   /** The monotonic time of the next poll. It is `Infinity` while none is scheduled, and `-Infinity` once it is due. */
@@ -206,13 +206,13 @@ export class WatchLoop {
   }
 
   /**
-   * Like `wakeAfter`, for a poll, which under a `TestClock` pauses when nothing was written for `lingerMillis`
+   * Like `wakeAfter`, for a poll, which under a `TestClock` is dormant when nothing was written for `lingerMillis`
    * (`base/time/polling.ts`).
    */
   pollAfter(millis: number, lingerMillis: number): void {
-    const isPaused = arePollsPaused(this.#clock, lingerMillis)
-    if (isPaused) this.#pausedPollMillis = Math.min(this.#pausedPollMillis, millis)
-    this.wakeAfter(isPaused ? Infinity : millis)
+    const isDormant = arePollsDormant(this.#clock, lingerMillis)
+    if (isDormant) this.#dormantPollMillis = Math.min(this.#dormantPollMillis, millis)
+    this.wakeAfter(isDormant ? Infinity : millis)
   }
 
   /** Ends the current iteration's wait, or skips it if it has not begun. Any fiber may call it. */
@@ -269,7 +269,7 @@ export class WatchLoop {
     this.#cancelBackoff = undefined
     this.#failure = undefined
     this.#deadlineMillis = undefined
-    this.#pausedPollMillis = Infinity
+    this.#dormantPollMillis = Infinity
     let keepsWatch = false
     for (const watched of this.#keys.values()) {
       watched.isNamed = false
@@ -350,8 +350,8 @@ export class WatchLoop {
     const fallBack = () => this.#fallBack()
     const deadlineMillis = this.#deadlineMillis ?? Infinity
     const fallbackMillis = this.#pollAtMillis - this.#now()
-    const isFallbackPaused = fallbackMillis < Infinity && arePollsPaused(clock, this.#now() - this.#polledMillis)
-    const fallbackAtMillis = isFallbackPaused ? Infinity : this.#pollAtMillis
+    const isFallbackDormant = fallbackMillis < Infinity && arePollsDormant(clock, this.#now() - this.#polledMillis)
+    const fallbackAtMillis = isFallbackDormant ? Infinity : this.#pollAtMillis
     let cancel: (() => void) | undefined
     if (deadlineMillis < fallbackAtMillis) {
       cancel = setSharedTimeout(clock, context, deadlineMillis - this.#now(), EXACT_RESOLUTION, wake)
@@ -359,11 +359,11 @@ export class WatchLoop {
       cancel = setSharedTimeout(clock, context, fallbackMillis, TIMER_RESOLUTION_MILLIS, fallBack)
     }
 
-    // Under a `TestClock`, a paused poll has a second timer, which waits for the next write.
-    const pausedMillis = Math.min(this.#pausedPollMillis, isFallbackPaused ? fallbackMillis : Infinity)
-    if (pausedMillis === Infinity) return cancel
-    const poll = pausedMillis === fallbackMillis ? fallBack : wake
-    const cancelPoll = setTimeoutAfterWrite(clock, context, pausedMillis, poll)
+    // Under a `TestClock`, a dormant poll has a second timer, which waits for the next write.
+    const dormantMillis = Math.min(this.#dormantPollMillis, isFallbackDormant ? fallbackMillis : Infinity)
+    if (dormantMillis === Infinity) return cancel
+    const poll = dormantMillis === fallbackMillis ? fallBack : wake
+    const cancelPoll = setTimeoutAfterWrite(clock, context, dormantMillis, poll)
     return () => {
       cancel?.()
       cancelPoll()

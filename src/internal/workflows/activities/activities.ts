@@ -29,7 +29,7 @@ import { CurrentWorkClass } from "../../base/scheduling/workClass.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { Halt } from "../../jobs/definition/errors.ts"
 import { findRetryError, findRolloutError, minimumDelayMillis } from "../../jobs/definition/retryErrors.ts"
-import { findPause, type Pause } from "../../server/core/handlers/backpressure.ts"
+import { type Blockage, findBlockage } from "../../server/core/handlers/backpressure.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import type { Patches } from "../replay/patches.ts"
 import { noteCompensations } from "../run/compensations.ts"
@@ -228,8 +228,8 @@ export const executeActivity = Effect.fnUntraced(function*(
 /** Why a step has not committed. The cause is wrapped, so that it cannot be taken for a failure of the store. */
 export interface StepFailure {
   readonly cause: Cause.Cause<unknown>
-  /** Set if the step must wait and run again for a reason that `findPause` does not know, such as a database outage. */
-  readonly pause?: Pause | undefined
+  /** Set if the step must wait and run again for a reason that `findBlockage` does not know, such as a database outage. */
+  readonly blockage?: Blockage | undefined
 }
 
 /** One attempt of a step. `produce` runs the activity's body, and returns its encoded result. */
@@ -239,7 +239,7 @@ export interface Step<R> {
   readonly path: Extract<Path, { 0: "step" }>
   readonly produce: Effect.Effect<unknown, StepFailure, R>
   /** How often the step has waited for a temporary condition to end, such as a full queue. */
-  readonly pauses: number
+  readonly blockages: number
 }
 
 /**
@@ -260,8 +260,8 @@ const transactionalBody = Effect.fnUntraced(function*<E, R, R2>(
     onFailure: (cause) => Effect.fail({ cause }),
     onSuccess: (value) => Effect.orDie(Values.encodeExit(subject, schemas, Exit.succeed(value)))
   })
-  for (let pauses = 0;; pauses++) {
-    const outcome = yield* Effect.result(commit({ run, call, path, produce, pauses }))
+  for (let blockages = 0;; blockages++) {
+    const outcome = yield* Effect.result(commit({ run, call, path, produce, blockages }))
     if (outcome._tag === "Success") {
       const exit = yield* decodeStored(subject, schemas, outcome.success.value)
       return yield* exit as Exit.Exit<unknown, E>
@@ -271,17 +271,19 @@ const transactionalBody = Effect.fnUntraced(function*<E, R, R2>(
         reason._tag === "Fail" && !isDeclared(reason.error) ? Cause.makeDieReason(reason.error) : reason
       )
     )
-    // A `Pause` is a temporary obstacle, such as a full queue. The step waits and runs again instead of failing.
-    const pause = Cause.hasFails(cause) ? undefined : outcome.failure.pause ?? findPause(cause)
-    if (pause === undefined) return yield* Effect.failCause(cause as Cause.Cause<E>)
-    const waits = `the activity "${name}" waits for ${pause.blockedBy}`
+    // A `Blockage` is a temporary obstacle, such as a full queue. The step waits and runs again instead of failing.
+    const blockage = Cause.hasFails(cause) ? undefined : outcome.failure.blockage ?? findBlockage(cause)
+    if (blockage === undefined) return yield* Effect.failCause(cause as Cause.Cause<E>)
+    const waits = `the activity "${name}" waits for ${blockage.blockedBy}`
     // This code cannot decode the state of a server that the activity calls, so the execution is left to another
     // version.
-    if (isInstanceOf(pause.error, StateError)) return yield* run.reportMismatch(`${waits}: ${pause.error.message}`)
-    yield* countVersionWait(run, name, pause.error)
-    if (pauses === 0) yield* logWarning(`${formatAddress(run.address)}: ${waits}`, pause.error)
+    if (isInstanceOf(blockage.error, StateError)) {
+      return yield* run.reportMismatch(`${waits}: ${blockage.error.message}`)
+    }
+    yield* countVersionWait(run, name, blockage.error)
+    if (blockages === 0) yield* logWarning(`${formatAddress(run.address)}: ${waits}`, blockage.error)
     // The activity has had no effect yet.
-    yield* waitInActivity(run, yield* backoffMillis(pauses))
+    yield* waitInActivity(run, yield* backoffMillis(blockages))
   }
 })
 

@@ -38,10 +38,10 @@ import { CurrentFrame } from "../run/runState.ts"
 import { type Entry, readEntryAt, writeEntry } from "../storage/layout.ts"
 import type { Step, StepFailure } from "./activities.ts"
 
-/** Number of conflicts that are retried at once. After more, the step pauses: it runs again after a backoff. */
+/** Number of conflicts that are retried at once. After more, the step is blocked: it runs again after a backoff. */
 const IMMEDIATE_RETRIES = 16
 
-/** Time in which a step must get the commit grant and commit. It doubles with the first pauses, in case the COMMIT is just slow. */
+/** Time in which a step must get the commit grant and commit. It doubles with the first blockages, in case the COMMIT is just slow. */
 const COMMIT_MILLIS = 5_000
 const MAX_DOUBLINGS = 6
 
@@ -60,11 +60,11 @@ const resolve = Effect.fnUntraced(function*({ path, run }: Step<never>, fence: U
 
 /** Runs the body in one SQL transaction, and commits it with the step. */
 const attempt = (step: Step<never>, sql: SqlClient): Effect.Effect<Entry, StepFailure> => {
-  const { call, path, pauses, run } = step
+  const { call, path, blockages, run } = step
   const { history, owner: { tenant } } = run
   if (history.get(path) !== undefined) return run.calls.transact(call, path, Effect.void)
   const fence = history.keyOf(history.nextMarkRow())
-  const commitMillis = COMMIT_MILLIS * 2 ** Math.min(pauses, MAX_DOUBLINGS)
+  const commitMillis = COMMIT_MILLIS * 2 ** Math.min(blockages, MAX_DOUBLINGS)
   let value: unknown
   const code = Effect.matchEffect(runInChildFiber(Effect.provideService(step.produce, CurrentFrame, undefined)), {
     // The cause only passes through the transaction, and is wrapped again below.
@@ -104,13 +104,13 @@ const attempt = (step: Step<never>, sql: SqlClient): Effect.Effect<Entry, StepFa
   return run.calls.transact(call, path, Effect.sync(() => value), transactor)
 }
 
-/** A process that is set up wrongly leaves the execution to others. Any other failure of the store pauses the step. */
+/** A process that is set up wrongly leaves the execution to others. Any other failure of the store blocks the step. */
 const onFailure = ({ path: [, name], run }: Step<never>, { cause }: StepFailure): Effect.Effect<never, StepFailure> => {
   const error = Cause.squash(cause) as BackendError
   if (!isStoreFailure(error)) return Effect.fail({ cause })
   return error.reason._tag === "InvalidArgument"
     ? run.reportMismatch(`the activity "${name}" cannot run: ${error.reason.message}`)
-    : Effect.fail({ cause, pause: { error, blockedBy: "its database" } })
+    : Effect.fail({ cause, blockage: { error, blockedBy: "its database" } })
 }
 
 export const commitSqlStep = Effect.fnUntraced(function*(step: Step<never>) {

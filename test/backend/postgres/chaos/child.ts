@@ -9,7 +9,7 @@ import { Account, ACCOUNTS, hostLayer, recordTx, SHUTDOWN_GRACE_MILLIS, tenantLa
 const { name, role, seed, url }: Assignment = JSON.parse(process.argv[2]!)
 
 const CALL_TIMEOUTS_MILLIS = [300, 1_000, 5_000]
-const MAX_PAUSE_MILLIS = 200
+const MAX_DELAY_MILLIS = 200
 
 /** How much later than its timeout a call may end, and how much later than `shutdownGrace` a process may close. */
 const CALL_SLACK_MILLIS = 1_500
@@ -93,7 +93,7 @@ const runSender = Effect.fnUntraced(function*([kind, send]: [string, Send], stre
   const sendNext = Effect.fnUntraced(function*(index: number) {
     const message = { id: `${sender}:${index}`, sender, account: random.between(0, ACCOUNTS - 1) }
     report(toEvent(kind, message, yield* Effect.exit(send(message, random))))
-    yield* Effect.sleep(random.between(0, kind === "deposit" ? 5 * MAX_PAUSE_MILLIS : MAX_PAUSE_MILLIS))
+    yield* Effect.sleep(random.between(0, kind === "deposit" ? 5 * MAX_DELAY_MILLIS : MAX_DELAY_MILLIS))
   })
   let index = 0
   yield* Effect.whileLoop({ while: () => isSending, body: () => sendNext(index++), step: () => {} })

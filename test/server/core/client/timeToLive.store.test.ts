@@ -164,7 +164,7 @@ storeSuite((name, backend) => {
         assert.deepStrictEqual(yield* server.call("Ids"), ["a", "b"])
       })
     )
-    for (const id of ["crash", "paused"]) {
+    for (const id of ["crash", "blocked"]) {
       test(
         `a message that waits for a retry (${id}) expires on time and unblocks the queue`,
         Effect.gen(function*() {

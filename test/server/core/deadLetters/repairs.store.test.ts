@@ -62,7 +62,7 @@ storeSuite((name, backend) => {
       "retrying a message with an old error ends the delay of a later message that crashed in its batch",
       Effect.gen(function*() {
         const { control, server } = yield* startElsewhere({ consumeK: 10 })
-        yield* server.castAll([["Put", "paused"], ["Put", "crash"]])
+        yield* server.castAll([["Put", "blocked"], ["Put", "crash"]])
         const { id } = yield* failing(0)
         control.hasRoom = true
         yield* operate("retry", id)
@@ -70,7 +70,7 @@ storeSuite((name, backend) => {
         control.isFixed = true
         const [head] = yield* queued
         yield* operate("retry", head!.id)
-        assert.deepStrictEqual(yield* promptly(server.call("Ids", undefined, WAIT)), ["paused", "crash"])
+        assert.deepStrictEqual(yield* promptly(server.call("Ids", undefined, WAIT)), ["blocked", "crash"])
       })
     )
     test(
@@ -88,9 +88,9 @@ storeSuite((name, backend) => {
       })
     )
     for (
-      const [tag, id, attempts] of [["Ask", "crash", 1], ["Work", "crash", 1], ["Ask", "paused", 0], [
+      const [tag, id, attempts] of [["Ask", "crash", 1], ["Work", "crash", 1], ["Ask", "blocked", 0], [
         "Work",
-        "paused",
+        "blocked",
         0
       ]] as const
     ) {

@@ -35,7 +35,7 @@ const send = Effect.fnUntraced(function*(tag: "Pure" | "Locked") {
 })
 
 timed(
-  "a message whose handler reads a newer event is paused, and not dead-lettered",
+  "a message whose handler reads a newer event is blocked, and not dead-lettered",
   0,
   Effect.map(send("Pure"), ({ state }) => assert.strictEqual(state, "handled"))
 )

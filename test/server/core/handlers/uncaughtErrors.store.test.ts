@@ -95,14 +95,16 @@ storeSuite((name, backend) => {
     )
 
     test(
-      "an uncaught QueueFull in an update pauses the message without counting an attempt",
+      "an uncaught QueueFull in an update blocks the message without counting an attempt",
       Effect.gen(function*() {
         yield* Tenant.transact(Small.castTx("Keep", undefined, { tuid: ["small"] }))
         const logs = captureLogs()
         const desk = yield* Effect.provide(start, logs.layer)
         yield* Effect.forkChild(Effect.provide(desk.call("UpdateFull", { timeout: "1 minute" }), logs.layer))
-        const pauses = Effect.sync(() => logs.lines.filter((line) => line.includes("blocked by a full queue")).length)
-        yield* until(pauses, (count) => count > 3)
+        const blockages = Effect.sync(() =>
+          logs.lines.filter((line) => line.includes("blocked by a full queue")).length
+        )
+        yield* until(blockages, (count) => count > 3)
         yield* Tenant.transact(takeRaw(Small.queue({ tuid: ["small"] }), 1))
         yield* until(desk.state, (count) => count === 1)
       })

@@ -108,14 +108,14 @@ storeSuite((name, backend) => {
       "after a locked handler crashes, the next message is handled first and the restart schedule applies",
       Effect.gen(function*() {
         const { locked } = crashingHandler(1)
-        let pauses = 0
-        const restart = Schedule.tap(Schedule.forever, () => Effect.sync(() => void pauses++))
+        let delays = 0
+        const restart = Schedule.tap(Schedule.forever, () => Effect.sync(() => void delays++))
         const sender = yield* startLockServer(locked, { consume: false })
         yield* sender.castAll([["WorkCast", { item: "a" }], ["Note", { item: "b" }]])
         const server = yield* startLockServer(locked, { deadLetterThreshold: 3, restart })
         yield* until(server.queueLength, (length) => length === 0)
         assert.deepStrictEqual(yield* server.call("Log"), ["lock a", "b", "lock a", "done a"])
-        assert.strictEqual(pauses, 1)
+        assert.strictEqual(delays, 1)
       })
     )
     live(

@@ -199,7 +199,7 @@ it.live(
       yield* cast("Block")
       return (yield* queueLength) - before - 1
     })
-    // A pause of the process hides that the connection is new.
+    // A freeze of the process hides that the connection is new.
     assert.strictEqual(yield* Effect.repeat(countSent, { until: (count) => count === 0, times: 20 }), 0)
   }))
 )

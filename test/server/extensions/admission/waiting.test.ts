@@ -33,7 +33,7 @@ const test = (
         nowMillis: now,
         computeMillis: now,
         schedule,
-        scheduleAfterPause: schedule
+        scheduleAfterDelay: schedule
       })
       const latch = Latch.makeUnsafe(true)
       const backend = memoryWithCommitHook(({ mutations }, commit) =>

@@ -43,10 +43,10 @@ const recordTo = (seen: Array<number>) => (batch: Batch) => Effect.sync(() => se
 const inOtherProcess = <E>(layer: Layer.Layer<never, E, Tenant.Tenant>) =>
   Effect.flatMap(otherTenantLayer, (other) => inTenant(other)(run(layer)))
 
-/** A tenant layer whose commits wait while the latch is closed, as those of a paused process do. */
-const pausableTenant = Effect.gen(function*() {
+/** A tenant layer whose commits wait while the latch is closed, as those of a frozen process do. */
+const freezableTenant = Effect.gen(function*() {
   const latch = Latch.makeUnsafe(true)
-  const unavailable = new BackendError.BackendError({ reason: new BackendError.Unavailable({ message: "paused" }) })
+  const unavailable = new BackendError.BackendError({ reason: new BackendError.Unavailable({ message: "frozen" }) })
   const before = () => latch.isOpen() ? Effect.void : Effect.fail(unavailable)
   return { latch, context: yield* interceptedTenant({ before }) }
 })
@@ -88,7 +88,7 @@ storeSuite((store, backend) => {
     test(
       "another process takes over from an unresponsive owner within seconds, and the former owner commits nothing",
       Effect.gen(function*() {
-        const { context, latch } = yield* pausableTenant
+        const { context, latch } = yield* freezableTenant
         yield* inTenant(context)(run(Feed.layerProjectionTx("p", appendToList)))
         yield* untilActive
         yield* inOtherProcess(Feed.layerProjectionTx("p", appendToList))
@@ -108,7 +108,7 @@ storeSuite((store, backend) => {
     test(
       "a former owner that finishes its batch late does not move the cursor back",
       Effect.gen(function*() {
-        const { context, latch } = yield* pausableTenant
+        const { context, latch } = yield* freezableTenant
         const [former, next]: [Array<number>, Array<number>] = [[], []]
         const handler = (batch: Batch) =>
           Effect.uninterruptible(Effect.all([recordTo(former)(batch), latch.close, latch.await]))
@@ -128,7 +128,7 @@ storeSuite((store, backend) => {
     test(
       "an outage after a handler has succeeded does not deliver its batch again",
       Effect.gen(function*() {
-        const { context, latch } = yield* pausableTenant
+        const { context, latch } = yield* freezableTenant
         const seen: Array<number> = []
         yield* emit([0])
         const handler = (batch: Batch) => Effect.andThen(recordTo(seen)(batch), latch.close)

@@ -98,7 +98,7 @@ storeSuite((name, backend) => {
       yield* untilBalances({ a: 111 })
     })
 
-    gen("callTx fails with Locked on a locked server, and pauses a calling message without an attempt", function*() {
+    gen("callTx fails with Locked on a locked server, and blocks a calling message without an attempt", function*() {
       const release = Latch.makeUnsafe(false)
       const { account, add, host, scripts } = makeBank(release.await)
       const logs = captureLogs()
@@ -160,7 +160,7 @@ storeSuite((name, backend) => {
       assert.strictEqual(yield* until(Effect.orElseSucceed(transact(add("a", 1)), () => 0), Boolean), 101)
     })
 
-    gen("a callee's unreadable state pauses a calling message without an attempt", function*() {
+    gen("a callee's unreadable state blocks a calling message without an attempt", function*() {
       const { add, host, scripts } = makeBank()
       const logs = captureLogs()
       scripts.pay = add("b", 10)

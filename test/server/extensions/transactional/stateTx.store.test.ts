@@ -141,7 +141,7 @@ storeSuite((name, backend) => {
       }
     })
 
-    gen("an unreadable state is a StateError, which pauses a handler without a dead letter", function*() {
+    gen("an unreadable state is a StateError, which blocks a handler without a dead letter", function*() {
       const { host, scripts } = makeBank()
       yield* transact(newer.callTx("Set", "new", at("b")))
       for (const read of [Account.stateTx(["b"]), Effect.asVoid(Account.statesTx([["a"], ["b"]]))]) {

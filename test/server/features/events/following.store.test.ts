@@ -99,14 +99,14 @@ storeSuite((store, backend) =>
         yield* append(["secret"])
         const running = yield* follow(chat.events())
         // A follower that does not read keeps the first page in the shared cache.
-        const paused = yield* Stream.toPull(chat.events())
-        yield* Effect.all([running.take(), paused])
+        const stalled = yield* Stream.toPull(chat.events())
+        yield* Effect.all([running.take(), stalled])
         yield* (yield* client).kill
         const fresh = yield* follow(chat.events())
         yield* append(["new"])
         assert.deepStrictEqual(yield* fresh.take(), ["new"])
         assert.strictEqual(yield* errorTag(running.take()), "CursorExpired")
-        assert.strictEqual(yield* errorTag(paused), "CursorExpired")
+        assert.strictEqual(yield* errorTag(stalled), "CursorExpired")
       })
     )
 
@@ -123,12 +123,12 @@ storeSuite((store, backend) =>
     )
 
     test(
-      "a paused follower gets no killed event from the pages that other followers have read",
+      "a stalled follower gets no killed event from the pages that other followers have read",
       Effect.gen(function*() {
         const chat = yield* client
         yield* append(["first"])
-        const paused = yield* Stream.toPull(chat.events())
-        const [{ cursor }] = yield* paused
+        const stalled = yield* Stream.toPull(chat.events())
+        const [{ cursor }] = yield* stalled
         yield* append(["secret"])
         yield* Stream.runHead(chat.events({ cursor }))
         // The kill has reached this process when a follower of another log has seen a later commit.
@@ -136,7 +136,7 @@ storeSuite((store, backend) =>
         yield* Effect.andThen(append(["before"], ["bob"]), other.take())
         yield* chat.kill
         yield* Effect.andThen(append(["after"], ["bob"]), other.take())
-        assert.strictEqual(yield* errorTag(paused), "CursorExpired")
+        assert.strictEqual(yield* errorTag(stalled), "CursorExpired")
       })
     )
 

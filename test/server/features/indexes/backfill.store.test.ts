@@ -167,7 +167,7 @@ storeSuite((name, backend) => {
     )
 
     test(
-      "a handler that does not catch IndexNotReady is paused without a failed delivery attempt",
+      "a handler that does not catch IndexNotReady is blocked without a failed delivery attempt",
       Effect.gen(function*() {
         const logs = captureLogs()
         yield* Effect.all([Current.write("ada", "a@"), Current.write("bob", "b@"), Newer.write("bob", "b@")])

@@ -1,4 +1,4 @@
-/** Tests the time that a timer's handler sees if its batch gets a snapshot late, as after a pause of the process. */
+/** Tests the time that a timer's handler sees if its batch gets a snapshot late, as after a freeze of the process. */
 import { assert } from "@effect/vitest"
 import { Clock, Effect, Layer, Schema } from "effect"
 import { Backend, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
@@ -17,8 +17,8 @@ const behaviour = Offer.behaviour({
   }
 })
 
-/** A store that takes its snapshot at the first read. `pause.millis` delays the next one that begins with a `get`. */
-const lateSnapshots = (backend: Backend.Backend["Service"], pause: { millis: number }) =>
+/** A store that takes its snapshot at the first read. `freeze.millis` delays the next one that begins with a `get`. */
+const lateSnapshots = (backend: Backend.Backend["Service"], freeze: { millis: number }) =>
   Layer.succeed(Backend.Backend, {
     ...backend,
     begin: Effect.gen(function*(): Effect.fn.Return<Backend.DriverTransaction> {
@@ -32,8 +32,8 @@ const lateSnapshots = (backend: Backend.Backend["Service"], pause: { millis: num
       return {
         readVersion: Effect.flatMap(open, (driver) => driver.readVersion),
         get: (key) => {
-          delayMillis += pause.millis
-          pause.millis = 0
+          delayMillis += freeze.millis
+          freeze.millis = 0
           return Effect.flatMap(open, (driver) => driver.get(key))
         },
         getRange: (...args) => Effect.flatMap(open, (driver) => driver.getRange(...args)),
@@ -47,14 +47,14 @@ itVirtual(
   "the handler of a timer that fires after a batch has begun sees no time before the due time",
   () =>
     Effect.gen(function*() {
-      const pause = { millis: 0 }
-      const tenant = Layer.provide(Tenant.layer(["offers"]), lateSnapshots(yield* Backend.Backend, pause))
+      const freeze = { millis: 0 }
+      const tenant = Layer.provide(Tenant.layer(["offers"]), lateSnapshots(yield* Backend.Backend, freeze))
       yield* Layer.build(Layer.provide(Offer.layerHost(behaviour), tenant))
       const offer = yield* Offer.client({ tuid: ["a"] })
       const dueMillis = (yield* Clock.currentTimeMillis) + 1_000
       yield* offer.castLater("RecordTime", { delay: 1_000 })
       yield* Effect.sleep(100)
-      pause.millis = 2_000
+      freeze.millis = 2_000
       yield* offer.cast("RecordTime")
       yield* Effect.sleep("5 seconds")
       const [castMillis, timerMillis] = (yield* offer.state)!

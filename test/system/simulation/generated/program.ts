@@ -48,7 +48,7 @@ const runWorkload = Effect.fnUntraced(function*(world: World, run: Run) {
   yield* Effect.delay(inTenant(checkConsistency(run, "under load")), (yield* Random.next) * 15_000)
   const awaitSuccess = ({ exit, name }: Process) =>
     Effect.map(exit, (ended) => Exit.isSuccess(ended) || run.problems.push(`the process "${name}" failed: ${ended}`))
-  // A pause can last a minute, and the other processes would only poll until it ends.
+  // A freeze can last a minute, and the other processes would only poll until it ends.
   yield* Effect.timeoutOption(Effect.forEach(finite, ({ exit }) => exit), "20 seconds")
   yield* world.stopFaults
   yield* Effect.forEach(finite, awaitSuccess)

@@ -32,7 +32,7 @@ export interface Definition {
   readonly perKey: Limits
 }
 
-/** A period without crashes, pauses or lost notifications, throughout which workers with these definitions and slots run. */
+/** A period without crashes, freezes or lost notifications, throughout which workers with these definitions and slots run. */
 export interface CalmPeriod {
   readonly fromMillis: number
   readonly toMillis: number

@@ -168,7 +168,7 @@ export const program = (world: World, faults: Faults) =>
     const generator = new Generator(yield* Random.Random)
     const run = new Run(world, generator, now)
     const model = new Model(yield* transact(readKeys), faults.clockSkewMillis ?? 0, now())
-    const isSteady = [faults.death, faults.pause, faults.lostWatch, faults.unavailable].every((rate) => !rate)
+    const isSteady = [faults.death, faults.freeze, faults.lostWatch, faults.unavailable].every((rate) => !rate)
     for (let left = 1 + generator.below(3); left > 0; left--) yield* run.startWorker()
     for (let round = 0; round < ROUNDS; round++) {
       yield* run.operate()

@@ -93,7 +93,7 @@ export interface FaultEnvironment {
   readonly rewindCount: () => number
   /** The clock of the simulated process. Reads wait on it, because the clock of a handler is frozen. */
   readonly clock: Clock.Clock
-  /** Runs at each store operation. The simulation may kill or pause the process here. */
+  /** Runs at each store operation. The simulation may kill or freeze the process here. */
   readonly step: (operation: string) => Effect.Effect<void>
   /** Forks an effect that continues even if the process is killed. */
   readonly detach: (effect: Effect.Effect<void>) => void

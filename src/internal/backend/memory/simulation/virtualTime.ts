@@ -6,7 +6,7 @@
  *
  * 1. Tasks run in the order in which they were scheduled. The simulation never uses the real clock, timers or
  *    scheduler.
- * 2. A killed process runs nothing more: its tasks and timers are dropped. The tasks and timers of a paused process are
+ * 2. A killed process runs nothing more: its tasks and timers are dropped. The tasks and timers of a frozen process are
  *    deferred until it resumes.
  * 3. Each process's clock differs from the simulation's clock by a constant skew.
  * 4. Each process has its own time slices (`base/scheduling/scheduler.ts`). The seed decides how much computing time passes
@@ -41,7 +41,7 @@ interface Timer {
 
 /** The scheduler, clock and run state of one simulated process. */
 export class ProcessRuntime {
-  state: "running" | "paused" | "dead" = "running"
+  state: "running" | "frozen" | "dead" = "running"
   readonly clock: Clock.Clock
   readonly #deferredTasks: Array<() => void> = []
   readonly #time: VirtualTime
@@ -63,17 +63,17 @@ export class ProcessRuntime {
         return computeMillis
       },
       schedule: this.schedule,
-      scheduleAfterPause: this.schedule
+      scheduleAfterDelay: this.schedule
     })
   }
 
   /** Dispatches a task in the next round. */
   readonly schedule = (task: () => void): void => this.#time.schedule(() => this.dispatch(task))
 
-  /** Runs a task now, defers it if the process is paused, or drops it if the process was killed. */
+  /** Runs a task now, defers it if the process is frozen, or drops it if the process was killed. */
   dispatch(run: () => void): void {
     if (this.state === "running") run()
-    else if (this.state === "paused") this.#deferredTasks.push(run)
+    else if (this.state === "frozen") this.#deferredTasks.push(run)
   }
 
   kill(): void {
@@ -81,12 +81,12 @@ export class ProcessRuntime {
     this.#deferredTasks.length = 0
   }
 
-  pause(): void {
-    if (this.state === "running") this.state = "paused"
+  freeze(): void {
+    if (this.state === "running") this.state = "frozen"
   }
 
   resume(): void {
-    if (this.state !== "paused") return
+    if (this.state !== "frozen") return
     this.state = "running"
     for (const run of this.#deferredTasks.splice(0)) this.schedule(run)
   }

@@ -161,7 +161,7 @@ export class Connection {
   readonly #pendingRejects = new Set<(error: Error) => void>()
   #waitedSeconds = 0
   /**
-   * Counts the seconds since a query was sent on an idle connection, so a pause of this process counts as one at most.
+   * Counts the seconds since a query was sent on an idle connection, so a freeze of this process counts as one at most.
    * The timer is unreferenced, because the socket already keeps the process alive.
    */
   readonly #queryTimer: NodeJS.Timeout = setTimeout(() => {

@@ -3,7 +3,7 @@
  *
  * Unlike a plain pool, it tells reads from commits. A transaction holds a connection while its body runs, so slow
  * bodies could otherwise take all connections, and even a heartbeat could not commit. The _listener_ is the connection
- * for LISTEN. A _pause_ is a time in which this process did not run, as on a suspended machine.
+ * for LISTEN. A _freeze_ is a time in which this process did not run, as on a suspended machine.
  *
  * Owner: the backend layer.
  *
@@ -19,8 +19,8 @@
  *    the listener or another process. The listener's connection is closed if it is the only one that the server allows.
  * 6. If a query times out, every connection that has not responded lately is closed with it, so that connections which
  *    fall silent together cost one time limit together.
- * 7. A network can drop a connection without notice while it is unused or the process is paused. Such a stale
- *    connection must answer a ping before its next use, and a query that was in flight during the pause gets only the
+ * 7. A network can drop a connection without notice while it is unused or the process is frozen. Such a stale
+ *    connection must answer a ping before its next use, and a query that was in flight during the freeze gets only the
  *    time limit of a ping.
  */
 import { TRANSACTION_LIMIT_MILLIS } from "../../../../Backend.ts"
@@ -38,9 +38,9 @@ const READ_TIMEOUT_SECONDS = TRANSACTION_LIMIT_MILLIS / 1_000 + 3
 /** A connection is closed along with one that timed out if its last response is this old. */
 const SUSPECT_SECONDS = READ_TIMEOUT_SECONDS / 2
 
-/** A connection is stale after this time without a response, or after a pause of this length. */
+/** A connection is stale after this time without a response, or after a freeze of this length. */
 const STALE_SECONDS = 10
-const PAUSE_MILLIS = 3_000
+const FREEZE_MILLIS = 3_000
 
 /** Short enough that, after a failed ping, a call to an actor can still reconnect within its default timeout. */
 const PING_TIMEOUT_SECONDS = 1
@@ -77,8 +77,8 @@ export interface PoolOptions {
   readonly schema: string
   readonly open: (signal: AbortSignal) => Promise<Connection>
   readonly openListener: (signal: AbortSignal) => Promise<Connection>
-  /** Called when the process continues after a pause. */
-  readonly onPause: () => void
+  /** Called when the process continues after a freeze. */
+  readonly onFreeze: () => void
   readonly log: DriverLog
 }
 
@@ -105,7 +105,7 @@ interface Usage {
   isStale: boolean
 }
 
-/** The monotonic clock cannot show every pause, because it stops with a suspended machine. */
+/** The monotonic clock cannot show every freeze, because it stops with a suspended machine. */
 // @effect-diagnostics-next-line globalDate:off
 const wallClockMillis = (): number => Date.now()
 
@@ -136,7 +136,7 @@ export class ConnectionPool {
   #listener: Connection | undefined
   /** Set while the server refuses even the first connection of the pool as one too many. */
   #refusal: BackendError | undefined
-  /** The pool's clock. It does not advance while the process is paused. */
+  /** The pool's clock. It does not advance while the process is frozen. */
   #seconds = 0
   readonly #timer = setInterval(() => this.#tick(), 1_000).unref()
 
@@ -206,7 +206,7 @@ export class ConnectionPool {
 
   #acquire(users: Users): Promise<Connection> {
     if (users.abortError !== undefined) return Promise.reject(users.abortError)
-    this.#detectPause()
+    this.#detectFreeze()
     return new Promise((resolve, reject) => {
       users.waiters.push({ resolve, reject, deadlineSeconds: this.#seconds + ACQUIRE_TIMEOUT_SECONDS })
       this.#dispatch()
@@ -409,18 +409,18 @@ export class ConnectionPool {
       .finally(() => this.#dispatch())
   }
 
-  /** A request can arrive before the first tick after a pause, so both `#acquire` and `#tick` call this. */
-  #detectPause(): void {
+  /** A request can arrive before the first tick after a freeze, so both `#acquire` and `#tick` call this. */
+  #detectFreeze(): void {
     const previousMillis = this.#awakeMillis
     this.#awakeMillis = wallClockMillis()
-    if (this.#awakeMillis - previousMillis < PAUSE_MILLIS) return
+    if (this.#awakeMillis - previousMillis < FREEZE_MILLIS) return
     for (const [connection, usage] of this.#usages) {
       usage.isStale = true
       connection.restartTimeout(PING_TIMEOUT_SECONDS)
     }
-    // The opening restarts only once, because it can itself be the pause, as with a synchronous password command.
+    // The opening restarts only once, because it can itself be the freeze, as with a synchronous password command.
     if (this.#opening !== undefined && !this.#hasRestartedOpening) this.#openingAbort.abort()
-    this.#options.onPause()
+    this.#options.onFreeze()
   }
 
   #checkLost(): void {
@@ -436,7 +436,7 @@ export class ConnectionPool {
 
   #tick(): void {
     this.#seconds++
-    this.#detectPause()
+    this.#detectFreeze()
     for (const [connection, usage] of this.#usages) {
       if (this.#quietSeconds(connection) >= STALE_SECONDS && usage.users === undefined) usage.isStale = true
     }

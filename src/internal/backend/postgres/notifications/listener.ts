@@ -274,7 +274,7 @@ export class NotificationListener {
       })
   }
 
-  /** Waits for a response or a probe. With two timers, a pause of this process cannot exhaust the wait. */
+  /** Waits for a response or a probe. With two timers, a freeze of this process cannot exhaust the wait. */
   async #expect<A>(session: Session, arrival: Promise<A>): Promise<A> {
     if (session.connection.isLost) return arrival
     session.timer = setTimeout(() => {

@@ -205,20 +205,20 @@ export class Supervisor {
   #recoverLocked(crash: LockedHandlerCrash, exhaustion: Exhaustion): Effect.Effect<void> {
     const { cause, input, verdict } = crash
     return Effect.gen({ self: this }, function*() {
-      // A message is paused if the cause lies elsewhere, as with a full queue. That counts as no delivery attempt.
-      const { pause } = verdict
+      // A message is blocked if the cause lies elsewhere, as with a full queue. That counts as no delivery attempt.
+      const { blockage } = verdict
       // Several requeued messages fail one after another, so only the first failure of each delivery attempt advances the schedule.
-      const isRepeated = pause === undefined && input.attempt <= this.#lockedAttempt
-      if (pause === undefined) this.#lockedAttempt = Math.max(this.#lockedAttempt, input.attempt)
+      const isRepeated = blockage === undefined && input.attempt <= this.#lockedAttempt
+      if (blockage === undefined) this.#lockedAttempt = Math.max(this.#lockedAttempt, input.attempt)
       const scheduled = isRepeated
         ? delayOf(this.#lastDelayMillis)
         : yield* this.#nextDelay(crash, exhaustion)
-      // Unless the message is paused, quick retries would dead-letter it before a rolling deploy has ended.
-      const awaitsRollout = pause === undefined && findRolloutError(cause) !== undefined
+      // Unless the message is blocked, quick retries would dead-letter it before a rolling deploy has ended.
+      const awaitsRollout = blockage === undefined && findRolloutError(cause) !== undefined
       const delay = awaitsRollout && scheduled.millis < ROLLOUT_DELAY_MILLIS ? delayOf(ROLLOUT_DELAY_MILLIS) : scheduled
       const operation = `the locked handler of "${input.message.tag}"`
-      if (pause === undefined) rememberCrash(this.#server, operation, delay.millis)
-      const run = isInstanceOf(pause?.error, Locked) ? Effect.andThen(delay.run, jitter) : delay.run
+      if (blockage === undefined) rememberCrash(this.#server, operation, delay.millis)
+      const run = isInstanceOf(blockage?.error, Locked) ? Effect.andThen(delay.run, jitter) : delay.run
       yield* this.#delayUntil({ ...delay, run }, endOfRequeuedDelay(this.#server.keys, input.id, delay.millis))
     })
   }

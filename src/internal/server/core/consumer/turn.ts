@@ -7,7 +7,7 @@
  * blocked. `consumeK` is a fixed batch size. Without it, a host adapts the size (`isAdaptive`).
  *
  * 1. A batch that crashes writes nothing. The failed delivery attempt is recorded before the next batch reads the
- *    message (`core/deadLetters/attempts.ts`, `batch.ts`). A paused message, one held up by an outside condition such
+ *    message (`core/deadLetters/attempts.ts`, `batch.ts`). A blocked message, one held up by an outside condition such
  *    as a full queue, fails the batch too, but no failed delivery attempt is recorded.
  * 2. A batch that exceeds a limit runs again with fewer messages, and only a message that fails as the first of its
  *    batch gets a failed delivery attempt. A host without `consumeK` treats every crash in that way. A batch that
@@ -175,7 +175,7 @@ const nextBatchLimit = ({ options }: ServerInstance, { batchLimit, items }: Cons
 /**
  * Returns whether a crash in the middle of a batch is recorded at once, as it is with a fixed batch size. Otherwise the
  * earlier messages first commit in a shorter batch. They also do so after a timeout or a rejection (a limit or an index
- * refused the data), which they may have caused. And they do so before a message that is paused or impure (its handler
+ * refused the data), which they may have caused. And they do so before a message that is blocked or impure (its handler
  * tried a side effect), whose wait must not delay them.
  */
 const isRecordedMidBatch = (
@@ -184,7 +184,7 @@ const isRecordedMidBatch = (
   error: HandlerCrash | UnreadableState | BackendError
 ): boolean => {
   if (server.options.isAdaptive || isFinishing) return false
-  if (error._tag !== "Crash" || error.pause !== undefined || isImpure(error.cause)) return false
+  if (error._tag !== "Crash" || error.blockage !== undefined || isImpure(error.cause)) return false
   return !isInstanceOf(Cause.squash(error.cause), HandlerTimeout) && !isRejection(error.cause)
 }
 
@@ -260,10 +260,10 @@ export const handleTurnFailure = (
 ): Effect.Effect<boolean> => {
   const error = findError(cause)
   consumer.hasStoreFailed = isStoreFailure(error)
-  const isPaused = verdict?.pause !== undefined
+  const isBlocked = verdict?.blockage !== undefined
   const isRejected = verdict?.fault === "data" && consumer.items.length > 0
-  if (!isPaused) record(server, server.metrics.outcomes[isRejected ? "rejected" : "crash"], 1)
-  if (!isPaused && !consumer.hasStoreFailed) {
+  if (!isBlocked) record(server, server.metrics.outcomes[isRejected ? "rejected" : "crash"], 1)
+  if (!isBlocked && !consumer.hasStoreFailed) {
     rememberCrash(server, describeFailedOperation(consumer, error), delayMillis)
   }
   // The dead letter of a rejected message is logged with its cause.
@@ -288,9 +288,12 @@ const logTurnFailure = (
   const { name } = server
   const error = findError(cause)
   const subject = describeFailedOperation(consumer, error)
-  const pause = verdict?.pause
-  if (pause !== undefined) {
-    return logWarning(`${name}: ${subject} is blocked by ${pause.blockedBy} and will be retried:`, pause.error.message)
+  const blockage = verdict?.blockage
+  if (blockage !== undefined) {
+    return logWarning(
+      `${name}: ${subject} is blocked by ${blockage.blockedBy} and will be retried:`,
+      blockage.error.message
+    )
   }
   const consequence = verdict?.fate === "awaitFix"
     ? "the message blocks the queue, and is not retried until you deploy a fix or retry it"

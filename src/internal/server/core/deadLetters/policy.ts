@@ -12,7 +12,7 @@ import { isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
 import { isCausedByTransaction, isStoreFailure } from "../../../store/transaction/failures.ts"
 import { ImpureTransaction } from "../../../store/transaction/strictMode.ts"
 import type { Options } from "../../definition/model.ts"
-import { findPause, isRejection, type Pause } from "../handlers/backpressure.ts"
+import { type Blockage, findBlockage, isRejection } from "../handlers/backpressure.ts"
 import { isImpure } from "./impureMessages.ts"
 
 export type Thresholds = Pick<Options, "deadLetterThreshold" | "maxCallCrashes">
@@ -53,7 +53,7 @@ export type Failure =
 
 export interface Verdict {
   /**
-   * - `outside`: the store, the stored state, or a condition that pauses the message
+   * - `outside`: the store, the stored state, or a condition that blocks the message
    * - `data`: a limit or an index refuses the message's data
    * - `impurity`: the handler has tried a side effect
    * - `handler`: any other failure of the message
@@ -65,13 +65,13 @@ export interface Verdict {
   readonly attempts: number
   /** How many of those were crashes of a call's ordinary handler. */
   readonly crashes: number
-  /** Set if the fault is a condition that pauses the message. */
-  readonly pause: Pause | undefined
+  /** Set if the fault is a condition that blocks the message. */
+  readonly blockage: Blockage | undefined
 }
 
 export const judgeFailure = (thresholds: Thresholds, message: FailedMessage, failure: Failure): Verdict => {
-  const pause = failure._tag === "Crash" ? findPause(failure.cause) : undefined
-  const fault = pause === undefined ? findFault(message, failure) : "outside"
+  const blockage = failure._tag === "Crash" ? findBlockage(failure.cause) : undefined
+  const fault = blockage === undefined ? findFault(message, failure) : "outside"
   const attempts = fault === "outside" ? message.attempts : message.attempts + 1
   const isCallCrash = fault === "handler" && message.isInCallHandler === true && !isNondeterministic(failure)
   const crashes = (message.crashes ?? 0) + (isCallCrash ? 1 : 0)
@@ -79,7 +79,7 @@ export const judgeFailure = (thresholds: Thresholds, message: FailedMessage, fai
   const fate = isCallCrash && crashes >= thresholds.maxCallCrashes
     ? "deadLetter"
     : chooseFate(thresholds, { ...message, attempts }, failure, fault)
-  return { fault, fate, attempts, crashes, pause }
+  return { fault, fate, attempts, crashes, blockage }
 }
 
 /** Strict mode has found that the handler is not pure, although it has tried no side effect. */

@@ -1,6 +1,6 @@
 /**
  * Decides what an uncaught error of a handler means. Some errors report a condition elsewhere that ends without any
- * change to the message, such as a full queue. They pause the message: it is retried after a delay, and no delivery
+ * change to the message, such as a full queue. They block the message: it is retried after a delay, and no delivery
  * attempt is counted. Such an error can be nested anywhere in the cause.
  *
  * Otherwise one overloaded server would turn the valid messages of its senders into dead letters. Any other error is a
@@ -36,8 +36,8 @@ export const calleeStateErrors = sharedValue("calleeStateErrors", () => new Weak
 export const isNewerEvent = (error: unknown): boolean =>
   isInstanceOf(error, UndecodableEvent) && error.reason === "NewerVersion"
 
-/** The errors that pause a message. `blockedBy` completes the log line "the handler is blocked by". */
-const PAUSING_ERRORS: ReadonlyArray<{ readonly matches: (error: unknown) => boolean; readonly blockedBy: string }> = [
+/** The errors that block a message. `blockedBy` completes the log line "the handler is blocked by". */
+const BLOCKING_ERRORS: ReadonlyArray<{ readonly matches: (error: unknown) => boolean; readonly blockedBy: string }> = [
   { matches: (error) => isInstanceOf(error, Locked) && error.operation === "callTx", blockedBy: "a locked server" },
   { matches: (error) => calleeStateErrors.has(error as object), blockedBy: "the unreadable state of another server" },
   { matches: isNewerEvent, blockedBy: "an event of a newer version" },
@@ -50,8 +50,8 @@ const PAUSING_ERRORS: ReadonlyArray<{ readonly matches: (error: unknown) => bool
 export const isRejectedState = (error: unknown): error is StateError =>
   isInstanceOf(error, StateError) && error.reason === "Rejected"
 
-/** The reason why a message is paused. */
-export interface Pause {
+/** The reason why a message is blocked. */
+export interface Blockage {
   readonly error: Error
   readonly blockedBy: string
 }
@@ -62,9 +62,9 @@ const MAX_CAUSE_DEPTH = 10
 /** Maximum number of entries to search in the `errors` array of an aggregate error. */
 const MAX_NESTED_ERRORS = 10
 
-const findInError = (value: unknown, depth: number): Pause | undefined => {
-  const pausing = PAUSING_ERRORS.find(({ matches }) => matches(value))
-  if (pausing !== undefined) return { error: value as Error, blockedBy: pausing.blockedBy }
+const findInError = (value: unknown, depth: number): Blockage | undefined => {
+  const blocking = BLOCKING_ERRORS.find(({ matches }) => matches(value))
+  if (blocking !== undefined) return { error: value as Error, blockedBy: blocking.blockedBy }
   if (depth >= MAX_CAUSE_DEPTH || !Predicate.isObject(value)) return undefined
   if (Cause.isCause(value)) return findInCause(value, depth + 1)
   const { cause, errors } = value as { readonly cause?: unknown; readonly errors?: unknown }
@@ -73,7 +73,7 @@ const findInError = (value: unknown, depth: number): Pause | undefined => {
   return errors.slice(0, MAX_NESTED_ERRORS).map((error) => findInError(error, depth + 1)).find(Predicate.isNotUndefined)
 }
 
-const findInCause = (cause: Cause.Cause<unknown>, depth: number): Pause | undefined => {
+const findInCause = (cause: Cause.Cause<unknown>, depth: number): Blockage | undefined => {
   for (const reason of cause.reasons) {
     if (reason._tag === "Interrupt") continue
     const found = findInError(reason._tag === "Fail" ? reason.error : reason.defect, depth)
@@ -82,8 +82,8 @@ const findInCause = (cause: Cause.Cause<unknown>, depth: number): Pause | undefi
   return undefined
 }
 
-/** Finds an error that pauses the message. Returns `undefined` if inspecting a thrown value itself throws. */
-export const findPause = (cause: Cause.Cause<unknown>): Pause | undefined =>
+/** Finds an error that blocks the message. Returns `undefined` if inspecting a thrown value itself throws. */
+export const findBlockage = (cause: Cause.Cause<unknown>): Blockage | undefined =>
   tryOr(() => findInCause(cause, 0), undefined)
 
 /** The errors for data that an index or a limit refuses. */
@@ -117,14 +117,14 @@ const isRejectedData = (error: unknown): boolean => {
 }
 
 /**
- * Returns the failure that is the reply to a call, or `undefined` if the handler crashed or the message is paused. An
+ * Returns the failure that is the reply to a call, or `undefined` if the handler crashed or the message is blocked. An
  * error of the library is a reply only if it matches the call's declared error, or is a `UniqueViolation`.
  */
 export const findErrorReply = (message: Message, cause: Cause.Cause<unknown>): Cause.Fail<unknown> | undefined => {
   const failure = message.kind === "call" ? cause.reasons.find(Cause.isFailReason) : undefined
   if (failure === undefined) return undefined
   if (isInstanceOf(failure.error, UniqueViolation)) return failure
-  const isLibraryError = isTransactionError(failure.error) || findPause(cause) !== undefined
+  const isLibraryError = isTransactionError(failure.error) || findBlockage(cause) !== undefined
   if (!isLibraryError) return failure
   return Result.isSuccess(getValidator(message.error)(failure.error)) ? failure : undefined
 }

@@ -8,7 +8,7 @@
  * 2. A defect, an undeclared failure, or a message that cannot be run at all is a crash of that message. The
  *    transaction then writes nothing.
  * 3. Replies are sent and actions are run only after the commit.
- * 4. Some uncaught errors, such as `QueueFull`, pause the message (`backpressure.ts`): it is retried after a delay.
+ * 4. Some uncaught errors, such as `QueueFull`, block the message (`backpressure.ts`): it is retried after a delay.
  *    This is a crash, but it does not count as a failed delivery attempt, so it cannot make the message a dead letter.
  */
 import * as Cause from "effect/Cause"
@@ -46,7 +46,7 @@ import { describeMismatch } from "../../storage/payloadErrors.ts"
 import * as Replies from "../client/replyCodec.ts"
 import { senderOptions } from "../client/sendSpan.ts"
 import type { ServerInstance } from "../instance/instance.ts"
-import { findErrorReply, findPause, type Pause } from "./backpressure.ts"
+import { type Blockage, findBlockage, findErrorReply } from "./backpressure.ts"
 import { detectStateMutation } from "./freezeState.ts"
 import type { HandlerInvoker } from "./purity.ts"
 
@@ -56,12 +56,12 @@ export class HandlerCrash {
   /** The tag of the crashed message, or `undefined` if it cannot be decoded. */
   readonly tag: string | undefined
   readonly cause: Cause.Cause<unknown>
-  /** Set if the crash pauses the message, and so does not count as a failed delivery attempt. */
-  readonly pause: Pause | undefined
+  /** Set if the crash blocks the message, and so does not count as a failed delivery attempt. */
+  readonly blockage: Blockage | undefined
   constructor(tag: string | undefined, cause: Cause.Cause<unknown>) {
     this.tag = tag
     this.cause = cause
-    this.pause = findPause(cause)
+    this.blockage = findBlockage(cause)
   }
 
   /** A description of the crashed operation, for logs. */
@@ -225,7 +225,7 @@ export const runHandler = (
       if (failure === undefined) {
         const crash = new HandlerCrash(message.tag, cause)
         // The handler may have changed the cached state in place, and the next message would store that change.
-        if (crash.pause === undefined && !invoker.isInconclusive) server.cache.drop()
+        if (crash.blockage === undefined && !invoker.isInconclusive) server.cache.drop()
         return Effect.fail(crash)
       }
       invoker.rollback()

@@ -5,7 +5,7 @@
  *
  * Owner: one fiber per message that has such work, which shutdown waits for.
  *
- * 1. A crash of an inline call counts as its first delivery attempt, unless it pauses the message: the cause lies
+ * 1. A crash of an inline call counts as its first delivery attempt, unless it blocks the message: the cause lies
  *    elsewhere, as with another server's full queue. The call is then enqueued or dead-lettered. The crash of an impure
  *    handler, one that tried a side effect, counts only when the call reaches the head of the queue.
  * 2. An out-of-band message that crashes is lost, and its sender receives an error.
@@ -196,7 +196,7 @@ const runLockedSection = Effect.fnUntraced(function*(
       if (result.requeued) return report(sender, REPLY_PENDING)
       return yield* new LockFenced({ ...fields, requeued: false })
     case "Crashed":
-      if (!result.isDeadLettered && result.verdict.pause === undefined) {
+      if (!result.isDeadLettered && result.verdict.blockage === undefined) {
         rememberCrash(server, `the locked handler of "${tag}"`)
       }
       return report(sender, REPLY_PENDING)
@@ -279,7 +279,7 @@ const handleCrash = Effect.fnUntraced(function*(
   const isEnqueued = fate === "retry" || fate === "awaitFix"
   if (!isEnqueued) forgetImpure(server, sender.input)
   logs.flush()
-  // The call waits in its own server's queue until the pause ends.
+  // The call waits in its own server's queue until the blockage ends.
   if (isEnqueued && fault === "outside") return report(sender, { ...ENQUEUE, wasAttempted: true })
   if (isEnqueued) rememberCrash(server, description)
   // The consumer records and logs the remembered crash, without running the handler again.

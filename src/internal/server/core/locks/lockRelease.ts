@@ -208,7 +208,7 @@ const judgeCrash = (release: Release, cause: Cause.Cause<unknown>): Verdict => {
 const logCrash = (
   { acquired: { input }, limitError, server }: Release,
   cause: Cause.Cause<unknown>,
-  { fate, fault, pause }: Verdict
+  { fate, fault, blockage }: Verdict
 ): Effect.Effect<void> => {
   const subject = `${server.name}: the locked handler of "${input.message.tag}"`
   if (fate === "drop") {
@@ -216,8 +216,8 @@ const logCrash = (
     const ids = { ...serverIdentity(server), tag: input.message.tag, messageId: input.id }
     return logFinalFailure({ name: "LostMessage", text, ids, cause })
   }
-  if (pause !== undefined) {
-    return logWarning(`${subject} is blocked by ${pause.blockedBy}; requeuing the message:`, pause.error.message)
+  if (blockage !== undefined) {
+    return logWarning(`${subject} is blocked by ${blockage.blockedBy}; requeuing the message:`, blockage.error.message)
   }
   if (fault === "outside" && limitError !== undefined) {
     return logError(`${subject} finished, but its outcome could not be committed; requeuing the message`, cause)

@@ -16,7 +16,7 @@
  *    `lockTimeout`. After `MAX_RERUNS` reruns, the section gives up and commits nothing.
  * 4. A crash of the handler releases the lock. The same commit records a failed delivery attempt and requeues or
  *    dead-letters the message. Without a `deadLetterThreshold`, the first crash dead-letters it. If the crash is due to
- *    a passing condition such as a full queue (`findPause`), or is an error of a store that also fails the release, the
+ *    a passing condition such as a full queue (`findBlockage`), or is an error of a store that also fails the release, the
  *    message is requeued without a delivery attempt. If the callback of `DgenServer.update` tries a side effect, the
  *    message is dead-lettered at once, or without a threshold waits in the queue for a fix.
  * 5. An unreadable state does not count as a failed delivery attempt of the message. The lock is released as if the
@@ -91,7 +91,7 @@ const runSection = Effect.fnUntraced(function*(
     if (unreadable !== undefined) yield* stopUnreadable(server, unreadable)
     if (result._tag === "Killed") stopKilled(server)
     if (result._tag === "Fenced") yield* logFenced(server, acquired, result.requeued, release.isOutOfReruns)
-    if (result._tag === "Crashed" && result.verdict.pause === undefined) {
+    if (result._tag === "Crashed" && result.verdict.blockage === undefined) {
       record(server, server.metrics.outcomes.crash, 1)
     }
     yield* reportDeadLetter(server, deadLetter)

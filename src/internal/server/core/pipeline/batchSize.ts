@@ -74,9 +74,9 @@ export const waitForCpu = (batch: Batch): Effect.Effect<void> | undefined => {
   const { invoker: { clock }, source, tx } = batch
   const wait = source.kind === "transaction" ? undefined : waitToContinue(clock, tx.workClass)
   if (wait === undefined) return undefined
-  const pausedMillis = preciseMonotonicMillis(clock)
+  const waitStartMillis = preciseMonotonicMillis(clock)
   return Effect.mapEager(wait, () => {
-    batch.endMillis += preciseMonotonicMillis(clock) - pausedMillis
+    batch.endMillis += preciseMonotonicMillis(clock) - waitStartMillis
   })
 }
 

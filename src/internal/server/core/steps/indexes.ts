@@ -4,7 +4,7 @@
  *
  * A call that violates a unique index is undone like a call that fails with its declared error. Any other rejected
  * message aborts the transaction, and its source dead-letters it at once or fails its sender. A unique key that cannot be
- * checked yet pauses its message, like an uncaught `IndexNotReady`.
+ * checked yet blocks its message, like an uncaught `IndexNotReady`.
  */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"

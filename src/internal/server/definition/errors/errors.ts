@@ -239,7 +239,7 @@ export class InvalidTuid extends Schema.TaggedError<InvalidTuid>("effect-dgen/Dg
 }
 
 /**
- * An action, locked handler or dead-letter handler made a queued call to its own server. The queue is paused until that
+ * An action, locked handler or dead-letter handler made a queued call to its own server. The queue is blocked until that
  * handler finishes, so the call could never complete. Nothing was written. Use `cast` or `priorityCall` instead.
  *
  * @since 0.1.0
@@ -251,7 +251,7 @@ export class WouldDeadlock extends Schema.TaggedError<WouldDeadlock>("effect-dge
 ) {
   override get message(): string {
     return `${this.server} ${this.tuid}: the queued call "${this.tag}" would deadlock, because it comes from the server's own action or locked handler ` +
-      "and the queue is paused until that finishes. Use cast or priorityCall instead"
+      "and the queue is blocked until that finishes. Use cast or priorityCall instead"
   }
 }
 

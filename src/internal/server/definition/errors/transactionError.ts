@@ -42,7 +42,7 @@ const TRANSACTION_ERRORS = [
  * If one is not caught, the first of these cases applies:
  *
  * - The call declares the error. It is the reply.
- * - It can end without a change to the message, as `QueueFull` can. The message is paused, and uses no delivery
+ * - It can end without a change to the message, as `QueueFull` can. The message is blocked, and uses no delivery
  *   attempt.
  * - It is `UniqueViolation`, `PayloadTooLarge`, `JobTooLarge` or `TooManyTimers`. The message is rejected as if its own
  *   state could not be stored: it is dead-lettered at once, except that a call fails with its `UniqueViolation`.

@@ -12,7 +12,7 @@
  *    and the owner answers it. An idle projection therefore has no timer, and a lone runner writes no heartbeats.
  * 2. A standby takes the lease when one probe has stayed unanswered, without any progress, for the timeout in the
  *    lease. Only the time between its own successful checks counts, and each check counts for little more than one
- *    interval. An unavailable store, or a pause of the standby, therefore causes no takeover.
+ *    interval. An unavailable store, or a freeze of the standby, therefore causes no takeover.
  * 3. Every transaction that changes the owner also changes the signal, which all runners watch.
  * 4. If the projection's row is missing, a runner writes it again, unless the signal says that an operator removed it.
  * 5. A runner that waits after a failure requests a retry when the failing event's server is killed, which erases the

@@ -32,7 +32,7 @@ export class AttemptStates {
     this.#cache = StateCache.of(tx.keyspace as TenantRuntime)
     this.#undoLog = new UndoLog(tx)
     tx.beforeCommit.push(() => {
-      if (tx.scheduler!.isPaused) {
+      if (tx.scheduler!.isParked) {
         tx.fail(new InvalidArgument({ message: "the transaction ended during a callTx. Join the fiber that runs it" }))
       }
       tx.onPreCommitted.push(() => this.#states.forEach((state) => this.#cache.set(state)))

@@ -7,7 +7,7 @@
  *
  * Owner: the caller's transaction attempt. The callee's instance exists only for the call.
  *
- * 1. The call runs in an exclusive section, which pauses the transaction's other fibers and rolls back on failure. So
+ * 1. The call runs in an exclusive section, which parks the transaction's other fibers and rolls back on failure. So
  *    it takes effect completely or not at all, and concurrent calls of one transaction run one at a time. Only the
  *    callee's state and its header (the row with its version and lock) are read before the section, so those reads can
  *    overlap.
@@ -302,9 +302,9 @@ const toCallerFailure = (
         return error
       })
     case "Crash":
-      // With `pause`, the cause, such as a full queue, would only delay a queued message, so the caller gets an error
+      // With `blockage`, the cause, such as a full queue, would only delay a queued message, so the caller gets an error
       // and not a defect.
-      if (failure.pause !== undefined) return Effect.fail(failure.pause.error)
+      if (failure.blockage !== undefined) return Effect.fail(failure.blockage.error)
       // A real crash drops the callee's cached state. A look-ahead is only a trial run that finds keys to prefetch.
       if (!tx.isLookAhead) AttemptStates.of(tx).evict(server.keys)
       return withServerIdentity(server, Effect.fail(Cause.squash(failure.cause))).pipe(

@@ -4,7 +4,7 @@
  *
  * Owner: the caller's transaction attempt.
  *
- * 1. The headers and the states are read in one exclusive section, which pauses the transaction's other fibers, so a
+ * 1. The headers and the states are read in one exclusive section, which parks the transaction's other fibers, so a
  *    concurrent `callTx` of the same transaction cannot change a state after its header was read. The prefetch precedes
  *    the section, so that concurrent readers share it.
  * 2. The states are decoded for this reader and enter no cache, because application code may modify them.

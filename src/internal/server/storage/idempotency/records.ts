@@ -40,7 +40,7 @@ const DONE = 1
 const FREE = 2
 
 /**
- * Retention of a free record, in milliseconds. It must be longer than a process can be paused, so that a waiting caller
+ * Retention of a free record, in milliseconds. It must be longer than a process can be frozen, so that a waiting caller
  * in that process can still read the error.
  */
 const FREE_RETENTION_MILLIS = 10 * 60_000

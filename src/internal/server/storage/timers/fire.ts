@@ -223,7 +223,7 @@ const reschedule = (agenda: Agenda, timer: StoredTimer, record: TimerIdRecord, d
 /**
  * Finds repeating timers that a skewed clock has set further ahead than their schedules allow.
  *
- * The clock is read after the timers. If the process was paused before its first read, the transaction's time is older
+ * The clock is read after the timers. If the process was frozen before its first read, the transaction's time is older
  * than its snapshot, and a correct timer would seem too far ahead.
  */
 export const findSkewedTimers = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys) {

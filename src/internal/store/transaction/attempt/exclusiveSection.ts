@@ -6,13 +6,13 @@
  *
  * Owner: the calling fiber, which waits for the section's fiber.
  *
- * 1. The caller and all other fibers of its scheduler are paused until the section ends. Everything that the attempt
+ * 1. The caller and all other fibers of its scheduler are parked until the section ends. Everything that the attempt
  *    writes in the meantime therefore belongs to the section, and sections are either nested or disjoint.
  * 2. By default, a section that fails or is interrupted is rolled back before any other fiber continues. Its read
  *    conflicts remain.
  * 3. The caller continues first, so a timeout around a section that has succeeded does not fire.
  * 4. A fiber that outlives `scheduler.root`, the fiber of the body or handler that forked it, cannot start a section,
- *    because the code that continues after the root would not be paused.
+ *    because the code that continues after the root would not be parked.
  * 5. The wait for the section says what it is blocked on, so that a handler's guard allows it
  *    (`base/runtime/asyncGuard.ts`).
  */
@@ -23,7 +23,7 @@ import * as Scheduler from "effect/Scheduler"
 import type { CountingScheduler } from "../../../base/scheduling/countingScheduler.ts"
 import type { Attempt } from "./attempt.ts"
 
-/** Runs `section` in `context` while the fibers of `scheduler` are paused. With `"keep"`, it needs no savepoint. */
+/** Runs `section` in `context` while the fibers of `scheduler` are parked. With `"keep"`, it needs no savepoint. */
 export const exclusiveSection = <A, E, R>(
   tx: Attempt,
   scheduler: CountingScheduler,
@@ -38,15 +38,15 @@ export const exclusiveSection = <A, E, R>(
       )
     }
     const rollback = onFailure === "rollBack" ? tx.savepoint() : undefined
-    // The reads of paused fibers stay pending, and must not hide that the section waits for something else.
+    // The reads of parked fibers stay pending, and must not hide that the section waits for something else.
     const { pendingReads } = tx
     tx.pendingReads = 0
-    scheduler.pause()
+    scheduler.park()
     const fiber = Effect.runForkWith(Context.add(context, Scheduler.Scheduler, scheduler.inner))(section)
     fiber.addObserver((exit) => {
       if (Exit.isFailure(exit)) rollback?.()
       tx.pendingReads = pendingReads
-      scheduler.resume()
+      scheduler.unpark()
       resume(exit)
     })
     return Effect.sync(() => fiber.interruptUnsafe())

@@ -1,6 +1,6 @@
 /**
  * Keeps the fibers of one transaction from interleaving operations that read a row and then write it. Conflicts protect
- * such an operation only from other transactions. A semaphore would deadlock with `callTx`, which can pause its holder.
+ * such an operation only from other transactions. A semaphore would deadlock with `callTx`, which can park its holder.
  *
  * It prevents this sequence: two fibers add a job with the same id, both read that it does not exist, and both create
  * it.
@@ -31,7 +31,7 @@ const fetchForWaiting = (tx: Attempt): void =>
 const letOthersArrive = () => Effect.yieldNow
 
 /**
- * Runs an operation while the other fibers of its transaction are paused. On a remote store, `prefetch` runs before
+ * Runs an operation while the other fibers of its transaction are parked. On a remote store, `prefetch` runs before
  * that, so that concurrent operations still share their round trips.
  */
 export const oneAtATime = <A, E>(

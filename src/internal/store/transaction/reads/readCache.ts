@@ -8,7 +8,7 @@
  * 2. A range read shows all rows up to its last row, or up to the end of the range if it has fewer rows than its limit.
  *    `#spans` holds those parts. None contains another, so sorting them by `low` also sorts them by `high`.
  * 3. Identical reads in flight share one request. It belongs to none of the readers, because a reader can be
- *    interrupted or paused (`exclusiveSection.ts`) while another one waits.
+ *    interrupted or parked (`exclusiveSection.ts`) while another one waits.
  * 4. The cache is emptied when it exceeds `MAX_BYTES`. After the time limit of a transaction it answers nothing, so
  *    that the store ends a body that keeps reading the same key.
  */
@@ -113,7 +113,7 @@ const rowsBefore = ({ rows }: Span, key: string): number => countBefore(rows, (r
 export class ReadCache {
   /** The reads that went to the store. Another attempt can pass them to `prefetch`. */
   log: Array<Read> = []
-  /** The context outside the transaction's body, in which reads run, so that pausing a reader does not pause them. */
+  /** The context outside the transaction's body, in which reads run, so that parking a reader does not park them. */
   context: Context.Context<never> | undefined
   /** Whether the cache has been emptied because it exceeded `MAX_BYTES`. */
   hasOverflowed = false

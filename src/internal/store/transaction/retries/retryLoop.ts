@@ -9,7 +9,7 @@
  *    across its attempts, and releases them on every exit path. Only a _request_ (a transaction that the application
  *    starts anew) that keeps conflicting _gives way_: it leaves its slot to the waiting requests, and takes one of the
  *    class `retry`.
- * 2. Each attempt first waits for its share of the CPU (`base/scheduling/scheduler.ts`). Cleanup pauses only before
+ * 2. Each attempt first waits for its share of the CPU (`base/scheduling/scheduler.ts`). Cleanup waits only before
  *    its first attempt, because other transactions can be queued behind a later one.
  */
 import * as Cause from "effect/Cause"

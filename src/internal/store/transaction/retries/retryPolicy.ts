@@ -35,7 +35,7 @@ const MAX_ATTEMPTS = 0xffff
 
 /**
  * Maximum amount of `RETRY_BUDGET_MILLIS` that one attempt can spend. A longer attempt means that the process was
- * paused.
+ * frozen.
  */
 const MAX_ATTEMPT_MILLIS = 2 * TRANSACTION_LIMIT_MILLIS
 

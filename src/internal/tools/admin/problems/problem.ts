@@ -28,7 +28,7 @@ export const toElementRow = (element: Tuple.Element): ElementRow => ({
  * - `damaged`: its header or the message at the head of its queue is damaged.
  * - `unloadableState`: a host or consumer cannot load or migrate its state.
  * - `crashing`: the message at the head of its queue has failed delivery attempts.
- * - `paused`: that message waits for something else, such as room in another server's queue or a faster store.
+ * - `blocked`: that message waits for something else, such as room in another server's queue or a faster store.
  * - `undecodable`: no running consumer can decode that message.
  * - `abandonedLock`: its lock has expired, or the process that acquired it is not alive.
  * - `longLock`: its lock has been held for longer than `olderThan`.
@@ -48,7 +48,7 @@ export type StuckReason =
   | "damaged"
   | "unloadableState"
   | "crashing"
-  | "paused"
+  | "blocked"
   | "undecodable"
   | "abandonedLock"
   | "longLock"

@@ -187,15 +187,15 @@ const crashing: Rule = ({ head, hosted }) =>
     messageId: head.id
   }
 
-const paused: Rule = ({ head }) => {
+const blocked: Rule = ({ head }) => {
   if (head?.item.failure === undefined) return undefined
-  // A crash counts an attempt, and a failure to decode sets `firstSeenMillis`. Any other failure has paused the
+  // A crash counts an attempt, and a failure to decode sets `firstSeenMillis`. Any other failure has blocked the
   // message.
   const isCrashingOrUndecodable = head.item.attempts !== 0 || head.item.firstSeenMillis !== undefined
   if (isCrashingOrUndecodable) return undefined
   return {
-    _tag: "paused",
-    description: `The ${head.name} is paused and blocks the queue. It is retried without using up attempts.`,
+    _tag: "blocked",
+    description: `The ${head.name} is blocked, and holds up the queue. It is retried without using up attempts.`,
     startedAt: head.sentAt,
     remedy: `Remove the cause that the error names. ${REPAIR_MESSAGE}`,
     error: sanitizeText(head.item.failure.stack),
@@ -330,7 +330,7 @@ const deadLetters: Rule = ({ deadLetters: count }) =>
 const RULES = [
   unloadableState,
   crashing,
-  paused,
+  blocked,
   undecodable,
   abandonedLock,
   longLock,

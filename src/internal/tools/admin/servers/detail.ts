@@ -83,7 +83,7 @@ export interface MessageRow {
   /** The number of failed delivery attempts. */
   readonly attempts: number
   /**
-   * Why the queued message last failed or was paused. `stack` includes the message and the nested causes. A dead letter
+   * Why the queued message last failed or was blocked. `stack` includes the message and the nested causes. A dead letter
    * has a `cause` instead.
    */
   readonly lastError: { readonly message: string; readonly stack: string; readonly at: DateTime.Utc } | undefined
@@ -177,7 +177,7 @@ export interface ServerDetail extends ServerRow {
   readonly stateSizeLimit: number
   /** The schema version of the stored state. */
   readonly stateVersion: number | undefined
-  /** The first message near the head of the queue that has failed, is paused or cannot be decoded. */
+  /** The first message near the head of the queue that has failed, is blocked or cannot be decoded. */
   readonly failingMessage: MessageRow | undefined
   /** The message that holds the lock. */
   readonly lockedMessage: MessageRow | undefined

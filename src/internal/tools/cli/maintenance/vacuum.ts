@@ -15,7 +15,7 @@ import type { StoreSpec } from "../stores.ts"
 /** Number of bytes freed per step. A smaller step holds the write lock for less time. */
 const STEP_BYTES = 4_194_304
 
-/** Pause between steps, in milliseconds, during which other writers can take the lock. */
+/** Delay between steps, in milliseconds, during which other writers can take the lock. */
 const DELAY_MILLIS = 10
 
 /** Maximum time to wait for another writer's lock, in milliseconds. */

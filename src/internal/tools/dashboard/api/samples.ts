@@ -46,9 +46,9 @@ export const make = Effect.map(Effect.scope, (scope) => {
       const now = yield* Clock.currentTimeMillis
       const readMillis = now - sampledAt
       // The faster of the last two reads counts, so one stall of the store does not keep a result cached for longer.
-      const pause = Math.max(MIN_DELAY_MILLIS, DELAY_FACTOR * Math.min(previousMillis, readMillis))
+      const delay = Math.max(MIN_DELAY_MILLIS, DELAY_FACTOR * Math.min(previousMillis, readMillis))
       previousMillis = readMillis
-      entry.expiresAt = Exit.isSuccess(exit) ? now + Math.min(MAX_DELAY_MILLIS, pause) : now
+      entry.expiresAt = Exit.isSuccess(exit) ? now + Math.min(MAX_DELAY_MILLIS, delay) : now
       yield* Deferred.done(entry.result, exit)
     })
     const current = Effect.flatMap(Clock.currentTimeMillis, (now) => {

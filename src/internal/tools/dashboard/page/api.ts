@@ -115,7 +115,7 @@ export const usePolled = <A>(path: string, everyMillis: number = POLL_MILLIS): P
   useEffect(() => {
     let controller = new AbortController()
     let timer: ReturnType<typeof setTimeout> | undefined
-    let pause = everyMillis
+    let delay = everyMillis
     const poll = async () => {
       clearTimeout(timer)
       controller.abort()
@@ -127,17 +127,17 @@ export const usePolled = <A>(path: string, everyMillis: number = POLL_MILLIS): P
         const data = await request<A>(path, { signal }, TIMEOUT_MILLIS)
         if (signal.aborted) return
         const elapsed = performance.now() - startedAt
-        pause = Math.max(everyMillis, Math.min(MAX_SLOW_POLL_MILLIS, elapsed * DELAY_FACTOR))
+        delay = Math.max(everyMillis, Math.min(MAX_SLOW_POLL_MILLIS, elapsed * DELAY_FACTOR))
         setResult({ path, data, failed: undefined })
       } catch (cause) {
         if (signal.aborted) return
-        pause = Math.min(MAX_BACKOFF_MILLIS, Math.max(pause, POLL_MILLIS) * 2)
+        delay = Math.min(MAX_BACKOFF_MILLIS, Math.max(delay, POLL_MILLIS) * 2)
         const failed = cause instanceof RequestFailed ? cause : new RequestFailed(0, String(cause))
         // Keep the previous data after a network or server error, but not after a client error such as 401 or 404.
         const keepsData = failed.status === 0 || failed.status >= 500
         setResult((last) => ({ path, data: keepsData && last?.path === path ? last.data : undefined, failed }))
       }
-      timer = setTimeout(poll, pause)
+      timer = setTimeout(poll, delay)
     }
     document.addEventListener("visibilitychange", poll)
     document.addEventListener(MUTATED, poll)

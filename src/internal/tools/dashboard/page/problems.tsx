@@ -12,7 +12,7 @@ const WARNINGS = new Set([
   "longLock",
   "slowJob",
   "slowActivity",
-  "paused",
+  "blocked",
   "laggingProjection",
   "pausedJobs",
   "pausedTenant",

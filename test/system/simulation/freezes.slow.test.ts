@@ -1,4 +1,4 @@
-/** Tests processes that are paused inside a transaction, as a suspended virtual machine is. */
+/** Tests processes that are frozen inside a transaction, as a suspended virtual machine is. */
 import { assert, describe } from "@effect/vitest"
 import { Clock, Effect, Latch, Layer, Schema } from "effect"
 import { Backend, DgenServer, Jobs } from "effect-dgen"
@@ -20,14 +20,14 @@ const withReadHook = <A, E, R>(onRead: (key: Uint8Array) => Effect.Effect<void>,
   }))
 
 /**
- * Runs two processes across six full minutes. During five of them, one process is paused in transactions that have read
+ * Runs two processes across six full minutes. During five of them, one process is frozen in transactions that have read
  * the clock but not yet the store.
  */
-const runWithPause = <E>(world: World, program: Effect.Effect<unknown, E, Backend.Backend>) =>
+const runWithFreeze = <E>(world: World, program: Effect.Effect<unknown, E, Backend.Backend>) =>
   Effect.gen(function*() {
     yield* Effect.sleep(90_000 - (yield* Clock.currentTimeMillis) % 60_000)
     const isRunning = yield* Latch.make(true)
-    yield* world.spawn("paused", withReadHook(() => isRunning.await, program))
+    yield* world.spawn("frozen", withReadHook(() => isRunning.await, program))
     yield* Effect.andThen(Effect.sleep("29 seconds"), isRunning.close)
     yield* world.spawn("healthy", program)
     yield* Effect.andThen(Effect.sleep("270 seconds"), isRunning.open)
@@ -47,43 +47,43 @@ const behaviour = Ticker.behaviour({
 /** A finished job is removed, so its id does not prevent a second job for the same occurrence. */
 const Reports = Jobs.make("reports", { data: Schema.Null, retention: 0 })
 
-describe("a process that is paused inside a transaction", () => {
-  test("a paused consumer does not repeat an occurrence of a repeating timer", (world) =>
+describe("a process that is frozen inside a transaction", () => {
+  test("a frozen consumer does not repeat an occurrence of a repeating timer", (world) =>
     Effect.gen(function*() {
       const consumer = Effect.gen(function*() {
         const ticker = yield* Ticker.start(behaviour, { tuid: ["Ticker"] })
         if ((yield* ticker.timers).length === 0) yield* ticker.castLater("Tick", { cron: "* * * * *" })
         return yield* Effect.never
       })
-      yield* runWithPause(world, Effect.provide(Effect.scoped(consumer), tenant))
+      yield* runWithFreeze(world, Effect.provide(Effect.scoped(consumer), tenant))
       assert.strictEqual(yield* (yield* Ticker.client()).state, 6)
     }))
 
-  test("a paused scheduler does not repeat an occurrence of a cron schedule", (world) =>
+  test("a frozen scheduler does not repeat an occurrence of a cron schedule", (world) =>
     Effect.gen(function*() {
       let runs = 0
       const worker = Reports.layerWorker(() => Effect.sync(() => void runs++))
       yield* world.spawn("worker", Effect.provide(Layer.launch(worker), tenant))
       const schedule = Reports.layerCron("minutely", { cron: "* * * * *", data: null, missed: "all" })
-      yield* runWithPause(world, Effect.provide(Layer.launch(schedule), tenant))
+      yield* runWithFreeze(world, Effect.provide(Layer.launch(schedule), tenant))
       assert.strictEqual(runs, 6)
     }))
 
-  test("an index becomes ready within a minute after a repair, however long its host was paused", (world) =>
+  test("an index becomes ready within a minute after a repair, however long its host was frozen", (world) =>
     Effect.gen(function*() {
       yield* Effect.all([Unindexed.write("ada", "a@"), Unindexed.write("bob", "a@")])
-      let isPausing = false
+      let isFreezing = false
       const onRead = (key: Uint8Array) =>
         Effect.suspend(() => {
-          if (!isPausing || !Buffer.from(key).includes("header")) return Effect.void
-          isPausing = false
+          if (!isFreezing || !Buffer.from(key).includes("header")) return Effect.void
+          isFreezing = false
           return Effect.sleep("10 minutes")
         })
       yield* world.spawn("host", withReadHook(onRead, Effect.provide(Layer.launch(Current.layer()), tenant)))
       yield* Effect.sleep("1 minute")
       assert.strictEqual(yield* Current.status, "problems")
       // A change of the holder makes the host retry the problem.
-      isPausing = true
+      isFreezing = true
       yield* Current.write("ada", "a@")
       yield* Effect.sleep("11 minutes")
       yield* Current.write("ada", "b@")
