@@ -611,7 +611,7 @@ export const jobs: KeyAdmin<Tuple.Element> & {
 
   /**
    * Deletes a job in any state, even if its stored row is damaged. If a worker is running the job, its handler is
-   * interrupted. The job of a workflow's execution is rejected with `InvalidOption`, unless it is damaged.
+   * interrupted. The job of a workflow's execution is refused with `InvalidOption`, unless it is damaged.
    */
   readonly remove: (
     type: Tuple.Element,

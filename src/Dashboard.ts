@@ -3,7 +3,7 @@
  * operator repair them. `layer` mounts it in the application's HTTP server, and `middleware` in Express.
  * `npx effect-dgen dashboard` serves the same dashboard on the loopback interface.
  *
- * Every request, including the request for the page itself, must pass `authorize`. Cross-origin requests are rejected,
+ * Every request, including the request for the page itself, must pass `authorize`. Cross-origin requests are refused,
  * and writes require a custom header that an HTML form cannot send. Stored data is always rendered as text. Reads are
  * bounded, never conflict with other transactions, and stop when no browser has the page open. With very many servers,
  * statistics can be 30 seconds old.
@@ -61,7 +61,7 @@ export interface Options<E, R> {
   readonly identify?: ((request: HttpServerRequest) => Effect.Effect<string | undefined, E, R>) | undefined
   /** The URL path of the dashboard. Default: `/dgen`. */
   readonly path?: `/${string}` | undefined
-  /** Rejects all mutations, as does a store that was opened only for reading. Default: `false`. */
+  /** Refuses all mutations, as does a store that was opened only for reading. Default: `false`. */
   readonly readOnly?: boolean | undefined
   /**
    * Shows states and messages even if the store has no manifest for their definition. Only the manifest says which

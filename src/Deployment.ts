@@ -71,7 +71,7 @@ const RULES = {
  *
  * It goes on after a problem, confirms each by reading it again, and groups them by cause.
  *
- * **The application's own constructors run, and so does workflow code outside activities.** The layer's tenant rejects their
+ * **The application's own constructors run, and so does workflow code outside activities.** The layer's tenant refuses their
  * writes, and its servers handle no message. Other side effects, and services from outside the layer, are not restricted.
  *
  * Findings are part of the result, and do not fail the effect. It fails with `InvalidLayer` if the layer opens its own store,

@@ -12,7 +12,7 @@
  *
  * Three files are stored next to the database. `-wal` is the write-ahead log, which may hold the only copy of the
  * latest commits. `-shm` is memory shared between processes. `-version` records the version of a recent commit. A
- * database with an older version has lost commits and is rejected with `Corrupt`. Delete the `-version` file when you
+ * database with an older version has lost commits and is refused with `Corrupt`. Delete the `-version` file when you
  * restore a backup.
  *
  * If a file is removed, replaced or truncated while it is open, the backend detects this before it acknowledges the

@@ -68,7 +68,7 @@ export * as BackendError from "./BackendError.ts"
  * operator repair them. `layer` mounts it in the application's HTTP server, and `middleware` in Express.
  * `npx effect-dgen dashboard` serves the same dashboard on the loopback interface.
  *
- * Every request, including the request for the page itself, must pass `authorize`. Cross-origin requests are rejected,
+ * Every request, including the request for the page itself, must pass `authorize`. Cross-origin requests are refused,
  * and writes require a custom header that an HTML form cannot send. Stored data is always rendered as text. Reads are
  * bounded, never conflict with other transactions, and stop when no browser has the page open. With very many servers,
  * statistics can be 30 seconds old.
@@ -299,7 +299,7 @@ export * as Protocol from "./Protocol.ts"
  *
  * Three files are stored next to the database. `-wal` is the write-ahead log, which may hold the only copy of the
  * latest commits. `-shm` is memory shared between processes. `-version` records the version of a recent commit. A
- * database with an older version has lost commits and is rejected with `Corrupt`. Delete the `-version` file when you
+ * database with an older version has lost commits and is refused with `Corrupt`. Delete the `-version` file when you
  * restore a backup.
  *
  * If a file is removed, replaced or truncated while it is open, the backend detects this before it acknowledges the

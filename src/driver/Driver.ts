@@ -30,7 +30,7 @@ export interface Options
   readonly timeline?: Timeline | undefined
 }
 
-/** A directory whose tenants record the library's format version, and are rejected if they have another one. */
+/** A directory whose tenants record the library's format version, and are refused if they have another one. */
 const makeDirectory = (begin: Service["begin"]): Directory => {
   const directory = SharedDirectory.make(begin)
   return {

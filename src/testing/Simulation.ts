@@ -4,9 +4,9 @@
  *
  * `run` creates a world with an in-memory store and a virtual clock that advances whenever all fibers are waiting. Each
  * simulated process runs a program that requires a `Backend`, such as a server, a client or a job worker. The
- * simulation injects conflicts, unknown commit results, lost watches, store outages, clock skew, and process freezes and
- * crashes between any two steps. A seed produces the same history on every machine, and minutes of simulated time take
- * milliseconds.
+ * simulation injects conflicts, unknown commit results, lost watches, store outages, clock skew, and process freezes
+ * and crashes between any two steps. A seed produces the same history on every machine, and minutes of simulated time
+ * take milliseconds.
  *
  * Programs must get time, random numbers and services from Effect. Waiting for real timers, files or sockets stalls the
  * simulation, which then fails with `SimulationStuck`.

@@ -138,7 +138,7 @@ export const makeJobsClient = (bridge: Bridge, type: any): JobsClient<any> => {
   check(Predicate.isFunction(type?.layerWorker), "jobs", "the result of Jobs.make", type)
   const transact = (invoke: (client: any) => any) => Tenant.transact(Effect.suspend(() => invoke(type)))
   // Each number is the position of a member's options. The Effect versions of these members take none, so any option
-  // other than `signal` is refused here.
+  // other than `signal` is rejected here.
   const reads = { getData: 1, getState: 1, counts: 0, getLimits: 1, isPaused: 0 }
   const writes = { remove: 1, requeue: 1, setLimits: 1, pause: 0, resume: 0 }
   return {

@@ -71,7 +71,7 @@ export const parse = <Table extends Rules>(
   return Result.succeed(parsed as Parsed<Table>)
 }
 
-/** Like `parse`, but refuses other options. */
+/** Like `parse`, but rejects other options. */
 export const parseExact = <Table extends Rules>(
   rules: Table,
   options: unknown,

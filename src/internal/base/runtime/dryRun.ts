@@ -1,7 +1,7 @@
 /**
  * A dry run builds an application's layer for `Deployment.check`. Each component validates its options as usual, adds its
- * code to a `Registry`, and returns before it starts any work. The tenant of a dry run rejects all writes, so a component
- * that starts anyway can neither claim work nor change the store.
+ * code to a `Registry`, and returns before it starts any work. The tenant of a dry run refuses all writes, so a
+ * component that starts anyway can neither claim work nor change the store.
  */
 import * as Effect from "effect/Effect"
 import type * as Tuple from "../../../Tuple.ts"

@@ -68,7 +68,7 @@ export interface RunningWork {
   readonly isAtMostOnce?: boolean
 }
 
-/** The running work that the current fiber is a part of. Neither an overload nor a pause rejects its requests. */
+/** The running work that the current fiber is a part of. Its requests pass in an overload and in a pause. */
 export const CurrentWork = optionalReference<RunningWork>("RunningWork")
 
 /**

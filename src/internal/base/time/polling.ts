@@ -2,8 +2,8 @@
  * Delays of polls. A poll looks for events that come without a notification: a crashed process, a lost watch or an
  * adjusted wall clock. Such events take real time, and none passes when a test advances a `TestClock`. A poll can then
  * find only what a transaction of the test has written, so polls are _dormant_ from their first run after a write
- * until the next write (`docs/decisions/0037-loops-and-runtime.md`). Otherwise a test that advances its clock by a month
- * would run every poll of that month. On any other clock, these functions are plain delays.
+ * until the next write (`docs/decisions/0037-loops-and-runtime.md`). Otherwise a test that advances its clock by a
+ * month would run every poll of that month. On any other clock, these functions are plain delays.
  */
 import * as Clock from "effect/Clock"
 import type * as Context from "effect/Context"

@@ -1,7 +1,8 @@
 /**
  * Measures for how long a process has seen no heartbeat from a peer, without comparing their clocks. The observer
- * checks at intervals. A longer gap means that the observer was frozen, perhaps together with the peer, so it counts for
- * little more than one interval. A `Silence` is immutable, because a check runs in a transaction that can be repeated.
+ * checks at intervals. A longer gap means that the observer was frozen, perhaps together with the peer, so it counts
+ * for little more than one interval. A `Silence` is immutable, because a check runs in a transaction that can be
+ * repeated.
  */
 
 /** Maximum number of intervals for which one check counts. The excess allows for the transaction's duration. */

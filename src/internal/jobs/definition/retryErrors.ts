@@ -114,7 +114,10 @@ export class RetryAfter extends Schema.TaggedError<RetryAfter>("effect-dgen/Jobs
   }
 }
 
-/** Returns `undefined` unless the delay is positive and finite. A missing header must not cause retries without any delay. */
+/**
+ * Returns `undefined` unless the delay is positive and finite. A missing header must not cause retries without any
+ * delay.
+ */
 const requestedDelayMillis = ({ delay }: RetryAfter): number | undefined => {
   const millis = durationToMillis(delay)
   return Number.isFinite(millis) && millis > 0 ? Math.ceil(millis) : undefined

@@ -152,7 +152,7 @@ export const LIST_RULES = {
   cursor: Options.optional(Options.rule(Schema.declare(Cursor.isCursor), Cursor.EXPECTED))
 }
 
-/** An empty prefix is refused, because it would select the jobs of every customer. */
+/** An empty prefix is rejected, because it would select the jobs of every customer. */
 export const PREFIX = Options.rule(
   Schema.declare((input): input is Tuple.Tuple =>
     Array.isArray(input) && input.length > 0 && validateElement(input) === undefined

@@ -321,8 +321,8 @@ const transactIteration = (
     if (result.awaitsJob) watches.push([changedWatch, yield* observeJobs(tx)])
     return { ...result, watches }
   }))
-  // Under a `TestClock`, polls of the store are dormant until something is written. Most iterations write only the heartbeat,
-  // so `isPoll` keeps them from resuming the polls. If one adds a job, the worker that claims it does so.
+  // Under a `TestClock`, polls of the store are dormant until something is written. Most iterations write only the
+  // heartbeat, so `isPoll` keeps them from resuming the polls. If one adds a job, the worker that claims it does so.
   return transact(tenant, body, { isPoll: true })
 }
 

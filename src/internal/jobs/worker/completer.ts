@@ -3,7 +3,7 @@
  * one transaction of the worker. A _release_ returns the job to the queue without counting an attempt. A _completion_
  * is a job with an outcome that is yet to be written.
  *
- * Sharing a transaction must not let one job harm the others. If the store refuses one job's result, the whole batch
+ * Sharing a transaction must not let one job harm the others. If the store rejects one job's result, the whole batch
  * fails. Repeating that batch would never complete any of its jobs, so it is halved until that job is alone.
  *
  * Likewise, the end of any one job can conflict: with a server that requests its next durable action, with a new
@@ -234,13 +234,13 @@ export class CompletionQueue {
    */
   recordFailure(batch: ReadonlyArray<Completion>, cause: Cause.Cause<BackendError>): Completion | undefined {
     const isAtFault = this.hasFailed && batch.length === 1 && isPermanentFailure(cause)
-    const isRefused = isAtFault && hasResult(batch[0]!) && isUnstorable(Cause.squash(cause))
-    if (isRefused) this.#waiting.unshift({ ...batch[0]!, outcome: withoutResult(this.#model, Cause.squash(cause)) })
+    const isRejected = isAtFault && hasResult(batch[0]!) && isUnstorable(Cause.squash(cause))
+    if (isRejected) this.#waiting.unshift({ ...batch[0]!, outcome: withoutResult(this.#model, Cause.squash(cause)) })
     if (!isAtFault) this.#waiting.unshift(...batch)
     if (isStoreFailure(Cause.squash(cause))) this.#waiting = this.#waiting.map(releaseIfStoreFailed)
     if (batch.length > 0) this.#batchSize.shrink(batch.length)
     this.hasFailed = true
-    return isAtFault && !isRefused ? batch[0] : undefined
+    return isAtFault && !isRejected ? batch[0] : undefined
   }
 }
 

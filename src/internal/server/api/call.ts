@@ -4,7 +4,7 @@
  *
  * 1. `checkMessage` validates the tag and encodes the payload.
  * 2. If this process may start no work, for example because the tenant is paused, the call waits or fails in `passGate`.
- * 3. `withAdmission` delays or refuses the call if too many calls are in progress. A priority call skips this step.
+ * 3. `withAdmission` delays or rejects the call if too many calls are in progress. A priority call skips this step.
  * 4. `sendCall` has the call handled in this process or enqueues it, and waits for the reply (`core/client/client.ts`).
  *
  * Steps 2 and 3 only decide whether and when the call is sent.

@@ -74,7 +74,7 @@ export const makeHostedClient = Effect.fnUntraced(function*(host: Host, tuid: un
   } satisfies Erased.WithRawCalls<Erased.HostedClient>
 })
 
-/** Makes the calls of a handle or a hosted client take the public options, such as `timeout`, and refuses others. */
+/** Makes the calls of a handle or a hosted client take the public options, such as `timeout`, and rejects others. */
 export const toPublicHandle = <A extends Erased.WithRawCalls<Erased.HostedClient>>(
   definition: Definition,
   handle: A

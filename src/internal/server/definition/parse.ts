@@ -24,7 +24,7 @@ export const rejectUnknownOptions = (
   return unknown === undefined ? Effect.undefined : invalidOption(server, unknown.option, unknown.problem)
 }
 
-/** Like `parseOptions`, but refuses other options than those of `rules`. */
+/** Like `parseOptions`, but rejects other options than those of `rules`. */
 export const parseExactOptions = <Rules extends Options.Rules>(
   server: string,
   rules: Rules,

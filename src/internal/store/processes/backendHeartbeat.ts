@@ -112,7 +112,7 @@ interface Peer {
 }
 
 /**
- * The time until which each dormant heartbeat is known to be alive (invariant 6). It is `Infinity` while that state
+ * The time until which each dormant heartbeat is known to be alive (invariant 6). It is `Infinity` while the dormancy
  * lasts.
  */
 const dormantUntil = memoize((_clock: Clock.Clock) => new Map<string, number>())

@@ -1,7 +1,7 @@
 /**
- * Rejects the library's operations in code that runs more than once. Pure callbacks (handlers, `init` and the function passed
- * to `update`) run in every attempt of their transaction, and a workflow's function runs in every replay. The operation is
- * rejected before it starts, on every store, whether or not that code awaits it.
+ * Refuses the library's operations in code that runs more than once. Pure callbacks (handlers, `init` and the function
+ * passed to `update`) run in every attempt of their transaction, and a workflow's function runs in every replay. The
+ * operation is refused before it starts, on every store, whether or not that code awaits it.
  */
 import * as Effect from "effect/Effect"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"

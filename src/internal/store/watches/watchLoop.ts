@@ -102,7 +102,9 @@ export class WatchLoop {
   #failure: BackendError | undefined
   /** The monotonic time that the current iteration has set with `wakeAfter`. */
   #deadlineMillis: number | undefined
-  /** The delay of a poll that the current iteration has requested while polls are dormant (`TestClock`), or `Infinity`. */
+  /**
+   * The delay of a poll that the current iteration has requested while polls are dormant (`TestClock`), or `Infinity`.
+   */
   #dormantPollMillis = Infinity
   /** Whether the current iteration is a poll, which must not rely on the watches. */
   #isPoll = false

@@ -2,8 +2,8 @@
  * The standalone HTTP server of the dashboard: a Node server on the loopback interface that forwards to Effect's
  * router.
  *
- * 1. The access policy rejects a request whose `Host` is not the bound address. A request whose target is an absolute
- *    URL is rejected before routing.
+ * 1. The access policy refuses a request whose `Host` is not the bound address. A request whose target is an absolute
+ *    URL is refused before routing.
  * 2. Closing the scope stops the server, closes all connections and interrupts in-flight requests.
  */
 import * as Effect from "effect/Effect"

@@ -25,7 +25,7 @@ import { InvalidLayer } from "./report.ts"
 const FORK_YIELDS = 10
 
 /** The reason is not `ReadOnly`, because the workflow engine would wait for the store to become writable. */
-const rejectWrite = Effect.failSync(() =>
+const refuseWrite = Effect.failSync(() =>
   rejection(
     new InvalidArgument({
       message: "a deployment check cannot write. Keep code that writes or sends messages at start-up out of its layer"
@@ -37,7 +37,7 @@ const readOnlyTransaction = (driver: DriverTransaction): DriverTransaction => ({
   readVersion: Effect.suspend(() => driver.readVersion),
   get: (key) => driver.get(key),
   getRange: (begin, end, options) => driver.getRange(begin, end, options),
-  commit: (request, onPreCommit) => request.mutations.length > 0 ? rejectWrite : driver.commit(request, onPreCommit),
+  commit: (request, onPreCommit) => request.mutations.length > 0 ? refuseWrite : driver.commit(request, onPreCommit),
   close: () => driver.close()
 })
 
@@ -54,7 +54,7 @@ const readOnlyBackend = ({ backend, prefix }: TenantRuntime): Backend["Service"]
         backend.directory.exists?.(path) ?? Effect.succeed(true),
         (exists) => exists ? backend.directory.open(path, prefix) : Effect.fail(removedError())
       ),
-    remove: () => rejectWrite
+    remove: () => refuseWrite
   }
 })
 

@@ -228,7 +228,9 @@ export const executeActivity = Effect.fnUntraced(function*(
 /** Why a step has not committed. The cause is wrapped, so that it cannot be taken for a failure of the store. */
 export interface StepFailure {
   readonly cause: Cause.Cause<unknown>
-  /** Set if the step must wait and run again for a reason that `findBlockage` does not know, such as a database outage. */
+  /**
+   * Set if the step must wait and run again for a reason that `findBlockage` does not know, such as a database outage.
+   */
   readonly blockage?: Blockage | undefined
 }
 

@@ -14,7 +14,8 @@
  * 2. The record also reads an unused key of the execution's history, its _fence_. If the result of the COMMIT is
  *    unknown, a transaction of the store finds the step or writes the fence, after which that COMMIT can no longer
  *    succeed.
- * 3. The call keeps the driver's commit grant until it knows the result. The run's history therefore has every step that has committed.
+ * 3. The call keeps the driver's commit grant until it knows the result. The run's history therefore has every step
+ *    that has committed.
  * 4. The body cannot use the run. A step that it recorded would outlive a rollback of the body.
  */
 import * as Cause from "effect/Cause"
@@ -41,7 +42,10 @@ import type { Step, StepFailure } from "./activities.ts"
 /** Number of conflicts that are retried at once. After more, the step is blocked: it runs again after a backoff. */
 const IMMEDIATE_RETRIES = 16
 
-/** Time in which a step must get the commit grant and commit. It doubles with the first blockages, in case the COMMIT is just slow. */
+/**
+ * Time in which a step must get the commit grant and commit. It doubles with the first blockages, in case the COMMIT is
+ * just slow.
+ */
 const COMMIT_MILLIS = 5_000
 const MAX_DOUBLINGS = 6
 

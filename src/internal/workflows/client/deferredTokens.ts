@@ -22,10 +22,10 @@ const decodeToken = Schema.decodeUnknownOption(DurableDeferred.TokenParsed.FromS
 
 const quote = (name: string): string => `"${sanitizeText(name, 200)}"`
 
-export const refuseSignal = (option: string, problem: string) =>
+export const rejectSignal = (option: string, problem: string) =>
   Effect.fail(new InvalidOption({ option, problem: `${problem}. Nothing was completed` }))
 
-const invalidToken = (problem: string) => refuseSignal("token", problem)
+const invalidToken = (problem: string) => rejectSignal("token", problem)
 
 /** Fails unless the id in a token has the form of an execution's id. The error omits it, because a key can be private. */
 export const checkExecutionId = (id: string): Effect.Effect<void, InvalidOption> =>

@@ -4,7 +4,7 @@ import * as Predicate from "effect/Predicate"
 import type * as DurableDeferred from "effect/workflow/DurableDeferred"
 import type { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
 import { computeExecutionId } from "../storage/payloadsAndExits.ts"
-import { parseToken, refuseSignal } from "./deferredTokens.ts"
+import { parseToken, rejectSignal } from "./deferredTokens.ts"
 
 export const parseTarget = (
   deferred: DurableDeferred.Any,
@@ -12,11 +12,11 @@ export const parseTarget = (
 ): Effect.Effect<Pick<DurableDeferred.TokenParsed, "workflowName" | "executionId" | "deferredName">, InvalidOption> => {
   if (workflow === undefined && key === undefined) return parseToken(deferred, token!)
   if (token !== undefined) {
-    return refuseSignal("token", "must be left out: give a token, or a workflow and its key, but not both")
+    return rejectSignal("token", "must be left out: give a token, or a workflow and its key, but not both")
   }
   const workflowName = Predicate.hasProperty(workflow, "_tag") ? workflow._tag : undefined
-  if (typeof workflowName !== "string") return refuseSignal("workflow", "must be a workflow")
-  if (typeof key !== "string") return refuseSignal("key", "must be a string, as the workflow's idempotencyKey returns")
+  if (typeof workflowName !== "string") return rejectSignal("workflow", "must be a workflow")
+  if (typeof key !== "string") return rejectSignal("key", "must be a string, as the workflow's idempotencyKey returns")
   return Effect.succeed({
     workflowName,
     executionId: computeExecutionId(workflowName, key),

@@ -42,7 +42,10 @@ export interface CallDispatcher {
   send(server: ServerRef, route: Route, call: OutgoingCall): Effect.Effect<unknown, unknown>
 }
 
-/** Returns the route of a call, and the dispatcher that sends it. Without a dispatcher, the client enqueues the call itself. */
+/**
+ * Returns the route of a call, and the dispatcher that sends it. Without a dispatcher, the client enqueues the call
+ * itself.
+ */
 export const chooseRoute = (
   { keys }: Recipient,
   operation: CallOperation,

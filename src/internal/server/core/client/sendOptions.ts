@@ -20,7 +20,7 @@ export const SEND_OPTION_PLACES: OptionPlaces = {
 
 const NO_TERMS = Result.succeed<SendTerms>({})
 
-/** Validates the options of a message that is sent at `nowMillis`. With `names`, it refuses any other option. */
+/** Validates the options of a message that is sent at `nowMillis`. With `names`, it rejects any other option. */
 export const checkSendOptions = (
   server: string,
   options: unknown,

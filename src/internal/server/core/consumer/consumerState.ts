@@ -102,7 +102,10 @@ export class ConsumerState extends BatchProgress {
     this.watchLoop = watchLoop
   }
 
-  /** Drops the invoker, which refers to its transaction and would keep an evicted state in memory while the server waits. */
+  /**
+   * Drops the invoker, which refers to its transaction and would keep an evicted state in memory while the server
+   * waits.
+   */
   releaseAttempt(): void {
     this.invoker = undefined
     this.input = undefined

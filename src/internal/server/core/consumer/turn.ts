@@ -38,7 +38,7 @@ import { rememberCrash } from "../client/recentCrashes.ts"
 import { recordDeliveryFailure, reportDeadLetter } from "../deadLetters/attempts.ts"
 import { isImpure } from "../deadLetters/impureMessages.ts"
 import { type Failure, judgeFailure, type Verdict } from "../deadLetters/policy.ts"
-import { isRejection } from "../handlers/backpressure.ts"
+import { hasRejectedData } from "../handlers/backpressure.ts"
 import { HandlerCrash } from "../handlers/invoke.ts"
 import type { ServerInstance, UnreadableState } from "../instance/instance.ts"
 import { runWhileLocked } from "../locks/lockExpiry.ts"
@@ -175,8 +175,8 @@ const nextBatchLimit = ({ options }: ServerInstance, { batchLimit, items }: Cons
 /**
  * Returns whether a crash in the middle of a batch is recorded at once, as it is with a fixed batch size. Otherwise the
  * earlier messages first commit in a shorter batch. They also do so after a timeout or a rejection (a limit or an index
- * refused the data), which they may have caused. And they do so before a message that is blocked or impure (its handler
- * tried a side effect), whose wait must not delay them.
+ * rejected the data), which they may have caused. And they do so before a message that is blocked or impure (its
+ * handler tried a side effect), whose wait must not delay them.
  */
 const isRecordedMidBatch = (
   server: ServerInstance,
@@ -185,7 +185,7 @@ const isRecordedMidBatch = (
 ): boolean => {
   if (server.options.isAdaptive || isFinishing) return false
   if (error._tag !== "Crash" || error.blockage !== undefined || isImpure(error.cause)) return false
-  return !isInstanceOf(Cause.squash(error.cause), HandlerTimeout) && !isRejection(error.cause)
+  return !isInstanceOf(Cause.squash(error.cause), HandlerTimeout) && !hasRejectedData(error.cause)
 }
 
 /** Runs the actions of a committed batch, and then its locked section. Actions receive the state after the batch. */

@@ -12,7 +12,7 @@ import { isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
 import { isCausedByTransaction, isStoreFailure } from "../../../store/transaction/failures.ts"
 import { ImpureTransaction } from "../../../store/transaction/strictMode.ts"
 import type { Options } from "../../definition/model.ts"
-import { type Blockage, findBlockage, isRejection } from "../handlers/backpressure.ts"
+import { type Blockage, findBlockage, hasRejectedData } from "../handlers/backpressure.ts"
 import { isImpure } from "./impureMessages.ts"
 
 export type Thresholds = Pick<Options, "deadLetterThreshold" | "maxCallCrashes">
@@ -54,7 +54,7 @@ export type Failure =
 export interface Verdict {
   /**
    * - `outside`: the store, the stored state, or a condition that blocks the message
-   * - `data`: a limit or an index refuses the message's data
+   * - `data`: a limit or an index rejects the message's data
    * - `impurity`: the handler has tried a side effect
    * - `handler`: any other failure of the message
    */
@@ -91,10 +91,10 @@ const findFault = (message: FailedMessage, failure: Failure): Verdict["fault"] =
     case "Crash":
       if (failure.hasStoreFailed === true && isStoreFailure(Cause.squash(failure.cause))) return "outside"
       if (isImpure(failure.cause)) return "impurity"
-      return isRejection(failure.cause) ? "data" : "handler"
+      return hasRejectedData(failure.cause) ? "data" : "handler"
     case "Transaction":
       if (!isCausedByMessage(message, failure.error, failure.progress)) return "outside"
-      return isRejection(Cause.die(failure.error)) ? "data" : "handler"
+      return hasRejectedData(Cause.die(failure.error)) ? "data" : "handler"
     case "LockLost":
       return failure.hasStoreFailed === true ? "outside" : "handler"
   }
@@ -118,7 +118,7 @@ const chooseFate = (
 ): Verdict["fate"] => {
   if (message.place === "outOfBand") return "drop"
   if (fault === "outside") return "retry"
-  // The same data would be refused again.
+  // The same data would be rejected again.
   if (fault === "data") return "deadLetter"
   const hasThreshold = deadLetterThreshold < Infinity
   // A retry would repeat the side effect.

@@ -4,7 +4,7 @@
  * attempt is counted. Such an error can be nested anywhere in the cause.
  *
  * Otherwise one overloaded server would turn the valid messages of its senders into dead letters. Any other error is a
- * call's reply (`findErrorReply`), a rejection of the message's data (`isRejection`), or an ordinary crash.
+ * call's reply (`findErrorReply`), a rejection of the message's data (`hasRejectedData`), or an ordinary crash.
  */
 import * as Cause from "effect/Cause"
 import * as Predicate from "effect/Predicate"
@@ -86,7 +86,7 @@ const findInCause = (cause: Cause.Cause<unknown>, depth: number): Blockage | und
 export const findBlockage = (cause: Cause.Cause<unknown>): Blockage | undefined =>
   tryOr(() => findInCause(cause, 0), undefined)
 
-/** The errors for data that an index or a limit refuses. */
+/** The errors for data that an index or a limit rejects. */
 const REJECTIONS = [
   UniqueViolation,
   InvalidIndexKeys,
@@ -98,14 +98,14 @@ const REJECTIONS = [
   UnstorableValue
 ]
 
-/** The options that handlers take from their messages. The types accept values of them that the library refuses. */
+/** The options that handlers take from their messages. The types accept values of them that the library rejects. */
 const DATA_OPTIONS: ReadonlySet<string> = new Set([
   ["id", "idempotencyKey", "concurrencyKey", "prefix", "from", "to", "cursor", "limit", "priority"],
   ["delay", "at", "every", "first", "cron", "timeZone", "scheduledAt", "timeToLive"]
 ].flat())
 
-/** Returns whether the message's data was refused. It would fail again, so it is dead-lettered at once. */
-export const isRejection = (cause: Cause.Cause<unknown>): boolean => {
+/** Returns whether the message's data was rejected. It would fail again, so it is dead-lettered at once. */
+export const hasRejectedData = (cause: Cause.Cause<unknown>): boolean => {
   const error = Cause.squash(cause)
   return tryOr(() => isRejectedData(error), false)
 }

@@ -236,7 +236,7 @@ export const reportFailure = (server: ServerInstance, sender: Sender, error: Ser
  * Fails an inline call that was still waiting when the handle stopped. If the server's host is still running, the call
  * is enqueued instead, and the host activates the server again.
  */
-export const rejectAfterStop = (server: ServerInstance, sender: Sender): void => {
+export const refuseAfterStop = (server: ServerInstance, sender: Sender): void => {
   const isHostRunning = server.hostServices !== undefined && !Deferred.isDoneUnsafe(server.hostServices.ended)
   if (isHostRunning) report(sender, ENQUEUE)
   else forkInServer(server, sender, failWithStop(server))

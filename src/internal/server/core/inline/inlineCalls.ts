@@ -21,7 +21,7 @@ import { likelyStateReads } from "../instance/record.ts"
 import type { FinishedBatch } from "../pipeline/model.ts"
 import { Blocked, type Diagnosis, DirectBatcher } from "./directBatch.ts"
 import type { ServerStatus } from "./directReads.ts"
-import { enqueueUnlessKilled, rejectAfterStop, type Sender } from "./directResult.ts"
+import { enqueueUnlessKilled, refuseAfterStop, type Sender } from "./directResult.ts"
 
 /** Number of concurrent calls of one process from which they wait for the queue to drain. */
 const MANY_CALLS = 8
@@ -51,7 +51,7 @@ class InlineCalls extends DirectBatcher {
   protected runBatch(): Effect.Effect<void> {
     const { server } = this
     if (isEnded(server)) {
-      this.settle([...this.senders], (sender) => rejectAfterStop(server, sender))
+      this.settle([...this.senders], (sender) => refuseAfterStop(server, sender))
       return Effect.void
     }
     const batch = this.nextBatch()

@@ -115,7 +115,7 @@ interface Release {
    * that crash then counts as no delivery attempt.
    */
   hasStoreFailed: boolean
-  /** The error with which the store has refused the outcome, because it exceeded a limit. */
+  /** The error with which the store has rejected the outcome, because it exceeded a limit. */
   limitError: BackendError | undefined
   /** The error of a transaction that may have committed nevertheless. */
   unknownCommitError: BackendError | undefined

@@ -16,9 +16,9 @@
  *    `lockTimeout`. After `MAX_RERUNS` reruns, the section gives up and commits nothing.
  * 4. A crash of the handler releases the lock. The same commit records a failed delivery attempt and requeues or
  *    dead-letters the message. Without a `deadLetterThreshold`, the first crash dead-letters it. If the crash is due to
- *    a passing condition such as a full queue (`findBlockage`), or is an error of a store that also fails the release, the
- *    message is requeued without a delivery attempt. If the callback of `DgenServer.update` tries a side effect, the
- *    message is dead-lettered at once, or without a threshold waits in the queue for a fix.
+ *    a passing condition such as a full queue (`findBlockage`), or is an error of a store that also fails the release,
+ *    the message is requeued without a delivery attempt. If the callback of `DgenServer.update` tries a side effect,
+ *    the message is dead-lettered at once, or without a threshold waits in the queue for a fix.
  * 5. An unreadable state does not count as a failed delivery attempt of the message. The lock is released as if the
  *    scope had closed, and the handle stops. During a deploy, a host instead leaves the server to a host of another
  *    version. The result is then `Fenced`, as after a broken lock or too many reruns.

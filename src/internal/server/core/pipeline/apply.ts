@@ -31,9 +31,9 @@ import type { HandlerCrash } from "../handlers/invoke.ts"
 import { HandlerInvoker } from "../handlers/purity.ts"
 import { type ServerInstance, UnreadableState } from "../instance/instance.ts"
 import { type LoadedRecord, loadOrInit, makeStateNormalizer } from "../instance/record.ts"
+import { changesNothing, mayChangeNothing } from "../steps/drop.ts"
 import { endDuration, startDuration } from "../steps/history.ts"
 import { applyOrSkip, withLookAhead } from "../steps/lookAhead.ts"
-import { changesNothing, mayBeRefused } from "../steps/refusals.ts"
 import { applyInContext } from "./applyMessage.ts"
 import { hasRoomForMessage, isAdaptive, startTimeLimit, timeLimit, waitForCpu } from "./batchSize.ts"
 import { crashOnDefect, rememberingImpure } from "./failures.ts"
@@ -61,7 +61,7 @@ export const applyMessages = (
   const earlierCrash = stored === undefined ? recallImpure(server, first.input) : undefined
   if (earlierCrash !== undefined) return Effect.fail(earlierCrash)
   setCurrentServer(tx, server)
-  const undoInit = stored === undefined && mayBeRefused(server, first) ? tx.savepoint() : undefined
+  const undoInit = stored === undefined && mayChangeNothing(server, first) ? tx.savepoint() : undefined
   const run = (loaded: LoadedRecord) => {
     progress.isInStateTransfer = false
     const batch: Batch = {
@@ -134,7 +134,7 @@ const tryCarryState = ({ loaded, normalize, server, source }: Batch, previous: A
 }
 
 /**
- * Undoes the writes of `init`, because a refused message, such as an expired one or a duplicate, must not create its
+ * Undoes the writes of `init`, because a dropped message, such as an expired one or a duplicate, must not create its
  * server. Only the reply is written again.
  */
 const repeatWithoutInit = (batch: Batch, { delivery, handled }: AppliedMessage, undoInit: () => void) => {

@@ -12,9 +12,9 @@ import { getInlineReply, registerInlineCall } from "../client/replyDelivery.ts"
 import type { HandlerCrash } from "../handlers/invoke.ts"
 import { encodeResultReply, handle } from "../handlers/invoke.ts"
 import { updateIdempotencyRecord } from "../steps/deduplicate.ts"
+import { tryDrop } from "../steps/drop.ts"
 import { checkHostLimit } from "../steps/hostLimits.ts"
 import { updateIndexes } from "../steps/indexes.ts"
-import { tryRefuse } from "../steps/refusals.ts"
 import { AlreadyLockedCrash, recallCrash } from "./failures.ts"
 import type { AppliedMessage, Batch, Delivery } from "./model.ts"
 import { sendOrDefer } from "./reply.ts"
@@ -40,8 +40,8 @@ const applyMessage = Effect.fnUntracedEager(function*(
   const { caller, key, message } = input
   if (source.kind === "direct") registerInlineCall(tx, caller)
   // A duplicate, an expired message and the message of a cancelled timer never reach their handler.
-  const refused = yield* tryRefuse(batch, delivery, state)
-  if (refused !== undefined) return refused
+  const dropped = yield* tryDrop(batch, delivery, state)
+  if (dropped !== undefined) return dropped
   const earlierCrash = recallCrash(batch, input)
   if (earlierCrash !== undefined) return yield* Effect.fail(earlierCrash)
 

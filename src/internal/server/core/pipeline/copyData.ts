@@ -30,7 +30,7 @@ const copyObject = (value: object): object => {
   if (Array.isArray(value)) return value.map(copyData)
   if (isMap(value)) return new Map(copyData([...value]) as Array<[unknown, unknown]>)
   if (isSet(value)) return new Set([...value].map(copyData))
-  // In a `vm` context, `structuredClone` returns a value of the outer realm, which a schema would refuse.
+  // In a `vm` context, `structuredClone` returns a value of the outer realm, which a schema would reject.
   // @effect-diagnostics-next-line globalDate:off
   if (isDate(value)) return new Date(value)
   if (isBytes(value)) return new Uint8Array(value)

@@ -1,5 +1,5 @@
 /**
- * Drops queued messages whose `timeToLive` has ended, where the usual check before the handler (`refusals.ts`) would
+ * Drops queued messages whose `timeToLive` has ended, where the usual check before the handler (`drop.ts`) would
  * not be reached: `init` may crash, the message cannot be decoded, or no consumer runs. In the last case the caller
  * withdraws its own message from the queue, and so gets `MessageExpired` instead of a timeout that leaves the result
  * open.

@@ -26,7 +26,7 @@ import type { LoadedRecord } from "../instance/record.ts"
 import { applyInContext } from "../pipeline/applyMessage.ts"
 import { copyData } from "../pipeline/copyData.ts"
 import { type AppliedMessage, type Batch, BatchProgress, type Delivery, type MessageSource } from "../pipeline/model.ts"
-import { unhandled } from "./refusals.ts"
+import { unhandled } from "./drop.ts"
 
 /** Number of messages after which a look-ahead ends if they all read what the waiting message reads. */
 const PROBED_MESSAGES = 2

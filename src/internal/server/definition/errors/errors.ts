@@ -239,8 +239,8 @@ export class InvalidTuid extends Schema.TaggedError<InvalidTuid>("effect-dgen/Dg
 }
 
 /**
- * An action, locked handler or dead-letter handler made a queued call to its own server. The queue is blocked until that
- * handler finishes, so the call could never complete. Nothing was written. Use `cast` or `priorityCall` instead.
+ * An action, locked handler or dead-letter handler made a queued call to its own server. The queue is blocked until
+ * that handler finishes, so the call could never complete. Nothing was written. Use `cast` or `priorityCall` instead.
  *
  * @since 0.1.0
  * @category errors

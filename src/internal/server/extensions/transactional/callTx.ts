@@ -302,8 +302,8 @@ const toCallerFailure = (
         return error
       })
     case "Crash":
-      // With `blockage`, the cause, such as a full queue, would only delay a queued message, so the caller gets an error
-      // and not a defect.
+      // With `blockage`, the cause, such as a full queue, would only delay a queued message, so the caller gets an
+      // error and not a defect.
       if (failure.blockage !== undefined) return Effect.fail(failure.blockage.error)
       // A real crash drops the callee's cached state. A look-ahead is only a trial run that finds keys to prefetch.
       if (!tx.isLookAhead) AttemptStates.of(tx).evict(server.keys)

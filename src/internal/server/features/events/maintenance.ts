@@ -6,7 +6,8 @@
  * emits events with a retention keeps it until the layer closes, unless it has the definition's `layerInline`.
  *
  * 1. The loops wait for a watch key or for the time at which the oldest event expires. They do not poll.
- * 2. Every process may run them. A process that keeps conflicting with another one backs off, and leaves the work to it.
+ * 2. Every process may run them. A process that keeps conflicting with another one backs off, and leaves the work to
+ *    it.
  * 3. A process that kills a server runs the cleaner itself, because it may have no definition and no host may be running.
  */
 import * as Context from "effect/Context"

@@ -46,7 +46,9 @@ import {
  */
 const ATTEMPTS_BEFORE_GIVING_WAY = 3
 
-/** Runs `body` as one transaction. It is rejected in a pure callback and in a workflow's function (`operationGuard.ts`). */
+/**
+ * Runs `body` as one transaction. It is refused in a pure callback and in a workflow's function (`operationGuard.ts`).
+ */
 export const transact = <A, E>(
   target: TransactionTarget,
   body: Effect.Effect<A, E, Transaction>,

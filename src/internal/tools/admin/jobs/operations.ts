@@ -245,14 +245,14 @@ const warnOfJob = onJob((jobScope, { id, type }: Job) =>
 )
 
 /** An execution without its job would never run again or expire. `Admin.workflows.resume` replaces a damaged job. */
-const rejectWorkflowType = (type: Tuple.Element): Effect.Effect<void, InvalidOption> =>
+const refuseWorkflowType = (type: Tuple.Element): Effect.Effect<void, InvalidOption> =>
   workflowOf(type) !== undefined ? Pagination.refusedByTarget("type", WORKFLOW_JOB_PROBLEM) : Effect.void
 
 const WORKFLOW_JOB_PROBLEM = "refers to a job type that belongs to a workflow, whose executions need their jobs. " +
   "Interrupt or remove an execution with `effect-dgen workflows interrupt` or Admin.workflows"
 
 const removeJob = onJob(Effect.fnUntraced(function*(jobScope: JobScope, { id, type }: Job) {
-  if (typeof (yield* tryLoad(jobScope, id)) === "object") yield* rejectWorkflowType(type)
+  if (typeof (yield* tryLoad(jobScope, id)) === "object") yield* refuseWorkflowType(type)
   yield* Operations.remove(jobScope.model, id)
 }))
 
@@ -430,13 +430,13 @@ export const jobOperations = {
     ownsTransactions: true,
     confirm: ({ prefix, state, type }) =>
       Effect.as(
-        withExistingType(type, () => rejectWorkflowType(type)),
+        withExistingType(type, () => refuseWorkflowType(type)),
         `Permanently remove all ${state === undefined ? "" : `${state} `}jobs of type ${formatElement(type)}` +
           `${describePrefix(prefix)}?`
       ),
     run: ({ type, ...options }) =>
       Effect.andThen(
-        runTransaction(() => withExistingType(type, () => rejectWorkflowType(type))),
+        runTransaction(() => withExistingType(type, () => refuseWorkflowType(type))),
         Bulk.removeAll(makeAdminModel(type), toBulkOptions(options))
       ),
     report: (count, { prefix }) => `Removed ${plural(count, "job")}${describePrefix(prefix)}.`

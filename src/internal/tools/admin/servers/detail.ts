@@ -83,8 +83,8 @@ export interface MessageRow {
   /** The number of failed delivery attempts. */
   readonly attempts: number
   /**
-   * Why the queued message last failed or was blocked. `stack` includes the message and the nested causes. A dead letter
-   * has a `cause` instead.
+   * Why the queued message last failed or was blocked. `stack` includes the message and the nested causes. A dead
+   * letter has a `cause` instead.
    */
   readonly lastError: { readonly message: string; readonly stack: string; readonly at: DateTime.Utc } | undefined
   /** When the process that recorded `lastError` retries the message, if it is still running then. */

@@ -27,8 +27,8 @@ type MessageOperation<A> = (
 /** The operations of `Admin.messages`. */
 export interface MessageAdmin {
   /**
-   * Ends the restart delay of a failing or blocked message in every process, so that it is retried now. Its attempts and
-   * its place in the queue do not change. Returns `false` if the message is not failing or holds the lock.
+   * Ends the restart delay of a failing or blocked message in every process, so that it is retried now. Its attempts
+   * and its place in the queue do not change. Returns `false` if the message is not failing or holds the lock.
    */
   readonly retry: MessageOperation<boolean>
 

@@ -15,7 +15,7 @@ export const dashboardCommand = Command.make(
   {
     ...Arguments.tenantFlags,
     port: Arguments.optionalInt("port", "Port to listen on (default: any free port)"),
-    readOnly: Arguments.flag("read-only", "Reject all changes"),
+    readOnly: Arguments.flag("read-only", "Refuse all changes"),
     values: Arguments.values
   },
   Effect.fnUntraced(function*(options) {

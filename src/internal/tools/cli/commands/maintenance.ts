@@ -89,7 +89,7 @@ const vacuumCommand = Command.make(
   { store: Arguments.store, json: Arguments.json },
   Effect.fnUntraced(function*(options) {
     const store = yield* selectedStore(options)
-    // Opening the store rejects an unrelated database before anything is changed.
+    // Opening the store refuses an unrelated database before anything is changed.
     yield* Effect.scoped(openStore(options))
     const result = yield* withProgress((bar) => vacuum(store, bar.show))
     if (options.json) return yield* writeJson(result)

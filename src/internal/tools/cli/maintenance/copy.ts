@@ -13,7 +13,7 @@
  *    target's own keys are cleared, because tenants below its path have other prefixes.
  * 4. Versionstamps are copied unchanged. Later commits in the target must therefore get greater versionstamps than any
  *    that the source assigned, or new messages would sort before old ones. The target's version is advanced, or the
- *    copy is rejected.
+ *    copy is refused.
  * 5. The audit trail is part of the verified contents, so the copy's own records wait in the checkpoint. The commit that
  *    removes the checkpoint appends them to the target's trail.
  *
@@ -62,7 +62,7 @@ export interface CopyProgress {
   readonly totalRows: number | undefined
 }
 
-/** The copy was rejected or failed verification. `message` says what to do. */
+/** The copy was refused or failed verification. `message` says what to do. */
 export class CopyFailed extends Schema.TaggedError<CopyFailed>("effect-dgen/CopyFailed")("CopyFailed", {
   message: Schema.String
 }) {}
@@ -180,16 +180,16 @@ const resume = Effect.fnUntraced(function*(
   expected: TenantDigest,
   progress: (rows: number, bytes: number) => Effect.Effect<void>
 ): Effect.fn.Return<CopyPosition, CopyError> {
-  const reject = (reason: string) =>
+  const refuse = (reason: string) =>
     failCopy(
       `${target.name} contains an unfinished copy of ${checkpoint.from} that cannot be resumed, ${reason}: ${RESTART_ADVICE}`
     )
-  if (checkpoint.from !== source.name) return yield* reject(`because the source is now ${source.name}`)
-  if (checkpoint.checksum !== expected.checksum) return yield* reject("because the source's contents have changed")
+  if (checkpoint.from !== source.name) return yield* refuse(`because the source is now ${source.name}`)
+  if (checkpoint.checksum !== expected.checksum) return yield* refuse("because the source's contents have changed")
   const lastKey = Bytes.fromHex(checkpoint.lastKey)
   const copied = yield* digestTenant(target, progress)
   const original = yield* digestTenant(source, progress, lastKey)
-  if (copied.checksum !== original.checksum) return yield* reject("because the target has been written to since")
+  if (copied.checksum !== original.checksum) return yield* refuse("because the target has been written to since")
   return { ...copied, lastKey }
 })
 

@@ -3,10 +3,10 @@
  *
  * 1. A request gets no data and no validation error unless `authorize` accepts it. With a `Session`, the static files
  *    are public, because the page itself performs the sign-in.
- * 2. A cross-origin request is rejected, whatever credentials it carries. If the allowed hosts are configured, the
+ * 2. A cross-origin request is refused, whatever credentials it carries. If the allowed hosts are configured, the
  *    `Host` header must be one of them, which prevents DNS rebinding.
  * 3. A write must carry a custom header, which neither an HTML form nor a cross-origin script can send.
- * 4. With `readOnly`, every write is rejected, regardless of the controls that the page shows.
+ * 4. With `readOnly`, every write is refused, regardless of the controls that the page shows.
  */
 import * as Effect from "effect/Effect"
 import type { HttpServerRequest } from "effect/http/HttpServerRequest"
@@ -83,7 +83,7 @@ export const DENIED = new RequestError({
   message: "You are not authorized for this operation, or your session has ended."
 })
 
-const reject = (status: number, message: string) => Effect.fail(new RequestError({ status, message }))
+const refuse = (status: number, message: string) => Effect.fail(new RequestError({ status, message }))
 
 /** The header that every write must carry, and its value. Neither an HTML form nor a cross-origin script can send it. */
 const WRITE_HEADER = "x-effect-dgen"
@@ -98,16 +98,16 @@ export const checkOrigin = (
   kind: RequestKind
 ): Effect.Effect<void, RequestError> => {
   if (hosts !== undefined && !hosts.has(requestHost(request) ?? "")) {
-    return reject(403, "This host name is not allowed. Open the URL that was printed at startup.")
+    return refuse(403, "This host name is not allowed. Open the URL that was printed at startup.")
   }
   // Following a link to the page is safe: it changes nothing, and only an authorized user sees data.
   const { origin, "sec-fetch-mode": mode } = request.headers
   const isLink = kind === "page" && mode === "navigate" && origin === undefined
   if (!isLink && isCrossOrigin(request)) {
-    return reject(403, "Cross-origin requests are not allowed. A proxy must pass on the Host header, with its port.")
+    return refuse(403, "Cross-origin requests are not allowed. A proxy must pass on the Host header, with its port.")
   }
   if (kind === "write" && request.headers[WRITE_HEADER] !== WRITE_VALUE) {
-    return reject(403, `A write request requires the header ${WRITE_HEADER}: ${WRITE_VALUE}.`)
+    return refuse(403, `A write request requires the header ${WRITE_HEADER}: ${WRITE_VALUE}.`)
   }
   return Effect.void
 }
@@ -126,5 +126,5 @@ export const denyOnFailure = <A, E, R>(
 export const checkAccess = ({ authorize, readOnly }: AccessPolicy, access: Access): Effect.Effect<void, RequestError> =>
   Effect.flatMap(authorize(access), (isAuthorized) => {
     if (isAuthorized !== true) return Effect.fail(DENIED)
-    return access.isWrite && readOnly ? reject(403, "This dashboard is read-only.") : Effect.void
+    return access.isWrite && readOnly ? refuse(403, "This dashboard is read-only.") : Effect.void
   })

@@ -1,5 +1,5 @@
 /**
- * Refuses a message before its handler runs, and tells its caller why. The checks have this order:
+ * Drops a message before its handler runs, and tells its caller why. The checks have this order:
  *
  * 1. The timer that sent the message has been cancelled or replaced.
  * 2. The message is a duplicate. It gets the reply of its original even if it has expired, because the original took effect.
@@ -20,16 +20,19 @@ import { sendReply } from "../pipeline/reply.ts"
 import { deduplicate, type DeduplicationResult } from "./deduplicate.ts"
 import { updateIndexes } from "./indexes.ts"
 
-/** Returns the result of a refused message, or `undefined` if its handler must run. Opens the idempotency record of a new key. */
-export const tryRefuse = (
+/**
+ * Returns the result of a dropped message, or `undefined` if its handler must run. Opens the idempotency record of a
+ * new key.
+ */
+export const tryDrop = (
   batch: Batch,
   delivery: Delivery,
   state: unknown
 ): Effect.Effect<AppliedMessage | undefined, HandlerCrash> => {
-  if (delivery.timer === undefined) return refuseByKeyOrExpiry(batch, delivery, state)
+  if (delivery.timer === undefined) return dropByKeyOrExpiry(batch, delivery, state)
   return Effect.flatMapEager(
     acceptTimerMessage(batch.tx, batch.server.keys, delivery.timer),
-    (isValid) => isValid ? refuseByKeyOrExpiry(batch, delivery, state) : dropStaleTimer(batch, delivery, state)
+    (isValid) => isValid ? dropByKeyOrExpiry(batch, delivery, state) : dropStaleTimer(batch, delivery, state)
   )
 }
 
@@ -40,7 +43,7 @@ const dropStaleTimer = (batch: Batch, delivery: Delivery, state: unknown) =>
     () => unhandled(delivery, "staleTimer", state)
   )
 
-const refuseByKeyOrExpiry = (
+const dropByKeyOrExpiry = (
   batch: Batch,
   delivery: Delivery,
   state: unknown
@@ -50,28 +53,28 @@ const refuseByKeyOrExpiry = (
   // A message that holds the lock passed these checks when it took the lock.
   if (source.kind === "lock") return Effect.undefined
   if (input.key === undefined) {
-    return isExpired(input, tx.timeMillis) ? refuse(batch, delivery, state, { _tag: "Expired" }) : Effect.undefined
+    return isExpired(input, tx.timeMillis) ? drop(batch, delivery, state, { _tag: "Expired" }) : Effect.undefined
   }
   return Effect.flatMapEager(
     deduplicate(server, tx, input, input.key, data),
-    (lookup) => lookup._tag === "Fresh" ? Effect.undefined : refuse(batch, delivery, state, lookup)
+    (lookup) => lookup._tag === "Fresh" ? Effect.undefined : drop(batch, delivery, state, lookup)
   )
 }
 
 /** The reason why a message does not reach its handler. */
-type Refusal = Exclude<DeduplicationResult, { _tag: "Fresh" }>
+type DropReason = Exclude<DeduplicationResult, { _tag: "Fresh" }>
 
-const refuse = (batch: Batch, delivery: Delivery, state: unknown, refusal: Refusal): Effect.Effect<AppliedMessage> => {
+const drop = (batch: Batch, delivery: Delivery, state: unknown, reason: DropReason): Effect.Effect<AppliedMessage> => {
   const { caller, message } = delivery.input
-  const reply = refusalReply(batch.server, refusal)
+  const reply = dropReply(batch.server, reason)
   const sent = caller === undefined ? Effect.void : sendReply(batch, message, caller, reply)
-  return Effect.mapEager(sent, () => ({ ...unhandled(delivery, refusalOutcome(message, refusal), state), reply }))
+  return Effect.mapEager(sent, () => ({ ...unhandled(delivery, dropOutcome(message, reason), state), reply }))
 }
 
-const refusalReply = ({ definition }: ServerInstance, refusal: Refusal): Uint8Array => {
-  switch (refusal._tag) {
+const dropReply = ({ definition }: ServerInstance, reason: DropReason): Uint8Array => {
+  switch (reason._tag) {
     case "Duplicate":
-      return refusal.reply
+      return reason.reply
     case "Expired":
       return Replies.expired
     case "TooManyKeys":
@@ -79,9 +82,9 @@ const refusalReply = ({ definition }: ServerInstance, refusal: Refusal): Uint8Ar
   }
 }
 
-const refusalOutcome = (message: Message, refusal: Refusal): AppliedMessage["outcome"] => {
-  if (refusal._tag === "Expired") return "expired"
-  if (refusal._tag === "Duplicate") return "duplicate"
+const dropOutcome = (message: Message, reason: DropReason): AppliedMessage["outcome"] => {
+  if (reason._tag === "Expired") return "expired"
+  if (reason._tag === "Duplicate") return "duplicate"
   // `tooManyKeys` makes the message a dead letter. A call needs none, because its caller gets the error.
   return message.kind === "call" ? "rejected" : "tooManyKeys"
 }
@@ -92,9 +95,9 @@ export const unhandled = (delivery: Delivery, outcome: AppliedMessage["outcome"]
 )
 
 /** Returns, before a message is applied, whether `changesNothing` can be true of its result. */
-export const mayBeRefused = ({ definition }: ServerInstance, { input }: Delivery): boolean =>
+export const mayChangeNothing = ({ definition }: ServerInstance, { input }: Delivery): boolean =>
   definition.indexes.length > 0 || input.key !== undefined || input.expiresMillis !== undefined
 
-/** Returns whether the message has expired, or a unique index or its idempotency key has refused it. */
+/** Returns whether the message has expired, or a unique index or its idempotency key has rejected it. */
 export const changesNothing = ({ outcome }: AppliedMessage): boolean =>
   outcome === "rejected" || outcome === "duplicate" || outcome === "tooManyKeys" || outcome === "expired"
