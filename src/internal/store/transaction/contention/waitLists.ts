@@ -1,0 +1,81 @@
+/**
+ * The wait lists of a tenant layer. Each object that transactions contend for has one, which also remembers the object's
+ * recent conflicts. `reservation.ts` decides who enters and leaves a list.
+ *
+ * A list exists while a transaction has it open. A bounded number of unused lists is kept besides.
+ */
+import type * as Clock from "effect/Clock"
+import { isManualClock } from "../../../base/scheduling/scheduler.ts"
+import { monotonicMillis } from "../../../base/time/clock.ts"
+import type { Backoff } from "./backoffRequest.ts"
+
+/** Number of lists that are kept without a user, because a busy object has none between two shared commits. */
+const MAX_IDLE_LISTS = 256
+
+/** Time for which a conflict counts as recent. */
+export const RECENT_MILLIS = 5_000
+
+export interface WaitList<Entry = unknown> {
+  /** The waiting and running transactions in arrival order, and whether each writes the object. */
+  readonly entries: Map<Entry, boolean>
+  /** Number of conflicts since the latest commit. */
+  conflicts: number
+  /** The number of attempts that the tenant layer had sent to the store (`admissions`) at the latest conflict. */
+  admissionsAtConflict: number
+  /** The monotonic time at which the delay after the latest conflict ends, or `-Infinity` if there has been none. */
+  resumeMillis: number
+  /** The wall-clock time until which the object is busy. A first attempt that began earlier is repeated. */
+  busyMillis: number
+  /** The monotonic time until which the object's transactions stay out of the common list. */
+  isolatedMillis: number
+  /** The latest backoff request that this process has found for the object. */
+  backoff: Backoff | undefined
+  /** Number of transactions that have opened the list and not closed it. */
+  users: number
+}
+
+/**
+ * Returns whether a list has had a recent conflict. It is false under a test's manual clock, which would never end a
+ * backoff or make a conflict old.
+ */
+export const hadConflict = ({ resumeMillis }: WaitList, clock: Clock.Clock): boolean =>
+  resumeMillis > monotonicMillis(clock) - RECENT_MILLIS && !isManualClock(clock)
+
+export class WaitLists<Entry> {
+  readonly #lists = new Map<string, WaitList<Entry>>()
+  /** The ids of the lists without a user, the longest unused first. */
+  readonly #idle = new Set<string>()
+
+  hasAny(objects: ReadonlyMap<string, unknown>): boolean {
+    return this.#lists.size > 0 && [...objects.keys()].some((id) => this.#lists.has(id))
+  }
+
+  open(id: string): WaitList<Entry> {
+    const list = this.#lists.get(id) ?? {
+      entries: new Map(),
+      conflicts: 0,
+      admissionsAtConflict: 0,
+      resumeMillis: -Infinity,
+      busyMillis: 0,
+      isolatedMillis: -Infinity,
+      backoff: undefined,
+      users: 0
+    }
+    list.users++
+    this.#idle.delete(id)
+    this.#lists.set(id, list)
+    return list
+  }
+
+  /** Ends one use of a list that the caller has opened. */
+  close(id: string): void {
+    const list = this.#lists.get(id)!
+    list.users--
+    if (list.users > 0) return
+    this.#idle.add(id)
+    if (this.#idle.size <= MAX_IDLE_LISTS) return
+    const [oldest] = this.#idle
+    this.#idle.delete(oldest!)
+    this.#lists.delete(oldest!)
+  }
+}
