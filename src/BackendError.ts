@@ -122,8 +122,10 @@ export class ForeignDatabase extends reason<ForeignDatabase>()("ForeignDatabase"
 
 /**
  * The store has an older or newer format version than this library uses, or a newer library is migrating it. It was not
- * modified. SQLite and PostgreSQL report this when the backend layer is built, and FoundationDB when a tenant is opened.
- * A running tenant layer that finds such a store stops, and all of its operations fail with this reason.
+ * modified.
+ *
+ * - SQLite and PostgreSQL report this when the backend layer is built, and FoundationDB when a tenant is opened.
+ * - A running tenant layer that finds such a store stops, and all of its operations fail with this reason.
  *
  * @since 0.1.0
  * @category errors

@@ -188,10 +188,12 @@ export interface Options<
    */
   readonly allowedOrigins?: ReadonlyArray<string> | undefined
   /**
-   * The payload fields that come from the authenticated request, such as `{ user: CurrentUser }`. Each is an effect
-   * that can use the services of the authorization middleware, or a function of the request. It applies to every
-   * exposed message whose payload has a field with that name. The field is absent from the public schema, so a client
-   * cannot set it. Its value must be the same in a retry, so it must not contain the time.
+   * The payload fields that come from the authenticated request, such as `{ user: CurrentUser }`. They are absent from
+   * the public schema, so a client cannot set them.
+   *
+   * - Each is an effect that can use the services of the authorization middleware, or a function of the request.
+   * - It applies to every exposed message whose payload has a field with that name.
+   * - Its value must be the same in a retry, so it must not contain the time.
    */
   readonly fromRequest?: Sources | undefined
   /** Computes a request's idempotency key. Requests with the same key take effect once and get the same reply. */

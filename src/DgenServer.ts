@@ -572,10 +572,12 @@ export const at = <const State, const Tuid = Tuple.Tuple>(
  * Declares the schema versions of a state. Pass the first schema, then call `to` with each later schema and a pure
  * function that migrates the previous state. The state has the type of the latest schema.
  *
- * A state is stored with its version number. An older state is migrated when it is read, and is rewritten in full on
- * its first change. A state with an unknown version is rejected before it is read. A schema without declared versions
- * is version 1. Adding an optional field does not require a new version. The result of a migration must fit in one
- * transaction with the writes of a message, or the server waits.
+ * A state is stored with its version number. A schema without declared versions is version 1, and adding an optional
+ * field does not require a new version.
+ *
+ * - An older state is migrated when it is read, and is rewritten in full on its first change. The result must fit in
+ *   one transaction with the writes of a message, or the server waits.
+ * - A state with an unknown version is rejected before it is read.
  *
  * **Example** (Adding an owner to a cart)
  *

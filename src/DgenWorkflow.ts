@@ -688,10 +688,12 @@ export const activityTx = <
  *   runs again.
  * - Any other error, such as a `SqlError`, is a defect.
  *
- * The body must not run activities, wait for the workflow's events, or end the transaction. A statement such as
- * `COMMIT` is a defect, and is not sent. The library does not see the statements of `PgClient.queryTextValues`, or the
- * later statements of one query. If one of those ends the transaction, the statements after it commit on their own and
- * can be repeated. That is reported as a defect when the body returns, as is `CLOSE ALL`.
+ * The body must not run activities, wait for the workflow's events, or end the transaction:
+ *
+ * - A statement such as `COMMIT` is a defect, and is not sent.
+ * - The library does not see the statements of `PgClient.queryTextValues`, or the later statements of one query. If one
+ *   of those ends the transaction, the statements after it commit on their own and can be repeated. That is a defect
+ *   when the body returns, as is `CLOSE ALL`.
  *
  * The tenant's store must be PostgreSQL, in the client's database. Otherwise the body does not run, and the execution is
  * left to other processes and then stopped, with a problem that says why.

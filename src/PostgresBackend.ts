@@ -45,10 +45,12 @@ import type { Tenant } from "./Tenant.ts"
 import type { Transaction } from "./Transaction.ts"
 
 /**
- * The options of the PostgreSQL backend. A connection parameter is taken from its option, or else from `url`, or else
- * from PostgreSQL's standard environment variable, such as `PGHOST` or `PGUSER`. An option or a parameter that the
- * backend cannot honour is rejected by name, except those for the schema and the pool of an ORM that shares the URL.
- * `R` is what a password effect requires.
+ * The options of the PostgreSQL backend. `R` is what a password effect requires.
+ *
+ * - A connection parameter is taken from its option, or else from `url`, or else from PostgreSQL's standard environment
+ *   variable, such as `PGHOST` or `PGUSER`.
+ * - An option or a parameter that the backend cannot honour is rejected by name.
+ * - The parameters for the schema and the pool of an ORM that shares the URL are ignored.
  *
  * @since 0.1.0
  * @category models
@@ -92,9 +94,11 @@ export interface Options<R = never> {
    * Default: 5 minutes.
    *
    * The process compares the clocks at its start, once a minute and when its clock jumps, and warns from 5 seconds.
-   * Beyond the limit, its requests are still sent, with the database's time. The check does not cover a time that your
-   * code reads outside a handler, that is read in the second after a jump, or that a running workflow reads while the
-   * database is unreachable.
+   * Beyond the limit, its requests are still sent, with the database's time. The check does not cover a time:
+   *
+   * - that your code reads outside a handler
+   * - that a send or an activity reads in the second after a jump
+   * - that a running workflow reads while the database is unreachable
    */
   readonly maxClockSkew?: Duration.Input | undefined
   /**

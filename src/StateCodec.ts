@@ -9,10 +9,12 @@
  *   `components` is also stored this way.
  * - *term*: anything else. The value is stored as a whole, in chunks if it is large.
  *
- * These kinds nest: the items of a list inside a struct have their own keys. A struct that is a record entry or a list
- * item is stored as a term, unless it contains a record or a list. A schema with a top-level transformation is stored
- * as a term, and so are the inner levels of a recursive schema. The annotations `term`, `assigns` and `components`
- * override these defaults.
+ * These kinds nest: the items of a list inside a struct have their own keys. The annotations `term`, `assigns` and
+ * `components` override the defaults. Without one, the following are also stored as a term:
+ *
+ * - a struct that is a record entry or a list item, unless it contains a record or a list
+ * - a schema with a top-level transformation
+ * - the inner levels of a recursive schema
  *
  * A hosted server packs the keys of a small state into one row, unless its schema has one of these annotations.
  *

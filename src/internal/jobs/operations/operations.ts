@@ -96,10 +96,12 @@ export interface AddOptions<in A = any> extends DependencyOptions {
   /** An integer from -100 to 100. Due jobs with a higher priority are claimed first. The default is 0. */
   readonly priority?: number | undefined
   /**
-   * Whose job this is, such as a customer's id. The keys of a type share its slots about equally, and each can have
-   * limits. It can be any tuple element or a tuple. By default a job has no key. The jobs without one get the share of
-   * one key, and no limit per key applies to them. Within a key and a priority, jobs are claimed by due time, and those
-   * of one transaction in the order of their `add`. With several workers, that order is approximate.
+   * Whose job this is, such as a customer's id. It can be any tuple element or a tuple. By default a job has no key.
+   *
+   * - The keys of a type share its slots about equally, and each can have limits.
+   * - The jobs without a key get the share of one key, and no limit per key applies to them.
+   * - Within a key and a priority, jobs are claimed by due time, and those of one transaction in the order of their
+   *   `add`. With several workers, that order is approximate.
    */
   readonly concurrencyKey?: Tuple.Element | undefined
   /**

@@ -3,9 +3,12 @@ import * as Schema from "effect/Schema"
 import { serverFields } from "./errors.ts"
 
 /**
- * The event of a cursor is no longer in the log, so the events after it may be incomplete. Retention has deleted later
- * events, the server was killed or purged, or the store has lost the event in a restore. Discard what was derived from
- * the log, and read it again without a cursor. The last cursor of a terminated server expires with its last event.
+ * The event of a cursor is no longer in the log, so the events after it may be incomplete. Discard what was derived
+ * from the log, and read it again without a cursor. The cause is one of:
+ *
+ * - Retention has deleted later events, or the last event of a terminated server.
+ * - The server was killed or purged.
+ * - The store has lost the event in a restore.
  *
  * @since 0.1.0
  * @category errors
