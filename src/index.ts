@@ -202,6 +202,9 @@ export * as DgenServer from "./DgenServer.ts"
  * activities. An ordinary activity runs at least once and must be idempotent. An `activityTx` or `activitySql` takes effect exactly once.
  * `startTx`, `completeTx` and `interruptTx` act on a workflow in the commit of a handler or of any other transaction.
  *
+ * A replay also sees the same `Clock` and `Random`, but a new use of `Random` changes all later numbers. Use `Pool.get`
+ * and `Effect.request` only inside activities.
+ *
  * @stability unstable
  * @since 0.1.0
  */
