@@ -118,6 +118,19 @@ storeSuite((name, backend) => {
     )
 
     test(
+      "many crashing calls do not make each other, or the calls between them, time out",
+      Effect.gen(function*() {
+        yield* makeTill().host()
+        const till = yield* inTenant(yield* otherTenantLayer)(client)
+        const ask = (does: string) =>
+          Effect.match(till.call("Ask", does), { onSuccess: () => "add", onFailure: (error) => error._tag })
+        const pairs = (second: string) => Array.from({ length: 20 }, () => ["add", second]).flat()
+        const results = yield* Effect.forEach(pairs("crash"), ask, { concurrency: "unbounded" })
+        assert.deepStrictEqual(results, pairs("DeadLettered"))
+      })
+    )
+
+    test(
       "the crashes of a call before a restart of its host count",
       Effect.gen(function*() {
         const { host, runs } = makeTill()

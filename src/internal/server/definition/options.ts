@@ -90,7 +90,8 @@ export interface HostOptions extends Omit<Options, "consume" | "reset"> {
   /**
    * The backoff for running a server again after a crash. A commit resets it, and so does dead-lettering or removing
    * the message that crashed. If the schedule ends, the host waits one minute and starts the schedule again. Default:
-   * exponential with jitter, from 50 ms up to 30 seconds.
+   * exponential with jitter, from 50 ms up to 30 seconds. Without a `deadLetterThreshold`, the default retries a crashing
+   * call at once if it is a second old. With a schedule of your own, callers can time out before its fifth crash.
    * After a failure of the store, the delay is at most a minute.
    */
   readonly restart?: Schedule.Schedule<unknown, unknown> | undefined

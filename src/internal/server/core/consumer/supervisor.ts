@@ -23,6 +23,8 @@
  *    operator would see why the server waits.
  * 10. An impure handler, one that tried a side effect, must not run again by itself. Its delay is infinite unless a
  *     rule above ends it, and the schedule does not advance.
+ * 11. The default schedule does not delay a call that a host will dead-letter, once that call is a second old. Otherwise
+ *     the delays of a few crashing calls would add up to a timeout for every caller behind them.
  */
 import * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
@@ -68,6 +70,9 @@ const MAX_STORE_FAILURE_DELAY_MILLIS = 60_000
 const RECORD_RETRY_MILLIS = 1_000
 
 const DEFAULT_RESTART = cappedBackoff("50 millis", "30 seconds")
+
+/** The age from which a crashing call is retried at once. It leaves most of a call's default timeout to the calls behind it. */
+const MAX_DELAYED_CALL_AGE_MILLIS = 1_000
 
 /** A random delay, so that two servers that call each other with `callTx` do not keep locking at the same time. */
 const jitter = Effect.flatMap(Random.nextBetween(0, 100), (millis) => Effect.sleep(millis))
@@ -188,7 +193,9 @@ export class Supervisor {
       const scheduled = impure === undefined
         ? yield* this.#untilStopped(this.#nextDelay(error, exhaustion), NO_RETRY)
         : NO_RETRY
-      const delay = item === undefined ? scheduled : this.#endAtExpiry(scheduled, item, yield* Clock.currentTimeMillis)
+      const delay = item === undefined
+        ? scheduled
+        : this.#shorten(scheduled, item, verdict, yield* Clock.currentTimeMillis)
       const isRecorded = yield* handleTurnFailure(this.#server, this.#consumer, failure, verdict, delay.millis)
       this.#consumer.releaseAttempt()
       // Without the record, the message would be neither dead nor reported. The next turn only repeats the remembered crash.
@@ -258,9 +265,13 @@ export class Supervisor {
     })
   }
 
-  /** Shortens the delay to the expiry of the failed message, so that the next turn drops that message. */
-  #endAtExpiry(delay: Delay, item: Queue.Item, nowMillis: number): Delay {
-    const lifeMillis = (Envelopes.tryDecode(item.message)?.expiresMillis ?? Infinity) - nowMillis
+  /** Skips the delay of an old call, or shortens a delay to the expiry of its message, which the next turn then drops. */
+  #shorten(delay: Delay, item: Queue.Item, verdict: Verdict | undefined, nowMillis: number): Delay {
+    const { maxCallCrashes, restart } = this.#server.options
+    const { expiresMillis = Infinity, millis = nowMillis } = Envelopes.tryDecode(item.message) ?? {}
+    const isCountedCrash = maxCallCrashes < Infinity && (verdict?.crashes ?? 0) > (item.crashes ?? 0)
+    if (isCountedCrash && restart === undefined && nowMillis - millis >= MAX_DELAYED_CALL_AGE_MILLIS) return delayOf(0)
+    const lifeMillis = expiresMillis - nowMillis
     if (lifeMillis >= delay.millis || this.#hasSkippedDelay) return delay
     this.#hasSkippedDelay = lifeMillis <= 0
     const early = delayOf(Math.max(0, lifeMillis))
