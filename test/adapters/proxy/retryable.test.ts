@@ -1,8 +1,11 @@
 /** Tests which errors `DgenServer.isRetryable` accepts, and that their HTTP statuses say the same. */
 import { assert, it } from "@effect/vitest"
-import { Cause, Effect, Logger, Schema } from "effect"
+import { Cause, Effect, Layer, Logger, Schema } from "effect"
 import { BackendError, DgenProxy, DgenServer, StateCodec } from "effect-dgen"
 import { DgenPromise } from "effect-dgen/promise"
+import { FetchHttpClient } from "effect/http"
+import { HttpApi, HttpApiClient } from "effect/http-api"
+import { RpcClient, RpcSerialization } from "effect/rpc"
 import { sanitizeCause } from "../../../src/internal/adapters/proxy/server/sanitizeErrors.ts"
 import { hostileValues } from "../../support/hostileValues.ts"
 
@@ -35,6 +38,7 @@ const PASSING = [
   new DgenProxy.StoreUnavailable({ ...fields, id: "1" }),
   new DgenProxy.BodyTimeout({ ...fields, timeoutMillis: 1 }),
   new DgenProxy.TooManySubscriptions({ ...fields, limit: 1 }),
+  new DgenPromise.Interrupted({ disposed: true }),
   ...storeErrors("Conflict", "TransactionTooOld", "CommitUnknown", "Unavailable", "TooManyRequests"),
   ...storeErrors("DiskFull", "ReadOnly")
 ]
@@ -52,6 +56,7 @@ const FINAL = [
   new DgenServer.WouldDeadlock(fields),
   new DgenServer.UniqueViolation({ ...fields, index: "owner" }),
   new DgenProxy.InternalError({ ...fields, id: "1" }),
+  new DgenPromise.Interrupted({ disposed: false }),
   stateError("SchemaMismatch"),
   undecodableEvent("Invalid"),
   ...storeErrors("EntryTooLarge", "TransactionTooLarge", "AccessedUnreadable", "InvalidArgument", "ForeignDatabase"),
@@ -86,3 +91,51 @@ it("an application's error is not retryable, even if it has the tag of a passing
   const others = [new Error("wrapped", { cause: PASSING[0] }), ...Object.values(hostileValues).map((make) => make())]
   assert.isFalse([...lookalikes, ...others].some(DgenServer.isRetryable))
 })
+
+class Cart extends DgenServer.Service<Cart>()("Cart", {
+  hosted: true,
+  state: Schema.Int,
+  messages: { Add: DgenServer.call() }
+}) {}
+
+const exposed = {
+  messages: ["Add"],
+  tuid: { schema: Schema.String, toTuid: (name: string) => [name] },
+  authorization: "public"
+} as const
+
+const Api = HttpApi.make("shop").add(DgenProxy.toHttpApiGroup("carts", Cart, exposed))
+const url = "http://shop.invalid"
+
+const overHttp = Effect.flatMap(
+  HttpApiClient.make(Api, { baseUrl: url }),
+  ({ carts }) => carts.Add({ params: { tuid: "a" } })
+)
+
+const overRpc = RpcClient.make(DgenProxy.toRpcGroup(Cart, exposed)).pipe(
+  Effect.flatMap((client) => client["Cart.Add"]({ tuid: "a" })),
+  Effect.scoped,
+  Effect.provide(Layer.provide(RpcClient.layerProtocolHttp({ url }), RpcSerialization.layerJson))
+)
+
+const isRetryableWith = (request: Effect.Effect<unknown, unknown, any>, fetch: () => Promise<Response>) =>
+  Effect.flip(request).pipe(
+    Effect.map(DgenServer.isRetryable),
+    Effect.provide(FetchHttpClient.layer),
+    Effect.provideService(FetchHttpClient.Fetch, fetch)
+  ) as Effect.Effect<boolean>
+
+for (const [name, request] of [["HTTP", overHttp], ["RPC", overRpc]] as const) {
+  it.effect(`a lost connection of a proxy's ${name} client is retryable`, () =>
+    Effect.gen(function*() {
+      assert.isTrue(yield* isRetryableWith(request, () => Promise.reject(new TypeError("fetch failed"))))
+    }))
+}
+
+it.effect("the page of a gateway is retryable for a proxy's HTTP client if its status says so", () =>
+  Effect.gen(function*() {
+    for (const status of [401, 404, 408, 429, 500, 502, 503, 504]) {
+      const page = async () => new Response("<html>", { status, headers: { "content-type": "text/html" } })
+      assert.strictEqual(yield* isRetryableWith(overHttp, page), invitesRetry(status), `status ${status}`)
+    }
+  }))

@@ -34,7 +34,7 @@ import { CurrentWork, type RunningWork } from "../../base/scheduling/workClass.t
 
 /**
  * An operation ended without a result, because the runtime was disposed or the awaited workflow execution was interrupted.
- * A write that had started may have been committed.
+ * A write that had started may have been committed. `httpStatus` is 503 after a disposal, and otherwise 410.
  *
  * @since 0.1.0
  * @category errors

@@ -20,7 +20,8 @@ const OTHER_STATUSES: ReadonlyArray<readonly [new(...args: any) => unknown, numb
   [JobNotFound, 404],
   [JobExists, 409],
   [JobTooLarge, 413],
-  [Interrupted, 503]
+  // An interrupted execution is gone, like a killed server. `libraryStatus` has 503 for a disposed runtime.
+  [Interrupted, 410]
 ]
 
 /**
