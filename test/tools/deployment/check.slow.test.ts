@@ -55,6 +55,23 @@ for (const hosted of [true, false]) {
   })
 }
 
+test("the first release of an event version gets a warning about rollbacks", function*() {
+  const release = (events: any) => {
+    const Note: any = DgenServer.Service<any>()("Note", { hosted: true, state: Schema.Int, events, messages: {} })
+    const behaviour = Note.behaviour({ init: Effect.succeed(0), handlers: {} })
+    return Note.layerHost(behaviour) as Layer.Layer<never, never, Tenant.Tenant>
+  }
+  const [first, second] = [release(Schema.Int), release(DgenServer.versions(Schema.Int).to(Schema.Int, (n) => n))]
+  yield* Effect.scoped(Layer.build(release(undefined)))
+  assert.isEmpty((yield* Deployment.check(first)).warnings)
+  yield* Effect.scoped(Layer.build(first))
+  const { findings, warnings } = yield* Deployment.check(second)
+  assert.deepStrictEqual([findings, summarize(warnings)], [[], ["1 eventVersion Note"]])
+  assert.match(warnings[0]!.cause, /from version 1 to 2.*cannot be rolled back/)
+  yield* Effect.scoped(Layer.build(second))
+  assert.isEmpty((yield* Deployment.check(second)).warnings)
+})
+
 test("a job type with a bigint has its worker, although the store returns a number", function*() {
   const Mails = Jobs.make(["mails", 7n], { data: Schema.Null })
   yield* Tenant.transact(Mails.add("one", null))

@@ -25,7 +25,13 @@ const PAGE_SIZE = 200
 /** Maximum number of names per transaction. Each takes a round trip. */
 const PAGE_NAMES = 20
 
-const WARNING_KINDS = new Set<Finding["kind"]>(["stateVersion", "deadLetter", "deadJob", "idempotencyKey"])
+const WARNING_KINDS = new Set<Finding["kind"]>([
+  "stateVersion",
+  "eventVersion",
+  "deadLetter",
+  "deadJob",
+  "idempotencyKey"
+])
 
 /** The result of checking one page. `next` is the position of the following page, if there is one. */
 export interface CheckedPage<Position> {

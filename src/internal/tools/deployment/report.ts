@@ -13,11 +13,12 @@ export interface Finding {
   /**
    * The kind of the affected objects. `"missingCode"` means that the layer has no code for a stored name, and
    * `"ignoredField"` that a value of any kind decodes, but has a stored field that its schema does not declare.
-   * `"stateVersion"` means that the layer adds a version of a state, so that its release cannot be rolled back.
+   * `"stateVersion"` and `"eventVersion"` mean that the layer adds a version, so that its release cannot be rolled back.
    */
   readonly kind:
     | "state"
     | "stateVersion"
+    | "eventVersion"
     | "index"
     | "message"
     | "timer"
@@ -69,8 +70,8 @@ export interface Report {
   /** What the code would break. Deploy only if this is empty. */
   readonly findings: ReadonlyArray<Finding>
   /**
-   * Stored names without code, new versions of states, changed idempotency keys of workflows, and dead letters and dead
-   * jobs with a problem.
+   * Stored names without code, new versions of states and events, changed idempotency keys of workflows, and dead
+   * letters and dead jobs with a problem.
    */
   readonly warnings: ReadonlyArray<Finding>
   readonly checked: Counts
@@ -103,6 +104,7 @@ const KEEP_MESSAGE = "Keep the message and its handler, and give each new field 
 const REMEDIES: Record<Finding["kind"], string> = {
   state: "Make the schema accept the stored states: give each new field a default, or add a version with a migration",
   stateVersion: "Deploy the version in a release of its own, and keep it in any release that you go back to",
+  eventVersion: "Deploy the readers of the events first, and keep the version in any release that you go back to",
   index: "Raise the version of an index whose keys or uniqueness change. Its function must accept every stored state",
   message: `${KEEP_MESSAGE}, until no queue contains it`,
   timer: `${KEEP_MESSAGE}, until its timers have fired or are cancelled`,

@@ -225,20 +225,25 @@ const checkCatalog = (check: Check, name: string): Checking => {
 }
 
 /**
- * Warns of a state version that no release has run yet. States are converted only when they are next written, so old ones
- * remain long after that release, and the manifest decides. Only hosts publish their version in it.
+ * Warns of a version of the state or the events that no release has run yet. States are converted only when they are next
+ * written, so old ones remain long after that release, and the manifest decides. Only hosts publish their version in it.
  */
-const checkStateVersion = (check: Check, name: string): Checking => {
+const checkVersions = (check: Check, name: string): Checking => {
   const definition = RegisteredBehaviours.get(check.dryRun, name)[0]?.behaviour.definition
   if (definition === undefined) return Effect.void
-  const version = latestStateVersion(definition)
-  const inspect = (bytes: Uint8Array | undefined): ReadonlyArray<Problem> => {
-    const manifest = Manifest.decode(bytes)
-    const running = manifest?.published.at(-1) ?? manifest?.states.length
+  const compare = (part: "state" | "event", running: number | undefined, version: number): ReadonlyArray<Problem> => {
     if (!running || running >= version) return []
-    const cause = `the state goes from version ${running} to ${version}. The old code cannot read a converted state, ` +
-      "so this release cannot be rolled back"
-    return [{ kind: "stateVersion", name, cause, example: `version ${version}` }]
+    const cause =
+      `the ${part} schema goes from version ${running} to ${version}. The old code cannot read what the new ` +
+      "code stores, so this release cannot be rolled back"
+    return [{ kind: `${part}Version`, name, cause, example: `version ${version}` }]
+  }
+  const inspect = (bytes: Uint8Array | undefined) => {
+    const manifest = Manifest.decode(bytes)
+    return [
+      ...compare("state", manifest?.published.at(-1) ?? manifest?.states.length, latestStateVersion(definition)),
+      ...compare("event", manifest?.events.length, (definition.events?.previousVersions.length ?? 0) + 1)
+    ]
   }
   return check.scan(undefined, (read) =>
     Effect.map(
@@ -249,6 +254,6 @@ const checkStateVersion = (check: Check, name: string): Checking => {
 
 export const checkServers = (check: Check): Checking =>
   Effect.andThen(
-    forEachName(DefinitionSpace, (name) => Effect.andThen(checkCatalog(check, name), checkStateVersion(check, name))),
+    forEachName(DefinitionSpace, (name) => Effect.andThen(checkCatalog(check, name), checkVersions(check, name))),
     forEachName(ServersByName, (name) => checkDefinition(check, name))
   )
