@@ -47,6 +47,7 @@ import { traceToStore } from "./internal/store/transaction/strictMode.ts"
 import { checkLease, transactionalActivity, withPatches } from "./internal/workflows/activities/activities.ts"
 import { deriveKey } from "./internal/workflows/activities/idempotencyKeys.ts"
 import { commitSqlStep } from "./internal/workflows/activities/sqlActivities.ts"
+import { checkInterruptedId } from "./internal/workflows/client/deferredTokens.ts"
 import { makeEngine } from "./internal/workflows/client/engineService.ts"
 import { parseTarget } from "./internal/workflows/client/signalTarget.ts"
 import { removeWithChildren } from "./internal/workflows/maintenance/removal.ts"
@@ -477,6 +478,8 @@ export const startTx = <
  * Succeeds with `false` if the execution has finished or does not exist. An interrupt can come too late even after
  * `true`, so take the outcome from `onEnd` or from the result.
  *
+ * A string that cannot be an execution's id, such as its key, is an `InvalidOption` defect, as in the workflow's `interrupt`.
+ *
  * **Example** (Cancelling an export and its mail in one commit)
  *
  * ```ts
@@ -501,13 +504,9 @@ export const interruptTx = (
   options?: { readonly unsafe?: boolean | undefined }
 ): Effect.Effect<boolean, never, Transaction> =>
   withAttempt(Effect.fnUntraced(function*(tx) {
-    if (typeof executionId !== "string") {
-      return yield* Effect.die(
-        FlowControl.invalidOption(workflow, { option: "executionId", problem: "must be a string" })
-      )
-    }
-    const address = { workflow: workflow._tag, id: executionId }
     const { unsafe } = FlowControl.parse(workflow, { unsafe: Options.optional(Options.boolean) }, options ?? {})
+    yield* Effect.orDie(checkInterruptedId(executionId))
+    const address = { workflow: workflow._tag, id: executionId }
     yield* Executions.interrupt(tx, address, unsafe ? "unsafe" : "safe")
     return isUnfinished(yield* readState(tx, address))
   }))

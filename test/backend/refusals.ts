@@ -45,7 +45,7 @@ const makeOperations = Effect.gen(function*() {
     ...waiting,
     discard: Local.execute({ id: "new" }, { discard: true }),
     poll: Local.poll("id"),
-    interrupt: Local.interrupt("id"),
+    interrupt: Local.interrupt("0".repeat(32)),
     resume: Local.resume("id"),
     signal: DurableDeferred.succeed(Signal, { token, value: undefined }),
     offer: queue.offer(1),

@@ -86,7 +86,7 @@ Support.workflowSuite("continuations", (test) => {
       yield* Support.openGate(Flow, 3)
       const ends = yield* Effect.forEach([1, 2, 3], endsAfterResult)
       assert.deepStrictEqual(ends, [["Interrupted"], ["Interrupted"], ["Succeeded open"]])
-      for (const id of [waiting, "unknown"]) assert.isFalse(yield* transact(DgenWorkflow.interruptTx(Flow, id)))
+      for (const id of [waiting, "0".repeat(32)]) assert.isFalse(yield* transact(DgenWorkflow.interruptTx(Flow, id)))
     })
   )
 

@@ -2,7 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Effect, Exit } from "effect"
 import { DgenWorkflow, Tenant } from "effect-dgen"
-import { DurableDeferred } from "effect/workflow"
+import { DurableDeferred, WorkflowEngine } from "effect/workflow"
 import {
   awaitGate,
   awaitSignal,
@@ -80,6 +80,24 @@ workflowSuite("tokens", (test) => {
       assert.include(yield* refusal({ exit, workflow: Flow, key: 1 }), "must be a string")
       assert.include(yield* refusal({ exit, workflow: "Flow", key: "1" }), "must be a workflow")
       assert.strictEqual(yield* countRows, before)
+    })
+  )
+
+  test(
+    "an interrupt with a key in place of an execution's id is refused, and the execution goes on",
+    Effect.gen(function*() {
+      yield* startFlow(awaitGate)
+      yield* Effect.all([start(), untilWaiting("gate")])
+      const key = Flow.idempotencyKey({ n: 1 })
+      const engine = yield* WorkflowEngine.WorkflowEngine
+      const interrupts = [
+        defectOf(Tenant.transact(DgenWorkflow.interruptTx(Flow, key))),
+        defectOf(Flow.interrupt(key)),
+        defectOf(engine.interruptUnsafe(Flow, key))
+      ]
+      for (const refusal of interrupts) assert.include(yield* refusal, "cannot be the id of an execution")
+      yield* Tenant.transact(complete(1))
+      assert.strictEqual(yield* Flow.execute({ n: 1 }), "done")
     })
   )
 

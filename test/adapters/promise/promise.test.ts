@@ -242,6 +242,8 @@ describe("jobs and workflows", () => {
     })
     await review.fail(Approval, { token, error: new Unpaid() })
     expect(DgenPromise.httpStatus(await rejection(review.execute({ id: "b" })))).toBe(402)
+    const byKey = await rejection(review.interrupt("c"))
+    expect([byKey._tag, DgenPromise.httpStatus(byKey)]).toEqual(["InvalidOption", 400])
     await review.interrupt(await review.start({ id: "c" }))
     expect(await rejection(review.execute({ id: "c" }))).toEqual(new DgenPromise.Interrupted({ disposed: false }))
     const invalid = await rejection(review.start({ id: 1 as never }))

@@ -33,7 +33,7 @@ import { getModel, requireOptions } from "../../jobs/definition/model.ts"
 import { type HasServerTypes, ProtocolTypeId } from "../../server/definition/protocol.ts"
 import type * as Erased from "../../server/definition/types/erased.ts"
 import { describeMismatch } from "../../server/storage/payloadErrors.ts"
-import { parseToken } from "../../workflows/client/deferredTokens.ts"
+import { checkInterruptedId, parseToken } from "../../workflows/client/deferredTokens.ts"
 import { CurrentStartTx } from "../../workflows/start/startTxTypes.ts"
 import { type Bridge, inHandler } from "./bridge.ts"
 import { declaredStatus, withStatus } from "./statuses.ts"
@@ -197,7 +197,7 @@ export const makeWorkflowClient = (
     )
     return run(Effect.flatMap(withStatus(made, () => 400), (value) => use(value, options)), options)
   }
-  const withId = <A>(use: (id: string) => Effect.Effect<A, never, any>) => async (id: string, options?: unknown) => {
+  const withId = <A>(use: (id: string) => Effect.Effect<A, unknown, any>) => async (id: string, options?: unknown) => {
     check(Predicate.isString(id), "workflow", "an execution id", id)
     return run(Effect.andThen(checkOptions(options), use(id)), options)
   }
@@ -229,7 +229,7 @@ export const makeWorkflowClient = (
     })),
     executionId: withPayload((payload) => workflow.executionId(payload)),
     poll: withId((id) => Effect.map(workflow.poll(id), Option.getOrUndefined)),
-    interrupt: withId((id) => workflow.interrupt(id)),
+    interrupt: withId((id) => Effect.andThen(withStatus(checkInterruptedId(id), () => 400), workflow.interrupt(id))),
     resume: withId((id) => workflow.resume(id)),
     succeed: complete("succeed"),
     fail: complete("fail")

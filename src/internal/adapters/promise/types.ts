@@ -189,6 +189,7 @@ export interface WorkflowClient<Payload, Success, Error> {
   readonly executionId: (payload: Payload, options?: Abortable) => Promise<string>
   /** Returns the result of an execution, or `undefined` if it is running or does not exist. */
   readonly poll: (executionId: string, options?: Abortable) => Promise<Workflow.Result<Success, Error> | undefined>
+  /** Rejects with `InvalidOption` (status 400) if the string cannot be an execution's id, such as its key. */
   readonly interrupt: (executionId: string, options?: Abortable) => Promise<void>
   readonly resume: (executionId: string, options?: Abortable) => Promise<void>
   /**

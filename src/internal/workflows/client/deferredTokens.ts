@@ -1,5 +1,6 @@
 /**
- * Checks that a token, which usually comes from a request, names the deferred that the application means to complete.
+ * Checks that a token, which usually comes from a request, names the deferred that the application means to complete,
+ * and that a signal or an interrupt has the id of an execution.
  *
  * Otherwise the holder of a token for one `DurableDeferred` could complete it through the endpoint of another. A signal
  * is stored even if its execution does not exist yet, so one with a wrong id, such as an order's number, would be lost.
@@ -18,6 +19,10 @@ const ATTEMPT_SUFFIX = /^\/[1-9][0-9]*$/
 
 const EXECUTION_ID = /^[0-9a-f]{32}$/
 
+const NO_ID =
+  "has a value that cannot be the id of an execution, which is 32 hexadecimal digits. Take the id from the " +
+  "workflow's executionId"
+
 const decodeToken = Schema.decodeUnknownOption(DurableDeferred.TokenParsed.FromString)
 
 const quote = (name: string): string => `"${sanitizeText(name, 200)}"`
@@ -29,10 +34,13 @@ const invalidToken = (problem: string) => rejectSignal("token", problem)
 
 /** Fails unless the id in a token has the form of an execution's id. The error omits it, because a key can be private. */
 export const checkExecutionId = (id: string): Effect.Effect<void, InvalidOption> =>
-  EXECUTION_ID.test(id) ? Effect.void : invalidToken(
-    "has a string that cannot be the id of an execution, which is 32 hexadecimal digits. Take the id from the " +
-      "workflow's executionId, or give completeTx the workflow and its key"
-  )
+  EXECUTION_ID.test(id) ? Effect.void : invalidToken(`${NO_ID}, or give completeTx the workflow and its key`)
+
+/** Fails unless an interrupt has an execution's id. With a key, it would miss its execution, which would then go on. */
+export const checkInterruptedId = (id: unknown): Effect.Effect<void, InvalidOption> => {
+  if (typeof id === "string" && EXECUTION_ID.test(id)) return Effect.void
+  return Effect.fail(new InvalidOption({ option: "executionId", problem: `${NO_ID}. Nothing was interrupted` }))
+}
 
 /** Fails unless `named`, the name in a token, belongs to the deferred. */
 export const checkDeferredName = ({ name }: DurableDeferred.Any, named: string): Effect.Effect<void, InvalidOption> => {

@@ -50,7 +50,7 @@ import * as Executions from "../storage/stateMachine.ts"
 import { Callers } from "../worker/failureLog.ts"
 import { RunCache } from "../worker/runCache.ts"
 import { type Settings, startWorkflowWorker } from "../worker/worker.ts"
-import { checkDeferredName, checkExecutionId } from "./deferredTokens.ts"
+import { checkDeferredName, checkExecutionId, checkInterruptedId } from "./deferredTokens.ts"
 import { addressOf, type Engine, operate, ownFrame, query } from "./recordedOperations.ts"
 import { awaitStatus, CurrentCall, execute, isSettled, readStatus, toOutcome } from "./startAndAwait.ts"
 
@@ -167,12 +167,11 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
   }
   const callers = new Callers()
   const cache = new RunCache(settings.maxCachedRuns)
-  const transactOn =
-    (kind: string, body: (tx: Attempt, address: Address) => Effect.Effect<void>) =>
-    ({ _tag: workflow }: Workflow.Any, id: string) =>
-      operate(engine, kind, { workflow, id }, (tx) => body(tx, { workflow, id }))
-  const interrupt = (mode: "safe" | "unsafe") =>
-    transactOn("interrupt", (tx, address) => Executions.interrupt(tx, address, mode))
+  const interrupt = (mode: "safe" | "unsafe") => ({ _tag: workflow }: Workflow.Any, id: string) =>
+    Effect.andThen(
+      Effect.orDie(checkInterruptedId(id)),
+      () => operate(engine, "interrupt", { workflow, id }, (tx) => Executions.interrupt(tx, { workflow, id }, mode))
+    )
   const encoded: Omit<WorkflowEngine.Encoded, "activityExecute" | "deferredResult"> = {
     register: Effect.fnUntraced(function*(workflow, run): Effect.fn.Return<void, never, Scope.Scope> {
       const execute: Execute<unknown> = (payload, id) =>
@@ -203,7 +202,8 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
     interrupt: (workflow, id) =>
       Effect.flatMap(CurrentCall, (call) => call?.ignoresInterrupt ? Effect.void : interrupt("safe")(workflow, id)),
     interruptUnsafe: interrupt("unsafe"),
-    resume: transactOn("resume", (tx, address) => Effect.asVoid(Executions.resume(tx, address))),
+    resume: ({ _tag: workflow }, id) =>
+      operate(engine, "resume", { workflow, id }, (tx) => Effect.asVoid(Executions.resume(tx, { workflow, id }))),
     awaitComplete: ({ _tag: workflow }, id) => Effect.asVoid(awaitStatus(engine, { workflow, id }, isFinished)),
     deferredDone: (options) => deferredDone(engine, options),
     scheduleClock: ({ _tag: workflow }, { clock, executionId: id }) => scheduleClock(engine, { workflow, id }, clock)
