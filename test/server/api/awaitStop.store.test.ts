@@ -1,6 +1,6 @@
 /** Tests that the owner of a started server learns that its handle has stopped, and why. */
 import { assert, describe } from "@effect/vitest"
-import { Effect, Fiber, Schedule, Schema } from "effect"
+import { Effect, Exit, Fiber, Schedule, Schema, Scope } from "effect"
 import { DgenServer } from "effect-dgen"
 import { idle } from "../../support/idle.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
@@ -57,6 +57,19 @@ storeSuite((name, backend) => {
             assert.strictEqual(reason._tag, tag)
             assert.match(reason.message, text)
           }
+        })
+      )
+    }
+
+    for (const consume of [true, false]) {
+      test(
+        `awaitStop ends when the tenant layer of an idle handle closes (consume: ${consume})`,
+        Effect.gen(function*() {
+          const scope = yield* Scope.fork(yield* Scope.Scope)
+          const other = yield* Scope.provide(otherTenantLayer, scope)
+          const door = yield* inTenant(other)(Door.start(behaviour, { tuid: ["door"], consume }))
+          yield* Effect.andThen(idle, Scope.close(scope, Exit.void))
+          assert.include((yield* door.awaitStop).message, "the tenant layer or the store was closed")
         })
       )
     }

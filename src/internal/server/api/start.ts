@@ -2,21 +2,22 @@
  * Implements a definition's `start` and `layer`, which run one server in this process. The start commits the server's
  * initial state, starts its background work, forks the consumer of its queue, and returns its handle.
  *
- * The server stops when its scope closes. After that no message is taken, and all calls on the handle complete or fail.
+ * The server stops when its scope or its tenant layer closes. After that no message is taken, and all calls on the
+ * handle complete or fail.
  */
 import * as Effect from "effect/Effect"
 import * as Scope from "effect/Scope"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { ensureJobRetention } from "../../jobs/maintenance/retention.ts"
 import { addIdleCheck } from "../../store/tenant/idleChecks.ts"
-import { addShutdown } from "../../store/tenant/lifetime.ts"
+import { addShutdown, withTenantScope } from "../../store/tenant/lifetime.ts"
 import { CurrentTenant } from "../../store/tenant/service.ts"
 import { makeServerKeys } from "../core/client/client.ts"
 import { checkStartedServer, dueOfStartedServer } from "../core/consumer/pendingWork.ts"
 import { acquireQueueSampler } from "../core/consumer/queueSampler.ts"
 import { shutDown } from "../core/consumer/shutdown.ts"
 import { commitStart, registerDefinition, restoreServer, runConsumer } from "../core/consumer/start.ts"
-import { isEnded, make } from "../core/instance/instance.ts"
+import { isEnded, make, stop } from "../core/instance/instance.ts"
 import { StateCache } from "../core/instance/stateCache.ts"
 import type { Behaviour, Options, SideEffectHandlers } from "../definition/model.ts"
 import { RegisteredBehaviours, RegisteredOutboxes } from "../definition/registries.ts"
@@ -47,6 +48,9 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
   yield* tenant.gate.follow
   const scope = yield* Scope.fork(yield* Scope.Scope)
   const server = make({ definition, behaviour, effects, options, tenant, keys, context })
+  // An idle handle would not notice that its tenant layer has gone, so its owner would never be told.
+  const stopWithTenant = Effect.sync(() => stop(server, "the tenant layer or the store was closed"))
+  yield* Scope.provide(withTenantScope(tenant, Effect.addFinalizer(() => stopWithTenant)), scope)
   const sampler = yield* Scope.provide(acquireQueueSampler(tenant), scope)
 
   const shutdown = shutDown(server, "the server's scope closed")

@@ -340,8 +340,8 @@ export interface Handle<M, State, Event = never, Tuid = Tuple.Tuple> extends Cli
   /**
    * Waits until this handle has stopped, like a monitor in Erlang, and succeeds with the reason:
    *
-   * - `ServerStopped`, whose `reason` says why: `stop`, a handler, the end of the scope or of the `restart` schedule, or
-   *   an unreadable state
+   * - `ServerStopped`, whose `reason` says why: `stop`, a handler, an unreadable state, or the end of the scope, the
+   *   tenant layer or the `restart` schedule
    * - `ServerKilled`, after `kill` or `terminate`. With `consume: false`, only a call notices another process's kill.
    * - a `BackendError`, if the tenant layer has stopped, for example because its tenant was removed
    *
