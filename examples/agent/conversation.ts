@@ -70,7 +70,9 @@ export const conversation = Conversation.behaviour({
         workflow: Answer,
         executionId: state.executionId!
       })
-      yield* DgenWorkflow.completeTx(approval, { token, exit: Exit.succeed(approved) })
+      // The answer can have ended while its `Ended` message is still queued.
+      const result = yield* DgenWorkflow.completeTx(approval, { token, exit: Exit.succeed(approved) })
+      if (result !== "stored") return yield* new Refused({ message: "The answer has ended." })
       const transcript = state.transcript.map(setStatus(entryId, approved ? "approved" : "declined"))
       return DgenServer.reply(undefined, { ...state, transcript })
     }),

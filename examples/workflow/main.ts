@@ -7,9 +7,8 @@
  * npm run example:workflow
  * ```
  */
-import { Console, Effect, Option, Schedule } from "effect"
-import { Admin, Tenant } from "effect-dgen"
-import { DurableDeferred } from "effect/workflow"
+import { Console, Effect, Exit, Option, Schedule } from "effect"
+import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { type ChildProcess, fork } from "node:child_process"
 import { once } from "node:events"
 import * as fs from "node:fs"
@@ -40,8 +39,9 @@ const decide = Effect.fnUntraced(function*(orderId: string, isApproved: boolean)
   const executionId = yield* Order.executionId({ orderId })
   yield* Effect.repeat(Order.poll(executionId), { until: Option.isSome, schedule: Schedule.spaced("50 millis") })
   yield* Console.log(`order ${orderId} waits for an approval, and is ${isApproved ? "approved" : "rejected"}`)
-  const token = DurableDeferred.tokenFromExecutionId(Approval, { workflow: Order, executionId })
-  yield* DurableDeferred.succeed(Approval, { token, value: isApproved })
+  const signal = DgenWorkflow.completeTx(Approval, { workflow: Order, key: orderId, exit: Exit.succeed(isApproved) })
+  const result = yield* Tenant.transact(signal)
+  if (result !== "stored") yield* Console.log(`the decision had no effect: ${result}`)
 })
 
 const program = Effect.gen(function*() {
