@@ -5,6 +5,7 @@ import { Jobs, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { idle } from "../support/idle.ts"
 import { outlastingStore } from "../support/suiteTime.ts"
+import { atOnce } from "../support/within.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, Data, data, inOtherProcess, openLayer, SHORT_LEASE } from "./support.ts"
 
@@ -394,7 +395,7 @@ jobsSuite("claim order, concurrency limits and timing", ({ live, timed }) => {
       ))
       const [first] = yield* drain(Old)
       yield* transact(Old.finish(first!))
-      assert.strictEqual(Option.getOrUndefined(yield* Old.accept({ timeout: "1 minute" }))?.id, 3)
+      assert.strictEqual(Option.getOrUndefined(yield* atOnce(Old.accept({ timeout: "1 minute" })))?.id, 3)
     })
   )
 })

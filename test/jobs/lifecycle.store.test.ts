@@ -5,6 +5,7 @@ import { DgenServer, Jobs, Tenant, Transaction } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { failWithDefect } from "../support/defects.ts"
 import { idle } from "../support/idle.ts"
+import { atOnce } from "../support/within.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, allKeys, Data, data, inOtherProcess, pass, removeOldestDead, SHORT_LEASE } from "./support.ts"
 
@@ -418,7 +419,7 @@ jobsSuite("lifecycle", ({ live, timed }) => {
     Effect.gen(function*() {
       const job = (yield* addInState("one", "running"))!
       yield* transact(Work.release(job))
-      assert.strictEqual((yield* accepted(Work)).attempt, 1)
+      assert.strictEqual((yield* atOnce(accepted(Work))).attempt, 1)
     })
   )
 

@@ -7,6 +7,7 @@ import { getJobKeys } from "../../src/internal/jobs/definition/model.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { Attempt } from "../../src/internal/store/transaction/attempt/attempt.ts"
 import { idle } from "../support/idle.ts"
+import { atOnce } from "../support/within.ts"
 import { jobsSuite } from "./suite.ts"
 import { Data, data, inOtherProcess } from "./support.ts"
 
@@ -80,7 +81,7 @@ jobsSuite("subscriptions", ({ live }) => {
         yield* transact(Work.add("one", data(0)))
         yield* transact(Work.fail(yield* accepted, "no"))
         const subscription = yield* Work.subscribe("one")
-        assert.deepStrictEqual(yield* next(subscription, { state: "finished" }), ["dead", 0])
+        assert.deepStrictEqual(yield* atOnce(next(subscription, { state: "finished" })), ["dead", 0])
         const another = yield* Work.subscribe("one")
         yield* inProcess(transact(Work.requeue("one")))
         const fiber = yield* Effect.forkChild(next(another, { state: "finished" }))

@@ -12,6 +12,7 @@ import { Heartbeats } from "../../src/internal/jobs/storage/leaseRecords.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { CurrentAttempt } from "../../src/internal/store/transaction/service.ts"
 import { byTier } from "../support/tier.ts"
+import { atOnce } from "../support/within.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, Data, data, inOtherProcess, openLayer, SHORT_LEASE } from "./support.ts"
 
@@ -189,7 +190,7 @@ jobsSuite("workers", ({ live, timed }) => {
       yield* transact(LongLease.add("one", data(1)))
       const signal = yield* Deferred.await(started)
       yield* inOtherProcess(transact(LongLease.remove("one")))
-      yield* Deferred.await(interrupted)
+      yield* atOnce(Deferred.await(interrupted))
       assert.match(signal.reason.message, /the job was removed/)
       yield* transact(LongLease.add("next", data(1)))
       yield* untilState(LongLease, "next", "finished")

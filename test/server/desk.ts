@@ -1,6 +1,6 @@
 /** A server whose messages say how they fail, for the suites on poison messages, repairs and expiry. */
 import { assert } from "@effect/vitest"
-import { Clock, Effect, Latch, Schedule, Schema, Stream } from "effect"
+import { Effect, Latch, Schedule, Schema, Stream } from "effect"
 import { Admin, Tenant, Transaction } from "effect-dgen"
 import * as DgenServer from "./hostable.ts"
 import { until } from "./support.ts"
@@ -96,11 +96,3 @@ export const assertConsistent = Effect.map(
   Stream.runCollect(Admin.tenants.check()),
   (findings) => assert.deepStrictEqual(findings, [])
 )
-
-/** Asserts that an effect ends before the first fallback poll, so that a notification must have ended its wait. */
-export const promptly = Effect.fnUntraced(function*<A, E, R>(effect: Effect.Effect<A, E, R>) {
-  const start = yield* Clock.currentTimeMillis
-  const value = yield* effect
-  assert.isBelow((yield* Clock.currentTimeMillis) - start, 10_000)
-  return value
-})

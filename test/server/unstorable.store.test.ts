@@ -4,6 +4,7 @@ import { Clock, Effect, Layer, Schema } from "effect"
 import { Admin, Backend, BackendError, Tenant, Transaction } from "effect-dgen"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { storeSuite } from "../support/storeSuite.ts"
+import { atOnce } from "../support/within.ts"
 import { assertConsistent, deadLetters, Desk, failing, operate, startDesk, TUID } from "./desk.ts"
 import * as DgenServer from "./hostable.ts"
 import { inTenant, interceptedTenant, makeTests, serverKeys, touches, until } from "./support.ts"
@@ -60,7 +61,7 @@ storeSuite((name, backend) => {
           const { server } = yield* startDesk()
           const client = yield* Desk.client()
           for (const call of [server.call("Ask", fault), client.call("Ask", fault), server.call("Work", fault)]) {
-            const error = yield* Effect.flip(call)
+            const error = yield* atOnce(Effect.flip(call))
             assert.deepInclude(error, { _tag: "DeadLettered", attempts: 1 })
             assert.include(error.message, cause)
           }
@@ -117,7 +118,7 @@ storeSuite((name, backend) => {
         })
         const { server } = yield* inTenant(tenant)(startDesk({ consumeK: 5 }))
         yield* server.castAll([["Put", "a"], ["Put", "bad"], ["Put", "b"]])
-        assert.deepInclude(yield* Effect.flip(server.call("Work", "bad")), { _tag: "DeadLettered" })
+        assert.deepInclude(yield* atOnce(Effect.flip(server.call("Work", "bad"))), { _tag: "DeadLettered" })
         assert.deepStrictEqual([yield* server.call("Ids"), (yield* deadLetters).length], [["a", "b"], 2])
       })
     )

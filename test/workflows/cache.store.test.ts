@@ -13,6 +13,7 @@ import { captureLogs } from "../server/support.ts"
 import { hasRemoteWatches } from "../support/suiteTime.ts"
 import { byTier } from "../support/tier.ts"
 import { until, untilTrue } from "../support/until.ts"
+import { within } from "../support/within.ts"
 import {
   aroundCommits,
   awaitGate,
@@ -31,8 +32,7 @@ import {
   undoable,
   untilStatus,
   untilWaiting,
-  withAndWithoutCache,
-  within
+  withAndWithoutCache
 } from "./observe.ts"
 import { type Body, increment, openGate, readCounter, startProcess, step, workflowSuite } from "./support.ts"
 

@@ -5,6 +5,7 @@ import { Admin, Tenant } from "effect-dgen"
 import { Activity, DurableClock, DurableDeferred, Workflow, WorkflowEngine } from "effect/workflow"
 import { byTier } from "../support/tier.ts"
 import { untilTrue } from "../support/until.ts"
+import { within } from "../support/within.ts"
 import {
   defectOf,
   define,
@@ -283,7 +284,7 @@ workflowSuite("the engine", (test) => {
         suspendedRetrySchedule: Schedule.spaced("1 day")
       })
       yield* startProcess(Slow.toLayer(() => Effect.as(sleep("nap", 500), "awake")))
-      assert.strictEqual(yield* Slow.execute({ n: 1 }), "awake")
+      assert.strictEqual(yield* within(1_000, Slow.execute({ n: 1 })), "awake")
     })
   )
 

@@ -4,6 +4,7 @@ import { Effect, Exit, Latch, Layer } from "effect"
 import { Admin, Backend, type DgenWorkflow, Tenant } from "effect-dgen"
 import { Workflow } from "effect/workflow"
 import { until, untilTrue } from "../support/until.ts"
+import { atOnce } from "../support/within.ts"
 import { aroundCommits, awaitGate, awaitSignal, Child, concurrently, detailOf, Flow, inOrder } from "./observe.ts"
 import { refuse, signal, start, undoable, untilStatus, untilWaiting, withAndWithoutCache } from "./observe.ts"
 import { type Body, define, openGate, startProcess, step, UNCACHED, workflowSuite } from "./support.ts"
@@ -202,7 +203,8 @@ workflowSuite("parents that fail", (test) => {
         Flow.toLayer(() => inOrder(undoable(log, "pay"), concurrently(child(), failAtGate))),
         Child.toLayer(() => undoable(log, "ship", proceed.await))
       ))
-      yield* Effect.all([start(), untilTrue(() => log.includes("ship")), openGate(Flow, 1), untilStatus("failed")])
+      yield* Effect.all([start(), untilTrue(() => log.includes("ship")), openGate(Flow, 1)])
+      yield* atOnce(untilStatus("failed"))
       yield* Effect.andThen(proceed.open, untilStatus("interrupted", 1, Child))
       assert.deepStrictEqual(log, ["pay", "ship", "undo pay", "undo ship"])
     })

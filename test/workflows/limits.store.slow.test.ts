@@ -5,7 +5,8 @@ import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
 import { outlastingStore, virtualOnly } from "../support/suiteTime.ts"
 import { until, untilTrue } from "../support/until.ts"
-import { awaitGate, detailOf, Flow, makeGauge, startFlow, untilStatus, within } from "./observe.ts"
+import { atOnce, within } from "../support/within.ts"
+import { awaitGate, detailOf, Flow, makeGauge, startFlow, untilStatus } from "./observe.ts"
 import {
   type Body,
   countRows,
@@ -240,7 +241,7 @@ workflowSuite("limits", (test) => {
         lost.store.isDown = true
         yield* Effect.all([serve(flow, () => step(log, "next")), Effect.sleep(100)])
         yield* Tenant.transact(Admin.workflows.remove("Flow", id!, { force: true }))
-        assert.strictEqual(yield* within(5_000, flow.execute({ n: 1 })), "next")
+        assert.strictEqual(yield* atOnce(flow.execute({ n: 1 })), "next")
         lost.store.isDown = false
       })
     )

@@ -1,10 +1,8 @@
 /** Helpers that observe a workflow's process from the outside, and move an execution to another process. */
-import { assert } from "@effect/vitest"
-import { Clock, type Duration, Effect, Latch, Schema } from "effect"
+import { type Duration, Effect, Latch, Schema } from "effect"
 import { Admin, Backend, BackendError, type DgenWorkflow, Tenant } from "effect-dgen"
 import { DurableClock, DurableDeferred } from "effect/workflow"
 import { type Commit, interceptCommits } from "../support/commits.ts"
-import { hasRemoteWatches } from "../support/suiteTime.ts"
 import { until } from "../support/until.ts"
 import { type Body, checkWorkflows, define, Gate, openGate, startProcess, step, UNCACHED } from "./support.ts"
 
@@ -74,13 +72,6 @@ export const concurrently = (...branches: Array<Body>): Body =>
 
 /** Runs the parts one after another, and succeeds with the value of the last. */
 export const inOrder = (...parts: Array<Body>): Body => Effect.map(Effect.all(parts), (values) => values.at(-1)!)
-
-/** Runs an effect, and asserts that it takes less than `millis` of virtual time. Real time depends on the machine. */
-export const within = <A, E, R>(millis: number, effect: Effect.Effect<A, E, R>) =>
-  Effect.map(Effect.all([Clock.currentTimeMillis, effect, Clock.currentTimeMillis]), ([before, value, after]) => {
-    if (!hasRemoteWatches()) assert.isBelow(after - before, millis)
-    return value
-  })
 
 export const note = (log: Array<string>, line: string) => Effect.sync(() => (log.push(line), line))
 

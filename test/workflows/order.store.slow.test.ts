@@ -8,6 +8,7 @@ import { makeWebCrypto } from "../../src/internal/base/platform/webCrypto.ts"
 import { captureLogs } from "../server/support.ts"
 import { hasRemoteWatches } from "../support/suiteTime.ts"
 import { untilTrue } from "../support/until.ts"
+import { atOnce, within } from "../support/within.ts"
 import {
   awaitGate,
   awaitSignal,
@@ -24,8 +25,7 @@ import {
   storedSleep,
   undoable,
   untilWaiting,
-  withAndWithoutCache,
-  within
+  withAndWithoutCache
 } from "./observe.ts"
 import {
   type Body,
@@ -315,7 +315,7 @@ workflowSuite("order of events", (test) => {
       const logs = captureLogs()
       const body = inOrder(storedSleep("once", 1), storedSleep("pause", 1), storedSleep("pause", "1 day"))
       yield* Effect.provide(startFlow(body), logs.layer)
-      assert.strictEqual(yield* Flow.execute({ n: 1 }), "pause")
+      assert.strictEqual(yield* atOnce(Flow.execute({ n: 1 })), "pause")
       assert.match(logs.lines.join("\n"), /^Warn .*pause/m)
       assert.notMatch(logs.lines.join("\n"), /once/)
     })

@@ -4,6 +4,7 @@ import { Array, Effect, Latch, Semaphore } from "effect"
 import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { Workflow } from "effect/workflow"
 import { untilTrue } from "../support/until.ts"
+import { atOnce } from "../support/within.ts"
 import {
   awaitGate,
   awaitSignal,
@@ -301,7 +302,7 @@ workflowSuite("patches and rollbacks", (test) => {
         const rolledBack = yield* replayAtGate(next, Effect.void, version(step(log, "fax")))
         yield* Tenant.transact(Admin.workflows.interrupt("Flow", yield* start(), { unsafe }))
         if (!unsafe) yield* Effect.all([assertStopped, rolledBack.stop, startFlow(next)])
-        yield* untilStatus("interrupted")
+        yield* atOnce(untilStatus("interrupted"))
         assert.deepStrictEqual(log.slice(2), unsafe ? ["undo reserve"] : ["undo mail", "undo reserve"])
       })
     )

@@ -3,6 +3,7 @@ import { assert } from "@effect/vitest"
 import { Cache, Effect, Fiber, FiberSet, Latch, PubSub, Queue, Semaphore, Stream, SubscriptionRef, TxRef } from "effect"
 import { Admin, Tenant } from "effect-dgen"
 import { until } from "../support/until.ts"
+import { within } from "../support/within.ts"
 import {
   awaitGate,
   awaitSignal,
@@ -18,8 +19,7 @@ import {
   undoable,
   untilStatus,
   untilWaiting,
-  withAndWithoutCache,
-  within
+  withAndWithoutCache
 } from "./observe.ts"
 import { type Body, increment, openGate, readCounter, step, workflowSuite } from "./support.ts"
 

@@ -5,7 +5,8 @@ import { Admin, DgenPersistence, DgenWorkflow, Tenant } from "effect-dgen"
 import { PersistedQueue } from "effect/persistence"
 import { Activity, DurableQueue, Workflow } from "effect/workflow"
 import { until, untilTrue } from "../support/until.ts"
-import { awaitGate, concurrently, detailOf, Flow, inOrder, start, startFlow, untilStatus, within } from "./observe.ts"
+import { within } from "../support/within.ts"
+import { awaitGate, concurrently, detailOf, Flow, inOrder, start, startFlow, untilStatus } from "./observe.ts"
 import { type Body, countRows, openGate, startProcess, step, workflowSuite } from "./support.ts"
 
 const retry = (options?: Admin.RetryOptions, n = 1) =>

@@ -10,6 +10,7 @@ import { accountOptions, at, makeBank } from "../server/extensions/transactional
 import { captureLogs } from "../server/support.ts"
 import { virtualOnly } from "../support/suiteTime.ts"
 import { untilTrue } from "../support/until.ts"
+import { within } from "../support/within.ts"
 import {
   awaitGate,
   awaitSignal,
@@ -25,8 +26,7 @@ import {
   storedSleep,
   undoable,
   untilStatus,
-  untilWaiting,
-  within
+  untilWaiting
 } from "./observe.ts"
 import { type Body, openGate, startProcess, step, workflowSuite } from "./support.ts"
 

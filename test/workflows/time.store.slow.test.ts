@@ -4,6 +4,7 @@ import { Clock, DateTime, Duration, Effect, Random, Schedule, Schema } from "eff
 import { Activity, DurableClock } from "effect/workflow"
 import { setClock } from "../support/setClock.ts"
 import { hasRemoteWatches } from "../support/suiteTime.ts"
+import { within } from "../support/within.ts"
 import {
   awaitGate,
   awaitSignal,
@@ -19,8 +20,7 @@ import {
   startFlow,
   storedSleep,
   untilWaiting,
-  withAndWithoutCache,
-  within
+  withAndWithoutCache
 } from "./observe.ts"
 import { type Body, openGate, step, untilResult, workflowSuite } from "./support.ts"
 

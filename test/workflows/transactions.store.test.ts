@@ -6,6 +6,7 @@ import { StrictMode } from "effect-dgen/testing"
 import { Activity, DurableDeferred, Workflow } from "effect/workflow"
 import { Account, at, balances, makeBank, Overdrawn } from "../server/extensions/transactional/bank.ts"
 import { untilTrue } from "../support/until.ts"
+import { atOnce } from "../support/within.ts"
 import {
   defectOf,
   define,
@@ -100,7 +101,7 @@ workflowSuite("transactions", (test) => {
       yield* Effect.flip(client.call("Run", "fail"))
       yield* Tenant.transact(Effect.andThen(Effect.flip(bank.account.callTx("Run", "fail", at("bob"))), increment("n")))
       yield* client.cast("RunLater", "huge")
-      assert.strictEqual(yield* client.call("Add", 1), 101)
+      assert.strictEqual(yield* atOnce(client.call("Add", 1)), 101)
       assert.deepStrictEqual((yield* Tenant.transact(Admin.workflows.list())).items, [])
     })
   )

@@ -4,6 +4,7 @@ import { Array, Clock, Deferred, Effect, Latch, Option, Schedule, Schema, Semaph
 import { Activity, DurableClock, WorkflowEngine } from "effect/workflow"
 import { inject } from "vitest"
 import { until, untilTrue } from "../support/until.ts"
+import { within } from "../support/within.ts"
 import {
   awaitGate,
   awaitSignal,
@@ -22,8 +23,7 @@ import {
   undoable,
   untilStatus,
   untilWaiting,
-  withAndWithoutCache,
-  within
+  withAndWithoutCache
 } from "./observe.ts"
 import { type Body, openGate, startProcess, step, untilResult, workflowSuite } from "./support.ts"
 

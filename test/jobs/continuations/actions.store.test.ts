@@ -5,6 +5,7 @@ import { Admin, DgenServer, Tenant } from "effect-dgen"
 import { actionJobType } from "../../../src/internal/server/features/outbox/storage.ts"
 import { makeTests, until } from "../../server/support.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
+import { atOnce } from "../../support/within.ts"
 import { openLayer } from "../support.ts"
 
 const ToolEnd = DgenServer.ActionEnded(Schema.String)
@@ -75,7 +76,7 @@ storeSuite((name, backend) =>
         const runs: Array<string> = []
         yield* openLayer(host((tool) => Effect.sync(() => runs.push(tool) === 1 ? "x".repeat(4_000_001) : tool)))
         yield* (yield* client).call("Run", ["large", "next"])
-        const [error, next] = yield* logOfLength(2)
+        const [error, next] = yield* atOnce(logOfLength(2))
         assert.include(error, "JobTooLarge")
         assert.deepStrictEqual([next, runs], ["next", ["large", "next"]])
       })

@@ -4,6 +4,7 @@ import { Deferred, Effect, Fiber, Stream } from "effect"
 import { Admin, Tenant, type Tuple } from "effect-dgen"
 import { takeRaw } from "../../support/rawQueue.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
+import { atOnce } from "../../support/within.ts"
 import { makeTests } from "../support.ts"
 import { type Accounts, accounts } from "./accounts.ts"
 
@@ -109,7 +110,7 @@ storeSuite((store, backend) => {
           Effect.suspend(() => sent.push(text) === 2 ? Effect.asVoid(Deferred.succeed(done, undefined)) : Effect.void)
         yield* (yield* accounts("Cart", true, { send: () => Effect.never }).open(tuid)).call("Mail")
         yield* (yield* accounts("Mailbox", true, { send }).open(tuid)).call("Mail")
-        yield* Deferred.await(done)
+        yield* atOnce(Deferred.await(done))
         assert.deepStrictEqual(sent, ["Mailbox 1", "Mailbox 2"])
       })
     )

@@ -7,6 +7,7 @@ import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { idle } from "../../support/idle.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { untilTrue } from "../../support/until.ts"
+import { atOnce } from "../../support/within.ts"
 import { failureOf, inTenant, makeTests, otherTenantLayer, serverKeys, until } from "../support.ts"
 
 const does = { payload: Schema.String }
@@ -158,7 +159,7 @@ storeSuite((name, backend) => {
       "a priority call that crashes fails at once, and leaves no dead letter",
       Effect.gen(function*() {
         const till = yield* Effect.provideContext(Till.hosted({ tuid }), yield* makeTill().host())
-        assert.strictEqual((yield* Effect.flip(till.priorityCall("Ask", "crash")))._tag, "HandlerCrashed")
+        assert.strictEqual((yield* atOnce(Effect.flip(till.priorityCall("Ask", "crash"))))._tag, "HandlerCrashed")
         assert.strictEqual(yield* deadLetterCount, 0)
       })
     )

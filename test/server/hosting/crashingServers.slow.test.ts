@@ -4,7 +4,7 @@ import { Effect, Layer, Schedule, Schema } from "effect"
 import { Admin, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { idle } from "../../support/idle.ts"
 import { untilTrue } from "../../support/until.ts"
-import { promptly } from "../desk.ts"
+import { atOnce } from "../../support/within.ts"
 import { makeTests } from "../support.ts"
 
 class Crashing extends DgenServer.Service<Crashing>()("Crashing", {
@@ -29,7 +29,7 @@ makeTests(MemoryBackend.layer, "crashing servers")(
     }
     const { id } = (yield* Tenant.transact(Admin.servers.get("Crashing", ["last"]))).failingMessage!
     yield* Tenant.transact(Admin.messages.retry("Crashing", ["last"], id))
-    yield* Effect.andThen(promptly(untilTrue(() => runs === 1_002)), idle)
+    yield* Effect.andThen(atOnce(untilTrue(() => runs === 1_002)), idle)
     yield* Tenant.transact(Admin.messages.remove("Crashing", ["last"], id))
     yield* (yield* Crashing.client({ tuid: ["last"] })).call("Ping")
     assert.strictEqual(runs, 1_002)

@@ -6,6 +6,7 @@ import { Membership } from "../../../src/internal/server/hosting/membership.ts"
 import { CurrentTenant, type TenantRuntime } from "../../../src/internal/store/tenant/service.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { until, untilTrue } from "../../support/until.ts"
+import { atOnce } from "../../support/within.ts"
 import { captureLogs, inTenant, makeTests, otherTenantLayer } from "../support.ts"
 import { makeVersion, type Version } from "./versions.ts"
 
@@ -164,7 +165,7 @@ storeSuite((name, backend) => {
         yield* forAll((id) => until(problems(id), (stuck) => stuck.includes("unloadableState")))
         yield* assertAll(attempts, 0)
         yield* start("newState", "second")
-        yield* Fiber.join(calls)
+        yield* atOnce(Fiber.join(calls))
         yield* assertAll(problems, [])
       })
     )
@@ -181,7 +182,7 @@ storeSuite((name, backend) => {
           diary.info("Hint", "info")
         ]
         for (const send of sends) {
-          const { message, name } = yield* Effect.flip(send)
+          const { message, name } = yield* atOnce(Effect.flip(send))
           assert.include(name, "ServerStopped")
           assert.include(message, "newer version")
         }

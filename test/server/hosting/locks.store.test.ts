@@ -7,6 +7,7 @@ import { Admin, DgenQueue, DgenServer, Tenant } from "effect-dgen"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { idle } from "../../support/idle.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
+import { atOnce } from "../../support/within.ts"
 import { inTenant, makeTests, otherTenantLayer, until } from "../support.ts"
 
 class Journal extends DgenServer.Service<Journal>()("Journal", {
@@ -216,7 +217,7 @@ storeSuite((name, backend) => {
           yield* from === "an action"
             ? journal.castAll([["Append", "reenter"], ["Append", "b"]])
             : journal.cast("WorkCast")
-          const tag = yield* Deferred.await(outcome)
+          const tag = yield* atOnce(Deferred.await(outcome))
           assert.strictEqual(tag, "WouldDeadlock")
         })
       )

@@ -7,6 +7,7 @@ import { ReadyMarkers } from "../../../src/internal/queue/readyIndex.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { failWithDefect } from "../../support/defects.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
+import { atOnce } from "../../support/within.ts"
 import {
   failureOf,
   inTenant,
@@ -341,7 +342,7 @@ storeSuite((name, backend) => {
         assert.isTrue(
           yield* inTenant(yield* otherTenantLayer)(Tenant.transact(Admin.servers.unlock("Cart", address.tuid)))
         )
-        yield* until(cart.state, (state) => state?.items.includes("ink") === true)
+        yield* atOnce(until(cart.state, (state) => state?.items.includes("ink") === true))
         assert.strictEqual((yield* failureOf(payment))._tag, "LockFenced")
         yield* untilIdle
       })

@@ -5,6 +5,7 @@ import { Admin, DgenServer, DgenWorkflow, Jobs, Tenant, Transaction, Tuple } fro
 import { Workflow } from "effect/workflow"
 import { TOO_DEEP } from "../../../src/internal/base/encoding/codecError.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
+import { atOnce } from "../../support/within.ts"
 import { makeTests, until } from "../support.ts"
 
 interface Tree extends ReadonlyArray<Tree> {}
@@ -88,7 +89,7 @@ const notRejected = Effect.fnUntraced(function*(uses: Record<string, Use>, depth
     Effect.gen(function*() {
       yield* (yield* Shop.client({ tuid: [use] })).cast("Use", { use, depth })
       const detail = Tenant.transact(Admin.servers.get("Shop", [use]))
-      const row = yield* until(detail, ({ attempts, queueLength }) => queueLength === 0 || attempts > 0)
+      const row = yield* atOnce(until(detail, ({ attempts, queueLength }) => queueLength === 0 || attempts > 0))
       return row.deadLetters !== 1
     }))
 })

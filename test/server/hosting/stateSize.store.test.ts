@@ -8,6 +8,7 @@ import { CurrentAttempt } from "../../../src/internal/store/transaction/service.
 import { storeSuite } from "../../support/storeSuite.ts"
 import { startConsumer } from "../startConsumer.ts"
 
+import { atOnce } from "../../support/within.ts"
 import {
   captureLogs,
   fastRestart,
@@ -127,13 +128,13 @@ storeSuite((name, backend) => {
           ["HandlerCrashed", server.priorityCall("Grow", MEGABYTE, { timeout })]
         ] as const
         for (const [tag, send] of sends) {
-          const failure = yield* Effect.flip(send)
+          const failure = yield* atOnce(Effect.flip(send))
           assert.strictEqual(failure._tag, tag)
           assert.match(failure.message, /would grow to 8,0\d\d,\d+ bytes, and the limit is 8,000,000/)
         }
         // The third message would undo the second, so a batch as a whole stays within the limit.
         yield* remote.castAll([["GrowLater", { count: 1, bytes: 1 }], ["GrowLater", MEGABYTE], ["Keep", 71]])
-        assert.deepInclude(yield* drained, { deadLetters: 4 })
+        assert.deepInclude(yield* atOnce(drained), { deadLetters: 4 })
         assert.lengthOf((yield* remote.state)!.items, 71)
         yield* assertConsistent
       })
@@ -147,7 +148,7 @@ storeSuite((name, backend) => {
           count: 1,
           bytes: 1
         }]])
-        assert.deepInclude(yield* drained, { deadLetters: 1 })
+        assert.deepInclude(yield* atOnce(drained), { deadLetters: 1 })
         assert.lengthOf((yield* server.state)!.items, 2)
       })
     )

@@ -8,6 +8,7 @@ import { Members } from "../../../src/internal/server/hosting/membership.ts"
 import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { seeds } from "../../support/seed.ts"
 import { byTier } from "../../support/tier.ts"
+import { within } from "../../support/within.ts"
 import { behaviour, Emails, Order, Payment, type Perform, Shipping, tenant, workers } from "./shop.ts"
 
 const MINUTE = 60_000
@@ -134,7 +135,7 @@ for (const work of ["job", "activity", "projection", "durable action"]) {
       yield* shop.request(STARTS[work]!)
       yield* shop.hangIn(work)
       for (let run = 0; run < 3; run++) {
-        const next = (yield* shop.cron())!
+        const next = (yield* within(1_000, shop.cron()))!
         assert.isAbove(next, yield* Clock.currentTimeMillis)
         yield* sleepUntil(next)
       }

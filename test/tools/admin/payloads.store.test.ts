@@ -6,6 +6,7 @@ import { createHash } from "node:crypto"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { makeTests, until } from "../../server/support.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
+import { atOnce } from "../../support/within.ts"
 import { tenantRows } from "./populated.ts"
 import { dashboard } from "./requests.ts"
 
@@ -109,7 +110,7 @@ storeSuite((store, backend) => {
         const importer = yield* start(messages, true)
         yield* cast("Even", 1)
         yield* cast("Even", 2)
-        assert.strictEqual(yield* importer.call("Count") as Effect.Effect<number>, 1)
+        assert.strictEqual(yield* atOnce(importer.call("Count") as Effect.Effect<number>), 1)
         const { items } = yield* transact(Admin.deadLetters.list("Importer", tuid))
         assert.deepStrictEqual(items.map(({ cause }) => cause.includes("must be even")), [true])
       })

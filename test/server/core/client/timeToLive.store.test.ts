@@ -5,18 +5,8 @@ import { Admin, DgenServer, Tenant } from "effect-dgen"
 import * as Envelopes from "../../../../src/internal/queue/envelope.ts"
 import { pushRaw } from "../../../support/rawQueue.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
-import {
-  assertConsistent,
-  deadLetters,
-  Desk,
-  detail,
-  failing,
-  operate,
-  promptly,
-  queued,
-  startDesk,
-  TUID
-} from "../../desk.ts"
+import { within } from "../../../support/within.ts"
+import { assertConsistent, deadLetters, Desk, detail, failing, operate, queued, startDesk, TUID } from "../../desk.ts"
 import { inTenant, interceptedTenant, makeTests, otherTenantLayer, until } from "../../support.ts"
 
 const SHORT = { timeToLive: "2 seconds" } as const
@@ -169,7 +159,10 @@ storeSuite((name, backend) => {
         `a message that waits for a retry (${id}) expires on time and unblocks the queue`,
         Effect.gen(function*() {
           const { server } = yield* startDesk()
-          assert.strictEqual((yield* promptly(Effect.flip(server.call("Ask", id, SHORT_CALL))))._tag, "MessageExpired")
+          assert.strictEqual(
+            (yield* within(2_200, Effect.flip(server.call("Ask", id, SHORT_CALL))))._tag,
+            "MessageExpired"
+          )
           assert.deepStrictEqual(yield* server.call("Ids"), [])
           assert.lengthOf(yield* deadLetters, id === "crash" ? 1 : 0)
         })
@@ -219,7 +212,7 @@ storeSuite((name, backend) => {
         }
         yield* Tenant.transact(pushRaw(Desk.queue({ tuid: TUID }), [Envelopes.encode(envelope)]))
         yield* until(detail, (row) => row.failingMessage?.lastError?.message.includes("no handler") === true)
-        assert.deepStrictEqual(yield* promptly(server.call("Ids", { timeout: "1 minute" })), [])
+        assert.deepStrictEqual(yield* within(2_200, server.call("Ids", { timeout: "1 minute" })), [])
       })
     )
     test(

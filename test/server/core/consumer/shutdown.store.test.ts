@@ -7,6 +7,7 @@ import { Deferred, Effect, Exit, Fiber, Scope } from "effect"
 import { DgenServer, Tenant } from "effect-dgen"
 import { pushRaw } from "../../../support/rawQueue.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
+import { atOnce } from "../../../support/within.ts"
 import { captureLogs, failureOf, fastRestart, makeTests, until } from "../../support.ts"
 import {
   appendLog,
@@ -230,7 +231,7 @@ storeSuite((name, backend) => {
           )
         )
         yield* server.call("Count", { by: 1 })
-        yield* close
+        yield* atOnce(close)
       })
     )
   })

@@ -4,6 +4,7 @@ import { Deferred, Effect, Fiber, Redacted, Schedule, Schema } from "effect"
 import { DgenQueue, Tenant } from "effect-dgen"
 import { pushRaw } from "../../../support/rawQueue.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
+import { atOnce } from "../../../support/within.ts"
 import * as DgenServer from "../../hostable.ts"
 import {
   captureLogs,
@@ -317,7 +318,7 @@ storeSuite((name, backend) => {
             )
             yield* server.castAll(submitMessages(["a", "crash"]))
             yield* until(Effect.sync(() => logs.count("crashed")), (count) => count === 1)
-            yield* (end === "stop" ? server.stop() : server.kill)
+            yield* atOnce(end === "stop" ? server.stop() : server.kill)
           }
         })
       )

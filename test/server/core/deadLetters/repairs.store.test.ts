@@ -8,18 +8,8 @@ import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
 import { idle } from "../../../support/idle.ts"
 import { pushRaw, takeRaw } from "../../../support/rawQueue.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
-import {
-  assertConsistent,
-  deadLetters,
-  Desk,
-  detail,
-  failing,
-  operate,
-  promptly,
-  queued,
-  startDesk,
-  TUID
-} from "../../desk.ts"
+import { atOnce } from "../../../support/within.ts"
+import { assertConsistent, deadLetters, Desk, detail, failing, operate, queued, startDesk, TUID } from "../../desk.ts"
 import { inTenant, interceptedTenant, makeTests, otherTenantLayer, rowsUnder, until } from "../../support.ts"
 
 class Alarm
@@ -70,7 +60,7 @@ storeSuite((name, backend) => {
         control.isFixed = true
         const [head] = yield* queued
         yield* operate("retry", head!.id)
-        assert.deepStrictEqual(yield* promptly(server.call("Ids", undefined, WAIT)), ["blocked", "crash"])
+        assert.deepStrictEqual(yield* atOnce(server.call("Ids", undefined, WAIT)), ["blocked", "crash"])
       })
     )
     test(
@@ -108,7 +98,7 @@ storeSuite((name, backend) => {
           const { call, control, row } = yield* send
           control.isFixed = true
           assert.isTrue(yield* operate("retry", row.id))
-          assert.strictEqual(yield* promptly(Fiber.join(call)), id)
+          assert.strictEqual(yield* atOnce(Fiber.join(call)), id)
           assert.strictEqual((yield* until(detail, (row) => row.queueLength === 0)).failingMessage, undefined)
           yield* assertConsistent
         })
@@ -119,8 +109,8 @@ storeSuite((name, backend) => {
           Effect.gen(function*() {
             const { call, client, control, row } = yield* send
             yield* operate(operation, row.id)
-            assert.strictEqual((yield* promptly(Effect.flip(Fiber.join(call))))._tag, error)
-            assert.deepStrictEqual(yield* promptly(client.call("Ids")), ["next"])
+            assert.strictEqual((yield* atOnce(Effect.flip(Fiber.join(call))))._tag, error)
+            assert.deepStrictEqual(yield* atOnce(client.call("Ids")), ["next"])
             const causes = (yield* deadLetters).map(({ cause }) => cause.includes(row.lastError!.message))
             assert.deepStrictEqual(causes, operation === "remove" ? [] : [true])
             control.isFixed = true
@@ -151,7 +141,7 @@ storeSuite((name, backend) => {
         const { id } = yield* failing()
         yield* operate("remove", (yield* queued)[2]!.id)
         yield* operate("remove", id)
-        assert.deepStrictEqual(yield* promptly(server.call("Ids")), ["a", "c"])
+        assert.deepStrictEqual(yield* atOnce(server.call("Ids")), ["a", "c"])
         assert.deepInclude(yield* Effect.flip(operate("remove", id)), {
           _tag: "NameNotFound",
           kind: "message",
@@ -170,7 +160,7 @@ storeSuite((name, backend) => {
         const { id } = (yield* until(detail, (row) => row.lockedMessage !== undefined)).lockedMessage!
         assert.isFalse(yield* operate("retry", id))
         yield* operate("deadLetter", id)
-        assert.deepStrictEqual(yield* promptly(server.call("Ids")), ["a"])
+        assert.deepStrictEqual(yield* atOnce(server.call("Ids")), ["a"])
         yield* assertConsistent
         yield* Effect.andThen(control.lock.open, Admin.deadLetters.requeueAll("Desk", TUID))
         yield* until(server.result("k"), ({ _tag }) => _tag === "Done")

@@ -10,6 +10,7 @@ import { hostileNames, hostileValues, isPresentable } from "../../../support/hos
 import { pushRaw } from "../../../support/rawQueue.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { byTier } from "../../../support/tier.ts"
+import { atOnce } from "../../../support/within.ts"
 import * as DgenServer from "../../hostable.ts"
 import { fastRestart, makeTests, until, waitingCalls } from "../../support.ts"
 import { CrashServer, startCrashServer } from "../deadLetters/crashServer.ts"
@@ -94,7 +95,7 @@ storeSuite((name, backend) => {
       "an inline call that throws a hostile value is dead-lettered immediately at a threshold of 1",
       { deadLetterThreshold: 1 },
       Effect.fnUntraced(function*(kind, server) {
-        assert.strictEqual((yield* Effect.flip(server.call("CrashCall", kind)))._tag, "DeadLettered", kind)
+        assert.strictEqual((yield* atOnce(Effect.flip(server.call("CrashCall", kind))))._tag, "DeadLettered", kind)
       })
     )
     each(

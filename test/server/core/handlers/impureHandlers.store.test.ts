@@ -19,6 +19,7 @@ import { Admin, BackendError, DgenServer as Hosted, Tenant, Transaction } from "
 import { StrictMode } from "effect-dgen/testing"
 import { idle } from "../../../support/idle.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
+import { atOnce } from "../../../support/within.ts"
 import * as DgenServer from "../../hostable.ts"
 import { inTenant, interceptedTenant, makeTests, otherTenantLayer, until } from "../../support.ts"
 
@@ -171,7 +172,7 @@ storeSuite((name, backend) => {
           const server = yield* start({ pay: makeBody(bank, yield* Effect.context<Tenant.Tenant>()) }, {
             deadLetterThreshold: 5
           })
-          const error = yield* Effect.flip(server.call("Call", "pay"))
+          const error = yield* atOnce(Effect.flip(server.call("Call", "pay")))
           assert.deepInclude(error, { _tag: "DeadLettered", attempts: 1 })
           assert.include(String(error), "move this work to an action")
           yield* server.call("Call", "next")

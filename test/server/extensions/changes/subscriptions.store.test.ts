@@ -6,6 +6,7 @@ import { idle } from "../../../support/idle.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { byTier } from "../../../support/tier.ts"
 import { untilTrue } from "../../../support/until.ts"
+import { atOnce } from "../../../support/within.ts"
 import { startConsumer } from "../../startConsumer.ts"
 import {
   conflict,
@@ -239,7 +240,7 @@ storeSuite((name, backend) => {
         yield* expectNext(early, 1)
         yield* Effect.forkScoped(server.call("AddLocked", { timeout: "1 hour" }))
         yield* Effect.andThen(isLocked.await, idle)
-        yield* expectNext(yield* follow(server), 1)
+        yield* atOnce(Effect.flatMap(follow(server), (late) => expectNext(late, 1)))
         yield* Effect.andThen(release.open, expectNext(early, 2))
       })
     )

@@ -7,6 +7,7 @@ import { Deletions } from "../../../../src/internal/server/features/events/proje
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
 import { withoutFallbackTimers } from "../../../support/fallbackTimers.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
+import { atOnce } from "../../../support/within.ts"
 import { rowsContaining } from "../../api/tickets.ts"
 import {
   captureLogs,
@@ -75,7 +76,7 @@ storeSuite((store, backend) => {
         yield* withoutFallbackTimers
         const { seen, start } = recorder()
         yield* Effect.all([start, emit([0], ADA), emit([1], "bob"), caughtUp()])
-        yield* Effect.all([kill("bob"), caughtUp(), purge(ADA), kill("unknown"), caughtUp()])
+        yield* atOnce(Effect.all([kill("bob"), caughtUp(), purge(ADA), kill("unknown"), caughtUp()]))
         assert.deepStrictEqual(seen, [0, 1, ["bob"], [ADA]])
         yield* assertErased
       })

@@ -4,6 +4,7 @@ import { Effect, Exit, Fiber, Layer, Scope, Stream } from "effect"
 import { Backend, BackendError, Tenant } from "effect-dgen"
 import { idle } from "../../../support/idle.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
+import { atOnce } from "../../../support/within.ts"
 import { inTenant, interceptedTenant, makeTests, otherTenantLayer, until } from "../../support.ts"
 import { chats, countEventReads, errorTag, eventsOf, follow, numbered } from "./support.ts"
 
@@ -86,7 +87,7 @@ storeSuite((store, backend) =>
         // The events exceed the followers' shared cache.
         const texts = numbered(60, 1).map((text) => text.padEnd(100_000))
         for (const text of texts) yield* append([text])
-        assert.lengthOf(yield* fast.take(61), 61)
+        assert.lengthOf(yield* atOnce(fast.take(61)), 61)
         while (received.length < 61) received.push(...eventsOf(yield* slow))
         assert.deepStrictEqual(received.map(Number), numbered(61).map(Number))
       })

@@ -6,6 +6,7 @@ import { chunksOf } from "effect/Array"
 import { withoutFallbackTimers } from "../../../support/fallbackTimers.ts"
 import { idle } from "../../../support/idle.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
+import { atOnce } from "../../../support/within.ts"
 import {
   captureLogs,
   conflict,
@@ -121,7 +122,7 @@ storeSuite((name, backend) => {
           before: ({ mutations }) => isBusy && mutations.some(writes("user1000@")) ? Effect.fail(conflict) : Effect.void
         })
         yield* inTenant(tenant)(Layer.build(Current.layer()))
-        yield* untilStatus("unindexed")
+        yield* atOnce(untilStatus("unindexed"))
         assert.strictEqual((yield* Effect.flip(Current.write("new", "user1004@")))._tag, "UniqueViolation")
         isBusy = false
         assert.deepStrictEqual(yield* emailsWhenReady, expected)
@@ -144,7 +145,7 @@ storeSuite((name, backend) => {
           yield* idle
           assert.strictEqual(yield* status, "problems")
           yield* fix === "kill" ? (yield* client("ada")).kill : Current.write(fix, null)
-          assert.deepStrictEqual(yield* emailsWhenReady, [fix === "bob" ? "secret@ ada" : "secret@ bob"])
+          assert.deepStrictEqual(yield* atOnce(emailsWhenReady), [fix === "bob" ? "secret@ ada" : "secret@ bob"])
           assert.strictEqual(logs.count("secret@"), 0)
           assert.deepStrictEqual(yield* findings, [])
         })

@@ -3,6 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Layer, Stream } from "effect"
 import { type Backend, DgenServer, Tenant, Transaction } from "effect-dgen"
 import { storeSuite } from "../../../support/storeSuite.ts"
+import { atOnce } from "../../../support/within.ts"
 import { startConsumer } from "../../startConsumer.ts"
 import { conflict, defectOf, inTenant, interceptedTenant, makeTests, until } from "../../support.ts"
 import { Current, emailIndex, findings, makeUsers, type State, Unindexed } from "./users.ts"
@@ -188,8 +189,8 @@ storeSuite((name, backend) => {
         for (const email of invalid) {
           yield* ada.cast("CastEmail", email)
           const errors = [
-            yield* Effect.flip(ada.call("SetEmail", email)),
-            yield* Effect.flip(ada.call("LockedCall", email)),
+            yield* atOnce(Effect.flip(ada.call("SetEmail", email))),
+            yield* atOnce(Effect.flip(ada.call("LockedCall", email))),
             yield* Effect.flip(ada.priorityCall("SetEmail", email))
           ]
           assert.deepStrictEqual(errors.map(({ _tag }) => _tag), ["DeadLettered", "DeadLettered", "HandlerCrashed"])

@@ -3,6 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Result } from "effect"
 import { DgenServer, Tenant, Transaction } from "effect-dgen"
 import { storeSuite } from "../../../support/storeSuite.ts"
+import { atOnce } from "../../../support/within.ts"
 import { inTenant, makeTests, otherTenantLayer, until } from "../../support.ts"
 import { Current, findings } from "./users.ts"
 
@@ -59,7 +60,7 @@ storeSuite((name, backend) => {
             ["CastEmail", "c@"]
           ])
           yield* Layer.build(Current.layer(consumeK === undefined ? {} : { consumeK }))
-          assert.strictEqual(yield* bob.call("Bump"), 3)
+          assert.strictEqual(yield* atOnce(bob.call("Bump")), 3)
           const letters = yield* deadLetters("bob")
           assert.lengthOf(letters, 3)
           for (const { cause } of letters) assert.include(cause, "unique index \"email\"")

@@ -226,11 +226,12 @@ storeSuite((name, backend) => {
           assert.strictEqual(second.runs[0]!.attempt, 1)
         })
       )
-      live(
-        "durable actions run in a process with a worker, and not in a process with consume: false",
-        Effect.gen(function*() {
-          const local = makeRecorder()
-          if (kind === "started") {
+      // Only `start` has the option `consume`.
+      if (kind === "started") {
+        live(
+          "durable actions run in a process with a worker, and not in a process with consume: false",
+          Effect.gen(function*() {
+            const local = makeRecorder()
             const sender = yield* run(local, { consume: false })
             yield* sender.priorityCall("Submit", { item: "a" })
             assert.strictEqual((yield* actionCounts(definition)).pending, 1)
@@ -240,9 +241,9 @@ storeSuite((name, backend) => {
             )
             yield* untilDrained(definition)
             assert.deepStrictEqual([recordedItems(local), recordedItems(remote)], [[], ["a"]])
-          }
-        })
-      )
+          })
+        )
+      }
       live(
         "a durable action that never finishes keeps its lease, blocks its outbox, and is released at shutdown",
         Effect.gen(function*() {
