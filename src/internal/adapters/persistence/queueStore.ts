@@ -25,6 +25,7 @@ import { MAX_CLEANUP_ITEMS } from "../../base/scheduling/workClass.ts"
 import { captureContext } from "../../base/telemetry/userContext.ts"
 import * as Model from "../../jobs/definition/model.ts"
 import { RegisteredWorkers } from "../../jobs/definition/registries.ts"
+import { TYPE_PREFIXES } from "../../jobs/definition/typeNames.ts"
 import { addInScope } from "../../jobs/operations/operations.ts"
 import { load, prefetchRows, readEnded, tryLoad } from "../../jobs/storage/indexes.ts"
 import { hasEnded } from "../../jobs/storage/parents.ts"
@@ -36,7 +37,7 @@ import { guardOperation } from "../../store/transaction/operationGuard.ts"
 import { transact } from "../../store/transaction/retries/retryLoop.ts"
 import { AS_REQUEST } from "../../store/transaction/retries/transactionState.ts"
 import { readHasOffered, takenElements } from "../../workflows/durableQueue/elementOwnership.ts"
-import { nameToElement, QUEUE_TYPE_PREFIX, queueJobType } from "../../workflows/durableQueue/jobNames.ts"
+import { nameToElement, queueJobType } from "../../workflows/durableQueue/jobNames.ts"
 import { recordOffer } from "../../workflows/durableQueue/offers.ts"
 import { CurrentFrame, type Run } from "../../workflows/run/runState.ts"
 import { formatAddress, isFinished, readEntry, readState } from "../../workflows/storage/layout.ts"
@@ -157,7 +158,7 @@ const removeEndedJobs = Effect.fnUntraced(function*(
 export const makeQueueStore: Effect.Effect<Store, never, Tenant | Scope.Scope> = Effect.gen(function*() {
   const tenant = yield* CurrentTenant
   const context = captureContext(yield* Effect.context<Tenant>())
-  const template = Model.make(QUEUE_TYPE_PREFIX, { data: Data, retention: { finished: Infinity, dead: Infinity } })
+  const template = Model.make(TYPE_PREFIXES.queue, { data: Data, retention: { finished: Infinity, dead: Infinity } })
   const consumers = yield* RcMap.make({
     // A consumer outlives the taker that starts it, so it must not inherit that taker's services.
     lookup: ({ maxAttempts, name }: { readonly name: string; readonly maxAttempts: number }) =>
@@ -203,8 +204,8 @@ export const makeQueueStore: Effect.Effect<Store, never, Tenant | Scope.Scope> =
     }, (take) => guardOperation("PersistedQueue.take", take)),
     cleanup: Effect.fnUntraced(function*({ failedTimeToLive = Duration.infinity, timeToLive }) {
       if ((yield* CurrentDryRun) !== undefined) return
-      for (const name of yield* listTypeNames(tenant, QUEUE_TYPE_PREFIX)) {
-        const type = [QUEUE_TYPE_PREFIX, name]
+      for (const name of yield* listTypeNames(tenant, TYPE_PREFIXES.queue)) {
+        const type = [TYPE_PREFIXES.queue, name]
         yield* removeEndedJobs(tenant, { ...template, type }, "finished", Duration.toMillis(timeToLive))
         yield* removeEndedJobs(tenant, { ...template, type }, "dead", Duration.toMillis(failedTimeToLive))
       }

@@ -12,8 +12,6 @@ import { TYPE_PREFIXES } from "../../jobs/definition/typeNames.ts"
 /** Maximum number of UTF-16 code units of a name that a store key contains. */
 const MAX_NAME_LENGTH = 256
 
-export const QUEUE_TYPE_PREFIX = TYPE_PREFIXES.queue
-
 /** Hashes the code units of a string, so that strings with different lone surrogates have different digests. */
 const digestOf = (text: string): Uint8Array => new Uint8Array(hash("sha256", Buffer.from(text, "utf16le"), "buffer"))
 
@@ -22,7 +20,7 @@ export const nameToElement = (name: string): string | Uint8Array =>
   name.length <= MAX_NAME_LENGTH && name.isWellFormed() ? name : digestOf(name)
 
 /** Returns the job type of a persisted queue. */
-export const queueJobType = (name: string): Tuple.Element => [QUEUE_TYPE_PREFIX, nameToElement(name)]
+export const queueJobType = (name: string): Tuple.Element => [TYPE_PREFIXES.queue, nameToElement(name)]
 
 /** Effect's name for the deferred of a `DurableQueue` element, and that of its offer: the queue's name and the element's id. */
 const QUEUE_ELEMENT = new RegExp(`^(?:offer/)?${QUEUE_ELEMENT_PATTERN}(?:#[0-9]+)?$`, "s")

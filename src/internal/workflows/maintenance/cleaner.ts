@@ -13,12 +13,13 @@ import * as Predicate from "effect/Predicate"
 import type * as Scope from "effect/Scope"
 import { allReads } from "../../base/runtime/eager.ts"
 import type { JobTypeModel } from "../../jobs/definition/model.ts"
+import { TYPE_PREFIXES } from "../../jobs/definition/typeNames.ts"
 import { startRetentionSweeper } from "../../jobs/maintenance/retention.ts"
 import { listTypeNames } from "../../jobs/storage/typeFamilies.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { type Address, isUnfinished, keyOf, readState, type State } from "../storage/layout.ts"
-import { clearRows, JOB_TYPE_PREFIX, jobTypeOf, readParents, readParentState } from "../storage/stateMachine.ts"
+import { clearRows, jobTypeOf, readParents, readParentState } from "../storage/stateMachine.ts"
 
 /** A short retention makes the passes more frequent, down to this time between them. */
 const MIN_DELAY_MILLIS = 1_000
@@ -67,7 +68,7 @@ export const startCleaner = (tenant: TenantRuntime, retentionMillis: number): Ef
     name: "the removal of expired workflow executions",
     maxDelayMillis: Math.max(MIN_DELAY_MILLIS, retentionMillis),
     types: Effect.map(
-      listTypeNames(tenant, JOB_TYPE_PREFIX),
+      listTypeNames(tenant, TYPE_PREFIXES.workflow),
       (names) => names.filter(Predicate.isString).map(jobTypeOf)
     ),
     optionsOf: (type, storedMillis = retentionMillis) => expiryOptions((type as [string, string])[1], storedMillis)

@@ -89,9 +89,7 @@ const NO_DATA = packValue(null)
 /** Maximum number of parents or children that one transaction handles. */
 export const PAGE_ROWS = 256
 
-export const JOB_TYPE_PREFIX = TYPE_PREFIXES.workflow
-
-export const jobTypeOf = (workflow: string): Tuple.Element => [JOB_TYPE_PREFIX, workflow]
+export const jobTypeOf = (workflow: string): Tuple.Element => [TYPE_PREFIXES.workflow, workflow]
 
 export const jobScopeOf = (tx: Attempt, { workflow }: Address): JobScope => genericJobScope(tx, jobTypeOf(workflow))
 

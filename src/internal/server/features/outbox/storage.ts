@@ -30,16 +30,14 @@ import { Heads, NextSequences, type OutboxEntry, Tags, WaitingActions, WaitingCo
 /** The tag given to rows that cannot be decoded. */
 export const DAMAGED_TAG = ""
 
-const JOB_TYPE_PREFIX = TYPE_PREFIXES.action
-
 /** Returns the job type for a definition name and an action tag. */
-export const actionJobType = (name: string, tag: string): Tuple.Element => [JOB_TYPE_PREFIX, name, tag]
+export const actionJobType = (name: string, tag: string): Tuple.Element => [TYPE_PREFIXES.action, name, tag]
 
 /** Returns the definition name and action tag of a job type, or `undefined` if the type is not a durable action. */
 export const parseActionJobType = (
   type: Tuple.Element
 ): { readonly name: string; readonly tag: string } | undefined => {
-  if (!Array.isArray(type) || type.length !== 3 || type[0] !== JOB_TYPE_PREFIX) return undefined
+  if (!Array.isArray(type) || type.length !== 3 || type[0] !== TYPE_PREFIXES.action) return undefined
   const [, name, tag] = type as Array<unknown>
   return typeof name === "string" && typeof tag === "string" ? { name, tag } : undefined
 }

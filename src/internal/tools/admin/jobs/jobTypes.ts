@@ -22,6 +22,7 @@ import {
   toDateTime,
   withJobScope
 } from "../../../jobs/definition/model.ts"
+import { TYPE_PREFIXES } from "../../../jobs/definition/typeNames.ts"
 import * as Listing from "../../../jobs/operations/list.ts"
 import { Schedules } from "../../../jobs/schedules/row.ts"
 import { getLimits } from "../../../jobs/storage/limits.ts"
@@ -34,7 +35,7 @@ import { isIntact } from "../../../store/table/table.ts"
 import { isPausedIn } from "../../../store/tenant/workGate.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { CurrentAttempt, withAttempt } from "../../../store/transaction/service.ts"
-import { JOB_TYPE_PREFIX, jobTypeOf } from "../../../workflows/storage/stateMachine.ts"
+import { jobTypeOf } from "../../../workflows/storage/stateMachine.ts"
 import { type LimitsRow, toLimitsRow } from "../concurrencyKeys/limitFormat.ts"
 import { formatOverdue, formatTypeStatus } from "../display/format.ts"
 import { formatElement } from "../display/tupleSyntax.ts"
@@ -195,7 +196,7 @@ const readOwnTypes = Effect.fnUntraced(function*(tx: Attempt, cursor: string | u
     if (endsAmongWorkflows && cursor !== undefined) {
       // The types of workflows are adjacent, so the next page can begin after all of them.
       const prefix = JobType.prefix(tx.prefix, [])
-      cursor = Cursor.encode(Ranges.nestedSubtree([JOB_TYPE_PREFIX], prefix).end, prefix)
+      cursor = Cursor.encode(Ranges.nestedSubtree([TYPE_PREFIXES.workflow], prefix).end, prefix)
     }
   } while (cursor !== undefined && items.length < limit)
   return { items, cursor }

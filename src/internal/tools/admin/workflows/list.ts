@@ -19,6 +19,7 @@ import { marksSecret } from "../../../base/redaction/storedMask.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import { JobType } from "../../../jobs/definition/layout.ts"
 import { genericJobScope, ID_LIMIT_BYTES, toDateTime } from "../../../jobs/definition/model.ts"
+import { TYPE_PREFIXES } from "../../../jobs/definition/typeNames.ts"
 import { readJobManifest } from "../../../jobs/storage/manifest.ts"
 import { readTypeNames } from "../../../jobs/storage/typeFamilies.ts"
 import { CurrentTenant } from "../../../store/tenant/service.ts"
@@ -29,7 +30,7 @@ import { packStarter } from "../../../workflows/start/startingServer.ts"
 import { countExecutions } from "../../../workflows/storage/counts.ts"
 import * as Layout from "../../../workflows/storage/layout.ts"
 import { computeExecutionId } from "../../../workflows/storage/payloadsAndExits.ts"
-import { JOB_TYPE_PREFIX, jobTypeOf } from "../../../workflows/storage/stateMachine.ts"
+import { jobTypeOf } from "../../../workflows/storage/stateMachine.ts"
 import type { LimitsRow } from "../concurrencyKeys/limitFormat.ts"
 import { formatElement } from "../display/tupleSyntax.ts"
 import { readJobTypeRow } from "../jobs/jobTypes.ts"
@@ -164,7 +165,7 @@ export const readExecutionRows = Effect.fnUntraced(function*(tx: Attempt, addres
 /** Reads the names of workflows. Registering a workflow or starting an execution leaves a key of its job type. */
 const readNames = (tx: Attempt, limit: number, cursor?: string) =>
   Effect.map(
-    readTypeNames(tx, JOB_TYPE_PREFIX, limit, cursor),
+    readTypeNames(tx, TYPE_PREFIXES.workflow, limit, cursor),
     (page) => ({ ...page, items: page.items.filter((name) => typeof name === "string") })
   )
 
