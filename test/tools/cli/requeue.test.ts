@@ -69,16 +69,16 @@ it.live("the CLI says how many jobs it requeues and how old the oldest is, and t
     const declined = (command: string) => cli(`jobs ${command}`, "n")
     assert.match(
       yield* declined("requeue-all deliveries"),
-      /^This requeues 3 jobs. The oldest is 8 days old.*\n.*\[y\/N]/
+      /^This requeues 3 jobs. The oldest is 8d0h old.*\n.*\[y\/N]/
     )
-    assert.include(yield* declined("requeue-all deliveries --prefix acme"), "2 jobs. The oldest is 2 days old")
+    assert.include(yield* declined("requeue-all deliveries --prefix acme"), "2 jobs. The oldest is 2d0h old")
     assert.include(yield* declined("requeue-all deliveries --state finished"), "requeues 0 jobs")
-    assert.include(yield* declined(`requeue deliveries ["zeta",0]`), "1 job, which is 8 days old")
+    assert.include(yield* declined(`requeue deliveries ["zeta",0]`), "1 job, which is 8d0h old")
     assert.deepInclude(yield* Tenant.transact(Deliveries.counts), { pending: 0, dead: 3 })
 
-    assert.match(yield* cli(`jobs requeue deliveries ["zeta",0]`, "y"), /8 days old.*Requeued the job/s)
+    assert.match(yield* cli(`jobs requeue deliveries ["zeta",0]`, "y"), /8d0h old.*Requeued the job/s)
     assert.notInclude(yield* cli(`jobs requeue deliveries ["zeta",0]`, "n"), "old")
-    assert.match(yield* cli("jobs requeue-all deliveries --prefix acme --yes", "n"), /2 days old.*\nRequeued 2 jobs/)
+    assert.match(yield* cli("jobs requeue-all deliveries --prefix acme --yes", "n"), /2d0h old.*\nRequeued 2 jobs/)
   })))
 
 it.live(
@@ -100,10 +100,10 @@ it.live("the CLI says how many durable actions it requeues, also without a termi
       yield* until(Tenant.transact(Admin.durableActions.counts("Shop")), ({ dead }) => dead === 3)
     })).pipe(Effect.provide(Shop.layerActions({ Charge: () => Effect.fail("no") })))
     const { items: [first] } = yield* Tenant.transact(Admin.durableActions.list("Shop"))
-    assert.match(yield* cli(`durable-actions requeue Shop ${first!.id}`), /1 durable action, which is \d+ \w+ old/)
+    assert.match(yield* cli(`durable-actions requeue Shop ${first!.id}`), /1 durable action, which is \d\w+ old/)
     assert.match(
       yield* cli("durable-actions requeue-all Shop"),
-      /^This requeues 2 durable actions. The oldest is \d+ \w+ old.*\nRequeued 2/
+      /^This requeues 2 durable actions. The oldest is \d\w+ old.*\nRequeued 2/
     )
   })))
 
@@ -116,11 +116,11 @@ it.live("a durable action keeps its age when it is requeued, because it keeps it
       Effect.provide(Effect.scoped(Effect.all([order, order, untilDead])), actions)
     )
     // The first action becomes a job at once, and the second waits behind it.
-    assert.include(yield* cli("durable-actions requeue-all Shop"), "The oldest is 8 days old")
+    assert.include(yield* cli("durable-actions requeue-all Shop"), "The oldest is 8d0h old")
     yield* Effect.provide(untilDead, Layer.provide(Shop.layerDurable(), actions))
     const { items } = yield* Tenant.transact(Admin.durableActions.list("Shop"))
     assert.lengthOf(items, 2)
-    for (const { id } of items) assert.include(yield* cli(`durable-actions requeue Shop ${id}`, "n"), "is 8 days old")
+    for (const { id } of items) assert.include(yield* cli(`durable-actions requeue Shop ${id}`, "n"), "is 8d0h old")
   })))
 
 it.effect("a job that has paid through a workflow and is requeued on its last day does not pay again", () => {

@@ -137,7 +137,7 @@ describe("the dashboard in a browser", () => {
 
         await button(page, "Requeue all").click()
         assert.include(await page.getByRole("dialog").innerText(), "with the id prefix initech")
-        await page.getByRole("dialog").getByText(/^This requeues 60 jobs. The oldest is \d+ \w+ old/).waitFor()
+        await page.getByRole("dialog").getByText(/^This requeues 60 jobs. The oldest is \d\w+ old/).waitFor()
         await clickDialogButton(page, "Requeue all")
         await page.getByText(`Requeued 60 jobs with the id prefix ["initech"].`).waitFor()
       })
@@ -332,7 +332,7 @@ describe("the dashboard in a browser", () => {
       yield* navigate(`jobs?type=${encodeURIComponent("\"letters\"")}`)
       yield* browse(async () => {
         await button(page, "Requeue \"dies\"").click()
-        await page.getByRole("dialog").getByText(/^This requeues 1 job, which is \d+ \w+ old/).waitFor()
+        await page.getByRole("dialog").getByText(/^This requeues 1 job, which is \d\w+ old/).waitFor()
         await clickDialogButton(page, "Requeue")
         await page.getByText("Requeued the job \"dies\".").waitFor()
         await button(page, "Remove \"ends\"").click()

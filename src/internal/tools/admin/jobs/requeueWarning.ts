@@ -13,6 +13,7 @@ import * as Listing from "../../../jobs/operations/list.ts"
 import { hasEnded } from "../../../jobs/storage/parents.ts"
 import type { StoredJobRow } from "../../../jobs/storage/row.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
+import { formatDuration } from "../display/format.ts"
 import { plural } from "../problems/problem.ts"
 
 type Noun = "job" | "durable action"
@@ -20,20 +21,12 @@ type Noun = "job" | "durable action"
 const RISK =
   "A provider that has forgotten an idempotency key acts again, and so does a workflow whose execution is gone."
 
-const UNITS = [["day", 86_400_000], ["hour", 3_600_000], ["minute", 60_000], ["second", 1_000]] as const
-
-/** Rounds down to the largest unit. */
-const formatAge = (millis: number): string => {
-  const [unit, size] = UNITS.find(([, size]) => millis >= size) ?? UNITS[3]
-  return plural(Math.max(0, Math.floor(millis / size)), unit)
-}
-
 const atLeast = (isExact: boolean): string => isExact ? "" : "at least "
 
 /** Returns no text for a job that has not ended, since its attempts continue anyway. */
 export const warnOfOne = (noun: Noun, row: StoredJobRow, nowMillis: number): string | undefined =>
   hasEnded(row.state)
-    ? `This requeues 1 ${noun}, which is ${formatAge(nowMillis - row.addedAt)} old. ${RISK}`
+    ? `This requeues 1 ${noun}, which is ${formatDuration(nowMillis - row.addedAt)} old. ${RISK}`
     : undefined
 
 /** Reads at most one page of jobs, which the types share. Without a prefix, those are the ones that ended first. */
@@ -56,5 +49,5 @@ export const warnOfAll = Effect.fnUntraced(function*(
     ? (yield* allReads(models.map((model) => Listing.countStates(model)))).reduce((sum, all) => sum + all[state], 0)
     : ages.length
   return `This requeues ${atLeast(hasReadAll || prefix === undefined)}${plural(count, noun)}. ` +
-    `The oldest is ${atLeast(hasReadAll)}${formatAge(Math.max(...ages))} old. ${RISK}`
+    `The oldest is ${atLeast(hasReadAll)}${formatDuration(Math.max(...ages))} old. ${RISK}`
 })
