@@ -3,6 +3,7 @@ import { randomInt, randomUUID } from "node:crypto"
 import { Pool } from "pg"
 import { CONNECTIONS } from "../support/benchmark.ts"
 import { closedLoop, type Participant } from "../support/load.ts"
+import { inTransaction } from "../support/sql.ts"
 import { addItem, REPLICAS, type Settings } from "./cart.ts"
 import { countInTables, createTables, STATEMENTS } from "./tables.ts"
 
@@ -12,12 +13,10 @@ export const start = async (settings: Settings & { readonly isPrepared: boolean 
   // The connections stay open during the turns of the other contenders.
   const pool = new Pool({ connectionString: url, max: CONNECTIONS / REPLICAS, idleTimeoutMillis: 0 })
 
-  const addTo = async (cart: number, id: string) => {
-    const client = await pool.connect()
-    const run = (name: keyof typeof STATEMENTS, ...values: Array<unknown>) =>
-      client.query({ name: isPrepared ? name : undefined, text: STATEMENTS[name], values })
-    try {
-      await client.query("BEGIN")
+  const addTo = (cart: number, id: string) =>
+    inTransaction(pool, async (client) => {
+      const run = (name: keyof typeof STATEMENTS, ...values: Array<unknown>) =>
+        client.query({ name: isPrepared ? name : undefined, text: STATEMENTS[name], values })
       const isNewRequest = (await run("recordKey", cart, id)).rowCount === 1
       if (isNewRequest) {
         const { rows } = await run("lockCart", cart)
@@ -25,14 +24,7 @@ export const start = async (settings: Settings & { readonly isPrepared: boolean 
         await run("replaceTimer", cart)
         await run("appendEvent", cart, id)
       }
-      await client.query("COMMIT")
-    } catch (error) {
-      await client.query("ROLLBACK")
-      throw error
-    } finally {
-      client.release()
-    }
-  }
+    })
 
   return {
     run: closedLoop(callers, () => addTo(randomInt(carts), randomUUID())),

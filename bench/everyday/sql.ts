@@ -3,7 +3,7 @@ import { randomInt } from "node:crypto"
 import { Pool } from "pg"
 import { CONNECTIONS } from "../support/benchmark.ts"
 import { closedLoop, type Participant } from "../support/load.ts"
-import { queryOnce } from "../support/sql.ts"
+import { inTransaction, queryOnce } from "../support/sql.ts"
 import { CALLERS, SERVERS } from "./benchmark.ts"
 
 const ADD = { name: "add", text: "UPDATE accounts SET balance = balance + $2 WHERE id = $1" }
@@ -17,22 +17,14 @@ export const start = async ({ processes, url }: { processes: number; url: string
   const pool = new Pool({ connectionString: url, max: CONNECTIONS / processes, idleTimeoutMillis: 0 })
 
   /** The recipient gets 1 more than the sender gives, so that the balances count the transfers. */
-  const transfer = async () => {
+  const transfer = () => {
     const from = randomInt(SERVERS)
     const to = (from + randomInt(1, SERVERS)) % SERVERS
     // Locking the rows in one order prevents deadlocks.
     const changes = from < to ? [[from, -1], [to, 2]] : [[to, 2], [from, -1]]
-    const client = await pool.connect()
-    try {
-      await client.query("BEGIN")
+    return inTransaction(pool, async (client) => {
       for (const values of changes) await client.query({ ...ADD, values })
-      await client.query("COMMIT")
-    } catch (error) {
-      await client.query("ROLLBACK")
-      throw error
-    } finally {
-      client.release()
-    }
+    })
   }
 
   return {
