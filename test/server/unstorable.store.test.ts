@@ -108,7 +108,7 @@ storeSuite((name, backend) => {
       })
     )
     test(
-      "a message that only the backend refuses at the commit is dead-lettered at once",
+      "a message that only the backend rejects at the commit is dead-lettered at once",
       Effect.gen(function*() {
         const { header, state } = yield* serverKeys(TUID)
         const isRefused = (write: Backend.Mutation) =>

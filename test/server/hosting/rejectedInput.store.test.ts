@@ -95,9 +95,9 @@ const notRejected = Effect.fnUntraced(function*(uses: Record<string, Use>, depth
 })
 
 storeSuite((name, backend) => {
-  const test = makeTests(backend, "refused")
+  const test = makeTests(backend, "rejected")
 
-  describe(`${name}: refused input`, () => {
+  describe(`${name}: rejected input`, () => {
     for (const depth of [501, 50_000]) {
       test(
         `a message whose handler passes on a value with ${depth} levels is dead-lettered at once`,
@@ -105,7 +105,7 @@ storeSuite((name, backend) => {
       )
     }
     test(
-      "a message whose handler passes on a time, a key or a cursor that is refused is dead-lettered at once",
+      "a message whose handler passes on a time, a key or a cursor that is rejected is dead-lettered at once",
       Effect.map(notRejected(VALUE_USES, 1), (uses) => assert.deepStrictEqual(uses, []))
     )
     test(
