@@ -18,7 +18,9 @@ const barrels = new Map(
   exported.map((module) => [module, [...readText(`src/${module}.ts`).matchAll(NAMESPACE)]])
     .filter(([, namespaces]) => namespaces.length > 0)
 )
-const entryPoints = [...exported, ...Object.values(bin).map(toModule)].flatMap((module) =>
+// The CLI imports this module on demand. It finds the package's files by a relative path, so it must stay in its folder.
+const CLI = "internal/tools/cli/runProcess"
+const entryPoints = [...exported, ...Object.values(bin).map(toModule), CLI].flatMap((module) =>
   barrels.get(module)?.map(([, , path]) => posix.join(posix.dirname(module), path)) ?? module
 )
 

@@ -36,8 +36,8 @@ const formatParserError = (error: CliError.CliError): string => {
 }
 
 /** Converts an error of the argument parser to a `UsageError` that omits the rejected values. */
-export const toUsageError = (error: CliError.CliError): UsageError =>
-  new UsageError({ message: formatParserError(error) })
+export const toUsageError = (error: CliError.CliError, help: string | undefined): UsageError =>
+  new UsageError({ message: formatParserError(error), help })
 
 const STORE_FLAG = /^--(?:store|from|to)$/
 

@@ -8,7 +8,9 @@ import * as Schema from "effect/Schema"
 
 /** The arguments are invalid. */
 export class UsageError extends Schema.TaggedError<UsageError>("effect-dgen/UsageError")("UsageError", {
-  message: Schema.String
+  message: Schema.String,
+  /** The help of the command whose arguments could not be parsed. */
+  help: Schema.optional(Schema.String)
 }) {}
 
 /** The requested object does not exist. */

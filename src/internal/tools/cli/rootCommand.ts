@@ -76,14 +76,17 @@ const root = Command.make("effect-dgen").pipe(
   ])
 )
 
-/** Prints help only on request. Argument errors are printed by main.ts. */
-const presenter: CliOutput.Presenter = {
+/** Prints help only on request. After an argument error, `keepHelp` receives the command's help, for the `UsageError`. */
+const makePresenter = (keepHelp: (help: string) => void): CliOutput.Presenter => ({
   present: (event) => {
-    const isUnrequestedHelp = event._tag === "Help" && event.reason === "Implicit"
-    if (event._tag === "InvalidInvocation" || isUnrequestedHelp) return Effect.void
-    return CliOutput.defaultPresenter.present(event)
+    const isRequested = event._tag === "Version" || (event._tag === "Help" && event.reason === "Requested")
+    if (isRequested) return CliOutput.defaultPresenter.present(event)
+    return Effect.sync(() => {
+      const isSubcommand = event.commandPath.length > 1
+      if (isSubcommand) keepHelp(`${CliOutput.defaultFormatter({ colors: false }).formatHelpDoc(event.helpDoc)}\n`)
+    })
   }
-}
+})
 
 /** Creates a `Console` that sends the output of Effect's CLI module to the given streams. */
 const makeConsole = ({ err, out }: Output): Console.Console => {
@@ -99,10 +102,14 @@ const runRoot = Command.runWith(root, { version: readPackageJson().version, rend
 type CommandError = Exclude<Effect.Error<ReturnType<typeof runRoot>>, CliError.CliError> | NotFound | UsageError
 
 /** Runs a command and writes to the given output. */
-export const runTo = (args: ReadonlyArray<string>, output: Output): Effect.Effect<void, CommandError> =>
-  runRoot(args).pipe(
+export const runTo = (args: ReadonlyArray<string>, output: Output): Effect.Effect<void, CommandError> => {
+  let help: string | undefined
+  const presenter = makePresenter((text) => help = text)
+  return runRoot(args).pipe(
     Effect.catch((error): Effect.Effect<never, CommandError> =>
-      CliError.isCliError(error) ? Effect.fail(toUsageError(error)) : withoutCredentials(error as CommandError, args)
+      CliError.isCliError(error)
+        ? Effect.fail(toUsageError(error, help))
+        : withoutCredentials(error as CommandError, args)
     ),
     Effect.provideService(CurrentOutput, output),
     Effect.provideService(Console.Console, makeConsole(output)),
@@ -114,3 +121,4 @@ export const runTo = (args: ReadonlyArray<string>, output: Output): Effect.Effec
       CliOutput.layer(CliOutput.defaultFormatter({ colors: output.out.isTTY === true }))
     ))
   )
+}

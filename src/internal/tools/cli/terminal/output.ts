@@ -3,7 +3,7 @@
  * escaped.
  *
  * 1. On a terminal, the widest columns are truncated until the table fits. In a pipe, nothing is truncated.
- * 2. If the reader closes the pipe, a list stops successfully. Any other command runs to its end (main.ts).
+ * 2. If the reader closes the pipe, a list stops successfully. Any other command runs to its end (runProcess.ts).
  */
 import { displayWidth } from "effect/cli/CliOutput"
 import * as Context from "effect/Context"
