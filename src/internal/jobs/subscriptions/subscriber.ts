@@ -27,15 +27,20 @@ import * as Feed from "../../store/watches/feed.ts"
 import { damagedRowError, JobNotFound } from "../definition/errors.ts"
 import type { State } from "../definition/layout.ts"
 import { getJobKeys, type JobTypeModel } from "../definition/model.ts"
+import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { decodeRow, readData } from "../storage/row.ts"
+import { expectWorker } from "./missingWorker.ts"
 
-/** A job's state and its encoded data. */
+/** A job's state, its encoded data, and whether it waits for its parents. */
 export type JobSnapshot = Feed.Snapshot<
-  { readonly state: State; readonly data: Uint8Array } | { readonly state: "removed" }
+  { readonly state: State; readonly data: Uint8Array; readonly isBlocked: boolean } | { readonly state: "removed" }
 >
 
 const REMOVED: JobSnapshot = { version: "removed", value: { state: "removed" } }
 const DAMAGED: JobSnapshot = { ...REMOVED, version: "damaged" }
+
+const isUnfinished = (job: JobSnapshot["value"]): job is Exclude<typeof job, { readonly state: "removed" }> =>
+  job.state === "pending" || job.state === "running"
 
 type JobSource = Feed.Source<JobSnapshot["value"], never>
 
@@ -48,10 +53,11 @@ const jobSource = (tenant: TenantRuntime, model: JobTypeModel, id: Tuple.Element
     load: (tx, bytes) => {
       const row = bytes && decodeRow(bytes)
       if (row === undefined) return Effect.succeed(bytes === undefined ? REMOVED : DAMAGED)
-      const { addedAt, revision, state } = row
+      const { addedAt, parents, revision, state } = row
+      const isBlocked = parents !== undefined && parents.remaining > 0
       return Effect.map(
         readData(tx, keys, id, row),
-        ({ data }) => ({ version: `${addedAt}/${revision}/${state}/${crc32(data)}`, value: { state, data } })
+        ({ data }) => ({ version: `${addedAt}/${revision}/${state}/${crc32(data)}`, value: { state, data, isBlocked } })
       )
     }
   }
@@ -75,6 +81,7 @@ export class JobSubscriber {
   /** Set if the feed has failed, for example because the tenant layer has closed. */
   failure: Effect.Effect<never, BackendError> | undefined
   #changed = Latch.makeUnsafe(false)
+  #stopExpectingWorker: (() => void) | undefined
 
   private constructor(model: JobTypeModel, id: Tuple.Element, initial: JobSnapshot, refresh: JobSubscriber["refresh"]) {
     this.model = model
@@ -86,7 +93,7 @@ export class JobSubscriber {
 
   /** Subscribes to an existing job until the scope closes. Unlike the feed, the initial read fails in an outage. */
   static make(
-    tenant: TenantRuntime,
+    { hasWorker, tenant }: JobTypeRuntime,
     model: JobTypeModel,
     id: Tuple.Element
   ): Effect.Effect<JobSubscriber, JobNotFound | BackendError, Scope.Scope> {
@@ -101,6 +108,9 @@ export class JobSubscriber {
       if (initial === REMOVED) return yield* new JobNotFound({ type: model.type, id })
       const subscriber = new JobSubscriber(model, id, initial, Stream.runHead(Feed.stream(tenant, source)))
       yield* Effect.addFinalizer(() => Effect.sync(() => subscriber.#end()))
+      if (isUnfinished(initial.value) && (!hasWorker || initial.value.isBlocked)) {
+        subscriber.#stopExpectingWorker = expectWorker(tenant, { type: model.type, id }, yield* Effect.context<never>())
+      }
       yield* Feed.subscribe(tenant, source, (update) => subscriber.#update(update))
       return subscriber
     })
@@ -119,11 +129,13 @@ export class JobSubscriber {
     // A removal is the last update, and a damaged row has no state to report.
     if (this.latest === REMOVED || update.value === DAMAGED) return
     this.latest = update.value
+    if (!isUnfinished(this.latest.value)) this.#stopExpectingWorker?.()
     this.#wake()
   }
 
   #end(): void {
     this.isOpen = false
+    this.#stopExpectingWorker?.()
     this.#wake()
   }
 

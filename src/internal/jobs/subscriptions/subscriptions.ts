@@ -69,7 +69,7 @@ const open = Effect.fnUntraced(function*(model: JobTypeModel, id: Tuple.Element)
   yield* checkId(model, id)
   const runtime = yield* acquireTypeRuntime(model)
   yield* startMaintenance(runtime)
-  const subscriber = yield* JobSubscriber.make(runtime.tenant, model, id)
+  const subscriber = yield* JobSubscriber.make(runtime, model, id)
   return { subscriber, first: yield* Effect.fromResult(Wait.toChange(subscriber, subscriber.latest)) }
 })
 

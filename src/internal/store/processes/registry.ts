@@ -34,7 +34,7 @@ import { runTransaction } from "../transaction/retries/retryLoop.ts"
 import { type Transaction, withAttempt } from "../transaction/service.ts"
 import { PollGate, pollingTenants } from "../watches/pollGate.ts"
 import { type HeartbeatUser, RENEWAL_MILLIS } from "./backendHeartbeat.ts"
-import { sweepRoles } from "./processHeartbeat.ts"
+import { hasLostRoles, readRegistered, type Registered, sweepRoles } from "./processHeartbeat.ts"
 import { Roles } from "./processTables.ts"
 
 /** The delay before a renewal. A layer that is closing can end all its roles in that time, and then needs none. */
@@ -50,6 +50,23 @@ export type Role =
 /** Returns the key which records that other hosts have taken over a layer's servers. */
 export const failedKey = (tenant: Uint8Array, instance: Uint8Array): Uint8Array =>
   Tuple.pack([instance, "failed"], registryPrefix(tenant))
+
+/**
+ * Reads the tenant layers (usually one per process) that have a worker for a job type. One that has stopped sending
+ * heartbeats counts until its roles expire, because it may only be cut off from the store.
+ */
+export const readWorkers = (
+  tx: Attempt,
+  type: Tuple.Element,
+  from?: Uint8Array
+): Effect.Effect<ReadonlyArray<Registered>> =>
+  Effect.flatMap(readRegistered(tx, from), ({ layers, next }) => {
+    const packed = Tuple.pack(["worker", type])
+    const isWorker = (role: Tuple.Tuple) => Tuple.equalsBytes(Tuple.pack(role), packed)
+    const workers = layers.filter(({ record, roles }) => !hasLostRoles(tx, record) && roles.some(isWorker))
+    if (next === undefined) return Effect.succeed(workers)
+    return Effect.map(readWorkers(tx, type, next), (others) => [...workers, ...others])
+  })
 
 const EMPTY = new Uint8Array(0)
 

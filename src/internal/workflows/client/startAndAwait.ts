@@ -37,6 +37,7 @@ import * as Values from "../storage/payloadsAndExits.ts"
 import * as Executions from "../storage/stateMachine.ts"
 import {
   addressOf,
+  awaitExecution,
   type Engine,
   OPERATION_BYTES,
   ownFrame,
@@ -231,7 +232,7 @@ const executeRoot = Effect.fnUntraced(function*(
     : Effect.provideService(started, CurrentWork, { gate: engine.tenant.gate })
   call.epoch = epoch
   if (isDone === undefined) return undefined
-  const settled = yield* awaitStarted(engine, address, status, isDone)
+  const settled = yield* awaitExecution(engine, address, awaitStarted(engine, address, status, isDone))
   // A restore has removed the execution.
   const isLost = settled.state === undefined && timeline.epoch !== epoch
   return isLost ? yield* executeRoot(engine, address, start, isDone) : settled
@@ -268,6 +269,6 @@ export const execute = Effect.fnUntraced(function*(
   yield* startChild(frame!, address, start, isFinalizing || (yield* CurrentKeyScope)!.role !== "forward")
   if (discard) return
   const path = ["child", address.workflow, id] as const
-  yield* loop.wait(Layout.toEventKey(path), { kind: "signal", ...placeOf(call) })
+  yield* awaitExecution(engine, address, loop.wait(Layout.toEventKey(path), { kind: "signal", ...placeOf(call) }))
   return noteDefects(frame, yield* decodeResult(workflow, address, history.get(path)!.value))
 })

@@ -15,7 +15,6 @@
 import * as Cause from "effect/Cause"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
-import * as Equal from "effect/Equal"
 import * as Exit from "effect/Exit"
 import * as Iterable from "effect/Iterable"
 import * as Num from "effect/Number"
@@ -27,7 +26,7 @@ import { allReads } from "../../base/runtime/eager.ts"
 import { reportOnCommit } from "../../base/telemetry/defects.ts"
 import { logError, logWarning } from "../../base/telemetry/logging.ts"
 import { trackLocalCompletion } from "../../jobs/storage/job.ts"
-import { hasLostRoles, readRegistered, type Registered } from "../../store/processes/processHeartbeat.ts"
+import { readWorkers } from "../../store/processes/registry.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../../store/transaction/chunks.ts"
@@ -184,33 +183,24 @@ export const commitSuspension = Effect.fnUntraced(function*(cache: RunCache, run
   return true
 })
 
-/**
- * Reads the tenant layers (usually one per process) that run the workflow. One that has stopped sending heartbeats
- * counts until its registration as a worker expires, because it may only be cut off from the store.
- */
-const readWorkers = (tx: Attempt, address: Address, from?: Uint8Array): Effect.Effect<ReadonlyArray<Registered>> =>
-  Effect.flatMap(readRegistered(tx, from), ({ layers, next }) => {
-    const isWorker = Equal.equals(["worker", Executions.jobTypeOf(address.workflow)])
-    const workers = layers.filter(({ record, roles }) => !hasLostRoles(tx, record) && roles.some(isWorker))
-    if (next === undefined) return Effect.succeed(workers)
-    return Effect.map(readWorkers(tx, address, next), (others) => [...workers, ...others])
-  })
-
 /** Records that this tenant layer cannot run an execution, and forgets the layers that are gone. */
 export const recordMismatch = Effect.fnUntraced(function*(lease: Lease, address: Address, tenant: TenantRuntime) {
   if (hasTried(tenant, lease.state!)) return
   lease.revision++
-  yield* lease.commit((tx) => allReads([readState(tx, address), readWorkers(tx, address)]), (tx, [state, workers]) => {
-    const layers = [...workers.filter((worker) => hasTried(worker, state!)), tenant]
-    const triedBy = layers.map(({ instance }) => Bytes.toHex(instance))
-    const mismatch = { since: state!.mismatch?.since ?? tx.timeMillis, triedBy }
-    return Effect.sync(() => Executions.writeState(tx, address, state, { mismatch }))
-  })
+  yield* lease.commit(
+    (tx) => allReads([readState(tx, address), readWorkers(tx, Executions.jobTypeOf(address.workflow))]),
+    (tx, [state, workers]) => {
+      const layers = [...workers.filter((worker) => hasTried(worker, state!)), tenant]
+      const triedBy = layers.map(({ instance }) => Bytes.toHex(instance))
+      const mismatch = { since: state!.mismatch?.since ?? tx.timeMillis, triedBy }
+      return Effect.sync(() => Executions.writeState(tx, address, state, { mismatch }))
+    }
+  )
 })
 
 /** Returns when the job of an execution that does not fit is due again. The delay doubles, until every worker has tried it. */
 const readNextOffer = (tx: Attempt, address: Address, state: State): Effect.Effect<number> =>
-  Effect.map(readWorkers(tx, address), (workers) => {
+  Effect.map(readWorkers(tx, Executions.jobTypeOf(address.workflow)), (workers) => {
     const starts = workers.filter((worker) => !hasTried(worker, state)).map(({ record }) => record!.startedMillis)
     if (starts.length === 0) return Infinity
     const waitedMillis = tx.timeMillis - Math.max(state.mismatch!.since, ...starts)
