@@ -29,6 +29,7 @@ import type * as Redacted from "effect/Redacted"
 import type * as Scope from "effect/Scope"
 import type { IncomingMessage, ServerResponse } from "node:http"
 import { throwIfUnknownOption } from "./internal/base/options/unknownOptions.ts"
+import { suspendUserEffect } from "./internal/base/telemetry/defects.ts"
 import { captureContext, withCapturedContext } from "./internal/base/telemetry/userContext.ts"
 import { makeOperator } from "./internal/tools/admin/audit/auditedMutation.ts"
 import { type Access, type AccessPolicy, denyOnFailure } from "./internal/tools/dashboard/api/authorization.ts"
@@ -127,7 +128,7 @@ export const layer = <E = never, R = never>(
     const source = yield* Source.make({ values, store: "", cursorSecret })
     const call = <A>(option: "authorize" | "identify", request: HttpServerRequest, run: () => Effect.Effect<A, E, R>) =>
       withCapturedContext(
-        Effect.scoped(denyOnFailure(option, Effect.suspend(run))),
+        Effect.scoped(denyOnFailure(option, suspendUserEffect(run))),
         Context.add(context, HttpServerRequest, request) as Context.Context<Exclude<R, Scope.Scope>>
       )
     const policy: AccessPolicy = {

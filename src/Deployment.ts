@@ -15,6 +15,7 @@ import { formatValue } from "./internal/base/diagnostics/formatValue.ts"
 import { InvalidOption } from "./internal/base/diagnostics/invalidOption.ts"
 import * as Rules from "./internal/base/options/options.ts"
 import { CurrentWorkClass } from "./internal/base/scheduling/workClass.ts"
+import { guardProgress } from "./internal/base/telemetry/defects.ts"
 import { CurrentTenant } from "./internal/store/tenant/service.ts"
 import { buildDryRun } from "./internal/tools/deployment/build.ts"
 import { Check } from "./internal/tools/deployment/check.ts"
@@ -112,7 +113,8 @@ export const check = <A, E, R>(
       return yield* new InvalidLayer({ message: `Deployment.check takes a layer, not ${formatValue(layer)}` })
     }
     const dryRun = yield* buildDryRun(layer)
-    const run = new Check(dryRun, settings.success)
+    const onProgress = yield* guardProgress(settings.success.onProgress)
+    const run = new Check(dryRun, { ...settings.success, onProgress })
     // A job that ends becomes a message, so this order misses no continuation that is sent meanwhile.
     for (const scan of [checkJobs, checkServers, checkEvents, checkWorkflows]) {
       yield* Effect.provideService(scan(run), CurrentTenant, dryRun.tenant)

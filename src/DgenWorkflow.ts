@@ -453,7 +453,7 @@ export const startTx = <
 ): Effect.Effect<StartResult, never, Transaction | Payload["EncodingServices"]> =>
   withAttempt(Effect.fnUntraced(function*(tx, context) {
     const value = workflow.payloadSchema.make(payload)
-    const key = `${workflow.idempotencyKey(value)}`
+    const key = Values.keyOf(workflow, value)
     const address = { workflow: workflow._tag, id: Values.computeExecutionId(workflow._tag, key) }
     const queueing = FlowControl.queueingOf(workflow, value, options)
     const trace = traceToStore(tx, currentTraceContext(context))
@@ -736,8 +736,9 @@ export const activitySql = <
 }): Activity.Activity<Success, Error, SqlClient | Exclude<R, WorkflowInstance | WorkflowEngine | Scope>> =>
   // The body runs with the services of the activity's fiber, which the return type requires.
   transactionalActivity(
-    { ...options, execute: Effect.scoped(options.execute) as Effect.Effect<unknown> },
-    commitSqlStep
+    options as typeof options & { readonly execute: Effect.Effect<unknown> },
+    commitSqlStep,
+    Effect.scoped
   )
 
 /**

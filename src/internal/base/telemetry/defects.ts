@@ -14,6 +14,7 @@ import * as Metric from "effect/Metric"
 import { formatCause } from "../diagnostics/formatError.ts"
 import { tryOr } from "../diagnostics/formatValue.ts"
 import { sanitizeText } from "../diagnostics/sanitize.ts"
+import { catchIfPromise } from "../diagnostics/unresolved.ts"
 import { runForkClean } from "../platform/asyncContext.ts"
 import { logError } from "./logging.ts"
 import { counter, recordMetricSync, seriesByLabel } from "./metrics.ts"
@@ -152,6 +153,13 @@ export const runInChildFiber = <A, E, R>(effect: Effect.Effect<A, E, R>): Effect
     (fiber) => Effect.flatten(Effect.onInterrupt(Fiber.await(fiber), () => Fiber.interrupt(fiber)))
   )
 
+/** Returns the error for a handler's result that is not an effect. */
+export const notAnEffect = (result: unknown): TypeError =>
+  new TypeError(
+    `a handler must return an Effect${catchIfPromise(result) ? ", so it cannot be async" : ""}. ` +
+      "Wrap a promise with Effect.promise, except in a transaction or a workflow's function"
+  )
+
 /**
  * Calls an application function and dies with a `TypeError` unless it returns an effect. Untyped code can return other
  * values, typically promises. Inspecting such a value can throw. If the fiber's run loop inspected it, the exception
@@ -163,13 +171,11 @@ export const suspendUserEffect = <A, E, R>(
 ): Effect.Effect<A, E, R> =>
   Effect.suspend(() => {
     const effect = run()
-    return tryOr(() => Effect.isEffect(effect), false)
-      ? effect
-      : Effect.die(
-        wrap(
-          new TypeError(
-            "a handler must return an Effect. Wrap a promise with Effect.promise, except in a transaction or a workflow's function"
-          )
-        )
-      )
+    return tryOr(() => Effect.isEffect(effect), false) ? effect : Effect.die(wrap(notAnEffect(effect)))
+  })
+
+/** Wraps the option `onProgress`, whose result is ignored. If it is `async`, a rejection is logged. */
+export const guardProgress = <Args extends Array<unknown>>(onProgress: ((...args: Args) => void) | undefined) =>
+  Effect.map(Effect.context<never>(), (context) => (...args: Args): void => {
+    catchIfPromise(onProgress?.(...args), (reason) => runForkClean(context)(logError("onProgress has failed", reason)))
   })

@@ -13,12 +13,12 @@ import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import { memoize, memoizeIdempotent } from "effect/Function"
 import * as Logger from "effect/Logger"
-import * as Predicate from "effect/Predicate"
 import * as References from "effect/References"
 import * as Tracer from "effect/Tracer"
 import { sanitizeCause } from "../diagnostics/formatError.ts"
 import { formatValue, tryOr } from "../diagnostics/formatValue.ts"
 import { sanitizeText } from "../diagnostics/sanitize.ts"
+import { catchIfPromise } from "../diagnostics/unresolved.ts"
 import { runForkClean } from "../platform/asyncContext.ts"
 import { maskIds, splitDetail } from "./fingerprint.ts"
 import { countIfRepeated } from "./repeats.ts"
@@ -138,8 +138,6 @@ export const logSafely = (logger: Logger.Logger<unknown, unknown>, entry: LogEnt
 
 const tryLog = (logger: Logger.Logger<unknown, unknown>, entry: LogEntry): boolean =>
   tryOr(() => {
-    const result = logger.log(entry)
-    // An unhandled rejection would terminate the process.
-    if (Predicate.isPromiseLike(result)) Promise.resolve(result).catch(() => {})
+    catchIfPromise(logger.log(entry))
     return true
   }, false)

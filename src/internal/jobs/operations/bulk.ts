@@ -17,6 +17,7 @@
 import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
+import { catchIfPromise } from "../../base/diagnostics/unresolved.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Cursor from "../../base/encoding/cursor.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
@@ -154,6 +155,7 @@ const matchesWhere = (
   const matches: unknown = where(toListedJob(model, job))
   if (matches === true) return Effect.succeed(true)
   if (!matches) return Effect.succeed(false)
+  catchIfPromise(matches)
   return invalidOption(model, "where", "must return a boolean, not a promise, an effect or another value")
 }
 

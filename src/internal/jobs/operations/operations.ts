@@ -17,6 +17,7 @@ import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatThrown } from "../../base/diagnostics/formatError.ts"
 import { formatArgument } from "../../base/diagnostics/formatValue.ts"
+import { requirePlain } from "../../base/diagnostics/unresolved.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { deriveIdentity } from "../../base/encoding/identity.ts"
 import * as Options from "../../base/options/options.ts"
@@ -402,7 +403,8 @@ export const update = leaseOperation((lease, data?: unknown) => {
 export const updateProgress = leaseOperation(Effect.fnUntraced(function*(lease, change: (data: any) => unknown) {
   const { job, model, row } = lease
   if (typeof change !== "function") return yield* Effect.orDie(invalidOption(model, "change", "must be a function"))
-  return yield* renewWithData(lease, change(yield* readDecoded(lease, job.id, row)))
+  const changed = change(yield* readDecoded(lease, job.id, row))
+  return yield* renewWithData(lease, requirePlain("the function of updateProgress", changed, model.schema))
 }))
 
 /** Renews a lease and stores new data. The returned job has the data as decoded from its stored form. */

@@ -33,6 +33,7 @@ import * as Result from "effect/Result"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../Backend.ts"
 import type { Tenant } from "../../../Tenant.ts"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
+import { requirePlain } from "../../base/diagnostics/unresolved.ts"
 import { deriveIdentity } from "../../base/encoding/identity.ts"
 import { forkScopedClean } from "../../base/platform/asyncContext.ts"
 import { latestDue } from "../../base/recurrence/missed.ts"
@@ -156,7 +157,8 @@ const selectOccurrences = Effect.fnUntraced(function*(
  */
 const addJob = Effect.fnUntraced(
   function*(jobScope: JobScope, { makeData, name, priority }: CronSchedule, salt: string, at: number) {
-    const data = yield* Effect.try({ try: () => makeData(at), catch: Cause.die })
+    const make = () => requirePlain("the function of the option data", makeData(at), jobScope.model.schema)
+    const data = yield* Effect.try({ try: make, catch: Cause.die })
     // No request causes the job, so it must not link to the span in which the layer was built.
     const context = Context.empty()
     const identity = deriveIdentity(salt, "due", at)

@@ -24,12 +24,13 @@ import * as Fiber from "effect/Fiber"
 import * as Latch from "effect/Latch"
 import * as Result from "effect/Result"
 import { tryOr } from "../../base/diagnostics/formatValue.ts"
+import { describeUnresolved } from "../../base/diagnostics/unresolved.ts"
 import { runForkClean } from "../../base/platform/asyncContext.ts"
 import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
 import { runInChildFiber } from "../../base/telemetry/defects.ts"
 import { PermanentFailure } from "../definition/retryErrors.ts"
 import type { Job } from "../storage/job.ts"
-import { UnstorableResult } from "./completer.ts"
+import { describeUnawaited, UnstorableResult } from "./completer.ts"
 
 /**
  * The result of one job in a batch. A success can carry the job's final data. A failure fails that job's attempt.
@@ -130,8 +131,10 @@ export class JobBatcher<A, E> {
     batch.isRunning = false
     this.#runningBatches--
     this.#runningJobs -= members.filter(({ hasLeft }) => !hasLeft).length
+    const unresolved = Exit.isSuccess(exit) ? tryOr(() => findUnresolved(exit.value), undefined) : undefined
     for (const [index, { result }] of members.entries()) {
-      Deferred.doneUnsafe(result, tryOr(() => toJobExit<A, E>(exit, index, members.length), UNREADABLE_RESULTS))
+      const toExit = () => toJobExit<A, E>(exit, index, members.length, unresolved)
+      Deferred.doneUnsafe(result, tryOr(toExit, UNREADABLE_RESULTS))
     }
   }
 
@@ -152,11 +155,16 @@ const UNREADABLE_RESULTS = Exit.die(
   new PermanentFailure({ cause: "reading the results of the batch handler threw an exception" })
 )
 
+/** Examines every result, because each promise of `jobs.map(async …)` can be rejected. */
+const findUnresolved = (results: unknown): string | undefined =>
+  [results].flat().map((result) => describeUnresolved(result)).find((kind) => kind !== undefined)
+
 /** Extracts one job's exit from the exit of its batch. */
 const toJobExit = <A, E>(
   exit: Exit.Exit<unknown, E>,
   index: number,
-  count: number
+  count: number,
+  unresolved: string | undefined
 ): Exit.Exit<A | void | UnstorableResult, E> => {
   if (Exit.isFailure(exit)) {
     // A batch handler that interrupts itself counts as failed, so the interruption becomes a defect.
@@ -168,7 +176,9 @@ const toJobExit = <A, E>(
   if (results === undefined) return Exit.void
   const result: unknown = Array.isArray(results) && results.length === count ? results[index] : undefined
   if (!Result.isResult(result)) {
-    const problem = `a batch handler must return void, or one Result for each of its ${count} jobs, in the same order`
+    const problem = unresolved === undefined
+      ? `a batch handler must return void, or one Result for each of its ${count} jobs, in the same order`
+      : describeUnawaited(unresolved)
     // Any of the jobs may be the one that has failed, so an operator must decide.
     return Array.isArray(results) && results.some((other) => Result.isResult(other) && Result.isFailure(other))
       ? Exit.die(new PermanentFailure({ cause: problem }))

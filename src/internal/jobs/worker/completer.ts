@@ -19,6 +19,7 @@ import type * as Tuple from "../../../Tuple.ts"
 import { findWrapped } from "../../base/diagnostics/findWrapped.ts"
 import { formatCause, sanitizeThrown } from "../../base/diagnostics/formatError.ts"
 import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
+import { describeUnresolved } from "../../base/diagnostics/unresolved.ts"
 import { BatchSize } from "../../base/runtime/batchSize.ts"
 import type { WorkGate } from "../../store/tenant/workGate.ts"
 import { isConflict, isGateClosed, isStoreFailure, isUnstorable } from "../../store/transaction/failures.ts"
@@ -96,6 +97,10 @@ export class UnstorableResult {
   }
 }
 
+/** Says that a handler's result is of the `kind` "a promise", "an effect" or "a generator". */
+export const describeUnawaited = (kind: string): string =>
+  `it is ${kind}, whose work may not have been done. Run an effect with yield*, and a promise with Effect.promise`
+
 /**
  * Ends a job whose result cannot be stored. Another attempt would repeat the side effects of a handler that has
  * succeeded, and so would whatever revives dead jobs. The job is therefore finished, unless a server has requested it
@@ -139,6 +144,8 @@ export const toHandlerOutcome = (
   }
   if (exit.value === undefined) return { _tag: "Finish", data: undefined }
   if (isInstanceOf(exit.value, UnstorableResult)) return withoutResult(model, exit.value.problem)
+  const kind = describeUnresolved(exit.value, model.schema)
+  if (kind !== undefined) return withoutResult(model, describeUnawaited(kind))
   const encoder = model.resultCodec === undefined ? model : { ...model, codec: model.resultCodec }
   const encoded = Effect.runSyncExit(encodeData(encoder, leased.job.id, exit.value))
   return Exit.isSuccess(encoded)

@@ -16,8 +16,10 @@ import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import { dieOnMistake } from "../../base/diagnostics/mistakes.ts"
+import { describeUnresolved } from "../../base/diagnostics/unresolved.ts"
 import { resemblesOptions, throwIfUnknownOption } from "../../base/options/unknownOptions.ts"
 import { CurrentWork } from "../../base/scheduling/workClass.ts"
+import { suspendUserEffect } from "../../base/telemetry/defects.ts"
 import { captureContext, withCapturedContext } from "../../base/telemetry/userContext.ts"
 import { CurrentTenant } from "../../store/tenant/service.ts"
 import { replyTo } from "../core/client/deferredReply.ts"
@@ -204,7 +206,7 @@ const makeHandlerMethods = (
     layerDeadLetter: (handler) => {
       if (!Predicate.isFunction(handler)) throw new TypeError(`${name}: the dead-letter handler must be a function`)
       const bind = (context: Context.Context<unknown>): Model.DeadLetterHandler => (deadLetter) =>
-        withCapturedContext(handler(deadLetter), context)
+        withCapturedContext(suspendUserEffect(() => handler(deadLetter)), context)
       return Layer.effect(DeadLetters, Effect.map(captureServices, bind))
     },
     layerDurable: (options) =>
@@ -330,7 +332,8 @@ const makeBehaviour = (
   const init = (options: { readonly tuid: unknown }): Effect.Effect<Model.InitialState, unknown, Transaction> => {
     const effect: unknown = Predicate.isFunction(input.init) ? input.init(options) : input.init
     if (!Effect.isEffect(effect)) {
-      throw new TypeError(`${definition.name}: init must return an Effect, not ${formatValue(effect)}`)
+      const actual = describeUnresolved(effect) ?? formatValue(effect)
+      throw new TypeError(`${definition.name}: init must return an Effect, not ${actual}`)
     }
     return Effect.mapEager(
       effect as Effect.Effect<any, unknown, Transaction>,

@@ -9,6 +9,7 @@ import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
+import { requirePlain } from "../../base/diagnostics/unresolved.ts"
 import { getCodec } from "../../base/encoding/codec.ts"
 import type { Versioned } from "./model.ts"
 
@@ -89,8 +90,10 @@ export const migrate = (
 ): Result.Result<unknown, string> => {
   let current = value
   for (let from = version; from <= previousVersions.length; from++) {
-    const codec = getCodec(previousVersions[from]?.schema ?? schema)
-    const migrated = Result.try({ try: () => previousVersions[from - 1]!.step(current), catch: formatThrownMessage })
+    const target = previousVersions[from]?.schema ?? schema
+    const codec = getCodec(target)
+    const step = () => requirePlain("its function", previousVersions[from - 1]!.step(current), target)
+    const migrated = Result.try({ try: step, catch: formatThrownMessage })
     const validated = Result.flatMap(migrated, (next) => {
       const decoded = Result.flatMap(codec.encode(next), (data) => codec.decode(data))
       return Result.mapError(decoded, ({ field, problem }) => {

@@ -131,6 +131,17 @@ const countVersionWait = (run: Run, name: string, error: Error): Effect.Effect<v
   return run.reportMismatch(`${problem}. Deploy that code: ${formatThrownMessage(error)}`)
 }
 
+const invalidExecute = (name: string, cause?: unknown): TypeError =>
+  new TypeError(
+    `the execute of the activity "${name}" must be an Effect, not a function or a promise. ` +
+      "Wrap an async function with Effect.promise, except in activityTx",
+    cause === undefined ? {} : { cause }
+  )
+
+/** `Activity.make` hides its `execute`. One that is no effect shows only in this error from Effect's own code. */
+const lacksPipe = (defect: unknown): boolean =>
+  isInstanceOf(defect, TypeError) && defect.message === "effect.pipe is not a function"
+
 /**
  * Runs an activity's body, and repeats it after a `RetryAfter` or after an error that a rolling deploy causes. If the
  * activity's schema declares the latter, the workflow receives it instead, and only its next attempt is delayed. A
@@ -146,6 +157,8 @@ const obeyRetryErrors = Effect.fnUntraced(function*<A, E, R>(
   for (let waits = 0;; waits++) {
     const exit = yield* Effect.exit(execute)
     if (Exit.isSuccess(exit)) return exit.value
+    const defect = Cause.squash(exit.cause)
+    if (lacksPipe(defect)) return yield* Effect.die(invalidExecute(activity.name, defect))
     const request = findRetryError(exit.cause)
     if (request?._tag === "PermanentFailure") return yield* Effect.die(request)
     const reason = request ?? findRolloutError(exit.cause)
@@ -289,7 +302,7 @@ const transactionalBody = Effect.fnUntraced(function*<E, R, R2>(
   }
 })
 
-/** Creates an activity whose attempts `commit` runs. */
+/** Creates an activity whose attempts `commit` runs. `wrap` is applied to its `execute`, once that is validated. */
 export const transactionalActivity = <Success extends Schema.Constraint, Error extends Schema.Constraint, E, R, R2>(
   options: {
     readonly name: string
@@ -297,12 +310,14 @@ export const transactionalActivity = <Success extends Schema.Constraint, Error e
     readonly error?: Error | undefined
     readonly execute: Effect.Effect<unknown, E, R>
   },
-  commit: (step: Step<R>) => Effect.Effect<Entry, StepFailure, R2>
+  commit: (step: Step<R>) => Effect.Effect<Entry, StepFailure, R2>,
+  wrap = (execute: Effect.Effect<unknown, E, R>) => execute
 ) => {
   const { error, execute, name, success } = options
+  if (!Effect.isEffect(execute)) throw invalidExecute(name)
   const unknown = findUnknownOption(options, ["name", "success", "error", "execute"], OPTION_PLACES)
   if (unknown !== undefined) throw new TypeError(`the activity "${name}": ${unknown.option} ${unknown.problem}`)
   const schemas = { successSchema: success ?? Schema.Void, errorSchema: error ?? Schema.Never }
-  const body = transactionalBody(name, schemas, execute, commit) as Effect.Effect<Success["Type"], Error["Type"], R2>
-  return Activity.make({ name, success, error, execute: body })
+  const body = transactionalBody(name, schemas, wrap(execute), commit)
+  return Activity.make({ name, success, error, execute: body as Effect.Effect<Success["Type"], Error["Type"], R2> })
 }

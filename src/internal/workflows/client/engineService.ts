@@ -29,6 +29,7 @@ import { withMessages } from "../../base/diagnostics/formatError.ts"
 import { packValue } from "../../base/encoding/codec.ts"
 import { DURABLE_QUEUE_PREFIX, RACE_PREFIX } from "../../base/platform/effectInternals.ts"
 import { CurrentDryRun, Registry } from "../../base/runtime/dryRun.ts"
+import { suspendUserEffect } from "../../base/telemetry/defects.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { MAX_TIME_MILLIS } from "../../jobs/definition/model.ts"
 import { findRetryError, findRolloutError } from "../../jobs/definition/retryErrors.ts"
@@ -141,6 +142,12 @@ const registerWorkflowName = (tenant: TenantRuntime, workflow: Workflow.Any, run
   return registerName(tenant, ["workflow", workflow._tag.toWellFormed()], Effect.die(error), [workflow, run])
 }
 
+/** Effect calls this function itself before each start, so nothing could handle the rejection of its promise. */
+const checkIdempotencyKey = ({ _tag, idempotencyKey }: Workflow.Any): Effect.Effect<void> =>
+  Object.prototype.toString.call(idempotencyKey) === "[object AsyncFunction]"
+    ? Effect.die(new TypeError(`the idempotencyKey of the workflow "${_tag}" must return a plain value, not a promise`))
+    : Effect.void
+
 const addRegistered = (
   { registered }: Engine,
   name: string,
@@ -214,7 +221,10 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
   const service: WorkflowEngine.WorkflowEngine["Service"] = {
     ...base,
     register: (workflow, run) =>
-      Effect.andThen(registerWorkflowName(tenant, workflow, run), base.register(workflow, run)),
+      checkIdempotencyKey(workflow).pipe(
+        Effect.andThen(registerWorkflowName(tenant, workflow, run)),
+        Effect.andThen(base.register(workflow, (payload, id) => suspendUserEffect(() => run(payload, id))))
+      ),
     // Effect's versions of these two turn a stored value that no longer decodes into a defect.
     activityExecute: executeActivity as never,
     deferredResult: (deferred) => deferredResult(engine, deferred as never) as never,

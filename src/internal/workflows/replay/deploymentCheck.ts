@@ -22,7 +22,7 @@ import { History } from "../run/history.ts"
 import { Run } from "../run/runState.ts"
 import { type Execute, startFunction } from "../run/workflowFunction.ts"
 import { START } from "../storage/layout.ts"
-import { computeExecutionId } from "../storage/payloadsAndExits.ts"
+import { computeExecutionId, keyOf } from "../storage/payloadsAndExits.ts"
 import * as Replay from "./divergence.ts"
 
 /** What `startWorkflowWorker` would get: the workflow, its function, and the context of the fiber that registers it. */
@@ -75,7 +75,7 @@ const CHANGED_KEY: ReplayProblem = {
  * because it has never prevented a second execution.
  */
 const hasChangedKey = (workflow: Workflow.Any, payload: object, id: string): boolean => {
-  const readKey = () => tryOr(() => `${workflow.idempotencyKey(payload)}`, undefined)
+  const readKey = () => tryOr(() => keyOf(workflow, payload), undefined)
   const key = readKey()
   return key !== undefined && computeExecutionId(workflow._tag, key) !== id && key === readKey()
 }

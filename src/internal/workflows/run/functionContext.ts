@@ -19,8 +19,10 @@ import * as Supervisor from "effect/Supervisor"
 import * as Tracer from "effect/Tracer"
 import * as DurableClock from "effect/workflow/DurableClock"
 import { runForkClean } from "../../base/platform/asyncContext.ts"
+import { evaluatePrimitive } from "../../base/platform/effectInternals.ts"
 import { makeWebCrypto } from "../../base/platform/webCrypto.ts"
 import { seededRandom } from "../../base/runtime/seededRandom.ts"
+import { notAnEffect } from "../../base/telemetry/defects.ts"
 import { detachEntry, logWarning } from "../../base/telemetry/logging.ts"
 import { makeClock } from "../../base/time/clock.ts"
 import { OperationGuard } from "../../store/transaction/operationGuard.ts"
@@ -37,6 +39,15 @@ const orderedCrypto = makeWebCrypto((task) => {
 
 /** A span that no tracer sees. The span of the current run takes its place as a parent. */
 class SilentSpan extends Tracer.NativeSpan {}
+
+type Hook = NonNullable<Tracer.Tracer["context"]>
+
+/**
+ * Effect calls a compensation or a finalizer itself. The promise of an `async` one is seen only by the tracer's hook,
+ * which receives everything that a fiber is about to run.
+ */
+const refusePromises = (evaluate: Hook): Hook => (primitive, fiber) =>
+  evaluate(primitive instanceof Promise ? Effect.die(notAnEffect(primitive)) as never : primitive, fiber)
 
 export class FunctionContext {
   readonly context: Context.Context<never>
@@ -96,7 +107,7 @@ export class FunctionContext {
         }
       }))
     replace(Tracer.Tracer, (tracer) => ({
-      ...tracer.context && { context: tracer.context.bind(tracer) },
+      context: refusePromises(tracer.context?.bind(tracer) ?? evaluatePrimitive),
       span: (options) => {
         const isChildOfRun = isRunSpan(Option.getOrUndefined(options.parent)) && !options.root
         const linked = isChildOfRun ? { ...options, parent: this.span } : options

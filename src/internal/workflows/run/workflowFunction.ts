@@ -26,7 +26,6 @@ import * as Scope from "effect/Scope"
 import * as Workflow from "effect/workflow/Workflow"
 import { WorkflowInstance } from "effect/workflow/WorkflowEngine"
 import { runForkClean } from "../../base/platform/asyncContext.ts"
-import { suspendUserEffect } from "../../base/telemetry/defects.ts"
 import { END, endingOf, FAILURE, mayEnd } from "../replay/divergence.ts"
 import { formatAddress, INTERRUPT, problemOf, START } from "../storage/layout.ts"
 import * as Values from "../storage/payloadsAndExits.ts"
@@ -100,7 +99,7 @@ const runFunction = Effect.fnUntraced(function*<E>(run: Run, instance: Instance,
   const stored = history.get(["payload"])?.value
   const body = yield* Values.decodeValue({ address, name: "the payload" }, workflow.payloadSchema, stored).pipe(
     Effect.catch((error) => run.reportMismatch(problemOf(address, error))),
-    Effect.flatMap((payload) => suspendUserEffect(() => execute(payload as object, address.id))),
+    Effect.flatMap((payload) => execute(payload as object, address.id)),
     Effect.forkChild
   )
   let isInterrupted = false

@@ -16,6 +16,7 @@ import * as Tuple from "../../../Tuple.ts"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
 import { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
+import { requirePlain } from "../../base/diagnostics/unresolved.ts"
 import { validateFilterOptions } from "../../base/options/filterOptions.ts"
 import * as Options from "../../base/options/options.ts"
 import type { OptionPlaces } from "../../base/options/unknownOptions.ts"
@@ -135,7 +136,7 @@ export const toStoredConcurrencyKey = (
 export const concurrencyKeyOf = (workflow: Workflow.Any, payload: unknown): Uint8Array | undefined => {
   const { concurrencyKey } = limitsOf(workflow)
   return concurrencyKey && derive(workflow, "concurrencyKey", () => {
-    const key: unknown = concurrencyKey(payload)
+    const key: unknown = requirePlain("its function", concurrencyKey(payload))
     return key === undefined ? undefined : packKeyOf(workflow, key)
   })
 }
@@ -148,7 +149,7 @@ export interface Queueing extends Pick<State, "concurrencyKey" | "priority"> {
 
 const resolvePriority = (workflow: Workflow.Any, priority: number | Function, payload: unknown): number | undefined => {
   if (typeof priority === "number") return priority
-  const derived: unknown = derive(workflow, "priority", () => priority(payload))
+  const derived: unknown = derive(workflow, "priority", () => requirePlain("its function", priority(payload)))
   return parse(workflow, START_RULES, { priority: derived }).priority
 }
 

@@ -15,6 +15,7 @@ import { hash } from "node:crypto"
 import { formatThrownMessage, sanitizeThrown, withMessage } from "../../base/diagnostics/formatError.ts"
 import { tryOr } from "../../base/diagnostics/formatValue.ts"
 import { prefixOf } from "../../base/diagnostics/sanitize.ts"
+import { catchIfPromise, requirePlain } from "../../base/diagnostics/unresolved.ts"
 import {
   describeRejection,
   formatSchemaDefect,
@@ -53,6 +54,10 @@ export interface StoredPayload extends Masked, Origin {
 /** Returns the id that `workflow.executionId` computes from an idempotency key, without waiting for a promise. */
 export const computeExecutionId = (workflow: string, key: string): string =>
   hash("sha256", `${workflow.length}:${workflow}:${key}`, "hex").slice(0, 32)
+
+/** Returns the idempotency key of a payload. All promises would have the same text, and so share one execution. */
+export const keyOf = (workflow: Workflow.Any, payload: unknown): string =>
+  `${requirePlain(`the idempotencyKey of the workflow "${workflow._tag}"`, workflow.idempotencyKey(payload))}`
 
 /** Maximum length of an idempotency key that is stored whole, in UTF-16 code units. */
 const MAX_KEY_LENGTH = 1_000
@@ -129,7 +134,12 @@ const convert =
       }
     )
 
-export const encodeValue = convert("encoded")
+/** Refuses a promise, which a schema such as `Schema.Void` would accept although its work has not ended. */
+export const encodeValue: typeof decodeValue = (subject, schema, value) =>
+  catchIfPromise(value)
+    ? Effect.fail(invalid(subject, "is a promise. Wait for it with Effect.promise, in an activity"))
+    : convert("encoded")(subject, schema, value)
+
 export const decodeValue = convert("decoded")
 
 const defectEncoder = ({ includeStack }: { readonly includeStack: boolean }) => {
@@ -268,7 +278,7 @@ export const encodePayload = Effect.fnUntraced(function*(
   workflow: Workflow.Any,
   address: Address,
   payload: unknown,
-  key = `${workflow.idempotencyKey(payload)}`
+  key = keyOf(workflow, payload)
 ): Effect.fn.Return<Omit<StoredPayload, "salt">, Error> {
   const mask = storedMaskOf(workflow.payloadSchema)
   const subject = { address, name: "the payload" }

@@ -22,7 +22,9 @@ import * as Predicate from "effect/Predicate"
 import * as Random from "effect/Random"
 import * as Schema from "effect/Schema"
 import * as Stream from "effect/Stream"
+import { catchIfPromise } from "../../../base/diagnostics/unresolved.ts"
 import { throwIfUnknownOption } from "../../../base/options/unknownOptions.ts"
+import { notAnEffect } from "../../../base/telemetry/defects.ts"
 import { getStatus } from "./errors.ts"
 
 /**
@@ -177,6 +179,7 @@ const keepSubscribed = <Element, Update>(
   }
   const attempt = (startedAt: number) => {
     const subscription = subscribe()
+    if (catchIfPromise(subscription)) return Stream.die(notAnEffect(subscription))
     const elements = Effect.isEffect(subscription) ? Stream.unwrap(subscription) : subscription
     return (elements as Stream.Stream<Element, unknown, unknown>).pipe(
       Stream.timeout(idleTimeout),

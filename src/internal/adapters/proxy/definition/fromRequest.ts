@@ -10,6 +10,7 @@ import * as Schema from "effect/Schema"
 import * as SchemaAST from "effect/SchemaAST"
 import * as Struct from "effect/Struct"
 import { formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { catchIfPromise } from "../../../base/diagnostics/unresolved.ts"
 import type { PayloadOf } from "../../../server/definition/protocol.ts"
 
 /**
@@ -95,6 +96,7 @@ export const splitPayload = (
     // A service class is both an effect and a function.
     const result = Effect.isEffect(source) ? source : (source as (request: Request) => unknown)(request)
     const value: unknown = Effect.isEffect(result) ? yield* Effect.orDie(result) : result
+    if (catchIfPromise(value)) throw invalid(`fromRequest.${name} must return a value or an Effect, not a promise`)
     if (value === undefined && SchemaAST.isOptional(fields[name]!.ast)) return []
     // The client cannot correct this value, so it must not get an `InvalidPayload`.
     if (!Schema.is(fields[name] as Schema.Top)(value)) {

@@ -9,6 +9,7 @@ import * as HttpApiMiddleware from "effect/http-api/HttpApiMiddleware"
 import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
 import { formatValue, tryOr } from "../../../base/diagnostics/formatValue.ts"
+import { describeUnresolved } from "../../../base/diagnostics/unresolved.ts"
 import {
   namesOf,
   optional,
@@ -209,6 +210,12 @@ const validateAccessOptions = (
 export const isComputation = (value: unknown): value is Effect.Effect<any, never, any> =>
   Effect.isEffect(value) && !isError(value)
 
-/** Wraps the result of a user's callback in an effect, unless it already is one. A failure becomes a defect. */
-export const asEffect = <A>(value: A | Effect.Effect<A, never, any>): Effect.Effect<A, never, any> =>
-  isComputation(value) ? Effect.orDie(value) : Effect.succeed(value)
+/** Wraps the result of the callback `subject` in an effect, unless it already is one. A failure becomes a defect. */
+export const asEffect = <A>(subject: string, value: A | Effect.Effect<A, never, any>): Effect.Effect<A, never, any> => {
+  if (isComputation(value)) return Effect.orDie(value)
+  const kind = describeUnresolved(value)
+  const advice = "Wrap a promise with Effect.promise, and a generator with Effect.gen"
+  return kind === undefined
+    ? Effect.succeed(value)
+    : Effect.die(new TypeError(`${subject} must return a value or an Effect, not ${kind}. ${advice}`))
+}

@@ -50,10 +50,13 @@ export const openEvents = (
       needsCursor = false
     }
     const expose = (entry: EventEntry<unknown>) =>
-      Effect.map(Effect.suspend(() => asEffect(mapEvent(entry.event, entry))), (event): Element => ({
-        ...event === undefined ? {} : toElement("the exposed event", exposure.event!, event),
-        cursor: entry.cursor
-      })) as Effect.Effect<Element>
+      Effect.map(
+        Effect.suspend(() => asEffect("the function of events", mapEvent(entry.event, entry))),
+        (event): Element => ({
+          ...event === undefined ? {} : toElement("the exposed event", exposure.event!, event),
+          cursor: entry.cursor
+        })
+      ) as Effect.Effect<Element>
     return Effect.fnUntraced(function*(seen): Effect.fn.Return<Batch, unknown> {
       const { advance, changed, cursor, entries, period } = yield* Effect.catchTag(read, "UndecodableEvent", Effect.die)
       // The server has ended its subscriptions or was deleted, so the client must be authorized again.

@@ -52,7 +52,7 @@ const KEY_HEADER = "idempotency-key"
 
 /** `toTuid` takes its services from the request's fiber. */
 const findTuid = ({ toTuid }: Exposure, { address }: IncomingRequest) =>
-  Effect.suspend(() => asEffect(toTuid(address))) as Effect.Effect<unknown>
+  Effect.suspend(() => asEffect("toTuid", toTuid(address))) as Effect.Effect<unknown>
 
 /** Returns the client of the server that a request addresses, in the tenant of the serving layer. */
 export const openClient = ({ service, tenant }: Serving, exposure: Exposure, request: IncomingRequest) =>
@@ -81,7 +81,7 @@ export const forward = (serving: Serving, exposure: Exposure, incoming: Incoming
     if (kind === "call") yield* noticeClosedConnections
     const client = yield* openClient(serving, exposure, incoming)
     const payload = exposure.completePayload ? yield* exposure.completePayload(request) : request.payload
-    const key = yield* asEffect(exposure.idempotencyKey?.({ ...request, payload }))
+    const key = yield* asEffect("idempotencyKey", exposure.idempotencyKey?.({ ...request, payload }))
     return kind === "call"
       ? yield* client.call(tag, payload, { idempotencyKey: key, timeout, timeToLive })
       : yield* client.cast(tag, payload, { idempotencyKey: key, timeToLive })

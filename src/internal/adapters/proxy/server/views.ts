@@ -79,10 +79,12 @@ const compileView = (name: string, project: (state: unknown) => unknown): View =
       const shared = sharedValues(schema).get(state as object)
       if (shared !== undefined) return Effect.succeed(shared)
       const result = project(state)
-      if (isComputation(result)) return Effect.map(asEffect(result), (value) => encode(schema, value))
-      const value = encode(schema, result)
-      if (Predicate.isObjectOrArray(state)) sharedValues(schema).set(state, value)
-      return Effect.succeed(value)
+      return Effect.mapEager(asEffect(`the view "${name}"`, result), (projected) => {
+        const value = encode(schema, projected)
+        // An effect can depend on the subscriber's services.
+        if (!isComputation(result) && Predicate.isObjectOrArray(state)) sharedValues(schema).set(state, value)
+        return value
+      })
     }) as Effect.Effect<ViewValue>
 }
 

@@ -8,7 +8,7 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type * as Tracer from "effect/Tracer"
 import { IdentitySource } from "../../../base/encoding/identity.ts"
-import { logFinalFailure } from "../../../base/telemetry/defects.ts"
+import { logFinalFailure, suspendUserEffect } from "../../../base/telemetry/defects.ts"
 import { warnWhileRunning } from "../../../base/telemetry/slowWarnings.ts"
 import { parentOption, traced } from "../../../base/telemetry/tracing.ts"
 import { SideEffectIdentities } from "../../../store/transaction/identities.ts"
@@ -75,7 +75,7 @@ const runMessageActions = Effect.fnUntraced(
     for (const request of requests) {
       const handler = server.effects.actions.get(request.tag)!
       const description = `the action "${request.tag}"`
-      const run = Effect.suspend(() => handler(request.payload, context)).pipe(
+      const run = suspendUserEffect(() => handler(request.payload, context)).pipe(
         Effect.provideService(SideEffectIdentities, identities)
       )
       const exit = yield* runAfterCommit(server, description, detectStateMutation(server, description, state, run))

@@ -20,7 +20,8 @@ import * as Result from "effect/Result"
 import type * as Tracer from "effect/Tracer"
 import type { Transaction } from "../../../../Transaction.ts"
 import { formatThrownMessage } from "../../../base/diagnostics/formatError.ts"
-import { formatValue, isInstanceOf, tryOr } from "../../../base/diagnostics/formatValue.ts"
+import { formatValue, tryOr } from "../../../base/diagnostics/formatValue.ts"
+import { catchIfPromise } from "../../../base/diagnostics/unresolved.ts"
 import { getCodec, getValidator } from "../../../base/encoding/codec.ts"
 import { describeSchema, descriptionChecksum } from "../../../base/encoding/schemaDescription.ts"
 import { isResolved, suspendEager } from "../../../base/runtime/eager.ts"
@@ -232,8 +233,8 @@ export const runHandler = (
       return Effect.succeed({ ...unchangedResult(state), reply: Exit.fail(failure.error) })
     },
     onSuccess: (outcome) => {
-      if (isInstanceOf(outcome, Promise)) {
-        return Effect.fail(new HandlerCrash(message.tag, Cause.die(invoker.refusePromise(message.tag, outcome))))
+      if (catchIfPromise(outcome)) {
+        return Effect.fail(new HandlerCrash(message.tag, Cause.die(invoker.refusePromise(message.tag))))
       }
       const problem = validateOutcome(server, message, outcome)
       // The outcome can have getters that throw or return a different value on each access.

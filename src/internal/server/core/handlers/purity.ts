@@ -345,9 +345,7 @@ export class HandlerInvoker {
   }
 
   /** Returns the error of a handler that has returned a promise, as an `async` function does. Its callers fail too. */
-  refusePromise(tag: string, promise: Promise<unknown>): ImpureHandler {
-    // Nothing else waits for the promise, so its rejection would end the process.
-    promise.catch(() => {})
+  refusePromise(tag: string): ImpureHandler {
     this.tag = tag
     return this.#refuse(new HandlerRun(), this.#impureError())
   }

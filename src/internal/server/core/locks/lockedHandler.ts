@@ -27,8 +27,10 @@ import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import type { BackendError } from "../../../../BackendError.ts"
+import { catchIfPromise } from "../../../base/diagnostics/unresolved.ts"
 import { IdentitySource } from "../../../base/encoding/identity.ts"
 import { retryUntilSuccess } from "../../../base/runtime/backgroundLoop.ts"
+import { notAnEffect } from "../../../base/telemetry/defects.ts"
 import { logWarning } from "../../../base/telemetry/logging.ts"
 import { warnWhileRunning } from "../../../base/telemetry/slowWarnings.ts"
 import { parentOption, traced } from "../../../base/telemetry/tracing.ts"
@@ -126,6 +128,7 @@ const runHandler = (
   const handler = server.effects.locked.get(input.message.tag)!
   const context = { ...makeHandlerContext(server, input), kind: lock.kind }
   const handling = Effect.suspend(() => toEffect(handler(input.payload, state, context))).pipe(
+    Effect.flatMap((outcome) => catchIfPromise(outcome) ? Effect.die(notAnEffect(outcome)) : Effect.succeed(outcome)),
     Effect.provideService(SideEffectIdentities, new IdentitySource(input.id, "locked"))
   )
   const description = `the locked handler of "${input.message.tag}"`

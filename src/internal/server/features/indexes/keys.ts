@@ -5,6 +5,7 @@
 import * as Result from "effect/Result"
 import * as Tuple from "../../../../Tuple.ts"
 import { formatThrownMessage } from "../../../base/diagnostics/formatError.ts"
+import { describeUnresolved } from "../../../base/diagnostics/unresolved.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import type { CompiledIndex } from "../../definition/indexes.ts"
 import type { Definition } from "../../definition/model.ts"
@@ -54,7 +55,10 @@ export const computeKeys = (
   const overheadBytes = ENTRY_OVERHEAD_BYTES + ref.name.length + index.id.length + ref.packed.length
   try {
     const tuples = index.keysOf(state, new IndexContext(definition, ref.tuid))
-    if (!Array.isArray(tuples)) return invalid("must return an array of keys, such as [[state.email]]")
+    if (!Array.isArray(tuples)) {
+      const kind = describeUnresolved(tuples)
+      return invalid(`must return an array of keys, such as [[state.email]]${kind ? `, not ${kind}` : ""}`)
+    }
     const keys = new Set<PackedKey>()
     let bytes = 0
     for (const tuple of tuples) {

@@ -15,6 +15,7 @@ import * as Layer from "effect/Layer"
 import * as Scope from "effect/Scope"
 import type { Tenant } from "../../../../Tenant.ts"
 import { formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { describeUnresolved } from "../../../base/diagnostics/unresolved.ts"
 import { withCleanContext } from "../../../base/platform/asyncContext.ts"
 import { optionalReference } from "../../../base/runtime/optionalReference.ts"
 import { PermanentFailure } from "../../../jobs/definition/retryErrors.ts"
@@ -40,17 +41,20 @@ export const CurrentRequester = optionalReference<AddressedServer & { readonly t
 
 const makeJobHandler = (tenant: TenantRuntime, definition: Definition, tag: string, handlers: Handlers) => {
   const handler = handlers.get(tag) as unknown as DurableHandler
-  const hasResult = definition.actions.get(tag)!.durable!.success !== undefined
+  const { success } = definition.actions.get(tag)!.durable!
   return Effect.fnUntraced(function*(job: Job<DurableActionData>, context: HandlerContext<DurableActionData>) {
     const { attempt, data: { decodedTuid, payload, tuid }, id } = job
     const effect = handler(payload, { id: String(id), tuid: decodedTuid, attempt, stopSignal: context.stopSignal })
     if (!Effect.isEffect(effect)) {
       // The handler may have done its work already, for example if it has returned a promise.
-      const cause = new TypeError(`the durable action "${tag}" must return an Effect, not ${formatValue(effect)}`)
+      const actual = describeUnresolved(effect) ?? formatValue(effect)
+      const cause = new TypeError(`the durable action "${tag}" must return an Effect, not ${actual}`)
       return yield* new PermanentFailure({ cause })
     }
     const value = yield* Effect.provideService(effect, CurrentRequester, { tenant, definition, keys: { tuid } })
-    return hasResult ? [value] : undefined
+    // An action without a result may end with `Effect.exit`. The job worker reports any other unresolved value.
+    if (success === undefined && Exit.isExit(value)) return undefined
+    return describeUnresolved(value, success) === undefined ? success && [value] : value
   })
 }
 

@@ -15,6 +15,7 @@ import type { Transaction } from "../../../../Transaction.ts"
 import * as Tuple from "../../../../Tuple.ts"
 import * as Cursor from "../../../base/encoding/cursor.ts"
 import { BatchSize } from "../../../base/runtime/batchSize.ts"
+import { guardProgress } from "../../../base/telemetry/defects.ts"
 import { JobType } from "../../../jobs/definition/layout.ts"
 import { DefinitionSpace, ServerSpace } from "../../../queue/spaces.ts"
 import { Outboxes } from "../../../server/features/outbox/layout.ts"
@@ -114,7 +115,7 @@ const PHASES: ReadonlyArray<Phase> = [
 
 /** Checks the tenant and emits each finding as it is found. */
 export const check = (options: { readonly onProgress?: ((progress: CheckProgress) => void) | undefined } = {}) =>
-  Stream.suspend(() => {
+  Stream.unwrap(Effect.map(guardProgress(options.onProgress), (onProgress) => {
     const progress = { rows: 0, servers: 0, definitions: 0, jobs: 0 }
     const pageSize = new BatchSize(MAX_PAGE_ROWS)
     pageSize.limit = FIRST_PAGE_ROWS
@@ -128,9 +129,9 @@ export const check = (options: { readonly onProgress?: ((progress: CheckProgress
               for (const field of Struct.keys(progress)) {
                 progress[field] += checked?.[field] ?? 0
               }
-              options.onProgress?.({ ...progress })
+              onProgress({ ...progress })
               return [findings, Option.fromUndefinedOr(next)] as const
             })
         )
     )
-  })
+  }))

@@ -1,0 +1,48 @@
+/**
+ * Recognizes an _unresolved_ result: a promise, an effect or a generator that a function of the application has returned
+ * in place of its value. The compiler refuses such a function, but Node runs TypeScript without checking its types.
+ *
+ * The library does not wait for such a promise, so its rejection would end the process before the mistake is reported.
+ * Every call of an application's function therefore passes the result to one of these functions.
+ */
+import * as Effect from "effect/Effect"
+import { constVoid } from "effect/Function"
+import * as Predicate from "effect/Predicate"
+import * as Schema from "effect/Schema"
+import * as SchemaAST from "effect/SchemaAST"
+import { isError } from "../platform/realms.ts"
+import { tryOr } from "./formatValue.ts"
+
+/**
+ * Returns whether a value is a promise, and if so handles its rejection. The value's own `then` is not called, because
+ * that would start the work of a lazy one, such as the query of an ORM.
+ */
+export const catchIfPromise = (value: unknown, onRejected: (reason: unknown) => void = constVoid): boolean => {
+  if (!tryOr(() => Predicate.isPromiseLike(value), false)) return false
+  tryOr(() => Promise.prototype.then.call(value, undefined, onRejected), undefined)
+  return true
+}
+
+/** Errors and exits are effects too, but can be data. A struct without required fields would accept any effect. */
+const isData = (effect: unknown, schema: Schema.Constraint | undefined): boolean =>
+  isError(effect) ||
+  (schema !== undefined && (SchemaAST.isDeclaration(schema.ast) || SchemaAST.isUnion(schema.ast)) &&
+    Schema.is(schema as Schema.Top)(effect))
+
+/** Names an unresolved result, such as "a promise". Returns `undefined` for a plain value, whose schema is `schema`. */
+export const describeUnresolved = (value: unknown, schema?: Schema.Constraint): string | undefined => {
+  if (catchIfPromise(value)) return "a promise"
+  return tryOr(() => {
+    if (Effect.isEffect(value)) return isData(value, schema) ? undefined : "an effect"
+    const isGenerator = Predicate.hasProperty(value, Symbol.toStringTag) &&
+      String(value[Symbol.toStringTag]).endsWith("Generator")
+    return isGenerator ? "a generator" : undefined
+  }, undefined)
+}
+
+/** Returns the result of the function `subject`. Throws a `TypeError` if it is unresolved. */
+export const requirePlain = <A>(subject: string, value: A, schema?: Schema.Constraint): A => {
+  const kind = describeUnresolved(value, schema)
+  if (kind === undefined) return value
+  throw new TypeError(`${subject} must return a plain value, not ${kind}`)
+}
