@@ -26,6 +26,9 @@ describe("the members of a definition", () => {
       | "queue"
       | "endSubscriptionsTx"
       | "endSubscriptionsSelfTx"
+      | "callTx"
+      | "call"
+      | "cast"
     >()
     expect(Bare).type.not.toBeAssignableTo<Effect.Effect<any, any, any>>()
   })
@@ -35,6 +38,20 @@ describe("the members of a definition", () => {
     expect(added(Started)).type.toBe<"start" | "layer" | keyof Context.Service<unknown, unknown>>()
     // @ts-expect-error hosted needs a definition with hosted: true
     Started.hosted({ tuid: ["a"] })
+  })
+
+  it("a method of the behaviour or of a client, if called on the class, names the object that has it", () => {
+    const messages = { Add: DgenServer.call({ payload: Schema.Int, transactional: true }), Reset: DgenServer.cast() }
+    class Tally extends DgenServer.Service<Tally>()("Tally", { ...base, messages }) {}
+    class Started extends DgenServer.Service<Started>()("Started", { state: Schema.Int, messages }) {}
+    // @ts-expect-error callTx is a method of the behaviour, not of the class
+    Tally.callTx("Add", 1, { tuid: ["a"] })
+    // @ts-expect-error callTx is a method of the behaviour, not of the class
+    Started.callTx("Add", 1)
+    // @ts-expect-error call is a method of a client, not of the class
+    Tally.call("Add", 1)
+    // @ts-expect-error cast is a method of a client, not of the class
+    Started.cast("Reset")
   })
 
   it("indexes need hosted: true", () => {

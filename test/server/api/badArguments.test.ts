@@ -342,3 +342,10 @@ const badDefinitions = () => {
 }
 
 if (!inject("hosted")) badDefinitions()
+
+it("a method of the behaviour or of a client, if called on the class, names the object that has it", () => {
+  class Tally extends DgenServer.Service<Tally>()("Tally", { hosted: true, state: Schema.Int, messages: {} }) {}
+  assert.throws(() => (Tally as any).callTx("Add"), "Tally: callTx is a method of the behaviour")
+  assert.throws(() => (Tally as any).call("Add"), "Tally: call is a method of a client")
+  assert.throws(() => (Tally as any).cast("Add"), "Tally: cast is a method of a client")
+})

@@ -12,6 +12,7 @@ import { memoize } from "effect/Function"
 import * as Layer from "effect/Layer"
 import * as Option from "effect/Option"
 import * as Predicate from "effect/Predicate"
+import * as Record from "effect/Record"
 import type { Transaction } from "../../../Transaction.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
@@ -30,7 +31,7 @@ import { registerDefinition } from "../core/consumer/start.ts"
 import { compileDefinition, compileProtocol, resolveNameAndOptions } from "../definition/compile.ts"
 import { checkActionEnds } from "../definition/continuations.ts"
 import * as Model from "../definition/model.ts"
-import { DURABLE_RULES, RUN_OPTION_PLACES } from "../definition/optionRules.ts"
+import { DURABLE_RULES, MISPLACED, RUN_OPTION_PLACES } from "../definition/optionRules.ts"
 import type { Address, HostOptions, Options } from "../definition/options.ts"
 import { invalidOption, parseExactOptions } from "../definition/parse.ts"
 import type { Messages, Protocol } from "../definition/protocol.ts"
@@ -178,6 +179,9 @@ export const define = (
     ...makeEventMethods(definition),
     ...makeProjectionMethods(definition),
     ...makeQueryMethods(definition),
+    ...Record.map(MISPLACED, (problem) => () => {
+      throw new TypeError(`${name}: ${problem}`)
+    }),
     behaviour: (input) => toPublicBehaviour(makeBehaviour(definition, input)),
     client: (address?: Address<unknown>) => makeClient(definition, resolveTuidUnchecked(definition, address)),
     purge: (options) => purge(name, options, definition.tuid),

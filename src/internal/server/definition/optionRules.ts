@@ -58,3 +58,10 @@ export const RUN_OPTION_PLACES = {
   "in layerHost, layer or start": Rules.namesOf(START_RULES).filter((name) => Rules.namesOf(HOST_RULES).includes(name)),
   "in layerHost": Rules.namesOf(HOST_RULES)
 }
+
+/** The messages, of the compiler and at run time, for a method that is called on the class of a definition by mistake. */
+export const MISPLACED = {
+  callTx: "callTx is a method of the behaviour, not of the class: call it on the result of .behaviour(...)",
+  call: "call is a method of a client, not of the class: yield* .client(...) first",
+  cast: "cast is a method of a client, not of the class: yield* .client(...) first, or use castTx"
+} as const

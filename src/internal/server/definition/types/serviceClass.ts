@@ -19,6 +19,7 @@ import type { TransactionError } from "../errors/transactionError.ts"
 import type { EventOperations } from "../events.ts"
 import type { Index } from "../indexes.ts"
 import type * as Model from "../model.ts"
+import type { MISPLACED } from "../optionRules.ts"
 import type { Address, AddressArgs, HostedAddress, HostOptions, Options, TimerOptions } from "../options.ts"
 import type { ActionRequest } from "../outcome.ts"
 import type * as ProtocolTypes from "../protocol.ts"
@@ -111,7 +112,8 @@ interface CommonOperations<
   ProtocolTypes.HasServerTypes<State, M, A, Tuid>,
   ProtocolTypes.Protocol<Name, M, Tuid>,
   QueryOperations<State, Tuid>,
-  PurgeMethod<Tuid>
+  PurgeMethod<Tuid>,
+  MisplacedMethods
 {
   new(
     _: never
@@ -156,6 +158,11 @@ interface CommonOperations<
   readonly endSubscriptionsSelfTx: Effect.Effect<void, never, Transaction>
   /** Returns a server's queue, for use with `DgenQueue`. */
   readonly queue: (...address: AddressArgs<NeedsTuid, Tuid>) => DgenQueue
+}
+
+/** Stands in for the methods that are easily sought on the class, so that the compiler names the object that has them. */
+export type MisplacedMethods = {
+  readonly [Method in keyof typeof MISPLACED]: (this: typeof MISPLACED[Method], ...args: ReadonlyArray<any>) => any
 }
 
 /** Stands in for the methods of a hosted definition, so that the compiler names a forgotten `hosted: true`. */
