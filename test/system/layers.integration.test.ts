@@ -22,6 +22,9 @@ const FILES: ReadonlyArray<readonly [file: string, text: string, ...brokenRules:
   ["Jobs.ts", `import "./internal/base/a.ts"`],
   ["internal/tools/a.tsx", `import type { B } from "./b.ts"; const a = <p />`, "no-cycles"],
   ["internal/tools/b.ts", `import type { A } from "./a.tsx"`],
+  // The dashboard's page has its own TypeScript project, which the build of the library excludes.
+  ["internal/tools/dashboard/page/a.tsx", `import { B } from "./views/b.tsx"; const A = () => <B />`, "no-cycles"],
+  ["internal/tools/dashboard/page/views/b.tsx", `import { A } from "../a.tsx"; const B = () => <A />`],
   ["internal/tools/self.ts", `import "effect-dgen/Jobs"`, "no-self-import"],
   ["internal/server/definition/a.ts", `import type { A } from "../state/a.ts"`, "server-definition-imports-downward"],
   ["internal/server/state/a.ts", `import type { A } from "../storage/a.ts"`, "server-state-imports-downward"],
