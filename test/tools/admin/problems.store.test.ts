@@ -291,6 +291,7 @@ storeSuite((store, backend) => {
         yield* untilStuck(...both)
         const { items } = yield* transact(Admin.servers.list())
         assert.deepStrictEqual(items.map(({ stuck }) => stuck), [["deadActions"], ["deadActions"]])
+        assert.deepStrictEqual(yield* tenantProblems(), [`Till ["ada"]: deadActions`, `Till ["bob"]: deadActions`])
         yield* Effect.andThen((yield* Till.client({ tuid: ["ada"] })).kill, untilStuck(...both))
         const { error, job } = (yield* transact(Admin.servers.get("Till", ["ada"]))).problems[0]!
         assert.include(error, "card declined")

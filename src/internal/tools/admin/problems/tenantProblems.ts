@@ -69,7 +69,7 @@ import { readUnreadyProblems } from "./unreadyProblems.ts"
  * - `slowJob`: a job, a durable action or an element of a persisted queue has been running for longer than `olderThan`
  *   since it began or last stored data with `update` or `updateProgress`. About 20,000 running jobs of each type are examined.
  * - `slowActivity`: an activity of an execution has been running for longer than `olderThan`.
- * - `deadJobs`: a job type has dead jobs. These can be durable actions.
+ * - `deadJobs`: a job type has dead jobs. For a type of durable actions, it is left out if a server's `deadActions` reports one.
  * - `stoppedExecution`: an execution was suspended by a failure, was stopped by an operator, does not fit the code, or has lost too many runs.
  * - `failingExecution`: the last run of an execution has failed, for example because its payload cannot be decoded, or its
  *   run waits for something that is not an event. Only the oldest running executions of each workflow are examined, up to `limit`.
@@ -481,6 +481,14 @@ const searchSlowJobs = Effect.fnUntraced(function*(context: Context) {
   return visible.slice(0, limit)
 })
 
+/** A dead durable action is also a dead job. The problem of its server says more than that of its job type. */
+const withoutRepeatedActions = (problems: ReadonlyArray<TenantProblem>): ReadonlyArray<TenantProblem> => {
+  const reportedTypes = new Set(problems.filter(({ _tag }) => _tag === "deadActions").map(({ job }) => job?.type.text))
+  return problems.filter(({ _tag, subject }) =>
+    _tag !== "deadJobs" || subject._tag !== "JobType" || !reportedTypes.has(subject.type.text)
+  )
+}
+
 /** Finds the problems whose subjects the viewer may read. Denied subjects do not count towards the limit. */
 export const findProblems = Effect.fnUntraced(function*(
   { limit, olderThan }: { readonly limit: number; readonly olderThan: number },
@@ -502,6 +510,6 @@ export const findProblems = Effect.fnUntraced(function*(
     collectVisible(context, problemReader(projectionOperations.list.call, ofProjection), subjectOf),
     searchJobTypes(context)
   ], { concurrency: 4 })
-  const items = [...found.flat(), ...yield* searchSlowJobs(context)]
+  const items = withoutRepeatedActions([...found.flat(), ...yield* searchSlowJobs(context)])
   return { at: toDateTime(nowMillis), items, isTruncated: context.isTruncated }
 })
