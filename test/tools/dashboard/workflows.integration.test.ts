@@ -1,10 +1,118 @@
 /** The dashboard's workflow pages, in a browser. */
 import { assert } from "@effect/vitest"
-import { Effect } from "effect"
+import { Effect, Layer } from "effect"
+import { DgenWorkflow, Tenant } from "effect-dgen"
+import { Activity } from "effect/workflow"
+import { define } from "../../workflows/support.ts"
 import { browse, browserTest, openPage, useBrowser } from "./browser.ts"
 import { seedInvoices, seedOrder, seedPayments, untilStatus } from "./workflowFixture.ts"
 
 useBrowser()
+
+browserTest(
+  "the timeline has one row for all attempts of an activity, even a running one, and names a child by its key",
+  Effect.gen(function*() {
+    const [Parent, Parcel] = [define("Parent"), define("Parcel")]
+    const failsFirst = (name: string, later: Effect.Effect<void>) => {
+      const execute = Effect.flatMap(Activity.CurrentAttempt, (n) => n === 1 ? Effect.fail(`no ${name}`) : later)
+      return Activity.retry(Activity.make({ name, error: Parent.errorSchema, execute }), { times: 1 })
+    }
+    const steps = [failsFirst("charge", Effect.void), Parcel.execute({ n: 77 }), failsFirst("notify", Effect.never)]
+    const workers = Layer.merge(
+      Parent.toLayer(() => Effect.as(Effect.all(steps), "")),
+      Parcel.toLayer(() => Effect.succeed("sent"))
+    )
+    yield* Layer.build(Layer.provide(workers, DgenWorkflow.layer({ shutdownGrace: 0 })))
+    const { executionId } = yield* Tenant.transact(DgenWorkflow.startTx(Parent, { n: 1 }))
+    const { consoleMessages, navigate, page } = yield* openPage()
+    yield* navigate(`execution?workflow=Parent&id=${executionId}`)
+    yield* browse(async () => {
+      const rows = (name: string) => page.getByRole("list", { name, exact: true }).getByRole("listitem")
+      const charge = rows("Steps").filter({ hasText: "charge" })
+      const notify = rows("Activities in progress").filter({ hasText: "attempt 2" })
+      await notify.getByText("Earlier: \"no notify\"").waitFor()
+      const names = await rows("Steps").locator(".timeline-name").allInnerTexts()
+      assert.sameMembers(names, ["activity charge attempt 2", "child Parcel 77"])
+      const bars = await charge.or(notify).locator(".timeline-bar").evaluateAll((all) =>
+        all.map(({ className, offsetLeft }) => [className.replace("timeline-bar ", ""), offsetLeft] as const)
+      )
+      assert.deepStrictEqual(bars.map(([tone]) => tone), ["bad", "good", "bad", "busy"])
+      const lefts = bars.map(([, left]) => left)
+      assert.deepStrictEqual(lefts, lefts.toSorted((a, b) => a - b))
+      await charge.getByRole("img", { name: /after the start, on / }).waitFor()
+      await charge.locator("summary").press("Enter")
+      await charge.getByRole("group", { name: "Result of charge" })
+        .getByText(/Attempt 1: failed[^]*no charge[^]*Attempt 2: succeeded/).waitFor()
+    })
+    assert.deepStrictEqual(consoleMessages, [])
+  })
+)
+
+browserTest(
+  "the timeline shortens a sleep of days, so that steps of milliseconds keep their order and proportions",
+  Effect.gen(function*() {
+    const { failed } = yield* seedPayments
+    const { startedAt } = yield* untilStatus("Payment", failed, "failed")
+    const step = (kind: string, name: string, from: number, to: number) => ({
+      kind,
+      name,
+      startedAt: startedAt.epochMilliseconds + from,
+      endedAt: startedAt.epochMilliseconds + to,
+      exit: { outcome: "succeeded" }
+    })
+    const wake = 3 * 86_400_000
+    const items = [
+      step("activity", "ship", wake, wake + 200),
+      step("activity", "wrap", 0, 100),
+      step("sleep", "cooling off", 100, wake)
+    ]
+    const { navigate, page } = yield* openPage()
+    // The browser's tests run in real time, so the times of the steps come from the test, and the execution ends with them.
+    yield* browse(async () => {
+      await page.route(/workflows\.steps/, (route) => route.fulfill({ json: { items } }))
+      await page.route(/workflows\.get/, async (route) => {
+        const json = await (await route.fetch()).json()
+        await route.fulfill({ json: { ...json, updatedAt: items[0]!.endedAt } })
+      })
+    })
+    yield* navigate(`execution?workflow=Payment&id=${failed}`)
+    yield* browse(async () => {
+      await page.getByText("Shaded times are shortened").waitFor()
+      const [wrap, sleep, ship] = await Promise.all(
+        [0, 1, 2].map(async (index) => (await page.locator(".timeline-bar").nth(index).boundingBox())!)
+      )
+      assert.isAbove(wrap!.width, sleep!.width)
+      assert.closeTo(ship!.width, 2 * wrap!.width, 1)
+      assert.closeTo(sleep!.x, wrap!.x + wrap!.width, 1)
+      assert.closeTo(ship!.x, sleep!.x + sleep!.width, 1)
+      assert.includeMembers(await page.locator(".timeline-ticks > *").allInnerTexts(), ["0", "3 d", "+100 ms"])
+      await page.unrouteAll({ behavior: "ignoreErrors" })
+    })
+  })
+)
+
+browserTest.nightly(
+  "the timeline of an execution with many steps has pages, each of which fits into the window",
+  Effect.gen(function*() {
+    const Import = define("Import")
+    const names = Array.from({ length: 510 }, (_, n) => `row ${n}`)
+    const steps = Effect.forEach(names, (name) => Activity.make({ name, execute: Effect.void }), { concurrency: 50 })
+    yield* Layer.build(Layer.provide(Import.toLayer(() => Effect.as(steps, "")), DgenWorkflow.layer()))
+    const { executionId: id } = yield* Tenant.transact(DgenWorkflow.startTx(Import, { n: 1 }))
+    yield* untilStatus("Import", id, "succeeded")
+    const { navigate, page } = yield* openPage()
+    yield* navigate(`execution?workflow=Import&id=${id}`)
+    yield* browse(async () => {
+      const list = page.getByRole("list", { name: "Steps" })
+      const readNames = () => list.locator(".timeline-name .mono").allInnerTexts()
+      assert.isBelow((await list.boundingBox())!.height, page.viewportSize()!.height)
+      const first = await readNames()
+      await page.getByRole("link", { name: "Next page" }).click()
+      await page.getByRole("link", { name: "First page" }).waitFor()
+      assert.sameMembers([...first, ...await readNames()], names)
+    })
+  })
+)
 
 browserTest.nightly(
   "an operator follows an execution to its child and back, interrupts it and removes it",

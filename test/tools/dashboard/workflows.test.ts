@@ -42,6 +42,32 @@ test(
 )
 
 test(
+  "a child's step has its idempotency key, unless its payload has a secret or the user may not read it",
+  Effect.gen(function*() {
+    const { id: order } = yield* seedOrder
+    const [Parent, Parcel] = [define("Parent"), define("Parcel")]
+    const worker = Parent.toLayer(() =>
+      Effect.as(Effect.forEach([1041, 1042], (n) => Parcel.execute({ n }), { concurrency: 2 }), "")
+    )
+    yield* Layer.build(Layer.provide(worker, DgenWorkflow.layer()))
+    const { executionId: id } = yield* Tenant.transact(DgenWorkflow.startTx(Parent, { n: 1 }))
+    yield* untilStatus("Parent", id, "suspended")
+    const denied = yield* Parcel.executionId({ n: 1042 })
+    const authorize = ({ workflow }: Dashboard.Access) => Effect.succeed(workflow?.id !== denied)
+    const request = yield* mountDashboard({ path: "/admin", authorize })
+    const readKeys = Effect.fnUntraced(function*(operation: string, execution: string) {
+      const response = yield* request(`/admin/api/workflows.${operation}?${execution}`)
+      const { items, waits }: any = yield* Effect.promise(() => response.json())
+      return (items ?? waits).filter(({ kind }: any) => kind === "child").map((step: any) => step.childIdempotencyKey)
+    })
+    for (const operation of ["steps", "get"]) {
+      assert.deepStrictEqual(yield* readKeys(operation, `workflow=Parent&id=${id}`), ["1041"])
+      assert.deepStrictEqual(yield* readKeys(operation, `workflow=Order&id=${order}`), [undefined])
+    }
+  })
+)
+
+test(
   "the dashboard's unsafe interrupt ends an activity in progress, and resume is not offered during a run",
   Effect.gen(function*() {
     const Stuck = Workflow.make("Stuck", { payload: {}, idempotencyKey: () => "" })

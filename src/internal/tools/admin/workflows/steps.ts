@@ -78,6 +78,8 @@ export interface StepRow {
   readonly attempt: number | undefined
   /** The execution id of a child. */
   readonly childId: string | undefined
+  /** The idempotency key of a child, unless its payload has redacted fields or it has been removed. */
+  readonly childIdempotencyKey: string | undefined
   /** For a deferred, the time at which it was completed or, in `waits`, at which the execution was suspended. */
   readonly startedAt: DateTime.Utc
   readonly endedAt: DateTime.Utc | undefined
@@ -172,6 +174,7 @@ export const makeStep = (kind: StepRow["kind"], name: string, at: number, rest?:
   name: kind === "sleep" ? toStepName(name) : name,
   attempt: undefined,
   childId: undefined,
+  childIdempotencyKey: undefined,
   startedAt: toDateTime(at),
   endedAt: undefined,
   deadlineAt: undefined,
@@ -193,6 +196,7 @@ const readChild = Effect.fnUntraced(function*(reader: Reader, address: Address, 
     : toExitRow(reader, copy, manifest)
   return makeStep("child", address.workflow, row?.startedAt.epochMilliseconds ?? at, {
     childId: address.id,
+    childIdempotencyKey: row?.idempotencyKey,
     endedAt: exit && (row?.updatedAt ?? toDateTime(at)),
     exit
   })

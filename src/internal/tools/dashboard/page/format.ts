@@ -84,7 +84,9 @@ const MAX_PREVIEW_CHARS = 200
 
 /** Joins the start of an indented text into one line. A message without a payload has no preview. */
 export const preview = (text: string): string =>
-  text === "null" ? "" : text.replace(/\n\s*/g, " ").slice(0, MAX_PREVIEW_CHARS)
+  text === "null"
+    ? ""
+    : text.replace(/(?<=[[{])\n\s*|\n\s*(?=[\]}])/g, "").replace(/\n\s*/g, " ").slice(0, MAX_PREVIEW_CHARS)
 
 /** Formats a stored value, or the reason why it is not shown. */
 export const storedValue = (value: Value): string => {

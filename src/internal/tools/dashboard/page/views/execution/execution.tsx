@@ -1,0 +1,150 @@
+// The view of one execution: what keeps it from progressing, a timeline of its steps, and the controls that repair it.
+import { useOperation } from "../../api.ts"
+import { Card, Fact, Facts, Loading, Page, RelativeTime, StaleWarning, StoredText } from "../../components.tsx"
+import { duration, storedValue } from "../../format.ts"
+import { executionName, ServerLink, SubjectLink } from "../../links.tsx"
+import { MutationButton } from "../../mutationButton.tsx"
+import { RetryButton } from "../../retryButton.tsx"
+import { navigate, routeUrl, type ViewProps } from "../../route.ts"
+import { ExecutionTable, StatusBadges } from "../workflows.tsx"
+import { type ExecutionPage, exitText, isFinished } from "./shared.ts"
+import { Timeline } from "./timeline.tsx"
+
+export const Execution = ({ route: { params: { cursor, id = "", workflow = "" } } }: ViewProps) => {
+  const { data, failed } = useOperation("workflows.get", { workflow, id, limit: 1 })
+  return (
+    <Page
+      mono
+      title={`${workflow} ${executionName(data ?? { id })}`}
+      subtitle={
+        <>
+          An execution of <a class="mono" href={routeUrl("workflows", { workflow })}>{workflow}</a>
+        </>
+      }
+      actions={data && <Actions data={data} />}
+    >
+      {data === undefined ? <Loading failed={failed} /> : (
+        <>
+          <StaleWarning failed={failed} />
+          {data.problem === undefined ? null : <p class="problem execution-problem">{data.problem.message}</p>}
+          <Summary data={data} />
+          {data.result === undefined || exitText(data.result) === "" ?
+            null :
+            (
+              <Card title={data.result.outcome === "succeeded" ? "Result" : "Failure"}>
+                <StoredText label="Result" text={exitText(data.result)} />
+              </Card>
+            )}
+          <Timeline data={data} cursor={cursor} />
+          <Card title="Payload">
+            <StoredText label="Payload" text={storedValue(data.payload)} />
+          </Card>
+          {data.parents.length === 0 ? null : (
+            <Card title="Parents">
+              <ExecutionTable label="Parents" rows={data.parents} now={data.now} />
+            </Card>
+          )}
+        </>
+      )}
+    </Page>
+  )
+}
+
+const Summary = ({ data }: { readonly data: ExecutionPage }) => (
+  <Card title="Summary">
+    <Facts>
+      <Fact name="Status">
+        <StatusBadges row={data} />
+      </Fact>
+      <Fact name="Started">
+        <RelativeTime at={data.startedAt} now={data.now} />
+      </Fact>
+      <Fact name={isFinished(data) ? "Finished" : "Updated"}>
+        <RelativeTime at={data.updatedAt} now={data.now} />
+      </Fact>
+      {isFinished(data)
+        ? <Fact name="Duration">{duration(data.updatedAt - data.startedAt)}</Fact>
+        : <Fact name="Leased by a process">{data.isLeased ? "yes" : "no"}</Fact>}
+      {data.queued && <Fact name="Queued" wide>{data.queued.message}</Fact>}
+      <Fact name="Idempotency key" wide>
+        {data.idempotencyKey === undefined
+          ? <span class="muted">Not shown, because the payload has redacted fields or the key is random</span>
+          : <span class="mono">{data.idempotencyKey}</span>}
+      </Fact>
+      <Fact name="Execution id" wide>
+        <span class="mono">{data.id}</span>
+      </Fact>
+      {data.startedBy && (
+        <Fact name="Started by" wide>
+          <SubjectLink subject={data.startedBy} />
+        </Fact>
+      )}
+      {data.onEnd && (
+        <Fact name="Continuation" wide>
+          {data.onEnd.tag} to <ServerLink definition={data.onEnd.definition} tuid={data.onEnd.tuid.text} />
+        </Fact>
+      )}
+    </Facts>
+  </Card>
+)
+
+const Actions = ({ data }: { readonly data: ExecutionPage }) => {
+  const { id, workflow } = data
+  const isOpen = !isFinished(data)
+  const hasOpenParent = !data.parents.every(isFinished)
+  const body = (verb: string, fields = {}) => ({ operation: `workflows.${verb}`, workflow, id, ...fields })
+  return (
+    <>
+      {(data.status === "failed" || data.status === "stopped") && (
+        <RetryButton verb="Retry" question="Retry this execution?" body={body("retry")} />
+      )}
+      {data.canResume && (
+        <MutationButton large verb="Resume" question="Resume this execution?" body={body("resume")}>
+          {isOpen
+            ? "It will run now. Recorded steps do not run again, and a wait that is not over continues."
+            : "It will run again. Recorded steps do not run again, although their compensations have run."}
+        </MutationButton>
+      )}
+      {isOpen && !data.isInterrupting && (
+        <MutationButton
+          large
+          tone="danger"
+          verb="Interrupt"
+          question="Interrupt this execution?"
+          body={body("interrupt")}
+        >
+          Activities in progress will end normally. It will then interrupt its children and run its compensations.
+        </MutationButton>
+      )}
+      {isOpen && (
+        <MutationButton
+          large
+          tone="danger"
+          verb="Interrupt unsafely"
+          question="Interrupt this execution and its activities?"
+          body={body("interrupt", { unsafe: true })}
+        >
+          Activities in progress will be interrupted, and what they have done will not be compensated. It will then
+          interrupt its children and run the compensations of its recorded steps. If the code does not fit its history,
+          compensations may be missing.
+        </MutationButton>
+      )}
+      <MutationButton
+        large
+        tone="danger"
+        verb="Remove"
+        question="Remove this execution?"
+        body={body("remove", { force: isOpen || hasOpenParent })}
+        onSuccess={() => navigate("workflows", { workflow })}
+      >
+        {isOpen
+          ? "It has not finished. It will be permanently deleted, and its compensations will not run. Its callers and " +
+            "parents will get a defect. To run the compensations, interrupt it instead."
+          : "It will be permanently deleted with its history. Executing the same payload will then start a new execution." +
+            (hasOpenParent ? " A parent that has not received its result will get a defect." : "")}{" "}
+        Its children keep their results. If a retry of the same job starts it again, it repeats its idempotency keys, so
+        a provider does not charge again.
+      </MutationButton>
+    </>
+  )
+}

@@ -1,0 +1,193 @@
+// The timeline of an execution: one page of its recorded steps, and then those that are open, as bars on one time axis.
+// Each row also has its times as text, for screen readers and because the axis can be shortened.
+import { useState } from "preact/hooks"
+import { useOperation } from "../../api.ts"
+import { Badge, Card, Loading, Pager, StaleWarning, StoredText, type Tone } from "../../components.tsx"
+import { absoluteTime, duration, preview, relative } from "../../format.ts"
+import { executionName } from "../../links.tsx"
+import { routeUrl } from "../../route.ts"
+import { type ExecutionPage, type Exit, exitText, isFinished, type Step } from "./shared.ts"
+import { makeTimeAxis, type TimeAxis } from "./timeAxis.ts"
+
+const MAX_STEPS = 500
+
+/** The start of its id names a child whose key is hidden. */
+const SHORT_ID_LENGTH = 8
+
+const TONES: Readonly<Record<Exit["outcome"], Tone>> = {
+  succeeded: "good",
+  failed: "bad",
+  died: "bad",
+  interrupted: "warn"
+}
+
+/** A row of the timeline: the attempts of an activity in their order, or one other step. */
+type Attempts = ReadonlyArray<Step>
+
+/** Identifies the row of a step. Two sleeps can have the same name. */
+const rowKey = ({ childId, kind, name, startedAt }: Step): string =>
+  JSON.stringify([kind, name, childId, kind === "sleep" && startedAt])
+
+/** An open step can also be recorded, and may have ended since `open` was read. Its record then replaces it. */
+const toRows = (recorded: ReadonlyArray<Step>, open: ReadonlyArray<Step>): ReadonlyArray<Attempts> =>
+  Array.from(Map.groupBy([...open, ...recorded], rowKey).values(), (steps) => {
+    const byAttempt = new Map(steps.map((step) => [step.attempt ?? 1, step]))
+    return [...byAttempt].sort(([a], [b]) => a - b).map(([, step]) => step)
+  }).sort(([a], [b]) => a!.startedAt - b!.startedAt || (a!.endedAt ?? Infinity) - (b!.endedAt ?? Infinity))
+
+/** Returns when a step has ended. An open step lasts until now, or until the end of its execution. */
+const endOf = ({ endedAt, startedAt }: Step, data: ExecutionPage): number =>
+  Math.max(startedAt, endedAt ?? (isFinished(data) ? data.updatedAt : data.now))
+
+/** A viewer who may not list the recorded steps still sees the open ones. */
+export const Timeline = ({ cursor, data }: { readonly data: ExecutionPage; readonly cursor: string | undefined }) => {
+  const { id, workflow } = data
+  const { data: page, failed } = useOperation("workflows.steps", { workflow, id, cursor, limit: MAX_STEPS })
+  const [recorded, open] = [page?.items ?? [], [...data.activities, ...data.waits]]
+  return (
+    <Card title="Timeline" note={`from ${absoluteTime(data.startedAt)}`} pageKey={cursor ?? ""}>
+      {page === undefined ? <Loading failed={failed} /> : <StaleWarning failed={failed} />}
+      {recorded.length + open.length > 0
+        ? <Chart data={data} recorded={recorded} open={open} />
+        : page && <p class="empty">No step has been recorded.</p>}
+      {page && (cursor ?? page.cursor) && (
+        <Pager
+          first={cursor && routeUrl("execution", { workflow, id })}
+          next={page.cursor && routeUrl("execution", { workflow, id, cursor: page.cursor })}
+        >
+          The steps are divided into pages by kind and name.
+        </Pager>
+      )}
+    </Card>
+  )
+}
+
+const Chart = ({ data, open, recorded }: {
+  readonly data: ExecutionPage
+  readonly recorded: ReadonlyArray<Step>
+  readonly open: ReadonlyArray<Step>
+}) => {
+  const rows = toRows(recorded, open)
+  const instants = rows.flat().flatMap((step) => [step.startedAt, endOf(step, data)])
+  const axis = makeTimeAxis(data.startedAt, [...instants, isFinished(data) ? data.updatedAt : data.now])
+  const openKeys = new Set(open.map(rowKey))
+  const lists = Map.groupBy(rows, (attempts) => {
+    const last = attempts.at(-1)!
+    if (last.exit !== undefined || !openKeys.has(rowKey(last))) return "Steps"
+    return last.kind === "activity" ? "Activities in progress" : "Waits"
+  })
+  // One gradient shades the gaps in all rows, so that the number of elements does not depend on the number of gaps.
+  const shades = axis.gaps.map(([left, right]) => `#0000 0 ${left}%, var(--gap) 0 ${right}%, `).join("")
+  return (
+    <div class="timeline" style={{ "--gaps": `linear-gradient(to right, ${shades}#0000 0 100%)` }}>
+      <Axis axis={axis} endsNow={!isFinished(data)} />
+      {(["Steps", "Activities in progress", "Waits"] as const).filter((label) => lists.has(label)).map((label) => (
+        <div key={label} class="timeline-list">
+          {label === "Steps" ? null : <h3>{label}</h3>}
+          <ol aria-label={label} tabIndex={0}>
+            {lists.get(label)!.map((row) => <Row key={rowKey(row[0]!)} attempts={row} axis={axis} data={data} />)}
+          </ol>
+        </div>
+      ))}
+    </div>
+  )
+}
+
+const Axis = ({ axis, endsNow }: { readonly axis: TimeAxis; readonly endsNow: boolean }) => (
+  <div class="timeline-axis" aria-hidden="true">
+    <span class="timeline-name">{axis.gaps.length === 0 ? "" : "Shaded times are shortened"}</span>
+    <span class="timeline-ticks">
+      {axis.ticks.map(({ isMinor, label, left }) => (
+        <span key={left} class={isMinor ? "minor" : ""} style={{ left: `${left}%` }}>
+          {endsNow && Math.round(left) === 100 ? "now" : label}
+        </span>
+      ))}
+    </span>
+  </div>
+)
+
+const outcomeOf = ({ exit, kind }: Step, data: ExecutionPage): { label: string; tone: Tone } => {
+  if (exit !== undefined) return { label: exit.outcome, tone: TONES[exit.outcome] }
+  if (isFinished(data)) return { label: "unfinished", tone: "plain" }
+  return { label: kind === "activity" ? "running" : "waiting", tone: "busy" }
+}
+
+/** Only the time of its completion is stored for a deferred that has ended, and not the start of the wait. */
+const isInstant = ({ exit, kind }: Step): boolean => kind === "patch" || (kind === "deferred" && exit !== undefined)
+
+/** Says when an open sleep is due, when an instant was, or how long the attempts of any other step have taken. */
+const formatRowTime = (attempts: Attempts, data: ExecutionPage): string => {
+  const last = attempts.at(-1)!
+  const isOpen = last.exit === undefined && !isFinished(data)
+  if (isOpen && last.deadlineAt !== undefined) return `due ${relative(last.deadlineAt, data.now)}`
+  return isInstant(last) ? relative(last.startedAt, data.now) : duration(endOf(last, data) - attempts[0]!.startedAt)
+}
+
+const formatStart = ({ startedAt }: Step, data: ExecutionPage): string =>
+  `${duration(startedAt - data.startedAt)} after the start, on ${absoluteTime(startedAt)}`
+
+const Row = ({ attempts, axis, data }: {
+  readonly attempts: Attempts
+  readonly axis: TimeAxis
+  readonly data: ExecutionPage
+}) => {
+  const last = attempts.at(-1)!
+  const { attempt = 1, childId: id, childIdempotencyKey: idempotencyKey, kind, name } = last
+  const { label, tone } = outcomeOf(last, data)
+  const start = formatStart(attempts[0]!, data)
+  return (
+    <li>
+      <span class="timeline-name">
+        <span class="muted">{kind}</span> {id === undefined ?
+          <span class="mono">{name}</span> :
+          (
+            <a class="mono" href={routeUrl("execution", { workflow: name, id })}>
+              {name} {executionName({ id: `${id.slice(0, SHORT_ID_LENGTH)}…`, idempotencyKey })}
+            </a>
+          )}
+        {attempt > 1 ? <span class="muted">{` attempt ${attempt}`}</span> : null}
+      </span>
+      <span class="timeline-track" role="img" title={start} aria-label={start}>
+        {attempts.map((step) => {
+          const left = axis.position(step.startedAt)
+          return (
+            <span
+              key={step.attempt}
+              class={`timeline-bar ${outcomeOf(step, data).tone}${isInstant(step) ? " instant" : ""}`}
+              style={{ left: `${left}%`, width: `${axis.position(endOf(step, data)) - left}%` }}
+            />
+          )
+        })}
+      </span>
+      <span class="timeline-time muted" title={absoluteTime(last.deadlineAt ?? last.endedAt ?? last.startedAt)}>
+        {formatRowTime(attempts, data)}
+      </span>
+      <span class="timeline-outcome">
+        <Badge tone={tone}>{label}</Badge>
+      </span>
+      <Results attempts={attempts} data={data} />
+    </li>
+  )
+}
+
+/** Shows the latest result in one line, and expands to those of all attempts. They are rendered only then. */
+const Results = ({ attempts, data }: { readonly attempts: Attempts; readonly data: ExecutionPage }) => {
+  const [isOpen, setOpen] = useState(false)
+  const latest = attempts.findLast(({ exit }) => exitText(exit) !== "")
+  if (latest === undefined && attempts.length === 1) return null
+  const formatAttempt = (step: Step) =>
+    `Attempt ${step.attempt}: ${outcomeOf(step, data).label}, ${formatRowTime([step], data)}. ` +
+    `It began ${formatStart(step, data)}.\n${exitText(step.exit)}`.trimEnd()
+  const prefix = latest === attempts.at(-1) ? "" : "Earlier: "
+  return (
+    <details onToggle={({ currentTarget }) => setOpen(currentTarget.open)}>
+      <summary class="mono muted">{latest ? prefix + preview(exitText(latest.exit)) : "All attempts"}</summary>
+      {isOpen && (
+        <StoredText
+          label={`Result of ${attempts[0]!.name}`}
+          text={attempts.length === 1 ? exitText(latest?.exit) : attempts.map(formatAttempt).join("\n\n")}
+        />
+      )}
+    </details>
+  )
+}
