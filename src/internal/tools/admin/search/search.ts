@@ -8,6 +8,7 @@
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
+import * as Tenant from "../../../../Tenant.ts"
 import * as Tuple from "../../../../Tuple.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
@@ -19,14 +20,16 @@ import { Heads } from "../../../server/features/outbox/layout.ts"
 import { type Address, serversPrefix } from "../../../server/storage/layout.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { CurrentAttempt, withAttempt } from "../../../store/transaction/service.ts"
-import { Keys, States } from "../../../workflows/storage/layout.ts"
+import { Keys, peekState, States } from "../../../workflows/storage/layout.ts"
 import { startOfKey, toStoredKey } from "../../../workflows/storage/payloadsAndExits.ts"
 import { parseElement, parseElementArgument, toTuidRow } from "../display/tupleSyntax.ts"
 import { workflowOf } from "../jobs/jobTypes.ts"
 import { jobSubjects, toJobServers } from "../jobs/operations.ts"
 import { type MayRead, mayReadEach } from "../operation/operation.ts"
+import { runTransaction } from "../operation/scan.ts"
 import { formatSubject, type Subject, toElementRow } from "../problems/problem.ts"
 import { readDefinitionNames } from "../servers/addressScan.ts"
+import { readServerSummary } from "../servers/list.ts"
 import { mayShowKeys } from "../workflows/list.ts"
 import { findByElement, MAX_ID_BYTES, prefixRange, type Transact, tuidRanges } from "./tuidSearch.ts"
 
@@ -226,4 +229,34 @@ export const findMatches = Effect.fnUntraced(function*<E, R>(
   yield* addServers(byElement.partial)
   const items = [...matches.values()].slice(0, limit)
   return { items, isTruncated: isTruncated || !byElement.isComplete || isDone() }
+})
+
+/**
+ * Adds the state of a job, the status of an execution, or the reasons why a server is stuck. The state is `undefined` if
+ * the row is damaged, or has been removed since the search.
+ */
+const withState = Effect.fnUntraced(function*(tx: Attempt, match: Match) {
+  const parse = ({ text }: { readonly text: string }) => Result.getOrThrow(parseElement(text))
+  switch (match._tag) {
+    case "Server": {
+      const { row } = yield* readServerSummary(tx, { name: match.definition, tuid: parse(match.tuid) as Tuple.Tuple })
+      return { ...match, stuck: row.stuck }
+    }
+    case "Job": {
+      const row = yield* JobRows.in(tx.prefix, [parse(match.type)]).get(tx, [parse(match.id)], "snapshot")
+      return { ...match, state: row?.state }
+    }
+    case "Execution":
+      return { ...match, status: (yield* peekState(tx, match))?.status }
+  }
+})
+
+/** The search of the CLI and the dashboard. A server's summary reads a whole message, so each match has its own transaction. */
+export const findMatchesWithStates = Effect.fnUntraced(function*(
+  input: { readonly text: string; readonly limit: number },
+  mayRead: MayRead
+) {
+  const { isTruncated, items } = yield* findMatches(input, mayRead, (read) => Tenant.transact(read))
+  const read = (match: Match) => runTransaction((tx) => withState(tx, match))
+  return { isTruncated, items: yield* Effect.forEach(items, read, { concurrency: 8 }) }
 })

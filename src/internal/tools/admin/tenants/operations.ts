@@ -5,7 +5,6 @@
  */
 import * as Effect from "effect/Effect"
 import * as Struct from "effect/Struct"
-import { transact } from "../../../../Tenant.ts"
 import { formatValue } from "../../../base/diagnostics/formatValue.ts"
 import { setPaused } from "../../../store/tenant/workGate.ts"
 import { withAttempt } from "../../../store/transaction/service.ts"
@@ -13,7 +12,7 @@ import { withoutDeniedParents } from "../jobs/operations.ts"
 import * as Input from "../operation/input.ts"
 import * as Operation from "../operation/operation.ts"
 import { findProblems, type ProblemReport } from "../problems/tenantProblems.ts"
-import { findMatches } from "../search/search.ts"
+import { findMatches, findMatchesWithStates } from "../search/search.ts"
 import { olderThan, redactProblem } from "../servers/operations.ts"
 
 /** Removes the jobs and the errors that belong to an object which the viewer may not read. */
@@ -68,7 +67,7 @@ export const tenantOperations = {
     description: "Find a server, a job or a workflow execution by its id, or an execution by its idempotency key",
     target: () => ({}),
     ownsTransactions: true,
-    run: (input, mayRead) => findMatches(input, mayRead, (read) => transact(read)),
+    run: findMatchesWithStates,
     reveals: ({ items }) => items
   }),
   pause: Operation.mutation("tenants.pause", {

@@ -1,11 +1,14 @@
 // The search box on every page of the dashboard, and its results. It leads an operator from an id to its server, job or
 // execution.
 import { useEffect, useRef } from "preact/hooks"
-import { useOperation } from "../api.ts"
-import { Card, Loaded, None, Page, Table } from "../components.tsx"
+import { type Row, useOperation } from "../api.ts"
+import { Badge, Card, Loaded, None, Page, Table } from "../components.tsx"
 import { plural } from "../format.ts"
 import { describeSubject, SubjectLink } from "../links.tsx"
 import { navigate, type ViewProps } from "../route.ts"
+import { TONES } from "./jobTypes.tsx"
+import { Health } from "./serverTable.tsx"
+import { StatusBadges } from "./workflows.tsx"
 
 /** Polling interval of the results, in milliseconds. */
 const POLL_MILLIS = 30_000
@@ -46,6 +49,12 @@ export const SearchBox = () => {
   )
 }
 
+const MatchState = ({ match }: { readonly match: Row<"tenants.search"> }) => {
+  if (match._tag === "Server") return <Health row={match} />
+  if (match._tag === "Job") return match.state ? <Badge tone={TONES[match.state]}>{match.state}</Badge> : <None />
+  return match.status ? <StatusBadges row={{ status: match.status, isInterrupting: false }} /> : <None />
+}
+
 const formatMatches = (count: number) => count === 0 ? undefined : plural(count, "match", "matches")
 
 export const Search = ({ route: { params } }: ViewProps) => (
@@ -68,7 +77,7 @@ export const Search = ({ route: { params } }: ViewProps) => (
           <Table
             label="Results"
             empty={`Nothing was found. Type a job id, the id or idempotency key of an execution, or an element or the start of a tuid, such as ada or ["cart",7].`}
-            columns={[{ title: "Name" }, { title: "Kind" }, { title: "Execution id" }]}
+            columns={[{ title: "Name" }, { title: "Kind" }, { title: "State" }, { title: "Execution id" }]}
             rows={results.map((subject) => {
               const { kind, url } = describeSubject(subject)
               const id = "idempotencyKey" in subject
@@ -76,7 +85,12 @@ export const Search = ({ route: { params } }: ViewProps) => (
                 : <None key="id" />
               return {
                 key: url,
-                cells: [<SubjectLink key="name" subject={subject} />, kind, id]
+                cells: [
+                  <SubjectLink key="name" subject={subject} />,
+                  kind,
+                  <MatchState key="state" match={subject} />,
+                  id
+                ]
               }
             })}
           />

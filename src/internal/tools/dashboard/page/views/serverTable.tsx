@@ -7,7 +7,7 @@ import { routeUrl } from "../route.ts"
 
 type ServerRow = Row<"servers.list">
 
-export const Health = ({ row }: { readonly row: ServerRow }) =>
+export const Health = ({ row }: { readonly row: Pick<ServerRow, "stuck"> }) =>
   row.stuck.length === 0
     ? <Badge tone="good">healthy</Badge>
     : <span class="badges">{row.stuck.map((tag) => <ProblemBadge key={tag} tag={tag} />)}</span>

@@ -26,7 +26,7 @@ const TONES: Readonly<Record<Status, Tone>> = {
 
 const STATUSES = Object.keys(TONES) as ReadonlyArray<Status>
 
-export const StatusBadges = ({ row }: { readonly row: ExecutionRow }) => (
+export const StatusBadges = ({ row }: { readonly row: Pick<ExecutionRow, "status" | "isInterrupting"> }) => (
   <span class="badges">
     <Badge tone={TONES[row.status]}>{row.status}</Badge>
     {row.isInterrupting ? <Badge tone="warn">interrupt requested</Badge> : null}
