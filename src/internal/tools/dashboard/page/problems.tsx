@@ -34,7 +34,7 @@ const CONTROLS = new Map([
   ["jobs requeue", "Requeue"],
   ["jobs remove", "Remove"],
   ["servers unlock", "Unlock"],
-  ["servers kill", "Kill"],
+  ["servers kill", "Kill and delete"],
   ["servers queue", "Queue"],
   ["jobs keys", "Keys and limits"],
   ["workflows keys", "Keys and limits"],

@@ -75,8 +75,8 @@ const Actions = ({ data }: { readonly data: ServerPage }) => (
     <MutationButton
       large
       tone="danger"
-      verb="Kill"
-      question="Kill this server?"
+      verb="Kill and delete"
+      question="Kill this server and delete its data?"
       body={{ operation: "servers.kill", ...addressOf(data) }}
     >
       <ServerName data={data} /> will be permanently deleted, with its state,{" "}
