@@ -25,6 +25,7 @@ import {
   XSS_PAYLOAD
 } from "./support.ts"
 import { Deliveries, failDeliveries } from "./ticket.ts"
+import { seedOrder, seedPayments } from "./workflowFixture.ts"
 
 useBrowser()
 
@@ -281,6 +282,53 @@ describe("the dashboard in a browser", () => {
   )
 
   browserTest(
+    "a red tile shows the number that is wrong, and cards without content follow the others",
+    Effect.gen(function*() {
+      yield* Effect.andThen(seedJobs(), Tenant.transact(Letters.add("also waits", { text: "" })))
+      const { navigate, page } = yield* openPage()
+      /** The titles of the cards, from top to bottom. */
+      const titles = () =>
+        page.locator("main h2").evaluateAll((all) =>
+          all.toSorted((a, b) => a.getBoundingClientRect().top - b.getBoundingClientRect().top)
+            .map((title) => title.textContent)
+        )
+      yield* browse(async () => {
+        assert.match(await page.locator(".tile.bad").innerText(), /^Dead jobs\s+1\s+and 2 pending or running/)
+        await page.getByText("Charts as of").waitFor()
+        assert.strictEqual(await page.locator(".chart", { hasText: "Messages per" }).count(), 0)
+        assert.deepStrictEqual(await titles(), ["Problems", "Jobs", "Definitions"])
+      })
+      yield* seedStuckCarts()
+      yield* until(cartSummary(1), (row) => row?.deadLetters === 1)
+      yield* navigate(`server?definition=Cart&tuid=${tuidParam("cart", 1)}`)
+      const cards = yield* browse(titles)
+      assert.isBelow(cards.indexOf("Dead letters"), cards.indexOf("History"))
+      assert.isBelow(cards.indexOf("Dead letters"), cards.indexOf("Queue"))
+    })
+  )
+
+  browserTest(
+    "the search shows the state of each server, job and execution",
+    Effect.gen(function*() {
+      yield* Effect.andThen(seedShop(), seedPayments)
+      const { navigate, page } = yield* openPage()
+      for (
+        const [text, name, state] of [
+          ["cart", `["cart",1]`, "dead letters"],
+          ["till", "till-7", "healthy"],
+          ["dies", "dies", "dead"],
+          ["waits", "waits", "pending"],
+          ["order", "order-1042", "running"],
+          ["order", "order-1043", "failed"]
+        ] as const
+      ) {
+        yield* navigate(`search?text=${text}`)
+        assert.strictEqual(yield* browse(() => page.getByRole("row", { name }).locator(".badge").innerText()), state)
+      }
+    })
+  )
+
+  browserTest(
     "the page kills a server only after confirmation",
     Effect.gen(function*() {
       yield* seedShop()
@@ -295,8 +343,8 @@ describe("the dashboard in a browser", () => {
       })
       assert.isTrue((yield* cartSummary(2))?.hasState)
       yield* browse(async () => {
-        await button(page, "Kill").click()
-        await clickDialogButton(page, "Kill")
+        await button(page, "Kill and delete").click()
+        await clickDialogButton(page, "Kill and delete")
         await page.getByText("Killed Cart [\"cart\",2].").waitFor()
         await page.getByText("there is no server Cart [\"cart\",2]").waitFor()
       })
@@ -499,8 +547,9 @@ describe("the dashboard in a browser", () => {
     "the page has no axe violations in light and dark mode, or in wide and narrow windows",
     Effect.gen(function*() {
       yield* Effect.andThen(seedShop(), seedIncident)
+      const { id } = yield* seedOrder
       const { navigate, page } = yield* openPage()
-      const views = byTier({ quick: ["overview"], full: ALL_VIEWS })
+      const views = [...byTier({ quick: ["overview"], full: ALL_VIEWS }), `execution?workflow=Order&id=${id}`]
       const check = (label: string) =>
         browse(async () => {
           await page.evaluate(axe.source)

@@ -22,8 +22,8 @@ interface ChartProps {
   readonly summaryLabel: string
   readonly format: (value: number) => string
   readonly formatAxis: (value: number) => string
-  /** The allowed distances between two labels of the value axis. Default: round decimal numbers. */
-  readonly steps: ReadonlyArray<number> | undefined
+  /** The allowed distances between two labels of the value axis. */
+  readonly steps: ReadonlyArray<number>
   /** The least height of the value axis, which keeps its labels distinct. */
   readonly minRange: number
 }
@@ -52,7 +52,7 @@ const chartOptions = (width: number, { formatAxis, minRange, series, steps }: Ch
       { ...axis, grid: { show: false }, values: "{HH}:{mm}", size: 26, space: 70 },
       {
         ...axis,
-        ...(steps && { incrs: [...steps] }),
+        incrs: [...steps],
         size: 60,
         space: 30,
         values: (_plot, values) => values.map((value) => formatAxis(value))

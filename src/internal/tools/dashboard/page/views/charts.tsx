@@ -17,13 +17,14 @@ const WAIT_STEPS = [
   ...[1, 2, 6, 12, 24, 48, 120, 240, 720, 2_400, 24_000, 240_000].map((hours) => hours * 3_600_000)
 ]
 
+/** Whole numbers, because the label of a grid line has no fraction. */
+const COUNT_STEPS = Array.from({ length: 13 }, (_, power) => [1, 2, 5].map((digit) => digit * 10 ** power)).flat()
+
 interface ChartSpec {
   readonly title: string
   /** A count is summed over the range. A length and a wait are maxima. */
   readonly kind: "count" | "length" | "wait"
   readonly series: ReadonlyArray<readonly [field: ActivityField, label: string, color: string]>
-  /** Whether the chart is omitted while it has no values. */
-  readonly isOptional?: boolean
 }
 
 const CHARTS: ReadonlyArray<ChartSpec> = [
@@ -54,14 +55,12 @@ const CHARTS: ReadonlyArray<ChartSpec> = [
       ["jobsFinished", "finished", "--chart-4"],
       ["jobsFailed", "failed attempts", "--chart-5"],
       ["jobsDead", "dead", "--chart-2"]
-    ],
-    isOptional: true
+    ]
   },
   {
     title: "Workflows",
     kind: "count",
-    series: [["workflowsSucceeded", "succeeded", "--chart-4"], ["workflowsFailed", "failed", "--chart-5"]],
-    isOptional: true
+    series: [["workflowsSucceeded", "succeeded", "--chart-4"], ["workflowsFailed", "failed", "--chart-5"]]
   }
 ]
 
@@ -72,7 +71,6 @@ const ActivityChart = ({ page, spec }: { readonly page: ActivityPage; readonly s
     const summary = spec.kind === "count" ? values.reduce((sum, value) => sum + value, 0) : Math.max(...values)
     return { label, color, values, summary }
   })
-  if (spec.isOptional === true && series.every(({ summary }) => summary === 0)) return null
   const interval = intervalMillis === 60_000 ? "minute" : `${intervalMillis / 60_000} minutes`
   return (
     <Chart
@@ -82,7 +80,7 @@ const ActivityChart = ({ page, spec }: { readonly page: ActivityPage; readonly s
       summaryLabel={spec.kind === "count" ? "Total" : "Peak"}
       format={spec.kind === "wait" ? age : number}
       formatAxis={spec.kind === "wait" ? shortAge : number}
-      steps={spec.kind === "wait" ? WAIT_STEPS : undefined}
+      steps={spec.kind === "wait" ? WAIT_STEPS : COUNT_STEPS}
       minRange={spec.kind === "wait" ? 2_000 : 4}
     />
   )
@@ -91,6 +89,9 @@ const ActivityChart = ({ page, spec }: { readonly page: ActivityPage; readonly s
 export const Charts = () => {
   const [range, setRange] = useState<string>("day")
   const { data, failed } = usePolled<ActivityPage>(queryPath("activity", { range }), POLL_MILLIS)
+  // A chart without values would only push the tables below it out of view.
+  const shown = CHARTS.filter(({ series }) => series.some(([field]) => data?.buckets.some((bucket) => bucket[field])))
+  const isEmpty = data !== undefined && shown.length === 0
   return (
     <section aria-label="Activity">
       <div class="chart-ranges" role="group" aria-label="Time range">
@@ -105,16 +106,21 @@ export const Charts = () => {
           </button>
         ))}
         <span class="muted">
-          {failed?.message ?? "The latest interval is incomplete."} {data && (
+          {failed?.message ?? (isEmpty ? "No activity in this time." : "The latest interval is incomplete.")}{" "}
+          {data && (
             <>
               Charts <ReadAt at={data.now} now={data.now} />.
             </>
           )}
         </span>
       </div>
-      <div class="charts">
-        {data === undefined ? null : CHARTS.map((spec) => <ActivityChart key={spec.title} page={data} spec={spec} />)}
-      </div>
+      {isEmpty ?
+        null :
+        (
+          <div class="charts">
+            {data && shown.map((spec) => <ActivityChart key={spec.title} page={data} spec={spec} />)}
+          </div>
+        )}
     </section>
   )
 }

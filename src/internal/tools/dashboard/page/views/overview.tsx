@@ -1,4 +1,5 @@
 // The overview: the tenant's problems, then its totals, charts, definitions, job types and workflows.
+import type { ComponentChildren } from "preact"
 import type { Overview as Data } from "../../queries/overview.ts"
 import { usePolled } from "../api.ts"
 import { Age, Card, Count, Loaded, None, Page, ReadAt, Table, Tile } from "../components.tsx"
@@ -45,18 +46,28 @@ export const Overview = () => {
 }
 
 const Tiles = ({ data }: { readonly data: Data }) => {
-  const { definitions, jobs, now } = data
+  const hasOnlyOtherWork = data.definitions.length === 0 && data.jobs.length + data.workflows.length > 0
+  return (
+    <ul class="tiles" aria-label="Summary">
+      {hasOnlyOtherWork ? null : <ServerTiles data={data} />}
+      <JobTile data={data} />
+      {data.workflows.length === 0 ? null : <WorkflowTile data={data} />}
+    </ul>
+  )
+}
+
+const ServerTiles = ({ data }: { readonly data: Data }) => {
+  const { definitions, now } = data
   const oldest = Math.min(...definitions.map(({ oldestAt }) => oldestAt ?? Infinity))
   const oldestMillis = oldest === Infinity ? undefined : Math.max(0, data.definitionsAt - oldest)
   const dead = sum(definitions.map((row) => row.dead))
   const locked = sum(definitions.map((row) => row.locked))
-  const deadJobs = sum(jobs.map((row) => row.counts.dead))
   const isComplete = !data.hasMoreDefinitions && definitions.every((row) => row.isComplete)
   const total = (count: number) => boundedCount({ count, isAtLeast: !isComplete })
   const note = (text: string) => isComplete ? text : "in the servers that were read"
   const readAt = <ReadAt at={data.definitionsAt} now={now} />
   return (
-    <ul class="tiles" aria-label="Summary">
+    <>
       <Tile
         label="Servers"
         age={readAt}
@@ -95,39 +106,59 @@ const Tiles = ({ data }: { readonly data: Data }) => {
         note={note(dead > 0 ? "need attention" : "none")}
         href={routeUrl("servers", { stuck: "1" })}
       />
-      <Tile
-        label="Jobs"
-        age={<ReadAt at={data.jobsAt} now={now} />}
-        value={boundedCount({
-          count: sum(jobs.map((row) => row.counts.pending + row.counts.running)),
-          isAtLeast: data.hasMoreJobs
-        })}
-        tone={deadJobs > 0 ? "bad" : "plain"}
-        note={deadJobs > 0 ? `pending or running, and ${number(deadJobs)} dead` : "pending or running"}
-        href={routeUrl("jobs")}
-      />
-      {data.workflows.length === 0 ? null : <WorkflowTile data={data} />}
-    </ul>
+    </>
   )
 }
 
-const WorkflowTile = ({ data }: { readonly data: Data }) => {
-  const total = (...statuses: ReadonlyArray<"running" | "suspended" | "stopped">) => {
-    const counts = data.workflows.flatMap((row) => statuses.map((status) => row.counts[status]))
-    return { count: sum(counts), isAtLeast: data.hasMoreWorkflows }
-  }
-  const stopped = total("stopped")
-  return (
-    <Tile
-      label="Executions"
-      age={<ReadAt at={data.workflowsAt} now={data.now} />}
-      value={boundedCount(total("running", "suspended"))}
-      tone={stopped.count > 0 ? "bad" : "plain"}
-      note={stopped.count > 0 ? `running or suspended, and ${boundedCount(stopped)} stopped` : "running or suspended"}
-      href={routeUrl("workflows")}
-    />
-  )
+/** Counts the open work of one kind. If some has failed, that number takes its place, so that only a wrong number is red. */
+const WorkTile = ({ failed, hasMore, open, ...tile }: {
+  readonly open: { readonly label: string; readonly count: number; readonly states: string }
+  readonly failed: { readonly label: string; readonly count: number }
+  readonly hasMore: boolean
+  readonly age: ComponentChildren
+  readonly href: string
+}) => {
+  const format = (count: number) => boundedCount({ count, isAtLeast: hasMore })
+  return failed.count === 0
+    ? <Tile {...tile} label={open.label} value={format(open.count)} note={open.states} />
+    : (
+      <Tile
+        {...tile}
+        tone="bad"
+        label={failed.label}
+        value={format(failed.count)}
+        note={`and ${format(open.count)} ${open.states}`}
+      />
+    )
 }
+
+const JobTile = ({ data: { hasMoreJobs, jobs, jobsAt, now } }: { readonly data: Data }) => (
+  <WorkTile
+    open={{
+      label: "Jobs",
+      count: sum(jobs.map(({ counts }) => counts.pending + counts.running)),
+      states: "pending or running"
+    }}
+    failed={{ label: "Dead jobs", count: sum(jobs.map(({ counts }) => counts.dead)) }}
+    hasMore={hasMoreJobs}
+    age={<ReadAt at={jobsAt} now={now} />}
+    href={routeUrl("jobs")}
+  />
+)
+
+const WorkflowTile = ({ data: { hasMoreWorkflows, now, workflows, workflowsAt } }: { readonly data: Data }) => (
+  <WorkTile
+    open={{
+      label: "Executions",
+      count: sum(workflows.map(({ counts }) => counts.running + counts.suspended)),
+      states: "running or suspended"
+    }}
+    failed={{ label: "Stopped executions", count: sum(workflows.map(({ counts }) => counts.stopped)) }}
+    hasMore={hasMoreWorkflows}
+    age={<ReadAt at={workflowsAt} now={now} />}
+    href={routeUrl("workflows")}
+  />
+)
 
 const Definitions = ({ data }: { readonly data: Data }) => (
   <Card title="Definitions" note={<ReadAt at={data.definitionsAt} now={data.now} />}>
