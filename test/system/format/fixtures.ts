@@ -18,5 +18,5 @@ export const readDumps = (format?: number) => [read("running.txt", format), read
 /** The message of every test that finds a difference from a fixture. */
 export const ADVICE =
   `This changes the stored format ${FORMAT_VERSION}. Undo the change, or make it an addition that ` +
-  "older code may ignore (CONTRIBUTING.md). Otherwise run `npm run fixtures`. If it refuses, because the format has been " +
+  "older code may ignore (decision 33). Otherwise run `npm run fixtures`. If it refuses, because the format has been " +
   "released, first raise FORMAT_VERSION and ship a migration (test/README.md)"
