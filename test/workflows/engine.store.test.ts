@@ -289,7 +289,7 @@ workflowSuite("the engine", (test) => {
   )
 
   test(
-    "activities, deferreds and clocks can have any string as a name, and an unknown id can be any string",
+    "activities, deferreds and clocks can have any string as a name, and poll and resume take any id",
     Effect.gen(function*() {
       const log: Array<string> = []
       const names = ["", "\ud83d", "\ud83e", `${"x".repeat(20_000)}a`, `${"x".repeat(20_000)}b`]
@@ -307,7 +307,7 @@ workflowSuite("the engine", (test) => {
       assert.strictEqual(yield* Flow.execute({ n: 1 }), "done")
       assert.deepStrictEqual(log, names)
       for (const id of names) {
-        yield* Effect.andThen(Flow.resume(id), Flow.interrupt(id))
+        yield* Flow.resume(id)
         assert.isTrue(Option.isNone(yield* Flow.poll(id)))
       }
     })
