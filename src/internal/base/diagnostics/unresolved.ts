@@ -33,7 +33,8 @@ const isData = (effect: unknown, schema: Schema.Constraint | undefined): boolean
 export const describeUnresolved = (value: unknown, schema?: Schema.Constraint): string | undefined => {
   if (catchIfPromise(value)) return "a promise"
   return tryOr(() => {
-    if (Effect.isEffect(value)) return isData(value, schema) ? undefined : "an effect"
+    const isEffect: boolean = Effect.isEffect(value)
+    if (isEffect) return isData(value, schema) ? undefined : "an effect"
     const isGenerator = Predicate.hasProperty(value, Symbol.toStringTag) &&
       String(value[Symbol.toStringTag]).endsWith("Generator")
     return isGenerator ? "a generator" : undefined

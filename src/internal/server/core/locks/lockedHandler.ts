@@ -128,7 +128,7 @@ const runHandler = (
   const handler = server.effects.locked.get(input.message.tag)!
   const context = { ...makeHandlerContext(server, input), kind: lock.kind }
   const handling = Effect.suspend(() => toEffect(handler(input.payload, state, context))).pipe(
-    Effect.flatMap((outcome) => catchIfPromise(outcome) ? Effect.die(notAnEffect(outcome)) : Effect.succeed(outcome)),
+    Effect.filterOrElse((outcome) => !catchIfPromise(outcome), (promise) => Effect.die(notAnEffect(promise))),
     Effect.provideService(SideEffectIdentities, new IdentitySource(input.id, "locked"))
   )
   const description = `the locked handler of "${input.message.tag}"`
