@@ -1,20 +1,13 @@
 /** Loads the library with one planted bug, and prints the first seed that catches it. Prints nothing if none does. */
-import { registerHooks } from "node:module"
-import { readText } from "../../../../scripts/portable.mjs"
-import { PLANTED_BUGS, sourceOf } from "./plantedBugs.ts"
+import { applyPatches } from "../../../support/patches.ts"
+import { PLANTED_BUGS } from "./plantedBugs.ts"
 
 /** Any change of the library can change which seed catches a bug, so the range is many times what a search needs. */
 const MAX_SEED = 2_000
 
 const bug = PLANTED_BUGS[Number(process.argv[2])]!
 
-registerHooks({
-  load: (url, context, nextLoad) => {
-    const loaded = nextLoad(url, context)
-    if (url !== sourceOf(bug).href) return loaded
-    return { ...loaded, source: readText(sourceOf(bug)).replace(bug.text, () => bug.replacement) }
-  }
-})
+applyPatches([bug])
 
 // Static imports would be loaded before the hook exists.
 const { Effect, Logger } = await import("effect")

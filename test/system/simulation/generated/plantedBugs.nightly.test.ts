@@ -3,15 +3,14 @@ import { execFile } from "node:child_process"
 import * as path from "node:path"
 import { promisify } from "node:util"
 import { assert, describe, it } from "vitest"
-import { readText } from "../../../../scripts/portable.mjs"
-import { PLANTED_BUGS, sourceOf } from "./plantedBugs.ts"
+import { isOutdated } from "../../../support/patches.ts"
+import { PLANTED_BUGS } from "./plantedBugs.ts"
 
 const CHILD = path.join(import.meta.dirname, "plantedBugChild.ts")
 
 describe("planted bugs", () => {
   it("the text that each planted bug replaces occurs exactly once in its file", () => {
-    const outdated = PLANTED_BUGS.filter((bug) => readText(sourceOf(bug)).split(bug.text).length !== 2)
-    assert.deepStrictEqual(outdated.map(({ name }) => name), [])
+    assert.deepStrictEqual(PLANTED_BUGS.filter(isOutdated).map(({ name }) => name), [])
   })
 
   for (const [at, { name }] of PLANTED_BUGS.entries()) {

@@ -1,11 +1,9 @@
 /** Bugs that the generated scenario must catch. Each replaces the only occurrence of a text in a file of `src/internal`. */
+import type { Patch } from "../../../support/patches.ts"
 import type { Feature } from "./plan.ts"
 
-export interface PlantedBug {
+export interface PlantedBug extends Patch {
   readonly name: string
-  readonly file: string
-  readonly text: string
-  readonly replacement: string
   /** Seeds that have caught the bug. They run first. */
   readonly seeds: ReadonlyArray<number>
   /** If none of them still does, a search runs the seeds with a definition that has these features. */
@@ -143,5 +141,3 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
     problem: /was not charged, because/
   }
 ]
-
-export const sourceOf = ({ file }: PlantedBug): URL => new URL(`../../../../src/internal/${file}`, import.meta.url)
