@@ -58,7 +58,7 @@ const rows: { readonly [name: string]: Uint8Array } = {
   "an invalid error": row({ 12: 5 }),
   "data shorter than its declared length": row({ 13: 100 }),
   "an invalid count of expired leases": rowWithExtras(["expiredLeases", "x"]),
-  "an unknown optional field": rowWithExtras(["unknown", 1]),
+  "an optional field without a name": rowWithExtras([1, 1]),
   "an optional field without a value": rowWithExtras(["expiredLeases"])
 }
 

@@ -1,8 +1,8 @@
 /**
  * The stored form of a message in a server's queue: its payload, and what the process that handles it must know, such
  * as where to reply. It is the MessagePack array `[format, tag, payload, caller, trace, millis, id, timer, key,
- * checkedWith, isKeyIndexed?, expiresMillis?, lockCount?]`. Stored bytes can be corrupt, so `decode` validates them and
- * describes the problem instead of throwing.
+ * checkedWith, isKeyIndexed?, expiresMillis?, lockCount?]`. A later release may append fields after all of these, which
+ * this one ignores. Stored bytes can be corrupt, so `decode` validates them and describes the problem instead of throwing.
  *
  * A handler can _take the lock_ of its server, to continue outside a transaction in a _locked handler_ while other
  * messages wait. A _tenant layer_ is one process's instance of the library for a tenant.

@@ -5,8 +5,11 @@ import { type Backend, DgenServer, PostgresBackend, Tenant, Transaction } from "
 import { vi } from "vitest"
 import { ProcessHeartbeat } from "../../../src/internal/store/processes/processHeartbeat.ts"
 import { MIN_HIT_STREAK } from "../../../src/internal/store/transaction/reads/speculation.ts"
+import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { serverKeys } from "../../server/support.ts"
 import { bytes, commit, outcome, point, put, write } from "../../support/driver.ts"
 import { itFrozen } from "../../support/frozenTime.ts"
+import { extendHeader } from "../../system/format/additions.ts"
 import { commitWrite, misspeculationTests, speculateAbsent, stored, withSpeculativeReads } from "../speculation.ts"
 import { backends, freshSchema, holdPartitionLock, run, server, session, untilRows } from "./support.ts"
 
@@ -129,6 +132,19 @@ describe("a call with speculative reads", () => {
       }
     )
   }
+
+  itFrozen("a header with the fields of a later release is not assumed, so no handler runs a second time", function*() {
+    const { local } = yield* twoLayers
+    const seen: Array<number> = []
+    const handle = yield* local(Counter.start(counter(seen), { tuid: ["Counter"] }))
+    const { header } = yield* local(serverKeys(["Counter"]))
+    yield* local(Tenant.transact(Effect.flatMap(
+      CurrentAttempt,
+      (tx) => Effect.map(tx.get(header), (stored) => tx.set(header, extendHeader(stored!)))
+    )))
+    const calls = yield* Effect.replicateEffect(handle.call("Check", "replies", LONG_TIMEOUT), 4 * MIN_HIT_STREAK)
+    assert.deepStrictEqual(seen, calls)
+  })
 
   itFrozen("a speculative call does not overtake an earlier cast, whether or not it is batched", function*() {
     const { local, remote } = yield* twoLayers

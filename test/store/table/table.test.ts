@@ -81,7 +81,7 @@ describe("typed tables", () => {
     images.set(tx, [1], new Uint8Array(2 * CHUNK_BYTES))
     tx.clear(chunkKey(images.pack([1]), 1, 2))
     const rows = yield* prices.range(tx)
-    assert.deepStrictEqual(rows.map(({ damage }) => damage?.kind), ["unknown", undefined, "unreadable"])
+    assert.deepStrictEqual(rows.map(({ damage }) => damage?.kind), ["unreadable", undefined, "unreadable"])
     assert.strictEqual((yield* images.read(tx, [1]))?.damage?.kind, "chunks")
     for (const row of rows) if (row.damage) prices.remove(tx, row)
     assert.deepStrictEqual((yield* prices.range(tx)).map(({ value }) => value), [10])

@@ -12,10 +12,6 @@ import * as Scenario from "./scenario.ts"
 /** Two hours after the scenarios began. */
 const NOW_MILLIS = 1_700_007_200_000
 
-const assertConsistent = Effect.suspend(() =>
-  Effect.map(Stream.runCollect(Admin.tenants.check()), (findings) => assert.deepStrictEqual(findings, []))
-)
-
 /** Polls once per second of virtual time. */
 const eventually = <A, E, R>(read: Effect.Effect<A, E, R>, expected: unknown) =>
   Effect.andThen(Scenario.settle, read).pipe(
@@ -92,8 +88,13 @@ export const withAdvice = <A, E, R>(use: Effect.Effect<A, E, R>) =>
 /** Opens a store, runs `first`, and finishes the work of both scenarios. Their tenants must be consistent before and after. */
 export const finish = (
   store: Layer.Layer<Backend.Backend, BackendError.BackendError>,
-  first: Effect.Effect<unknown, unknown, Backend.Backend>
+  first: Effect.Effect<unknown, unknown, Backend.Backend>,
+  isExpected: (finding: Admin.Finding) => boolean = () => false
 ) => {
+  const assertConsistent = Effect.map(
+    Stream.runCollect(Admin.tenants.check()),
+    (findings) => assert.deepStrictEqual(findings.filter((finding) => !isExpected(finding)), [])
+  )
   const checked = <E, R>(path: ReadonlyArray<string>, work: Effect.Effect<void, E, R>) =>
     Effect.provide(
       assertConsistent.pipe(Effect.andThen(Effect.scoped(work)), Effect.andThen(assertConsistent)),

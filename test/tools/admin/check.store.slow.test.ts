@@ -185,7 +185,10 @@ storeSuite((store, backend) => {
             ["the state cannot be decoded: ", corrupted(last("state"))],
             ["the state cannot be decoded: ", cleared(first("state"))],
             [`chunks: the row ["item",`, cleared(first("item"))],
-            [`unknown key ["item","none"]`, Effect.succeed(set(Tuple.pack(["item", "none"], server), junk))],
+            [
+              `unreadable: the row ["item","none"] is damaged: its key is invalid`,
+              Effect.succeed(set(Tuple.pack(["item", "none"], server), junk))
+            ],
             [`unreadable: the row ["item",`, corrupted(last("item"))],
             ["messages, but found 2", Effect.map(first("push"), ({ key }) => set(key, new Uint8Array(8)))],
             [`unreadable: the row ["push"]`, corrupted(first("push"))],
@@ -195,7 +198,7 @@ storeSuite((store, backend) => {
             ["dead letters, but found 2", cleared(first("deadCount"))],
             [`chunks: the row ["lock",`, cleared(first("lock"))],
             ["a message is stored for a lock that is not held", added("lock", new Uint8Array(20), 0)],
-            [`unknown key ["wait","none"]`, added("wait", "none")],
+            [`unreadable: the row ["wait","none"] is damaged: its key is invalid`, added("wait", "none")],
             [`unreadable: the row ["idem","echo"]`, corrupted(first("idem", "echo"))],
             ["an expiry entry of idempotency key \"echo\" has no matching record", cleared(first("idem", "echo"))],
             ["idempotency key \"echo\" has no expiry entry", cleared(findExpiryRow(server, "echo"))],
@@ -416,7 +419,7 @@ storeSuite((store, backend) => {
           ["shows 2 waiting durable actions, but found 1", cleared(last("row"))],
           ["shows 7 waiting durable actions, but found 2", setTo(first("rows"), encodeInt64(7))],
           [`unknown: unknown key ["other",1]`, added("other", 1)],
-          [`unknown: unknown key ["row",["journal",7],0]`, added("row", tuid as any, 0)]
+          [`chunks: the row ["row",["journal",7],0] is damaged`, added("row", tuid as any, 0)]
         ]
         for (const [expected, make] of cases) {
           yield* assertDetected(expected, expected, Effect.map(make, (mutation) => [mutation]))

@@ -298,14 +298,18 @@ const FIELD = {
 
 const RUNNING = STATES.indexOf("running")
 
-/** Decodes the optional fields. Returns `undefined` if they are malformed or contain an unknown name. */
+/**
+ * Decodes the optional fields, or returns `undefined` if they are malformed. It ignores what a later release may add:
+ * fields with other names, and fields after the list.
+ */
 const decodeOptionalFields = (fields: ReadonlyArray<unknown>): Record<string, any> | undefined => {
   const optional: Record<string, any> = {}
   const pairs = fields[FIELD_VALIDATORS.length]
-  if (fields.length !== FIELD_VALIDATORS.length + 1 || !Array.isArray(pairs) || pairs.length % 2 === 1) return undefined
+  if (!Array.isArray(pairs) || pairs.length % 2 === 1) return undefined
   for (let i = 0; i < pairs.length; i += 2) {
     const name: unknown = pairs[i]
-    if (typeof name !== "string" || !Object.hasOwn(OPTIONAL_FIELDS, name)) return undefined
+    if (typeof name !== "string") return undefined
+    if (!Object.hasOwn(OPTIONAL_FIELDS, name)) continue
     if (!OPTIONAL_FIELDS[name]!.isValid(pairs[i + 1])) return undefined
     optional[name] = pairs[i + 1]
   }

@@ -3,7 +3,8 @@
  * They are in one small row, so a batch needs only one read for them.
  *
  * Format: `<version: 22 bytes>`, followed by `[stateVersion, hasIdempotencyRecords, lock, stateSize, incarnation, indexes?,
- * historyLength?, packedState?]` as MessagePack.
+ * historyLength?, packedState?]` as MessagePack. An absent field is `null` if another follows it. A later release may
+ * append fields, which this one ignores and does not write again.
  *
  * Versions and lock tokens are derived from transaction ids, not from counters. A server that is deleted and created
  * again therefore never repeats one, so a cached state or a lock owner from an earlier incarnation cannot be mistaken
@@ -23,6 +24,7 @@ const VERSION_BYTES = 22
 
 /** The later fields are omitted from the end while they are absent. */
 const REQUIRED_FIELDS = 5
+const KNOWN_FIELDS = 8
 
 /**
  * Length of a lock token, which is the id of the transaction that acquired the lock. Tokens are used in keys, so
@@ -74,6 +76,8 @@ export interface ServerHeader {
   readonly historyLength?: number | undefined
   /** The state, unless it is split into rows of its own (`stateWrite.ts`). */
   readonly packedState?: PackedState | undefined
+  /** Set by `decode` if a later release has appended fields, so that `encode` does not reproduce the stored bytes. */
+  readonly hasUnknownFields?: true
 }
 
 interface VersionedDefinition {
@@ -141,7 +145,8 @@ export const decode = (bytes: Uint8Array): Result.Result<ServerHeader, string> =
   if (indexes !== null && !isIndexIds(indexes)) {
     return Result.fail("the indexes in the server's header cannot be decoded")
   }
-  if (pack !== undefined && !isBytes(pack)) {
+  const packedState = pack ?? undefined
+  if (packedState !== undefined && !isBytes(packedState)) {
     return Result.fail("the state in the server's header cannot be decoded")
   }
   return Result.succeed({
@@ -153,7 +158,8 @@ export const decode = (bytes: Uint8Array): Result.Result<ServerHeader, string> =
     incarnation: isCount(incarnation) ? incarnation : undefined,
     indexes: indexes ?? undefined,
     historyLength: isCount(historyLength) ? historyLength : undefined,
-    packedState: pack
+    packedState,
+    ...data.length > KNOWN_FIELDS && { hasUnknownFields: true }
   })
 }
 

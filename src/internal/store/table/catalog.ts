@@ -32,7 +32,10 @@ export interface Location {
   readonly rows: Rows<Tuple.Tuple, unknown>
 }
 
-/** Returns a function that finds the rows to which a key of a tenant belongs. */
+/**
+ * Returns a function that finds the rows to which a key of a tenant belongs. A key that lies in a table's range belongs to
+ * it even if it does not match the columns, because the table's readers meet it as a damaged row.
+ */
 export const makeLocator = (tables: ReadonlyArray<AnyTable>) => {
   const patterns = tables.map((table) => ({
     table,
@@ -41,15 +44,22 @@ export const makeLocator = (tables: ReadonlyArray<AnyTable>) => {
   }))
   let latest = patterns.slice(0, 1)
   return (tenant: Uint8Array, key: Uint8Array): Location | undefined => {
+    let damaged: Location | undefined
     // Consecutive keys usually belong to one table.
     for (const pattern of [...latest, ...patterns]) {
       const { prefix, rest, table } = pattern
       const found = Key.unpack(prefix, key, tenant.length)
-      if (found === undefined || Key.unpackAll(rest, key, found.offset) === undefined) continue
-      latest = [pattern]
+      if (found === undefined) continue
+      // A table without a name shares its prefix with the other tables of its space. Its first column tells them apart.
+      if (table.name.length === 0 && Key.unpack(rest.slice(0, 1), key, found.offset) === undefined) continue
       const path = found.elements.filter((_, index) => prefix[index]!.label !== CONSTANT)
-      return { table, path, rows: new Rows(table, key.subarray(0, found.offset)) }
+      const location = { table, path, rows: new Rows(table, key.subarray(0, found.offset)) }
+      if (Key.unpackAll(rest, key, found.offset) !== undefined) {
+        latest = [pattern]
+        return location
+      }
+      damaged = location
     }
-    return undefined
+    return damaged
   }
 }

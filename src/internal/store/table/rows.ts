@@ -35,7 +35,7 @@ export interface Damaged<out K> extends StoredRow {
   /** It is `undefined` if the key itself does not match the table. */
   readonly key: K | undefined
   readonly value: undefined
-  readonly damage: { readonly kind: "unknown" | "chunks" | "unreadable"; readonly problem: string }
+  readonly damage: { readonly kind: "chunks" | "unreadable"; readonly problem: string }
 }
 
 export type Row<K, V> = Intact<K, V> | Damaged<K>
@@ -81,8 +81,8 @@ export interface Shape<V> {
   readonly isHot: boolean
 }
 
-const UNKNOWN_KEY = { kind: "unknown", problem: "its key is invalid" } as const
 const unreadable = (problem = "it cannot be decoded") => ({ kind: "unreadable", problem }) as const
+const INVALID_KEY = unreadable("its key is invalid")
 
 export class Rows<K extends Tuple.Tuple, V> {
   readonly table: Shape<V>
@@ -141,7 +141,7 @@ export class Rows<K extends Tuple.Tuple, V> {
 
   #toRow(key: K | undefined, bytes: Uint8Array, rawKey: Uint8Array, chunks?: Chunks.ChunkedValue): Row<K, V> {
     const chunkKeys = chunks?.keys
-    if (key === undefined) return { key, value: undefined, damage: UNKNOWN_KEY, rawKey, chunkKeys }
+    if (key === undefined) return { key, value: undefined, damage: INVALID_KEY, rawKey, chunkKeys }
     if (chunks?.problem !== undefined) {
       return { key, value: undefined, damage: { kind: "chunks", problem: chunks.problem }, rawKey, chunkKeys }
     }

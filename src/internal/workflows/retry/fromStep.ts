@@ -78,6 +78,7 @@ const decodeHistory = Effect.fnUntraced(
     const entries = new Map<string, Layout.Entry>()
     const stored: Array<Event> = []
     for (const value of values) {
+      if (!Layout.isEntry(value, prefixLength)) continue
       const path = Tuple.unpack(Chunks.keyOf(value), prefixLength) as unknown as Layout.Path
       const entry = yield* Layout.requireEntry(address, value)
       if (path[0] !== "turn") {

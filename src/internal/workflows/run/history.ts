@@ -318,7 +318,8 @@ export class History {
   }
 
   #addStored(values: ReadonlyArray<Chunks.ChunkedValue>, prefix: Uint8Array): Effect.Effect<void> {
-    return Effect.forEach(values, (value) =>
+    const entries = values.filter((value) => Layout.isEntry(value, prefix.length))
+    return Effect.forEach(entries, (value) =>
       Effect.map(Layout.requireEntry(this.#address, value), (entry) => {
         const path = Tuple.unpack(Chunks.keyOf(value), prefix.length) as unknown as Layout.Path
         if (path[0] !== "turn") return this.remember(path, entry)

@@ -138,6 +138,24 @@ export type Path =
   | readonly ["turn", number: number]
   | readonly ["use", key: string, activity: string, attempt: number]
 
+const PATH_KINDS: ReadonlyArray<Path[0]> = [
+  "payload",
+  "step",
+  "deferred",
+  "clock",
+  "value",
+  "patch",
+  "child",
+  "turn",
+  "use"
+]
+
+const KIND = [Key.oneOf("kind", PATH_KINDS)]
+
+/** Returns whether a value under a history's prefix is an entry. A later release may keep other tables in that range. */
+export const isEntry = ({ keys }: Chunks.ChunkedValue, prefixLength: number): boolean =>
+  Key.unpack(KIND, keys[0]!, prefixLength) !== undefined
+
 /** Returns the event key of a path, such as `["step","charge",1]`. It names both the entry and its event. */
 export const toEventKey = (path: Tuple.Tuple): string => JSON.stringify(path.map(fitToKey))
 
@@ -172,6 +190,7 @@ export const formatEvent = (key: string): string => {
  */
 export const STATUSES = ["running", "suspended", "stopped", "succeeded", "failed", "interrupted"] as const
 
+/** It is stored as a map. Fields that a later release adds are not validated, and stay as they are when the row is rewritten. */
 const State = Schema.Struct({
   status: Schema.Literals(STATUSES),
   startedAt: Schema.Finite,

@@ -121,7 +121,7 @@ storeSuite((name, backend) => {
         const rows = (yield* rowsWith("email@1")).filter(({ key }) => Buffer.from(key).includes("secret"))
         yield* overwrite(rows.map(({ key, value }) => ({ op: "set", key: Tuple.pack(["stray"], key), value })))
         const found = yield* findings
-        assert.deepStrictEqual(found.map(({ kind }) => kind), ["unknown", "unknown"])
+        assert.deepStrictEqual(found.map(({ kind }) => kind), ["unreadable", "unreadable"])
         assert.notInclude(JSON.stringify(found), "secret")
       })
     )

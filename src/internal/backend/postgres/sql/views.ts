@@ -15,6 +15,7 @@
  *    `test/backend/postgres/views.integration.test.ts` compares each view with `Admin`.
  */
 import * as Tuple from "../../../../Tuple.ts"
+import { packValue } from "../../../base/encoding/codec.ts"
 import { Code } from "../../../base/encoding/tuple/element.ts"
 import { pathKey } from "../../shared/directory.ts"
 import { bytesSql, decodeStatements, FF, ZERO } from "./decodeFunctions.ts"
@@ -105,6 +106,9 @@ const IS_ACTION = `substr(n.packed, 1, ${ACTION_TYPE.length}) = ${bytesSql(ACTIO
 
 /** The MessagePack header of an array with one element. */
 const ARRAY_OF_ONE = bytesSql([0x91])
+
+/** The name of a field with its length, so that it is not found in a longer name or value. */
+const UPDATED_AT = packValue("updatedAt")
 
 const tenantsQuery = (s: string): string => `SELECT t.tenant, t.path FROM ${makeBuilders(s).tenants}`
 
@@ -261,7 +265,7 @@ const workflowExecutionsQuery = (s: string): string => {
   const { children, fields, get, names, once, time } = makeBuilders(s)
   const startedAt = time(toNumber("b.element"))
   // The value follows the name of its field. `decode_fields` reads only arrays, so it gets the header of one.
-  const updatedAt = `${ARRAY_OF_ONE} || substr(h.v, position('updatedAt'::bytea IN h.v) + 9)`
+  const updatedAt = `${ARRAY_OF_ONE} || substr(h.v, position(${bytesSql(UPDATED_AT)} IN h.v) + ${UPDATED_AT.length})`
   const statuses = children(key("n.prefix", "status"))
   return `SELECT t.tenant, n.name AS workflow, c.name AS id, u.name AS status, ${startedAt} AS started_at,
         ${time(`(${fields(updatedAt, 1)}).numbers[1]`)} AS updated_at

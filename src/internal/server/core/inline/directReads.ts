@@ -92,7 +92,8 @@ const isHit = (
   queueHead: Uint8Array | undefined
 ): boolean => {
   if (header === undefined || header.lock !== undefined || queueHead !== undefined) return false
-  return tx.maySpeculate && header.version === cache.record?.header.version
+  // A speculative read assumes the header's exact bytes, which the cache lacks if a later release has added fields.
+  return tx.maySpeculate && !header.hasUnknownFields && header.version === cache.record?.header.version
 }
 
 const canSpeculate = ({ definition }: ServerInstance, tx: Attempt, batch: ReadonlyArray<Delivery>): boolean => {

@@ -11,16 +11,13 @@ import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { type CheckPage, Findings } from "./finding.ts"
 
 export const checkActivity = Effect.fnUntraced(function*(tx: Attempt): Effect.fn.Return<CheckPage> {
-  const prefix = Hour.prefix(tx.prefix, [])
+  const prefixOf = (hour: number) => Hour.prefix(tx.prefix, [hour])
   const findings = new Findings("tenant", "")
-  const list = Hours.in(tx.prefix, [])
-  const hours = yield* list.get(tx, [], "snapshot")
-  const known = hours === undefined
-    ? []
-    : [list.prefix, ...hours.map((hour) => Hour.prefix(tx.prefix, [hour]))].sort(Tuple.compareBytes)
-  // No row may lie before, between or after the known prefixes.
-  const gaps = [prefix, ...known.map(Ranges.endOf)].map((begin, index) =>
-    tx.getRange(begin, known[index] ?? Ranges.endOf(prefix), { limit: 1, snapshot: true })
+  const hours = (yield* Hours.in(tx.prefix, []).get(tx, [], "snapshot")) ?? []
+  const known = hours.map(prefixOf).sort(Tuple.compareBytes)
+  // No row of an hour may lie before, between or after the known ones.
+  const gaps = [prefixOf(Number.MIN_SAFE_INTEGER), ...known.map(Ranges.endOf)].map((begin, index) =>
+    tx.getRange(begin, known[index] ?? prefixOf(Number.MAX_SAFE_INTEGER), { limit: 1, snapshot: true })
   )
   if ((yield* allReads(gaps)).some((rows) => rows.length > 0)) {
     findings.add("orphan", "the activity roll-ups have rows of an hour that is not listed")

@@ -6,12 +6,12 @@
 /**
  * The kind of a finding:
  *
- * - `unreadable`: a value cannot be decoded.
+ * - `unreadable`: a key or a value cannot be decoded.
  * - `chunks`: a chunked value is incomplete.
  * - `counter`: a counter does not match the actual count.
  * - `orphan`: a row's owner no longer exists, such as a locked message that remains after its lock was released.
  * - `missing`: a required row is absent, such as a server's entry in its definition's server list.
- * - `unknown`: a key is not one that the library writes.
+ * - `unknown`: no damage, but a row of a table that this release does not know. A later release may have added it.
  * - `skipped`: no damage was found, but the subject was too large or too busy to be checked completely.
  *
  * @stability unstable

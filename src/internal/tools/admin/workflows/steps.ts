@@ -22,7 +22,7 @@ import { toDateTime } from "../../../jobs/definition/model.ts"
 import { readJobManifest } from "../../../jobs/storage/manifest.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../../../store/transaction/chunks.ts"
-import { type Address, decodeEntry, type Entry, keyOf } from "../../../workflows/storage/layout.ts"
+import { type Address, decodeEntry, type Entry, isEntry, keyOf } from "../../../workflows/storage/layout.ts"
 import type { StoredExit } from "../../../workflows/storage/payloadsAndExits.ts"
 import { jobTypeOf } from "../../../workflows/storage/stateMachine.ts"
 import { toStepName } from "../../../workflows/storage/stepNames.ts"
@@ -256,8 +256,9 @@ export const readSteps = Effect.fnUntraced(function*(reader: Reader, limit: numb
     if (values.length === 0 || isFull) {
       return { items: items.sort(compareSteps), cursor: values[0] && Cursor.encode(begin, prefix) }
     }
+    const entries = values.filter((value) => isEntry(value, prefix.length))
     const steps = yield* allReads(
-      values.map((value) => readStep(reader, unpackOrEmpty(Chunks.keyOf(value), prefix), toStored(value)))
+      entries.map((value) => readStep(reader, unpackOrEmpty(Chunks.keyOf(value), prefix), toStored(value)))
     )
     items.push(...steps.filter((step) => step !== undefined))
     count += values.length

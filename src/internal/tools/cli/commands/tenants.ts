@@ -98,7 +98,7 @@ const check = Command.make(
         bar.show(`checked ${count(rows, "rows")} and ${count(servers, "servers")}`)
       }
       const run = Stream.runForEachArray(Admin.tenants.check({ onProgress }), (findings) => {
-        problems += findings.filter(({ kind }) => kind !== "skipped").length
+        problems += findings.filter(({ kind }) => kind !== "skipped" && kind !== "unknown").length
         return Effect.andThen(bar.end, writeTable(findings, findingColumns, { json: options.json }))
       })
       return inTenant(options, run)
