@@ -1,14 +1,12 @@
 /**
  * The version of the stored format, and the error for a store with a different version.
  *
- * One number covers everything that the library stores: tables, functions, key layout and row encodings. Increment it
- * with any incompatible change. A driver records the version when it creates a store, and rejects any other version,
- * lower or higher, before it writes anything. The code above the drivers therefore reads only one format and treats any
- * other row as corrupt.
+ * `docs/decisions/0033-format-version.md` says which changes need a new version. A driver records the version when it
+ * creates a store, and rejects any other version, lower or higher, before it writes anything. The code above the drivers
+ * therefore reads only one format.
  *
  * A later library fences a store by setting its version to the negative of the one that it migrates to. A driver
- * therefore checks the version in every transaction, and not only when it opens the store
- * (`docs/decisions/0033-format-version.md`).
+ * therefore checks the version in every transaction, and not only when it opens the store.
  */
 import type { BackendError } from "../../../BackendError.ts"
 import { backendError } from "./errors.ts"
