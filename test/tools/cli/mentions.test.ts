@@ -19,7 +19,7 @@ const findMentions = (file: string) => {
   const advice = /(Problems|workflowDetail)\.ts$/.test(file) ? text.match(/"[^"\n]*`[^"\n]*"/g) ?? [] : []
   return [
     // A backtick after `(` or `=` begins a template literal.
-    ...text.matchAll(/(?:(?<![(=] ?)`|npx |[Rr]un |\()effect-dgen ([a-z][a-z-]*)(?: ([a-z][a-z-]*))?/g),
+    ...text.matchAll(/(?:(?<![(=]\s*)`|npx |[Rr]un |\()effect-dgen ([a-z][a-z-]*)(?: ([a-z][a-z-]*))?/g),
     ...advice.flatMap((sentence) => [...sentence.matchAll(/[ "]`([a-z][a-z-]*)(?: ([a-z][a-z-]*))?[^`]*`/g)])
   ].map(([, noun, verb]) => ({ file, noun: noun!, verb }))
 }
