@@ -7,17 +7,6 @@
 import type { KeyRange } from "../../../Tuple.ts"
 
 /**
- * The native functions behind `Buffer#toString`. They accept any `Uint8Array`, which avoids allocating a `Buffer` per
- * key.
- */
-const { hexSlice, hexWrite, latin1Slice, latin1Write } = Buffer.prototype as unknown as {
-  hexSlice(this: Uint8Array, start: number, end: number): string
-  hexWrite(this: Uint8Array, text: string, start: number, length: number): number
-  latin1Slice(this: Uint8Array, start: number, end: number): string
-  latin1Write(this: Uint8Array, text: string, start: number, length: number): number
-}
-
-/**
  * Maximum size of a typed array that V8 stores on its heap. V8 moves such an array off the heap when code passes it to
  * a native function, creates a view of it or reads its `buffer`. The move costs more than copying the array.
  */
@@ -26,6 +15,15 @@ const MAX_ON_HEAP_BYTES = 64
 /** Off-heap buffer into which a short array is copied before a native call. */
 const scratch = Buffer.allocUnsafeSlow(MAX_ON_HEAP_BYTES)
 
+const asBuffer = (bytes: Uint8Array): Buffer => Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length)
+
+/** Returns a `Buffer` that starts with `bytes`. It is valid until the next call. */
+const toReadable = (bytes: Uint8Array): Buffer => {
+  if (bytes.length > MAX_ON_HEAP_BYTES) return asBuffer(bytes)
+  scratch.set(bytes)
+  return scratch
+}
+
 /** A constructor that returns its argument, so that a subclass adds its fields to an existing object. */
 const IdentityConstructor = function(target: object) {
   return target
@@ -33,7 +31,7 @@ const IdentityConstructor = function(target: object) {
 
 /**
  * Caches a key's latin1 string in a private field, which is invisible to other code and much faster than
- * `defineProperty`.
+ * `defineProperty`. It saves about a tenth of a call's CPU time (`docs/decisions/0077-fast-paths.md`).
  */
 class InternedKey extends IdentityConstructor {
   readonly #latin1: string
@@ -61,25 +59,18 @@ export const toLatin1 = (key: Uint8Array): string => InternedKey.toLatin1(key)
 /** Returns the first `length` bytes as a latin1 string. */
 export const prefixToLatin1 = (bytes: Uint8Array, length: number): string => sliceToLatin1(bytes, 0, length)
 
-export const sliceToLatin1 = (bytes: Uint8Array, begin: number, end: number): string => {
-  if (bytes.length > MAX_ON_HEAP_BYTES) return latin1Slice.call(bytes, begin, end)
-  scratch.set(bytes)
-  return latin1Slice.call(scratch, begin, end)
-}
+export const sliceToLatin1 = (bytes: Uint8Array, begin: number, end: number): string =>
+  toReadable(bytes).toString("latin1", begin, end)
 
 /** Returns the first `length` bytes, by default all, as a hexadecimal string. */
-export const toHex = (bytes: Uint8Array, length = bytes.length): string => {
-  if (bytes.length > MAX_ON_HEAP_BYTES) return hexSlice.call(bytes, 0, length)
-  scratch.set(bytes)
-  return hexSlice.call(scratch, 0, length)
-}
+export const toHex = (bytes: Uint8Array, length = bytes.length): string => toReadable(bytes).toString("hex", 0, length)
 
 /** Decodes a valid hexadecimal string. */
 export const fromHex = (hex: string): Uint8Array => {
   const length = hex.length >>> 1
-  if (length <= MAX_ON_HEAP_BYTES) return copyPrefix(scratch, hexWrite.call(scratch, hex, 0, length))
+  if (length <= MAX_ON_HEAP_BYTES) return copyPrefix(scratch, scratch.write(hex, 0, length, "hex"))
   const bytes = new Uint8Array(length)
-  hexWrite.call(bytes, hex, 0, length)
+  asBuffer(bytes).write(hex, "hex")
   return bytes
 }
 
@@ -198,7 +189,7 @@ export const toCompact = (bytes: Uint8Array): CompactValue => {
 export const fromCompact = (compact: CompactValue): Uint8Array => {
   if (typeof compact !== "string") return compact
   const bytes = allocUnsafe(compact.length)
-  latin1Write.call(bytes, compact, 0, compact.length)
+  asBuffer(bytes).write(compact, "latin1")
   return bytes
 }
 
