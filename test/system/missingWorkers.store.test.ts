@@ -214,7 +214,7 @@ storeSuite((name, backend) => {
   })
 })
 
-it.effect("a worker in another tenant layer stays alive under a TestClock, which pauses its heartbeats", () =>
+it.effect("a worker in another tenant layer stays alive under a TestClock, where its heartbeats are dormant", () =>
   Effect.gen(function*() {
     const worker = yield* startProcess()
     yield* worker.run(openLayer(Mail.layerWorker(() => Effect.void)))

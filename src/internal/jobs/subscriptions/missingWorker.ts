@@ -92,7 +92,7 @@ const diagnose = Effect.fnUntraced(function*(tx: Attempt, job: AwaitedJob, clock
   const jobScope = yield* findNeededType(tx, job)
   if (jobScope === undefined) return {}
   const { type } = jobScope.model
-  // Heartbeats pause under a `TestClock`.
+  // Heartbeats are dormant under a `TestClock`.
   const aliveSince = getTestTime(clock) === undefined ? tx.timeMillis - LIVENESS_MILLIS : -Infinity
   if ((yield* readWorkers(tx, type)).some(({ record }) => record!.renewedMillis > aliveSince)) return {}
   if ((yield* isPausedIn(tx)) || (yield* Settings.read(jobScope)).isPaused) return { isPaused: true }
