@@ -1,6 +1,6 @@
 /** Tests `Admin.workflows`, and the admin operations on the jobs of workflows. */
 import { assert } from "@effect/vitest"
-import { Effect, Exit, Fiber, Latch, Layer, Redacted, Schema, Stream } from "effect"
+import { Effect, Exit, Fiber, Latch, Layer, Redacted, Schedule, Schema, Stream } from "effect"
 import { Admin, DgenPersistence, DgenWorkflow, Tenant, type Transaction } from "effect-dgen"
 import { PersistedQueue } from "effect/persistence"
 import { Activity, DurableClock, DurableDeferred, DurableQueue, Workflow } from "effect/workflow"
@@ -123,6 +123,20 @@ workflowSuite("admin", (test) => {
       assert.deepStrictEqual(
         [shown(finished.result?.value), shown(finished.steps.items[2]!.exit?.value), finished.waits],
         ["open", "open", []]
+      )
+    })
+  )
+
+  test(
+    "a retry with a schedule shows its attempts and its current backoff, and no other steps",
+    Effect.gen(function*() {
+      const schedule = Schedule.concat(Schedule.duration("5 millis"), Schedule.spaced("1 day"))
+      yield* startProcess(Flow.toLayer(() => Activity.retry(step([], "charge", Effect.fail("busy")), { schedule })))
+      const id = yield* start(Flow, 1)
+      const { steps } = yield* untilDetail("Flow", id, ({ waits }) => waits[0]?.name.endsWith("charge/2") === true)
+      assert.deepStrictEqual(
+        steps.items.map(({ attempt, exit, kind }) => [kind, attempt, exit?.outcome]),
+        [["activity", 1, "failed"], ["activity", 2, "failed"], ["sleep", undefined, undefined]]
       )
     })
   )

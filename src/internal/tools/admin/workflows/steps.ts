@@ -13,7 +13,7 @@ import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import * as Cursor from "../../../base/encoding/cursor.ts"
 import { unpackOrEmpty } from "../../../base/encoding/unpackOrEmpty.ts"
-import { SLEEP_PREFIX } from "../../../base/platform/effectInternals.ts"
+import { BACKOFF_PREFIX, SLEEP_PREFIX } from "../../../base/platform/effectInternals.ts"
 import { ANY, child, type Mask, UNKNOWN } from "../../../base/redaction/mask.ts"
 import { mergeMasks } from "../../../base/redaction/maskVersions.ts"
 import { decodeMask } from "../../../base/redaction/storedMask.ts"
@@ -61,7 +61,7 @@ export interface ExitRow {
 /**
  * An entry in the history of an execution.
  *
- * - An activity appears once an attempt has ended.
+ * - An activity appears once an attempt has ended. The backoff of `Activity.retry` appears as a sleep while it lasts.
  * - A sleep without a name, such as that of a timeout, is named by its duration: `30 minutes`, and then `30 minutes
  *   (2)`. A sleep that was cancelled has the outcome `interrupted`.
  * - A `patch` is the marker of an execution for which `DgenWorkflow.patched` is true.
@@ -235,6 +235,9 @@ const readStep = (reader: Reader, path: Tuple.Tuple, stored: Stored): Effect.Eff
   return Effect.succeed(makeStep(isSleep ? "sleep" : "activity", name, entry?.startedAt ?? at, { ...end, attempt }))
 }
 
+/** `Activity.retry` records a step and a sleep after each failure. Once they have ended, the attempts' times say the same. */
+const isPastBackoff = ({ exit, name }: StepRow): boolean => name.startsWith(BACKOFF_PREFIX) && exit !== undefined
+
 const endMillis = ({ endedAt }: StepRow): number => endedAt?.epochMilliseconds ?? Number.MAX_SAFE_INTEGER
 
 export const compareSteps = (a: StepRow, b: StepRow): number =>
@@ -260,7 +263,7 @@ export const readSteps = Effect.fnUntraced(function*(reader: Reader, limit: numb
     const steps = yield* allReads(
       entries.map((value) => readStep(reader, unpackOrEmpty(Chunks.keyOf(value), prefix), toStored(value)))
     )
-    items.push(...steps.filter((step) => step !== undefined))
+    items.push(...steps.filter((step): step is StepRow => step !== undefined && !isPastBackoff(step)))
     count += values.length
     for (const value of values) bytes += value.bytes.length
     begin = Bytes.keyAfter(values.at(-1)!.keys.at(-1)!)
