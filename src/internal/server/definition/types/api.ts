@@ -346,6 +346,8 @@ export interface Handle<M, State, Event = never, Tuid = Tuple.Tuple> extends Cli
    * - a `BackendError`, if the tenant layer has stopped, for example because its tenant was removed
    *
    * Actions can still be running. To end a program when its server stops, run `Effect.flatMap(handle.awaitStop, Effect.fail)`.
+   * A closing scope interrupts the fibers that were forked into it after the start, before it stops the handle. Such a
+   * fiber gets no reason, so log a shutdown with `Effect.onInterrupt`.
    *
    * **Example** (Noticing that the restart schedule has ended)
    *
