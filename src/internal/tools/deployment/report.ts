@@ -119,7 +119,8 @@ const REMEDIES: Record<Finding["kind"], string> = {
   idempotencyKey: "Keep the workflow's key for the payloads that callers may repeat, or from which they derive tokens",
   ignoredField:
     "If the field was renamed, read it under its stored name with Schema.encodeKeys. To drop it, add a version of the " +
-    "state or event with a migration, or declare it as optional while it is stored",
+    "state or event with a migration, or declare it as optional while it is stored. This finding is expected in a " +
+    "rollback to code that lacks a new field",
   missingCode:
     "Unless another service runs it, keep the code under its stored name until its data is finished or removed"
 }
