@@ -175,7 +175,6 @@ const cases: Record<string, Case> = {
     Effect.andThen(addJobs, Deployment.check(Work.layerWorker(() => Effect.void), { onProgress: mistaken })),
   "workflow": workflow(mistaken),
   "workflow's result": workflow(() => Effect.sync(mistaken)),
-  "activity": workflow(() => Activity.make({ name: "step", execute: mistaken })),
   "activity's result": workflow(() => Activity.make({ name: "step", execute: Effect.sync(mistaken) })),
   "activityTx": workflow(() => DgenWorkflow.activityTx({ name: "step", execute: mistaken })),
   "activitySql": workflow(() => DgenWorkflow.activitySql({ name: "step", execute: mistaken })),

@@ -131,17 +131,6 @@ const countVersionWait = (run: Run, name: string, error: Error): Effect.Effect<v
   return run.reportMismatch(`${problem}. Deploy that code: ${formatThrownMessage(error)}`)
 }
 
-const invalidExecute = (name: string, cause?: unknown): TypeError =>
-  new TypeError(
-    `the execute of the activity "${name}" must be an Effect, not a function or a promise. ` +
-      "Wrap an async function with Effect.promise, except in activityTx",
-    cause === undefined ? {} : { cause }
-  )
-
-/** `Activity.make` hides its `execute`. One that is no effect shows only in this error from Effect's own code. */
-const lacksPipe = (defect: unknown): boolean =>
-  isInstanceOf(defect, TypeError) && defect.message === "effect.pipe is not a function"
-
 /**
  * Runs an activity's body, and repeats it after a `RetryAfter` or after an error that a rolling deploy causes. If the
  * activity's schema declares the latter, the workflow receives it instead, and only its next attempt is delayed. A
@@ -157,8 +146,6 @@ const obeyRetryErrors = Effect.fnUntraced(function*<A, E, R>(
   for (let waits = 0;; waits++) {
     const exit = yield* Effect.exit(execute)
     if (Exit.isSuccess(exit)) return exit.value
-    const defect = Cause.squash(exit.cause)
-    if (lacksPipe(defect)) return yield* Effect.die(invalidExecute(activity.name, defect))
     const request = findRetryError(exit.cause)
     if (request?._tag === "PermanentFailure") return yield* Effect.die(request)
     const reason = request ?? findRolloutError(exit.cause)
@@ -314,7 +301,9 @@ export const transactionalActivity = <Success extends Schema.Constraint, Error e
   wrap = (execute: Effect.Effect<unknown, E, R>) => execute
 ) => {
   const { error, execute, name, success } = options
-  if (!Effect.isEffect(execute)) throw invalidExecute(name)
+  if (!Effect.isEffect(execute)) {
+    throw new TypeError(`the execute of the activity "${name}" must be an Effect, not a function or a promise`)
+  }
   const unknown = findUnknownOption(options, ["name", "success", "error", "execute"], OPTION_PLACES)
   if (unknown !== undefined) throw new TypeError(`the activity "${name}": ${unknown.option} ${unknown.problem}`)
   const schemas = { successSchema: success ?? Schema.Void, errorSchema: error ?? Schema.Never }
