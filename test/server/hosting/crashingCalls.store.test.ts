@@ -4,11 +4,12 @@ import { Effect, Exit, Fiber, Layer, Schedule, Schema, Scope } from "effect"
 import { DgenQueue, DgenServer, Tenant } from "effect-dgen"
 import * as Queue from "../../../src/internal/queue/queue.ts"
 import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
+import { failWith } from "../../support/commits.ts"
 import { idle } from "../../support/idle.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { untilTrue } from "../../support/until.ts"
 import { atOnce } from "../../support/within.ts"
-import { failureOf, inTenant, makeTests, otherTenantLayer, serverKeys, until } from "../support.ts"
+import { failureOf, inTenant, interceptedTenant, makeTests, otherTenantLayer, serverKeys, until } from "../support.ts"
 
 const does = { payload: Schema.String }
 const tuid = ["till"]
@@ -128,6 +129,23 @@ storeSuite((name, backend) => {
         const pairs = (second: string) => Array.from({ length: 20 }, () => ["add", second]).flat()
         const results = yield* Effect.forEach(pairs("crash"), ask, { concurrency: "unbounded" })
         assert.deepStrictEqual(results, pairs("DeadLettered"))
+      })
+    )
+
+    test(
+      "a call that is retried at once does not keep the process busy while the store cannot count its crashes",
+      Effect.gen(function*() {
+        const { host, runs } = makeTill()
+        const call = yield* Effect.forkChild(Effect.flip((yield* client).call("Ask", "crash", PATIENT)))
+        yield* Effect.sleep("2 seconds")
+        const limit = 20
+        let isFull = true
+        const before = () => isFull && runs.count > 0 && runs.count < limit ? failWith("DiskFull") : Effect.void
+        yield* inTenant(yield* interceptedTenant({ before }))(host())
+        yield* Effect.sleep("3 seconds")
+        assert.isBelow(runs.count, limit)
+        isFull = false
+        assertDead(yield* Fiber.join(call))
       })
     )
 

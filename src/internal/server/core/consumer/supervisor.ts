@@ -66,7 +66,7 @@ import { failedItem, handleTurnFailure, judgeTurn, runTurn } from "./turn.ts"
  */
 const MAX_STORE_FAILURE_DELAY_MILLIS = 60_000
 
-/** Delay before the crash of an impure handler is recorded again, if the store has failed to record it. */
+/** Delay after a crash that the store has failed to record, if the next turn would otherwise come at once or never. */
 const RECORD_RETRY_MILLIS = 1_000
 
 const DEFAULT_RESTART = cappedBackoff("50 millis", "30 seconds")
@@ -198,8 +198,9 @@ export class Supervisor {
         : this.#shorten(scheduled, item, verdict, yield* Clock.currentTimeMillis)
       const isRecorded = yield* handleTurnFailure(this.#server, this.#consumer, failure, verdict, delay.millis)
       this.#consumer.releaseAttempt()
-      // Without the record, the message would be neither dead nor reported. The next turn only repeats the remembered crash.
-      if (impure !== undefined && !isRecorded) {
+      // Without the record, the message is neither dead nor reported, and its crash is not counted. For an impure handler,
+      // the next turn only repeats the remembered crash.
+      if (!isRecorded && (impure !== undefined || delay.millis === 0)) {
         return yield* this.#untilStopped(Effect.sleep(RECORD_RETRY_MILLIS), undefined)
       }
       const wait = item === undefined ? delay.run : this.#delayUntil(delay, endOfItemDelay(item), impure)
