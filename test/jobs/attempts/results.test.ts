@@ -1,6 +1,6 @@
 /** Tests that a result which cannot be stored is reported, and never repeats its handler. */
 import { assert } from "@effect/vitest"
-import { Effect, Logger, Result, Schedule, Schema } from "effect"
+import { Effect, Exit, Logger, Result, Schedule, Schema } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
 import { jobsSuite } from "../suite.ts"
 import { openLayer, pass } from "../support.ts"
@@ -49,6 +49,21 @@ jobsSuite("results", ({ timed }) => {
       )
     )
   }
+
+  timed(
+    "a result that only looks like an effect, or is an exit that the schema declares, is stored",
+    0,
+    Effect.gen(function*() {
+      const assertStored = Effect.fnUntraced(function*<A>(name: string, data: Schema.Codec<A, any>, first: A, last: A) {
+        const Work = Jobs.make(name, { data })
+        yield* Effect.andThen(transact(Work.add(1, first)), openLayer(Work.layerWorker(() => Effect.succeed(last))))
+        assert.deepInclude(yield* Work.awaitEnd(1), { data: last })
+      })
+      yield* assertStored("record", Schema.Record(Schema.String, Schema.String), {}, { "~effect/Effect": "a header" })
+      const Outcome = Schema.suspend(() => Schema.Exit(Schema.Int, Schema.Never, Schema.Defect()))
+      yield* assertStored("exit", Outcome, Exit.succeed(1), Exit.succeed(2))
+    })
+  )
 
   timed(
     "a handler that returns a promise, or a batch handler that returns no Results, runs once",

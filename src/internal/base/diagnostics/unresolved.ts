@@ -9,7 +9,6 @@ import * as Effect from "effect/Effect"
 import { constVoid } from "effect/Function"
 import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
-import * as SchemaAST from "effect/SchemaAST"
 import { isError } from "../platform/realms.ts"
 import { tryOr } from "./formatValue.ts"
 
@@ -26,14 +25,15 @@ export const catchIfPromise = (value: unknown, onRejected: (reason: unknown) => 
 /** Errors and exits are effects too, but can be data. A struct without required fields would accept any effect. */
 const isData = (effect: unknown, schema: Schema.Constraint | undefined): boolean =>
   isError(effect) ||
-  (schema !== undefined && (SchemaAST.isDeclaration(schema.ast) || SchemaAST.isUnion(schema.ast)) &&
+  (schema !== undefined && ["Declaration", "Union", "Suspend"].includes(schema.ast._tag) &&
     Schema.is(schema as Schema.Top)(effect))
 
 /** Names an unresolved result, such as "a promise". Returns `undefined` for a plain value, whose schema is `schema`. */
 export const describeUnresolved = (value: unknown, schema?: Schema.Constraint): string | undefined => {
   if (catchIfPromise(value)) return "a promise"
   return tryOr(() => {
-    const isEffect: boolean = Effect.isEffect(value)
+    // `isEffect` looks only for a property with a certain name, which a record of a user's keys can have too.
+    const isEffect: boolean = Effect.isEffect(value) && Predicate.isIterable(value)
     if (isEffect) return isData(value, schema) ? undefined : "an effect"
     const isGenerator = Predicate.hasProperty(value, Symbol.toStringTag) &&
       String(value[Symbol.toStringTag]).endsWith("Generator")
