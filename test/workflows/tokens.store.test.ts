@@ -102,6 +102,17 @@ workflowSuite("tokens", (test) => {
   )
 
   test(
+    "the engine starts no execution with an id that its signals and interrupts would refuse",
+    Effect.gen(function*() {
+      const engine = yield* WorkflowEngine.WorkflowEngine
+      const before = yield* countRows
+      const started = engine.execute(Flow, { executionId: "order-7", payload: { n: 1 }, discard: true })
+      assert.include(yield* defectOf(started), "cannot be the id of an execution")
+      assert.strictEqual(yield* countRows, before)
+    })
+  )
+
+  test(
     "a token that names another deferred or a timer is rejected, and changes nothing",
     Effect.gen(function*() {
       yield* startFlow(concurrently(awaitSignal("approval"), storedSleep("cool", "1 day")))

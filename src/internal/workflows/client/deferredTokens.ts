@@ -1,6 +1,6 @@
 /**
  * Checks that a token, which usually comes from a request, names the deferred that the application means to complete,
- * and that a signal or an interrupt has the id of an execution.
+ * and that a start, a signal or an interrupt has the id of an execution.
  *
  * Otherwise the holder of a token for one `DurableDeferred` could complete it through the endpoint of another. A signal
  * is stored even if its execution does not exist yet, so one with a wrong id, such as an order's number, would be lost.
@@ -36,11 +36,15 @@ const invalidToken = (problem: string) => rejectSignal("token", problem)
 export const checkExecutionId = (id: string): Effect.Effect<void, InvalidOption> =>
   EXECUTION_ID.test(id) ? Effect.void : invalidToken(`${NO_ID}, or give completeTx the workflow and its key`)
 
+export const isExecutionId = (id: unknown): boolean => typeof id === "string" && EXECUTION_ID.test(id)
+
+/** The error for a value that is not an execution's id. `missed` says what has not happened to the execution. */
+export const invalidId = (missed: "started" | "interrupted"): InvalidOption =>
+  new InvalidOption({ option: "executionId", problem: `${NO_ID}. Nothing was ${missed}` })
+
 /** Fails unless an interrupt has an execution's id. With a key, it would miss its execution, which would then go on. */
-export const checkInterruptedId = (id: unknown): Effect.Effect<void, InvalidOption> => {
-  if (typeof id === "string" && EXECUTION_ID.test(id)) return Effect.void
-  return Effect.fail(new InvalidOption({ option: "executionId", problem: `${NO_ID}. Nothing was interrupted` }))
-}
+export const checkInterruptedId = (id: unknown): Effect.Effect<void, InvalidOption> =>
+  isExecutionId(id) ? Effect.void : Effect.fail(invalidId("interrupted"))
 
 /** Fails unless `named`, the name in a token, belongs to the deferred. */
 export const checkDeferredName = ({ name }: DurableDeferred.Any, named: string): Effect.Effect<void, InvalidOption> => {

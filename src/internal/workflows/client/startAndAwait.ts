@@ -35,6 +35,7 @@ import * as Layout from "../storage/layout.ts"
 import { type Address, isFinished, keyOf, readEntry, readState, type State } from "../storage/layout.ts"
 import * as Values from "../storage/payloadsAndExits.ts"
 import * as Executions from "../storage/stateMachine.ts"
+import { invalidId, isExecutionId } from "./deferredTokens.ts"
 import {
   addressOf,
   awaitExecution,
@@ -249,6 +250,8 @@ export const execute = Effect.fnUntraced(function*(
   workflow: Workflow.Any,
   { detached, discard, executionId: id, parent, payload }: Parameters<WorkflowEngine.Encoded["execute"]>[1]
 ): Effect.fn.Return<Outcome | void> {
+  // A direct caller of the engine chooses the id. With one of another form, no signal or interrupt would be accepted.
+  if (!isExecutionId(id)) return yield* Effect.die(invalidId("started"))
   const address = { workflow: workflow._tag, id }
   const start = yield* prepareStart(engine, workflow, address, payload)
   const frame = yield* withFrame(Effect.succeed)
