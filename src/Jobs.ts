@@ -471,7 +471,7 @@ export interface JobType<in out A> {
    * Waits until a job is finished, dead or removed, and returns that state with the job's data. Returns immediately if
    * the job has already ended. The wait continues through retries, and through the next run of a job that was
    * resubmitted while it was running. It has no time limit, so add `Effect.timeout` if you need one.
-   * If no process has a worker for the job, a warning says so after 30 seconds.
+   * If no process has a worker for the job, a warning says so within a minute, or later if the job is not yet due.
    *
    * With a `retention` of 0, a job is removed as it finishes, so its state is `"removed"`.
    *

@@ -1,12 +1,14 @@
 /** A wait for work that no process runs, because a layer was forgotten or a tenant is misspelt. */
 import { assert, describe, it } from "@effect/vitest"
-import { Array, Context, Effect, Fiber, Layer, Logger, Option, Schema, Stream } from "effect"
+import { Array, Clock, Context, type Duration, Effect, Fiber, Layer, Logger, Option, Schema, Stream } from "effect"
 import { Admin, Backend, DgenPersistence, DgenWorkflow, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { DgenPromise } from "effect-dgen/promise"
 import { PersistedQueue } from "effect/persistence"
 import { TestClock } from "effect/testing"
-import { DurableQueue } from "effect/workflow"
+import { DurableClock, DurableQueue } from "effect/workflow"
+import { expectWorker } from "../../src/internal/jobs/subscriptions/missingWorker.ts"
 import { Roles } from "../../src/internal/store/processes/processTables.ts"
+import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { harness, openLayer, pass } from "../jobs/support.ts"
 import { idle } from "../support/idle.ts"
 import { storeSuite } from "../support/storeSuite.ts"
@@ -107,7 +109,7 @@ storeSuite((name, backend) => {
     }
 
     timed(
-      "a hundred waits, whose worker has a misspelt tenant, share one read and one warning",
+      "a hundred waits, whose worker has a misspelt tenant, share one check and one warning",
       0,
       Effect.gen(function*() {
         const worker = yield* startProcess({}, ["jbos"])
@@ -118,7 +120,7 @@ storeSuite((name, backend) => {
         seen.registryReads = 0
         yield* pass("2 minutes")
         yield* assertWarning(seen.warnings, `"mail"`)
-        assert.strictEqual(seen.registryReads, 1)
+        assert.strictEqual(seen.registryReads, 2)
       })
     )
 
@@ -133,8 +135,23 @@ storeSuite((name, backend) => {
         yield* Effect.andThen(add(1), fork(Effect.all([addAndAwait(2), Child.execute({ n: 1 })], { concurrency: 2 })))
         yield* pass("200 seconds")
         assert.deepStrictEqual(seen.warnings, [])
-        yield* Effect.andThen(stop, pass("1 minute"))
+        yield* Effect.andThen(stop, pass("70 seconds"))
         yield* assertWarning(seen.warnings, `"mail"`)
+      })
+    )
+
+    timed(
+      "a worker that restarts during a check causes no warning",
+      0,
+      Effect.gen(function*() {
+        const worker = yield* startProcess()
+        const sleep = Effect.as(DurableClock.sleep({ name: "cool", duration: "3 days" }), "")
+        const open = worker.run(openLayer(Layer.fresh(Child.toLayer(() => sleep))))
+        const stop = yield* open
+        const { fork, seen } = yield* startProcess()
+        yield* fork(Child.execute({ n: 1 }))
+        yield* Effect.all([pass("25 seconds"), stop, pass("15 seconds"), open, pass("1 minute")])
+        assert.deepStrictEqual(seen.warnings, [])
       })
     )
 
@@ -226,3 +243,18 @@ it.effect("a worker in another tenant layer stays alive under a TestClock, where
     for (let minutes = 0; minutes < 10; minutes++) yield* Effect.andThen(TestClock.adjust("1 minute"), idle)
     assert.deepStrictEqual(seen.warnings, [])
   }).pipe(Effect.scoped, Effect.provide(Layer.provideMerge(Tenant.layer(["clock"]), MemoryBackend.layer))))
+
+it.effect("the number of timers does not grow with the waits for one job type, and another type still gets its own", () =>
+  Effect.gen(function*() {
+    const [tenant, clock] = [yield* CurrentTenant, yield* Clock.Clock]
+    let timers = 0
+    const sleep = (duration: Duration.Duration) => (timers++, clock.sleep(duration))
+    const context = Context.make(Clock.Clock, { ...clock, sleep })
+    const timersAfter = (type: string, from: number, to: number) => {
+      for (let id = from; id < to; id++) expectWorker(tenant, { type, id }, context, `${type} ${id}`)
+      return timers
+    }
+    const bounded = timersAfter("mail", 0, 1_000)
+    assert.strictEqual(timersAfter("mail", 1_000, 2_000), bounded)
+    assert.strictEqual(timersAfter("report", 0, 1), bounded + 1)
+  }).pipe(Effect.provide(Layer.provideMerge(Tenant.layer(["many"]), MemoryBackend.layer))))

@@ -7,7 +7,8 @@
  * 1. The first check comes after 30 seconds, so a shorter wait reads nothing. Later checks come at intervals that
  *    double, because a killed worker counts as alive for a while. During a pause, the interval does not grow.
  * 2. All waits for one job type share a check, and its checks are `CHECK_SPACING_MILLIS` apart.
- * 3. A tenant layer warns once for each job type.
+ * 3. A tenant layer warns once for each job type, and only if a second look confirms that it has no worker.
+ * 4. A job type has at most `MAX_WATCHERS`. Further waits rely on those.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
@@ -37,6 +38,12 @@ import * as Settings from "../storage/settings.ts"
 const FIRST_CHECK_MILLIS = 30_000
 const CHECK_SPACING_MILLIS = 10_000
 
+/** Time until the second look. The worker may only be restarting, and would then use up the one warning. */
+const RESTART_MILLIS = 20_000
+
+/** A watcher takes about 2.5 kB, even while its workflow is suspended and takes no other memory. */
+const MAX_WATCHERS = 200
+
 /** Time for which a due job must have been left alone, by callers that claim jobs without a worker. */
 const UNCLAIMED_MILLIS = 20_000
 
@@ -58,9 +65,9 @@ export interface AwaitedJob {
   readonly id: Tuple.Element
 }
 
-/** The sets contain the map keys of job types. */
+/** The map and the sets are indexed by the map keys of job types. */
 const stateOf = memoizeAcrossCopies("missingWorkers", (_tenant: TenantRuntime) => ({
-  watchers: new Map<string | symbol, Fiber.Fiber<void>>(),
+  watchersByType: new Map<string, Map<string | symbol, Fiber.Fiber<void>>>(),
   paused: new Set<string>(),
   warned: new Set<string>()
 }))
@@ -102,7 +109,9 @@ const diagnose = Effect.fnUntraced(function*(tx: Attempt, job: AwaitedJob, clock
 const check = Effect.fnUntraced(function*(tenant: TenantRuntime, job: AwaitedJob) {
   const { paused, warned } = stateOf(tenant)
   const clock = yield* Clock.Clock
-  const { isPaused, unserved } = yield* runTransaction(tenant, (tx) => diagnose(tx, job, clock), { isPoll: true })
+  const look = runTransaction(tenant, (tx) => diagnose(tx, job, clock), { isPoll: true })
+  const first = yield* look
+  const { isPaused, unserved } = first.unserved === undefined ? first : yield* Effect.delay(look, RESTART_MILLIS)
   if (isPaused) paused.add(elementToMapKey(job.type))
   else paused.delete(elementToMapKey(job.type))
   if (unserved === undefined || warned.has(elementToMapKey(unserved))) return
@@ -136,14 +145,19 @@ export const expectWorker = (
   context: Context.Context<never>,
   name?: string
 ): () => void => {
-  const { watchers } = stateOf(tenant)
+  const { watchersByType } = stateOf(tenant)
+  const type = elementToMapKey(job.type)
+  const watchers = watchersByType.get(type) ?? new Map<string | symbol, Fiber.Fiber<void>>()
   const key = name ?? Symbol()
-  if (!watchers.has(key)) {
+  if (!watchers.has(key) && watchers.size < MAX_WATCHERS) {
     const settings = telemetrySettings(context).set(Clock.Clock.key, Context.get(context, Clock.Clock))
     const run = runForkClean(Context.merge(tenant.context, Context.makeUnsafe<never>(settings)))
     const fiber = run(watch(tenant, job, name === undefined ? Infinity : MAX_WORKFLOW_WATCH_MILLIS))
-    watchers.set(key, Fiber.runIn(fiber, tenant.scope))
-    fiber.addObserver(() => watchers.delete(key))
+    watchersByType.set(type, watchers.set(key, Fiber.runIn(fiber, tenant.scope)))
+    fiber.addObserver(() => {
+      watchers.delete(key)
+      if (watchers.size === 0) watchersByType.delete(type)
+    })
   }
   return () => watchers.get(key)?.interruptUnsafe()
 }
