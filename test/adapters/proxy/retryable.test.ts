@@ -11,8 +11,10 @@ import { hostileValues } from "../../support/hostileValues.ts"
 
 const fields = { server: "Cart", tuid: "[1]", tag: "Add" }
 
+const reasonClasses = { ...BackendError }
+
 const storeErrors = (...reasons: Array<BackendError.Reason["_tag"]>) =>
-  reasons.map((tag) => new BackendError.BackendError({ reason: new BackendError[tag]({ message: tag }) }))
+  reasons.map((tag) => new BackendError.BackendError({ reason: new reasonClasses[tag]({ message: tag }) }))
 
 const stateError = (reason: StateCodec.StateError["reason"]) =>
   new StateCodec.StateError({ operation: "decode", reason, field: "", problem: reason })

@@ -106,7 +106,7 @@ const PHASES: ReadonlyArray<Phase> = [
   eachPage(checkTables),
   eachPage(checkActivity),
   (from, size) =>
-    Effect.flatMap(smallServers(from, size), (page) => page ? Effect.succeed(page) : oneServer(from, size)),
+    Effect.filterOrElse(smallServers(from, size), (page) => page !== undefined, () => oneServer(from, size)),
   eachInstance(JobType, checkJobCounters, "jobs", formatElement),
   eachInstance(JobType, checkExecutionCounters, "jobs", formatElement),
   eachInstance(DefinitionSpace, checkServerCounter, "definition", String),
