@@ -532,6 +532,7 @@ export interface JobType<in out A> {
    *
    * - If the handler succeeds, the job is finished. A returned value replaces the job's data. If that value cannot be stored, the
    *   job finishes without it, and the reason is logged and kept as the job's `error`.
+   * - If that value is a promise or an effect, the job is dead, because that work may not have been done.
    * - If the handler fails, the attempt fails. `PermanentFailure` ends the retries, and `RetryAfter` sets a minimum delay.
    * - If the lease is lost, the handler is interrupted.
    *

@@ -40,8 +40,9 @@ const MESSAGES: Record<string, ReadonlyArray<string>> = {
   ],
   "[[state.email]], not a promise": ["index"],
   "must return a boolean, not a promise": ["where"],
-  "its result cannot be stored: it is a promise": ["durable action's result", "job's promise", "batch's promises"],
-  "its result cannot be stored: it is an effect": ["job's effect", "job's completed effect"],
+  "the handler's result is a promise": ["durable action's result", "job's promise", "batch's promises"],
+  "the handler's result is an effect": ["job's effect"],
+  "its result cannot be stored: it is an effect": ["job's completed effect"],
   "is a promise. Wait for it": ["workflow's result", "activity's result"],
   "the execute of the activity \"step\" must be an Effect": ["activityTx", "activitySql"],
   "onProgress has failed": ["onProgress of tenants.check", "onProgress of Deployment.check"]

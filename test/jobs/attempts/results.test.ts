@@ -77,6 +77,9 @@ jobsSuite("results", ({ timed }) => {
       const layers = [
         [Work.layerWorker(send), "dead"],
         [Work.layerBatchWorker(send), "dead"],
+        [Work.layerWorker(() => Effect.sync<any>(request)), "dead"],
+        [Work.layerWorker(() => Effect.sync<any>(() => (runs++, Effect.log("never runs")))), "dead"],
+        [Work.layerBatchWorker((jobs) => Effect.sync<any>(() => jobs.map(request))), "dead"],
         [Work.layerBatchWorker(() => Effect.promise(request)), "finished"],
         [Work.layerBatchWorker(() => Effect.as(Effect.promise(request), surplusFailure)), "dead"]
       ] as const
@@ -87,7 +90,7 @@ jobsSuite("results", ({ timed }) => {
         assert.deepStrictEqual([yield* transact(Work.getState(id)), runs], [state, id + 1])
       }
       assert.strictEqual((yield* runFor(durableAction("server", { retry, handler: send }), 5_000)).state, "dead")
-      assert.strictEqual(runs, 5)
+      assert.strictEqual(runs, layers.length + 1)
     })
   )
 })

@@ -176,9 +176,8 @@ const toJobExit = <A, E>(
   if (results === undefined) return Exit.void
   const result: unknown = Array.isArray(results) && results.length === count ? results[index] : undefined
   if (!Result.isResult(result)) {
-    const problem = unresolved === undefined
-      ? `a batch handler must return void, or one Result for each of its ${count} jobs, in the same order`
-      : describeUnawaited(unresolved)
+    if (unresolved !== undefined) return Exit.die(new PermanentFailure({ cause: describeUnawaited(unresolved) }))
+    const problem = `a batch handler must return void, or one Result for each of its ${count} jobs, in the same order`
     // Any of the jobs may be the one that has failed, so an operator must decide.
     return Array.isArray(results) && results.some((other) => Result.isResult(other) && Result.isFailure(other))
       ? Exit.die(new PermanentFailure({ cause: problem }))

@@ -97,9 +97,19 @@ export class UnstorableResult {
   }
 }
 
-/** Says that a handler's result is of the `kind` "a promise", "an effect" or "a generator". */
+/**
+ * Says that a handler's result is of the `kind` "a promise", "an effect" or "a generator". Its job is dead, because
+ * finishing it could lose that work, and another attempt could repeat it.
+ */
 export const describeUnawaited = (kind: string): string =>
-  `it is ${kind}, whose work may not have been done. Run an effect with yield*, and a promise with Effect.promise`
+  `the handler's result is ${kind}, whose work may not have been done. ` +
+  "Run an effect with yield*, and a promise with Effect.promise"
+
+const failPermanently = (message: string): HandlerOutcome => ({
+  _tag: "Fail",
+  failure: new PermanentFailure({ cause: message }),
+  message
+})
 
 /**
  * Ends a job whose result cannot be stored. Another attempt would repeat the side effects of a handler that has
@@ -108,9 +118,7 @@ export const describeUnawaited = (kind: string): string =>
  */
 const withoutResult = (model: JobTypeModel, problem: unknown): HandlerOutcome => {
   const error = `the handler has succeeded, but its result cannot be stored: ${String(sanitizeThrown(problem))}`
-  return model.resultCodec === undefined
-    ? { _tag: "Finish", data: undefined, error }
-    : { _tag: "Fail", failure: new PermanentFailure({ cause: error }), message: error }
+  return model.resultCodec === undefined ? { _tag: "Finish", data: undefined, error } : failPermanently(error)
 }
 
 /**
@@ -145,7 +153,10 @@ export const toHandlerOutcome = (
   if (exit.value === undefined) return { _tag: "Finish", data: undefined }
   if (isInstanceOf(exit.value, UnstorableResult)) return withoutResult(model, exit.value.problem)
   const kind = describeUnresolved(exit.value, model.schema)
-  if (kind !== undefined) return withoutResult(model, describeUnawaited(kind))
+  if (kind !== undefined) {
+    // An exit is an effect whose work has been done.
+    return Exit.isExit(exit.value) ? withoutResult(model, `it is ${kind}`) : failPermanently(describeUnawaited(kind))
+  }
   const encoder = model.resultCodec === undefined ? model : { ...model, codec: model.resultCodec }
   const encoded = Effect.runSyncExit(encodeData(encoder, leased.job.id, exit.value))
   return Exit.isSuccess(encoded)
