@@ -210,6 +210,15 @@ test("a layer that registers nothing, or opens its own store, is refused before 
   )
 })
 
+test("a layer of workflows without their engine is told to provide it", function*() {
+  const Flow = Workflow.make("Flow", { payload: {}, idempotencyKey: () => "" })
+  const worker = Flow.toLayer(() => Effect.void)
+  // The CLI imports the layer, so no compiler has seen what it requires.
+  assert.match(yield* refusal(worker as Layer.Layer<never>), /WorkflowEngine.*Provide DgenWorkflow\.layer\(\)/)
+  assert.notInclude(yield* refusal(Layer.effectDiscard(Effect.fail("no settings"))), "DgenWorkflow")
+  assert.isEmpty((yield* Deployment.check(Layer.provideMerge(worker, DgenWorkflow.layer()))).findings)
+})
+
 test("a constructor can read, but fails at once if it writes or sends a message", function*() {
   yield* storeWork
   const { Cart, layer, Mails, Order, Stock } = makeShop()

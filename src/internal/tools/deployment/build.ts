@@ -10,6 +10,7 @@ import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"
 import * as Scope from "effect/Scope"
+import { WorkflowEngine } from "effect/workflow/WorkflowEngine"
 import { Backend, type DriverTransaction } from "../../../Backend.ts"
 import { InvalidArgument } from "../../../BackendError.ts"
 import * as Tenant from "../../../Tenant.ts"
@@ -60,7 +61,9 @@ const readOnlyBackend = ({ backend, prefix }: TenantRuntime): Backend["Service"]
 
 const buildFailure = (failure: Cause.Cause<unknown>) => {
   const cause = Cause.squash(failure)
-  return new InvalidLayer({ message: `the layer cannot be built for the check: ${formatThrownMessage(cause)}`, cause })
+  const problem = formatThrownMessage(cause)
+  const remedy = problem.includes(WorkflowEngine.key) ? ". Provide DgenWorkflow.layer() in the layer to check" : ""
+  return new InvalidLayer({ message: `the layer cannot be built for the check: ${problem}${remedy}`, cause })
 }
 
 /** Returns what the layer has registered, with the read-only tenant. Its services stay open until the scope closes. */
