@@ -1,6 +1,6 @@
 /** The CLI lists, shows, repairs and copies the executions of workflows. */
 import { assert, it } from "@effect/vitest"
-import { Effect, Exit, Layer, Logger, Option, Schema } from "effect"
+import { Effect, Exit, Layer, Logger, Option, Redacted, Schema } from "effect"
 import { DgenPersistence, DgenWorkflow, SqliteBackend, Tenant } from "effect-dgen"
 import { PersistedQueue } from "effect/persistence"
 import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workflow"
@@ -19,15 +19,19 @@ const quiet = { write: () => true }
 const cliFor = (filename: string) => (...args: ReadonlyArray<string>) =>
   runCli([...args, "--store", `sqlite:${filename}`, "--tenant", "app"], quiet)
 
-const application = (filename: string, body: (payload: { readonly n: number }) => Body) =>
+const application = (
+  filename: string,
+  body: (payload: { readonly n: number }) => Body,
+  loggers: ReadonlyArray<Logger.Logger<unknown, unknown>> = []
+) =>
   Effect.provide([
     Flow.toLayer(body).pipe(
       Layer.provideMerge(DgenWorkflow.layer({ shutdownGrace: 0 })),
       Layer.provideMerge(Layer.provide(PersistedQueue.layer, DgenPersistence.layerPersistedQueue)),
       Layer.provide(Tenant.layer(["app"])),
-      Layer.provide(SqliteBackend.layer({ filename }))
-    ),
-    Logger.layer([])
+      Layer.provide(SqliteBackend.layer({ filename })),
+      Layer.provideMerge(Logger.layer(loggers))
+    )
   ])
 
 it.live("the CLI lists and shows executions, and interrupts or removes one only after confirmation", () => {
@@ -99,6 +103,16 @@ it.live("an operator who follows the refusal of a retry has a refunded order cha
   }).pipe(application(filename, ({ n }) => bodies[n]!))
 })
 
+it.live("the CLI's list marks a key that it hides because the payload has a secret", () => {
+  const filename = path.join(temporaryFolder(), "app.db")
+  const payload = { card: Schema.Redacted(Schema.String) }
+  const Pay = Workflow.make("Pay", { payload, idempotencyKey: ({ card }) => Redacted.value(card) })
+  return Effect.gen(function*() {
+    yield* Pay.execute({ card: Redacted.make("visa") }, { discard: true })
+    assert.match(yield* cliFor(filename)("workflows", "list"), /^Pay .*Z +<redacted>$/m)
+  }).pipe(application(filename, () => Effect.succeed("")))
+})
+
 it.live("the CLI refuses a retry that would keep an interrupted child, and advises a removal", () => {
   const filename = path.join(temporaryFolder(), "app.db")
   const order = Effect.andThen(Flow.execute({ n: 1 }, { discard: true }), step([], "charge", Effect.fail("down")))
@@ -109,6 +123,17 @@ it.live("the CLI refuses a retry that would keep an interrupted child, and advis
     assert.match(message, /interrupted.*"Flow".*start it again.*`workflows remove`/)
     assert.include(message, yield* Flow.executionId({ n: 1 }))
   }).pipe(application(filename, ({ n }) => n === 0 ? order : DurableDeferred.await(Gate)))
+})
+
+it.live("the log names an execution whose run has failed as the CLI does", () => {
+  const filename = path.join(temporaryFolder(), "app.db")
+  const lines: Array<string> = []
+  const Earlier = Workflow.make("Flow", { payload: { n: Schema.String }, idempotencyKey: ({ n }) => n })
+  return Effect.gen(function*() {
+    const id = yield* Earlier.execute({ n: "one" }, { discard: true })
+    yield* untilTrue(() => lines.some((line) => line.includes("failed on attempt 1")))
+    assert.include(lines.join("\n"), `workflow "Flow", execution "${id}" failed on attempt 1`)
+  }).pipe(application(filename, () => Effect.succeed(""), [Logger.make(({ message }) => lines.push(String(message)))]))
 })
 
 it.live("the CLI shows why an execution that does not fit the code is stopped, and what continues it", () => {

@@ -24,6 +24,8 @@ const describeAction = (type: Tuple.Element, { requester }: StoredJobRow) => {
 }
 
 const formatJob = (type: Tuple.Element, id: Tuple.Element, row: StoredJobRow): string => {
+  const { kind, type: name } = labelsOfType(type)
+  if (kind === "workflow") return `workflow ${formatElement(name)}, execution ${formatElement(id)}`
   const origin = describeAction(type, row)
   return origin === undefined
     ? `${formatJobs(type)}: job ${formatElement(id)}`

@@ -275,7 +275,7 @@ const EXECUTION_ROWS = {
     STATUS: formatStatus(row),
     STARTED: row.startedAt,
     UPDATED: row.updatedAt,
-    KEY: row.idempotencyKey
+    KEY: row.idempotencyKey ?? "<redacted>"
   })
 }
 
