@@ -180,6 +180,22 @@ describe("a layer that opens a store", () => {
       yield* Effect.andThen(assertSilent({ schema }), assertRevision(schema, CURRENT))
     }))
 
+  it.live("a layer refuses a renamed schema, whose routines would use the store that has its former name", () =>
+    Effect.gen(function*() {
+      const [schema, renamed] = [yield* storeOf(CURRENT), freshSchema()]
+      yield* Effect.provide(Tenant.transact(set("balance", 1)), tenantLayer(schema))
+      const backup = yield* dump(schema)
+      yield* Effect.andThen(run(`ALTER SCHEMA ${schema} RENAME TO ${renamed}`), restoreDump(backup))
+      for (const readOnly of [false, true]) {
+        const { message } = yield* Effect.flip(open({ schema: renamed, readOnly }))
+        for (const part of ["was renamed", `npx effect-dgen sql --schema=${renamed}`]) assert.include(message, part)
+      }
+      yield* run(PostgresBackend.sql(renamed))
+      yield* Effect.provide(Tenant.transact(set("balance", 2)), tenantLayer(renamed))
+      const balanceIn = (name: string) => Effect.provide(stored("balance"), tenantLayer(name))
+      assert.deepStrictEqual([yield* balanceIn(schema), yield* balanceIn(renamed)], [1, 2])
+    }))
+
   it.live("a read-only layer only warns, and a replacement does not wait for a synchronous standby", () =>
     Effect.gen(function*() {
       const schema = yield* storeOf(OLDER)

@@ -47,11 +47,18 @@ const checkServer = async (connection: Connection, schema: string): Promise<bool
   return exists === "t"
 }
 
+const scriptCommand = (schema: string): string =>
+  `npx effect-dgen sql --schema=${quoteArgument(schema)} | psql -v ON_ERROR_STOP=1 OWNER_URL`
+
 const readStoreId = async (connection: Connection, schema: string, mustWrite: boolean): Promise<string> => {
   const meta = `${Literals.identifier(schema)}.meta`
   const data = Literals.text(`${Literals.identifier(schema)}.data`)
   const mayWrite = `has_table_privilege(to_regclass(${data}), 'INSERT, UPDATE, DELETE')`
-  const [row, other] = await connection.query(`SELECT format, store::text, ${mayWrite} FROM ${meta}`)
+  const routine = Literals.text(`${Literals.identifier(schema)}.open_incarnation`)
+  const isRenamed = `(SELECT strpos(prosrc, ${
+    Literals.text(meta)
+  }) = 0 FROM pg_proc WHERE oid = to_regproc(${routine}))`
+  const [row, other] = await connection.query(`SELECT format, store::text, ${mayWrite}, ${isRenamed} FROM ${meta}`)
   if (row === undefined) {
     return rejectOption(
       `the table "meta" in schema ${schema} is empty, as after a schema-only dump, a TRUNCATE or an unfinished restore. ` +
@@ -65,9 +72,17 @@ const readStoreId = async (connection: Connection, schema: string, mustWrite: bo
         "Copy it again into tables without rows, such as those from pg_dump --schema-only"
     )
   }
-  const [formatText, storeId, hasWritePrivilege] = row
+  const [formatText, storeId, hasWritePrivilege, wasRenamed] = row
   const format = Number(formatText)
   if (format !== FORMAT_VERSION) throw formatMismatch(`The store in schema ${schema}`, format)
+  // The bodies of the routines name their schema. A restored backup under the former name has the same id, so no other
+  // check would keep them from reading and writing it.
+  if (wasRenamed === "t") {
+    return rejectOption(
+      `the schema ${schema} was renamed, and its routines still use the former name. To replace them, run this, ` +
+        `where OWNER_URL connects to the primary as their owner: ${scriptCommand(schema)}`
+    )
+  }
   if (!mustWrite || hasWritePrivilege !== "f") return storeId!
   throw backendError(
     "ReadOnly",
@@ -124,6 +139,6 @@ export const updateRoutines = async (connection: Connection, schema: string, may
     `the routines in schema ${schema} have revision ${revision}, and effect-dgen ${VERSION} has revision ` +
       `${ROUTINES_REVISION}. The layer continues with them, because ${reason}. To replace them, run this with that ` +
       "release installed, where OWNER_URL connects to the primary as their owner",
-    `npx effect-dgen sql --schema=${quoteArgument(schema)} | psql -v ON_ERROR_STOP=1 OWNER_URL`
+    scriptCommand(schema)
   )
 }
