@@ -22,7 +22,7 @@ const assertRevised = (record: string) => {
   const { digest, revision, version } = JSON.parse(record)
   assert.isTrue(
     current.revision > revision || (current.revision === revision && current.digest === digest),
-    `The PostgreSQL routines differ from revision ${revision} of version ${version}, and existing stores would keep the ` +
+    `The PostgreSQL routines or views differ from revision ${revision} of version ${version}, and existing stores would keep the ` +
       `old ones. Set ROUTINES_REVISION to ${
         revision + 1
       }. If no release has that revision yet, run \`npm run fixtures\` instead`

@@ -68,7 +68,8 @@ export const postgresRoutines = (): Array<string> => postgresSchema().match(ROUT
 /** The routines of the latest release, or of the first one until that is published. */
 export const ROUTINES_FILE = "test/system/format/routines.json"
 
+/** The digest covers the views, because only a higher revision keeps an older script from replacing them. */
 export const describeRoutines = () => ({
   revision: ROUTINES_REVISION,
-  digest: hash("sha256", postgresRoutines().join(""))
+  digest: hash("sha256", [...postgresRoutines(), ...viewStatements(identifier(SCHEMA))].join(""))
 })

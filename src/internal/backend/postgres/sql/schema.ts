@@ -32,9 +32,9 @@ import { PIN_PATH, pinFunction } from "./searchPath.ts"
 import { tableComments, VIEW_NAMES, viewStatements } from "./views.ts"
 
 /**
- * Raise this when a released routine's body changes. The set of routines, their signatures and their meanings belong to
- * the format: a library must work with every revision of its format, also when a call that began in one continues in
- * the next (`docs/decisions/0033-format-version.md`).
+ * Raise this when a released routine's body or a released view changes. The set of routines, their signatures and their
+ * meanings belong to the format: a library must work with every revision of its format, also when a call that began in
+ * one continues in the next (`docs/decisions/0033-format-version.md`).
  */
 export const ROUTINES_REVISION = 1
 
