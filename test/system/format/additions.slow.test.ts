@@ -106,6 +106,25 @@ describe("the additions of a later release", () => {
       }))
   }
 
+  it.live("the first page of an execution's steps is the same beside a large added table", () =>
+    inFixture(
+      readDumps(),
+      Scenario.PATH,
+      Effect.gen(function*() {
+        const { prefix } = yield* CurrentTenant
+        const id = yield* Scenario.Checkout.executionId({ n: 1 })
+        const readSteps = Effect.map(transact(Admin.workflows.get("Checkout", id)), ({ steps }) => steps)
+        const expected = yield* readSteps
+        assert.isNotEmpty(expected.items)
+        yield* overwrite(Array.from({ length: 3_000 }, (_, n) => ({
+          op: "set",
+          key: Tuple.pack([1, "f", "Checkout", "history", id, "!added", n], prefix),
+          value: Uint8Array.of(1)
+        })))
+        assert.deepStrictEqual(yield* readSteps, expected)
+      })
+    ))
+
   it.live("a kill, a purge and the removal of an execution delete the added rows in the object's range", () =>
     inFixture(
       readExtendedDumps(),

@@ -138,7 +138,7 @@ export type Path =
   | readonly ["turn", number: number]
   | readonly ["use", key: string, activity: string, attempt: number]
 
-const PATH_KINDS: ReadonlyArray<Path[0]> = [
+export const PATH_KINDS: ReadonlyArray<Path[0]> = [
   "payload",
   "step",
   "deferred",

@@ -22,7 +22,7 @@ import { toDateTime } from "../../../jobs/definition/model.ts"
 import { readJobManifest } from "../../../jobs/storage/manifest.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../../../store/transaction/chunks.ts"
-import { type Address, decodeEntry, type Entry, isEntry, keyOf } from "../../../workflows/storage/layout.ts"
+import { type Address, decodeEntry, type Entry, isEntry, keyOf, PATH_KINDS } from "../../../workflows/storage/layout.ts"
 import type { StoredExit } from "../../../workflows/storage/payloadsAndExits.ts"
 import { jobTypeOf } from "../../../workflows/storage/stateMachine.ts"
 import { toStepName } from "../../../workflows/storage/stepNames.ts"
@@ -264,9 +264,15 @@ export const readSteps = Effect.fnUntraced(function*(reader: Reader, limit: numb
       entries.map((value) => readStep(reader, unpackOrEmpty(Chunks.keyOf(value), prefix), toStored(value)))
     )
     items.push(...steps.filter((step): step is StepRow => step !== undefined && !isPastBackoff(step)))
-    count += values.length
-    for (const value of values) bytes += value.bytes.length
-    begin = Bytes.keyAfter(values.at(-1)!.keys.at(-1)!)
+    count += entries.length
+    for (const value of entries) bytes += value.bytes.length
+    const last = values.at(-1)!.keys.at(-1)!
+    // The tables of a later release are skipped, so that their rows do not fill the page.
+    begin = values.at(-1) === entries.at(-1)
+      ? Bytes.keyAfter(last)
+      : PATH_KINDS.toSorted().map((kind) => Tuple.pack([kind], prefix)).find((key) =>
+        Tuple.compareBytes(key, last) > 0
+      )!
   }
 })
 
