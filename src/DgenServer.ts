@@ -606,7 +606,8 @@ export const at = <const State, const Tuid = Tuple.Tuple>(
  *
  * const program = Effect.gen(function*() {
  *   yield* Effect.scoped(Old.start(oldBehaviour, { tuid: ["cart", 7] })).pipe(Effect.provide(Tenant.layer(["docs"])))
- *   const cart = yield* Effect.provide(Cart.start(behaviour, { tuid: ["cart", 7] }), Tenant.layer(["docs"]))
+ *   const tenant = yield* Layer.build(Tenant.layer(["docs"]))
+ *   const cart = yield* Effect.provide(Cart.start(behaviour, { tuid: ["cart", 7] }), tenant)
  *   return [yield* cart.call("Items"), yield* cart.state]
  * })
  *

@@ -1,7 +1,7 @@
 /**
- * Ties hosts, workers and schedules to the lifetime of their tenant layer, and consumers to the lifetime of their
- * store. An application can start one of these components in a scope that outlives the store. Without this module, the
- * component would retry against the closed store forever.
+ * Ties hosts, started servers, workers and schedules to the lifetime of their tenant layer. An application can start one
+ * of these components in a scope that outlives the store. Without this module, the component would retry against the
+ * closed store forever.
  */
 import * as Effect from "effect/Effect"
 import * as Scope from "effect/Scope"
