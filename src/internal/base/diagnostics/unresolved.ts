@@ -47,3 +47,10 @@ export const requirePlain = <A>(subject: string, value: A, schema?: Schema.Const
   if (kind === undefined) return value
   throw new TypeError(`${subject} must return a plain value, not ${kind}`)
 }
+
+/** Returns the error for a handler's result that is not an effect. */
+export const notAnEffect = (result: unknown): TypeError =>
+  new TypeError(
+    `a handler must return an Effect${catchIfPromise(result) ? ", so it cannot be async" : ""}. ` +
+      "Wrap a promise with Effect.promise, except in a transaction or a workflow's function"
+  )

@@ -14,7 +14,7 @@ import * as Metric from "effect/Metric"
 import { formatCause } from "../diagnostics/formatError.ts"
 import { tryOr } from "../diagnostics/formatValue.ts"
 import { sanitizeText } from "../diagnostics/sanitize.ts"
-import { catchIfPromise } from "../diagnostics/unresolved.ts"
+import { catchIfPromise, notAnEffect } from "../diagnostics/unresolved.ts"
 import { runForkClean } from "../platform/asyncContext.ts"
 import { logError } from "./logging.ts"
 import { counter, recordMetricSync, seriesByLabel } from "./metrics.ts"
@@ -151,13 +151,6 @@ export const runInChildFiber = <A, E, R>(effect: Effect.Effect<A, E, R>): Effect
   Effect.flatMap(
     Effect.forkChild(effect),
     (fiber) => Effect.flatten(Effect.onInterrupt(Fiber.await(fiber), () => Fiber.interrupt(fiber)))
-  )
-
-/** Returns the error for a handler's result that is not an effect. */
-export const notAnEffect = (result: unknown): TypeError =>
-  new TypeError(
-    `a handler must return an Effect${catchIfPromise(result) ? ", so it cannot be async" : ""}. ` +
-      "Wrap a promise with Effect.promise, except in a transaction or a workflow's function"
   )
 
 /**

@@ -22,9 +22,8 @@ import * as Predicate from "effect/Predicate"
 import * as Random from "effect/Random"
 import * as Schema from "effect/Schema"
 import * as Stream from "effect/Stream"
-import { catchIfPromise } from "../../../base/diagnostics/unresolved.ts"
+import { catchIfPromise, notAnEffect } from "../../../base/diagnostics/unresolved.ts"
 import { throwIfUnknownOption } from "../../../base/options/unknownOptions.ts"
-import { notAnEffect } from "../../../base/telemetry/defects.ts"
 import { getStatus } from "./errors.ts"
 
 /**
