@@ -89,6 +89,8 @@ END $$`
  *
  * `a_highest` is not compared with the first version. The previous incarnation can still commit while a new one starts,
  * so busy processes would keep replacing each other's incarnations.
+ *
+ * Every revision of this body must name the table `meta`, because a layer recognizes a renamed schema by its absence.
  */
 const openFunction = (s: string): string => {
   const sequence = `${s}.version`
