@@ -202,7 +202,7 @@ export interface Options<
   readonly timeout?: Duration.Input | undefined
   /** The `timeToLive` of each call and cast. An expired call fails with `MessageExpired`. Default: none. */
   readonly timeToLive?: Duration.Input | undefined
-  /** Maximum number of open subscriptions of this group in one process. Default: 10,000. */
+  /** Maximum number of open subscriptions of this group in one process. One client can take them all. Default: 10,000. */
   readonly maxSubscriptions?: number | undefined
   /**
    * The bytes that the subscriptions of one process may have sent and their connections not yet accepted. Beyond it, the

@@ -293,7 +293,7 @@ export class HandlerTimeout extends Schema.TaggedError<HandlerTimeout>("effect-d
 /**
  * The defect of a handler that is not pure: it would wait for something other than its transaction, or it uses an
  * `operation` that would take effect outside the transaction. An asynchronous effect, such as `Effect.promise`, is
- * refused before it starts.
+ * refused before it starts. Only an `Effect.callback` with `blockedOn` starts, and fails the message if it waits.
  *
  * Catching the defect does not save the message:
  *
@@ -389,7 +389,7 @@ export class IdempotencyKeyReused
 
 /**
  * The message has a new idempotency key, and the server already retains `maxIdempotencyKeys` keys. The message was not
- * handled.
+ * handled. A call fails with this error, and a cast is dead-lettered.
  *
  * @since 0.1.0
  * @category errors
