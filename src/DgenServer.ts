@@ -577,7 +577,7 @@ export const at = <const State, const Tuid = Tuple.Tuple>(
  *
  * - An older state is migrated when it is read, and is rewritten in full on its first change. The result must fit in
  *   one transaction with the writes of a message, or the server waits.
- * - A state with an unknown version is rejected before it is read.
+ * - A state with an unknown version is refused before it is read.
  *
  * **Example** (Adding an owner to a cart)
  *
@@ -701,6 +701,7 @@ export const index = <State, Tuid = unknown>(
  * - `idempotencyRetention`: how long the result of a message with an idempotency key is retained after its reply.
  *   It is deleted only while a process runs the definition. Default: 24 hours.
  * - `maxIdempotencyKeys`: maximum number of retained idempotency keys per server. Default and maximum: 1,000,000.
+ *   One client of a proxy can use them all.
  *
  * Throws a `TypeError` if the definition is invalid.
  *

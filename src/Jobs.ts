@@ -557,7 +557,8 @@ export interface JobType<in out A> {
    *   failure fails the attempt of that job only.
    * - It returns nothing. All jobs are finished.
    * - It fails or dies. The attempt of every job fails.
-   * - It returns anything else. The jobs finish with an error in the log, or are dead if the value contains a failure.
+   * - It returns anything else. The jobs finish with an error in the log, or are dead if the value contains a failure,
+   *   a promise or an effect.
    *
    * Leases, retries, limits and shutdown apply to each job as in `layerWorker`.
    *

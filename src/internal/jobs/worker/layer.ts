@@ -67,7 +67,8 @@ export interface WorkerOptions {
    * Maximum number of jobs that this worker runs concurrently. Defaults to 1.
    *
    * While handlers are faster than commits and the type has no limits, a worker also claims up to 64 jobs in advance. A
-   * crash costs each of them an attempt, so a last attempt is never claimed in advance.
+   * crash costs each of them an attempt. With `maxAttempts`, it therefore claims at most `concurrency` jobs in advance,
+   * and none for its last attempt.
    */
   readonly concurrency?: number | undefined
   /** Time that running handlers have to end after the layer's scope closes. Defaults to 10 seconds. */

@@ -44,8 +44,9 @@ const TRANSACTION_ERRORS = [
  * - The call declares the error. It is the reply.
  * - It can end without a change to the message, as `QueueFull` can. The message is blocked, and uses no delivery
  *   attempt.
- * - It is `UniqueViolation`, `PayloadTooLarge`, `JobTooLarge` or `TooManyTimers`. The message is rejected as if its own
- *   state could not be stored: it is dead-lettered at once, except that a call fails with its `UniqueViolation`.
+ * - It is `UniqueViolation`, `PayloadTooLarge`, `JobTooLarge`, `TooManyTimers`, or an `InvalidOption` for a value such as
+ *   an id, a time or a cursor. The message is rejected as if its own state could not be stored: it is dead-lettered at
+ *   once, except that a call fails with its `UniqueViolation`.
  * - It is any other error. The handler has crashed.
  *
  * @since 0.1.0
