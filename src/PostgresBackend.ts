@@ -168,7 +168,7 @@ export const vacuum = <R = never>(
  * Fails with `BackendError`, with one of these reasons:
  *
  * - `ClientMissing`: the package `pg` is not installed.
- * - `InvalidArgument`: an option is invalid, the password or a certificate is rejected, the database does not exist,
+ * - `InvalidArgument`: an option is invalid, the password or a certificate is refused, the database does not exist,
  *   the role lacks privileges, or the server is older than PostgreSQL 14.
  * - `ReadOnly`: the server is a standby or the role may only read, and `readOnly` is not set.
  * - `FormatMismatch`: the store has a different format version.

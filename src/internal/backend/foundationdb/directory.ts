@@ -8,7 +8,7 @@
  * 1. Opening is idempotent, so a commit with an unknown result is retried. A retried removal finds no directory if the
  *    earlier attempt was applied. `remove` therefore returns true if any attempt found the directory.
  * 2. Directories are created without a layer name and are opened whatever their layer name is. A directory partition
- *    cannot contain keys of its own and is rejected.
+ *    cannot contain keys of its own and is refused.
  * 3. A new directory gets a random prefix. The layer's own allocator chooses among a few small numbers, so after a
  *    restore it would give the prefix of a lost directory to another path. A lost directory cannot be told from a removed
  *    one, and is not created again for a running tenant layer.

@@ -26,7 +26,7 @@ import {
 /** PostgreSQL 14, in the format of `server_version_num`. */
 const MIN_SERVER_VERSION = 140_000
 
-/** Rejects a standby, and a server that is configured as read-only. */
+/** Refuses a standby, and a server that is configured as read-only. */
 export const requirePrimary = async (connection: Connection): Promise<void> => {
   const [row] = await connection.query(`SELECT pg_is_in_recovery(), ${IS_FENCED_SQL}`)
   const [isStandby, isFenced] = row!
@@ -35,7 +35,7 @@ export const requirePrimary = async (connection: Connection): Promise<void> => {
   throw backendError("ReadOnly", `PostgresBackend.layer: ${problem}. Connect to a writable primary`)
 }
 
-/** Rejects an outdated PostgreSQL server. Returns whether the schema contains a store. */
+/** Refuses an outdated PostgreSQL server. Returns whether the schema contains a store. */
 const checkServer = async (connection: Connection, schema: string): Promise<boolean> => {
   const [row] = await connection.query(
     `SELECT current_setting('server_version_num')::int, current_setting('server_version'), ${storeExistsSql(schema)}`

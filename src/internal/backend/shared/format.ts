@@ -2,7 +2,7 @@
  * The version of the stored format, and the error for a store with a different version.
  *
  * `docs/decisions/0033-format-version.md` says which changes need a new version. A driver records the version when it
- * creates a store, and rejects any other version, lower or higher, before it writes anything. The code above the drivers
+ * creates a store, and refuses any other version, lower or higher, before it writes anything. The code above the drivers
  * therefore reads only one format.
  *
  * A later library fences a store by setting its version to the negative of the one that it migrates to. A driver

@@ -1,6 +1,6 @@
 /**
  * Validates a file before use: it must be an effect-dgen database, must not be truncated, and must contain all its
- * commits. A rejected file is never modified.
+ * commits. A refused file is never modified.
  *
  * 1. Only SQLite may open the database or its `-shm` file. When a process closes any descriptor of a file, POSIX
  *    releases all of that process's locks on the file, including those of other connections. SQLite handles this by
@@ -8,7 +8,7 @@
  * 2. The first read uses an `immutable` connection, which does not lock, write or open the WAL. Another application's
  *    database and its directory therefore stay untouched.
  * 3. The WAL is validated through a read-only connection. If a writable connection were the last to close, SQLite would
- *    checkpoint and delete the WAL of a rejected file.
+ *    checkpoint and delete the WAL of a refused file.
  */
 import { randomUUID } from "node:crypto"
 import * as fs from "node:fs"
@@ -71,7 +71,7 @@ export const readHeader = (db: DatabaseSync) => ({
   bytes: pragma(db, "page_count") * pragma(db, "page_size")
 })
 
-/** Rejects a path that is not a regular file, or that separates the database from its WAL. */
+/** Refuses a path that is not a regular file, or that separates the database from its WAL. */
 const checkPath = (filename: string, stat: fs.BigIntStats): void => {
   if (stat.isDirectory()) throw invalidPathError(filename, "is a directory. Choose another filename")
   // Opening a pipe would block until another process writes to it.
@@ -97,7 +97,7 @@ const checkPath = (filename: string, stat: fs.BigIntStats): void => {
 const NETWORK_PATH = /^[\\/]{2}(?!\?[\\/][a-z]:)/i
 
 /**
- * Rejects a file on a Windows network share, where machines do not share the WAL's index and locks are unreliable.
+ * Refuses a file on a Windows network share, where machines do not share the WAL's index and locks are unreliable.
  * `realPath` is `filename` without symbolic links.
  */
 export const checkLocal = (filename: string, realPath: string): void => {
@@ -115,7 +115,7 @@ export const checkLocal = (filename: string, realPath: string): void => {
 const isEmpty = (file: string): boolean => (fs.statSync(file, { throwIfNoEntry: false })?.size ?? 0) === 0
 
 /**
- * Rejects a file that belongs to another application, is truncated, or is missing although it had commits. `minVersion`
+ * Refuses a file that belongs to another application, is truncated, or is missing although it had commits. `minVersion`
  * is the commit version recorded in the version file (`versionFile.ts`).
  */
 export const checkFile = (filename: string, minVersion: number): void => {
@@ -154,13 +154,13 @@ export const checkFormat = (filename: string, applicationId: number, format: num
   if (format !== FORMAT_VERSION) throw formatMismatch(filename, format)
 }
 
-/** Rejects a database that has lost commits. */
+/** Refuses a database that has lost commits. */
 export const checkVersion = (filename: string, version: number, minVersion: number): void => {
   if (version < minVersion) throw lostCommitsError(filename, version, minVersion)
 }
 
 /**
- * Rejects a database whose WAL is corrupt, without modifying either file. Returns the read-only connection, which the
+ * Refuses a database whose WAL is corrupt, without modifying either file. Returns the read-only connection, which the
  * caller must close. While it is open, no writable connection can be the last to close.
  */
 export const checkWal = (filename: string, minVersion: number): DatabaseSync | undefined => {

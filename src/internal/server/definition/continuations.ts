@@ -23,7 +23,7 @@ type Removal = { readonly id: string; readonly outcome: { readonly _tag: "Remove
 
 export type ContinuationTag<M> = ReceivingTag<M, Removal>
 
-/** Rejects a durable action whose `onEnd` does not accept its end. The string appears in the compiler's error message. */
+/** Refuses a durable action whose `onEnd` does not accept its end. The string appears in the compiler's error message. */
 export type CheckActionEnds<A, M> = {
   readonly [T in keyof A]: A[T] extends Durable<any, infer Success, infer Tag extends string>
     ? [Tag] extends [ReceivingTag<M, ActionEnd<PayloadType<Success>>>] ? unknown

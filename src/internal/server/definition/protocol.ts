@@ -436,7 +436,7 @@ export type ActionHandlers<A, State, R, Tuid> = {
     ) => Effect.Effect<void | HaltActions, never, R>
 }
 
-/** Rejects handlers for undeclared tags. The string literal appears in the compiler's error message. */
+/** Refuses handlers for undeclared tags. The string literal appears in the compiler's error message. */
 export type NoExtraKeys<H, Keys> = { readonly [T in Exclude<keyof H, Keys>]: "the server declares no such handler" }
 
 /** The union of the services that a record of handlers requires. */

@@ -39,7 +39,7 @@ const toElements = (name: Name): ReadonlyArray<string | number> => typeof name =
  * them lazily, because a process can hold many instances that each use few tables.
  */
 export class Instance<out S extends AnySpace> {
-  /** Exists only in the type, so that a table rejects an instance of another space. */
+  /** Exists only in the type, so that a table refuses an instance of another space. */
   declare readonly space: S
   readonly prefix: Uint8Array
   /** The cached prefixes, by the position of their table in the space. */

@@ -8,7 +8,7 @@
  *    previous one has failed, or has not responded for a second. The first connection that passes the caller's check is
  *    the result, and all others are closed. Until every host has failed, a failed one is tried again each second, so
  *    that a silent former primary does not hide the promotion of its standby.
- * 2. A password effect runs once for each connection, before any host is tried. If the server rejects its result, it
+ * 2. A password effect runs once for each connection, before any host is tried. If the server refuses its result, it
  *    runs once more, because the password may have been replaced in between.
  * 3. The password effect and each host have the connect timeout, in real time.
  */

@@ -1,6 +1,6 @@
 /**
  * Merges the options, the connection URL and the `PG*` environment variables into a _target_: the hosts to try, the
- * credentials and the TLS settings. It refuses a parameter that it cannot honour, because ignoring one could select
+ * credentials and the TLS settings. It rejects a parameter that it cannot honour, because ignoring one could select
  * another server, or check it less strictly, than the user expects.
  *
  * 1. An option takes precedence over the URL, and the URL over the environment. The listen URL takes precedence over

@@ -52,7 +52,7 @@ const AUTOVACUUM_SETTINGS =
 
 /**
  * Size up to which a conflict log row stays in one page. PostgreSQL allows 8,160, but its estimate of a row's size can
- * be a few bytes too low, and it then refuses the row.
+ * be a few bytes too low, and it then rejects the row.
  */
 const MAX_LOG_ROW_BYTES = 8_000
 
