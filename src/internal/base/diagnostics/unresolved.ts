@@ -33,7 +33,7 @@ export const describeUnresolved = (value: unknown, schema?: Schema.Constraint): 
   if (catchIfPromise(value)) return "a promise"
   return tryOr(() => {
     // `isEffect` looks only for a property with a certain name, which a record of a user's keys can have too.
-    const isEffect: boolean = Effect.isEffect(value) && Predicate.isIterable(value)
+    const isEffect: boolean = Predicate.isIterable(value) && Effect.isEffect(value)
     if (isEffect) return isData(value, schema) ? undefined : "an effect"
     const isGenerator = Predicate.hasProperty(value, Symbol.toStringTag) &&
       String(value[Symbol.toStringTag]).endsWith("Generator")
