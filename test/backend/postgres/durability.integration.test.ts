@@ -1,5 +1,5 @@
 // @module-tag own-postgres because the tests kill the server and give it a synchronous standby.
-/** Nothing is shown before it is durable. A paused synchronous standby makes a flush last as long as a test needs. */
+/** Nothing is shown before it is durable. A disconnected synchronous standby makes a flush last as long as a test needs. */
 import { assert, describe, it } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Layer } from "effect"
 import { type Backend, PostgresBackend, Tenant, Transaction, Tuple } from "effect-dgen"
@@ -26,10 +26,10 @@ type Service = Backend.Backend["Service"]
 
 const WAITING = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
 
-/** Pauses the standby until the returned effect runs or the scope closes. */
-const pauseStandby = Effect.as(
-  Effect.acquireRelease(Effect.promise(standby.pause), () => Effect.promise(standby.resume)),
-  Effect.promise(standby.resume)
+/** Disconnects the standby until the returned effect runs or the scope closes. */
+const disconnectStandby = Effect.as(
+  Effect.acquireRelease(Effect.promise(standby.disconnect), () => Effect.promise(standby.reconnect)),
+  Effect.promise(standby.reconnect)
 )
 
 /** Asserts that more than `others` sessions wait for the standby before the fiber completes. */
@@ -70,12 +70,12 @@ const watch = Effect.fnUntraced(function*(backend: Service, key: string) {
 
 /** Checks that a commit whose wait is cancelled is unknown, and that a reader of it waits for the standby. */
 const assertCancelledWaitIsUnknown = Effect.fnUntraced(function*(writer: Service, reader: Service) {
-  const resume = yield* pauseStandby
+  const reconnect = yield* disconnectStandby
   const result = yield* forkWaiting(outcome(write(writer, put("a", "1"))))
   yield* endWaits("cancel")
   assert.strictEqual(yield* Fiber.join(result), "CommitUnknown")
   const value = yield* forkWaiting(read(reader, (driver) => get(driver, "a")))
-  yield* resume
+  yield* reconnect
   assert.strictEqual(yield* Fiber.join(value), "1")
 })
 
@@ -98,7 +98,7 @@ describe("early release of the commit lock", () => {
       yield* write(readers[0]!, put("other", "old"))
       const fired = yield* watch(watcher!, "a")
       const releaseLock = yield* holdPartitionLock(schema)
-      const resume = yield* pauseStandby
+      const reconnect = yield* disconnectStandby
       const commits = []
       for (const [backend, value] of [[first!, "1"], [second!, "2"]] as const) {
         commits.push(yield* Effect.forkChild(write(backend, put("a", value))))
@@ -115,7 +115,7 @@ describe("early release of the commit lock", () => {
       const rangeRead = yield* forkWaiting(read(readers[1]!, (driver) => range(driver, "a", "b")))
       assert.isFalse(commits.some((fiber) => fiber.pollUnsafe() !== undefined) || (yield* Deferred.isDone(fired)))
 
-      yield* resume
+      yield* reconnect
       const [earlier, later] = yield* Fiber.joinAll(commits)
       assert.isBelow(Buffer.compare(earlier!, later!), 0)
       assert.strictEqual(yield* Fiber.join(laterRead), "2")
@@ -145,13 +145,13 @@ describe("a wait for a synchronous standby that ends without an answer", () => {
         yield* run(`CREATE ROLE ${schema} SUPERUSER LOGIN; ALTER ROLE ${schema} SET client_min_messages = error`)
         const [writer, watcher] = yield* backends(2, schema, server.url.replace("postgres@", `${schema}@`))
         const fired = yield* watch(watcher!, "a")
-        const resume = yield* pauseStandby
+        const reconnect = yield* disconnectStandby
         const result = yield* forkWaiting(outcome(write(writer!, put("a", "1"))))
         yield* endWaits(how)
         assert.strictEqual(yield* Fiber.join(result), "CommitUnknown")
         yield* untilRows(`SELECT ${WAITING}`)
         assert.isFalse(yield* Deferred.isDone(fired))
-        yield* Effect.andThen(resume, Deferred.await(fired))
+        yield* Effect.andThen(reconnect, Deferred.await(fired))
       }))
   }
 
@@ -162,7 +162,7 @@ describe("a wait for a synchronous standby that ends without an answer", () => {
       for (const provide of [writer!, ...readers]) yield* provide(Tenant.transact(stored))
       const [succeeding, failing] = [yield* session, yield* session]
       yield* Effect.andThen(succeeding("BEGIN"), failing("BEGIN"))
-      const resume = yield* pauseStandby
+      const reconnect = yield* disconnectStandby
       const written = yield* forkWaiting(writer!(Tenant.transact(increment)))
       // The second wait is that of the retry, which has found the commit marker.
       for (let waits = 0; waits < 2; waits++) {
@@ -186,7 +186,7 @@ describe("a wait for a synchronous standby that ends without an answer", () => {
         )
       ]
       assert.isUndefined(written.pollUnsafe())
-      yield* resume
+      yield* reconnect
       for (const fiber of results) assert.strictEqual(yield* Fiber.join<unknown, unknown>(fiber), 1)
     }))
 
@@ -199,14 +199,14 @@ describe("a wait for a synchronous standby that ends without an answer", () => {
         const [writing, reading] = [yield* session, yield* session]
         yield* Effect.andThen(writing(`BEGIN ISOLATION LEVEL ${isolation}`), reading("BEGIN"))
         yield* provide!(PostgresBackend.transactWith(writing.client, increment))
-        const resume = yield* pauseStandby
+        const reconnect = yield* disconnectStandby
         const committed = yield* forkWaiting(writing("COMMIT"))
         yield* Effect.andThen(endWaits("cancel"), Fiber.join(committed))
         const results = [
           yield* forkWaiting(provide!(PostgresBackend.transactWith(reading.client, stored))),
           yield* forkWaiting(reader!(Tenant.transact(stored)))
         ]
-        yield* resume
+        yield* reconnect
         assert.deepStrictEqual(yield* Fiber.joinAll(results), [1, 1])
       }))
   }
@@ -246,7 +246,7 @@ describe("a wait for a synchronous standby that ends without an answer", () => {
     Effect.gen(function*() {
       const [writer, reader] = yield* backends(2)
       yield* write(writer!, put("a", "1"))
-      yield* pauseStandby
+      yield* disconnectStandby
       assert.strictEqual(yield* read(reader!, (driver) => get(driver, "a")), "1")
     }))
 
@@ -254,14 +254,14 @@ describe("a wait for a synchronous standby that ends without an answer", () => {
     Effect.gen(function*() {
       const writer = yield* tenantOn(freshSchema())
       yield* writer(Tenant.transact(stored))
-      const resume = yield* pauseStandby
+      const reconnect = yield* disconnectStandby
       const written = yield* forkWaiting(writer(Tenant.transact(increment)))
       yield* Effect.andThen(Effect.promise(server.kill), Effect.promise(server.start))
       // The first wait only starts the new incarnation, so the caller must still be waiting after it.
       for (let waits = 0; waits < 2; waits++) {
         yield* Effect.andThen(assertWaiting(written), endWaits("cancel"))
       }
-      yield* resume
+      yield* reconnect
       assert.deepStrictEqual([yield* Fiber.join(written), yield* writer(Tenant.transact(stored))], [1, 1])
     }))
 })

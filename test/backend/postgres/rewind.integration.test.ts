@@ -71,7 +71,7 @@ describe("hosts on a PostgreSQL server that changes", () => {
       const notes = yield* startCaller(proxy.url, schema)
       yield* notes.cast("Add", "kept")
       yield* notes.call("List")
-      yield* Effect.promise(standby.pause)
+      yield* Effect.promise(standby.disconnect)
       for (const note of ["lost 1", "lost 2", "lost 3"]) yield* notes.cast("Add", note)
       assert.lengthOf(yield* notes.call("List"), 4)
 
@@ -138,7 +138,7 @@ describe("hosts on a PostgreSQL server that changes", () => {
         Effect.provide(Tenant.transact(Transaction.set([key], bytes(value))), context)
       const get = (key: string) => Effect.provide(Effect.map(Tenant.transact(Transaction.get([key])), text), context)
       yield* set("a", "stale")
-      yield* Effect.promise(standby.pause)
+      yield* Effect.promise(standby.disconnect)
       yield* set("a", "current")
 
       let closedConnections = 0

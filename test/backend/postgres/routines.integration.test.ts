@@ -204,10 +204,13 @@ describe("a layer that opens a store", () => {
       const standby = yield* scopedServer(() => startStandby(server))
       yield* Effect.addFinalizer(() => Effect.promise(() => setSetting(server, "synchronous_standby_names", "")))
       for (const to of [standby, server]) yield* assertWarns({ schema, url: to.url, readOnly: true }, "may not replace")
-      yield* Effect.promise(standby.pause)
+      yield* Effect.promise(standby.disconnect)
       yield* Effect.scoped(Layer.build(PostgresBackend.layer({ url, schema })))
       yield* assertRevision(schema, CURRENT)
-      yield* Effect.andThen(Effect.promise(standby.resume), assertSilent({ schema, url: standby.url, readOnly: true }))
+      yield* Effect.andThen(
+        Effect.promise(standby.reconnect),
+        assertSilent({ schema, url: standby.url, readOnly: true })
+      )
     }))
 
   it.live("the CLI's commands warn once and never replace the routines, not even those of a copy's target", () =>

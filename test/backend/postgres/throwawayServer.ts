@@ -64,9 +64,9 @@ export interface Standby extends Server {
   /** Waits until the standby has replayed everything that the primary has written so far. */
   readonly catchUp: () => Promise<void>
   /** Catches up and disconnects from the primary, so that a promotion loses exactly the later commits. */
-  readonly pause: () => Promise<void>
+  readonly disconnect: () => Promise<void>
   /** Connects to the primary again and catches up. */
-  readonly resume: () => Promise<void>
+  readonly reconnect: () => Promise<void>
   /** Makes the standby a primary, and waits until it accepts writes. */
   readonly promote: () => Promise<void>
 }
@@ -138,7 +138,7 @@ export const startServer = (
 
 /**
  * Starts a standby of the running server `primary`. Once a standby is synchronous, the primary's commits wait while that
- * standby is paused or stopped.
+ * standby is disconnected or stopped.
  */
 export const startStandby = async (
   primary: Server,
@@ -153,7 +153,7 @@ export const startStandby = async (
     const [{ lsn }] = await primary.run("SELECT pg_current_wal_flush_lsn() AS lsn")
     await untilTrue(standby, `pg_last_wal_replay_lsn() >= '${lsn}'`)
   }
-  const resume = async () => {
+  const reconnect = async () => {
     const connection = `host=127.0.0.1 port=${primary.port} user=postgres application_name=${name}`
     await setSetting(standby, "primary_conninfo", connection)
     await catchUp()
@@ -162,7 +162,7 @@ export const startStandby = async (
   await setSetting(standby, "synchronous_standby_names", "")
   await setSetting(standby, "wal_retrieve_retry_interval", "50ms")
   await setSetting(primary, "wal_keep_size", "128MB")
-  await resume()
+  await reconnect()
   if (replication === "synchronous") {
     await setSetting(primary, "synchronous_standby_names", name)
     await untilTrue(primary, "EXISTS (SELECT FROM pg_stat_replication WHERE sync_state = 'sync')")
@@ -170,8 +170,8 @@ export const startStandby = async (
   return {
     ...standby,
     catchUp,
-    resume,
-    pause: async () => {
+    reconnect,
+    disconnect: async () => {
       await catchUp()
       await setSetting(standby, "primary_conninfo", "")
       await untilTrue(standby, "NOT EXISTS (SELECT FROM pg_stat_wal_receiver)")

@@ -120,7 +120,7 @@ describe("the PostgreSQL driver on a store that loses commits", () => {
         const failOver = Effect.map(Effect.promise(standby.promote), () => proxy.redirect(standby.port))
         yield* assertContinuesAfterRestore(
           yield* open(freshSchema(), url),
-          Effect.as(Effect.promise(standby.pause), failOver)
+          Effect.as(Effect.promise(standby.disconnect), failOver)
         )
       })
   )

@@ -110,7 +110,7 @@ type Refusals = ReadonlyArray<readonly [pattern: RegExp, hint: string]>
 const CONFIGURATION_ERRORS: Refusals = [
   [
     /^ERR_SSL_\w*ALERT_(?!INTERNAL)/,
-    "the server rejected the TLS handshake. Check ssl.cert, ssl.key and the TLS version"
+    "the server refused the TLS handshake. Check ssl.cert, ssl.key and the TLS version"
   ],
   [/^(?:\w*CERT\w*|UNABLE_TO_VERIFY_LEAF_SIGNATURE|INVALID_(?:CA|PURPOSE)|HOSTNAME_MISMATCH) /, CHECK_CERTIFICATE],
   [/^ERR_O?SSL_/, "check the option ssl, and that the port is that of a PostgreSQL server"],

@@ -73,7 +73,7 @@ export const MACHINE_FAULTS: Readonly<Record<string, Fault>> = {
   "fail over": failOver,
   // Ending a session that waits for the standby makes its commit visible, although the failover then loses that commit.
   "lose the standby's connection, end the sessions, then fail over": Effect.fnUntraced(function*(deployment, random) {
-    yield* Effect.promise(deployment.standby().pause)
+    yield* Effect.promise(deployment.standby().disconnect)
     const endSessions = Effect.promise(() => deployment.primary().run(END_WAITING_SESSIONS))
     yield* Effect.replicateEffect(Effect.delay(endSessions, 100), 12)
     if (random.chance(0.5)) yield* restart("kill")(deployment, random)

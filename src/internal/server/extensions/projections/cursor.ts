@@ -45,7 +45,7 @@ export interface Batch extends LogPage {
  * Why there is no batch: every event is consumed, the runner no longer has the lease, or no work may start, for example
  * because the tenant is paused.
  */
-export type NoBatch = "idle" | "lost" | "paused"
+export type NoBatch = "idle" | "lost" | "gateClosed"
 
 /** Identifies a projection in log lines and errors. */
 export const formatProjection = (definition: string, name: string): string =>
@@ -111,7 +111,7 @@ export class ProjectionCursor {
       const { failure, position } = row
       const size = failure?.isolated.length ? 1 : limit
       const page = yield* readLogPage(tx, this.keys.events, this.#definition, position, deletions, size)
-      if (!this.tenant.gate.isOpen) return "paused"
+      if (!this.tenant.gate.isOpen) return "gateClosed"
       return failure === null && Tuple.equalsBytes(page.end, position)
         ? "idle"
         : { ...page, start: position, epoch: tx.epoch, failure }

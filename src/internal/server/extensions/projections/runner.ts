@@ -177,7 +177,7 @@ export class Runner {
         if (!tenant.gate.isOpen) return yield* runTransaction(tenant, (tx) => this.#cursor.release(tx))
         this.#betweenBatches.closeUnsafe()
         const outcome = yield* Effect.ensuring(this.#deliverBatch(), this.#betweenBatches.open)
-        if (outcome === "paused") continue
+        if (outcome === "gateClosed") continue
         if (outcome === "lost" || (outcome !== "idle" && outcome._tag === "Failed")) return
         if (outcome === "idle" || (outcome._tag === "Committed" && !outcome.batch.hasMore)) {
           this.#setOldest(Infinity)
@@ -188,8 +188,8 @@ export class Runner {
   }
 
   /**
-   * Delivers one batch, and adapts the lease timeout (3). There is no batch if all events are consumed (`idle`), the
-   * gate is closed (`paused`) or the lease is `lost`. A `Stale` batch was not committed, and must be read again.
+   * Delivers one batch, and adapts the lease timeout (3). `NoBatch` lists why there may be none. A `Stale` batch was not
+   * committed, and must be read again.
    */
   #deliverBatch(): Effect.Effect<Outcome, BackendError> {
     return Effect.gen({ self: this }, function*() {
@@ -208,7 +208,7 @@ export class Runner {
         (exit) =>
           Effect.map(monotonicTimeMillis, (nowMillis) => {
             const result = exit._tag === "Success" ? exit.value : "lost"
-            if (result === "idle" || result === "paused") return
+            if (result === "idle" || result === "gateClosed") return
             if (nowMillis - startMillis < leaseTimeoutMillis) lease.timeoutMillis = leaseTimeoutMillis
             else if (result === "lost" || result._tag === "Stale") {
               lease.timeoutMillis = Math.min(2 * lease.timeoutMillis, MAX_TIMEOUT_FACTOR * leaseTimeoutMillis)

@@ -74,7 +74,7 @@ const CALLEE_OPTIONS = { cache: true, isAdaptive: true } as Options
  */
 const MAX_CALLEES = 5_000
 
-const refuseCallees = (tx: Attempt, { name }: Behaviour["definition"]): Effect.Effect<never> => {
+const rejectCallees = (tx: Attempt, { name }: Behaviour["definition"]): Effect.Effect<never> => {
   const message = `${name}: a transaction can use callTx on at most ${MAX_CALLEES} servers. ${SPLIT_ADVICE}`
   tx.fail(new TransactionTooLarge({ message }))
   return abortBody(tx)
@@ -148,7 +148,7 @@ const runCall = (
   if (cycle !== undefined) return Effect.die(cycle)
   const context = caller === undefined ? callerContext : leaveSandbox(tx, caller, callerContext)
   const states = AttemptStates.of(tx)
-  if (states.callees.add(keys.prefixString).size > MAX_CALLEES) return refuseCallees(tx, definition)
+  if (states.callees.add(keys.prefixString).size > MAX_CALLEES) return rejectCallees(tx, definition)
   const server = make({
     definition,
     behaviour,

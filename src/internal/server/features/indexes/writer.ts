@@ -49,12 +49,12 @@ const NO_KEYS: Storage.RankedKeys = new Map()
 const HOLDER_PAGE_SIZE = 8
 
 /** The reason why a state must not be stored, or not yet. */
-export type Rejection = UniqueViolation | InvalidIndexKeys | IndexNotReady
+export type UpdateError = UniqueViolation | InvalidIndexKeys | IndexNotReady
 
 /** The result of checking a state against one index. */
 interface Plan {
   readonly index: CompiledIndex
-  readonly rejection?: Rejection | undefined
+  readonly error?: UpdateError | undefined
   /** A duplicate or invalid key that the server had before it was indexed. With invalid keys, the server remains unindexed. */
   readonly problem?: Storage.IndexProblem | undefined
   /** The keys that have entries now, and those that must have them afterwards, with their ranks. */
@@ -63,7 +63,7 @@ interface Plan {
   readonly displaced?: ReadonlyArray<Tuple.Tuple>
 }
 
-const isCovered = ({ problem, rejection }: Plan): boolean => rejection === undefined && problem?.kind !== "invalidKeys"
+const isCovered = ({ error, problem }: Plan): boolean => error === undefined && problem?.kind !== "invalidKeys"
 
 interface Server {
   readonly definition: Definition
@@ -101,8 +101,8 @@ export class IndexWriter {
     this.#isMigrated = header.stateVersion < Header.latestStateVersion(server.definition)
   }
 
-  /** Updates the entries for a state that matches its schema. Returns the rejection, if there is one. */
-  update(state: unknown): Effect.Effect<Rejection | undefined> {
+  /** Updates the entries for a state that matches its schema. Returns the error, if there is one. */
+  update(state: unknown): Effect.Effect<UpdateError | undefined> {
     const { definition } = this.#server
     const indexed = this.indexes ?? []
     if (!this.isNew && definition.indexes.every(({ id }) => indexed.includes(id))) {
@@ -138,8 +138,8 @@ export class IndexWriter {
   #update(indexes: ReadonlyArray<CompiledIndex>, required: ReadonlyArray<string>, state: unknown) {
     const next = this.#keysOf(state)
     return Effect.flatMapEager(allReads(indexes.map((index) => this.#plan(index, next, "update"))), (plans) => {
-      const rejection = plans.find((plan) => plan.rejection !== undefined)?.rejection
-      if (rejection !== undefined) return Effect.succeed(rejection)
+      const error = plans.find((plan) => plan.error !== undefined)?.error
+      if (error !== undefined) return Effect.succeed(error)
       const indexed = plans.filter(isCovered).map(({ index }) => index.id)
       if (this.indexes !== undefined || plans.length + required.length > 0) this.#write(plans, indexed)
       this.isNew = false
@@ -222,7 +222,7 @@ export class IndexWriter {
       return Effect.succeed(
         isBackfill || wasAlreadyInvalid
           ? { index, problem: { kind: "invalidKeys", text } }
-          : { index, rejection: new InvalidIndexKeys(`${server} ${tuid}: ${text}. The message changed nothing`) }
+          : { index, error: new InvalidIndexKeys(`${server} ${tuid}: ${text}. The message changed nothing`) }
       )
     }
     const keys = [...computed.success]
@@ -243,7 +243,7 @@ export class IndexWriter {
       const inserted = isBackfill ? [] : keys.filter(isNewKey)
       for (const key of inserted) next.set(key, 0)
       const checks = allReads([this.#checkInsertions(index, inserted), this.#rank(index, kept, stored, next)])
-      return Effect.mapEager(checks, ([rejection, ranked]) => ({ ...plan, ...ranked, rejection }))
+      return Effect.mapEager(checks, ([error, ranked]) => ({ ...plan, ...ranked, error }))
     })
   }
 
@@ -251,7 +251,7 @@ export class IndexWriter {
   #checkInsertions(
     index: CompiledIndex,
     inserted: ReadonlyArray<Storage.PackedKey>
-  ): Effect.Effect<Rejection | undefined> {
+  ): Effect.Effect<UpdateError | undefined> {
     if (inserted.length === 0) return Effect.undefined
     const tx = this.#tx
     const { definition, keys } = this.#server
