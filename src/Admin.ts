@@ -174,7 +174,7 @@ export const parseTuid = (text: string): Result.Result<Tuple.Tuple, InvalidOptio
  * @since 0.1.0
  * @category texts
  */
-export const formatTuid = (tuid: Tuple.Tuple): string => TupleSyntax.formatElement(tuid)
+export const formatTuid = (tuid: Tuple.Tuple): string => TupleSyntax.printElement(tuid)
 
 /**
  * Parses one tuple element, such as a job type or a job id, in the syntax of `parseTuid`. Strings must be quoted. Fails

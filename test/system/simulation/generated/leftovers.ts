@@ -4,7 +4,7 @@ import { Tenant, Tuple } from "effect-dgen"
 import * as Ranges from "../../../../src/internal/base/encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../../../src/internal/base/encoding/unpackOrEmpty.ts"
 import { withAttempt } from "../../../../src/internal/store/transaction/service.ts"
-import { formatElement } from "../../../../src/internal/tools/admin/display/tupleSyntax.ts"
+import { printElement } from "../../../../src/internal/tools/admin/display/tupleSyntax.ts"
 import type { Plan } from "./plan.ts"
 
 /**
@@ -48,7 +48,7 @@ export const findLeftovers = ({ definitions }: Plan) => {
       tx.getRange(library, Ranges.endOf(library)),
       (rows) =>
         rows.map(({ key }) => unpackOrEmpty(key, library))
-          .flatMap((key) => mayRemain(key) ? [] : [`the row ${formatElement(key)} is left over`])
+          .flatMap((key) => mayRemain(key) ? [] : [`the row ${printElement(key)} is left over`])
     )
   }))
 }

@@ -8,7 +8,7 @@ import * as Ranges from "../../../../src/internal/base/encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../../../src/internal/base/encoding/unpackOrEmpty.ts"
 import { getJobKeys } from "../../../../src/internal/jobs/definition/model.ts"
 import { withAttempt } from "../../../../src/internal/store/transaction/service.ts"
-import { formatElement } from "../../../../src/internal/tools/admin/display/tupleSyntax.ts"
+import { printElement } from "../../../../src/internal/tools/admin/display/tupleSyntax.ts"
 import type { Faults, Process, World } from "../../../../src/testing/Simulation.ts"
 import { retryOnBackendError } from "../retry.ts"
 import { CommitLog } from "./commitLog.ts"
@@ -43,7 +43,7 @@ const findLeftovers = transact(withAttempt((tx) => {
     tx.getRange(prefix, Ranges.endOf(prefix)),
     (rows) =>
       rows.map(({ key }) => unpackOrEmpty(key, prefix))
-        .flatMap((key) => mayRemain(key) ? [] : [`the row ${formatElement(key)} is left over`])
+        .flatMap((key) => mayRemain(key) ? [] : [`the row ${printElement(key)} is left over`])
   )
 }))
 

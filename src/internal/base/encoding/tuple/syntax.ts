@@ -32,7 +32,7 @@ const formatFloat = ({ nanBits, value }: Tuple.Double | Tuple.Float): string =>
   nanBits === undefined ? formatNumber(value) : `0x${nanBits.toString(16)}`
 
 /** Formats an element or a tuple as a string that `parseElement` accepts. */
-export const formatElement = (element: Tuple.Element): string => {
+export const printElement = (element: Tuple.Element): string => {
   if (element === null || typeof element === "boolean") return String(element)
   if (typeof element === "string") return formatJson(element)
   if (typeof element === "bigint") return String(element)
@@ -49,14 +49,14 @@ export const formatElement = (element: Tuple.Element): string => {
     return `versionstamp(${Bytes.toHex(element.bytes)}${element.userVersion.toString(16).padStart(4, "0")})`
   }
   if (isBytes(element)) return `0x${Bytes.toHex(element)}`
-  return `[${element.map(formatElement).join(",")}]`
+  return `[${element.map(printElement).join(",")}]`
 }
 
 /** Converts an element to a JSON value. An element that JSON cannot represent becomes `{ text }`. */
 export const elementToJson = (element: Tuple.Element): unknown => {
   if (element === null || typeof element === "boolean" || typeof element === "string") return element
   if (typeof element === "number" && Number.isFinite(element) && !Object.is(element, -0)) return element
-  return Array.isArray(element) ? element.map(elementToJson) : { text: formatElement(element) }
+  return Array.isArray(element) ? element.map(elementToJson) : { text: printElement(element) }
 }
 
 const TOKEN_KINDS = [

@@ -36,7 +36,7 @@ import { isPausedIn } from "../../../store/tenant/workGate.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { awaitStoreDuringShutdown } from "../../../store/transaction/storeWaits.ts"
 import * as WorkflowLayout from "../../../workflows/storage/layout.ts"
-import { formatElement } from "../display/tupleSyntax.ts"
+import { printElement } from "../display/tupleSyntax.ts"
 import { InvalidOption, NameNotFound } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
 import { isServerStored } from "../operation/nameLookup.ts"
@@ -81,7 +81,7 @@ const formatInput = (mutation: Mutation, input: Readonly<Record<string, unknown>
     const isOmitted = value === undefined || (syntax === "flag" && value === false)
     if (isPrivate || syntax === undefined || isOmitted) continue
     const isElement = syntax === "tuid" || syntax === "element" || syntax === "names"
-    const text = isElement ? formatElement(value as Tuple.Element) : value === null ? "null" : toText(value)
+    const text = isElement ? printElement(value as Tuple.Element) : value === null ? "null" : toText(value)
     texts[name] = sanitizeText(text, MAX_FIELD_CHARS)
   }
   return texts

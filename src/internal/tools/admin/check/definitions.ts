@@ -14,7 +14,7 @@ import { Headers } from "../../../server/storage/layout.ts"
 import { LoadFailures } from "../../../server/storage/loadFailure.ts"
 import type * as Table from "../../../store/table/table.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import { formatElement } from "../display/tupleSyntax.ts"
+import { printElement } from "../display/tupleSyntax.ts"
 import { Findings } from "./finding.ts"
 import { countValues, ENTRIES_PER_READ } from "./rows.ts"
 import { rule } from "./rule.ts"
@@ -32,7 +32,7 @@ const requires = (
       expect(
         owner.in(tx.prefix, [name, tuid]).has(tx, [], "snapshot"),
         "orphan",
-        `${label} contains ${formatElement(tuid)}, which has no ${lost}`
+        `${label} contains ${printElement(tuid)}, which has no ${lost}`
       )
   )
 
@@ -42,7 +42,7 @@ const matchesAgenda = (index: typeof Alarms, field: "indexedMillis" | "expiryMil
       Effect.map(Agendas.in(tx.prefix, [name, tuid]).get(tx, [], "snapshot"), (row) =>
         Math.floor(row?.[field] ?? NaN) === millis),
       "orphan",
-      `the ${label} index entry of ${formatElement(tuid)} does not match the server's ${label}`
+      `the ${label} index entry of ${printElement(tuid)} does not match the server's ${label}`
     ))
 
 export const DEFINITION_RULES = [

@@ -30,7 +30,7 @@ import {
   Terminated
 } from "../../../server/features/events/layout.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import { formatElement } from "../display/tupleSyntax.ts"
+import { printElement } from "../display/tupleSyntax.ts"
 import { type CheckedRow, rule } from "./rule.ts"
 
 type LogRow = CheckedRow<readonly [string, Tuple.Tuple], unknown, unknown>
@@ -83,7 +83,7 @@ export const EVENT_RULES = [
       report("unreadable", "a row of the events' order index cannot be decoded")
       return
     }
-    const problem = `the order index refers to an event of ${formatElement(row.log.tuid)} that does not exist`
+    const problem = `the order index refers to an event of ${printElement(row.log.tuid)} that does not exist`
     return expect(Events.of(row.log).has(tx, key, "snapshot"), "orphan", problem)
   })
 ]

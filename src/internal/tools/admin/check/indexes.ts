@@ -24,7 +24,7 @@ import {
 } from "../../../server/features/indexes/storage.ts"
 import * as Table from "../../../store/table/table.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import { formatElement } from "../display/tupleSyntax.ts"
+import { printElement } from "../display/tupleSyntax.ts"
 import { ROWS_PER_READ } from "./rows.ts"
 import { rule } from "./rule.ts"
 import type { ServerSnapshot } from "./serverSnapshot.ts"
@@ -86,7 +86,7 @@ export const INDEX_RULES = [
       if (index.isDropping || (yield* ServerIndexKeys.in(tx.prefix, [name, tuid]).has(tx, [id, key], "snapshot"))) {
         return
       }
-      report("orphan", `the index ${id} has an entry for ${formatElement(tuid)}, which does not have that key`)
+      report("orphan", `the index ${id} has an entry for ${printElement(tuid)}, which does not have that key`)
     })
   )
 ]

@@ -32,7 +32,7 @@ import { JobChunks, JobRows, sizeOf, type StoredJobRow } from "../../../jobs/sto
 import { decode as decodeManifest, manifestKey } from "../../../server/storage/manifest.ts"
 import { isIntact, type Table } from "../../../store/table/table.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import { formatElement } from "../display/tupleSyntax.ts"
+import { printElement } from "../display/tupleSyntax.ts"
 import { type Finding, Findings } from "./finding.ts"
 import { countValues, ENTRIES_PER_READ, MAX_COUNTED_ROWS } from "./rows.ts"
 import { rule } from "./rule.ts"
@@ -54,7 +54,7 @@ const belongsToJob = (
       Effect.map(JobRows.of(keys).read(tx, [id], "snapshot"), (job) =>
         job !== undefined && (!isIntact(job) || matches(job.value, keys, id, rawKey))),
       "orphan",
-      problem(`job ${formatElement(id)}`)
+      problem(`job ${printElement(id)}`)
     )
   })
 
@@ -94,7 +94,7 @@ export const JOB_RULES = [
     JobRows,
     Effect.fnUntraced(function*(tx, { expect, key: [id], path: [type], report, value: row }) {
       const keys = getJobKeys(tx.prefix, type)
-      const name = `job ${formatElement(id)}`
+      const name = `job ${printElement(id)}`
       const { body, onEnd, requester, state } = row
       if (body.bytes === undefined) {
         const chunks = yield* JobChunks.of(keys).read(tx, [id], "snapshot")
@@ -114,7 +114,7 @@ export const JOB_RULES = [
       if (onEnd?.hosted === false && !hasEnded(state)) {
         const manifest = decodeManifest(yield* tx.get(manifestKey(tx.prefix, onEnd.name), "snapshot"))
         const problem = `${name} was added before ${
-          formatElement(onEnd.name)
+          printElement(onEnd.name)
         } was hosted, so its continuation notifies no host`
         if (manifest?.hosted === true) report("missing", problem)
       }
@@ -154,7 +154,7 @@ export const JOB_RULES = [
   rule(
     Leases,
     Effect.fnUntraced(function*(tx, { expect, key: [kind, id], path, value: { jobIds, stamp } }) {
-      const problem = `the lease of job ${formatElement(jobIds[0]!)} has no heartbeat, so it cannot expire`
+      const problem = `the lease of job ${printElement(jobIds[0]!)} has no heartbeat, so it cannot expire`
       yield* expect(Heartbeats.in(tx.prefix, path).has(tx, [stamp], "snapshot"), "missing", problem)
       // A lease record that several jobs of one claim share is not updated when one ends, so it may name finished jobs.
       if (kind !== "job") return
@@ -162,7 +162,7 @@ export const JOB_RULES = [
         JobRows.in(tx.prefix, path).read(tx, [id], "snapshot"),
         (job) => job !== undefined && (!isIntact(job) || job.value.state === "running")
       )
-      yield* expect(isRunning, "orphan", `job ${formatElement(id)} has a lease, but is not running`)
+      yield* expect(isRunning, "orphan", `job ${printElement(id)} has a lease, but is not running`)
     })
   ),
   rule(Heartbeats, (tx, { expect, key: [stamp], path, value: name }) =>
@@ -175,7 +175,7 @@ export const JOB_RULES = [
   rule(
     Holds,
     Effect.fnUntraced(function*(tx, { expect, key: [key], path, value: hold }) {
-      const name = `the hold of concurrency key ${formatElement(key)}`
+      const name = `the hold of concurrency key ${printElement(key)}`
       // `HoldEnds` lets claims find the holds that have expired, or were made under limits that a deploy has changed.
       const hasEnd = HoldEnds.in(tx.prefix, path).has(tx, [hold.limitsId, hold.untilMillis, key], "snapshot")
       yield* expect(hasEnd, "missing", `${name} is not indexed, so neither its time nor a deploy ends it`)
@@ -191,13 +191,13 @@ export const JOB_RULES = [
     expect(
       Holds.in(tx.prefix, path).has(tx, [key], "snapshot"),
       "orphan",
-      `the concurrency key ${formatElement(key)} is listed as held, but has no hold`
+      `the concurrency key ${printElement(key)} is listed as held, but has no hold`
     )),
   rule(Dependents, (tx, { expect, key: [, , type, id] }) =>
     expect(
       JobRows.in(tx.prefix, [type]).has(tx, [id], "snapshot"),
       "orphan",
-      `the dependent job ${formatElement(id)} of type ${formatElement(type)} does not exist`
+      `the dependent job ${printElement(id)} of type ${printElement(type)} does not exist`
     ))
 ]
 
@@ -207,7 +207,7 @@ export const checkJobCounters = Effect.fnUntraced(function*(
   type: Tuple.Element
 ): Effect.fn.Return<ReadonlyArray<Finding>, never, Transaction> {
   const jobScope = genericJobScope(tx, type)
-  const findings = new Findings("jobs", formatElement(type))
+  const findings = new Findings("jobs", printElement(type))
   const storedCounts = yield* countStates(jobScope.model)
   for (const state of Layout.STATES.filter((state) => state !== "running")) {
     let actualCount = 0
@@ -251,7 +251,7 @@ const checkRunningCounters = Effect.fnUntraced(function*(jobScope: JobScope, sto
     if (value === actualCount) continue
     findings.add(
       "counter",
-      `concurrency key ${formatElement(key)} has ${actualCount} running jobs, but its counter shows ${value}`
+      `concurrency key ${printElement(key)} has ${actualCount} running jobs, but its counter shows ${value}`
     )
   }
   for (const { length } of running.values()) {

@@ -12,7 +12,7 @@ import { Heads, NextSequences, Tags, WaitingActions, WaitingCount } from "../../
 import { actionJobScope, parseActionJobType, unpackActionTuid } from "../../../server/features/outbox/storage.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../../../store/transaction/chunks.ts"
-import { formatElement } from "../display/tupleSyntax.ts"
+import { printElement } from "../display/tupleSyntax.ts"
 import { Findings } from "./finding.ts"
 import { countValues, ROWS_PER_READ } from "./rows.ts"
 import { rule } from "./rule.ts"
@@ -69,12 +69,12 @@ export const OUTBOX_RULES = [
     Effect.fnUntraced(function*(tx, { key: [id], path: [type], report, value: row }) {
       const owner = parseActionJobType(type)
       if (owner === undefined || hasEnded(row.state)) return
-      const job = `job ${formatElement(id)} is a durable action`
+      const job = `job ${printElement(id)} is a durable action`
       const tuid = unpackActionTuid((yield* readData(tx, getJobKeys(tx.prefix, type), id, row)).data)
       if (tuid === undefined) return report("unreadable", `${job}, but does not identify its server`)
       const head = yield* Heads.in(tx.prefix, [owner.name]).get(tx, [tuid], "snapshot")
       if (head?.id !== id || head.tag !== owner.tag) {
-        report("orphan", `${job} of ${formatElement(tuid)}, but not the outbox head`)
+        report("orphan", `${job} of ${printElement(tuid)}, but not the outbox head`)
       }
     }),
     ({ body, requester }) => requester === undefined ? 0 : sizeOf(body)

@@ -4,7 +4,7 @@
  * needs that record. Replies need none, because they can be written after the process has closed.
  */
 import { CommitMarkers, Records } from "../../../store/processes/processTables.ts"
-import { formatElement } from "../display/tupleSyntax.ts"
+import { printElement } from "../display/tupleSyntax.ts"
 import { rule } from "./rule.ts"
 
 export const PROCESS_RULES = [
@@ -12,6 +12,6 @@ export const PROCESS_RULES = [
     expect(
       Records.in(tx.prefix, path).has(tx, [], "snapshot"),
       "orphan",
-      `process ${formatElement(path[0])} has a commit marker but no record`
+      `process ${printElement(path[0])} has a commit marker but no record`
     ))
 ]

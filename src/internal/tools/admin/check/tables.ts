@@ -19,7 +19,7 @@ import * as Key from "../../../store/table/key.ts"
 import * as Table from "../../../store/table/table.ts"
 import * as Value from "../../../store/table/value.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import { formatAddress, formatElement } from "../display/tupleSyntax.ts"
+import { formatAddress, printElement } from "../display/tupleSyntax.ts"
 import { RULES, TABLES } from "./catalog.ts"
 import type { CheckPage, Finding, FindingKind } from "./finding.ts"
 import { PAGE_BYTES, sizeOfRows } from "./rows.ts"
@@ -48,10 +48,10 @@ const describeKey = (library: Uint8Array, key: Uint8Array) => {
   const owner = (scope: Finding["scope"], subject: string, length: number) => ({
     scope,
     subject,
-    rest: formatElement(elements.slice(length, indexKeyAt))
+    rest: printElement(elements.slice(length, indexKeyAt))
   })
   const [kind, name, tuid] = elements
-  if (kind === "j" && name !== undefined) return owner("jobs", formatElement(name), 2)
+  if (kind === "j" && name !== undefined) return owner("jobs", printElement(name), 2)
   if (typeof name !== "string") return owner("tenant", "", 0)
   if (kind === "s" && Key.tuid.is(tuid!)) return owner("server", formatAddress(name, tuid), 3)
   const isOutbox = kind === "a"

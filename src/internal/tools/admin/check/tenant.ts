@@ -24,7 +24,7 @@ import { CurrentTenant, type Tenant } from "../../../store/tenant/service.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { transact } from "../../../store/transaction/retries/retryLoop.ts"
 import { withAttempt } from "../../../store/transaction/service.ts"
-import { formatAddress, formatElement } from "../display/tupleSyntax.ts"
+import { formatAddress, printElement } from "../display/tupleSyntax.ts"
 import { isTooOld, readAdaptively, runTransaction } from "../operation/scan.ts"
 import { checkActivity } from "./activity.ts"
 import { checkServerCounter } from "./definitions.ts"
@@ -107,8 +107,8 @@ const PHASES: ReadonlyArray<Phase> = [
   eachPage(checkActivity),
   (from, size) =>
     Effect.filterOrElse(smallServers(from, size), (page) => page !== undefined, () => oneServer(from, size)),
-  eachInstance(JobType, checkJobCounters, "jobs", formatElement),
-  eachInstance(JobType, checkExecutionCounters, "jobs", formatElement),
+  eachInstance(JobType, checkJobCounters, "jobs", printElement),
+  eachInstance(JobType, checkExecutionCounters, "jobs", printElement),
   eachInstance(DefinitionSpace, checkServerCounter, "definition", String),
   eachInstance(Outboxes, checkOutboxCounter, "definition", String)
 ]

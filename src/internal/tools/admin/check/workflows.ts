@@ -15,7 +15,7 @@ import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { countExecutions } from "../../../workflows/storage/counts.ts"
 import * as Layout from "../../../workflows/storage/layout.ts"
 import { jobScopeOf } from "../../../workflows/storage/stateMachine.ts"
-import { formatElement } from "../display/tupleSyntax.ts"
+import { printElement } from "../display/tupleSyntax.ts"
 import { workflowOf } from "../jobs/jobTypes.ts"
 import { Findings } from "./finding.ts"
 import { countValues, ENTRIES_PER_READ } from "./rows.ts"
@@ -101,7 +101,7 @@ export const WORKFLOW_RULES = [
 export const checkExecutionCounters = Effect.fnUntraced(function*(tx: Attempt, type: Tuple.Element) {
   const workflow = workflowOf(type)
   if (workflow === undefined) return []
-  const findings = new Findings("jobs", formatElement(type))
+  const findings = new Findings("jobs", printElement(type))
   const storedCounts = yield* countExecutions(genericJobScope(tx, type))
   for (const status of Layout.STATUSES) {
     const entries = Layout.Statuses.in(tx.prefix, [workflow]).bounds({ within: [status] })

@@ -15,7 +15,7 @@ import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { isDigest, packKey } from "../../../workflows/start/limitsAndOptions.ts"
 import { jobTypeOf } from "../../../workflows/storage/stateMachine.ts"
 import { formatOverdue } from "../display/format.ts"
-import { formatElement } from "../display/tupleSyntax.ts"
+import { printElement } from "../display/tupleSyntax.ts"
 import { describeType, type OfType, onType, workflowOf } from "../jobs/jobTypes.ts"
 import type { LookupError } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
@@ -120,7 +120,7 @@ const SET_LIMITS = {
     if (isSecret) {
       // The audit trail would keep the plain key of a successful change. After `InvalidOption`, it drops the input.
       const problem = "must be a digest, because the workflow's payload has redacted fields"
-      return yield* invalidOption("concurrencyKey", `${problem}. That of this key is ${formatElement(key!)}`)
+      return yield* invalidOption("concurrencyKey", `${problem}. That of this key is ${printElement(key!)}`)
     }
     if ([maxRunning, rate, pausedUntil].every((change) => change === undefined)) {
       return yield* invalidOption("options", "must have maxRunning, rateLimit or pausedUntil")
@@ -132,7 +132,7 @@ const SET_LIMITS = {
   }),
   report: ({ text }: LimitsRow, input: Owner & OfKey) => {
     const owner = describeType(typeOf(input))
-    const key = input.concurrencyKey === undefined ? "" : `the key ${formatElement(input.concurrencyKey)} of `
+    const key = input.concurrencyKey === undefined ? "" : `the key ${printElement(input.concurrencyKey)} of `
     return `Limits of ${key}${owner}: ${text || "those of the definition"}.`
   }
 }

@@ -2,9 +2,9 @@
 import * as Result from "effect/Result"
 import type * as Tuple from "../../../../Tuple.ts"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
-import { elementToJson, formatElement, formatJson, parseElement } from "../../../base/encoding/tuple/syntax.ts"
+import { elementToJson, formatJson, parseElement, printElement } from "../../../base/encoding/tuple/syntax.ts"
 
-export { elementToJson, formatElement, formatJson, parseElement }
+export { elementToJson, formatJson, parseElement, printElement }
 
 /**
  * A tuid in two representations, for display and for programs that do not use this library.
@@ -20,19 +20,19 @@ export interface Tuid {
   readonly elements: ReadonlyArray<unknown>
 }
 
-export const toTuidRow = (tuid: Tuple.Tuple): Tuid => ({ text: formatElement(tuid), elements: tuid.map(elementToJson) })
+export const toTuidRow = (tuid: Tuple.Tuple): Tuid => ({ text: printElement(tuid), elements: tuid.map(elementToJson) })
 
 /**
  * Parses a command-line argument as an element. Input that does not parse is taken as a string.
  *
- * Numeric input is also taken as a string unless it is spelled exactly as `formatElement` writes that number. Otherwise
+ * Numeric input is also taken as a string unless it is spelled exactly as `printElement` writes that number. Otherwise
  * the argument `1.0` would refer to the job with the id `1`.
  */
 export const parseElementArgument = (text: string): Tuple.Element => {
   const element = Result.getOrElse(parseElement(text), () => text)
   const isNumeric = typeof element === "number" || typeof element === "bigint"
-  return isNumeric && formatElement(element) !== text ? text : element
+  return isNumeric && printElement(element) !== text ? text : element
 }
 
 /** Formats the address of a server, such as `Cart ["ada"]`. */
-export const formatAddress = (name: string, tuid: Tuple.Tuple): string => `${sanitizeText(name)} ${formatElement(tuid)}`
+export const formatAddress = (name: string, tuid: Tuple.Tuple): string => `${sanitizeText(name)} ${printElement(tuid)}`

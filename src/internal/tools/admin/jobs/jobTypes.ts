@@ -38,7 +38,7 @@ import { CurrentAttempt, withAttempt } from "../../../store/transaction/service.
 import { jobTypeOf } from "../../../workflows/storage/stateMachine.ts"
 import { type LimitsRow, toLimitsRow } from "../concurrencyKeys/limitFormat.ts"
 import { formatOverdue, formatTypeStatus } from "../display/format.ts"
-import { formatElement } from "../display/tupleSyntax.ts"
+import { printElement } from "../display/tupleSyntax.ts"
 import * as Input from "../operation/input.ts"
 import type { ListOptions } from "../operation/listOptions.ts"
 import { requireJobType } from "../operation/nameLookup.ts"
@@ -112,13 +112,13 @@ export const onType = {
 /** Returns the name of the workflow whose executions run as jobs of this type. */
 export const workflowOf = (type: Tuple.Element): string | undefined => {
   const name = Array.isArray(type) ? type[1] : undefined
-  return typeof name === "string" && formatElement(jobTypeOf(name)) === formatElement(type) ? name : undefined
+  return typeof name === "string" && printElement(jobTypeOf(name)) === printElement(type) ? name : undefined
 }
 
 /** Names a job type in a sentence. A type that the library has made is named after its workflow or durable action. */
 export const describeType = (type: Tuple.Element): string => {
   const action = parseActionJobType(type)
-  return action ? sanitizeText(`${action.name}.${action.tag}`) : formatElement(workflowOf(type) ?? type)
+  return action ? sanitizeText(`${action.name}.${action.tag}`) : printElement(workflowOf(type) ?? type)
 }
 
 /** Returns the workflow, execution or definition that is named by a job type, or by the type and id of a job. */

@@ -31,7 +31,7 @@ import { CurrentAttempt, withAttempt } from "../../../store/transaction/service.
 import { displayKey } from "../concurrencyKeys/keyList.ts"
 import { jobKeyOperations } from "../concurrencyKeys/operations.ts"
 import { firstLine, formatAgo } from "../display/format.ts"
-import { formatElement, toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
+import { printElement, toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
 import { decodeActionPayload, decodeDisplayValue, type Display, type Value } from "../display/values.ts"
 import type { InvalidOption } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
@@ -280,7 +280,7 @@ const toBulkOptions = ({ onProgress, prefix, state }: Input.Decoded<typeof BULK_
 })
 
 const describePrefix = (prefix: Tuple.Tuple | undefined): string =>
-  prefix === undefined ? "" : ` with the id prefix ${formatElement(prefix)}`
+  prefix === undefined ? "" : ` with the id prefix ${printElement(prefix)}`
 
 const serverSubjects = ({ action, onEnd }: JobServers): ReadonlyArray<Subject> =>
   [action, onEnd].flatMap((server) => server === undefined ? [] : [serverSubject(server.definition, server.tuid)])
@@ -401,7 +401,7 @@ export const jobOperations = {
     options: { state: Input.optional(Input.oneOf(STATES, "The state that the job must be in")) },
     warn: warnOfJob,
     run: requeueJob,
-    report: (_, { id }) => `Requeued the job ${formatElement(id)}.`
+    report: (_, { id }) => `Requeued the job ${printElement(id)}.`
   }),
   requeueAll: Operation.mutation("jobs.requeueAll", {
     ...onType,
@@ -419,9 +419,9 @@ export const jobOperations = {
   remove: Operation.mutation("jobs.remove", {
     ...onOne,
     description: "Permanently remove a job in any state, even while it runs",
-    confirm: ({ id, type }) => `Permanently remove job ${formatElement(id)} of type ${formatElement(type)}?`,
+    confirm: ({ id, type }) => `Permanently remove job ${printElement(id)} of type ${printElement(type)}?`,
     run: removeJob,
-    report: (_, { id }) => `Removed the job ${formatElement(id)}.`
+    report: (_, { id }) => `Removed the job ${printElement(id)}.`
   }),
   removeAll: Operation.mutation("jobs.removeAll", {
     ...onType,
@@ -431,7 +431,7 @@ export const jobOperations = {
     confirm: ({ prefix, state, type }) =>
       Effect.as(
         withExistingType(type, () => refuseWorkflowType(type)),
-        `Permanently remove all ${state === undefined ? "" : `${state} `}jobs of type ${formatElement(type)}` +
+        `Permanently remove all ${state === undefined ? "" : `${state} `}jobs of type ${printElement(type)}` +
           `${describePrefix(prefix)}?`
       ),
     run: ({ type, ...options }) =>

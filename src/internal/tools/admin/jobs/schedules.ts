@@ -15,7 +15,7 @@ import { Schedules } from "../../../jobs/schedules/row.ts"
 import { readTypes } from "../../../jobs/storage/typeFamilies.ts"
 import { isIntact } from "../../../store/table/table.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
-import { formatElement } from "../display/tupleSyntax.ts"
+import { printElement } from "../display/tupleSyntax.ts"
 import { toOptionalDateTime } from "../display/values.ts"
 import type { InvalidOption, LookupError } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
@@ -93,7 +93,7 @@ interface Schedule extends OfType {
 }
 
 const formatSchedule = ({ name, type }: Schedule): string =>
-  `schedule ${formatElement(name)} of job type ${formatElement(type)}`
+  `schedule ${printElement(name)} of job type ${printElement(type)}`
 
 /** The fields of a mutation of one schedule. */
 const onOne = <A>(

@@ -19,7 +19,7 @@ import { outboxTuidPrefixes } from "../../../server/features/outbox/purge.ts"
 import { type Address, serversPrefix } from "../../../server/storage/layout.ts"
 import { Manifests, type ServerManifest } from "../../../server/storage/manifest.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import { formatElement } from "../display/tupleSyntax.ts"
+import { printElement } from "../display/tupleSyntax.ts"
 import { NameNotFound } from "./errors.ts"
 
 /**
@@ -66,7 +66,7 @@ const scanNames = Effect.fnUntraced(function*(
     for (const { key, value } of rows) {
       bytes += key.length + value.length
       const name = unpackLeading(key, prefix.length, 1)?.elements[0]
-      if (name !== undefined) names.add(formatElement(name))
+      if (name !== undefined) names.add(printElement(name))
       const visited = name === undefined ? Bytes.singleKeyRange(key) : Ranges.subtree(Tuple.pack([name], prefix))
       if (reverse) end = visited.begin
       else begin = visited.end
@@ -96,7 +96,7 @@ export const suggestNames = Effect.fnUntraced(function*(
       scanNames(tx, prefix, { begin: pivot, end }, "forward")
     ]
   })
-  return similarNames(formatElement(missing), (yield* allReads(scans)).flat())
+  return similarNames(printElement(missing), (yield* allReads(scans)).flat())
 })
 
 const isStored = (tx: Attempt, name: Tuple.Element, prefix: Uint8Array): Effect.Effect<boolean> => {
@@ -113,13 +113,13 @@ const requireName = Effect.fnUntraced(function*(
 ): Effect.fn.Return<void, NameNotFound> {
   for (const prefix of prefixes) if (yield* isStored(tx, name, prefix)) return
   const suggestions = yield* suggestNames(tx, name, ...prefixes)
-  return yield* new NameNotFound({ kind, missing: formatElement(name), suggestions })
+  return yield* new NameNotFound({ kind, missing: printElement(name), suggestions })
 })
 
 /** Fails for a name that is not among the existing `names`, with the similar ones. */
 export const failNotAmong = (kind: NameNotFound["kind"], name: Tuple.Element, names: Iterable<Tuple.Element>) => {
-  const missing = formatElement(name)
-  const suggestions = similarNames(missing, Array.from(names, (other) => formatElement(other)))
+  const missing = printElement(name)
+  const suggestions = similarNames(missing, Array.from(names, (other) => printElement(other)))
   return Effect.fail(new NameNotFound({ kind, missing, suggestions }))
 }
 
@@ -153,7 +153,7 @@ export const requireServer = Effect.fnUntraced(function*(
   return yield* new NameNotFound({
     kind: "server",
     definition: sanitizeText(name),
-    missing: formatElement(tuid),
+    missing: printElement(tuid),
     canCreate
   })
 })

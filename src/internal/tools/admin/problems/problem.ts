@@ -1,7 +1,7 @@
 /** The model of what is wrong in a tenant. The Admin module, the CLI and the dashboard all report these problems. */
 import type * as DateTime from "effect/DateTime"
 import type * as Tuple from "../../../../Tuple.ts"
-import { elementToJson, formatElement, type Tuid } from "../display/tupleSyntax.ts"
+import { elementToJson, printElement, type Tuid } from "../display/tupleSyntax.ts"
 
 /**
  * A tuple element, such as a job type or a job id, in two representations.
@@ -18,7 +18,7 @@ export interface ElementRow {
 }
 
 export const toElementRow = (element: Tuple.Element): ElementRow => ({
-  text: formatElement(element),
+  text: printElement(element),
   json: elementToJson(element)
 })
 

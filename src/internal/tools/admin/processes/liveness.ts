@@ -16,7 +16,7 @@ import { type ProcessRecord, Roles } from "../../../store/processes/processTable
 import type { Role } from "../../../store/processes/registry.ts"
 import { registryPrefix } from "../../../store/tenant/layout.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import { formatElement } from "../display/tupleSyntax.ts"
+import { printElement } from "../display/tupleSyntax.ts"
 
 /**
  * Identifies a process. Each `Tenant.layer` that runs servers, workers or projections counts as one process.
@@ -51,7 +51,7 @@ export interface RegisteredProcess {
 const BACKEND_ID_BYTES = 16
 
 /** The entry that a peer adds to the roles of a process that it takes for dead. */
-const FAILED = formatElement(["failed"])
+const FAILED = printElement(["failed"])
 
 export class Registry {
   readonly processes: ReadonlyArray<RegisteredProcess>
@@ -81,7 +81,7 @@ export class Registry {
   }
 
   #withRole(roles: ReadonlyArray<Role>): ReadonlyArray<RegisteredProcess> {
-    const names = roles.map(formatElement)
+    const names = roles.map(printElement)
     return this.processes.filter((process) => names.some((name) => process.roles.has(name)))
   }
 }
@@ -93,7 +93,7 @@ export const serverRoles = (name: string): ReadonlyArray<Role> => [["host", name
 export const readRegistryFrom = Effect.fnUntraced(function*(tx: Attempt, from: Uint8Array): Effect.fn.Return<Registry> {
   const { layers, next } = yield* readRegistered(tx, from)
   const processes = layers.flatMap(({ instance, record: entry, roles: list }) => {
-    const roles = new Map(list.map((role) => [formatElement(role), role]))
+    const roles = new Map(list.map((role) => [printElement(role), role]))
     // A peer can mark a layer as failed after that layer has deleted its roles.
     if (entry === undefined || (roles.size === 1 && roles.has(FAILED))) return []
     const id = Bytes.toHex(instance)

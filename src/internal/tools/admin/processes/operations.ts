@@ -21,7 +21,7 @@ import { registryPrefix } from "../../../store/tenant/layout.ts"
 import { CurrentTenant, type Tenant } from "../../../store/tenant/service.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { formatAge } from "../display/format.ts"
-import { formatElement, parseElementArgument, type Tuid } from "../display/tupleSyntax.ts"
+import { parseElementArgument, printElement, type Tuid } from "../display/tupleSyntax.ts"
 import { workflowOf } from "../jobs/jobTypes.ts"
 import { type JobRow, jobSubjects, toJobServers } from "../jobs/operations.ts"
 import type { InvalidOption } from "../operation/errors.ts"
@@ -159,7 +159,7 @@ const list = Effect.fnUntraced(function*(
   const registry = yield* runTransaction((tx) => readRegistryFrom(tx, from))
   const page = registry.processes.slice(0, limit)
   const definitions = new Set(page.flatMap((process) => [...namesOf(process, "host"), ...namesOf(process, "started")]))
-  const types = new Map(page.flatMap(workerTypesOf).map((type) => [formatElement(type), type])).values()
+  const types = new Map(page.flatMap(workerTypesOf).map((type) => [printElement(type), type])).values()
   const locks = yield* Effect.forEach(definitions, (name) => readLocks(name, mayRead), { concurrency: 4 })
   const leases = yield* Effect.forEach(types, (type) => readLeases(registry, type, mayRead), { concurrency: 4 })
   const projections = yield* runTransaction((tx) =>

@@ -8,7 +8,7 @@ import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import { findMismatches, type Mismatch } from "../../../base/encoding/schemaDescription.ts"
 import { child, type Mask } from "../../../base/redaction/mask.ts"
 import type { MessageManifest, ServerManifest } from "../../../server/storage/manifest.ts"
-import { formatElement } from "../display/tupleSyntax.ts"
+import { printElement } from "../display/tupleSyntax.ts"
 
 /** Maximum number of mismatches in one error, and maximum length in characters of each path and problem. */
 const MAX_MISMATCHES = 5
@@ -24,7 +24,7 @@ export const explainInvalidTag = ({ messages }: ServerManifest, tag: string): st
   const kind = messages.find((message) => message.tag === tag)?.kind
   const choices = `The definition's casts are: ${sanitizeText(casts.join(", ")) || "none"}`
   if (kind !== undefined) return `it is ${kind === "info" ? "an info message" : "a call"}. ${choices}`
-  const suggestion = formatSuggestion(similarNames(JSON.stringify(tag), casts.map(formatElement)))
+  const suggestion = formatSuggestion(similarNames(JSON.stringify(tag), casts.map(printElement)))
   return `there is no such message. ${choices}${suggestion}`
 }
 

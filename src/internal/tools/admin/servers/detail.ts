@@ -30,7 +30,7 @@ import { STATE_LIMIT_BYTES } from "../../../server/storage/stateSize.ts"
 import { readTimerPage } from "../../../server/storage/timers/read.ts"
 import type { TimerRecurrence } from "../../../server/storage/timers/storage.ts"
 import * as Chunks from "../../../store/transaction/chunks.ts"
-import { formatElement } from "../display/tupleSyntax.ts"
+import { printElement } from "../display/tupleSyntax.ts"
 import { toDisplayValue, toOptionalDateTime, type Value } from "../display/values.ts"
 import type { LookupError } from "../operation/errors.ts"
 import type * as Input from "../operation/input.ts"
@@ -303,7 +303,7 @@ export const listIdempotencyKeys = Effect.fnUntraced(function*(input: Omit<Input
   return mapPage(page, ({ key, rawKey, value: record }): IdempotencyKeyRow => {
     const ended = record?._tag === "Open" ? undefined : record
     return {
-      idempotencyKey: key?.[0] ?? formatElement(new Uint8Array(rawKey.subarray(records.prefix.length))),
+      idempotencyKey: key?.[0] ?? printElement(new Uint8Array(rawKey.subarray(records.prefix.length))),
       state: record === undefined ? "damaged" : RECORD_STATES[record._tag],
       tag: ended && sanitizeText(ended.tag),
       messageId: record?.messageId,

@@ -12,7 +12,7 @@ import { ServerKeys } from "../../../server/storage/layout.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { dieIfAborted } from "../../../store/transaction/failures.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
-import { formatAddress, formatElement } from "../display/tupleSyntax.ts"
+import { formatAddress, printElement } from "../display/tupleSyntax.ts"
 import type { LookupError } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
 import { readManifest, requireServer } from "../operation/nameLookup.ts"
@@ -55,11 +55,11 @@ const onMessage = <A>(run: (tx: Attempt, keys: ServerKeys, found: Messages.Found
     const keys = new ServerKeys(tx.prefix, tuid, { name, hosted: (yield* readManifest(tx, name))?.hosted === true })
     const found = yield* Messages.findMessage(tx, keys, id)
     if (found !== undefined) return yield* Effect.tap(run(tx, keys, found), () => dieIfAborted(tx))
-    const missing = formatElement(sanitizeText(id, 100))
+    const missing = printElement(sanitizeText(id, 100))
     return yield* new NameNotFound({
       kind: "message",
       definition: sanitizeText(name),
-      tuid: formatElement(tuid),
+      tuid: printElement(tuid),
       missing
     })
   })

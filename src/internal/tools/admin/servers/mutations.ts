@@ -37,7 +37,7 @@ import { dieIfAborted } from "../../../store/transaction/failures.ts"
 import { nextIdentity } from "../../../store/transaction/identities.ts"
 import { transact } from "../../../store/transaction/retries/retryLoop.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
-import { formatAddress, formatElement } from "../display/tupleSyntax.ts"
+import { formatAddress, printElement } from "../display/tupleSyntax.ts"
 import * as Input from "../operation/input.ts"
 import { readManifest, requireDefinition, requireServer } from "../operation/nameLookup.ts"
 import type { WithProgress } from "../operation/operation.ts"
@@ -55,7 +55,7 @@ const resolveServer = Effect.fnUntraced(function*({ definition: name, tuid }: In
     return yield* new OperationRefused({
       reason: "noManifest",
       definition: sanitizeText(name),
-      tuid: formatElement(tuid),
+      tuid: printElement(tuid),
       message: `${formatAddress(name, tuid)}: the server cannot be notified: ` +
         `the tenant has no manifest for the definition ${formatValue(name)}. Start or host ` +
         "one of its servers, which writes the manifest, and retry"
@@ -161,7 +161,7 @@ export const cast = Effect.fnUntraced(function*(
   // Only hosted servers can be created: no consumer would handle the message of a server that was never started.
   if (!manifest.hosted || create !== true) yield* requireServer(tx, { name, tuid }, manifest.hosted)
   const invalidArgument = (option: "tag" | "payload", problem: string) =>
-    new InvalidOption({ server: name, tuid: formatElement(tuid), tag: sanitizeText(tag), option, problem })
+    new InvalidOption({ server: name, tuid: printElement(tuid), tag: sanitizeText(tag), option, problem })
   const message = manifest.messages.find((candidate) => candidate.tag === tag)
   if (message?.kind !== "cast") return yield* invalidArgument("tag", explainInvalidTag(manifest, tag))
   const checkedWith = descriptionChecksum(message.description)
@@ -190,5 +190,5 @@ export const cast = Effect.fnUntraced(function*(
 export const cancelTimer = Effect.fnUntraced(function*(input: ServerItem) {
   const { keys, tx } = yield* findServer(input)
   const wasFound = yield* cancelStoredTimer(tx, keys, input.id)
-  if (!wasFound) return yield* new NameNotFound({ kind: "timer", missing: formatElement(input.id) })
+  if (!wasFound) return yield* new NameNotFound({ kind: "timer", missing: printElement(input.id) })
 })

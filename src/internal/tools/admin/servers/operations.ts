@@ -11,7 +11,7 @@ import { formatValue } from "../../../base/diagnostics/formatValue.ts"
 import { isTimerId } from "../../../server/storage/timers/options.ts"
 import { withAttempt } from "../../../store/transaction/service.ts"
 import { firstLine, formatAge, formatAgo, formatDuration } from "../display/format.ts"
-import { formatAddress, formatElement } from "../display/tupleSyntax.ts"
+import { formatAddress, printElement } from "../display/tupleSyntax.ts"
 import { withoutDeniedJob } from "../jobs/operations.ts"
 import * as Input from "../operation/input.ts"
 import { requireDefinition } from "../operation/nameLookup.ts"
@@ -247,8 +247,8 @@ export const serverOperations = {
     confirm: ({ definition, prefix }) =>
       Effect.as(
         withAttempt((tx) => requireDefinition(tx, definition)),
-        `Permanently delete every server of ${formatElement(definition)} whose tuid starts with ${
-          formatElement(prefix)
+        `Permanently delete every server of ${printElement(definition)} whose tuid starts with ${
+          printElement(prefix)
         }, with its events and durable actions?`
       ),
     run: ServerAdmin.purge,

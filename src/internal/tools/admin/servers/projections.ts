@@ -37,7 +37,7 @@ import {
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { firstLine, formatDuration } from "../display/format.ts"
-import { formatElement, toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
+import { printElement, toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
 import { toOptionalDateTime } from "../display/values.ts"
 import { type InvalidOption, NameNotFound } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
@@ -226,7 +226,7 @@ const findProjection = Effect.fnUntraced(function*({ definition, name }: Project
   if (row !== undefined) return { tx, keys, row: row.value }
   yield* requireDefinition(tx, definition)
   const suggestions = yield* suggestNames(tx, name, Projections.prefixOf(keys.events))
-  return yield* new NameNotFound({ kind: "projection", missing: formatElement(name), suggestions })
+  return yield* new NameNotFound({ kind: "projection", missing: printElement(name), suggestions })
 })
 
 const REFUSALS = {

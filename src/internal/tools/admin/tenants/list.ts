@@ -12,7 +12,7 @@ import * as Tuple from "../../../../Tuple.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import type { Page } from "../../../base/encoding/page.ts"
 import { checkPath } from "../../../store/tenant/path.ts"
-import { formatElement } from "../display/tupleSyntax.ts"
+import { printElement } from "../display/tupleSyntax.ts"
 import { type InvalidOption, NameNotFound } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
 import * as Pagination from "../operation/listOptions.ts"
@@ -50,7 +50,7 @@ const descendants = (
   )
 
 const tenantNotFound = (path: ReadonlyArray<string>) =>
-  Effect.fail(new NameNotFound({ kind: "tenant", missing: formatElement(path) }))
+  Effect.fail(new NameNotFound({ kind: "tenant", missing: printElement(path) }))
 
 /** Fails if the tenant is known not to exist. Call it before `Tenant.layer`, which would create the tenant. */
 export const requireTenant = (path: ReadonlyArray<string>): Effect.Effect<void, NameNotFound | BackendError, Backend> =>

@@ -29,7 +29,7 @@ import { isParentOf, jobScopeOf, jobTypeOf } from "../../../workflows/storage/st
 import { readActivities } from "../../../workflows/worker/activityReports.ts"
 import { displayKey, readObstacle } from "../concurrencyKeys/keyList.ts"
 import { readKeyState } from "../concurrencyKeys/keyScan.ts"
-import { formatElement, toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
+import { printElement, toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
 import type { Display, Value } from "../display/values.ts"
 import { toTaggedServer } from "../jobs/operations.ts"
 import type { InvalidOption, NameNotFound } from "../operation/errors.ts"
@@ -136,7 +136,7 @@ const readQueueProblem = (tx: Attempt, { kind, name }: StepRow): Effect.Effect<E
   return Effect.map(tx.get(getJobKeys(tx.prefix, type).job(id), "snapshot"), (bytes) => {
     if (bytes !== undefined && decodeRow(bytes)?.state !== "dead") return undefined
     const advice = bytes === undefined ? "was removed. Resume the execution to add it again" : "is dead. Requeue it"
-    return { kind: "queueElement", message: `The job ${formatElement(id)} of type ${formatElement(type)} ${advice}.` }
+    return { kind: "queueElement", message: `The job ${printElement(id)} of type ${printElement(type)} ${advice}.` }
   })
 }
 
@@ -220,7 +220,7 @@ const readProgress = Effect.fnUntraced(function*(
   }
   const overdueMillis = job?.state === "pending" ? tx.timeMillis - job.scheduledAt : -Infinity
   if (overdueMillis >= 0 && settings?.isPaused === true) {
-    return report("paused", `The job type ${formatElement(jobScope.model.type)} is paused. Resume the job type.`)
+    return report("paused", `The job type ${printElement(jobScope.model.type)} is paused. Resume the job type.`)
   }
   if (overdueMillis >= 0 && (yield* isPausedIn(tx))) return report("paused", "The tenant is paused. Resume the tenant.")
   if (overdueMillis >= 0 && lacksWorker) return noWorker

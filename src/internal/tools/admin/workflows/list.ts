@@ -32,7 +32,7 @@ import * as Layout from "../../../workflows/storage/layout.ts"
 import { computeExecutionId } from "../../../workflows/storage/payloadsAndExits.ts"
 import { jobTypeOf } from "../../../workflows/storage/stateMachine.ts"
 import type { LimitsRow } from "../concurrencyKeys/limitFormat.ts"
-import { formatElement } from "../display/tupleSyntax.ts"
+import { printElement } from "../display/tupleSyntax.ts"
 import { readJobTypeRow } from "../jobs/jobTypes.ts"
 import { type InvalidOption, NameNotFound } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
@@ -191,7 +191,7 @@ export const requireExecution = Effect.fnUntraced(function*(tx: Attempt, address
   const bytes = yield* tx.get(Layout.keyOf(tx, address, "state"), mode)
   if (bytes !== undefined) return Layout.decodeState(bytes)
   yield* requireWorkflow(tx, workflow)
-  return yield* new NameNotFound({ kind: "execution", missing: formatElement(id) })
+  return yield* new NameNotFound({ kind: "execution", missing: printElement(id) })
 })
 
 /**

@@ -25,7 +25,7 @@ import { defectExit } from "../../../workflows/storage/payloadsAndExits.ts"
 import * as Executions from "../../../workflows/storage/stateMachine.ts"
 import { type KeyAdmin, workflowKeyOperations } from "../concurrencyKeys/operations.ts"
 import { formatDuration, formatOverdue, formatTime, formatTypeStatus } from "../display/format.ts"
-import { formatElement } from "../display/tupleSyntax.ts"
+import { printElement } from "../display/tupleSyntax.ts"
 import type { InvalidOption, LookupError } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
 import type { ListOptions } from "../operation/listOptions.ts"
@@ -368,7 +368,7 @@ export const workflowOperations = {
     confirm: ({ dryRun, workflow }) =>
       dryRun ? undefined : Effect.as(
         List.listExecutions({ workflow, limit: 1 }),
-        `Stop the selected executions of ${formatElement(workflow)}? --dry-run counts them.`
+        `Stop the selected executions of ${printElement(workflow)}? --dry-run counts them.`
       ),
     run: stopAll,
     count: (stopped) => stopped,
@@ -388,7 +388,7 @@ export const workflowOperations = {
     confirm: ({ dryRun, ...input }) =>
       dryRun ? undefined : Effect.as(
         List.listExecutions({ ...input, limit: 1 }),
-        `Retry the selected ${input.stopped ? "stopped" : "failed"} executions of ${formatElement(input.workflow)}? ` +
+        `Retry the selected ${input.stopped ? "stopped" : "failed"} executions of ${printElement(input.workflow)}? ` +
           "--dry-run shows what that repeats."
       ),
     run: Retry.retryAll,

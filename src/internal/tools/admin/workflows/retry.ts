@@ -23,7 +23,7 @@ import * as Keys from "../../../workflows/retry/retryKeys.ts"
 import * as Started from "../../../workflows/retry/startedWork.ts"
 import * as Layout from "../../../workflows/storage/layout.ts"
 import { readActivities } from "../../../workflows/worker/activityReports.ts"
-import { formatElement } from "../display/tupleSyntax.ts"
+import { printElement } from "../display/tupleSyntax.ts"
 import { InvalidOption } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
 import { failNotAmong } from "../operation/nameLookup.ts"
@@ -57,7 +57,7 @@ const REFUSALS = {
 }
 
 const keepsUndone = ({ key, step }: Keys.KeyPlan["keptUse"] & {}): string =>
-  `it would keep the result of ${formatElement(step)}, which may have used the undone key ${formatElement(key)}. ` +
+  `it would keep the result of ${printElement(step)}, which may have used the undone key ${printElement(key)}. ` +
   "Name that step or an earlier one with --from or { from }"
 
 const REMOVAL_ADVICE = "First note the ids of its children and of theirs, which `workflows get` shows. " +
@@ -95,7 +95,7 @@ const RISKS = {
   }
 } as const
 
-const quote = (names: ReadonlyArray<string>) => names.map((name) => formatElement(name))
+const quote = (names: ReadonlyArray<string>) => names.map((name) => printElement(name))
 
 const listRisks = (names: Record<keyof typeof RISKS, ReadonlyArray<string>>) => {
   const kinds = Struct.keys(RISKS).filter((kind) => names[kind].length > 0)
@@ -419,9 +419,9 @@ export const retryAll = Effect.fnUntraced(function*(
 })
 
 const formatAffected = ({ count, ids, name }: RetryAllResult["affected"][number]): string => {
-  const shown = ids.slice(0, 3).map((id) => formatElement(id))
+  const shown = ids.slice(0, 3).map((id) => printElement(id))
   const more = count > shown.length ? [`${count - shown.length} more`] : []
-  return `${formatElement(name)} in ${[...shown, ...more].join(", ")}`
+  return `${printElement(name)} in ${[...shown, ...more].join(", ")}`
 }
 
 export const formatRetried = (retried: number, { dryRun }: RetryOptions) =>
@@ -437,7 +437,7 @@ export const formatRetryAll = (
     formatStartedLater(startedLater),
     dryRun ? sentence("Executions to review", affected.map(formatAffected)) : "",
     discarded > 0 ? `${dryRun ? "Would discard" : "Discarded"} ${plural(discarded, "signal")}. ` : "",
-    sentence("Signals", discardedSignals.map(({ id, name }) => `${formatElement(name)} of ${formatElement(id)}`)),
+    sentence("Signals", discardedSignals.map(({ id, name }) => `${printElement(name)} of ${printElement(id)}`)),
     refused > 0 && refusals.length === 0 ? `Refused ${refused}.` : "",
     sentence(
       `Refused ${refused}`,

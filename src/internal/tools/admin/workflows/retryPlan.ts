@@ -11,7 +11,7 @@ import { sortByDistance } from "../../../base/diagnostics/closestNames.ts"
 import type { RepeatedStep } from "../../../workflows/retry/fromStep.ts"
 import type { CompensationStep, RetryKey } from "../../../workflows/retry/retryKeys.ts"
 import { type Address, formatAddress } from "../../../workflows/storage/layout.ts"
-import { formatElement } from "../display/tupleSyntax.ts"
+import { printElement } from "../display/tupleSyntax.ts"
 
 /**
  * What a retry does, as returned by `Admin.workflows.retry`.
@@ -66,7 +66,7 @@ export const sentence = (start: string, items: ReadonlyArray<string>, max = 30):
  */
 export const formatRepeated = (repeated: ReadonlyArray<RepeatedStep>): string => {
   const select = (isSelected: (step: RepeatedStep) => boolean) =>
-    repeated.filter(isSelected).map(({ kind, name }) => `${kind} ${formatElement(name)}`)
+    repeated.filter(isSelected).map(({ kind, name }) => `${kind} ${printElement(name)}`)
   return repeated.length === 0 ? "No step is repeated. " : [
     sentence("Runs again", select((step) => !step.hasSucceeded)),
     sentence("Has succeeded, and runs a second time", select((step) => step.hasSucceeded && !step.isTransaction)),
@@ -77,10 +77,10 @@ export const formatRepeated = (repeated: ReadonlyArray<RepeatedStep>): string =>
 export const formatStartedLater = (names: ReadonlyArray<string>): string =>
   sentence(
     "Was started at or after that step, and keeps its payload",
-    names.map((name) => formatElement(name))
+    names.map((name) => printElement(name))
   )
 
-const formatNames = (items: ReadonlyArray<{ readonly name: string }>) => items.map(({ name }) => formatElement(name))
+const formatNames = (items: ReadonlyArray<{ readonly name: string }>) => items.map(({ name }) => printElement(name))
 
 /** Lists the keys by what the retry does with them. `isSpent` means that a discarded compensation has used the key. */
 const formatKeys = (keys: ReadonlyArray<RetryKey>): string => {
@@ -93,9 +93,9 @@ const formatKeys = (keys: ReadonlyArray<RetryKey>): string => {
 }
 
 export const formatUnknownKey = (name: string, known: ReadonlyArray<string>): string => {
-  const closest = sortByDistance(name, known).map((other) => formatElement(other))
+  const closest = sortByDistance(name, known).map((other) => printElement(other))
   const keys = sentence("Its keys are", closest) || "It has recorded none. "
-  return `names ${formatElement(name)}, but the execution has recorded no such key. ${keys}` +
+  return `names ${printElement(name)}, but the execution has recorded no such key. ${keys}` +
     "Only names that it has passed to DgenWorkflow.idempotencyKey count, and not those of its children"
 }
 
@@ -108,8 +108,8 @@ export const formatUndoing = ({ compensations, from, kept, keys }: RetryPlan): s
       formatNames(compensations.filter((step) => !step.hasSucceeded))
     ),
     sentence(
-      `Kept${from === undefined ? "" : ` by a retry from ${formatElement(from)}`}, and counted as still in effect`,
-      kept.map((name) => formatElement(name))
+      `Kept${from === undefined ? "" : ` by a retry from ${printElement(from)}`}, and counted as still in effect`,
+      kept.map((name) => printElement(name))
     ) || "No step is kept. ",
     formatKeys(keys) || "No key is recorded. ",
     "These are the keys of DgenWorkflow.idempotencyKey, whereas Activity.idempotencyKey never changes: not between " +
@@ -126,7 +126,7 @@ export const formatPlan = (plan: RetryPlan): string => {
   return [
     formatRepeated(repeated),
     formatStartedLater(plan.startedLater),
-    sentence("Signals that are discarded", plan.discardedSignals.map((name) => formatElement(name))),
+    sentence("Signals that are discarded", plan.discardedSignals.map((name) => printElement(name))),
     isCompensated ? "Compensations have run, so the retry needs both from and undone. " : "",
     isCompensated || keys.length > 0 ? formatUndoing(plan) : "",
     formatNeedsForce(plan),

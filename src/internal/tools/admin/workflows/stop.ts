@@ -12,7 +12,7 @@ import { transact } from "../../../store/transaction/retries/retryLoop.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import * as Layout from "../../../workflows/storage/layout.ts"
 import * as Executions from "../../../workflows/storage/stateMachine.ts"
-import { formatElement } from "../display/tupleSyntax.ts"
+import { printElement } from "../display/tupleSyntax.ts"
 import * as Input from "../operation/input.ts"
 import { invalidOption } from "../operation/listOptions.ts"
 import type { WithProgress } from "../operation/operation.ts"
@@ -63,7 +63,7 @@ const stopIfSelected = Effect.fnUntraced(function*(address: Layout.Address, inpu
   if (!Layout.isUnfinished(state) || state.interrupt !== "none" || isStoppedFor(state, activity)) return false
   if (!attempts.some(({ value }) => value && value.at >= endedAfter && value.at < endedBefore)) return false
   const activities = [...state.problem?.activities ?? [], activity]
-  const causes = activities.map((name) => `the activity ${formatElement(name)}`).join(" and ")
+  const causes = activities.map((name) => `the activity ${printElement(name)}`).join(" and ")
   const message = `${Layout.formatAddress(address)}: an operator has stopped it because of ${causes}`
   if (!dryRun) yield* Executions.stop(tx, address, state, { kind: "operator", activities, message })
   return true

@@ -2,7 +2,7 @@
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Admin from "../../../../Admin.ts"
-import { formatElement } from "../../admin/display/tupleSyntax.ts"
+import { printElement } from "../../admin/display/tupleSyntax.ts"
 import { execute, pages } from "../../admin/operation/operation.ts"
 import { collect } from "../../admin/operation/scan.ts"
 import { processOperations } from "../../admin/processes/operations.ts"
@@ -14,7 +14,7 @@ import { writeProblem } from "./problem.ts"
 
 /** Commands take the id of an execution, but people know its key. */
 const formatTitle = (subject: Admin.Subject): string =>
-  Admin.formatSubject(subject) + ("idempotencyKey" in subject ? `, key ${formatElement(subject.idempotencyKey)}` : "")
+  Admin.formatSubject(subject) + ("idempotencyKey" in subject ? `, key ${printElement(subject.idempotencyKey)}` : "")
 
 const problems = view(
   tenantOperations.problems,
