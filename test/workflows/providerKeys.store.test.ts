@@ -117,13 +117,15 @@ workflowSuite("keys for other systems", (test) => {
   )
 
   test(
-    "a name has one key in the function, in an activity and in a replay",
+    "a name has one key in the function, in each attempt of an activity and in a replay",
     Effect.gen(function*() {
       const keys: Array<string> = []
       const collect = Effect.map(DgenWorkflow.idempotencyKey("charge"), (key) => String(keys.push(key)))
-      yield* replayAtGate(inOrder(collect, awaitGate, step([], "charge", collect)))
+      // The function adds a key in its run and in its replay, so the third key is that of the activity's first attempt.
+      const charge = Effect.flatMap(collect, (count) => count === "3" ? Effect.fail("down") : Effect.void)
+      yield* replayAtGate(inOrder(collect, awaitGate, Activity.retry(step([], "charge", charge), { times: 1 })))
       yield* finish()
-      assert.deepStrictEqual([keys.length, new Set(keys).size], [3, 1])
+      assert.deepStrictEqual([keys.length, new Set(keys).size], [4, 1])
     })
   )
 })

@@ -117,6 +117,8 @@ it.live("timers of many servers that are due at once are enqueued in batches and
           (i) => Idle.client({ tuid: [i] })
         )
         yield* Effect.forEach(clients, (client) => client.castLater("Add", { delay: "1 hour" }), { discard: true })
+        // This timer must not fire together with the earlier one of its server.
+        yield* clients[0]!.castLater("Add", { delay: "62 minutes" })
         yield* Effect.sleep("50 minutes")
         for (const client of clients) assert.isUndefined(yield* client.state)
         Object.assign(counts, { reads: 0, writes: 0 })

@@ -49,6 +49,14 @@ for (const shape of ["1x", "1+1"] as const) {
   })
 }
 
+test("a call that fails with Overloaded is never handled", "gate", function*(fleet) {
+  yield* fleet.start("1x")
+  const counts = yield* burst(1_000, fleet.add(1, { timeout: "1 second" }))
+  assert.isAbove(counts.Overloaded!, 0)
+  yield* Effect.sleep("1 minute")
+  assert.deepStrictEqual([...fleet.added].filter((id) => fleet.outcomes.get(id) === "Overloaded"), [])
+})
+
 test("a call is rejected after half of its timeout, without a query", "gate", function*(fleet) {
   yield* fleet.start("1+1")
   const send = () => fleet.addTo(Absent.client({ tuid: [0] }))
