@@ -106,7 +106,7 @@ workflowSuite("parents that fail", (test) => {
   ] as const
   for (const [name, body, status, workflow] of spared) {
     test(
-      `${name} continues`,
+      `${name} is not interrupted, and continues`,
       Effect.gen(function*() {
         yield* Effect.all([startFamily(body, UNCACHED, workflow), start(), untilStatus(status), openGate(Child, 1)])
         assert.strictEqual(yield* child(), "open")

@@ -175,21 +175,11 @@ layer(layerTestServer(store), { excludeTestServices: true })("the HTTP proxy", (
 
   describe("error sanitising", () => {
     const causes = [
-      [
-        "a handler crash gets 500 with an error id, and the cause is only logged",
-        "/accounts/crash/one",
-        "DeadLettered",
-        "an internal secret"
-      ],
-      [
-        "an invalid reply gets 500 with an error id, and the cause is only logged",
-        "/accounts/badreply/one",
-        "HandlerCrashed",
-        "Expected number"
-      ]
+      ["a handler crash", "/accounts/crash/one", "DeadLettered", "an internal secret"],
+      ["an invalid reply", "/accounts/badreply/one", "HandlerCrashed", "Expected number"]
     ] as const
-    for (const [title, path, tag, secret] of causes) {
-      it.effect(title, () =>
+    for (const [fault, path, tag, secret] of causes) {
+      it.effect(`${fault} gets 500 with an error id, and the cause is only logged`, () =>
         Effect.gen(function*() {
           const { body, status, text } = yield* post(path)
           assert.deepStrictEqual([status, body._tag, body.tuid], [500, tag, "one"])
