@@ -18,14 +18,21 @@ const behaviour = {
   handlers: { Buy: (_: unknown, n: number) => DgenServer.reply(undefined, n + 1) }
 }
 
-/** Runs in virtual time with a scheduler. While the latch is closed, the commits with "blocked" in a key wait. */
+/**
+ * Runs in virtual time with a scheduler. While the latch is closed, the commits with "blocked" in a key wait. `compute` lets
+ * time pass without firing a timer, as in a busy process.
+ */
 const test = (
   title: string,
-  body: (latch: Latch.Latch) => Effect.gen.Return<void, unknown, Backend.Backend | Scope.Scope>
+  body: (
+    latch: Latch.Latch,
+    compute: (millis: number) => void
+  ) => Effect.gen.Return<void, unknown, Backend.Backend | Scope.Scope>
 ) =>
   it.live(title, () =>
     withVirtualTime(Effect.clockWith((virtual) => {
-      const now = () => virtual.currentTimeMillisUnsafe()
+      let computedMillis = 0
+      const now = () => virtual.currentTimeMillisUnsafe() + computedMillis
       const clock = makeClock(now, () => virtual.monotonicTimeNanosUnsafe(), (duration) => virtual.sleep(duration))
       const schedule = (task: () => void) => setImmediate(task)
       addEventLoop({
@@ -41,7 +48,7 @@ const test = (
           ? latch.whenOpen(commit)
           : Effect.delay(commit, 1)
       )
-      return Effect.gen(() => body(latch)).pipe(
+      return Effect.gen(() => body(latch, (millis) => computedMillis += millis)).pipe(
         Effect.ensuring(latch.open),
         Effect.scoped,
         Effect.provide(backend),
@@ -84,6 +91,21 @@ const shop = Layer.provideMerge(Cart.layerHost(Cart.behaviour(behaviour)), Tenan
 const buy = (name: string) => Effect.flatMap(Cart.client({ tuid: [name] }), (cart) => cart.call("Buy"))
 
 const write = (name: string) => Tenant.transact(Transaction.set([name], Uint8Array.of(1)))
+
+test(
+  "a call that a busy process admits after the end of its wait is rejected, and not handled",
+  function*(latch, compute) {
+    const cart = yield* Effect.provide(Cart.client({ tuid: ["blocked"] }), yield* Layer.build(shop))
+    yield* latch.close
+    const calls = yield* Effect.forkChild(burst(300, () => cart.call("Buy")))
+    yield* Effect.sleep(100)
+    compute(3_000)
+    yield* latch.open
+    const { answered, ...failed } = yield* Fiber.join(calls)
+    assert.hasAllKeys(failed, ["Overloaded"])
+    assert.strictEqual(yield* Effect.delay(cart.state, "1 minute"), answered)
+  }
+)
 
 type Work = Effect.Effect<unknown, unknown, Tenant.Tenant>
 

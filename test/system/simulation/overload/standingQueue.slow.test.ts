@@ -4,6 +4,7 @@ import { Array, Context, Deferred, Effect, Exit, Fiber, Layer, Logger, Schema } 
 import { BackendError, DgenQueue, DgenServer, DgenWorkflow, Tenant, Transaction } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
+import { within } from "../../../support/within.ts"
 import { burst, type Counts, measureCapacity, offer, type Request } from "../traffic.ts"
 import { assertAllAnswered, assertServes, client, type Fleet, Hosted, inJob, runIn, tenant, test } from "./fleet.ts"
 
@@ -223,7 +224,8 @@ test("the call of an action does not wait behind a burst of calls", "gate", func
       Effect.all([burst(1_500, fleet.add(1)), Effect.delay(Deferred.into(call, done), 10)], { concurrency: 2 })
     )
   )
-  assertAllAnswered(yield* Deferred.await(done))
+  // The call waits only for those that were sent before it. The rest of the burst waits for 2.5 seconds.
+  assertAllAnswered(yield* within(1_500, Deferred.await(done)))
 })
 
 test("during an outage, the oldest transactions get the store's error while new ones arrive", "gate", function*(fleet) {
