@@ -79,6 +79,12 @@ const findRareKinds = ({ operations }: History): Array<string> =>
       MIN_REPLIES_PER_KIND
   )
 
+/** Returns whether look-aheads have run enough appends, one of them with an idempotency key. Only a remote store has them. */
+const coversLookAhead = ({ operations }: History): boolean => {
+  const appends = operations.filter(({ response }) => response && "list" in response && response.wasLookedAhead)
+  return appends.length >= MIN_REPLIES_PER_KIND && appends.some(({ idempotencyKey }) => idempotencyKey !== undefined)
+}
+
 const suspend = Effect.fnUntraced(function*(host: Child, millis: number) {
   yield* host.signal("SIGSTOP")
   yield* Effect.sleep(millis / 2)
@@ -119,8 +125,10 @@ const record = Effect.fnUntraced(function*(history: History, store: string, root
       children.splice(index, 0, yield* fault === "kill" ? start("host", 2) : start("guest", index === HOSTS ? 1 : 2))
     }
   }
-  // On a slow store the queues are seldom empty, so a guest handles few calls.
-  yield* Effect.repeat(awaitProgress, { times: 10, while: () => findRareKinds(history).length > 0 })
+  // On a slow store the queues are seldom empty, so a guest handles few calls. Look-aheads also depend on timing.
+  const { isRemote } = yield* Backend.Backend
+  const isCovered = () => findRareKinds(history).length === 0 && (!isRemote || coversLookAhead(history))
+  yield* Effect.repeat(awaitProgress, { times: 10, until: isCovered })
   yield* Fiber.interruptAll(callers)
   for (let server = FIRST_VERSIONED; server < SERVERS; server++) {
     const { state } = yield* VersionedList.client({ tuid: [server] })
@@ -154,11 +162,7 @@ const testLinearizability = (store: string) => {
       "every append got a response"
     )
     assert.deepStrictEqual(findRareKinds(history), [])
-    if ((yield* Backend.Backend).isRemote) {
-      const lookedAhead = operations.filter(({ response }) => response && "list" in response && response.wasLookedAhead)
-      assert.isAtLeast(lookedAhead.length, MIN_REPLIES_PER_KIND, "appends that a look-ahead has run")
-      assert.isTrue(lookedAhead.some(({ idempotencyKey }) => idempotencyKey !== undefined))
-    }
+    if ((yield* Backend.Backend).isRemote) assert.isTrue(coversLookAhead(history), "look-aheads ran too few appends")
     console.log(`${history.replies} operations completed, and ${operations.length - history.replies} are indeterminate`)
   }).pipe(
     Effect.provide(Tenant.layer(TENANT)),

@@ -153,7 +153,7 @@ describe("the dashboard in a browser", () => {
     "the server list paginates 100,000 servers and finds a server by its tuid",
     Effect.gen(function*() {
       const serverCount = 100_000
-      const batchSize = 2_000
+      const batchSize = 500
       for (let from = 0; from < serverCount; from += batchSize) {
         yield* Tenant.transact(
           Effect.forEach(
