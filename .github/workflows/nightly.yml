@@ -39,7 +39,7 @@ jobs:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/setup
       # Each run continues where the previous one ended. A failure prints the command that replays it.
-      - run: npm run simulate -- --seeds 500 --from "$((GITHUB_RUN_NUMBER * 500))"
+      - run: npm run simulate -- --seeds 200 --from "$((GITHUB_RUN_NUMBER * 200))"
 
   newest:
     name: Newest ${{ matrix.effect }} of Effect, and newest pg and TypeScript

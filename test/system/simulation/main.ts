@@ -1,7 +1,7 @@
 /**
  * Runs the simulation scenarios over many seeds, with one process per core.
  *
- * `npm run simulate -- --seeds 10000` runs 10,000 seeds.
+ * `npm run simulate -- --seeds 100` runs 100 seeds. Each runs every scenario, which takes about a minute of CPU time.
  *
  * `npm run simulate -- --seed 4711` runs one seed and prints its history.
  */
@@ -13,7 +13,7 @@ import { scenarios } from "./scenarios.ts"
 
 const { values } = parseArgs({
   options: {
-    seeds: { type: "string", default: "1000" },
+    seeds: { type: "string", default: "20" },
     from: { type: "string", default: "1" },
     seed: { type: "string" },
     scenario: { type: "string" },
