@@ -624,7 +624,8 @@ export const scenarios: ReadonlyArray<Scenario> = [
   indexes("indexes-rewind", { ...allFaults, rewind: 0.002 }),
   generated("generated", Generated.FAULTS),
   generated("generated-rare-faults", { ...Generated.FAULTS, ...rareFaults }),
-  generated("generated-spikes", { ...Generated.FAULTS, ...rareFaults }, programWithSpike),
+  // A lost watch holds back replies until the next poll, which can come after the time that is allowed for the recovery.
+  generated("generated-spikes", { ...Generated.FAULTS, ...rareFaults, lostWatch: 0 }, programWithSpike),
   jobQueue("queue-model", { latencyMillis: 50, conflict: 0.03, commitUnknown: 0.01, clockSkewMillis: 200 }),
   jobQueue("queue-faults", { ...allFaults, ...rareFaults, latencyMillis: 4, clockSkewMillis: 500 }),
   jobs("jobs", allFaults, false),
