@@ -53,8 +53,8 @@ test("a call that fails with Overloaded is never handled", "gate", function*(fle
   yield* fleet.start("1x")
   const counts = yield* burst(1_000, fleet.add(1, { timeout: "1 second" }))
   assert.isAbove(counts.Overloaded!, 0)
+  // Afterwards, `test` checks that no handler has seen a rejected call.
   yield* Effect.sleep("1 minute")
-  assert.deepStrictEqual([...fleet.added].filter((id) => fleet.outcomes.get(id) === "Overloaded"), [])
 })
 
 test("a call is rejected after half of its timeout, without a query", "gate", function*(fleet) {
