@@ -80,6 +80,7 @@ const request = Effect.fnUntraced(function*(name: string) {
   yield* desk.call("Act")
   yield* desk.call("Lock")
   yield* desk.castLater("Tick", { delay: 1 })
+  yield* Tenant.transact(Desk.castTx("Tick", undefined, { tuid: [name] }))
   yield* (yield* Bell).cast("Ring")
   yield* Tenant.transact(Mails.add(name, null))
   const executionId = yield* Review.execute({ name }, { discard: true })
