@@ -3,6 +3,7 @@ import { assert } from "@effect/vitest"
 import { Clock, Effect, Latch, Layer, Option, Schema, Stream } from "effect"
 import { Admin, Jobs, Tenant } from "effect-dgen"
 import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workflow"
+import { RETRY_BUDGET_MILLIS } from "../../src/internal/store/transaction/retries/retryPolicy.ts"
 import { outlastingStore } from "../support/suiteTime.ts"
 import { byTier } from "../support/tier.ts"
 import { until, untilTrue } from "../support/until.ts"
@@ -102,17 +103,18 @@ workflowSuite("runs", (test) => {
     })
   )
 
-  test(
+  test.slow(
     "a failure of the store delays a step and does not become a result",
     Effect.gen(function*() {
       const log: Array<string> = []
       const proceed = Latch.makeUnsafe()
-      const { store } = yield* startProcess(saga(log, "charge", proceed.await))
+      const { store } = yield* startProcess(saga(log, "charge", proceed.await), { leaseTimeout: "5 minutes" })
       yield* Flow.execute({ n: 1 }, { discard: true })
       yield* untilTrue(() => log.includes("charge"))
       store.isDown = true
       yield* proceed.open
-      yield* Effect.sleep(1_000)
+      // A shorter outage would not reach the workflow's engine, because the transaction itself retries.
+      yield* Effect.sleep(RETRY_BUDGET_MILLIS + 5_000)
       store.isDown = false
       assert.strictEqual(yield* Flow.execute({ n: 1 }), "charge")
       assert.deepStrictEqual(log, ["reserve", "charge"])
