@@ -38,7 +38,9 @@ export const strings = (random: SeededRandom): Array<string> => {
   const base = string(random)
   const suffixes = ["\0\0", "\0\u00ff", "\u0001", "\u00ff", " ", "/", "\u0301", "\ufffd"]
   const others = [`\ufeff${base}`, `\0${base}`, base.toUpperCase(), base.normalize("NFD")]
-  return family(random, [base, `${base}\0`], [...suffixes.map((suffix) => base + suffix), ...others])
+  // Many bases have no other case or Unicode normalization, so every family gets three names that differ only in these.
+  const accented = ["\u00e9", "e\u0301", "\u00c9"].map((letter) => base + letter)
+  return family(random, [base, `${base}\0`, ...accented], [...suffixes.map((suffix) => base + suffix), ...others])
 }
 
 /** Generates similar tuple elements of any type. */

@@ -174,8 +174,7 @@ const timerIds = isolated(Neighbours.strings, {
 const idempotencyKeys = forEachSeed(Effect.fnUntraced(function*(random) {
   yield* Layer.build(host)
   const client = yield* box
-  // Few seeds generate keys that differ only in their case or their Unicode normalization.
-  const keys = new Set([...Neighbours.strings(random), "\u00e9", "e\u0301", "\u00c9"])
+  const keys = Neighbours.strings(random)
   for (const key of keys) {
     assert.strictEqual(yield* replyOf(client, key), "Unknown")
     assert.strictEqual(yield* client.call("Put", { name: "n", label: key }, { idempotencyKey: key }), key)
