@@ -108,6 +108,7 @@ workflowSuite("runs", (test) => {
     Effect.gen(function*() {
       const log: Array<string> = []
       const proceed = Latch.makeUnsafe()
+      // The lease must outlast the outage, or the step could run again in a new run.
       const { store } = yield* startProcess(saga(log, "charge", proceed.await), { leaseTimeout: "5 minutes" })
       yield* Flow.execute({ n: 1 }, { discard: true })
       yield* untilTrue(() => log.includes("charge"))
