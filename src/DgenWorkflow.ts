@@ -18,6 +18,7 @@ import type * as Context from "effect/Context"
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import type * as Exit from "effect/Exit"
+import { dual } from "effect/Function"
 import * as Layer from "effect/Layer"
 import * as Predicate from "effect/Predicate"
 import type * as Redacted from "effect/Redacted"
@@ -45,6 +46,7 @@ import { oneAtATime } from "./internal/store/transaction/attempt/oneAtATime.ts"
 import { withAttempt } from "./internal/store/transaction/service.ts"
 import { traceToStore } from "./internal/store/transaction/strictMode.ts"
 import { checkLease, transactionalActivity, withPatches } from "./internal/workflows/activities/activities.ts"
+import { type CompensableOptions, runCompensable } from "./internal/workflows/activities/compensable.ts"
 import { deriveKey } from "./internal/workflows/activities/idempotencyKeys.ts"
 import { commitSqlStep } from "./internal/workflows/activities/sqlActivities.ts"
 import { checkInterruptedId } from "./internal/workflows/client/deferredTokens.ts"
@@ -70,6 +72,7 @@ import type { Transaction } from "./Transaction.ts"
 import type * as Tuple from "./Tuple.ts"
 
 export { OperationRefused } from "./internal/base/diagnostics/operationRefused.ts"
+export type { CompensableOptions } from "./internal/workflows/activities/compensable.ts"
 export type { ExecutionEnd, StartOptions, StartResult } from "./internal/workflows/start/startTxTypes.ts"
 export type { CompleteResult } from "./internal/workflows/storage/stateMachine.ts"
 
@@ -473,7 +476,9 @@ export const startTx = <
  *
  * - By default, the activities in progress end, and then the compensations run, as with the workflow's `interrupt`.
  * - With `unsafe: true`, those activities are cancelled, as with `interruptUnsafe`. Their `checkLeaseTx` fails from
- *   this commit on.
+ *   this commit on. One that is `compensable` or uninterruptible then runs again, and is awaited.
+ * - Children are always interrupted safely, because one may be paying. To cancel the activity of a child, interrupt
+ *   that child too.
  *
  * Succeeds with `false` if the execution has finished or does not exist. An interrupt can come too late even after
  * `true`, so take the outcome from `onEnd` or from the result.
@@ -792,6 +797,94 @@ export const activitySql = <
  * @category idempotency
  */
 export const idempotencyKey = (name: string): Effect.Effect<string, never, WorkflowInstance> => deriveKey(name)
+
+/**
+ * Runs an activity with its retries, and compensates it once if the execution fails or is interrupted. Use it for every
+ * ordinary activity that can be undone. Effect's `withCompensation` compensates only a recorded success, so it misses a
+ * request whose answer is late or lost. It remains right for `activityTx` and `activitySql`.
+ *
+ * The compensation is registered before the first attempt. If it gets `None`, look the request up by its
+ * `idempotencyKey`, without sending it again, and undo only what you find. If the activity has compensations of its own,
+ * derive that key before the activity, because its attempts would get different ones.
+ *
+ * An attempt that the function has reached always ends, and runs again after a crash. The wait between attempts can be
+ * interrupted. So put the request's timeout inside the activity:
+ *
+ * - A failing sibling, an outer timeout and an interrupt wait for the attempt.
+ * - An unsafe interrupt acts like a crash: the attempt is abandoned, runs again with the same key, and is awaited. If the
+ *   code no longer fits the history at this activity, the execution instead ends without any compensation.
+ * - If an interrupt arrives before the execution's start or during the preceding activity, the attempt is still made, and
+ *   then compensated. The engine cannot tell it from one that a crash has cut off.
+ *
+ * Two cases can leave a request in effect:
+ *
+ * - A request that a crash, a shutdown, a lost lease, an unsafe interrupt or its own timeout has abandoned can arrive
+ *   after the compensation.
+ * - An execution that succeeds compensates nothing, even if it has caught this activity's error, or the activity has lost a race.
+ *
+ * A call inside an activity or a compensation is a defect. So is a second call with the same activity name, as in a loop
+ * or an outer retry, and an unknown option.
+ *
+ * **Example** (Cancelling a booking whose answer was lost)
+ *
+ * ```ts import.meta.vitest
+ * import { Effect, Layer, Option, Schema } from "effect"
+ * import { DgenWorkflow, MemoryBackend, Tenant } from "effect-dgen"
+ * import { Activity, Workflow } from "effect/workflow"
+ *
+ * const Trip = Workflow.make("Trip", { payload: {}, error: Schema.String, idempotencyKey: () => "" })
+ *
+ * // The hotel's bookings, by the key of their request.
+ * const bookings = new Map<string, string>()
+ * const cancelled: Array<string> = []
+ * const bookingKey = DgenWorkflow.idempotencyKey("book")
+ *
+ * const book = Activity.make({
+ *   name: "book",
+ *   success: Schema.String,
+ *   error: Schema.String,
+ *   execute: Effect.flatMap(bookingKey, (key) => {
+ *     bookings.set(key, "room 7")
+ *     return Effect.fail("timed out")
+ *   })
+ * })
+ *
+ * const cancel = (booking: Option.Option<string>) =>
+ *   Activity.make({
+ *     name: "cancel",
+ *     execute: Effect.gen(function*() {
+ *       const room = Option.isSome(booking) ? booking.value : bookings.get(yield* bookingKey)
+ *       if (room !== undefined) cancelled.push(room)
+ *     })
+ *   })
+ *
+ * const bookHotel = DgenWorkflow.compensable(book, { retry: { times: 2 }, compensate: cancel })
+ *
+ * const App = Trip.toLayer(() => Effect.asVoid(bookHotel)).pipe(
+ *   Layer.provideMerge(DgenWorkflow.layer()),
+ *   Layer.provide(Tenant.layer(["docs"])),
+ *   Layer.provide(MemoryBackend.layer)
+ * )
+ *
+ * await Effect.runPromise(Effect.provide(Effect.map(Effect.flip(Trip.execute({})), () => cancelled), App))
+ * // => ["room 7"]
+ * ```
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category compensation
+ */
+export const compensable: {
+  <A, E, R2>(
+    options: CompensableOptions<A, E, R2>
+  ): <R>(
+    activity: Effect.Effect<A, E, R> & Activity.Any
+  ) => Effect.Effect<A, E, R | R2 | WorkflowEngine | WorkflowInstance>
+  <A, E, R, R2>(
+    activity: Effect.Effect<A, E, R> & Activity.Any,
+    options: CompensableOptions<NoInfer<A>, NoInfer<E>, R2>
+  ): Effect.Effect<A, E, R | R2 | WorkflowEngine | WorkflowInstance>
+} = dual(2, runCompensable)
 
 /**
  * Chooses between the old and the new code of a workflow's function, so that you can change it while executions are

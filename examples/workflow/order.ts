@@ -1,5 +1,5 @@
 /** An order saga: it reserves stock, charges a card, waits for an approval and for packing, and ships. */
-import { Context, Effect, Layer, Schema } from "effect"
+import { Context, Effect, Layer, Option, Schema } from "effect"
 import { DgenWorkflow, SqliteBackend, Tenant } from "effect-dgen"
 import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workflow"
 
@@ -20,6 +20,8 @@ export const Approval = DurableDeferred.make("approval", { success: Schema.Boole
 export class Services extends Context.Service<Services, {
   /** Ignores a request whose key it has seen. */
   readonly perform: (action: string, key: string) => Effect.Effect<void>
+  /** Looks a request up by its key, without performing it. */
+  readonly wasPerformed: (key: string) => Effect.Effect<boolean>
   /** The first version of this workflow had no check of the address. */
   readonly checkAddress?: (orderId: string) => Effect.Effect<void, Unavailable>
   /** Lets the example kill the worker between two steps. */
@@ -27,12 +29,23 @@ export class Services extends Context.Service<Services, {
 }>()("Services") {}
 
 export const OrderWorker = Order.toLayer(Effect.fnUntraced(function*({ orderId }) {
-  const { afterReserve, checkAddress, perform } = yield* Services
+  const { afterReserve, checkAddress, perform, wasPerformed } = yield* Services
   // If a worker is lost before it has recorded a step, the next one repeats the request, with the same key.
-  const step = (name: string) =>
-    Activity.make({
-      name,
-      execute: Effect.flatMap(DgenWorkflow.idempotencyKey(name), (key) => perform(`${name} for order ${orderId}`, key))
+  const request = (name: string) =>
+    Effect.flatMap(DgenWorkflow.idempotencyKey(name), (key) => perform(`${name} for order ${orderId}`, key))
+  const step = (name: string) => Activity.make({ name, execute: request(name) })
+
+  const compensable = (name: string, undo: string) =>
+    DgenWorkflow.compensable(step(name), {
+      compensate: (recorded) =>
+        Activity.make({
+          name: undo,
+          execute: Effect.gen(function*() {
+            // Without a recorded success, only the service knows whether the request has taken effect.
+            const isDone = Option.isSome(recorded) || (yield* wasPerformed(yield* DgenWorkflow.idempotencyKey(name)))
+            if (isDone) yield* request(undo)
+          })
+        })
     })
 
   // The second version adds a step. The patch is false for the orders that are already past this point.
@@ -40,10 +53,10 @@ export const OrderWorker = Order.toLayer(Effect.fnUntraced(function*({ orderId }
     yield* Activity.make({ name: "check the address", error: Unavailable, execute: checkAddress(orderId) })
   }
 
-  // If the order fails later, the compensations run in reverse order.
-  yield* Order.withCompensation(step("reserve stock"), () => step("release stock"))
+  // If the order fails or is interrupted, the compensations run in reverse order.
+  yield* compensable("reserve stock", "release stock")
   yield* afterReserve
-  yield* Order.withCompensation(step("charge the card"), () => step("refund the card"))
+  yield* compensable("charge the card", "refund the card")
 
   // The execution is suspended here. It needs no process until the approval arrives.
   if (!(yield* DurableDeferred.await(Approval))) return yield* new Rejected({ orderId })

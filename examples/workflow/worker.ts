@@ -4,19 +4,25 @@ import { engineLayer, OrderWorker, Services, Unavailable } from "./order.ts"
 
 const [filename, name] = process.argv.slice(2)
 
-// A real service gets the key too, for example in the header `Idempotency-Key`.
-const perform = (action: string) => Console.log(`  ${name}: ${action}`)
+const print = (action: string) => Console.log(`  ${name}: ${action}`)
+
+// A real service gets the key, for example in the header `Idempotency-Key`, and remembers it for all workers.
+const keys = new Set<string>()
+const service = {
+  perform: (action: string, key: string) => Effect.andThen(Effect.sync(() => keys.add(key)), print(action)),
+  wasPerformed: (key: string) => Effect.sync(() => keys.has(key))
+}
 
 // The address service is down for its first request.
 let requests = 0
 const checkAddress = (orderId: string) =>
-  Effect.suspend(() => ++requests === 1 ? new Unavailable() : perform(`check the address for order ${orderId}`))
+  Effect.suspend(() => ++requests === 1 ? new Unavailable() : print(`check the address for order ${orderId}`))
 
 const ServicesLive = Layer.succeed(
   Services,
   name === "worker 1"
-    ? { perform, afterReserve: Effect.andThen(Effect.sync(() => process.send!("paused")), Effect.never) }
-    : { perform, afterReserve: Effect.void, checkAddress }
+    ? { ...service, afterReserve: Effect.andThen(Effect.sync(() => process.send!("paused")), Effect.never) }
+    : { ...service, afterReserve: Effect.void, checkAddress }
 )
 
 const App = OrderWorker.pipe(Layer.provide([ServicesLive, engineLayer(filename!)]))

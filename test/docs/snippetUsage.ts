@@ -43,6 +43,10 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
     removeDead: "await $run(removeDead)"
   },
   "docs/guides/workflows.md": {
+    refundableCharge: `const Sale = Workflow.make("Sale", { payload: {}, error: ChargeError, idempotencyKey: () => "" })
+      const Seller = Sale.toLayer(() => Effect.asVoid(refundableCharge))
+      await $run(Sale.execute({}), Layer.provideMerge(Seller, DgenWorkflow.layer()))
+      $equal(receipts.size, 4)`,
     shipAll: `const Parent = Order.toLayer(({ orderId }) => Effect.map(shipAll(orderId, ["ink", "pen"]), String))
       const App = Layer.provideMerge(Layer.merge(Parent, ParcelWorker), DgenWorkflow.layer())
       $equal(await $run(Order.execute({ orderId: "a" }), App), "shipped ink,shipped pen")`,

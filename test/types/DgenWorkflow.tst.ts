@@ -1,7 +1,7 @@
-import { Effect, Exit, type Layer, Schema } from "effect"
+import { Effect, Exit, type Layer, type Option, Schedule, Schema } from "effect"
 import { type BackendError, DgenWorkflow, PostgresBackend, type Tenant, Transaction } from "effect-dgen"
 import { SqlClient } from "effect/sql"
-import { type Activity, DurableDeferred, Workflow, type WorkflowEngine } from "effect/workflow"
+import { Activity, DurableDeferred, Workflow, type WorkflowEngine } from "effect/workflow"
 import { describe, expect, it } from "tstyche"
 
 const Order = Workflow.make("Order", { payload: { id: Schema.String }, idempotencyKey: ({ id }) => id })
@@ -38,6 +38,20 @@ describe("DgenWorkflow", () => {
     expect<DgenWorkflow.Limits<{ id: string }>>().type.not.toBeAssignableFrom({ priority: (p: { n: number }) => p.n })
     expect(DgenWorkflow.startTx).type.toBeCallableWith(Order, { id: "a" }, { delay: "1 hour", priority: 1 })
     expect(DgenWorkflow.startTx).type.not.toBeCallableWith(Order, { id: "a" }, { maxRunning: 1 })
+  })
+
+  it("compensable keeps the types of its activity, and needs a compensation that cannot fail", () => {
+    const book = Activity.make({ name: "a", success: Schema.Int, error: Schema.String, execute: Effect.succeed(1) })
+    type Booking = Effect.Effect<number, string, WorkflowEngine.WorkflowEngine | WorkflowEngine.WorkflowInstance>
+    const compensate = () => Effect.void
+    const retry = { schedule: Schedule.spaced("1 second"), times: 3 }
+    expect(DgenWorkflow.compensable(book, { retry, compensate })).type.toBe<Booking>()
+    expect(book.pipe(DgenWorkflow.compensable({
+      retry: { while: (error) => error.startsWith("timed out") },
+      compensate: (value) => Effect.sync(() => void expect(value).type.toBe<Option.Option<number>>())
+    }))).type.toBe<Booking>()
+    expect(DgenWorkflow.compensable).type.not.toBeCallableWith(book, { compensate: () => book })
+    expect(DgenWorkflow.compensable).type.not.toBeCallableWith(Activity.retry(book, retry), { compensate })
   })
 
   it("activityTx is an activity whose body may require only a transaction", () => {

@@ -19,8 +19,9 @@ for (const lostStep of STEPS) {
           performed.set(key, action)
           if (action.startsWith(lostStep) && (yield* Deferred.succeed(isLost, undefined))) return yield* Effect.never
         })
+        const wasPerformed = (key: string) => Effect.sync(() => performed.has(key))
         const worker = OrderWorker.pipe(
-          Layer.provide(Layer.succeed(Services, { perform, afterReserve: Effect.void })),
+          Layer.provide(Layer.succeed(Services, { perform, wasPerformed, afterReserve: Effect.void })),
           Layer.provideMerge(DgenWorkflow.layer())
         )
         const reject = Effect.gen(function*() {
@@ -36,3 +37,22 @@ for (const lostStep of STEPS) {
       }).pipe(Effect.provide([Tenant.layer(["orders"]).pipe(Layer.provide(MemoryBackend.layer)), Logger.layer([])]))
   )
 }
+
+itVirtual(
+  "the saga example refunds a charge whose request has thrown after taking effect",
+  () =>
+    Effect.gen(function*() {
+      const performed = new Map<string, string>()
+      const perform = (action: string, key: string) =>
+        Effect.suspend(
+          () => (performed.set(key, action), action.startsWith("charge") ? Effect.die("reset") : Effect.void)
+        )
+      const wasPerformed = (key: string) => Effect.sync(() => performed.has(key))
+      const worker = OrderWorker.pipe(
+        Layer.provide(Layer.succeed(Services, { perform, wasPerformed, afterReserve: Effect.void })),
+        Layer.provideMerge(DgenWorkflow.layer())
+      )
+      yield* Effect.provide(Effect.exit(Order.execute({ orderId: "A" })), worker)
+      assert.deepStrictEqual([...performed.values()], STEPS.map((step) => `${step} for order A`))
+    }).pipe(Effect.provide([Tenant.layer(["orders"]).pipe(Layer.provide(MemoryBackend.layer)), Logger.layer([])]))
+)

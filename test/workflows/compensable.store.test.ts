@@ -1,0 +1,217 @@
+/** Tests `DgenWorkflow.compensable`. `sagaSweep.slow.test.ts` adds deploys and crashes at every commit. */
+import { assert } from "@effect/vitest"
+import { Effect, Exit, Latch, Option, Schedule } from "effect"
+import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
+import { Activity, Workflow } from "effect/workflow"
+import { untilTrue } from "../support/until.ts"
+import { awaitGate, concurrently, Flow, inOrder, replayAtGate, start, startFlow, untilStatus } from "./observe.ts"
+import { makeProvider } from "./provider.ts"
+import { type Body, defectOf, startProcess, step, workflowSuite } from "./support.ts"
+
+type Options = DgenWorkflow.CompensableOptions<string, string, never>
+
+/** A step whose compensation logs the value that it has received. */
+const undoable = (log: Array<string>, name: string, work?: Effect.Effect<unknown, string>, retry?: Options["retry"]) =>
+  step(log, name, work).pipe(DgenWorkflow.compensable({
+    retry,
+    compensate: (value) => Effect.ignore(step(log, `undo ${name}: ${Option.getOrElse(value, () => "no value")}`))
+  }))
+
+const result = Effect.exit(Flow.execute({ n: 1 }))
+
+const interrupt = (unsafe: boolean) =>
+  Effect.flatMap(Flow.executionId({ n: 1 }), (id) => Tenant.transact(DgenWorkflow.interruptTx(Flow, id, { unsafe })))
+
+/** Work that lasts until `release` runs, and logs its end. */
+const makeHeld = (log: Array<string>) => {
+  const latch = Latch.makeUnsafe()
+  return {
+    work: Effect.map(latch.await, () => log.push("answered")),
+    release: Effect.delay(latch.open, 200)
+  }
+}
+
+workflowSuite("compensable activities", (test) => {
+  test(
+    "a compensation runs once, and gets the value only after a recorded success",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      yield* startFlow(inOrder(undoable(log, "car"), undoable(log, "hotel", Effect.fail("refused"), { times: 1 })))
+      assert.strictEqual(yield* Effect.flip(Flow.execute({ n: 1 })), "refused")
+      assert.deepStrictEqual(log, ["car", "hotel", "hotel", "undo hotel: no value", "undo car: car"])
+    })
+  )
+
+  test(
+    "an execution that succeeds compensates nothing, and a compensable activity costs no further commit",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const commits: Array<number> = []
+      for (const [n, book] of [step, undoable].entries()) {
+        const { counts, run, stop } = yield* startFlow(
+          inOrder(book(log, "car"), Effect.orElseSucceed(book(log, "hotel", Effect.fail("refused")), () => "no hotel"))
+        )
+        const before = counts.commits
+        assert.strictEqual(yield* run(Flow.execute({ n })), "no hotel")
+        commits.push(counts.commits - before)
+        yield* stop
+      }
+      assert.deepStrictEqual(log, ["car", "hotel", "car", "hotel"])
+      assert.strictEqual(commits[1], commits[0])
+    })
+  )
+
+  const endings: Record<string, readonly [wrap: (hotel: Body) => Body, end?: ReturnType<typeof interrupt>]> = {
+    "a failing sibling": [(hotel) => concurrently(hotel, step([], "flight", Effect.fail("sold out")))],
+    "an outer timeout": [(hotel) => Effect.mapError(Effect.timeout(hotel, 100), String)],
+    "an interrupt": [(hotel) => hotel, interrupt(false)]
+  }
+  for (const [ending, [wrap, end]] of Object.entries(endings)) {
+    test(
+      `${ending} waits for the attempt in progress, whose value the compensation gets`,
+      Effect.gen(function*() {
+        const log: Array<string> = []
+        const { release, work } = makeHeld(log)
+        yield* startFlow(inOrder(wrap(undoable(log, "hotel", work)), awaitGate))
+        yield* Effect.all([start(), untilTrue(() => log.includes("hotel")), end ?? Effect.void, release])
+        assert.isTrue(Exit.isFailure(yield* result))
+        assert.deepStrictEqual(log, ["hotel", "answered", "undo hotel: hotel"])
+      })
+    )
+  }
+
+  test(
+    "an unsafe interrupt abandons the attempt in progress, runs it again and compensates it",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const { release, work } = makeHeld(log)
+      const untilAttempts = (count: number) => untilTrue(() => log.length === count)
+      yield* startFlow(undoable(log, "hotel", work))
+      yield* Effect.all([start(), untilAttempts(1), interrupt(true), untilAttempts(2), release, result])
+      assert.deepStrictEqual(log, ["hotel", "hotel", "answered", "undo hotel: hotel"])
+    })
+  )
+
+  test(
+    "an interrupt ends the wait between attempts",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      yield* startFlow(undoable(log, "hotel", Effect.fail("timed out"), { schedule: Schedule.spaced("1 day") }))
+      yield* Effect.all([start(), untilStatus("suspended"), interrupt(false), result])
+      assert.deepStrictEqual(log, ["hotel", "undo hotel: no value"])
+    })
+  )
+
+  test(
+    "after an interrupt during the preceding activity, one attempt is still made and compensated",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const { release, work } = makeHeld(log)
+      yield* startFlow(inOrder(step(log, "quote", work), undoable(log, "car"), undoable(log, "hotel")))
+      yield* Effect.all([start(), untilTrue(() => log.includes("quote")), interrupt(false), release, result])
+      assert.deepStrictEqual(log, ["quote", "answered", "car", "undo car: car"])
+    })
+  )
+
+  test(
+    "an execution that is interrupted before its first run still makes and compensates its first attempt",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      yield* Effect.all([start(), interrupt(false)])
+      yield* Effect.andThen(startFlow(inOrder(undoable(log, "car"), undoable(log, "hotel"))), result)
+      assert.deepStrictEqual(log, ["car", "undo car: car"])
+    })
+  )
+
+  test(
+    "an unsafe interrupt compensates nothing if the code leaves its history at a compensable activity",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const trip = (name: string) => inOrder(undoable(log, "car"), undoable(log, name), awaitGate)
+      yield* replayAtGate(trip("hotel"), Effect.void, trip("renamed"))
+      yield* Effect.all([interrupt(false), untilStatus("stopped"), interrupt(true), untilStatus("interrupted")])
+      assert.deepStrictEqual(log, ["car", "hotel"])
+    })
+  )
+
+  test(
+    "an execution that a compensable activity has stopped under SuspendOnFailure can be interrupted",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const hotel = undoable(log, "hotel", Effect.fail("timed out"))
+      yield* startProcess(Flow.annotate(Workflow.SuspendOnFailure, true).toLayer(() => hotel))
+      yield* Effect.all([start(), untilStatus("stopped"), interrupt(false), untilStatus("interrupted")])
+      assert.deepStrictEqual(log, ["hotel", "undo hotel: no value"])
+    })
+  )
+
+  test(
+    "a request that its own timeout has abandoned can arrive after the compensation",
+    Effect.gen(function*() {
+      const { active, book, cancel } = yield* makeProvider
+      yield* startFlow(DgenWorkflow.compensable(book("hotel", { millis: 5_000 }), { compensate: cancel("hotel") }))
+      assert.strictEqual(yield* Effect.flip(Flow.execute({ n: 1 })), "timed out")
+      yield* untilTrue(() => active.size === 1)
+    })
+  )
+
+  test(
+    "after a retry with undone, the compensation finds and cancels the new request",
+    Effect.gen(function*() {
+      const { active, book, cancel, log } = yield* makeProvider
+      yield* startFlow(DgenWorkflow.compensable(book("hotel", { lostAnswers: 1 }), { compensate: cancel("hotel") }))
+      const id = yield* Effect.tap(start(), result)
+      yield* Tenant.transact(Admin.workflows.retry("Flow", id, { from: "hotel", undone: ["hotel"] }))
+      yield* result
+      assert.deepStrictEqual(log, ["book hotel", "cancel hotel", "book hotel", "cancel hotel"])
+      assert.isEmpty(active)
+    })
+  )
+
+  const compensate = () => Effect.void
+  const misuses: Record<string, (log: Array<string>) => readonly [Body, RegExp, ReadonlyArray<string>]> = {
+    "inside an activity": (log) => [step(log, "outer", undoable(log, "car")), /not inside an activity/, ["outer"]],
+    "inside a compensation": (log) => [
+      inOrder(Flow.withCompensation(Effect.succeed(""), () => Effect.ignore(undoable(log, "car"))), Effect.interrupt),
+      /or a compensation/,
+      []
+    ],
+    "with one name in a loop": (log) => [
+      inOrder(undoable(log, "car"), undoable(log, "car")),
+      /"car".*its own name/,
+      ["car", "undo car: car"]
+    ],
+    "in an outer retry": (log) => [
+      Activity.retry(undoable(log, "car", Effect.fail("timed out")), { times: 1 }),
+      /put retries in the option retry/,
+      ["car", "undo car: no value"]
+    ],
+    "with an effect that is no activity": (log) => [
+      DgenWorkflow.compensable(Activity.retry(step(log, "car"), { times: 1 }) as never, { compensate }),
+      /pass the activity itself/,
+      []
+    ],
+    "with a schedule in place of the options of a retry": (log) => [
+      undoable(log, "car", Effect.void, Schedule.recurs(1) as never),
+      /Valid options are schedule, times/,
+      []
+    ],
+    "with an unknown option": (log) => [
+      DgenWorkflow.compensable(step(log, "car"), { compensate, times: 1 } as Options),
+      /times/,
+      []
+    ]
+  }
+  for (const [misuse, make] of Object.entries(misuses)) {
+    test(
+      `a call of compensable ${misuse} is a defect`,
+      Effect.gen(function*() {
+        const log: Array<string> = []
+        const [body, message, expected] = make(log)
+        yield* startFlow(body)
+        assert.match(yield* defectOf(Flow.execute({ n: 1 })), message)
+        assert.deepStrictEqual(log, expected)
+      })
+    )
+  }
+})
