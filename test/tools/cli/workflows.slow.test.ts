@@ -64,6 +64,7 @@ it.live("the CLI lists and shows executions, and interrupts or removes one only 
     assert.strictEqual(yield* codeOf("get", "Flo", id), 3)
     assert.strictEqual(yield* codeOf("interrupt", "Flow", "x"), 3)
     assert.strictEqual(yield* codeOf("interrupt", "Flow", id), 4)
+    assert.match(yield* runCli(["workflows", "interrupt", "--help"], quiet), /always\s+interrupted\s+safely/)
     assert.strictEqual(yield* codeOf("remove", "Flow", id, "--yes"), 1)
     assert.strictEqual(yield* codeOf("remove", "Flow", id, "--force"), 4)
     assert.isTrue(JSON.parse(yield* cli("workflows", "resume", "Flow", id, "--json")).result)

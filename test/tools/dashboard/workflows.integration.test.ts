@@ -122,8 +122,9 @@ browserTest.nightly(
     yield* browse(() => page.getByRole("row", { name: "Order" }).getByRole("link", { name: "Order" }).click())
     yield* navigate("workflows")
     yield* browse(async () => {
-      const confirm = async (name: string) => {
+      const confirm = async (name: string, warning: string) => {
         await page.getByRole("button", { name: `${name} …` }).click()
+        await page.getByRole("dialog").getByText(warning).waitFor()
         await page.getByRole("dialog").getByRole("button", { name }).click()
       }
       await page.getByRole("link", { name: id }).click()
@@ -133,11 +134,11 @@ browserTest.nightly(
       await page.getByRole("list", { name: "Waits" }).getByText(/due in [23] d/).waitFor()
       await page.getByRole("link", { name: id }).click()
       await page.getByText("attempt 2").waitFor()
-      await confirm("Interrupt unsafely")
+      await confirm("Interrupt unsafely", "Children are always interrupted safely")
       await page.locator("dd").getByText("interrupted").waitFor()
       // A refresh between the removal and its response gets status 404, which the browser logs.
       assert.deepStrictEqual(consoleMessages, [])
-      await confirm("Remove")
+      await confirm("Remove", "It will be permanently deleted")
       await page.getByText("No executions.").waitFor()
     })
   })

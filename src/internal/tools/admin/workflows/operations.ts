@@ -83,7 +83,8 @@ export interface WorkflowAdmin extends KeyAdmin<string> {
   /**
    * Requests an interrupt, like the workflow's `interrupt`, or like `interruptUnsafe` with `unsafe: true`. A process
    * that runs the workflow then runs the compensations. Only an unsafe interrupt ends an execution whose code does not
-   * fit its history, and compensations may then be missing. Returns `false` if the execution had already finished.
+   * fit its history, and compensations may then be missing. Children are always interrupted safely. Returns `false` if
+   * the execution had already finished.
    */
   readonly interrupt: (
     workflow: string,
@@ -329,7 +330,9 @@ export const workflowOperations = {
   interrupt: Operation.mutation("workflows.interrupt", {
     ...onOne,
     description: "Interrupt an execution, which runs its compensations",
-    options: { unsafe: Input.flag("Also interrupt the activities that are in progress") },
+    options: {
+      unsafe: Input.flag("Also interrupt its activities in progress. Children are always interrupted safely")
+    },
     confirm: (address) => `Interrupt ${Layout.formatAddress(address)}, and run its compensations?`,
     run: ({ id, unsafe, workflow }) =>
       changeExisting(

@@ -113,7 +113,8 @@ const Actions = ({ data }: { readonly data: ExecutionPage }) => {
           question="Interrupt this execution?"
           body={body("interrupt")}
         >
-          Activities in progress will end normally. It will then interrupt its children and run its compensations.
+          Activities in progress will end normally. It will then interrupt its children safely, so that their activities
+          end normally too, and run its compensations.
         </MutationButton>
       )}
       {isOpen && (
@@ -124,9 +125,10 @@ const Actions = ({ data }: { readonly data: ExecutionPage }) => {
           question="Interrupt this execution and its activities?"
           body={body("interrupt", { unsafe: true })}
         >
-          Activities in progress will be interrupted, and what they have done will not be compensated. It will then
-          interrupt its children and run the compensations of its recorded steps. If the code does not fit its history,
-          compensations may be missing.
+          Activities in progress will be interrupted, and what they have done will not be compensated. A compensable
+          activity instead runs again, and is compensated. Children are always interrupted safely, so their activities
+          continue until you interrupt each child unsafely too. The execution will then run its compensations. If the
+          code does not fit its history, some or all of them may be missing.
         </MutationButton>
       )}
       <MutationButton
