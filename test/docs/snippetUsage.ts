@@ -44,9 +44,11 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
   },
   "docs/guides/workflows.md": {
     refundableCharge: `const Sale = Workflow.make("Sale", { payload: {}, error: ChargeError, idempotencyKey: () => "" })
-      const Seller = Sale.toLayer(() => Effect.asVoid(refundableCharge))
-      await $run(Sale.execute({}), Layer.provideMerge(Seller, DgenWorkflow.layer()))
-      $equal(receipts.size, 4)`,
+      const Seller = Sale.toLayer(() => Effect.andThen(refundableCharge, Effect.fail("declined" as const)))
+      const lines: Array<string> = []
+      const Output = Layer.succeed(Console.Console, { ...console, log: (line: string) => lines.push(line) })
+      await $run(Effect.flip(Sale.execute({})), Layer.provideMerge(Layer.provide(Seller, Output), DgenWorkflow.layer()))
+      $equal(lines, ["refunded " + [...receipts.values()].at(-1)])`,
     shipAll: `const Parent = Order.toLayer(({ orderId }) => Effect.map(shipAll(orderId, ["ink", "pen"]), String))
       const App = Layer.provideMerge(Layer.merge(Parent, ParcelWorker), DgenWorkflow.layer())
       $equal(await $run(Order.execute({ orderId: "a" }), App), "shipped ink,shipped pen")`,
