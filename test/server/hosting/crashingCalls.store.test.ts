@@ -1,4 +1,4 @@
-/** Tests that a host without a `deadLetterThreshold` dead-letters a call that keeps crashing, and nothing else. */
+/** Tests that a host dead-letters a call that keeps crashing, and nothing else. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Exit, Fiber, Layer, Schedule, Schema, Scope } from "effect"
 import { DgenQueue, DgenServer, Tenant } from "effect-dgen"
@@ -8,7 +8,7 @@ import { failWith } from "../../support/commits.ts"
 import { idle } from "../../support/idle.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { untilTrue } from "../../support/until.ts"
-import { atOnce } from "../../support/within.ts"
+import { atOnce, within } from "../../support/within.ts"
 import { failureOf, inTenant, interceptedTenant, makeTests, otherTenantLayer, serverKeys, until } from "../support.ts"
 
 const does = { payload: Schema.String }
@@ -90,7 +90,7 @@ const assertDead = (error: unknown, attempts = 5) => assert.deepInclude(error, {
 storeSuite((name, backend) => {
   const test = makeTests(backend, "crashing calls")
 
-  describe(`${name}: a host without a deadLetterThreshold`, () => {
+  describe(`${name}: crashing calls on a host`, () => {
     for (const route of ["inline", "queued", "remote", "guest"]) {
       test(
         `a call (${route}) is dead-lettered after five crashes, within the default timeout, and the server continues`,
@@ -225,14 +225,26 @@ storeSuite((name, backend) => {
     )
 
     test(
-      "an explicit threshold, even Infinity, replaces the five crashes",
+      "a call is dead after five crashes or the threshold, whichever is lower, and a cast only at the threshold",
       Effect.gen(function*() {
         const { host } = makeTill()
-        const call = (yield* client).call("Ask", "crash", PATIENT)
-        const error = yield* Effect.scoped(Effect.andThen(host({ ...SOON, deadLetterThreshold: 7 }), Effect.flip(call)))
-        assertDead(error, 7)
-        yield* Effect.andThen(host({ ...SOON, deadLetterThreshold: Infinity }), idle)
-        yield* Effect.forkChild(call)
+        const till = yield* client
+        const crash = Effect.flip(till.call("Ask", "crash"))
+        assertDead(yield* Effect.scoped(Effect.andThen(host({ deadLetterThreshold: 3 }), crash)), 3)
+        yield* host({ deadLetterThreshold: 10 })
+        assertDead(yield* within(1_000, crash))
+        yield* till.cast("Tell", "crash")
+        yield* till.call("Ask", "add", PATIENT)
+        const { items } = yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))
+        assert.deepStrictEqual(items.map(({ attempts }) => attempts), [3, 5, 10])
+      })
+    )
+
+    test(
+      "with a threshold of Infinity, a call that crashes keeps its place in the queue",
+      Effect.gen(function*() {
+        yield* Effect.andThen(makeTill().host({ ...SOON, deadLetterThreshold: Infinity }), idle)
+        yield* Effect.forkChild((yield* client).call("Ask", "crash", PATIENT))
         yield* untilAttempts(7)
       })
     )

@@ -49,7 +49,7 @@ export const checkStartOptions = (
 export const checkHostOptions = Effect.fnUntraced(function*(server: string, input: HostOptions | undefined) {
   const options = input ?? {}
   const parsed = yield* parseOptions(server, HOST_RULES, options)
-  const maxCallCrashes = options.deadLetterThreshold === undefined ? MAX_CALL_CRASHES : Infinity
+  const maxCallCrashes = options.deadLetterThreshold === Infinity ? Infinity : MAX_CALL_CRASHES
   return { ...parsed, isAdaptive: options.consumeK === undefined, maxCallCrashes } satisfies Model.HostOptions
 })
 

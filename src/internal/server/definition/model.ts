@@ -211,7 +211,7 @@ export interface Options extends Parsed<typeof START_RULES> {
   readonly tuid: unknown
   /** True for a host without an explicit `consumeK`. It chooses the size of each batch itself. */
   readonly isAdaptive: boolean
-  /** The crashes of its ordinary handler at which a call is dead-lettered. Finite on a host without an explicit threshold. */
+  /** The crashes of its ordinary handler at which a call is dead-lettered. Finite on a host, unless its threshold is set to `Infinity`. */
   readonly maxCallCrashes: number
 }
 

@@ -12,7 +12,7 @@ const MAX_HOST_LIMIT = 1_000_000
 export const MIN_HEARTBEAT_TIMEOUT_MILLIS = 100
 
 /**
- * The crashes at which a host without a `deadLetterThreshold` dead-letters a call. The default restart delays between them
+ * The crashes at which a host dead-letters a call, unless its threshold is lower. The default restart delays between them
  * add up to at most 750 ms, so the caller learns of it well within the default timeout.
  */
 export const MAX_CALL_CRASHES = 5

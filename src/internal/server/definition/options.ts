@@ -79,9 +79,11 @@ export interface Options {
 export interface HostOptions extends Omit<Options, "consume" | "reset"> {
   /**
    * Number of failed delivery attempts after which any message is dead-lettered, or `Infinity`. With a finite threshold, a
-   * message whose handler is impure is dead-lettered at once. Without this option:
+   * message whose handler is impure is dead-lettered at once.
    *
-   * - A call is dead-lettered after five crashes of its handler, or of the `init` that it causes.
+   * A call is dead-lettered after five crashes of its handler, or of the `init` that it causes, even if the threshold is
+   * higher. Only an explicit `Infinity` switches that off. Without this option:
+   *
    * - A message is dead-lettered after the first crash of its locked handler, as with `Infinity`.
    * - A cast that crashes, and a message that is impure or undecodable, block their server until you fix or remove them.
    * - A message whose lock is broken is requeued without limit.
@@ -90,8 +92,9 @@ export interface HostOptions extends Omit<Options, "consume" | "reset"> {
   /**
    * The backoff for running a server again after a crash. A commit resets it, and so does dead-lettering or removing
    * the message that crashed. If the schedule ends, the host waits one minute and starts the schedule again. Default:
-   * exponential with jitter, from 50 ms up to 30 seconds. Without a `deadLetterThreshold`, the default retries a crashing
-   * call at once if it is a second old. With a schedule of your own, callers can time out before its fifth crash.
+   * exponential with jitter, from 50 ms up to 30 seconds. The default retries a crashing call at once if it is a second
+   * old, unless `deadLetterThreshold` is set to `Infinity`.
+   * With a schedule of your own, callers can time out before its fifth crash.
    * After a failure of the store, the delay is at most a minute.
    */
   readonly restart?: Schedule.Schedule<unknown, unknown> | undefined
