@@ -12,6 +12,8 @@
  *    batch.
  * 4. The line requests permits with the priority (`workClass`) of its most urgent call. That call would otherwise wait
  *    behind all the less urgent work of the process.
+ * 5. Calls that may lock also count against a second, much lower limit of the server. They share no batch, and a burst is
+ *    sent before any answer shows how long the locked handler takes.
  */
 import { LinkedList, type ListNode } from "../../../base/collections/linkedList.ts"
 import { AdaptiveLimit, type LimitPolicy } from "../../../base/scheduling/adaptiveLimit.ts"
@@ -24,6 +26,9 @@ import { type Permits, type ProcessLoad, Ticket, type TicketIssuer } from "./tic
 
 /** The maximum lets one full batch wait while another runs. */
 const SERVER_POLICY: LimitPolicy = { ...CALL_POLICY, min: 2, max: 2_048 }
+
+/** Eight locked handlers of 500 ms end within the default timeout. A handler of seconds leaves time for no call ahead. */
+const LOCKING_POLICY: LimitPolicy = { ...SERVER_POLICY, min: 1, initial: 8 }
 
 /** The default timeout of a call. A call with twice this timeout may be sent with twice as many calls ahead of it. */
 const ORDINARY_TIMEOUT_MILLIS = 5_000
@@ -72,6 +77,7 @@ export class ServerLine implements TicketIssuer {
   readonly queued = new LinkedList<Ticket>()
   readonly #group: LineGroup
   readonly #limit = new AdaptiveLimit(SERVER_POLICY)
+  readonly #lockingLimit = new AdaptiveLimit(LOCKING_POLICY)
   /** The calls that wait in memory and have not been sent. */
   readonly #waiting = new LinkedList<Applicant>()
   /** The permits that the line has requested for its first call. */
@@ -125,9 +131,17 @@ export class ServerLine implements TicketIssuer {
   remove(ticket: Ticket, slowness: number | undefined): void {
     const wasQueued = this.queued.remove(ticket.queued?.node)
     if (wasQueued && this.queued.first === undefined) this.#group.queuedLines.delete(this)
-    if (slowness !== undefined) this.#limit.adapt(slowness, ticket.position, this.hasWaiters ? "waiting" : "met")
+    if (slowness !== undefined) {
+      this.#limit.adapt(slowness, ticket.position, this.hasWaiters ? "waiting" : "met")
+      this.adaptLockingLimit(ticket, slowness)
+    }
     this.#limit.used--
+    if (ticket.lockingPosition > 0) this.#lockingLimit.used--
     this.#advance()
+  }
+
+  adaptLockingLimit({ lockingPosition }: Ticket, slowness: number): void {
+    if (lockingPosition > 0) this.#lockingLimit.adapt(slowness, lockingPosition, this.hasWaiters ? "waiting" : "met")
   }
 
   /** Admits the calls that are next. An admitted call can end, and its caller can call again, during the loop. */
@@ -157,8 +171,10 @@ export class ServerLine implements TicketIssuer {
       grantedHost = host
       this.#waiting.shift()
       if (this.#mostUrgent === call) this.#mostUrgent = undefined
-      const ticket = new Ticket(this, permits, this.#limit.used + 1, call.timeoutMillis)
+      const lockingPosition = call.locks ? this.#lockingLimit.used + 1 : 0
+      const ticket = new Ticket(this, permits, this.#limit.used + 1, lockingPosition, call.timeoutMillis)
       this.#limit.add(1, ticket.sentMillis)
+      if (call.locks) this.#lockingLimit.add(1, ticket.sentMillis)
       call.admit(ticket)
     }
   }
@@ -169,11 +185,12 @@ export class ServerLine implements TicketIssuer {
     return this.#request.host !== next || this.#request.urgency < (this.#mostUrgent?.urgency ?? 0)
   }
 
-  /** Returns the first waiting call, if the server's limit allows it. A longer timeout allows more calls ahead. */
+  /** Returns the first waiting call, if the server's limits allow it. A longer timeout allows more calls ahead. */
   #nextCall(): Applicant | undefined {
     const call = this.#waiting.first
     if (call === undefined) return undefined
     const scale = Math.max(1, call.timeoutMillis / ORDINARY_TIMEOUT_MILLIS)
+    if (call.locks && this.#lockingLimit.used >= this.#lockingLimit.value * scale) return undefined
     return this.#limit.used < Math.min(SERVER_POLICY.max, this.#limit.value * scale) ? call : undefined
   }
 
