@@ -38,6 +38,7 @@ import type { OperationRefused } from "./internal/base/diagnostics/operationRefu
 import type { Page } from "./internal/base/encoding/page.ts"
 import type { JobNotFound } from "./internal/jobs/definition/errors.ts"
 import type { State } from "./internal/jobs/definition/layout.ts"
+import type { RequeueAllResult } from "./internal/queue/deadLetters.ts"
 import type { CursorExpired } from "./internal/server/definition/errors/eventErrors.ts"
 import type { ActionPayload, HasServerTypes } from "./internal/server/definition/protocol.ts"
 import type { DurableTag } from "./internal/server/definition/types/durable.ts"
@@ -85,6 +86,7 @@ export { InvalidOption } from "./internal/base/diagnostics/invalidOption.ts"
 export { NameNotFound } from "./internal/base/diagnostics/nameNotFound.ts"
 export { OperationRefused } from "./internal/base/diagnostics/operationRefused.ts"
 export type { Page } from "./internal/base/encoding/page.ts"
+export type { RequeueAllResult } from "./internal/queue/deadLetters.ts"
 export type { HistoryOutcome } from "./internal/server/features/history/storage.ts"
 export type {
   DurableAction,
@@ -509,6 +511,7 @@ export const deadLetters: {
 
   /**
    * Moves a dead letter to the end of its server's queue, resets its delivery attempts and notifies the server.
+   * Check a call first (`isCall`): its caller may have given up or sent it again, and a locked handler may have acted.
    *
    * Fails with `NameNotFound` for an unknown id, and with `OperationRefused` if the definition has no manifest.
    */
@@ -519,7 +522,7 @@ export const deadLetters: {
   ) => Effect.Effect<void, LookupError | OperationRefused, Transaction>
 
   /**
-   * Requeues all dead letters that exist when the operation starts, and returns their number.
+   * Requeues the dead letters that exist when the operation starts, except calls. Returns the number of each.
    *
    * Runs its own transactions, each of which requeues up to 100 dead letters. Fails with `OperationRefused` if the
    * definition has no manifest.
@@ -527,9 +530,9 @@ export const deadLetters: {
   readonly requeueAll: (
     definition: string,
     tuid: Tuple.Tuple
-  ) => Effect.Effect<number, LookupError | OperationRefused | BackendError, Tenant>
+  ) => Effect.Effect<RequeueAllResult, LookupError | OperationRefused | BackendError, Tenant>
 
-  /** Permanently deletes a dead letter. Fails with `NameNotFound` for an unknown id. */
+  /** Permanently deletes a dead letter. Check a call first, as for `requeue`. Fails with `NameNotFound` for an unknown id. */
   readonly remove: (
     definition: string,
     tuid: Tuple.Tuple,

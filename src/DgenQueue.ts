@@ -71,6 +71,8 @@ export interface DeadLetter {
   readonly id: string
   /** The tag of the message, or `undefined` if the message cannot be decoded. */
   readonly tag: string | undefined
+  /** Whether the message is a call, which `requeueAll` leaves in place. */
+  readonly isCall: boolean
   /**
    * The encoded payload, or `undefined` if the message cannot be decoded. Parts that any version of the application
    * redacts, or that none describes, are `Redacted` values.
@@ -201,6 +203,7 @@ const toDeadLetter = (row: DeadLetters.DeadLetterRow, redactPayload: RedactPaylo
   const letter: Omit<DeadLetter, "bytes"> = {
     id: row.id,
     tag: envelope?.tag,
+    isCall: envelope?.caller !== undefined,
     payload,
     attempts: row.attempts,
     deadLetteredAt: DateTime.makeUnsafe(row.millis),
@@ -225,6 +228,8 @@ export const deadLetterCount = (queue: DgenQueue): Effect.Effect<number, never, 
 /**
  * Moves a dead letter to the end of the queue and resets its delivery attempts. Use it after fixing the cause of the
  * failure. Fails with `NameNotFound`.
+ *
+ * Check a call first: its caller may have given up or sent it again, and a locked handler may have acted.
  *
  * **Example** (Requeuing a message after fixing its handler)
  *
@@ -283,8 +288,9 @@ const runStep = <A>(queue: DgenQueue, body: (tx: Attempt, keys: QueueKeys) => Ef
   )
 
 /**
- * Moves every dead letter that exists when the operation starts to the end of the queue, and returns their number. A
- * message that is dead-lettered again in the meantime is not requeued a second time.
+ * Moves the dead letters that exist when the operation starts to the end of the queue, except calls. Returns the number of
+ * each. A message that is dead-lettered again in the meantime is not requeued a second time. {@link requeue} also moves a
+ * call, and says what to check first.
  *
  * The operation runs its own transactions, of up to 100 dead letters each, so it is not atomic. Fails with `BackendError`.
  *
@@ -292,18 +298,8 @@ const runStep = <A>(queue: DgenQueue, body: (tx: Attempt, keys: QueueKeys) => Ef
  * @since 0.1.0
  * @category dead letters
  */
-export const requeueAll: (queue: DgenQueue) => Effect.Effect<number, BackendError, Tenant> = Effect.fnUntraced(
-  function*(queue) {
-    const startVersion = yield* runStep(queue, (tx) => tx.readVersion)
-    const requeueBatch = runStep(queue, (tx, keys) => DeadLetters.requeueBatch(tx, keys, startVersion))
-    let total = 0
-    while (true) {
-      const count = yield* requeueBatch
-      if (count === 0) return total
-      total += count
-    }
-  }
-)
+export const requeueAll = (queue: DgenQueue): Effect.Effect<DeadLetters.RequeueAllResult, BackendError, Tenant> =>
+  DeadLetters.requeueAll((body) => runStep(queue, body))
 
 const requireFound = (isFound: boolean, id: string): Effect.Effect<void, NameNotFound> =>
   isFound ? Effect.void : Effect.fail(new NameNotFound({ kind: "dead letter", missing: formatValue(id) }))

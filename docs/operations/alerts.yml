@@ -21,6 +21,9 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "A message to {{ $labels.server }} was dead-lettered"
+          description: >-
+            The caller of a dead call may have given up or sent it again, and a locked handler may have acted.
+            Check that before you requeue or remove a call.
 
       - alert: DgenFailedWorkflow
         expr: |

@@ -6,7 +6,7 @@ import * as Effect from "effect/Effect"
 import { sanitizeText } from "../base/diagnostics/sanitize.ts"
 import type { Attempt } from "../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../store/transaction/chunks.ts"
-import { asRequeued } from "./envelope.ts"
+import { asRequeued, tryDecode } from "./envelope.ts"
 import { findById, formatId, rangeForId } from "./ids.ts"
 import { DeadLetterCount, DeadLetterRows, type QueueKeys } from "./layout.ts"
 import * as Queue from "./queue.ts"
@@ -98,21 +98,63 @@ export const requeue = (tx: Attempt, keys: QueueKeys, id: string): Effect.Effect
     return true
   })
 
-/** Number of dead letters that `requeueBatch` reads. */
+/** Returns whether a dead letter with this id exists and is a call. */
+export const isCall = (tx: Attempt, keys: QueueKeys, id: string): Effect.Effect<boolean> =>
+  Effect.map(
+    findById(tx, DeadLetterRows.prefixOf(keys), id),
+    (value) => value !== undefined && hasCaller(toRow(keys, value))
+  )
+
+const hasCaller = ({ message }: DeadLetterRow): boolean => tryDecode(message)?.caller !== undefined
+
+/** Number of dead letters that one transaction of `requeueAll` reads. */
 const REQUEUE_BATCH_SIZE = 100
 
 /** Returns the commit version in a dead letter's id, or -1 if the id is not a versionstamp. */
 const commitVersion = (id: string): bigint => /^[0-9a-f]{24}$/.test(id) ? BigInt(`0x${id.slice(0, 16)}`) : -1n
 
 /**
- * Requeues up to `REQUEUE_BATCH_SIZE` dead letters that were written at or before `maxVersion`, and returns their
- * number. `maxVersion` excludes messages that are dead-lettered again, so that a loop over this function terminates.
+ * What a requeue of all dead letters has done.
+ *
+ * @stability unstable
+ * @since 0.1.0
+ * @category models
  */
-export const requeueBatch = (tx: Attempt, keys: QueueKeys, maxVersion: bigint): Effect.Effect<number> =>
-  Effect.flatMap(peek(tx, keys, REQUEUE_BATCH_SIZE, undefined), (rows) => {
-    const batch = rows.filter(({ id }) => commitVersion(id) <= maxVersion)
-    return Effect.as(Effect.forEach(batch, ({ id }) => requeue(tx, keys, id), { discard: true }), batch.length)
-  })
+export interface RequeueAllResult {
+  /** The number of dead letters that were moved to the queue. */
+  readonly requeued: number
+  /** The number of calls, which remain dead letters. */
+  readonly callsLeft: number
+}
+
+/**
+ * Requeues the dead letters that exist at its start, except calls. The caller of a dead call may have given up, or sent it
+ * again under a key that the server has since forgotten. `transact` runs one transaction on the queue.
+ */
+export const requeueAll = Effect.fnUntraced(function*<E, R>(
+  transact: <A>(body: (tx: Attempt, keys: QueueKeys) => Effect.Effect<A>) => Effect.Effect<A, E, R>,
+  onProgress?: (requeued: number, examined?: number) => void
+): Effect.fn.Return<RequeueAllResult, E, R> {
+  // Later dead letters are left out, so that the loop ends even if the messages fail again.
+  const startVersion = yield* transact((tx) => tx.readVersion)
+  let [requeued, callsLeft] = [0, 0]
+  let after: string | undefined
+  for (;;) {
+    const { count, rows } = yield* transact(Effect.fnUntraced(function*(tx, keys) {
+      const rows = (yield* peek(tx, keys, REQUEUE_BATCH_SIZE, after)).filter(({ id }) =>
+        commitVersion(id) <= startVersion
+      )
+      const others = rows.filter((row) => !hasCaller(row))
+      for (const { id } of others) yield* requeue(tx, keys, id)
+      return { rows, count: others.length }
+    }))
+    if (rows.length === 0) return { requeued, callsLeft }
+    after = rows.at(-1)!.id
+    requeued += count
+    callsLeft += rows.length - count
+    onProgress?.(requeued, callsLeft === 0 ? undefined : requeued + callsLeft)
+  }
+})
 
 /** Removes all dead letters. */
 export const purge = (tx: Attempt, keys: QueueKeys): void => {

@@ -71,7 +71,7 @@ storeSuite((store, backend) => {
           })
           assert.isFalse(yield* transact(Admin.servers.unlock("Cart", tuid)))
           yield* transact(Admin.servers.cancelTimer("Cart", tuid, "same"))
-          assert.strictEqual(yield* Admin.deadLetters.requeueAll("Cart", tuid), 1)
+          assert.strictEqual((yield* Admin.deadLetters.requeueAll("Cart", tuid)).requeued, 1)
           yield* transact(Admin.servers.cast("Cart", tuid, "Add", "manual"))
           assert.deepStrictEqual(yield* cart.call("Append", "last"), ["Cart", "manual", "last"])
           assert.strictEqual(yield* Admin.deadLetters.removeAll("Cart", tuid), 1)

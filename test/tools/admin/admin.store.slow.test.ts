@@ -252,7 +252,7 @@ storeSuite((store, backend) => {
               const requeued = yield* Effect.flip(transact(Admin.deadLetters.requeue(name, tuid, missingId)))
               assert.deepStrictEqual([removed._tag, requeued._tag], ["NameNotFound", "NameNotFound"])
             }
-            assert.strictEqual(yield* Admin.deadLetters.requeueAll(name, tuid), 2)
+            assert.strictEqual((yield* Admin.deadLetters.requeueAll(name, tuid)).requeued, 2)
             yield* until(journal.call("Read"), (lines) => lines.length === 3)
             bug.isFixed = false
             yield* journal.cast("Fail", { text: "e" })
@@ -270,7 +270,7 @@ storeSuite((store, backend) => {
           const journal = yield* client
           yield* journal.castAll(Array.from({ length: 120 }, () => ["Fail", { text: "a" }] as const))
           yield* until(firstServer(), (found) => found?.deadLetters === 120)
-          assert.strictEqual(yield* Admin.deadLetters.requeueAll(name, tuid), 120)
+          assert.strictEqual((yield* Admin.deadLetters.requeueAll(name, tuid)).requeued, 120)
           yield* until(firstServer(), (found) => found?.deadLetters === 120 && found.queueLength === 0)
         })
       )

@@ -2,7 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import axe from "axe-core"
 import { Deferred, Effect, Layer, Schedule, Schema } from "effect"
-import { Admin, Jobs, Tenant } from "effect-dgen"
+import { Admin, DgenServer, Jobs, Tenant } from "effect-dgen"
 import * as http from "node:http"
 import type { AddressInfo } from "node:net"
 import type { Page } from "playwright-core"
@@ -235,6 +235,35 @@ describe("the dashboard in a browser", () => {
           .click()
         await list("Queue").getByText("\"waits 0\"").first().waitFor({ state: "attached" })
         await list("Dead letters").getByText("\"dead 59\"").first().waitFor({ state: "attached" })
+      })
+    })
+  )
+
+  browserTest(
+    "the page advises a check of a dead call, and Requeue all leaves it in place",
+    Effect.gen(function*() {
+      class Seats extends DgenServer.Service<Seats>()("Seats", {
+        hosted: true,
+        state: Schema.Int,
+        messages: { Take: DgenServer.call() }
+      }) {}
+      const behaviour = Seats.behaviour({ init: Effect.succeed(0), handlers: { Take: () => Effect.die("a bug") } })
+      yield* Layer.build(Seats.layerHost(behaviour, { deadLetterThreshold: 1 }))
+      yield* Effect.flip((yield* Seats.client({ tuid: ["hamlet"] })).call("Take"))
+      const { navigate, page } = yield* openPage()
+      yield* navigate(`server?definition=Seats&tuid=${tuidParam("hamlet")}`)
+      const advice = /may have given up or sent it again, and a locked handler may have acted/
+      yield* browse(async () => {
+        await page.locator(".remedy").getByText(advice).waitFor()
+        for (const name of ["Requeue Take", "Remove Take", "Remove all"]) {
+          await button(page, name).click()
+          assert.match(await page.getByRole("dialog").innerText(), advice)
+          await clickDialogButton(page, "Cancel")
+          await page.getByRole("dialog").waitFor({ state: "detached" })
+        }
+        await button(page, "Requeue all").click()
+        await clickDialogButton(page, "Requeue all")
+        await page.getByText(/^Requeued 0 dead letters .* Left 1 call in place/).waitFor()
       })
     })
   )

@@ -292,14 +292,14 @@ storeSuite((name, backend) => {
         })
       )
       live.slow(
-        "requeueAll moves every dead letter to the queue and returns the count",
+        "requeueAll moves every dead cast to the queue and returns the count",
         Effect.gen(function*() {
           const items = Array.from({ length: 105 }, (_, i) => `${i}`)
           yield* makeDeadLetters(items)
-          assert.strictEqual(yield* DgenQueue.requeueAll(queue), 105)
+          assert.deepStrictEqual(yield* DgenQueue.requeueAll(queue), { requeued: 105, callsLeft: 0 })
           assert.strictEqual(yield* count, 0)
           assert.strictEqual(yield* Tenant.transact(DgenQueue.length(queue)), 105)
-          assert.strictEqual(yield* DgenQueue.requeueAll(queue), 0)
+          assert.deepStrictEqual(yield* DgenQueue.requeueAll(queue), { requeued: 0, callsLeft: 0 })
           const error = yield* Effect.flip(DgenQueue.requeueAll({} as any))
           assert.strictEqual(error.reason._tag, "InvalidArgument")
         })

@@ -67,8 +67,8 @@ storeSuite((store, backend) =>
       "the activity shows a crash loop and its growing backlog after their process has ended",
       Effect.gen(function*() {
         yield* inProcess(Effect.gen(function*() {
-          const client = yield* host({ restart: Schedule.spaced("10 seconds"), deadLetterThreshold: 10 })
-          yield* Effect.ignore(client.call("Flaky", 1_000, { timeout: "1 second" }))
+          const client = yield* host({ restart: Schedule.spaced("10 seconds"), deadLetterThreshold: Infinity })
+          yield* Effect.ignore(client.call("Flaky", 11, { timeout: "1 second" }))
           yield* Effect.repeat(Effect.delay(client.cast("Put", 1), "9 seconds"), { times: 11 })
           yield* until(client.queueLength, (length) => length === 0)
         }))
@@ -76,7 +76,7 @@ storeSuite((store, backend) =>
         assert.isAtLeast(crashing.length, 2)
         assert.isAbove(crashing.at(-1)!.maxQueueLength, crashing[0]!.maxQueueLength)
         const sum = yield* totals()
-        assert.include(sum, { messages: 12, crashes: 10, deadLetters: 1 })
+        assert.include(sum, { messages: 13, crashes: 10 })
         assert.isAbove(sum.maxQueueWaitMillis, 60_000)
       })
     )
@@ -131,10 +131,13 @@ storeSuite((store, backend) =>
         yield* inProcess(Effect.gen(function*() {
           const client = yield* host({ deadLetterThreshold: 1 })
           yield* Effect.andThen(Effect.flip(client.call("Flaky", 1_000)), Effect.sleep("70 seconds"))
-          yield* Admin.deadLetters.requeueAll("Till", ["ada"])
+          const { items } = yield* Tenant.transact(Admin.deadLetters.list("Till", ["ada"]))
+          yield* Tenant.transact(Admin.deadLetters.requeue("Till", ["ada"], items[0]!.id))
           yield* until(client.queueLength, (length) => length === 0)
         }))
-        assert.isBelow((yield* totals()).maxQueueWaitMillis, 60_000)
+        const { deadLetters, maxQueueWaitMillis } = yield* totals()
+        assert.isBelow(maxQueueWaitMillis, 60_000)
+        assert.strictEqual(deadLetters, 2)
       })
     )
 

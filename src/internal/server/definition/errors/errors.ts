@@ -87,13 +87,16 @@ export class HandlerCrashed extends Schema.TaggedError<HandlerCrashed>("effect-d
 }
 
 /**
- * The message was moved from the queue to the dead letters. Requeue it after fixing the cause, which is one of:
+ * The message was moved from the queue to the dead letters. The cause is one of:
  *
  * - It has failed `deadLetterThreshold` delivery attempts.
- * - There is no threshold, and its locked handler has crashed, or it is a call whose handler has crashed five times on
- *   a host.
+ * - It is a call whose handler has crashed five times on a host.
+ * - There is no threshold, and its locked handler has crashed.
  * - Its writes can never be stored, such as a value that is too large or nested more than 500 levels deep.
  * - An operator has moved it.
+ *
+ * The dead letter has freed its idempotency key, so the caller can send the call again with that key after a fix. Do not
+ * do that with a call that locks, because its locked handler may have acted. `requeueAll` leaves dead calls in place.
  *
  * An `ErrorReporter` ignores this error, because the dead letter itself is reported.
  *
@@ -109,7 +112,9 @@ export class DeadLettered extends Schema.TaggedError<DeadLettered>("effect-dgen/
   }
 
   override get message(): string {
-    return `${this.server} ${this.tuid}: message "${this.tag}" was dead-lettered after ${this.attempts} failed attempts: ${this.cause}`
+    return `${this.server} ${this.tuid}: message "${this.tag}" was dead-lettered after ${this.attempts} failed attempts: ` +
+      `${this.cause}\nCheck before you send it again or requeue it: its caller may have given up or already sent it ` +
+      "again, and a locked handler may have acted"
   }
 }
 

@@ -25,6 +25,7 @@ import type { Address } from "../../../server/storage/layout.ts"
 import type { LoadFailure } from "../../../server/storage/loadFailure.ts"
 import { isTime } from "../../../store/table/limits.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import { DEAD_CALL_ADVICE } from "../display/deadCalls.ts"
 import { toOptionalDateTime } from "../display/values.ts"
 import { type ProcessRef, readRegistry, serverRoles } from "../processes/liveness.ts"
 import { plural, type Problem, toElementRow } from "./problem.ts"
@@ -324,7 +325,9 @@ const deadLetters: Rule = ({ deadLetters: count }) =>
     _tag: "deadLetters",
     description: `The server has ${plural(count, "dead letter")}.`,
     startedAt: undefined,
-    remedy: "Read the causes with `dead-letters list`, then run `dead-letters requeue` or `dead-letters remove`."
+    remedy:
+      "Read the causes with `dead-letters list`. After a fix, `dead-letters requeue-all` requeues all but the calls. " +
+      DEAD_CALL_ADVICE
   }
 
 const RULES = [

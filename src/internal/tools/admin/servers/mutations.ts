@@ -37,6 +37,7 @@ import { dieIfAborted } from "../../../store/transaction/failures.ts"
 import { nextIdentity } from "../../../store/transaction/identities.ts"
 import { transact } from "../../../store/transaction/retries/retryLoop.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
+import { DEAD_CALL_ADVICE } from "../display/deadCalls.ts"
 import { formatAddress, printElement } from "../display/tupleSyntax.ts"
 import * as Input from "../operation/input.ts"
 import { readManifest, requireDefinition, requireServer } from "../operation/nameLookup.ts"
@@ -75,19 +76,19 @@ export const requeueDeadLetter = Effect.fnUntraced(function*(input: ServerItem) 
   if (!wasFound) return yield* deadLetterNotFound(input.id)
 })
 
-export const requeueAllDeadLetters = Effect.fnUntraced(function*(server: Input.Server & WithProgress) {
-  // Only the dead letters up to this store version are requeued, so the loop ends even if the messages fail again.
-  const startVersion = yield* runTransaction((tx) => Effect.andThen(findServer(server), tx.readVersion))
-  const requeueBatch = runTransaction((tx) =>
-    Effect.flatMap(resolveServer(server), ({ keys }) => DeadLetters.requeueBatch(tx, keys, startVersion))
+export const requeueAllDeadLetters = (server: Input.Server & WithProgress) =>
+  Effect.andThen(
+    runTransaction(() => findServer(server)),
+    DeadLetters.requeueAll(
+      (body) => runTransaction((tx) => Effect.flatMap(resolveServer(server), ({ keys }) => body(tx, keys))),
+      server.onProgress
+    )
   )
-  let total = 0
-  while (true) {
-    const count = yield* requeueBatch
-    if (count === 0) return total
-    total += count
-    server.onProgress?.(total)
-  }
+
+/** Returns what an operator should check first, if the dead letter is a call. */
+export const adviseOnDeadLetter = Effect.fnUntraced(function*(input: ServerItem) {
+  const { keys, tx } = yield* findServer(input)
+  return (yield* DeadLetters.isCall(tx, keys, input.id)) ? DEAD_CALL_ADVICE : undefined
 })
 
 export const removeDeadLetter = Effect.fnUntraced(function*(input: ServerItem) {

@@ -10,6 +10,7 @@ import * as Tuple from "../../../../Tuple.ts"
 import { formatValue } from "../../../base/diagnostics/formatValue.ts"
 import { isTimerId } from "../../../server/storage/timers/options.ts"
 import { withAttempt } from "../../../store/transaction/service.ts"
+import { DEAD_CALL_ADVICE } from "../display/deadCalls.ts"
 import { firstLine, formatAge, formatAgo, formatDuration } from "../display/format.ts"
 import { formatAddress, printElement } from "../display/tupleSyntax.ts"
 import { withoutDeniedJob } from "../jobs/operations.ts"
@@ -281,6 +282,9 @@ const onDeadLetter = {
   target: ({ definition, id, tuid }: ServerAdmin.ServerItem) => ({ definition, tuid, deadLetter: id })
 }
 
+const formatRequeued = (count: number, server: Input.Server) =>
+  `Requeued ${plural(count, "dead letter")} of ${nameOf(server)}.`
+
 export const deadLetterOperations = {
   list: Operation.list("deadLetters.list", {
     ...serverList,
@@ -289,6 +293,7 @@ export const deadLetterOperations = {
     columns: (row, now) => ({
       ID: row.id,
       MESSAGE: row.tag ?? "?",
+      KIND: row.tag && (row.isCall ? "call" : "cast"),
       "DEAD-LETTERED": formatAgo(row.deadLetteredAt, now),
       "FAILED ATTEMPTS": row.attempts,
       CAUSE: firstLine(row.cause),
@@ -298,20 +303,29 @@ export const deadLetterOperations = {
   requeue: Operation.mutation("deadLetters.requeue", {
     ...onDeadLetter,
     description: "Move a dead letter back to its server's queue",
+    warn: ServerAdmin.adviseOnDeadLetter,
     run: ServerAdmin.requeueDeadLetter,
     report: (_, server) => `Requeued a dead letter of ${nameOf(server)}.`
   }),
   requeueAll: Operation.mutation("deadLetters.requeueAll", {
     ...onServer,
-    description: "Move all dead letters of a server back to its queue",
+    description: "Move all dead letters of a server, except calls, back to its queue",
     ownsTransactions: true,
     run: ServerAdmin.requeueAllDeadLetters,
-    report: (count, server) => `Requeued ${plural(count, "dead letter")} of ${nameOf(server)}.`
+    count: ({ requeued }) => requeued,
+    reportProgress: formatRequeued,
+    report: ({ callsLeft, requeued }, server) =>
+      formatRequeued(requeued, server) +
+      (callsLeft === 0 ? "" : ` Left ${plural(callsLeft, "call")} in place. ${DEAD_CALL_ADVICE}`)
   }),
   remove: Operation.mutation("deadLetters.remove", {
     ...onDeadLetter,
     description: "Permanently remove a dead letter",
-    confirm: (input) => `Permanently remove dead letter ${input.id} of ${nameOf(input)}?`,
+    confirm: (input) =>
+      Effect.map(
+        ServerAdmin.adviseOnDeadLetter(input),
+        (advice) => `${advice ? `${advice} ` : ""}Permanently remove dead letter ${input.id} of ${nameOf(input)}?`
+      ),
     run: ServerAdmin.removeDeadLetter,
     report: (_, server) => `Removed a dead letter of ${nameOf(server)}.`
   }),
@@ -319,7 +333,8 @@ export const deadLetterOperations = {
     ...onServer,
     description: "Permanently remove all dead letters of a server",
     ownsTransactions: true,
-    confirm: (server) => Effect.as(findServer(server), `Permanently remove all dead letters of ${nameOf(server)}?`),
+    confirm: (server) =>
+      Effect.as(findServer(server), `${DEAD_CALL_ADVICE} Permanently remove all dead letters of ${nameOf(server)}?`),
     run: ServerAdmin.removeAllDeadLetters,
     report: (count, server) => `Removed ${plural(count, "dead letter")} of ${nameOf(server)}.`
   })

@@ -1,5 +1,6 @@
 // The queue and the dead letters on a server's dashboard page. With their buttons, an operator retries or skips a
 // message that blocks the queue, and requeues dead letters after a fix.
+import { DEAD_CALL_ADVICE } from "../../../../admin/display/deadCalls.ts"
 import type { ServerPage } from "../../../queries/server.ts"
 import { Badge, Count, Countdown, Disclosure, RelativeTime, Table } from "../../components.tsx"
 import { plural, storedValue } from "../../format.ts"
@@ -117,6 +118,7 @@ export const DeadLetterButtons = ({ data, letter }: { readonly data: ServerPage;
   const body = { ...addressOf(data), id: letter?.id }
   const [suffix, noun] = letter === undefined ? [" all", "all dead letters"] : ["", "this dead letter"]
   const object = letter && nameOf(letter)
+  const advice = letter?.isCall !== false && DEAD_CALL_ADVICE
   const subject = (
     <>
       {letter === undefined ? plural(data.server.deadLetters, "dead letter") : <code>{object}</code>} of{" "}
@@ -132,6 +134,7 @@ export const DeadLetterButtons = ({ data, letter }: { readonly data: ServerPage;
         body={{ ...body, operation: letter === undefined ? "deadLetters.requeueAll" : "deadLetters.requeue" }}
       >
         {subject} will move to the end of the queue, with no failed attempts.
+        {letter === undefined && " Calls are excepted, and stay in place."} {advice}
       </MutationButton>
       <MutationButton
         tone="danger"
@@ -140,7 +143,7 @@ export const DeadLetterButtons = ({ data, letter }: { readonly data: ServerPage;
         question={`Remove ${noun}?`}
         body={{ ...body, operation: letter === undefined ? "deadLetters.removeAll" : "deadLetters.remove" }}
       >
-        {subject} will be permanently deleted.
+        {subject} will be permanently deleted. {advice}
       </MutationButton>
     </>
   )
@@ -170,6 +173,7 @@ export const DeadLetters = (props: SectionProps) => {
           key: letter.id,
           cells: [
             <div key="message">
+              {letter.isCall && <Badge tone="warn">call</Badge>}
               <Payload message={letter} />
               <ErrorLine label="Cause" text={letter.cause} />
             </div>,

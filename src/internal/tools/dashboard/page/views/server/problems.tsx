@@ -1,5 +1,6 @@
 // What is wrong with a server. Each problem comes with its error and with the buttons that repair it.
 import type { ComponentChildren } from "preact"
+import { DEAD_CALL_ADVICE } from "../../../../admin/display/deadCalls.ts"
 import type { ServerPage } from "../../../queries/server.ts"
 import { Alert, Countdown, Fact, Facts, RelativeTime } from "../../components.tsx"
 import { bytes, exact } from "../../format.ts"
@@ -54,7 +55,9 @@ const ProblemAlert = ({ data, problem }: { readonly data: ServerPage; readonly p
       <div class="repair">
         <Remedy
           tag={_tag}
-          text={letter === undefined ? remedy : "Fix the cause, then requeue. Each dead letter is listed below."}
+          text={letter === undefined
+            ? remedy
+            : `Fix the cause, then requeue the casts. ${DEAD_CALL_ADVICE} Each dead letter is listed below.`}
         />
         <div class="actions">
           {message === undefined ? repairs(data, problem) : <MessageButtons data={data} message={message} isFailing />}
