@@ -59,6 +59,12 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
       const BatchApp = Layer.provideMerge(Layer.merge(Batch, Worker), DgenWorkflow.layer())
       $equal((await $run(Effect.exit(Order.execute({ orderId: "a" })), BatchApp))._tag, "Failure")
       $equal(shipped.join(), "pen")`,
+    sendVoucher:
+      `const Failing = Order.toLayer(({ orderId }) => Effect.onError(Effect.die("lost"), () => sendVoucher(orderId)))
+      const SlowWorker = Parcel.toLayer(({ item }) => Effect.delay(Effect.succeed(item), 50))
+      const VoucherApp = Layer.provideMerge(Layer.merge(Failing, SlowWorker), DgenWorkflow.layer())
+      const voucher = Parcel.execute({ orderId: "voucher-a", line: 0, item: "started too late" })
+      $equal(await $run(Effect.andThen(Effect.exit(Order.execute({ orderId: "a" })), voucher), VoucherApp), "voucher")`,
     pay: `const Parent = Order.toLayer(({ orderId }) => Effect.as(pay(orderId), "paid"))
       const App = Layer.provideMerge(Layer.merge(Parent, PaymentWorker), DgenWorkflow.layer())
       $equal(await $run(Order.execute({ orderId: "a" }), App), "paid")`,

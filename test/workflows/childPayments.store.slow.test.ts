@@ -4,6 +4,7 @@ import { Effect, Exit, Latch, Layer, Option, Schema } from "effect"
 import { Backend, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, DurableDeferred, Workflow } from "effect/workflow"
 import * as fs from "node:fs"
+import { captureLogs } from "../server/support.ts"
 import { until, untilTrue } from "../support/until.ts"
 import { aroundCommits, refuse, withAndWithoutCache } from "./observe.ts"
 import { Gate, startProcess, workflowSuite } from "./support.ts"
@@ -65,7 +66,12 @@ workflowSuite("a payment in a child", (test) => {
           const backend = yield* aroundCommits((commit) =>
             Effect.tap(commit, () => --commitsLeft === 0 ? proceed.await : Effect.void)
           )
-          yield* Effect.provideService(startProcess(layer, options), Backend.Backend, backend)
+          const logs = captureLogs()
+          yield* Effect.provideService(
+            Effect.provide(startProcess(layer, options), logs.layer),
+            Backend.Backend,
+            backend
+          )
           const outcomes = new Set<string>()
           for (let commits = 1; !outcomes.has("charge,paid,refund"); commits++) {
             const payload = { orderId: String(commits) }
@@ -77,12 +83,15 @@ workflowSuite("a payment in a child", (test) => {
             assert.isTrue(Exit.isFailure(yield* Effect.exit(Order.execute(payload))))
             // A payment that had outlived its order would have charged by now.
             yield* Effect.sleep(3_000)
-            yield* until(Payment.poll(yield* Payment.executionId(payload)), (result) =>
-              Option.isNone(result) || result.value._tag === "Complete")
+            yield* until(
+              Payment.poll(yield* Payment.executionId(payload)),
+              (result) => Option.isNone(result) || result.value._tag === "Complete"
+            )
             outcomes.add(bookings.splice(0).join())
             assert.includeMembers(["", "charge,refund", "charge,paid,refund"], [...outcomes], `commit ${commits}`)
           }
           assert.strictEqual(outcomes.size, 3)
+          assert.strictEqual(logs.count("detached"), 0, "no warning about a child that was never awaited")
         })
     )
 

@@ -27,6 +27,7 @@ import { POLL_INTERVAL_MILLIS } from "../../store/watches/watchLoop.ts"
 import { decodeStored } from "../activities/activities.ts"
 import { placeOf } from "../activities/calls.ts"
 import { CurrentKeyScope } from "../activities/idempotencyKeys.ts"
+import { noteAwaited, protect } from "../run/children.ts"
 import { type Frame, noteStart, withFrame } from "../run/runState.ts"
 import type { EagerRun, Status } from "../start/eagerStart.ts"
 import { queueingOf } from "../start/limitsAndOptions.ts"
@@ -155,7 +156,7 @@ const awaitStarted = (engine: Engine, address: Address, started: Started, isDone
 
 /** Starts an execution unless it exists. */
 interface Start {
-  readonly run: (tx: Attempt, salt: string, role: "root" | "child") => Effect.Effect<Started>
+  readonly run: (tx: Attempt, salt: string, parent?: Address) => Effect.Effect<Started>
   readonly payload: object
   readonly creation: Creation
 }
@@ -169,16 +170,15 @@ const prepareStart = Effect.fnUntraced(function*(
   const encoded = yield* Values.encodePayload(tenant, workflow, address, payload)
   const queueing = queueingOf(workflow, payload)
   const trace = currentTraceContext(yield* Effect.context<never>())
-  const run: Start["run"] = Effect.fnUntraced(function*(tx, salt, role) {
-    const isChild = role === "child"
+  const run: Start["run"] = Effect.fnUntraced(function*(tx, salt, parent) {
     // Tools must know which fields to hide. A process with a worker has stored that when the worker started.
     if (!registered.has(address.workflow)) yield* Executions.declareWorkflowSecrets(tx, workflow)
     const local = registered.get(address.workflow)
-    const stored = { ...encoded, salt, ...isChild && { isChild } }
+    const stored = { ...encoded, salt, ...parent && { owner: Layout.toOwner(parent) } }
     const eager = local && (yield* local.start(tx, address, stored, trace, queueing))
     if (eager !== undefined) return { state: eager.rows.state, eager }
     const { state } = yield* Executions.start(tx, address, stored, trace, queueing)
-    return isSettled(state) && !isChild ? yield* readStatus(tx, address) : { state }
+    return isSettled(state) && parent === undefined ? yield* readStatus(tx, address) : { state }
   })
   return { run, payload: encoded, creation: describeStart(workflow, address, payload, encoded.value) }
 })
@@ -192,8 +192,9 @@ const startChild = (frame: Frame, child: Address, start: Start, isOfFinalizer: b
     ? toOperation(frame, "startChild", child)
     : ["value", Layout.toEventKey(path)] as const
   const link = (tx: Attempt) =>
-    history.get(path) !== undefined ? Effect.void : Effect.flatMap(start.run(tx, salt, "child"), ({ state }) => {
-      const entry = Executions.linkChild(tx, parent, child, isOfFinalizer ? { tie: "finalizer" } : {})
+    history.get(path) !== undefined ? Effect.void : Effect.flatMap(start.run(tx, salt, parent), ({ state }) => {
+      const entry = Executions.linkChild(tx, parent, child)
+      if (isOfFinalizer) protect(tx, child)
       tx.onCommit.push(() => history.remember(path, entry))
       return isFinished(state!) ? Effect.asVoid(Executions.wakeParents(tx, child, [parent])) : Effect.void
     })
@@ -222,7 +223,7 @@ const executeRoot = Effect.fnUntraced(function*(
   const begin = (tx: Attempt): Effect.Effect<Started> => {
     if (call.epoch === tx.epoch) return readStatus(tx, address)
     return Effect.map(
-      start.run(tx, salt, "root"),
+      start.run(tx, salt),
       (started) => isDone ? watchStarted(tx, address, started) : started
     )
   }
@@ -268,6 +269,7 @@ export const execute = Effect.fnUntraced(function*(
     return discard ? undefined : noteDefects(frame, yield* toOutcome(workflow, address, status!))
   }
   const { call, run: { history, isFinalizing, loop } } = frame!
+  if (!discard) noteAwaited(frame!, address)
   // An activity can have compensations of its own, which run before the function ends.
   yield* startChild(frame!, address, start, isFinalizing || (yield* CurrentKeyScope)!.role !== "forward")
   if (discard) return

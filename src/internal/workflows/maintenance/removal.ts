@@ -81,7 +81,7 @@ export const removeWithChildren = Effect.fnUntraced(function*(tx: Attempt, root:
     const [state, { hasMore, parents }] = yield* allReads([Layout.readState(tx, address), readParentLinks(tx, address)])
     const isOwned = !hasMore && parents.length > 0 &&
       parents.every(({ address }) => removed.has(Layout.toAddressKey(address)))
-    if (state?.isChild && isOwned) removed.set(Layout.toAddressKey(address), { address, state })
+    if (state?.owner !== undefined && isOwned) removed.set(Layout.toAddressKey(address), { address, state })
     else writes.push(Effect.sync(() => tx.clear(link)))
   })
   for (const { address, state } of removed.values()) {

@@ -331,17 +331,10 @@ export const listRepeated = (
  * Makes a parent read a child's current result, which it has missed while it was finished, or which a retry of the child
  * has changed. If the child no longer exists, the parent keeps its copy, or gets a defect. The child never starts again.
  */
-const awaitChildAgain = Effect.fnUntraced(function*(
-  tx: Attempt,
-  parent: Layout.Address,
-  path: Layout.Path,
-  tie: Layout.Entry["tie"]
-) {
+const awaitChildAgain = Effect.fnUntraced(function*(tx: Attempt, parent: Layout.Address, path: Layout.Path) {
   const child = { workflow: path[1] as string, id: path[2] as string }
-  Executions.announce(tx, parent, path, 0)
-  if ((yield* Layout.readState(tx, child)) === undefined) return
-  Chunks.clear(tx, Layout.keyOf(tx, parent, "history", path))
-  Executions.linkChild(tx, parent, child, tie === "finalizer" ? { tie } : {})
+  if ((yield* Layout.readState(tx, child)) === undefined) Executions.announce(tx, parent, path, 0)
+  else Executions.relinkChild(tx, parent, child)
 })
 
 /**
@@ -376,10 +369,10 @@ const truncateMarks = (tx: Attempt, address: Layout.Address, { events, stored }:
 /** Returns the writes of a cut, in pages of one transaction each. There is at least one page. */
 const toPages = (address: Layout.Address, history: Recorded, cut: number): ReadonlyArray<Write> => {
   const isDiscarded = isDiscardedBy(history, cut)
-  const writes = [...history.entries].flatMap(([key, { tie, value }]): ReadonlyArray<Write> => {
+  const writes = [...history.entries].flatMap(([key, { value }]): ReadonlyArray<Write> => {
     const path = Layout.fromEventKey(key)
     if (!isDiscarded(key) && value !== undefined) return []
-    if (path[0] === "child") return [(tx) => awaitChildAgain(tx, address, path, tie)]
+    if (path[0] === "child") return [(tx) => awaitChildAgain(tx, address, path)]
     const clear: Write = (tx) => Effect.sync(() => Chunks.clear(tx, Layout.keyOf(tx, address, "history", path)))
     if (!isQueueResult(key)) return isDiscarded(key) ? [clear] : []
     const name = path[1] as string

@@ -97,11 +97,11 @@ export const selectUnfinished = Effect.fnUntraced(
 export const listInterrupted = Effect.fnUntraced(function*(tx: Attempt, { entries }: Recorded) {
   const children = [...entries].flatMap(([key, entry]) => {
     const path = Layout.fromEventKey(key)
-    return path[0] === "child" && !hasSucceeded(entry) ? [{ workflow: path[1], id: path[2], tie: entry.tie }] : []
+    return path[0] === "child" && !hasSucceeded(entry) ? [{ workflow: path[1], id: path[2], entry }] : []
   })
   const states = yield* allReads(children.slice(0, MAX_STATE_READS).map((child) => Layout.peekState(tx, child)))
-  return children.filter(({ tie }, index) =>
-    states[index] === undefined ? tie === "released" : Layout.isInterrupted(states[index])
+  return children.filter(({ entry }, index) =>
+    states[index] === undefined ? entry.released !== undefined : Layout.isInterrupted(states[index])
   )
 })
 

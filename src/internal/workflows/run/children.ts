@@ -1,61 +1,81 @@
 /**
- * Interrupts the children of a workflow's execution that fails or is interrupted. Otherwise a child could ship an order
- * that its parent has refunded. A _link_ is the child's entry in the history of a parent, and has a value once that
- * parent has the child's result.
+ * Decides what the end of a workflow's execution does to its children. A failure or an interrupt interrupts them, because
+ * a child could otherwise ship an order that its parent has refunded. A _link_ is the child's entry in the history of a
+ * parent, and has a value once that parent has the child's result.
  *
  * Owner: the run of the parent, whose lease each transaction checks.
  *
- * 1. A parent marks its link as released in the transaction that reads the links of the other parents. Of several
- *    parents that fail, the last therefore interrupts the child, even while the others still compensate.
- * 2. No parent interrupts a child that a compensation or a finalizer has started.
- * 3. A failure is durable before it reaches a child. Otherwise a replay could end a race differently, and need the child.
+ * 1. A parent interrupts only an execution that has an _owner_ (a parent that has started it), is not _protected_, and has
+ *    no unfinished parent that still needs it.
+ * 2. A child is protected when its owner succeeds, or when a compensation or a finalizer links it. The protection is a row
+ *    of the child, so it outlives that parent.
+ * 3. A parent marks its link as released in the transaction that reads the links of the other parents. Of several
+ *    parents that fail, the last therefore interrupts the child, even while the others still compensate. A parent whose
+ *    interrupt is only requested still needs the child, because the request may have come too late for its success.
+ * 4. A failure is durable before it reaches a child. Otherwise a replay could end a race differently, and need the child.
  */
 import * as Arr from "effect/Array"
 import * as Effect from "effect/Effect"
 import { allReads } from "../../base/runtime/eager.ts"
+import { logWarning } from "../../base/telemetry/logging.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import { readExistence } from "../../store/transaction/reads/existence.ts"
 import * as Layout from "../storage/layout.ts"
+import type { StoredExit } from "../storage/payloadsAndExits.ts"
 import { interrupt, PAGE_ROWS, readParents } from "../storage/stateMachine.ts"
-import type { Run } from "./runState.ts"
+import { MAX_COMMIT_BYTES } from "./history.ts"
+import type { Frame, Run } from "./runState.ts"
 
 const pathOf = ({ id, workflow }: Layout.Address): Layout.Path => ["child", workflow, id]
 
 const readLink = (tx: Attempt, parent: Layout.Address, child: Layout.Address) =>
   Layout.readEntry(tx, parent, "history", pathOf(child))
 
+const listChildren = ({ history }: Run, isSelected: (link: Layout.Entry) => boolean): ReadonlyArray<Layout.Address> =>
+  [...history.entries].flatMap(([key, entry]) => {
+    if (!key.startsWith(`["child"`) || !isSelected(entry)) return []
+    const [, workflow, id] = Layout.fromEventKey(key)
+    return [{ workflow, id } as Layout.Address]
+  })
+
+// --- a parent that fails or is interrupted ---
+
 const needsChild = Effect.fnUntraced(function*(tx: Attempt, parent: Layout.Address, child: Layout.Address) {
   const [state, link] = yield* allReads([Layout.readState(tx, parent), readLink(tx, parent, child)])
   // Without a link, an earlier execution with the same id was the parent.
-  if (link === undefined || link.tie === "released") return false
-  return link.tie === "finalizer" || (Layout.isUnfinished(state) && state.interrupt === "none")
+  return link !== undefined && link.released === undefined && Layout.isUnfinished(state)
 })
 
-/** Interrupts a child unless another parent needs it. Returns the new link, or `undefined` if the child has ended. */
-const release = Effect.fnUntraced(function*(tx: Attempt, parent: Layout.Address, child: Layout.Address) {
-  const [state, link] = yield* allReads([Layout.readState(tx, child), readLink(tx, parent, child)])
-  if (!Layout.isUnfinished(state) || link === undefined || link.value !== undefined) return undefined
-  const key = Layout.keyOf(tx, parent, "history", pathOf(child))
-  const released = Layout.writeEntry(tx, key, { ...link, tie: "released" })
+const isNeededByOthers = Effect.fnUntraced(function*(tx: Attempt, parent: Layout.Address, child: Layout.Address) {
   let from: Uint8Array | undefined
   do {
     const { next, parents } = yield* readParents(tx, child, from)
-    if ((yield* allReads(parents.map((other) => needsChild(tx, other, child)))).includes(true)) return released
+    const others = parents.filter((other) => Layout.toAddressKey(other) !== Layout.toAddressKey(parent))
+    if ((yield* allReads(others.map((other) => needsChild(tx, other, child)))).includes(true)) return true
     from = next
   } while (from !== undefined)
-  yield* interrupt(tx, child, "safe")
-  return released
+  return false
 })
 
-const listAwaited = ({ history }: Run): ReadonlyArray<Layout.Address> =>
-  [...history.entries].flatMap(([key, { tie, value }]) => {
-    if (value !== undefined || tie !== undefined) return []
-    const path = Layout.fromEventKey(key)
-    return path[0] === "child" ? [{ workflow: path[1], id: path[2] }] : []
-  })
+/** Interrupts a child if invariant 1 allows it. Returns the new link, or `undefined` if the child has ended. */
+const release = Effect.fnUntraced(function*(tx: Attempt, parent: Layout.Address, child: Layout.Address) {
+  const [state, link, protection] = yield* allReads([
+    Layout.readState(tx, child),
+    readLink(tx, parent, child),
+    tx.get(Layout.protectionKey(tx, child))
+  ])
+  if (!Layout.isUnfinished(state) || link === undefined || link.value !== undefined) return undefined
+  const isSpared = state.owner === undefined || protection !== undefined || (yield* isNeededByOthers(tx, parent, child))
+  if (!isSpared) yield* interrupt(tx, child, "safe")
+  const released = link.released ?? (isSpared || state.interrupt !== "none" ? "spared" : "interrupted")
+  return Layout.writeEntry(tx, Layout.keyOf(tx, parent, "history", pathOf(child)), { ...link, released })
+})
+
+const isOpen = ({ released, value }: Layout.Entry): boolean => value === undefined && released === undefined
 
 /** Interrupts the children that the history names, one page per transaction. */
 export const interruptChildren = Effect.fnUntraced(function*(run: Run) {
-  for (const page of Arr.chunksOf(listAwaited(run), PAGE_ROWS)) {
+  for (const page of Arr.chunksOf(listChildren(run, isOpen), PAGE_ROWS)) {
     const write = (tx: Attempt) => allReads(page.map((child) => release(tx, run.address, child)))
     const links = yield* run.lease.commit(() => Effect.void, write)
     for (const [child, link] of Arr.zip(page, links)) if (link !== undefined) run.history.remember(pathOf(child), link)
@@ -65,8 +85,64 @@ export const interruptChildren = Effect.fnUntraced(function*(run: Run) {
 /** Commits the events that have led to a failure, and then interrupts the children. Without children, it costs no commit. */
 export const interruptChildrenOfFailure = Effect.fnUntraced(function*(run: Run) {
   // With `hasUnread`, the link of a child may be waiting for the next commit.
-  if (!run.history.hasUnread && listAwaited(run).length === 0) return
+  if (!run.history.hasUnread && listChildren(run, isOpen).length === 0) return
   run.stageMarks()
   yield* run.history.flush(run.lease)
   yield* interruptChildren(run)
 })
+
+// --- a parent that relies on a child ---
+
+export const protect = (tx: Attempt, child: Layout.Address): void =>
+  tx.set(Layout.protectionKey(tx, child), new Uint8Array(0))
+
+/** The owner of an execution never changes, so this read need not conflict with the child's runs. */
+const protectIfOwned = (tx: Attempt, parent: Layout.Address, child: Layout.Address): Effect.Effect<void> =>
+  Effect.map(readExistence(tx, Layout.keyOf(tx, child, "state")), (row) => {
+    if (row !== undefined && Layout.decodeState(row)?.owner === Layout.toOwner(parent)) protect(tx, child)
+  })
+
+/** Adds the protection of the children to the commit of a success. A child that has failed counts, because it can be retried. */
+export const protectChildren = Effect.fnUntraced(function*(run: Run) {
+  const { address, history, lease } = run
+  if (history.hasUnread) yield* history.flush(lease)
+  const children = listChildren(run, ({ value }) => (value as StoredExit | undefined)?._tag !== "Success")
+  for (const page of Arr.chunksOf(children, PAGE_ROWS)) {
+    // A full page fills a transaction.
+    const bytes = MAX_COMMIT_BYTES * page.length / PAGE_ROWS
+    history.stageOperation(bytes, (tx) => allReads(page.map((child) => protectIfOwned(tx, address, child))))
+  }
+})
+
+// --- the warning about children that nothing has awaited ---
+
+const awaitKeyOf = ({ id, workflow }: Layout.Address): string =>
+  Layout.toEventKey(["value", `awaitChild/${workflow}/${id}#0`])
+
+/** Remembers that a child is awaited. A replay skips an activity that has ended, so that commits a note with its link. */
+export const noteAwaited = ({ call, run: { awaitedChildren, loop } }: Frame, child: Layout.Address): void => {
+  if (call === undefined) awaitedChildren.add(awaitKeyOf(child))
+  else {
+    loop.note(awaitKeyOf(child), call.wait.key)
+    loop.hasNewEvents = true
+  }
+}
+
+/**
+ * Warns if a failure has interrupted children whose results nothing has asked for. It runs after the commit of the result,
+ * because a compensation may still await them, and because no replay follows that commit.
+ */
+export const warnOfDiscardedChildren = (run: Run): Effect.Effect<void> => {
+  const isAwaited = (key: string) => run.awaitedChildren.has(key) || run.loop.marks.noted.has(key)
+  const children = listChildren(run, ({ released }) => released === "interrupted")
+    .filter((child) => !isAwaited(awaitKeyOf(child)))
+  if (children.length === 0) return Effect.void
+  const count = children.length === 1 ? "a child that was" : `${children.length} children that were`
+  return logWarning(
+    `${Layout.formatAddress(run.address)}: its failure has interrupted ${count} started with \`discard\` and never ` +
+      `awaited (${children.length === 1 ? "" : "such as "}${
+        Layout.formatAddress(children[0]!)
+      }). If a child must outlive ` +
+      "the failure, as a refund must, start it with { discard: true, detached: true }"
+  )
+}

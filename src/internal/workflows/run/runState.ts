@@ -117,6 +117,8 @@ export class Run {
   readonly retryTimes = new Map<string, number>()
   /** The defects that a child or a forked branch has reported, and that the run therefore does not report again. */
   readonly reportedDefects = new ReportedDefects()
+  /** The children that the function has awaited, which a replay collects again (`children.ts`). */
+  readonly awaitedChildren = new Set<string>()
   /**
    * Set by the driver whenever it begins to advance the run. A cached run gets a new lease, and a read-only run none.
    */

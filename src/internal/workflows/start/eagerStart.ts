@@ -106,7 +106,7 @@ export class EagerStarter {
     allowLateNotification(tx)
     const run: EagerRun = { epoch: tx.epoch, rows, payload: entry, ended }
     this.#runs.set(job, run)
-    if (!payload.isChild) {
+    if (payload.owner === undefined) {
       tx.onCommit.push(() => {
         run.lease = leaseRecords(tx).committedValue(jobScope.keys, ownLease(job.id))
       })

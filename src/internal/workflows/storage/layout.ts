@@ -43,6 +43,9 @@ export interface Address {
 /** Identifies an execution in a map. `Entry.salt` is derived from this string, so its format must not change. */
 export const toAddressKey = ({ id, workflow }: Address): string => JSON.stringify([workflow, id])
 
+/** Identifies a parent in its child's state. It is a digest, so that the id of a removed execution stays nowhere. */
+export const toOwner = (address: Address): string => hash("sha256", toAddressKey(address), "base64url").slice(0, 22)
+
 export const formatAddress = ({ id, workflow }: Address): string =>
   `workflow ${formatElement(workflow)}, execution ${formatElement(id)}`
 
@@ -152,7 +155,7 @@ export const PATH_KINDS: ReadonlyArray<Path[0]> = [
 
 const KIND = [Key.oneOf("kind", PATH_KINDS)]
 
-/** Returns whether a value under a history's prefix is an entry. A later release may keep other tables in that range. */
+/** Returns whether a value under a history's prefix is an entry. The range also has `Protections`, and may get other tables. */
 export const isEntry = ({ keys }: Chunks.ChunkedValue, prefixLength: number): boolean =>
   Key.unpack(KIND, keys[0]!, prefixLength) !== undefined
 
@@ -240,8 +243,8 @@ const State = Schema.Struct({
   trace: Schema.optionalKey(Schema.Unknown),
   /** The execution's idempotency key, as `toStoredKey` returns it. Absent if the payload has redacted fields. */
   key: Schema.optionalKey(Schema.String),
-  /** Whether a parent has started the execution. */
-  isChild: Schema.optionalKey(Schema.Boolean),
+  /** The parent that has started the execution as its child, as `toOwner` returns it. Other parents have only joined it. */
+  owner: Schema.optionalKey(Schema.String),
   /** The packed definition name and id of the server that started the execution. */
   starter: Schema.optionalKey(Schema.Uint8Array),
   /** The encoded recipient of the _continuation_: the message that tells a server how the execution has ended. */
@@ -260,7 +263,7 @@ export type State = typeof State.Type
  * How an execution was started. The payload's entry has a copy of these fields, so that an execution can be removed
  * even if its state row is damaged.
  */
-export type Origin = Pick<State, "key" | "starter" | "isChild" | "onEnd">
+export type Origin = Pick<State, "key" | "starter" | "owner" | "onEnd">
 
 export const isFinished = ({ status }: Pick<State, "status">): boolean =>
   status === "succeeded" || status === "failed" || status === "interrupted"
@@ -353,10 +356,10 @@ export interface Entry extends Masked, Origin {
    */
   readonly isRetried?: boolean
   /**
-   * Only on the entry of a child. `finalizer`: a compensation or a finalizer has started the child, so no parent
-   * interrupts it. `released`: the parent has failed or was interrupted before the child ended, and no longer needs it.
+   * Only on the entry of a child, if the parent has failed or was interrupted before the child ended, and so no longer
+   * needs it. It says whether that has interrupted the child.
    */
-  readonly tie?: "finalizer" | "released"
+  readonly released?: "interrupted" | "spared"
   readonly value?: unknown
 }
 
@@ -430,7 +433,7 @@ export const Waits = Table.make(Workflow, "waits", {
 
 const History = Table.space(Workflow, "history", [ID], "The history of an execution")
 
-export type HistoryTable = Table.Table<typeof History, any, Entry>
+export type HistoryTable = Table.Table<typeof History, any, any>
 
 export const Payloads = Table.make(History, "payload", { key: [], value: ENTRY, about: "The payload." })
 
@@ -451,6 +454,15 @@ export const Children = Table.make(History, "child", {
   value: ENTRY,
   about: "A child, and its exit once the parent has seen it."
 })
+
+/** Others write this row at any time, so it is not in the state row, which a run rewrites from its own copy. */
+export const Protections = Table.make(History, "protected", {
+  key: [],
+  value: Value.empty,
+  about: "Present if the execution is a child that no parent may interrupt any more."
+})
+
+export const protectionKey = (tx: Attempt, address: Address): Uint8Array => keyOf(tx, address, "history", ["protected"])
 
 /**
  * A _patch_ is a change of the workflow's code that `DgenWorkflow.patched(name)` guards. An entry here, its _marker_,

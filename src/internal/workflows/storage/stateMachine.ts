@@ -215,7 +215,7 @@ export const create = (
   { concurrencyKey, priority }: Queueing
 ): Effect.Effect<State> => {
   writeEntry(tx, keyOf(tx, address, "history", ["payload"]), { at: tx.timeMillis, ...payload })
-  const origin: Origin = Struct.pick(payload, ["key", "starter", "isChild", "onEnd"])
+  const origin: Origin = Struct.pick(payload, ["key", "starter", "owner", "onEnd"])
   const state = writeState(tx, address, undefined, {
     ...origin,
     ...payload.onEnd !== undefined && { salt: payload.salt },
@@ -266,7 +266,7 @@ export const requeueWithKey = (tx: Attempt, address: Address, state: State, chan
  * Links a parent and its child in both directions. The parent's entry is overwritten without being cleared, so `link`
  * must be small enough to be stored in one chunk.
  */
-export const linkChild = (tx: Attempt, parent: Address, child: Address, link: Omit<Entry, "at">): Entry => {
+export const linkChild = (tx: Attempt, parent: Address, child: Address, link?: Omit<Entry, "at">): Entry => {
   tx.set(keyOf(tx, child, "parent", [parent.workflow, parent.id]), EMPTY)
   const key = keyOf(tx, parent, "history", ["child", child.workflow, child.id])
   return writeEntry(tx, key, { at: tx.timeMillis, ...link })
@@ -390,27 +390,38 @@ export const readParentState = (tx: Attempt, parent: Address, child: Address): E
     ([state, isParent]) => isParent ? state : undefined
   )
 
+/** Links a parent that runs again to a child that exists. It then reads the child's result, which it may have missed. */
+export const relinkChild = (tx: Attempt, parent: Address, child: Address): void => {
+  const path = ["child", child.workflow, child.id] as const
+  Chunks.clear(tx, keyOf(tx, parent, "history", path))
+  linkChild(tx, parent, child)
+  announce(tx, parent, path, 0)
+}
+
 /**
- * Lets a failed execution start the children that it has released once more. Returns `false`, and changes nothing, if
- * one of them is interrupted, because the execution would go on without that child's work.
+ * Makes a failed execution the parent of the children that it has released, or lets it start a missing one again. Returns
+ * `false`, and changes nothing, if one of them is interrupted, because the execution would go on without that child's work.
  */
-const forgetReleased = Effect.fnUntraced(function*(tx: Attempt, parent: Address) {
+const reclaimReleased = Effect.fnUntraced(function*(tx: Attempt, parent: Address) {
   const prefix = keyOf(tx, parent, "history", ["child"])
   const links = Chunks.assemble(yield* tx.getRange(prefix, Ranges.endOf(prefix)))
-  const keys = links.filter((link) => decodeEntry(link)?.tie === "released").map(Chunks.keyOf)
-  const states = yield* allReads(keys.map((key) => {
+  const keys = links.filter((link) => decodeEntry(link)?.released !== undefined).map(Chunks.keyOf)
+  const children = yield* allReads(keys.map((key) => {
     const [workflow, id] = Tuple.unpack(key, prefix.length) as [string, string]
-    return readState(tx, { workflow, id })
+    return Effect.map(readState(tx, { workflow, id }), (state) => ({ key, child: { workflow, id }, state }))
   }))
-  if (states.some((state) => state !== undefined && isInterrupted(state))) return false
-  for (const key of keys) Chunks.clear(tx, key)
+  if (children.some(({ state }) => state !== undefined && isInterrupted(state))) return false
+  for (const { child, key, state } of children) {
+    if (state === undefined) Chunks.clear(tx, key)
+    else relinkChild(tx, parent, child)
+  }
   return true
 })
 
 /** Runs an execution now. Returns `false` if it does not exist, or has finished and cannot run again. */
 export const resume = Effect.fnUntraced(function*(tx: Attempt, address: Address) {
   const found = yield* readState(tx, address)
-  const mayRun = found?.canRunAgain === true ? yield* forgetReleased(tx, address) : isUnfinished(found)
+  const mayRun = found?.canRunAgain === true ? yield* reclaimReleased(tx, address) : isUnfinished(found)
   // Another fiber of this transaction may have changed the execution during the reads.
   const state = yield* readState(tx, address)
   if (!mayRun || state === undefined) return false

@@ -31,7 +31,7 @@ import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../../store/transaction/chunks.ts"
 import { allowLateNotification } from "../../store/watches/watch.ts"
-import { interruptChildrenOfFailure } from "../run/children.ts"
+import { interruptChildrenOfFailure, protectChildren, warnOfDiscardedChildren } from "../run/children.ts"
 import { MAX_COMMIT_BYTES } from "../run/history.ts"
 import type { Lease } from "../run/lease.ts"
 import type { Idle, Run } from "../run/runState.ts"
@@ -68,9 +68,9 @@ const discardDefects = ({ history, loop, patches }: Run): void => {
   const hasDied = (key: string) =>
     fromEventKey(key)[0] === "step" && Exit.hasDies(Values.fromStoredExit(history.entries.get(key)!.value))
   loop.rewind(hasDied)
-  for (const [key, { tie, value }] of history.entries) {
+  for (const [key, { released, value }] of history.entries) {
     const path = fromEventKey(key)
-    if (tie === "released" || (value !== undefined && (!hasDied(key) || loop.isKnown(key)))) continue
+    if (released !== undefined || (value !== undefined && (!hasDied(key) || loop.isKnown(key)))) continue
     history.stageUpdate((tx) => Effect.sync(() => Chunks.clear(tx, history.keyOf(path))))
   }
 }
@@ -94,6 +94,7 @@ export const commitResult = Effect.fnUntraced(
     const canRunAgain = !Context.get(workflow.annotations, Workflow.CaptureDefects) && hasDied && !hasCompensated(run)
     if (canRunAgain) discardDefects(run)
     run.stageMarks()
+    if (result._tag === "Success") yield* protectChildren(run)
     // The row of activities in progress must be cleared if it may exist. An earlier run may have left it, unless this
     // one began with the execution (`eager`). An open call can also be reported during the commit.
     const mayHaveReport = eager === undefined || run.hasReported || run.calls.open.size > 0
@@ -123,7 +124,9 @@ export const commitResult = Effect.fnUntraced(
     })
     if (eager !== undefined) eager.finished = { state, result }
     if (run.mayLackCompensations) yield* logWarning(`${formatAddress(address)}: ${GIVEN_UP}`)
-    if (state.status !== "failed" || isAwaited) return
+    if (state.status !== "failed") return
+    yield* warnOfDiscardedChildren(run)
+    if (isAwaited) return
     const { cause, text } = describeResult(run, exit, result)
     yield* logError(text, cause)
   }

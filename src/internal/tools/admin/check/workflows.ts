@@ -84,6 +84,7 @@ export const WORKFLOW_RULES = [
     Layout.Steps,
     Layout.DeferredsAndClocks,
     Layout.Children,
+    Layout.Protections,
     Layout.Patches,
     Layout.MarkRows,
     Layout.KeyUses,
