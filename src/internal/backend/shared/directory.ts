@@ -69,9 +69,15 @@ export const firstKeyOf = ({ mutations: [mutation], watches: [watch] }: CommitRe
 
 const SMALLEST_SIX_BYTE_INTEGER = 2 ** 40
 
-/** Converts at least six unpredictable bytes to a prefix of `PREFIX_BYTES`. */
-export const toPrefix = (bytes: Uint8Array): Uint8Array =>
-  Tuple.pack([Math.max(SMALLEST_SIX_BYTE_INTEGER, Buffer.from(bytes).readUIntBE(0, 6))])
+/**
+ * Converts at least six unpredictable bytes to a prefix of `PREFIX_BYTES`. A smaller integer would pack into fewer bytes,
+ * and is shifted. If all such integers got one prefix, a tenant would often get that of a removed one, whose layers could
+ * then read and write its keys.
+ */
+export const toPrefix = (bytes: Uint8Array): Uint8Array => {
+  const integer = Buffer.from(bytes).readUIntBE(0, 6)
+  return Tuple.pack([integer < SMALLEST_SIX_BYTE_INTEGER ? integer + SMALLEST_SIX_BYTE_INTEGER : integer])
+}
 
 interface PreparedCommit<A> {
   readonly value: A
