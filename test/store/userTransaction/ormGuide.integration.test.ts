@@ -62,3 +62,42 @@ it("the ORM guide's loop retries both kinds of conflict, and no other error", as
     rows: [{ number: 3 }]
   })
 })
+
+/** Each transaction calls two of four servers, and half of them name the two in descending order. */
+const LOCK_USAGE = `
+  import { Effect, Layer, ManagedRuntime, Schema } from "effect"
+  import { DgenServer, PostgresBackend, Tenant } from "effect-dgen"
+  import { Client } from "pg"
+
+  class Account extends DgenServer.Service<Account>()("Account", {
+    hosted: true,
+    state: Schema.Int,
+    messages: { Add: DgenServer.call({ success: Schema.Int, transactional: true }) }
+  }) {}
+  const account = Account.behaviour({ init: Effect.succeed(0), handlers: { Add: (_, n) => DgenServer.reply(n + 1, n + 1) } })
+  const add = (id) => account.callTx("Add", undefined, { tuid: [id] })
+
+  const url = process.env.DATABASE_URL
+  const runtime = ManagedRuntime.make(Layer.provide(Tenant.layer(["locks"]), PostgresBackend.layer({ url })))
+  const addToAll = () => runtime.runPromise(Tenant.transact(Effect.forEach([0, 1, 2, 3], add)))
+  await addToAll()
+  await Promise.all(Array.from({ length: 16 }, async (_, connection) => {
+    const client = new Client(url)
+    await client.connect()
+    for (let round = 0; round < 4; round++) {
+      const ids = [round, (round + (connection % 2 === 0 ? 1 : 3)) % 4]
+      await client.query("BEGIN")
+      await lockServers(client, ...ids.map((id) => "Account/" + id))
+      await runtime.runPromise(PostgresBackend.transactWith(client, Effect.forEach(ids, add)))
+      await client.query("COMMIT")
+    }
+    await client.end()
+  }))
+  console.log(JSON.stringify(await addToAll()))
+  await runtime.dispose()`
+
+it("with the ORM guide's locks, 16 connections that call four servers need no retry", async () => {
+  const locks = blocks.find(({ code }) => code.includes("const lockServers"))!
+  const callsOfEach = 16 * 4 * 2 / 4 + 2
+  assert.deepStrictEqual(JSON.parse(await runProgram(locks.code + LOCK_USAGE)), Array(4).fill(callsOfEach))
+})
