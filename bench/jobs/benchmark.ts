@@ -17,9 +17,10 @@ const contenders = (load: Load): Array<Contender> => [
   { ...EFFECT_DGEN, start: start("./effectDgen.ts", load) },
   { id: "graphile", title: "Graphile Worker", start: start("./graphileWorker.ts", load) },
   { id: "pg-boss", title: "pg-boss", start: start("./pgBoss.ts", load) },
+  { id: "bullmq-pg", title: "BullMQ, PostgreSQL", start: start("./bullMq.ts", load) },
   {
     id: "bullmq",
-    title: "BullMQ",
+    title: "BullMQ, Redis",
     describeProgram: describeRedis,
     start: async (environment, processes) =>
       start("./bullMq.ts", { ...load, port: await startRedis(environment) })(environment, processes)

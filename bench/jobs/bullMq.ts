@@ -1,8 +1,13 @@
 /**
+ * BullMQ runs on Redis if it gets a `port`, and otherwise on its PostgreSQL backend.
+ *
  * Its batching consists of `addBulk`. Only the paid edition hands a worker a batch, so here the workers run many jobs
  * concurrently instead. Like effect-dgen, BullMQ keeps finished jobs by default.
  */
-import { Queue, Worker } from "bullmq"
+import { createPostgresBackend, DEFAULT_SCHEMA, type PgPool, Queue, runMigrations, Worker } from "bullmq"
+import type { EventEmitter } from "node:events"
+import { Pool } from "pg"
+import { CONNECTIONS } from "../support/benchmark.ts"
 import type { Participant } from "../support/load.ts"
 import { openCounters } from "./counters.ts"
 import { produceFor, type Settings } from "./queue.ts"
@@ -13,15 +18,47 @@ import { produceFor, type Settings } from "./queue.ts"
  */
 const BATCHED = { workers: 16, jobsEach: 16 }
 
-export const start = async (settings: Settings & { readonly port: number }): Promise<Participant> => {
-  const { batchSize, concurrency, port } = settings
+type Handler = () => Promise<void>
+
+const onRedis = (port: number) => {
   const connection = { host: "127.0.0.1", port }
+  return {
+    queue: new Queue("mail", { connection }),
+    startWorker: (handle: Handler, concurrency: number) => new Worker("mail", handle, { connection, concurrency })
+  }
+}
+
+/** The queue and the workers share a pool. Each worker keeps one further connection of it for notifications. */
+const onPostgres = async (url: string, workers: number) => {
+  const pool = new Pool({
+    connectionString: url,
+    options: `-c search_path=${DEFAULT_SCHEMA}`,
+    max: CONNECTIONS + workers,
+    idleTimeoutMillis: 0,
+    keepAlive: true
+  }).setMaxListeners(0)
+  const client = await pool.connect()
+  await runMigrations(client).finally(() => client.release())
+  // BullMQ declares its own type for a pool, which that of `pg` does not match.
+  const connection = pool as unknown as PgPool
+  return {
+    queue: new Queue("mail", { connection }, createPostgresBackend),
+    startWorker: (handle: Handler, concurrency: number) =>
+      new Worker("mail", handle, { connection, concurrency }, createPostgresBackend)
+  }
+}
+
+export const start = async (settings: Settings & { readonly port?: number }): Promise<Participant> => {
+  const { batchSize, concurrency, port, url } = settings
   const counters = openCounters(settings)
   const handle = async () => counters.increase("handled", 1)
-  const queue = new Queue("mail", { connection }).on("error", console.error)
   const { jobsEach, workers } = batchSize === 1 ? { workers: 1, jobsEach: concurrency } : BATCHED
-  const startWorker = () => new Worker("mail", handle, { connection, concurrency: jobsEach }).on("error", console.error)
-  await Promise.all([queue, ...Array.from({ length: workers }, startWorker)].map((client) => client.waitUntilReady()))
+  const { queue, startWorker } = port === undefined ? await onPostgres(url, workers) : onRedis(port)
+  const clients: Array<EventEmitter & { waitUntilReady(): Promise<unknown> }> = [
+    queue,
+    ...Array.from({ length: workers }, () => startWorker(handle, jobsEach))
+  ]
+  await Promise.all(clients.map((client) => client.on("error", console.error).waitUntilReady()))
   return produceFor(settings, counters, {
     add: (mails) =>
       batchSize === 1 ? queue.add("mail", mails[0]) : queue.addBulk(mails.map((data) => ({ name: "mail", data }))),
