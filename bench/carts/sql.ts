@@ -2,12 +2,12 @@
 import { randomInt, randomUUID } from "node:crypto"
 import { Pool } from "pg"
 import { CONNECTIONS } from "../support/benchmark.ts"
-import { closedLoop, type Participant } from "../support/load.ts"
+import { closedLoop } from "../support/load.ts"
 import { inTransaction } from "../support/sql.ts"
 import { addItem, REPLICAS, type Settings } from "./cart.ts"
 import { countInTables, createTables, STATEMENTS } from "./tables.ts"
 
-export const start = async (settings: Settings & { readonly isPrepared: boolean }): Promise<Participant> => {
+export const start = async (settings: Settings & { readonly isPrepared: boolean }) => {
   const { callers, carts, isPrepared, url } = settings
   await createTables(url, carts)
   // The connections stay open during the turns of the other contenders.
@@ -26,8 +26,6 @@ export const start = async (settings: Settings & { readonly isPrepared: boolean 
       }
     })
 
-  return {
-    run: closedLoop(callers, () => addTo(randomInt(carts), randomUUID())),
-    countStored: () => countInTables(url)
-  }
+  const add = (cart = randomInt(carts)) => addTo(cart, randomUUID())
+  return { add, pool, run: closedLoop(callers, add), countStored: () => countInTables(url) }
 }

@@ -5,6 +5,7 @@ import { type EverydayRound, type Operation, OPERATIONS } from "../everyday/benc
 import type { Costs, IdleRound } from "../idle/benchmark.ts"
 import type { CatchUpRound, RetentionRound } from "../largeStore/benchmark.ts"
 import { LOADS, type OverloadRound, type Period } from "../overload/benchmark.ts"
+import type { SteadyRound } from "../steadyState/benchmark.ts"
 import type { Results, Row } from "../support/benchmark.ts"
 import { formatNumber, median, sum } from "../support/statistics.ts"
 import { compare, formatRatio, isOurs, ratesOf } from "./comparison.ts"
@@ -46,6 +47,18 @@ export const rateTables = ({ cases }: Results): string =>
       lines
     )
   }).join("\n\n")
+
+const steadyTables = (results: Results<SteadyRound>): string => {
+  const moments = ["before", "start", "end", "after"] as const
+  const rows = table(
+    ["Stored rows", "Before the load", "Start of the measurement", "Its end", "After the load"],
+    results.cases[0]!.rows.map(({ contender, rounds }) => [
+      contender,
+      ...moments.map((moment) => spread(rounds.map((round) => round.rows[moment])))
+    ])
+  )
+  return `${rateTables(results)}\n\n${rows}`
+}
 
 /** The cases are those with one and with two processes. */
 const everydayTable = ({ cases }: Results<EverydayRound>): string => {
@@ -160,6 +173,7 @@ const retentionTable = ({ cases }: Results<RetentionRound>): string => {
 /** The formatter of each benchmark of the page. */
 export const TABLES = {
   carts: rateTables,
+  steadyState: steadyTables,
   sqlite: rateTables,
   delayed: rateTables,
   everyday: everydayTable,

@@ -9,12 +9,14 @@ import { idle } from "../idle/benchmark.ts"
 import { bulkJobs, jobs } from "../jobs/benchmark.ts"
 import { catchUp, retention } from "../largeStore/benchmark.ts"
 import { overload } from "../overload/benchmark.ts"
+import { steadyState } from "../steadyState/benchmark.ts"
 import { tpcb } from "../tpcb/benchmark.ts"
 import { workflows } from "../workflows/benchmark.ts"
 import { type Benchmark, WARM_UP_SECONDS } from "./benchmark.ts"
 
 export const BENCHMARKS: Record<string, Benchmark> = {
   carts,
+  steadyState,
   sqlite,
   delayed,
   everyday,
