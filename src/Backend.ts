@@ -426,9 +426,9 @@ export class Backend extends Context.Service<Backend, {
   readonly timeline: Timeline
   /**
    * Ensures that all later commits have a versionstamp greater than `version`. It is used when data with versionstamps
-   * is copied from another store. Absent if the store does not allow its versions to be set.
+   * is copied from another store, and is repeated after a retryable error. Absent if the store does not allow its versions to be set.
    */
-  readonly advanceVersion?: ((version: bigint) => Effect.Effect<void>) | undefined
+  readonly advanceVersion?: ((version: bigint) => Effect.Effect<void, BackendError>) | undefined
   /**
    * Calls `listener` for each query that times out or loses its connection, even if its caller has stopped waiting, until
    * the returned function is called. `Tenant.ping` fails while that keeps happening. Without this member, the library counts

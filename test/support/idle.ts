@@ -124,7 +124,7 @@ const trackBackend = (backend: Backend.Backend["Service"]): Backend.Backend["Ser
       sizes: (ranges) => track(inspection.sizes(ranges)),
       problems: (olderThanMillis) => track(inspection.problems(olderThanMillis))
     },
-    advanceVersion: advanceVersion && ((version) => Effect.orDie(track(advanceVersion(version))))
+    advanceVersion: advanceVersion && ((version) => track(advanceVersion(version)))
   }
 }
 

@@ -13,7 +13,6 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import { Backend } from "../../../Backend.ts"
 import { systemClock } from "../../base/platform/effectInternals.ts"
-import { applyJitter } from "../../base/runtime/backgroundLoop.ts"
 import { evaluateEager, suspendEager } from "../../base/runtime/eager.ts"
 import { CLOSE_TIMEOUT_MILLIS } from "../shared/closing.ts"
 import * as Directory from "../shared/directory.ts"
@@ -24,7 +23,7 @@ import { measureClock, PostgresClockCheck } from "./clockCheck.ts"
 import { DurabilityWaits } from "./commits/durability.ts"
 import { GroupCommitter } from "./commits/groupCommit.ts"
 import { type Connection, frequentStatement } from "./connections/connection.ts"
-import { Connector } from "./connections/connector.ts"
+import { Connector, retryWhileStarting } from "./connections/connector.ts"
 import { load, type PgModule } from "./connections/pgModule.ts"
 import { ConnectionPool, type Pool, type PoolOptions } from "./connections/pool.ts"
 import { allowIdleSession } from "./connections/sessions.ts"
@@ -45,9 +44,6 @@ import { begin, type PostgresContext } from "./transaction.ts"
 import { internalsByBackend } from "./userTransaction/internals.ts"
 import { PendingCommits } from "./userTransaction/pendingCommits.ts"
 
-/** Delay in milliseconds between attempts to open the first connection. */
-const CONNECT_RETRY_DELAY_MILLIS = 100
-
 type Connect = Connector["connect"]
 
 interface Opening {
@@ -57,7 +53,8 @@ interface Opening {
   readonly log: DriverLog
 }
 
-const prepareOnce = async ({ connect, log, mayReplaceRoutines, settings }: Opening, signal: AbortSignal) => {
+/** Opens the first connection, checks or creates the store, reads its identity and its clock, and updates its routines. */
+const prepare = async ({ connect, log, mayReplaceRoutines, settings }: Opening, signal: AbortSignal) => {
   // Several hosts can be checked at once.
   const trackers = new Map<Connection, IncarnationTracker>()
   const connection = await connect(async (candidate) => {
@@ -71,24 +68,6 @@ const prepareOnce = async ({ connect, log, mayReplaceRoutines, settings }: Openi
     return { clock, incarnations: trackers.get(connection)! }
   } finally {
     await connection.end()
-  }
-}
-
-/**
- * Opens the first connection, checks or creates the store, reads its identity and its clock, and updates its routines.
- * Retries until the connect timeout, because the PostgreSQL server may still be starting.
- */
-const prepare = async (opening: Opening, signal: AbortSignal) => {
-  const deadline = performance.now() + opening.settings.connectTimeoutMillis
-  for (;;) {
-    try {
-      return await prepareOnce(opening, signal)
-    } catch (cause) {
-      const error = toBackendError(cause, "connect")
-      if (!error.isRetryable || performance.now() > deadline) throw error
-      // @effect-diagnostics-next-line globalRandom:off
-      await new Promise((resolve) => setTimeout(resolve, applyJitter(CONNECT_RETRY_DELAY_MILLIS, Math.random())))
-    }
   }
 }
 
@@ -265,7 +244,11 @@ export const make = Effect.fnUntraced(
       : new Connector({ ...options, target: settings.listen }).connect
     const mayReplaceRoutines = settings.migrate && (yield* MayReplaceRoutines)
     const { clock, incarnations } = yield* Effect.tryPromise({
-      try: (signal) => prepare({ connect, settings, mayReplaceRoutines, log }, signal),
+      try: (signal) =>
+        retryWhileStarting(
+          settings.connectTimeoutMillis,
+          () => prepare({ connect, settings, mayReplaceRoutines, log }, signal)
+        ),
       catch: (cause) => toBackendError(cause, "connect")
     })
     const resources = yield* Effect.acquireRelease(
@@ -308,9 +291,7 @@ export const make = Effect.fnUntraced(
       inspection,
       advanceVersion: (version) => {
         const statement = { text: `SELECT ${context.schema}.advance_version($1::bigint)`, values: [String(version)] }
-        return Effect.promise(async () => {
-          await context.readPool.execute([statement])
-        })
+        return Effect.asVoid(tryRead(() => context.readPool.execute([statement])))
       }
     })
     internalsByBackend.set(backend, { context, storeId })

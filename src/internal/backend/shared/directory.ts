@@ -17,7 +17,6 @@
  *    prefix back, from whichever process opens it first, and one that was removed does not.
  */
 import * as Effect from "effect/Effect"
-import * as Schedule from "effect/Schedule"
 import { createHash } from "node:crypto"
 import type { CommitRequest, Directory, DriverTransaction, KeyRange, Mutation } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
@@ -25,24 +24,10 @@ import * as Tuple from "../../../Tuple.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Counters from "../../base/encoding/counters.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
-import { sleepWithJitter } from "../../base/runtime/backgroundLoop.ts"
+import { retryIdempotent } from "./retries.ts"
 
 const ROOT = Uint8Array.of(0xfe)
 export const REMOVALS_KEY = Tuple.pack(["removals"], ROOT)
-
-/**
- * Maximum number of retries. The transactions that use it run rarely, so more failures than this indicate a problem other than
- * conflicts.
- */
-const MAX_RETRIES = 100
-
-/** Time after which no further retry starts. It matters when each attempt ends with a timeout. */
-const RETRY_BUDGET_MILLIS = 30_000
-
-/**
- * Delay in milliseconds before a retry when the store is unavailable. `MAX_RETRIES` such delays total ten seconds.
- */
-const UNAVAILABLE_RETRY_DELAY_MILLIS = 100
 
 export const pathKey = (path: ReadonlyArray<string>): Uint8Array => Tuple.pack(["path", ...path], ROOT)
 
@@ -93,22 +78,6 @@ export const writeConflictsOf = (mutations: ReadonlyArray<Mutation>): ReadonlyAr
 
 /** The outcome of a transaction that only reads. */
 export const withoutWrites = <A>(value: A): PreparedCommit<A> => ({ value, mutations: [], reads: [] })
-
-/** Retries an attempt that is safe to repeat, also after an unknown result and after the errors that `isAlsoRetried` accepts. */
-export const retryIdempotent = <A>(
-  attempt: Effect.Effect<A, BackendError>,
-  isAlsoRetried?: (error: BackendError) => boolean
-): Effect.Effect<A, BackendError> =>
-  attempt.pipe(
-    Effect.tapError(({ reason }) =>
-      reason._tag === "Unavailable" ? sleepWithJitter(UNAVAILABLE_RETRY_DELAY_MILLIS) : Effect.void
-    ),
-    Effect.retry({
-      schedule: Schedule.during(RETRY_BUDGET_MILLIS),
-      times: MAX_RETRIES,
-      while: (error) => error.isRetryable || error.isMaybeCommitted || isAlsoRetried?.(error) === true
-    })
-  )
 
 /** Runs `prepare` and commits the mutations that it returns in one driver transaction, with retries. */
 export const runDriverTransaction = <A>(

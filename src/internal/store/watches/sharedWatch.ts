@@ -32,6 +32,7 @@ import * as Latch from "effect/Latch"
 import type * as Scope from "effect/Scope"
 import type { WatchRequest } from "../../../Backend.ts"
 import type { BackendError } from "../../../BackendError.ts"
+import { retryIdempotent } from "../../backend/shared/retries.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { withCleanContext } from "../../base/platform/asyncContext.ts"
 import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
@@ -119,7 +120,7 @@ export class SharedWatch {
       return Effect.map(runTransaction(this.#target, this.beginRead()), ({ value }) => value === observed.value)
     }
     const checks = Effect.forEach(this.#signalKeys, (key) => signals.wasWritten(key, observed.version!))
-    return Effect.map(checks, (results) => {
+    return Effect.map(retryIdempotent(checks), (results) => {
       const wasWritten = results.includes(true)
       if (wasWritten) this.#wakeIf((other) => other.version === observed.version)
       return !wasWritten && this.#isOfThisEpoch(observed)

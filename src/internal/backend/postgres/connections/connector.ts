@@ -19,6 +19,7 @@ import * as Exit from "effect/Exit"
 import type { BackendError } from "../../../../BackendError.ts"
 import { formatThrownMessage } from "../../../base/diagnostics/formatError.ts"
 import { runClean, runForkClean } from "../../../base/platform/asyncContext.ts"
+import { applyJitter } from "../../../base/runtime/backgroundLoop.ts"
 import type { DriverLog } from "../../shared/driverLog.ts"
 import { closedError } from "../../shared/errors.ts"
 import { ConnectionLost, isWrongPassword, rejectOption, toBackendError, unavailable } from "../errors.ts"
@@ -187,6 +188,24 @@ export class Connector<R = never> {
       await setUpSession(connection, log)
     } finally {
       clearTimeout(timer)
+    }
+  }
+}
+
+/** Delay in milliseconds between attempts to open the first connection. */
+const CONNECT_RETRY_DELAY_MILLIS = 100
+
+/** Retries the opening of a first connection until the connect timeout, because the server may still be starting. */
+export const retryWhileStarting = async <A>(timeoutMillis: number, open: () => Promise<A>): Promise<A> => {
+  const deadline = performance.now() + timeoutMillis
+  for (;;) {
+    try {
+      return await open()
+    } catch (cause) {
+      const error = toBackendError(cause, "connect")
+      if (!error.isRetryable || performance.now() > deadline) throw error
+      // @effect-diagnostics-next-line globalRandom:off
+      await new Promise((resolve) => setTimeout(resolve, applyJitter(CONNECT_RETRY_DELAY_MILLIS, Math.random())))
     }
   }
 }

@@ -6,7 +6,7 @@ import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../../BackendError.ts"
 import { makeDriverLog } from "../../shared/driverLog.ts"
 import { backendError } from "../../shared/errors.ts"
-import { Connector } from "../connections/connector.ts"
+import { Connector, retryWhileStarting } from "../connections/connector.ts"
 import { importPg, load } from "../connections/pgModule.ts"
 import { invalidArgumentError, toBackendError } from "../errors.ts"
 import { openStore, requirePrimary } from "../openChecks.ts"
@@ -34,10 +34,11 @@ export const vacuum = Effect.fnUntraced(function*<R>(
   const connector = new Connector({ pg, target, timeoutMillis, context: yield* Effect.context<R>(), log })
   yield* Effect.tryPromise({
     try: async (signal) => {
-      const connection = await connector.connect(async (candidate) => {
-        await requirePrimary(candidate)
-        await openStore(candidate, { schema, migrate: false, readOnly: true })
-      }, signal)
+      const connection = await retryWhileStarting(timeoutMillis, () =>
+        connector.connect(async (candidate) => {
+          await requirePrimary(candidate)
+          await openStore(candidate, { schema, migrate: false, readOnly: true })
+        }, signal))
       signal.addEventListener("abort", () => {
         void connection.end()
       })

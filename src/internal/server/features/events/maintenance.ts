@@ -14,6 +14,7 @@ import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../../../BackendError.ts"
+import { retryIdempotent } from "../../../backend/shared/retries.ts"
 import { memoizeAcrossCopies } from "../../../base/platform/acrossCopies.ts"
 import { retryUntilSuccess } from "../../../base/runtime/backgroundLoop.ts"
 import { recordMetric, startCounters } from "../../../base/telemetry/defects.ts"
@@ -125,9 +126,10 @@ export const ensureRetention = ({ services }: Keyspace, definition: Definition):
 
 /** Deletes the events of a definition's killed servers. */
 export const cleanKilledEvents = (tenant: TenantRuntime, name: string): Effect.Effect<unknown, BackendError> =>
-  Effect.repeat(clean(makeRunBatch(tenant, { batchSize: BATCH_EVENTS }), getEventKeys(tenant.prefix, name)), {
-    until: (isDone) => isDone
-  })
+  Effect.repeat(
+    retryIdempotent(clean(makeRunBatch(tenant, { batchSize: BATCH_EVENTS }), getEventKeys(tenant.prefix, name))),
+    { until: (isDone) => isDone }
+  )
 
 /** Runs `cleanKilledEvents` in the background. */
 export const requestEventCleanup = (tenant: TenantRuntime, name: string): void =>

@@ -18,35 +18,21 @@ import * as Effect from "effect/Effect"
 import { TRANSACTION_LIMIT_MILLIS } from "../../../../Backend.ts"
 import type { BackendError } from "../../../../BackendError.ts"
 import { backendError, isRemovedError } from "../../../backend/shared/errors.ts"
+import {
+  backoffMillis,
+  MAX_ATTEMPT_MILLIS,
+  RETRY_BUDGET_MILLIS,
+  sleepBeforeRetry
+} from "../../../backend/shared/retries.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
-import { applyJitter } from "../../../base/runtime/backgroundLoop.ts"
-import { sleepAfterContention } from "../../../base/time/clock.ts"
 import type { Reservation } from "../contention/reservation.ts"
 import { NOT_GRANTED } from "../contention/sharedCommit.ts"
 import { isConflict, isFormatMismatch, SPLIT_ADVICE } from "../failures.ts"
 import type { FailedAttempt } from "./attemptOutcome.ts"
 import type { TransactionState, TransactionTarget } from "./transactionState.ts"
 
-/** Total time for retries. It is longer than any store's own timeout, but short enough for an interactive caller. */
-export const RETRY_BUDGET_MILLIS = 30_000
-
 /** An attempt id has two bytes for its number. With a repeated id, a commit marker would name the wrong attempt. */
 const MAX_ATTEMPTS = 0xffff
-
-/**
- * Maximum amount of `RETRY_BUDGET_MILLIS` that one attempt can spend. A longer attempt means that the process was
- * frozen.
- */
-const MAX_ATTEMPT_MILLIS = 2 * TRANSACTION_LIMIT_MILLIS
-
-/**
- * Number of conflicts that are retried after a yield, without backoff. A conflict means that another transaction made
- * progress.
- */
-const IMMEDIATE_RETRIES = 16
-
-const BASE_BACKOFF_MILLIS = 1
-const MAX_BACKOFF_MILLIS = 200
 
 /**
  * The reads and writes that timed-out attempts may waste (invariant 4). A whole import in one transaction reaches this
@@ -151,22 +137,9 @@ const giveUp = <A, E>(state: TransactionState<A, E>, error: BackendError): Retry
 
 /** Returns the wait before the next attempt, and takes its time from the budget. */
 const backOff = <A, E>(state: TransactionState<A, E>, error: BackendError): Effect.Effect<void> => {
-  const millis = backoffMillis(state, error)
+  const millis = backoffMillis(error, countedAttempts(state), attemptRandom(state))
   state.spentMillis += millis
-  if (millis === 0) return Effect.yieldNow
-  // Another process's range clear can make a snapshot too old.
-  const isContention = isConflict(error) || error.reason._tag === "TransactionTooOld"
-  return isContention ? sleepAfterContention(millis) : Effect.sleep(millis)
-}
-
-const backoffMillis = <A, E>(state: TransactionState<A, E>, error: BackendError): number => {
-  const random = attemptRandom(state)
-  const immediateRetries = error.reason._tag === "Unavailable" ? 0 : IMMEDIATE_RETRIES
-  const exponent = countedAttempts(state) - immediateRetries
-  if (exponent <= 0) return 0
-  const millis = Math.min(MAX_BACKOFF_MILLIS, BASE_BACKOFF_MILLIS * 2 ** exponent)
-  // The losers of a conflict need a wide spread. If they retried together, only one would commit per delay.
-  return isConflict(error) ? Math.ceil(millis * (0.5 + random)) : applyJitter(millis, random)
+  return sleepBeforeRetry(error, millis)
 }
 
 const countedAttempts = <A, E>(state: TransactionState<A, E>): number => state.attempts - state.deferrals

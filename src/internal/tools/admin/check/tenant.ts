@@ -20,9 +20,8 @@ import { JobType } from "../../../jobs/definition/layout.ts"
 import { DefinitionSpace, ServerSpace } from "../../../queue/spaces.ts"
 import { Outboxes } from "../../../server/features/outbox/layout.ts"
 import type * as Table from "../../../store/table/table.ts"
-import { CurrentTenant, type Tenant } from "../../../store/tenant/service.ts"
+import type { Tenant } from "../../../store/tenant/service.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import { transact } from "../../../store/transaction/retries/retryLoop.ts"
 import { withAttempt } from "../../../store/transaction/service.ts"
 import { formatAddress, printElement } from "../display/tupleSyntax.ts"
 import { isTooOld, readAdaptively, runTransaction } from "../operation/scan.ts"
@@ -44,10 +43,10 @@ const FIRST_PAGE_ROWS = 200
 const MAX_PAGE_ROWS = 1_000
 
 /**
- * Maximum number of transaction attempts for a step that needs a single snapshot, such as the check of one server.
+ * Number of expired snapshots after which a step that needs a single one, such as the check of one server, is skipped.
  * Concurrent writes can make the snapshot expire. With backoff, the attempts take a few seconds.
  */
-const MAX_SNAPSHOT_ATTEMPTS = 40
+const MAX_EXPIRED_SNAPSHOTS = 40
 
 /** Returns a phase that reads pages, and reduces the page size until a page fits in one transaction. */
 const eachPage = <Page extends CheckPage | undefined>(
@@ -83,12 +82,10 @@ const eachInstance = <K extends Array<Tuple.Element>>(
       const next = cursor === undefined ? undefined : Cursor.decode(cursor, prefix)
       return key ? { findings: yield* use(tx, ...key), checked, next } : { findings: [], next }
     })
-  return Effect.flatMap(CurrentTenant, (tenant) =>
-    Effect.catchIf(
-      transact(tenant, withAttempt(atNext(inspect)), { maxAttempts: MAX_SNAPSHOT_ATTEMPTS }),
-      isTooOld,
-      () => runTransaction(atNext((_, ...key) => Effect.succeed(tooBusyFinding(scope, format(...key)))))
-    ))
+  const skip = atNext((_, ...key) => Effect.succeed(tooBusyFinding(scope, format(...key))))
+  // The option `maxAttempts` would also count the attempts that an outage has failed.
+  const check = (tx: Attempt) => (tx.history?.timeouts ?? 0) < MAX_EXPIRED_SNAPSHOTS ? atNext(inspect)(tx) : skip(tx)
+  return Effect.catchIf(runTransaction(check), isTooOld, () => runTransaction(skip))
 }
 
 const smallServers = eachPage(checkServerPage)

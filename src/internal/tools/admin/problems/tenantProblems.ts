@@ -14,6 +14,7 @@ import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../../BackendError.ts"
 import type { Transaction } from "../../../../Transaction.ts"
 import type * as Tuple from "../../../../Tuple.ts"
+import { retryIdempotent } from "../../../backend/shared/retries.ts"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import type { Page } from "../../../base/encoding/page.ts"
@@ -379,7 +380,7 @@ const jobTypeProblems = Effect.fnUntraced(function*(type: Tuple.Element, context
 
 const storeProblems = ({ backend }: TenantRuntime, olderThanMillis: number, nowMillis: number) =>
   Effect.map(
-    backend.inspection?.problems(olderThanMillis) ?? Effect.succeed([]),
+    retryIdempotent(backend.inspection?.problems(olderThanMillis) ?? Effect.succeed([])),
     (problems) =>
       problems.map(({ ageMillis, ...texts }): TenantProblem => ({
         _tag: "blockedVacuum",

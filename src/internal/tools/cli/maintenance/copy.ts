@@ -28,6 +28,7 @@ import { randomBytes } from "node:crypto"
 import type { Backend, Mutation } from "../../../../Backend.ts"
 import type { BackendError } from "../../../../BackendError.ts"
 import * as Tuple from "../../../../Tuple.ts"
+import { retryIdempotent } from "../../../backend/shared/retries.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { AuditRecord, AuditRecords, LAST_ROWS, numberAfter } from "../../../store/monitoring/auditRows.ts"
 import { Probe } from "../../../store/processes/processTables.ts"
@@ -198,7 +199,7 @@ const advanceTargetVersion = (from: CopyEndpoint, to: CopyEndpoint): Effect.Effe
   Effect.gen(function*() {
     const readVersion = (backend: Backend["Service"]) => inTransaction(backend, (driver) => driver.readVersion)
     const sourceVersion = yield* readVersion(from.backend)
-    if (to.backend.advanceVersion !== undefined) return yield* to.backend.advanceVersion(sourceVersion)
+    if (to.backend.advanceVersion !== undefined) return yield* retryIdempotent(to.backend.advanceVersion(sourceVersion))
     const version = yield* readVersion(to.backend)
     if (version >= sourceVersion) return
     return yield* failCopy(
