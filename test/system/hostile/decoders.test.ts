@@ -187,7 +187,6 @@ describe("decoder fuzzing", () => {
     history: 0,
     maxTimers: 1,
     hasDurableActions: false,
-    allowsGuests: false,
     indexes: [],
     lockingTags: [],
     hasTransactionalCalls: false,

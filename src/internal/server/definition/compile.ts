@@ -174,7 +174,6 @@ export const compileDefinition = (name: string, options: {
   if (!isSchema(state)) throw new TypeError(`${name}: the state must be a schema, not ${formatValue(state)}`)
   const messages = Object.entries(options.messages).map(([tag, message]) => toMessageModel(tag, message))
   const actions = Object.entries(declared as Actions).map(([tag, action]) => compileAction(name, tag, action))
-  const lockingTags = messages.filter(({ locks }) => locks).map(({ tag }) => tag)
   return {
     name,
     ...limits,
@@ -185,11 +184,9 @@ export const compileDefinition = (name: string, options: {
     messages: new Map(messages.map((message) => [message.tag, message])),
     actions: new Map(actions.map((action) => [action.tag, action])),
     indexes: compileIndexes(name, limits.hosted, options.indexes),
-    lockingTags,
+    lockingTags: messages.filter(({ locks }) => locks).map(({ tag }) => tag),
     hasTransactionalCalls: messages.some(({ transactional }) => transactional),
-    hasDurableActions: actions.some(({ durable }) => durable !== undefined),
-    // A guest is a process that handles its own calls without being a host (`layerInline`).
-    allowsGuests: limits.hosted && lockingTags.length === 0 && actions.every(({ durable }) => durable !== undefined)
+    hasDurableActions: actions.some(({ durable }) => durable !== undefined)
   }
 }
 

@@ -91,11 +91,6 @@ export interface Definition {
   readonly lockingTags: ReadonlyArray<string>
   readonly hasTransactionalCalls: boolean
   readonly hasDurableActions: boolean
-  /**
-   * Whether a guest, a process with `layerInline` that is not a host, may handle its own calls. The definition must be
-   * hosted and have no ordinary action or locked handler, because a single host must order and limit those.
-   */
-  readonly allowsGuests: boolean
   readonly indexes: ReadonlyArray<CompiledIndex>
 }
 

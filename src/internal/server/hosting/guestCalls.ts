@@ -7,6 +7,9 @@
  *    and needs no migration.
  * 2. A guest makes one attempt. If that attempt certainly did not commit, all waiting calls are enqueued as if they were
  *    new: nothing is logged, and `maxQueueLength` applies.
+ * 3. A guest runs no locked handler and no ordinary action, the side effect that follows a commit. A call that may lock
+ *    does not come here (`core/client/route.ts`). A handler that requests such an action aborts the attempt, and a
+ *    message whose handler keeps doing so gets fewer attempts (`attemptBackoff.ts`).
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
@@ -17,15 +20,18 @@ import { monotonicMillis } from "../../base/time/clock.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { isConflict } from "../../store/transaction/failures.ts"
 import type { Read } from "../../store/transaction/reads/reads.ts"
+import type { CheckedMessage } from "../core/client/enqueue.ts"
 import { sendDirect } from "../core/client/localSend.ts"
 import type { OutgoingCall } from "../core/client/pendingCall.ts"
 import { Blocked, type Diagnosis, DirectBatcher } from "../core/inline/directBatch.ts"
 import type { ServerStatus } from "../core/inline/directReads.ts"
 import type { Sender } from "../core/inline/directResult.ts"
 import { isEnded, type ServerInstance } from "../core/instance/instance.ts"
+import { GuestCrash } from "../core/pipeline/failures.ts"
 import type { FinishedBatch } from "../core/pipeline/model.ts"
 import { recordRetry } from "../definition/metrics.ts"
 import type { Stored } from "../state/codec.ts"
+import { backoffOf } from "./attemptBackoff.ts"
 import { admitGuest, guestReads, recordStateSize } from "./guest.ts"
 
 /** A guest leaves a server to its host, which can batch the calls, while it has this many calls or a recent conflict. */
@@ -34,16 +40,18 @@ const RECENT_CONFLICT_MILLIS = 250
 
 class GuestCalls extends DirectBatcher {
   readonly keepsQueueOrder = true
+  protected override readonly isGuest = true
   /** The monotonic time of the latest conflict. */
   #conflictMillis: number | undefined = undefined
 
-  skipsAttempt(): boolean {
+  skipsAttempt({ message }: CheckedMessage): boolean {
     const { definition, occupancy } = this.server
     // `occupancy` counts the messages that wait in this process, and remembers the length of the stored queue. A guest
     // does not see that queue shrink, so it uses only the count.
     if ((occupancy?.waiting ?? 0) >= definition.maxQueueLength) return true
     // A call must not overtake those that already wait.
-    return this.senders.size === 0 && this.#isServerBusy()
+    if (this.senders.size > 0) return false
+    return this.#isServerBusy() || backoffOf(this.server, message.tag).skipsNext()
   }
 
   /** The reply comes from the host, so the call goes on when the guest stops. */
@@ -74,6 +82,10 @@ class GuestCalls extends DirectBatcher {
 
   protected onCommitted(result: FinishedBatch | Blocked): void {
     if (result instanceof Blocked) return this.sendToQueue(this.senders)
+    for (const { delivery, handled } of result.applied) {
+      // The handler of a duplicate has not run, so it proves nothing.
+      if (handled !== undefined) backoffOf(this.server, delivery.input.message.tag).reset()
+    }
     recordStateSize(this.server, (result.saved.stored as Stored<unknown> | undefined)?.size)
   }
 
@@ -83,6 +95,7 @@ class GuestCalls extends DirectBatcher {
       if (error.isMaybeCommitted) return this.reportDiagnosis(batch, { _tag: "Fatal", error })
       this.#recordFailure(error)
     }
+    if (error instanceof GuestCrash) backoffOf(this.server, error.tag!).recordAction()
     this.sendToQueue(this.senders)
   }
 

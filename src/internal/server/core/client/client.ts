@@ -38,7 +38,12 @@ export const sendCall = (
   call: OutgoingCall,
   handle?: HandleDispatcher
 ) => {
-  const { route, dispatcher } = chooseRoute(target, operation, findDispatchers(target, handle))
+  const { route, dispatcher } = chooseRoute(
+    target,
+    operation,
+    call.checked.message.tag,
+    findDispatchers(target, handle)
+  )
   // `send` leads to `sendOnRoute` in `localSend.ts`, or for a guest's call to `sendAsGuest` in `hosting/guestCalls.ts`.
   if (dispatcher !== undefined) return dispatcher.send(target.keys.ref, route, call)
   return runCall(target, call, (pending) => deliverQueued(target, pending))

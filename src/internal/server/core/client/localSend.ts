@@ -70,7 +70,7 @@ const deliverDirect = (batcher: DirectBatcher, call: PendingCall): EncodedReply 
   const { server } = batcher
   // `ticket` is the call's place under the limits on calls in progress, and `checked.key` its idempotency key.
   const { caller, checked, id, ticket } = call
-  if (batcher.skipsAttempt(checked.key)) return batcher.awaitQueued(deliverQueued(server, call))
+  if (batcher.skipsAttempt(checked)) return batcher.awaitQueued(deliverQueued(server, call))
 
   const message = toDirectMessage(server, id, checked, caller)
   if (Result.isFailure(message)) return Effect.fail(message.failure)

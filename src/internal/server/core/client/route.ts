@@ -18,7 +18,8 @@ import type { OutgoingCall } from "./pendingCall.ts"
  * - `guest`: the same, in a process that has the handlers but is not the server's host.
  * - `priority`: the call is handled in a single transaction, ahead of the queue.
  *
- * An inline call and a guest's call fall back to the queue if the server turns out to be busy.
+ * An inline call and a guest's call fall back to the queue if the server turns out to be busy. So does a guest's call
+ * whose handler requests an ordinary action.
  */
 export type Route = "queued" | "inline" | "guest" | "priority"
 
@@ -49,6 +50,7 @@ export interface CallDispatcher {
 export const chooseRoute = (
   { keys }: Recipient,
   operation: CallOperation,
+  tag: string,
   dispatchers: ReadonlyArray<CallDispatcher>
 ): { readonly route: Route; readonly dispatcher: CallDispatcher | undefined } => {
   const owner = dispatchers.find((dispatcher) => dispatcher.owns(keys.ref))
@@ -58,7 +60,8 @@ export const chooseRoute = (
   }
   // A host is a guest for the servers of other hosts.
   const guest = dispatchers.find((dispatcher) => dispatcher.mayRunInline())
-  if (guest?.definition.allowsGuests === true) return { route: "guest", dispatcher: guest }
+  // A guest must not lock a server. It may also lack the message, because the client can have another protocol.
+  if (guest?.definition.messages.get(tag)?.locks === false) return { route: "guest", dispatcher: guest }
   return { route: "queued", dispatcher: undefined }
 }
 

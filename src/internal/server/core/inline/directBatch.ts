@@ -40,6 +40,7 @@ import { ImpureTransaction } from "../../../store/transaction/strictMode.ts"
 import { QueueFull, type ServerKilled } from "../../definition/errors/errors.ts"
 import { serverIdentity } from "../../storage/layout.ts"
 import type { Limit } from "../actions/limit.ts"
+import type { CheckedMessage } from "../client/enqueue.ts"
 import type { Ticket } from "../client/pendingCall.ts"
 import { HandlerCrash } from "../handlers/invoke.ts"
 import type { ServerInstance, UnreadableState } from "../instance/instance.ts"
@@ -106,8 +107,10 @@ export abstract class DirectBatcher implements ReadPolicy {
 
   /** True for inline calls, which must not overtake queued messages. False for out-of-band messages. */
   abstract readonly keepsQueueOrder: boolean
+  /** Whether the server has another host, so that a message must neither lock nor request an ordinary action here. */
+  protected readonly isGuest: boolean = false
   /** Returns whether a new call goes to the queue at once, because an attempt would be wasted. */
-  abstract skipsAttempt(idempotencyKey: string | undefined): boolean
+  abstract skipsAttempt(call: CheckedMessage): boolean
   /** Waits for a reply that comes after the call's transaction. */
   abstract awaitReply<A>(reply: Effect.Effect<A, unknown>): Effect.Effect<A, unknown>
   /** Runs the next batch, with `transact`, or settles the waiting messages without one. It holds the server's mutex. */
@@ -219,6 +222,7 @@ export abstract class DirectBatcher implements ReadPolicy {
     const { server } = this
     const source: MessageSource = {
       kind: "direct",
+      isGuest: this.isGuest,
       next: (index) => batch[index],
       tryAcquire: (index, limit) => tryAcquire(batch[index]!, limit)
     }

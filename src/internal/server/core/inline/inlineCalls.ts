@@ -15,6 +15,7 @@ import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { isConflict } from "../../../store/transaction/failures.ts"
 import type { Read } from "../../../store/transaction/reads/reads.ts"
 import { recordRetry } from "../../definition/metrics.ts"
+import type { CheckedMessage } from "../client/enqueue.ts"
 import { cancelOnEnd } from "../consumer/shutdown.ts"
 import { isEnded, type ServerInstance } from "../instance/instance.ts"
 import { likelyStateReads } from "../instance/record.ts"
@@ -35,13 +36,13 @@ class InlineCalls extends DirectBatcher {
   /** The checks of the queue, while the calls wait for it to drain. */
   #drain: { readonly head: string; readonly checks: number; readonly headChecks: number } | undefined = undefined
 
-  skipsAttempt(idempotencyKey: string | undefined): boolean {
+  skipsAttempt({ key }: CheckedMessage): boolean {
     const { hasBacklog, hostServices, occupancy } = this.server
     if (hasBacklog && !this.#mayWaitForDrain()) return true
     // A host at `maxActions` starts no handler.
     if (hostServices?.actionLimit.isReached === true) return true
     // `occupancy` counts messages towards `maxQueueLength`. If the server seems full, the enqueue checks the store.
-    return occupancy?.needsStoreCheck(idempotencyKey) === true
+    return occupancy?.needsStoreCheck(key) === true
   }
 
   awaitReply<A>(reply: Effect.Effect<A, unknown>): Effect.Effect<A, unknown> {

@@ -35,6 +35,16 @@ export class LimitCrash extends HandlerCrash {
   }
 }
 
+/**
+ * Aborts the transaction of a guest, a process that is not the server's host, because the message locks or requests an
+ * ordinary action. No handler has crashed, and the message goes to the host.
+ */
+export class GuestCrash extends HandlerCrash {
+  constructor(tag: string) {
+    super(tag, Cause.empty)
+  }
+}
+
 /** Reports a defect as a crash of the message that the attempt started last. */
 export const crashOnDefect = <A, E, R>(
   progress: BatchProgress,

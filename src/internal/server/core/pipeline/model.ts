@@ -43,6 +43,8 @@ export interface MessageSource {
    * with other batches and can be rolled back.
    */
   readonly kind: "queue" | "direct" | "lock" | "transaction"
+  /** Whether the server has another host. A message that locks or requests an ordinary action then fails with `GuestCrash`. */
+  readonly isGuest?: boolean
   /** Returns the message at `index`, or `undefined` to end the batch. */
   readonly next: (index: number) => Delivery | undefined
   /** The time for which the attempt has waited for its first reads. It extends the time limit of the batch. */

@@ -7,15 +7,16 @@
  *   need no permit, because a host at `maxActions` starts no batch.
  * - A direct message (an inline call, or a priority or info message) asks after its handler has run. If no permit is
  *   free, its transaction is aborted. An inline call is then enqueued, and the others wait for a permit.
+ * - A guest, a process that is not the server's host, never gets a permit, even if it hosts other servers. Only the
+ *   server's own host can order and limit its side effects.
  */
 import * as Envelopes from "../../../queue/envelope.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { exemptFromComparison } from "../../../store/transaction/strictMode.ts"
 import type { PreparedActions } from "../actions/prepare.ts"
 import type { ConsumerState } from "../consumer/consumerState.ts"
-import type { HandlerResult, IncomingMessage } from "../handlers/invoke.ts"
-import type { ServerInstance } from "../instance/instance.ts"
-import { LimitCrash } from "../pipeline/failures.ts"
+import type { HandlerCrash, HandlerResult, IncomingMessage } from "../handlers/invoke.ts"
+import { GuestCrash, LimitCrash } from "../pipeline/failures.ts"
 import type { Batch } from "../pipeline/model.ts"
 
 /** Returns whether a queued message may run now. One that may lock takes the host's lock permit, if one is free. */
@@ -30,18 +31,14 @@ export const tryAcquireLockPermit = (tx: Attempt, consumer: ConsumerState, input
 
 /** Takes the permit for a direct message's locked handler or actions. Returns the failure of the batch if none is free. */
 export const checkHostLimit = (
-  { applied, server, source }: Batch,
+  { applied, server: { hostServices }, source }: Batch,
   tag: string,
-  handled: HandlerResult,
+  { locks }: HandlerResult,
   actions: PreparedActions
-): LimitCrash | undefined => {
-  const limit = hostLimitFor(server, handled, actions)
+): HandlerCrash | undefined => {
+  if (!locks && actions.ordinary.length === 0) return undefined
+  if (source.isGuest === true) return new GuestCrash(tag)
+  const limit = locks ? hostServices?.lockLimit : hostServices?.actionLimit
   if (limit === undefined || source.tryAcquire === undefined) return undefined
   return source.tryAcquire(applied.length, limit) ? undefined : new LimitCrash(tag, limit)
-}
-
-/** Returns the limit of the host against which the side effects of a message count, if any. */
-const hostLimitFor = ({ hostServices }: ServerInstance, { locks }: HandlerResult, actions: PreparedActions) => {
-  if (locks) return hostServices?.lockLimit
-  return actions.ordinary.length > 0 ? hostServices?.actionLimit : undefined
 }
