@@ -5,6 +5,7 @@ import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Layer, Option, Schedule, Schema, Scope } from "effect"
 import { Admin, DgenQueue, DgenServer, Tenant } from "effect-dgen"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
+import { controlledProcess } from "../../support/commits.ts"
 import { idle } from "../../support/idle.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { atOnce } from "../../support/within.ts"
@@ -129,6 +130,30 @@ storeSuite((name, backend) => {
         assert.strictEqual(yield* journal.queueLength, 0)
       })
     )
+    for (const when of ["before", "during"] as const) {
+      test(
+        `the next host finds a message that was sent ${when} the commit that releases a lock`,
+        Effect.gen(function*() {
+          const [started, release] = [yield* Deferred.make<void>(), yield* Deferred.make<void>()]
+          const locked = () => Effect.andThen(Deferred.succeed(started, undefined), Deferred.await(release))
+          const process = yield* controlledProcess
+          const first = yield* process.run(host({ locked }, { shutdownGrace: "1 minute" }))
+          const journal = yield* Journal.client(address)
+          yield* journal.cast("WorkCast")
+          yield* Deferred.await(started)
+          // A closing host takes no further message, so the next one depends on the ready marker.
+          const closing = yield* Effect.forkChild(first.close, { startImmediately: true })
+          const held = yield* process.hold("worked")
+          if (when === "before") yield* journal.cast("Append", "next")
+          yield* Effect.andThen(Deferred.succeed(release, undefined), held.reached)
+          if (when === "during") yield* journal.cast("Append", "next")
+          yield* Effect.andThen(held.release, Fiber.join(closing))
+          yield* host({})
+          const state = yield* atOnce(until(journal.state, (lines) => lines?.length === 2))
+          assert.deepStrictEqual(state, ["worked 1", "next"])
+        })
+      )
+    }
     test(
       "a host retries a locked handler that crashes",
       Effect.gen(function*() {

@@ -144,7 +144,8 @@ const processItems = Effect.fnUntracedEager(function*(
     : undefined
   const isDrained = head.isEnd && count === head.items.length
   server.hasBacklog = !isDrained || acquired !== undefined
-  const isMarkerCleared = server.hasBacklog ? false : yield* tryClearReadyMarker(server, tx, consumer, lastItem)
+  const isMarkerCleared = !server.hasBacklog && consumer.mayClearMarker &&
+    (yield* tryClearReadyMarker(server, tx, true))
   return { _tag: "Processed", applied, acquired, deadLetter, isDrained, isMarkerCleared }
 })
 
@@ -181,7 +182,8 @@ const becomeIdle = (
 ): Effect.Effect<BatchResult> => {
   resetGauges(server)
   if (server.runsOnHostOrGuest) {
-    return Effect.mapEager(tryClearReadyMarker(server, tx, consumer, undefined), toEmptyResult)
+    const isCleared = consumer.mayClearMarker ? tryClearReadyMarker(server, tx, false) : Effect.succeed(false)
+    return Effect.mapEager(isCleared, toEmptyResult)
   }
   consumer.watchLoop?.watch(tx, server.keys.push)
   return Effect.succeed({ _tag: "Idle", dueMillis: millisUntilNextCheck(server, consumer, header, tx.timeMillis) })

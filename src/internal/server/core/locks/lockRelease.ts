@@ -24,6 +24,7 @@ import { allReads } from "../../../base/runtime/eager.ts"
 import { logFinalFailure } from "../../../base/telemetry/defects.ts"
 import { logError, logWarning } from "../../../base/telemetry/logging.ts"
 import { describeCause, describeProblem, type ErrorText } from "../../../queue/itemHeader.ts"
+import { notifyReady } from "../../../queue/notificationLog.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { exceedsStoreLimits, isStoreFailure } from "../../../store/transaction/failures.ts"
 import { transact } from "../../../store/transaction/retries/retryLoop.ts"
@@ -53,6 +54,7 @@ import { applyMessages } from "../pipeline/apply.ts"
 import { finishTransaction } from "../pipeline/finish.ts"
 import { type AcquiredLock, type AppliedMessage, BatchProgress, type Delivery } from "../pipeline/model.ts"
 import { prefetchHistory } from "../steps/reads.ts"
+import { isHostedAndDrained, tryClearReadyMarker } from "../steps/readyMarker.ts"
 import { clearLockedMessage, endLock, hasStoredMessage, messageOfLock } from "./lockedMessage.ts"
 
 /** Maximum number of reruns of a locked handler whose changes overlap with concurrent changes to the state. */
@@ -250,8 +252,9 @@ const releaseBody = Effect.fnUntraced(function*(
   const tx = yield* CurrentAttempt
   const { keys } = server
   const { input, lock } = acquired
-  const [headerBytes] = yield* allReads([
+  const [headerBytes, isDrained] = yield* allReads([
     tx.get(keys.header),
+    isHostedAndDrained(server, tx),
     tx.get(keys.backoff, "snapshot"),
     prefetchHistory(tx, server)
   ])
@@ -291,7 +294,7 @@ const releaseBody = Effect.fnUntraced(function*(
   const source = { kind: "lock", next: (index: number) => index === 0 ? delivery : undefined } as const
   const batch = yield* applyMessages(server, tx, yield* Effect.context<never>(), loaded, source, progress)
   const applied = (yield* finishTransaction(batch)).applied[0]!
-  notifyUnlocked(server, tx)
+  notifyUnlocked(server, tx, isDrained && (yield* tryClearReadyMarker(server, tx, true)))
   clearLockedMessage(tx, keys, lock.token)
   const error = Exit.isFailure(run.exit) ? Cause.squash(run.exit.cause) : undefined
   const violation = isInstanceOf(error, UniqueViolation) ? error : undefined
@@ -303,11 +306,15 @@ export const RERUNS_EXHAUSTED_CAUSE = `the locked handler's changes conflicted w
   MAX_RERUNS + 1
 } times in a row`
 
-/** Wakes the consumers and hosts that wait for the lock. */
-const notifyUnlocked = (server: ServerInstance, tx: Attempt): void => {
+/**
+ * Wakes the consumers and hosts that wait for the lock. If the release has cleared the ready marker, the key that says
+ * that a hosted server has work, its host then only reads the empty queue, and commits nothing.
+ */
+const notifyUnlocked = (server: ServerInstance, tx: Attempt, isMarkerCleared = false): void => {
   server.hasBacklog = false
   signalKey(server.tenant, tx, server.keys.header)
-  server.keys.notify(tx)
+  if (isMarkerCleared) notifyReady(tx, server.keys.ref, 0)
+  else server.keys.notify(tx)
 }
 
 /**

@@ -1,38 +1,42 @@
 /**
- * Clears the ready marker of a hosted server in the batch that empties its queue. The marker is the stored key by which
- * hosts find the servers that have work, so it must stay while any is left.
+ * Clears the ready marker of a hosted server in the batch that empties its queue, or in the commit that releases its lock.
+ * The marker is the stored key by which hosts find the servers that have work, so it must stay while any is left.
  *
  * Suppose that a batch finds the queue empty, and a sender then enqueues a message and sets the marker. If the batch
  * still cleared it, no host would run that message, so the batch must conflict. The same holds for the agenda, the row
  * with the server's timers and its alarm, the time at which it is next due.
  */
 import * as Effect from "effect/Effect"
-import type * as Queue from "../../../queue/queue.ts"
+import { allReads } from "../../../base/runtime/eager.ts"
 import { clearReady } from "../../../queue/readyIndex.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { openAgenda } from "../../storage/agenda/access.ts"
 import { decodeAlarm } from "../../storage/agenda/row.ts"
-import type { ConsumerState } from "../consumer/consumerState.ts"
 import type { ServerInstance } from "../instance/instance.ts"
 
 /** Returns the time of a hosted server's next timer, or `Infinity`. */
 export const readAlarmMillis = ({ keys }: ServerInstance, tx: Attempt): Effect.Effect<number> =>
   Effect.mapEager(tx.get(keys.agenda, "snapshot"), (alarm) => decodeAlarm(alarm) ?? Infinity)
 
-/**
- * Clears the ready marker and the queue counters of a hosted server whose queue is empty after `last`, the batch's last
- * message. A concurrent enqueue makes the transaction conflict, because it writes the marker. Returns whether the server
- * is left without a marker.
- */
-export const tryClearReadyMarker = (
-  server: ServerInstance,
-  tx: Attempt,
-  consumer: ConsumerState,
-  last: Queue.Item | undefined
+/** Returns whether the server is hosted and its queue is empty. It also fetches what `tryClearReadyMarker` reads. */
+export const isHostedAndDrained = (
+  { keys, runsOnHostOrGuest }: ServerInstance,
+  tx: Attempt
 ): Effect.Effect<boolean> => {
-  // After a conflict the batch leaves the marker, so that a busy producer cannot starve it or its shared commit.
+  if (!runsOnHostOrGuest) return Effect.succeed(false)
+  const head = tx.getRange(keys.allItems.begin, keys.allItems.end, { limit: 1, snapshot: true })
+  return Effect.mapEager(allReads([head, tx.prefetch(() => [keys.agenda])]), ([rows]) => rows.length === 0)
+}
+
+/**
+ * Clears the ready marker and the queue counters of a hosted server whose queue the transaction leaves empty. `hadWork`
+ * says that it has handled a message. A concurrent enqueue makes the transaction conflict, because it writes the marker.
+ * Returns whether the server is left without a marker.
+ */
+export const tryClearReadyMarker = (server: ServerInstance, tx: Attempt, hadWork: boolean): Effect.Effect<boolean> => {
+  // After a conflict the transaction leaves the marker, so that a busy producer cannot starve it or its shared commit.
   const hasConflicted = (tx.history?.conflicts ?? 0) > 0
-  if (!server.runsOnHostOrGuest || !consumer.mayClearMarker || hasConflicted) return Effect.succeed(false)
+  if (!server.runsOnHostOrGuest || hasConflicted) return Effect.succeed(false)
   const { keys } = server
   const clear = (): boolean => {
     if (!clearReady(tx, keys.ref)) return false
@@ -42,7 +46,7 @@ export const tryClearReadyMarker = (
   }
   // A turn that finds neither messages nor a marker writes nothing.
   const clearIfMarked = () => {
-    if (last !== undefined) return Effect.succeed(clear())
+    if (hadWork) return Effect.succeed(clear())
     return Effect.mapEager(tx.get(keys.ref.readyKey), (marker) => marker === undefined ? true : clear())
   }
   return Effect.flatMapEager(openAgenda(tx, keys), (agenda) => {
