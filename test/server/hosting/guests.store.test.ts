@@ -1,19 +1,19 @@
 /** Tests calls that run in a process on which their server is not placed. */
 import { assert, describe } from "@effect/vitest"
 import { Array, Effect, Exit, Fiber, Latch, Layer, Schema, Scope, Stream } from "effect"
-import { Admin, type Backend, type BackendError, DgenServer, Tenant, Tuple } from "effect-dgen"
+import { Admin, type Backend, type BackendError, DgenClient, DgenServer, Tenant, Tuple } from "effect-dgen"
 import { Membership } from "../../../src/internal/server/hosting/membership.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
+import { idle } from "../../support/idle.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { until, untilTrue } from "../../support/until.ts"
 import { type BackendHooks, captureLogs, conflict, inTenant, interceptedTenant, makeTests } from "../support.ts"
 import { serverRows } from "./accounts.ts"
-import { makeNotebooks, MAX_QUEUE_LENGTH, Notebook } from "./notebooks.ts"
+import { type Hooks, makeNotebooks, MAX_QUEUE_LENGTH, Notebook } from "./notebooks.ts"
 
-interface ProcessOptions {
+interface ProcessOptions extends Hooks {
   readonly version?: 1 | 2
   readonly hooks?: BackendHooks
-  readonly onRun?: (line: string) => void
 }
 
 const fork = <A, E>(effect: Effect.Effect<A, E>) => Effect.forkChild(effect, { startImmediately: true })
@@ -22,13 +22,23 @@ const long = { timeout: "1 minute" } as const
 
 /** Starts a process with `layerHost` or `layerInline`. */
 const start = Effect.fnUntraced(function*(role: "host" | "guest", options: ProcessOptions = {}, name: string = role) {
-  const { Book, layerHost, layerInline } = makeNotebooks(name, options.version, options.onRun)
+  const { Book, layerHost, layerInline } = makeNotebooks(name, options.version, options)
   const context = yield* interceptedTenant(options.hooks ?? {})
   const scope = yield* Scope.fork(yield* Scope.Scope)
   const layer: Layer.Layer<never, unknown, Tenant.Tenant> = role === "host" ? layerHost() : layerInline
   yield* inTenant(context)(Layer.buildWithScope(layer, scope))
   const open = (id: string | number = "a") => inTenant(context)(Book.client({ tuid: [id] }))
   return { book: yield* open(), context, open, stop: Scope.close(scope, Exit.void) }
+})
+
+/** Starts the hosts "0" and "1", and waits until they know each other. */
+const startTwoHosts = Effect.fnUntraced(function*(optionsOf: (name: string) => ProcessOptions = () => ({})) {
+  const hosts = [yield* start("host", optionsOf("0"), "0"), yield* start("host", optionsOf("1"), "1")]
+  for (const { context } of hosts) {
+    const membership = Membership.of(yield* inTenant(context)(CurrentTenant))
+    yield* untilTrue(() => membership.liveHosts("Notebook").hostIds.length === 2)
+  }
+  return hosts
 })
 
 /** Starts and stops a host, which publishes its state version. */
@@ -72,11 +82,7 @@ storeSuite((name, backend) => {
     test(
       "each of two hosts runs its own calls, and sees the commits of the other",
       Effect.gen(function*() {
-        const hosts = [yield* start("host", {}, "0"), yield* start("host", {}, "1")]
-        for (const { context } of hosts) {
-          const membership = Membership.of(yield* inTenant(context)(CurrentTenant))
-          yield* untilTrue(() => membership.liveHosts("Notebook").hostIds.length === 2)
-        }
+        const hosts = yield* startTwoHosts()
         // The runs are long enough for speculative reads.
         const callers = [0, 1, 0, 1].flatMap((index) => Array.replicate(index, 12))
         for (const [line, index] of callers.entries()) {
@@ -175,39 +181,6 @@ storeSuite((name, backend) => {
         assert.strictEqual(yield* book.call("Add", "1"), "guest")
       })
     )
-
-    for (const feature of ["an ordinary action", "a locked handler"]) {
-      test(
-        `a definition with ${feature} has no guests`,
-        Effect.gen(function*() {
-          const Who = DgenServer.call({ success: Schema.String })
-          const Work = DgenServer.call({ locks: (feature === "a locked handler") as false })
-          const actions = (feature === "an ordinary action" ? { Log: Schema.String } : {}) as {}
-          class Desk extends DgenServer.Service<Desk>()("Desk", {
-            hosted: true,
-            state: Schema.Int,
-            messages: { Who, Work },
-            actions
-          }) {}
-          const behaviour = (process: string) =>
-            Desk.behaviour({
-              init: Effect.succeed(0),
-              handlers: {
-                Who: (_, n) => DgenServer.reply(process, n + 1),
-                Work: (_, n) => DgenServer.reply(undefined, n)
-              }
-            })
-          const { layerActions, layerLocked } = Desk as any
-          const handlers: Layer.Layer<never> = feature === "a locked handler"
-            ? layerLocked({ Work: () => Effect.never })
-            : layerActions({ Log: () => Effect.void })
-          const host = Layer.provide(Desk.layerHost(behaviour("host"), { lockTimeout: "1 minute" }), handlers)
-          yield* inTenant(yield* interceptedTenant({}))(Layer.build(host))
-          yield* Layer.build(Desk.layerInline(behaviour("guest")))
-          assert.strictEqual(yield* (yield* Desk.client({ tuid: [1] })).call("Who"), "host")
-        })
-      )
-    }
 
     test(
       "a guest runs only states of its own version, and creates only those of a published version",
@@ -325,6 +298,149 @@ storeSuite((name, backend) => {
         }) {}
         const layer = Local.layerInline(Local.behaviour({ init: Effect.succeed(0), handlers: {} }))
         assert.include((yield* Effect.flip(Layer.build(layer))).message, "hosted")
+      })
+    )
+  })
+
+  describe(`${name}: guests and side effects`, () => {
+    const recordIn = (list: Array<string>, prefix = "") => (line: string) =>
+      Effect.sync(() => void list.push(prefix + line))
+
+    test(
+      "a guest commits nothing of a call whose handler requests an ordinary action, not even the new server",
+      Effect.gen(function*() {
+        yield* publish()
+        const [runs, announced]: [Array<string>, Array<string>] = [[], []]
+        const logs = captureLogs()
+        const { book } = yield* Effect.provide(start("guest", { onRun: (line) => runs.push(line) }), logs.layer)
+        const shout = Effect.provide(book.call("Shout", "1", { ...long, idempotencyKey: "k" }), logs.layer)
+        const call = yield* Effect.forkChild(shout)
+        yield* untilQueued(book, 1)
+        assert.deepStrictEqual([runs, yield* book.state, (yield* book.result("k"))._tag], [["1"], undefined, "Unknown"])
+        assert.isEmpty((yield* serverRows).filter(([area]) => area === "e"))
+        assert.strictEqual((yield* Tenant.transact(Admin.servers.get("Notebook", ["a"]))).attempts, 0)
+
+        yield* start("host", { sideEffect: recordIn(announced) })
+        assert.strictEqual(yield* Fiber.join(call), "host")
+        yield* untilQueued(book, 0)
+        assert.strictEqual(yield* shout, "host")
+        yield* idle
+        assert.deepStrictEqual([runs, announced, yield* linesOf(book), logs.lines], [
+          ["1"],
+          ["1"],
+          ["1", "1 again"],
+          []
+        ])
+      })
+    )
+
+    test(
+      "the calls that share a guest's attempt with one that requests an action go to the host, once and in order",
+      Effect.gen(function*() {
+        yield* start("host")
+        const [reached, gate] = [Latch.makeUnsafe(), Latch.makeUnsafe()]
+        const runs: Array<string> = []
+        const hooks = beforeStateWrites(1, Effect.andThen(reached.open, gate.await))
+        const { book } = yield* start("guest", { hooks, onRun: (line) => runs.push(line) })
+        const first = yield* Effect.tap(fork(book.call("Add", "1")), reached.await)
+        const batch = yield* Effect.forEach(
+          [["Add", "2"], ["Shout", "3"], ["Add", "4"]] as const,
+          ([tag, line]) => fork(book.call(tag, line, { idempotencyKey: line }))
+        )
+        yield* gate.open
+        assert.deepStrictEqual(yield* Fiber.joinAll([first, ...batch]), ["guest", "host", "host", "host"])
+        assert.includeMembers(runs, ["2", "3"])
+        yield* untilQueued(book, 0)
+        assert.deepStrictEqual(yield* linesOf(book), ["1", "2", "3", "4", "3 again"])
+      })
+    )
+
+    test(
+      "a deferred reply of a guest's discarded attempt is not sent",
+      Effect.gen(function*() {
+        yield* start("host")
+        const { book } = yield* start("guest")
+        const waiting = yield* Effect.forkChild(book.call("Wait", "", long))
+        yield* until(book.state, (state) => state?.waiters.length === 1)
+        yield* book.call("Shout", "1")
+        assert.strictEqual(yield* Fiber.join(waiting), "host")
+      })
+    )
+
+    test(
+      "a host leaves the actions and locks of another host's server to that host, and runs the other calls",
+      Effect.gen(function*() {
+        const effects: Array<string> = []
+        const hosts = yield* startTwoHosts((name) => ({
+          announces: (line) => line === "loud",
+          sideEffect: recordIn(effects, `${name} `)
+        }))
+        const owner = yield* (yield* Notebook.client({ tuid: ["a"] })).call("Release", "")
+        const other = hosts[1 - Number(owner)]!
+        const call = (tag: "Add" | "Shout" | "Hold", line: string) =>
+          Effect.andThen(untilQueued(other.book, 0), Effect.map(other.book.call(tag, line), (by) => by === owner))
+        const byOwner = {
+          plain: yield* call("Add", "plain"),
+          withAction: yield* call("Shout", "loud"),
+          withLock: yield* call("Hold", "held"),
+          mayLock: yield* call("Hold", ""),
+          withoutAction: yield* call("Shout", "quiet")
+        }
+        assert.deepStrictEqual(byOwner, {
+          plain: false,
+          withAction: true,
+          withLock: true,
+          mayLock: true,
+          withoutAction: false
+        })
+        assert.deepStrictEqual(effects, [`${owner} loud`, `${owner} held`])
+      })
+    )
+
+    test(
+      "a guest's call waits for a lock, although the queue is empty",
+      Effect.gen(function*() {
+        const gate = Latch.makeUnsafe()
+        yield* start("host", { sideEffect: () => gate.await })
+        const runs: Array<string> = []
+        const { book } = yield* start("guest", { onRun: (line) => runs.push(line) })
+        yield* fork(book.call("Hold", "held", long))
+        yield* until(book.locked, (isLocked) => isLocked)
+        const call = yield* fork(book.call("Add", "later", long))
+        // The length includes the message that holds the lock.
+        yield* Effect.andThen(untilQueued(book, 2), gate.open)
+        assert.deepStrictEqual([yield* Fiber.join(call), runs, yield* linesOf(book)], ["host", [], ["held", "later"]])
+      })
+    )
+
+    test(
+      "a guest's call does not wait for an earlier message's ordinary action, but does for a message behind it",
+      Effect.gen(function*() {
+        const [reached, gate] = [Latch.makeUnsafe(), Latch.makeUnsafe()]
+        yield* start("host", { sideEffect: () => Effect.andThen(reached.open, gate.await) })
+        const { book } = yield* start("guest")
+        yield* Effect.andThen(book.call("Tell", "1"), reached.await)
+        assert.strictEqual(yield* book.call("Add", "2"), "guest")
+        yield* book.cast("Note", "3")
+        const call = yield* fork(book.call("Add", "4", long))
+        yield* Effect.andThen(untilQueued(book, 2), gate.open)
+        assert.deepStrictEqual([yield* Fiber.join(call), yield* linesOf(book)], ["host", ["1", "2", "3", "4"]])
+      })
+    )
+
+    test(
+      "a guest passes on a message that only its client's protocol has",
+      Effect.gen(function*() {
+        yield* publish()
+        const { book, context } = yield* start("guest")
+        const Newer = DgenClient.make("Notebook", {
+          hosted: true,
+          state: Schema.Int,
+          messages: { New: DgenServer.call() }
+        })
+        const newer = yield* inTenant(context)(Newer.client({ tuid: ["a"] }))
+        yield* fork(newer.call("New", undefined, long))
+        yield* untilQueued(book, 1)
       })
     )
   })

@@ -143,7 +143,10 @@ proctype guest() {
     assert(!queued); seenState = state
   }
   atomic {
-    if :: IS_HEADER_UNCHANGED -> handle() /* The handler's cast shares the commit. */ :: else fi
+    if
+    :: IS_HEADER_UNCHANGED -> handle() /* The handler's cast shares the commit. */
+    :: skip /* The attempt conflicts, or its handler requests an ordinary action: `server/core/steps/hostLimits.ts` (checkHostLimit) */
+    fi
 send:
     enqueue(GUEST); append(GUEST); seenState = 0; sent++
   }

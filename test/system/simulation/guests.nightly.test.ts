@@ -117,10 +117,10 @@ it.live("a guest's call whose commit has an unknown result takes effect once, an
   ))
 
 it.live(
-  "in the scenario of guests, calls run inline, are left to a host, and find a full queue",
+  "in the scenario of guests, calls run inline, are left to a host, find a full queue, and request actions",
   () =>
     Effect.gen(function*() {
-      const missing = new Set(["guest", "host", "QueueFull"])
+      const missing = new Set(["guest", "host", "QueueFull", "action"])
       for (let seed = 1; seed <= 20 && missing.size > 0; seed++) {
         const observed = makeObservations()
         assert.deepStrictEqual(
@@ -129,6 +129,7 @@ it.live(
           `seed ${seed}`
         )
         for (const result of observed.results) missing.delete(result)
+        if (observed.announced.length > 0) missing.delete("action")
       }
       assert.isEmpty(missing)
     }).pipe(quiet)

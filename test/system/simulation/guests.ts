@@ -5,6 +5,8 @@
  * 1. Each message is handled exactly once and in its sender's order, and a rejected one never.
  * 2. The timer, cast or durable action of each handled call follows exactly once, and so does no other.
  * 3. A subscriber sees only prefixes of the final state, and in the end that state.
+ * 4. An ordinary action runs at most once, and only for a handled call. A guest answers no call that requests one.
+ *    The two versions request it for different calls.
  */
 import { Effect, Exit, Option, Random, Stream } from "effect"
 import { Admin, Tenant } from "effect-dgen"
@@ -15,7 +17,7 @@ import { retryOnBackendError } from "./retry.ts"
 
 const IDS = [0, 1, 2]
 
-const SUFFIXES = { Add: undefined, Remind: "due", Repeat: "again", Mail: "sent" } as const
+const SUFFIXES = { Add: undefined, Remind: "due", Repeat: "again", Mail: "sent", Shout: "again" } as const
 const TAGS = Object.keys(SUFFIXES) as Array<keyof typeof SUFFIXES>
 
 export const makeObservations = () => ({
@@ -24,6 +26,9 @@ export const makeObservations = () => ({
     rejected: new Set<string>(),
     emitted: [] as Array<ReadonlyArray<string>>
   })),
+  /** The lines whose ordinary action has run. */
+  announced: [] as Array<string>,
+  problems: [] as Array<string>,
   /** Number of sends so far. A process that restarts therefore repeats no line. */
   sends: 0,
   /** The results that calls of `layerInline` processes have had. */
@@ -36,8 +41,17 @@ export const tenant = Tenant.layer(["guests"])
 
 const below = (limit: number) => Effect.map(Random.next, (value) => Math.floor(value * limit))
 
+const makeProcess = (observed: Observations, role: "host" | "guest", version: 1 | 2) => {
+  const announces = (line: string) => line.startsWith("Shout") && Number(line.split(" ")[1]) % (version + 1) === 0
+  const sideEffect = (line: string) => Effect.delay(Effect.sync(() => void observed.announced.push(line)), 50)
+  return { ...makeNotebooks(role, version, { announces, sideEffect }), announces }
+}
+
+type Process = ReturnType<typeof makeProcess>
+
 /** Sends a call or a cast, and resends a call that has an idempotency key. */
-const sendOne = Effect.fnUntraced(function*(observed: Observations, { Book }: Process, id: number, sender: string) {
+const sendOne = Effect.fnUntraced(function*(observed: Observations, process: Process, id: number, sender: string) {
+  const { announces, Book } = process
   const [book, tag] = [yield* Book.client({ tuid: [id] }), TAGS[yield* below(TAGS.length)]!]
   const line = `${++observed.sends}`
   const { acknowledged, rejected } = observed.servers[id]!
@@ -50,12 +64,11 @@ const sendOne = Effect.fnUntraced(function*(observed: Observations, { Book }: Pr
   const exit = yield* Effect.exit(send)
   const result = Exit.isSuccess(exit) ? exit.value : Option.getOrUndefined(Exit.findErrorOption(exit))?._tag
   if (Exit.isSuccess(exit)) acknowledged.set(sender, [...acknowledged.get(sender) ?? [], sent])
+  if (result === "guest" && announces(sent)) observed.problems.push(`a guest answered ${sent}, which has an action`)
   if (kind === 0) yield* Effect.ignore(call)
   else if (result === "QueueFull") rejected.add(sent)
   return result
 })
-
-type Process = ReturnType<typeof makeNotebooks>
 
 /** Sends single messages, runs of messages to one server, and bursts that exceed `maxQueueLength`. */
 const send = Effect.fnUntraced(function*(observed: Observations, process: Process, name: string, steps: number) {
@@ -71,7 +84,7 @@ const send = Effect.fnUntraced(function*(observed: Observations, process: Proces
 })
 
 export const host = (observed: Observations, name: string, version: 1 | 2) => {
-  const process = makeNotebooks("host", version)
+  const process = makeProcess(observed, "host", version)
   return Effect.andThen(send(observed, process, name, 3), Effect.never).pipe(
     Effect.provide(process.layerHost({ maxResident: 2 })),
     Effect.retry(retryOnBackendError),
@@ -80,7 +93,7 @@ export const host = (observed: Observations, name: string, version: 1 | 2) => {
 }
 
 export const guest = (observed: Observations, name: string, version: 1 | 2, steps: number) => {
-  const process = makeNotebooks("guest", version)
+  const process = makeProcess(observed, "guest", version)
   return send(observed, process, name, steps).pipe(
     Effect.map((results) => results.forEach((result) => observed.results.add(`${result}`))),
     Effect.provide(process.layerInline),
@@ -114,18 +127,21 @@ const checkLaterWork = (lines: ReadonlyArray<string>): ReadonlyArray<string> =>
 export const settle = (world: World, observed: Observations) =>
   Effect.gen(function*() {
     yield* Effect.andThen(world.stopFaults, Effect.sleep("3 minutes"))
-    const problems: Array<string> = []
+    const { announced, problems } = observed
+    const handled: Array<string> = []
     for (const [id, server] of observed.servers.entries()) {
       const book = yield* Book.client({ tuid: [id] })
       // The call also ends a load failure, which an old host records while every new host is frozen.
       yield* Effect.andThen(book.call("Add", "Add last"), Effect.sleep("1 second"))
       const { lines } = (yield* book.state)!
       problems.push(...Check.exactlyOnce(server, lines), ...checkLaterWork(lines))
+      handled.push(...lines)
       const isPrefix = (seen: ReadonlyArray<string>) => seen.every((line, position) => line === lines[position])
       if (!server.emitted.every(isPrefix) || server.emitted.at(-1)?.length !== lines.length) {
         problems.push(`the subscriber of ${id} did not follow its state`)
       }
     }
+    problems.push(...Check.actions(announced, handled, { all: false }))
     const { items } = yield* Tenant.transact(Admin.servers.list({ stuck: true }))
     return [...problems, ...items.map(({ stuck, tuid }) => `${tuid.text} is stuck: ${stuck}`)]
   }).pipe(Effect.provide(tenant))
