@@ -1,10 +1,11 @@
 /** Each operation adds 1 to the sum of the balances of hosted accounts. The last process has no host. */
 import { Effect, Layer, ManagedRuntime, Schema } from "effect"
-import { Backend, DgenServer, PostgresBackend, Tenant } from "effect-dgen"
+import { DgenServer, Tenant } from "effect-dgen"
 import { randomInt } from "node:crypto"
 import * as fs from "node:fs"
 import { setTimeout as sleep } from "node:timers/promises"
 import { closedLoop, type Tally } from "../support/load.ts"
+import { countedTenant, takeRequests } from "../support/requests.ts"
 import { sum } from "../support/statistics.ts"
 import { CALLERS, type Operation, SERVERS } from "./benchmark.ts"
 
@@ -82,37 +83,6 @@ const openBacklog = ({ backlogFile, hosts, processIndex }: Settings) => {
   }
 }
 
-let requests = { attempts: 0, reads: 0, writes: 0 }
-
-const countRequests = (driver: Backend.DriverTransaction): Backend.DriverTransaction => {
-  requests.attempts++
-  return {
-    get readVersion() {
-      return driver.readVersion
-    },
-    speculativeReads: driver.speculativeReads,
-    markUrgent: () => driver.markUrgent?.(),
-    close: () => driver.close(),
-    get: (key) => {
-      requests.reads++
-      return driver.get(key)
-    },
-    getRange: (begin, end, options) => {
-      requests.reads++
-      return driver.getRange(begin, end, options)
-    },
-    commit: (request, onPreCommit) => {
-      requests.writes += request.mutations.length
-      return driver.commit(request, onPreCommit)
-    }
-  }
-}
-
-const counting = Layer.effect(
-  Backend.Backend,
-  Backend.Backend.useSync((backend) => ({ ...backend, begin: Effect.mapEager(backend.begin, countRequests) }))
-)
-
 const sumBalances = Effect.map(
   Effect.forEach(Array(SERVERS).keys(), (id) => Effect.flatMap(Account.client({ tuid: [id] }), ({ state }) => state), {
     concurrency: CALLERS
@@ -126,8 +96,7 @@ export const start = async (settings: Settings) => {
   const backlog = openBacklog(settings)
   const finish = () => Effect.sync(() => backlog.add(-1))
   const host = Layer.provide(Account.layerHost(account), Account.layerActions({ Mail: finish, Count: finish }))
-  const tenant = Tenant.layer(["bench"]).pipe(Layer.provide(counting), Layer.provide(PostgresBackend.layer({ url })))
-  const runtime = ManagedRuntime.make(Layer.provideMerge(isHost ? host : Layer.empty, tenant))
+  const runtime = ManagedRuntime.make(Layer.provideMerge(isHost ? host : Layer.empty, countedTenant(url)))
   await runtime.context()
 
   const runDeferred = async (operation: Operation) => {
@@ -146,11 +115,7 @@ export const start = async (settings: Settings) => {
       await backlog.untilBelow(1)
       return { ...tally, latencies: [], seconds: (performance.now() - startedAt) / 1_000 }
     },
-    takeRequests: () => {
-      const taken = requests
-      requests = { attempts: 0, reads: 0, writes: 0 }
-      return { ...taken, completed: 0, failures: 0 }
-    },
+    takeRequests: () => ({ ...takeRequests(), completed: 0, failures: 0 }),
     countStored: () => runtime.runPromise(Effect.all({ balances: sumBalances }))
   }
 }

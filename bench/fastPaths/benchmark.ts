@@ -2,6 +2,7 @@
 import { Client } from "pg"
 import { type Benchmark, type Case, type Contender, EFFECT_DGEN, type Environment } from "../support/benchmark.ts"
 import { startProcesses } from "../support/processes.ts"
+import type { FleetSettings } from "./fleet.ts"
 import type { Patch } from "./patch.ts"
 import type { Settings } from "./servers.ts"
 
@@ -22,6 +23,14 @@ const servers = (operation: Settings["operation"], { callers = 1, processes = 2 
   processes
 })
 
+/** Four hosts have 16 callers each. */
+const guests = (title: string, tag: FleetSettings["tag"]): FastPath => ({
+  title,
+  patch: { file: "server/core/client/route.ts", replacements: { "?.locks === false": "?.locks === null" } },
+  load: { module: import.meta.resolve("./fleet.ts"), tag, callers: 16, processes: 4 },
+  warmUpSeconds: 14
+})
+
 export const FAST_PATHS: Record<string, FastPath> = {
   speculate: {
     title: "Speculative reads",
@@ -38,6 +47,8 @@ export const FAST_PATHS: Record<string, FastPath> = {
     patch: { file: "server/core/inline/inlineCalls.ts", replacements: { ">= MANY_CALLS": ">= Infinity" } },
     load: servers("started", { callers: 32 })
   },
+  guests: guests("Guests", "Add"),
+  guestActions: guests("Guests, for calls that request an action", "Note"),
   scanHints: {
     title: "Scan hints",
     patch: { file: "backend/postgres/reads/scanHints.ts", replacements: { "usedHint || isSlow": "false" } },

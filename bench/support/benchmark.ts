@@ -8,6 +8,8 @@ export interface Round {
   readonly p99Millis?: number | undefined
   /** The CPU time of the whole machine for one operation. */
   readonly cpuMicros?: number | undefined
+  /** The writes that were sent to the store for one operation. */
+  readonly writes?: number | undefined
 }
 
 /** A system that is ready to be measured. */

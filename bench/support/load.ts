@@ -7,6 +7,8 @@ export interface Tally {
   readonly seconds: number
   /** In milliseconds. */
   readonly latencies: ReadonlyArray<number>
+  /** The writes that were sent to the store, if the participant counts them. */
+  readonly writes?: number
 }
 
 export interface Participant {

@@ -64,7 +64,9 @@ export const startProcesses = async (environment: Environment, module: string, s
     const tallies = await runAll<Tally>("run", seconds, seconds)
     const completed = sum(tallies.map((tally) => tally.completed))
     if (completed === 0) throw new Error("No operation succeeded")
+    const writes = tallies.flatMap((tally) => tally.writes ?? [])
     return {
+      writes: writes.length === 0 ? undefined : sum(writes) / completed,
       rate: completed / Math.max(...tallies.map((tally) => tally.seconds)),
       failures: sum(tallies.map((tally) => tally.failures)),
       cpuMicros: 1_000 * (busyMillis() - busyBefore) / completed,

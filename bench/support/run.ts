@@ -71,7 +71,8 @@ const runCase = async (workload: Case, postgres: Postgres, options: RunOptions):
       const round = await running!.measure(options.seconds)
       rounds.push(round)
       const cpu = round.cpuMicros === undefined ? "" : `, ${formatNumber(round.cpuMicros)} µs of the machine's CPU each`
-      return `${formatNumber(round.rate)} a second${cpu}`
+      const writes = round.writes === undefined ? "" : `, ${round.writes.toFixed(1)} writes each`
+      return `${formatNumber(round.rate)} a second${cpu}${writes}`
     })
   }
   await takeTurns(entries, "verification", ({ running }) => running!.verify())
