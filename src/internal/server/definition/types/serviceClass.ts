@@ -227,9 +227,11 @@ interface HostOperations<Self, Name extends string, State, M, A, Event, Tuid> {
    * In the background, the layer only watches for a pause of its tenant, so it suits API frontends and short-lived functions.
    *
    * A call has the same effect, order and reply as on a host. Some process must still run `layerHost`, which handles
-   * casts, timers and durable actions. A call also goes to a host if:
+   * casts, timers and durable actions. A call does not wait for the ordinary action of an earlier message. It goes to a
+   * host if:
    *
-   * - the definition has ordinary actions or locked handlers
+   * - its message is declared with `locks: true`
+   * - its handler requests an ordinary action, or has done so for the latest three or more calls of that message
    * - the server is busy, or the call's one attempt conflicts or crashes
    * - the state has 100 kB or more, or another version
    * - the server is new, and no host has started with this state version
