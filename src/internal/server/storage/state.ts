@@ -62,6 +62,8 @@ export interface StateReadResult {
   readonly stored: StateCodec.Stored<unknown> | OutdatedState
   /** The JSON value that is stored, before any migration. Only a read for a `"check"` has it. */
   readonly json?: unknown
+  /** The stored rows, unless the state is packed into its header. */
+  readonly rows?: ReadonlyArray<KeyValue>
 }
 
 /** A server as a transaction has loaded or saved it. */
@@ -119,13 +121,15 @@ export const loadResumably = <A, E>(
  *
  * For a `"write"`, the migrated value of a large state is also encoded, so that a retry need not repeat that work. For
  * a `"feed"`, the read of a subscription, decoding lets the event loop run. Other readers do not, because a commit in
- * the meantime could conflict with them. A `"check"` also returns the stored JSON.
+ * the meantime could conflict with them. A `"check"` also returns the stored JSON. `knownRows` are decoded
+ * in place of the stored rows.
  */
 export const readState = (
   definition: Pick<Definition, "state" | "previousVersions">,
   keys: ServerKeys,
   header: Header.ServerHeader,
-  purpose?: "write" | "feed" | "check"
+  purpose?: "write" | "feed" | "check",
+  knownRows?: ReadonlyArray<KeyValue>
 ): Effect.Effect<StateReadResult, StateError, Transaction> => {
   const { previousVersions, state } = definition
   const { packedState, stateSize = 0, stateVersion } = header
@@ -155,24 +159,21 @@ export const readState = (
     purpose === "check"
       ? Effect.map(read, (result) => ({ ...result, json: toJson(parseRows(rows(), keys.state), []) }))
       : read
+  const decode = (rows: ReadonlyArray<KeyValue>, toDraft?: (value: unknown) => Draft | undefined) =>
+    withJson(Effect.mapEager(toLatest(fromRows(keys.state, rows), toDraft), (read) => ({ ...read, rows })), () => rows)
   return withAttempt((tx) => {
+    if (knownRows !== undefined) return decode(knownRows)
     if (purpose !== "feed") splitStates.record(tx, definition, packedState === undefined ? "needed" : "unneeded")
     if (packedState !== undefined) {
       return withJson(toLatest(codec.fromPacked(packedState)), () => unpackState(packedState, keys.state))
     }
     if (stateSize < Math.max(CHUNK_BYTES, tx.pageSize(RESUMABLE_BYTES))) {
       const { begin, end } = Tuple.range([], keys.state)
-      return Effect.flatMap(
-        tx.getRange(begin, end, { snapshot: true }),
-        (rows) => withJson(toLatest(fromRows(keys.state, rows)), () => rows)
-      )
+      return Effect.flatMap(tx.getRange(begin, end, { snapshot: true }), (rows) => decode(rows))
     }
     const toDraft = (value: unknown) => mayWrite ? StateCodec.make(state).draft(tx, keys.state, value) : undefined
     const identity = [state, previousVersions, mayWrite, purpose === "check"]
-    return loadResumably(tx, keys, header, {
-      identity,
-      decode: (rows) => withJson(toLatest(fromRows(keys.state, rows), toDraft), () => rows)
-    })
+    return loadResumably(tx, keys, header, { identity, decode: (rows) => decode(rows, toDraft) })
   })
 }
 

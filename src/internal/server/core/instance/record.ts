@@ -36,6 +36,7 @@ import {
   type ServerRecord,
   splitStates
 } from "../../storage/state.ts"
+import { replicateWrites } from "../../storage/stateReplica.ts"
 import { hasStateRows, writeHeader, writeState } from "../../storage/stateWrite.ts"
 import type { HandlerInvoker } from "../handlers/purity.ts"
 import { catalogKey } from "../steps/reads.ts"
@@ -203,6 +204,7 @@ export const saveRecord = (
     if (stored.size >= LARGE_STATE_BYTES) reportLargeState(server, tx, stored.size, loaded.header.stateSize ?? 0)
     const header = writeHeader(tx, keys, { ...changed, version, stateVersion, stateSize: stored.size, packedState })
     if (!hasStateRows(loaded) && header.packedState === undefined) splitStates.record(tx, definition, "needed")
+    replicateWrites(tx, keys, loaded.header.version)
     return cacheOnPreCommit(server, tx, header, stored.value, stored)
   })
 }

@@ -1,8 +1,8 @@
 /**
  * The stream of a server's states (`changes`). The subscribers in a tenant layer share a feed, so that a change is
- * loaded once. The feed watches the server's header, the row with the state's version, and reads the state only if that
- * version differs. Feeds belong to a definition object, because two definitions with one name can decode a state
- * differently.
+ * loaded once. The feed watches the server's header, the row with the state's version, and loads the state only if that
+ * version differs. It reads no rows if this tenant layer has made the change (`storage/stateReplica.ts`). Feeds belong to
+ * a definition object, because two definitions with one name can decode a state differently.
  */
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
@@ -16,30 +16,34 @@ import { getServerMetrics } from "../../definition/metrics.ts"
 import type { Definition } from "../../definition/model.ts"
 import { type AccessPeriod, accessPeriodKeys, readAccessPeriod } from "../../features/events/accessPeriod.ts"
 import { tryDecode } from "../../storage/header.ts"
-import { decodeHeader, readState, withServerIdentity } from "../../storage/state.ts"
+import { decodeHeader, withServerIdentity } from "../../storage/state.ts"
+import { StateReplica } from "../../storage/stateReplica.ts"
 import type { ClientTarget } from "../../storage/target.ts"
 
 const MISSING: Feed.Snapshot<unknown> = { version: "", value: undefined }
 
 /** Takes the target apart, because a handle's target is its whole server instance, which the feed must not retain. */
-const stateSource = ({ definition, keys, tenant }: ClientTarget): Feed.Source<unknown, StateError> => ({
-  definition,
-  key: keys.header,
-  loadSize: (bytes, previous) => {
-    const header = tryDecode(bytes)
-    return header?.version === previous?.version ? 0 : header?.stateSize ?? 0
-  },
-  load: (tx, bytes, previous) => {
-    if (bytes === undefined) return Effect.succeed(MISSING)
-    const snapshot = Effect.flatMap(decodeHeader(bytes), (header) => {
-      if (header.version === previous?.version) return Effect.succeed(previous)
-      tx.onCommit.push(() => recordMetricSync(getServerMetrics(definition.name).subscriptionLoads, 1, tenant.context))
-      const read = readState(definition, keys, header, "feed")
-      return Effect.map(read, ({ state }) => ({ version: header.version, value: state }))
-    })
-    return withServerIdentity({ definition, keys }, snapshot)
+const stateSource = ({ definition, keys, tenant }: ClientTarget): Feed.Source<unknown, StateError> => {
+  const replica = new StateReplica(keys)
+  return {
+    definition,
+    key: keys.header,
+    listen: () => replica.listen(tenant),
+    loadSize: (bytes, previous) => {
+      const header = tryDecode(bytes)
+      return header?.version === previous?.version ? 0 : header?.stateSize ?? 0
+    },
+    load: (tx, bytes, previous) => {
+      if (bytes === undefined) return Effect.succeed(MISSING)
+      const snapshot = Effect.flatMap(decodeHeader(bytes), (header) => {
+        if (header.version === previous?.version) return Effect.succeed(previous)
+        tx.onCommit.push(() => recordMetricSync(getServerMetrics(definition.name).subscriptionLoads, 1, tenant.context))
+        return Effect.map(replica.read(definition, header), (value) => ({ version: header.version, value }))
+      })
+      return withServerIdentity({ definition, keys }, snapshot)
+    }
   }
-})
+}
 
 /** Counts a subscription until the scope closes. */
 const countSubscription = ({ definition, tenant }: ClientTarget) => {
@@ -85,11 +89,12 @@ export const subscribeInPeriod = (
   subscriber: (update: Feed.Update<StateInPeriod, StateError>) => void
 ) => {
   const { definition, keys, tenant } = target
-  const { key, load, loadSize } = stateSource(target)
+  const { key, listen, load, loadSize } = stateSource(target)
   const [, subscriptionsEndedKey] = accessPeriodKeys(keys)
   const source: Feed.Source<StateInPeriod, StateError> = {
     definition: proxiedDefinition(definition),
     key,
+    listen: listen!,
     loadSize: (bytes, previous) => loadSize!(bytes, previous?.value.state),
     otherKey: subscriptionsEndedKey,
     load: (tx, bytes, previous) =>
