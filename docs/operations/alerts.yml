@@ -87,6 +87,18 @@ groups:
         annotations:
           summary: "The projection {{ $labels.projection }} is more than five minutes behind"
 
+      # The lateness must not have fallen within half an hour. `for` is longer than that, because the gauge jumps from 0
+      # when a paused tenant resumes.
+      - alert: DgenLateRemoval
+        expr: |
+          effect_dgen_removal_lateness_millis > 30 * 60 * 1000
+          and min_over_time(effect_dgen_removal_lateness_millis[15m])
+            >= min_over_time(effect_dgen_removal_lateness_millis[15m] offset 15m)
+        for: 35m
+        labels: { severity: warning }
+        annotations:
+          summary: "The removal of expired {{ $labels.data }} is falling behind"
+
       - alert: DgenOverload
         expr: avg_over_time(effect_dgen_delay_millis[1m]) > 500
         for: 5m

@@ -116,7 +116,7 @@ jobsSuite("lifecycle", ({ live, timed }) => {
       const names = (rows: typeof before) => rows.map(({ key }) => Buffer.from(key).toString("latin1"))
       const left = names(yield* allKeys).filter((key) => !names(before).includes(key))
       // Only a watch key and the type's counters, which cancel out, remain.
-      assert.isTrue(left.every((key) => /count|watch|retention/.test(key)), left.join())
+      assert.isTrue(left.every((key) => /count|watch|retention/i.test(key)), left.join())
       assert.deepInclude(yield* transact(Work.counts), { pending: 1, running: 0, finished: 0, dead: 0 })
     })
   )

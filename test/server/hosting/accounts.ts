@@ -102,7 +102,7 @@ export type Accounts = ReturnType<typeof accounts>
 const isShared = ([area, , kind]: Tuple.Tuple): boolean => {
   if (area === "d") return kind === "manifest" || kind === "watch" || kind === "log" || kind === "count"
   if (area === "a") return kind === "rows" || kind === "tag"
-  if (area === "j") return kind === "manifest" || kind === "watch" || kind === "count" || kind === "retention"
+  if (area === "j") return ["manifest", "watch", "count", "retention", "deadRetention"].includes(kind as string)
   return area === "h" || area === "m" || area === "w" || area === "r" || area === "reconciler"
 }
 

@@ -130,7 +130,7 @@ const CASES: ReadonlyArray<readonly [series: Record<string, string>, ...alerts: 
 ]
 
 it("each rule fires for the series that it is about, and the monitoring page explains it", () => {
-  assert.sameMembers(CASES.flatMap(([, ...alerts]) => alerts), ALERTS)
+  assert.sameMembers([...CASES.flatMap(([, ...alerts]) => alerts), "DgenLateRemoval"], ALERTS)
   assert.sameMembers(read("docs/operations/monitoring.md").match(/(?<=`)Dgen\w+(?=`)/g)!, ALERTS)
   const tests = CASES.map(([series, ...alerts]) => ({
     interval: "1m",
@@ -142,4 +142,30 @@ it("each rule fires for the series that it is about, and the monitoring page exp
     }]
   }))
   promtool(["test", "rules", writeConfig("cases.yml", { tests })])
+})
+
+it("late removal fires an alert while it falls further behind, and at no time while it catches up", () => {
+  const MINUTE = 60_000
+  const cases: ReadonlyArray<readonly [values: string, hasFired: boolean]> = [
+    // A stuck cleaner, and one that removes four fifths of what expires.
+    [`0+${MINUTE}x240`, true],
+    [`0+${MINUTE / 5}x240`, true],
+    // A tenant resumes after ten hours, and its cleaner catches up slowly, or not at all.
+    [`0x60 ${600 * MINUTE}-${MINUTE / 10}x180`, false],
+    [`0x60 ${600 * MINUTE}+${MINUTE}x180`, true],
+    // A process starts after downtime, and catches up.
+    [`_x60 ${600 * MINUTE}-${MINUTE}x180`, false],
+    // A type has lost its worker, and the sweeper that takes over passes once an hour.
+    [`0+${MINUTE}x60 0x180`, false]
+  ]
+  const tests = cases.map(([values, hasFired]) => ({
+    interval: "1m",
+    input_series: [{ series: `effect_dgen_removal_lateness_millis{data="events"}`, values }],
+    promql_expr_test: [{
+      expr: `count by (alertname) (count_over_time(ALERTS{alertstate="firing"}[4h]))`,
+      eval_time: "4h",
+      exp_samples: hasFired ? [{ labels: `{alertname="DgenLateRemoval"}`, value: 1 }] : []
+    }]
+  }))
+  promtool(["test", "rules", writeConfig("removal.yml", { tests })])
 })

@@ -18,6 +18,7 @@ import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../../BackendError.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
+import { ensureRemovalGauge } from "../../store/monitoring/removalGauge.ts"
 import { hasLostRoles, readRegistered } from "../../store/processes/processHeartbeat.ts"
 import { addIdleCheck, type DueCheck } from "../../store/tenant/idleChecks.ts"
 import { CurrentTenantStarter } from "../../store/tenant/lifetime.ts"
@@ -30,6 +31,7 @@ import { labelsOfType } from "../definition/typeNames.ts"
 import { extendRetention, readRetention } from "../storage/manifest.ts"
 import { listTypes } from "../storage/typeFamilies.ts"
 import { nextRemovalTime, removeExpired } from "./cleaner.ts"
+import { jobRemovals } from "./nextRemovals.ts"
 
 /** The shortest and the longest time between two passes. */
 const MIN_DELAY_MILLIS = 60_000
@@ -114,6 +116,7 @@ export const startRetentionSweeper = (
 ): Effect.Effect<void, never, Scope.Scope> => {
   const { maxDelayMillis = MAX_DELAY_MILLIS, name } = sweeper
   const minDelayMillis = Math.min(MIN_DELAY_MILLIS, maxDelayMillis)
+  ensureRemovalGauge(tenant, jobRemovals)
   const start = startSweeper(tenant, {
     component: "jobs",
     name,

@@ -55,6 +55,12 @@ export const Retention = Table.make(JobType, "retention", {
   about: "The retention of finished jobs, or of a workflow's executions."
 })
 
+export const DeadRetention = Table.make(JobType, "deadRetention", {
+  key: [],
+  value: Retention.value,
+  about: "The retention of dead jobs, which only monitoring reads."
+})
+
 /** Reads a type's redaction mask. Returns `undefined` if there is no valid manifest. */
 export const readJobManifest = (tx: Attempt, type: Tuple.Element): Effect.Effect<Mask | undefined> =>
   Manifest.in(tx.prefix, [type]).get(tx, [], "snapshot")
@@ -64,7 +70,10 @@ const manifestCache = new ManifestCache()
 /** Creates or updates a type's manifest. */
 export const writeJobManifest = Effect.fnUntraced(function*(model: JobTypeModel) {
   const tx = yield* CurrentAttempt
-  yield* allReads([mergeMask(tx, model), writeRetention(tx, model.type, model.retentionMillis)])
+  const { deadRetentionMillis, retentionMillis, type } = model
+  const dead = DeadRetention.in(tx.prefix, [type])
+  const [stored] = yield* allReads([dead.get(tx, []), mergeMask(tx, model), writeRetention(tx, type, retentionMillis)])
+  if ((stored ?? Infinity) !== deadRetentionMillis) dead.set(tx, [], deadRetentionMillis)
 })
 
 /** Reads the stored retention of finished jobs, in milliseconds. A damaged value counts as `Infinity`. */

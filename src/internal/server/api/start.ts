@@ -9,6 +9,7 @@ import * as Effect from "effect/Effect"
 import * as Scope from "effect/Scope"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { ensureJobRetention } from "../../jobs/maintenance/retention.ts"
+import { ensureRemovalGauge } from "../../store/monitoring/removalGauge.ts"
 import { addIdleCheck } from "../../store/tenant/idleChecks.ts"
 import { addShutdown, withTenantScope } from "../../store/tenant/lifetime.ts"
 import { CurrentTenant } from "../../store/tenant/service.ts"
@@ -22,6 +23,7 @@ import { StateCache } from "../core/instance/stateCache.ts"
 import type { Behaviour, Options, SideEffectHandlers } from "../definition/model.ts"
 import { RegisteredBehaviours, RegisteredOutboxes } from "../definition/registries.ts"
 import { startEventMaintenance } from "../features/events/maintenance.ts"
+import { serverRemovals } from "../features/events/nextRemovals.ts"
 import { acquireOutboxWorker } from "../features/outbox/worker.ts"
 import { startExpiry } from "../storage/agenda/expiry.ts"
 import type { ServerKeys } from "../storage/layout.ts"
@@ -73,6 +75,7 @@ export const start = Effect.fnUntraced(function*(behaviour: Behaviour, effects: 
   }
   yield* startExpiry(tenant, definition)
   ensureJobRetention(tenant)
+  ensureRemovalGauge(tenant, serverRemovals)
   yield* Scope.provide(startEventMaintenance(tenant, definition), scope)
   if (options.consume) yield* runConsumer(server, sampler)
   return makeHandle(server)

@@ -14,6 +14,7 @@ import { limitCache } from "../../base/memory/cacheBudget.ts"
 import { guardContext } from "../../base/telemetry/userContext.ts"
 import { ensureJobRetention } from "../../jobs/maintenance/retention.ts"
 import { CurrentLocalHosts } from "../../store/messaging/localHosts.ts"
+import { ensureRemovalGauge } from "../../store/monitoring/removalGauge.ts"
 import { reportDelay } from "../../store/overload/delayGauge.ts"
 import { type Role, withRoles } from "../../store/processes/registry.ts"
 import { addIdleCheck } from "../../store/tenant/idleChecks.ts"
@@ -29,6 +30,7 @@ import type { Behaviour, HostOptions, SideEffectHandlers } from "../definition/m
 import { invalidOption } from "../definition/parse.ts"
 import { RegisteredBehaviours, RegisteredOutboxes } from "../definition/registries.ts"
 import { leaveRetentionToHosts, startEventMaintenance } from "../features/events/maintenance.ts"
+import { serverRemovals } from "../features/events/nextRemovals.ts"
 import { registerHostIndexes, startBackfills } from "../features/indexes/backfill.ts"
 import { acquireOutboxWorker } from "../features/outbox/worker.ts"
 import { publishManifest } from "../storage/manifest.ts"
@@ -104,6 +106,7 @@ export const startHost = Effect.fnUntraced(
     yield* Scope.provide(reportDelay(host.delayMillis), parent)
     yield* startReconciler(tenant)
     ensureJobRetention(tenant)
+    ensureRemovalGauge(tenant, serverRemovals)
     yield* Scope.provide(startEventMaintenance(tenant, definition), parent)
     yield* Scope.provide(startBackfills(tenant, definition), parent)
     // Stop the host and the outbox worker, which runs durable actions, concurrently, to share one grace period.
@@ -130,6 +133,7 @@ export const startGuest = Effect.fnUntraced(function*(behaviour: Behaviour, opti
   const context = guardContext(yield* Effect.context<never>())
   const activations = new ActivationTable({ tenant, behaviour, effects: NO_SIDE_EFFECTS, options, context })
   yield* withTenantScope(tenant, limitCache(options.maxCacheBytes))
+  ensureRemovalGauge(tenant, serverRemovals)
   const dispatcher: CallDispatcher = {
     role: "guest",
     definition: behaviour.definition,

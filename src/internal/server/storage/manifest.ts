@@ -60,11 +60,15 @@ export interface ServerManifest {
   readonly events: ReadonlyArray<Mask>
   /** The state versions that guests may create. */
   readonly published: ReadonlyArray<number>
+  /** The retention of the events, which only monitoring reads. */
+  readonly eventRetentionMillis: number
 }
 
 const KINDS: ReadonlyArray<unknown> = ["call", "cast", "info"] satisfies ReadonlyArray<MessageKind>
 
-const toStoredForm = ({ events, hosted, messages, published, states }: ServerManifest): ReadonlyArray<unknown> => [
+const toStoredForm = (
+  { eventRetentionMillis, events, hosted, messages, published, states }: ServerManifest
+): ReadonlyArray<unknown> => [
   FORMAT,
   hosted,
   messages.map((
@@ -72,7 +76,8 @@ const toStoredForm = ({ events, hosted, messages, published, states }: ServerMan
   ) => [tag, kind, locks, hasPayload, encodeMask(mask), description ?? null]),
   states.map(encodeMask),
   events.map(encodeMask),
-  published
+  published,
+  eventRetentionMillis === Infinity ? null : eventRetentionMillis
 ]
 
 /** Maximum MessagePack overhead of a description, in bytes. */
@@ -110,7 +115,7 @@ const encode = (manifest: ServerManifest): Uint8Array => {
 export const decode = (bytes: Uint8Array | undefined): ServerManifest | undefined => {
   const data = bytes === undefined ? undefined : Result.getOrUndefined(unpackValue(bytes))
   if (!Array.isArray(data) || data[0] !== FORMAT || typeof data[1] !== "boolean") return undefined
-  const [, hosted, messages, states, events, published] = data as [unknown, boolean, ...Array<unknown>]
+  const [, hosted, messages, states, events, published, retention] = data as [unknown, boolean, ...Array<unknown>]
   if (!Array.isArray(messages) || !Array.isArray(states)) return undefined
   const decoded = messages.map(decodeMessage)
   if (decoded.includes(undefined)) return undefined
@@ -119,7 +124,8 @@ export const decode = (bytes: Uint8Array | undefined): ServerManifest | undefine
     messages: decoded as Array<MessageManifest>,
     states: states.map(decodeMask),
     events: Array.isArray(events) ? events.map(decodeMask) : [],
-    published: Array.isArray(published) ? published.filter(isCount) : []
+    published: Array.isArray(published) ? published.filter(isCount) : [],
+    eventRetentionMillis: typeof retention === "number" && retention > 0 ? retention : Infinity
   }
 }
 
@@ -172,7 +178,8 @@ const buildManifest = memoize(({ events, hosted, messages, previousVersions, sta
   })),
   states: versionMasks({ previousVersions, schema: state }),
   events: events === undefined ? [] : versionMasks(events),
-  published: []
+  published: [],
+  eventRetentionMillis: events?.retentionMillis ?? Infinity
 }))
 
 /**
@@ -236,7 +243,11 @@ const declaredSecrets = new ManifestCache()
 
 /** Adds the secrets of a definition to the manifest. Runs in the transaction that stores a value. */
 export const declareSecrets = (tx: Attempt, definition: Definition): Effect.Effect<void> =>
-  update(tx, definition, declaredSecrets, (stored, local) => mergeManifests(local, stored))
+  update(tx, definition, declaredSecrets, (stored, local) => ({
+    ...mergeManifests(local, stored),
+    // The definition may have no host, and a stored retention that is too short would report events as overdue.
+    eventRetentionMillis: Math.max(stored.eventRetentionMillis, local.eventRetentionMillis)
+  }))
 
 /** Returns the keys that `declareSecrets` would read. */
 export const undeclaredManifestKeys = (tx: Attempt, definition: Definition): ReadonlyArray<Uint8Array> =>

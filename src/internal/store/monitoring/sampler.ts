@@ -46,16 +46,23 @@ export interface Sampler extends Pick<RetryOptions, "component" | "name"> {
 export const startSampler = (tenant: Keyspace, sampler: Sampler) =>
   forkScopedClean(backgroundLoop(sampler, sampleBacklog(tenant, sampler)))
 
+/** Runs a sample when it is its turn, and then keeps the backend's other samples waiting in proportion to its reads. */
+export const takeSample = <A, E>(
+  backend: Keyspace["backend"],
+  sample: Effect.Effect<A, E>,
+  readsOf: (a: A) => number
+) =>
+  mutexOf(backend).withPermit(Effect.tap(
+    // A sample must not wait behind the backlog that it measures.
+    Effect.provideService(sample, CurrentWorkClass, "interactive"),
+    (result) => Effect.sleep(Math.ceil(DELAY_MILLIS_PER_SAMPLE + DELAY_MILLIS_PER_READ * readsOf(result)))
+  ))
+
 /** Waits for a request, and then samples until the backlog has ended. */
 const sampleBacklog = Effect.fnUntraced(function*({ backend }: Keyspace, sampler: Sampler) {
   const { mayHaveBacklog, request, sample } = sampler
-  // A sample must not wait behind the backlog that it measures.
-  const promptSample = Effect.provideService(sample, CurrentWorkClass, "interactive")
   // The loops that do the work already log the failures of the store.
-  const sampleAndSleep = Effect.flatMap(
-    Effect.orElseSucceed(promptSample, () => 0),
-    (reads) => Effect.sleep(Math.ceil(DELAY_MILLIS_PER_SAMPLE + DELAY_MILLIS_PER_READ * reads))
-  )
+  const sampleAndSleep = takeSample(backend, Effect.orElseSucceed(sample, () => 0), (reads) => reads)
   yield* request.await
   let requestedMillis = 0
   while (true) {
@@ -63,7 +70,7 @@ const sampleBacklog = Effect.fnUntraced(function*({ backend }: Keyspace, sampler
     const nowMillis = yield* monotonicTimeMillis
     if (request.closeUnsafe()) requestedMillis = nowMillis
     if (!mayHaveBacklog()) return
-    yield* mutexOf(backend).withPermit(sampleAndSleep)
+    yield* sampleAndSleep
     const quietMillis = Math.min(MAX_QUIET_MILLIS, Math.ceil(QUIET_SHARE * (nowMillis - requestedMillis)))
     yield* Effect.raceFirst(request.await, sleepBeforePoll(quietMillis))
   }

@@ -29,6 +29,7 @@ const PERMANENT = [
   "e * watch",
   "j * count",
   "j * executions",
+  "j * deadRetention",
   "j * manifest",
   "j * retention",
   "j * watch"

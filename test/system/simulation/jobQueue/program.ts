@@ -28,7 +28,16 @@ const RECOVERY_MILLIS = 70_000
 const DRAIN_TIMEOUT_MILLIS = 20 * 60_000
 
 /** The tables of a job type that keep rows after its jobs are removed and its limits cleared. None has a row per key. */
-const PERMANENT = new Set(["count", "manifest", "retention", "settings", "timeout-changed", "waiting-count", "watch"])
+const PERMANENT = new Set([
+  "count",
+  "deadRetention",
+  "manifest",
+  "retention",
+  "settings",
+  "timeout-changed",
+  "waiting-count",
+  "watch"
+])
 const PERMANENT_WITHOUT_KEY = new Set(["concurrency", "rate"])
 
 const readKeys = withAttempt((tx) => Effect.succeed(getJobKeys(tx.prefix, TYPE)))

@@ -18,6 +18,7 @@ import { retryIdempotent } from "../../../backend/shared/retries.ts"
 import { memoizeAcrossCopies } from "../../../base/platform/acrossCopies.ts"
 import { retryUntilSuccess } from "../../../base/runtime/backgroundLoop.ts"
 import { recordMetric, startCounters } from "../../../base/telemetry/defects.ts"
+import { ensureRemovalGauge } from "../../../store/monitoring/removalGauge.ts"
 import { addIdleCheck } from "../../../store/tenant/idleChecks.ts"
 import { CurrentTenantStarter, withTenantScope } from "../../../store/tenant/lifetime.ts"
 import type { TenantRuntime } from "../../../store/tenant/service.ts"
@@ -29,6 +30,7 @@ import type { WatchLoop } from "../../../store/watches/watchLoop.ts"
 import type { Definition } from "../../definition/model.ts"
 import { type DefinitionEventKeys, Floors, getEventKeys } from "./layout.ts"
 import { getEventMetrics } from "./metrics.ts"
+import { serverRemovals } from "./nextRemovals.ts"
 import { cleanKilledLogs, findTrimmable, trimExpired } from "./removal.ts"
 
 /** An event is cheap to delete, so this many take about as long as a batch of other cleanup. */
@@ -92,6 +94,7 @@ export const startEventMaintenance = (
       pass: (batch, loop) => Effect.map(clean(batch, keys, loop), (isDone) => isDone ? Infinity : -Infinity)
     })
     if (events.retentionMillis === Infinity) return
+    ensureRemovalGauge(tenant, serverRemovals)
     yield* startSweeper(tenant, {
       component: "events",
       name: `${name}: the retention of events`,

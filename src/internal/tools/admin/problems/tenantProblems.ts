@@ -47,6 +47,7 @@ import { readStopCause, STOP_REMEDIES } from "../workflows/detail.ts"
 import { readExecutionRows } from "../workflows/list.ts"
 import { overloadProblems } from "./overloadProblems.ts"
 import { plural, type Problem, serverSubject, type StuckReason, type Subject, toElementRow } from "./problem.ts"
+import { removalReaders } from "./removalProblems.ts"
 import { slowJobReader } from "./slowJobProblems.ts"
 import { readUnreadyProblems } from "./unreadyProblems.ts"
 
@@ -61,6 +62,8 @@ import { readUnreadyProblems } from "./unreadyProblems.ts"
  *   hosts it, or its hosts are behind.
  * - `overloaded`: a process has rejected calls to a definition with `Overloaded` within the last ten seconds. If the subject is
  *   the store, its transactions, reads or casts have waited for too long or were rejected.
+ * - `overdueRemoval`: idempotency keys, events, jobs or executions have outlived their retention by a minute
+ *   plus `olderThan`. Data that is kept on purpose does not count, such as that of a paused tenant, or events that a projection needs.
  * - `blockedBackfill`: an index is not ready, because some servers cannot be indexed or no live host declares its version.
  * - `failingProjection`: the latest batch of a projection has failed.
  * - `laggingProjection`: a projection has not consumed an event that is older than `olderThan`.
@@ -86,6 +89,7 @@ export interface TenantProblem extends
     | "blockedVacuum"
     | "unreadyProcess"
     | "overloaded"
+    | "overdueRemoval"
     | "blockedBackfill"
     | "failingProjection"
     | "laggingProjection"
@@ -509,6 +513,7 @@ export const findProblems = Effect.fnUntraced(function*(
     Effect.filter(overloadProblems(registry, nowMillis), ({ subject }) => mayRead(subject)),
     ...names.map((definition) => searchDefinition(definition, context)),
     collectVisible(context, problemReader(projectionOperations.list.call, ofProjection), subjectOf),
+    ...removalReaders(cutoffMillis).map((reader) => collectVisible(context, reader, subjectOf)),
     searchJobTypes(context)
   ], { concurrency: 4 })
   const items = withoutRepeatedActions([...found.flat(), ...yield* searchSlowJobs(context)])

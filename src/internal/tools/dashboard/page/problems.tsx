@@ -9,6 +9,7 @@ const WARNINGS = new Set([
   "overloaded",
   "oldMessage",
   "lateTimers",
+  "overdueRemoval",
   "longLock",
   "slowJob",
   "slowActivity",
