@@ -80,6 +80,40 @@ workflowSuite("compensable activities", (test) => {
     )
   }
 
+  const forks: Record<string, (branch: Body) => Body> = {
+    "a detached fiber": (branch) => Effect.as(Effect.forkDetach(branch), ""),
+    "a fiber of the workflow's scope": (branch) => Effect.as(Workflow.provideScope(Effect.forkScoped(branch)), "")
+  }
+  for (const [fiber, fork] of Object.entries(forks)) {
+    const soldOut = step([], "flight", Effect.delay(Effect.fail("sold out"), 50))
+
+    test(
+      `a compensation waits for the attempt of ${fiber}, also after a deploy`,
+      Effect.gen(function*() {
+        const log: Array<string> = []
+        const { release, work } = makeHeld(log)
+        const trip = inOrder(fork(undoable(log, "hotel", work)), soldOut)
+        const old = yield* startFlow(trip, { shutdownGrace: 0 })
+        yield* Effect.all([start(), untilTrue(() => log.includes("hotel")), Effect.delay(old.stop, 200)])
+        yield* Effect.all([startFlow(trip), untilTrue(() => log.length > 1), release, result])
+        assert.deepStrictEqual(log, ["hotel", "hotel", "answered", "undo hotel: hotel"])
+      })
+    )
+
+    test(
+      `${fiber} makes no attempt after the compensation has begun`,
+      Effect.gen(function*() {
+        const log: Array<string> = []
+        const hotel = DgenWorkflow.compensable(step(log, "hotel", Effect.fail("timed out")), {
+          retry: { schedule: Schedule.spaced("1 second") },
+          compensate: () => Effect.ignore(step(log, "undo hotel", Effect.sleep(1_500)))
+        })
+        yield* Effect.andThen(startFlow(inOrder(fork(hotel), soldOut)), result)
+        assert.deepStrictEqual(log.slice(log.indexOf("undo hotel")), ["undo hotel"])
+      })
+    )
+  }
+
   test(
     "an unsafe interrupt abandons the attempt in progress, runs it again and compensates it",
     Effect.gen(function*() {

@@ -8,6 +8,7 @@
 import type * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
+import * as Fiber from "effect/Fiber"
 import * as Option from "effect/Option"
 import type * as Schedule from "effect/Schedule"
 import * as Activity from "effect/workflow/Activity"
@@ -65,12 +66,17 @@ export const runCompensable = Effect.fnUntraced(function*<A, E, R, R2>(
     return yield* reject("it is called again. Give each activity its own name, and put retries in the option retry")
   }
   let value = Option.none<A>()
-  yield* Workflow.addFinalizer((exit) => Exit.isSuccess(exit) ? Effect.void : options.compensate(value, exit.cause))
+  // A forked caller can outlive the function, and must not send a request during the compensation or after it.
+  const callers = new Set([yield* Effect.fiber])
+  const compensate = (cause: Cause.Cause<unknown>) =>
+    Effect.flatMap(Fiber.interruptAll(callers), () => options.compensate(value, cause))
+  yield* Workflow.addFinalizer((exit) => Exit.isSuccess(exit) ? Effect.void : compensate(exit.cause))
   // The value is kept inside the region, because a pending interrupt takes effect at its end.
   const attempt = Effect.uninterruptible(
     Effect.tap(activity, (result) => Effect.sync(() => value = Option.some(result)))
   )
   // Outside `Activity.retry`, an attempt that fails under `SuspendOnFailure` never ends, and would block an interrupt.
   const { schedule, ...limits } = options.retry ?? { times: 0 }
-  return yield* Activity.retry(attempt, { ...limits, schedule: schedule!, name })
+  const attempts = Activity.retry(attempt, { ...limits, schedule: schedule!, name })
+  return yield* Effect.ensuring(attempts, Effect.sync(() => callers.clear()))
 })
