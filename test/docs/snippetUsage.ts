@@ -44,11 +44,12 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
   },
   "docs/guides/workflows.md": {
     refundableCharge: `const Sale = Workflow.make("Sale", { payload: {}, error: ChargeError, idempotencyKey: () => "" })
-      const Seller = Sale.toLayer(() => Effect.andThen(refundableCharge, Effect.fail("declined" as const)))
+      const charges = Effect.forEach(["deposit", "rest"], refundableCharge)
+      const Seller = Sale.toLayer(() => Effect.andThen(charges, Effect.fail("declined" as const)))
       const lines: Array<string> = []
       const Output = Layer.succeed(Console.Console, { ...console, log: (line: string) => lines.push(line) })
       await $run(Effect.flip(Sale.execute({})), Layer.provideMerge(Layer.provide(Seller, Output), DgenWorkflow.layer()))
-      $equal(lines, ["refunded " + [...receipts.values()].at(-1)])`,
+      $equal(lines, [...receipts.values()].slice(-2).reverse().map((receipt) => "refunded " + receipt))`,
     shipAll: `const Parent = Order.toLayer(({ orderId }) => Effect.map(shipAll(orderId, ["ink", "pen"]), String))
       const App = Layer.provideMerge(Layer.merge(Parent, ParcelWorker), DgenWorkflow.layer())
       $equal(await $run(Order.execute({ orderId: "a" }), App), "shipped ink,shipped pen")`,
