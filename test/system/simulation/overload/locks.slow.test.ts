@@ -1,6 +1,6 @@
 /** Tests bursts and streams of calls to a server whose locked handler handles one call at a time. */
 import { assert } from "@effect/vitest"
-import { Effect, Layer, Schema } from "effect"
+import { Effect, Fiber, Layer, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
 import { burst, type Counts, offer } from "../traffic.ts"
 import { assertAllAnswered, type Fleet, gateIf, runIn, test } from "./fleet.ts"
@@ -40,6 +40,7 @@ const start = Effect.fnUntraced(function*(fleet: Fleet, callerCount: number) {
   return {
     pay: (millis: number, options: { readonly timeToLive?: number } = {}) => (index: number) =>
       use(index, (till) => till.call("Pay", millis, options)),
+    look: (index: number) => use(index, (till) => till.call("Look")),
     /** Waits until the queue is empty, and returns the number of payments whose callers got no answer. */
     countUnanswered: (counts: Counts) =>
       use(0, (till) => Effect.andThen(till.call("Look", { timeout: "1 hour" }), till.state)).pipe(
@@ -89,4 +90,26 @@ test("calls that do not lock use none of the limit of those that may", "gate", f
   const send = (index: number) => index < 100 ? till.call("Look") : till.call("Pay", 0)
   // Without a host, each call that is sent times out.
   assert.deepStrictEqual(yield* runIn(context, burst(110, send)), { CallTimeout: 108, Overloaded: 2 })
+})
+
+test("calls that do not lock are answered while a flood of calls waits for the lock", "gate", function*(fleet) {
+  const { look, pay } = yield* start(fleet, 1)
+  const flood = yield* Effect.forkChild(Effect.flatten(offer(100, 8, pay(500))))
+  yield* Effect.sleep("4 seconds")
+  assertAllAnswered(yield* Effect.flatten(offer(3, 4, look)))
+  assert.isAbove((yield* Fiber.join(flood)).Overloaded!, 500)
+})
+
+test("a call that may lock keeps its place among waiting calls that do not", "gate", function*(fleet) {
+  const { look, pay } = yield* start(fleet, 1)
+  const answered: Array<number> = []
+  const send = (index: number) => Effect.map((index === 200 ? pay(0) : look)(index), () => answered.push(index))
+  assertAllAnswered(yield* burst(1_000, send))
+  assert.closeTo(answered.indexOf(200), 200, 50)
+})
+
+test("a locked handler of milliseconds gets as many calls at once as any other", "gate", function*(fleet) {
+  const { pay } = yield* start(fleet, 1)
+  // A call takes 7 ms with its round trips. So 357 are handled while a call may wait, and 128 more are then queued.
+  assertAllAnswered(yield* burst(470, pay(2)))
 })

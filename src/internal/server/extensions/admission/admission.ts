@@ -10,7 +10,7 @@
  * 1. A call counts against three limits, which adapt to the time that calls take (`base/scheduling/adaptiveLimit.ts`):
  *    - that of the process, during its inline attempt or its enqueue;
  *    - that of its definition, until a host has reached it (`hostLoad.ts`);
- *    - that of its server, until it is handled (`serverLine.ts`). Calls that may lock have a lower one as well.
+ *    - that of its server, until it is handled (`serverLine.ts`). Calls that may lock have a separate, lower one.
  * 2. A call that has waited for half of its timeout fails with `Overloaded`. A call that was admitted never does. The wait
  *    is shorter while most callers leave before their timeout (`patience.ts`).
  * 3. A sent call that waits for something other than a busy host, such as a lock, stops counting against the limit of

@@ -13,6 +13,8 @@ export class Applicant {
   readonly urgency: number
   readonly timeoutMillis: number
   readonly locks: boolean
+  /** The number of calls that joined its server's line before it. */
+  sequence = 0
   ticket: Ticket | undefined
   wake: (() => void) | undefined
 

@@ -12,8 +12,9 @@
  *    batch.
  * 4. The line requests permits with the priority (`workClass`) of its most urgent call. That call would otherwise wait
  *    behind all the less urgent work of the process.
- * 5. Calls that may lock also count against a second, much lower limit of the server. They share no batch, and a burst is
- *    sent before any answer shows how long the locked handler takes.
+ * 5. The server has a separate limit for calls that may lock, which starts much lower. They share no batch, and a burst is
+ *    sent before any answer shows how long the locked handler takes. While they wait for that limit, the other calls
+ *    overtake them, which is the only exception to (1).
  */
 import { LinkedList, type ListNode } from "../../../base/collections/linkedList.ts"
 import { AdaptiveLimit, type LimitPolicy } from "../../../base/scheduling/adaptiveLimit.ts"
@@ -27,11 +28,17 @@ import { type Permits, type ProcessLoad, Ticket, type TicketIssuer } from "./tic
 /** The maximum lets one full batch wait while another runs. */
 const SERVER_POLICY: LimitPolicy = { ...CALL_POLICY, min: 2, max: 2_048 }
 
-/** Eight locked handlers of 500 ms end within the default timeout. A handler of seconds leaves time for no call ahead. */
-const LOCKING_POLICY: LimitPolicy = { ...SERVER_POLICY, min: 1, initial: 8 }
+/**
+ * Eight locked handlers of 500 ms end within the default timeout. A handler of seconds leaves time for no call ahead. The
+ * limit grows for longer than the other, so that it makes up for its low start if the handler takes a few milliseconds.
+ */
+const LOCKING_POLICY: LimitPolicy = { ...SERVER_POLICY, min: 1, initial: 8, fastFraction: 0.6 }
 
 /** The default timeout of a call. A call with twice this timeout may be sent with twice as many calls ahead of it. */
 const ORDINARY_TIMEOUT_MILLIS = 5_000
+
+const hasRoomFor = ({ timeoutMillis }: Applicant, { used, value }: AdaptiveLimit): boolean =>
+  used < Math.min(SERVER_POLICY.max, value * Math.max(1, timeoutMillis / ORDINARY_TIMEOUT_MILLIS))
 
 /** From this many concurrent calls to one server, a further call takes no part of a shared limit. */
 const FIRST_WEIGHTLESS_POSITION = 64
@@ -71,15 +78,21 @@ interface PermitRequest {
   processPermit: PoolPermit | undefined
 }
 
+/** The calls of a line that may lock, or those that may not. */
+interface Lane {
+  readonly limit: AdaptiveLimit
+  /** The calls that wait in memory and have not been sent. */
+  readonly waiting: LinkedList<Applicant>
+}
+
 export class ServerLine implements TicketIssuer {
   readonly keys: ServerKeys
   /** The sent calls that are in the server's stored queue. A ticket holds the permits of one sent call. */
   readonly queued = new LinkedList<Ticket>()
   readonly #group: LineGroup
-  readonly #limit = new AdaptiveLimit(SERVER_POLICY)
-  readonly #lockingLimit = new AdaptiveLimit(LOCKING_POLICY)
-  /** The calls that wait in memory and have not been sent. */
-  readonly #waiting = new LinkedList<Applicant>()
+  readonly #ordinary: Lane = { limit: new AdaptiveLimit(SERVER_POLICY), waiting: new LinkedList() }
+  readonly #locking: Lane = { limit: new AdaptiveLimit(LOCKING_POLICY), waiting: new LinkedList() }
+  #joinedCount = 0
   /** The permits that the line has requested for its first call. */
   #request: PermitRequest | undefined
   /** The latest of the most urgent calls, until it stops waiting. */
@@ -104,12 +117,13 @@ export class ServerLine implements TicketIssuer {
   }
 
   get hasWaiters(): boolean {
-    return this.#waiting.first !== undefined
+    return this.#ordinary.waiting.first !== undefined || this.#locking.waiting.first !== undefined
   }
 
   /** Adds a call, which may be admitted before this method returns. */
   join(call: Applicant): ListNode<Applicant> {
-    const node = this.#waiting.append(call)
+    call.sequence = this.#joinedCount++
+    const node = this.#laneOf(call).waiting.append(call)
     if (call.urgency >= (this.#mostUrgent?.urgency ?? 0)) this.#mostUrgent = call
     this.#advance()
     return node
@@ -118,7 +132,7 @@ export class ServerLine implements TicketIssuer {
   /** Removes a call, unless it has been admitted. */
   leave(node: ListNode<Applicant>): void {
     if (this.#mostUrgent === node.value) this.#mostUrgent = undefined
-    const wasWaiting = this.#waiting.remove(node)
+    const wasWaiting = this.#laneOf(node.value).waiting.remove(node)
     if (wasWaiting) this.#advance()
   }
 
@@ -131,17 +145,23 @@ export class ServerLine implements TicketIssuer {
   remove(ticket: Ticket, slowness: number | undefined): void {
     const wasQueued = this.queued.remove(ticket.queued?.node)
     if (wasQueued && this.queued.first === undefined) this.#group.queuedLines.delete(this)
-    if (slowness !== undefined) {
-      this.#limit.adapt(slowness, ticket.position, this.hasWaiters ? "waiting" : "met")
-      this.adaptLockingLimit(ticket, slowness)
-    }
-    this.#limit.used--
-    if (ticket.lockingPosition > 0) this.#lockingLimit.used--
+    if (slowness !== undefined) this.adaptLimit(ticket, slowness)
+    this.#laneOf(ticket).limit.used--
     this.#advance()
   }
 
-  adaptLockingLimit({ lockingPosition }: Ticket, slowness: number): void {
-    if (lockingPosition > 0) this.#lockingLimit.adapt(slowness, lockingPosition, this.hasWaiters ? "waiting" : "met")
+  adaptLimit(ticket: Ticket, slowness: number): void {
+    const { limit, waiting } = this.#laneOf(ticket)
+    limit.adapt(slowness, ticket.lanePosition, waiting.first === undefined ? "met" : "waiting")
+  }
+
+  #laneOf({ locks }: Applicant | Ticket): Lane {
+    return locks ? this.#locking : this.#ordinary
+  }
+
+  /** The position of the next call among all that were sent. */
+  get #nextPosition(): number {
+    return this.#ordinary.limit.used + this.#locking.limit.used + 1
   }
 
   /** Admits the calls that are next. An admitted call can end, and its caller can call again, during the loop. */
@@ -153,7 +173,7 @@ export class ServerLine implements TicketIssuer {
     } finally {
       this.#isAdvancing = false
     }
-    if (this.#limit.used === 0 && !this.hasWaiters) this.#group.lines.delete(this.keys.prefixString)
+    if (this.#nextPosition === 1 && !this.hasWaiters) this.#group.lines.delete(this.keys.prefixString)
   }
 
   #admitAll(): void {
@@ -169,12 +189,11 @@ export class ServerLine implements TicketIssuer {
       const permits = host === grantedHost ? this.#takePermits(call, host) : this.#requestPermits(call, host)
       if (permits === undefined) return
       grantedHost = host
-      this.#waiting.shift()
+      const { limit, waiting } = this.#laneOf(call)
+      waiting.shift()
       if (this.#mostUrgent === call) this.#mostUrgent = undefined
-      const lockingPosition = call.locks ? this.#lockingLimit.used + 1 : 0
-      const ticket = new Ticket(this, permits, this.#limit.used + 1, lockingPosition, call.timeoutMillis)
-      this.#limit.add(1, ticket.sentMillis)
-      if (call.locks) this.#lockingLimit.add(1, ticket.sentMillis)
+      const ticket = new Ticket(this, permits, this.#nextPosition, limit.used + 1, call)
+      limit.add(1, ticket.sentMillis)
       call.admit(ticket)
     }
   }
@@ -185,13 +204,13 @@ export class ServerLine implements TicketIssuer {
     return this.#request.host !== next || this.#request.urgency < (this.#mostUrgent?.urgency ?? 0)
   }
 
-  /** Returns the first waiting call, if the server's limits allow it. A longer timeout allows more calls ahead. */
+  /** Returns the call that is next by (1) and (5), if the server's limits allow it. */
   #nextCall(): Applicant | undefined {
-    const call = this.#waiting.first
-    if (call === undefined) return undefined
-    const scale = Math.max(1, call.timeoutMillis / ORDINARY_TIMEOUT_MILLIS)
-    if (call.locks && this.#lockingLimit.used >= this.#lockingLimit.value * scale) return undefined
-    return this.#limit.used < Math.min(SERVER_POLICY.max, this.#limit.value * scale) ? call : undefined
+    const locking = this.#locking.waiting.first
+    const other = this.#ordinary.waiting.first
+    const isLockingFirst = locking !== undefined && locking.sequence < (other?.sequence ?? Infinity)
+    if (isLockingFirst && hasRoomFor(locking, this.#locking.limit)) return locking
+    return other !== undefined && hasRoomFor(other, this.#ordinary.limit) ? other : undefined
   }
 
   /**
@@ -200,7 +219,7 @@ export class ServerLine implements TicketIssuer {
    */
   #requestPermits(call: Applicant, host: HostLoad): Permits | undefined {
     const { source, urgency, workClass } = this.#mostUrgent ?? call
-    const weight = weightAt(this.#limit.used + 1)
+    const weight = weightAt(this.#nextPosition)
     this.#request ??= {
       host,
       urgency,
@@ -217,7 +236,7 @@ export class ServerLine implements TicketIssuer {
 
   /** Takes permits without waiting, even beyond the shared limits, for the calls that follow the first one (3). */
   #takePermits({ source, workClass }: Applicant, host: HostLoad): Permits {
-    const weight = weightAt(this.#limit.used + 1)
+    const weight = weightAt(this.#nextPosition)
     const hostPermit = host.pool.overdraw(source, workClass, weight)
     return { host, hostPermit, processPermit: this.process.pool.overdraw(source, workClass, weight) }
   }

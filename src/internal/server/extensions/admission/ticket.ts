@@ -43,8 +43,8 @@ export interface TicketIssuer {
   readonly isReviewed: boolean
   addQueued(ticket: Ticket): ListNode<Ticket>
   remove(ticket: Ticket, slowness: number | undefined): void
-  /** Adapts the server's limit on calls that may lock, if the ticket belongs to one. */
-  adaptLockingLimit(ticket: Ticket, slowness: number): void
+  /** Adapts the server's limit against which the ticket counts. */
+  adaptLimit(ticket: Ticket, slowness: number): void
 }
 
 export interface Permits {
@@ -57,8 +57,9 @@ export class Ticket implements Calls.Ticket {
   readonly sentMillis: number
   /** Number of calls of this process that the server had when this one was sent, including itself. */
   readonly position: number
-  /** The same among the calls that may lock, or 0 if this call may not. */
-  readonly lockingPosition: number
+  /** The same among the calls that share its limit: those that may lock, or those that may not. */
+  readonly lanePosition: number
+  readonly locks: boolean
   /** The ticket's place among the queued calls of its server, once the call is enqueued. */
   queued: { readonly node: ListNode<Ticket>; readonly millis: number } | undefined
   /** Whether this process tries to handle the call itself, without being a host (`layerInline`). */
@@ -72,11 +73,18 @@ export class Ticket implements Calls.Ticket {
   /** The slowness that `onStillQueued` last saw, if the call was slow by then. `onDequeued` reports it. */
   #queuedSlowness: number | undefined
 
-  constructor(line: TicketIssuer, permits: Permits, position: number, lockingPosition: number, timeoutMillis: number) {
+  constructor(
+    line: TicketIssuer,
+    permits: Permits,
+    position: number,
+    lanePosition: number,
+    { locks, timeoutMillis }: { readonly locks: boolean; readonly timeoutMillis: number }
+  ) {
     this.#line = line
     this.#permits = permits
     this.position = position
-    this.lockingPosition = lockingPosition
+    this.lanePosition = lanePosition
+    this.locks = locks
     this.sentMillis = line.process.now()
     this.#slowMillis = Math.max(MIN_SLOW_MILLIS, Math.min(SLOW_MILLIS, timeoutMillis / 2))
   }
@@ -142,7 +150,7 @@ export class Ticket implements Calls.Ticket {
     this.isAbandoned = true
     // Behind a slow locked handler, every call can time out, so that no answer ever lowers the limit.
     const slowness = this.#slowness()
-    if (isSlow(slowness)) this.#line.adaptLockingLimit(this, slowness!)
+    if (this.locks && isSlow(slowness)) this.#line.adaptLimit(this, slowness!)
     const isStillLoad = this.queued === undefined ? this.#isInTransaction : this.#line.isReviewed
     if (!isStillLoad) this.release()
   }
