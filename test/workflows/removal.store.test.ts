@@ -124,7 +124,7 @@ workflowSuite("removal", (test) => {
   )
 
   test(
-    "a child stays while another parent has it, or if it was started on its own",
+    "a child stays if another parent has it, or if the removed parent has only joined it",
     Effect.gen(function*() {
       const log: Array<string> = []
       yield* startProcess(Child.toLayer(({ n }) => step(log, `child ${n}`)))
@@ -133,7 +133,19 @@ workflowSuite("removal", (test) => {
       assert.strictEqual((yield* detailOf(2, Child)).parents.length, 1)
       assert.deepStrictEqual(yield* findRows(yield* Flow.executionId({ n: 1 })), [])
       yield* Effect.all([remove(2), Flow.execute({ n: 1 })])
-      assert.deepStrictEqual(log, ["child 1", "child 2", "child 2"])
+      assert.deepStrictEqual(log, ["child 1", "child 2"])
+    })
+  )
+
+  test(
+    "an unfinished child that a parent has only joined does not prevent that parent's removal",
+    Effect.gen(function*() {
+      yield* startProcess(Child.toLayer(() => awaitSignal("never")))
+      yield* startFlow(Child.execute({ n: 1 }, { discard: true }))
+      const [id] = yield* Effect.all([start(1), Flow.execute({ n: 1 }), Flow.execute({ n: 2 })])
+      yield* Tenant.transact(Admin.workflows.remove("Flow", id))
+      assert.isTrue(yield* remove(2))
+      yield* untilStatus("suspended", 1, Child)
     })
   )
 

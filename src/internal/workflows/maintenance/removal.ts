@@ -2,8 +2,8 @@
  * Removes workflow executions on request, before their retention ends, for `DgenWorkflow.removeTx` and the admin tools.
  *
  * 1. Nothing is written before all checks have passed, because the caller can catch the error and commit.
- * 2. A child is removed with its parent only if a parent has started it, and no other stored execution is its parent.
- *    Otherwise something else relies on its result, and a new start would repeat its effects.
+ * 2. A child is removed with its parent only if a removed execution has started it, and no other stored execution is
+ *    its parent. Otherwise something else relies on its result, and a new start would repeat its effects.
  */
 import * as Effect from "effect/Effect"
 import * as Tuple from "../../../Tuple.ts"
@@ -79,9 +79,9 @@ export const removeWithChildren = Effect.fnUntraced(function*(tx: Attempt, root:
   const addChild = Effect.fnUntraced(function*(parent: Layout.Address, address: Layout.Address) {
     const link = Layout.keyOf(tx, address, "parent", [parent.workflow, parent.id])
     const [state, { hasMore, parents }] = yield* allReads([Layout.readState(tx, address), readParentLinks(tx, address)])
-    const isOwned = !hasMore && parents.length > 0 &&
-      parents.every(({ address }) => removed.has(Layout.toAddressKey(address)))
-    if (state?.owner !== undefined && isOwned) removed.set(Layout.toAddressKey(address), { address, state })
+    const isShared = hasMore || parents.some(({ address }) => !removed.has(Layout.toAddressKey(address)))
+    const isOwned = parents.some(({ address }) => Layout.toOwner(address) === state?.owner)
+    if (state !== undefined && isOwned && !isShared) removed.set(Layout.toAddressKey(address), { address, state })
     else writes.push(Effect.sync(() => tx.clear(link)))
   })
   for (const { address, state } of removed.values()) {
