@@ -197,13 +197,16 @@ const hasFailedAt = (history: Recorded, index: number): boolean => {
 /**
  * Returns the latest step that has failed or timed out, or its inner step that has. It is certainly the cause of `result`
  * if no other step has succeeded since, or if the two have the same error. Otherwise the function may have handled it.
+ * `isLatest` says that the steps which have succeeded since were already open when it failed.
  */
 export const findFailedStep = (
   history: Recorded,
   result: Layout.Entry | undefined,
   within?: string
-): { readonly name: string; readonly isCause: boolean } | undefined => {
-  const { entries, events } = history
+): { readonly name: string; readonly isCause: boolean; readonly isLatest: boolean } | undefined => {
+  const { entries, events, stored } = history
+  const awaitedAt = new Map(stored.flatMap(({ index, mark }) => mark[1] === "awaited" ? [[mark[0], index]] : []))
+  let lastOpenedAt = -1
   const succeeded = new Set<string>()
   const cancelled = new Set<string>()
   for (let index = countUntilEnd(history) - 1; index >= 0; index--) {
@@ -218,11 +221,15 @@ export const findFailedStep = (
     if (hasFailedAt(history, index)) {
       const inner = within === key ? undefined : findFailedStep(history, entry, key)
       const isSame = causeOf(entry) !== undefined && Equal.equals(causeOf(entry), causeOf(result))
-      return { name: inner?.isCause ? inner.name : name, isCause: succeeded.size === 0 || isSame }
+      const isLatest = lastOpenedAt < events[index]!.index
+      return { name: inner?.isCause ? inner.name : name, isCause: succeeded.size === 0 || isSame, isLatest }
     }
     if (fact === "cancelled") cancelled.add(id)
-    // All children of one workflow have the same name, so only their keys tell them apart.
-    else succeeded.add(kindOf(key) === "child" ? key : name)
+    else {
+      // All children of one workflow have the same name, so only their keys tell them apart.
+      succeeded.add(kindOf(key) === "child" ? key : name)
+      lastOpenedAt = Math.max(lastOpenedAt, awaitedAt.get(id) ?? Infinity)
+    }
   }
   return undefined
 }

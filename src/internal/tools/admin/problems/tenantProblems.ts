@@ -301,11 +301,11 @@ const stoppedExecution = (tx: Attempt, address: Address) =>
   Effect.zipWith(peekState(tx, address), readStopCause(tx, address), (state, error) => ({
     _tag: "stoppedExecution" as const,
     description: state?.problem === undefined
-      ? "The execution was suspended by a failure, and waits to be resumed."
+      ? "The execution was suspended by a failure, and waits to be retried."
       : "The execution was stopped without being compensated.",
     startedAt: state && toDateTime(state.mismatch?.since ?? state.updatedAt),
     remedy: state?.problem === undefined
-      ? "Read its steps with `workflows get`, fix the cause, then run `workflows resume`."
+      ? "Read its steps with `workflows get`, fix the cause, then run `workflows retry`."
       : STOP_REMEDIES[state.problem.kind],
     error
   }))

@@ -208,7 +208,7 @@ const readProgress = Effect.fnUntraced(function*(
   if (state.status === "stopped") {
     return report(
       "stopped",
-      "The execution was suspended after a failure. Fix the cause and resume it, or interrupt it."
+      "The execution was suspended after a failure. Fix the cause and retry it, or interrupt it."
     )
   }
   if (isDamaged) {

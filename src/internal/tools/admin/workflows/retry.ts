@@ -244,7 +244,9 @@ const retryAs = Effect.fnUntraced(function*({ dryRun, id, workflow, ...options }
   if (failed?.isCause === false && Retry.hasError(result) && !isCompensated) {
     return yield* refuse("ambiguous", REFUSALS.ambiguous)
   }
-  const from = failed?.isCause ? failed.name : options.from
+  // `SuspendOnFailure` has turned the error into a defect, so only the order of the steps shows its cause.
+  const isSuspendedByFailure = state.status === "stopped" && state.problem === undefined
+  const from = failed?.isCause || (isSuspendedByFailure && failed?.isLatest) ? failed.name : options.from
   const atEnd = state.status === "failed" ? Retry.cutAtEnd(history) : undefined
   const chosen = from === undefined ? atEnd : Retry.cutBefore(history, from)
   // These activities were in progress when their run lost its lease. `from` may name one, although it has no step.
