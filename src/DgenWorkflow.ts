@@ -476,7 +476,8 @@ export const startTx = <
  *
  * - By default, the activities in progress end, and then the compensations run, as with the workflow's `interrupt`.
  * - With `unsafe: true`, those activities are cancelled, as with `interruptUnsafe`. Their `checkLeaseTx` fails from
- *   this commit on. One that is `compensable` or uninterruptible then runs again, and is awaited.
+ *   this commit on. One that is `compensable` or uninterruptible then runs again, and is awaited. In a stopped
+ *   execution, a `compensable` one is only compensated.
  * - Children are always interrupted safely, because one may be paying. To cancel the activity of a child, interrupt
  *   that child too.
  *
@@ -807,14 +808,16 @@ export const idempotencyKey = (name: string): Effect.Effect<string, never, Workf
  * `idempotencyKey`, without sending it again, and undo only what you find. If the activity has compensations of its own,
  * derive that key before the activity, because its attempts would get different ones.
  *
- * An attempt that the function has reached always ends, and runs again after a crash. The wait between attempts can be
- * interrupted. So put the request's timeout inside the activity:
+ * An attempt that the function has reached is not interrupted, and runs again after a crash. The wait between attempts
+ * can be interrupted. So put the request's timeout inside the activity:
  *
  * - A failing sibling, an outer timeout and an interrupt wait for the attempt.
  * - An unsafe interrupt acts like a crash: the attempt is abandoned, runs again with the same key, and is awaited. If the
- *   code no longer fits the history at this activity, the execution instead ends without any compensation.
+ *   execution was stopped, or its code no longer fits the history, the attempt is instead compensated at once.
  * - If an interrupt arrives before the execution's start or during the preceding activity, the attempt is still made, and
  *   then compensated. The engine cannot tell it from one that a crash has cut off.
+ *
+ * Under `Workflow.SuspendOnFailure`, a failed attempt is recorded, so `Admin.workflows.retry` repeats it, and `resume` does not.
  *
  * Two cases can leave a request in effect:
  *

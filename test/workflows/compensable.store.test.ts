@@ -1,10 +1,11 @@
 /** Tests `DgenWorkflow.compensable`. `sagaSweep.slow.test.ts` adds deploys and crashes at every commit. */
 import { assert } from "@effect/vitest"
-import { Effect, Exit, Latch, Option, Schedule } from "effect"
+import { Effect, Exit, Latch, Option, Schedule, Schema } from "effect"
 import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
-import { untilTrue } from "../support/until.ts"
-import { awaitGate, concurrently, Flow, inOrder, replayAtGate, start, startFlow, untilStatus } from "./observe.ts"
+import { until, untilTrue } from "../support/until.ts"
+import { awaitGate, awaitSignal, concurrently, detailOf, Flow, inOrder, signal, start, startFlow } from "./observe.ts"
+import { untilStatus, untilWaiting, withAndWithoutCache } from "./observe.ts"
 import { makeProvider } from "./provider.ts"
 import { type Body, defectOf, startProcess, step, workflowSuite } from "./support.ts"
 
@@ -157,14 +158,56 @@ workflowSuite("compensable activities", (test) => {
     })
   )
 
+  const retyped = (log: Array<string>) =>
+    DgenWorkflow.compensable(Activity.make({ name: "hotel", success: Schema.Null, execute: Effect.succeed(null) }), {
+      compensate: () => Effect.ignore(step(log, "undo hotel: no value"))
+    })
+  const edits: Record<string, readonly [hotel: (log: Array<string>) => Body, undone: string]> = {
+    "was renamed": [(log) => undoable(log, "inn"), "undo inn: no value"],
+    "cannot decode its result": [(log) => Effect.as(retyped(log), ""), "undo hotel: no value"]
+  }
+  for (const [edit, [hotel, undone]] of Object.entries(edits)) {
+    withAndWithoutCache(
+      test,
+      `an unsafe interrupt runs the compensations up to a compensable activity that ${edit}`,
+      (options) =>
+        Effect.gen(function*() {
+          const log: Array<string> = []
+          const confirmed = Workflow.addFinalizer(() => Effect.ignore(awaitSignal("confirmed")))
+          const trip = (hotel: Body) => inOrder(undoable(log, "car"), Effect.andThen(confirmed, hotel), awaitGate)
+          const old = yield* startFlow(trip(undoable(log, "hotel")))
+          yield* Effect.all([start(), untilWaiting("gate"), old.stop, startFlow(trip(hotel(log)), options)])
+          yield* Effect.all([interrupt(false), untilStatus("stopped"), interrupt(true)])
+          yield* until(detailOf(), ({ status }) => status === "suspended" || status === "interrupted")
+          yield* Effect.all([signal("confirmed"), result])
+          assert.deepStrictEqual(log, ["car", "hotel", undone, "undo car: car"])
+        })
+    )
+  }
+
   test(
-    "an unsafe interrupt compensates nothing if the code leaves its history at a compensable activity",
+    "an unsafe interrupt of a stopped execution compensates an attempt that has not ended, and does not repeat it",
     Effect.gen(function*() {
       const log: Array<string> = []
-      const trip = (name: string) => inOrder(undoable(log, "car"), undoable(log, name), awaitGate)
-      yield* replayAtGate(trip("hotel"), Effect.void, trip("renamed"))
-      yield* Effect.all([interrupt(false), untilStatus("stopped"), interrupt(true), untilStatus("interrupted")])
-      assert.deepStrictEqual(log, ["car", "hotel"])
+      yield* startFlow(inOrder(undoable(log, "car"), undoable(log, "hotel", Effect.never)))
+      yield* Effect.all([start(), untilTrue(() => log.includes("hotel")), Admin.workflows.stopAll("Flow", "car")])
+      yield* Effect.andThen(interrupt(true), untilStatus("interrupted"))
+      assert.deepStrictEqual(log, ["car", "hotel", "undo hotel: no value", "undo car: car"])
+    })
+  )
+
+  test(
+    "under SuspendOnFailure, the tools advise a retry, which repeats the failed activity although a sibling has ended later",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const flight = undoable(log, "flight", Effect.suspend(() => log.length <= 2 ? Effect.fail("down") : Effect.void))
+      const trip = concurrently(undoable(log, "hotel", Effect.sleep(300)), flight)
+      yield* startProcess(Flow.annotate(Workflow.SuspendOnFailure, true).toLayer(() => trip))
+      const { id, problem } = yield* Effect.andThen(start(), untilStatus("stopped"))
+      const { from } = yield* Tenant.transact(Admin.workflows.retry("Flow", id))
+      assert.strictEqual(from, "flight")
+      assert.strictEqual(yield* Flow.execute({ n: 1 }), "hotel,flight")
+      assert.include(problem?.message, "retry it")
     })
   )
 

@@ -16,7 +16,8 @@ import * as Workflow from "effect/workflow/Workflow"
 import { WorkflowInstance } from "effect/workflow/WorkflowEngine"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { findUnknownOption } from "../../base/options/unknownOptions.ts"
-import { CurrentFrame } from "../run/runState.ts"
+import { CurrentFrame, type Run } from "../run/runState.ts"
+import { toEventKey } from "../storage/layout.ts"
 
 /**
  * The options of `compensable`.
@@ -42,6 +43,18 @@ export interface CompensableOptions<A, E, R> {
    * Like the workflow's function, it can be replayed, so it does its work in activities with their own idempotency keys.
    */
   readonly compensate: (value: Option.Option<A>, cause: Cause.Cause<unknown>) => Effect.Effect<void, never, R>
+}
+
+/**
+ * Whether an interruption must wait for an attempt. The exceptions follow from an operator's unsafe interrupt, which
+ * would otherwise have to end the execution without any compensation.
+ */
+const mustEnd = ({ isGivenUp, loop }: Run, name: string, attempt: number): boolean => {
+  const wait = loop.waits.get(toEventKey(["step", name, attempt]))
+  // Without a wait, no request is open. The attempt may instead be blocked on a result that no longer decodes.
+  if (wait === undefined || wait.wasCancelled) return false
+  // A run that is given up may have left its history here, and then never starts the attempt.
+  return !(isGivenUp && loop.isPastHistory)
 }
 
 export const runCompensable = Effect.fnUntraced(function*<A, E, R, R2>(
@@ -71,9 +84,15 @@ export const runCompensable = Effect.fnUntraced(function*<A, E, R, R2>(
   const compensate = (cause: Cause.Cause<unknown>) =>
     Effect.flatMap(Fiber.interruptAll(callers), () => options.compensate(value, cause))
   yield* Workflow.addFinalizer((exit) => Exit.isSuccess(exit) ? Effect.void : compensate(exit.cause))
-  // The value is kept inside the region, because a pending interrupt takes effect at its end.
-  const attempt = Effect.uninterruptible(
-    Effect.tap(activity, (result) => Effect.sync(() => value = Option.some(result)))
+  // The attempt's own fiber keeps the value, because the fiber that has started it may be interrupted.
+  const request = Effect.tap(activity, (result) => Effect.sync(() => value = Option.some(result)))
+  const attempt = Effect.acquireUseRelease(
+    Effect.forkChild(request, { startImmediately: true }),
+    Fiber.join,
+    (fiber) =>
+      Activity.CurrentAttempt.use((number) =>
+        mustEnd(frame.run, name, number) ? Effect.asVoid(Fiber.await(fiber)) : Fiber.interrupt(fiber)
+      )
   )
   // Outside `Activity.retry`, an attempt that fails under `SuspendOnFailure` never ends, and would block an interrupt.
   const { schedule, ...limits } = options.retry ?? { times: 0 }

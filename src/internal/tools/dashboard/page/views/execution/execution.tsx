@@ -126,9 +126,9 @@ const Actions = ({ data }: { readonly data: ExecutionPage }) => {
           body={body("interrupt", { unsafe: true })}
         >
           Activities in progress will be interrupted, and what they have done will not be compensated. A compensable
-          activity instead runs again, and is compensated. Children are always interrupted safely, so their activities
-          continue until you interrupt each child unsafely too. The execution will then run its compensations. If the
-          code does not fit its history, some or all of them may be missing.
+          activity is compensated, and first runs again unless the execution is stopped. Children are always interrupted
+          safely, so their activities continue until you interrupt each child unsafely too. The execution will then run
+          its compensations. If the code does not fit its history, some or all of them may be missing.
         </MutationButton>
       )}
       <MutationButton
