@@ -15,9 +15,10 @@
  *    long as the task took. The rest ends early if no transaction of another (_foreground_) class is in progress.
  * 4. Cleanup yields to all other work. Shares alone would not do: jobs often wait for a commit, and cleanup would fill
  *    each such gap with a batch that takes far longer. After an attempt of cleanup, no transaction of that class starts
- *    for `CLEANUP_DELAY_FACTOR` times as long as the attempt took. The delay ends early if no other transaction is in
- *    progress, and none has done work (`recordWork`) for as long as the attempt took. Cleanup thus gets a third of a busy
- *    process, and all of an idle one.
+ *    for as long as the attempt took, plus its _stall_: its longest period in which no other transaction has done work
+ *    (`recordWork`). While no other transaction is in progress, that delay passes `IDLE_SPEED` times as fast, or at once
+ *    if none has done work since the attempt began. Cleanup thus gets from a third to a half of a saturated process,
+ *    depending on how much it blocks the rest, more of a lightly loaded one, and all of an idle one.
  * 5. A manual clock, such as `TestClock`, has no scheduler, because a test must not depend on the machine's speed. A
  *    clock is recognised as manual by its behaviour, so wrapping a clock changes nothing.
  */
@@ -48,12 +49,13 @@ const MAX_PROBE_READS = 100_000
  */
 const MAX_REST_MILLIS = 500
 
-const CLEANUP_DELAY_FACTOR = 2
+/** A worker that runs one short job after another looks lightly loaded, and a higher speed would starve it. */
+const IDLE_SPEED = 3
 
-/** A longer attempt of cleanup counts as this long, because its cause is more likely an outage than its work. */
-const MAX_CLEANUP_ATTEMPT_MILLIS = 2_000
+/** The cause of a longer delay is more likely an outage than the work of cleanup. */
+const MAX_CLEANUP_DELAY_MILLIS = 4_000
 
-/** Interval at which cleanup checks whether the other transactions have ended. */
+/** Interval at which cleanup checks whether its delay has passed. */
 const CLEANUP_CHECK_MILLIS = 2
 
 interface EventLoop {
@@ -86,8 +88,10 @@ export class WorkScheduler {
   /** The transactions in progress to which cleanup yields. */
   #otherTransactions = 0
   #lastWorkMillis = -Infinity
-  /** The latest end of the delay of cleanup, and the duration of the attempt that has caused it. */
-  #cleanupDelay = { endMillis: -Infinity, attemptMillis: 0 }
+  /** The start of the latest attempt of cleanup, and its stall so far. */
+  readonly #cleanupAttempt = { startMillis: 0, stallMillis: 0 }
+  /** What was left of the delay of cleanup at `atMillis`. */
+  readonly #cleanupDelay = { millis: 0, atMillis: 0 }
   /**
    * The global functions with which the pending tasks were scheduled. A test can discard fake timers with their tasks, and
    * a flag would then stay set and block every later transaction of the process.
@@ -129,34 +133,54 @@ export class WorkScheduler {
     return now - this.#sliceStartMillis > TIME_SLICE_MILLIS || !this.#mayRun(workClass)
   }
 
-  /** Records that a transaction begins or ends, because a rest or a delay lasts only while other transactions run. */
+  /** Records that a transaction begins or ends, because a rest and a delay depend on whether other transactions run. */
   countTransactions(workClass: WorkClass, change: 1 | -1): void {
     if (isForeground(workClass)) this.#foregroundTransactions += change
-    if (workClass !== "cleanup" && workClass !== "liveness") this.#otherTransactions += change
+    if (workClass === "cleanup" || workClass === "liveness") return
+    if (this.#cleanupDelay.millis > 0) this.#updateCleanupDelay()
+    this.#otherTransactions += change
   }
 
   /** Records the end of an attempt that has written or has served the application. After a mere poll, no more work is likely. */
   recordWork(): void {
-    this.#lastWorkMillis = this.now()
+    const now = this.now()
+    this.#cleanupAttempt.stallMillis = this.#stallUntil(now)
+    this.#lastWorkMillis = now
   }
 
-  /** Records that an attempt of cleanup has ended, which starts or extends the delay of that class (4). */
-  recordCleanup(startMillis: number): void {
-    const now = this.now()
-    const attemptMillis = Math.min(now - startMillis, MAX_CLEANUP_ATTEMPT_MILLIS)
-    const endMillis = now + CLEANUP_DELAY_FACTOR * attemptMillis
-    if (endMillis > this.#cleanupDelay.endMillis) this.#cleanupDelay = { endMillis, attemptMillis }
+  /** Records that an attempt of cleanup begins. The returned function records its end, which starts or extends the delay (4). */
+  beginCleanup(): () => void {
+    const startMillis = this.now()
+    Object.assign(this.#cleanupAttempt, { startMillis, stallMillis: 0 })
+    return () => {
+      const now = this.now()
+      const millis = Math.min(now - startMillis + this.#stallUntil(now), MAX_CLEANUP_DELAY_MILLIS)
+      this.#cleanupDelay.millis = Math.max(this.#updateCleanupDelay(), millis)
+    }
+  }
+
+  #stallUntil(nowMillis: number): number {
+    const { stallMillis, startMillis } = this.#cleanupAttempt
+    return Math.max(stallMillis, nowMillis - Math.max(startMillis, this.#lastWorkMillis))
   }
 
   /** Completes when a transaction of cleanup may start. */
-  readonly awaitCleanupTurn: Effect.Effect<void> = Effect.suspend(() => {
+  readonly awaitCleanupTurn: Effect.Effect<void> = Effect.suspend(() =>
+    this.#updateCleanupDelay() === 0
+      ? Effect.void
+      : Effect.andThen(this.clock.sleep(Duration.millis(CLEANUP_CHECK_MILLIS)), this.awaitCleanupTurn)
+  )
+
+  /** Deducts the time since the last update from the delay of cleanup, and returns what is left. */
+  #updateCleanupDelay(): number {
+    const delay = this.#cleanupDelay
     const now = this.now()
-    const { attemptMillis, endMillis } = this.#cleanupDelay
-    const checkMillis = this.#otherTransactions > 0 ? now + CLEANUP_CHECK_MILLIS : now
-    const millis = Math.min(endMillis, Math.max(checkMillis, this.#lastWorkMillis + attemptMillis)) - now
-    if (millis <= 0) return Effect.void
-    return Effect.andThen(this.clock.sleep(Duration.millis(Math.ceil(millis))), this.awaitCleanupTurn)
-  })
+    const isIdle = this.#otherTransactions === 0
+    delay.millis = Math.max(0, delay.millis - (now - delay.atMillis) * (isIdle ? IDLE_SPEED : 1))
+    delay.atMillis = now
+    if (isIdle && this.#lastWorkMillis < this.#cleanupAttempt.startMillis) delay.millis = 0
+    return delay.millis
+  }
 
   readonly #mayRun = (workClass: SharedClass): boolean => this.#restEndMillis === undefined || isForeground(workClass)
 

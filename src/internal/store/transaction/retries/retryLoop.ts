@@ -184,9 +184,8 @@ const retryLoop = Effect.fnUntraced(function*<A, E>(
 
 /** Runs an attempt, and tells the scheduler how long it took. */
 const runCleanupAttempt = <A, E>(state: TransactionState<A, E>) => {
-  const scheduler = getScheduler(state.clock)
-  const startMillis = scheduler?.now() ?? 0
-  return Effect.tap(runAttempt(state), () => Effect.sync(() => scheduler?.recordCleanup(startMillis)))
+  const recordEnd = getScheduler(state.clock)?.beginCleanup()
+  return Effect.tap(runAttempt(state), () => Effect.sync(() => recordEnd?.()))
 }
 
 /** A commit with an unknown result must be resolved first, because the wait for a slot can fail with another error. */
