@@ -29,11 +29,12 @@ import * as Table from "../../store/table/table.ts"
 import * as Value from "../../store/table/value.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import { lookAheadOnMiss } from "../../store/transaction/reads/lookAhead.ts"
 import { transactReportingFailures } from "../../store/transaction/retries/retryLoop.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
 import { Ended, type JobKeys, JobType } from "../definition/layout.ts"
 import { type JobScope, type JobTypeModel, loopOptions } from "../definition/model.ts"
-import { readEnded } from "../storage/indexes.ts"
+import { type IndexEntry, prefetchRows, readEnded, tryLoad } from "../storage/indexes.ts"
 import { readRetention } from "../storage/manifest.ts"
 import { removeEnded } from "../storage/removal.ts"
 import { processEntries, sweep, type SweepBatch } from "./sweep.ts"
@@ -121,19 +122,35 @@ const takeRange = Effect.fnUntraced(function*(
   return { begin, end }
 })
 
-const cleanBatch =
-  (runtime: JobTypeRuntime, state: EndedState, range: Tuple.KeyRange): SweepBatch => (jobScope, limit, skip) =>
-    Effect.flatMap(
-      readEnded(jobScope, state, { ...range, limit: skip + Math.min(limit, MAX_CLEANUP_ITEMS), snapshot: true }),
-      (entries) =>
-        processEntries(
-          runtime,
-          jobScope,
-          entries.slice(skip),
-          skip,
-          (id, row, entry) => removeEnded(jobScope, id, row, entry, state)
-        )
+/** The work of a look-ahead. Unlike `processEntries`, it does not record that a damaged job was reported. */
+const removeEach = Effect.fnUntraced(
+  function*(jobScope: JobScope, entries: ReadonlyArray<IndexEntry>, state: EndedState) {
+    for (const { id, key } of entries) {
+      const row = yield* tryLoad(jobScope, id)
+      if (row !== "unreadable") yield* removeEnded(jobScope, id, row, key, state)
+    }
+  }
+)
+
+const cleanBatch = (runtime: JobTypeRuntime, state: EndedState, range: Tuple.KeyRange): SweepBatch =>
+  Effect.fnUntraced(function*(jobScope, limit, skip) {
+    const options = { ...range, limit: skip + Math.min(limit, MAX_CLEANUP_ITEMS), snapshot: true }
+    const entries = (yield* readEnded(jobScope, state, options)).slice(skip)
+    yield* prefetchRows(jobScope, () => entries.map(({ id }) => id))
+    // The removal of a job with parents, or of an execution, reads more than its row, which would cost a round trip each.
+    lookAheadOnMiss(
+      jobScope.tx,
+      jobScope.model,
+      () => () => withAttempt((tx) => removeEach({ ...jobScope, tx }, entries, state))
     )
+    return yield* processEntries(
+      runtime,
+      jobScope,
+      entries,
+      skip,
+      (id, row, entry) => removeEnded(jobScope, id, row, entry, state)
+    )
+  })
 
 /**
  * Removes the jobs in `state` whose retention has ended by now, except for those that other processes have taken. It
