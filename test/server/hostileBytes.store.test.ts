@@ -56,10 +56,10 @@ const messages: { readonly [name: string]: Uint8Array } = {
 }
 
 const headers: { readonly [name: string]: ReadonlyArray<unknown> } = {
-  "a time out of range": [1, false, [new Uint8Array(20), 1e300, "Sum", "call", 0]],
-  "an invalid lock": [1, false, 5],
-  "an unknown format": [9, null, []],
-  "a state version of zero": [0, false, null]
+  "a time out of range": [1, [new Uint8Array(20), 1e300, "Sum", "call", 0]],
+  "an invalid lock": [1, 5],
+  "an unknown format": [9, []],
+  "a state version of zero": [0, null]
 }
 
 const letters: { readonly [name: string]: unknown } = {

@@ -134,17 +134,16 @@ describe("decoder fuzzing", () => {
   const version = "v".repeat(22)
   const lock: Header.ServerLock = { token, millis: 5, tag: "Slow", kind: "call", attempts: 0 }
   const headers: ReadonlyArray<Header.ServerHeader> = [
-    { version, lock: undefined, stateVersion: 1, hasIdempotencyRecords: false },
-    { version, lock, stateVersion: 1, hasIdempotencyRecords: false },
-    { version, lock, stateVersion: 1, hasIdempotencyRecords: false, packedState: "\x93\0\xc4\x02\x15\x01\xc4\0" },
+    { version, lock: undefined, stateVersion: 1 },
+    { version, lock, stateVersion: 1 },
+    { version, lock, stateVersion: 1, packedState: "\x93\0\xc4\x02\x15\x01\xc4\0" },
     {
       version,
       lock: { ...lock, kind: "cast", attempts: undefined },
-      stateVersion: 3,
-      hasIdempotencyRecords: true
+      stateVersion: 3
     }
   ]
-  const headerShapes = [[1, false, [token, 5, "Slow", "call", null]], [3, true, null]]
+  const headerShapes = [[1, [token, 5, "Slow", "call", null]], [3, null]]
   const checkHeader = (bytes: Uint8Array): boolean => {
     const read = Header.decode(bytes)
     if (Result.isFailure(read)) return false

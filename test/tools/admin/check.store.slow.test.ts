@@ -211,6 +211,7 @@ storeSuite((store, backend) => {
             ["timer \"timer\" has an id record but does not exist", cleared(first("timer"))],
             [`unreadable: the row ["timer",`, corrupted(first("timer"))],
             ["but its agenda is not split", cleared(first("agenda"))],
+            ["has idempotency records but no expiry alarm", cleared(first("agenda"))],
             [`unreadable: the row ["agenda"]`, corrupted(first("agenda"))],
             ["timers, but found 1", cleared(first("timerCount"))],
             ["is missing from its definition's server list", Effect.succeed(clear(listKey(base, kind)))],

@@ -18,8 +18,8 @@ import { type DueCheck, type IdleCheck, NOW } from "../../store/tenant/idleCheck
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { runTransaction } from "../../store/transaction/retries/retryLoop.ts"
 import { describeStoredWork, isRunning, readDueMillis, RUNNING_WORK } from "../core/consumer/pendingWork.ts"
-import { notifyExpiry } from "../storage/agenda/expiry.ts"
-import { dueMillisOf, ExpiryAlarms, readNextAlarms } from "../storage/alarmIndex.ts"
+import { readExpiryMillis } from "../storage/agenda/expiry.ts"
+import { dueMillisOf, readNextAlarms } from "../storage/alarmIndex.ts"
 import { formatTuid, ServerKeys } from "../storage/layout.ts"
 import type { Host } from "./host.ts"
 
@@ -44,21 +44,13 @@ const describeReadyServers = Effect.fnUntraced(function*(tx: Attempt, host: Host
     lines.push(...work)
     if (lines.length >= MAX_LINES) break
   }
-  if ((yield* readExpiryMillis(tx, host)) <= tx.timeMillis) {
+  if ((yield* readExpiryMillis(tx, host.tenant, host.definition.name)) <= tx.timeMillis) {
     lines.push(`${definition.name}: expired rows are being deleted`)
   }
   const [alarm] = yield* readNextAlarms(tx, indexes)
   const isDue = alarm !== undefined && dueMillisOf(alarm) <= tx.timeMillis
   return { described, lines: isDue ? [...lines, `${definition.name}: a timer is due`] : lines }
 })
-
-/** Returns the time of the earliest expiry alarm. If it is due, the sweeper is woken, which may not have polled yet. */
-const readExpiryMillis = (tx: Attempt, { definition: { name }, tenant }: Host): Effect.Effect<number> =>
-  Effect.map(readNextAlarms(tx, getIndexKeys(tx.prefix, name), ExpiryAlarms), ([first]) => {
-    const millis = first === undefined ? Infinity : dueMillisOf(first)
-    if (millis <= tx.timeMillis) notifyExpiry(tenant, name)
-    return millis
-  })
 
 export const checkHost = (host: Host): IdleCheck =>
   Effect.map(runTransaction(host.tenant, (tx) => describeReadyServers(tx, host)), ({ described, lines }) => {
@@ -75,7 +67,7 @@ const findDueMillis = (host: Host, begin?: Uint8Array): Effect.Effect<number, Ba
     const indexes = getIndexKeys(tx.prefix, host.definition.name)
     const [[alarm], expiryMillis, rows] = yield* allReads([
       readNextAlarms(tx, indexes),
-      readExpiryMillis(tx, host),
+      readExpiryMillis(tx, host.tenant, host.definition.name),
       ReadyMarkers.of(indexes).range(tx, { begin, limit: PAGE_ROWS, snapshot: true })
     ])
     const alarmMillis = alarm === undefined ? Infinity : dueMillisOf(alarm)

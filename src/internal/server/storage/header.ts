@@ -2,7 +2,7 @@
  * The header of a server: the version of its state, its lock, and the state itself if that is small (`packedState`).
  * They are in one small row, so a batch needs only one read for them.
  *
- * Format: `<version: 22 bytes>`, followed by `[stateVersion, hasIdempotencyRecords, lock, stateSize, incarnation, indexes?,
+ * Format: `<version: 22 bytes>`, followed by `[stateVersion, lock, stateSize, incarnation, indexes?,
  * historyLength?, packedState?]` as MessagePack. An absent field is `null` if another follows it. A later release may
  * append fields, which this one ignores and does not write again.
  *
@@ -23,8 +23,8 @@ import type { PackedState } from "../state/packedState.ts"
 const VERSION_BYTES = 22
 
 /** The later fields are omitted from the end while they are absent. */
-const REQUIRED_FIELDS = 5
-const KNOWN_FIELDS = 8
+const REQUIRED_FIELDS = 4
+const KNOWN_FIELDS = 7
 
 /**
  * Length of a lock token, which is the id of the transaction that acquired the lock. Tokens are used in keys, so
@@ -56,11 +56,6 @@ export interface ServerHeader {
    */
   readonly version: string
   readonly lock: ServerLock | undefined
-  /**
-   * Whether the server has handled a message with an idempotency key. The consumer of a started server sweeps expired
-   * records only if this is set.
-   */
-  readonly hasIdempotencyRecords: boolean
   /** The schema version of the stored state. */
   readonly stateVersion: number
   /** The size of the stored state in bytes (`stateSize.ts`). It is absent until the state is written. */
@@ -99,7 +94,6 @@ export const initialHeader = (definition: VersionedDefinition): ServerHeader => 
   version: "",
   lock: undefined,
   stateVersion: latestStateVersion(definition),
-  hasIdempotencyRecords: false,
   stateSize: undefined,
   incarnation: undefined,
   indexes: undefined,
@@ -111,7 +105,6 @@ export const encode = (header: ServerHeader): Uint8Array => {
   const { lock, packedState } = header
   const fields = [
     header.stateVersion,
-    header.hasIdempotencyRecords,
     lock === undefined
       ? null
       : [lock.token, lock.millis, lock.tag, lock.kind, lock.attempts ?? null, lock.timeoutMillis ?? null],
@@ -133,10 +126,9 @@ export const decode = (bytes: Uint8Array): Result.Result<ServerHeader, string> =
   if (bytes.length <= VERSION_BYTES) return Result.fail("the server's header is truncated")
   const unpacked = unpackZeroCopy(Bytes.readonlySlice(bytes, VERSION_BYTES))
   if (Result.isFailure(unpacked)) return Result.fail(unpacked.failure)
-  const data: ReadonlyArray<unknown> = Array.isArray(unpacked.success) ? unpacked.success : []
-  const [stateVersion, hasIdempotencyRecords, storedLock, stateSize, incarnation, indexes = null, historyLength, pack] =
-    data
-  if (typeof hasIdempotencyRecords !== "boolean") return Result.fail("the server's header cannot be decoded")
+  if (!Array.isArray(unpacked.success)) return Result.fail("the server's header cannot be decoded")
+  const data: ReadonlyArray<unknown> = unpacked.success
+  const [stateVersion, storedLock, stateSize, incarnation, indexes = null, historyLength, pack] = data
   if (!isCount(stateVersion) || stateVersion < 1) {
     return Result.fail("the state version in the server's header is invalid")
   }
@@ -153,7 +145,6 @@ export const decode = (bytes: Uint8Array): Result.Result<ServerHeader, string> =
     version: Bytes.prefixToLatin1(bytes, VERSION_BYTES),
     lock,
     stateVersion,
-    hasIdempotencyRecords,
     stateSize: isCount(stateSize) ? stateSize : undefined,
     incarnation: isCount(incarnation) ? incarnation : undefined,
     indexes: indexes ?? undefined,

@@ -2,8 +2,9 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Exit, Layer, Logger, Schema } from "effect"
 import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
+import { recordKey } from "../../../../src/internal/server/storage/idempotency/records.ts"
 import { pass } from "../../../support/virtualTime.ts"
-import { interceptedTenant, serverKeys, until } from "../../support.ts"
+import { interceptedTenant, overwrite, serverKeys, until } from "../../support.ts"
 import { keyRows, kinds, tuid } from "./support.ts"
 
 const inMemory = <A, E>(effect: Effect.Effect<A, E, any>): Effect.Effect<A, E> =>
@@ -35,6 +36,20 @@ describe("idempotency retention", () => {
         yield* pass("1 minute")
         assert.deepStrictEqual(yield* keyRows, [0, 0, 0, 0, 0])
         assert.strictEqual(yield* server.call("Pay", pay, { idempotencyKey: "a" }), "pay 3")
+      })))
+    it.effect(`a key of a ${kind} server that is used again after its record was damaged is kept for a whole retention`, () =>
+      inMemory(Effect.gen(function*() {
+        yield* run()
+        const server = yield* client
+        yield* server.call("Pay", pay, { idempotencyKey: "a" })
+        yield* pass("30 minutes")
+        const key = recordKey(yield* serverKeys(tuid, kind === "hosted" ? "HostedCheckout" : "Checkout"), "a")
+        yield* overwrite([{ op: "set", key, value: Uint8Array.of(0xc1) }])
+        assert.strictEqual(yield* server.call("Pay", pay, { idempotencyKey: "a" }), "pay 2")
+        yield* pass("59 minutes")
+        // The index entry of the damaged record has expired, and only it is gone.
+        assert.deepStrictEqual(yield* keyRows, [1, 0, 1, 0, 1])
+        assert.strictEqual(yield* server.call("Pay", pay, { idempotencyKey: "a" }), "pay 2")
       })))
     it.effect(`idempotency records of a ${kind} server expire without delaying its timers`, () =>
       inMemory(Effect.gen(function*() {
@@ -90,8 +105,6 @@ describe("large numbers of idempotency records", () => {
         assert.deepStrictEqual(yield* keyRows, [1_800, 0, 1_800, 0, 1])
         yield* pass("61 minutes")
         yield* until(keyRows, ([rows]) => rows === 0)
-        // The scan for expired rows has given the started server an alarm, which keeps its agenda for half an hour.
-        yield* pass("31 minutes")
         assert.deepStrictEqual(yield* keyRows, [0, 0, 0, 0, 0])
         assert.strictEqual(yield* server.state, 1_800)
       })))

@@ -115,7 +115,7 @@ const tenantsQuery = (s: string): string => `SELECT t.tenant, t.path FROM ${make
 /**
  * Builds the view `servers`, with a row for each server `c`.
  *
- * - `h.v` is the server's header row without its 22-byte version. Field 3 is the lock, and field 4 the state's size.
+ * - `h.v` is the server's header row without its 22-byte version. Field 2 is the lock, and field 3 the state's size.
  * - `l.v` has the fields of the lock, which a message holds while its handler runs outside a transaction. `l.v[2]` is
  *   the time of locking. `l.v[5]`, the message's failed attempts, is set only if the message came from the queue. That
  *   message still counts in `queue_length`, which is otherwise the messages enqueued ("push") minus those dequeued
@@ -131,8 +131,8 @@ const serversQuery = (s: string): string => {
   // "timerCount" counts the timers that have rows of their own.
   const packedTimers = `COALESCE(get_byte(substr(${get(key("c.prefix", "agenda"))}, 30, 1) || ${ZERO}, 0), 0)`
   const header = `substr(${get(key("c.prefix", "header"))}, 23)`
-  const lock = `(${fields("h.v", 3)}).rest`
-  const stateBytes = count(`(${fields("h.v", 4)}).numbers[4]`)
+  const lock = `(${fields("h.v", 2)}).rest`
+  const stateBytes = count(`(${fields("h.v", 3)}).numbers[3]`)
   return `SELECT t.tenant, n.name AS definition, c.element AS tuid,
         ${counterOf("push")} - ${counterOf("pop")} + (l.v[5] IS NOT NULL)::int AS queue_length,
         ${time("m.v[2]")} AS oldest_at, COALESCE(m.v[1], 0)::bigint AS attempts, ${time("l.v[2]")} AS locked_at,

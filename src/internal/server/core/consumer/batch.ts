@@ -39,15 +39,9 @@ import { dropExpiredHead, mustCheckExpiry } from "../steps/expiredMessages.ts"
 import { tryAcquireLockPermit } from "../steps/hostLimits.ts"
 import { measureQueue, recordQueueHead, recordQueueWait, shouldMeasureQueue } from "../steps/queueGauges.ts"
 import { tryClearReadyMarker } from "../steps/readyMarker.ts"
-import {
-  checkTimers,
-  isTimerForNextBatch,
-  millisUntilNextCheck,
-  recordTimerCheck,
-  shouldCheckTimers
-} from "../steps/timerCheck.ts"
+import { checkTimers, isTimerForNextBatch, recordTimerCheck, shouldCheckTimers } from "../steps/timerCheck.ts"
 import { keysToPrefetch, readHeaderAndQueue } from "./batchReads.ts"
-import { type BatchResult, type ConsumerState, CONTINUE } from "./consumerState.ts"
+import { type BatchResult, type ConsumerState, CONTINUE, millisUntilNextTimer } from "./consumerState.ts"
 import { type DecodedEnvelope, decodeItem, handleUndecodable } from "./undecodable.ts"
 
 /** Returns the transaction body of one batch. */
@@ -79,14 +73,14 @@ const runBatch = Effect.fnUntracedEager(function*(
   recordQueueHead(server, head)
   server.hasBacklog = isLocked || !isEmpty
 
-  const hasFiredTimers = (isTimerCheckDue || !isBusy) && (yield* checkTimers(server, tx, consumer, header, isBusy))
+  const hasFiredTimers = (isTimerCheckDue || !isBusy) && (yield* checkTimers(server, tx, consumer, isBusy))
   recordTimerCheck(tx, consumer, hasFiredTimers)
   if (hasFiredTimers) return CONTINUE
 
   // Breaking a lock and rejecting a message can call the dead-letter handler, which needs the tuid.
   if ((isLocked || !isEmpty) && server.tuid instanceof UnreadableState) return yield* Effect.fail(server.tuid)
   if (isLocked) return yield* awaitOrBreakLock(server, tx, consumer, header, header.lock)
-  if (isEmpty) return yield* becomeIdle(server, tx, consumer, header)
+  if (isEmpty) return yield* becomeIdle(server, tx, consumer)
   if (mustCheckExpiry(header, head)) {
     const dropped = yield* dropExpiredHead(server, tx, isolateFailedItem(head.items))
     if (dropped !== undefined) return { _tag: "Continue", ...dropped }
@@ -174,19 +168,14 @@ const dequeue = (
  * Ends a batch that found no message. A started server watches its queue. A hosted one clears its ready marker, the key
  * that tells hosts that it has work.
  */
-const becomeIdle = (
-  server: ServerInstance,
-  tx: Attempt,
-  consumer: ConsumerState,
-  header: ServerHeader | undefined
-): Effect.Effect<BatchResult> => {
+const becomeIdle = (server: ServerInstance, tx: Attempt, consumer: ConsumerState): Effect.Effect<BatchResult> => {
   resetGauges(server)
   if (server.runsOnHostOrGuest) {
     const isCleared = consumer.mayClearMarker ? tryClearReadyMarker(server, tx, false) : Effect.succeed(false)
     return Effect.mapEager(isCleared, toEmptyResult)
   }
   consumer.watchLoop?.watch(tx, server.keys.push)
-  return Effect.succeed({ _tag: "Idle", dueMillis: millisUntilNextCheck(server, consumer, header, tx.timeMillis) })
+  return Effect.succeed({ _tag: "Idle", dueMillis: millisUntilNextTimer(server, consumer, tx.timeMillis) })
 }
 
 const toEmptyResult = (isMarkerCleared: boolean): BatchResult => ({ _tag: "Empty", isMarkerCleared })

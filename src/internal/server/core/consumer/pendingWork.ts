@@ -9,8 +9,6 @@ import * as Queue from "../../../queue/queue.ts"
 import { type DueCheck, type IdleCheck, MAX_AWAITED_RETRY_MILLIS, NOW } from "../../../store/tenant/idleChecks.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
-import { readAgenda } from "../../storage/agenda/access.ts"
-import { notifyExpiry } from "../../storage/agenda/expiry.ts"
 import { tryDecode } from "../../storage/header.ts"
 import type { ServerKeys } from "../../storage/layout.ts"
 import { readFirstDue } from "../../storage/timers/read.ts"
@@ -71,20 +69,10 @@ export const readDueMillis = (tx: Attempt, keys: ServerKeys, lockTimeoutMillis: 
     }
   )
 
-/** An idle consumer leaves a backlog of expired records to a sweeper. If there is one, this wakes the sweeper. */
-const readExpiryBacklog = (tx: Attempt, { definition, keys, tenant }: ServerInstance): Effect.Effect<number> =>
-  Effect.map(readAgenda(tx, keys), ({ row: { expiryMillis = Infinity } }) => {
-    if (expiryMillis > tx.timeMillis) return Infinity
-    notifyExpiry(tenant, definition.name)
-    return NOW
-  })
-
 export const dueOfStartedServer = (server: ServerInstance): DueCheck => () =>
   Effect.flatMap(Clock.currentTimeMillis, (nowMillis) => {
     const { keys, options, tenant } = server
     if (isRunning(server, nowMillis)) return Effect.succeed(NOW)
     if (!options.consume || isEnded(server)) return Effect.succeed(Infinity)
-    const read = (tx: Attempt) =>
-      allReads([readDueMillis(tx, keys, options.lockTimeoutMillis, server), readExpiryBacklog(tx, server)])
-    return Effect.map(runTransaction(tenant, read), (times) => Math.min(...times))
+    return runTransaction(tenant, (tx) => readDueMillis(tx, keys, options.lockTimeoutMillis, server))
   })

@@ -24,7 +24,6 @@ import type { InvalidOption } from "../../definition/errors/errors.ts"
 import { startServerCounters } from "../../definition/metrics.ts"
 import type { Behaviour, Definition, Options } from "../../definition/model.ts"
 import { invalidOption } from "../../definition/parse.ts"
-import { openAgenda } from "../../storage/agenda/access.ts"
 import { initialHeader, latestStateVersion, type ServerHeader } from "../../storage/header.ts"
 import { type ServerKeys, States } from "../../storage/layout.ts"
 import { clearingLoadFailure, loadFailureKey, recordLoadFailure } from "../../storage/loadFailure.ts"
@@ -81,8 +80,7 @@ const writeInitialState = Effect.fnUntraced(
     const { packedState, stored } = yield* writeState({ definition, keys }, tx, nothing, initial)
     const version = Bytes.toLatin1(tx.attemptId)
     // A reset also moves the server to the latest state version.
-    const baseHeader = header ??
-      { ...initialHeader(definition), hasIdempotencyRecords: yield* adoptIdempotencyRecords(tx, keys) }
+    const baseHeader = header ?? initialHeader(definition)
     const indexes = yield* indexInitialState({ definition, keys }, tx, baseHeader, stored.value)
     if (header === undefined) addToList(tx, keys)
     writeHeader(tx, keys, {
@@ -97,18 +95,6 @@ const writeInitialState = Effect.fnUntraced(
     tx.add(keys.push, Counters.encode(0))
   }
 )
-
-/**
- * A terminated server leaves its idempotency records behind, with an expiry alarm: the stored time at which they expire
- * (`storage/agenda/expiry.ts`). This deletes that alarm, because the new consumer takes over. Returns whether one
- * existed.
- */
-const adoptIdempotencyRecords = (tx: Attempt, keys: ServerKeys): Effect.Effect<boolean> =>
-  keys.isDefinitionHosted ? Effect.succeed(false) : Effect.map(openAgenda(tx, keys), (agenda) => {
-    const hasAlarm = agenda.row.expiryMillis !== undefined
-    agenda.setExpiry(Infinity)
-    return hasAlarm
-  })
 
 /** Registers a definition's counters, and its name. Two definitions with one name would read each other's messages. */
 export const registerDefinition = (

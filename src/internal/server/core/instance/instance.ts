@@ -93,8 +93,6 @@ export interface ServerInstance extends ClientTarget, ShutdownSignal {
   slowEncoding: { readonly id: string; readonly attempts: number } | undefined
   /** The causes of the messages whose handlers must not run again (`core/deadLetters/impureMessages.ts`). */
   impureMessages: Map<string, Cause.Cause<unknown>> | undefined
-  /** The earliest expiry of a started server's idempotency records, as far as its consumer knows. */
-  nextExpiryMillis: number
   /** Wakes the consumer while it is idle. */
   wakeIdle: (() => void) | undefined
   /** Whether the consumer, which counts as in-flight work, is waiting for messages. */
@@ -173,7 +171,6 @@ export const make = (
   mayHaveLoadFailure: true,
   slowEncoding: undefined,
   impureMessages: undefined,
-  nextExpiryMillis: Infinity,
   isConsumerIdle: false,
   wakeIdle: undefined
 })

@@ -170,7 +170,7 @@ export const makeStateNormalizer = (
 }
 
 /** The header fields, other than those of the state, that a transaction can change. */
-export type HeaderChange = Partial<Pick<Header.ServerHeader, "lock" | "hasIdempotencyRecords" | "indexes">>
+export type HeaderChange = Partial<Pick<Header.ServerHeader, "lock" | "indexes">>
 
 /**
  * Writes what has changed in a record. A changed state gets a new version. The record is cached at pre-commit, when it

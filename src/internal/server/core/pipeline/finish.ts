@@ -22,9 +22,8 @@ import { OutdatedState } from "../../storage/state.ts"
 import type { HandlerCrash } from "../handlers/invoke.ts"
 import type { UnreadableState } from "../instance/instance.ts"
 import { stop, stopKilled } from "../instance/instance.ts"
-import { saveRecord } from "../instance/record.ts"
+import { type HeaderChange, saveRecord } from "../instance/record.ts"
 import { storeLockedMessage } from "../locks/lockedMessage.ts"
-import { hasChangedIndexes, headerChangeOfSteps } from "../steps/headerChange.ts"
 import { deleteHistory, recordHistory } from "../steps/history.ts"
 import { enqueueDurableActions } from "../steps/outbox.ts"
 import { terminate } from "../steps/terminate.ts"
@@ -89,12 +88,15 @@ const acquireLock = ({ server, tx }: Batch, { input, toEnvelope }: Delivery): Se
 const saveState = (batch: Batch, { delivery, state }: AppliedMessage, lock: ServerLock | undefined) => {
   const { loaded, server, source, tx } = batch
   const releasesLock = source.kind === "lock"
-  let change = headerChangeOfSteps(batch)
+  let change: HeaderChange | undefined = hasChangedIndexes(batch) ? { indexes: batch.indexWriter!.indexes } : undefined
   if (lock !== undefined || releasesLock) change = { lock, ...change }
   const mustCreate = needsStoredServer(batch, lock)
   const saved = timeEncoding(batch, delivery.input, () => saveRecord(server, tx, loaded, state, change, mustCreate))
   return Effect.mapErrorEager(saved, (error) => toSaveFailure(batch, error))
 }
+
+const hasChangedIndexes = ({ indexWriter, loaded }: Batch): boolean =>
+  indexWriter !== undefined && indexWriter.indexes !== loaded.header.indexes
 
 /** A lock, an index row, a write of `init` or a deferred reply requires a stored server, even in its initial state. */
 const needsStoredServer = (batch: Batch, lock: ServerLock | undefined): boolean => {

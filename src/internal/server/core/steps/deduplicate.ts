@@ -12,10 +12,8 @@
  *    is rejected. The handler does not run in any of these cases.
  * 2. A new message opens the record, and its reply completes the record. This happens in the same transaction or, for a
  *    later reply, in `replyTo` or in the commit that releases the lock.
- * 3. A started server notes in its header that it has idempotency records. A hosted server instead sets its expiry alarm,
- *    the stored time at which a host deletes them.
- * 4. That deletion yields to other work. A message that would exceed `maxIdempotencyKeys` therefore first deletes expired
- *    records itself.
+ * 3. The deletion of expired records yields to other work. A message that would exceed `maxIdempotencyKeys` therefore
+ *    first deletes some itself.
  */
 import * as Effect from "effect/Effect"
 import { logWarning } from "../../../base/telemetry/logging.ts"
@@ -39,6 +37,9 @@ export type DeduplicationResult =
   | { readonly _tag: "TooManyKeys" }
   /** The message is new, but has expired. Its key is not recorded. */
   | { readonly _tag: "Expired" }
+
+/** The number of expired records that a message deletes to make room. It is small, because a caller waits. */
+const RECORDS_PER_SWEEP = 100
 
 const FRESH: DeduplicationResult = { _tag: "Fresh" }
 
@@ -84,7 +85,7 @@ export const deduplicate = Effect.fnUntracedEager(function*(
   const agenda = yield* openAgenda(tx, keys)
   const addsRecord = record?._tag !== "Done"
   if (addsRecord && (yield* agenda.countRecords()) >= definition.maxIdempotencyKeys) {
-    yield* IdempotencyRecords.sweep(tx, keys)
+    yield* IdempotencyRecords.sweep(tx, keys, tx.pageSize(RECORDS_PER_SWEEP))
     if ((yield* agenda.countRecords()) >= definition.maxIdempotencyKeys) return { _tag: "TooManyKeys" }
   }
   IdempotencyRecords.open(agenda, keys, { key, storeKey, messageId: id, fingerprint }, record)
@@ -104,19 +105,7 @@ export const updateIdempotencyRecord = (
   const isDeferred = message.kind === "call" && reply === undefined
   if (result.locks || isDeferred) return IdempotencyRecords.leaveOpen(tx, server.keys, key, id)
   const outcome = { key, storeKey: input.recordKey, messageId: id, tag: message.tag, reply }
-  return Effect.mapEager(IdempotencyRecords.complete(tx, server.definition, server.keys, outcome), (expiryMillis) => {
-    if (expiryMillis !== undefined) notifyConsumer(server, tx, expiryMillis)
-  })
-}
-
-/** Wakes a started server's idle consumer after the commit if this record is now the first to expire. */
-const notifyConsumer = (server: ServerInstance, tx: Attempt, expiryMillis: number): void => {
-  if (server.definition.hosted) return
-  tx.onCommit.push(() => {
-    if (expiryMillis >= server.nextExpiryMillis) return
-    server.nextExpiryMillis = expiryMillis
-    server.wakeIdle?.()
-  })
+  return IdempotencyRecords.complete(tx, server.definition, server.keys, outcome)
 }
 
 /** Returns the store keys that deduplicating a batch will read, for prefetching. */

@@ -13,7 +13,6 @@ import { getEventLogKeys } from "../../features/events/layout.ts"
 import { terminateLog } from "../../features/events/removal.ts"
 import { deleteIndexRows } from "../../features/indexes/storage.ts"
 import { openAgenda } from "../../storage/agenda/access.ts"
-import { notifyExpiry } from "../../storage/agenda/expiry.ts"
 import { initialHeader } from "../../storage/header.ts"
 import { freeOpen, setAlarmToNextExpiry } from "../../storage/idempotency/records.ts"
 import { States, SubscriptionsEnded } from "../../storage/layout.ts"
@@ -51,12 +50,9 @@ export const terminate = Effect.fnUntraced(function*(
   tx.clear(loadFailureKey(keys))
   const { events, name } = server.definition
   if (events !== undefined) yield* terminateLog(tx, getEventLogKeys(tx.prefix, name, keys.tuid))
-  const hasRecords = yield* setAlarmToNextExpiry(tx, keys)
-  // For a hosted server, the host clears the counters and expires the records.
-  if (!keys.isDefinitionHosted) {
-    yield* clearUnusedCounters(tx, keys)
-    if (hasRecords) tx.onCommit.push(() => notifyExpiry(server.tenant, name))
-  }
+  yield* setAlarmToNextExpiry(tx, keys)
+  // For a hosted server, the host clears the counters.
+  if (!keys.isDefinitionHosted) yield* clearUnusedCounters(tx, keys)
   notifyDeleted(server, tx)
   tx.onPreCommitted.push(() => server.cache.drop())
   return { header: initialHeader(server.definition), state, stored: undefined }

@@ -9,21 +9,19 @@
  * A slow scan sets the alarm for any marker that stays nevertheless (`hosting/reconciler.ts`, `storage/agenda/expiry.ts`).
  */
 import * as Effect from "effect/Effect"
-import { allReads } from "../../../base/runtime/eager.ts"
+import { mapRead } from "../../../base/runtime/eager.ts"
 import { isTime, MAX_CALL_TIMEOUT_MILLIS } from "../../../store/table/limits.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import * as IdempotencyRecords from "../idempotency/records.ts"
+import type { SweepResult } from "../idempotency/records.ts"
 import { type ServerKeys, WaitingMarkers } from "../layout.ts"
 import { ensureExpiryDueBy } from "./access.ts"
 
 /** The maximum call timeout, plus an hour for clock skew. */
 const LIFETIME_MILLIS = MAX_CALL_TIMEOUT_MILLIS + 60 * 60_000
 
-const MAX_MARKERS_PER_SWEEP = 100
-
 /** Reads the oldest markers. One with a malformed key counts as expired, so that it does not hide the others. */
 const readOldest = (tx: Attempt, keys: ServerKeys, limit: number) =>
-  Effect.map(WaitingMarkers.of(keys).range(tx, { limit, snapshot: true }), (rows) =>
+  mapRead(WaitingMarkers.of(keys).range(tx, { limit, snapshot: true }), (rows) =>
     rows.map(({ key, rawKey }) => {
       const millis = key?.[0]
       const dueMillis = isTime(millis) ? Math.max(0, millis + LIFETIME_MILLIS) : 0
@@ -38,16 +36,10 @@ export const nextMarkerExpiry = (tx: Attempt, keys: ServerKeys): Effect.Effect<n
 export const scheduleMarkerExpiry = (tx: Attempt, keys: ServerKeys, sentMillis: number): Effect.Effect<void> =>
   ensureExpiryDueBy(tx, keys, sentMillis + LIFETIME_MILLIS)
 
-/** Deletes a bounded number of expired markers and idempotency records, and returns when the next of each expires. */
-export const sweepExpired = Effect.fnUntraced(function*(tx: Attempt, keys: ServerKeys) {
-  const [records, firstMillis] = yield* allReads([IdempotencyRecords.sweep(tx, keys), nextMarkerExpiry(tx, keys)])
-  const markers = firstMillis > tx.timeMillis ? [] : yield* readOldest(tx, keys, MAX_MARKERS_PER_SWEEP + 1)
-  const expired = markers.slice(0, MAX_MARKERS_PER_SWEEP).filter(({ dueMillis }) => dueMillis <= tx.timeMillis)
-  for (const { key } of expired) tx.clear(key)
-  const markersMillis = expired.length === 0 ? firstMillis : markers[expired.length]?.dueMillis ?? Infinity
-  return {
-    sweptCount: records.sweptCount + expired.length,
-    dueMillis: Math.min(records.dueMillis, markersMillis),
-    markersMillis
-  }
-})
+/** Deletes up to `limit` expired markers. */
+export const sweepMarkers = (tx: Attempt, keys: ServerKeys, limit: number): Effect.Effect<SweepResult> =>
+  mapRead(readOldest(tx, keys, limit + 1), (markers) => {
+    const expired = markers.slice(0, limit).filter(({ dueMillis }) => dueMillis <= tx.timeMillis)
+    for (const { key } of expired) tx.clear(key)
+    return { sweptCount: expired.length, dueMillis: markers[expired.length]?.dueMillis ?? Infinity }
+  })

@@ -12,11 +12,14 @@
  * 3. Only the message that opened a record can complete it, and only once. A late reply to an earlier message with the
  *    same key changes nothing.
  * 4. Callers that wait for a result watch the record's key. They are not registered or counted.
- * 5. Expired records are deleted in bounded sweeps, in order of expiry. For a hosted server, its expiry alarm triggers the
- *    sweep. That is a stored time, which the server's `Agenda` keeps together with the count of records.
+ * 5. Expired records are deleted in bounded sweeps, in order of expiry. The server's expiry alarm triggers the sweep. That
+ *    is a stored time, which the server's `Agenda` keeps together with the count of records.
+ * 6. A sweep deletes a record only if the record itself has expired, whatever the index says.
  */
+import * as Array from "effect/Array"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
+import { keyAfter } from "../../../base/encoding/bytes.ts"
 import { packValue, unpackValue } from "../../../base/encoding/codec.ts"
 import { isBytes } from "../../../base/platform/realms.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
@@ -44,9 +47,6 @@ const FREE = 2
  * in that process can still read the error.
  */
 const FREE_RETENTION_MILLIS = 10 * 60_000
-
-/** Maximum number of records that one sweep deletes. It is small so that a sweep does not delay timers and I/O. */
-const MAX_RECORDS_PER_SWEEP = 100
 
 /**
  * Maximum number of open records that are freed when a server terminates. It equals `MAX_WAITING_MARKERS` in
@@ -206,20 +206,17 @@ export interface MessageResult {
   readonly storeKey?: Uint8Array | undefined
 }
 
-/**
- * Marks the record of a handled message as done. Returns its expiry time, or `undefined` if the record is not open for
- * this message.
- */
+/** Marks the record of a handled message as done, if it is open for this message. */
 export const complete = (
   tx: Attempt,
   { idempotencyRetentionMillis }: { readonly idempotencyRetentionMillis: number },
   keys: ServerKeys,
   result: MessageResult
-): Effect.Effect<number | undefined> => finish(tx, keys, result, "Done", idempotencyRetentionMillis)
+): Effect.Effect<void> => finish(tx, keys, result, "Done", idempotencyRetentionMillis)
 
 /** Frees the record of a message that ended without being handled. `result.reply` is the error for waiting callers. */
 export const free = (tx: Attempt, keys: ServerKeys, result: MessageResult): Effect.Effect<void> =>
-  Effect.asVoid(finish(tx, keys, result, "Free", FREE_RETENTION_MILLIS))
+  finish(tx, keys, result, "Free", FREE_RETENTION_MILLIS)
 
 const finish = (
   tx: Attempt,
@@ -227,10 +224,10 @@ const finish = (
   { key, messageId, reply, storeKey = recordKey(keys, key), tag }: MessageResult,
   _tag: "Done" | "Free",
   retentionMillis: number
-): Effect.Effect<number | undefined> =>
+): Effect.Effect<void> =>
   Effect.flatMapEager(readAt(tx, storeKey), (record) => {
     // The handler may have completed its own record with `replyTo`.
-    if (record?._tag !== "Open" || record.messageId !== messageId) return Effect.undefined
+    if (record?._tag !== "Open" || record.messageId !== messageId) return Effect.void
     const expiryMillis = Math.ceil(tx.timeMillis + retentionMillis)
     const isChunked = reply !== undefined && reply.length > Chunks.CHUNK_BYTES
     const { fingerprint } = record
@@ -239,11 +236,9 @@ const finish = (
     if (isChunked) LongReplies.of(keys).set(tx, [key], reply)
     if (record.isIndexed) OpenRecords.of(keys).clear(tx, [key])
     RecordExpiries.of(keys).set(tx, [expiryMillis, key], null)
-    if (_tag === "Done" && !keys.isDefinitionHosted) return Effect.succeed(expiryMillis)
     return Effect.mapEager(openAgenda(tx, keys), (agenda) => {
       if (_tag === "Free") agenda.addRecords(-1)
-      if (keys.isDefinitionHosted) agenda.ensureExpiryDueBy(expiryMillis)
-      return expiryMillis
+      agenda.ensureExpiryDueBy(expiryMillis)
     })
   })
 
@@ -261,67 +256,60 @@ export const freeOpen = Effect.fnUntraced(function*(
   }
 })
 
-/**
- * Returns the earliest expiry time of the server's records: `Infinity` if there are none, and `-Infinity` if the first
- * index entry is damaged.
- */
-export const nextExpiry = (tx: Attempt, keys: ServerKeys): Effect.Effect<number> =>
-  Effect.map(
-    RecordExpiries.of(keys).range(tx, { limit: 1 }),
-    ([row]) => row === undefined ? Infinity : row.key?.[0] ?? -Infinity
-  )
+/** A damaged entry counts as expired, so that it does not hide the others. */
+const expiryOf = (entry: Table.Row<readonly [number, string], null> | undefined): number =>
+  entry === undefined ? Infinity : entry.key?.[0] ?? 0
 
-/**
- * Deletes the alarm of a server without timers, and sets its expiry alarm to the earliest expiry of its records. Returns
- * whether any record has an expiry.
- */
-export const setAlarmToNextExpiry = (tx: Attempt, keys: ServerKeys): Effect.Effect<boolean> =>
+/** Returns the earliest expiry time of the server's records, or `Infinity`. */
+export const nextExpiry = (tx: Attempt, keys: ServerKeys): Effect.Effect<number> =>
+  Effect.map(RecordExpiries.of(keys).range(tx, { limit: 1 }), ([first]) => expiryOf(first))
+
+/** Deletes the alarm of a server without timers, and sets its expiry alarm to the earliest expiry of its records. */
+export const setAlarmToNextExpiry = (tx: Attempt, keys: ServerKeys): Effect.Effect<void> =>
   Effect.flatMap(allReads([openAgenda(tx, keys), nextExpiry(tx, keys)]), ([agenda, expiry]) => {
     agenda.setAlarm(Infinity)
     agenda.setExpiry(Math.max(0, expiry))
-    return Effect.as(agenda.packIfUnused(), expiry < Infinity)
+    return agenda.packIfUnused()
   })
 
 export interface SweepResult {
   readonly sweptCount: number
-  /** The expiry time of the next record, or `Infinity`. */
+  /** The expiry time of the next row, or `Infinity`. */
   readonly dueMillis: number
 }
 
-/** Deletes up to `MAX_RECORDS_PER_SWEEP` expired records. */
-export const sweep = Effect.fnUntraced(function*(
+/** Deletes up to `limit` expired records, in two round trips. */
+export const sweep = Effect.fnUntracedEager(function*(
   tx: Attempt,
-  keys: ServerKeys
+  keys: ServerKeys,
+  limit: number
 ): Effect.fn.Return<SweepResult> {
-  const firstExpiry = yield* nextExpiry(tx, keys)
-  if (firstExpiry > tx.timeMillis) return { sweptCount: 0, dueMillis: firstExpiry }
-  // A damaged first entry can sort anywhere, so it is deleted alone.
-  const due = yield* RecordExpiries.of(keys).range(
-    tx,
-    firstExpiry === -Infinity
-      ? { limit: 1 }
-      : { before: [Math.floor(tx.timeMillis) + 1], limit: tx.pageSize(MAX_RECORDS_PER_SWEEP) }
-  )
-  for (const { rawKey } of due) tx.clear(rawKey)
-  const entries = due.filter(Table.isIntact).map(({ key }) => key)
-  yield* tx.prefetch(() => entries.map(([, key]) => recordKey(keys, key)))
-  let deletedCount = 0
-  for (const [expiryMillis, key] of entries) {
-    const record = yield* read(tx, keys, key)
-    if (record === undefined || record._tag === "Open" || record.expiryMillis !== expiryMillis) continue
-    clearExpiryAndChunks(tx, keys, key, record)
-    tx.clear(recordKey(keys, key))
-    if (record._tag === "Done") deletedCount++
+  const [agenda, entries] = yield* allReads([
+    openAgenda(tx, keys),
+    RecordExpiries.of(keys).range(tx, { limit: limit + 1 })
+  ])
+  const expired = Array.takeWhile(entries.slice(0, limit), (entry) => expiryOf(entry) <= tx.timeMillis)
+  const named = expired.flatMap(({ key }) => key ? { key: key[1], storeKey: recordKey(keys, key[1]) } : [])
+  yield* tx.prefetch(() => named.map(({ storeKey }) => storeKey))
+  let doneCount = 0
+  for (const { key, storeKey } of named) {
+    const record = yield* readAt(tx, storeKey)
+    if (record === undefined || record._tag === "Open" || record.expiryMillis > tx.timeMillis) continue
+    tx.clear(storeKey)
+    if (record.reply === "chunked") LongReplies.of(keys).clear(tx, [key])
+    if (record._tag === "Done") doneCount++
   }
-  const count = RecordCount.of(keys)
-  const agenda = yield* openAgenda(tx, keys)
-  if (deletedCount > 0) agenda.addRecords(-deletedCount)
-  const dueMillis = yield* nextExpiry(tx, keys)
+  // The entries are adjacent, so one write clears them. A single key is cheaper to clear than a range.
+  if (expired.length === 1) tx.clear(expired[0]!.rawKey)
+  else if (expired.length > 1) tx.clearRange(expired[0]!.rawKey, keyAfter(expired.at(-1)!.rawKey))
+  if (doneCount > 0) agenda.addRecords(-doneCount)
+  const dueMillis = expiryOf(entries[expired.length])
   // A split agenda keeps the count of records in a row of its own. Delete that counter with the last record. The
   // counter is read with a read conflict, so the deletion cannot overwrite a concurrent increment.
   if (dueMillis === Infinity && agenda.isSplit) {
+    const count = RecordCount.of(keys)
     const remaining = (yield* count.get(tx, [])) ?? 0
     if (remaining === 0) count.clear(tx, [])
   }
-  return { sweptCount: due.length, dueMillis }
+  return { sweptCount: expired.length, dueMillis }
 })

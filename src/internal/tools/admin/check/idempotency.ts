@@ -1,8 +1,8 @@
 /**
  * The part of `Admin.tenants.check` for a server's idempotency records, which make a repeated message take effect once.
  * A record is `Open` while its message is being handled, `Done` afterwards, and `Free` if the message ended unhandled.
- * An open record needs its message or an entry in `OpenRecords`. Any other needs an expiry entry, or it would never be
- * deleted.
+ * An open record needs its message or an entry in `OpenRecords`. Any other needs an expiry entry and its server's expiry
+ * alarm, or it would never be deleted.
  */
 import { RecordCount } from "../../../server/storage/agenda/row.ts"
 import { QueuedKeys } from "../../../server/storage/idempotency/queuedKeys.ts"
@@ -41,6 +41,9 @@ export const checkIdempotencyRecords = ({ agenda, findings, messages, rowsOf }: 
     if (hasChunks !== needsChunks) {
       findings.add("chunks", `the reply for ${label(key)} has missing or extra chunks`)
     }
+  }
+  if (expiries.length > 0 && agenda.expiryMillis === undefined) {
+    findings.add("missing", "the server has idempotency records but no expiry alarm, so they will not be deleted")
   }
   // The loop has removed each row that belongs to a record.
   const orphans = {
