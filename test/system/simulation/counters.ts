@@ -1,7 +1,7 @@
 /** Hosted counters in a simulation without faults, for tests of host behaviour over minutes. */
 import { it } from "@effect/vitest"
 import { Effect, Layer, Logger, Schema, type Scope } from "effect"
-import { type Backend, DgenServer, Tenant } from "effect-dgen"
+import { Backend, DgenServer, Tenant, Tuple } from "effect-dgen"
 import { run, type World } from "../../../src/testing/Simulation.ts"
 
 export class Counter extends DgenServer.Service<Counter>()("Counter", {
@@ -43,12 +43,24 @@ export const makeTuid = (index: number) => ["counter", index]
 export const makeClients = (length: number, from = 0) =>
   Effect.all(Array.from({ length }, (_, index) => Counter.client({ tuid: makeTuid(from + index) })))
 
+/** Counts the tenant's keys that contain `part`. */
+export const countKeys = Effect.fnUntraced(function*(part: Tuple.Tuple) {
+  const backend = yield* Backend.Backend
+  const { begin, end } = Tuple.range([], yield* backend.directory.open(["counters"]))
+  const driver = yield* backend.begin
+  const rows = yield* driver.getRange(begin, end, { limit: 1_000_000, reverse: false })
+  driver.close()
+  const packed = Buffer.from(Tuple.pack(part))
+  return rows.filter(({ key }) => Buffer.from(key).includes(packed)).length
+})
+
 /** Defines a test that runs in the tenant, in a simulation without faults. */
 export const test = (
   title: string,
-  program: (world: World) => Effect.Effect<void, unknown, Tenant.Tenant | Backend.Backend | Scope.Scope>
+  program: (world: World) => Effect.Effect<void, unknown, Tenant.Tenant | Backend.Backend | Scope.Scope>,
+  options: { readonly tags?: Array<string> } = {}
 ) =>
   it.live(title, () =>
     run({ seed: 1 }, (world) => Effect.provide(Effect.scoped(program(world)), tenant)).pipe(
       Effect.provide(Logger.layer([]))
-    ))
+    ), options)

@@ -18,6 +18,9 @@ export class LimitedStore {
   requestCount = 0
   /** The time for which the store has worked. */
   workMillis = 0
+  /** Speculative reads count, because the commit checks them. A round trip carries the requests of one instant. */
+  readonly counts = { reads: 0, writes: 0, commits: 0, roundTrips: 0 }
+  #lastRequestMillis = NaN
   #busyUntilMillis = 0
   #stallMillis = 0
 
@@ -38,13 +41,25 @@ export class LimitedStore {
     return Effect.sync(() => void (this.#stallMillis = millis))
   }
 
+  #count(writes: number, nowMillis: number): void {
+    if (writes > 0) this.counts.commits++
+    this.counts.writes += writes
+    if (nowMillis !== this.#lastRequestMillis) this.counts.roundTrips++
+    this.#lastRequestMillis = nowMillis
+  }
+
   #limit(driver: Backend.DriverTransaction, clock: Clock.Clock): Backend.DriverTransaction {
-    const request = <A>(cost: number, run: () => Effect.Effect<A, BackendError.BackendError>) =>
+    const request = <A>(
+      mutations: ReadonlyArray<Backend.Mutation>,
+      run: () => Effect.Effect<A, BackendError.BackendError>
+    ) =>
       Effect.suspend(() => {
         if (this.isAway) return Effect.fail(backendError("Unavailable", "the store is away"))
         this.requestCount++
-        if (this.keysPerSecond === Infinity && this.roundTripMillis === 0) return run()
         const now = monotonicMillis(clock)
+        this.#count(mutations.length, now)
+        if (this.keysPerSecond === Infinity && this.roundTripMillis === 0) return run()
+        const cost = mutations.length === 0 ? READ_COST : mutations.reduce((sum, mutation) => sum + costOf(mutation), 0)
         this.#busyUntilMillis = Math.max(now, this.#busyUntilMillis) + this.#stallMillis +
           1_000 * cost / this.keysPerSecond
         this.#stallMillis = 0
@@ -52,8 +67,10 @@ export class LimitedStore {
         return Effect.flatMap(clock.sleep(Duration.millis(this.#busyUntilMillis - now + this.roundTripMillis)), run)
       })
     // A speculative read has its result at once, and does not reach the store.
-    const read = <A>(result: Effect.Effect<A, BackendError.BackendError>) =>
-      Exit.isExit(result) ? result : request(READ_COST, () => result)
+    const read = <A>(result: Effect.Effect<A, BackendError.BackendError>) => {
+      this.counts.reads++
+      return Exit.isExit(result) ? result : request([], () => result)
+    }
     return {
       ...driver,
       get: (key) => read(driver.get(key)),
@@ -61,8 +78,7 @@ export class LimitedStore {
       commit: (writes, onPreCommit) =>
         writes.mutations.length === 0
           ? driver.commit(writes, onPreCommit)
-          : request(writes.mutations.reduce((sum, mutation) => sum + costOf(mutation), 0), () =>
-            driver.commit(writes, onPreCommit))
+          : request(writes.mutations, () => driver.commit(writes, onPreCommit))
     }
   }
 }

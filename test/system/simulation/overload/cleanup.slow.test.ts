@@ -1,11 +1,11 @@
 /** Tests that real work goes before a backlog of expired data, on a store of limited capacity, and that the backlog still ends. */
 import { assert } from "@effect/vitest"
 import { Array, Clock, Deferred, Effect, Layer, Schema } from "effect"
-import { Admin, Backend, DgenServer, DgenWorkflow, Jobs, Tenant, Tuple } from "effect-dgen"
+import { Admin, DgenServer, DgenWorkflow, Jobs, Tenant, type Tuple } from "effect-dgen"
 import { Workflow } from "effect/workflow"
 import { jobTypeOf } from "../../../../src/internal/workflows/storage/stateMachine.ts"
 import type { World } from "../../../../src/testing/Simulation.ts"
-import { tenant, test } from "../counters.ts"
+import { countKeys, tenant, test } from "../counters.ts"
 import { LimitedStore } from "../limitedStore.ts"
 
 const RETENTION = "1 hour"
@@ -96,16 +96,6 @@ const BACKLOGS = {
     create: (size) => times(size, (id) => Order.execute({ id }))
   }
 } satisfies Record<string, Backlog>
-
-/** Counts the keys that contain `part`. */
-const countKeys = Effect.fnUntraced(function*(part: Tuple.Tuple) {
-  const backend = yield* Backend.Backend
-  const { begin, end } = Tuple.range([], yield* backend.directory.open(["counters"]))
-  const driver = yield* backend.begin
-  const rows = yield* driver.getRange(begin, end, { limit: 1_000_000, reverse: false })
-  driver.close()
-  return rows.filter(({ key }) => Buffer.from(key).includes(Buffer.from(Tuple.pack(part)))).length
-})
 
 /** Creates a backlog in a process that then ends, and waits until it has expired. */
 const expire = Effect.fnUntraced(function*(world: World, { create, keyPart, layer, size }: Backlog) {
@@ -247,6 +237,19 @@ test("an otherwise idle process removes expired jobs without pauses", (world) =>
     yield* launch(world, backlog.layer, store)
     yield* awaitRemoval(backlog)
     assert.isAbove(store.workMillis, 0.8 * ((yield* Clock.currentTimeMillis) - startMillis))
+  }))
+
+test("a process that is never quite idle gives most of the store's time to a backlog", (world) =>
+  Effect.gen(function*() {
+    const backlog = BACKLOGS.jobs
+    yield* expire(world, backlog)
+    const store = new LimitedStore(KEYS_PER_SECOND)
+    let next = 0
+    const trickle = Effect.forever(Effect.delay(Tenant.transact(Effect.suspend(() => Due.add(next++, null))), 50))
+    const startMillis = yield* Clock.currentTimeMillis
+    yield* launch(world, Layer.merge(backlog.layer, Layer.effectDiscard(Effect.forkScoped(trickle))), store)
+    yield* awaitRemoval(backlog)
+    assert.isAbove(store.workMillis, 0.5 * ((yield* Clock.currentTimeMillis) - startMillis))
   }))
 
 test("expired jobs do not accumulate while jobs arrive at about half of the store's capacity", (world) =>
