@@ -34,6 +34,8 @@ const host = Account.layerHost(Account.behaviour({
 
 export const Mail = Schema.Struct({ to: Schema.String, template: Schema.String })
 
+export const MAIL = { to: "ada@example.org", template: "receipt" }
+
 export const Mails = Jobs.make("mails", { data: Mail, leaseTimeout: "1 second", retention: { finished: "7 days" } })
 
 /** The first attempt of the job with this id never ends. */
@@ -49,7 +51,7 @@ export const Order = Workflow.make("Order", { payload: { id: Schema.String }, id
 
 const step = (name: string) => Activity.make({ name, success: Schema.Int, execute: Effect.succeed(1) })
 
-const orders = Order.toLayer(() => Effect.forEach(["reserve", "charge", "ship"], step, { discard: true }))
+export const orders = Order.toLayer(() => Effect.forEach(["reserve", "charge", "ship"], step, { discard: true }))
 
 export const application = Layer.mergeAll(
   host,

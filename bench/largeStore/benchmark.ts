@@ -32,11 +32,33 @@ export interface CatchUpRound extends Round {
 
 export interface Retention {
   readonly rate: number
-  /** The greatest number of stored finished jobs in each period of ten seconds, from the second on. */
+  /** The greatest number of stored items in each period of ten seconds, from the second on. */
   readonly mostStored: ReadonlyArray<number>
 }
 
 export type RetentionRound = Round & Record<"kept" | "full" | "half", Retention>
+
+const STEADY_KINDS = [
+  "keys, new servers",
+  "keys, 100 servers",
+  "events, new servers",
+  "events, 100 servers",
+  "history, 100 servers",
+  "jobs",
+  "executions"
+] as const
+
+export type SteadyKind = typeof STEADY_KINDS[number]
+
+export interface SteadyState extends Retention {
+  readonly kind: SteadyKind
+  /** The rate on a fresh store. `rate` is meant to be half of it, and `mostStored` covers the whole run. */
+  readonly capacity: number
+}
+
+export interface SteadyRound extends Round {
+  readonly kinds: ReadonlyArray<SteadyState>
+}
 
 /** The sizes of each kind of backlog. Even the smaller must outlast the measurements. */
 const SIZES = {
@@ -85,6 +107,12 @@ const measureRetention = async (ask: Ask): Promise<RetentionRound> => {
   return { rate: full.rate, failures: 0, kept, full, half }
 }
 
+const measureKinds = async (ask: Ask): Promise<SteadyRound> => {
+  const kinds: Array<SteadyState> = []
+  for (const kind of STEADY_KINDS) kinds.push(await ask("steadyState", { kind }))
+  return { rate: kinds[0]!.rate, failures: 0, kinds }
+}
+
 export const catchUp: Benchmark = {
   about: "Jobs, timers and leases beside a backlog of expired data, and bytes on disk, always in one round",
   packages: [],
@@ -98,7 +126,7 @@ export const catchUp: Benchmark = {
 }
 
 export const retention: Benchmark = {
-  about: "Jobs while a retention of ten seconds removes them, always in one round",
+  about: "Jobs, keys, events, history and executions while a short retention removes them, always in one round",
   packages: [],
   fixedOptions: { rounds: 1 },
   cases: [{
@@ -106,5 +134,10 @@ export const retention: Benchmark = {
     title: "Jobs under retention",
     warmUpSeconds: 1,
     contenders: onEachStore(async () => {}, measureRetention)
+  }, {
+    id: "kinds",
+    title: "Each kind at half of its capacity",
+    warmUpSeconds: 1,
+    contenders: onEachStore(async () => {}, measureKinds)
   }]
 }

@@ -4,11 +4,11 @@ import { Jobs, Tenant } from "effect-dgen"
 import { randomUUID } from "node:crypto"
 import { setTimeout as sleep } from "node:timers/promises"
 import { startApplication } from "../support/library.ts"
-import { Account, application, Mail, Mails, seen } from "./application.ts"
-import type { Backlog, CatchUp, Retention, Settings } from "./benchmark.ts"
+import { Account, application, MAIL, Mail, Mails, seen } from "./application.ts"
+import type { Backlog, CatchUp, Retention, Settings, SteadyKind } from "./benchmark.ts"
+import { measureSteadyState } from "./steadyState.ts"
 import { type Kind, KINDS, Store, until } from "./stores.ts"
 
-const MAIL = { to: "ada@example.org", template: "receipt" }
 const TIMER_MILLIS = 100
 
 /** The rate of jobs is measured until this many have run, or for this time. */
@@ -118,6 +118,7 @@ export const start = ({ folder, isSqlite, url }: Settings & { readonly url: stri
       await store.fill(folder, kind, count)
       return answer((await store.bytes() - before) / count)
     },
+    steadyState: async ({ kind }: { readonly kind: SteadyKind }) => answer(await measureSteadyState(kind, empty)),
     retention: async ({ maxRate, periods, removes }: { periods: number; removes: boolean; maxRate?: number }) => {
       using store = await empty()
       return answer<Retention>(await runJobs(store, removes ? RETENTION_SECONDS : Infinity, periods, maxRate))

@@ -3,7 +3,7 @@ import type { StartRound } from "../coldStart/benchmark.ts"
 import type { LockRound } from "../commitLock/benchmark.ts"
 import { type EverydayRound, type Operation, OPERATIONS } from "../everyday/benchmark.ts"
 import type { Costs, IdleRound } from "../idle/benchmark.ts"
-import type { CatchUpRound, RetentionRound } from "../largeStore/benchmark.ts"
+import type { CatchUpRound, RetentionRound, SteadyRound } from "../largeStore/benchmark.ts"
 import { LOADS, type OverloadRound, type Period } from "../overload/benchmark.ts"
 import type { SteadyRound } from "../steadyState/benchmark.ts"
 import type { Results, Row } from "../support/benchmark.ts"
@@ -156,11 +156,11 @@ const catchUpTables = ({ cases }: Results<CatchUpRound>): string => {
   return [...backlogs, sizes].join("\n\n")
 }
 
-const retentionTable = ({ cases }: Results<RetentionRound>): string => {
+const jobRetentionTable = (rows: ReadonlyArray<Row<RetentionRound>>): string => {
   const loads = { kept: "no removal", full: "retention", half: "retention, half the rate" }
   return table(
     ["Jobs, one by one", "Per second", "Most finished jobs stored, in each 10 s"],
-    cases[0]!.rows.flatMap((row) =>
+    rows.flatMap((row) =>
       (["kept", "full", "half"] as const).map((load) => [
         withProblems(`${row.contender}, ${loads[load]}`, row),
         spread(row.rounds.map((round) => round[load].rate)),
@@ -169,6 +169,26 @@ const retentionTable = ({ cases }: Results<RetentionRound>): string => {
     )
   )
 }
+
+const steadyTable = (rows: ReadonlyArray<Row<SteadyRound>>): string =>
+  table(
+    ["With a retention of 3 s", "Fresh store, per second", "Steady state, per second", "Most stored, in each 10 s"],
+    rows.flatMap(({ contender, rounds }) =>
+      rounds.flatMap(({ kinds }) => kinds).map(({ capacity, kind, mostStored, rate }) => [
+        `${contender}, ${kind}`,
+        formatNumber(capacity),
+        formatNumber(rate),
+        mostStored.map(formatNumber).join("; ")
+      ])
+    )
+  )
+
+/** `--case` can leave out either case, so the rounds say which one this is. */
+const retentionTables = ({ cases }: Results<RetentionRound & SteadyRound>): string =>
+  cases.map(({ rows }) => {
+    const hasKinds = rows.some(({ rounds }) => rounds[0]?.kinds !== undefined)
+    return hasKinds ? steadyTable(rows) : jobRetentionTable(rows)
+  }).join("\n\n")
 
 /** The formatter of each benchmark of the page. */
 export const TABLES = {
@@ -186,5 +206,5 @@ export const TABLES = {
   idle: idleTable,
   coldStart: coldStartTable,
   catchUp: catchUpTables,
-  retention: retentionTable
+  retention: retentionTables
 }
