@@ -157,18 +157,17 @@ const makeFleet = (world: World, kind: Kind, rate: number) => {
 
 /** Asserts that the store takes the load, and that the stored items grow by less than a tenth of the new ones. */
 const assertLevel = Effect.fnUntraced(function*(kind: Kind, rate: number, created: { readonly ended: number }) {
-  // Removal goes in passes, so each figure is the peak of a period that contains a whole one.
+  // Removal goes in passes, so each period contains a whole one.
   const SECONDS = 8
-  const peak = Effect.map(
-    Effect.replicateEffect(Effect.delay(countKeys(kind.keyPart), "1 second"), SECONDS),
-    (counts) => Math.max(...counts)
-  )
-  const first = yield* peak
+  const sample = Effect.replicateEffect(Effect.delay(countKeys(kind.keyPart), "1 second"), SECONDS)
+  const first = yield* sample
   const before = created.ended
-  const second = yield* peak
+  const second = yield* sample
   const added = created.ended - before
   assert.isAbove(added, 0.8 * rate * SECONDS)
-  assert.isBelow(second - first, added / 10)
+  // Lasting growth raises both the peak and the trough. Processes that conflict and back off raise only the peak.
+  const growths = [Math.max, Math.min].map((extreme) => extreme(...second) - extreme(...first))
+  assert.isBelow(Math.min(...growths), added / 10)
 })
 
 /** The other kinds are left to the full tier. */
