@@ -56,7 +56,7 @@ export interface SteadyState extends Retention {
   readonly capacity: number
 }
 
-export interface SteadyRound extends Round {
+export interface KindsRound extends Round {
   readonly kinds: ReadonlyArray<SteadyState>
 }
 
@@ -107,7 +107,7 @@ const measureRetention = async (ask: Ask): Promise<RetentionRound> => {
   return { rate: full.rate, failures: 0, kept, full, half }
 }
 
-const measureKinds = async (ask: Ask): Promise<SteadyRound> => {
+const measureKinds = async (ask: Ask): Promise<KindsRound> => {
   const kinds: Array<SteadyState> = []
   for (const kind of STEADY_KINDS) kinds.push(await ask("steadyState", { kind }))
   return { rate: kinds[0]!.rate, failures: 0, kinds }

@@ -3,7 +3,7 @@ import type { StartRound } from "../coldStart/benchmark.ts"
 import type { LockRound } from "../commitLock/benchmark.ts"
 import { type EverydayRound, type Operation, OPERATIONS } from "../everyday/benchmark.ts"
 import type { Costs, IdleRound } from "../idle/benchmark.ts"
-import type { CatchUpRound, RetentionRound, SteadyRound } from "../largeStore/benchmark.ts"
+import type { CatchUpRound, KindsRound, RetentionRound } from "../largeStore/benchmark.ts"
 import { LOADS, type OverloadRound, type Period } from "../overload/benchmark.ts"
 import type { SteadyRound } from "../steadyState/benchmark.ts"
 import type { Results, Row } from "../support/benchmark.ts"
@@ -170,7 +170,7 @@ const jobRetentionTable = (rows: ReadonlyArray<Row<RetentionRound>>): string => 
   )
 }
 
-const steadyTable = (rows: ReadonlyArray<Row<SteadyRound>>): string =>
+const kindsTable = (rows: ReadonlyArray<Row<KindsRound>>): string =>
   table(
     ["With a retention of 3 s", "Fresh store, per second", "Steady state, per second", "Most stored, in each 10 s"],
     rows.flatMap(({ contender, rounds }) =>
@@ -184,10 +184,10 @@ const steadyTable = (rows: ReadonlyArray<Row<SteadyRound>>): string =>
   )
 
 /** `--case` can leave out either case, so the rounds say which one this is. */
-const retentionTables = ({ cases }: Results<RetentionRound & SteadyRound>): string =>
+const retentionTables = ({ cases }: Results<RetentionRound & KindsRound>): string =>
   cases.map(({ rows }) => {
     const hasKinds = rows.some(({ rounds }) => rounds[0]?.kinds !== undefined)
-    return hasKinds ? steadyTable(rows) : jobRetentionTable(rows)
+    return hasKinds ? kindsTable(rows) : jobRetentionTable(rows)
   }).join("\n\n")
 
 /** The formatter of each benchmark of the page. */
