@@ -36,7 +36,13 @@ class Gate extends DgenServer.Service<Gate>()("Gate", {
     Echo: DgenServer.call({ payload: { bytes: Schema.Int }, success: Schema.String }),
     Note: DgenServer.cast({ payload: { item: Schema.String } }),
     Log: DgenServer.call({ success: Schema.Array(Schema.String) }),
-    Self: DgenServer.call({ success: Schema.String })
+    Self: DgenServer.call({ success: Schema.String }),
+    /** Replies to its own call, and then ends as the payload says. */
+    SelfThen: DgenServer.call({
+      payload: Schema.Literals(["reply", "fail", "stop"]),
+      success: Schema.String,
+      error: Refused
+    })
   }
 }) {}
 
@@ -71,6 +77,11 @@ const gate = Gate.behaviour({
     Self: Effect.fnUntraced(function*(_, state, { from }) {
       yield* Gate.replyTo(from!, Exit.succeed("from myself"))
       return DgenServer.noReply(state)
+    }),
+    SelfThen: Effect.fnUntraced(function*(end, state, { from }) {
+      yield* Gate.replyTo(from!, Exit.succeed("from myself"))
+      if (end === "fail") return yield* new Refused({ reason: "undone" })
+      return end === "stop" ? DgenServer.stop("done", state) : DgenServer.reply("second", state)
     })
   }
 })
@@ -304,6 +315,15 @@ storeSuite((name, backend) => {
             assert.strictEqual(yield* server.call("Self"), "from myself")
             assert.strictEqual(yield* server.priorityCall("Self"), "from myself")
             assert.deepStrictEqual(yield* waitingCalls(["Gate"]), [])
+          })
+        )
+        live(
+          `a handler's replyTo to its own call wins over a later reply or stop, but an error undoes it (${mode})`,
+          Effect.gen(function*() {
+            const server = yield* startGate(options)
+            assert.strictEqual((yield* Effect.flip(server.call("SelfThen", "fail")))._tag, "Refused")
+            assert.strictEqual(yield* server.call("SelfThen", "reply"), "from myself")
+            assert.strictEqual(yield* server.call("SelfThen", "stop"), "from myself")
           })
         )
       }

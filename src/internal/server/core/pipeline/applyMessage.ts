@@ -61,8 +61,9 @@ const applyMessage = Effect.fnUntracedEager(function*(
   if (limitCrash !== undefined) return yield* Effect.fail(limitCrash)
 
   let reply = encodeResultReply(message, handled)
-  // The handler may have answered its own call with `replyTo`.
-  if (source.kind === "direct") reply ??= getInlineReply(tx)
+  // The handler may have answered its own call with `replyTo`. As in the queue, that reply wins unless it was rolled back.
+  const isRolledBack = handled.outcome === "error" || handled.outcome === "rejected"
+  if (source.kind === "direct" && !isRolledBack) reply = getInlineReply(tx) ?? reply
   if (key !== undefined) yield* updateIdempotencyRecord(server, tx, input, handled, reply)
   if (caller !== undefined) {
     // A server that terminates cannot send a deferred reply.
