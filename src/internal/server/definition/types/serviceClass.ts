@@ -231,7 +231,8 @@ interface HostOperations<Self, Name extends string, State, M, A, Event, Tuid> {
    * host if:
    *
    * - its message is declared with `locks: true`
-   * - its handler requests an ordinary action, or has done so for the latest three or more calls of that message
+   * - its handler requests an ordinary action. After three such calls of one message in a row, this process passes on
+   *   up to 32 further calls of that message without trying them
    * - the server is busy, or the call's one attempt conflicts or crashes
    * - the state has 100 kB or more, or another version
    * - the server is new, and no host has started with this state version
