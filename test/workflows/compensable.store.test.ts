@@ -3,6 +3,7 @@ import { assert } from "@effect/vitest"
 import { Effect, Exit, Latch, Option, Schedule, Schema } from "effect"
 import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
+import { idle } from "../support/idle.ts"
 import { until, untilTrue } from "../support/until.ts"
 import { awaitGate, awaitSignal, concurrently, detailOf, Flow, inOrder, signal, start, startFlow } from "./observe.ts"
 import { untilStatus, untilWaiting, withAndWithoutCache } from "./observe.ts"
@@ -52,8 +53,11 @@ workflowSuite("compensable activities", (test) => {
         const { counts, run, stop } = yield* startFlow(
           inOrder(book(log, "car"), Effect.orElseSucceed(book(log, "hotel", Effect.fail("refused")), () => "no hotel"))
         )
+        // The worker commits in the background as it starts, and after the result.
+        yield* idle
         const before = counts.commits
         assert.strictEqual(yield* run(Flow.execute({ n })), "no hotel")
+        yield* idle
         commits.push(counts.commits - before)
         yield* stop
       }
