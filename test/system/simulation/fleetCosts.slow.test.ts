@@ -140,15 +140,19 @@ const startHosts = (fleet: Fleet, code: Code) =>
 
 const MAX_WRITES = 2.5
 
+/** A few calls meet on a server, and each then takes the writes of a queued one. A small sample would depend on the seed. */
+const measureWrites = (fleet: Fleet, members: ReadonlyArray<Member>) =>
+  Effect.map(fleet.measure(members, Math.ceil(1_500 / members.length)), ({ writes }) => writes)
+
 test(
   "a call that requests no action takes at most 2.5 writes, from a host or layerInline, also after a host is killed",
   Effect.fnUntraced(function*(fleet) {
     const hosts = yield* startHosts(fleet, PLAIN)
     const guest = yield* fleet.start(PLAIN, "guest")
-    assert.isAtMost((yield* fleet.measure(hosts)).writes, MAX_WRITES)
-    assert.isAtMost((yield* fleet.measure([guest])).writes, MAX_WRITES)
+    assert.isAtMost(yield* measureWrites(fleet, hosts), MAX_WRITES)
+    assert.isAtMost(yield* measureWrites(fleet, [guest]), MAX_WRITES)
     yield* hosts.pop()!.kill
-    assert.isAtMost((yield* fleet.measure(hosts)).writes, MAX_WRITES)
+    assert.isAtMost(yield* measureWrites(fleet, hosts), MAX_WRITES)
     yield* fleet.verify(guest)
   })
 )
@@ -171,7 +175,7 @@ test(
   Effect.fnUntraced(function*(fleet) {
     const hosts = yield* startHosts(fleet, (number) => number % 10 === 0)
     // Each tenth call may take the 15 writes of a queued one.
-    assert.isAtMost((yield* fleet.measure(hosts)).writes, 0.9 * MAX_WRITES + 1.5)
+    assert.isAtMost(yield* measureWrites(fleet, hosts), 0.9 * MAX_WRITES + 1.5)
     yield* fleet.verify(hosts[0]!)
   })
 )
@@ -185,7 +189,7 @@ test(
     code = PLAIN
     yield* fleet.measure(hosts, 60)
     yield* Effect.sleep("2 seconds")
-    assert.isAtMost((yield* fleet.measure(hosts)).writes, MAX_WRITES)
+    assert.isAtMost(yield* measureWrites(fleet, hosts), MAX_WRITES)
   })
 )
 
@@ -198,7 +202,7 @@ for (const [change, before, after] of [["adds", PLAIN, ANNOUNCING], ["removes", 
       while (old.length > 0) {
         next.push(yield* fleet.start(after))
         const plain = before === PLAIN ? old : next
-        assert.isAtMost((yield* fleet.measure(plain, 25)).writes, MAX_WRITES)
+        assert.isAtMost(yield* measureWrites(fleet, plain), MAX_WRITES)
         yield* fleet.measure([...old, ...next], 10)
         yield* Effect.andThen(Effect.sleep("1 second"), old.pop()!.kill)
         yield* fleet.measure([...old, ...next], 5)

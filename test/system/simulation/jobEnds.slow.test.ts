@@ -88,7 +88,8 @@ it.live.each([1, 2])(
       const busy = yield* measure({ ...actions, owners: 2_000, processes })
       // The ends of jobs are also repeated when two workers conflict over a claim.
       assert.isBelow(busy.attempts, processes === 1 ? 1.3 : 1.5)
-      assert.isAbove(busy.rate, 0.8 * idle.rate)
+      // The share is 0.8 on average, and varies with the random numbers.
+      assert.isAbove(busy.rate, 0.7 * idle.rate)
     })
 )
 
