@@ -3,6 +3,9 @@ import { assert } from "@effect/vitest"
 import { Clock, Effect, Exit, Layer, Logger, Metric, Schema, Scope } from "effect"
 import { Admin, Backend, DgenServer, DgenWorkflow, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { Workflow } from "effect/workflow"
+import { serverRemovals } from "../../src/internal/server/features/events/nextRemovals.ts"
+import { ensureRemovalGauge } from "../../src/internal/store/monitoring/removalGauge.ts"
+import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { inTenant, interceptedTenant, otherTenantLayer } from "../server/support.ts"
 import { failWith } from "../support/commits.ts"
 import { itVirtual } from "../support/itVirtual.ts"
@@ -45,6 +48,9 @@ const worker = Layer.build(Layer.fresh(Mails.layerWorker(({ data }) => data ? Ef
 const engine = Layer.build(Layer.fresh(
   Layer.provideMerge(Ship.toLayer(() => Effect.void), DgenWorkflow.layer({ retention: "5 minutes" }))
 ))
+
+/** Samples the gauge without a host, whose own reads would be counted too. */
+const startGauge = CurrentTenant.useSync((tenant) => ensureRemovalGauge(tenant, serverRemovals))
 
 const add = (tuid: number, idempotencyKey: string) =>
   Effect.flatMap(Cart.client({ tuid: [tuid] }), (cart) => cart.call("Add", undefined, { idempotencyKey }))
@@ -127,9 +133,11 @@ test(
 )
 
 test(
-  "the gauge of a process that only runs calls inline shows that no host removes their data",
+  "the gauge of another definition's host shows that no host removes the data of inline calls",
   Effect.fnUntraced(function*() {
+    class Shelf extends DgenServer.Service<Shelf>()("Shelf", { hosted: true, state: Schema.Int, messages: {} }) {}
     yield* inShortProcess(host)
+    yield* Layer.build(Shelf.layerHost(Shelf.behaviour({ init: Effect.succeed(0), handlers: {} })))
     yield* Effect.all([Layer.build(Cart.layerInline(behaviour)), add(0, "first"), Effect.sleep("65 minutes")])
     assert.deepStrictEqual(yield* gauges, { idempotencyKeys: 60, events: 60 })
     yield* Effect.all([inShortProcess(Effect.andThen(host, Effect.sleep("2 minutes"))), assertNothingOverdue])
@@ -207,7 +215,7 @@ for (const knowsVersions of [true, false]) {
       const tenant = yield* interceptedTenant({ reads: () => counts.reads++ }).pipe(
         Effect.provideService(Backend.Backend, knowsVersions ? backend : { ...backend, directoryVersion: undefined })
       )
-      yield* inTenant(tenant)(Effect.andThen(Layer.build(Cart.layerInline(behaviour)), Effect.sleep("3 minutes")))
+      yield* inTenant(tenant)(Effect.andThen(startGauge, Effect.sleep("3 minutes")))
       assert.isAbove(counts.reads, 0)
       counts.reads = 0
       yield* Effect.sleep("1 hour")
@@ -227,7 +235,7 @@ test(
       let count = 0
       const tenant = yield* interceptedTenant({ rows: ({ length }) => count += length })
       yield* Effect.scoped(Effect.andThen(
-        inTenant(tenant)(Layer.build(Layer.fresh(Cart.layerInline(behaviour)))),
+        inTenant(tenant)(startGauge),
         Effect.sleep("90 seconds")
       ))
       assert.hasAllKeys(yield* gauges, ["idempotencyKeys", "events"])

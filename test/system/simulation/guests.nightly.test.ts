@@ -86,8 +86,8 @@ it.live("an idle process with layerInline uses the store only for its watch of t
       yield* Effect.sleep("2 minutes")
       counts.attempts = 0
       yield* Effect.sleep("3 hours")
-      // The watch is polled once after the tenant's last commit.
-      assert.isAtMost(counts.attempts, 1)
+      // The watch is polled once after each of the host's two sweeps of the expired keys, which are a minute apart.
+      assert.isAtMost(counts.attempts, 2)
     })
     yield* runIn(world, "guest", counting(counts)(asGuest(program)))
   })))

@@ -133,7 +133,6 @@ export const startGuest = Effect.fnUntraced(function*(behaviour: Behaviour, opti
   const context = guardContext(yield* Effect.context<never>())
   const activations = new ActivationTable({ tenant, behaviour, effects: NO_SIDE_EFFECTS, options, context })
   yield* withTenantScope(tenant, limitCache(options.maxCacheBytes))
-  ensureRemovalGauge(tenant, serverRemovals)
   const dispatcher: CallDispatcher = {
     role: "guest",
     definition: behaviour.definition,
