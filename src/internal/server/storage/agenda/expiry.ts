@@ -12,6 +12,8 @@
  * 2. A server with more expired rows than one transaction deletes goes behind the other servers that are due.
  * 3. Any other server is not visited again for a while (`revisitMillis`). A visit rewrites the server's agenda and its
  *    alarm, and can conflict with its calls, so it should find several records.
+ * 4. Each conflict halves the number of servers in a batch. A batch that keeps conflicting makes the calls to all of its
+ *    servers wait, and a wide one over busy servers conflicts nearly always.
  */
 import * as Effect from "effect/Effect"
 import * as Bytes from "../../../base/encoding/bytes.ts"
@@ -40,6 +42,12 @@ const MIN_DELAY_MILLIS = 1_000
 
 /** It exceeds the number of conflicts after which a transaction asks the other writers of a busy server to wait. */
 const MAX_ATTEMPTS = 8
+
+/** The servers that a batch may take in addition to those of the last one, unless it has conflicted (invariant 4). */
+const SERVER_LIMIT_STEP = 8
+
+/** With narrower batches, the round trips to a distant store would slow the removal too much. */
+const MIN_SERVER_LIMIT = 32
 
 /** Interval between two steps of the scan. */
 const SCAN_INTERVAL_MILLIS = 30 * 60_000
@@ -71,9 +79,14 @@ export const runExpiry = (
 ): Effect.Effect<never> => {
   // The servers of a batch share its rows equally. Each gets room for twice as many as those of the last batch had.
   let rowsPerServer = 1
+  let serverLimit = MAX_CLEANUP_ITEMS
   const process = (tx: Attempt, limit: number) => {
+    const hasConflicted = (tx.history?.conflicts ?? 0) > 0
+    serverLimit = hasConflicted
+      ? Math.max(MIN_SERVER_LIMIT, Math.ceil(serverLimit / 2))
+      : Math.min(MAX_CLEANUP_ITEMS, serverLimit + SERVER_LIMIT_STEP)
     const maxRows = tx.pageSize(limit)
-    const maxServers = Math.ceil(maxRows / (2 * rowsPerServer))
+    const maxServers = Math.min(serverLimit, Math.ceil(maxRows / (2 * rowsPerServer)))
     return processDueAlarms(tx, definition, { shards: getShards?.(), maxServers, maxRows })
   }
   return runSweeper(tenant, {
