@@ -32,7 +32,7 @@ import { throwIfUnknownOption } from "./internal/base/options/unknownOptions.ts"
 import { suspendUserEffect } from "./internal/base/telemetry/defects.ts"
 import { captureContext, withCapturedContext } from "./internal/base/telemetry/userContext.ts"
 import { makeOperator } from "./internal/tools/admin/audit/auditedMutation.ts"
-import { type Access, type AccessPolicy, denyOnFailure } from "./internal/tools/dashboard/api/authorization.ts"
+import { type Access, type AccessPolicy, denyOnFailure, runRule } from "./internal/tools/dashboard/api/authorization.ts"
 import { makeMiddleware, nodeRequestOf } from "./internal/tools/dashboard/middleware.ts"
 import * as Routes from "./internal/tools/dashboard/routes.ts"
 import * as Source from "./internal/tools/dashboard/source.ts"
@@ -50,7 +50,7 @@ export type { Operation } from "./internal/tools/dashboard/api/types.ts"
  * @category models
  */
 export interface Options<E, R> {
-  /** Decides whether a request is allowed. A failure or defect is logged and denies the request. */
+  /** Decides whether a request may run its operation, on any object of the tenant. A failure or defect is logged and denies the request. */
   readonly authorize: (access: Access) => Effect.Effect<boolean, E, R>
   /**
    * Returns the name of the signed-in user for the audit trail, or `undefined` if there is none. It is called for each
@@ -72,7 +72,7 @@ export interface Options<E, R> {
   /** The allowed values of the `Host` header, such as `admin.example.com`. Default: any host. */
   readonly hosts?: ReadonlyArray<string> | undefined
   /**
-   * The secret that encrypts the cursors of lists, which can contain the names of denied objects. Give all processes
+   * The secret that encrypts the cursors of lists, which can contain redacted concurrency keys. Give all processes
    * behind one load balancer the same long, random secret. Default: a new one for each layer.
    */
   readonly cursorSecret?: Redacted.Redacted<string> | undefined
@@ -135,7 +135,7 @@ export const layer = <E = never, R = never>(
       hosts: hosts === undefined ? undefined : new Set(hosts.map((host) => host.toLowerCase())),
       readOnly: readOnly || source.isReadOnly,
       authorize: (access) =>
-        Effect.orElseSucceed(call("authorize", access.request, () => authorize(access)), () => false),
+        Effect.orElseSucceed(call("authorize", access.request, () => runRule(authorize, access)), () => false),
       identify: (request) =>
         Effect.map(
           call("identify", request, () => identify?.(request) ?? Effect.undefined),
@@ -203,13 +203,16 @@ export const middleware = <Request extends IncomingMessage = IncomingMessage>(
     throw new TypeError("Dashboard.middleware needs the runtime of DgenPromise.make, and the option authorize")
   }
   const { authorize, identify, path = "/" } = options
-  const call = <A>(request: HttpServerRequest, use: (request: Request) => A | PromiseLike<A>) =>
-    Effect.promise(() => Promise.resolve(nodeRequestOf(request) as Request).then(use))
+  const call = <I, A>(use: (input: I) => A | PromiseLike<A>, input: I) =>
+    Effect.promise(() => Promise.resolve(input).then(use))
   const routes = layer({
     ...options,
     path,
-    authorize: (access) => call(access.request, (request) => authorize({ ...access, request })),
-    identify: identify && ((request) => call(request, identify))
+    authorize: ({ isWrite, operation, request, tenant }) => {
+      const access = { operation, isWrite, tenant, request: nodeRequestOf(request) as Request }
+      return runRule((guarded) => call(authorize, guarded), access)
+    },
+    identify: identify && ((request) => call(identify, nodeRequestOf(request) as Request))
   })
   return makeMiddleware(runtime, path.replace(/\/+$/, ""), routes)
 }

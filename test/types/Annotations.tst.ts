@@ -42,6 +42,12 @@ describe("annotations", () => {
     expect<DgenServer.CastTag<typeof Counter>>().type.toBe<"Add" | "Clear" | "Sync">()
   })
 
+  it("a rule of the dashboard can read no field that names an object", () => {
+    type Fields = "request" | "tenant" | "operation" | "isWrite"
+    expect<keyof Dashboard.Access>().type.toBe<Fields>()
+    expect<keyof Parameters<Dashboard.MiddlewareOptions<unknown>["authorize"]>[0]>().type.toBe<Fields>()
+  })
+
   it("Dashboard.Operation names exactly the operations that are declared", () => {
     expect<Dashboard.Operation>().type.toBe<QueryOperation | MutationOperation>()
   })

@@ -58,12 +58,9 @@ it.live("a problem and a log line name the session, prepared transaction, standb
           assert.match(yield* cli("--older-than", "0 seconds"), named)
           // The application's role cannot see when the session began, so the number of transactions decides.
           yield* run("DO $$ BEGIN FOR n IN 1..6000 LOOP PERFORM pg_current_xact_id(); COMMIT; END LOOP; END $$")
-          for (const isAllowed of [true, false]) {
-            const authorize = ({ operation }: { operation: string }) =>
-              Effect.succeed(isAllowed || operation === "tenants.problems")
-            const response = yield* (yield* mountDashboard({ path: "/ops", authorize }))("/ops/api/problems")
-            assert.strictEqual((yield* Effect.promise(() => response.text())).includes(`pid ${pid}`), isAllowed)
-          }
+          const request = yield* mountDashboard({ path: "/ops", authorize: () => Effect.succeed(true) })
+          const response = yield* request("/ops/api/problems")
+          assert.include(yield* Effect.promise(() => response.text()), `pid ${pid}`)
           // A blocker is logged once it is known to have lasted.
           const now = performance.now.bind(performance)
           yield* Effect.acquireRelease(

@@ -95,7 +95,7 @@ test(
       })
       yield* assertRecords(interrupt, { ...expected, outcome: "interrupted" })
 
-      if (mutation.target === undefined) return
+      if (mutation.hasNoEndpoint) return
       const body = { ...fields, operation: mutation.name, payload: input.payload }
       for (const [user, outcome] of [[`guest of ${mutation.name}`, "denied"], ["grace", "succeeded"]] as const) {
         const send = fetchApp("/dgen/api/mutate", {

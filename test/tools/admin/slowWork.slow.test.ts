@@ -4,7 +4,6 @@ import { Array, Effect, Layer, Schema } from "effect"
 import { Admin, DgenPersistence, DgenServer, DgenWorkflow, Tenant } from "effect-dgen"
 import { PersistedQueue } from "effect/persistence"
 import { Activity, DurableClock, Workflow } from "effect/workflow"
-import { redactProblems } from "../../../src/internal/tools/admin/tenants/operations.ts"
 import { addJobs, makeWork, memoryTest as test, StoreCounts } from "../../jobs/queues.ts"
 import { inOtherProcess, openLayer } from "../../jobs/support.ts"
 import { captureLogs } from "../../server/support.ts"
@@ -135,12 +134,6 @@ describe("code that hangs", () => {
     const { isTruncated, items } = yield* store.of(readProblems({ limit: 1 }))
     assert.deepStrictEqual([isTruncated, items.map(({ job }) => job?.id.json)], [true, ["invoice"]])
     assert.isBelow(store.reads, 200)
-  })
-
-  test("a viewer does not see a slow job that belongs to a server which the viewer may not read", function*() {
-    yield* observe(castToShop("Order"))
-    const { items } = yield* redactProblems(yield* readProblems(), ({ _tag }) => Effect.succeed(_tag !== "NamedJob"))
-    assert.notInclude(items.map(({ _tag }) => _tag), "slowJob")
   })
 })
 

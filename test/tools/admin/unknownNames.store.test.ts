@@ -221,17 +221,5 @@ storeSuite((store, backend) => {
         for (const request of misspelt) assert.strictEqual((yield* send(request)).status, 400, JSON.stringify(request))
         assert.deepStrictEqual(yield* tenantRows, before)
       }))
-
-    test("the dashboard does not suggest a name that the requester is not authorized to read", () =>
-      Effect.gen(function*() {
-        const send = yield* dashboard(({ definition, isWrite, job, tuid }) =>
-          isWrite || job?.type !== "llm" && !(definition === "Cart" && tuid?.[0] !== "aad")
-        )
-        for (const [request] of REQUESTS) {
-          const { status, text } = yield* send(request)
-          assert.strictEqual(status, 404, JSON.stringify(request))
-          assert.isUndefined(suggestionOf(text))
-        }
-      }))
   })
 })

@@ -1,87 +1,63 @@
 /** Tests the input that `authorize` receives, and that a denied request reveals and changes nothing. */
 import { assert, describe, it } from "@effect/vitest"
-import { Arbitrary, Effect, Layer, Logger, Schema } from "effect"
-import { type Dashboard, DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
+import { Arbitrary, Effect, Layer, Logger, Result, Schema } from "effect"
+import { MemoryBackend, Tenant } from "effect-dgen"
+import { setImmediate } from "node:timers/promises"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { QUERIES } from "../../../src/internal/tools/dashboard/endpoints.ts"
 import { cast, mountDashboard, MUTATION_HEADERS, seedJobs, test, tuidParam } from "./support.ts"
 
-const allowLettersOnly = ({ job }: Dashboard.Access) => Effect.succeed(job?.type === "letters")
 const LETTERS = "type=%22letters%22"
 const CART = `definition=Cart&tuid=${tuidParam("cart", 1)}`
 
-class Payroll extends DgenServer.Service<Payroll>()("Payroll", {
-  hosted: true,
-  state: Schema.Int,
-  messages: { Pay: DgenServer.cast() }
-}) {}
-
-const recordingAuthorizer = (allows: (access: Dashboard.Access) => boolean) => {
-  const seen: Array<Dashboard.Access> = []
-  return { seen, authorize: (access: Dashboard.Access) => Effect.sync(() => seen.push(access) > 0 && allows(access)) }
+/** Rules that no compiler has checked. Each would admit every request if a missing field were just `undefined`. */
+const RULES_BY_OBJECT: Record<string, (access: any) => boolean | Promise<boolean>> = {
+  ...Object.fromEntries(
+    ["definition", "tuid", "tag", "deadLetter", "message", "projection", "index", "job", "schedule", "workflow"].map(
+      (field) => [`reads ${field}`, (access: any) => access[field] !== "secret"]
+    )
+  ),
+  "destructures a field with a default": ({ tuid = [] }) => tuid[0] !== "cart",
+  "uses optional chaining": (access) => access?.job?.type !== "letters",
+  "catches the error of its read": (access) => Result.getOrElse(Result.try(() => !access.tuid), () => true),
+  "reads a field in a later task": (access) => setImmediate().then(() => !access.tuid).catch(() => true),
+  "spreads its input": (access) => ({ ...access }).definition !== "Cart",
+  "collects the other fields": ({ isWrite: _, ...rest }) => rest.definition !== "Cart",
+  "tests for a field with in": (access) => !("tuid" in access),
+  "tests for an own field": (access) => !Object.hasOwn(access, "tuid")
 }
 
 describe("dashboard authorization", () => {
+  for (const [title, rule] of Object.entries(RULES_BY_OBJECT)) {
+    const logged: Array<string> = []
+    test(
+      `a rule by object that ${title} denies reads and writes, and the log says what to do`,
+      Effect.gen(function*() {
+        yield* cast("Add", "private", ["cart", 1])
+        const fetchApp = yield* mountDashboard({ authorize: (access) => Effect.promise(async () => rule(access)) })
+        const body = { operation: "servers.kill", definition: "Cart", tuid: "[\"cart\",1]" }
+        const read = yield* fetchApp(`/dgen/api/server?${CART}`)
+        const write = yield* fetchApp("/dgen/api/mutate", { method: "POST", headers: MUTATION_HEADERS, body })
+        assert.deepStrictEqual([read.status, write.status], [401, 401])
+        assert.include(logged.join(), "give each a tenant")
+      }).pipe(Effect.provide(Logger.layer([Logger.map(Logger.formatSimple, (line) => logged.push(line))])))
+    )
+  }
+
   test(
-    "a parameter that an operation does not use is not passed to authorize",
+    "one call of authorize admits an operation for all objects of the tenant, and for none of another",
     Effect.gen(function*() {
       yield* Effect.andThen(cast("Add", "private", ["cart", 1]), seedJobs())
-      const byJob = yield* mountDashboard({ authorize: allowLettersOnly })
-      for (const path of [`server?${CART}&`, "servers?", "overview?", "about?"]) {
-        assert.strictEqual((yield* byJob(`/dgen/api/${path}${LETTERS}`)).status, 401, path)
-      }
-      const kill = { operation: "servers.kill", definition: "Cart", tuid: "[\"cart\",1]" }
-      for (const body of [kill, { ...kill, type: "\"letters\"" }]) {
-        const response = yield* byJob(`/dgen/api/mutate?${LETTERS}`, {
-          method: "POST",
-          headers: MUTATION_HEADERS,
-          body
+      yield* Effect.provide(Effect.andThen(cast("Add", "", ["cart", 2]), seedJobs()), Tenant.layer(["shop", "other"]))
+      const requests = [["jobs.list", LETTERS, 3], ["servers.list", "", 1], ["tenants.search", "text=cart", 1]] as const
+      for (const [allowed, params, count] of requests) {
+        const seen: Array<string> = []
+        const fetchApp = yield* mountDashboard({
+          authorize: ({ operation }) => Effect.succeed(seen.push(operation) > 0 && operation === allowed)
         })
-        assert.strictEqual(response.status, 401)
-      }
-      assert.strictEqual((yield* byJob(`/dgen/api/jobs.list?type=%22other%22&${LETTERS}`)).status, 401)
-      assert.strictEqual((yield* byJob(`/dgen/api/jobs.list?${LETTERS}`)).status, 200)
-
-      const byServer = yield* mountDashboard({ authorize: ({ tuid }) => Effect.succeed(tuid?.[1] === 1) })
-      for (const path of ["servers?", "overview?", "schedules.list?", "jobs.types?", `jobs.list?${LETTERS}&`]) {
-        assert.strictEqual((yield* byServer(`/dgen/api/${path}${CART}`)).status, 401, path)
-      }
-      assert.strictEqual((yield* byServer(`/dgen/api/server?${CART}`)).status, 200)
-    })
-  )
-
-  test(
-    "a list filtered by job type or definition does not reveal other job types or definitions",
-    Effect.gen(function*() {
-      yield* Effect.andThen(cast("Add", "private", ["cart", 1]), seedJobs())
-      yield* Tenant.transact(Payroll.castTx("Pay", undefined, { tuid: [1] }))
-      yield* Tenant.transact(Jobs.make("payroll", { data: Schema.Int }).add(1, 1))
-      const fetchApp = yield* mountDashboard({ authorize: () => Effect.succeed(true) })
-      const text = (path: string) =>
-        Effect.flatMap(fetchApp(`/dgen/api/${path}`), (response) => Effect.promise(() => response.text()))
-      assert.include(yield* text("jobs.types"), "payroll")
-      assert.notInclude(yield* text(`jobs.list?${LETTERS}`), "payroll")
-      assert.include(yield* text("overview"), "Payroll")
-      assert.notInclude(yield* text("servers?definition=Cart"), "Payroll")
-    })
-  )
-
-  test(
-    "authorize receives a normalized tuid, and the tag, dead letter or schedule of a mutation",
-    Effect.gen(function*() {
-      const { authorize, seen } = recordingAuthorizer(() => false)
-      const fetchApp = yield* mountDashboard({ authorize })
-      for (const tuid of ["[0.5]", "[double(0.5)]"]) yield* fetchApp(`/dgen/api/server?definition=Cart&tuid=${tuid}`)
-      assert.deepStrictEqual(seen.map(({ tuid }) => tuid), [[0.5], [0.5]])
-      const server = { definition: "Cart", tuid: "[1]" }
-      const changes = [
-        [{ operation: "servers.cast", ...server, tag: "Add" }, { tag: "Add" }],
-        [{ operation: "deadLetters.remove", ...server, id: "00" }, { deadLetter: "00" }],
-        [{ operation: "schedules.run", type: "1", name: "daily" }, { schedule: "daily" }]
-      ] as const
-      for (const [body, subject] of changes) {
-        yield* fetchApp("/dgen/api/mutate", { method: "POST", headers: MUTATION_HEADERS, body })
-        assert.deepInclude(seen.at(-1), subject)
+        const response = yield* fetchApp(`/dgen/api/${allowed}?${params}`)
+        const { items }: any = yield* Effect.promise(() => response.json())
+        assert.deepStrictEqual([items.length, seen], [count, [allowed]])
       }
     })
   )

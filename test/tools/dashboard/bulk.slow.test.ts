@@ -48,7 +48,7 @@ const seedWork = Effect.andThen(
   )
 )
 
-for (const { name } of BULK.filter(({ target }) => target !== undefined)) {
+for (const { name } of BULK.filter(({ hasNoEndpoint }) => !hasNoEndpoint)) {
   test(
     `${name} runs to its end although its request is closed`,
     Effect.gen(function*() {

@@ -413,7 +413,7 @@ describe("the dashboard's HTTP server", () => {
 
 describe("Dashboard.layer", () => {
   test(
-    "Dashboard.layer calls authorize for each request with the tenant, server, job and operation",
+    "Dashboard.layer calls authorize for each request with the tenant, the operation and whether it writes",
     Effect.gen(function*() {
       yield* seedStaticData
       const seen: Array<Dashboard.Access> = []
@@ -430,7 +430,7 @@ describe("Dashboard.layer", () => {
       assert.strictEqual((yield* fetchApp("/dgen/")).status, 401)
       assert.strictEqual((yield* fetchApp("/dgen", { headers })).status, 200)
       assert.strictEqual(
-        (yield* fetchApp(`/dgen/api/server?definition=Cart&tuid=${tuidParam("cart", 1)}`, { headers })).status,
+        (yield* fetchApp(`/dgen/api/servers.get?definition=Cart&tuid=${tuidParam("cart", 1)}`, { headers })).status,
         200
       )
       assert.strictEqual((yield* fetchApp(`/dgen/api/jobs.list?type=%22letters%22`, { headers })).status, 200)
@@ -442,26 +442,10 @@ describe("Dashboard.layer", () => {
       const remove = { operation: "jobs.remove", type: "\"letters\"", id: "\"dies\"" }
       assert.strictEqual((yield* fetchApp("/dgen/api/mutate", { ...write, body: remove })).status, 200)
 
-      // The parts of the server's page are authorized too.
-      const requests = seen.filter(({ isWrite, operation, tuid }) => isWrite || !tuid || operation === "servers.get")
       assert.isTrue(seen.every(({ tenant }) => tenant.join("/") === "shop/live"))
       assert.deepStrictEqual(
-        requests.map(({ isWrite, job, operation, tuid }) => ({ operation, isWrite, tuid, job })),
-        [
-          { operation: "page", isWrite: false, tuid: undefined, job: undefined },
-          { operation: "page", isWrite: false, tuid: undefined, job: undefined },
-          { operation: "page", isWrite: false, tuid: undefined, job: undefined },
-          { operation: "servers.get", isWrite: false, tuid: ["cart", 1], job: undefined },
-          { operation: "jobs.list", isWrite: false, tuid: undefined, job: { type: "letters", id: undefined } },
-          ...["dies", "ends", "waits"].map((id) => ({
-            operation: "jobs.get" as const,
-            isWrite: false,
-            tuid: undefined,
-            job: { type: "letters", id }
-          })),
-          { operation: "servers.kill", isWrite: true, tuid: ["cart", 1], job: undefined },
-          { operation: "jobs.remove", isWrite: true, tuid: undefined, job: { type: "letters", id: "dies" } }
-        ]
+        seen.map(({ isWrite, operation }) => isWrite ? `write ${operation}` : operation),
+        ["page", "page", "page", "servers.get", "jobs.list", "write servers.kill", "write jobs.remove"]
       )
     })
   )

@@ -3,7 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Effect } from "effect"
 import { type Dashboard, Tenant } from "effect-dgen"
 import { mailer, Order, orderDetail, orderRoute, seedIncident } from "./incident.ts"
-import { mountDashboard, MUTATION_HEADERS, seedJobs, seedStuckCarts, test, tuidParam, until } from "./support.ts"
+import { mountDashboard, MUTATION_HEADERS, seedStuckCarts, test, tuidParam, until } from "./support.ts"
 
 const mount = (allows: (access: Dashboard.Access) => boolean) =>
   Effect.map(mountDashboard({ authorize: (access) => Effect.succeed(allows(access)) }), (fetchApp) => {
@@ -20,37 +20,6 @@ const POISONED = { definition: "Order", tuid: "[\"poisoned\"]" }
 
 describe("the dashboard's API during an incident", () => {
   test(
-    "the search, the problems and the processes omit servers and jobs that the requester may not open",
-    Effect.gen(function*() {
-      yield* Effect.andThen(seedIncident, seedJobs("no stamp"))
-      const all = yield* mount(() => true)
-      const some = yield* mount(({ job, tuid }) => job === undefined && (tuid === undefined || tuid[0] === "blocked"))
-      for (
-        const [path, secret] of [
-          ["tenants.search?text=poi", "poisoned"],
-          ["tenants.search?text=dies", "letters"],
-          ["problems", "poisoned"],
-          ["problems", "the bank refused"],
-          ["problems", "no stamp"],
-          ["processes.list", "[\\\"locked\\\"]"]
-        ] as const
-      ) {
-        assert.include((yield* all.query(path)).text, secret)
-        const { status, text } = yield* some.query(path)
-        assert.strictEqual(status, 200)
-        assert.notInclude(text, secret)
-      }
-      const search = (text: string) =>
-        Effect.map(
-          some.query(`tenants.search?text=${text}`),
-          (response) => ({ ...response, text: response.text.replace(/"now":\d+/, "") })
-        )
-      assert.deepStrictEqual(yield* search("poisoned"), yield* search("absent"))
-      assert.include((yield* some.query("tenants.search?text=blo")).text, "blocked")
-    })
-  )
-
-  test(
     "the problems on the overview need the operation tenants.problems",
     Effect.gen(function*() {
       const { query } = yield* mount(({ operation }) => operation !== "tenants.problems")
@@ -60,20 +29,7 @@ describe("the dashboard's API during an incident", () => {
   )
 
   test(
-    "the processes omit the definitions, projections and job types that the requester may not open",
-    Effect.gen(function*() {
-      yield* seedIncident
-      const all = yield* mount(() => true)
-      const some = yield* mount(({ operation }) => operation === "processes.list")
-      assert.include((yield* all.query("processes.list")).text, "revenue")
-      const { items: rows } = JSON.parse((yield* some.query("processes.list")).text)
-      assert.lengthOf(rows, 1)
-      assert.notInclude(JSON.stringify(rows), "Order")
-    })
-  )
-
-  test(
-    "the page and the details of a server omit each part whose operation is denied",
+    "the page of a server omits each part whose operation is denied",
     Effect.gen(function*() {
       yield* seedIncident
       yield* seedStuckCarts()
@@ -87,10 +43,7 @@ describe("the dashboard's API during an incident", () => {
         ["servers.history", "server", ({ history }) => history.items[0]],
         ["servers.durableActions", "server", ({ actions }) => actions.items[0]],
         ["deadLetters.list", "server", ({ dead }) => dead.items[0]],
-        ["servers.queue", "server", ({ queue, server }) => queue.items[0] ?? server.failingMessage],
-        ["servers.queue", "servers.get", (server) => server.failingMessage ?? server.lockedMessage],
-        ["servers.state", "server", ({ server }) => server.state],
-        ["servers.state", "servers.get", ({ state }) => state],
+        ["servers.queue", "server", ({ queue }) => queue.items[0]],
         ["servers.state", "state", ({ entries }) => entries]
       ]
       for (const [operation, path, select] of parts) {
@@ -110,47 +63,16 @@ describe("the dashboard's API during an incident", () => {
   )
 
   test(
-    "a part of a state is authorized as its server, and is redacted",
+    "a part of a state is redacted",
     Effect.gen(function*() {
       yield* seedIncident
-      const { query } = yield* mount(({ operation, tuid }) =>
-        operation === "page" || operation === "servers.state" && tuid?.[0] === "poisoned"
-      )
+      const { query } = yield* mount(({ operation }) => operation === "page" || operation === "servers.state")
       const part = (name: string, path: string) => query(`state?definition=Order&tuid=${tuidParam(name)}&path=${path}`)
-      assert.strictEqual((yield* part("blocked", "[]")).status, 401)
       assert.include((yield* part("poisoned", "[\"customer\"]")).text, "Ada Lovelace")
       for (const path of ["[]", "[\"customer\"]", "[\"customer\",\"card\"]"]) {
         assert.notInclude((yield* part("poisoned", path)).text, "pin-4111")
       }
       for (const path of ["customer", "[1]", "{}"]) assert.strictEqual((yield* part("poisoned", path)).status, 400)
-    })
-  )
-
-  test(
-    "authorize receives the message, projection or index of a mutation",
-    Effect.gen(function*() {
-      let last: Dashboard.Access | undefined
-      const { mutate } = yield* mount((access) => (last = access, false))
-      const message = { definition: "Order", tuid: ["poisoned"], message: "00", deadLetter: undefined }
-      const named = { definition: "Order", name: "x" }
-      for (
-        const [body, subject] of [
-          [{ operation: "messages.retry", ...POISONED, id: "00" }, message],
-          [{ operation: "messages.deadLetter", ...POISONED, id: "00" }, message],
-          [{ operation: "messages.remove", ...POISONED, id: "00" }, message],
-          [{ operation: "projections.reset", ...named }, { definition: "Order", projection: "x" }],
-          [{ operation: "projections.retry", ...named }, { definition: "Order", projection: "x" }],
-          [{ operation: "projections.skip", ...named, cursor: "00" }, { definition: "Order", projection: "x" }],
-          [{ operation: "projections.remove", ...named }, { definition: "Order", projection: "x" }],
-          [{ operation: "indexes.drop", definition: "Order", index: "x", version: 2 }, {
-            definition: "Order",
-            index: { name: "x", version: 2 }
-          }]
-        ] as const
-      ) {
-        assert.strictEqual((yield* mutate(body)).status, 401)
-        assert.deepInclude<unknown>(last, { ...subject, operation: body.operation, isWrite: true })
-      }
     })
   )
 

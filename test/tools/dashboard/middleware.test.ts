@@ -118,7 +118,10 @@ it("the middleware records the user and the address of a change", async () => {
 it.each([
   ["throws", () => expect.unreachable()],
   ["rejects", () => Promise.reject(new Error("no session store"))],
-  ["returns a truthy value", () => "ada" as never]
+  ["returns a truthy value", () => "ada" as never],
+  ["reads the field of an object", ({ job }: any) => job?.type !== "payroll"],
+  ["reads that field of a copy", (access: any) => ({ ...access }).job === undefined],
+  ["catches the error of that read", (access: any) => Promise.resolve().then(() => !access.job).catch(() => true)]
 ])("the middleware denies a request if authorize %s", async (_, authorize) => {
   const { get, remove } = await serve(async (dgen) => Dashboard.middleware(dgen, { authorize }))
   expect([(await get("/")).status, (await remove()).status]).toEqual([401, 401])

@@ -28,9 +28,9 @@ const refused = (status: number) => ({ status, isStoreUsed: false })
 
 describe("admin operations in the dashboard", () => {
   for (const operation of OPERATIONS) {
-    if (operation.target === undefined) {
+    if (operation.hasNoEndpoint) {
       test(
-        `${operation.name} has no target, so it is refused for every requester and does not reach the store`,
+        `${operation.name} has no endpoint, so it is refused for every requester and does not reach the store`,
         Effect.gen(function*() {
           assert.deepStrictEqual(yield* send(operation, {}), refused(400))
           assert.deepStrictEqual(yield* send(operation, { isAllowed: false }), refused(401))

@@ -1,7 +1,7 @@
 /** The dashboard's HTTP API for workflows. */
 import { assert } from "@effect/vitest"
 import { Effect, Latch, Layer } from "effect"
-import { Admin, type Dashboard, DgenWorkflow, Tenant } from "effect-dgen"
+import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
 import { define } from "../../workflows/support.ts"
 import { dashboard } from "../admin/requests.ts"
@@ -42,7 +42,7 @@ test(
 )
 
 test(
-  "a child's step has its idempotency key, unless its payload has a secret or the user may not read it",
+  "a child's step has its idempotency key, unless its payload has a secret",
   Effect.gen(function*() {
     const { id: order } = yield* seedOrder
     const [Parent, Parcel] = [define("Parent"), define("Parcel")]
@@ -52,16 +52,14 @@ test(
     yield* Layer.build(Layer.provide(worker, DgenWorkflow.layer()))
     const { executionId: id } = yield* Tenant.transact(DgenWorkflow.startTx(Parent, { n: 1 }))
     yield* untilStatus("Parent", id, "suspended")
-    const denied = yield* Parcel.executionId({ n: 1042 })
-    const authorize = ({ workflow }: Dashboard.Access) => Effect.succeed(workflow?.id !== denied)
-    const request = yield* mountDashboard({ path: "/admin", authorize })
+    const request = yield* mountDashboard({ path: "/admin", authorize: () => Effect.succeed(true) })
     const readKeys = Effect.fnUntraced(function*(operation: string, execution: string) {
       const response = yield* request(`/admin/api/workflows.${operation}?${execution}`)
       const { items, waits }: any = yield* Effect.promise(() => response.json())
       return (items ?? waits).filter(({ kind }: any) => kind === "child").map((step: any) => step.childIdempotencyKey)
     })
     for (const operation of ["steps", "get"]) {
-      assert.deepStrictEqual(yield* readKeys(operation, `workflow=Parent&id=${id}`), ["1041"])
+      assert.sameMembers(yield* readKeys(operation, `workflow=Parent&id=${id}`), ["1041", "1042"])
       assert.deepStrictEqual(yield* readKeys(operation, `workflow=Order&id=${order}`), [undefined])
     }
   })
@@ -86,7 +84,7 @@ test(
 )
 
 test(
-  "the dashboard refuses a retry that would keep interrupted children, and names those that the user may read",
+  "the dashboard refuses a retry that would keep interrupted children, and names them",
   Effect.gen(function*() {
     const [Parent, Parcel] = [define("Parent"), define("Parcel")]
     const parcels = Effect.forEach([1, 2], (n) => Parcel.execute({ n }, { discard: true }))
@@ -94,9 +92,8 @@ test(
     yield* Layer.build(Layer.provide(worker, DgenWorkflow.layer()))
     const { executionId: id } = yield* Tenant.transact(DgenWorkflow.startTx(Parent, { n: 1 }))
     yield* untilStatus("Parent", id, "failed")
-    const [allowed, denied] = [yield* Parcel.executionId({ n: 1 }), yield* Parcel.executionId({ n: 2 })]
-    const authorize = ({ workflow }: Dashboard.Access) => Effect.succeed(workflow?.id !== denied)
-    const request = yield* mountDashboard({ path: "/admin", authorize })
+    const children = [yield* Parcel.executionId({ n: 1 }), yield* Parcel.executionId({ n: 2 })]
+    const request = yield* mountDashboard({ path: "/admin", authorize: () => Effect.succeed(true) })
     const requests = [
       [{ operation: "workflows.retry", workflow: "Parent", id, dryRun: true }, 200],
       [{ operation: "workflows.retry", workflow: "Parent", id }, 409],
@@ -106,70 +103,21 @@ test(
       const response = yield* request("/admin/api/mutate", { method: "POST", headers: MUTATION_HEADERS, body })
       const text = yield* Effect.promise(() => response.text())
       assert.strictEqual(response.status, status)
-      assert.match(text, RegExp(`interrupted.*Parcel.*${allowed}.*remove the execution`))
-      assert.notInclude(text, denied)
+      for (const child of children) assert.match(text, RegExp(`interrupted.*Parcel.*${child}.*remove the execution`))
     }
   })
 )
 
 test(
-  "a user who may read one workflow learns nothing about another, and changes nothing",
+  "the dashboard accepts an idempotency key, but audits the id of its execution",
   Effect.gen(function*() {
-    const { childId, id } = yield* seedOrder
-    const writes: Array<unknown> = []
-    const authorize = ({ isWrite, operation, workflow }: Dashboard.Access) => {
-      if (isWrite) writes.push([operation, workflow])
-      return Effect.succeed(!isWrite && workflow?.name === "Shipment")
-    }
-    const request = yield* mountDashboard({ path: "/admin", authorize })
-    const read = (path: string) =>
-      Effect.flatMap(
-        request(`/admin/api/${path}`),
-        (response) => Effect.promise(async () => `${response.status} ${await response.text()}`)
-      )
-    for (
-      const path of [
-        "workflows.types",
-        "workflows.list",
-        "workflows.list?workflow=Order",
-        `workflows.get?workflow=Order&id=${id}`
-      ]
-    ) {
-      assert.match(yield* read(path), /^401/)
-    }
-    const child = yield* read(`workflows.get?workflow=Shipment&id=${childId}`)
-    assert.match(child, /^200/)
-    assert.notInclude(child, id)
-    assert.match(yield* read("workflows.get?workflow=Shipment&id=x"), new RegExp(`^404(?!.*${childId})`))
-    const operations = ["workflows.interrupt", "workflows.resume", "workflows.retry", "workflows.remove"]
-    for (const operation of operations) {
-      const body = { operation, workflow: "Shipment", id: childId }
-      assert.strictEqual(
-        (yield* request("/admin/api/mutate", { method: "POST", headers: MUTATION_HEADERS, body })).status,
-        401
-      )
-    }
-    assert.deepStrictEqual(writes, operations.map((operation) => [operation, { name: "Shipment", id: childId }]))
-    const { mutate } = yield* serveAndSignIn({ readOnly: true })
-    assert.strictEqual(
-      (yield* mutate({ operation: "workflows.remove", workflow: "Order", id, force: true })).status,
-      403
-    )
-    yield* untilStatus("Order", id, "suspended")
-  })
-)
-
-test(
-  "the dashboard accepts an idempotency key, but authorizes and audits the id of its execution",
-  Effect.gen(function*() {
-    const { failed, hanging } = yield* seedPayments
-    const send = yield* dashboard(({ workflow }) => workflow?.id !== hanging)
+    const { failed } = yield* seedPayments
+    const send = yield* dashboard(() => true)
     const statusesOf = (id: string) =>
       Effect.forEach([
         ...["get", "steps"].map((verb) => `workflows.${verb}?workflow=Payment&id=${id}`),
         ...["interrupt", "retry", "resume"].map((verb) => ({ operation: `workflows.${verb}`, workflow: "Payment", id }))
       ], (request) => Effect.map(send(request), ({ status }) => status))
-    assert.deepStrictEqual(yield* statusesOf("order-1042"), [401, 401, 401, 401, 401])
     assert.deepStrictEqual(yield* statusesOf("order-1043"), [200, 200, 200, 200, 200])
     const trail = JSON.stringify(yield* Tenant.transact(Admin.audit.list()))
     assert.include(trail, failed)

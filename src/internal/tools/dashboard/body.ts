@@ -1,5 +1,5 @@
 /**
- * Reads the JSON body of a dashboard request that changes the store. The body names the operation and the object to
+ * Reads the JSON body of a dashboard request that changes the store. The body names the operation to
  * authorize, so it must be read first. Only a small amount is read before authorization, so that a stranger cannot make
  * the process buffer megabytes.
  */

@@ -2,8 +2,8 @@
  * The dashboard's routes: static files, queries and mutations. The store is not read until a request has passed the
  * access policy, except to record that a signed-in user was denied a mutation.
  *
- * A request is parsed into a `Plan`: its *subject*, which is the operation and the objects that it names, and a
- * function that runs it. The application's `authorize` decides on the subject.
+ * A request is parsed into a `Plan`: its operation, and a function that runs it. The application's `authorize` decides
+ * on the operation.
  */
 import * as Effect from "effect/Effect"
 import { identity } from "effect/Function"
@@ -14,7 +14,7 @@ import type { Tenant } from "../../../Tenant.ts"
 import { logError, logWarning } from "../../base/telemetry/logging.ts"
 import type { Failure } from "../admin/operation/operation.ts"
 import { type AccessPolicy, checkAccess, checkOrigin, DENIED, RequestError } from "./api/authorization.ts"
-import { type Params, type Plan, readSubject, type RunContext } from "./api/endpoint.ts"
+import type { Params, Plan, RunContext } from "./api/endpoint.ts"
 import { parseMutation } from "./api/operations.ts"
 import type { About } from "./api/types.ts"
 import * as Assets from "./assets.ts"
@@ -22,7 +22,6 @@ import { readBody } from "./body.ts"
 import { QUERIES } from "./endpoints.ts"
 import * as Responses from "./responses.ts"
 import type { Session } from "./session.ts"
-import { withSuggestion } from "./suggestions.ts"
 
 /**
  * Timeout for a query, in milliseconds. Without it, a request would wait while transactions retry against an
@@ -40,7 +39,7 @@ export interface DashboardSource {
   readonly lastStoreError: (waitedMillis: number) => Effect.Effect<string | undefined>
   /** Runs a step whose result is not sent, such as recording a denied mutation in the audit trail. */
   readonly runInTenant: <A>(effect: Effect.Effect<A, Failure, Tenant>) => Effect.Effect<A, RequestError>
-  readonly run: <A>(plan: Plan<A>, mayRead: RunContext["mayRead"]) => Effect.Effect<A, RequestError>
+  readonly run: <A>(plan: Plan<A>, mayRun: RunContext["mayRun"]) => Effect.Effect<A, RequestError>
 }
 
 /**
@@ -94,11 +93,11 @@ export const add = Effect.fnUntraced(
   function*(router: HttpRouter, policy: AccessPolicy, source: DashboardSource, mount: MountOptions) {
     const { base, session } = mount
     const checkPage = (request: HttpServerRequest) =>
-      checkAccess(policy, { ...readSubject("page"), tenant: source.tenant, request })
+      checkAccess(policy, { operation: "page", isWrite: false, tenant: source.tenant, request })
 
     /** Fails unless the requester may run a plan. */
-    const authorize = (request: HttpServerRequest, { onDenied = Effect.void, subject }: Plan<unknown>) => {
-      const access = { ...subject, tenant: source.tenant, request }
+    const authorize = (request: HttpServerRequest, { isWrite, onDenied = Effect.void, operation }: Plan<unknown>) => {
+      const access = { operation, isWrite, tenant: source.tenant, request }
       // A failure to record the denial is ignored, so that a denied requester does not even learn that the store is
       // down.
       const record = () =>
@@ -111,21 +110,18 @@ export const add = Effect.fnUntraced(
       request: HttpServerRequest,
       parse: Effect.Effect<Plan<A>, RequestError>
     ) {
-      // A malformed request has no subject. Only a requester that may open the page receives the validation error.
-      const requested = yield* Effect.tapError(parse, (error) => error === DENIED ? Effect.void : checkPage(request))
-      const requestedAccess = yield* authorize(request, requested)
-      // The lookup reads the store, so it follows the first check. What it finds needs a check of its own.
-      const resolved = requested.resolve && (yield* withQueryTimeout(source, source.runInTenant(requested.resolve)))
-      const [plan, access] = resolved ? [resolved, yield* authorize(request, resolved)] : [requested, requestedAccess]
+      // A malformed request has no plan. Only a requester that may open the page receives the validation error.
+      const plan = yield* Effect.tapError(parse, (error) => error === DENIED ? Effect.void : checkPage(request))
+      const access = yield* authorize(request, plan)
       const result = source.run(
         plan,
-        (operation, target) =>
+        (operation) =>
           Effect.map(
-            policy.authorize({ ...access, ...readSubject(operation, target) }),
+            policy.authorize({ ...access, operation, isWrite: false }),
             (isAllowed) => isAllowed === true
           )
       )
-      return yield* withSuggestion(policy, access, access.isWrite ? result : withQueryTimeout(source, result))
+      return yield* plan.isWrite ? result : withQueryTimeout(source, result)
     })
 
     const api = (

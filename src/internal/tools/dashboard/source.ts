@@ -1,7 +1,6 @@
 /**
  * Runs the dashboard's authorized requests (*plans*) against one tenant. It is the routes' only access to the store, so
- * every response passes through it. It removes the store's details from failures, and hides errors that
- * name objects which the user may not read.
+ * every response passes through it. It removes the store's details from failures.
  */
 import type * as Cause from "effect/Cause"
 import * as Clock from "effect/Clock"
@@ -10,20 +9,14 @@ import * as Fiber from "effect/Fiber"
 import * as Redacted from "effect/Redacted"
 import type * as Scope from "effect/Scope"
 import type { Tenant } from "../../../Tenant.ts"
-import type * as Tuple from "../../../Tuple.ts"
 import { withCleanContext } from "../../base/platform/asyncContext.ts"
 import { isUnreadableSecret, UNREADABLE_SECRET } from "../../base/redaction/unreadableSecret.ts"
 import { logError } from "../../base/telemetry/logging.ts"
 import { CurrentTenant } from "../../store/tenant/service.ts"
-import { transact } from "../../store/transaction/retries/retryLoop.ts"
-import { withAttempt } from "../../store/transaction/service.ts"
 import { lastStoreError } from "../../store/transaction/storeErrors.ts"
-import { readJobServers } from "../admin/jobs/operations.ts"
 import { makeCursorCipher } from "./api/cursors.ts"
 import { sanitizeErrors } from "./api/errors.ts"
-import { redactErrors } from "./api/errorTexts.ts"
 import * as Samples from "./api/samples.ts"
-import { mayOpen } from "./api/subjects.ts"
 import type { DashboardSource } from "./routes.ts"
 
 export interface SourceOptions {
@@ -59,8 +52,6 @@ export const make = Effect.fnUntraced(function*(
   const context = {
     samples,
     outlastRequest: outlastRequest(yield* Effect.scope),
-    jobServers: (type: Tuple.Element, id: Tuple.Element) =>
-      transact(tenant, withAttempt((tx) => readJobServers(tx, type, id))),
     values: options.values,
     cursors: makeCursorCipher(options.cursorSecret && Redacted.value(options.cursorSecret))
   }
@@ -73,13 +64,9 @@ export const make = Effect.fnUntraced(function*(
     lastStoreError: (waitedMillis) =>
       Clock.clockWith((clock) => Effect.succeed(lastStoreError(tenant.backend, clock, waitedMillis))),
     runInTenant,
-    run: (plan, mayRead) => {
-      const request = { ...context, mayRead }
-      const result = Effect.flatMap(
-        runInTenant(plan.run(request)),
-        (body) => redactErrors(body, (subject) => mayOpen(request, subject))
-      )
-      return plan.subject.isWrite ? Effect.ensuring(result, samples.invalidate) : result
+    run: (plan, mayRun) => {
+      const result = runInTenant(plan.run({ ...context, mayRun }))
+      return plan.isWrite ? Effect.ensuring(result, samples.invalidate) : result
     }
   }
 })

@@ -40,7 +40,7 @@ import { printElement } from "../display/tupleSyntax.ts"
 import { InvalidOption, NameNotFound } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
 import { isServerStored } from "../operation/nameLookup.ts"
-import type { Failure, Mutation, Target } from "../operation/operation.ts"
+import type { Failure, Mutation } from "../operation/operation.ts"
 import { runTransaction } from "../operation/scan.ts"
 
 /** Who requests a mutation, from where, and with which tool. */
@@ -215,30 +215,38 @@ const takeDenialQuota = Effect.fnUntraced(function*(tx: Attempt, { user = "" }: 
   return true
 })
 
+/** The fields with which the inputs of all mutations name a server, a job or an execution. */
+interface NamedObject extends Partial<Input.Server> {
+  readonly type?: Tuple.Element
+  readonly workflow?: string
+  readonly id?: Tuple.Element
+}
+
 /**
- * Returns whether a target names a server, a job or an execution that is not stored. These are snapshot reads, or each
+ * Returns whether an input names a server, a job or an execution that is not stored. These are snapshot reads, or each
  * message of a busy server would make the denial's transaction retry. A concurrent erasure of the id still causes a
  * retry, through `Trail.restartAppends`.
  */
-const isMissing = Effect.fnUntraced(function*(tx: Attempt, { definition, job, tuid, workflow }: Partial<Target>) {
+const isMissing = Effect.fnUntraced(function*(tx: Attempt, { definition, id, tuid, type, workflow }: NamedObject) {
   if (tuid !== undefined) return !(yield* isServerStored(tx, { name: definition!, tuid }))
-  if (job?.id !== undefined) {
-    if (validateElement(job.id) !== undefined) return true
-    return !(yield* JobRows.of(genericJobScope(tx, job.type).keys).has(tx, [job.id], "snapshot"))
+  if (id === undefined) return false
+  if (type !== undefined) {
+    if (validateElement(id) !== undefined) return true
+    return !(yield* JobRows.of(genericJobScope(tx, type).keys).has(tx, [id], "snapshot"))
   }
-  if (workflow?.id === undefined) return false
-  const stateKey = WorkflowLayout.keyOf(tx, { workflow: workflow.name, id: workflow.id }, "state")
+  if (workflow === undefined) return false
+  const stateKey = WorkflowLayout.keyOf(tx, { workflow, id: String(id) }, "state")
   return (yield* tx.get(stateKey, "snapshot")) === undefined
 })
 
 /** Records that a mutation was denied. Beyond the user's quota, it logs a warning instead. */
-export const recordDenial = Effect.fnUntraced(function*(mutation: Mutation, input: unknown, operator: Operator) {
+export const recordDenial = Effect.fnUntraced(function*(mutation: Mutation, input: NamedObject, operator: Operator) {
   const isRecorded = yield* runTransaction(Effect.fnUntraced(function*(tx) {
     const hasQuota = yield* takeDenialQuota(tx, operator)
     if (!hasQuota) return false
     const record = { ...makeRecord(tx, mutation, input, operator), outcome: "denied" } as const
     // The id of a missing object may have been erased, and must not be stored again.
-    const isUnknown = yield* isMissing(tx, mutation.target?.(input) ?? {})
+    const isUnknown = yield* isMissing(tx, input)
     yield* append(tx, isUnknown ? Trail.keepInput(record, ["definition", "type", "workflow"]) : record)
     return true
   }))

@@ -27,7 +27,7 @@ import * as Input from "../operation/input.ts"
 import type { ListOptions } from "../operation/listOptions.ts"
 import * as Operation from "../operation/operation.ts"
 import { runTransaction } from "../operation/scan.ts"
-import { plural, serverSubject, type Subject } from "../problems/problem.ts"
+import { plural } from "../problems/problem.ts"
 
 /**
  * The record of a mutation that was requested through the CLI or the dashboard. Its `outcome` is one of:
@@ -58,7 +58,7 @@ export interface AuditRow {
    * and durations are in milliseconds. It has no payload, no idempotency key and no id that the mutation erases.
    */
   readonly input: Readonly<Record<string, string>>
-  /** Whether `input` lacks fields that were erased, were rejected as unknown or invalid, or are denied to the viewer. */
+  /** Whether `input` lacks fields that were erased, or were rejected as unknown or invalid. */
   readonly isRedacted: boolean
   /** By the clock of the tool's process. */
   readonly startedAt: DateTime.Utc
@@ -116,31 +116,6 @@ const listRecords = Effect.fnUntraced(function*({ cursor, limit }: ListOptions &
   return { items: page.items.filter(Table.isIntact).map(toRow), cursor: page.cursor }
 })
 
-/** Returns the most specific object that a recorded input names. */
-const subjectOf = (input: AuditRow["input"]): Subject | Operation.NamedJob => {
-  const { definition, id, index, name, tuid, type, version, workflow } = input
-  const element = (text: string) => ({ text, json: undefined })
-  if (workflow !== undefined) {
-    return id === undefined ? { _tag: "Workflow", workflow } : { _tag: "Execution", workflow, id }
-  }
-  if (type !== undefined) {
-    if (id !== undefined) return { _tag: "NamedJob", type: element(type), id: element(id) }
-    if (name !== undefined) return { _tag: "Schedule", type: element(type), name }
-    return { _tag: "JobType", type: element(type) }
-  }
-  if (definition === undefined) return { _tag: "Store" }
-  if (tuid !== undefined) return serverSubject(definition, { text: tuid, elements: [] })
-  if (index !== undefined) return { _tag: "Index", definition, name: index, version: Number(version) }
-  return name === undefined ? { _tag: "Definition", definition } : { _tag: "Projection", definition, name }
-}
-
-/**
- * Hides the input of a record if it names an object that the viewer may not read. The rest of the record stays visible,
- * so that a reviewer does not take a filtered trail for the whole.
- */
-const withoutDeniedInput = (row: AuditRow, mayRead: Operation.MayRead): Effect.Effect<AuditRow> =>
-  Effect.map(mayRead(subjectOf(row.input)), (isVisible) => isVisible ? row : { ...row, input: {}, isRedacted: true })
-
 const setRetention = Effect.fnUntraced(function*(
   { onProgress, retention }: { readonly retention: number } & Operation.WithProgress
 ) {
@@ -189,15 +164,12 @@ const formatInput = ({ input, isRedacted }: AuditRow): string => {
   return fields.join(" ")
 }
 
-/** The dashboard offers no operation whose `target` is `undefined`, so its users cannot remove their own traces. */
+/** The dashboard offers only the list, so its users cannot remove their own traces. */
 export const auditOperations = {
   list: Operation.list("audit.list", {
     description: "List who has changed what through the CLI or the dashboard, newest first",
     limit: { default: 100, max: 1_000 },
-    target: () => ({}),
     run: listRecords,
-    reveals: Operation.onlyTarget,
-    redact: withoutDeniedInput,
     columns: (row) => ({
       NUMBER: row.number,
       TIME: row.startedAt,
@@ -215,7 +187,7 @@ export const auditOperations = {
     arguments: {
       retention: Input.fromRule(Options.finiteDuration(MIN_RETENTION_MILLIS), "text", "Such as \"2200 days\"")
     },
-    target: undefined,
+    hasNoEndpoint: true,
     ownsTransactions: true,
     confirm: ({ retention }) => `Permanently delete audit records once they are ${formatDuration(retention)} old?`,
     run: setRetention,
@@ -228,7 +200,7 @@ export const auditOperations = {
         Input.fromRule(Options.rule(Schema.NonEmptyString, "a non-empty string"), "text", "An id, such as user-7")
       )
     },
-    target: undefined,
+    hasNoEndpoint: true,
     ownsTransactions: true,
     confirm: ({ id }) => `Permanently remove ${formatJson(id)} from all audit records?`,
     run: erase,

@@ -23,7 +23,6 @@ import { invalidOption } from "../operation/listOptions.ts"
 import { requireJobType } from "../operation/nameLookup.ts"
 import * as Operation from "../operation/operation.ts"
 import type { ScanPage } from "../operation/scan.ts"
-import { type Subject, toElementRow } from "../problems/problem.ts"
 import { MAX_COUNT } from "../tenants/stats.ts"
 import { mayShowKeys, nameField, requireWorkflow } from "../workflows/list.ts"
 import { type KeyListOptions, type KeyRow, type KeyScan, listKeys } from "./keyList.ts"
@@ -137,23 +136,16 @@ const SET_LIMITS = {
   }
 }
 
-/** Makes the dashboard also require access to the workflow or the server definition that owns the job type, if any. */
-const revealsType = (_: unknown, { type }: OfType): ReadonlyArray<Subject> => [
-  { _tag: "JobType", type: toElementRow(type) }
-]
-
 export const jobKeyOperations = {
   keys: Operation.list("jobs.keys", {
     ...onType,
     ...KEYS,
-    description: "List the concurrency keys of a type, with their backlogs and why they wait",
-    reveals: revealsType
+    description: "List the concurrency keys of a type, with their backlogs and why they wait"
   }),
   getLimits: Operation.query("jobs.getLimits", {
     ...onType,
     ...GET_LIMITS,
-    description: "Show the limits that set-limits has stored for a job type or a key",
-    reveals: revealsType
+    description: "Show the limits that set-limits has stored for a job type or a key"
   }),
   setLimits: Operation.mutation("jobs.setLimits", {
     ...onType,
@@ -163,22 +155,19 @@ export const jobKeyOperations = {
 }
 
 const onWorkflow = {
-  arguments: { workflow: nameField("Name of the workflow, such as Order") },
-  target: ({ workflow }: { readonly workflow: string }) => ({ workflow: { name: workflow, id: undefined } })
+  arguments: { workflow: nameField("Name of the workflow, such as Order") }
 }
 
 export const workflowKeyOperations = {
   keys: Operation.list("workflows.keys", {
     ...onWorkflow,
     ...KEYS,
-    description: "List the concurrency keys of a workflow, with their backlogs and why they wait",
-    reveals: Operation.onlyTarget
+    description: "List the concurrency keys of a workflow, with their backlogs and why they wait"
   }),
   getLimits: Operation.query("workflows.getLimits", {
     ...onWorkflow,
     ...GET_LIMITS,
-    description: "Show the limits that set-limits has stored for a workflow or a key",
-    reveals: Operation.onlyTarget
+    description: "Show the limits that set-limits has stored for a workflow or a key"
   }),
   setLimits: Operation.mutation("workflows.setLimits", {
     ...onWorkflow,

@@ -1,7 +1,7 @@
 /**
  * The admin operations that list, pause and resume job types, and the lookup of a type that the other job operations
  * share. Tools do not have the application's definitions, so everything comes from stored rows. Durable actions and
- * workflow executions also run as jobs, and the name of such a type tells its owner (`ownerOf`).
+ * workflow executions also run as jobs, and the name of such a type tells its owner.
  */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
@@ -43,7 +43,7 @@ import * as Input from "../operation/input.ts"
 import type { ListOptions } from "../operation/listOptions.ts"
 import { requireJobType } from "../operation/nameLookup.ts"
 import * as Operation from "../operation/operation.ts"
-import { type ElementRow, type Subject, toElementRow } from "../problems/problem.ts"
+import { type ElementRow, toElementRow } from "../problems/problem.ts"
 
 /** Maximum and default number of schedules in one page. */
 export const MAX_SCHEDULES_PER_PAGE = 1_000
@@ -103,11 +103,8 @@ export interface OfType {
   readonly type: Tuple.Element
 }
 
-/** The arguments and the target of an operation on all jobs of a type. */
-export const onType = {
-  arguments: { type: jobType },
-  target: ({ type }: OfType) => ({ job: { type, id: undefined } })
-}
+/** The arguments of an operation on all jobs of a type. */
+export const onType = { arguments: { type: jobType } }
 
 /** Returns the name of the workflow whose executions run as jobs of this type. */
 export const workflowOf = (type: Tuple.Element): string | undefined => {
@@ -119,17 +116,6 @@ export const workflowOf = (type: Tuple.Element): string | undefined => {
 export const describeType = (type: Tuple.Element): string => {
   const action = parseActionJobType(type)
   return action ? sanitizeText(`${action.name}.${action.tag}`) : printElement(workflowOf(type) ?? type)
-}
-
-/** Returns the workflow, execution or definition that is named by a job type, or by the type and id of a job. */
-export const ownerOf = (
-  type: Tuple.Element,
-  id?: Tuple.Element
-): Extract<Subject, { readonly _tag: "Definition" | "Workflow" | "Execution" }> | undefined => {
-  const workflow = workflowOf(type)
-  const action = parseActionJobType(type)
-  if (workflow === undefined) return action && { _tag: "Definition", definition: action.name }
-  return id === undefined ? { _tag: "Workflow", workflow } : { _tag: "Execution", workflow, id: String(id) }
 }
 
 /** Runs an operation on a type that exists. */
@@ -218,9 +204,7 @@ export const jobTypeOperations = {
     description: "List job types with their numbers of jobs by state",
     options: { type: Input.optional(Input.described(jobType, "Only this job type")) },
     limit: { default: 100, max: 1_000 },
-    target: ({ type }) => type === undefined ? {} : onType.target({ type }),
     run: listJobTypes,
-    reveals: ({ type }) => [{ _tag: "JobType", type }],
     columns: ({ counts, limits, oldestDueAt, schedules, type, ...row }, now) => ({
       TYPE: type,
       DUE: counts.due,

@@ -2,9 +2,6 @@
  * The admin operations that list, show, requeue and remove jobs. They use only stored rows, because the CLI and the
  * dashboard do not have the definition of the job type.
  *
- * A job can name other objects: its parents, the server whose durable action it is, and the recipient of its
- * continuation. The `withoutDenied…` functions hide what the viewer (the user of the dashboard) may not read.
- *
  * A *durable action* is a side effect that a server has requested. It waits in the server's *outbox*, a queue whose
  * first action runs as a job. A *continuation* (`onEnd`) is the message that tells a server how a job has ended. A
  * job's *parents* are the jobs that it waits for. A `mask` says which fields of a job's data are secret.
@@ -21,7 +18,6 @@ import * as Listing from "../../../jobs/operations/list.ts"
 import * as Operations from "../../../jobs/operations/operations.ts"
 import { tryLoad } from "../../../jobs/storage/indexes.ts"
 import { readJobManifest } from "../../../jobs/storage/manifest.ts"
-import { parseParentFailure } from "../../../jobs/storage/parentFailure.ts"
 import { hasEnded } from "../../../jobs/storage/parents.ts"
 import { JobRows, readData, type StoredJobRow } from "../../../jobs/storage/row.ts"
 import { requeueAction } from "../../../server/features/outbox/admin.ts"
@@ -39,14 +35,7 @@ import * as Pagination from "../operation/listOptions.ts"
 import { requireJobType } from "../operation/nameLookup.ts"
 import * as Operation from "../operation/operation.ts"
 import { runTransaction } from "../operation/scan.ts"
-import {
-  type ElementRow,
-  plural,
-  type Problem,
-  serverSubject,
-  type Subject,
-  toElementRow
-} from "../problems/problem.ts"
+import { type ElementRow, plural, toElementRow } from "../problems/problem.ts"
 import type { ReadOptions } from "../servers/detail.ts"
 import { mayShowKeys } from "../workflows/list.ts"
 import {
@@ -282,63 +271,6 @@ const toBulkOptions = ({ onProgress, prefix, state }: Input.Decoded<typeof BULK_
 const describePrefix = (prefix: Tuple.Tuple | undefined): string =>
   prefix === undefined ? "" : ` with the id prefix ${printElement(prefix)}`
 
-const serverSubjects = ({ action, onEnd }: JobServers): ReadonlyArray<Subject> =>
-  [action, onEnd].flatMap((server) => server === undefined ? [] : [serverSubject(server.definition, server.tuid)])
-
-/** A job belongs to the server that requested it, and to the server that receives its outcome. */
-export const jobSubjects = (
-  { id, type, ...servers }: JobServers & Pick<JobRow, "type" | "id">
-): ReadonlyArray<Subject> => [{ _tag: "Job", type, id }, ...serverSubjects(servers)]
-
-/** Returns the servers to which a job belongs, or none if the job is missing or damaged. */
-export const readJobServers = (tx: Attempt, type: Tuple.Element, id: Tuple.Element) =>
-  Effect.map(
-    JobRows.in(tx.prefix, [type]).get(tx, [id], "snapshot"),
-    (row) => row ? serverSubjects(toJobServers(type, row)) : []
-  )
-
-/** Removes the name and the error of a job that the viewer may not read from the problem of a server. */
-export const withoutDeniedJob = <P extends Problem<string>>(problem: P, mayRead: Operation.MayRead): Effect.Effect<P> =>
-  problem.job === undefined ? Effect.succeed(problem) : Effect.map(
-    mayRead({ _tag: "NamedJob", ...problem.job }),
-    (isVisible) => isVisible ? problem : { ...problem, job: undefined, error: undefined }
-  )
-
-/**
- * The error of a job whose parent has failed names that parent and can quote its error. This cuts the text before the
- * first parent that the viewer may not read, or that cannot be identified.
- */
-export const withoutDeniedParents = Effect.fnUntraced(function*(error: string, mayRead: Operation.MayRead) {
-  for (const { index, parent } of parseParentFailure(error)) {
-    const isVisible = parent !== undefined && (yield* mayRead({
-      _tag: "NamedJob",
-      type: { text: parent.type, json: undefined },
-      id: { text: parent.id, json: undefined }
-    }))
-    if (!isVisible) return `${error.slice(0, index)}a parent job did not finish`
-  }
-  return error
-})
-
-/** Hides the payload of a durable action from a viewer who may not list the actions of its server. */
-export const withoutDeniedPayload = Effect.fnUntraced(function*(
-  payload: Value,
-  server: Pick<Operation.ServerPart, "definition" | "tuid">,
-  mayRead: Operation.MayRead
-): Effect.fn.Return<Value> {
-  if (yield* mayRead(Operation.serverPart("servers.durableActions", server))) return payload
-  return { _tag: "Hidden", reason: "you may not read the durable actions of its server", bytes: payload.bytes }
-})
-
-/** The dashboard shows a job only if the viewer may read all objects in `reveals`, and then applies `redact`. */
-const disclosure = {
-  reveals: jobSubjects,
-  redact: Effect.fnUntraced(function*(row: JobRow, mayRead: Operation.MayRead): Effect.fn.Return<JobRow> {
-    const data = row.action === undefined ? row.data : yield* withoutDeniedPayload(row.data, row.action, mayRead)
-    return { ...row, data, error: yield* withoutDeniedParents(row.error, mayRead) }
-  })
-}
-
 export const jobState = Input.oneOf(STATES, "Only jobs in this state")
 
 const idPrefix = Input.fromRule(
@@ -357,8 +289,7 @@ const jobId = Input.fromValidator<Tuple.Element>(
 )
 
 const onOne = {
-  arguments: { type: jobType, id: jobId },
-  target: ({ id, type }: Job) => ({ job: { type, id } })
+  arguments: { type: jobType, id: jobId }
 }
 
 export const jobOperations = {
@@ -375,7 +306,6 @@ export const jobOperations = {
     },
     limit: { default: 100, max: Listing.PAGE_LIMIT },
     run: listJobs,
-    ...disclosure,
     columns: ({ action, ...job }, now) => ({
       ID: job.id,
       ...action && { SERVER: `${action.definition} ${action.tuid.text}` },
@@ -392,8 +322,7 @@ export const jobOperations = {
     ...onOne,
     description: "Show one job",
     options: Input.display,
-    run: getJob,
-    ...disclosure
+    run: getJob
   }),
   requeue: Operation.mutation("jobs.requeue", {
     ...onOne,

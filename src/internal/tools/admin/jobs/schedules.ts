@@ -101,7 +101,6 @@ const onOne = <A>(
   pastTense: string
 ) => ({
   arguments: { type: jobType, name: Input.text("Name of the schedule") },
-  target: ({ name, type }: Schedule) => ({ job: { type, id: undefined }, schedule: name }),
   run: ({ name, type }: Schedule) => withExistingType(type, (model) => use(model, name)),
   report: (_: A, { name }: Schedule) => `${pastTense} the schedule ${name}.`
 })
@@ -111,12 +110,10 @@ export const scheduleOperations = {
     description: "List the schedules of one job type, or of all types",
     arguments: { type: Input.optional(jobType) },
     limit: { default: MAX_SCHEDULES_PER_PAGE, max: MAX_SCHEDULES_PER_PAGE },
-    target: ({ type }) => type === undefined ? {} : { job: { type, id: undefined } },
     run: ({ cursor, limit, type }) =>
       type === undefined
         ? readOfAllTypes(limit, cursor)
         : withExistingType(type, () => readOfType(type, limit, cursor)),
-    reveals: ({ name, type }) => [{ _tag: "Schedule", type, name }],
     columns: (row) => ({
       TYPE: row.type,
       NAME: row.name,

@@ -3,13 +3,9 @@
  * derived from it (decision 28). The name is `noun.verb`, as in `Admin`.
  *
  * An operation is a *mutation*, which changes the store, a *query*, which returns one result, or a *list*, which
- * returns pages. Its *target* is what its input names, such as one server. The *viewer* is the user who receives its
- * result.
+ * returns pages.
  *
- * 1. The input is decoded once. The target that is authorized and the operation that runs use that same value.
- * 2. A list or a query must say which objects its results reveal. The dashboard withholds a result unless the viewer
- *    may read all of them, and it applies the limit of a list afterwards.
- * 3. A tool runs a mutation only through `auditedMutation.ts`, which records every field of its input that is not private.
+ * A tool runs a mutation only through `auditedMutation.ts`, which records every field of its input that is not private.
  */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
@@ -18,68 +14,14 @@ import * as Stream from "effect/Stream"
 import type { BackendError } from "../../../../BackendError.ts"
 import type { Tenant } from "../../../../Tenant.ts"
 import type { Transaction } from "../../../../Transaction.ts"
-import type * as Tuple from "../../../../Tuple.ts"
 import type { Page } from "../../../base/encoding/page.ts"
 import { oneAtATime } from "../../../store/transaction/attempt/oneAtATime.ts"
-import type { Tuid } from "../display/tupleSyntax.ts"
 import type { Value } from "../display/values.ts"
-import type { Subject } from "../problems/problem.ts"
 import type { Count } from "../tenants/stats.ts"
 import type { InvalidOption } from "./errors.ts"
 import * as Input from "./input.ts"
 import { validateCursor } from "./listOptions.ts"
 import { adaptively, type PageSource, runTransaction, streamRows } from "./scan.ts"
-
-/** The objects that an operation reads or changes. A field that is `undefined` does not narrow the operation. */
-export interface Target {
-  /** The name of the server's definition. Together with `tuid`, it is the server's address. */
-  readonly definition: string | undefined
-  /** The server's tuid, if the operation targets one server. */
-  readonly tuid: Tuple.Tuple | undefined
-  /** The tag of the message that `servers.cast` sends. */
-  readonly tag: string | undefined
-  /** The id of the targeted dead letter. */
-  readonly deadLetter: string | undefined
-  /** The id of the targeted message in a queue. */
-  readonly message: string | undefined
-  /** The name of the targeted projection of `definition`. */
-  readonly projection: string | undefined
-  /** The targeted index of `definition`. */
-  readonly index: { readonly name: string; readonly version: number } | undefined
-  /** The targeted job, or all jobs of a type if `id` is `undefined`. */
-  readonly job: { readonly type: Tuple.Element; readonly id: Tuple.Element | undefined } | undefined
-  /** The name of the targeted schedule. Its job type is in `job`. */
-  readonly schedule: string | undefined
-  /** The targeted execution, or all executions of a workflow if `id` is `undefined`. */
-  readonly workflow: { readonly name: string; readonly id: string | undefined } | undefined
-}
-
-/**
- * A job that is known only by its type and id. The viewer must also be allowed to read the server that requested it and
- * the server that receives its outcome, so authorization first looks those up.
- */
-export interface NamedJob extends Omit<Extract<Subject, { readonly _tag: "Job" }>, "_tag"> {
-  readonly _tag: "NamedJob"
-}
-
-/** A part of a server, such as its state. A viewer may see it only if allowed to run the `operation` that reads it. */
-export interface ServerPart {
-  readonly _tag: "ServerPart"
-  readonly operation: "servers.state" | "servers.queue" | "servers.events" | "servers.durableActions"
-  readonly definition: string
-  readonly tuid: Tuid
-}
-
-export const serverPart = (
-  operation: ServerPart["operation"],
-  { definition, tuid }: Pick<ServerPart, "definition" | "tuid">
-): ServerPart => ({ _tag: "ServerPart", operation, definition, tuid })
-
-/** Returns whether the viewer may read an object. It runs the application's code, so never call it in a transaction. */
-export type MayRead = (subject: Subject | NamedJob | ServerPart) => Effect.Effect<boolean>
-
-/** The viewer of `Admin` and of the CLI, who has access to the store. */
-export const mayReadAll: MayRead = () => Effect.succeed(true)
 
 /** A value that the CLI can print in a table. */
 export type Cell = string | number | boolean | DateTime.Utc | Count | Value | { readonly text: string } | undefined
@@ -92,27 +34,16 @@ export interface Failure {
 interface Common<I> {
   /** The help text of the CLI. */
   readonly description: string
-  /** What the dashboard authorizes. `undefined` if no target describes the operation, which then has no endpoint. */
-  readonly target: ((input: I) => Partial<Target>) | undefined
+  /** Whether only `Admin` and the CLI offer the operation, and the dashboard does not. */
+  readonly hasNoEndpoint?: boolean
   /**
-   * Replaces another name of the target, such as an idempotency key, with its id. It returns the same object if there is
-   * nothing to replace. It runs first, so that authorization and the audit trail see the id.
+   * Replaces another name of an object, such as an idempotency key, with its id. It runs first, so that the audit trail
+   * records the id.
    */
   readonly resolve?: (input: NoInfer<I>) => Effect.Effect<NoInfer<I>, never, Transaction>
   /** Whether the operation starts its own transactions, and so requires `Tenant`. Otherwise it runs in the caller's. */
   readonly ownsTransactions?: boolean
 }
-
-/** What a row or a result tells its viewer. */
-export interface Disclosure<I, A> {
-  /** The objects, other than the target, that the value names or quotes. */
-  readonly reveals: (value: A, input: I) => ReadonlyArray<Subject>
-  /** Removes the parts that reveal further objects, if the rest of the value is useful without them. */
-  readonly redact?: (value: A, mayRead: MayRead, input: I) => Effect.Effect<A>
-}
-
-/** The `reveals` of a value that is part of the operation's target, such as a message of the targeted server. */
-export const onlyTarget = (): ReadonlyArray<Subject> => []
 
 /** What a tool adds to the input of a mutation. */
 export interface WithProgress {
@@ -127,8 +58,6 @@ interface MutationFields<I, A, E, R> extends Common<I> {
   readonly run: (input: I & WithProgress) => Effect.Effect<A, E, R>
   /** The number of changed objects, for the audit trail. An output that is itself that number needs none. */
   readonly count?: (output: NoInfer<A>) => number
-  /** Removes what the viewer may not read from the output, before `report` receives it. */
-  readonly redact?: (output: NoInfer<A>, mayRead: MayRead, input: I) => Effect.Effect<NoInfer<A>>
   /** One sentence that tells the operator what has happened. */
   readonly report: (output: NoInfer<A>, input: I) => string
   /** One sentence for the totals of `onProgress`. Default: the `report` of the number of changed objects. */
@@ -142,21 +71,13 @@ interface MutationFields<I, A, E, R> extends Common<I> {
   readonly warn?: (input: I) => Effect.Effect<string | undefined, Failure, Transaction>
 }
 
-interface QueryFields<I, A, E, R> extends Common<I>, Disclosure<I, A> {
-  /**
-   * A query with a limit, such as a search, must itself skip the objects that `mayRead` denies, so that they do not use
-   * up the limit. It then needs `ownsTransactions`, because `mayRead` must not run in a transaction.
-   */
-  readonly run: (input: I, mayRead: MayRead) => Effect.Effect<A, E, R>
+interface QueryFields<I, A, E, R> extends Common<I> {
+  readonly run: (input: I) => Effect.Effect<A, E, R>
 }
 
-interface ListFields<I, P extends Page<unknown>, E, R> extends Common<I>, Disclosure<I, P["items"][number]> {
+interface ListFields<I, P extends Page<unknown>, E, R> extends Common<I> {
   readonly limit: { readonly default: number; readonly max: number }
-  /** A list whose rows contain limited lists must own its transactions, and skip the entries that `mayRead` denies. */
-  readonly run: (
-    input: I & { readonly limit: number; readonly cursor: string | undefined },
-    mayRead: MayRead
-  ) => Effect.Effect<P, E, R>
+  readonly run: (input: I & { readonly limit: number; readonly cursor: string | undefined }) => Effect.Effect<P, E, R>
   /** Whether `run` validates cursors of another format than that of `base/encoding/cursor.ts`. */
   readonly hasOwnCursors?: true
   /** The cells of a row in the CLI's table, by the titles of their columns. */
@@ -201,7 +122,7 @@ const declare = (
   call: (...parameters: ReadonlyArray<unknown>) =>
     Input.decodeCall(declaration, parameters).pipe(
       Effect.flatMap(declaration.resolve ?? Effect.succeed),
-      Effect.flatMap((input) => declaration.run(input, mayReadAll))
+      Effect.flatMap((input) => declaration.run(input))
     )
 })
 
@@ -256,10 +177,10 @@ export const list = <
   const { hasOwnCursors, limit, options } = declaration
   const paging = { limit: Input.limit(limit.default, limit.max), cursor: Input.cursor }
   // The field accepts any text, because the dashboard decrypts a cursor only after it has decoded the request.
-  const run = (input: any, ...rest: ReadonlyArray<unknown>) =>
+  const run = (input: any) =>
     Effect.andThen(
       validateCursor(hasOwnCursors ? undefined : input.cursor),
-      () => (declaration.run as any)(input, ...rest) as Effect.Effect<P, E>
+      () => (declaration.run as any)(input) as Effect.Effect<P, E>
     )
   return declare("list", name, { ...declaration as any, options: { ...options, ...paging }, run })
 }
@@ -272,11 +193,10 @@ export const toFunctions = <Group extends Readonly<Record<string, Pick<Any, "cal
 /** Runs a query for a tool, in a transaction of its own if it needs one. */
 export const execute = <I, A, E>(
   { ownsTransactions, run }: Pick<Query<string, I, A, E>, "kind" | "ownsTransactions" | "run">,
-  input: I,
-  mayRead = mayReadAll
+  input: I
 ): Effect.Effect<A, E | BackendError, Tenant> => {
-  if (ownsTransactions) return run(input, mayRead) as Effect.Effect<A, E, Tenant>
-  return runTransaction(() => run(input, mayRead) as Effect.Effect<A, E, Transaction>)
+  if (ownsTransactions) return run(input) as Effect.Effect<A, E, Tenant>
+  return runTransaction(() => run(input) as Effect.Effect<A, E, Transaction>)
 }
 
 /** Maximum number of rows per transaction of a scan, so that its snapshot does not expire. */
@@ -285,11 +205,10 @@ const MAX_ROWS_PER_TRANSACTION = 200
 /** Returns the pages of a list for a decoded input. Each page is read in a transaction of its own. */
 export const pages = <I, P extends Page<unknown>, E>(
   { limit: { max }, ownsTransactions, run }: Pick<List<string, I, P, E>, "limit" | "ownsTransactions" | "run">,
-  input: I,
-  mayRead = mayReadAll
+  input: I
 ): PageSource<P["items"][number], E> => {
   const read = (limit: number, cursor: string | undefined, scanLimit: number): Effect.Effect<P, E, any> =>
-    run({ ...input, limit: Math.min(limit, max), cursor, scanLimit }, mayRead)
+    run({ ...input, limit: Math.min(limit, max), cursor, scanLimit })
   return ownsTransactions ? read : adaptively(Math.min(max, MAX_ROWS_PER_TRANSACTION), read)
 }
 
@@ -302,17 +221,3 @@ export const toStream = <I, P extends Page<unknown>, E>(operation: List<string, 
     Input.decodeCall(operation, parameters),
     (input: any) => streamRows(pages(operation, input), input.limit, input.cursor)
   ))
-
-/** Returns the values that a viewer may see, without the parts that the viewer may not see. */
-export const disclose = <I, A>({ redact, reveals }: Disclosure<I, A>, input: I, mayRead: MayRead) =>
-  Effect.fnUntraced(function*(values: ReadonlyArray<A>): Effect.fn.Return<ReadonlyArray<A>> {
-    const visible = yield* Effect.filter(values, (value) => mayReadEach(mayRead, reveals(value, input)))
-    return redact === undefined ? visible : yield* Effect.forEach(visible, (value) => redact(value, mayRead, input))
-  })
-
-export const mayReadEach = Effect.fnUntraced(
-  function*(mayRead: MayRead, subjects: ReadonlyArray<Subject | ServerPart>) {
-    for (const subject of subjects) if (!(yield* mayRead(subject))) return false
-    return true
-  }
-)

@@ -90,19 +90,6 @@ export const adaptively = <Row, E>(max: number, read: PageReader<Row, E>): PageS
     readAdaptively(pageSize, (size) => read(Math.min(size, limit), cursor, Math.min(size, scanLimit)))
 }
 
-/** Passes each page through `keep`, outside its transaction. A row that is dropped does not count towards any limit. */
-export const filterPages = <Row, E>(
-  source: PageSource<Row, E>,
-  keep: (rows: ReadonlyArray<Row>) => Effect.Effect<ReadonlyArray<Row>>
-): PageSource<Row, E> =>
-  Effect.fnUntraced(function*(limit, cursor, scanLimit) {
-    const page = yield* source(limit, cursor, scanLimit)
-    const items = yield* keep(page.items)
-    const scanned = page.scanned ?? page.items.length
-    const dropped = page.items.length - items.length
-    return { items, cursor: page.cursor, scanned: Math.max(0, scanned - dropped) }
-  })
-
 /** Reads pages and merges them into a single page, until the list ends or one of the given bounds is reached. */
 export const collect = Effect.fnUntraced(function*<Row, E>(
   source: PageSource<Row, E>,

@@ -110,9 +110,6 @@ export type Subject =
 
 export const serverSubject = (definition: string, tuid: Tuid): Subject => ({ _tag: "Server", definition, tuid })
 
-/** Replaces the part of an error that the viewer may not see. */
-export const DENIED_ERROR = "the error is about an object that you may not read"
-
 /** Names a subject for display, such as `Cart ["ada"]`. */
 export const formatSubject = (subject: Subject): string => {
   switch (subject._tag) {

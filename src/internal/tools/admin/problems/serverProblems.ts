@@ -242,12 +242,6 @@ const longLock: Rule = (facts) =>
     remedy: "Check the logs of that process, and set or shorten lockTimeout. " + UNLOCK
   }
 
-/** These problems name a host and a pid. A viewer who may not list the processes gets the following texts instead. */
-export const DESCRIPTIONS_WITHOUT_PROCESS: Readonly<Record<string, string>> = {
-  abandonedLock: "The lock has expired, or belongs to a process that is not alive.",
-  longLock: "A locked handler still holds the lock."
-}
-
 const noHost: Rule = ({ head, hosted, isUnattended, lock }) =>
   hosted && isUnattended && {
     _tag: "noHost",

@@ -33,11 +33,9 @@ import { storeTimeMillis } from "../../../store/transaction/storeTime.ts"
 import { type Address, peekState, type State, Statuses } from "../../../workflows/storage/layout.ts"
 import { jobTypeOf } from "../../../workflows/storage/stateMachine.ts"
 import { type JobTypeRow, readJobTypeRow, workflowOf } from "../jobs/jobTypes.ts"
-import { jobSubjects, toJobServers } from "../jobs/operations.ts"
 import type * as Pagination from "../operation/listOptions.ts"
 import { readManifest } from "../operation/nameLookup.ts"
-import type { MayRead } from "../operation/operation.ts"
-import { adaptively, collect, filterPages, type PageReader, runTransaction } from "../operation/scan.ts"
+import { adaptively, collect, type PageReader, runTransaction } from "../operation/scan.ts"
 import { readRegistry, type Registry, serverRoles } from "../processes/liveness.ts"
 import { readDefinitionNames } from "../servers/addressScan.ts"
 import { indexAdmin, type IndexRow } from "../servers/indexes.ts"
@@ -46,7 +44,7 @@ import { projectionOperations, type ProjectionRow } from "../servers/projections
 import { readStopCause, STOP_REMEDIES } from "../workflows/detail.ts"
 import { readExecutionRows } from "../workflows/list.ts"
 import { overloadProblems } from "./overloadProblems.ts"
-import { plural, type Problem, serverSubject, type StuckReason, type Subject, toElementRow } from "./problem.ts"
+import { plural, type Problem, serverSubject, type StuckReason, type Subject } from "./problem.ts"
 import { removalReaders } from "./removalProblems.ts"
 import { slowJobReader } from "./slowJobProblems.ts"
 import { readUnreadyProblems } from "./unreadyProblems.ts"
@@ -104,8 +102,6 @@ export interface TenantProblem extends
   >
 {
   readonly subject: Subject
-  /** The servers and the job to which `error` belongs, other than the subject. */
-  readonly errorSubjects?: ReadonlyArray<Subject> | undefined
 }
 
 /**
@@ -153,8 +149,6 @@ interface Context {
   readonly cutoffMillis: number
   readonly olderThan: number
   readonly limit: number
-  /** Whether the viewer, the user who receives the report, may see a subject. */
-  readonly mayRead: MayRead
   /** The job types found so far whose jobs may be running in a live process, by their text. */
   readonly busyTypes: Map<string, Tuple.Element>
   isTruncated: boolean
@@ -183,8 +177,7 @@ const indexProblems = Effect.fnUntraced(function*(definition: string, index: Ind
     remedy: hasNoHost
       ? "Start a host whose definition declares it. If the version is obsolete, run `indexes drop`."
       : "List the servers with `indexes problems`, and change their states or the index function.",
-    error: first && sanitizeText(`${first.tuid.text}: ${first.problem}`),
-    errorSubjects: first && [{ _tag: "Server", definition, tuid: first.tuid }]
+    error: first && sanitizeText(`${first.tuid.text}: ${first.problem}`)
   }] satisfies Array<TenantProblem>
 })
 
@@ -237,8 +230,7 @@ const projectionProblems = (row: ProjectionRow, context: Context): ReadonlyArray
       remedy: attempts === 0
         ? "Delete what it has derived and run `projections reset`, which delivers the events again. Or run `projections remove`."
         : `Fix the cause of the error, and ${resume}.${skip}`,
-      error: sanitizeText((source ?? "") + message),
-      errorSubjects: event && [{ _tag: "Server", definition, tuid: event.tuid }]
+      error: sanitizeText((source ?? "") + message)
     }]
   }
   if (!isOld(startedAt, context)) return []
@@ -330,8 +322,7 @@ const failingExecution = Effect.fnUntraced(function*(tx: Attempt, { id, workflow
     description: "The execution's last run has failed. It is retried automatically.",
     startedAt: toDateTime(job.addedAt),
     remedy: "Deploy a version that can run it, or give it up with `workflows interrupt --unsafe`.",
-    error: sanitizeText(job.error),
-    errorSubjects: jobSubjects({ type: toElementRow(jobTypeOf(workflow)), id: toElementRow(id) })
+    error: sanitizeText(job.error)
   }
 })
 
@@ -374,9 +365,7 @@ const jobTypeProblems = Effect.fnUntraced(function*(type: Tuple.Element, context
       description: `There are dead ${row.action === undefined ? "jobs" : "durable actions"}: ${row.counts.dead}.`,
       startedAt: oldest && toDateTime(oldest.row.endedAt),
       remedy: "Read the errors with `jobs list --state dead`, then use `jobs requeue` or `jobs remove`.",
-      error: oldest && sanitizeText(oldest.row.error),
-      errorSubjects: oldest &&
-        jobSubjects({ type: row.type, id: toElementRow(oldest.id), ...toJobServers(type, oldest.row) })
+      error: oldest && sanitizeText(oldest.row.error)
     })
   }
   return problems
@@ -415,15 +404,14 @@ const problemReader = <Row, E>(
     return { items: found.flat(), scanned: page.items.length, cursor: page.cursor }
   })
 
-/** Collects up to `limit` rows whose subjects the viewer may read. */
-const collectVisible = Effect.fnUntraced(function*<Row>(
+/** Collects up to `limit` rows, and notes in the context if there may be more. */
+const collectRows = Effect.fnUntraced(function*<Row>(
   context: Context,
   readPage: PageReader<Row, never>,
-  subjectOf: (row: Row) => Subject,
   scanLimit = Infinity
 ) {
-  const { limit, mayRead } = context
-  const source = filterPages(adaptively(100, readPage), Effect.filter((row: Row) => mayRead(subjectOf(row))))
+  const { limit } = context
+  const source = adaptively(100, readPage)
   const { cursor, items, scanned } = yield* collect(source, { limit, scanLimit, timeLimitMillis: TIME_LIMIT_MILLIS })
   // Reaching `scanLimit` alone is no sign of further problems.
   const isOnlyAtScanLimit = scanned >= scanLimit && items.length < limit
@@ -432,14 +420,12 @@ const collectVisible = Effect.fnUntraced(function*<Row>(
   return items.slice(0, limit)
 })
 
-const subjectOf = ({ subject }: TenantProblem) => subject
-
 const searchDefinition = Effect.fnUntraced(function*(definition: string, context: Context) {
   const own = yield* runTransaction((tx) => definitionProblems(tx, definition, context))
   const stuck = serverPageReader({ definition, stuck: true, olderThan: context.olderThan })
-  const servers = yield* collectVisible(context, stuck, ({ tuid }) => serverSubject(definition, tuid))
+  const servers = yield* collectRows(context, stuck)
   return [
-    ...yield* Effect.filter(own, ({ subject }) => context.mayRead(subject)),
+    ...own,
     ...servers.flatMap(({ problems, tuid }) =>
       problems.map((problem): TenantProblem => ({ ...problem, subject: serverSubject(definition, tuid) }))
     )
@@ -454,16 +440,15 @@ const searchJobTypes = Effect.fnUntraced(function*(context: Context) {
     if (workflow !== undefined) workflows.add(workflow)
     return jobTypeProblems(type, context)
   }
-  const problems = yield* collectVisible(
+  const problems = yield* collectRows(
     context,
-    problemReader((page) => withAttempt((tx) => readTypes(tx, page)), find),
-    subjectOf
+    problemReader((page) => withAttempt((tx) => readTypes(tx, page)), find)
   )
   for (const workflow of workflows) {
     if (problems.length > limit) break
     problems.push(
-      ...yield* collectVisible(context, executionReader(workflow, "stopped", stoppedExecution), subjectOf),
-      ...yield* collectVisible(context, executionReader(workflow, "running", failingExecution), subjectOf, limit + 1)
+      ...yield* collectRows(context, executionReader(workflow, "stopped", stoppedExecution)),
+      ...yield* collectRows(context, executionReader(workflow, "running", failingExecution), limit + 1)
     )
   }
   context.isTruncated ||= problems.length > limit
@@ -472,18 +457,14 @@ const searchJobTypes = Effect.fnUntraced(function*(context: Context) {
 
 /** Returns the oldest slow jobs, so that many that are merely long do not hide one that hangs. */
 const searchSlowJobs = Effect.fnUntraced(function*(context: Context) {
-  const { busyTypes, cutoffMillis, limit, mayRead } = context
+  const { busyTypes, cutoffMillis, limit } = context
   const bounds = { scanLimit: MAX_RUNNING_JOBS, timeLimitMillis: TIME_LIMIT_MILLIS }
   const search = (type: Tuple.Element) => collect(adaptively(100, slowJobReader(type, cutoffMillis)), bounds)
   const pages = yield* Effect.forEach(busyTypes.values(), search, { concurrency: 4 })
   const found = pages.flatMap(({ items }) => items)
-  const visible: Array<TenantProblem> = []
-  for (const problem of found.sort((a, b) => a.startedAt!.epochMilliseconds - b.startedAt!.epochMilliseconds)) {
-    if (visible.length > limit) break
-    if (yield* mayRead(problem.job ? { _tag: "NamedJob", ...problem.job } : problem.subject)) visible.push(problem)
-  }
-  context.isTruncated ||= visible.length > limit || pages.some(({ cursor }) => cursor !== undefined)
-  return visible.slice(0, limit)
+  found.sort((a, b) => a.startedAt!.epochMilliseconds - b.startedAt!.epochMilliseconds)
+  context.isTruncated ||= found.length > limit || pages.some(({ cursor }) => cursor !== undefined)
+  return found.slice(0, limit)
 })
 
 /** A dead durable action is also a dead job. The problem of its server says more than that of its job type. */
@@ -494,26 +475,24 @@ const withoutRepeatedActions = (problems: ReadonlyArray<TenantProblem>): Readonl
   )
 }
 
-/** Finds the problems whose subjects the viewer may read. Denied subjects do not count towards the limit. */
 export const findProblems = Effect.fnUntraced(function*(
-  { limit, olderThan }: { readonly limit: number; readonly olderThan: number },
-  mayRead: MayRead
+  { limit, olderThan }: { readonly limit: number; readonly olderThan: number }
 ): Effect.fn.Return<ProblemReport, BackendError, Tenant> {
   const registry = yield* runTransaction(readRegistry)
   const nowMillis = storeTimeMillis((yield* CurrentTenant).backend, yield* Clock.Clock)
   const { isTruncated, names } = yield* runTransaction((tx) => readDefinitionNames(tx, MAX_DEFINITIONS))
   const cutoffMillis = Math.max(-Number.MAX_SAFE_INTEGER, nowMillis - olderThan)
-  const context: Context = { registry, cutoffMillis, olderThan, limit, mayRead, busyTypes: new Map(), isTruncated }
+  const context: Context = { registry, cutoffMillis, olderThan, limit, busyTypes: new Map(), isTruncated }
   const ofStore = storeProblems(yield* CurrentTenant, olderThan, nowMillis)
   const ofProjection = (row: ProjectionRow) => Effect.succeed(projectionProblems(row, context))
   const found = yield* Effect.all([
-    Effect.flatMap(runTransaction(pauseProblems), Effect.filter(({ subject }) => mayRead(subject))),
-    Effect.flatMap(ofStore, Effect.filter(({ subject }) => mayRead(subject))),
-    Effect.flatMap(runTransaction(readUnreadyProblems), Effect.filter(({ subject }) => mayRead(subject))),
-    Effect.filter(overloadProblems(registry, nowMillis), ({ subject }) => mayRead(subject)),
+    runTransaction(pauseProblems),
+    ofStore,
+    runTransaction(readUnreadyProblems),
+    Effect.succeed(overloadProblems(registry, nowMillis)),
     ...names.map((definition) => searchDefinition(definition, context)),
-    collectVisible(context, problemReader(projectionOperations.list.call, ofProjection), subjectOf),
-    ...removalReaders(cutoffMillis).map((reader) => collectVisible(context, reader, subjectOf)),
+    collectRows(context, problemReader(projectionOperations.list.call, ofProjection)),
+    ...removalReaders(cutoffMillis).map((reader) => collectRows(context, reader)),
     searchJobTypes(context)
   ], { concurrency: 4 })
   const items = withoutRepeatedActions([...found.flat(), ...yield* searchSlowJobs(context)])

@@ -4,7 +4,7 @@
  * servers and the running jobs find them, and their tokens identify the owners.
  *
  * A process holds a server's *lock* while a handler works outside a transaction, and a *lease* on each job or
- * projection that it runs. The *viewer* is the user who receives the list, and `mayRead` says what they may see.
+ * projection that it runs.
  */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
@@ -23,14 +23,14 @@ import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { formatAge } from "../display/format.ts"
 import { parseElementArgument, printElement, type Tuid } from "../display/tupleSyntax.ts"
 import { workflowOf } from "../jobs/jobTypes.ts"
-import { type JobRow, jobSubjects, toJobServers } from "../jobs/operations.ts"
+import { type JobRow, toJobServers } from "../jobs/operations.ts"
 import type { InvalidOption } from "../operation/errors.ts"
 import type * as Pagination from "../operation/listOptions.ts"
 import { readManifest } from "../operation/nameLookup.ts"
 import * as Operation from "../operation/operation.ts"
-import { adaptively, collect, filterPages, runTransaction } from "../operation/scan.ts"
-import { type ElementRow, serverSubject, type Subject, toElementRow } from "../problems/problem.ts"
-import { serverPageReader, type ServerRow } from "../servers/list.ts"
+import { adaptively, collect, runTransaction } from "../operation/scan.ts"
+import { type ElementRow, toElementRow } from "../problems/problem.ts"
+import { serverPageReader } from "../servers/list.ts"
 import { type ProcessRef, readRegistryFrom, type RegisteredProcess, type Registry } from "./liveness.ts"
 
 /**
@@ -97,14 +97,11 @@ const namesOf = (process: RegisteredProcess, kind: string) => rolesOf(process, k
 
 const workerTypesOf = (process: RegisteredProcess) => rolesOf(process, "worker").map(([type]) => type!)
 
-const readLocks = Effect.fnUntraced(function*(server: string, mayRead: Operation.MayRead) {
+const readLocks = Effect.fnUntraced(function*(server: string) {
   const manifest = yield* runTransaction((tx) => readManifest(tx, server))
   if (manifest?.messages.some(({ locks }) => locks) !== true) return { held: [], isTruncated: false }
   // With an age of zero, every lock makes its server stuck.
-  const source = filterPages(
-    adaptively(200, serverPageReader({ definition: server, stuck: true, olderThan: 0 })),
-    Effect.filter(({ tuid }: ServerRow) => mayRead(serverSubject(server, tuid)))
-  )
+  const source = adaptively(200, serverPageReader({ definition: server, stuck: true, olderThan: 0 }))
   const { cursor, items } = yield* collect(source, LOCK_SEARCH)
   const held = items.flatMap(({ lock, tuid }) =>
     lock === undefined
@@ -114,7 +111,7 @@ const readLocks = Effect.fnUntraced(function*(server: string, mayRead: Operation
   return { held, isTruncated: cursor !== undefined }
 })
 
-const readLeases = Effect.fnUntraced(function*(registry: Registry, type: Tuple.Element, mayRead: Operation.MayRead) {
+const readLeases = Effect.fnUntraced(function*(registry: Registry, type: Tuple.Element) {
   const readPage = (limit: number, cursor: string | undefined) =>
     Effect.map(Effect.orDie(Listing.readPage(genericModel(type), { state: "running", limit, cursor })), (page) => ({
       cursor: page.cursor,
@@ -123,10 +120,7 @@ const readLeases = Effect.fnUntraced(function*(registry: Registry, type: Tuple.E
         item: { type: toElementRow(type), id: toElementRow(id), ...toJobServers(type, row) }
       }))
     }))
-  const source = filterPages(
-    adaptively(Listing.PAGE_LIMIT, readPage),
-    (rows) => Effect.filter(rows, ({ item }) => Operation.mayReadEach(mayRead, jobSubjects(item)))
-  )
+  const source = adaptively(Listing.PAGE_LIMIT, readPage)
   const { cursor, items } = yield* collect(source, LEASE_SEARCH)
   return { held: items, isTruncated: cursor !== undefined }
 })
@@ -151,8 +145,7 @@ const heldBy = <A>(holdings: ReadonlyArray<Holdings<A>>, { id }: ProcessRef): Re
   holdings.flatMap(({ held }) => held.flatMap(({ item, owner }) => owner === id ? [item] : []))
 
 const list = Effect.fnUntraced(function*(
-  { limit, ...options }: Pagination.ListOptions & { readonly limit: number },
-  mayRead: Operation.MayRead
+  { limit, ...options }: Pagination.ListOptions & { readonly limit: number }
 ) {
   const prefix = registryPrefix((yield* CurrentTenant).prefix)
   const from = Cursor.narrow(Tuple.range([], prefix), prefix, options.cursor).begin
@@ -160,8 +153,8 @@ const list = Effect.fnUntraced(function*(
   const page = registry.processes.slice(0, limit)
   const definitions = new Set(page.flatMap((process) => [...namesOf(process, "host"), ...namesOf(process, "started")]))
   const types = new Map(page.flatMap(workerTypesOf).map((type) => [printElement(type), type])).values()
-  const locks = yield* Effect.forEach(definitions, (name) => readLocks(name, mayRead), { concurrency: 4 })
-  const leases = yield* Effect.forEach(types, (type) => readLeases(registry, type, mayRead), { concurrency: 4 })
+  const locks = yield* Effect.forEach(definitions, (name) => readLocks(name), { concurrency: 4 })
+  const leases = yield* Effect.forEach(types, (type) => readLeases(registry, type), { concurrency: 4 })
   const projections = yield* runTransaction((tx) =>
     Effect.forEach(page, (process) => readProjections(tx, registry, process), { concurrency: 8 })
   )
@@ -185,20 +178,6 @@ const list = Effect.fnUntraced(function*(
   return { items, cursor: next && Cursor.encode(next, prefix) }
 })
 
-/** What a process runs is listed only if the viewer may read it. The searches have skipped the denied locks and leases. */
-const redact = Effect.fnUntraced(function*(row: ProcessRow, mayRead: Operation.MayRead): Effect.fn.Return<ProcessRow> {
-  const visible = <A>(items: ReadonlyArray<A>, toSubject: (item: A) => Subject) =>
-    Effect.filter(items, (item) => mayRead(toSubject(item)))
-  return {
-    ...row,
-    hosts: yield* visible(row.hosts, (definition) => ({ _tag: "Definition", definition })),
-    started: yield* visible(row.started, (definition) => ({ _tag: "Definition", definition })),
-    jobTypes: yield* visible(row.jobTypes, (type) => ({ _tag: "JobType", type })),
-    workflows: yield* visible(row.workflows, (workflow) => ({ _tag: "Workflow", workflow })),
-    projections: yield* visible(row.projections, ({ definition, name }) => ({ _tag: "Projection", definition, name }))
-  }
-})
-
 /** Formats one line for each job type or workflow. */
 const formatLeases = (leases: ProcessRow["leases"]): string => {
   const byTitle = Map.groupBy(leases, ({ type }) => {
@@ -214,10 +193,7 @@ export const processOperations = {
     description: "List the processes, with what they run and the locks and leases that they hold",
     limit: { default: 100, max: 1_000 },
     ownsTransactions: true,
-    target: () => ({}),
     run: list,
-    reveals: Operation.onlyTarget,
-    redact,
     columns: (row, now) => ({
       process: `${row.name}  ${row.isAlive ? "alive" : "NOT ALIVE"}, started ${formatAge(row.startedAt, now)} ago, ` +
         `last heartbeat ${formatAge(row.heartbeatAt, now)} ago`,

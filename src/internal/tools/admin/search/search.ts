@@ -14,7 +14,7 @@ import * as Bytes from "../../../base/encoding/bytes.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../../base/encoding/unpackOrEmpty.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
-import { decodeRow, JobRows } from "../../../jobs/storage/row.ts"
+import { JobRows } from "../../../jobs/storage/row.ts"
 import { readTypes } from "../../../jobs/storage/typeFamilies.ts"
 import { Heads } from "../../../server/features/outbox/layout.ts"
 import { type Address, serversPrefix } from "../../../server/storage/layout.ts"
@@ -24,8 +24,6 @@ import { Keys, peekState, States } from "../../../workflows/storage/layout.ts"
 import { startOfKey, toStoredKey } from "../../../workflows/storage/payloadsAndExits.ts"
 import { parseElement, parseElementArgument, toTuidRow } from "../display/tupleSyntax.ts"
 import { workflowOf } from "../jobs/jobTypes.ts"
-import { jobSubjects, toJobServers } from "../jobs/operations.ts"
-import { type MayRead, mayReadEach } from "../operation/operation.ts"
 import { runTransaction } from "../operation/scan.ts"
 import { formatSubject, type Subject, toElementRow } from "../problems/problem.ts"
 import { readDefinitionNames } from "../servers/addressScan.ts"
@@ -60,11 +58,6 @@ interface Source {
   readonly ids: ReadonlyArray<Tuple.Element>
   /** `next` is the element of the key that follows the id. */
   readonly toMatch: (id: Tuple.Element, next: Tuple.Element | undefined) => Match | undefined
-  /**
-   * The objects that the viewer (the user who searches) must be allowed to read to see a match, given its stored value.
-   * Default: only the match itself.
-   */
-  readonly reveals?: (id: Tuple.Element, value: Uint8Array) => ReadonlyArray<Subject>
 }
 
 /** Returns the ids that a text can mean: the element that it spells, and the text itself. */
@@ -84,32 +77,24 @@ const fitsInKey = (id: Tuple.Element): boolean => {
 interface Found {
   readonly match: Match
   readonly isExact: boolean
-  /** The viewer must be allowed to read all of these. */
-  readonly subjects: ReadonlyArray<Subject>
 }
 
 /** Reads up to `limit` ids that start with `id`, and skips the other keys of each. */
 const readMatches = Effect.fnUntraced(
-  function*(tx: Attempt, { parent, reveals, toMatch }: Source, id: Tuple.Element, limit: number, from?: Uint8Array) {
+  function*(tx: Attempt, { parent, toMatch }: Source, id: Tuple.Element, limit: number) {
     const exact = Tuple.pack([id], parent)
     const { begin, end } = prefixRange(id, parent)
     const found: Array<Found> = []
-    let position = from ?? begin
+    let position = begin
     for (let step = 0; step < limit; step++) {
       const [row] = yield* tx.getRange(position, end, { limit: 1, snapshot: true })
-      if (row === undefined) return { found, next: undefined }
+      if (row === undefined) break
       const [element, next] = unpackOrEmpty(row.key, parent)
       const match = element === undefined ? undefined : toMatch(element, next)
-      if (match !== undefined) {
-        found.push({
-          match,
-          isExact: Ranges.inSubtree(row.key, exact),
-          subjects: reveals?.(element!, row.value) ?? [match]
-        })
-      }
+      if (match !== undefined) found.push({ match, isExact: Ranges.inSubtree(row.key, exact) })
       position = element === undefined ? Bytes.keyAfter(row.key) : Ranges.endOf(Tuple.pack([element], parent))
     }
-    return { found, next: position }
+    return found
   }
 )
 
@@ -131,11 +116,7 @@ const jobSource = (tx: Attempt, type: Tuple.Element, ids: ReadonlyArray<Tuple.El
       parent: JobRows.in(tx.prefix, [type]).prefix,
       // `acme` is also the start of the id `["acme", 7]`.
       ids: ids.flatMap((id) => Array.isArray(id) ? [id] : [id, [id]]),
-      toMatch: (id) => ({ _tag: "Job", type: toElementRow(type), id: toElementRow(id) }),
-      reveals: (id, value) => {
-        const row = decodeRow(value)
-        return jobSubjects({ type: toElementRow(type), id: toElementRow(id), ...row && toJobServers(type, row) })
-      }
+      toMatch: (id) => ({ _tag: "Job", type: toElementRow(type), id: toElementRow(id) })
     }
     : {
       parent: States.in(tx.prefix, [workflow]).prefix,
@@ -176,19 +157,15 @@ const findRanges = Effect.fnUntraced(function*(untrimmed: string) {
   const firsts = yield* Effect.forEach(queries, ({ id, source }) => readMatches(tx, source, id, 1), { concurrency: 32 })
   return {
     tuids: definitions.names.flatMap((name) => tuidRanges(tx.prefix, name)),
-    ranges: queries.filter((_, index) => firsts[index]!.found.length > 0),
-    exact: firsts.flatMap(({ found }) => found).filter(({ isExact }) => isExact),
+    ranges: queries.filter((_, index) => firsts[index]!.length > 0),
+    exact: firsts.flat().filter(({ isExact }) => isExact),
     isTruncated: definitions.isTruncated || next !== undefined
   }
 })
 
-/** The search gives up after this many denied matches. */
-const MAX_DENIED = 10_000
-
-/** Finds the matches that the viewer may read. `transact` runs each read, so that `mayRead` runs between transactions. */
+/** `transact` runs each read, in the caller's transaction or in one of its own. */
 export const findMatches = Effect.fnUntraced(function*<E, R>(
   { limit, text }: { readonly text: string; readonly limit: number },
-  mayRead: MayRead,
   transact: Transact<E, R>
 ): Effect.fn.Return<SearchResult, E, R> {
   const { exact, isTruncated, ranges, tuids } = yield* transact(findRanges(text))
@@ -196,37 +173,22 @@ export const findMatches = Effect.fnUntraced(function*<E, R>(
   const ids = parseIds(text.trim())
   const byElement = yield* findByElement(ids.some(Array.isArray) ? [] : tuids, ids, transact)
   const matches = new Map<string, Match>()
-  let denied = 0
-  /** Adds the visible matches, and returns whether any was denied. */
-  const add = Effect.fnUntraced(function*(found: ReadonlyArray<Found>) {
-    const visible = yield* Effect.filter(found, ({ subjects }) => mayReadEach(mayRead, subjects))
-    for (const { match } of visible) matches.set(formatSubject(match), match)
-    denied += found.length - visible.length
-    return visible.length < found.length
-  })
-  const isDone = () => matches.size > limit || denied >= MAX_DENIED
-  const addServers = Effect.fnUntraced(function*(addresses: ReadonlyArray<Address>) {
+  const add = (match: Match) => matches.set(formatSubject(match), match)
+  const isDone = () => matches.size > limit
+  const addServers = (addresses: ReadonlyArray<Address>) => {
     for (const { name, tuid } of addresses) {
       if (isDone()) return
-      const match: Match = { _tag: "Server", definition: name, tuid: toTuidRow(tuid) }
-      yield* add([{ match, isExact: false, subjects: [match] }])
-    }
-  })
-  yield* add(exact)
-  yield* addServers(byElement.equal)
-  for (const { id, source } of ranges) {
-    let from: Uint8Array | undefined
-    while (!isDone()) {
-      const { found, next }: Effect.Success<ReturnType<typeof readMatches>> = yield* transact(
-        withAttempt((tx) => readMatches(tx, source, id, limit + 1, from))
-      )
-      // One read has enough matches for the limit, unless some of them are denied.
-      const wasAnyDenied = yield* add(found)
-      if (!wasAnyDenied || next === undefined) break
-      from = next
+      add({ _tag: "Server", definition: name, tuid: toTuidRow(tuid) })
     }
   }
-  yield* addServers(byElement.partial)
+  for (const { match } of exact) add(match)
+  addServers(byElement.equal)
+  for (const { id, source } of ranges) {
+    if (isDone()) break
+    const found = yield* transact(withAttempt((tx) => readMatches(tx, source, id, limit + 1)))
+    for (const { match } of found) add(match)
+  }
+  addServers(byElement.partial)
   const items = [...matches.values()].slice(0, limit)
   return { items, isTruncated: isTruncated || !byElement.isComplete || isDone() }
 })
@@ -253,10 +215,9 @@ const withState = Effect.fnUntraced(function*(tx: Attempt, match: Match) {
 
 /** The search of the CLI and the dashboard. A server's summary reads a whole message, so each match has its own transaction. */
 export const findMatchesWithStates = Effect.fnUntraced(function*(
-  input: { readonly text: string; readonly limit: number },
-  mayRead: MayRead
+  input: { readonly text: string; readonly limit: number }
 ) {
-  const { isTruncated, items } = yield* findMatches(input, mayRead, (read) => Tenant.transact(read))
+  const { isTruncated, items } = yield* findMatches(input, (read) => Tenant.transact(read))
   const read = (match: Match) => runTransaction((tx) => withState(tx, match))
   return { isTruncated, items: yield* Effect.forEach(items, read, { concurrency: 8 }) }
 })

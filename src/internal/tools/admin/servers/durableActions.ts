@@ -26,14 +26,14 @@ import { CurrentAttempt, withAttempt } from "../../../store/transaction/service.
 import { firstLine } from "../display/format.ts"
 import { toTuidRow, type Tuid } from "../display/tupleSyntax.ts"
 import { decodeActionPayload, type Display, type Value } from "../display/values.ts"
-import { jobState, withoutDeniedPayload } from "../jobs/operations.ts"
+import { jobState } from "../jobs/operations.ts"
 import { warnOfAll, warnOfOne } from "../jobs/requeueWarning.ts"
 import type { LookupError } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
 import { requireDefinition } from "../operation/nameLookup.ts"
 import * as Operation from "../operation/operation.ts"
 import { runTransaction } from "../operation/scan.ts"
-import { type ElementRow, plural, serverSubject, toElementRow } from "../problems/problem.ts"
+import { type ElementRow, plural, toElementRow } from "../problems/problem.ts"
 import type { ReadOptions } from "./detail.ts"
 
 /**
@@ -100,18 +100,10 @@ const listActions = Effect.fnUntraced(function*(
   }
 })
 
-interface OfDefinition {
-  readonly definition: string
-}
-
 /** The fields that the list of a definition's actions shares with the list of one server's actions. */
 const actionList = {
   limit: { default: 100, max: PAGE_LIMIT },
   run: listActions,
-  reveals: ({ job, tuid }: DurableActionRow, { definition }: OfDefinition) => {
-    const server = serverSubject(definition, tuid)
-    return job === undefined ? [server] : [server, { _tag: "Job", ...job } as const]
-  },
   columns: (row: DurableActionRow) => ({
     TUID: row.tuid,
     ACTION: row.tag,
@@ -128,8 +120,7 @@ export const serverActions = Operation.list("servers.durableActions", {
   ...actionList,
   description: "List the durable actions of a server, with their jobs",
   arguments: Input.server,
-  options: Input.display,
-  target: ({ definition, tuid }) => ({ definition, tuid })
+  options: Input.display
 })
 
 const requireName = (definition: string) => withAttempt((tx) => requireDefinition(tx, definition))
@@ -137,33 +128,23 @@ const requireName = (definition: string) => withAttempt((tx) => requireDefinitio
 const requireNameFirst = (definition: string) => runTransaction(() => requireName(definition))
 
 const onAll = {
-  arguments: { definition: Input.definition },
-  target: ({ definition }: OfDefinition) => ({ definition })
+  arguments: { definition: Input.definition }
 }
 
-/**
- * An action's id does not name its server, so there is no `target` for the dashboard to authorize, and it does not
- * offer these operations. It changes a single action through the action's job.
- */
-const onOne = { arguments: { ...onAll.arguments, id: Input.text("Id of a dead durable action") }, target: undefined }
+/** The dashboard changes a single action through the action's job. */
+const onOne = { arguments: { ...onAll.arguments, id: Input.text("Id of a dead durable action") }, hasNoEndpoint: true }
 
 export const durableActionOperations = {
   counts: Operation.query("durableActions.counts", {
     ...onAll,
     description: "Count the durable actions of a definition by state",
-    run: ({ definition }) => Effect.andThen(requireName(definition), OutboxAdmin.counts(definition)),
-    reveals: Operation.onlyTarget
+    run: ({ definition }) => Effect.andThen(requireName(definition), OutboxAdmin.counts(definition))
   }),
   list: Operation.list("durableActions.list", {
     ...onAll,
     ...actionList,
     description: "List the durable actions of a definition, with their servers and jobs",
-    options: { state: Input.optional(jobState), ...Input.display },
-    redact: (row, mayRead, { definition }) =>
-      Effect.map(
-        withoutDeniedPayload(row.payload, { definition, tuid: row.tuid }, mayRead),
-        (payload) => ({ ...row, payload })
-      )
+    options: { state: Input.optional(jobState), ...Input.display }
   }),
   requeue: Operation.mutation("durableActions.requeue", {
     ...onOne,

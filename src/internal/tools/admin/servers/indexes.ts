@@ -29,7 +29,7 @@ import * as Input from "../operation/input.ts"
 import type { ListOptions } from "../operation/listOptions.ts"
 import { failNotAmong, requireDefinition } from "../operation/nameLookup.ts"
 import * as Operation from "../operation/operation.ts"
-import { plural, serverSubject } from "../problems/problem.ts"
+import { plural } from "../problems/problem.ts"
 import { type Count, countKeys } from "../tenants/stats.ts"
 import { readDefinitionNames } from "./addressScan.ts"
 
@@ -182,24 +182,12 @@ const readProblems = Effect.fnUntraced(function*(
   return { items, cursor: page.cursor }
 })
 
-const onOne = {
-  arguments: INDEX,
-  target: ({ definition, index, version }: Index) => ({ definition, index: { name: index, version } })
-}
-
 export const indexOperations = {
   list: Operation.list("indexes.list", {
     description: "List secondary indexes with the progress of their backfills",
     options: { definition: Input.optional(Input.definition) },
     limit: { default: 1_000, max: 1_000 },
-    target: ({ definition }) => ({ definition }),
     run: readIndexPage,
-    reveals: ({ definition, name, version }) => [{ _tag: "Index", definition, name, version }],
-    redact: (row, mayRead) =>
-      row.backfilledTo === undefined ? Effect.succeed(row) : Effect.map(
-        mayRead(serverSubject(row.definition, row.backfilledTo)),
-        (isVisible) => isVisible ? row : { ...row, backfilledTo: undefined }
-      ),
     columns: (row) => ({
       DEFINITION: row.definition,
       INDEX: row.name,
@@ -212,18 +200,14 @@ export const indexOperations = {
     })
   }),
   problems: Operation.list("indexes.problems", {
-    ...onOne,
+    arguments: INDEX,
     description: "List the duplicates of an index, and the servers that it cannot cover",
     limit: { default: 100, max: 1_000 },
     run: readProblems,
-    reveals: ({ holder, tuid }, { definition }) => {
-      const tuids = holder === undefined ? [tuid] : [tuid, holder]
-      return tuids.map((each) => serverSubject(definition, each))
-    },
     columns: ({ holder, kind, problem, tuid }) => ({ TUID: tuid, KIND: kind, "SAME KEY AS": holder, PROBLEM: problem })
   }),
   drop: Operation.mutation("indexes.drop", {
-    ...onOne,
+    arguments: INDEX,
     description: "Delete one version of an index. Reads every server of the definition",
     ownsTransactions: true,
     confirm: (input) =>

@@ -66,11 +66,9 @@ const onMessage = <A>(run: (tx: Attempt, keys: ServerKeys, found: Messages.Found
 
 const retry = onMessage(Messages.retryMessage)
 
-const onOne = { arguments: message, target: ({ definition, id, tuid }: Message) => ({ definition, tuid, message: id }) }
-
 export const messageOperations = {
   retry: Operation.mutation("messages.retry", {
-    ...onOne,
+    arguments: message,
     description: "Retry a failing message now",
     run: retry,
     report: (wasFailing, { definition, tuid }) =>
@@ -79,13 +77,13 @@ export const messageOperations = {
         : `The message of ${formatAddress(definition, tuid)} is not waiting for a retry.`
   }),
   deadLetter: Operation.mutation("messages.deadLetter", {
-    ...onOne,
+    arguments: message,
     description: "Move a queued message to the dead letters",
     run: onMessage(Messages.deadLetterMessage),
     report: (_, { definition, tuid }) => `Dead-lettered a message of ${formatAddress(definition, tuid)}.`
   }),
   remove: Operation.mutation("messages.remove", {
-    ...onOne,
+    arguments: message,
     description: "Permanently remove a queued message",
     confirm: ({ definition, id, tuid }) => `Permanently remove message ${id} of ${formatAddress(definition, tuid)}?`,
     run: onMessage(Messages.removeMessage),

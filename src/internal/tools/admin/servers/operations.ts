@@ -1,8 +1,6 @@
 /**
  * Declares the admin operations on servers and their dead letters. The functions of `Admin`, the CLI commands and the
- * dashboard's endpoints are all derived from these declarations. For the dashboard's authorization, `target` is the
- * object that a request names, `reveals` lists the other objects in a result, and `redact` removes what the user may
- * not read.
+ * dashboard's endpoints are all derived from these declarations.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -13,65 +11,24 @@ import { withAttempt } from "../../../store/transaction/service.ts"
 import { DEAD_CALL_ADVICE } from "../display/deadCalls.ts"
 import { firstLine, formatAge, formatAgo, formatDuration } from "../display/format.ts"
 import { formatAddress, printElement } from "../display/tupleSyntax.ts"
-import { withoutDeniedJob } from "../jobs/operations.ts"
 import * as Input from "../operation/input.ts"
 import { requireDefinition } from "../operation/nameLookup.ts"
 import * as Operation from "../operation/operation.ts"
-import { DEFAULT_OLDER_THAN_MILLIS, plural, type Problem, serverSubject } from "../problems/problem.ts"
-import { DESCRIPTIONS_WITHOUT_PROCESS } from "../problems/serverProblems.ts"
+import { DEFAULT_OLDER_THAN_MILLIS, plural } from "../problems/problem.ts"
 import * as ServerDetail from "./detail.ts"
 import { listEvents } from "./events.ts"
 import { listHistory } from "./history.ts"
-import { findServer, readServerPage, type ServerRow } from "./list.ts"
+import { findServer, readServerPage } from "./list.ts"
 import * as ServerAdmin from "./mutations.ts"
 import { getState } from "./state.ts"
 
 const nameOf = ({ definition, tuid }: Input.Server) => formatAddress(definition, tuid)
 
-const onServer = { arguments: Input.server, target: ({ definition, tuid }: Input.Server) => ({ definition, tuid }) }
-
-/** Hides the jobs and processes that the viewer may not read. The subject `Store` stands for the list of processes. */
-const redactServer = Effect.fnUntraced(
-  function*<Row extends ServerRow>(row: Row, mayRead: Operation.MayRead): Effect.fn.Return<Row> {
-    const problems = yield* Effect.forEach(row.problems, (problem) => redactProblem(problem, mayRead))
-    if (row.lock?.process === undefined || (yield* mayRead({ _tag: "Store" }))) return { ...row, problems }
-    return { ...row, problems, lock: { ...row.lock, process: undefined } }
-  }
-)
-
-/** Removes the job and the process from the problem of a server, unless the viewer may read them. */
-export const redactProblem = Effect.fnUntraced(
-  function*<P extends Problem<string>>(problem: P, mayRead: Operation.MayRead): Effect.fn.Return<P> {
-    const description = DESCRIPTIONS_WITHOUT_PROCESS[problem._tag]
-    const hidesProcess = description !== undefined && !(yield* mayRead({ _tag: "Store" }))
-    return yield* withoutDeniedJob(hidesProcess ? { ...problem, description } : problem, mayRead)
-  }
-)
-
-/**
- * Hides the state and the messages in a server's details, unless the viewer may run `servers.state` and
- * `servers.queue`.
- */
-export const redactServerDetail = Effect.fnUntraced(function*(
-  detail: ServerDetail.ServerDetail,
-  mayRead: Operation.MayRead
-): Effect.fn.Return<ServerDetail.ServerDetail> {
-  const showsState = yield* mayRead(Operation.serverPart("servers.state", detail))
-  const showsQueue = yield* mayRead(Operation.serverPart("servers.queue", detail))
-  return {
-    ...yield* redactServer(detail, mayRead),
-    state: showsState ? detail.state : undefined,
-    failingMessage: showsQueue ? detail.failingMessage : undefined,
-    lockedMessage: showsQueue ? detail.lockedMessage : undefined
-  }
-})
-
 /** The pages are small, because each message can be large. */
 const serverList = {
-  ...onServer,
+  arguments: Input.server,
   options: Input.display,
-  limit: { default: 50, max: 200 },
-  reveals: Operation.onlyTarget
+  limit: { default: 50, max: 200 }
 }
 
 export const olderThan = Input.optional(
@@ -122,10 +79,7 @@ export const serverOperations = {
       scanLimit: { ...Input.limit(1_000, 1_000), syntax: undefined }
     },
     limit: { default: 100, max: 1_000 },
-    target: ({ definition }) => ({ definition }),
     run: readServerPage,
-    reveals: ({ definition, tuid }) => [serverSubject(definition, tuid)],
-    redact: redactServer,
     columns: (row, now) => ({
       DEFINITION: row.definition,
       TUID: row.tuid,
@@ -139,15 +93,13 @@ export const serverOperations = {
     })
   }),
   get: Operation.query("servers.get", {
-    ...onServer,
+    arguments: Input.server,
     description: "Show one server, including its queue length, lock and state",
     options: Input.display,
-    run: ServerDetail.getServer,
-    reveals: Operation.onlyTarget,
-    redact: redactServerDetail
+    run: ServerDetail.getServer
   }),
   state: Operation.query("servers.state", {
-    ...onServer,
+    arguments: Input.server,
     description: "Show a part of a server's state, entry by entry",
     options: {
       path: Input.optional(path, []),
@@ -155,8 +107,7 @@ export const serverOperations = {
       cursor: Input.cursor,
       values: Input.values
     },
-    run: getState,
-    reveals: Operation.onlyTarget
+    run: getState
   }),
   queue: Operation.list("servers.queue", {
     ...serverList,
@@ -218,13 +169,13 @@ export const serverOperations = {
     })
   }),
   unlock: Operation.mutation("servers.unlock", {
-    ...onServer,
+    arguments: Input.server,
     description: "Break a server's lock and requeue the locked message",
     run: ServerAdmin.unlock,
     report: (wasLocked, server) => wasLocked ? `Unlocked ${nameOf(server)}.` : `${nameOf(server)} was not locked.`
   }),
   kill: Operation.mutation("servers.kill", {
-    ...onServer,
+    arguments: Input.server,
     description: "Permanently delete a server, except for its durable actions",
     ownsTransactions: true,
     confirm: Effect.fnUntraced(function*(server) {
@@ -241,9 +192,8 @@ export const serverOperations = {
     options: {
       prefix: Input.asPrivate(Input.described(Input.tuid, "A tuid or its first elements, such as [\"ada\"] (required)"))
     },
-    // Without a target, the dashboard does not offer the operation. An `authorize` function that protects one server
-    // could not tell that the prefix includes it.
-    target: undefined,
+    // One request could erase any number of servers, and their ids in the audit trail.
+    hasNoEndpoint: true,
     ownsTransactions: true,
     confirm: ({ definition, prefix }) =>
       Effect.as(
@@ -263,12 +213,10 @@ export const serverOperations = {
       timeToLive: sent("text", "Drop the message unless it is handled within this time, such as \"5 minutes\""),
       create: Input.flag("Create the server if it does not exist and its definition is hosted")
     },
-    target: ({ definition, tag, tuid }) => ({ definition, tuid, tag }),
     run: ServerAdmin.cast,
     report: (_, input) => `Cast ${input.tag} to ${nameOf(input)}.`
   }),
   cancelTimer: Operation.mutation("servers.cancelTimer", {
-    ...onServer,
     description: "Cancel a server's timer",
     arguments: { ...Input.server, id: timerId },
     confirm: (input) => `Cancel timer ${input.id} of ${nameOf(input)}?`,
@@ -278,8 +226,7 @@ export const serverOperations = {
 }
 
 const onDeadLetter = {
-  arguments: { ...Input.server, id: Input.text("Id of a dead letter, as listed by `dead-letters list`") },
-  target: ({ definition, id, tuid }: ServerAdmin.ServerItem) => ({ definition, tuid, deadLetter: id })
+  arguments: { ...Input.server, id: Input.text("Id of a dead letter, as listed by `dead-letters list`") }
 }
 
 const formatRequeued = (count: number, server: Input.Server) =>
@@ -308,7 +255,7 @@ export const deadLetterOperations = {
     report: (_, server) => `Requeued a dead letter of ${nameOf(server)}.`
   }),
   requeueAll: Operation.mutation("deadLetters.requeueAll", {
-    ...onServer,
+    arguments: Input.server,
     description: "Move all dead letters of a server, except calls, back to its queue",
     ownsTransactions: true,
     run: ServerAdmin.requeueAllDeadLetters,
@@ -330,7 +277,7 @@ export const deadLetterOperations = {
     report: (_, server) => `Removed a dead letter of ${nameOf(server)}.`
   }),
   removeAll: Operation.mutation("deadLetters.removeAll", {
-    ...onServer,
+    arguments: Input.server,
     description: "Permanently remove all dead letters of a server",
     ownsTransactions: true,
     confirm: (server) =>

@@ -44,7 +44,6 @@ import * as Input from "../operation/input.ts"
 import type * as Pagination from "../operation/listOptions.ts"
 import { requireDefinition, suggestNames } from "../operation/nameLookup.ts"
 import * as Operation from "../operation/operation.ts"
-import { DENIED_ERROR, serverSubject } from "../problems/problem.ts"
 import { type Count, MAX_COUNT, toCount } from "../tenants/stats.ts"
 
 /** Maximum number of definitions that one page searches for projections. */
@@ -168,16 +167,6 @@ const toRow = Effect.fnUntraced(
   }
 )
 
-/** Hides the failing event, and the error that may quote it, from a viewer who may not read its server's events. */
-const redact = Effect.fnUntraced(function*(row: ProjectionRow, mayRead: Operation.MayRead) {
-  const { definition, lastError } = row
-  if (lastError?.event === undefined) return row
-  const { tuid } = lastError.event
-  const subjects = [serverSubject(definition, tuid), Operation.serverPart("servers.events", { definition, tuid })]
-  if (yield* Operation.mayReadEach(mayRead, subjects)) return row
-  return { ...row, lastError: { ...lastError, message: DENIED_ERROR, event: undefined } }
-})
-
 const readPage = Effect.fnUntraced(function*(
   { definition: only, limit, ...options }: ProjectionListOptions & { readonly limit: number }
 ): Effect.fn.Return<Page<ProjectionRow>, InvalidOption | NameNotFound, Transaction> {
@@ -268,8 +257,7 @@ const skip = Effect.fnUntraced(function*(input: Projection & { readonly cursor: 
 })
 
 const onOne = {
-  arguments: projection,
-  target: ({ definition, name }: Projection) => ({ definition, projection: name })
+  arguments: projection
 }
 
 export const projectionOperations = {
@@ -277,10 +265,7 @@ export const projectionOperations = {
     description: "List projections with their lag and last error",
     options: { definition: Input.optional(Input.definition) },
     limit: { default: 100, max: 100 },
-    target: ({ definition }) => ({ definition }),
     run: readPage,
-    reveals: ({ definition, name }) => [{ _tag: "Projection", definition, name }],
-    redact,
     columns: (row) => ({
       DEFINITION: row.definition,
       NAME: row.name,
@@ -296,9 +281,7 @@ export const projectionOperations = {
   get: Operation.query("projections.get", {
     ...onOne,
     description: "Show the lag and the last error of a projection",
-    run: (input) => Effect.flatMap(findProjection(input), ({ keys, row, tx }) => toRow(tx, keys, row)),
-    reveals: Operation.onlyTarget,
-    redact
+    run: (input) => Effect.flatMap(findProjection(input), ({ keys, row, tx }) => toRow(tx, keys, row))
   }),
   reset: Operation.mutation("projections.reset", {
     ...onOne,

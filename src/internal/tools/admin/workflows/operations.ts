@@ -1,9 +1,6 @@
 /**
  * Declares the admin operations on workflow executions, for `Admin.workflows`, the CLI and the dashboard. They use only
  * the stored rows, so they work in any process.
- *
- * The dashboard authorizes its user, the _viewer_, for an operation's `target`. `reveals` lists the other objects that
- * a result names, and `redact` removes the parts that the viewer may not read.
  */
 import * as Effect from "effect/Effect"
 import * as Record from "effect/Record"
@@ -30,7 +27,7 @@ import type { InvalidOption, LookupError } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
 import type { ListOptions } from "../operation/listOptions.ts"
 import * as Operation from "../operation/operation.ts"
-import { plural, serverSubject, type Subject } from "../problems/problem.ts"
+import { plural } from "../problems/problem.ts"
 import type { PageOptions } from "../servers/detail.ts"
 import { type ExecutionDetail, getExecution, listSteps } from "./detail.ts"
 import * as List from "./list.ts"
@@ -214,39 +211,8 @@ const EXECUTION = {
 
 const onOne = {
   arguments: EXECUTION,
-  resolve: List.resolveKey,
-  target: ({ id, workflow }: Layout.Address) => ({ workflow: { name: workflow, id } })
+  resolve: List.resolveKey
 }
-
-const executionSubject = ({ id, workflow }: Layout.Address): Subject => ({ _tag: "Execution", workflow, id })
-
-const childOf = ({ childId, name }: StepRow): ReadonlyArray<Subject> =>
-  childId === undefined ? [] : [executionSubject({ workflow: name, id: childId })]
-
-/** Maximum number of parents that a viewer receives, after those that the viewer may not read are left out. */
-const MAX_SHOWN_PARENTS = 100
-
-/**
- * Removes the parents, children and servers that the viewer may not read. It also removes all steps, because even their
- * cursor can name such a child. A viewer reads them with the list `workflows.steps`.
- */
-const redactExecution = Effect.fnUntraced(function*(
-  detail: ExecutionDetail,
-  mayRead: Operation.MayRead
-): Effect.fn.Return<ExecutionDetail> {
-  const parents = yield* Effect.filter(detail.parents, (parent) => mayRead(executionSubject(parent)))
-  const { onEnd, startedBy } = detail
-  const showsStarter = startedBy !== undefined && (yield* mayRead(startedBy))
-  const showsRecipient = onEnd !== undefined && (yield* mayRead(serverSubject(onEnd.definition, onEnd.tuid)))
-  return {
-    ...detail,
-    startedBy: showsStarter ? startedBy : undefined,
-    onEnd: showsRecipient ? onEnd : undefined,
-    parents: parents.slice(0, MAX_SHOWN_PARENTS),
-    waits: yield* Operation.disclose({ reveals: childOf }, undefined, mayRead)(detail.waits),
-    steps: { items: [], cursor: undefined }
-  }
-})
 
 export const formatStatus = ({ isInterrupting, status }: List.ExecutionRow): string =>
   isInterrupting ? `${status}, interrupt requested` : status
@@ -269,7 +235,6 @@ const FINISHED = "it had already finished, so nothing was changed"
 const REMOVAL_WARNING = `If the execution is to repeat its work, remove its children too. ${RESTART_ADVICE}`
 
 const EXECUTION_ROWS = {
-  reveals: (row: List.ExecutionRow) => [executionSubject(row)],
   columns: (row: List.ExecutionRow) => ({
     WORKFLOW: row.workflow,
     ID: row.id,
@@ -287,9 +252,7 @@ export const workflowOperations = {
   types: Operation.list("workflows.types", {
     description: "List workflows with their numbers of executions by status",
     limit: { default: 25, max: 100 },
-    target: () => ({}),
     run: List.listWorkflows,
-    reveals: ({ name }) => [{ _tag: "Workflow", workflow: name }],
     columns: ({ counts, limits, name, oldestDueAt, ...row }, now) => ({
       WORKFLOW: name,
       ...Record.mapKeys(counts, (status) => status.toUpperCase()),
@@ -307,7 +270,6 @@ export const workflowOperations = {
       ...List.START_TIMES
     },
     limit: { default: 100, max: List.MAX_EXECUTIONS_PER_PAGE },
-    target: ({ workflow }) => workflow === undefined ? {} : { workflow: { name: workflow, id: undefined } },
     run: List.listExecutions,
     ...EXECUTION_ROWS
   }),
@@ -315,7 +277,6 @@ export const workflowOperations = {
     description: "List the executions that a server has started, newest first",
     arguments: Input.server,
     limit: { default: 100, max: List.MAX_EXECUTIONS_PER_PAGE },
-    target: ({ definition, tuid }) => ({ definition, tuid }),
     run: List.listStartedBy,
     ...EXECUTION_ROWS
   }),
@@ -323,9 +284,7 @@ export const workflowOperations = {
     ...onOne,
     description: "Show an execution with its steps, what it waits for, and its parents and children",
     options: { ...Input.display, limit: Input.limit(MAX_STEPS_PER_PAGE, MAX_STEPS_PER_PAGE), cursor: Input.cursor },
-    run: getExecution,
-    reveals: Operation.onlyTarget,
-    redact: redactExecution
+    run: getExecution
   }),
   interrupt: Operation.mutation("workflows.interrupt", {
     ...onOne,
@@ -366,7 +325,6 @@ export const workflowOperations = {
       "Reads every unfinished execution of the workflow",
     arguments: { workflow: EXECUTION.workflow, activity: Input.text("Name of the activity") },
     options: STOP_ALL_OPTIONS,
-    target: ({ workflow }) => ({ workflow: { name: workflow, id: undefined } }),
     ownsTransactions: true,
     confirm: ({ dryRun, workflow }) =>
       dryRun ? undefined : Effect.as(
@@ -386,7 +344,6 @@ export const workflowOperations = {
     description: "Retry the failed executions of a workflow, or those that stop-all has stopped. Reads each of them",
     arguments: { workflow: EXECUTION.workflow },
     options: Retry.RETRY_ALL_OPTIONS,
-    target: ({ workflow }) => ({ workflow: { name: workflow, id: undefined } }),
     ownsTransactions: true,
     confirm: ({ dryRun, ...input }) =>
       dryRun ? undefined : Effect.as(
@@ -396,18 +353,6 @@ export const workflowOperations = {
       ),
     run: Retry.retryAll,
     count: ({ retried }) => retried,
-    redact: (result, mayRead, { workflow }) => {
-      const isReadable = ({ id }: { readonly id: string }) => mayRead(executionSubject({ workflow, id }))
-      const readable = Effect.all({
-        refusals: Effect.filter(result.refusals, isReadable),
-        discardedSignals: Effect.filter(result.discardedSignals, isReadable),
-        affected: Effect.forEach(
-          result.affected,
-          (row) => Effect.map(Effect.filter(row.ids, (id) => isReadable({ id })), (ids) => ({ ...row, ids }))
-        )
-      })
-      return Effect.map(readable, (lists) => ({ ...result, ...lists }))
-    },
     reportProgress: Retry.formatRetried,
     report: Retry.formatRetryAll
   }),
@@ -423,14 +368,13 @@ export const workflowOperations = {
   })
 }
 
-/** The steps that `workflows.get` returns, as a list whose rows the dashboard authorizes one by one. */
+/** The steps that `workflows.get` returns, as a list for the CLI and the dashboard. */
 export const executionSteps = Operation.list("workflows.steps", {
   ...onOne,
   description: "List the steps of an execution",
   options: Input.display,
   limit: { default: MAX_STEPS_PER_PAGE, max: MAX_STEPS_PER_PAGE },
   run: listSteps,
-  reveals: childOf,
   columns: (step) => ({
     STARTED: step.startedAt,
     TOOK: formatElapsed(step),

@@ -31,7 +31,6 @@ import type { WithProgress } from "../operation/operation.ts"
 import { plural } from "../problems/problem.ts"
 import * as List from "./list.ts"
 import {
-  formatChild,
   formatNeedsForce,
   formatRepeated,
   formatStartedLater,
@@ -268,7 +267,7 @@ const retryAs = Effect.fnUntraced(function*({ dryRun, id, workflow, ...options }
     wrong: isBulk ? quote(kept.filter((name) => isStoppedFor(state, name))) : [],
     // Whoever chooses to name a successful step of one execution asks for finished work to be done again.
     committed: quote(listCommitted(repeated, isBulk || isCompensated ? undefined : options.from)),
-    interrupted: (yield* Started.listInterrupted(tx, history)).map(formatChild),
+    interrupted: (yield* Started.listInterrupted(tx, history)).map((child) => `child ${Layout.formatAddress(child)}`),
     undone: isCompensated ? quote(Started.namesOf(started)) : [],
     unfinished: quote(Started.namesOf(yield* Started.selectUnfinished(tx, history, started)))
   })

@@ -10,7 +10,6 @@
 import { sortByDistance } from "../../../base/diagnostics/closestNames.ts"
 import type { RepeatedStep } from "../../../workflows/retry/fromStep.ts"
 import type { CompensationStep, RetryKey } from "../../../workflows/retry/retryKeys.ts"
-import { type Address, formatAddress } from "../../../workflows/storage/layout.ts"
 import { printElement } from "../display/tupleSyntax.ts"
 
 /**
@@ -52,9 +51,6 @@ export interface RetryPlan {
  */
 export const RESTART_ADVICE = "Start it again from outside, and not through a retry of the job that started it: " +
   "that would repeat its idempotency keys, so a provider would not charge again."
-
-/** The dashboard looks for this notation, and removes the id of a child that its viewer may not read. */
-export const formatChild = (child: Address): string => `child ${formatAddress(child)}`
 
 /** Returns a sentence with the first `max` items, or nothing if there are none. */
 export const sentence = (start: string, items: ReadonlyArray<string>, max = 30): string =>

@@ -50,7 +50,7 @@ export interface View {
 }
 
 export const view = <I>(
-  { name }: { readonly name: string; readonly run: (input: I, mayRead: Operation.MayRead) => unknown },
+  { name }: { readonly name: string; readonly run: (input: I) => unknown },
   print: (input: I, flags: Flags) => Printed
 ): View => ({ name, print })
 

@@ -12,42 +12,29 @@ import * as Effect from "effect/Effect"
 import type { HttpServerRequest } from "effect/http/HttpServerRequest"
 import * as Schema from "effect/Schema"
 import { isCrossOrigin, requestHost } from "../../../adapters/proxy/server/origins.ts"
-import { runInChildFiber } from "../../../base/telemetry/defects.ts"
+import { runInChildFiber, suspendUserEffect } from "../../../base/telemetry/defects.ts"
 import { logError } from "../../../base/telemetry/logging.ts"
 import type { Operator } from "../../admin/audit/auditedMutation.ts"
-import { NameNotFound } from "../../admin/operation/errors.ts"
-import type { Target } from "../../admin/operation/operation.ts"
 import type { Operation } from "./types.ts"
 
-/** An operation and the objects that it reads or changes. */
-export interface Subject extends Target {
-  readonly operation: Operation
-  /** Whether the operation changes the store. */
-  readonly isWrite: boolean
-}
-
 /**
- * The input of `authorize`: the tenant's path, the operation, whether it is a write (`isWrite`), its subject, and the
- * HTTP request with its headers and cookies.
+ * The input of `authorize`. An admitted request receives the results of its operation for the whole tenant, except
+ * redacted values. To separate customers, give each a tenant.
  *
- * The subject identifies the objects that the operation reads or changes. Its fields are `definition` and `tuid` (a
- * server), `tag` (the message to cast), `message`, `deadLetter`, `projection`, `index`, `job`,
- * `schedule` and `workflow`. Only the fields that the operation uses are set.
+ * It names no server, job or execution. A function that looks for such a field, as `tuid`, `job` or `workflow`, denies the
+ * request, which is logged. So does one that lists or copies the fields, as `{ ...access }` does: read them by name.
  *
- * A field that is `undefined` does not narrow the operation: `servers` without a `definition` lists all servers,
- * and `job` without an `id` means all jobs of a type.
- *
- * A query that finds objects, such as `search`, also calls `authorize` for the query that would open each of them, and
- * omits those that are denied.
- *
- * The subject is known only once the request has been read and parsed. Before the dashboard reports a malformed
+ * The operation of a write is known only once its body has been read. Before the dashboard reports a malformed
  * request, or reads more than 64 KiB of a body, it therefore calls `authorize` for the `page` operation.
  *
  * @stability unstable
  * @since 0.1.0
  * @category models
  */
-export interface Access extends Subject {
+export interface Access {
+  readonly operation: Operation
+  /** Whether the operation changes the store. */
+  readonly isWrite: boolean
   /** The path of the tenant. */
   readonly tenant: ReadonlyArray<string>
   readonly request: HttpServerRequest
@@ -67,14 +54,7 @@ export interface AccessPolicy {
 export class RequestError
   extends Schema.TaggedError<RequestError>("effect-dgen/Dashboard/RequestError")("RequestError", {
     status: Schema.Int,
-    message: Schema.String,
-    /**
-     * Existing names that are similar to a missing name. They are not sent without authorization: see `suggestions.ts`.
-     */
-    suggestions: Schema.optionalKey(Schema.Struct({
-      kind: NameNotFound.fields.kind,
-      names: Schema.Array(Schema.String)
-    }))
+    message: Schema.String
   })
 {}
 
@@ -121,6 +101,48 @@ export const denyOnFailure = <A, E, R>(
     const message = `the dashboard's ${option} function failed, so the request was denied`
     return Effect.andThen(logError(message, cause), Effect.fail(DENIED))
   })
+
+/** The fields by which a rule would tell one object from another. `Access` has none of them. */
+const OBJECT_FIELDS: ReadonlySet<PropertyKey> = new Set([
+  "definition",
+  "tuid",
+  "tag",
+  "deadLetter",
+  "message",
+  "projection",
+  "index",
+  "job",
+  "schedule",
+  "workflow"
+])
+
+/**
+ * Runs the application's `authorize`, and dies if it looks for an object, even if it catches the error. In code that no
+ * compiler checks, `access.definition !== "Payroll"` would otherwise admit every request.
+ */
+export const runRule = Effect.fnUntraced(function*<A extends object, E, R>(
+  rule: (access: A) => Effect.Effect<boolean, E, R>,
+  access: A
+) {
+  let misuse: TypeError | undefined
+  const reject = (what: string): never => {
+    misuse = new TypeError(
+      `authorize has ${what}. Read only request, tenant, operation and isWrite, each by its name. ` +
+        "The dashboard does not authorize single objects: to separate customers, give each a tenant"
+    )
+    throw misuse
+  }
+  const checked = (field: PropertyKey) => OBJECT_FIELDS.has(field) ? reject(`read "${String(field)}"`) : field
+  const guarded = new Proxy(access, {
+    get: (target, field) => Reflect.get(target, checked(field)),
+    has: (target, field) => Reflect.has(target, checked(field)),
+    getOwnPropertyDescriptor: (target, field) => Reflect.getOwnPropertyDescriptor(target, checked(field)),
+    // The reads of a copy could not be observed.
+    ownKeys: () => reject("listed or copied the fields of its input")
+  })
+  const isAllowed = yield* suspendUserEffect(() => rule(guarded))
+  return misuse === undefined ? isAllowed : yield* Effect.die(misuse)
+})
 
 /** Checks that an access is authorized, and that it is not a write to a read-only dashboard. */
 export const checkAccess = ({ authorize, readOnly }: AccessPolicy, access: Access): Effect.Effect<void, RequestError> =>

@@ -1,6 +1,6 @@
 /**
- * Encrypts the cursors of lists. A cursor is a position among all rows, so it can contain the name of a row that the
- * viewer may not read. It is padded, because its length would reveal the length of that name.
+ * Encrypts the cursors of lists. A cursor is a stored key, so it can contain a redacted value: the concurrency key that a
+ * workflow has stored before its payload was redacted. It is padded, because its length would reveal that of the value.
  *
  * The nonce is the HMAC of the plaintext (a synthetic IV), so that a list which has not changed keeps its links while the
  * page polls it. The keys of the cipher and of the HMAC are derived with HKDF.

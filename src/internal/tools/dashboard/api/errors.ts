@@ -6,17 +6,8 @@ import * as Effect from "effect/Effect"
 import { BackendError } from "../../../../BackendError.ts"
 import { isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
 import { logWarning } from "../../../base/telemetry/logging.ts"
-import { NameNotFound } from "../../admin/operation/errors.ts"
 import type { Failure } from "../../admin/operation/operation.ts"
 import { RequestError } from "./authorization.ts"
-
-/** Creates a 404 whose message omits the suggested name, because the requester may not be allowed to see it. */
-const notFound = (failure: Failure): RequestError => {
-  if (!(failure instanceof NameNotFound)) return new RequestError({ status: 404, message: failure.message })
-  const { kind, suggestions: names = [] } = failure
-  const { message } = new NameNotFound({ ...failure, suggestions: [] })
-  return new RequestError({ status: 404, message, suggestions: { kind, names } })
-}
 
 /**
  * Maps failures to errors that are safe to send. A backend error can contain host and user names, so its details are
@@ -27,7 +18,9 @@ export const sanitizeErrors = <A, R>(
 ): Effect.Effect<A, RequestError, R> =>
   Effect.catch(effect, (failure) => {
     if (failure instanceof RequestError) return Effect.fail(failure)
-    if (failure._tag.endsWith("NotFound")) return Effect.fail(notFound(failure))
+    if (failure._tag.endsWith("NotFound")) {
+      return Effect.fail(new RequestError({ status: 404, message: failure.message }))
+    }
     if (!isInstanceOf(failure, BackendError)) {
       const status = failure._tag.startsWith("Invalid") ? 400 : 409
       return Effect.fail(new RequestError({ status, message: failure.message }))

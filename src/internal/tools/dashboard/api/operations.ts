@@ -1,68 +1,54 @@
 /**
  * Derives the dashboard's HTTP endpoints from the declarations of the admin operations, so that all of them are
- * authorized, redacted and audited by the same code. A request is parsed into a `Plan`: the objects that it names (its
- * target), which the routes pass to the application's `authorize`, and the function that runs if they are allowed.
+ * authorized, redacted and audited by the same code. A request is parsed into a `Plan`: the name of its operation,
+ * which the routes pass to the application's `authorize`, and the function that runs if it is allowed.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import * as Record from "effect/Record"
 import type { Tenant } from "../../../../Tenant.ts"
-import { OperationRefused } from "../../../base/diagnostics/operationRefused.ts"
 import type { Page } from "../../../base/encoding/page.ts"
 import { logWarning } from "../../../base/telemetry/logging.ts"
 import { OPERATIONS } from "../../admin/allOperations.ts"
 import { type Operator, recordDenial, runMutation } from "../../admin/audit/auditedMutation.ts"
 import * as Input from "../../admin/operation/input.ts"
 import * as Operation from "../../admin/operation/operation.ts"
-import { collect, filterPages, runTransaction } from "../../admin/operation/scan.ts"
-import { DENIED, RequestError } from "./authorization.ts"
-import { badRequest, type Endpoint, NO_TARGET, type Plan, type RunContext } from "./endpoint.ts"
-import { redactChildren } from "./errorTexts.ts"
-import { mayOpen } from "./subjects.ts"
+import { collect, runTransaction } from "../../admin/operation/scan.ts"
+import type { RequestError } from "./authorization.ts"
+import { badRequest, type Endpoint, type Plan, type RunContext } from "./endpoint.ts"
 
 /** The bounds of the scan for one page. If it reaches one, the page is shorter than its limit and has a cursor. */
 const SCAN_BOUNDS = { scanLimit: 1_000, timeLimitMillis: 2_000 }
 
-/** Reads a page of those rows of a list that the viewer may see. Its cursors are encrypted. */
-export const readVisiblePage = Effect.fnUntraced(function*<I, P extends Page<unknown>, E>(
+/** Reads a page of a list. Its cursors are encrypted. */
+export const readListPage = Effect.fnUntraced(function*<I, P extends Page<unknown>, E>(
   list: Operation.List<string, I, P, E>,
   input: NoInfer<I>,
   { cursor: text, limit }: { readonly limit: number; readonly cursor: string | undefined },
-  context: RunContext
+  { cursors }: RunContext
 ) {
-  const { cursors } = context
-  const mayRead: Operation.MayRead = (subject) => mayOpen(context, subject)
-  const source = filterPages(Operation.pages(list, input, mayRead), Operation.disclose(list, input, mayRead))
+  const source = Operation.pages(list, input)
   const start = text && cursors.decrypt(text)
   if (start === undefined && text !== undefined) {
     return yield* badRequest("The cursor is invalid, or the dashboard has been restarted. Open the first page.")
   }
   const { cursor, items, scanned } = yield* collect(source, { ...SCAN_BOUNDS, limit, cursor: start })
-  if (cursor === undefined) return { items, scanned, cursor }
-  // A cursor after the last visible row would reveal that denied rows follow.
-  const next = items.length < limit ? undefined : yield* collect(source, { ...SCAN_BOUNDS, limit: 1, cursor })
-  const isLastPage = next?.items.length === 0 && next.cursor === undefined
-  return { items, scanned, cursor: isLastPage ? undefined : cursors.encrypt(cursor) }
+  return { items, scanned, cursor: cursor === undefined ? undefined : cursors.encrypt(cursor) }
 })
 
 const read = Effect.fnUntraced(function*(operation: Operation.Query | Operation.List, input: any, context: RunContext) {
-  const mayRead: Operation.MayRead = (subject) => mayOpen(context, subject)
-  if (operation.kind === "query") {
-    const result = yield* Operation.execute(operation, input, mayRead)
-    const [visible] = yield* Operation.disclose(operation, input, mayRead)([result])
-    return visible ?? (yield* DENIED)
-  }
-  const { cursor, items } = yield* readVisiblePage(operation, input, input, context)
+  if (operation.kind === "query") return yield* Operation.execute(operation, input)
+  const { cursor, items } = yield* readListPage(operation, input, input, context)
   return { items, cursor }
 })
 
-/** Decodes the fields of a request for an operation that has a target. */
+/** Decodes the fields of a request. */
 const toPlan = <A>(
   operation: Operation.Any,
   fields: Readonly<Record<string, unknown>>,
   run: (input: unknown, context: RunContext) => Effect.Effect<A, Operation.Failure, Tenant>,
-  onDenied?: (input: unknown) => Plan<A>["onDenied"]
+  onDenied?: (input: object) => Plan<A>["onDenied"]
 ): Effect.Effect<Plan<A>, RequestError> => {
   // `values` shows data whose secret fields are unknown, so only the dashboard's configuration may set it.
   if ("values" in fields) {
@@ -72,23 +58,21 @@ const toPlan = <A>(
   if ("full" in fields) return Effect.fail(badRequest("\"full\" is an option of the CLI and of Admin."))
   const isWrite = operation.kind === "mutation"
   const { resolve } = operation
-  const planFor = (input: object): Plan<A> => ({
-    subject: { ...NO_TARGET, ...operation.target!(input), operation: operation.name as never, isWrite },
-    run: (context) => run({ ...input, values: context.values }, context),
-    onDenied: onDenied?.(input)
-  })
   return Effect.mapBoth(Input.decodeNamed(operation, fields, isWrite), {
     onFailure: ({ message }) => badRequest(message),
     onSuccess: (input) => ({
-      ...planFor(input),
-      resolve: resolve &&
-        Effect.map(runTransaction(() => resolve(input)), (other) => other === input ? undefined : planFor(other))
+      operation: operation.name as never,
+      isWrite,
+      run: Effect.fnUntraced(function*(context: RunContext) {
+        const resolved = resolve === undefined ? input : yield* runTransaction(() => resolve(input))
+        return yield* run({ ...resolved, values: context.values }, context)
+      }),
+      onDenied: onDenied?.(input)
     })
   })
 }
 
-/** An operation without a target cannot be authorized, so the dashboard does not offer it. */
-const OFFERED = OPERATIONS.filter(({ target }) => target !== undefined) as ReadonlyArray<Operation.Any>
+const OFFERED = OPERATIONS.filter(({ hasNoEndpoint }) => hasNoEndpoint !== true) as ReadonlyArray<Operation.Any>
 
 export const endpoints = OFFERED.filter((operation) => operation.kind !== "mutation").map((operation): Endpoint => {
   const respond = (input: unknown, context: RunContext) =>
@@ -124,18 +108,8 @@ export const parseMutation = (
       const run = runMutation(operation, input, operator, show)
       // A closed request must not leave a change of several transactions half done.
       const canEndHalfway = operation.ownsTransactions === true && input.dryRun !== true
-      const mayRead: Operation.MayRead = (subject) => mayOpen(context, subject)
-      const output = yield* Effect.catchIf(
-        canEndHalfway ? context.outlastRequest(run) : run,
-        (error) => error instanceof OperationRefused,
-        (error) =>
-          Effect.flatMap(
-            redactChildren(error.message, mayRead),
-            (message) => new RequestError({ status: 409, message })
-          )
-      )
-      const visible = operation.redact === undefined ? output : yield* operation.redact(output, mayRead, input)
-      return yield* redactChildren(operation.report(visible, input), mayRead)
+      const output = yield* canEndHalfway ? context.outlastRequest(run) : run
+      return operation.report(output, input)
     }),
     // Denials are recorded only for signed-in users, so that an anonymous requester cannot put load on the store.
     (input) => operator.user === undefined ? undefined : recordDenial(operation, input, operator)

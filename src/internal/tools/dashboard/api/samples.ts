@@ -28,7 +28,7 @@ const MAX_DELAY_MILLIS = 30_000
 const DELAY_FACTOR = 50
 
 /** Maximum number of stuck servers per definition, and of other subjects per kind. */
-export const MAX_SUBJECTS = 25
+const MAX_SUBJECTS = 25
 
 /** Maximum number of definitions that the list of servers offers as a filter. */
 const MAX_NAMES = 200
@@ -60,9 +60,9 @@ export const make = Effect.map(Effect.scope, (scope) => {
   }
   return {
     problems: share(Admin.tenants.problems({ limit: MAX_SUBJECTS })),
-    jobTypes: share(readJobTypes()),
-    workflows: share(readWorkflows()),
-    definitions: share(readDefinitionTotals(undefined, new Map())),
+    jobTypes: share(readJobTypes),
+    workflows: share(readWorkflows),
+    definitions: share(readDefinitionTotals(new Map())),
     names: share(transact(withAttempt((tx) => readDefinitionNames(tx, MAX_NAMES)))),
     invalidate: Effect.sync(() => {
       generation++

@@ -32,9 +32,9 @@ interface Reading {
 /** The previous reading of each definition. */
 type Readings = Map<string, Reading>
 
-export const readJobTypes = (cursor?: string) => transact(Admin.jobs.types({ limit: MAX_JOB_TYPES, cursor }))
+export const readJobTypes = transact(Admin.jobs.types({ limit: MAX_JOB_TYPES }))
 
-export const readWorkflows = (cursor?: string) => transact(Admin.workflows.types({ cursor }))
+export const readWorkflows = transact(Admin.workflows.types())
 
 const readTotals = Effect.fnUntraced(function*(row: Omit<Admin.DefinitionRow, "sizeBytes">, timeLimitMillis: number) {
   const { hosts, manifest, name, ready, servers } = row
@@ -64,9 +64,9 @@ const ratePerSecond = (previous: Reading | undefined, current: Reading): number 
   return Number.isFinite(rate) && rate >= 0 ? rate : undefined
 }
 
-/** Reads a page of the definitions, and replaces `readings`. */
-export const readDefinitionTotals = Effect.fnUntraced(function*(start: string | undefined, readings: Readings) {
-  const { cursor, items } = yield* transact(readDefinitions(start))
+/** Reads the first page of the definitions, and replaces `readings`. */
+export const readDefinitionTotals = Effect.fnUntraced(function*(readings: Readings) {
+  const { cursor, items } = yield* transact(readDefinitions())
   const readAt = yield* Clock.currentTimeMillis
   const previous = new Map(readings)
   readings.clear()

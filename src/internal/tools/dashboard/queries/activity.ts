@@ -36,11 +36,11 @@ const readPage = Effect.fnUntraced(function*(options: Admin.ActivityOptions) {
 })
 
 export const endpoints: ReadonlyArray<Endpoint> = [
-  // The series cover the whole tenant, so they need the same access as the overview.
+  // The series are part of the overview, so they need the same access.
   query("activity", "overview", (params) => {
     const range = RANGES.get(params["range"] ?? "day")
     return range === undefined
       ? Effect.fail(badRequest("\"range\" must be \"day\" or \"hour\"."))
-      : Effect.succeed({ target: {}, run: () => readPage(range) })
+      : Effect.succeed(() => readPage(range))
   })
 ]

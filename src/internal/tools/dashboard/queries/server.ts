@@ -10,12 +10,9 @@ import * as Admin from "../../../../Admin.ts"
 import { transact } from "../../../../Tenant.ts"
 import type { Page } from "../../../base/encoding/page.ts"
 import type * as Input from "../../admin/operation/input.ts"
-import type { MayRead } from "../../admin/operation/operation.ts"
 import { serverActions } from "../../admin/servers/durableActions.ts"
-import { redactServerDetail } from "../../admin/servers/operations.ts"
 import { type Endpoint, type Params, parseAddress, query, type RunContext } from "../api/endpoint.ts"
-import { readVisiblePage } from "../api/operations.ts"
-import { mayOpen } from "../api/subjects.ts"
+import { readListPage } from "../api/operations.ts"
 import type { Json } from "../api/types.ts"
 
 /** The paginated lists of a server. Each name is also the query parameter for that list's cursor. */
@@ -42,16 +39,15 @@ const PARTS = {
 
 const readPage = Effect.fnUntraced(function*({ definition, tuid }: Input.Server, cursors: Params, context: RunContext) {
   const display = { values: context.values }
-  const mayRead: MayRead = (subject) => mayOpen(context, subject)
   const page = (list: ServerList, limit: number) => ({ ...display, limit, cursor: cursors[list] })
-  const shows = yield* Effect.all(Record.map(PARTS, (operation) => context.mayRead(operation, { definition, tuid })))
+  const shows = yield* Effect.all(Record.map(PARTS, (operation) => context.mayRun(operation)))
   const ifShown = <Row, E, R>(part: keyof typeof PARTS, read: Effect.Effect<Page<Row>, E, R>): typeof read =>
     shows[part] ? read : Effect.succeed({ items: [], cursor: undefined })
   // A read without a cursor has none that could expire.
   const events = Admin.servers.events(definition, tuid, { ...display, limit: MAX_EVENTS, reverse: true }).pipe(
     Effect.catchTag("CursorExpired", (error) => Effect.die(error))
   )
-  const { server, ...lists } = yield* transact(Effect.all({
+  const parts = yield* transact(Effect.all({
     server: Admin.servers.get(definition, tuid, display),
     queue: ifShown("queue", Admin.servers.queue(definition, tuid, page("queue", MAX_MESSAGES))),
     dead: ifShown("dead", Admin.deadLetters.list(definition, tuid, page("dead", MAX_MESSAGES))),
@@ -59,14 +55,13 @@ const readPage = Effect.fnUntraced(function*({ definition, tuid }: Input.Server,
     events: ifShown("events", events),
     history: ifShown("history", Admin.servers.history(definition, tuid, page("history", MAX_HISTORY)))
   }))
-  // The job of an action can be denied. The rows and cursors of the other lists reveal only the server itself.
   const input = { ...display, full: false, definition, tuid }
   const { cursor, items } = yield* ifShown(
     "actions",
-    readVisiblePage(serverActions, input, page("actions", MAX_MESSAGES), context)
+    readListPage(serverActions, input, page("actions", MAX_MESSAGES), context)
   )
   const now = yield* Clock.currentTimeMillis
-  return { ...lists, now, shows, server: yield* redactServerDetail(server, mayRead), actions: { cursor, items } }
+  return { ...parts, now, shows, actions: { cursor, items } }
 })
 
 export const endpoints: ReadonlyArray<Endpoint> = [
@@ -74,6 +69,6 @@ export const endpoints: ReadonlyArray<Endpoint> = [
     "server",
     "servers.get",
     (params) =>
-      Effect.map(parseAddress(params), (target) => ({ target, run: (context) => readPage(target, params, context) }))
+      Effect.map(parseAddress(params), (address) => (context: RunContext) => readPage(address, params, context))
   )
 ]

@@ -6,7 +6,7 @@ import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
 import * as Admin from "../../../../Admin.ts"
 import { transact } from "../../../../Tenant.ts"
-import { badRequest, type Endpoint, parseAddress, query } from "../api/endpoint.ts"
+import { badRequest, type Endpoint, parseAddress, query, type RunContext } from "../api/endpoint.ts"
 
 /** An entry of an object or an array. `key` is `undefined` for a part that is a single value. */
 export type StateEntry =
@@ -44,25 +44,22 @@ export const endpoints: ReadonlyArray<Endpoint> = [
     "state",
     "servers.state",
     Effect.fnUntraced(function*(params) {
-      const target = yield* parseAddress(params)
+      const { definition, tuid } = yield* parseAddress(params)
       const path = yield* Effect.mapError(
         decodePath(params.path ?? "[]"),
         () => badRequest(`"path" must be a JSON array of strings.`)
       )
       const options = { path, cursor: params.cursor, limit: MAX_ENTRIES }
-      return {
-        target,
-        run: ({ values }) =>
-          Effect.map(
-            transact(Admin.servers.state(target.definition, target.tuid, { ...options, values })),
-            (part): StatePart => ({
-              entries: part.value === undefined
-                ? part.items.map(nodeToEntry)
-                : [toEntry(undefined, part.value)],
-              cursor: part.cursor
-            })
-          )
-      }
+      return ({ values }: RunContext) =>
+        Effect.map(
+          transact(Admin.servers.state(definition, tuid, { ...options, values })),
+          (part): StatePart => ({
+            entries: part.value === undefined
+              ? part.items.map(nodeToEntry)
+              : [toEntry(undefined, part.value)],
+            cursor: part.cursor
+          })
+        )
     })
   )
 ]

@@ -114,9 +114,7 @@ const PrefixForm = ({ filter, onInput, text }: {
   </form>
 )
 
-/**
- * Lists all job types with a separate request, because a user who is authorized for only one type is denied that list.
- */
+/** Lists all job types. The selected one has the counts that the rest of the page shows. */
 const AllTypes = ({ selected }: { readonly selected: JobTypeRow }) => {
   const all = useOperation("jobs.types").data?.items ?? [selected]
   return <JobTypes types={all.map((row) => row.type.text === selected.type.text ? selected : row)} />

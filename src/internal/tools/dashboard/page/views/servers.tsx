@@ -11,10 +11,9 @@ export const Servers = ({ route: { params } }: ViewProps) => {
   const polled = usePolled<ServersPage>(queryPath("servers", params))
   const { data } = polled
   const { cursor, ...search } = params
-  // A response that is filtered by definition omits the definition names, so keep the names from the last unfiltered
-  // response.
+  // The filter keeps its choices while another page loads.
   const definitions = useRef<ReadonlyArray<string>>([])
-  if (data !== undefined && data.definitions.length > 0) definitions.current = data.definitions
+  if (data !== undefined) definitions.current = data.definitions
   return (
     <Page title="Servers" subtitle="Every server of the tenant, by definition and tuid">
       <Search params={search} definitions={definitions.current} />

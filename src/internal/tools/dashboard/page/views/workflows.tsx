@@ -208,7 +208,7 @@ const PauseButton = ({ row: { isPaused, name } }: { readonly row: WorkflowRow })
   </MutationButton>
 )
 
-/** Lists the workflows with a separate request, which is denied to a user who is authorized for only one workflow. */
+/** Lists the workflows with their numbers of executions. A viewer who may not list them sees no card. */
 const Counts = ({ cursor, workflow }: Readonly<Record<"cursor" | "workflow", string | undefined>>) => {
   const { data } = useOperation("workflows.types", { cursor })
   const selected = data?.items.find(({ name }) => name === workflow)
