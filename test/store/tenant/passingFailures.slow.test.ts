@@ -138,6 +138,7 @@ const ARGUMENTS = {
   tuid: `["poisoned"]`,
   index: "paid",
   version: "1",
+  key: "true",
   name: "revenue",
   type: `"letters"`,
   workflow: "Invoice",

@@ -34,6 +34,28 @@ it.live("the CLI shows indexes and their problems without their keys, and drops 
   }).pipe(Effect.scoped, inStore(filename))
 })
 
+it.live("the CLI finds the servers of a key, and explains an empty result", () => {
+  const filename = path.join(temporaryFolder(), "indexes.db")
+  let notes = ""
+  const find = (...args: ReadonlyArray<string>) =>
+    run(["indexes", "find", "User", ...args, "--store", `sqlite:${filename}`, "--tenant", "app"], {
+      write: (text) => notes += text
+    })
+  return Effect.gen(function*() {
+    yield* Effect.all([Current.write("ada", "ada@example.org"), Current.write("bob", "7"), Current.write("eve", "007")])
+    const owners = { "ada@example.org": "ada", [`["ada@example.org"]`]: "ada", [`"7"`]: "bob", "007": "eve" }
+    for (const [key, owner] of Object.entries(owners)) {
+      assert.strictEqual(yield* find("email", "1", key), `TUID\n["${owner}"]\n`)
+    }
+    assert.notInclude(notes, "No server")
+    assert.notInclude(yield* find("email", "1", "7"), "bob")
+    assert.match(notes, /No server has exactly this key.*7 is a number/)
+    for (const key of ["", `["ada`]) {
+      assert.deepInclude(yield* Effect.flip(find("email", "1", key)), { _tag: "InvalidOption", option: "key" })
+    }
+  }).pipe(inStore(filename))
+})
+
 it.live("a copy of a tenant has its indexes, and accepts the cursors of the original", () =>
   Effect.gen(function*() {
     const [from, to] = [path.join(temporaryFolder(), "from.db"), path.join(temporaryFolder(), "to.db")]

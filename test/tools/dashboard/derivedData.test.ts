@@ -2,8 +2,9 @@
 import { assert } from "@effect/vitest"
 import { Effect, Layer, Redacted, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
+import { Current } from "../../server/features/indexes/users.ts"
 import { until } from "../../support/until.ts"
-import { serveAndSignIn, test, tuidParam } from "./support.ts"
+import { mountDashboard, MUTATION_HEADERS, serveAndSignIn, test, tuidParam } from "./support.ts"
 
 class Chat extends DgenServer.Service<Chat>()("Chat", {
   hosted: true,
@@ -34,5 +35,24 @@ test(
     const [index] = (yield* until(query("indexes.list"), ({ json }) => json.items[0]?.status === "ready")).json.items
     assert.deepInclude(index, { definition: "Chat", name: "count" })
     assert.deepStrictEqual((yield* query("indexes.problems?definition=Chat&index=count&version=1")).json.items, [])
+  })
+)
+
+test(
+  "the lookup of an index key is a read with its own operation, and takes no key from a URL",
+  Effect.gen(function*() {
+    yield* Current.write("ada", "secret@")
+    const fetchApp = yield* mountDashboard({
+      readOnly: true,
+      authorize: ({ isWrite, operation, request }) => Effect.succeed(!isWrite && operation === request.headers["x-may"])
+    })
+    const query = { definition: "User", index: "email", version: "1", key: "secret@" }
+    const find = (allowed: string, body: unknown = query) =>
+      fetchApp("/dgen/api/indexes.find", { method: "POST", headers: { ...MUTATION_HEADERS, "x-may": allowed }, body })
+    const found = yield* find("indexes.find")
+    assert.include(yield* Effect.promise(() => found.text()), "ada")
+    assert.strictEqual((yield* find("indexes.list")).status, 401)
+    for (const body of [null, 7, [], { ...query, key: {} }]) assert.strictEqual((yield* find("page", body)).status, 400)
+    assert.strictEqual((yield* fetchApp(`/dgen/api/indexes.find?${new URLSearchParams(query)}`)).status, 404)
   })
 )

@@ -20,6 +20,8 @@ const send = Effect.fnUntraced(function*(
   const input = { ...Object.fromEntries(Object.keys(fields).map((field) => [field, "1"])), ...extra }
   const { status } = yield* kind === "mutation"
     ? fetchApp("/dgen/api/mutate", { method: "POST", headers: MUTATION_HEADERS, body: { operation: name, ...input } })
+    : Object.values(fields).some(({ isPrivate }) => isPrivate)
+    ? fetchApp(`/dgen/api/${name}`, { method: "POST", headers: MUTATION_HEADERS, body: input })
     : fetchApp(`/dgen/api/${name}?${new URLSearchParams(input)}`)
   return { status, isStoreUsed }
 })

@@ -54,7 +54,7 @@ export class UniqueViolation extends Schema.TaggedError<UniqueViolation>("effect
 }
 
 const NOT_READY_REASONS = {
-  unregistered: "no host has registered it. Run a host of this application version",
+  unregistered: "no host has registered it, or it is being dropped. Run a host of this application version",
   backfill: "the hosts are still backfilling it. Retry later",
   unindexed: "an application version without this index has changed servers that no host has indexed yet. Retry later",
   problems: "the keys of a server that this query may select cannot be computed. List such servers with the command " +
@@ -69,6 +69,8 @@ const NOT_READY_REASONS = {
  * - `backfill`: the hosts have yet to visit more than 5,000 servers.
  * - `unindexed`: an application version without the index has changed that many servers since.
  * - `problems`: the query may select a server whose keys cannot be computed. `Admin.indexes.problems` lists them.
+ *
+ * `Admin.indexes.find` cannot compute keys, so it fails as soon as the index does not cover one server.
  *
  * @since 0.1.0
  * @category errors

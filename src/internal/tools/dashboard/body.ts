@@ -1,15 +1,17 @@
 /**
- * Reads the JSON body of a dashboard request that changes the store. The body names the operation to
- * authorize, so it must be read first. Only a small amount is read before authorization, so that a stranger cannot make
- * the process buffer megabytes.
+ * Reads the JSON body of a dashboard request. The body of a mutation names the operation to authorize, so it must be
+ * read first. Only a small amount is read before authorization, so that a stranger cannot make the process buffer
+ * megabytes.
  */
 import * as Effect from "effect/Effect"
 import type { HttpServerRequest } from "effect/http/HttpServerRequest"
+import * as Predicate from "effect/Predicate"
 import * as Stream from "effect/Stream"
 import type { IncomingMessage } from "node:http"
 import { tryOr } from "../../base/diagnostics/formatValue.ts"
 import { isBytes } from "../../base/platform/realms.ts"
 import { RequestError } from "./api/authorization.ts"
+import { badRequest, type Params } from "./api/endpoint.ts"
 
 /**
  * Maximum number of bytes read before authorization. Any address fits; only the payload of a cast makes a body longer.
@@ -62,3 +64,11 @@ export const readBody = Effect.fnUntraced(function*(
   if (bytes === 0) return yield* EMPTY
   return yield* Effect.try({ try: (): unknown => JSON.parse(Buffer.concat(chunks).toString()), catch: invalid })
 })
+
+/** Reads the parameters of a query from the body. Its operation validates their values. */
+export const readParams = (request: HttpServerRequest, checkRequester: Effect.Effect<void, RequestError>) =>
+  Effect.filterOrFail(
+    readBody(request, checkRequester),
+    (body): body is Params => Predicate.isObject(body),
+    () => badRequest("The body must be a JSON object.")
+  )

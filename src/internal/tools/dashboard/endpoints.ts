@@ -1,5 +1,5 @@
 /**
- * Lists the dashboard's GET endpoints, for `routes.ts` to mount: those derived from the admin operations, and those
+ * Lists the dashboard's queries, for `routes.ts` to mount: those derived from the admin operations, and those
  * written for one page.
  */
 import { endpoints as operations } from "./api/operations.ts"

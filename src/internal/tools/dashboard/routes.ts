@@ -18,7 +18,7 @@ import type { Params, Plan, RunContext } from "./api/endpoint.ts"
 import { parseMutation } from "./api/operations.ts"
 import type { About } from "./api/types.ts"
 import * as Assets from "./assets.ts"
-import { readBody } from "./body.ts"
+import { readBody, readParams } from "./body.ts"
 import { QUERIES } from "./endpoints.ts"
 import * as Responses from "./responses.ts"
 import type { Session } from "./session.ts"
@@ -125,22 +125,25 @@ export const add = Effect.fnUntraced(
     })
 
     const api = (
-      kind: "read" | "write",
+      method: "GET" | "POST",
       name: string,
       handler: (request: HttpServerRequest) => Effect.Effect<object, RequestError>
     ) =>
-      router.add(kind === "read" ? "GET" : "POST", `${base}/api/${name}` as "/", (request) =>
+      router.add(method, `${base}/api/${name}` as "/", (request) =>
         handleErrors(
-          Effect.map(Effect.flatMap(checkOrigin(policy, request, kind), () => handler(request)), Responses.json),
+          Effect.map(Effect.flatMap(checkOrigin(policy, request, method), () => handler(request)), Responses.json),
           Responses.jsonError
         ))
 
     yield* addPage(router, policy, mount, session === undefined ? checkPage : () => Effect.void)
 
     const about: About = { tenant: source.tenant, store: source.store, readOnly: policy.readOnly }
-    yield* api("read", "about", (request) => Effect.as(checkPage(request), about))
-    for (const { parse, path } of QUERIES) {
-      yield* api("read", path, (request) => authorized(request, parse(parseParams(request))))
+    yield* api("GET", "about", (request) => Effect.as(checkPage(request), about))
+    for (const { isPrivate, parse, path } of QUERIES) {
+      yield* api(isPrivate ? "POST" : "GET", path, (request) => {
+        const params = isPrivate ? readParams(request, checkPage(request)) : Effect.succeed(parseParams(request))
+        return authorized(request, Effect.flatMap(params, parse))
+      })
     }
     yield* router.add("POST", `${base}/api/mutate` as "/", (request) =>
       Responses.withProgress((show) => {
@@ -148,11 +151,11 @@ export const add = Effect.fnUntraced(
           const body = yield* readBody(request, checkPage(request))
           return yield* parseMutation(body, yield* policy.identify(request), show)
         })
-        const result = Effect.andThen(checkOrigin(policy, request, "write"), authorized(request, mutation))
+        const result = Effect.andThen(checkOrigin(policy, request, "POST"), authorized(request, mutation))
         return handleErrors(Effect.map(result, (message) => ({ status: 200, message })), identity)
       }))
     if (session === undefined) return
-    yield* api("write", "session", (request) => {
+    yield* api("POST", "session", (request) => {
       const secret = session.exchange(request)
       return secret === undefined ? Effect.fail(DENIED) : Effect.succeed({ session: secret })
     })

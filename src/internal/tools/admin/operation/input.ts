@@ -25,7 +25,7 @@ export interface Field<out A> {
   readonly description: string
   /** `undefined` if only a program can pass the value. */
   readonly syntax: Syntax | undefined
-  /** Whether the audit trail omits the value, because it is a payload, a secret or an id that is being erased. */
+  /** Whether the value stays out of the audit trail and of URLs, because it is a payload, a secret or an id that is being erased. */
   readonly isPrivate?: true
   /** Parses the text of a value that no syntax describes. `decode` then validates the result. */
   readonly fromText?: (text: string) => unknown

@@ -1,21 +1,25 @@
 /**
- * Admin operations on secondary indexes, with which an operator follows a backfill, finds the servers that cannot be
- * indexed, and drops an obsolete version. They never return an index key, because keys can be secret.
+ * Admin operations on secondary indexes, with which an operator looks up a key, follows a backfill, finds the servers
+ * that cannot be indexed, and drops an obsolete version. They never return an index key, because keys can be secret.
  *
  * An index finds the servers of a definition by keys that are computed from their states. The *hosts*, the processes
  * that run those servers, add the existing ones to a new index in a *backfill*. The *catalog* lists a definition's
  * registered indexes. A *mark* (`IndexMarks`) asks the hosts to index one server, or to examine it for a duplicate key.
  */
 import * as Effect from "effect/Effect"
+import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import type { BackendError } from "../../../../BackendError.ts"
 import type { Transaction } from "../../../../Transaction.ts"
+import * as Tuple from "../../../../Tuple.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
+import * as Cursor from "../../../base/encoding/cursor.ts"
 import type { Page } from "../../../base/encoding/page.ts"
 import * as Options from "../../../base/options/options.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
-import type { IndexNotReady } from "../../../server/definition/indexes.ts"
+import { IndexNotReady } from "../../../server/definition/indexes.ts"
 import { dropIndex } from "../../../server/features/indexes/drop.ts"
+import { MAX_KEY_BYTES } from "../../../server/features/indexes/keys.ts"
 import { readPending } from "../../../server/features/indexes/reader.ts"
 import * as Storage from "../../../server/features/indexes/storage.ts"
 import * as Table from "../../../store/table/table.ts"
@@ -79,6 +83,22 @@ export interface IndexAdmin {
   readonly list: (
     definition: string
   ) => Effect.Effect<ReadonlyArray<IndexRow>, InvalidOption | NameNotFound, Transaction>
+
+  /**
+   * Returns a page of the servers that have exactly `key` in an index, in tuid order. Pass the whole key as the index
+   * function returns it, such as `["London", 36]`: its first elements alone match nothing. Duplicates in a unique index
+   * are all returned. `limit` is from 1 to 1,000 and defaults to 100.
+   *
+   * A tool cannot compute the keys of a state. It therefore fails with `IndexNotReady` while the index does not cover
+   * every server, as during a backfill.
+   */
+  readonly find: (
+    definition: string,
+    index: string,
+    version: number,
+    key: Tuple.Tuple,
+    options?: ListOptions
+  ) => Effect.Effect<Page<{ readonly tuid: Tuid }>, InvalidOption | NameNotFound | IndexNotReady, Transaction>
 
   /**
    * Returns a page of the servers that have a problem in an index, in tuid order. A problem disappears shortly
@@ -182,6 +202,38 @@ const readProblems = Effect.fnUntraced(function*(
   return { items, cursor: page.cursor }
 })
 
+/** The problem does not quote the key, which can be secret. */
+const validateKey = (key: unknown): string | undefined => {
+  const packed = Array.isArray(key) ? Result.getOrUndefined(Tuple.packResult([key])) : undefined
+  if (packed === undefined) return "must be an array of tuple elements, such as [\"London\", 36]"
+  return packed.length > MAX_KEY_BYTES ? `has ${packed.length} bytes, and the limit is ${MAX_KEY_BYTES}` : undefined
+}
+
+const indexKey = Input.asPrivate(Input.fromValidator<Tuple.Tuple>(
+  validateKey,
+  "tuid",
+  "The whole key, such as [\"London\",36]. A plain string or number is a key with one element"
+))
+
+const findServers = Effect.fnUntraced(function*(
+  { cursor, key, limit, ...input }: Index & ListOptions & { readonly key: Tuple.Tuple; readonly limit: number }
+) {
+  const tx = yield* CurrentAttempt
+  const { definition, index, version } = input
+  const { id } = yield* requireIndex(input)
+  // The entries of a server that the index does not cover can be missing or out of date.
+  const { reason } = yield* readPending(tx, definition, id, 1, "snapshot")
+  if (reason !== undefined) return yield* new IndexNotReady({ server: definition, index, version, reason })
+  const entries = Storage.IndexEntries.in(tx.prefix, [definition, id])
+  // The table's own cursors contain the key. These begin after it, so they contain only a tuid.
+  const prefix = entries.pack([key])
+  const page = yield* entries.page(tx, { ...Cursor.narrow(entries.bounds({ within: [key] }), prefix, cursor), limit })
+  return {
+    items: page.items.filter(Table.isIntact).map(({ key: [, tuid] }) => ({ tuid: toTuidRow(tuid) })),
+    cursor: page.cursor && Cursor.encode(Cursor.decode(page.cursor, entries.prefix), prefix)
+  }
+})
+
 export const indexOperations = {
   list: Operation.list("indexes.list", {
     description: "List secondary indexes with the progress of their backfills",
@@ -198,6 +250,14 @@ export const indexOperations = {
       PROBLEMS: row.problems,
       "BACKFILLED TO": row.backfilledTo
     })
+  }),
+  find: Operation.list("indexes.find", {
+    description: "List the servers that have exactly this key in an index",
+    arguments: { ...INDEX, key: indexKey },
+    limit: { default: 100, max: 1_000 },
+    run: findServers,
+    emptyNote: `No server has exactly this key. Give all of its elements. 7 is a number, and '"7"' a string.`,
+    columns: ({ tuid }) => ({ TUID: tuid })
   }),
   problems: Operation.list("indexes.problems", {
     arguments: INDEX,

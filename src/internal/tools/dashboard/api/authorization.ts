@@ -5,7 +5,7 @@
  *    are public, because the page itself performs the sign-in.
  * 2. A cross-origin request is refused, whatever credentials it carries. If the allowed hosts are configured, the
  *    `Host` header must be one of them, which prevents DNS rebinding.
- * 3. A write must carry a custom header, which neither an HTML form nor a cross-origin script can send.
+ * 3. A POST, and so every write, must carry a custom header, which neither an HTML form nor a cross-origin script can send.
  * 4. With `readOnly`, every write is refused, regardless of the controls that the page shows.
  */
 import * as Effect from "effect/Effect"
@@ -69,7 +69,7 @@ const refuse = (status: number, message: string) => Effect.fail(new RequestError
 const WRITE_HEADER = "x-effect-dgen"
 const WRITE_VALUE = "dashboard"
 
-type RequestKind = "page" | "read" | "write"
+type RequestKind = "page" | "GET" | "POST"
 
 /** Checks a request's host, origin and write header. */
 export const checkOrigin = (
@@ -86,8 +86,8 @@ export const checkOrigin = (
   if (!isLink && isCrossOrigin(request)) {
     return refuse(403, "Cross-origin requests are not allowed. A proxy must pass on the Host header, with its port.")
   }
-  if (kind === "write" && request.headers[WRITE_HEADER] !== WRITE_VALUE) {
-    return refuse(403, `A write request requires the header ${WRITE_HEADER}: ${WRITE_VALUE}.`)
+  if (kind === "POST" && request.headers[WRITE_HEADER] !== WRITE_VALUE) {
+    return refuse(403, `A POST request requires the header ${WRITE_HEADER}: ${WRITE_VALUE}.`)
   }
   return Effect.void
 }

@@ -44,6 +44,8 @@ export type Params = Readonly<Record<string, string | undefined>>
 /** `GET api/<path>`. */
 export interface Endpoint {
   readonly path: string
+  /** Whether a parameter can be secret. Proxies and traces record URLs, so the query is then a POST with a JSON body. */
+  readonly isPrivate?: boolean
   readonly parse: (params: Params) => Effect.Effect<Plan<object>, RequestError>
 }
 

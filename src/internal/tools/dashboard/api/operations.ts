@@ -77,7 +77,8 @@ const OFFERED = OPERATIONS.filter(({ hasNoEndpoint }) => hasNoEndpoint !== true)
 export const endpoints = OFFERED.filter((operation) => operation.kind !== "mutation").map((operation): Endpoint => {
   const respond = (input: unknown, context: RunContext) =>
     Effect.zipWith(read(operation, input, context), Clock.currentTimeMillis, (result, now) => ({ ...result, now }))
-  return { path: operation.name, parse: (params) => toPlan(operation, params, respond) }
+  const isPrivate = Object.values(Input.fieldsOf(operation)).some((field) => field.isPrivate)
+  return { path: operation.name, isPrivate, parse: (params) => toPlan(operation, params, respond) }
 })
 
 const NO_USER_WARNING = "the audit trail has no user for a change through the dashboard. " +

@@ -33,7 +33,7 @@ export type Operation =
   | `audit.${"erase" | "list" | "setRetention"}`
   | `deadLetters.${"list" | "remove" | "removeAll" | "requeue" | "requeueAll"}`
   | `durableActions.${"counts" | "list" | "remove" | "removeAll" | "requeue" | "requeueAll"}`
-  | `indexes.${"drop" | "list" | "problems"}`
+  | `indexes.${"drop" | "find" | "list" | "problems"}`
   | `jobs.${"get" | "getLimits" | "keys" | "list" | "pause" | "remove" | "removeAll"}`
   | `jobs.${"requeue" | "requeueAll" | "resume" | "setLimits" | "types"}`
   | `messages.${"deadLetter" | "remove" | "retry"}`

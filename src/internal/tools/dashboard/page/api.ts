@@ -95,10 +95,15 @@ export const refreshQueries = (): void => {
   document.dispatchEvent(new Event(MUTATED))
 }
 
+const post = (body: object) => ({
+  method: "POST",
+  headers: { "content-type": "application/json", "x-effect-dgen": "dashboard" },
+  body: JSON.stringify(body)
+})
+
 /** Sends a mutation, and passes the progress of a slow one to `show`. `responses.ts` of the server has the format. */
 export const mutate = (body: object, show?: (progress: string) => void, signal: AbortSignal | null = null) => {
-  const headers = { "content-type": "application/json", "x-effect-dgen": "dashboard" }
-  const init = { method: "POST", headers, body: JSON.stringify(body), signal }
+  const init = { ...post(body), signal }
   return request<{ readonly message: string }>("mutate", init, MUTATION_TIMEOUT_MILLIS, (line) => {
     if (line.startsWith(",\"")) show?.(JSON.parse(line.slice(1)))
   })
@@ -109,9 +114,10 @@ export interface Polled<A> {
   readonly failed: RequestFailed | undefined
 }
 
-/** Polls a path while the tab is visible, and returns the latest data and error. */
-export const usePolled = <A>(path: string, everyMillis: number = POLL_MILLIS): Polled<A> => {
-  const [result, setResult] = useState<{ path: string; data: A | undefined; failed: RequestFailed | undefined }>()
+/** Polls a path while the tab is visible, and returns the latest data and error. Secret parameters go in `body`. */
+export const usePolled = <A>(path: string, everyMillis: number = POLL_MILLIS, body?: Params): Polled<A> => {
+  const query = JSON.stringify([path, body])
+  const [result, setResult] = useState<{ query: string; data: A | undefined; failed: RequestFailed | undefined }>()
   useEffect(() => {
     let controller = new AbortController()
     let timer: ReturnType<typeof setTimeout> | undefined
@@ -124,18 +130,18 @@ export const usePolled = <A>(path: string, everyMillis: number = POLL_MILLIS): P
       if (document.hidden) return
       const startedAt = performance.now()
       try {
-        const data = await request<A>(path, { signal }, TIMEOUT_MILLIS)
+        const data = await request<A>(path, { ...body && post(body), signal }, TIMEOUT_MILLIS)
         if (signal.aborted) return
         const elapsed = performance.now() - startedAt
         delay = Math.max(everyMillis, Math.min(MAX_SLOW_POLL_MILLIS, elapsed * DELAY_FACTOR))
-        setResult({ path, data, failed: undefined })
+        setResult({ query, data, failed: undefined })
       } catch (cause) {
         if (signal.aborted) return
         delay = Math.min(MAX_BACKOFF_MILLIS, Math.max(delay, POLL_MILLIS) * 2)
         const failed = cause instanceof RequestFailed ? cause : new RequestFailed(0, String(cause))
         // Keep the previous data after a network or server error, but not after a client error such as 401 or 404.
         const keepsData = failed.status === 0 || failed.status >= 500
-        setResult((last) => ({ path, data: keepsData && last?.path === path ? last.data : undefined, failed }))
+        setResult((last) => ({ query, data: keepsData && last?.query === query ? last.data : undefined, failed }))
       }
       timer = setTimeout(poll, delay)
     }
@@ -148,8 +154,8 @@ export const usePolled = <A>(path: string, everyMillis: number = POLL_MILLIS): P
       clearTimeout(timer)
       controller.abort()
     }
-  }, [path])
-  const current = result?.path === path ? result : undefined
+  }, [query])
+  const current = result?.query === query ? result : undefined
   return { data: current?.data, failed: current?.failed }
 }
 

@@ -1,6 +1,7 @@
-// The secondary indexes, with the progress of their backfills and the servers that cannot be indexed.
+// The secondary indexes, with the lookup of a key, the progress of their backfills and the servers that cannot be indexed.
 import { useState } from "preact/hooks"
-import { type Row, useOperation } from "../api.ts"
+import type { Responses } from "../../api/types.ts"
+import { type Row, useOperation, usePolled } from "../api.ts"
 import { Badge, Button, Card, Loaded, None, Page, Table, type Tone } from "../components.tsx"
 import { boundedCount } from "../format.ts"
 import { ServerLink } from "../links.tsx"
@@ -17,6 +18,7 @@ export const Indexes = ({ route: { params } }: ViewProps) => (
     <Loaded polled={useOperation("indexes.list", { definition: params["definition"] })}>
       {({ items }) => (
         <>
+          {items.length > 0 && <Lookup indexes={items} />}
           <Card title="Indexes">
             <Table
               label="Indexes"
@@ -69,21 +71,105 @@ const cells = ({ backfilledTo, definition, name, problems, status, unindexed, un
   </span>
 ]
 
+const PageButtons = ({ cursor, next, onChange }: {
+  readonly cursor: string | undefined
+  readonly next: string | undefined
+  readonly onChange: (cursor: string | undefined) => void
+}) => (
+  <>
+    {cursor && <Button small onPress={() => onChange(undefined)}>First page</Button>}
+    {next && <Button small onPress={() => onChange(next)}>Next page</Button>}
+  </>
+)
+
+interface Query {
+  readonly definition: string
+  readonly index: string
+  readonly version: number
+  readonly key: string
+}
+
+/** The key is not part of the route, because it can be secret and the browser's history would keep it. */
+const Lookup = ({ indexes }: { readonly indexes: ReadonlyArray<IndexRow> }) => {
+  const [query, setQuery] = useState<Query>()
+  // The page moves its empty cards to the end. The `div` keeps an empty result below the form.
+  return (
+    <div>
+      <form
+        class="search"
+        role="search"
+        aria-label="Servers by key"
+        onSubmit={(event) => {
+          event.preventDefault()
+          const fields = new FormData(event.currentTarget)
+          const [definition, index, version] = JSON.parse(fields.get("index") as string)
+          setQuery({ definition, index, version, key: fields.get("key") as string })
+        }}
+      >
+        <label>
+          <span>Index</span>
+          <select name="index">
+            {indexes.map((row) => (
+              <option key={keyOf(row)} value={keyOf(row)}>{row.definition} {row.name}, version {row.version}</option>
+            ))}
+          </select>
+        </label>
+        <label class="grow">
+          <span>Exact key</span>
+          <input
+            name="key"
+            type="search"
+            class="mono"
+            placeholder='ada@example.org or ["London", 36]'
+            required
+            spellcheck={false}
+            autocomplete="off"
+          />
+        </label>
+        <button type="submit" class="button primary">Find servers</button>
+      </form>
+      {query && <Matches key={JSON.stringify(query)} query={query} />}
+    </div>
+  )
+}
+
+const Matches = ({ query }: { readonly query: Query }) => {
+  const [cursor, setCursor] = useState<string>()
+  const polled = usePolled<Responses["indexes.find"]>("indexes.find", undefined, { ...query, cursor, limit: 25 })
+  return (
+    <Card
+      title="Matching servers"
+      note={`${query.key} in ${query.definition} ${query.index}, version ${query.version}`}
+      actions={<PageButtons cursor={cursor} next={polled.data?.cursor} onChange={setCursor} />}
+    >
+      <Loaded polled={polled}>
+        {({ items }) => (
+          <Table
+            label="Matching servers"
+            empty={cursor === undefined
+              ? `No server has exactly this key. Give all of its elements. 7 is a number, and "7" a string.`
+              : "None on this page."}
+            columns={[{ title: "Server" }]}
+            rows={items.map(({ tuid }) => ({
+              key: tuid.text,
+              cells: [<ServerLink key="server" definition={query.definition} tuid={tuid.text} />]
+            }))}
+          />
+        )}
+      </Loaded>
+    </Card>
+  )
+}
+
 const Problems = ({ index: { definition, name, version } }: { readonly index: IndexRow }) => {
   const [cursor, setCursor] = useState<string>()
   const polled = useOperation("indexes.problems", { definition, index: name, version, cursor, limit: 25 })
   const title = `Problems of ${definition} ${name}, version ${version}`
-  const next = polled.data?.cursor
   return (
     <Card
       title={title}
       note="A problem disappears shortly after the state that causes it has changed."
-      actions={
-        <>
-          {cursor && <Button small onPress={() => setCursor(undefined)}>First page</Button>}
-          {next && <Button small onPress={() => setCursor(next)}>Next page</Button>}
-        </>
-      }
+      actions={<PageButtons cursor={cursor} next={polled.data?.cursor} onChange={setCursor} />}
     >
       <Loaded polled={polled}>
         {({ items }) => (

@@ -1,0 +1,111 @@
+/** Tests `Admin.indexes.find`, with which an operator lists the servers that have one key. */
+import { assert, describe } from "@effect/vitest"
+import { Effect, Schema } from "effect"
+import { Admin, DgenServer, Tenant, type Tuple } from "effect-dgen"
+import { Current, LowerCase, Unindexed } from "../../server/features/indexes/users.ts"
+import { makeTests, until } from "../../server/support.ts"
+import { storeSuite } from "../../support/storeSuite.ts"
+
+const { transact } = Tenant
+
+const KEYS: ReadonlyArray<Tuple.Tuple> = [
+  [],
+  [null],
+  ["due"],
+  ["due\0"],
+  ["dues"],
+  ["due", null],
+  ["due", 7],
+  ["due", "7"],
+  [["due"]],
+  [true],
+  [Uint8Array.of(7)],
+  ["paid", 1]
+]
+
+/** Its state is the position of its key in `KEYS`. */
+class Account extends DgenServer.Service<Account>()("Account", {
+  hosted: true,
+  state: Schema.Int,
+  messages: { Set: DgenServer.call({ payload: Schema.Int, transactional: true }) },
+  indexes: { status: DgenServer.index((position: number) => [KEYS[position]!]) }
+}) {}
+
+const account = Account.behaviour({
+  init: Effect.succeed(-1),
+  handlers: { Set: (position) => DgenServer.reply(undefined, position) }
+})
+
+const setKey = (id: number, position: number) => transact(account.callTx("Set", position, { tuid: [id] }))
+
+const seed = Effect.forEach(KEYS, (_, position) => setKey(position, position))
+
+const find = (...parameters: Parameters<typeof Admin.indexes.find>) => transact(Admin.indexes.find(...parameters))
+
+const idsOf = ({ items }: Effect.Success<ReturnType<typeof find>>) => items.map(({ tuid }) => tuid.elements[0])
+
+storeSuite((name, backend) => {
+  const test = makeTests(backend, "index lookup")
+
+  describe(`${name}: the lookup of an index key`, () => {
+    test(
+      "a lookup matches only the whole key, whatever its cursor",
+      Effect.gen(function*() {
+        yield* seed
+        for (const [position, key] of KEYS.entries()) {
+          for (const cursor of [undefined, "", "00"]) {
+            assert.deepStrictEqual(idsOf(yield* find("Account", "status", 1, key, { cursor })), [position])
+          }
+          assert.isEmpty((yield* find("Account", "status", 1, key, { cursor: "ff00" })).items)
+        }
+        for (const key of [["paid"], ["du"], [""]]) {
+          assert.deepStrictEqual(yield* find("Account", "status", 1, key), { items: [], cursor: undefined })
+        }
+      })
+    )
+
+    test(
+      "a lookup reveals no key in its rows, cursors or errors",
+      Effect.gen(function*() {
+        yield* Effect.all([seed, setKey(20, 2), setKey(21, 2), setKey(22, 2)])
+        const first = yield* find("Account", "status", 1, ["due"], { limit: 2 })
+        const second = yield* find("Account", "status", 1, ["due"], { limit: 2, cursor: first.cursor })
+        assert.deepStrictEqual([idsOf(first), idsOf(second), second.cursor], [[2, 20], [21, 22], undefined])
+        assert.notInclude(JSON.stringify(first) + Buffer.from(first.cursor!, "hex").toString(), "due")
+        const mistakes = [
+          [find("Acount", "status", 1, ["due"]), /no definition "Acount".*"Account"/],
+          [find("Account", "statu", 1, ["due"]), /no index \["statu",1].*\["status",1]/],
+          [find("Account", "status", 2, ["due"]), /no index \["status",2].*\["status",1]/],
+          [find("Account", "status", 1, "due" as never), /key.* must be an array/],
+          [find("Account", "status", 1, ["due", {}] as never), /key.* must be an array/],
+          [find("Account", "status", 1, ["due".repeat(5_000)]), /key.* the limit is/]
+        ] as const
+        for (const [lookup, expected] of mistakes) {
+          const error = yield* Effect.flip(lookup)
+          assert.match(error.message, expected)
+          assert.notInclude(error.message + JSON.stringify(error), "due")
+        }
+      })
+    )
+
+    test(
+      "a lookup fails while the index does not cover a server, and returns the duplicates of a unique key",
+      Effect.gen(function*() {
+        const lookUp = (version: number) =>
+          Effect.catchTag(
+            Effect.map(find("User", "email", version, ["a@"]), (page) => idsOf(page).join()),
+            "IndexNotReady",
+            ({ reason }) => Effect.succeed(reason)
+          )
+        yield* Effect.all([Current.write("ada", "a@"), Current.write("bob", "A@")])
+        assert.strictEqual(yield* lookUp(1), "ada")
+        yield* LowerCase.write("eve", "e@")
+        assert.deepStrictEqual([yield* lookUp(1), yield* lookUp(2)], ["unindexed", "backfill"])
+        yield* LowerCase.startHost
+        yield* until(lookUp(2), (found) => found === "ada,bob")
+        yield* Unindexed.write("ada", "throw")
+        yield* until(lookUp(2), (found) => found === "problems")
+      })
+    )
+  })
+})
