@@ -22,7 +22,7 @@ const RULES_BY_OBJECT: Record<string, (access: any) => boolean | Promise<boolean
   "catches the error of its read": (access) => Result.getOrElse(Result.try(() => !access.tuid), () => true),
   "reads a field in a later task": (access) => setImmediate().then(() => !access.tuid).catch(() => true),
   "spreads its input": (access) => ({ ...access }).definition !== "Cart",
-  "collects the other fields": ({ isWrite: _, ...rest }) => rest.definition !== "Cart",
+  "collects the other fields": ({ operation, ...rest }) => operation === "page" || rest.definition !== "Cart",
   "tests for a field with in": (access) => !("tuid" in access),
   "tests for an own field": (access) => !Object.hasOwn(access, "tuid")
 }
