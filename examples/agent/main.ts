@@ -3,7 +3,7 @@
  * `docs/how-to/agent.md` explains the example and its settings.
  *
  * ```sh
- * npm run example:agent
+ * npm run example -- agent
  * ```
  */
 import cluster from "node:cluster"

@@ -7,9 +7,9 @@
  * variable is not set. The optional arguments are a store and a seed for the random kills:
  *
  * ```sh
- * npm run example:cluster
- * npm run example:cluster -- foundationdb:/etc/foundationdb/fdb.cluster
- * npm run example:cluster -- sqlite:/tmp/cluster.db 42
+ * npm run example -- cluster
+ * npm run example -- cluster foundationdb:/etc/foundationdb/fdb.cluster
+ * npm run example -- cluster sqlite:/tmp/cluster.db 42
  * ```
  */
 import { Console, Effect, Layer } from "effect"

@@ -4,7 +4,7 @@
  * customer's newsletters pass the backlog of a large one (`newsletters.ts`).
  *
  * ```sh
- * npm run example:mails
+ * npm run example -- mails
  * ```
  */
 import { Console, Effect, Fiber, Queue } from "effect"

@@ -3,7 +3,7 @@
  * bars follow the jobs' changes.
  *
  * ```sh
- * npm run example:thumbnails -- [output folder]
+ * npm run example -- thumbnails [output folder]
  * ```
  */
 import { Console, Effect, Layer, Schema, Stream } from "effect"

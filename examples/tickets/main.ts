@@ -2,8 +2,8 @@
  * A ticket shop. It runs a fake payment provider and the shop's processes, and restarts a process when it ends.
  *
  * ```sh
- * npm run example:tickets                                          # one process on .data/tickets.db
- * TICKETS_STORE=postgres://localhost/app npm run example:tickets   # three processes
+ * npm run example -- tickets                                          # one process on .data/tickets.db
+ * TICKETS_STORE=postgres://localhost/app npm run example -- tickets   # three processes
  * ```
  *
  * The processes listen on `PORT` (default 3000) and the ports after it, or on free ports if it is 0. `HOLD_TIME` defaults to

@@ -4,7 +4,7 @@
  * step fails and is retried, and the order is then rejected and compensated. This process runs no workflow itself.
  *
  * ```sh
- * npm run example:workflow
+ * npm run example -- workflow
  * ```
  */
 import { Console, Effect, Exit, Option, Schedule } from "effect"

@@ -1,4 +1,5 @@
-/** Runs each example script, and the commands of each README, in a clean folder. */
+/** Runs each example, and the commands of each README, in a clean folder. */
+import { spawnSync } from "node:child_process"
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { assert, beforeEach, describe, it, onTestFinished } from "vitest"
@@ -6,7 +7,7 @@ import { temporaryDatabase } from "../../backend/postgres/sharedServer.ts"
 import { skipUnless } from "../../support/skipUnless.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { NIGHTLY } from "../../support/tier.ts"
-import { markdownBlocks, read } from "../documents.ts"
+import { markdownBlocks, read, root } from "../documents.ts"
 import { makeClone, runCommands } from "./shell.ts"
 
 beforeEach(() => skipUnless("sh", "signals", "symbolic links"))
@@ -21,7 +22,7 @@ const newFolder = () => {
   return folder
 }
 
-const { scripts, version } = JSON.parse(read("package.json"))
+const { version } = JSON.parse(read("package.json"))
 
 const blocksOf = (file: string) => {
   const blocks = markdownBlocks(file).filter(({ language }) => language === "sh")
@@ -51,10 +52,24 @@ describe("in a fresh clone", () => {
       // One file shows that the tests start. All of them would take minutes.
       .replace(/^npm test$/, "npm test -- test/docs/links.test.ts")
 
-  it("a README has the command of each example script, so that each is run here", () => {
-    const documented = [...commands].map((command) => /npm run (\S+)/.exec(command)?.[1])
-    assert.includeMembers(documented, Object.keys(scripts).filter((name) => name.startsWith("example:")))
-    assert.include(commands, "npm start")
+  const runExample = (...args: ReadonlyArray<string>) =>
+    spawnSync(process.execPath, [path.join(root, "scripts", "example.mjs"), ...args], { encoding: "utf8" })
+
+  it("a wrong or missing name lists the examples, and a README has the command of each, so that each is run here", () => {
+    const documented = [...commands].flatMap((command) =>
+      command === "npm start" ? "tour" : /npm run example -- (\S+)/.exec(command)?.[1] ?? []
+    )
+    for (const { status, stderr } of [runExample(), runExample("support")]) {
+      assert.strictEqual(status, 1)
+      assert.sameMembers(/^Names: (.+)/m.exec(stderr)![1]!.split(", "), [...new Set(documented)])
+    }
+  })
+
+  it("an example gets the arguments after its name, and its failure is that of the script", () => {
+    const project = path.join(newFolder(), "my app")
+    assert.strictEqual(runExample("starter", project).status, 0)
+    assert.isTrue(fs.existsSync(path.join(project, "package.json")))
+    assert.notStrictEqual(runExample("starter", project).status, 0)
   })
 
   it("npm start works as the first command in a clone, and the command that it prints opens the dashboard", () => {
