@@ -63,12 +63,6 @@ const expectedOutput: Readonly<Record<string, ReadonlyArray<string>>> = {
     "the server restarts, and caller 1 releases the permit",
     "caller 2 has the permit",
     "caller 3 has the permit"
-  ],
-  "payment/main": [
-    "before: open, 1750 cents",
-    "paid: receipt 1 for 1750 cents",
-    "after: paid, 1750 cents",
-    "the large order is declined: over the card's limit"
   ]
 }
 

@@ -1,11 +1,11 @@
 /**
- * A child process that runs the order server of `examples/payment/server.ts`. Its fake bank records charges as files.
+ * A child process that runs the order server of `paymentServer.ts`. Its fake bank records charges as files.
  */
 import { Effect, Layer, References } from "effect"
 import { SqliteBackend, Tenant } from "effect-dgen"
 import * as fs from "node:fs"
 import * as path from "node:path"
-import { behaviour, Order, OrderLocked, Payments } from "../../../examples/payment/server.ts"
+import { behaviour, Order, OrderLocked, Payments } from "./paymentServer.ts"
 
 /** `hangAt` selects where the process hangs: before the charge, after it, or never. */
 const [filename, folder, hangAt] = process.argv.slice(2) as [string, string, "before" | "after" | "never"]

@@ -1,14 +1,14 @@
-/** Checks that `examples/payment/server.ts` charges an order once despite retries, timeouts and crashes. */
+/** Checks that `paymentServer.ts` charges an order once despite retries, timeouts and crashes. */
 import { assert, describe, it } from "@effect/vitest"
 import { Deferred, Effect, Exit, Fiber, Layer, Logger, Scope } from "effect"
 import { MemoryBackend, SqliteBackend, Tenant } from "effect-dgen"
 import { type ChildProcess, fork } from "node:child_process"
 import * as fs from "node:fs"
 import * as path from "node:path"
-import { behaviour, Declined, Order, OrderLocked, Payments } from "../../../examples/payment/server.ts"
-import { itVirtual } from "../../support/itVirtual.ts"
-import { temporaryFolder } from "../../support/temporary.ts"
-import { until } from "../../support/until.ts"
+import { behaviour, Declined, Order, OrderLocked, Payments } from "./paymentServer.ts"
+import { itVirtual } from "../../../support/itVirtual.ts"
+import { temporaryFolder } from "../../../support/temporary.ts"
+import { until } from "../../../support/until.ts"
 
 /** A payment service that charges once per key. Its first request completes `requested` and then hangs. */
 const bank = Effect.gen(function*() {
@@ -107,7 +107,7 @@ const scriptedBank = (...script: ReadonlyArray<ReadonlyArray<"declined" | "lost"
   return { layer, receipts: () => [...answers.values()].filter(Exit.isSuccess).map(({ value }) => value) }
 }
 
-describe("examples/payment/server.ts", () => {
+describe("a payment under a lock", () => {
   /** Each row has a script, and the errors that the buyer sees before a payment succeeds. */
   const RELOADS = [
     ["the lock times out", [["lost"]], ["CallTimeout"]],

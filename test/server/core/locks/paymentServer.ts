@@ -14,7 +14,7 @@ import { DgenServer } from "effect-dgen"
 /** The external payment service. It repeats its first answer for each idempotency key, even a decline. */
 export class Payments extends Context.Service<Payments, {
   readonly charge: (key: string, cents: number) => Effect.Effect<string, Declined>
-}>()("examples/Payments") {}
+}>()("test/Payments") {}
 
 export class Declined extends Schema.TaggedError<Declined>()("Declined", { reason: Schema.String }) {}
 
