@@ -398,12 +398,16 @@ export const getLimits = (
  * @category schemas
  */
 export const Ended = <A, E>(
-  workflow: { readonly successSchema: Schema.Codec<A, unknown>; readonly errorSchema: Schema.Codec<E, unknown> }
+  workflow: {
+    readonly payloadSchema?: Schema.Top
+    readonly successSchema: Schema.Codec<A, unknown>
+    readonly errorSchema: Schema.Codec<E, unknown>
+  }
 ): Schema.Codec<ExecutionEnd<NoInfer<A>, NoInfer<E>>, unknown> => {
   if (!Schema.isSchema(workflow?.successSchema)) {
     throw new TypeError("DgenWorkflow.Ended: the argument must be a workflow")
   }
-  return executionEndSchema(workflow.successSchema, workflow.errorSchema)
+  return executionEndSchema(workflow.successSchema, workflow.errorSchema, workflow.payloadSchema)
 }
 
 /**

@@ -1,6 +1,6 @@
 /** Tests what joins workflows to servers: `onEnd`, `interruptTx`, `checkLeaseTx` and the lease timeout of a workflow. */
 import { assert } from "@effect/vitest"
-import { Clock, Deferred, Effect, Fiber, Layer, Schema } from "effect"
+import { Clock, Deferred, Effect, Fiber, Layer, Redacted, Schema } from "effect"
 import { Admin, DgenServer, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
 import { Activity, DurableDeferred, Workflow } from "effect/workflow"
 import { withAttempt } from "../../src/internal/store/transaction/service.ts"
@@ -157,6 +157,83 @@ Support.workflowSuite("continuations", (test) => {
         (yield* Support.checkWorkflows(NextHost)).join(),
         /sends "Ended": the definition has no such message/
       )
+    })
+  )
+})
+
+/** One version of a workflow, and of a server that lists the outcome and the key of each end. */
+const billing = <Card>(card: Schema.Codec<Card, string>, value: Card) => {
+  const Bill = Workflow.make("Bill", {
+    payload: { invoice: Schema.String, card },
+    error: Schema.String,
+    idempotencyKey: ({ invoice }) => invoice
+  })
+  const Ends = Schema.Array(Schema.String)
+  class Customer extends DgenServer.Service<Customer>()("Customer", {
+    hosted: true,
+    state: Ends,
+    messages: {
+      Billed: DgenServer.cast({ payload: DgenWorkflow.Ended(Bill) }),
+      Read: DgenServer.call({ success: Ends })
+    }
+  }) {}
+  const host = Customer.layerHost(Customer.behaviour({
+    init: Effect.succeed([]),
+    handlers: {
+      Billed: ({ key = "(absent)", outcome }, ends) => DgenServer.noReply([...ends, `${outcome._tag} ${key}`]),
+      Read: (_, ends) => DgenServer.reply(ends, ends)
+    }
+  }))
+  const onEnd = Customer.continuation("Billed", { tuid: ["ada"] })
+  const start = (invoice: string) =>
+    Effect.map(transact(DgenWorkflow.startTx(Bill, { invoice, card: value }, { onEnd })), (each) => each.executionId)
+  const startAndRemove = (invoice: string) =>
+    Effect.flatMap(start(invoice), (id) => transact(Admin.workflows.remove("Bill", id, { force: true })))
+  const ends = Effect.flatMap(Customer.client({ tuid: ["ada"] }), (customer) => customer.call("Read"))
+  return { Bill, host, start, startAndRemove, ends }
+}
+
+Support.workflowSuite("the key in a continuation", (test) => {
+  const plain = billing(Schema.String, "4242")
+  const redacted = billing(Schema.RedactedFromValue(Schema.String), Redacted.make("4242"))
+
+  test(
+    "a continuation has the execution's key with every outcome",
+    Effect.gen(function*() {
+      const bodies = new Map([["a", Effect.void], ["b", Effect.fail("declined")], ["c", Effect.die("bug")]])
+      const worker = plain.Bill.toLayer(({ invoice }) => bodies.get(invoice) ?? Effect.sleep("1 day"))
+      yield* startProcess(Layer.merge(plain.host, worker))
+      yield* Effect.forEach(bodies.keys(), plain.start)
+      yield* plain.Bill.interrupt(yield* plain.start("d"))
+      yield* plain.startAndRemove("e")
+      const ends = yield* until(plain.ends, ({ length }) => length === 5)
+      assert.sameMembers([...ends], ["Succeeded a", "Failed b", "Died c", "Interrupted d", "Removed e"])
+    })
+  )
+
+  test(
+    "a continuation has the whole key or none",
+    Effect.gen(function*() {
+      const whole = ["", "日本語…\ufffd", "x".repeat(1_000)]
+      const partial = ["x".repeat(1_001), `${"x".repeat(999)}😀`, "lone \ud83d"]
+      yield* startProcess(plain.host)
+      yield* Effect.forEach([...whole, ...partial], plain.startAndRemove)
+      const expected = [...whole, ...partial.map(() => "(absent)")]
+      assert.deepStrictEqual(yield* plain.ends, expected.map((key) => `Removed ${key}`))
+    })
+  )
+
+  test(
+    "a redacted payload sends no key, and tools hide the key that an earlier version has sent",
+    Effect.gen(function*() {
+      const queue = Effect.map(transact(Admin.servers.queue("Customer", ["ada"], { values: true })), JSON.stringify)
+      yield* (yield* startProcess(plain.host)).stop
+      yield* plain.startAndRemove("old-invoice")
+      assert.include(yield* queue, "old-invoice")
+      yield* (yield* startProcess(Layer.empty)).run(redacted.startAndRemove("new-invoice"))
+      assert.notInclude(yield* queue, "-invoice")
+      yield* startProcess(redacted.host)
+      assert.deepStrictEqual(yield* redacted.ends, ["Removed old-invoice", "Removed (absent)"])
     })
   )
 })

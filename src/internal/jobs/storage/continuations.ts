@@ -44,9 +44,10 @@ const REMOVED = { _tag: "Removed" }
 
 /** The encoded parts of a continuation. An end must be reported, so `ifUnstorable` replaces an outcome that cannot be sent. */
 interface End extends Pick<StoredJobRow, "trace"> {
-  /** The unique id of the message. `id` is that of the job or the workflow's execution. */
+  /** The unique id of the message. */
   readonly identity: string
-  readonly id: unknown
+  /** The fields of the payload that name the job or the workflow's execution. */
+  readonly subject: { readonly id: unknown; readonly key?: string }
   readonly outcome: unknown
   readonly ifUnstorable: (problem: string) => unknown
 }
@@ -56,7 +57,7 @@ export const pushContinuation = (tx: Attempt, target: ContinuationTarget, end: E
   const toEnvelope = (outcome: unknown) => ({
     id: end.identity,
     tag: target.tag,
-    payload: { id: end.id, outcome },
+    payload: { ...end.subject, outcome },
     caller: undefined,
     trace: end.trace,
     millis: Math.floor(tx.timeMillis)
@@ -77,7 +78,7 @@ const enqueue = (
   const ifUnstorable = (problem: string) => dead(`the job finished, but its data cannot be sent: ${problem}`)
   pushContinuation(tx, onEnd!, {
     identity: deriveIdentity(identity, "end", earlierEnds),
-    id: encodeId(id),
+    subject: { id: encodeId(id) },
     trace,
     outcome: Result.getOrElse(outcome, ifUnstorable),
     ifUnstorable

@@ -16,6 +16,16 @@ import type { Transaction } from "../../store/transaction/service.ts"
  */
 export interface ExecutionEnd<out A, out E> {
   readonly id: string
+  /**
+   * The value that the workflow's `idempotencyKey` has returned, such as an invoice's number, with every outcome. It is
+   * absent if the whole key is not stored:
+   *
+   * - The payload's schema had a redacted field at the start, so the key could contain a secret.
+   * - The key is longer than 1,000 UTF-16 code units, or is not valid Unicode.
+   *
+   * In those cases, keep the `executionId` that `startTx` returns, and compare it with `id`.
+   */
+  readonly key?: string
   readonly outcome:
     | { readonly _tag: "Succeeded"; readonly value: A }
     | { readonly _tag: "Failed"; readonly error: E }

@@ -4,11 +4,14 @@
  * sent once, because the transaction that sends it also ends the job's lease, if there is one.
  */
 import * as Effect from "effect/Effect"
+import * as Redacted from "effect/Redacted"
 import * as Schema from "effect/Schema"
+import * as SchemaTransformation from "effect/SchemaTransformation"
 import type * as Workflow from "effect/workflow/Workflow"
 import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
 import { tryOr } from "../../base/diagnostics/formatValue.ts"
 import { deriveIdentity } from "../../base/encoding/identity.ts"
+import { hasSecret } from "../../base/redaction/deriveMask.ts"
 import { decodeTraceContext } from "../../base/telemetry/traceContext.ts"
 import { type ContinuationSource, decodeTarget, encodeTarget } from "../../jobs/definition/continuation.ts"
 import { pushContinuation } from "../../jobs/storage/continuations.ts"
@@ -17,13 +20,23 @@ import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { invalidOption } from "../start/limitsAndOptions.ts"
 import type { ExecutionEnd } from "../start/startTxTypes.ts"
 import type { Address, State } from "./layout.ts"
-import { decodeDefect, type StoredExit } from "./payloadsAndExits.ts"
+import { computeExecutionId, decodeDefect, type StoredExit } from "./payloadsAndExits.ts"
 
 type Outcome = ExecutionEnd<unknown, unknown>["outcome"]
 
-export const executionEndSchema = <A, E>(success: Schema.Codec<A, unknown>, error: Schema.Codec<E, unknown>) =>
+/** A string that tools hide. An execution that started before its payload was redacted still sends its key. */
+const SecretKey = Schema.RedactedFromValue(Schema.String).pipe(
+  Schema.decodeTo(Schema.String, SchemaTransformation.transform({ decode: Redacted.value, encode: Redacted.make }))
+)
+
+export const executionEndSchema = <A, E>(
+  success: Schema.Codec<A, unknown>,
+  error: Schema.Codec<E, unknown>,
+  payload: Schema.Top = Schema.Void
+) =>
   Schema.Struct({
     id: Schema.String,
+    key: Schema.optionalKey(hasSecret(payload) ? SecretKey : Schema.String),
     outcome: Schema.Union([
       Schema.TaggedStruct("Succeeded", { value: success }),
       Schema.TaggedStruct("Failed", { error }),
@@ -64,8 +77,8 @@ const toOutcome = (exit: StoredExit): Outcome => {
 /** Sends the continuation of an execution that ends, if it has one. */
 export const sendEnd = (
   tx: Attempt,
-  { id }: Address,
-  { ends = 0, onEnd, salt = "", trace }: Pick<State, "ends" | "onEnd" | "salt" | "trace">,
+  { id, workflow }: Address,
+  { ends = 0, key, onEnd, salt = "", trace }: Pick<State, "ends" | "key" | "onEnd" | "salt" | "trace">,
   end: StoredExit | "removed"
 ): void => {
   const target = decodeTarget(onEnd)
@@ -74,7 +87,8 @@ export const sendEnd = (
     // A retried execution ends again, so its ends are numbered. A removal happens only once, and must work even if the
     // count is lost with a damaged state row.
     identity: deriveIdentity(salt, "end", end === "removed" ? end : ends),
-    id,
+    // A key that is stored only in part does not lead to the id, and would match nothing in the server's state.
+    subject: key !== undefined && computeExecutionId(workflow, key) === id ? { id, key } : { id },
     trace: decodeTraceContext(trace),
     outcome: end === "removed" ? { _tag: "Removed" } : toOutcome(end),
     ifUnstorable: (problem) => died(`the execution finished, but its result cannot be sent: ${problem}`)

@@ -65,9 +65,9 @@ const MAX_KEY_LENGTH = 1_000
 /** Returns the part of an idempotency key that is stored. */
 export const startOfKey = (key: string): string => prefixOf(key, MAX_KEY_LENGTH).toWellFormed()
 
-/** A longer key is stored as its start and the execution's id, so a search for the whole key has one exact match. */
+/** A long or ill-formed key is stored as its start and the execution's id, so a search for it has one exact match. */
 export const toStoredKey = (workflow: string, key: string): string =>
-  key.length <= MAX_KEY_LENGTH ? startOfKey(key) : `${startOfKey(key)}…${computeExecutionId(workflow, key)}`
+  startOfKey(key) === key ? key : `${startOfKey(key)}…${computeExecutionId(workflow, key)}`
 
 /** The value that is being converted, for error messages. */
 export interface Subject {
