@@ -8,7 +8,7 @@
  *
  * 1. The next pass starts when the work that the last pass reported is due, when a key that it watched changes, on a
  *    notification of `wakeKey`, or at the next poll that `store/watches/pollGate.ts` admits. Polls are dormant under a
- *    `TestClock`, but a due time has its own timer.
+ *    `TestClock`, even in the middle of a scan, but a due time has its own timer.
  * 2. A batch that exceeds the store's limits runs again with fewer items. It fails if one item exceeds them.
  * 3. A process whose batch keeps conflicting sleeps, and so leaves the work to the process that it conflicts with.
  * 4. Passes and batches wait while the tenant is paused or the clock is wrong (`workGate.ts`).
@@ -146,8 +146,7 @@ export const runSweeper = (tenant: TenantRuntime, sweeper: Sweeper): Effect.Effe
       if (pollMillis === undefined) return
       intervalMillis = hasPassed ? pollMillis : sweeper.firstPollMillis ?? pollMillis
       const millis = isJittered ? Math.round(intervalMillis * (yield* Random.nextBetween(0.8, 1.2))) : intervalMillis
-      if (isCaughtUp?.() === false) loop.wakeAfter(millis)
-      else loop.pollAfter(millis, 0)
+      loop.pollAfter(millis, 0)
     })
     const run = backgroundLoop({ ...sweeper, retry: pollMillis ? POLL_RETRY : undefined }, loop.iterate(step))
     if (wakeKey === undefined) return run

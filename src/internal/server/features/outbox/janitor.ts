@@ -15,6 +15,7 @@
  * 2. A head whose job is missing or has ended is skipped: the next row becomes the head.
  * 3. Each transaction does a bounded amount of work, and each page continues where the previous one stopped.
  */
+import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../../BackendError.ts"
 import type * as Tuple from "../../../../Tuple.ts"
@@ -106,14 +107,15 @@ const readUnknownTags = Effect.fnUntraced(function*(tx: Attempt, definition: Def
   return claimCounts
 })
 
-/** Checks the actions whose tags this version does not declare. */
+/** Checks the actions whose tags this version does not declare. Returns the time at which the next grace period ends. */
 const checkUnknownTags = Effect.fnUntraced(function*(
   tenant: TenantRuntime,
   definition: Definition,
   stalledTags: Map<string, ChangeTimer>
-): Effect.fn.Return<void, BackendError> {
+): Effect.fn.Return<number, BackendError> {
   const unknownTags = yield* runTransaction(tenant, (tx) => readUnknownTags(tx, definition))
   const now = yield* monotonicTimeMillis
+  let waitMillis = Infinity
   for (const [tag, claimCount] of unknownTags) {
     if (claimCount === undefined) {
       stalledTags.delete(tag)
@@ -121,7 +123,9 @@ const checkUnknownTags = Effect.fnUntraced(function*(
     }
     const timer = stalledTags.get(tag) ?? new ChangeTimer()
     stalledTags.set(tag, timer)
-    if (now - timer.unchangedSince(claimCount, now) >= UNKNOWN_TAG_GRACE_MILLIS) {
+    const remainingMillis = timer.unchangedSince(claimCount, now) + UNKNOWN_TAG_GRACE_MILLIS - now
+    if (remainingMillis > 0) waitMillis = Math.min(waitMillis, remainingMillis)
+    else {
       yield* logError(
         `${definition.name}: no worker claims the durable action "${tag}", which this version does not declare. ` +
           "The due actions are marked dead. Requeue them after deploying a version that declares it"
@@ -130,6 +134,7 @@ const checkUnknownTags = Effect.fnUntraced(function*(
       stalledTags.delete(tag)
     }
   }
+  return (yield* Clock.currentTimeMillis) + waitMillis
 })
 
 /** Repairs a page of outbox heads. Returns the repaired servers and the start of the next page. */
@@ -184,13 +189,11 @@ const repairHeads = Effect.fnUntraced(function*(tenant: TenantRuntime, definitio
 export const runJanitor = (tenant: TenantRuntime, definition: Definition): Effect.Effect<never> =>
   Effect.suspend(() => {
     const stalledTags = new Map<string, ChangeTimer>()
-    const pass = Effect.andThen(checkUnknownTags(tenant, definition, stalledTags), repairHeads(tenant, definition))
     return runSweeper(tenant, {
       component: "jobs",
       name: `${definition.name}: the outbox janitor`,
       pollMillis: INTERVAL_MILLIS,
       isJittered: true,
-      isCaughtUp: () => stalledTags.size === 0,
-      pass: () => Effect.as(pass, Infinity)
+      pass: () => Effect.tap(checkUnknownTags(tenant, definition, stalledTags), repairHeads(tenant, definition))
     })
   })
