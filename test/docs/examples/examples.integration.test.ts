@@ -1,5 +1,6 @@
 /** Checks the output of the examples, and that examples/README.md shows the same output. */
 import { execFile } from "node:child_process"
+import * as fs from "node:fs"
 import * as path from "node:path"
 import { promisify } from "node:util"
 import { assert, describe, it } from "vitest"
@@ -55,21 +56,26 @@ describe("examples/workflow/main.ts", NIGHTLY, () => {
   })
 })
 
-/** Expected output of the examples that use a temporary store. */
-const expectedOutput: Readonly<Record<string, ReadonlyArray<string>>> = {
-  semaphore: [
-    "caller 1 has the permit",
-    "callers 2 and 3 are waiting, and the server stops",
-    "the server restarts, and caller 1 releases the permit",
-    "caller 2 has the permit",
-    "caller 3 has the permit"
-  ]
-}
-
-for (const [name, lines] of Object.entries(expectedOutput)) {
-  describe(`examples/${name}.ts`, () => {
-    it(`the ${name} example prints the expected output`, async () => {
-      assert.deepStrictEqual(await runExample(`${name}.ts`), lines)
-    })
+describe("examples/subscriptions", () => {
+  it("the subscriptions example prints the documented histories", async () => {
+    assert.deepStrictEqual(await runExample("subscriptions/main.ts"), documentedOutput("subscriptions"))
   })
-}
+
+  const modules = fs.readdirSync(path.join(root, "examples", "subscriptions")).filter((file) => file !== "main.ts")
+
+  it.each(modules)("a new process can load %s before the other files of the subscriptions example", async (file) => {
+    assert.deepStrictEqual(await runExample(`subscriptions/${file}`), [""])
+  })
+})
+
+describe("examples/semaphore.ts", () => {
+  it("the semaphore example answers its waiting callers after a restart", async () => {
+    assert.deepStrictEqual(await runExample("semaphore.ts"), [
+      "caller 1 has the permit",
+      "callers 2 and 3 are waiting, and the server stops",
+      "the server restarts, and caller 1 releases the permit",
+      "caller 2 has the permit",
+      "caller 3 has the permit"
+    ])
+  })
+})
