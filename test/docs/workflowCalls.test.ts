@@ -3,27 +3,20 @@ import { assert } from "@effect/vitest"
 import { Array, Clock, Duration, Effect, Fiber, Layer, Logger, Schema } from "effect"
 import { Admin, DgenServer, DgenWorkflow, MemoryBackend, Tenant } from "effect-dgen"
 import { Workflow } from "effect/workflow"
-import * as fs from "node:fs"
-import * as path from "node:path"
-import { pathToFileURL } from "node:url"
 import { itVirtual } from "../support/itVirtual.ts"
-import { markdownBlocks, root } from "./documents.ts"
+import { markdownBlocks } from "./documents.ts"
+import { importCode } from "./importCode.ts"
 
 const { code } = markdownBlocks("docs/guides/workflows.md").find((block) => block.code.includes("const takeSeat"))!
 
-// The module lies inside the project, so that it can import the package.
-const file = path.join(root, ".data", `workflow-calls-${process.pid}.ts`)
-fs.mkdirSync(path.dirname(file), { recursive: true })
-fs.writeFileSync(
-  file,
+const { Seats, SoldOut, takeSeat } = await importCode(
+  "workflow-calls",
   `import { Effect, Schedule, Schema } from "effect"
 import { DgenWorkflow } from "effect-dgen"
 import { Activity } from "effect/workflow"
 ${code}
 export { Seats, SoldOut, takeSeat }`
 )
-const { Seats, SoldOut, takeSeat } = await import(/* @vite-ignore */ pathToFileURL(file).href)
-  .finally(() => fs.rmSync(file))
 
 const Order = Workflow.make("Order", {
   payload: { id: Schema.Int },

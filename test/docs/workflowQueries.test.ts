@@ -2,22 +2,18 @@
 import { assert } from "@effect/vitest"
 import { Clock, DateTime, Effect, Fiber, Layer, Logger, Stream } from "effect"
 import { type DgenServer, DgenWorkflow, MemoryBackend, Tenant } from "effect-dgen"
-import * as fs from "node:fs"
-import * as path from "node:path"
-import { pathToFileURL } from "node:url"
 import { inTenant, otherTenantLayer } from "../server/support.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 import { until } from "../support/until.ts"
-import { markdownBlocks, root } from "./documents.ts"
+import { markdownBlocks } from "./documents.ts"
+import { importCode } from "./importCode.ts"
 
 const { code } = markdownBlocks("docs/guides/workflows.md").find((block) => block.code.includes("const ReviewHost"))!
 
-// The module lies inside the project, so that it can import the package.
-const file = path.join(root, ".data", `workflow-queries-${process.pid}.ts`)
-fs.mkdirSync(path.dirname(file), { recursive: true })
-fs.writeFileSync(file, `${code}\nexport { Expense, ExpenseWorker, Review, ReviewHost }\n`)
-const { Expense, ExpenseWorker, Review, ReviewHost } = await import(/* @vite-ignore */ pathToFileURL(file).href)
-  .finally(() => fs.rmSync(file))
+const { Expense, ExpenseWorker, Review, ReviewHost } = await importCode(
+  "workflow-queries",
+  `${code}\nexport { Expense, ExpenseWorker, Review, ReviewHost }`
+)
 
 const App = Layer.merge(ReviewHost as Layer.Layer<never>, ExpenseWorker as Layer.Layer<never>).pipe(
   Layer.provideMerge(DgenWorkflow.layer()),
