@@ -1,6 +1,9 @@
 /**
  * A durable semaphore. `Acquire` replies when a permit is available. Waiting callers are stored in the state, so they
  * get their replies even if the server restarts in the meantime.
+ *
+ * Do not call `Acquire` from a workflow's activity: the waiters would fill the worker's slots, and the holder could not
+ * continue. See "Share a mutex between workflows" in `docs/guides/operating-workflows.md`.
  */
 import { Console, Effect, Exit, Fiber, Schema, Scope } from "effect"
 import { DgenServer } from "effect-dgen"
