@@ -5,10 +5,10 @@ import { MemoryBackend, SqliteBackend, Tenant } from "effect-dgen"
 import { type ChildProcess, fork } from "node:child_process"
 import * as fs from "node:fs"
 import * as path from "node:path"
-import { behaviour, Declined, Order, OrderLocked, Payments } from "./paymentServer.ts"
 import { itVirtual } from "../../../support/itVirtual.ts"
 import { temporaryFolder } from "../../../support/temporary.ts"
 import { until } from "../../../support/until.ts"
+import { behaviour, Declined, Order, OrderLocked, Payments } from "./paymentServer.ts"
 
 /** A payment service that charges once per key. Its first request completes `requested` and then hangs. */
 const bank = Effect.gen(function*() {
