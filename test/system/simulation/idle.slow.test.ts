@@ -74,6 +74,28 @@ it.live(
   NIGHTLY
 )
 
+it.live("idle hosts stop scanning, although their scans have different lengths", () =>
+  run({ seed: 1 }, () =>
+    Effect.gen(function*() {
+      const counts = { reads: 0, writes: 0 }
+      const backend = yield* counting(counts)
+      yield* Effect.gen(function*() {
+        for (const servers of [25, 45, 65]) {
+          const { Idle, layer } = makeHost(servers)
+          yield* Layer.build(layer)
+          for (let server = 0; server < servers; server++) {
+            const client = yield* Idle.client({ tuid: [server] })
+            yield* client.castLater("Add", { every: "30 days" })
+          }
+        }
+        yield* Effect.sleep("2 hours")
+        counts.reads = 0
+        yield* Effect.sleep("1 hour")
+        // A scan reads ten servers in each minute.
+        assert.isBelow(counts.reads, 10 * 60)
+      }).pipe(Effect.provide(Tenant.layer(["idle"])), Effect.provideService(Backend.Backend, backend))
+    })))
+
 const SERVER_COUNT = 300
 
 it.live("a message to a passivated server costs at most two commits: one to enqueue it and one to handle it", () =>

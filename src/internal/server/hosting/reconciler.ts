@@ -15,10 +15,12 @@
  * 1. A pass normally costs a fixed number of reads, whatever the number of servers, and need not run on time. It reads more in
  *    two cases. If a page of alarms contains a skewed alarm, the pass also reads the next page. If this process's clock
  *    was set back, the pass reads all alarms.
- * 2. The scan of the servers continues until it has covered all of them without a commit in the tenant. Layers
- *    that have written since their last pass share a stored cursor. An idle layer keeps its cursor in memory, because
- *    storing it would be a commit, and would keep the other layers scanning.
- * 3. The reconciler does no work of a server, but marks it ready or sets its alarm. Marking a server that has no work
+ * 2. Each pass advances the scan of the servers and the scan of each definition's alarms, and a scan that reaches its
+ *    end starts again. A _round_ lasts until each scan has covered everything once, because scans of different lengths
+ *    may never end in the same pass. The passes stop after a round without a commit in the tenant.
+ * 3. Layers that have written since their last pass share a stored cursor. An idle layer keeps its cursor in memory,
+ *    because storing it would be a commit, and would keep the other layers scanning.
+ * 4. The reconciler does no work of a server, but marks it ready or sets its alarm. Marking a server that has no work
  *    costs one empty batch.
  */
 import * as Clock from "effect/Clock"
@@ -79,11 +81,13 @@ interface AlarmScans {
   readonly counts: Map<string, string>
 }
 
-/** The position of the server scan. `isWhole` says that the scan began at the first server. */
+/** The position of the server scan. */
 interface Scan {
   readonly cursor: Uint8Array | undefined
-  readonly isWhole: boolean
-  readonly isAtEnd: boolean
+  /** Whether the scan has been at the first server in this round. */
+  readonly hasSeenFirst: boolean
+  /** Whether it has since reached the last server. */
+  readonly hasSeenAll: boolean
 }
 
 const reconcileLoop = Effect.fnUntraced(function*(tenant: TenantRuntime): Effect.fn.Return<never> {
@@ -92,11 +96,19 @@ const reconcileLoop = Effect.fnUntraced(function*(tenant: TenantRuntime): Effect
   const clock = yield* Clock.Clock
   let previousOffset = clockOffset(clock)
   const isClockSetBack = () => previousOffset - clockOffset(clock) > MAX_CLOCK_SKEW_MILLIS
-  let scan: Scan = { cursor: undefined, isWhole: false, isAtEnd: true }
+  let scan: Scan = { cursor: undefined, hasSeenFirst: true, hasSeenAll: true }
+  // The definitions whose alarms this round has yet to cover.
+  let uncovered: ReadonlyArray<string> = []
+  const hasRoundEnded = () => scan.hasSeenAll && uncovered.length === 0
   let writes = tenant.writes.count
   const pass = Effect.gen(function*() {
     const hosted = [...hosts?.keys() ?? []]
     if (hosted.length === 0) return
+    if (hasRoundEnded()) {
+      scan = { ...scan, hasSeenFirst: false, hasSeenAll: false }
+      alarmScans.cursors.clear()
+      uncovered = hosted
+    }
     const offset = clockOffset(clock)
     const isFullScan = isClockSetBack()
     const isIdle = writes === tenant.writes.count
@@ -105,21 +117,17 @@ const reconcileLoop = Effect.fnUntraced(function*(tenant: TenantRuntime): Effect
     const target = { ...tenant, commitMarkers: undefined }
     scan = yield* transact(target, reconcileServers(new Set(hosted), scan, { isIdle }), { isPoll: true })
     for (const name of hosted) yield* reconcileAlarms(target, name, alarmScans, { isFullScan })
+    uncovered = uncovered.filter((name) => hosted.includes(name) && alarmScans.cursors.has(name))
     previousOffset = offset
     yield* clearAbandonedBackoffs(target, hosted)
   })
-  const isCaughtUp = () => {
-    if (hosts === undefined || hosts.size === 0) return true
-    const hasSeenAllServers = scan.isAtEnd && (scan.isWhole || scan.cursor === undefined)
-    return hasSeenAllServers && alarmScans.cursors.size === 0 && !isClockSetBack()
-  }
   return yield* runSweeper(tenant, {
     component: "hosts",
     name: "the reconciler",
     pollMillis: PASS_INTERVAL_MILLIS,
     isJittered: true,
     firstPollMillis: PASS_INTERVAL_MILLIS,
-    isCaughtUp,
+    isCaughtUp: () => hosts === undefined || hosts.size === 0 || (hasRoundEnded() && !isClockSetBack()),
     pass: () => Effect.as(pass, Infinity)
   })
 })
@@ -171,9 +179,8 @@ const reconcileServers = Effect.fnUntraced(
       if (found.address !== undefined && hosted.has(found.address.name)) yield* reconcileServer(tx, found.address)
     }
     if (!isIdle && !Tuple.equalsBytes(cursor, start)) stored.set(tx, [], cursor)
-    const continuesWholeScan = scan.isWhole && !scan.isAtEnd
-    const isWhole = Tuple.equalsBytes(start, begin) || continuesWholeScan
-    return { cursor, isWhole, isAtEnd: cursor === begin }
+    const hasSeenFirst = scan.hasSeenFirst || Tuple.equalsBytes(start, begin)
+    return { cursor, hasSeenFirst, hasSeenAll: scan.hasSeenAll || (hasSeenFirst && cursor === begin) }
   }
 )
 
