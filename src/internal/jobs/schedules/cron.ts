@@ -42,7 +42,8 @@ import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { logFinalFailure } from "../../base/telemetry/defects.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
-import { sleepUntil } from "../../base/time/clock.ts"
+import { capSleep, sleepUntil } from "../../base/time/clock.ts"
+import { sleepBeforePoll } from "../../base/time/polling.ts"
 import { addIdleCheck, dueUnlessBusy } from "../../store/tenant/idleChecks.ts"
 import { withTenantScope } from "../../store/tenant/lifetime.ts"
 import { registerName } from "../../store/tenant/names.ts"
@@ -68,6 +69,7 @@ import {
   effectiveCatchUpWindow,
   formatTime,
   heartbeatInterval,
+  HEARTBEATS_PER_WINDOW,
   type LocalProgress,
   makeIsHandled,
   nextOverdueMillis,
@@ -212,6 +214,15 @@ const addJobs = Effect.fnUntraced(
   }
 )
 
+/**
+ * Returns the time until the next heartbeat. Under a `TestClock`, a schedule writes only as many as keep it from
+ * restarting after `windowMillis`, so that an idle month does not cost a transaction for each heartbeat interval.
+ */
+const heartbeatDelay = (clock: Clock.Clock, schedule: CronSchedule, windowMillis: number): number => {
+  const intervalMillis = heartbeatInterval(schedule)
+  return capSleep(clock, Math.max(intervalMillis, windowMillis / HEARTBEATS_PER_WINDOW), intervalMillis)
+}
+
 /** Handles the due occurrences and the requested runs in one transaction. */
 const runIteration = Effect.fnUntraced(function*(
   jobScope: JobScope,
@@ -223,14 +234,14 @@ const runIteration = Effect.fnUntraced(function*(
   const stored = yield* Schedules.of(keys).read(tx, [schedule.name])
   const isFirst = state.watermarkMillis === undefined
   const hasStoreChanged = state.epoch !== undefined && state.epoch !== epoch
-  const nextHeartbeatMillis = now + heartbeatInterval(schedule)
+  const clock = yield* Clock.Clock
   const wasRemoved = stored === undefined && !isFirst && !hasStoreChanged
   if (wasRemoved) {
     const inactive = { ...state, epoch: undefined, wasInactive: true, awaitsJob: false }
-    return { ...inactive, wakeAtMillis: nextHeartbeatMillis, logEntries: [] }
+    return { ...inactive, wakeAtMillis: now + heartbeatDelay(clock, schedule, Infinity), logEntries: [] }
   }
   // After a freeze of the process, `now` can be older than the row, which would then seem to come from a wrong clock.
-  if (storeTimeMillis(tx.keyspace.backend, yield* Clock.Clock) - now > TRANSACTION_LIMIT_MILLIS) {
+  if (storeTimeMillis(tx.keyspace.backend, clock) - now > TRANSACTION_LIMIT_MILLIS) {
     return { ...state, wakeAtMillis: now, logEntries: [] }
   }
 
@@ -265,6 +276,8 @@ const runIteration = Effect.fnUntraced(function*(
   if (due.watermarkMillis > from) handledBy = "self"
   else if (!isPaused && from > (state.watermarkMillis ?? Infinity)) handledBy = "other"
   const nextMillis = isPaused ? Infinity : updated.nextMillis ?? Infinity
+  const windowMillis = nextMillis === Infinity ? Infinity : effectiveCatchUpWindow(schedule, due)
+  const nextHeartbeatMillis = now + heartbeatDelay(clock, schedule, windowMillis)
   const warnings = [warning, due.warning].filter((message) => message !== undefined)
   return {
     handledBy,
@@ -274,9 +287,7 @@ const runIteration = Effect.fnUntraced(function*(
     wasInactive: isPaused,
     awaitsJob: updated.requestedRuns.length > 0,
     wakeAtMillis: Math.min(nextHeartbeatMillis, nextMillis, nextOverdueMillis(schedule, writes ? updated : row)),
-    dueMillis: nextMillis === Infinity
-      ? Infinity
-      : Math.min(nextMillis, now + effectiveCatchUpWindow(schedule, due) * RUN_AGAIN_FRACTION),
+    dueMillis: Math.min(nextMillis, now + windowMillis * RUN_AGAIN_FRACTION),
     logEntries: [...warnings.map((message) => logWarning(`${labelOf(model, schedule)} ${message}`)), ...errors]
   }
 })
@@ -338,7 +349,9 @@ const startCron = (runtime: JobTypeRuntime, model: JobTypeModel, schedule: CronS
   const waitForWork = ({ isCatchingUp, wakeAtMillis, watches }: Committed) => {
     if (isCatchingUp) return Effect.void
     const changes = watches.map(([watch, observed]) => watch.awaitChange(observed))
-    return Effect.raceAllFirst([Effect.andThen(sleepUntil(wakeAtMillis), backoff.wait), ...changes])
+    // No notification says that another process has recreated a removed schedule.
+    const sleep = wakeAtMillis === Infinity ? sleepBeforePoll(heartbeatInterval(schedule)) : sleepUntil(wakeAtMillis)
+    return Effect.raceAllFirst([Effect.andThen(sleep, backoff.wait), ...changes])
   }
   const iteration = Effect.flatMap(Effect.timed(step), ([duration, result]) => {
     state = result

@@ -32,7 +32,7 @@ import type { Row } from "./row.ts"
 
 /** Maximum interval between heartbeats in the row, in milliseconds. A short `catchUpWindow` shortens the interval. */
 const MAX_HEARTBEAT_INTERVAL_MILLIS = 12 * 3_600_000
-const HEARTBEATS_PER_WINDOW = 4
+export const HEARTBEATS_PER_WINDOW = 4
 const MIN_HEARTBEAT_INTERVAL_MILLIS = 60_000
 /**
  * Number of heartbeat intervals without a heartbeat after which even a running process treats the schedule as stopped.
