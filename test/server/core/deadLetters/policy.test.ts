@@ -7,6 +7,7 @@ import {
   type FailedMessage,
   type Failure,
   judgeFailure,
+  NO_THRESHOLDS,
   type Verdict
 } from "../../../../src/internal/server/core/deadLetters/policy.ts"
 
@@ -140,5 +141,11 @@ it.each(HOST_TABLE)(
     const message = { place: "queue", attempts: 99, crashes, isInCallHandler } as const
     const verdict = judgeFailure({ deadLetterThreshold: NONE, maxCallCrashes: 5 }, message, FAILURES[failure])
     assert.deepStrictEqual([verdict.fate, verdict.crashes], expected)
+    assert.strictEqual(verdict.isCountedCrash, verdict.crashes > crashes)
   }
 )
+
+it("the crash of a call is not counted if the server has no limit on such crashes", () => {
+  const message = { place: "queue", attempts: 0, isInCallHandler: true } as const
+  assert.isFalse(judgeFailure(NO_THRESHOLDS, message, FAILURES["a thrown error"]).isCountedCrash)
+})

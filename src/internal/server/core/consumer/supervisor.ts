@@ -268,10 +268,9 @@ export class Supervisor {
 
   /** Skips the delay of an old call, or shortens a delay to the expiry of its message, which the next turn then drops. */
   #shorten(delay: Delay, item: Queue.Item, verdict: Verdict | undefined, nowMillis: number): Delay {
-    const { maxCallCrashes, restart } = this.#server.options
     const { expiresMillis = Infinity, millis = nowMillis } = Envelopes.tryDecode(item.message) ?? {}
-    const isCountedCrash = maxCallCrashes < Infinity && (verdict?.crashes ?? 0) > (item.crashes ?? 0)
-    if (isCountedCrash && restart === undefined && nowMillis - millis >= MAX_DELAYED_CALL_AGE_MILLIS) return delayOf(0)
+    const isOld = nowMillis - millis >= MAX_DELAYED_CALL_AGE_MILLIS
+    if (verdict?.isCountedCrash && isOld && this.#server.options.restart === undefined) return delayOf(0)
     const lifeMillis = expiresMillis - nowMillis
     if (lifeMillis >= delay.millis || this.#hasSkippedDelay) return delay
     this.#hasSkippedDelay = lifeMillis <= 0

@@ -65,6 +65,8 @@ export interface Verdict {
   readonly attempts: number
   /** How many of those were crashes of a call's ordinary handler. */
   readonly crashes: number
+  /** Whether this failure counts towards `maxCallCrashes`, at which a host dead-letters the call. */
+  readonly isCountedCrash: boolean
   /** Set if the fault is a condition that blocks the message. */
   readonly blockage: Blockage | undefined
 }
@@ -76,10 +78,11 @@ export const judgeFailure = (thresholds: Thresholds, message: FailedMessage, fai
   const isCallCrash = fault === "handler" && message.isInCallHandler === true && !isNondeterministic(failure)
   const crashes = (message.crashes ?? 0) + (isCallCrash ? 1 : 0)
   // A call has a caller to tell. A cast has none, and the casts behind it may depend on it, so it keeps its place.
-  const fate = isCallCrash && crashes >= thresholds.maxCallCrashes
+  const isCountedCrash = isCallCrash && thresholds.maxCallCrashes < Infinity
+  const fate = isCountedCrash && crashes >= thresholds.maxCallCrashes
     ? "deadLetter"
     : chooseFate(thresholds, { ...message, attempts }, failure, fault)
-  return { fault, fate, attempts, crashes, blockage }
+  return { fault, fate, attempts, crashes, isCountedCrash, blockage }
 }
 
 /** Strict mode has found that the handler is not pure, although it has tried no side effect. */
