@@ -30,7 +30,8 @@ describe("guarantees", () => {
       const paragraph = section.split(/^Tests?: /m)[1] ?? ""
       const links = [...paragraph.matchAll(/\[([^\]]+)\]\(([^)]+)\)/g)]
       assert.isNotEmpty(links)
-      for (const [, title, target] of links) {
+      const inTable = section.matchAll(/\| \[([^\]]+)\]\(([^)]+)\) \|$/gm)
+      for (const [, title, target] of [...links, ...inTable]) {
         const file = posix.join(posix.dirname(PAGE), target!)
         assert.isTrue(file.endsWith(".test.ts") && tests.includes(file), `${file} is not a test file`)
         assert.isTrue(hasTest(read(file), title!), `${file} has no test "${title}"`)
