@@ -1,7 +1,20 @@
 /**
- * Runs the transactions of the workflow engine's operations, such as a poll, a signal or an interrupt. If a workflow's
- * function is the caller, the operation is recorded like a step, so a replay gets the same answer and repeats nothing.
- * The caller's `frame` tells: it is `undefined` outside a workflow, and has a `call` inside an activity.
+ * Runs the engine's _operations_ on an execution, such as a poll, a signal or an interrupt.
+ *
+ * A workflow's function can call them too, and that function is _replayed_: after a crash or a long wait, a new _run_
+ * executes it from the start. Suppose that the function polls an order, finds it unfinished and sends a reminder. A
+ * replay that polled again could find the order finished, and take another path. The function's operations are
+ * therefore recorded in its execution's history, from which a replay gets the same answer without repeating them.
+ *
+ * The _frame_ of the calling fiber tells three callers apart:
+ *
+ * - Code outside a workflow has no frame. Nothing is recorded.
+ * - A workflow's function has a frame with its `run`. The operation is recorded.
+ * - An activity, or another effect whose result is recorded as a whole, has a frame that also has a `call`. Nothing more
+ *   is recorded, because a replay skips that effect.
+ *
+ * Use `query` for an operation with an answer, and `operate` for one that only writes. In both, `kind` names the
+ * operation, and `address` is the execution that it acts on, which need not be the caller's.
  */
 import * as Effect from "effect/Effect"
 import type * as Exit from "effect/Exit"
@@ -26,8 +39,10 @@ import { jobTypeOf } from "../storage/stateMachine.ts"
  */
 export const OPERATION_BYTES = 18_000
 
+/** The state that the operations of one `DgenWorkflow.layer` share. */
 export interface Engine {
   readonly tenant: TenantRuntime
+  /** Opens when that layer closes. */
   readonly closed: Latch.Latch
   /** Opens when the tenant layer stops, or after `closed`. It wakes waiting callers, whose watches would not fire. */
   readonly stopped: Latch.Latch
@@ -35,6 +50,7 @@ export interface Engine {
   readonly registered: Map<string, EagerStarter>
 }
 
+/** Returns the address of the execution that one of Effect's `WorkflowInstance`s stands for. */
 export const addressOf = ({ executionId, workflow }: Instance): Address => ({
   workflow: workflow._tag,
   id: executionId
@@ -77,28 +93,38 @@ export const toOperation = ({ run }: Frame, kind: string, { id, workflow }: Addr
   return ["value", `${name}#${run.loop.nextOrdinal(name)}`]
 }
 
-/** Runs an effect whose value is JSON. In a workflow's function, it is a call that is recorded. */
+/** Returns whether the caller is a workflow's function itself, and not one of its activities. */
+const isInFunction = (frame: Frame | undefined): frame is Frame => frame !== undefined && frame.call === undefined
+
+/** Runs an effect whose value is JSON. For a workflow's function it records the exit, which a replay returns instead. */
 export const recorded = <A>(kind: string, address: Address, effect: Effect.Effect<A>): Effect.Effect<A> =>
   withFrame((frame) => {
-    if (frame === undefined || frame.call !== undefined) return effect
+    if (!isInFunction(frame)) return effect
+    // `perform` records a defect in the form of a stored exit, so a success needs that form too.
     const exit = Effect.map(effect, (value) => ({ _tag: "Success", value: value ?? null }))
-    const stored = frame.run.calls.perform(undefined, toOperation(frame, kind, address), exit)
+    const stored = frame.run.calls.perform(frame.call, toOperation(frame, kind, address), exit)
     return Effect.flatMap(stored, (json) => Values.fromStoredExit(json, Values.decodeDefect) as Exit.Exit<A>)
   })
 
 /**
- * Runs an idempotent transaction for a caller of the engine. If the store has failed for good, a run is abandoned, so that
- * the failure does not become its result. Any other caller fails, although Effect's signatures cannot declare the error.
+ * Runs an idempotent transaction until the store accepts it, and records nothing. If the store has failed for good:
+ *
+ * - A run is abandoned, so that the failure does not become the workflow's result. A later run continues the execution.
+ * - Any other caller fails with the store's error, although Effect's signatures cannot declare it. Once the engine has
+ *   closed, that error stays a defect.
+ *
+ * `isRequest` marks new work, which an overloaded process may refuse unless it comes from a workflow.
  */
 export const persistForCaller = <A>(
   { closed, tenant }: Engine,
   address: Address,
   body: (tx: Attempt) => Effect.Effect<A>,
-  isRequest = false
+  { isRequest = false } = {}
 ): Effect.Effect<A> =>
   withFrame((frame) => {
     if (frame !== undefined) {
-      return persist(tenant, address, body, Effect.andThen(Effect.sync(() => frame.run.drop()), Effect.interrupt))
+      const abandonRun = Effect.andThen(Effect.sync(() => frame.run.drop()), Effect.interrupt)
+      return persist(tenant, address, body, abandonRun)
     }
     return Effect.catchDefect(
       persist(tenant, address, body, undefined, { isRequest }),
@@ -115,9 +141,12 @@ export const query = <A>(
   kind: string,
   address: Address,
   body: (tx: Attempt) => Effect.Effect<A>
-): Effect.Effect<A> => recorded(kind, address, persistForCaller(engine, address, body, true))
+): Effect.Effect<A> => recorded(kind, address, persistForCaller(engine, address, body, { isRequest: true }))
 
-/** Runs an idempotent transaction that writes about `bytes`. A workflow's function makes it part of its next commit. */
+/**
+ * Runs an idempotent transaction that writes about `bytes`. A workflow's function _stages_ it: the run's next commit
+ * makes the writes together with their record. A commit covers one tenant, so an operation on another has its own.
+ */
 export const operate = (
   engine: Engine,
   kind: string,
@@ -126,7 +155,7 @@ export const operate = (
   bytes = 0
 ): Effect.Effect<void> =>
   withFrame((frame) =>
-    frame?.run.owner.tenant === engine.tenant && frame.call === undefined
+    isInFunction(frame) && frame.run.owner.tenant === engine.tenant
       ? frame.run.calls.stage(frame.call, toOperation(frame, kind, address), bytes + OPERATION_BYTES, body)
       : query(engine, kind, address, body)
   )
