@@ -1,14 +1,12 @@
-/** A wait for work that no process runs, because a layer was forgotten or a tenant is misspelt. */
+/** Work that no process runs, because a layer was forgotten or a tenant is misspelt. */
 import { assert, describe, it } from "@effect/vitest"
-import { Array, Clock, Context, type Duration, Effect, Fiber, Layer, Logger, Option, Schema, Stream } from "effect"
-import { Admin, Backend, DgenPersistence, DgenWorkflow, Jobs, MemoryBackend, Tenant } from "effect-dgen"
+import { Array, Context, Effect, Fiber, Layer, Logger, Option, Schema, Stream } from "effect"
+import { Admin, Backend, DgenPersistence, DgenServer, DgenWorkflow, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { DgenPromise } from "effect-dgen/promise"
 import { PersistedQueue } from "effect/persistence"
 import { TestClock } from "effect/testing"
 import { DurableClock, DurableQueue } from "effect/workflow"
-import { expectWorker } from "../../src/internal/jobs/subscriptions/missingWorker.ts"
 import { Roles } from "../../src/internal/store/processes/processTables.ts"
-import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { harness, openLayer, pass } from "../jobs/support.ts"
 import { idle } from "../support/idle.ts"
 import { storeSuite } from "../support/storeSuite.ts"
@@ -20,6 +18,17 @@ const Report = Jobs.make("report", { data: Schema.Null })
 const [Parent, Child] = [define("Parent"), define("Child")]
 const Scans = DurableQueue.make({ name: "scans", payload: { n: Schema.Int }, idempotencyKey: ({ n }) => String(n) })
 const Queues = Layer.provide(PersistedQueue.layer, DgenPersistence.layerPersistedQueue)
+
+class Shop extends DgenServer.Service<Shop>()("Shop", {
+  hosted: true,
+  state: Schema.Int,
+  messages: { Order: DgenServer.cast() }
+}) {}
+
+const ShopLive = Shop.layerHost(Shop.behaviour({
+  init: Effect.succeed(0),
+  handlers: { Order: (_, state) => Effect.as(Effect.orDie(Mail.add(1, null)), DgenServer.noReply(state)) }
+}))
 
 const ParentLive = Parent.toLayer(({ n }) => Child.execute({ n }))
 const add = (id: number) => Tenant.transact(Mail.add(id, null))
@@ -58,10 +67,24 @@ const assertWarning = Effect.fnUntraced(function*(warnings: ReadonlyArray<string
 storeSuite((name, backend) => {
   const { timed } = harness(backend)
 
-  describe(`a wait without a worker on ${name}`, () => {
+  describe(`work without a worker on ${name}`, () => {
     const withLayer = <E, R, E2, R2>(layer: Layer.Layer<never, E, R>, wait: Effect.Effect<unknown, E2, R2>) =>
       Effect.andThen(openLayer(layer), wait)
     const waits: Record<string, readonly [Effect.Effect<unknown, unknown, any>, ...Array<string>]> = {
+      "add": [add(1), `"mail"`, "layerWorker"],
+      "addAll": [Tenant.transact(Mail.addAll([{ id: 1, data: null }, { id: 2, data: null }])), `"mail"`],
+      "an add with a concurrency key": [Tenant.transact(Mail.add(1, null, { concurrencyKey: "acme" })), `"mail"`],
+      "an add in a handler": [
+        withLayer(ShopLive, Effect.flatMap(Shop.client({ tuid: [1] }), (shop) => shop.cast("Order"))),
+        `"mail"`
+      ],
+      "an offer to a persisted queue": [
+        Effect.flatMap(PersistedQueue.make({ name: "faxes", schema: Schema.Int }), (queue) => queue.offer(1)),
+        "faxes",
+        "take"
+      ],
+      "startTx": [Tenant.transact(DgenWorkflow.startTx(Child, { n: 1 })), `workflow "Child"`, "toLayer"],
+      "execute with discard": [Child.execute({ n: 1 }, { discard: true }), `workflow "Child"`],
       "awaitEnd": [addAndAwait(1), `"mail"`, "layerWorker"],
       "changes": [Effect.andThen(add(1), Stream.runDrain(Mail.changes(1))), `"mail"`, "layerWorker"],
       "a loop of short waits": [
@@ -107,6 +130,39 @@ storeSuite((name, backend) => {
         })
       )
     }
+
+    timed(
+      "waits for work that another process has added warn of each type, including that of a parent",
+      0,
+      Effect.gen(function*() {
+        const producer = yield* startProcess()
+        yield* producer.run(Tenant.transact(Effect.all([
+          Mail.add(1, null),
+          Report.add(1, null, { dependsOn: [{ job: Mail, id: 1 }] }),
+          DgenWorkflow.startTx(Child, { n: 1 })
+        ])))
+        const { fork, seen } = yield* startProcess()
+        const types = () => seen.warnings.map((line) => /"(\w+)"/.exec(line)![1])
+        yield* Effect.all([fork(Report.awaitEnd(1)), fork(Child.execute({ n: 1 })), pass("59 seconds")])
+        assert.sameMembers(types(), ["mail", "Child"])
+        yield* Effect.andThen(openLayer(Mail.layerWorker(() => Effect.void)), pass("75 seconds"))
+        assert.sameMembers(types(), ["mail", "Child", "report"])
+      })
+    )
+
+    timed(
+      "a delayed job causes a warning only once it is due, and does not delay that of a later job",
+      0,
+      Effect.gen(function*() {
+        const { run, seen } = yield* startProcess()
+        const delay = "5 minutes"
+        yield* run(Tenant.transact(Effect.andThen(Mail.add(1, null, { delay }), Report.add(1, null, { delay }))))
+        yield* Effect.all([pass("2 minutes"), run(add(2)), pass("59 seconds")])
+        yield* assertWarning(seen.warnings, `"mail"`)
+        yield* pass("3 minutes")
+        yield* assertWarning(seen.warnings.slice(1), `"report"`)
+      })
+    )
 
     timed(
       "a hundred waits, whose worker has a misspelt tenant, share one check and one warning",
@@ -189,7 +245,7 @@ storeSuite((name, backend) => {
     }
 
     timed(
-      "waits that end soon, or are given up, do not read the process registry",
+      "work that ends soon, or is rolled back, causes no read of the process registry",
       0,
       Effect.gen(function*() {
         const worker = yield* startProcess()
@@ -198,14 +254,14 @@ storeSuite((name, backend) => {
           openLayer(Layer.merge(Mail.layerWorker(() => work), Child.toLayer(() => Effect.as(work, ""))))
         )
         const { fork, run, seen } = yield* startProcess(UNCACHED)
-        yield* run(Effect.andThen(openLayer(ParentLive), Tenant.transact(Report.add(1, null))))
+        yield* run(openLayer(ParentLive))
         yield* pass("1 second")
         seen.registryReads = 0
         const all = yield* fork(Effect.all([
           addAndAwait(1),
           Child.execute({ n: 1 }),
           Parent.execute({ n: 2 }),
-          Effect.timeoutOption(Report.awaitEnd(1), "20 seconds")
+          Effect.flip(Tenant.transact(Effect.andThen(Report.add(1, null), Effect.fail("rolled back"))))
         ], { concurrency: "unbounded" }))
         yield* Effect.andThen(pass("50 seconds"), Fiber.join(all))
         assert.deepStrictEqual(seen, { warnings: [], registryReads: 0 })
@@ -242,19 +298,15 @@ it.effect("a worker in another tenant layer stays alive under a TestClock, where
     yield* Effect.andThen(fork(addAndAwait(2)), idle)
     for (let minutes = 0; minutes < 10; minutes++) yield* Effect.andThen(TestClock.adjust("1 minute"), idle)
     assert.deepStrictEqual(seen.warnings, [])
+    seen.registryReads = 0
+    yield* Effect.andThen(TestClock.adjust("20 hours"), idle)
+    assert.strictEqual(seen.registryReads, 0, "the check of the backlog is dormant too")
   }).pipe(Effect.scoped, Effect.provide(Layer.provideMerge(Tenant.layer(["clock"]), MemoryBackend.layer))))
 
-it.effect("the number of timers does not grow with the waits for one job type, and another type still gets its own", () =>
+it.live("adds and starts leave no timer that would keep a script alive", () =>
   Effect.gen(function*() {
-    const [tenant, clock] = [yield* CurrentTenant, yield* Clock.Clock]
-    let timers = 0
-    const sleep = (duration: Duration.Duration) => (timers++, clock.sleep(duration))
-    const context = Context.make(Clock.Clock, { ...clock, sleep })
-    const timersAfter = (type: string, from: number, to: number) => {
-      for (let id = from; id < to; id++) expectWorker(tenant, { type, id }, context, `${type} ${id}`)
-      return timers
-    }
-    const bounded = timersAfter("mail", 0, 1_000)
-    assert.strictEqual(timersAfter("mail", 1_000, 2_000), bounded)
-    assert.strictEqual(timersAfter("report", 0, 1), bounded + 1)
-  }).pipe(Effect.provide(Layer.provideMerge(Tenant.layer(["many"]), MemoryBackend.layer))))
+    const countTimers = () => process.getActiveResourcesInfo().filter((kind) => kind === "Timeout").length
+    const before = countTimers()
+    yield* Effect.all([add(1), Tenant.transact(DgenWorkflow.startTx(Child, { n: 1 })), idle])
+    assert.isAtMost(countTimers(), before)
+  }).pipe(Effect.provide(Layer.provideMerge(Tenant.layer(["script"]), MemoryBackend.layer))))

@@ -10,12 +10,11 @@
  * 3. Memory is bounded. A group that must make room for another writes its summary first.
  */
 import * as Clock from "effect/Clock"
-import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"
 import { systemClock } from "../platform/effectInternals.ts"
 import { monotonicMillis } from "../time/clock.ts"
-import { EXACT_RESOLUTION, setSharedTimeout } from "../time/sharedTimers.ts"
+import { setUnreferencedTimeout } from "../time/sharedTimers.ts"
 import { areSimilar, wordsOf } from "./fingerprint.ts"
 
 const MAX_GROUPS = 500
@@ -44,13 +43,6 @@ export interface Occurrence {
   readonly summarize: (count: number) => void
 }
 
-const startTimer = (clock: Clock.Clock, millis: number, callback: () => void): () => void => {
-  if (clock !== systemClock) return setSharedTimeout(clock, Context.empty(), millis, EXACT_RESOLUTION, callback)
-  // @effect-diagnostics-next-line globalTimers:off
-  const timer = setTimeout(callback, millis).unref()
-  return () => clearTimeout(timer)
-}
-
 const countMessages = (entries: ReadonlyArray<{ readonly message: string }>): number =>
   new Set(entries.map(({ message }) => message)).size
 
@@ -75,7 +67,7 @@ class Group {
     this.#pending ??= {
       count: 0,
       example: occurrence,
-      cancel: startTimer(clock, this.#summaryMillis, () => this.flush())
+      cancel: setUnreferencedTimeout(clock, this.#summaryMillis, () => this.flush())
     }
     this.#pending.count++
     if (similar.length === 0) this.#pending.example = occurrence

@@ -16,7 +16,7 @@ export const arePollsDormant = (clock: Clock.Clock, lingerMillis: number): boole
   getTestTime(clock)?.hasWrittenWithin(lingerMillis) === false
 
 /** Completes at once, unless polls are dormant. */
-const awaitPollsActive: Effect.Effect<void> = Clock.clockWith((clock) =>
+export const awaitPollsActive: Effect.Effect<void> = Clock.clockWith((clock) =>
   Effect.callback((resume) => {
     if (!arePollsDormant(clock, 0)) return resume(Effect.void)
     return Effect.sync(getTestTime(clock)!.onNextWrite(() => resume(Effect.void)))

@@ -8,7 +8,7 @@
  * 2. A deadline without callbacks has no timer, so an idle process can exit.
  */
 import type * as Clock from "effect/Clock"
-import type * as Context from "effect/Context"
+import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
 import { tryOr } from "../diagnostics/formatValue.ts"
@@ -97,4 +97,12 @@ export const setSharedTimeout = (
     timers.delete(deadlineMillis)
     cancel()
   }
+}
+
+/** Like `setSharedTimeout`, but keeps no process alive. On the system clock, it ends after 24 days at the latest. */
+export const setUnreferencedTimeout = (clock: Clock.Clock, millis: number, callback: () => void): () => void => {
+  if (clock !== systemClock) return setSharedTimeout(clock, Context.empty(), millis, EXACT_RESOLUTION, callback)
+  // @effect-diagnostics-next-line globalTimers:off
+  const timer = setTimeout(callback, Math.min(millis, MAX_TIMEOUT_MILLIS)).unref()
+  return () => clearTimeout(timer)
 }

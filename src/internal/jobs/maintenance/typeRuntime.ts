@@ -98,10 +98,6 @@ export class JobTypeRuntime {
     () => Effect.sync(() => this.#users.leave())
   )
 
-  get hasWorker(): boolean {
-    return this.#workers.length > 0
-  }
-
   /** The model whose options the maintenance loop uses. */
   get activeModel(): JobTypeModel {
     return this.#workers.at(-1)?.model ?? this.#defaultModel

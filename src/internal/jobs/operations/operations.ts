@@ -7,6 +7,7 @@
  * `idempotencyKey` that its handler sees. A job's _parents_ are the jobs in its `dependsOn`, and its _continuation_
  * (`onEnd`) is a message that tells a server of its end.
  */
+import { expectWorker } from "../subscriptions/missingWorker.ts"
 import * as Cause from "effect/Cause"
 import type * as Context from "effect/Context"
 import type * as DateTime from "effect/DateTime"
@@ -229,6 +230,7 @@ export const addInScope = Effect.fnUntracedEager(function*(
       ? DEFAULT_ADD_OPTIONS
       : yield* checkAddOptions(model, id, input, now)
   const bytes = yield* encodeToStore(jobScope, id, data)
+  expectWorker(jobScope.tx.keyspace, model.type)
   const identity = origin.identity ?? StateMachine.identifyJob(jobScope, id, bytes)
   const onEnd = input?.onEnd === undefined ? undefined : yield* resolveContinuation(jobScope, id, input.onEnd, bytes)
   // The id is almost always new, so a transaction's first add assumes that and saves a read. It is validated later.
@@ -292,6 +294,7 @@ export const addEncoded = (
   }
 ): Effect.Effect<void> =>
   Effect.map(currentOrder(jobScope.tx), (order) => {
+    expectWorker(jobScope.tx.keyspace, jobScope.model.type)
     const now = jobScope.tx.timeMillis
     const row = { ...job, priority: 0, concurrencyKey: undefined, scheduledAt: now, addedAt: job.addedAt ?? now, order }
     Indexes.writeJob(jobScope, id, undefined, StateMachine.newRow({ ...row, sequence: jobScope.tx.nextUserVersion() }))
@@ -324,6 +327,7 @@ export const resubmit = jobOperation(Effect.fnUntraced(function*(jobScope, id: T
   const data = yield* encodeOptional(jobScope, id, options.data)
   const onEnd = options.onEnd === undefined ? undefined : yield* resolveContinuation(jobScope, id, options.onEnd, data)
   const row = yield* Indexes.requireRow(jobScope, id)
+  expectWorker(jobScope.tx.keyspace, jobScope.model.type)
   return (yield* StateMachine.resubmit(jobScope, id, row, { scheduledAt, data, onEnd })).state
 }))
 

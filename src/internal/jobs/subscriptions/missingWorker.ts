@@ -1,163 +1,135 @@
 /**
- * Warns if a caller waits for a job that no process runs, because the worker's layer was forgotten or has another tenant.
- * The executions of workflows and the elements of persisted queues are jobs too.
+ * Warns of jobs that no process runs, because the worker's layer was forgotten or has another tenant. The executions of
+ * workflows, durable actions and the elements of persisted queues are jobs too.
  *
- * Owner: the tenant layer, in whose scope each wait has a _watcher_: a fiber that asks for checks.
+ * Owner: the tenant layer, which has at most one _check_ for each job type. An add, a start or a wait _arms_ it.
  *
- * 1. The first check comes after 30 seconds, so a shorter wait reads nothing. Later checks come at intervals that
- *    double, because a killed worker counts as alive for a while. During a pause, the interval does not grow.
- * 2. All waits for one job type share a check, and its checks are `CHECK_SPACING_MILLIS` apart.
- * 3. A tenant layer warns once for each job type, and only if a second look confirms that it has no worker.
- * 4. A job type has at most `MAX_WATCHERS`. Further waits rely on those.
+ * 1. A check looks at the store at intervals, until the type has no work left that could lack a worker. It reads
+ *    nothing if this layer has a worker for the type.
+ * 2. A tenant layer warns once for each job type, and only if two looks in a row agree. The worker may only be
+ *    restarting, and would then use up the one warning.
+ * 3. A check keeps no process alive. Under a `TestClock`, it repeats a look only after a write or at a due time.
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
-import * as Fiber from "effect/Fiber"
+import * as Latch from "effect/Latch"
 import type * as Tuple from "../../../Tuple.ts"
 import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
-import { runForkClean } from "../../base/platform/asyncContext.ts"
 import { logDebug, logWarning } from "../../base/telemetry/logging.ts"
-import { telemetrySettings } from "../../base/telemetry/settings.ts"
-import { sleepBeforePoll } from "../../base/time/polling.ts"
+import { awaitPollsActive } from "../../base/time/polling.ts"
+import { setUnreferencedTimeout } from "../../base/time/sharedTimers.ts"
 import { getTestTime } from "../../base/time/testTime.ts"
 import { LIVENESS_MILLIS } from "../../store/processes/backendHeartbeat.ts"
-import { readWorkers } from "../../store/processes/registry.ts"
+import { hasRole, readWorkers } from "../../store/processes/registry.ts"
+import { CurrentTenantStarter, type TenantStarter } from "../../store/tenant/lifetime.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { isPausedIn } from "../../store/tenant/workGate.ts"
-import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import type { Attempt, Keyspace } from "../../store/transaction/attempt/attempt.ts"
 import { runTransaction } from "../../store/transaction/retries/retryLoop.ts"
 import { earliestDueTime } from "../claim/dueTime.ts"
-import { elementToMapKey, genericJobScope, type JobScope } from "../definition/model.ts"
+import { elementToMapKey, genericJobScope } from "../definition/model.ts"
 import { formatJobs, labelsOfType } from "../definition/typeNames.ts"
 import { countRunning } from "../storage/counts.ts"
-import { readEnded, tryLoad } from "../storage/indexes.ts"
-import { hasEnded, readParents } from "../storage/parents.ts"
+import { WaitingJobCount } from "../storage/delayCounts.ts"
+import { readEnded } from "../storage/indexes.ts"
+import { readParents } from "../storage/parents.ts"
 import * as Settings from "../storage/settings.ts"
 
-const FIRST_CHECK_MILLIS = 30_000
-const CHECK_SPACING_MILLIS = 10_000
-
-/** Time until the second look. The worker may only be restarting, and would then use up the one warning. */
-const RESTART_MILLIS = 20_000
-
-/** A watcher takes about 2.5 kB, even while its workflow is suspended and takes no other memory. */
-const MAX_WATCHERS = 200
+const INTERVAL_MILLIS = 25_000
 
 /** Time for which a due job must have been left alone, by callers that claim jobs without a worker. */
 const UNCLAIMED_MILLIS = 20_000
 
-/** Time after which the watcher of a workflow's wait ends, because that wait may have ended in another process. */
-const MAX_WORKFLOW_WATCH_MILLIS = 10 * 60_000
-
-/** Maximum length of the chain of parents that a check follows. */
+/** Maximum length of the chain of parents that a wait follows. */
 const MAX_DEPTH = 10
 
-const LAYERS = {
-  job: "layerWorker",
-  workflow: "toLayer",
-  action: "layerDurable",
-  queue: "DurableQueue.worker"
+const REMEDIES = {
+  job: "Build its layerWorker layer",
+  workflow: "Build its toLayer layer",
+  action: "Build its layerDurable layer",
+  queue: "Call its take or build its DurableQueue.worker layer"
 } as const
 
-export interface AwaitedJob {
-  readonly type: Tuple.Element
-  readonly id: Tuple.Element
-}
+/**
+ * What a look has found. Work that is `unfinished` has a worker or does not need one yet, but that can change. A number
+ * is the time in milliseconds until a job without a registered worker is due.
+ */
+type Finding = "settled" | "unfinished" | "noWorker" | number
 
-/** The map and the sets are indexed by the map keys of job types. */
-const stateOf = memoizeAcrossCopies("missingWorkers", (_tenant: TenantRuntime) => ({
-  watchersByType: new Map<string, Map<string | symbol, Fiber.Fiber<void>>>(),
-  paused: new Set<string>(),
-  warned: new Set<string>()
-}))
+/** The checks of a tenant layer by job type. A latch is open if its check has been armed since its interval began. */
+const checksOf = memoizeAcrossCopies("missingWorkers", (_start: TenantStarter) => new Map<string, Latch.Latch>())
 
-/** Returns the type whose worker the job needs next: its own, or that of an unfinished parent. */
-const findNeededType = Effect.fnUntraced(function*(tx: Attempt, awaited: AwaitedJob) {
-  for (let job = awaited, depth = 0; depth < MAX_DEPTH; depth++) {
-    const jobScope = genericJobScope(tx, job.type)
-    const row = yield* tryLoad(jobScope, job.id)
-    if (typeof row !== "object" || hasEnded(row.state)) return undefined
-    const parents = row.parents?.remaining ? yield* readParents(jobScope, job.id) : []
-    const parent = parents.find(({ state }) => state === "waiting")
-    if (parent === undefined) return jobScope
-    job = parent
+const look = Effect.fnUntraced(function*(tx: Attempt, type: Tuple.Element, clock: Clock.Clock) {
+  const jobScope = genericJobScope(tx, type)
+  const isRunning = (yield* countRunning(jobScope)) > 0
+  const dueAt = yield* earliestDueTime(jobScope)
+  if (!isRunning && dueAt === Infinity) {
+    const dependents = (yield* WaitingJobCount.of(jobScope.keys).get(tx, [], "snapshot")) ?? 0
+    return dependents > 0 ? "unfinished" : "settled"
   }
-  return undefined
-})
-
-/** The callers of `accept` and the takers of a persisted queue are not in the process registry. Only their work shows. */
-const mayHaveTakers = Effect.fnUntraced(function*(jobScope: JobScope) {
-  if (labelsOfType(jobScope.model.type).kind === "workflow") return false
-  const sinceMillis = jobScope.tx.timeMillis - UNCLAIMED_MILLIS
-  if ((yield* countRunning(jobScope)) > 0 || (yield* earliestDueTime(jobScope)) > sinceMillis) return true
-  const [latest] = yield* readEnded(jobScope, "finished", { reverse: true, limit: 1, snapshot: true })
-  return latest !== undefined && latest.endedAt > sinceMillis
-})
-
-const diagnose = Effect.fnUntraced(function*(tx: Attempt, job: AwaitedJob, clock: Clock.Clock) {
-  const jobScope = yield* findNeededType(tx, job)
-  if (jobScope === undefined) return {}
-  const { type } = jobScope.model
   // Heartbeats are dormant under a `TestClock`.
   const aliveSince = getTestTime(clock) === undefined ? tx.timeMillis - LIVENESS_MILLIS : -Infinity
-  if ((yield* readWorkers(tx, type)).some(({ record }) => record!.renewedMillis > aliveSince)) return {}
-  if ((yield* isPausedIn(tx)) || (yield* Settings.read(jobScope)).isPaused) return { isPaused: true }
-  return (yield* mayHaveTakers(jobScope)) ? {} : { unserved: type }
+  if ((yield* readWorkers(tx, type)).some(({ record }) => record!.renewedMillis > aliveSince)) {
+    // A killed worker counts as alive for a while, so a backlog is looked at again.
+    return isRunning || dueAt <= tx.timeMillis ? "unfinished" : "settled"
+  }
+  if ((yield* isPausedIn(tx)) || (yield* Settings.read(jobScope)).isPaused) return "unfinished"
+  if (labelsOfType(type).kind === "workflow") return "noWorker"
+  // The callers of `accept` and the takers of a persisted queue are not in the process registry. Only their work shows.
+  if (isRunning) return "unfinished"
+  const [latest] = yield* readEnded(jobScope, "finished", { reverse: true, limit: 1, snapshot: true })
+  const unclaimedMillis = tx.timeMillis - Math.max(dueAt, latest?.endedAt ?? dueAt)
+  return unclaimedMillis >= UNCLAIMED_MILLIS ? "noWorker" : Math.max(0, dueAt - tx.timeMillis)
 })
 
-const check = Effect.fnUntraced(function*(tenant: TenantRuntime, job: AwaitedJob) {
-  const { paused, warned } = stateOf(tenant)
-  const clock = yield* Clock.Clock
-  const look = runTransaction(tenant, (tx) => diagnose(tx, job, clock), { isPoll: true })
-  const first = yield* look
-  const { isPaused, unserved } = first.unserved === undefined ? first : yield* Effect.delay(look, RESTART_MILLIS)
-  if (isPaused) paused.add(elementToMapKey(job.type))
-  else paused.delete(elementToMapKey(job.type))
-  if (unserved === undefined || warned.has(elementToMapKey(unserved))) return
-  warned.add(elementToMapKey(unserved))
-  const text = `a caller is waiting, but no live process runs ${formatJobs(unserved)} in the tenant ` +
-    `${JSON.stringify(tenant.path)}. Build its ${LAYERS[labelsOfType(unserved).kind]} layer in some process, ` +
-    "with the same store and the same path in Tenant.layer"
-  yield* logWarning(text, undefined, { kind: text })
-}, Effect.catch((error) => logDebug("failed to check whether an awaited job has a worker", error)))
+const sleep = (clock: Clock.Clock, millis: number): Effect.Effect<void> =>
+  Effect.callback((resume) => Effect.sync(setUnreferencedTimeout(clock, millis, () => resume(Effect.void))))
 
-const watch = Effect.fnUntraced(function*(tenant: TenantRuntime, job: AwaitedJob, maxMillis: number) {
-  const { paused, warned } = stateOf(tenant)
-  const type = elementToMapKey(job.type)
-  const task = `missing worker ${type}`
-  for (let waitedMillis = 0; waitedMillis < maxMillis && !warned.has(type);) {
-    const millis = Math.max(FIRST_CHECK_MILLIS, waitedMillis)
-    yield* paused.has(type) ? sleepBeforePoll(FIRST_CHECK_MILLIS) : Effect.sleep(millis)
-    if (!paused.has(type)) waitedMillis += millis
-    if (tenant.tasks.isRunning(task) || warned.has(type)) continue
-    yield* tenant.tasks.request(task, Effect.andThen(check(tenant, job), Effect.sleep(CHECK_SPACING_MILLIS)))
+/** After a warning, the check is not forgotten, so that no other begins. */
+const check = Effect.fnUntraced(
+  function*(tenant: TenantRuntime, type: Tuple.Element, armed: Latch.Latch, forget: () => void) {
+    const clock = yield* Clock.Clock
+    const lookOnce = Effect.catch(
+      runTransaction(tenant, (tx) => look(tx, type, clock), { isPoll: true }),
+      (error) => Effect.as(logDebug("failed to check whether a job type has a worker", error), "unfinished" as const)
+    )
+    for (let misses = 0; misses < 2;) {
+      armed.closeUnsafe()
+      yield* sleep(clock, INTERVAL_MILLIS)
+      if (hasRole(tenant, ["worker", type])) return forget()
+      const finding: Finding = yield* lookOnce
+      // An add arms the check before it commits, so this look may not have seen its job.
+      if (finding === "settled" && !armed.isOpen()) return forget()
+      if (finding === "unfinished") yield* awaitPollsActive
+      if (typeof finding === "number") yield* Effect.raceFirst(armed.await, sleep(clock, finding))
+      misses = finding === "noWorker" ? misses + 1 : 0
+    }
+    const text = `work is waiting, but no live process runs ${formatJobs(type)} in the tenant ` +
+      `${JSON.stringify(tenant.path)}. ${REMEDIES[labelsOfType(type).kind]} in some process, ` +
+      "with the same store and the same path in Tenant.layer"
+    yield* logWarning(text, undefined, { kind: text })
   }
-})
+)
 
-/**
- * Begins to watch a wait, with the clock and the loggers of `context`. Returns the function to call when the wait ends.
- * A workflow's wait outlasts a suspension, so it has a `name`, by which its replay finds the same watcher.
- */
-export const expectWorker = (
-  tenant: TenantRuntime,
-  job: AwaitedJob,
-  context: Context.Context<never>,
-  name?: string
-): () => void => {
-  const { watchersByType } = stateOf(tenant)
-  const type = elementToMapKey(job.type)
-  const watchers = watchersByType.get(type) ?? new Map<string | symbol, Fiber.Fiber<void>>()
-  const key = name ?? Symbol()
-  if (!watchers.has(key) && watchers.size < MAX_WATCHERS) {
-    const settings = telemetrySettings(context).set(Clock.Clock.key, Context.get(context, Clock.Clock))
-    const run = runForkClean(Context.merge(tenant.context, Context.makeUnsafe<never>(settings)))
-    const fiber = run(watch(tenant, job, name === undefined ? Infinity : MAX_WORKFLOW_WATCH_MILLIS))
-    watchersByType.set(type, watchers.set(key, Fiber.runIn(fiber, tenant.scope)))
-    fiber.addObserver(() => {
-      watchers.delete(key)
-      if (watchers.size === 0) watchersByType.delete(type)
-    })
-  }
-  return () => watchers.get(key)?.interruptUnsafe()
+/** Arms the check of a job type. The check judges by the store, so a transaction that does not commit causes no warning. */
+export const expectWorker = ({ services }: Keyspace, type: Tuple.Element): void => {
+  const start = Context.get(services, CurrentTenantStarter)
+  if (start === undefined) return
+  const checks = checksOf(start)
+  const key = elementToMapKey(type)
+  const armed = checks.get(key) ?? Latch.makeUnsafe()
+  checks.set(key, armed)
+  armed.openUnsafe()
+  start(armed, (tenant) => check(tenant, type, armed, () => checks.delete(key)))
 }
+
+/** Arms the checks of the types whose jobs a dependent job waits for. Another process may have added those. */
+export const expectParentWorkers = Effect.fnUntraced(function*(tx: Attempt, type: Tuple.Element, id: Tuple.Element) {
+  let waiting = [{ type, id }]
+  for (let depth = 0; depth < MAX_DEPTH && waiting[0] !== undefined; depth++) {
+    const parents = yield* readParents(genericJobScope(tx, waiting[0].type), waiting[0].id)
+    waiting = parents.filter(({ state }) => state === "waiting")
+    for (const parent of waiting) expectWorker(tx.keyspace, parent.type)
+  }
+})

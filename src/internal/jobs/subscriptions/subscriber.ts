@@ -29,7 +29,7 @@ import type { State } from "../definition/layout.ts"
 import { getJobKeys, type JobTypeModel } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { decodeRow, readData } from "../storage/row.ts"
-import { expectWorker } from "./missingWorker.ts"
+import { expectParentWorkers, expectWorker } from "./missingWorker.ts"
 
 /** A job's state, its encoded data, and whether it waits for its parents. */
 export type JobSnapshot = Feed.Snapshot<
@@ -38,9 +38,6 @@ export type JobSnapshot = Feed.Snapshot<
 
 const REMOVED: JobSnapshot = { version: "removed", value: { state: "removed" } }
 const DAMAGED: JobSnapshot = { ...REMOVED, version: "damaged" }
-
-const isUnfinished = (job: JobSnapshot["value"]): job is Exclude<typeof job, { readonly state: "removed" }> =>
-  job.state === "pending" || job.state === "running"
 
 type JobSource = Feed.Source<JobSnapshot["value"], never>
 
@@ -81,7 +78,6 @@ export class JobSubscriber {
   /** Set if the feed has failed, for example because the tenant layer has closed. */
   failure: Effect.Effect<never, BackendError> | undefined
   #changed = Latch.makeUnsafe(false)
-  #stopExpectingWorker: (() => void) | undefined
 
   private constructor(model: JobTypeModel, id: Tuple.Element, initial: JobSnapshot, refresh: JobSubscriber["refresh"]) {
     this.model = model
@@ -93,7 +89,7 @@ export class JobSubscriber {
 
   /** Subscribes to an existing job until the scope closes. Unlike the feed, the initial read fails in an outage. */
   static make(
-    { hasWorker, tenant }: JobTypeRuntime,
+    { tenant }: JobTypeRuntime,
     model: JobTypeModel,
     id: Tuple.Element
   ): Effect.Effect<JobSubscriber, JobNotFound | BackendError, Scope.Scope> {
@@ -108,8 +104,10 @@ export class JobSubscriber {
       if (initial === REMOVED) return yield* new JobNotFound({ type: model.type, id })
       const subscriber = new JobSubscriber(model, id, initial, Stream.runHead(Feed.stream(tenant, source)))
       yield* Effect.addFinalizer(() => Effect.sync(() => subscriber.#end()))
-      if (isUnfinished(initial.value) && (!hasWorker || initial.value.isBlocked)) {
-        subscriber.#stopExpectingWorker = expectWorker(tenant, { type: model.type, id }, yield* Effect.context<never>())
+      const job = initial.value
+      if (job.state === "pending" || job.state === "running") expectWorker(tenant, model.type)
+      if (job.state === "pending" && job.isBlocked) {
+        yield* runTransaction(tenant, (tx) => expectParentWorkers(tx, model.type, id))
       }
       yield* Feed.subscribe(tenant, source, (update) => subscriber.#update(update))
       return subscriber
@@ -129,13 +127,11 @@ export class JobSubscriber {
     // A removal is the last update, and a damaged row has no state to report.
     if (this.latest === REMOVED || update.value === DAMAGED) return
     this.latest = update.value
-    if (!isUnfinished(this.latest.value)) this.#stopExpectingWorker?.()
     this.#wake()
   }
 
   #end(): void {
     this.isOpen = false
-    this.#stopExpectingWorker?.()
     this.#wake()
   }
 

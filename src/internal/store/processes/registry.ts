@@ -88,6 +88,10 @@ class Registration implements HeartbeatUser {
     this.#key = Tuple.pack([tenant.instance], registryPrefix(tenant.prefix))
   }
 
+  has(role: Role): boolean {
+    return (this.#roles.get(Bytes.toLatin1(Tuple.pack(role, this.#key)))?.count ?? 0) > 0
+  }
+
   /** Adds a role until the scope closes, and returns the effect that stores it. */
   add(role: Role): Effect.Effect<Effect.Effect<void, never, Transaction>, never, Scope.Scope> {
     return Effect.uninterruptible(Effect.gen({ self: this }, function*() {
@@ -212,6 +216,8 @@ class Registration implements HeartbeatUser {
 }
 
 const registrationOf = memoizeAcrossCopies("Registration", (tenant: TenantRuntime) => new Registration(tenant))
+
+export const hasRole = (tenant: TenantRuntime, role: Role): boolean => registrationOf(tenant).has(role)
 
 type Start<A, E, R> = (storeRoles: Effect.Effect<void, never, Transaction>) => Effect.Effect<A, E, R>
 

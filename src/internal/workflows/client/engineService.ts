@@ -39,7 +39,6 @@ import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { decodeStored, executeActivity, warnOfClockReuse } from "../activities/activities.ts"
 import { acceptsResult, takenElements } from "../durableQueue/elementOwnership.ts"
-import { toQueueJob } from "../durableQueue/jobNames.ts"
 import { startCleaner } from "../maintenance/cleaner.ts"
 import type { RegisteredWorkflow } from "../replay/deploymentCheck.ts"
 import { CurrentFrame, withFrame } from "../run/runState.ts"
@@ -53,7 +52,7 @@ import { Callers } from "../worker/failureLog.ts"
 import { RunCache } from "../worker/runCache.ts"
 import { type Settings, startWorkflowWorker } from "../worker/worker.ts"
 import { checkDeferredName, checkExecutionId, checkInterruptedId } from "./deferredTokens.ts"
-import { addressOf, awaitExecution, awaitJob, type Engine, operate, ownFrame, query } from "./recordedOperations.ts"
+import { addressOf, type Engine, operate, ownFrame, query } from "./recordedOperations.ts"
 import { awaitStatus, CurrentCall, execute, isSettled, readStatus, toOutcome } from "./startAndAwait.ts"
 
 /** Replaces Effect's default schedule for the callers of a suspended execution. `awaitComplete` misses no result. */
@@ -75,7 +74,7 @@ const deferredResult = Effect.fnUntraced(function*(engine: Engine, deferred: Dur
   const read = (tx: Attempt) =>
     Effect.map(readEntry(tx, address, "history", ["deferred", name]), (entry) => entry?.value)
   const stored = yield* awaits > 0
-    ? awaitJob(engine, toQueueJob(name), frame!.run.awaitDeferred(frame!, name))
+    ? frame!.run.awaitDeferred(frame!, name)
     : query(engine, `read/${name}`, address, read)
   if (stored === undefined || stored === null) return Option.none()
   return Option.some(yield* decodeStored({ address, name: `the exit of the deferred "${name}"` }, deferred, stored))
@@ -212,8 +211,7 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
     interruptUnsafe: interrupt("unsafe"),
     resume: ({ _tag: workflow }, id) =>
       operate(engine, "resume", { workflow, id }, (tx) => Effect.asVoid(Executions.resume(tx, { workflow, id }))),
-    awaitComplete: ({ _tag: workflow }, id) =>
-      Effect.asVoid(awaitExecution(engine, { workflow, id }, awaitStatus(engine, { workflow, id }, isFinished))),
+    awaitComplete: ({ _tag: workflow }, id) => Effect.asVoid(awaitStatus(engine, { workflow, id }, isFinished)),
     deferredDone: (options) => deferredDone(engine, options),
     scheduleClock: ({ _tag: workflow }, { clock, executionId: id }) => scheduleClock(engine, { workflow, id }, clock)
   }

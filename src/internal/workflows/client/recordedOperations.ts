@@ -19,19 +19,15 @@
 import * as Effect from "effect/Effect"
 import type * as Exit from "effect/Exit"
 import type * as Latch from "effect/Latch"
-import { withFinalizer } from "../../base/runtime/withFinalizer.ts"
-import { elementToMapKey } from "../../jobs/definition/model.ts"
-import { type AwaitedJob, expectWorker } from "../../jobs/subscriptions/missingWorker.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { isStoreFailure } from "../../store/transaction/failures.ts"
-import { CurrentFrame, type Frame, withFrame } from "../run/runState.ts"
+import { type Frame, withFrame } from "../run/runState.ts"
 import type { Instance } from "../run/workflowFunction.ts"
 import type { EagerStarter } from "../start/eagerStart.ts"
 import type { Address, Path } from "../storage/layout.ts"
 import * as Values from "../storage/payloadsAndExits.ts"
 import { persist } from "../storage/persist.ts"
-import { jobTypeOf } from "../storage/stateMachine.ts"
 
 /**
  * Bytes that each operation adds to the estimated size of a commit. This limits a commit to about 50 operations,
@@ -61,31 +57,6 @@ export const ownFrame = ({ tenant }: Engine, frame: Frame | undefined, { id, wor
   frame?.run.owner.tenant === tenant && frame.run.address.id === id && frame.run.address.workflow === workflow
     ? frame
     : undefined
-
-/**
- * Runs a wait for a job, and warns if no process runs the job. It takes as many operations of the fiber without a `job`,
- * so that the fibers of a workflow yield at the same places in every process.
- */
-export const awaitJob = <A>(
-  { tenant }: Engine,
-  job: AwaitedJob | undefined,
-  wait: Effect.Effect<A>
-): Effect.Effect<A> =>
-  withFinalizer((setFinalizer, fiber) => {
-    const run = fiber.getRef(CurrentFrame)?.run
-    if (job === undefined || run?.owner.isReadOnly) return wait
-    const name = run && `${run.address.id} ${elementToMapKey([job.type, job.id])}`
-    const stop = expectWorker(tenant, job, run?.services.leave(fiber.context) ?? fiber.context, name)
-    // A run that is dropped from memory is interrupted, although its execution still waits.
-    setFinalizer((exit) => {
-      if (!run?.loop.isDropped || exit._tag === "Success") stop()
-    })
-    return wait
-  })
-
-/** Like `awaitJob`, for an execution. Nothing is checked if this engine runs the workflow. */
-export const awaitExecution = <A>(engine: Engine, { id, workflow }: Address, wait: Effect.Effect<A>) =>
-  awaitJob(engine, engine.registered.has(workflow) ? undefined : { type: jobTypeOf(workflow), id }, wait)
 
 /** Returns the path of an operation in the history. Repetitions are numbered, such as `poll/Order/<id>#2`. */
 export const toOperation = ({ run }: Frame, kind: string, { id, workflow }: Address): Path => {

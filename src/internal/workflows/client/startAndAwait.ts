@@ -39,7 +39,6 @@ import * as Executions from "../storage/stateMachine.ts"
 import { invalidId, isExecutionId } from "./deferredTokens.ts"
 import {
   addressOf,
-  awaitExecution,
   type Engine,
   OPERATION_BYTES,
   ownFrame,
@@ -234,7 +233,7 @@ const executeRoot = Effect.fnUntraced(function*(
     : Effect.provideService(started, CurrentWork, { gate: engine.tenant.gate })
   call.epoch = epoch
   if (isDone === undefined) return undefined
-  const settled = yield* awaitExecution(engine, address, awaitStarted(engine, address, status, isDone))
+  const settled = yield* awaitStarted(engine, address, status, isDone)
   // A restore has removed the execution.
   const isLost = settled.state === undefined && timeline.epoch !== epoch
   return isLost ? yield* executeRoot(engine, address, start, isDone) : settled
@@ -274,6 +273,6 @@ export const execute = Effect.fnUntraced(function*(
   yield* startChild(frame!, address, start, isFinalizing || (yield* CurrentKeyScope)!.role !== "forward")
   if (discard) return
   const path = ["child", address.workflow, id] as const
-  yield* awaitExecution(engine, address, loop.wait(Layout.toEventKey(path), { kind: "signal", ...placeOf(call) }))
+  yield* loop.wait(Layout.toEventKey(path), { kind: "signal", ...placeOf(call) })
   return noteDefects(frame, yield* decodeResult(workflow, address, history.get(path)!.value))
 })

@@ -26,6 +26,7 @@
  * 8. Several fibers of one transaction can change the same execution. After it has waited for the store, a transition therefore
  *    reads a row again just before it writes that row. The attempt's cache answers the second read.
  */
+import { expectWorker } from "../../jobs/subscriptions/missingWorker.ts"
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import * as Record from "effect/Record"
@@ -235,6 +236,8 @@ export const start = Effect.fnUntraced(function*(
   trace: TraceContext | undefined,
   queueing: Queueing
 ) {
+  // This also covers a caller that waits for an existing execution, because every wait begins with a start.
+  expectWorker(tx.keyspace, jobTypeOf(address.workflow))
   const [stored] = yield* allReads([
     readState(tx, address),
     Indexes.prefetchRows(jobScopeOf(tx, address), () => [address.id])
