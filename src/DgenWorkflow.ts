@@ -529,6 +529,8 @@ export const interruptTx = (
  * nothing, so `Effect.orDie` on that error does not fail the execution. A use outside an activity, in `activitySql`, or on
  * another tenant is a defect.
  *
+ * The commit counts as progress of the activity, so one that does this more often than every 30 seconds is not reported as slow.
+ *
  * **Example** (Storing the progress of a long activity)
  *
  * ```ts

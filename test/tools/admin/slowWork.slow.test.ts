@@ -47,6 +47,9 @@ const startFlow = <R>(body: Effect.Effect<void, never, R>) =>
     openLayer(Layer.provide(Flow.toLayer(() => body), DgenWorkflow.layer(NO_GRACE)))
   )
 
+const saveProgress = Effect.delay(Effect.orDie(transact(DgenWorkflow.checkLeaseTx)), "10 seconds")
+const upload = Activity.make({ name: "upload", execute: Effect.forever(saveProgress) })
+
 class Shop extends DgenServer.Service<Shop>()("Shop", {
   hosted: true,
   state: Schema.Int,
@@ -113,6 +116,12 @@ describe("code that hangs", () => {
     assertReported(observed, /Flow.*execution.*"charge"/, /^slowActivity execution.*"charge".* for 4m10s\.$/)
   })
 
+  test("an activity that hangs after some progress is reported, although another makes progress", function*() {
+    const charge = Activity.make({ name: "charge", execute: Effect.andThen(saveProgress, Effect.never) })
+    const observed = yield* observe(startFlow(Effect.all([upload, charge], { concurrency: 2, discard: true })))
+    assertReported(observed, /"charge"/, /^slowActivity execution.*"charge".* for 4m(0+s)?\.$/)
+  })
+
   test("a durable action that hangs is reported", function*() {
     assertReported(yield* observe(castToShop("Order")), /Shop.*Ship/, /slowJob.*Ship/)
   })
@@ -154,6 +163,10 @@ describe("long work that does not hang", () => {
   test("a job that waits for its batch to fill is not reported", function*() {
     const worker = Work.layerBatchWorker(() => Effect.void, { ...NO_GRACE, maxWait: "5 minutes" })
     assert.deepStrictEqual(yield* observe(Effect.all([addJob, openLayer(worker)])), NOTHING)
+  })
+
+  test("an activity that keeps committing with checkLeaseTx is not reported, nor is one around it", function*() {
+    assert.deepStrictEqual(yield* observe(startFlow(Activity.make({ name: "export", execute: upload }))), NOTHING)
   })
 
   test("a run of many short activities is not reported", function*() {

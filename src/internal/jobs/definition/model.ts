@@ -115,7 +115,7 @@ export interface JobTypeModel {
   /** For a workflow, returns the oldest activity in progress of each job, by fencing token. Only an activity counts as slow. */
   readonly findOldestActivities?: () => ReadonlyMap<
     Uint8Array,
-    { description: string; startedAt: number; ids: Record<string, string> }
+    { description: string; progressAt: number; ids: Record<string, string> }
   >
   /** Returns the attributes that name the origin of a job in its log lines and its span. */
   readonly describeOrigin?:

@@ -31,14 +31,14 @@ export const warnOfSlowJobs = Effect.fnUntraced(function*(
     const isBetweenActivities = activities !== undefined && activity === undefined
     if (held.isDone || progressAt === undefined || isBetweenActivities) continue
     // An activity is older than the claim if its execution was suspended in it.
-    const since = Math.max(progressAt, activity?.startedAt ?? 0)
+    const since = Math.max(progressAt, activity?.progressAt ?? 0)
     const intervalStart = Math.max(since, held.warnedAt)
     if (now < intervalStart + warningIntervalMillis(intervalStart - since)) continue
     held.warnedAt = now
     const job = `${formatJobs(model.type)}: job ${formatElement(held.job.id)}`
     const warn = activity === undefined
       ? logSlowWarning(job, now - since, "without reporting progress")
-      : logSlowWarning(activity.description, now - since, "and occupies a slot")
+      : logSlowWarning(activity.description, now - since, "without reporting progress, and occupies a slot")
     yield* Effect.annotateLogs(
       warn,
       activity?.ids ??

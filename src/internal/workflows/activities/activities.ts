@@ -65,7 +65,7 @@ const requireFrame = (name: string): Effect.Effect<Frame & { readonly subject: V
     })
   })
 
-/** Fails unless the current activity is still in progress, in the run that has the execution's lease. */
+/** Fails unless the current activity is still in progress, in the run that has the execution's lease. It counts as progress. */
 export const checkLease = Effect.fnUntraced(function*(tx: Attempt) {
   const frame = yield* CurrentFrame
   if (frame?.call === undefined || !equalsBytes(frame.run.owner.tenant.prefix, tx.prefix)) {
@@ -75,6 +75,11 @@ export const checkLease = Effect.fnUntraced(function*(tx: Attempt) {
   const { address, lease } = frame.run
   const isHeld = yield* lease.isHeldIn(tx)
   if (!isHeld || frame.call.hasEnded) return yield* new Halt({ type: jobTypeOf(address.workflow), id: address.id })
+  // The time is not written here, because concurrent transactions of the execution would then conflict.
+  tx.onCommit.push(() => {
+    for (let call = frame.call; call !== undefined; call = call.caller) call.progressAt = frame.run.now
+    frame.run.owner.requestReport()
+  })
 })
 
 /** Checks a call of `DgenWorkflow.patched` or `deprecatePatch`, which guard changes of a workflow, and runs it. */

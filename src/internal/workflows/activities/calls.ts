@@ -56,6 +56,10 @@ export interface Call {
   readonly wait: Wait
   readonly fibers: FiberStates
   readonly startedAt: number
+  /** The activity inside which the call runs. */
+  readonly caller: Call | undefined
+  /** When the call, or one inside it, last committed a transaction with `checkLeaseTx`. */
+  progressAt?: number
   hasEnded: boolean
   /** Set if the call has suspended the execution instead of ending. */
   suspended?: Workflow.Suspended
@@ -111,7 +115,7 @@ export class Calls {
       const start = (wait: Wait) =>
         wait.generation === 0 && history.get(path) !== undefined
           ? loop.complete(wait, this.#run.now)
-          : this.#fork(wait, path, context, body)
+          : this.#fork(caller, wait, path, context, body)
       const wait = loop.wait(toEventKey(path), { kind: "call", ...placeOf(caller), start })
       return Effect.map(wait, () => history.get(path)?.value)
     })
@@ -225,13 +229,13 @@ export class Calls {
     return Effect.andThen(lease.recordProgress(tx), recordMetric(tx, this.#run.address.workflow, "steps"))
   }
 
-  #fork(wait: Wait, path: Path, outer: Context.Context<never>, body: Effect.Effect<unknown>): void {
+  #fork(caller: Call | undefined, wait: Wait, path: Path, outer: Context.Context<never>, body: Effect.Effect<unknown>): void {
     const run = this.#run
     const fibers = new FiberStates(() => {
       if (fibers.counts.event > 0) run.onChange()
     })
     const startedAt = run.now
-    const call: Call = { wait, fibers, startedAt, hasEnded: false }
+    const call: Call = { wait, fibers, startedAt, caller, hasEnded: false }
     let value: unknown
     const isActivity = path[0] === "step" && !path[1].startsWith(BACKOFF_PREFIX)
     this.open.add(call)

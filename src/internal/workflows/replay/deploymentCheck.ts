@@ -100,7 +100,8 @@ export const checkReplay = Effect.fnUntraced(function*<E>(
     hasWarned: false,
     isStopping: () => false,
     hasSpareSlot: () => false,
-    reportActivity: () => Effect.never
+    reportActivity: () => Effect.never,
+    requestReport: () => {}
   }
   let keyProblem: ReplayProblem | undefined
   const checkAndExecute: Execute<E> = (payload) => {

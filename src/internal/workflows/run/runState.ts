@@ -67,6 +67,8 @@ export interface RunOwner {
   readonly isStopping: () => boolean
   /** Shows an activity to tools while its body runs (`activityReports.ts`). */
   readonly reportActivity: <A>(run: Run, body: Effect.Effect<A>) => Effect.Effect<A>
+  /** Says that what tools show of a run's activities may be out of date. */
+  readonly requestReport: () => void
   /**
    * Whether the worker has unused concurrency, no backlog and no limit, so that a run may sleep through a short timer
    * instead of being suspended.

@@ -33,10 +33,10 @@ const REPORT_MILLIS = 1_000
 const MAX_ACTIVITIES = 50
 const RUNS_PER_COMMIT = 50
 
-type Report = readonly ["step", name: string, attempt: number, startedAt: number]
+type Report = readonly ["step", name: string, attempt: number, startedAt: number, ...progressAt: [] | [number]]
 
 const isReport = (value: unknown): value is Report =>
-  Array.isArray(value) && value.map((element) => typeof element).join() === "string,string,number,number"
+  Array.isArray(value) && /^string,string(,number){2,3}$/.test(value.map((element) => typeof element).join())
 
 /** Reads the reported activities of an execution that have not ended, oldest first. */
 export const readActivities = Effect.fnUntraced(function*(tx: Attempt, address: Address) {
@@ -47,30 +47,35 @@ export const readActivities = Effect.fnUntraced(function*(tx: Attempt, address: 
   return reports.filter((_, index) => !hasEnded[index])
 })
 
-/** Returns the oldest activity of each run that does more than wait for events, by the fencing token of the run's lease. */
+/**
+ * Returns the activity of each run whose start or latest progress is the oldest, by the fencing token of the run's lease. An
+ * activity that only waits for events does not count.
+ */
 export const findOldestActivities = (runs: ReadonlySet<Run>) => {
-  const oldest = new Map<Uint8Array, { description: string; startedAt: number; ids: Record<string, string> }>()
+  const oldest = new Map<Uint8Array, { description: string; progressAt: number; ids: Record<string, string> }>()
   for (const { address, calls, lease, owner } of runs) {
-    for (const { fibers, startedAt, suspended, wait } of calls.open) {
+    for (const { fibers, startedAt, progressAt = startedAt, suspended, wait } of calls.open) {
       const [kind, name] = fromEventKey(wait.key)
       if (kind !== "step" || suspended !== undefined || fibers.isWaiting) continue
+      if (progressAt >= (oldest.get(lease.token)?.progressAt ?? Infinity)) continue
       const description = `${formatAddress(address)}: the activity "${name}"`
-      oldest.set(lease.token, { description, startedAt, ids: idsOf(owner.workflow, address, lease.state) })
-      break
+      oldest.set(lease.token, { description, progressAt, ids: idsOf(owner.workflow, address, lease.state) })
     }
   }
   return oldest
 }
 
-/** Reports the activities of the `active` runs until the scope closes. Returns the wrapper of an activity's body. */
+/** Reports the activities of the `active` runs until the scope closes. */
 export const startReports = Effect.fnUntraced(function*(tenant: TenantRuntime, active: ReadonlySet<Run>) {
   const request = yield* Latch.make()
   const stored = new WeakMap<Lease, ReadonlyArray<Report>>()
   const collect = ({ calls, lease, now }: Run): ReadonlyArray<Report> =>
-    [...calls.open].flatMap(({ startedAt, wait }): Array<Report> => {
+    [...calls.open].flatMap(({ progressAt, startedAt, wait }): Array<Report> => {
       const path = fromEventKey(wait.key)
       if (path[0] !== "step") return []
-      if (lease.lostRuns > 0 || now - startedAt >= REPORT_MILLIS) return [[...path, startedAt]]
+      if (lease.lostRuns > 0 || now - startedAt >= REPORT_MILLIS) {
+        return [progressAt === undefined ? [...path, startedAt] : [...path, startedAt, progressAt]]
+      }
       request.openUnsafe()
       return []
     }).slice(0, MAX_ACTIVITIES)
@@ -98,11 +103,11 @@ export const startReports = Effect.fnUntraced(function*(tenant: TenantRuntime, a
   })
   yield* forkScopedClean(backgroundLoop({ component: "jobs", name: "the report of activities in progress" }, step))
   const onCancel = () => Effect.asVoid(request.open)
-  const report: RunOwner["reportActivity"] = (run, body) =>
+  const reportActivity: RunOwner["reportActivity"] = (run, body) =>
     Effect.suspend(() => {
       request.openUnsafe()
       const reported = run.lease.lostRuns > 0 ? Effect.andThen(Effect.ignore(write([run])), body) : body
       return Effect.onInterrupt(reported, onCancel)
     })
-  return report
+  return { reportActivity, requestReport: () => request.openUnsafe() }
 })

@@ -275,7 +275,7 @@ export const startWorkflowWorker = Effect.fnUntraced(function*<E>(
     callers,
     execute,
     active,
-    reportActivity: yield* startReports(tenant, active),
+    ...yield* startReports(tenant, active),
     isReadOnly: false,
     isStrict: yield* StrictMode,
     hasWarned: false,

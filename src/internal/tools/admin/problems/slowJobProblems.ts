@@ -43,11 +43,13 @@ const slowActivity = Effect.fnUntraced(function*(
   claimedAt: number,
   cutoffMillis: number
 ): Effect.fn.Return<SlowProblem | undefined> {
-  const [oldest] = yield* readActivities(tx, address)
+  const [oldest] = (yield* readActivities(tx, address))
+    .map(([, name, , startedAt, progressAt = startedAt]) => ({ name, progressAt }))
+    .sort((a, b) => a.progressAt - b.progressAt)
   if (oldest === undefined) return undefined
-  const [, name, , startedAt] = oldest
+  const { name, progressAt } = oldest
   // An activity is older than the claim if its execution was suspended in it.
-  const since = Math.max(startedAt, claimedAt)
+  const since = Math.max(progressAt, claimedAt)
   if (since > cutoffMillis) return undefined
   const [{ idempotencyKey } = {}] = yield* readExecutionRows(tx, [address])
   return {
@@ -56,7 +58,7 @@ const slowActivity = Effect.fnUntraced(function*(
     description: `The activity "${sanitizeText(name)}" has been running for ${formatDuration(tx.timeMillis - since)}.`,
     startedAt: toDateTime(since),
     remedy: "If the activity hangs, give it a timeout. To run it again, restart its process, which " +
-      "`processes list` shows."
+      "`processes list` shows. If it is meant to take long, let it save its progress with checkLeaseTx."
   }
 })
 

@@ -70,7 +70,8 @@ import { readUnreadyProblems } from "./unreadyProblems.ts"
  *   The backlog of a concurrency key does not count while its limit or its pause holds it. `jobs.keys` shows it.
  * - `slowJob`: a job, a durable action or an element of a persisted queue has been running for longer than `olderThan`
  *   since it began or last stored data with `update` or `updateProgress`. About 20,000 running jobs of each type are examined.
- * - `slowActivity`: an activity of an execution has been running for longer than `olderThan`.
+ * - `slowActivity`: an activity of an execution has been running for longer than `olderThan` since it began or last
+ *   committed a transaction with `checkLeaseTx`.
  * - `deadJobs`: a job type has dead jobs. For a type of durable actions, it is left out if a server's `deadActions` reports one.
  * - `stoppedExecution`: an execution was suspended by a failure, was stopped by an operator, does not fit the code, or has lost too many runs.
  * - `failingExecution`: the last run of an execution has failed, for example because its payload cannot be decoded, or its
