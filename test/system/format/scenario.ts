@@ -252,6 +252,15 @@ const bookingWorker = Booking.toLayer(Effect.fnUntraced(function*() {
   return yield* Effect.mapError(read, () => "not booked")
 }))
 
+const Reminder = Workflow.make("Reminder", { ...workflow, error: Schema.String })
+
+/** Its activity fails twice, and then waits for days. */
+const reminderWorker = Reminder.toLayer(() =>
+  Activity.make({ name: "remind", error: Schema.String, execute: Effect.fail("unavailable") }).pipe(
+    Activity.retry({ schedule: Schedule.exponential("100 millis", 10_000_000) })
+  )
+)
+
 export const workflowWorkers = Layer.merge(checkoutWorker, shipmentWorker).pipe(
   Layer.provideMerge(DgenWorkflow.layer())
 )
@@ -270,6 +279,8 @@ const workflows = Effect.gen(function*() {
   yield* transact(Admin.workflows.retry("Payment", executionId, { from: "charge", undone: ["charge"] }))
   yield* Effect.andThen(settle, transact(DgenWorkflow.startTx(Booking, { n: 1 })))
   yield* Effect.andThen(Effect.provide(Layer.build(bookingWorker), engine), settle)
+  yield* transact(DgenWorkflow.startTx(Reminder, { n: 1 }))
+  yield* Effect.andThen(Effect.provide(Layer.build(reminderWorker), engine), settle)
 })
 
 export const stores = Layer.provide(PersistedQueue.layer, DgenPersistence.layerPersistedQueue)

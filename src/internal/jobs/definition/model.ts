@@ -112,7 +112,7 @@ export interface JobTypeModel {
   readonly onEnded: ((jobScope: JobScope, id: Tuple.Element, data: Uint8Array) => Effect.Effect<void>) | undefined
   /** Returns what `onEnded` usually reads for a job with this decoded data, so that a worker can prefetch it. */
   readonly readsOfEnd?: ((tx: Attempt, data: any) => ReadonlyArray<Read>) | undefined
-  /** For a workflow, returns the oldest activity in progress of each job, by fencing token. Only an activity counts as slow. */
+  /** For a workflow, returns the activity of each job whose progress is the oldest, by fencing token. Only an activity counts as slow. */
   readonly findOldestActivities?: () => ReadonlyMap<
     Uint8Array,
     { description: string; progressAt: number; ids: Record<string, string> }

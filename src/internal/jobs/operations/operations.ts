@@ -7,7 +7,6 @@
  * `idempotencyKey` that its handler sees. A job's _parents_ are the jobs in its `dependsOn`, and its _continuation_
  * (`onEnd`) is a message that tells a server of its end.
  */
-import { expectWorker } from "../subscriptions/missingWorker.ts"
 import * as Cause from "effect/Cause"
 import type * as Context from "effect/Context"
 import type * as DateTime from "effect/DateTime"
@@ -70,6 +69,7 @@ import { hasEnded } from "../storage/parents.ts"
 import * as Removal from "../storage/removal.ts"
 import { readData, salvageContinuation, type StoredJobRow } from "../storage/row.ts"
 import * as StateMachine from "../storage/stateMachine.ts"
+import { expectWorker } from "../subscriptions/missingWorker.ts"
 import { checkDependencies, type DependencyOptions } from "./dependencies.ts"
 
 /**

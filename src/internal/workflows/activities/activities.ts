@@ -37,12 +37,13 @@ import { isSilent } from "../run/functionContext.ts"
 import { CurrentFrame, type Frame, type Run, withFrame } from "../run/runState.ts"
 import { makeInstance, releaseInstance } from "../run/workflowFunction.ts"
 import { OPTION_PLACES } from "../start/limitsAndOptions.ts"
-import { type Entry, formatAddress, type Path, problemOf, toEventKey } from "../storage/layout.ts"
+import { type Entry, type FailingActivity, formatAddress, type Path, problemOf, toEventKey } from "../storage/layout.ts"
 import * as Values from "../storage/payloadsAndExits.ts"
 import { backoffMillis } from "../storage/persist.ts"
 import { jobTypeOf } from "../storage/stateMachine.ts"
 import type { Call } from "./calls.ts"
 import { CurrentKeyScope, KeyScope } from "./idempotencyKeys.ts"
+import { countFailure } from "./retries.ts"
 
 /** Decodes a stored exit. One that no longer decodes stops a run, and is a defect of any other caller. */
 export const decodeStored = (
@@ -148,8 +149,9 @@ const obeyRetryErrors = Effect.fnUntraced(function*<A, E, R>(
 ) {
   const retryAt = run.retryTimes.get(activity.name)
   if (retryAt !== undefined && retryAt > run.now) yield* waitInActivity(run, retryAt - run.now)
+  let failing: FailingActivity | undefined
   for (let waits = 0;; waits++) {
-    const exit = yield* Effect.exit(execute)
+    const exit = yield* Effect.exit(run.retries.during(failing, execute))
     if (Exit.isSuccess(exit)) return exit.value
     const request = findRetryError(exit.cause)
     if (request?._tag === "PermanentFailure") return yield* Effect.die(request)
@@ -161,7 +163,9 @@ const obeyRetryErrors = Effect.fnUntraced(function*<A, E, R>(
       return yield* exit
     }
     if (waits === 0) yield* logWarning(`${formatAddress(run.address)}: an activity waits for a retry`, reason)
-    yield* waitInActivity(run, Math.max(minimumDelayMillis(exit.cause), yield* backoffMillis(waits)))
+    failing = countFailure(activity.name, reason, run.now, failing)
+    const delayMillis = Math.max(minimumDelayMillis(exit.cause), yield* backoffMillis(waits))
+    yield* run.retries.during(failing, waitInActivity(run, delayMillis))
   }
 })
 
@@ -226,8 +230,11 @@ export const executeActivity = Effect.fnUntraced(function*(
     CurrentWorkClass,
     workClass
   )
-  const stored = yield* run.calls.perform(frame.call, path, scheduled)
-  return new Workflow.Complete({ exit: yield* decodeStored(subject, activity, stored) })
+  const stored = run.calls.perform(frame.call, path, scheduled)
+  const exit = Effect.flatMap(stored, (json) => decodeStored(subject, activity, json))
+  return new Workflow.Complete({
+    exit: yield* run.retries.followAttempt(name, attempt, frame.call !== undefined, exit)
+  })
 })
 
 /** Why a step has not committed. The cause is wrapped, so that it cannot be taken for a failure of the store. */

@@ -229,7 +229,13 @@ export class Calls {
     return Effect.andThen(lease.recordProgress(tx), recordMetric(tx, this.#run.address.workflow, "steps"))
   }
 
-  #fork(caller: Call | undefined, wait: Wait, path: Path, outer: Context.Context<never>, body: Effect.Effect<unknown>): void {
+  #fork(
+    caller: Call | undefined,
+    wait: Wait,
+    path: Path,
+    outer: Context.Context<never>,
+    body: Effect.Effect<unknown>
+  ): void {
     const run = this.#run
     const fibers = new FiberStates(() => {
       if (fibers.counts.event > 0) run.onChange()

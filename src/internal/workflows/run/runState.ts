@@ -28,6 +28,7 @@ import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { storeTimeMillis } from "../../store/transaction/storeTime.ts"
 import { type Call, Calls, placeOf } from "../activities/calls.ts"
 import { CurrentKeyScope, KeyScope } from "../activities/idempotencyKeys.ts"
+import { Retries } from "../activities/retries.ts"
 import { EventLoop } from "../replay/eventLoop.ts"
 import type { Mark } from "../replay/marks.ts"
 import { Patches } from "../replay/patches.ts"
@@ -107,6 +108,7 @@ export class Run {
   readonly history: History
   readonly loop: EventLoop
   readonly calls = new Calls(this)
+  readonly retries = new Retries(this)
   /** Answers `DgenWorkflow.patched`, which chooses between old and new code. */
   readonly patches: Patches
   /** Derives the function's keys for `DgenWorkflow.idempotencyKey`. */
@@ -268,7 +270,8 @@ export class Run {
       onCancel: () => end({ hasFired: false })
     })
     const fired = { _tag: "Success", value: null }
-    return Effect.map(wait, () => this.history.get(clock)?.end?.hasFired ? fired : this.history.get(path)?.value)
+    const readExit = () => this.history.get(clock)?.end?.hasFired ? fired : this.history.get(path)?.value
+    return Effect.map(this.retries.followBackoff(name, wait), readExit)
   }
 
   /** Whether an _unsafe_ interrupt has been requested: one that does not wait for the activities in progress. */

@@ -78,7 +78,7 @@ export const workflowsPrefix = (tenantPrefix: Uint8Array): Uint8Array => Workflo
 export const offerOf = (result: string): Path => ["value", `offer/${result}#1`]
 
 /** The names under which the rows of one execution are stored. The tables below describe them. */
-type Kind = "state" | "signal" | "inbox" | "parent" | "result" | "waits" | "history"
+type Kind = "state" | "signal" | "inbox" | "parent" | "result" | "waits" | "failing" | "history"
 
 /** Maximum length of a name in a key, in UTF-16 code units. */
 const MAX_NAME_LENGTH = 1_000
@@ -429,6 +429,22 @@ export const Waits = Table.make(Workflow, "waits", {
   key: [ID],
   value: ENTRY,
   about: "What a suspended execution waits for, or the slow activities of a running one."
+})
+
+/** `since` is the time of the first failure, and `error` the text of the latest, without its redacted parts. */
+const FailingActivity = Schema.Struct({
+  name: Schema.String,
+  failures: Schema.Int,
+  since: Schema.Finite,
+  error: Schema.String
+})
+
+export type FailingActivity = typeof FailingActivity.Type
+
+export const FailingActivities = Table.make(Workflow, "failing", {
+  key: [ID],
+  value: Value.schema(FailingActivity),
+  about: "The activity of an execution that has failed repeatedly, while it is being retried."
 })
 
 const History = Table.space(Workflow, "history", [ID], "The history of an execution")

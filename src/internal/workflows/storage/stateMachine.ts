@@ -26,7 +26,6 @@
  * 8. Several fibers of one transaction can change the same execution. After it has waited for the store, a transition therefore
  *    reads a row again just before it writes that row. The attempt's cache answers the second read.
  */
-import { expectWorker } from "../../jobs/subscriptions/missingWorker.ts"
 import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import * as Record from "effect/Record"
@@ -51,6 +50,7 @@ import { declareSecrets } from "../../jobs/storage/manifest.ts"
 import { recordJobActivity } from "../../jobs/storage/metrics.ts"
 import { decodeRow, type StoredJobRow, writeRow } from "../../jobs/storage/row.ts"
 import { newRow } from "../../jobs/storage/stateMachine.ts"
+import { expectWorker } from "../../jobs/subscriptions/missingWorker.ts"
 import type { Attempt, ReadMode } from "../../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../../store/transaction/chunks.ts"
 import { readExistence, removeRow } from "../../store/transaction/reads/existence.ts"
@@ -64,6 +64,7 @@ import {
   decodeEntry,
   decodeState,
   type Entry,
+  type FailingActivity,
   fitToKey,
   isInterrupted,
   isUnfinished,
@@ -457,14 +458,22 @@ export interface Suspension extends Pick<State, "cachedRun" | "problem" | "revis
   readonly status: "suspended" | "stopped"
   /** For tools: what the execution waits for, or the activities that were in progress when its lease expired. */
   readonly waits: ReadonlyArray<Tuple.Tuple>
+  readonly failing?: FailingActivity | undefined
   readonly wakeAt: number
   /** Whether the run at `wakeAt` follows a failed activity. */
   readonly isRetry?: boolean
   readonly cause?: StoredExit | undefined
 }
 
-/** Replaces what an execution waits for, or its report of activities (`activityReports.ts`). */
-export const writeWaits = (tx: Attempt, address: Address, value: ReadonlyArray<Tuple.Tuple>): void => {
+/** Replaces what an execution waits for, or its report of activities (`activityReports.ts`), and its `failing` activity. */
+export const writeWaits = (
+  tx: Attempt,
+  address: Address,
+  value: ReadonlyArray<Tuple.Tuple>,
+  failing?: FailingActivity
+): void => {
+  if (failing === undefined) tx.clear(keyOf(tx, address, "failing"))
+  else tx.set(keyOf(tx, address, "failing"), packValue(failing))
   Chunks.clear(tx, keyOf(tx, address, "waits"))
   if (value.length > 0) writeEntry(tx, keyOf(tx, address, "waits"), { at: tx.timeMillis, value })
 }
@@ -481,7 +490,7 @@ export const suspend = Effect.fnUntraced(function*(tx: Attempt, address: Address
   yield* setJob(tx, address, targetAt(wakeAt, tx.timeMillis), state, run.isRetry ? "retried" : "woken")
   const mismatch = problem?.kind === "mismatch" ? state.mismatch : undefined
   writeState(tx, address, state, { status, cachedRun, problem, mismatch, isResumed: false })
-  writeWaits(tx, address, run.waits)
+  writeWaits(tx, address, run.waits, status === "suspended" ? run.failing : undefined)
   if (cause !== undefined) writeEntry(tx, keyOf(tx, address, "result"), { at: tx.timeMillis, value: cause })
 })
 
@@ -490,6 +499,7 @@ export const stop = Effect.fnUntraced(
   function*(tx: Attempt, address: Address, state: State, problem: State["problem"]) {
     const cleared = { cachedRun: undefined, mismatch: undefined, isResumed: false }
     writeState(tx, address, state, { status: "stopped", problem, ...cleared })
+    tx.clear(keyOf(tx, address, "failing"))
     yield* setJob(tx, address, "none", state)
     if (state.status === "running") deferredWrites(tx).notify(jobScopeOf(tx, address).keys.revokedWatchKey)
   }
@@ -579,7 +589,7 @@ export const finish = Effect.fnUntraced(function*(
 
 /** Clears the rows of an execution, but not its job. */
 export const clearRows = (tx: Attempt, address: Address, state: State | undefined): void => {
-  for (const kind of ["signal", "inbox", "parent", "result", "waits", "history"] as const) {
+  for (const kind of ["signal", "inbox", "parent", "result", "waits", "failing", "history"] as const) {
     Chunks.clear(tx, keyOf(tx, address, kind))
   }
   const stateKey = keyOf(tx, address, "state")

@@ -11,6 +11,7 @@
  * 3. A report checks the run's lease, and whatever ends a run clears the row. A report therefore never outlives its execution.
  *    A stop after lost runs keeps the report, so that a retry can name those activities.
  * 4. The end of an activity is not reported. Readers leave out an activity whose step has been recorded.
+ * 5. A report also stores the activity that keeps failing, as a suspension does. That row stays when the execution wakes.
  */
 import * as Arr from "effect/Array"
 import * as Effect from "effect/Effect"
@@ -23,7 +24,7 @@ import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { runTransaction } from "../../store/transaction/retries/retryLoop.ts"
 import type { Lease } from "../run/lease.ts"
 import type { Run, RunOwner } from "../run/runState.ts"
-import { type Address, formatAddress, fromEventKey, Steps, Waits } from "../storage/layout.ts"
+import { type Address, type FailingActivity, formatAddress, fromEventKey, Steps, Waits } from "../storage/layout.ts"
 import { writeWaits } from "../storage/stateMachine.ts"
 import { idsOf } from "./failureLog.ts"
 
@@ -68,7 +69,7 @@ export const findOldestActivities = (runs: ReadonlySet<Run>) => {
 /** Reports the activities of the `active` runs until the scope closes. */
 export const startReports = Effect.fnUntraced(function*(tenant: TenantRuntime, active: ReadonlySet<Run>) {
   const request = yield* Latch.make()
-  const stored = new WeakMap<Lease, ReadonlyArray<Report>>()
+  const stored = new WeakMap<Lease, { reports: ReadonlyArray<Report>; failing: FailingActivity | undefined }>()
   const collect = ({ calls, lease, now }: Run): ReadonlyArray<Report> =>
     [...calls.open].flatMap(({ progressAt, startedAt, wait }): Array<Report> => {
       const path = fromEventKey(wait.key)
@@ -80,16 +81,23 @@ export const startReports = Effect.fnUntraced(function*(tenant: TenantRuntime, a
       return []
     }).slice(0, MAX_ACTIVITIES)
   const isOutdated = (run: Run): boolean => {
-    const shown = stored.get(run.lease)?.filter(([kind, name, attempt]) => !run.history.get([kind, name, attempt]))
+    const { loop, retries } = run
+    const last = stored.get(run.lease)
+    // A replay passes through retries that have ended.
+    if (retries.hasHadFailing && loop.isCaughtUp && (last === undefined || last.failing !== retries.failing)) {
+      return true
+    }
+    const shown = last?.reports.filter(([kind, name, attempt]) => !run.history.get([kind, name, attempt]))
     return JSON.stringify(shown ?? []) !== JSON.stringify(collect(run))
   }
   const writeOne = Effect.fnUntraced(function*(tx: Attempt, run: Run) {
     const { lease } = run
     const isHeld = yield* lease.isHeldIn(tx)
     const reports = collect(run)
+    const { failing } = run.retries
     run.hasReported = true
-    if (isHeld) writeWaits(tx, run.address, reports)
-    tx.onCommit.push(() => stored.set(lease, reports))
+    if (isHeld) writeWaits(tx, run.address, reports, failing)
+    tx.onCommit.push(() => stored.set(lease, { reports, failing }))
   })
   const write = (runs: ReadonlyArray<Run>) =>
     runTransaction(tenant, (tx) => allReads(runs.map((run) => writeOne(tx, run))))

@@ -141,6 +141,7 @@ export const commitSuspension = Effect.fnUntraced(function*(cache: RunCache, run
   const suspension: Executions.Suspension = {
     status: suspended?.failed ? "stopped" : "suspended",
     waits: Array.from(Iterable.take(signals, MAX_STORED_WAITS), ({ key }) => fromEventKey(key)),
+    failing: run.retries.failing,
     wakeAt: suspended?.failed ? Infinity : wakeAt,
     isRetry: run.calls.hasLastActivityFailed,
     cause: suspended?.cause && (yield* encodeResult(run, Exit.failCause(suspended.cause))),

@@ -71,7 +71,9 @@ export const WORKFLOW_RULES = [
     Layout.StartedBy,
     (tx, row) => expectIndexed(tx, row, { workflow: row.key[2], id: row.key[3] }, "index of starting servers")
   ),
-  ...[Layout.Inbox, Layout.Parents, Layout.Results, Layout.Waits].map((table: Layout.ExecutionTable) =>
+  ...[Layout.Inbox, Layout.Parents, Layout.Results, Layout.Waits, Layout.FailingActivities].map((
+    table: Layout.ExecutionTable
+  ) =>
     rule(table, (tx, row) => {
       const address = { workflow: row.path[0], id: row.key[0] }
       return row.expect(hasState(tx, address), "orphan", noOwner(address))

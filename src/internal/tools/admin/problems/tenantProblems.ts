@@ -30,7 +30,7 @@ import { CurrentTenant, type Tenant, type TenantRuntime } from "../../../store/t
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { CurrentAttempt, withAttempt } from "../../../store/transaction/service.ts"
 import { storeTimeMillis } from "../../../store/transaction/storeTime.ts"
-import { type Address, peekState, type State, Statuses } from "../../../workflows/storage/layout.ts"
+import { type Address, FailingActivities, peekState, type State, Statuses } from "../../../workflows/storage/layout.ts"
 import { jobTypeOf } from "../../../workflows/storage/stateMachine.ts"
 import { type JobTypeRow, readJobTypeRow, workflowOf } from "../jobs/jobTypes.ts"
 import type * as Pagination from "../operation/listOptions.ts"
@@ -43,6 +43,7 @@ import { serverPageReader } from "../servers/list.ts"
 import { projectionOperations, type ProjectionRow } from "../servers/projections.ts"
 import { readStopCause, STOP_REMEDIES } from "../workflows/detail.ts"
 import { readExecutionRows } from "../workflows/list.ts"
+import { failingActivity } from "./failingActivities.ts"
 import { overloadProblems } from "./overloadProblems.ts"
 import { plural, type Problem, serverSubject, type StuckReason, type Subject } from "./problem.ts"
 import { removalReaders } from "./removalProblems.ts"
@@ -72,6 +73,8 @@ import { readUnreadyProblems } from "./unreadyProblems.ts"
  *   since it began or last stored data with `update` or `updateProgress`. About 20,000 running jobs of each type are examined.
  * - `slowActivity`: an activity of an execution has been running for longer than `olderThan` since it began or last
  *   committed a transaction with `checkLeaseTx`.
+ * - `failingActivity`: an activity has failed or timed out at least twice in a row, and is still being retried, by `Activity.retry`
+ *   or after a `RetryAfter`. An execution reports the one with the most failures. While it runs, the report can be a second late.
  * - `deadJobs`: a job type has dead jobs. For a type of durable actions, it is left out if a server's `deadActions` reports one.
  * - `stoppedExecution`: an execution was suspended by a failure, was stopped by an operator, does not fit the code, or has lost too many runs.
  * - `failingExecution`: the last run of an execution has failed, for example because its payload cannot be decoded, or its
@@ -97,6 +100,7 @@ export interface TenantProblem extends
     | "overdueJobs"
     | "slowJob"
     | "slowActivity"
+    | "failingActivity"
     | "deadJobs"
     | "stoppedExecution"
     | "failingExecution"
@@ -267,18 +271,20 @@ const overdueProblem = ({ counts, isPaused, limits, type }: JobTypeRow, hasNoWor
   } as const
 }
 
-/** Calls `find` for each execution of a workflow that is in `status`, oldest first. */
+/** Calls `find` for each execution of a workflow that is in `status`, oldest first, or that has a `"failing"` activity. */
 const executionReader = (
   workflow: string,
-  status: State["status"],
+  status: State["status"] | "failing",
   find: (tx: Attempt, address: Address) => Effect.Effect<Omit<TenantProblem, "subject"> | undefined>
 ): PageReader<TenantProblem, never> =>
   Effect.fnUntraced(function*(limit, cursor, scanLimit) {
     const tx = yield* CurrentAttempt
-    const statuses = Statuses.in(tx.prefix, [workflow])
-    const page = yield* statuses.page(tx, { within: [status], cursor, limit: Math.min(limit, scanLimit) })
-    // The key is `[status, start time, execution id]`.
-    const ids = page.items.flatMap(({ key }) => key?.[2] ?? [])
+    const options = { cursor, limit: Math.min(limit, scanLimit) }
+    const page = status === "failing"
+      ? yield* FailingActivities.in(tx.prefix, [workflow]).page(tx, options)
+      : yield* Statuses.in(tx.prefix, [workflow]).page(tx, { ...options, within: [status] })
+    // The keys of both tables end with the execution's id.
+    const ids = page.items.flatMap(({ key }) => key === undefined ? [] : [String(key.at(-1))])
     const examine = Effect.fnUntraced(function*(id: string): Effect.fn.Return<ReadonlyArray<TenantProblem>> {
       const problem = yield* find(tx, { workflow, id })
       if (problem === undefined) return []
@@ -449,7 +455,8 @@ const searchJobTypes = Effect.fnUntraced(function*(context: Context) {
     if (problems.length > limit) break
     problems.push(
       ...yield* collectRows(context, executionReader(workflow, "stopped", stoppedExecution)),
-      ...yield* collectRows(context, executionReader(workflow, "running", failingExecution), limit + 1)
+      ...yield* collectRows(context, executionReader(workflow, "running", failingExecution), limit + 1),
+      ...yield* collectRows(context, executionReader(workflow, "failing", failingActivity))
     )
   }
   context.isTruncated ||= problems.length > limit
