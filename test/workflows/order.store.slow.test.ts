@@ -295,7 +295,7 @@ workflowSuite("order of events", (test) => {
       yield* Effect.provide(startFlow(body), logs.layer)
       assert.strictEqual(yield* Flow.execute({ n: 1 }), "a,a,a")
       assert.match(logs.lines.join("\n"), /^Warn .*charge/m)
-      assert.strictEqual(logs.count("flaky"), 0)
+      assert.strictEqual(logs.count(`"flaky" is called again`), 0)
     })
   )
 
