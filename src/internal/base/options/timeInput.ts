@@ -54,3 +54,21 @@ export const timeToMillis = (input: unknown): number =>
     () => isTimeInput(input) ? DateTime.toEpochMillis(DateTime.makeUnsafe(input as DateTime.DateTime.Input)) : NaN,
     NaN
   )
+
+/** A time is near the present within this distance, and long past beyond it. */
+const TWENTY_YEARS_MILLIS = 20 * 365 * 86_400_000
+
+/**
+ * Returns the problem with a due time that was given in seconds, also inside a `Date`. It would be due at once, so a
+ * handler that sets its next timer in that way would loop. A string spells its date out, and is taken as written.
+ *
+ * A test's clock starts at 0. Nothing is long past then, so small numbers of milliseconds are accepted.
+ */
+export const validateDueTime = (input: unknown, nowMillis: number): string | undefined => {
+  const millis = typeof input === "string" ? NaN : timeToMillis(input)
+  const isLongPast = nowMillis - millis > TWENTY_YEARS_MILLIS
+  const isNearAsSeconds = Math.abs(millis * 1_000 - nowMillis) < TWENTY_YEARS_MILLIS
+  return isLongPast && isNearAsSeconds
+    ? `is ${millis} milliseconds since 1970, which is decades ago. It seems to be in seconds: multiply it by 1000`
+    : undefined
+}

@@ -21,7 +21,7 @@ import { requirePlain } from "../../base/diagnostics/unresolved.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { deriveIdentity } from "../../base/encoding/identity.ts"
 import * as Options from "../../base/options/options.ts"
-import { durationToMillis, timeToMillis } from "../../base/options/timeInput.ts"
+import { durationToMillis, timeToMillis, validateDueTime } from "../../base/options/timeInput.ts"
 import { currentTraceContext } from "../../base/telemetry/traceContext.ts"
 import { speculate } from "../../store/transaction/reads/speculation.ts"
 import { traceToStore } from "../../store/transaction/strictMode.ts"
@@ -79,7 +79,10 @@ import { checkDependencies, type DependencyOptions } from "./dependencies.ts"
  * @category models
  */
 export interface AddOptions<in A = any> extends DependencyOptions {
-  /** The time at which the job is due. By default it is due immediately. Cannot be combined with `delay`. */
+  /**
+   * The time at which the job is due. By default it is due immediately. Cannot be combined with `delay`. A number is in
+   * milliseconds since 1970, and one that seems to be in seconds fails with `InvalidOption`, as for a timer.
+   */
   readonly scheduledAt?: DateTime.DateTime.Input | undefined
   /** The time from now until the job is due. Cannot be combined with `scheduledAt`. */
   readonly delay?: Duration.Input | undefined
@@ -131,9 +134,12 @@ const withoutNegativeZero = (value: number): number => value + 0
 export const parseTimeOption = (
   model: JobTypeModel,
   option: string,
-  input: DateTime.DateTime.Input | undefined
+  input: DateTime.DateTime.Input | undefined,
+  nowMillis: number
 ): Effect.Effect<number | undefined, InvalidOption> => {
   if (input === undefined) return Effect.undefined
+  const problem = validateDueTime(input, nowMillis)
+  if (problem !== undefined) return invalidOption(model, option, problem)
   const millis = timeToMillis(input)
   return Math.abs(millis) <= MAX_TIME_MILLIS
     ? Effect.succeed(withoutNegativeZero(Math.round(millis)))
@@ -141,7 +147,7 @@ export const parseTimeOption = (
 }
 
 const resolveDueTime = Effect.fnUntraced(function*(model: JobTypeModel, options: AddOptions, now: number) {
-  const scheduledAt = yield* parseTimeOption(model, "scheduledAt", options.scheduledAt)
+  const scheduledAt = yield* parseTimeOption(model, "scheduledAt", options.scheduledAt, now)
   if (options.delay === undefined) return scheduledAt
   if (scheduledAt !== undefined) return yield* invalidOption(model, "delay", "cannot be combined with scheduledAt")
   const millis = durationToMillis(options.delay)
@@ -323,7 +329,7 @@ interface ResubmitOptions {
 export const resubmit = jobOperation(Effect.fnUntraced(function*(jobScope, id: Tuple.Element, input?: ResubmitOptions) {
   const options = yield* requireOptions(jobScope.model, ["scheduledAt", "data", "onEnd"], input)
   yield* checkId(jobScope.model, id)
-  const scheduledAt = yield* parseTimeOption(jobScope.model, "scheduledAt", options.scheduledAt)
+  const scheduledAt = yield* parseTimeOption(jobScope.model, "scheduledAt", options.scheduledAt, jobScope.tx.timeMillis)
   const data = yield* encodeOptional(jobScope, id, options.data)
   const onEnd = options.onEnd === undefined ? undefined : yield* resolveContinuation(jobScope, id, options.onEnd, data)
   const row = yield* Indexes.requireRow(jobScope, id)
@@ -436,7 +442,7 @@ export const finish = leaseOperation(Effect.fnUntraced(function*(lease, data?: u
 export const resubmitJob = leaseOperation(Effect.fnUntraced(function*(lease, input?: ResubmitOptions) {
   const { job, model, row, token } = lease
   const options = yield* requireOptions(model, ["scheduledAt"], input)
-  const scheduledAt = yield* parseTimeOption(model, "scheduledAt", options.scheduledAt)
+  const scheduledAt = yield* parseTimeOption(model, "scheduledAt", options.scheduledAt, lease.tx.timeMillis)
   StateMachine.renew(lease, job.id, row)
   const identity = deriveIdentity(row.identity, "next run")
   const updated = yield* StateMachine.resubmit(lease, job.id, row, { scheduledAt, identity })

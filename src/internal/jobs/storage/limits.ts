@@ -10,6 +10,7 @@ import * as Schema from "effect/Schema"
 import type * as Tuple from "../../../Tuple.ts"
 import { validateFilterOptions } from "../../base/options/filterOptions.ts"
 import * as Options from "../../base/options/options.ts"
+import { validateDueTime } from "../../base/options/timeInput.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import * as Table from "../../store/table/table.ts"
 import * as Value from "../../store/table/value.ts"
@@ -45,7 +46,7 @@ export interface LimitChanges {
   readonly maxRunning?: number | null | undefined
   /** The most attempts that start in any window of that length. */
   readonly rateLimit?: RateLimit | null | undefined
-  /** The time before which no job of the key starts. It needs a `concurrencyKey`. */
+  /** The time before which no job of the key starts. It needs a `concurrencyKey`. A number is in milliseconds. */
   readonly pausedUntil?: DateTime.DateTime.Input | null | undefined
 }
 
@@ -105,7 +106,7 @@ export const checkKey = (model: JobTypeModel, key: unknown) => {
  * Validates the changes strictly. A misspelt option, or a key that is `undefined` by mistake, would otherwise change
  * the limits of all customers.
  */
-const parseChanges = Effect.fnUntraced(function*(model: JobTypeModel, input: LimitChanges) {
+const parseChanges = Effect.fnUntraced(function*({ model, tx }: JobScope, input: LimitChanges) {
   const unknown = validateFilterOptions(input, OPTION_NAMES, OPTION_PLACES)
   if (unknown !== undefined) return yield* invalidOption(model, unknown.option, unknown.problem)
   if ("concurrencyKey" in input) {
@@ -113,6 +114,8 @@ const parseChanges = Effect.fnUntraced(function*(model: JobTypeModel, input: Lim
   } else if (input.pausedUntil !== undefined) {
     return yield* invalidOption(model, "pausedUntil", "needs a concurrencyKey. To stop the whole type, use pause")
   }
+  const problem = validateDueTime(input.pausedUntil, tx.timeMillis)
+  if (problem !== undefined) return yield* invalidOption(model, "pausedUntil", problem)
   const changes = Object.entries(yield* applyRules(model, RULES, input)).filter(([, value]) => value !== undefined)
   return Object.fromEntries(changes.map(([name, value]) => [name, value ?? undefined])) as Partial<OwnLimits>
 })
@@ -158,8 +161,8 @@ export const resetHasKeyLimits = Effect.fnUntraced(function*(jobScope: JobScope)
 })
 
 export const setLimits = jobOperation(Effect.fnUntraced(function*(jobScope, input: LimitChanges) {
-  const { keys, model, tx } = jobScope
-  const changes = yield* parseChanges(model, input)
+  const { keys, tx } = jobScope
+  const changes = yield* parseChanges(jobScope, input)
   if (input.concurrencyKey === undefined) yield* Settings.write(jobScope, changes)
   else yield* setKeyLimits(jobScope, input.concurrencyKey, changes)
   // Idle workers wait for the "pending" notification, or for "changed" while the type is at `maxRunning`. The loop that

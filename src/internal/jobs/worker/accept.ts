@@ -3,6 +3,7 @@
  * caller that is interrupted during the commit never gets its job, so the job is released instead of waiting for its
  * lease to expire.
  */
+import * as Clock from "effect/Clock"
 import type * as DateTime from "effect/DateTime"
 import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
@@ -101,7 +102,8 @@ export const accept = (
   Effect.gen(function*() {
     const runtime = yield* acquireTypeRuntime(model)
     const options = yield* requireOptions(model, ["maxScheduledTime", "timeout"], input)
-    const maxScheduledTime = yield* parseTimeOption(model, "maxScheduledTime", options.maxScheduledTime)
+    const now = yield* Clock.currentTimeMillis
+    const maxScheduledTime = yield* parseTimeOption(model, "maxScheduledTime", options.maxScheduledTime, now)
     const { timeoutMillis } = yield* applyRules(model, WAIT_RULES, options)
     if (yield* RegisteredWorkers.addIfDryRun(runtime.tenant, model.type, model)) {
       return yield* Effect.delay(Effect.succeedNone, timeoutMillis)

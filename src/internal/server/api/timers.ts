@@ -42,7 +42,7 @@ export const castLaterTx = (
   const terms = checkSendOptions(definition.name, options, tx.timeMillis)
   const checked = checkMessage(server, ["cast"], operation, tag, payload, Result.getOrUndefined(terms))
   if (Result.isFailure(checked)) return Effect.fail(checked.failure)
-  const timing = parseTimerOptions(definition.name, options)
+  const timing = parseTimerOptions(definition.name, options, tx.timeMillis)
   if (Result.isFailure(timing)) return Effect.fail(timing.failure)
   if (Result.isFailure(terms)) return Effect.fail(terms.failure)
   if (operation !== "castLaterTx" && (options as Address).tuid !== undefined) {

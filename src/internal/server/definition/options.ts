@@ -180,6 +180,9 @@ export type TuidPrefix<Tuid> = Tuid extends readonly [infer First, ...infer Rest
  * - `cron`: repeats according to a cron expression, evaluated in `timeZone` (default: UTC). The options
  *   are the same as those of a job schedule.
  *
+ * A number in `at` or `first` is in milliseconds since 1970. A time fails with `InvalidOption` if it is over 20 years ago, but
+ * within 20 years of now when read as seconds. That includes `new Date(seconds)`, but no string.
+ *
  * `missed` controls the occurrences that passed while no process ran the server. `"latest"` (the default) fires the
  * most recent one. `"skip"` drops every occurrence that is more than a minute late. A repeating timer has at most
  * one unhandled message: an occurrence that is due while that message is queued or holds the lock sends nothing.

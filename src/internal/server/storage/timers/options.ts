@@ -8,6 +8,7 @@ import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import { formatValue } from "../../../base/diagnostics/formatValue.ts"
 import * as Options from "../../../base/options/options.ts"
+import { validateDueTime } from "../../../base/options/timeInput.ts"
 import { findUnknownOption } from "../../../base/options/unknownOptions.ts"
 import { parseCronExpression } from "../../../base/recurrence/cronExpression.ts"
 import { fixedInterval, type RecurrenceRule } from "../../../base/recurrence/occurrences.ts"
@@ -116,7 +117,11 @@ export const toOccurrences = (recurrence: TimerRecurrence): RecurrenceRule | und
     : Result.getOrUndefined(parseCronExpression(recurrence))?.recurrence
 
 /** Validates timer options. `server` is used only in errors. */
-export const parseTimerOptions = (server: string, options: unknown): Result.Result<TimerSpec, InvalidOption> => {
+export const parseTimerOptions = (
+  server: string,
+  options: unknown,
+  nowMillis: number
+): Result.Result<TimerSpec, InvalidOption> => {
   const invalid = (option: string, problem: string) => Result.fail(new InvalidOption({ server, option, problem }))
   if (!Predicate.isObject(options)) {
     return invalid("options", `must specify a due time, such as { delay: "30 minutes" }, not ${formatValue(options)}`)
@@ -133,6 +138,9 @@ export const parseTimerOptions = (server: string, options: unknown): Result.Resu
   if (options.ifExists === "ignore" && options.id === undefined) {
     return invalid("ifExists", "requires the option id, because a timer without an id is always new")
   }
+  const timeOption = kind === "every" ? "first" : "at"
+  const timeProblem = validateDueTime(options[timeOption], nowMillis)
+  if (timeProblem !== undefined) return invalid(timeOption, timeProblem)
   const identity = Options.parse(ID_RULES, options)
   if (Result.isFailure(identity)) return invalid(identity.failure.option, identity.failure.problem)
   const resolve = parse(options)
