@@ -9,6 +9,8 @@
  * frozen, so they are compared with their earlier contents instead.
  *
  * A workflow's execution ends with a defect if its function awaits a promise or a callback outside an activity.
+ * It also does if it uses the name of an activity or a sleep twice, as in a loop or with `Effect.retry` around an activity.
+ * A replay, `Activity.retry`, and a second use after a timeout or a race has cancelled the first are allowed.
  *
  * Use strict mode only in tests, because it doubles the work. It detects only differences that actually occur: a body
  * that reads external state and gets the same value twice passes.

@@ -44,6 +44,7 @@ import { jobTypeOf } from "../storage/stateMachine.ts"
 import type { Call } from "./calls.ts"
 import { CurrentKeyScope, KeyScope } from "./idempotencyKeys.ts"
 import { countFailure } from "./retries.ts"
+import { checkReuse } from "./reusedNames.ts"
 
 /** Decodes a stored exit. One that no longer decodes stops a run, and is a defect of any other caller. */
 export const decodeStored = (
@@ -102,18 +103,6 @@ const redactCause = (subject: Values.Subject, { errorSchema }: Values.ExitSchema
   })
 }
 
-/** Logs `problem`, once for each name, if the function has received the event at `path` or awaits it. */
-const warnOfReuse = ({ call, run }: Frame, path: Path, problem: string): Effect.Effect<void> => {
-  const key = toEventKey(path)
-  const isReused = call === undefined && run.loop.isKnown(key) && run.loop.nextOrdinal(key) === 1
-  return isReused
-    ? run.services.warn(`${formatAddress(run.address)}: ${problem}. Give each call its own name`)
-    : Effect.void
-}
-
-export const warnOfClockReuse = (frame: Frame, name: string): Effect.Effect<void> =>
-  warnOfReuse(frame, ["deferred", name], `the clock "${name}" is used again, so it keeps its first deadline`)
-
 /** Sleeps inside an activity. Unlike `Effect.sleep`, this delays no interrupt, and lets the execution be suspended. */
 const waitInActivity = (run: Run, millis: number) => {
   const key = toEventKey(["pause", run.loop.nextOrdinal("~pause")])
@@ -166,6 +155,8 @@ const obeyRetryErrors = Effect.fnUntraced(function*<A, E, R>(
     failing = countFailure(activity.name, reason, run.now, failing)
     const delayMillis = Math.max(minimumDelayMillis(exit.cause), yield* backoffMillis(waits))
     yield* run.retries.during(failing, waitInActivity(run, delayMillis))
+    const frame = yield* CurrentFrame
+    frame!.call!.nestedKeys.clear()
   }
 })
 
@@ -194,14 +185,13 @@ export const executeActivity = Effect.fnUntraced(function*(
   const { run } = frame
   // Effect runs a sleep below its `inMemoryThreshold` as an activity. In the function, that sleep is a durable timer.
   if (frame.call === undefined && name.startsWith(SLEEP_PREFIX)) {
-    yield* warnOfClockReuse(frame, name)
+    yield* checkReuse(frame, ["deferred", name])
     // @effect-diagnostics-next-line anyUnknownInErrorContext:off
     yield* Effect.provideService(activity.execute as Effect.Effect<void>, CurrentFrame, { run, timerName: name })
     return new Workflow.Complete({ exit: Exit.void })
   }
   const path = ["step", name, attempt] as const
-  const reuse = `the activity "${name}" is called again, so it returns the first result without running`
-  yield* warnOfReuse(frame, path, reuse)
+  yield* checkReuse(frame, path)
   const { interrupted } = yield* WorkflowInstance
   const context = yield* Effect.context<never>()
   const body = Effect.flatMap(CurrentFrame, (inner) => {

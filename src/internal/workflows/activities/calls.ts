@@ -60,6 +60,8 @@ export interface Call {
   readonly caller: Call | undefined
   /** When the call, or one inside it, last committed a transaction with `checkLeaseTx`. */
   progressAt?: number
+  /** The event keys of the activities and clocks that its body has used since it last began (`reusedNames.ts`). */
+  readonly nestedKeys: Set<string>
   hasEnded: boolean
   /** Set if the call has suspended the execution instead of ending. */
   suspended?: Workflow.Suspended
@@ -241,7 +243,7 @@ export class Calls {
       if (fibers.counts.event > 0) run.onChange()
     })
     const startedAt = run.now
-    const call: Call = { wait, fibers, startedAt, caller, hasEnded: false }
+    const call: Call = { wait, fibers, startedAt, caller, nestedKeys: new Set(), hasEnded: false }
     let value: unknown
     const isActivity = path[0] === "step" && !path[1].startsWith(BACKOFF_PREFIX)
     this.open.add(call)

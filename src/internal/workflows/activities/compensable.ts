@@ -76,7 +76,7 @@ export const runCompensable = Effect.fnUntraced(function*<A, E, R, R2>(
   }
   // A second call would compensate the same request twice.
   if (frame.run.loop.nextOrdinal(`~compensable/${name}`) > 1) {
-    return yield* reject("it is called again. Give each activity its own name, and put retries in the option retry")
+    return yield* reject("it is called again: put retries in the option retry. Only different work needs its own name")
   }
   let value = Option.none<A>()
   // A forked caller can outlive the function, and must not send a request during the compensation or after it.

@@ -37,7 +37,8 @@ import { withTenantScope } from "../../store/tenant/lifetime.ts"
 import { registerName } from "../../store/tenant/names.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
-import { decodeStored, executeActivity, warnOfClockReuse } from "../activities/activities.ts"
+import { decodeStored, executeActivity } from "../activities/activities.ts"
+import { checkReuse } from "../activities/reusedNames.ts"
 import { acceptsResult, takenElements } from "../durableQueue/elementOwnership.ts"
 import { startCleaner } from "../maintenance/cleaner.ts"
 import type { RegisteredWorkflow } from "../replay/deploymentCheck.ts"
@@ -125,7 +126,7 @@ const scheduleClock = (engine: Engine, address: Address, { deferred: { name }, d
     const millis = Duration.toMillis(duration)
     if (frame !== undefined) {
       frame.run.scheduleClock(frame, name, millis)
-      return warnOfClockReuse(frame, name)
+      return checkReuse(frame, ["deferred", name])
     }
     return Effect.flatMap(Clock.currentTimeMillis, (now) => {
       const deadline = Math.min(MAX_TIME_MILLIS, Math.ceil(now + millis))

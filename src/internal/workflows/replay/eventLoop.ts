@@ -206,6 +206,11 @@ export class EventLoop {
     return this.#delivered.has(key) || this.waits.has(key)
   }
 
+  /** Returns the key of the activity that has received an event in any run, or awaits it. */
+  activityOf(key: string): string | undefined {
+    return this.marks.noted.get(key) ?? this.waits.get(unorderedSlot(key))?.within
+  }
+
   /**
    * Adds a _note_, once for each key: a mark that replays ignore, and that tells an operator's retry where something
    * happened. `place` is the key of the enclosing activity, or the index of the preceding event.

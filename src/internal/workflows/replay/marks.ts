@@ -61,7 +61,8 @@ export class Marks {
   /** The ids of the waits that are marked as awaited or as cancelled, and the keys of the notes. */
   readonly awaited = new Set<string>()
   readonly cancelled = new Set<string>()
-  readonly noted = new Set<string>()
+  /** The keys of the notes, each with the key of its enclosing activity, if it has one. */
+  readonly noted = new Map<string, string | undefined>()
   /** The ids of the waits that the replay has yet to open, or has cancelled although an earlier run did not. */
   readonly missing = new Set<string>()
   /** The end of the function in an earlier run, until the replay has reached it. */
@@ -137,7 +138,7 @@ export class Marks {
     this.count++
     this.isSealed = fact === "sealed"
     if (typeof fact === "number") this.pending.set(id, { id, index, at: fact, isQueued: detail === true })
-    else if (fact === "noted") this.noted.add(id)
+    else if (fact === "noted") this.noted.set(id, typeof detail === "string" ? detail : undefined)
     else if (fact === "awaited") this.awaited.add(id)
     else if (fact === "cancelled") {
       this.pending.delete(id)

@@ -178,7 +178,11 @@ class Driver {
     this.#iterations++
     if (this.#iterations % Replay.ITERATIONS_PER_SLICE === 0) return Effect.yieldNow
     if (run.services.forkFailures.causes.size > 0) return logForkFailures(run)
-    if (loop.fibers.hasAwaitedPromise && (run.owner.isStrict || !run.owner.hasWarned)) return this.#reportPromise()
+    if (loop.fibers.hasAwaitedPromise && run.owner.isStrict) run.strictFailure ??= AWAITS_PROMISE
+    if (run.strictFailure !== undefined) {
+      return { _tag: "Complete", exit: Exit.die(new Layout.ExecutionError(run.address, run.strictFailure)) }
+    }
+    if (loop.fibers.hasAwaitedPromise && !run.owner.hasWarned) return this.#warnOfPromise()
     const { exit, now } = run
     if (run.mismatch !== undefined && exit === undefined && !this.#isForced) return this.#stop(run.mismatch)
     if (run.isFailing) return this.#fail()
@@ -393,10 +397,8 @@ class Driver {
     return Effect.map(interrupted, () => run.loop.release(Replay.FAILURE))
   }
 
-  /** Strict mode ends the execution at once, so that the function can neither catch the defect nor be stopped by it. */
-  #reportPromise(): Next {
+  #warnOfPromise(): Next {
     const { address, owner } = this.#run
-    if (owner.isStrict) return { _tag: "Complete", exit: Exit.die(new Layout.ExecutionError(address, AWAITS_PROMISE)) }
     owner.hasWarned = true
     // The text is its own kind, so that the warnings of different workflows do not count as repeats.
     const text = `${Layout.formatAddress(address)}: ${AWAITS_PROMISE}`

@@ -62,8 +62,9 @@ export interface RunOwner {
   readonly workflow: Workflow.Any
   /** Whether the runs only replay, without a lease (`deploymentCheck.ts`). */
   readonly isReadOnly: boolean
-  /** Whether a promise outside an activity fails the execution. Otherwise the first one logs a warning, and sets `hasWarned`. */
+  /** Whether a promise outside an activity, or a step's reused name, fails the execution instead of logging a warning. */
   readonly isStrict: boolean
+  /** Whether a promise has been logged. */
   hasWarned: boolean
   readonly isStopping: () => boolean
   /** Shows an activity to tools while its body runs (`activityReports.ts`). */
@@ -147,6 +148,8 @@ export class Run {
    * or refusal of `#guard`. The driver clears it when an interrupt ends the function.
    */
   mismatch: string | undefined
+  /** The mistake for which strict mode ends the execution at once. The function can neither catch it nor be stopped by it. */
+  strictFailure: string | undefined
   /** Set with a `mismatch` that another run would find only by repeating an activity. The worker then does not retry. */
   stopsAtOnce = false
   /** Set by the worker when it creates the run, if the transaction that started the execution also leased its job. */

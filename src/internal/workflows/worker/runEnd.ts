@@ -56,7 +56,7 @@ const encodeResult = ({ address, owner }: Run, exit: Values.AnyExit) =>
   Values.orDefectExit(Values.encodeExit({ address, name: "the result" }, owner.workflow, exit))
 
 const hasCompensated = ({ loop }: Run): boolean =>
-  [...loop.marks.noted].some((key) => key.startsWith(`["compensation"`))
+  [...loop.marks.noted.keys()].some((key) => key.startsWith(`["compensation"`))
 
 /**
  * Lets `resume` repeat the activities that have died, and those that their defects have cancelled. It also repeats the

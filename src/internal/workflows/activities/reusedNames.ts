@@ -1,0 +1,45 @@
+/**
+ * Detects a second use of the name of an activity or a clock in one execution. Results are stored by name, so a loop
+ * that calls every round "charge" would charge only once.
+ *
+ * A name is not reused by a replay, by another attempt of `Activity.retry`, or after a timeout or a race has cancelled
+ * its first use. An activity that runs again may also call its own nested activities again.
+ *
+ * A `Frame` says where a fiber runs: in the workflow's function if `call` is `undefined`, and otherwise in an activity.
+ */
+import * as Effect from "effect/Effect"
+import { SLEEP_PREFIX } from "../../base/platform/effectInternals.ts"
+import { logWarning } from "../../base/telemetry/logging.ts"
+import type { Frame } from "../run/runState.ts"
+import { formatAddress, formatEvent, fromEventKey, type Path, toEventKey } from "../storage/layout.ts"
+
+const REUSED_CLOCK = "is used again, so it keeps its first deadline. Give each sleep its own name"
+
+/** A provider's key usually follows from the name, so a retry under a new name could charge twice. */
+const REUSED_ACTIVITY = "is called again, so it returns the first result without running. To retry it, keep its name " +
+  "and use Activity.retry instead of Effect.retry. Only different work, such as the next instalment, needs another name"
+
+const nameOf = (key: string) => fromEventKey(key)[1]
+
+const isReused = ({ call, run: { loop } }: Frame, key: string): boolean => {
+  if (loop.isKnown(key)) return true
+  const activity = loop.activityOf(key)
+  if (activity === undefined) return false
+  return call === undefined || nameOf(activity) !== nameOf(call.wait.key) || call.nestedKeys.has(key)
+}
+
+/** Checks a use of the step or the clock at `path`. Reuse fails the execution in strict mode, and otherwise logs once. */
+export const checkReuse = (frame: Frame, path: Path): Effect.Effect<void> => {
+  const { call, run } = frame
+  const key = toEventKey(path)
+  const isReported = isReused(frame, key) && (run.owner.isStrict || run.loop.nextOrdinal(key) === 1)
+  call?.nestedKeys.add(key)
+  if (!isReported) return Effect.void
+  const problem = `${formatEvent(key)} ${String(path[1]).startsWith(SLEEP_PREFIX) ? REUSED_CLOCK : REUSED_ACTIVITY}`
+  const warning = `${formatAddress(run.address)}: ${problem}`
+  // The function's warnings are muted until it gets a new event, but an activity that runs is never a replay.
+  if (!run.owner.isStrict) return call === undefined ? run.services.warn(warning) : logWarning(warning)
+  run.strictFailure ??= problem
+  // The fiber waits here until the execution ends, so that a loop does not go on.
+  return run.reportMismatch(problem)
+}
