@@ -54,6 +54,7 @@ import { makeEngine } from "./internal/workflows/client/engineService.ts"
 import { parseTarget } from "./internal/workflows/client/signalTarget.ts"
 import { removeWithChildren } from "./internal/workflows/maintenance/removal.ts"
 import * as FlowControl from "./internal/workflows/start/limitsAndOptions.ts"
+import { makePayload } from "./internal/workflows/start/payload.ts"
 import { chooseSaltTx, describeStart } from "./internal/workflows/start/salt.ts"
 import {
   CurrentStartTx,
@@ -414,6 +415,9 @@ export const Ended = <A, E>(
  * Starts an execution in the current transaction unless it exists, and says whether it did. A payload that is invalid or
  * larger than 4 MB is a defect, and so is an invalid or unknown option (`InvalidOption`).
  *
+ * The defect for an invalid payload names the workflow and the field. A workflow's own `execute` rejects one before it
+ * reaches the engine, with Effect's "Schema validation failed", whose `cause` has the field.
+ *
  * **Example** (Starting and signalling a workflow in one commit)
  *
  * ```ts import.meta.vitest
@@ -459,7 +463,7 @@ export const startTx = <
   options?: StartOptions<Success["Type"], Error["Type"]>
 ): Effect.Effect<StartResult, never, Transaction | Payload["EncodingServices"]> =>
   withAttempt(Effect.fnUntraced(function*(tx, context) {
-    const value = workflow.payloadSchema.make(payload)
+    const value = yield* Effect.orDie(makePayload(workflow, payload))
     const key = Values.keyOf(workflow, value)
     const address = { workflow: workflow._tag, id: Values.computeExecutionId(workflow._tag, key) }
     const queueing = FlowControl.queueingOf(workflow, value, options)

@@ -12,7 +12,7 @@ import { identity } from "effect/Function"
 import * as Option from "effect/Option"
 import * as Predicate from "effect/Predicate"
 import * as Record from "effect/Record"
-import * as Schema from "effect/Schema"
+import type * as Schema from "effect/Schema"
 import * as Stream from "effect/Stream"
 import * as DurableDeferred from "effect/workflow/DurableDeferred"
 import type * as Workflow from "effect/workflow/Workflow"
@@ -23,17 +23,12 @@ import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
 import { findUnknownOption } from "../../base/options/unknownOptions.ts"
 import { isPlainObject } from "../../base/platform/realms.ts"
-import {
-  findUnreadableSecret,
-  isUnreadableSecretError,
-  UNREADABLE_SECRET
-} from "../../base/redaction/unreadableSecret.ts"
 import { CurrentWork, type RunningWork } from "../../base/scheduling/workClass.ts"
 import { getModel, requireOptions } from "../../jobs/definition/model.ts"
 import { type HasServerTypes, ProtocolTypeId } from "../../server/definition/protocol.ts"
 import type * as Erased from "../../server/definition/types/erased.ts"
-import { describeMismatch } from "../../server/storage/payloadErrors.ts"
 import { checkInterruptedId, parseToken } from "../../workflows/client/deferredTokens.ts"
+import { makePayload } from "../../workflows/start/payload.ts"
 import { CurrentStartTx } from "../../workflows/start/startTxTypes.ts"
 import { type Bridge, inHandler } from "./bridge.ts"
 import { declaredStatus, withStatus } from "./statuses.ts"
@@ -167,12 +162,6 @@ export const makeJobsClient = (bridge: Bridge, type: any): JobsClient<any> => {
   }
 }
 
-const explainDefect = ({ _tag: name }: Workflow.Any, payload: unknown, defect: unknown): unknown => {
-  if (!isUnreadableSecretError(defect)) return defect
-  const problem = { field: findUnreadableSecret(payload), problem: UNREADABLE_SECRET }
-  return new TypeError(describeMismatch(`the payload of the workflow "${name}"`, problem))
-}
-
 export const makeWorkflowClient = (
   { run }: Bridge,
   context: Context.Context<any> | undefined,
@@ -191,10 +180,7 @@ export const makeWorkflowClient = (
     payload: unknown,
     options?: unknown
   ) => {
-    const made = Effect.suspend(() => workflow.payloadSchema.makeEffect(payload)).pipe(
-      Effect.mapError((issue) => new Schema.SchemaError(issue)),
-      Effect.catchDefect((defect) => Effect.die(explainDefect(workflow, payload, defect)))
-    )
+    const made = makePayload(workflow, payload)
     return run(Effect.flatMap(withStatus(made, () => 400), (value) => use(value, options)), options)
   }
   const withId = <A>(use: (id: string) => Effect.Effect<A, unknown, any>) => async (id: string, options?: unknown) => {

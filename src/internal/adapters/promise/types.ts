@@ -171,7 +171,8 @@ export type JobsClient<A> =
 export type DeferredAddress = { readonly token: string } | { readonly executionId: string }
 
 /**
- * The client of a workflow. A payload that does not match its schema rejects with a `SchemaError`.
+ * The client of a workflow. A payload that does not match its schema rejects with a `SchemaError`, whose message names the
+ * workflow and the field.
  *
  * @stability unstable
  * @since 0.1.0

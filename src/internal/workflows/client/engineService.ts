@@ -246,15 +246,19 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
             deferred
           )
         )
-      if (!options.deferredName.startsWith(DURABLE_QUEUE_PREFIX)) return done(options.exit)
+      const address = { workflow: options.workflowName, id: options.executionId }
+      const subject = { address, name: `the result of "${deferred.name}"` }
+      // Effect's own error would not name the execution, and could quote a redacted value.
+      const validated = Values.encodeExitValues(subject, deferred, options.exit)
+      if (!options.deferredName.startsWith(DURABLE_QUEUE_PREFIX)) {
+        return Effect.andThen(Effect.orDie(validated), done(options.exit))
+      }
       const cause = Exit.isFailure(options.exit) ? options.exit.cause : Cause.empty
       const rolloutError = findRetryError(cause)?._tag === "PermanentFailure" ? undefined : findRolloutError(cause)
       // The defect fails the worker's attempt, so the queue delivers the element again after the rolling deploy.
       if (rolloutError !== undefined && !Values.hasDeclaredError(deferred, cause)) return Effect.die(rolloutError)
       // A worker whose result cannot be encoded would repeat its work, and the execution would wait forever.
-      const address = { workflow: options.workflowName, id: options.executionId }
-      const subject = { address, name: `the result of "${deferred.name}"` }
-      return Effect.matchEffect(Values.encodeExitValues(subject, deferred, options.exit), {
+      return Effect.matchEffect(validated, {
         onSuccess: () => done(options.exit),
         onFailure: (error) => done(Exit.die(error))
       })

@@ -1,0 +1,32 @@
+/**
+ * Constructs a workflow's payload from a caller's input. A schema's own `make` throws only "Schema validation failed",
+ * and the issue in that error's `cause` can quote a redacted value.
+ */
+import * as Effect from "effect/Effect"
+import * as Predicate from "effect/Predicate"
+import * as Result from "effect/Result"
+import * as Schema from "effect/Schema"
+import * as SchemaIssue from "effect/SchemaIssue"
+import type * as Workflow from "effect/workflow/Workflow"
+import { catchProblems } from "../../base/encoding/codec.ts"
+import { describeMismatch } from "../../server/storage/payloadErrors.ts"
+
+const construct = (schema: Schema.Top, input: unknown): Result.Result<unknown, Schema.SchemaError> =>
+  Result.mapError(Result.try(() => schema.make(input)), (thrown) => {
+    if (Predicate.hasProperty(thrown, "cause") && SchemaIssue.isIssue(thrown.cause)) {
+      return new Schema.SchemaError(thrown.cause)
+    }
+    throw thrown
+  })
+
+/** Fails with an error that names the workflow and the field. An exception in the schema's own code is a defect. */
+export const makePayload = (workflow: Workflow.Any, input: unknown): Effect.Effect<unknown, Schema.SchemaError> =>
+  Effect.suspend(() => {
+    const schema = workflow.payloadSchema as Schema.Top as Schema.Codec<unknown, unknown>
+    const made = catchProblems(schema, (value) => construct(schema, value))(input)
+    if (Result.isSuccess(made)) return Effect.succeed(made.success)
+    const message = describeMismatch(`the payload of the workflow "${workflow._tag}"`, made.failure)
+    return made.failure.threw
+      ? Effect.die(new TypeError(message))
+      : Effect.fail(new Schema.SchemaError(new SchemaIssue.InvalidValue({ message })))
+  })
