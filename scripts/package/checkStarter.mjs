@@ -109,6 +109,15 @@ const develop = async (project) => {
   }
 }
 
+/** Removes the `yield*` before a job, which compiles, and expects the project's check to fail. */
+const forgetYield = (project) => {
+  const file = join(project, "src", "account.ts")
+  const original = readFileSync(file, "utf8")
+  writeFileSync(file, original.replace("yield* Receipts.add", "Receipts.add"))
+  assert.throws(() => run("the check", "npm", ["run", "check"], project), /account\.ts.*floatingEffect/s)
+  writeFileSync(file, original)
+}
+
 /** Checks the starter on each runtime, with SQLite and with PostgreSQL. Returns whether all passed. */
 export const checkStarter = async (tarball, runtimes) => {
   const init = ["exec", "--yes", `--package=${tarball}`, "--", "effect-dgen", "init", "my-app"]
@@ -119,6 +128,7 @@ export const checkStarter = async (tarball, runtimes) => {
   assert.match(runCommand("npm", init, { cwd: folder, encoding: "utf8" }).stderr, /is not empty/)
   install(project, tarball)
   run("compiling the starter", "npm", ["run", "check"], project)
+  forgetYield(project)
 
   const postgres = await startServer()
   let passed = true

@@ -30,11 +30,12 @@ const makePackageJson = (folder: string): object => {
       dev: "nodemon --ext ts --signal SIGTERM --exec node dev/start.ts",
       reset: "node dev/reset.ts",
       test: "node --test",
-      check: "tsc",
+      // The compiler accepts an effect that never runs, such as a timer without its `yield*`.
+      check: "tsc && effect-tsgo diagnostics --project tsconfig.json",
       dashboard: "effect-dgen dashboard --store sqlite:app.db --tenant app"
     },
     dependencies: { ...tested("@effect/platform-node", "effect"), "effect-dgen": `^${version}`, ...tested("pg") },
-    devDependencies: { ...tested("@types/node", "typescript"), nodemon: "^3.1.15" }
+    devDependencies: { ...tested("@effect/tsgo", "@types/node", "typescript"), nodemon: "^3.1.15" }
   }
 }
 
