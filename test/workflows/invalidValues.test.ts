@@ -6,6 +6,7 @@ import { DgenPromise } from "effect-dgen/promise"
 import { DgenTest } from "effect-dgen/testing"
 import { Activity, DurableDeferred, Workflow, type WorkflowEngine } from "effect/workflow"
 import { inspect } from "node:util"
+import { captureLogs } from "../server/support.ts"
 
 /** The check quotes the card in its message, or in an exception. */
 const Card = Schema.RedactedFromValue(Schema.String).check(Schema.makeFilter((card) => {
@@ -65,3 +66,25 @@ for (const [name, send] of Object.entries(entryPoints)) {
       assert.notInclude(inspect(error, { depth: 20, customInspect: false }), "secret-")
     })))
 }
+
+it("the log of a parent names the invalid field of its child's payload, but no secret", async () => {
+  const Parent = Workflow.make("Parent", { payload: { n: Schema.Int }, idempotencyKey: ({ n }) => `${n}` })
+  const Vault = Workflow.make("Vault", {
+    payload: { pins: Schema.RedactedFromValue(Schema.Record(Schema.String, Schema.Int)) },
+    idempotencyKey: () => "a"
+  })
+  const children = [
+    Effect.asVoid(Bill.execute(invoice(1.5))),
+    Effect.asVoid(Bill.execute(invoice(1, "secret-invalid"))),
+    Vault.execute({ pins: Redacted.make({ "secret-key": 1.5 }) })
+  ]
+  const logs = captureLogs()
+  await Effect.forEach(children, (_, n) => Parent.execute({ n }, { discard: true })).pipe(
+    Effect.andThen(DgenTest.awaitIdle()),
+    Effect.provide(Layer.provide(Parent.toLayer(({ n }) => children[n]!), logs.layer)),
+    run
+  )
+  const text = logs.lines.join("\n")
+  for (const field of ["lines.0.cents", "card", "pins"]) assert.include(text, `at "${field}`)
+  assert.notInclude(text, "secret-")
+})

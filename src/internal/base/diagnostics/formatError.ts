@@ -8,6 +8,7 @@ import * as Context from "effect/Context"
 import * as ErrorReporter from "effect/ErrorReporter"
 import * as Exit from "effect/Exit"
 import * as Redactable from "effect/Redactable"
+import * as SchemaIssue from "effect/SchemaIssue"
 import { isError } from "../platform/realms.ts"
 import { formatValue, hasCustomToString, tryOr } from "./formatValue.ts"
 import { prefixOf, sanitizeText } from "./sanitize.ts"
@@ -128,9 +129,21 @@ export const markReported = <A>(error: A): A => {
   return error
 }
 
+/**
+ * Names the field of an issue, which is the `cause` of Effect's "Schema validation failed", as from a workflow's `execute`.
+ * The issue's message is left out, because a check can quote a redacted value.
+ */
+const describeIssue = (issue: SchemaIssue.Issue): string => {
+  const path = SchemaIssue.makeFormatterStandardSchemaV1()(issue).issues[0]?.path ?? []
+  return path.length === 0 ? "" : `at "${sanitizeText(path.map(String).join("."), MAX_PART_CHARS)}"`
+}
+
 const toPlainError = (thrown: object, depth: number): Error => {
   if (tryOr(() => Cause.isCause(thrown), false)) {
     return makeError("Cause", formatCause(thrown as Cause.Cause<unknown>), "", undefined)
+  }
+  if (tryOr(() => SchemaIssue.isIssue(thrown), false)) {
+    return makeError("SchemaIssue", describeIssue(thrown as SchemaIssue.Issue), "", undefined)
   }
   const read = (key: string) => tryOr(() => Reflect.get(thrown, key), undefined)
   const isAtMaxDepth = depth >= MAX_DEPTH
