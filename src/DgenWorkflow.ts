@@ -64,8 +64,10 @@ import {
   type StartTx
 } from "./internal/workflows/start/startTxTypes.ts"
 import { executionEndSchema, resolveRecipient } from "./internal/workflows/storage/continuation.ts"
+import { computeExecutionId, keyOf } from "./internal/workflows/storage/executionKeys.ts"
+import * as Exits from "./internal/workflows/storage/exits.ts"
 import { isUnfinished, readState } from "./internal/workflows/storage/layout.ts"
-import * as Values from "./internal/workflows/storage/payloadsAndExits.ts"
+import { encodePayload } from "./internal/workflows/storage/payloads.ts"
 import * as Executions from "./internal/workflows/storage/stateMachine.ts"
 import type { Halt, RateLimit, StoredLimits } from "./Jobs.ts"
 import type { Tenant } from "./Tenant.ts"
@@ -464,11 +466,11 @@ export const startTx = <
 ): Effect.Effect<StartResult, never, Transaction | Payload["EncodingServices"]> =>
   withAttempt(Effect.fnUntraced(function*(tx, context) {
     const value = yield* Effect.orDie(makePayload(workflow, payload))
-    const key = Values.keyOf(workflow, value)
-    const address = { workflow: workflow._tag, id: Values.computeExecutionId(workflow._tag, key) }
+    const key = keyOf(workflow, value)
+    const address = { workflow: workflow._tag, id: computeExecutionId(workflow._tag, key) }
     const queueing = FlowControl.queueingOf(workflow, value, options)
     const trace = traceToStore(tx, currentTraceContext(context))
-    const encoded = yield* Values.encodePayload(tx, workflow, address, value, key)
+    const encoded = yield* encodePayload(tx, workflow, address, value, key)
     const salt = chooseSaltTx(tx, context, describeStart(workflow, address, value, encoded.value))
     const onEnd = queueing.onEnd === undefined
       ? undefined
@@ -584,8 +586,8 @@ export const completeTx = <Success extends Schema.Constraint, Error extends Sche
     )
     const address = { workflow, id }
     const subject = { address, name: `the exit of the deferred "${deferredName}"` }
-    const exit = yield* Effect.orDie(Values.encodeExitValues(subject, deferred, options.exit))
-    const stored = yield* Values.orDefectExit(Values.fitExit(subject, deferred, exit))
+    const exit = yield* Effect.orDie(Exits.encodeExitValues(subject, deferred, options.exit))
+    const stored = yield* Exits.orDefectExit(Exits.fitExit(subject, deferred, exit))
     return (yield* Executions.writeOnce(tx, address, ["deferred", deferredName], stored)).result
   }))
 
@@ -645,7 +647,7 @@ export const completeTx = <Success extends Schema.Constraint, Error extends Sche
  * @category transactions
  */
 export const removeTx = ({ _tag }: Workflow.Any, key: string): Effect.Effect<boolean, OperationRefused, Transaction> =>
-  oneAtATime(withAttempt((tx) => removeWithChildren(tx, { workflow: _tag, id: Values.computeExecutionId(_tag, key) })))
+  oneAtATime(withAttempt((tx) => removeWithChildren(tx, { workflow: _tag, id: computeExecutionId(_tag, key) })))
 
 /**
  * Creates an activity whose body is a transaction effect. Its writes, its result and the check of the execution's lease

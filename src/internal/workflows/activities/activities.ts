@@ -37,10 +37,11 @@ import { isSilent } from "../run/functionContext.ts"
 import { CurrentFrame, type Frame, type Run, withFrame } from "../run/runState.ts"
 import { makeInstance, releaseInstance } from "../run/workflowFunction.ts"
 import { OPTION_PLACES } from "../start/limitsAndOptions.ts"
+import * as Exits from "../storage/exits.ts"
 import { type Entry, type FailingActivity, formatAddress, type Path, problemOf, toEventKey } from "../storage/layout.ts"
-import * as Values from "../storage/payloadsAndExits.ts"
 import { backoffMillis } from "../storage/persist.ts"
 import { jobTypeOf } from "../storage/stateMachine.ts"
+import * as Values from "../storage/values.ts"
 import type { Call } from "./calls.ts"
 import { CurrentKeyScope, KeyScope } from "./idempotencyKeys.ts"
 import { countFailure } from "./retries.ts"
@@ -49,11 +50,11 @@ import { checkReuse } from "./reusedNames.ts"
 /** Decodes a stored exit. One that no longer decodes stops a run, and is a defect of any other caller. */
 export const decodeStored = (
   subject: Values.Subject,
-  schemas: Values.ExitSchemas,
+  schemas: Exits.ExitSchemas,
   json: unknown
-): Effect.Effect<Values.AnyExit> =>
+): Effect.Effect<Exits.AnyExit> =>
   Effect.catch(
-    Values.decodeExit(subject, schemas, json),
+    Exits.decodeExit(subject, schemas, json),
     (error) => withFrame((frame) => frame?.run.reportMismatch(problemOf(frame.run.address, error)) ?? Effect.die(error))
   )
 
@@ -95,7 +96,7 @@ export const withPatches = <A>(operation: string, name: string, use: (patches: P
   })
 
 /** `SuspendOnFailure` turns an encoded error into a defect, which tools show. Decoding it hides its redacted parts. */
-const redactCause = (subject: Values.Subject, { errorSchema }: Values.ExitSchemas, result: Workflow.Suspended) => {
+const redactCause = (subject: Values.Subject, { errorSchema }: Exits.ExitSchemas, result: Workflow.Suspended) => {
   if (result.cause === undefined || !hasSecret(errorSchema as Schema.Top)) return Effect.succeed(result)
   return Effect.match(Values.decodeValue(subject, errorSchema, Cause.squash(result.cause)), {
     onFailure: () => result,
@@ -133,7 +134,7 @@ const countVersionWait = (run: Run, name: string, error: Error): Effect.Effect<v
  */
 const obeyRetryErrors = Effect.fnUntraced(function*<A, E, R>(
   run: Run,
-  activity: Activity.Any & Values.ExitSchemas,
+  activity: Activity.Any & Exits.ExitSchemas,
   execute: Effect.Effect<A, E, R>
 ) {
   const retryAt = run.retryTimes.get(activity.name)
@@ -147,7 +148,7 @@ const obeyRetryErrors = Effect.fnUntraced(function*<A, E, R>(
     const reason = request ?? findRolloutError(exit.cause)
     if (reason === undefined) return yield* exit
     if (request === undefined) yield* countVersionWait(run, activity.name, reason)
-    if (request === undefined && Values.hasDeclaredError(activity, exit.cause)) {
+    if (request === undefined && Exits.hasDeclaredError(activity, exit.cause)) {
       run.retryTimes.set(activity.name, run.now + minimumDelayMillis(exit.cause))
       return yield* exit
     }
@@ -164,7 +165,7 @@ const obeyRetryErrors = Effect.fnUntraced(function*<A, E, R>(
 const executeEncoded = <E>(
   run: Run,
   subject: Values.Subject,
-  activity: Activity.Any & Values.ExitSchemas,
+  activity: Activity.Any & Exits.ExitSchemas,
   execute: Effect.Effect<unknown, E>
 ) =>
   Effect.matchEffect(obeyRetryErrors(run, activity, execute), {
@@ -177,7 +178,7 @@ const executeEncoded = <E>(
 
 /** Returns the stored exit of an attempt, after running the activity if the history has none. */
 export const executeActivity = Effect.fnUntraced(function*(
-  activity: Activity.Any & Values.ExitSchemas & { readonly execute: Effect.Effect<unknown, unknown, any> },
+  activity: Activity.Any & Exits.ExitSchemas & { readonly execute: Effect.Effect<unknown, unknown, any> },
   attempt: number
 ) {
   const { name } = activity
@@ -206,8 +207,8 @@ export const executeActivity = Effect.fnUntraced(function*(
       if (result._tag === "Suspended") {
         return Effect.andThen(releaseInstance(run, own), redactCause(subject, activity, result))
       }
-      const stored = Values.withMask(activity, Values.toStoredExit(result.exit, Values.encodeDefect))
-      return Values.orDefectExit(Values.fitExit(subject, activity, stored))
+      const stored = Exits.withMask(activity, Exits.toStoredExit(result.exit, Exits.encodeDefect))
+      return Exits.orDefectExit(Exits.fitExit(subject, activity, stored))
     }
     // `provideContext` would copy the whole context.
     const provided = Effect.provideService(Effect.provideService(result, WorkflowInstance, own), CurrentKeyScope, keys)
@@ -252,7 +253,7 @@ export interface Step<R> {
  */
 const transactionalBody = Effect.fnUntraced(function*<E, R, R2>(
   name: string,
-  schemas: Values.ExitSchemas,
+  schemas: Exits.ExitSchemas,
   execute: Effect.Effect<unknown, E, R>,
   commit: (step: Step<R>) => Effect.Effect<Entry, StepFailure, R2>
 ) {
@@ -262,7 +263,7 @@ const transactionalBody = Effect.fnUntraced(function*<E, R, R2>(
   const isDeclared = Schema.is(schemas.errorSchema as Schema.Top)
   const produce = Effect.matchCauseEffect(execute, {
     onFailure: (cause) => Effect.fail({ cause }),
-    onSuccess: (value) => Effect.orDie(Values.encodeExit(subject, schemas, Exit.succeed(value)))
+    onSuccess: (value) => Effect.orDie(Exits.encodeExit(subject, schemas, Exit.succeed(value)))
   })
   for (let blockages = 0;; blockages++) {
     const outcome = yield* Effect.result(commit({ run, call, path, produce, blockages }))

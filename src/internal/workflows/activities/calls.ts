@@ -40,6 +40,7 @@ import { FiberStates } from "../replay/fiberStates.ts"
 import type { Mark } from "../replay/marks.ts"
 import type { History } from "../run/history.ts"
 import type { Lease, Transactor } from "../run/lease.ts"
+import { defectExit, encodeDefect, toStoredExit } from "../storage/exits.ts"
 import {
   type Address,
   type Entry,
@@ -49,7 +50,6 @@ import {
   toEventKey,
   writeEntry
 } from "../storage/layout.ts"
-import { defectExit, encodeDefect, toStoredExit } from "../storage/payloadsAndExits.ts"
 
 /** A call that runs in a fiber of its own. */
 export interface Call {

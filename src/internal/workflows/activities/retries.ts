@@ -22,8 +22,8 @@ import { logWarning } from "../../base/telemetry/logging.ts"
 import type { EventLoop } from "../replay/eventLoop.ts"
 import type { FunctionContext } from "../run/functionContext.ts"
 import type { History } from "../run/history.ts"
+import type { AnyExit } from "../storage/exits.ts"
 import { type Address, type FailingActivity, formatAddress } from "../storage/layout.ts"
-import type { AnyExit } from "../storage/payloadsAndExits.ts"
 
 /** Matches the step and the sleep of a backoff. They have the name of the retry, and the number of the failed attempt. */
 const BACKOFF = new RegExp(`^(${SLEEP_PREFIX})?${BACKOFF_PREFIX}(.*)/(\\d+)$`, "s")

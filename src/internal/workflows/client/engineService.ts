@@ -45,9 +45,9 @@ import type { RegisteredWorkflow } from "../replay/deploymentCheck.ts"
 import { CurrentFrame, withFrame } from "../run/runState.ts"
 import type { Execute } from "../run/workflowFunction.ts"
 import type { EagerStarter } from "../start/eagerStart.ts"
+import * as Exits from "../storage/exits.ts"
 import * as Layout from "../storage/layout.ts"
 import { type Address, isFinished, readEntry } from "../storage/layout.ts"
-import * as Values from "../storage/payloadsAndExits.ts"
 import * as Executions from "../storage/stateMachine.ts"
 import { Callers } from "../worker/failureLog.ts"
 import { RunCache } from "../worker/runCache.ts"
@@ -60,7 +60,7 @@ import { awaitStatus, CurrentCall, execute, isSettled, readStatus, toOutcome } f
 const NO_POLLING = Schedule.spaced(Duration.infinity)
 
 /** The deferred that is being completed. Effect passes only its name and the encoded exit to an engine. */
-const CurrentDeferred = Context.Service<never, Values.ExitSchemas>("effect-dgen/workflows/CurrentDeferred")
+const CurrentDeferred = Context.Service<never, Exits.ExitSchemas>("effect-dgen/workflows/CurrentDeferred")
 
 /** Waits if the caller is `DurableDeferred.await` in a run. Any other caller gets `None` for a deferred without an exit. */
 const deferredResult = Effect.fnUntraced(function*(engine: Engine, deferred: DurableDeferred.AnyWithProps) {
@@ -88,8 +88,8 @@ const deferredDone = Effect.fnUntraced(function*(
   const address = { workflow: workflowName, id: executionId }
   const path = ["deferred", deferredName] as const
   const frame = ownFrame(engine, yield* withFrame(Effect.succeed), address)
-  const checked = yield* Effect.result(Values.toDeferredExit(address, deferredName, yield* CurrentDeferred, exit))
-  const stored = checked._tag === "Success" ? checked.success : Values.defectExit(checked.failure)
+  const checked = yield* Effect.result(Exits.toDeferredExit(address, deferredName, yield* CurrentDeferred, exit))
+  const stored = checked._tag === "Success" ? checked.success : Exits.defectExit(checked.failure)
   const store = (tx: Attempt) =>
     Effect.map(
       Executions.writeOnce(tx, address, path, stored, frame === undefined ? "client" : "ownRun"),
@@ -249,14 +249,14 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
       const address = { workflow: options.workflowName, id: options.executionId }
       const subject = { address, name: `the result of "${deferred.name}"` }
       // Effect's own error would not name the execution, and could quote a redacted value.
-      const validated = Values.encodeExitValues(subject, deferred, options.exit)
+      const validated = Exits.encodeExitValues(subject, deferred, options.exit)
       if (!options.deferredName.startsWith(DURABLE_QUEUE_PREFIX)) {
         return Effect.andThen(Effect.orDie(validated), done(options.exit))
       }
       const cause = Exit.isFailure(options.exit) ? options.exit.cause : Cause.empty
       const rolloutError = findRetryError(cause)?._tag === "PermanentFailure" ? undefined : findRolloutError(cause)
       // The defect fails the worker's attempt, so the queue delivers the element again after the rolling deploy.
-      if (rolloutError !== undefined && !Values.hasDeclaredError(deferred, cause)) return Effect.die(rolloutError)
+      if (rolloutError !== undefined && !Exits.hasDeclaredError(deferred, cause)) return Effect.die(rolloutError)
       // A worker whose result cannot be encoded would repeat its work, and the execution would wait forever.
       return Effect.matchEffect(validated, {
         onSuccess: () => done(options.exit),

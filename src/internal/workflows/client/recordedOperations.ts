@@ -25,8 +25,8 @@ import { isStoreFailure } from "../../store/transaction/failures.ts"
 import { type Frame, withFrame } from "../run/runState.ts"
 import type { Instance } from "../run/workflowFunction.ts"
 import type { EagerStarter } from "../start/eagerStart.ts"
+import * as Exits from "../storage/exits.ts"
 import type { Address, Path } from "../storage/layout.ts"
-import * as Values from "../storage/payloadsAndExits.ts"
 import { persist } from "../storage/persist.ts"
 
 /**
@@ -74,7 +74,7 @@ export const recorded = <A>(kind: string, address: Address, effect: Effect.Effec
     // `perform` records a defect in the form of a stored exit, so a success needs that form too.
     const exit = Effect.map(effect, (value) => ({ _tag: "Success", value: value ?? null }))
     const stored = frame.run.calls.perform(frame.call, toOperation(frame, kind, address), exit)
-    return Effect.flatMap(stored, (json) => Values.fromStoredExit(json, Values.decodeDefect) as Exit.Exit<A>)
+    return Effect.flatMap(stored, (json) => Exits.fromStoredExit(json, Exits.decodeDefect) as Exit.Exit<A>)
   })
 
 /**

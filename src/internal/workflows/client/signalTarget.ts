@@ -3,7 +3,7 @@ import * as Effect from "effect/Effect"
 import * as Predicate from "effect/Predicate"
 import type * as DurableDeferred from "effect/workflow/DurableDeferred"
 import type { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
-import { computeExecutionId } from "../storage/payloadsAndExits.ts"
+import { computeExecutionId } from "../storage/executionKeys.ts"
 import { parseToken, rejectSignal } from "./deferredTokens.ts"
 
 export const parseTarget = (

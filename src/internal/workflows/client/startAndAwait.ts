@@ -32,9 +32,10 @@ import { type Frame, noteStart, withFrame } from "../run/runState.ts"
 import type { EagerRun, Status } from "../start/eagerStart.ts"
 import { queueingOf } from "../start/limitsAndOptions.ts"
 import { chooseSalt, describeStart } from "../start/salt.ts"
+import * as Exits from "../storage/exits.ts"
 import * as Layout from "../storage/layout.ts"
 import { type Address, isFinished, keyOf, readEntry, readState, type State } from "../storage/layout.ts"
-import * as Values from "../storage/payloadsAndExits.ts"
+import { encodePayload } from "../storage/payloads.ts"
 import * as Executions from "../storage/stateMachine.ts"
 import { invalidId, isExecutionId } from "./deferredTokens.ts"
 import {
@@ -75,7 +76,7 @@ export const readStatus = (tx: Attempt, address: Address): Effect.Effect<Status>
     ([state, result]) => ({ ...state && { state }, ...result && { result: result.value } })
   )
 
-const defectsOf = (exit: Values.AnyExit): ReadonlyArray<unknown> =>
+const defectsOf = (exit: Exits.AnyExit): ReadonlyArray<unknown> =>
   Exit.isFailure(exit) ? exit.cause.reasons.flatMap((reason) => reason._tag === "Die" ? [reason.defect] : []) : []
 
 const decodeResult = (workflow: Workflow.Any, address: Address, result: unknown) =>
@@ -97,7 +98,7 @@ export const toOutcome = (
       return outcome
     })
   }
-  const exit = result === undefined ? Exit.void : Values.fromStoredExit(result, Values.decodeDefect)
+  const exit = result === undefined ? Exit.void : Exits.fromStoredExit(result, Exits.decodeDefect)
   const cause = Exit.isFailure(exit) ? exit.cause as Cause.Cause<never> : undefined
   return Effect.succeed(new Workflow.Suspended(state.status === "stopped" ? { cause, failed: true } : { cause }))
 }
@@ -166,7 +167,7 @@ const prepareStart = Effect.fnUntraced(function*(
   address: Address,
   payload: unknown
 ) {
-  const encoded = yield* Values.encodePayload(tenant, workflow, address, payload)
+  const encoded = yield* encodePayload(tenant, workflow, address, payload)
   const queueing = queueingOf(workflow, payload)
   const trace = currentTraceContext(yield* Effect.context<never>())
   const run: Start["run"] = Effect.fnUntraced(function*(tx, salt, parent) {

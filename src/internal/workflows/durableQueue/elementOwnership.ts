@@ -14,8 +14,8 @@ import { genericJobScope } from "../../jobs/definition/model.ts"
 import { load } from "../../jobs/storage/indexes.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
+import type { StoredExit } from "../storage/exits.ts"
 import { type Address, offerOf, readEntry, readState } from "../storage/layout.ts"
-import type { StoredExit } from "../storage/payloadsAndExits.ts"
 import { toQueueJob } from "./jobNames.ts"
 
 interface TakenElement {

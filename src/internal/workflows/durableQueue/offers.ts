@@ -13,8 +13,8 @@ import { retryUntilSuccess } from "../../base/runtime/backgroundLoop.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { decodeStored } from "../activities/activities.ts"
 import { type Frame, noteStart, withFrame } from "../run/runState.ts"
+import * as Exits from "../storage/exits.ts"
 import { formatAddress } from "../storage/layout.ts"
-import * as Values from "../storage/payloadsAndExits.ts"
 
 const OFFER_SCHEMAS = { successSchema: Schema.String, errorSchema: PersistedQueueError }
 
@@ -29,7 +29,7 @@ export const recordOffer = (
   const { address, calls, history, loop, owner, services } = frame.run
   const subject = { address, name: `the offer to "${queue}"` }
   const path = ["value", `offer/${queue}/${id}#${loop.nextOrdinal(`offer/${queue}/${id}`)}`] as const
-  const exit = Effect.flatMap(Effect.exit(offer), (exit) => Values.encodeExit(subject, OFFER_SCHEMAS, exit))
+  const exit = Effect.flatMap(Effect.exit(offer), (exit) => Exits.encodeExit(subject, OFFER_SCHEMAS, exit))
   const recorded = history.get(path)
   // A resume adds the element of a `DurableQueue` again, in case an operator has removed it.
   const mayBeRemoved = queue.startsWith(DURABLE_QUEUE_PREFIX) && recorded && (isResumed || recorded.isRetried)
@@ -37,7 +37,7 @@ export const recordOffer = (
   // The function sees only the recorded exit, so it would not retry a failure. A retry would not cure a defect.
   const name = `${formatAddress(address)}: ${subject.name}`
   const attempt = Effect.catchDefect(offer, (defect) => logWarning(`${name} cannot be repeated`, Cause.die(defect)))
-  return calls.perform(frame.call, path, Values.orDefectExit(exit)).pipe(
+  return calls.perform(frame.call, path, Exits.orDefectExit(exit)).pipe(
     Effect.tap(isRepeated ? services.outside(retryUntilSuccess({ component: "jobs", name }, attempt)) : Effect.void),
     Effect.flatMap((stored) => decodeStored(subject, OFFER_SCHEMAS, stored)),
     Effect.flatMap((exit) => exit as Exit.Exit<string, PersistedQueueError>)

@@ -21,8 +21,8 @@ import { recordOffers } from "../durableQueue/offers.ts"
 import { History } from "../run/history.ts"
 import { Run } from "../run/runState.ts"
 import { type Execute, startFunction } from "../run/workflowFunction.ts"
+import { computeExecutionId, keyOf } from "../storage/executionKeys.ts"
 import { START } from "../storage/layout.ts"
-import { computeExecutionId, keyOf } from "../storage/payloadsAndExits.ts"
 import * as Replay from "./divergence.ts"
 
 /** What `startWorkflowWorker` would get: the workflow, its function, and the context of the fiber that registers it. */

@@ -28,7 +28,7 @@ import { WorkflowInstance } from "effect/workflow/WorkflowEngine"
 import { runForkClean } from "../../base/platform/asyncContext.ts"
 import { END, endingOf, FAILURE, mayEnd } from "../replay/divergence.ts"
 import { formatAddress, INTERRUPT, problemOf, START } from "../storage/layout.ts"
-import * as Values from "../storage/payloadsAndExits.ts"
+import * as Values from "../storage/values.ts"
 import { noteCompensations } from "./compensations.ts"
 import type { Run } from "./runState.ts"
 

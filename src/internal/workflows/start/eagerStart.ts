@@ -26,7 +26,7 @@ import { MIN_HIT_STREAK, speculate } from "../../store/transaction/reads/specula
 import { allowLateNotification } from "../../store/watches/watch.ts"
 import type { LeasedRows } from "../run/lease.ts"
 import { type Address, type Entry, expectEmpty, keyOf, type State } from "../storage/layout.ts"
-import type { StoredPayload } from "../storage/payloadsAndExits.ts"
+import type { StoredPayload } from "../storage/payloads.ts"
 import * as Executions from "../storage/stateMachine.ts"
 import type { Queueing } from "./limitsAndOptions.ts"
 

@@ -19,8 +19,9 @@ import { truncateError } from "../../jobs/storage/row.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { invalidOption } from "../start/limitsAndOptions.ts"
 import type { ExecutionEnd } from "../start/startTxTypes.ts"
+import { computeExecutionId } from "./executionKeys.ts"
+import { decodeDefect, type StoredExit } from "./exits.ts"
 import type { Address, State } from "./layout.ts"
-import { computeExecutionId, decodeDefect, type StoredExit } from "./payloadsAndExits.ts"
 
 type Outcome = ExecutionEnd<unknown, unknown>["outcome"]
 

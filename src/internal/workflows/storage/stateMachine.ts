@@ -59,6 +59,7 @@ import { recordMetric } from "../metrics.ts"
 import type { Queueing } from "../start/limitsAndOptions.ts"
 import { sendEnd } from "./continuation.ts"
 import { countChange } from "./counts.ts"
+import type { StoredExit } from "./exits.ts"
 import {
   type Address,
   decodeEntry,
@@ -80,8 +81,9 @@ import {
   statusPrefix,
   writeEntry
 } from "./layout.ts"
-import { maskOfWorkflow, type StoredExit, type StoredPayload } from "./payloadsAndExits.ts"
+import type { StoredPayload } from "./payloads.ts"
 import { nextStartTime, retireStartTime } from "./startTimes.ts"
+import { maskOfWorkflow } from "./values.ts"
 
 const EMPTY = new Uint8Array(0)
 

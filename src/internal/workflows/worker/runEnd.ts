@@ -36,8 +36,8 @@ import { MAX_COMMIT_BYTES } from "../run/history.ts"
 import type { Lease } from "../run/lease.ts"
 import type { Idle, Run } from "../run/runState.ts"
 import { type EagerRun, predictEnd } from "../start/eagerStart.ts"
+import * as Exits from "../storage/exits.ts"
 import { type Address, formatAddress, fromEventKey, hasTried, readState, type State } from "../storage/layout.ts"
-import * as Values from "../storage/payloadsAndExits.ts"
 import { persist } from "../storage/persist.ts"
 import * as Executions from "../storage/stateMachine.ts"
 import { type Callers, describeFailure, idsOf, needsReport } from "./failureLog.ts"
@@ -52,8 +52,8 @@ const OFFER_DELAY_MILLIS = { minimum: 20_000, maximum: 5 * 60_000 }
 const GIVEN_UP = "the execution was interrupted although the code does not fit its history, so compensations may be " +
   "missing. Review its steps with `workflows get`"
 
-const encodeResult = ({ address, owner }: Run, exit: Values.AnyExit) =>
-  Values.orDefectExit(Values.encodeExit({ address, name: "the result" }, owner.workflow, exit))
+const encodeResult = ({ address, owner }: Run, exit: Exits.AnyExit) =>
+  Exits.orDefectExit(Exits.encodeExit({ address, name: "the result" }, owner.workflow, exit))
 
 const hasCompensated = ({ loop }: Run): boolean =>
   [...loop.marks.noted.keys()].some((key) => key.startsWith(`["compensation"`))
@@ -66,7 +66,7 @@ const hasCompensated = ({ loop }: Run): boolean =>
 const discardDefects = ({ history, loop, patches }: Run): void => {
   patches.retireAll()
   const hasDied = (key: string) =>
-    fromEventKey(key)[0] === "step" && Exit.hasDies(Values.fromStoredExit(history.entries.get(key)!.value))
+    fromEventKey(key)[0] === "step" && Exit.hasDies(Exits.fromStoredExit(history.entries.get(key)!.value))
   loop.rewind(hasDied)
   for (const [key, { released, value }] of history.entries) {
     const path = fromEventKey(key)
@@ -75,8 +75,8 @@ const discardDefects = ({ history, loop, patches }: Run): void => {
   }
 }
 
-const describeResult = (run: Run, exit: Values.AnyExit, result: Values.StoredExit) => {
-  const stored = (Values.fromStoredExit(result, Values.decodeDefect) as Exit.Failure<never, unknown>).cause
+const describeResult = (run: Run, exit: Exits.AnyExit, result: Exits.StoredExit) => {
+  const stored = (Exits.fromStoredExit(result, Exits.decodeDefect) as Exit.Failure<never, unknown>).cause
   const own = Exit.isFailure(exit) ? exit.cause : Cause.empty
   // If the function's value or error cannot be stored, the stored result is a defect that says why.
   const isReplaced = Cause.hasDies(stored) && !Cause.hasDies(own)
@@ -84,12 +84,12 @@ const describeResult = (run: Run, exit: Values.AnyExit, result: Values.StoredExi
 }
 
 export const commitResult = Effect.fnUntraced(
-  function*(callers: Callers, run: Run, exit: Values.AnyExit, eager?: EagerRun) {
+  function*(callers: Callers, run: Run, exit: Exits.AnyExit, eager?: EagerRun) {
     const { address, history, lease, owner: { workflow } } = run
     const result = yield* encodeResult(run, exit)
     // An execution can fail although its function has not, as when its value cannot be stored or a finalizer dies.
     if (result._tag === "Failure" && run.functionExit?._tag !== "Failure") yield* interruptChildrenOfFailure(run)
-    const hasDied = Exit.hasDies(Values.fromStoredExit(result))
+    const hasDied = Exit.hasDies(Exits.fromStoredExit(result))
     // After a compensation, the recorded steps may have been undone, so only an operator's retry may run the execution again.
     const canRunAgain = !Context.get(workflow.annotations, Workflow.CaptureDefects) && hasDied && !hasCompensated(run)
     if (canRunAgain) discardDefects(run)
@@ -228,7 +228,7 @@ export const commitStop = Effect.fnUntraced(function*(
 ) {
   const { interrupt } = lease.state!
   const ids = idsOf(workflow, address, lease.state)
-  const cause = Values.defectExit(new Error(problem.message))
+  const cause = Exits.defectExit(new Error(problem.message))
   const stop = Effect.fnUntraced(function*(tx: Attempt, state: State) {
     trackLocalCompletion(tx, lease.token)
     // The next run may be able to deliver a new interrupt.

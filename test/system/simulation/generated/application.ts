@@ -5,7 +5,7 @@ import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workfl
 import { readAgenda } from "../../../../src/internal/server/storage/agenda/access.ts"
 import { ServerKeys } from "../../../../src/internal/server/storage/layout.ts"
 import { withAttempt } from "../../../../src/internal/store/transaction/service.ts"
-import { computeExecutionId } from "../../../../src/internal/workflows/storage/payloadsAndExits.ts"
+import { computeExecutionId } from "../../../../src/internal/workflows/storage/executionKeys.ts"
 import { deathNotice, type Handled, isRepaired, type Run, type State } from "./journal.ts"
 import { type Definition, has, type Host, type Sender, type Server, type Step, type Version } from "./plan.ts"
 
