@@ -26,4 +26,20 @@ describe("history and activity on the command line", () => {
       const lines = (yield* cli("tenants activity --definition Till --json", ...store)).trim().split("\n")
       assert.strictEqual(lines.reduce((sum, line) => sum + JSON.parse(line).messages, 0), 3)
     }))
+
+  it.live.each([0, 2])(
+    "servers history says whether no history is kept, with history: %i",
+    (length) =>
+      Effect.gen(function*() {
+        const filename = path.join(temporaryFolder(), "till.db")
+        const tenant = Layer.provide(Tenant.layer(["app"]), SqliteBackend.layer({ filename }))
+        yield* Effect.provide(Tenant.transact(till(length).addTx(1)), tenant)
+        const command = ["servers", "history", "Till", "ada", "--store", `sqlite:${filename}`, "--tenant", "app"]
+        for (const flags of [[], ["--json"]]) {
+          let notes = ""
+          yield* run([...command, ...flags], { write: (text) => notes += text })
+          assert.strictEqual(/No history is kept.*option history/.test(notes), length === 0)
+        }
+      })
+  )
 })

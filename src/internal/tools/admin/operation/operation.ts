@@ -80,6 +80,8 @@ interface ListFields<I, P extends Page<unknown>, E, R> extends Common<I> {
   readonly run: (input: I & { readonly limit: number; readonly cursor: string | undefined }) => Effect.Effect<P, E, R>
   /** Whether `run` validates cursors of another format than that of `base/encoding/cursor.ts`. */
   readonly hasOwnCursors?: true
+  /** What the CLI says if the list has no rows, where that alone could mislead. */
+  readonly emptyNote?: string
   /** The cells of a row in the CLI's table, by the titles of their columns. */
   readonly columns: (row: P["items"][number], nowMillis: number) => Readonly<Record<string, Cell>>
 }

@@ -108,6 +108,8 @@ const printList = Effect.fnUntraced(
       bar.show(`scanned ${scanned.toLocaleString("en")}, found ${shown.toLocaleString("en")}`)
     } while (cursor !== undefined && shown < limit)
     yield* bar.end
+    const isEmpty = shown === 0 && input.cursor === undefined
+    if (isEmpty && list.emptyNote !== undefined) yield* writeNote(list.emptyNote)
     if (json) return yield* writeJson({ scanned, cursor: cursor ?? null })
     const more = cursor === undefined ? "" : ` There may be more: --cursor ${cursor}`
     yield* writeNote(`${shown.toLocaleString("en")} shown, ${scanned.toLocaleString("en")} scanned.${more}`)
