@@ -4,26 +4,15 @@
  */
 import * as Effect from "effect/Effect"
 import { allReads } from "../../../base/runtime/eager.ts"
-import { getIndexKeys } from "../../../queue/readyIndex.ts"
 import { DefinitionSpace } from "../../../queue/spaces.ts"
 import { type NextRemoval, REMOVAL_DELAY_MILLIS, type RemovalSource } from "../../../store/monitoring/removalGauge.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import { dueMillisOf, ExpiryAlarms, readNextAlarms } from "../../storage/alarmIndex.ts"
-import { nextExpiry } from "../../storage/idempotency/records.ts"
-import { ServerKeys } from "../../storage/layout.ts"
+import { nextRecordRemoval } from "../../storage/agenda/expiry.ts"
 import { Manifests } from "../../storage/manifest.ts"
 import { decodeTime } from "./entry.ts"
 import { getEventKeys, type Position } from "./layout.ts"
 import { orderRangeAfter } from "./log.ts"
 import { lowestProjectionPosition } from "./projectionRows.ts"
-
-/** A server with a backlog moves its expiry alarm behind the others in each batch, so its records are read too. */
-const nextRecordRemoval = Effect.fnUntraced(function*(tx: Attempt, name: string) {
-  const alarms = yield* readNextAlarms(tx, getIndexKeys(tx.prefix, name), ExpiryAlarms)
-  const due = alarms.flatMap(({ key }) => key !== undefined && key[1] <= tx.timeMillis ? [key[2]] : [])
-  const expiries = due.map((tuid) => nextExpiry(tx, new ServerKeys(tx.prefix, tuid, { name, hosted: false })))
-  return Math.max(0, Math.min(...alarms.map(dueMillisOf), ...yield* allReads(expiries)))
-})
 
 const nextEventRemoval = Effect.fnUntraced(function*(tx: Attempt, name: string) {
   const retentionMillis = (yield* Manifests.in(tx.prefix, [name]).get(tx, [], "snapshot"))?.eventRetentionMillis

@@ -29,7 +29,7 @@ import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
 import type { Definition } from "../../definition/model.ts"
 import { dueMillisOf, ExpiryAlarms, readEachShard, readNextAlarms } from "../alarmIndex.ts"
-import { sweep } from "../idempotency/records.ts"
+import { nextExpiry, sweep } from "../idempotency/records.ts"
 import { ServerKeys } from "../layout.ts"
 import { ensureExpiryDueBy, openAgenda } from "./access.ts"
 import { nextMarkerExpiry, sweepMarkers } from "./markerExpiry.ts"
@@ -70,6 +70,17 @@ export const readExpiryMillis = (tx: Attempt, tenant: TenantRuntime, name: strin
     if (millis <= tx.timeMillis) notifyExpiry(tenant, name)
     return millis
   })
+
+/**
+ * Returns when the oldest record of a definition expires, for monitoring. A server with a backlog moves its expiry alarm
+ * behind the others in each batch, so its records are read too.
+ */
+export const nextRecordRemoval = Effect.fnUntraced(function*(tx: Attempt, name: string) {
+  const alarms = yield* readNextAlarms(tx, getIndexKeys(tx.prefix, name), ExpiryAlarms)
+  const due = alarms.flatMap(({ key }) => key !== undefined && key[1] <= tx.timeMillis ? [key[2]] : [])
+  const expiries = due.map((tuid) => nextExpiry(tx, new ServerKeys(tx.prefix, tuid, { name, hosted: false })))
+  return Math.max(0, Math.min(...alarms.map(dueMillisOf), ...yield* allReads(expiries)))
+})
 
 /** Handles the due expiry alarms of the given shards, or of all, until the fiber is interrupted. */
 export const runExpiry = (
