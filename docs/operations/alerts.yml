@@ -89,11 +89,24 @@ groups:
 
       # The lateness must not have fallen within half an hour. `for` is longer than that, because the gauge jumps from 0
       # when a paused tenant resumes.
+      #
+      # The lateness also rises while a burst is being removed. So each `unless` leaves out a kind of data of which all
+      # processes together remove more than they add, by a tenth to allow for noise. A message adds at most one key.
       - alert: DgenLateRemoval
         expr: |
           effect_dgen_removal_lateness_millis > 30 * 60 * 1000
           and min_over_time(effect_dgen_removal_lateness_millis[15m])
             >= min_over_time(effect_dgen_removal_lateness_millis[15m] offset 15m)
+          unless (effect_dgen_removal_lateness_millis{data="idempotencyKeys"} and on ()
+            sum(rate(effect_dgen_idempotency_keys_removed_total[15m]))
+              > 1.1 * sum(rate(effect_dgen_messages_total[15m])))
+          unless (effect_dgen_removal_lateness_millis{data="events"} and on ()
+            sum(rate(effect_dgen_events_removed_total[15m]))
+              > 1.1 * sum(rate(effect_dgen_events_emitted_total[15m])))
+          unless (effect_dgen_removal_lateness_millis{data=~"finishedJobs|deadJobs|executions"} and on ()
+            sum(rate(effect_dgen_jobs_removed_total[15m]))
+              > 1.1 * sum(rate(effect_dgen_jobs_finished_total[15m]) or vector(0))
+              + 1.1 * sum(rate(effect_dgen_jobs_dead_total[15m]) or vector(0)))
         for: 35m
         labels: { severity: warning }
         annotations:

@@ -206,6 +206,25 @@ test(
   })
 )
 
+test(
+  "the counters that the alert compares show as much removed as added, once everything has expired",
+  Effect.fnUntraced(function*() {
+    const totals = (...names: ReadonlyArray<string>) =>
+      Effect.map(Metric.snapshot, (all) =>
+        names.map((name) =>
+          all.reduce((sum, { id, state }) => id === `effect_dgen_${name}_total` ? sum + (state as any).count : sum, 0)
+        ))
+    const removed = totals("idempotency_keys_removed", "events_removed", "jobs_removed")
+    const { fault, run } = yield* stuckProcess
+    yield* run(fill)
+    assert.deepStrictEqual(yield* totals("messages", "events_emitted", "jobs_finished", "jobs_dead"), [1, 1, 2, 1])
+    fault.isStuck = true
+    assert.deepStrictEqual(yield* Effect.delay(removed, "7 minutes"), [0, 0, 0])
+    fault.isStuck = false
+    assert.deepStrictEqual(yield* Effect.delay(removed, "3 minutes"), [1, 1, 3])
+  })
+)
+
 for (const knowsVersions of [true, false]) {
   test(
     `an idle tenant is not sampled on a backend that ${knowsVersions ? "can" : "cannot"} tell whether it has changed`,

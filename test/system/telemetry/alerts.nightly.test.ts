@@ -144,8 +144,23 @@ it("each rule fires for the series that it is about, and the monitoring page exp
   promtool(["test", "rules", writeConfig("cases.yml", { tests })])
 })
 
+const MINUTE = 60_000
+
+const latenessOf = (data: string) => `removal_lateness_millis{data="${data}"}`
+
+/** Expects that the series fire `DgenLateRemoval` at some time within four hours, or never. */
+const removalCase = (series: Record<string, string>, hasFired: boolean) => ({
+  name: JSON.stringify(series),
+  interval: "1m",
+  input_series: Object.entries(series).map(([name, values]) => ({ series: `effect_dgen_${name}`, values })),
+  promql_expr_test: [{
+    expr: `count by (alertname) (count_over_time(ALERTS{alertname="DgenLateRemoval",alertstate="firing"}[4h]))`,
+    eval_time: "4h",
+    exp_samples: hasFired ? [{ labels: `{alertname="DgenLateRemoval"}`, value: 1 }] : []
+  }]
+})
+
 it("late removal fires an alert while it falls further behind, and at no time while it catches up", () => {
-  const MINUTE = 60_000
   const cases: ReadonlyArray<readonly [values: string, hasFired: boolean]> = [
     // A stuck cleaner, and one that removes four fifths of what expires.
     [`0+${MINUTE}x240`, true],
@@ -158,14 +173,30 @@ it("late removal fires an alert while it falls further behind, and at no time wh
     // A type has lost its worker, and the sweeper that takes over passes once an hour.
     [`0+${MINUTE}x60 0x180`, false]
   ]
-  const tests = cases.map(([values, hasFired]) => ({
-    interval: "1m",
-    input_series: [{ series: `effect_dgen_removal_lateness_millis{data="events"}`, values }],
-    promql_expr_test: [{
-      expr: `count by (alertname) (count_over_time(ALERTS{alertstate="firing"}[4h]))`,
-      eval_time: "4h",
-      exp_samples: hasFired ? [{ labels: `{alertname="DgenLateRemoval"}`, value: 1 }] : []
-    }]
-  }))
+  const tests = cases.map(([values, hasFired]) => removalCase({ [latenessOf("events")]: values }, hasFired))
   promtool(["test", "rules", writeConfig("removal.yml", { tests })])
+})
+
+it.each([
+  ["idempotencyKeys", "messages_total", "idempotency_keys_removed_total"],
+  ["events", "events_emitted_total", "events_removed_total"],
+  ["finishedJobs", "jobs_finished_total", "jobs_removed_total"],
+  ["deadJobs", "jobs_dead_total", "jobs_removed_total"],
+  ["executions", "jobs_finished_total", "jobs_removed_total"]
+])("a burst of expired %s fires no alert for as long as its backlog shrinks", (data, added, removed) => {
+  const burst = (removals: string, late = data) => ({
+    [latenessOf(late)]: `0+${MINUTE}x240`,
+    [`${added}{instance="web"}`]: "0+1000x240",
+    [`${removed}{instance="worker"}`]: removals
+  })
+  const tests = [
+    removalCase(burst("0+1500x240"), false),
+    // The removal is too slow, covers only the data of other tenants, or stalls after two hours.
+    removalCase(burst("0+800x240"), true),
+    removalCase(burst("0+1010x240"), true),
+    removalCase(burst("0+1500x120 180000x119"), true),
+    // Another kind of data is stuck meanwhile.
+    removalCase(burst("0+1500x240", data === "events" ? "idempotencyKeys" : "events"), true)
+  ]
+  promtool(["test", "rules", writeConfig("burst.yml", { tests })])
 })

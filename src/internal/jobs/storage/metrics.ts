@@ -15,6 +15,7 @@ const METRICS = {
   finished: counter("effect_dgen_jobs_finished_total", "Job attempts that succeeded"),
   failed: counter("effect_dgen_jobs_failed_total", "Job attempts that failed or whose lease expired"),
   dead: counter("effect_dgen_jobs_dead_total", "Jobs that were marked dead"),
+  removed: counter("effect_dgen_jobs_removed_total", "Ended jobs that were removed in bulk, as after their retention"),
   continuations: counter("effect_dgen_jobs_continuations_total", "Continuations that were sent"),
   waitingMillis: histogram(
     "effect_dgen_jobs_waiting_millis",
@@ -46,7 +47,7 @@ export const recordJobActivity = (keyspace: Keyspace, type: Tuple.Element, field
 export const countOnCommit = (
   tx: Attempt,
   type: Tuple.Element,
-  metric: "claimed" | "finished" | "continuations",
+  metric: "claimed" | "finished" | "removed" | "continuations",
   count: number
 ): Effect.Effect<void> =>
   count === 0 ?

@@ -23,6 +23,7 @@ import {
   writeJobAndResumeKey
 } from "./indexes.ts"
 import { removeFromLeases } from "./leaseRecords.ts"
+import { countOnCommit } from "./metrics.ts"
 import { hasEnded } from "./parents.ts"
 import { resumeAfterRun } from "./readyKeys.ts"
 import { JobChunks, salvageConcurrencyKey, type StoredJobRow } from "./row.ts"
@@ -62,10 +63,13 @@ export const eraseJob = Effect.fnUntraced(function*({ keys, model, tx }: JobScop
  */
 export const removeEnded = Effect.fnUntraced(
   function*(jobScope: JobScope, id: Tuple.Element, row: StoredJobRow | undefined, entry: Uint8Array, state: State) {
-    const { keys, model: { onExpired, retentionMillis }, tx } = jobScope
+    const { keys, model: { onExpired, retentionMillis, type }, tx } = jobScope
     if (!row || !isCurrentIndexKey(keys, id, row, entry)) return yield* clearOrphan(jobScope, entry, state)
     const next = onExpired === undefined ? "remove" : yield* onExpired(jobScope, id)
-    if (next === "remove") return yield* removeJob(jobScope, id, row)
+    if (next === "remove") {
+      yield* countOnCommit(tx, type, "removed", 1)
+      return yield* removeJob(jobScope, id, row)
+    }
     const endedAt = tx.timeMillis + Math.max(0, MIN_EXTENSION_MILLIS - retentionMillis)
     if (next === "keep") writeJob(jobScope, id, row, { ...row, endedAt })
   }

@@ -19,6 +19,7 @@ import * as Effect from "effect/Effect"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import { MAX_CLEANUP_ITEMS } from "../../../base/scheduling/workClass.ts"
+import { recordMetric } from "../../../base/telemetry/defects.ts"
 import type { DefinitionInfo } from "../../../queue/inbox.ts"
 import { getIndexKeys, SHARD_COUNT } from "../../../queue/readyIndex.ts"
 import { ServerSpace } from "../../../queue/spaces.ts"
@@ -27,6 +28,7 @@ import type { TenantRuntime } from "../../../store/tenant/service.ts"
 import { runSweeper } from "../../../store/tenant/sweeper.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
+import { getServerMetrics } from "../../definition/metrics.ts"
 import type { Definition } from "../../definition/model.ts"
 import { dueMillisOf, ExpiryAlarms, readEachShard, readNextAlarms } from "../alarmIndex.ts"
 import { nextExpiry, sweep } from "../idempotency/records.ts"
@@ -110,9 +112,9 @@ export const runExpiry = (
     minDelayMillis: MIN_DELAY_MILLIS,
     wakeKey: wakeKey(tenant, definition.name),
     pass: (batch) =>
-      Effect.map(batch(process), (result) => {
+      Effect.flatMap(batch(process), (result) => {
         rowsPerServer = result.rowsPerServer
-        return result.dueMillis
+        return Effect.as(recordMetric(getServerMetrics(definition.name).keysRemoved, result.keyCount), result.dueMillis)
       })
   })
 }
@@ -192,6 +194,7 @@ const processDueAlarms = Effect.fnUntraced(function*(
   const left = [...rows.slice(due.length), ...pages.flatMap((page) => page[limit - 1] ?? [])]
   const sweptCount = visits.reduce((sum, { sweptCount }) => sum + sweptCount, 0)
   return {
+    keyCount: visits.reduce((sum, { keyCount }) => sum + keyCount, 0),
     rowsPerServer: sweptCount > visits.length ? sweptCount / visits.length : 1,
     dueMillis: Math.min(...visits.map(({ dueMillis }) => dueMillis), ...left.map(dueMillisOf))
   }
@@ -214,6 +217,6 @@ const visit = (tx: Attempt, definition: Definition, keys: ServerKeys, limit: num
       // The caller has cleared the entry, which must be written again even if its time stays the same.
       agenda.setExpiry(Infinity)
       agenda.setExpiry(Math.max(dueMillis, tx.timeMillis))
-      return { agenda, dueMillis, sweptCount: records.sweptCount + markers.sweptCount }
+      return { agenda, dueMillis, keyCount: records.sweptCount, sweptCount: records.sweptCount + markers.sweptCount }
     }
   )
