@@ -207,13 +207,35 @@ test(
 )
 
 test(
+  "the shorter retention of a stopped canary no longer counts once another host has started",
+  Effect.fnUntraced(function*() {
+    class Stable extends DgenServer.Service<Stable>()("Cart", {
+      hosted: true,
+      state: Schema.Int,
+      messages: {},
+      events: Schema.Int,
+      eventRetention: "1 day"
+    }) {}
+    const stable = Layer.build(
+      Layer.fresh(Stable.layerHost(Stable.behaviour({ init: Effect.succeed(0), handlers: {} })))
+    )
+    yield* Effect.all([stable, inShortProcess(Effect.andThen(host, add(0, "first"))), Effect.sleep("15 minutes")])
+    assert.deepStrictEqual(yield* problems, ["Cart: Expired events have not been removed. 10"])
+    yield* Effect.all([inShortProcess(stable), Effect.sleep("2 minutes"), assertNothingOverdue])
+  })
+)
+
+test(
   "the counters that the alert compares show as much removed as added, once everything has expired",
   Effect.fnUntraced(function*() {
     const totals = (...names: ReadonlyArray<string>) =>
-      Effect.map(Metric.snapshot, (all) =>
-        names.map((name) =>
-          all.reduce((sum, { id, state }) => id === `effect_dgen_${name}_total` ? sum + (state as any).count : sum, 0)
-        ))
+      Effect.map(
+        Metric.snapshot,
+        (all) =>
+          names.map((name) =>
+            all.reduce((sum, { id, state }) => id === `effect_dgen_${name}_total` ? sum + (state as any).count : sum, 0)
+          )
+      )
     const removed = totals("idempotency_keys_removed", "events_removed", "jobs_removed")
     const { fault, run } = yield* stuckProcess
     yield* run(fill)
@@ -226,6 +248,22 @@ test(
 )
 
 for (const knowsVersions of [true, false]) {
+  test(
+    `a process with 100 tenants removes their keys in time, ${knowsVersions ? "with" : "without"} directory versions`,
+    Effect.fnUntraced(function*() {
+      const backend = yield* Backend.Backend
+      const open = (n: number) => Effect.tap(Layer.build(Tenant.layer([`${n}`])), (all) => Effect.provide(host, all))
+      const tenants = yield* Effect.all(Array.from({ length: 100 }, (_, n) => open(n))).pipe(
+        Effect.provideService(Backend.Backend, knowsVersions ? backend : { ...backend, directoryVersion: undefined })
+      )
+      const active = tenants.slice(0, 10)
+      yield* Effect.sleep("10 seconds")
+      for (const tenant of active) yield* Effect.provide(add(0, "first"), tenant)
+      yield* Effect.sleep("8 minutes")
+      for (const tenant of active) yield* Effect.provide(assertNothingOverdue, tenant)
+    })
+  )
+
   test(
     `an idle tenant is not sampled on a backend that ${knowsVersions ? "can" : "cannot"} tell whether it has changed`,
     Effect.fnUntraced(function*() {

@@ -74,7 +74,7 @@ const readRemovals = (tenant: TenantRuntime, source: RemovalSource) =>
   })
 
 const start = Effect.fnUntraced(function*(tenant: TenantRuntime, source: RemovalSource) {
-  const { backend, context, prefix, writes } = tenant
+  const { backend, context } = tenant
   const series = source.data.map((data) => ({ context, data }))
   const report = (late: ReadonlyArray<NextRemoval>) =>
     series.forEach((each) => {
@@ -84,17 +84,16 @@ const start = Effect.fnUntraced(function*(tenant: TenantRuntime, source: Removal
   const reset = Effect.sync(() => report([]))
   yield* Effect.acquireRelease(reset, () => reset)
   const gate = new PollGate(tenant)
-  let sampled = { writes: 0, isLate: false, nextMillis: -Infinity }
+  let sampled = { isLate: false, nextMillis: -Infinity }
   const sample = Effect.gen(function*() {
     const cutoffMillis = storeTimeMillis(backend, yield* Clock.Clock) - REMOVAL_DELAY_MILLIS
     // If the backend cannot tell whether the tenant has changed, an idle layer leaves the samples to the writers.
-    const usesGate = sampled.isLate || backend.directoryVersion?.(prefix) !== undefined
-    const hasChanged = writes.count !== sampled.writes || (usesGate && gate.hasChanged)
+    const hasChanged = gate.hasKnownChange || (sampled.isLate && gate.hasChanged)
     if (!hasChanged && sampled.nextMillis > cutoffMillis) return
     if (!sampled.isLate && !gate.tick(INTERVAL_MILLIS)) return
     gate.mark()
     // A sample that fails is thereby repeated.
-    sampled = { ...sampled, writes: writes.count, nextMillis: -Infinity }
+    sampled = { ...sampled, nextMillis: -Infinity }
     const all = yield* readRemovals(tenant, source)
     const late = all.filter(({ dueMillis }) => dueMillis <= cutoffMillis)
     const nextMillis = earliest(all.filter(({ dueMillis }) => dueMillis > cutoffMillis))

@@ -62,6 +62,8 @@ export interface Sweeper extends BatchOptions, Omit<RetryOptions, "retry"> {
   readonly pollMillis?: number
   /** Whether that time varies by a fifth, so that processes do not poll together. */
   readonly isJittered?: boolean
+  /** The longest time from a commit to the next poll, however many tenants the process has. */
+  readonly maxPollMillis?: number
   /**
    * Returns `false` in the middle of a scan that takes several passes. Polls then continue even if the tenant has had
    * no commit. Default: `true`.
@@ -126,7 +128,7 @@ export const runSweeper = (tenant: TenantRuntime, sweeper: Sweeper): Effect.Effe
       if (isPoll) {
         if (intervalMillis <= 0) return
         const mayFindWork = isMidScan || gate.hasChanged
-        if (!mayFindWork || !gate.tick(intervalMillis)) return
+        if (!mayFindWork || !gate.tick(intervalMillis, sweeper.maxPollMillis)) return
       }
       // `hasChanged` reports the commits since `mark`. A scan of several passes marks only at its start, because a
       // later commit can lie in the part that it has already covered.

@@ -6,6 +6,7 @@
  * 1. A tenant without commits since its last poll is not polled, if the backend can tell (`Backend.directoryVersion`).
  * 2. A process with many tenants polls each of them less often, so that it polls `TENANTS_PER_MINUTE` of them in a
  *    minute. No poll may therefore be the only way in which prompt work is found.
+ * 3. A poll can limit that delay for a tenant that is known to have changed. An idle tenant pays nothing for it.
  */
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
@@ -16,12 +17,13 @@ const TENANTS_PER_MINUTE = 5
 /** The number of a backend's tenant layers that have background work (`store/processes/registry.ts`). */
 export const pollingTenants = memoizeAcrossCopies("pollingTenants", (_backend: Keyspace["backend"]) => ({ count: 0 }))
 
-export type PollTarget = Pick<Keyspace, "backend" | "prefix">
+export type PollTarget = Pick<Keyspace, "backend" | "prefix"> & { readonly writes?: { readonly count: number } | undefined }
 
 export class PollGate {
   readonly #target: PollTarget
   /** The tenant's version at `mark`. It is `undefined` before the first poll, or if the backend cannot tell. */
   #version: bigint | number | undefined
+  #writes: number | undefined = 0
   #epoch = 0
   #ticks = 0
 
@@ -31,7 +33,8 @@ export class PollGate {
 
   /** Records that a poll is about to read. A commit that it then sees causes one more poll, and none is missed. */
   mark(): void {
-    const { backend, prefix } = this.#target
+    const { backend, prefix, writes } = this.#target
+    this.#writes = writes?.count
     this.#version = backend.directoryVersion?.(prefix)
     this.#epoch = backend.timeline.epoch
   }
@@ -43,14 +46,24 @@ export class PollGate {
       this.#epoch !== backend.timeline.epoch
   }
 
-  /** Counts one firing of a timer with the given interval, and returns whether the tenant polls at this one. */
-  tick(intervalMillis: number): boolean {
+  /** Like `hasChanged`, but if the backend cannot tell, only the writes of this tenant layer count. */
+  get hasKnownChange(): boolean {
+    const { backend, prefix, writes } = this.#target
+    return this.#writes !== writes?.count || (backend.directoryVersion?.(prefix) !== undefined && this.hasChanged)
+  }
+
+  /**
+   * Counts one firing of a timer with the given interval, and returns whether the tenant polls at this one. After a known
+   * change, it polls within about `maxMillis`.
+   */
+  tick(intervalMillis: number, maxMillis = Infinity): boolean {
     const { backend, prefix } = this.#target
     const minutes = Math.ceil(pollingTenants(backend).count / TENANTS_PER_MINUTE)
     if (minutes <= 1) return true
     // The offset spreads the polls of the tenants over time.
     const offset = Bytes.hash(Bytes.toLatin1(prefix)) >>> 0
-    const ticksPerPoll = Math.ceil(minutes * 60_000 / intervalMillis)
+    const periodMillis = Math.min(minutes * 60_000, this.hasKnownChange ? maxMillis : Infinity)
+    const ticksPerPoll = Math.ceil(periodMillis / intervalMillis)
     const isPollTick = (offset + this.#ticks) % ticksPerPoll === 0
     this.#ticks++
     return isPollTick

@@ -109,6 +109,8 @@ export const runExpiry = (
     batchSize: 2 * MAX_CLEANUP_ITEMS,
     maxAttempts: MAX_ATTEMPTS,
     pollMillis: Math.min(POLL_INTERVAL_MILLIS, Math.max(MIN_DELAY_MILLIS, definition.idempotencyRetentionMillis)),
+    // A poll then finds a new record by the time that it expires.
+    maxPollMillis: Math.max(POLL_INTERVAL_MILLIS, definition.idempotencyRetentionMillis),
     minDelayMillis: MIN_DELAY_MILLIS,
     wakeKey: wakeKey(tenant, definition.name),
     pass: (batch) =>
