@@ -15,6 +15,10 @@
  * `DateTime.Utc`, which `JSON.stringify` writes as ISO 8601 strings. Strings in results come from the store, so escape
  * them before you display them.
  *
+ * **The shapes of the results are unstable.** They follow the dashboard, so even a patch release can change them. The
+ * types of rows and options are not exported. To name one, derive it from its operation:
+ * `Effect.Success<ReturnType<typeof Admin.servers.get>>` or `Parameters<typeof Admin.servers.list>[0]`.
+ *
  * **Manifests and redaction.** An application stores a manifest of a definition when it starts or hosts its servers,
  * runs its workers or sends redacted values. The manifest lists the messages, whether the servers are hosted, and which
  * parts of states, payloads and job data are `Schema.Redacted`. Results omit the redacted parts. Without a manifest,
@@ -36,6 +40,7 @@ import type { Backend } from "./Backend.ts"
 import type { BackendError } from "./BackendError.ts"
 import type { OperationRefused } from "./internal/base/diagnostics/operationRefused.ts"
 import type { Page } from "./internal/base/encoding/page.ts"
+import type { UnstableShape } from "./internal/base/platform/unstableShape.ts"
 import type { JobNotFound } from "./internal/jobs/definition/errors.ts"
 import type { State } from "./internal/jobs/definition/layout.ts"
 import type { RequeueAllResult } from "./internal/queue/deadLetters.ts"
@@ -86,71 +91,10 @@ export { InvalidOption } from "./internal/base/diagnostics/invalidOption.ts"
 export { NameNotFound } from "./internal/base/diagnostics/nameNotFound.ts"
 export { OperationRefused } from "./internal/base/diagnostics/operationRefused.ts"
 export type { Page } from "./internal/base/encoding/page.ts"
-export type { RequeueAllResult } from "./internal/queue/deadLetters.ts"
-export type { HistoryOutcome } from "./internal/server/features/history/storage.ts"
-export type {
-  DurableAction,
-  DurableCounts,
-  DurableListOptions,
-  DurableState
-} from "./internal/server/features/outbox/admin.ts"
-export type { AuditRow } from "./internal/tools/admin/audit/operations.ts"
-export type { CheckProgress, Finding, FindingKind } from "./internal/tools/admin/check/finding.ts"
-export type { KeyListOptions, KeyRow, WaitReason } from "./internal/tools/admin/concurrencyKeys/keyList.ts"
-export type { LimitsRow } from "./internal/tools/admin/concurrencyKeys/limitFormat.ts"
-export type { Tuid } from "./internal/tools/admin/display/tupleSyntax.ts"
-export type { Value } from "./internal/tools/admin/display/values.ts"
-export type { JobTypeRow } from "./internal/tools/admin/jobs/jobTypes.ts"
-export type {
-  BulkJobOptions,
-  JobListOptions,
-  JobRow,
-  RequeueJobOptions
-} from "./internal/tools/admin/jobs/operations.ts"
-export type { ScheduleRow } from "./internal/tools/admin/jobs/schedules.ts"
+export type { FindingKind } from "./internal/tools/admin/check/finding.ts"
 export type { LookupError } from "./internal/tools/admin/operation/errors.ts"
-export type { ListOptions } from "./internal/tools/admin/operation/listOptions.ts"
-export type { ScanPage } from "./internal/tools/admin/operation/scan.ts"
-export type { ElementRow, Problem, StuckReason, Subject } from "./internal/tools/admin/problems/problem.ts"
-export type { LockInfo } from "./internal/tools/admin/problems/serverProblems.ts"
-export type { ProblemOptions, ProblemReport, TenantProblem } from "./internal/tools/admin/problems/tenantProblems.ts"
-export type { ProcessRef } from "./internal/tools/admin/processes/liveness.ts"
-export type { ProcessRow } from "./internal/tools/admin/processes/operations.ts"
-export type { SearchResult } from "./internal/tools/admin/search/search.ts"
-export type {
-  DeadLetterRow,
-  DefinitionInfo,
-  IdempotencyKeyRow,
-  MessageRow,
-  PageOptions,
-  ReadOptions,
-  ServerDetail,
-  TimerRow
-} from "./internal/tools/admin/servers/detail.ts"
-export type { DurableActionRow } from "./internal/tools/admin/servers/durableActions.ts"
-export type { EventPageOptions, EventRow } from "./internal/tools/admin/servers/events.ts"
-export type { HistoryRow } from "./internal/tools/admin/servers/history.ts"
-export type { IndexProblemRow, IndexRow } from "./internal/tools/admin/servers/indexes.ts"
-export type { ServerListOptions, ServerRow } from "./internal/tools/admin/servers/list.ts"
-export type { CastOptions } from "./internal/tools/admin/servers/mutations.ts"
-export type { ProjectionListOptions, ProjectionRow } from "./internal/tools/admin/servers/projections.ts"
-export type { StateItem, StateNode, StateOptions, StatePage } from "./internal/tools/admin/servers/state.ts"
-export type { Activity, ActivityBucket, ActivityOptions } from "./internal/tools/admin/tenants/activity.ts"
-export type { TenantListOptions } from "./internal/tools/admin/tenants/list.ts"
-export type { Count, DefinitionRow, Stats } from "./internal/tools/admin/tenants/stats.ts"
-export type { ExecutionDetail, ExecutionProblem } from "./internal/tools/admin/workflows/detail.ts"
-export type {
-  ExecutionListOptions,
-  ExecutionRow,
-  ExecutionStatus,
-  WorkflowRow
-} from "./internal/tools/admin/workflows/list.ts"
-export { type RetryAllOptions, type RetryAllResult, type RetryOptions } from "./internal/tools/admin/workflows/retry.ts"
-export type { RetryPlan } from "./internal/tools/admin/workflows/retryPlan.ts"
-export type { ExitRow, StepRow } from "./internal/tools/admin/workflows/steps.ts"
-export type { StopAllOptions } from "./internal/tools/admin/workflows/stop.ts"
-export type { RepeatedStep } from "./internal/workflows/retry/fromStep.ts"
-export type { CompensationStep, RetryKey } from "./internal/workflows/retry/retryKeys.ts"
+export type { StuckReason } from "./internal/tools/admin/problems/problem.ts"
+export type { ExecutionStatus } from "./internal/tools/admin/workflows/list.ts"
 
 /**
  * Parses a tuid in the format of `formatTuid`: a JSON array, with extra literals for elements that JSON cannot
@@ -238,7 +182,7 @@ export const formatSubject: (subject: Problems.Subject) => string = Problems.for
 export const search: (
   text: string,
   options?: { readonly limit?: number | undefined }
-) => Effect.Effect<Search.SearchResult, InvalidOption, Transaction> = searchInTransaction
+) => Effect.Effect<UnstableShape<Search.SearchResult>, InvalidOption, Transaction> = searchInTransaction
 
 /**
  * Operations on the processes that run a tenant's servers, workers and projections.
@@ -299,7 +243,7 @@ export const servers: {
    */
   readonly list: (
     options?: ServerList.ServerListOptions
-  ) => Effect.Effect<ScanPage<ServerList.ServerRow>, InvalidOption | NameNotFound, Transaction>
+  ) => Effect.Effect<UnstableShape<ScanPage<ServerList.ServerRow>>, InvalidOption | NameNotFound, Transaction>
 
   /**
    * Streams all servers that `list` would return. Each page is read in its own transaction, so a server that changes
@@ -307,7 +251,7 @@ export const servers: {
    */
   readonly listAll: (
     options?: ServerList.ServerListOptions
-  ) => Stream.Stream<ServerList.ServerRow, InvalidOption | NameNotFound | BackendError, Tenant>
+  ) => Stream.Stream<UnstableShape<ServerList.ServerRow>, InvalidOption | NameNotFound | BackendError, Tenant>
 
   /**
    * Returns a page of the part of a server's state at `path`, with redacted parts hidden. Unlike `get`, it can show all
@@ -317,14 +261,14 @@ export const servers: {
     definition: string,
     tuid: Tuple.Tuple,
     options?: ServerState.StateOptions
-  ) => Effect.Effect<ServerState.StatePage, LookupError, Transaction>
+  ) => Effect.Effect<UnstableShape<ServerState.StatePage>, LookupError, Transaction>
 
   /** Returns one server with its state, its lock, the message that holds the lock, and a summary of its manifest. */
   readonly get: (
     definition: string,
     tuid: Tuple.Tuple,
     options?: ServerDetail.ReadOptions
-  ) => Effect.Effect<ServerDetail.ServerDetail, LookupError, Transaction>
+  ) => Effect.Effect<UnstableShape<ServerDetail.ServerDetail>, LookupError, Transaction>
 
   /**
    * Returns a page of the messages in a server's queue, starting at the head. The message that holds the lock is not
@@ -334,21 +278,21 @@ export const servers: {
     definition: string,
     tuid: Tuple.Tuple,
     options?: ServerDetail.PageOptions
-  ) => Effect.Effect<Page<ServerDetail.MessageRow>, LookupError, Transaction>
+  ) => Effect.Effect<Page<UnstableShape<ServerDetail.MessageRow>>, LookupError, Transaction>
 
   /** Returns a page of a server's timers, ordered by due time. */
   readonly timers: (
     definition: string,
     tuid: Tuple.Tuple,
     options?: ServerDetail.PageOptions
-  ) => Effect.Effect<Page<ServerDetail.TimerRow>, LookupError, Transaction>
+  ) => Effect.Effect<Page<UnstableShape<ServerDetail.TimerRow>>, LookupError, Transaction>
 
   /** Returns a page of a server's idempotency records, ordered by key. */
   readonly idempotencyKeys: (
     definition: string,
     tuid: Tuple.Tuple,
     options?: Omit<ServerDetail.PageOptions, "values" | "full">
-  ) => Effect.Effect<Page<ServerDetail.IdempotencyKeyRow>, LookupError, Transaction>
+  ) => Effect.Effect<Page<UnstableShape<ServerDetail.IdempotencyKeyRow>>, LookupError, Transaction>
 
   /**
    * Returns a page of a server's events, oldest first unless `reverse` is set. A server that has only events is found
@@ -358,7 +302,7 @@ export const servers: {
     definition: string,
     tuid: Tuple.Tuple,
     options?: EventAdmin.EventPageOptions
-  ) => Effect.Effect<Page<EventAdmin.EventRow>, LookupError | CursorExpired, Transaction>
+  ) => Effect.Effect<Page<UnstableShape<EventAdmin.EventRow>>, LookupError | CursorExpired, Transaction>
 
   /**
    * Returns a page of the messages that a server has handled last, newest first. The page is empty unless the server's
@@ -368,7 +312,7 @@ export const servers: {
     definition: string,
     tuid: Tuple.Tuple,
     options?: Omit<ServerDetail.PageOptions, "full">
-  ) => Effect.Effect<Page<HistoryRow>, LookupError, Transaction>
+  ) => Effect.Effect<Page<UnstableShape<HistoryRow>>, LookupError, Transaction>
 
   /**
    * Returns a page of a server's durable actions with their jobs: those that have not ended, in the order in which they
@@ -378,13 +322,13 @@ export const servers: {
     definition: string,
     tuid: Tuple.Tuple,
     options?: ServerDetail.PageOptions
-  ) => Effect.Effect<Page<DurableActions.DurableActionRow>, InvalidOption | NameNotFound, Transaction>
+  ) => Effect.Effect<Page<UnstableShape<DurableActions.DurableActionRow>>, InvalidOption | NameNotFound, Transaction>
 
   /** Returns the lock of a server, or `None` if it is not locked. */
   readonly lock: (
     definition: string,
     tuid: Tuple.Tuple
-  ) => Effect.Effect<Option.Option<LockInfo>, LookupError, Transaction>
+  ) => Effect.Effect<Option.Option<UnstableShape<LockInfo>>, LookupError, Transaction>
 
   /**
    * Breaks the lock of a server and returns whether it was locked.
@@ -507,7 +451,7 @@ export const deadLetters: {
     definition: string,
     tuid: Tuple.Tuple,
     options?: ServerDetail.PageOptions
-  ) => Effect.Effect<Page<ServerDetail.DeadLetterRow>, LookupError, Transaction>
+  ) => Effect.Effect<Page<UnstableShape<ServerDetail.DeadLetterRow>>, LookupError, Transaction>
 
   /**
    * Moves a dead letter to the end of its server's queue, resets its delivery attempts and notifies the server.
@@ -530,7 +474,7 @@ export const deadLetters: {
   readonly requeueAll: (
     definition: string,
     tuid: Tuple.Tuple
-  ) => Effect.Effect<RequeueAllResult, LookupError | OperationRefused | BackendError, Tenant>
+  ) => Effect.Effect<UnstableShape<RequeueAllResult>, LookupError | OperationRefused | BackendError, Tenant>
 
   /** Permanently deletes a dead letter. Check a call first, as for `requeue`. Fails with `NameNotFound` for an unknown id. */
   readonly remove: (
@@ -563,13 +507,13 @@ export const jobs: KeyAdmin<Tuple.Element> & {
    */
   readonly types: (
     options?: ListOptions & { readonly type?: Tuple.Element | undefined }
-  ) => Effect.Effect<Page<JobTypeRow>, LookupError, Transaction>
+  ) => Effect.Effect<Page<UnstableShape<JobTypeRow>>, LookupError, Transaction>
 
   /** Returns a page of the jobs of a type, optionally filtered by state and id prefix, like the type's own `list`. */
   readonly list: (
     type: Tuple.Element,
     options?: JobAdmin.JobListOptions
-  ) => Effect.Effect<ScanPage<JobAdmin.JobRow>, LookupError, Transaction>
+  ) => Effect.Effect<UnstableShape<ScanPage<JobAdmin.JobRow>>, LookupError, Transaction>
 
   /**
    * Streams all jobs that `list` would return. Each page is read in its own transaction, so a job that changes state
@@ -578,14 +522,14 @@ export const jobs: KeyAdmin<Tuple.Element> & {
   readonly listAll: (
     type: Tuple.Element,
     options?: JobAdmin.JobListOptions
-  ) => Stream.Stream<JobAdmin.JobRow, LookupError | BackendError, Tenant>
+  ) => Stream.Stream<UnstableShape<JobAdmin.JobRow>, LookupError | BackendError, Tenant>
 
   /** Returns one job. Fails with `InvalidOption` if its stored row is damaged. */
   readonly get: (
     type: Tuple.Element,
     id: Tuple.Element,
     options?: ServerDetail.ReadOptions
-  ) => Effect.Effect<JobAdmin.JobRow, LookupError | JobNotFound, Transaction>
+  ) => Effect.Effect<UnstableShape<JobAdmin.JobRow>, LookupError | JobNotFound, Transaction>
 
   /**
    * Makes a pending job due immediately, or a dead job pending, and returns its new state. The job keeps its idempotency key.
@@ -649,7 +593,7 @@ export const schedules: {
   readonly list: (
     type: Tuple.Element,
     options?: ListOptions
-  ) => Effect.Effect<Page<ScheduleAdmin.ScheduleRow>, LookupError, Transaction>
+  ) => Effect.Effect<Page<UnstableShape<ScheduleAdmin.ScheduleRow>>, LookupError, Transaction>
 
   /** Pauses a schedule in all processes, also across restarts. Its occurrences add no jobs until it is resumed. */
   readonly pause: ScheduleOperation<void>
@@ -743,11 +687,9 @@ type DefinitionWithDurableActions<Actions> =
  * is `DgenServer.Actions` of the definition.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
-export type DeclaredDurableAction<Actions> = {
-  [Tag in DurableTag<Actions>]: OutboxAdmin.DurableAction<Tag, ActionPayload<Actions[Tag]>>
+type DeclaredDurableAction<Actions> = {
+  [Tag in DurableTag<Actions>]: UnstableShape<OutboxAdmin.DurableAction<Tag, ActionPayload<Actions[Tag]>>>
 }[DurableTag<Actions>]
 
 /**
@@ -868,7 +810,7 @@ export const tenants: {
    */
   readonly stats: (
     options?: { readonly cursor?: string | undefined }
-  ) => Effect.Effect<Statistics.Stats, InvalidOption, Transaction>
+  ) => Effect.Effect<UnstableShape<Statistics.Stats>, InvalidOption, Transaction>
 
   /**
    * Returns everything in the tenant that needs attention, each with a description and a remedy: stuck servers, blocked
@@ -878,7 +820,7 @@ export const tenants: {
    */
   readonly problems: (
     options?: TenantProblems.ProblemOptions
-  ) => Effect.Effect<TenantProblems.ProblemReport, InvalidOption | BackendError, Tenant>
+  ) => Effect.Effect<UnstableShape<TenantProblems.ProblemReport>, InvalidOption | BackendError, Tenant>
 
   /**
    * Returns the throughput, failures and backlogs of the last 24 hours, in buckets of equal length, for the tenant, a
@@ -899,7 +841,9 @@ export const tenants: {
    * // => 0
    * ```
    */
-  readonly activity: (options?: ActivityOptions) => Effect.Effect<Activity, InvalidOption | NameNotFound, Transaction>
+  readonly activity: (
+    options?: ActivityOptions
+  ) => Effect.Effect<UnstableShape<Activity>, InvalidOption | NameNotFound, Transaction>
 
   /**
    * Checks the consistency of the tenant and streams the findings, such as missing chunks, wrong counters, orphaned
@@ -910,8 +854,8 @@ export const tenants: {
    * or 50 MB or, on SQLite, if another process keeps writing to it.
    */
   readonly check: (
-    options?: { readonly onProgress?: ((progress: CheckProgress) => void) | undefined }
-  ) => Stream.Stream<Finding, BackendError, Tenant>
+    options?: { readonly onProgress?: ((progress: UnstableShape<CheckProgress>) => void) | undefined }
+  ) => Stream.Stream<UnstableShape<Finding>, BackendError, Tenant>
 
   /**
    * Stops all work of the tenant until `resume`. No handler, timer, job, further activity, projection or deletion of

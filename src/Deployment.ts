@@ -32,10 +32,8 @@ export { type Counts, type Finding, InvalidLayer, type Report } from "./internal
  * Options of `check`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
-export interface Options {
+interface Options {
   /**
    * Whether the layer has all the code of the tenant. A stored name without code, such as that of a renamed definition, is
    * then a finding. By default it is a warning, because another service may own it.

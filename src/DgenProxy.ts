@@ -81,21 +81,13 @@ export {
   TooManySubscriptions
 } from "./internal/adapters/proxy/definition/errors.ts"
 export type { EventsEndpoint, EventsError, EventsRpc } from "./internal/adapters/proxy/definition/events.ts"
-export type {
-  Connection,
-  EventsUpdate,
-  FollowError,
-  FollowOptions,
-  FollowStart,
-  ViewUpdate
-} from "./internal/adapters/proxy/definition/follow.ts"
-export type { FromRequest, Request } from "./internal/adapters/proxy/definition/fromRequest.ts"
+export type { Connection, EventsUpdate, FollowError, ViewUpdate } from "./internal/adapters/proxy/definition/follow.ts"
+export type { Request } from "./internal/adapters/proxy/definition/fromRequest.ts"
 export type {
   ReadError,
   SubscriptionError,
   ViewEndpoints,
-  ViewRpcs,
-  ViewSchemas
+  ViewRpcs
 } from "./internal/adapters/proxy/definition/views.ts"
 
 /**
@@ -141,10 +133,8 @@ export type IdempotencyKeyFn<Address = any, R = never> = (
  * Options for exposing a server over RPC or HTTP.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
-export interface Options<
+interface Options<
   ExposedTags,
   Address extends Schema.Top,
   Authorization,
@@ -220,10 +210,8 @@ export interface Options<
  * Options for exposing a server over HTTP.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
-export interface HttpOptions<
+interface HttpOptions<
   ExposedTags,
   Address extends Schema.Top,
   Authorization,

@@ -45,8 +45,6 @@ import { ProtocolTypeId } from "./internal/server/definition/protocol.ts"
 import { CurrentTenant } from "./internal/store/tenant/service.ts"
 import type { Tenant } from "./Tenant.ts"
 
-export type { EventMapper } from "./internal/adapters/proxy/server/events.ts"
-
 /**
  * The handlers of a server's procedures, as services.
  *
@@ -62,10 +60,8 @@ export type RpcHandlers<Name extends string, M, View extends string = never> = T
  * The options of a handler layer.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
-export interface Options<Views, Events = never> {
+interface Options<Views, Events = never> {
   /**
    * The function of each view that the group declares. It must be pure, and must not modify the state. It is not called
    * for a server that does not exist. If it throws, or if its result does not match the view's schema, the client

@@ -19,6 +19,7 @@ import { formatValue } from "./internal/base/diagnostics/formatValue.ts"
 import { NameNotFound } from "./internal/base/diagnostics/nameNotFound.ts"
 import type { Page } from "./internal/base/encoding/page.ts"
 import { findUnknownOption } from "./internal/base/options/unknownOptions.ts"
+import type { UnstableShape } from "./internal/base/platform/unstableShape.ts"
 import { allReads } from "./internal/base/runtime/eager.ts"
 import { CurrentWork } from "./internal/base/scheduling/workClass.ts"
 import * as DeadLetters from "./internal/queue/deadLetters.ts"
@@ -298,7 +299,9 @@ const runStep = <A>(queue: DgenQueue, body: (tx: Attempt, keys: QueueKeys) => Ef
  * @since 0.1.0
  * @category dead letters
  */
-export const requeueAll = (queue: DgenQueue): Effect.Effect<DeadLetters.RequeueAllResult, BackendError, Tenant> =>
+export const requeueAll = (
+  queue: DgenQueue
+): Effect.Effect<UnstableShape<DeadLetters.RequeueAllResult>, BackendError, Tenant> =>
   DeadLetters.requeueAll((body) => runStep(queue, body))
 
 const requireFound = (isFound: boolean, id: string): Effect.Effect<void, NameNotFound> =>

@@ -38,7 +38,6 @@ import type * as Tuple from "./Tuple.ts"
 
 export { InvalidOption } from "./internal/base/diagnostics/invalidOption.ts"
 export type { Page } from "./internal/base/encoding/page.ts"
-export type { CronExpressionOptions } from "./internal/base/recurrence/cronExpression.ts"
 export type { MissedPolicy } from "./internal/base/recurrence/missed.ts"
 export type { ActionEnd } from "./internal/jobs/definition/continuation.ts"
 export {
@@ -72,15 +71,14 @@ export type {
   ReadEventsOptions
 } from "./internal/server/definition/events.ts"
 export { IndexNotReady, UniqueViolation } from "./internal/server/definition/indexes.ts"
-export type { Index, IndexOptions } from "./internal/server/definition/indexes.ts"
+export type { Index } from "./internal/server/definition/indexes.ts"
 export type { DeadLetterMessage as DeadLetter, MessageKind } from "./internal/server/definition/model.ts"
 export type {
   Address,
   HostedAddress,
   HostOptions,
   Options,
-  TimerOptions,
-  TuidPrefix
+  TimerOptions
 } from "./internal/server/definition/options.ts"
 export { halt, terminate } from "./internal/server/definition/outcome.ts"
 export type {
@@ -157,20 +155,9 @@ export type {
   Success,
   Tuid
 } from "./internal/server/definition/types/derivedTypes.ts"
-export type {
-  Durable,
-  DurableContext,
-  DurableOptions,
-  DurableWorkerOptions
-} from "./internal/server/definition/types/durable.ts"
-export type {
-  ProjectedDeletion,
-  ProjectedEvent,
-  ProjectionOptions,
-  SqlProjectionOptions
-} from "./internal/server/definition/types/projections.ts"
-export type { PurgeOptions } from "./internal/server/definition/types/purge.ts"
-export type { FindOptions, Found, IndexEntry, Listed, ListOptions } from "./internal/server/definition/types/queries.ts"
+export type { Durable, DurableContext, DurableOptions } from "./internal/server/definition/types/durable.ts"
+export type { ProjectedDeletion, ProjectedEvent } from "./internal/server/definition/types/projections.ts"
+export type { IndexEntry } from "./internal/server/definition/types/queries.ts"
 export type { ServiceClass } from "./internal/server/definition/types/serviceClass.ts"
 export type { StateKeys } from "./internal/server/definition/types/stateKeys.ts"
 export type { CallTxError, HostedMessages } from "./internal/server/definition/types/transactional.ts"

@@ -72,8 +72,7 @@ import type { Transaction } from "./Transaction.ts"
 import type * as Tuple from "./Tuple.ts"
 
 export { OperationRefused } from "./internal/base/diagnostics/operationRefused.ts"
-export type { CompensableOptions } from "./internal/workflows/activities/compensable.ts"
-export type { ExecutionEnd, StartOptions, StartResult } from "./internal/workflows/start/startTxTypes.ts"
+export type { ExecutionEnd, StartResult } from "./internal/workflows/start/startTxTypes.ts"
 export type { CompleteResult } from "./internal/workflows/storage/stateMachine.ts"
 
 /**
@@ -292,10 +291,8 @@ export const Limits: Context.Reference<Limits> = FlowControl.Limits
  * again.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
-export interface LimitChanges extends Omit<JobLimits.LimitChanges, "concurrencyKey"> {
+interface LimitChanges extends Omit<JobLimits.LimitChanges, "concurrencyKey"> {
   /** The key whose limits change, as the function in `Limits` returns it. Without this property, the workflow's change. */
   readonly concurrencyKey?: Tuple.Element | Redacted.Redacted<Tuple.Element>
 }

@@ -48,11 +48,8 @@ export interface KeyValue {
 /**
  * A range of keys. A tuple selects all keys that extend it by at least one element. An object selects the keys from
  * `begin` (inclusive) to `end` (exclusive).
- *
- * @since 0.1.0
- * @category models
  */
-export type Range = Tuple.Tuple | { readonly begin: Tuple.Tuple; readonly end: Tuple.Tuple }
+type Range = Tuple.Tuple | { readonly begin: Tuple.Tuple; readonly end: Tuple.Tuple }
 
 /** Calls `use` with the current transaction attempt and the packed key. An invalid key aborts the attempt. */
 const withKey = <A>(

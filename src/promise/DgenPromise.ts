@@ -36,7 +36,6 @@ import type { Transaction } from "../Transaction.ts"
 export { Interrupted } from "../internal/adapters/promise/bridge.ts"
 export type {
   Abortable,
-  DeferredAddress,
   HandlerContext,
   JobsClient,
   ServerClient,

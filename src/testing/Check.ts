@@ -13,11 +13,8 @@ import { toCanonicalString } from "../internal/base/encoding/canonical.ts"
 /**
  * The results that senders observed: the acknowledged messages of each sender in the order sent, and the rejected
  * messages.
- *
- * @since 0.1.0
- * @category models
  */
-export interface Sent {
+interface Sent {
   readonly acknowledged: ReadonlyMap<string, ReadonlyArray<string>>
   readonly rejected?: Iterable<string> | undefined
 }
@@ -92,11 +89,8 @@ export const actions = (
 /**
  * The observed results of messages with idempotency keys. `replies` has the replies that callers received, by key.
  * `effects` lists a key once for each time that its message took effect.
- *
- * @since 0.1.0
- * @category models
  */
-export interface IdempotencyHistory {
+interface IdempotencyHistory {
   readonly replies: ReadonlyMap<string, Iterable<string>>
   readonly effects: Iterable<string>
 }

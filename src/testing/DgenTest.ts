@@ -93,13 +93,8 @@ export class NotIdle extends Schema.TaggedError<NotIdle>("effect-dgen/testing/No
   }
 }
 
-/**
- * Options of `awaitIdle`.
- *
- * @since 0.1.0
- * @category models
- */
-export interface AwaitIdleOptions {
+/** Options of `awaitIdle`. */
+interface AwaitIdleOptions {
   /**
    * Maximum time to wait. Under `TestClock`, this is real time. Defaults to 4 seconds, which is less than the default
    * timeout of a Vitest test.

@@ -3,6 +3,7 @@ import { assert } from "@effect/vitest"
 import { Cause, Clock, Cron, Effect, Logger, Option } from "effect"
 import { Admin, Jobs, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
+import type { CronOptions } from "../../src/internal/jobs/schedules/options.ts"
 import { hostileValues } from "../support/hostileValues.ts"
 import { until, untilTrue } from "../support/until.ts"
 import { jumpTo } from "../support/virtualTime.ts"
@@ -20,7 +21,7 @@ const START = Date.UTC(2030, 0, 15, 12, 0, 30)
 const everyHour = { cron: "0 * * * *", data: (occurrence: number) => data(occurrence) }
 
 /** Starts a schedule and waits until it is stored. Returns an effect that stops it. */
-const started = (options: Jobs.CronOptions<typeof Data.Type>) =>
+const started = (options: CronOptions<typeof Data.Type>) =>
   Effect.gen(function*() {
     const close = yield* openLayer(Work.layerCron("c", options))
     yield* until(allKeys, (rows) => rows.some(({ key }) => Buffer.from(key).includes("cron")))

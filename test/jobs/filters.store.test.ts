@@ -2,6 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Effect, Option, Stream } from "effect"
 import { Admin, Jobs, Tenant, type Tuple } from "effect-dgen"
+import type { ListOptions } from "../../src/internal/jobs/operations/list.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, Data, data, removeOldestDead } from "./support.ts"
 
@@ -31,7 +32,7 @@ const addDead = Effect.fnUntraced(function*(id: Tuple.Element) {
   yield* transact(Once.fail((yield* acceptNow(Once))!, "failed"))
 })
 
-const listIds = (options?: Jobs.ListOptions) =>
+const listIds = (options?: ListOptions) =>
   Effect.map(transact(Once.list(options)), ({ items }) => items.map(({ id }) => id))
 
 jobsSuite("filters", ({ live }) => {

@@ -2,6 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Option, Schedule, Schema } from "effect"
 import { Jobs, MemoryBackend, Tenant } from "effect-dgen"
+import type { BatchWorkerOptions } from "../../src/internal/jobs/worker/layer.ts"
 import { acceptNow, harness, openLayer, pass } from "./support.ts"
 
 const { transact } = Tenant
@@ -17,7 +18,7 @@ const add = (...ids: ReadonlyArray<number>) =>
 const remove = (id: number) => Effect.andThen(transact(Work.remove(id)), passSeconds(1))
 
 /** Starts a batch worker with `maxJobs: 3`. Returns the batches that it has started and an effect that stops it. */
-const startBatchWorker = (work: Effect.Effect<void>, options: Jobs.BatchWorkerOptions) =>
+const startBatchWorker = (work: Effect.Effect<void>, options: BatchWorkerOptions) =>
   Effect.gen(function*() {
     const started: Array<ReadonlyArray<number>> = []
     const close = yield* openLayer(Work.layerBatchWorker((jobs) => {

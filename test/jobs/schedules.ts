@@ -1,9 +1,10 @@
 /** Lists schedules with their times in milliseconds, for comparison with the test clock. */
 import { Effect } from "effect"
 import { Admin, Tenant, type Tuple } from "effect-dgen"
+import type { ScheduleRow } from "../../src/internal/tools/admin/jobs/schedules.ts"
 
 const toListedSchedule = (
-  { cron, isPaused, lastOccurrenceAt, name, nextOccurrenceAt, timeZone }: Admin.ScheduleRow
+  { cron, isPaused, lastOccurrenceAt, name, nextOccurrenceAt, timeZone }: ScheduleRow
 ) => ({
   name,
   cron,

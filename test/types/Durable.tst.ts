@@ -2,6 +2,7 @@
 import { Effect, type Layer, type Result, Schedule, Schema } from "effect"
 import { Admin, type BackendError, DgenServer, type Tenant, type Transaction } from "effect-dgen"
 import { describe, expect, it } from "tstyche"
+import type { DurableCounts } from "../../src/internal/server/features/outbox/admin.ts"
 import { mail, Other } from "./counter.ts"
 
 class Shop extends DgenServer.Service<Shop>()("Shop", {
@@ -83,7 +84,7 @@ describe("layerDurable and Admin.durableActions", () => {
       Layer.Layer<never, DgenServer.InvalidOption, Tenant.Tenant | DgenServer.ActionsOf<"Shop">>
     >()
     expect(Admin.durableActions.counts(Shop)).type.toBe<
-      Effect.Effect<Admin.DurableCounts, DgenServer.InvalidOption, Transaction.Transaction>
+      Effect.Effect<DurableCounts, DgenServer.InvalidOption, Transaction.Transaction>
     >()
     expect(Admin.durableActions.requeue(Shop, "id")).type.toBe<
       Effect.Effect<void, DgenServer.InvalidOption | Admin.NameNotFound, Transaction.Transaction>

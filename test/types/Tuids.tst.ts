@@ -11,6 +11,7 @@ import {
   type Tuple
 } from "effect-dgen"
 import { describe, expect, test } from "tstyche"
+import type { TuidPrefix } from "../../src/internal/server/definition/options.ts"
 
 const Customer = Schema.String.pipe(Schema.brand("Customer"))
 const OrderId = Schema.Tuple([Customer, Schema.DateTimeUtcFromMillis])
@@ -102,7 +103,7 @@ describe("the tuid option", () => {
     expect(Order.list).type.not.toBeCallableWith({ prefix: [day] })
     expect(Order.listAll).type.not.toBeCallableWith({ prefix: [ada, day, 1] })
     expect(Order.purge).type.not.toBeCallableWith({ prefix: [] })
-    expect<readonly [1, 2, 2]>().type.toBeAssignableTo<DgenServer.TuidPrefix<readonly [1, ...Array<2>]>>()
+    expect<readonly [1, 2, 2]>().type.toBeAssignableTo<TuidPrefix<readonly [1, ...Array<2>]>>()
   })
 
   test("a definition whose schema rejects [name] has no default tuid", () => {

@@ -6,6 +6,10 @@ import { PersistedQueue } from "effect/persistence"
 import { Activity, DurableClock, DurableDeferred, DurableQueue, Workflow } from "effect/workflow"
 import * as Bytes from "../../src/internal/base/encoding/bytes.ts"
 import { withAttempt } from "../../src/internal/store/transaction/service.ts"
+import type { Value } from "../../src/internal/tools/admin/display/values.ts"
+import type { ExecutionDetail, ExecutionProblem } from "../../src/internal/tools/admin/workflows/detail.ts"
+import type { ExecutionListOptions, ExecutionStatus } from "../../src/internal/tools/admin/workflows/list.ts"
+import type { StepRow } from "../../src/internal/tools/admin/workflows/steps.ts"
 import { keyOf, writeEntry } from "../../src/internal/workflows/storage/layout.ts"
 import { jobScopeOf, jobTypeOf } from "../../src/internal/workflows/storage/stateMachine.ts"
 import { withClockOffset } from "../support/setClock.ts"
@@ -22,13 +26,13 @@ const Child = define("Child")
 const start = (workflow: typeof Flow, n: number) =>
   Effect.map(transact(DgenWorkflow.startTx(workflow, { n })), ({ executionId }) => executionId)
 
-const untilDetail = (workflow: string, id: string, isDone: (detail: Admin.ExecutionDetail) => boolean) =>
+const untilDetail = (workflow: string, id: string, isDone: (detail: ExecutionDetail) => boolean) =>
   until(transact(workflows.get(workflow, id)), isDone)
 
-const untilStatus = (workflow: string, id: string, status: Admin.ExecutionStatus) =>
+const untilStatus = (workflow: string, id: string, status: ExecutionStatus) =>
   untilDetail(workflow, id, (detail) => detail.status === status)
 
-const untilProblem = (id: string, kind: Admin.ExecutionProblem["kind"]) =>
+const untilProblem = (id: string, kind: ExecutionProblem["kind"]) =>
   Effect.map(untilDetail("Flow", id, ({ problem }) => problem?.kind === kind), ({ problem }) => problem!.message)
 
 /** Counts the rows of the tenant that mention an execution id. */
@@ -40,7 +44,7 @@ const countRowsOf = (id: string) =>
     )
   ))
 
-const shown = (value: Admin.Value | undefined) => value?._tag === "Shown" ? value.value : value?._tag
+const shown = (value: Value | undefined) => value?._tag === "Shown" ? value.value : value?._tag
 
 workflowSuite("admin", (test) => {
   test(
@@ -61,7 +65,7 @@ workflowSuite("admin", (test) => {
         yield* untilResult(Flow, n, n % 2 === 0 ? "Complete" : "Suspended")
         yield* Effect.sleep(5)
       }
-      const ids = (options: Admin.ExecutionListOptions) =>
+      const ids = (options: ExecutionListOptions) =>
         Effect.map(Stream.runCollect(workflows.listAll(options)), (rows) => rows.map(({ id }) => id))
       const all = batches.flatMap((batch) => batch.toSorted().reverse())
       for (const limit of [1, 3, 8]) assert.deepStrictEqual(yield* ids({ limit }), all)
@@ -280,8 +284,7 @@ workflowSuite("admin", (test) => {
       const names: Array<string> = []
       let cursor: string | undefined
       do {
-        const page: Admin.Page<Admin.StepRow> =
-          (yield* transact(workflows.get("Flow", id, { limit: 70, cursor }))).steps
+        const page: Admin.Page<StepRow> = (yield* transact(workflows.get("Flow", id, { limit: 70, cursor }))).steps
         assert.isAtMost(page.items.length, 70)
         names.push(...page.items.map(({ name }) => name))
         cursor = page.cursor

@@ -3,6 +3,7 @@ import { assert } from "@effect/vitest"
 import { Effect, Exit, Latch, Option, Schedule, Schema } from "effect"
 import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
+import type { CompensableOptions } from "../../src/internal/workflows/activities/compensable.ts"
 import { idle } from "../support/idle.ts"
 import { until, untilTrue } from "../support/until.ts"
 import { awaitGate, awaitSignal, concurrently, detailOf, Flow, inOrder, signal, start, startFlow } from "./observe.ts"
@@ -10,7 +11,7 @@ import { untilStatus, untilWaiting, withAndWithoutCache } from "./observe.ts"
 import { makeProvider } from "./provider.ts"
 import { type Body, defectOf, startProcess, step, workflowSuite } from "./support.ts"
 
-type Options = DgenWorkflow.CompensableOptions<string, string, never>
+type Options = CompensableOptions<string, string, never>
 
 /** A step whose compensation logs the value that it has received. */
 const undoable = (log: Array<string>, name: string, work?: Effect.Effect<unknown, string>, retry?: Options["retry"]) =>

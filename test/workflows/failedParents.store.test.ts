@@ -3,6 +3,7 @@ import { assert } from "@effect/vitest"
 import { Effect, Exit, Latch, Layer } from "effect"
 import { Admin, Backend, type DgenWorkflow, Tenant } from "effect-dgen"
 import { Workflow } from "effect/workflow"
+import type { RetryOptions } from "../../src/internal/tools/admin/workflows/retry.ts"
 import { until, untilTrue } from "../support/until.ts"
 import { atOnce } from "../support/within.ts"
 import { aroundCommits, awaitGate, awaitSignal, Child, concurrently, detailOf, Flow, inOrder } from "./observe.ts"
@@ -28,7 +29,7 @@ const startFamily = (body: Body | ((n: number) => Body), options?: DgenWorkflow.
     options
   )
 
-const retry = (options?: Admin.RetryOptions) =>
+const retry = (options?: RetryOptions) =>
   Effect.flatMap(start(), (id) => Tenant.transact(Admin.workflows.retry("Flow", id, options)))
 
 workflowSuite("parents that fail", (test) => {

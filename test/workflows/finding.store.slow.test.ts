@@ -6,6 +6,7 @@ import { RpcTest } from "effect/rpc"
 import { Activity, Workflow, WorkflowProxy, WorkflowProxyServer } from "effect/workflow"
 import * as Ranges from "../../src/internal/base/encoding/tuple/ranges.ts"
 import { withAttempt } from "../../src/internal/store/transaction/service.ts"
+import type { ExecutionListOptions } from "../../src/internal/tools/admin/workflows/list.ts"
 import * as Layout from "../../src/internal/workflows/storage/layout.ts"
 import { until, untilTrue } from "../support/until.ts"
 import {
@@ -178,7 +179,7 @@ workflowSuite("finding by key, time and server", (test) => {
         yield* Effect.andThen(Effect.exit(Flow.execute({ n })), Effect.sleep(5))
         times.push((yield* detailOf(n)).startedAt.epochMilliseconds)
       }
-      const keys = (options: Admin.ExecutionListOptions) =>
+      const keys = (options: ExecutionListOptions) =>
         Effect.map(
           Stream.runCollect(workflows.listAll(options)),
           (rows) => rows.map((row) => row.idempotencyKey).join("")

@@ -3,6 +3,7 @@ import { assert } from "@effect/vitest"
 import { Effect, Exit, Latch, Layer, Redacted, Schema } from "effect"
 import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, DurableDeferred, Workflow } from "effect/workflow"
+import type { ExecutionRow } from "../../src/internal/tools/admin/workflows/list.ts"
 import { Account, makeBank, Overdrawn } from "../server/extensions/transactional/bank.ts"
 import { until, untilTrue } from "../support/until.ts"
 import { undoable } from "./observe.ts"
@@ -15,7 +16,7 @@ const start = Flow.execute({ n: 1 }, { discard: true })
 
 const interrupt = (id: string, unsafe = false) => Tenant.transact(Admin.workflows.interrupt("Flow", id, { unsafe }))
 
-const untilStatus = (id: string, status: Admin.ExecutionRow["status"]) =>
+const untilStatus = (id: string, status: ExecutionRow["status"]) =>
   until(Tenant.transact(Admin.workflows.get("Flow", id)), (detail) => detail.status === status)
 
 workflowSuite("interrupts", (test) => {

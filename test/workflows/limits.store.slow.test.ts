@@ -3,6 +3,7 @@ import { assert } from "@effect/vitest"
 import { Clock, Effect, Exit, Latch, Layer, Redacted, Schedule, Schema } from "effect"
 import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
+import type { StartOptions } from "../../src/internal/workflows/start/startTxTypes.ts"
 import { outlastingStore, virtualOnly } from "../support/suiteTime.ts"
 import { until, untilTrue } from "../support/until.ts"
 import { atOnce, within } from "../support/within.ts"
@@ -34,7 +35,7 @@ const serve = (flow: typeof Flow, body: (n: number) => Body, options?: DgenWorkf
   startProcess(flow.toLayer(({ n }) => body(n)), options)
 
 /** Starts each execution in a commit of its own, which fixes their order. */
-const enqueue = (flow: typeof Flow, numbers: ReadonlyArray<number>, options?: DgenWorkflow.StartOptions) =>
+const enqueue = (flow: typeof Flow, numbers: ReadonlyArray<number>, options?: StartOptions) =>
   Effect.forEach(
     numbers,
     (n) => Effect.map(Tenant.transact(DgenWorkflow.startTx(flow, { n }, options)), ({ executionId }) => executionId)

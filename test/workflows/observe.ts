@@ -2,6 +2,7 @@
 import { type Duration, Effect, Latch, Schema } from "effect"
 import { Admin, Backend, BackendError, type DgenWorkflow, Tenant } from "effect-dgen"
 import { DurableClock, DurableDeferred } from "effect/workflow"
+import type { ExecutionStatus } from "../../src/internal/tools/admin/workflows/list.ts"
 import { type Commit, interceptCommits } from "../support/commits.ts"
 import { until } from "../support/until.ts"
 import { type Body, checkWorkflows, define, Gate, openGate, startProcess, step, UNCACHED } from "./support.ts"
@@ -48,7 +49,7 @@ export const start = (n = 1) => Flow.execute({ n }, { discard: true })
 export const detailOf = (n = 1, workflow = Flow) =>
   Effect.flatMap(workflow.executionId({ n }), (id) => Tenant.transact(Admin.workflows.get(workflow._tag, id)))
 
-export const untilStatus = (status: Admin.ExecutionStatus, n = 1, workflow = Flow) =>
+export const untilStatus = (status: ExecutionStatus, n = 1, workflow = Flow) =>
   until(detailOf(n, workflow), (detail) => detail.status === status)
 
 const signalOf = (name: string) => DurableDeferred.make(name, { success: Schema.String })

@@ -5,6 +5,8 @@ import { Admin, Backend, BackendError, DgenPersistence, DgenWorkflow, Tenant } f
 import { PersistedQueue } from "effect/persistence"
 import { Activity, DurableDeferred, DurableQueue, Workflow, type WorkflowEngine } from "effect/workflow"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
+import type { RetryOptions } from "../../src/internal/tools/admin/workflows/retry.ts"
+import type { RetryPlan } from "../../src/internal/tools/admin/workflows/retryPlan.ts"
 import { untilTrue } from "../support/until.ts"
 import {
   aroundCommits,
@@ -26,7 +28,7 @@ import {
 } from "./observe.ts"
 import { type Body, countRows, define, increment, readCounter, startProcess, step, workflowSuite } from "./support.ts"
 
-const retry = (options?: Admin.RetryOptions, workflow = Flow, n = 1) =>
+const retry = (options?: RetryOptions, workflow = Flow, n = 1) =>
   Effect.flatMap(
     workflow.executionId({ n }),
     (id) => Tenant.transact(Admin.workflows.retry(workflow._tag, id, options))
@@ -55,7 +57,7 @@ const failOnce = Effect.fnUntraced(function*(provider: ReturnType<typeof makePro
   return process
 })
 
-const names = ({ repeated }: Admin.RetryPlan) => repeated.map(({ name }) => name)
+const names = ({ repeated }: RetryPlan) => repeated.map(({ name }) => name)
 
 const Suspending = Flow.annotate(Workflow.SuspendOnFailure, true)
 

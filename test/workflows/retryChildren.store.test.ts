@@ -4,6 +4,7 @@ import { Effect, Layer } from "effect"
 import { Admin, DgenPersistence, DgenWorkflow, Tenant } from "effect-dgen"
 import { PersistedQueue } from "effect/persistence"
 import { DurableQueue } from "effect/workflow"
+import type { RetryOptions } from "../../src/internal/tools/admin/workflows/retry.ts"
 import { formatPlan } from "../../src/internal/tools/admin/workflows/retryPlan.ts"
 import { untilTrue } from "../support/until.ts"
 import { Child, concurrently, Flow, inOrder, note, start, untilStatus } from "./observe.ts"
@@ -20,7 +21,7 @@ const element = Effect.as(DurableQueue.process(Charges, {}), "") as Effect.Effec
 const reserve = step([], "reserve")
 const execute = Flow.execute({ n: 1 })
 
-const retry = (options: Admin.RetryOptions) =>
+const retry = (options: RetryOptions) =>
   Effect.flatMap(start(), (id) => Tenant.transact(Admin.workflows.retry("Flow", id, options)))
 
 /** Runs an order until its first shipment has failed. An `unfinished` charge has no worker. */
@@ -43,7 +44,7 @@ const failOrder = Effect.fnUntraced(function*(pay: Body, charge: "refunded" | "u
   return log
 })
 
-const assertNeedsForce = Effect.fnUntraced(function*(options: Admin.RetryOptions, name: string) {
+const assertNeedsForce = Effect.fnUntraced(function*(options: RetryOptions, name: string) {
   const refusal = yield* Effect.flip(retry(options))
   assert.include(refusal as object, { _tag: "OperationRefused", reason: "startedLater" })
   const { refusals } = yield* Admin.workflows.retryAll("Flow", options)

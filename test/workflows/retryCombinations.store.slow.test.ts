@@ -4,12 +4,13 @@ import { Array, Clock, Effect, Latch, Layer, Schema } from "effect"
 import { Admin, DgenPersistence, DgenWorkflow, Tenant } from "effect-dgen"
 import { PersistedQueue } from "effect/persistence"
 import { Activity, DurableQueue, Workflow } from "effect/workflow"
+import type { RetryOptions } from "../../src/internal/tools/admin/workflows/retry.ts"
 import { until, untilTrue } from "../support/until.ts"
 import { within } from "../support/within.ts"
 import { awaitGate, concurrently, detailOf, Flow, inOrder, start, startFlow, untilStatus } from "./observe.ts"
 import { type Body, countRows, openGate, startProcess, step, workflowSuite } from "./support.ts"
 
-const retry = (options?: Admin.RetryOptions, n = 1) =>
+const retry = (options?: RetryOptions, n = 1) =>
   Effect.flatMap(Flow.executionId({ n }), (id) => Tenant.transact(Admin.workflows.retry("Flow", id, options)))
 
 const fails = (n = 1) => Effect.flip(Flow.execute({ n }))

@@ -3,11 +3,12 @@ import { assert } from "@effect/vitest"
 import { Array, Effect, Schedule } from "effect"
 import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
+import type { RetryOptions } from "../../src/internal/tools/admin/workflows/retry.ts"
 import { untilTrue } from "../support/until.ts"
 import { Child, concurrently, detailOf, Flow, inOrder, start, startFlow, undoable, untilStatus } from "./observe.ts"
 import { type Body, increment, readCounter, startProcess, step, workflowSuite } from "./support.ts"
 
-const retry = (options?: Admin.RetryOptions, workflow = Flow) =>
+const retry = (options?: RetryOptions, workflow = Flow) =>
   Effect.flatMap(
     workflow.executionId({ n: 1 }),
     (id) => Tenant.transact(Admin.workflows.retry(workflow._tag, id, options))
@@ -15,9 +16,9 @@ const retry = (options?: Admin.RetryOptions, workflow = Flow) =>
 
 const result = Effect.orElseSucceed(Flow.execute({ n: 1 }), () => "failed")
 
-const rerun = (options: Admin.RetryOptions) => Effect.andThen(retry(options), result)
+const rerun = (options: RetryOptions) => Effect.andThen(retry(options), result)
 
-const refusalOf = (options: Admin.RetryOptions) => Effect.map(Effect.flip(retry(options)), ({ message }) => message)
+const refusalOf = (options: RetryOptions) => Effect.map(Effect.flip(retry(options)), ({ message }) => message)
 
 const keyOf = DgenWorkflow.idempotencyKey
 

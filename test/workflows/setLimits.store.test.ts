@@ -3,6 +3,7 @@ import { assert } from "@effect/vitest"
 import { Effect, Fiber, Latch, Redacted, Schema } from "effect"
 import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
+import type { KeyListOptions } from "../../src/internal/tools/admin/concurrencyKeys/keyList.ts"
 import { until, untilTrue } from "../support/until.ts"
 import { awaitGate, detailOf, Flow, makeGauge, untilStatus } from "./observe.ts"
 import { type Body, defectOf, openGate, startProcess, step, workflowSuite } from "./support.ts"
@@ -28,9 +29,10 @@ const enqueue = (numbers: ReadonlyArray<number>) =>
 const executeAll = (numbers: ReadonlyArray<number>) =>
   Effect.forEach(numbers, (n) => Keyed.execute({ n }), { concurrency: "unbounded" })
 
-const setLimits = (changes: DgenWorkflow.LimitChanges) => transact(DgenWorkflow.setLimits(Keyed, changes))
+const setLimits = (changes: Parameters<typeof DgenWorkflow.setLimits>[1]) =>
+  transact(DgenWorkflow.setLimits(Keyed, changes))
 
-const keysOf = (workflow: string, options?: Admin.KeyListOptions) =>
+const keysOf = (workflow: string, options?: KeyListOptions) =>
   Effect.map(transact(Admin.workflows.keys(workflow, options)), ({ items }) => items)
 
 workflowSuite("limits at run time", (test) => {

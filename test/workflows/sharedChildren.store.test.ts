@@ -3,6 +3,7 @@ import { assert } from "@effect/vitest"
 import { Effect, Exit, Fiber, Latch, Layer, Option } from "effect"
 import { Admin, Backend, DgenWorkflow, Tenant } from "effect-dgen"
 import { Workflow } from "effect/workflow"
+import type { ExecutionStatus } from "../../src/internal/tools/admin/workflows/list.ts"
 import { captureLogs } from "../server/support.ts"
 import { until, untilTrue } from "../support/until.ts"
 import { aroundCommits, awaitGate, awaitSignal, Child, concurrently, detailOf, Flow, inOrder } from "./observe.ts"
@@ -39,7 +40,7 @@ const cancel = (unsafe = false) =>
 const startOther = (body: Body, options?: DgenWorkflow.LayerOptions, workflow = Other) =>
   Effect.tap(startProcess(workflow.toLayer(() => body), options), Other.execute({ n: 1 }, { discard: true }))
 
-const untilOtherIs = (status: Admin.ExecutionStatus) => untilStatus(status, 1, Other)
+const untilOtherIs = (status: ExecutionStatus) => untilStatus(status, 1, Other)
 
 const untilOtherIsGone = until(Effect.flatMap(Other.executionId({ n: 1 }), (id) => Other.poll(id)), Option.isNone)
 

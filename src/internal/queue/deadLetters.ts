@@ -117,8 +117,6 @@ const commitVersion = (id: string): bigint => /^[0-9a-f]{24}$/.test(id) ? BigInt
  * What a requeue of all dead letters has done.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface RequeueAllResult {
   /** The number of dead letters that were moved to the queue. */

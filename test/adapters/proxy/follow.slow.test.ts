@@ -6,6 +6,7 @@ import { FetchHttpClient, HttpClient, HttpEffect, HttpRouter, HttpServer } from 
 import { HttpApiClient, HttpApiError } from "effect/http-api"
 import { RpcClient, RpcSerialization } from "effect/rpc"
 import { TestClock } from "effect/testing"
+import type { FollowOptions } from "../../../src/internal/adapters/proxy/definition/follow.ts"
 import { idle } from "../../support/idle.ts"
 import { Api, Room, Rooms, Routes, Rpcs, sayIn } from "./rooms.ts"
 
@@ -42,7 +43,7 @@ const makeNetwork = Effect.gen(function*() {
 interface Followed {
   readonly view: Stream.Stream<DgenProxy.ViewUpdate<string | null>, { readonly _tag: string }>
   readonly log: (
-    options?: DgenProxy.FollowOptions
+    options?: FollowOptions
   ) => Stream.Stream<DgenProxy.EventsUpdate<string>, { readonly _tag: string }>
 }
 

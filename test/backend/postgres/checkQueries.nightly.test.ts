@@ -2,6 +2,7 @@
 import { assert, it } from "@effect/vitest"
 import { Array, Effect, Layer, Schema, Stream } from "effect"
 import { Admin, DgenServer, Jobs, PostgresBackend, Tenant } from "effect-dgen"
+import type { CheckProgress } from "../../../src/internal/tools/admin/check/finding.ts"
 import { countingProxy } from "./countingProxy.ts"
 import { freshSchema, server } from "./support.ts"
 
@@ -40,7 +41,7 @@ it.live(
       ).pipe(Effect.provide(Layer.provideMerge(Cart.layerHost(behaviour), store(server.url))))
 
       const proxy = yield* countingProxy(server)
-      const reports: Array<Admin.CheckProgress> = []
+      const reports: Array<CheckProgress> = []
       const check = Stream.runCollect(Admin.tenants.check({ onProgress: (progress) => void reports.push(progress) }))
       const url = Object.assign(new URL(server.url), { port: proxy.port }).href
       assert.deepStrictEqual(yield* Effect.provide(check, store(url)), [])
@@ -76,7 +77,7 @@ it.live("the consistency check reads the index entries of a server together", ()
       Effect.provide(Layer.provideMerge(host, store))
     )
     const reports: Array<{ readonly servers: number; readonly queries: number }> = []
-    const onProgress = ({ servers }: Admin.CheckProgress) => void reports.push({ servers, queries: proxy.roundTrips() })
+    const onProgress = ({ servers }: CheckProgress) => void reports.push({ servers, queries: proxy.roundTrips() })
     yield* Effect.provide(Stream.runDrain(Admin.tenants.check({ onProgress })), store)
     const page = reports.findIndex(({ servers }) => servers === 1)
     assert.isAtMost(reports[page]!.queries - reports[page - 1]!.queries, 8)

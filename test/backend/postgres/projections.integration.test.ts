@@ -2,10 +2,11 @@
 import type { PgClient } from "@effect/sql-pg"
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Logger, Schedule, Stream } from "effect"
-import { Admin, type DgenServer, MemoryBackend, PostgresBackend, Tenant } from "effect-dgen"
+import { Admin, MemoryBackend, PostgresBackend, Tenant } from "effect-dgen"
 import { SqlClient } from "effect/sql"
 import { spawn } from "node:child_process"
 import * as path from "node:path"
+import type { SqlProjectionOptions } from "../../../src/internal/server/definition/types/projections.ts"
 import {
   type Batch,
   caughtUp,
@@ -28,7 +29,7 @@ type Handler = (batch: Batch) => Effect.Effect<unknown, unknown, SqlClient.SqlCl
 
 const start = (
   handler: Handler,
-  options: DgenServer.SqlProjectionOptions<SqlClient.SqlClient> = {},
+  options: SqlProjectionOptions<SqlClient.SqlClient> = {},
   url = server.url
 ) => run(Layer.provide(Feed.layerProjectionSql("p", handler, options), [sqlLayer(url), Logger.layer([])]))
 

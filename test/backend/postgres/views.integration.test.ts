@@ -6,6 +6,7 @@ import { Admin, DgenServer, DgenWorkflow, Jobs, PostgresBackend, Tenant, Transac
 import { DurableDeferred } from "effect/workflow"
 import { readText } from "../../../scripts/portable.mjs"
 import { VIEW_NAMES } from "../../../src/internal/backend/postgres/sql/views.ts"
+import type { ElementRow } from "../../../src/internal/tools/admin/problems/problem.ts"
 import { buildTuple } from "../../base/encoding/tuple/arbitrary.ts"
 import { hex } from "../../base/encoding/tuple/support.ts"
 import { seed } from "../../support/seed.ts"
@@ -113,7 +114,7 @@ const as = (role: string, url = server.url) => url.replace("postgres@", `${role}
 
 const millis = (time: DateTime.Utc | undefined) => time === undefined ? null : Math.floor(time.epochMilliseconds)
 
-const plain = ({ json, text }: Admin.ElementRow) => typeof json === "string" ? json : text
+const plain = ({ json, text }: ElementRow) => typeof json === "string" ? json : text
 
 /** Asserts that the columns of a view, as a role that may read nothing else, are those of `expected`. */
 const assertView = Effect.fnUntraced(function*(view: string, expected: ReadonlyArray<Record<string, unknown>>) {

@@ -7,6 +7,7 @@ import { getJobKeys, getModel, withJobScope } from "../../../src/internal/jobs/d
 import { eraseJob } from "../../../src/internal/jobs/storage/removal.ts"
 import { decode, manifestKey } from "../../../src/internal/server/storage/manifest.ts"
 import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
+import type { Value } from "../../../src/internal/tools/admin/display/values.ts"
 import { inTenant, interceptedTenant, makeTests } from "../../server/support.ts"
 import { failWithDefect } from "../../support/defects.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
@@ -240,7 +241,7 @@ storeSuite((name, backend) => {
       for (const id of ids) yield* Effect.andThen(add(id), transact(Work.remove(id)))
       const expected = [["shop", "invoice-7"], 7, ["scan", { text: "0x00ff" }]]
         .map((id) => ({ id, outcome: { _tag: "Removed" } }))
-      const shown = (value: Admin.Value | undefined) => value?._tag === "Shown" ? value.value : value
+      const shown = (value: Value | undefined) => value?._tag === "Shown" ? value.value : value
       const queue = yield* transact(Admin.servers.queue("Chat", tuid))
       assert.deepStrictEqual(queue.items.map(({ payload }) => shown(payload)), expected)
       yield* received

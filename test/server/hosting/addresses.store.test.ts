@@ -2,6 +2,8 @@
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Stream } from "effect"
 import { Admin, Tenant, type Tuple } from "effect-dgen"
+import type { DeadLetterRow } from "../../../src/internal/tools/admin/servers/detail.ts"
+import type { ServerListOptions } from "../../../src/internal/tools/admin/servers/list.ts"
 import { takeRaw } from "../../support/rawQueue.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { atOnce } from "../../support/within.ts"
@@ -52,7 +54,7 @@ storeSuite((store, backend) => {
           yield* Deferred.await(started)
           yield* neighbour.cast("Add", "queued")
           const before = yield* snapshot(neighbours.name)
-          const [{ id }] = before[2].items as [Admin.DeadLetterRow]
+          const [{ id }] = before[2].items as [DeadLetterRow]
 
           const carts = accounts("Cart", kind === "hosted")
           const client = yield* carts.Account.client({ tuid })
@@ -136,7 +138,7 @@ storeSuite((store, backend) => {
           for (const tuid of tuids) yield* (yield* open(tuid)).call("Append", name)
           assert.deepStrictEqual((yield* transact(Account.list())).items, tuids)
         }
-        const listed = (options: Admin.ServerListOptions) =>
+        const listed = (options: ServerListOptions) =>
           Effect.map(
             Stream.runCollect(Admin.servers.listAll(options)),
             (rows) => rows.map(({ definition, tuid }) => [definition, tuid.text])

@@ -5,6 +5,7 @@ import { Admin, Backend, BackendError, DgenServer, Tenant } from "effect-dgen"
 import { hash } from "node:crypto"
 import type { Attempt } from "../../../src/internal/store/transaction/attempt/attempt.ts"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
+import type { StateOptions } from "../../../src/internal/tools/admin/servers/state.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { startConsumer } from "../startConsumer.ts"
 
@@ -306,7 +307,7 @@ storeSuite((name, backend) => {
   })
 
   describe(`${name}: a state in parts`, () => {
-    const part = (options?: Admin.StateOptions) => Tenant.transact(Admin.servers.state("List", tuid, options))
+    const part = (options?: StateOptions) => Tenant.transact(Admin.servers.state("List", tuid, options))
 
     test.slow(
       "the tools report the size of a large state and show all of it in pages",

@@ -13,6 +13,7 @@ import {
   type Tuple
 } from "effect-dgen"
 import { RpcTest } from "effect/rpc"
+import type { TuidPrefix } from "../../../src/internal/server/definition/options.ts"
 import { failWithDefect } from "../../support/defects.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { captureLogs, fastRestart, inTenant, makeTests, otherTenantLayer, until } from "../support.ts"
@@ -143,8 +144,7 @@ storeSuite((name, backend) => {
         1
       ]]
       yield* transact(Effect.forEach(tuids, (tuid) => behaviour.callTx("Add", { tuid })))
-      const list = (prefix: DgenServer.TuidPrefix<typeof tuid>) =>
-        Stream.runCollect(Order.listAll({ prefix, limit: 1 }))
+      const list = (prefix: TuidPrefix<typeof tuid>) => Stream.runCollect(Order.listAll({ prefix, limit: 1 }))
       assert.deepStrictEqual([yield* list([ada]), yield* list([ada, day]), yield* list(tuid)], [tuids.slice(0, 2), [
         tuid
       ], [tuid]])

@@ -2,6 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Cause, Clock, Effect, HashMap, Layer, Logger, Stream } from "effect"
 import { Admin, type Backend, type BackendError, Tenant } from "effect-dgen"
+import type { Finding } from "../../../src/internal/tools/admin/check/finding.ts"
 import { tracked } from "../../support/idle.ts"
 import { withClockOffset } from "../../support/setClock.ts"
 import { withVirtualTime } from "../../support/virtualTime.ts"
@@ -89,7 +90,7 @@ export const withAdvice = <A, E, R>(use: Effect.Effect<A, E, R>) =>
 export const finish = (
   store: Layer.Layer<Backend.Backend, BackendError.BackendError>,
   first: Effect.Effect<unknown, unknown, Backend.Backend>,
-  isExpected: (finding: Admin.Finding) => boolean = () => false
+  isExpected: (finding: Finding) => boolean = () => false
 ) => {
   const assertConsistent = Effect.map(
     Stream.runCollect(Admin.tenants.check()),

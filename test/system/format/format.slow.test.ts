@@ -5,6 +5,7 @@ import { Admin, Backend, MemoryBackend, SqliteBackend, Tenant } from "effect-dge
 import * as path from "node:path"
 import { SummaryCodec } from "../../../src/internal/backend/postgres/notifications/writeSummary.ts"
 import { TABLES } from "../../../src/internal/tools/admin/check/catalog.ts"
+import type { CheckProgress } from "../../../src/internal/tools/admin/check/finding.ts"
 import { fakeLayer, makeFake } from "../../backend/foundationdb/fake.ts"
 import { range, withDriver } from "../../support/driver.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
@@ -99,7 +100,7 @@ describe("the current format", () => {
 
   it.live("the consistency check reports how many servers, rows of definitions and rows of jobs it has checked", () =>
     Effect.gen(function*() {
-      const [dump, reports] = [read("running.txt"), [] as Array<Admin.CheckProgress>]
+      const [dump, reports] = [read("running.txt"), [] as Array<CheckProgress>]
       yield* load([dump])
       const check = Admin.tenants.check({ onProgress: (progress) => void reports.push(progress) })
       yield* Effect.provide(Stream.runDrain(check), Tenant.layer(PATH))

@@ -4,6 +4,9 @@ import { Deferred, Effect, Layer, Option, Redacted, Schema, Stream } from "effec
 import { Admin, DgenServer, Jobs, Tenant, type Transaction, Tuple } from "effect-dgen"
 import { manifestKey } from "../../../src/internal/server/storage/manifest.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
+import type { ScanPage } from "../../../src/internal/tools/admin/operation/scan.ts"
+import type { MessageRow } from "../../../src/internal/tools/admin/servers/detail.ts"
+import type { ServerListOptions, ServerRow } from "../../../src/internal/tools/admin/servers/list.ts"
 import {
   fastRestart,
   inTenant,
@@ -93,7 +96,7 @@ const kinds = {
 }
 
 const transact = <A, E>(effect: Effect.Effect<A, E, Transaction.Transaction>) => Tenant.transact(effect)
-const firstServer = (filter: Admin.ServerListOptions = {}) =>
+const firstServer = (filter: ServerListOptions = {}) =>
   Effect.map(transact(Admin.servers.list(filter)), ({ items }) => items[0])
 /** Asserts that a value has no part that JSON refuses or loses, such as a bigint, a `Map` or `NaN`. */
 const assertSerializable = <A>(value: A): A => {
@@ -198,10 +201,10 @@ storeSuite((store, backend) => {
           const journal = yield* client
           const texts = Array.from({ length: 25 }, (_, i) => `${i}`.padEnd(i === 7 ? 250_000 : 1))
           yield* journal.castAll(texts.map((text) => ["Write", { text }] as const))
-          const found: Array<Admin.MessageRow> = []
+          const found: Array<MessageRow> = []
           let cursor: string | undefined
           do {
-            const page: Admin.Page<Admin.MessageRow> = yield* transact(
+            const page: Admin.Page<MessageRow> = yield* transact(
               Admin.servers.queue(name, tuid, { limit: 4, cursor })
             )
             assert.isAtMost(page.items.length, 4)
@@ -387,14 +390,14 @@ storeSuite((store, backend) => {
         )
         for (
           const filter of [{}, { definition: "Journal" }, { prefix: ["many"] }] satisfies ReadonlyArray<
-            Admin.ServerListOptions
+            ServerListOptions
           >
         ) {
           let scanned = 0
           const found: Array<string> = []
           let cursor: string | undefined
           do {
-            const page: Admin.ScanPage<Admin.ServerRow> = yield* transact(
+            const page: ScanPage<ServerRow> = yield* transact(
               Admin.servers.list({ ...filter, limit: 7, cursor })
             )
             assert.isAtMost(page.items.length, 7)

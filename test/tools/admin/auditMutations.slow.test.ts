@@ -6,6 +6,7 @@ import * as os from "node:os"
 import * as path from "node:path"
 import { OPERATIONS } from "../../../src/internal/tools/admin/allOperations.ts"
 import { runMutation } from "../../../src/internal/tools/admin/audit/auditedMutation.ts"
+import type { AuditRow } from "../../../src/internal/tools/admin/audit/operations.ts"
 import * as Input from "../../../src/internal/tools/admin/operation/input.ts"
 import type { Mutation } from "../../../src/internal/tools/admin/operation/operation.ts"
 import { commandWords } from "../../../src/internal/tools/cli/commands/adminOperations.ts"
@@ -23,7 +24,7 @@ const latest = Effect.map(Tenant.transact(Admin.audit.list({ limit: 1 })), ({ it
 
 /** Asserts that an effect adds exactly one record, which has these fields and no secret. */
 const assertRecords = Effect.fnUntraced(
-  function*<E, R>(effect: Effect.Effect<unknown, E, R>, expected: Partial<Admin.AuditRow>) {
+  function*<E, R>(effect: Effect.Effect<unknown, E, R>, expected: Partial<AuditRow>) {
     const number = ((yield* latest)?.number ?? 0) + 1
     yield* effect
     const record = yield* latest
@@ -33,7 +34,7 @@ const assertRecords = Effect.fnUntraced(
 )
 
 const forEachMutation = Effect.fnUntraced(function*<E, R>(
-  use: (mutation: Mutation, fields: Fields, expected: Partial<Admin.AuditRow>) => Effect.Effect<void, E, R>
+  use: (mutation: Mutation, fields: Fields, expected: Partial<AuditRow>) => Effect.Effect<void, E, R>
 ) {
   assert.sameMembers(Object.keys(CASES), MUTATIONS.map(({ name }) => name))
   yield* seed

@@ -8,6 +8,7 @@ import { Admin, type Backend, DgenServer, Jobs, Tenant, Tuple } from "effect-dge
 import { packValue } from "../../../src/internal/base/encoding/codec.ts"
 import * as Ranges from "../../../src/internal/base/encoding/tuple/ranges.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
+import type { Finding } from "../../../src/internal/tools/admin/check/finding.ts"
 import { fastRestart, makeTests, overwrite, rowsUnder, until } from "../../server/support.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 
@@ -74,7 +75,7 @@ const kinds = {
 }
 
 const findings = Effect.map(Stream.runCollect(Admin.tenants.check()), (found) => Array.from(found))
-const formatFinding = ({ kind, scope, problem }: Admin.Finding) => `${scope} ${kind}: ${problem}`
+const formatFinding = ({ kind, scope, problem }: Finding) => `${scope} ${kind}: ${problem}`
 const assertHealthy = Effect.map(findings, (found) => assert.deepStrictEqual(found.map(formatFinding), []))
 
 /** Prefix of the library's rows in the current tenant. */

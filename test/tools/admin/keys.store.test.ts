@@ -2,6 +2,9 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Option, Schema } from "effect"
 import { Admin, Backend, Jobs, Tenant, type Tuple } from "effect-dgen"
+import type { LimitChanges } from "../../../src/internal/jobs/storage/limits.ts"
+import type { KeyListOptions, KeyRow } from "../../../src/internal/tools/admin/concurrencyKeys/keyList.ts"
+import type { Count } from "../../../src/internal/tools/admin/tenants/stats.ts"
 import { makeTests, otherTenantLayer, until } from "../../server/support.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { virtualOnly } from "../../support/suiteTime.ts"
@@ -23,11 +26,11 @@ const addEach = (keys: ReadonlyArray<Tuple.Element | undefined>, options?: Jobs.
 const add = (key: Tuple.Element | undefined, count = 1, options?: Jobs.AddOptions) =>
   addEach(Array.from({ length: count }, () => key), options)
 
-const listAll = Effect.fnUntraced(function*(options: Admin.KeyListOptions = {}) {
-  const rows: Array<Admin.KeyRow> = []
+const listAll = Effect.fnUntraced(function*(options: KeyListOptions = {}) {
+  const rows: Array<KeyRow> = []
   let cursor: string | undefined
   do {
-    const page: Admin.Page<Admin.KeyRow> = yield* transact(Admin.jobs.keys("mail", { ...options, cursor }))
+    const page: Admin.Page<KeyRow> = yield* transact(Admin.jobs.keys("mail", { ...options, cursor }))
     assert.isAtMost(page.items.length, options.limit ?? 100)
     rows.push(...page.items)
     cursor = page.cursor
@@ -35,10 +38,10 @@ const listAll = Effect.fnUntraced(function*(options: Admin.KeyListOptions = {}) 
   return rows
 })
 
-const formatCount = ({ count, isAtLeast }: Admin.Count) => `${count}${isAtLeast ? "+" : ""}`
+const formatCount = ({ count, isAtLeast }: Count) => `${count}${isAtLeast ? "+" : ""}`
 
 /** Describes each key as "key due/delayed/running reason". */
-const summary = (options?: Admin.KeyListOptions) =>
+const summary = (options?: KeyListOptions) =>
   Effect.map(
     listAll(options),
     (rows) =>
@@ -47,7 +50,7 @@ const summary = (options?: Admin.KeyListOptions) =>
       )
   )
 
-const setLimits = (changes: Jobs.LimitChanges) => transact(Admin.jobs.setLimits("mail", changes))
+const setLimits = (changes: LimitChanges) => transact(Admin.jobs.setLimits("mail", changes))
 
 const accept = Mail.accept({ timeout: 0 })
 const acceptAll = Effect.repeat(accept, { until: Option.isNone })

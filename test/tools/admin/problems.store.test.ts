@@ -3,6 +3,9 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Exit, Layer, Logger, Redacted, References, Schedule, Schema, Scope, Stream } from "effect"
 import { Admin, DgenServer, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
 import { Workflow } from "effect/workflow"
+import type { ProblemOptions } from "../../../src/internal/tools/admin/problems/tenantProblems.ts"
+import type { DurableActionRow } from "../../../src/internal/tools/admin/servers/durableActions.ts"
+import type { ServerListOptions } from "../../../src/internal/tools/admin/servers/list.ts"
 import { inTenant, interceptedTenant, makeTests, otherTenantLayer, until } from "../../server/support.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 
@@ -60,7 +63,7 @@ const hostCarts = (options: DgenServer.HostOptions = {}) =>
 const cast = (id: string | number, tag: "Add" | "Crash" | "Forward" | "Order" | "Close") =>
   Effect.flatMap(Cart.client({ tuid: [id] }), (cart) => cart.cast(tag))
 
-const listStuck = (options: Admin.ServerListOptions = {}) =>
+const listStuck = (options: ServerListOptions = {}) =>
   Effect.map(
     Stream.runCollect(Admin.servers.listAll({ stuck: true, ...options })),
     (rows) => rows.map(({ definition, stuck, tuid }) => `${definition} ${tuid.text} ${stuck}`)
@@ -68,7 +71,7 @@ const listStuck = (options: Admin.ServerListOptions = {}) =>
 
 const untilStuck = (...expected: ReadonlyArray<string>) => until(listStuck(), (found) => `${found}` === `${expected}`)
 
-const tenantProblems = (options?: Admin.ProblemOptions) =>
+const tenantProblems = (options?: ProblemOptions) =>
   Effect.map(
     Admin.tenants.problems(options),
     ({ items }) => items.map(({ _tag, subject }) => `${Admin.formatSubject(subject)}: ${_tag}`)
@@ -341,7 +344,7 @@ storeSuite((store, backend) => {
           const found: Array<string> = []
           let cursor: string | undefined
           do {
-            const page: Admin.Page<Admin.DurableActionRow> = yield* transact(
+            const page: Admin.Page<DurableActionRow> = yield* transact(
               Admin.servers.durableActions("Cart", ["ada"], { cursor, limit })
             )
             found.push(...page.items.map(({ state, tag }) => `${tag} ${state}`))

@@ -4,6 +4,7 @@ import { Array, Effect, Layer, Schema } from "effect"
 import { Admin, DgenPersistence, DgenServer, DgenWorkflow, Tenant } from "effect-dgen"
 import { PersistedQueue } from "effect/persistence"
 import { Activity, DurableClock, Workflow } from "effect/workflow"
+import type { ProblemOptions } from "../../../src/internal/tools/admin/problems/tenantProblems.ts"
 import { redactProblems } from "../../../src/internal/tools/admin/tenants/operations.ts"
 import { addJobs, makeWork, memoryTest as test, StoreCounts } from "../../jobs/queues.ts"
 import { inOtherProcess, openLayer } from "../../jobs/support.ts"
@@ -15,7 +16,7 @@ const Work = makeWork({ maxRunningPerConcurrencyKey: 1 })
 const addJob = transact(Work.add("invoice", "data", { concurrencyKey: "acme" }))
 const hangingWorker = Work.layerWorker(() => Effect.never, { ...NO_GRACE, concurrency: 10 })
 
-const readProblems = (options?: Admin.ProblemOptions) => inOtherProcess(Admin.tenants.problems(options))
+const readProblems = (options?: ProblemOptions) => inOtherProcess(Admin.tenants.problems(options))
 
 /** Returns the warnings and the problems 250 seconds after `start`. */
 const observe = Effect.fnUntraced(function*<E, R>(start: Effect.Effect<unknown, E, R>) {

@@ -4,6 +4,8 @@ import { Effect, Layer, Schema } from "effect"
 import { Admin, type Dashboard, DgenServer, DgenWorkflow, Jobs, Tenant, Tuple } from "effect-dgen"
 import { Workflow } from "effect/workflow"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
+import type { ScheduleRow } from "../../../src/internal/tools/admin/jobs/schedules.ts"
+import type { ExecutionRow } from "../../../src/internal/tools/admin/workflows/list.ts"
 import { linkChild } from "../../../src/internal/workflows/storage/stateMachine.ts"
 import { Current, Unindexed } from "../../server/features/indexes/users.ts"
 import { Order, orderDetail, orderHostLayer, orderRoute, seedBlockedAction } from "./incident.ts"
@@ -187,7 +189,7 @@ describe("dashboard lists of jobs and executions with denied rows", () => {
       }
       const read = yield* viewer(({ workflow }) => workflow?.name === "Denied")
       const { parents } = JSON.parse(yield* read(`workflows.get?workflow=Child&id=${child.id}`))
-      assert.deepStrictEqual(parents.map(({ workflow }: Admin.ExecutionRow) => workflow), ["Visible"])
+      assert.deepStrictEqual(parents.map(({ workflow }: ExecutionRow) => workflow), ["Visible"])
     })
   )
 
@@ -248,7 +250,7 @@ describe("dashboard lists of jobs and executions with denied rows", () => {
       const read = yield* viewer(({ schedule }) => schedule === "hidden")
       const names: Array<string> = []
       for (let query: string | undefined = ""; query !== undefined;) {
-        const { cursor, items }: Admin.Page<Admin.ScheduleRow> = JSON.parse(
+        const { cursor, items }: Admin.Page<ScheduleRow> = JSON.parse(
           yield* read(`schedules.list?limit=1${query}`)
         )
         names.push(items[0]!.name)

@@ -2,6 +2,7 @@
 import { Effect, Layer, Redacted, Schema } from "effect"
 import { Admin, DgenServer, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workflow"
+import type { ExecutionStatus } from "../../../src/internal/tools/admin/workflows/list.ts"
 import { until } from "../../support/until.ts"
 import { XSS_PAYLOAD } from "./support.ts"
 
@@ -56,7 +57,7 @@ export const seedInvoices = Effect.fnUntraced(function*(provider: { readonly isU
   return yield* Effect.as(Effect.forEach(ids, (id) => untilStatus("Invoice", id, "failed")), ids)
 })
 
-export const untilStatus = (workflow: string, id: string, status: Admin.ExecutionStatus) =>
+export const untilStatus = (workflow: string, id: string, status: ExecutionStatus) =>
   until(Tenant.transact(Admin.workflows.get(workflow, id)), (detail) => detail.status === status)
 
 /** Starts the workers and an order, and returns the ids of the order and its shipment once both are suspended. */

@@ -153,6 +153,12 @@ export const ofClients = resultsOfEach({ client, hosted, handle, remote })
 export const ofPromiseClients = resultsOfEach(promised)
 export const ofAdmin = resultsOfEach(Admin)
 export const ofSearch = Admin.search("a")
+export const actionsOfAccount = Admin.durableActions.list(Account)
+export const actionsByName = (name: string) => Admin.durableActions.list(name)
+export const listServers = (options: Parameters<typeof Admin.servers.list>[0]) => Admin.servers.list(options)
+export const statusOf = (id: string) => Effect.map(Admin.workflows.get("Order", id), ({ status }) => status)
+export const subjects = Effect.map(Admin.tenants.problems(), ({ items }) => items.map(({ subject }) => subject))
+export const listed = (states: boolean) => [Account.list({ states }), Account.find("byBalance", { states })] as const
 // The generic constructors of these modules have a useful result only for real arguments, which they get above.
 const otherModules = Struct.omit(Dgen, [
   "Admin",

@@ -1,6 +1,7 @@
 /**
  * With `declaration: true`, the compiler writes out each inferred type that an application exports. It fails if such a type
- * has a name that the `exports` of the package do not reach. The remedy is to export that type from a public module.
+ * has a name that the `exports` of the package do not reach. The remedy is to export that type from a public module,
+ * or to wrap it in `UnstableShape`.
  */
 import { spawnSync } from "node:child_process"
 import * as fs from "node:fs"
@@ -55,6 +56,20 @@ describe("declaration: true", () => {
 
   it("an application can export the library's values with inferred types", () =>
     assertDeclares(fs.readFileSync(path.join(import.meta.dirname, "application.ts"), "utf8")))
+
+  it("a user of a library's declarations gets the types of Admin's results", () => {
+    assertDeclares(`
+      import { Admin, Tenant } from "effect-dgen"
+      export const get = (id: string) => Tenant.transact(Admin.workflows.get("Order", id))`)
+    fs.renameSync(path.join(project, "main.d.ts"), path.join(project, "library.d.ts"))
+    assertDeclares(`
+      import type { DateTime, Effect } from "effect"
+      import type { get } from "./library.js"
+      declare const step: Effect.Success<ReturnType<typeof get>>["steps"]["items"][number]
+      export const startedAt: DateTime.Utc = step.startedAt
+      // @ts-expect-error
+      export const outcome: number | undefined = step.exit?.outcome`)
+  })
 
   it.each(Object.entries(SUBPATHS))(
     "a module that imports only effect-dgen/%s can export its values",

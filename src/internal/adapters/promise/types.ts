@@ -162,12 +162,7 @@ export type JobsClient<A> =
     readonly removeAll: WithOptions<JobType<A>["removeAll"], []>
   }
 
-/**
- * Identifies an execution's deferred, by the token that the workflow made or by the id of the execution.
- *
- * @since 0.1.0
- * @category models
- */
+/** Identifies an execution's deferred, by the token that the workflow made or by the id of the execution. */
 export type DeferredAddress = { readonly token: string } | { readonly executionId: string }
 
 /**

@@ -15,12 +15,7 @@ import { toCronFields } from "./calendar.ts"
 import { cronRecurrence, type DstPolicy, type RecurrenceRule } from "./occurrences.ts"
 import { getZoneOffset, UTC } from "./timeZone.ts"
 
-/**
- * The options that say when a repeating timer or a job schedule is due.
- *
- * @since 0.1.0
- * @category models
- */
+/** The options that say when a repeating timer or a job schedule is due. */
 export interface CronExpressionOptions {
   /**
    * The cron expression. It has five fields (minute, hour, day of the month, month, day of the week) or six (seconds

@@ -126,12 +126,7 @@ export interface ListedJob<out A> {
   readonly remainingParents: number
 }
 
-/**
- * The options of `list`. Without `state`, jobs in all states are listed.
- *
- * @since 0.1.0
- * @category models
- */
+/** The options of `list`. Without `state`, jobs in all states are listed. */
 export interface ListOptions {
   readonly state?: State | undefined
   /**

@@ -16,12 +16,7 @@ import type { MissedPolicy } from "../../base/recurrence/missed.ts"
 import { InvalidOption } from "../definition/errors.ts"
 import { type JobTypeModel, OPTION_PLACES, PRIORITY, validateElement } from "../definition/model.ts"
 
-/**
- * The options of `layerCron`.
- *
- * @since 0.1.0
- * @category models
- */
+/** The options of `layerCron`. */
 export interface CronOptions<A> extends CronExpressionOptions {
   /**
    * The policy for occurrences that passed while no process ran the schedule.

@@ -75,12 +75,7 @@ export interface WorkerOptions {
   readonly shutdownGrace?: Duration.Input | undefined
 }
 
-/**
- * Options of `layerBatchWorker`. Here `concurrency` is the number of batches that run concurrently.
- *
- * @since 0.1.0
- * @category models
- */
+/** Options of `layerBatchWorker`. Here `concurrency` is the number of batches that run concurrently. */
 export interface BatchWorkerOptions extends WorkerOptions {
   /** Maximum number of jobs per batch. Defaults to 100. */
   readonly maxJobs?: number | undefined

@@ -23,12 +23,7 @@ export interface Index<in State, in Tuid = unknown> {
   readonly [TypeId]: { readonly unique: boolean; readonly version: number }
 }
 
-/**
- * The options of `DgenServer.index`.
- *
- * @since 0.1.0
- * @category models
- */
+/** The options of `DgenServer.index`. */
 export interface IndexOptions {
   /** Whether a key can belong to only one server. Default: `false`. */
   readonly unique?: boolean | undefined

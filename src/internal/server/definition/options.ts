@@ -160,12 +160,7 @@ export interface HostedAddress<out Tuid = Tuple.Tuple> {
 export type AddressArgs<NeedsTuid extends boolean, Tuid> = NeedsTuid extends true ? [address: HostedAddress<Tuid>]
   : [address?: Address<Tuid>]
 
-/**
- * The first elements of a tuid, at least one.
- *
- * @since 0.1.0
- * @category types
- */
+/** The first elements of a tuid, at least one. */
 export type TuidPrefix<Tuid> = Tuid extends readonly [infer First, ...infer Rest]
   ? readonly [First] | readonly [First, ...Extract<TuidPrefix<Rest>, ReadonlyArray<unknown>>]
   : Tuid

@@ -17,7 +17,9 @@ const TENANTS_PER_MINUTE = 5
 /** The number of a backend's tenant layers that have background work (`store/processes/registry.ts`). */
 export const pollingTenants = memoizeAcrossCopies("pollingTenants", (_backend: Keyspace["backend"]) => ({ count: 0 }))
 
-export type PollTarget = Pick<Keyspace, "backend" | "prefix"> & { readonly writes?: { readonly count: number } | undefined }
+export type PollTarget = Pick<Keyspace, "backend" | "prefix"> & {
+  readonly writes?: { readonly count: number } | undefined
+}
 
 export class PollGate {
   readonly #target: PollTarget

@@ -23,8 +23,6 @@ import { toEventKey } from "../storage/layout.ts"
  * The options of `compensable`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface CompensableOptions<A, E, R> {
   /** The options of `Activity.retry`. By default, the activity has one attempt. */

@@ -240,8 +240,6 @@ export const findFailedStep = (
  * Work that a retry discards, and that runs again if the function reaches it again.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface RepeatedStep {
   /** An `operation` is a signal, an interrupt or an offer to a queue that the workflow's function has made. */

@@ -16,8 +16,6 @@ import { hasSucceeded, isDiscardedBy, isWork, nameOf, type Recorded, withinOf } 
  * A name that an execution has passed to `DgenWorkflow.idempotencyKey`, and what a retry does with its key.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface RetryKey {
   readonly name: string
@@ -33,8 +31,6 @@ export interface RetryKey {
  * An activity, a child or a queue's element that a compensation has run.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface CompensationStep {
   readonly name: string

@@ -28,8 +28,6 @@ export interface ExecutionEnd<out A, out E> {
  * The options of `startTx`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface StartOptions<A = unknown, E = unknown> {
   /** The time from now until the execution may begin. An interrupt or a `resume` ends the delay, and a signal does not. */

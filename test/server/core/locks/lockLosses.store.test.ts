@@ -6,6 +6,7 @@ import { assert, describe } from "@effect/vitest"
 import { Clock, Deferred, Effect, Exit, Fiber, Option, Scope } from "effect"
 import { Admin, DgenQueue, type DgenServer, Tenant } from "effect-dgen"
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
+import type { LockInfo } from "../../../../src/internal/tools/admin/problems/serverProblems.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { withoutHost } from "../../hostable.ts"
 import {
@@ -313,7 +314,7 @@ storeSuite((name, backend) => {
         const { begun, go, locked } = yield* makeBlockingHandler
         const tenant = yield* CurrentTenant
         const currentLock = Effect.provideService(Effect.map(readLock, Option.getOrThrow), CurrentTenant, tenant)
-        const seen: Array<Admin.LockInfo> = []
+        const seen: Array<LockInfo> = []
         const server = yield* startLockServer((item, state, context) =>
           Effect.andThen(Effect.map(Effect.orDie(currentLock), (lock) => seen.push(lock)), locked(item, state, context))
         )

@@ -2,6 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Schedule, Stream } from "effect"
 import { Admin, type Backend, DgenServer, Tenant, type Tuple } from "effect-dgen"
+import type { ProjectionOptions } from "../../../../src/internal/server/definition/types/projections.ts"
 import { getEventKeys } from "../../../../src/internal/server/features/events/layout.ts"
 import { Deletions } from "../../../../src/internal/server/features/events/projectionRows.ts"
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
@@ -38,7 +39,7 @@ import {
 const ADA = "customer-ada"
 
 /** Returns a projection that records its events, and the tuids of its deletions. */
-const recorder = (name = "p", options: DgenServer.ProjectionOptions = {}) => {
+const recorder = (name = "p", options: ProjectionOptions = {}) => {
   const seen: Array<number | Tuple.Tuple> = []
   const start = Effect.suspend(() =>
     run(Brief.layerProjection(name, (batch) => Effect.sync(() => seen.push(...eventsOf(batch))), {

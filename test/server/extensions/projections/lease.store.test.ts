@@ -7,6 +7,7 @@ import { unpackOrEmpty } from "../../../../src/internal/base/encoding/unpackOrEm
 import { getEventKeys } from "../../../../src/internal/server/features/events/layout.ts"
 import { ProjectionKeys } from "../../../../src/internal/server/features/events/projectionRows.ts"
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
+import type { ProjectionListOptions, ProjectionRow } from "../../../../src/internal/tools/admin/servers/projections.ts"
 import { withoutFallbackTimers } from "../../../support/fallbackTimers.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { untilTrue } from "../../../support/until.ts"
@@ -248,8 +249,8 @@ storeSuite((store, backend) => {
         yield* emit([0])
         for (const name of ["search", "totals"]) yield* run(Feed.layerProjection(name, () => Effect.void))
         yield* run(Other.layerProjection("audit", () => Effect.void))
-        const list = (options: Admin.ProjectionListOptions) => Tenant.transact(Admin.projections.list(options))
-        const names = ({ items }: Admin.Page<Admin.ProjectionRow>) => items.map(({ name }) => name)
+        const list = (options: ProjectionListOptions) => Tenant.transact(Admin.projections.list(options))
+        const names = ({ items }: Admin.Page<ProjectionRow>) => items.map(({ name }) => name)
         const first = yield* list({ limit: 1 })
         const rest = yield* list({ cursor: first.cursor })
         assert.deepStrictEqual([names(first), names(rest), rest.cursor], [["search"], ["totals", "audit"], undefined])

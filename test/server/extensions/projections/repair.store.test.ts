@@ -2,6 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Schedule, Schema } from "effect"
 import { Admin, DgenServer, Tenant } from "effect-dgen"
+import type { ProjectionOptions } from "../../../../src/internal/server/definition/types/projections.ts"
 import { getEventKeys } from "../../../../src/internal/server/features/events/layout.ts"
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
@@ -186,7 +187,7 @@ storeSuite((store, backend) => {
       "a new projection on a trimmed log warns and a removed one fails, unless its layer says where it starts",
       Effect.gen(function*() {
         const logs = captureLogs()
-        const start = (name: string, options?: DgenServer.ProjectionOptions) =>
+        const start = (name: string, options?: ProjectionOptions) =>
           Effect.flatten(Effect.provide(run(Feed.layerProjection(name, () => Effect.void, options)), logs.layer))
         yield* expire([0])
         yield* Effect.all([start("p"), start("p"), start("q", { from: "start" })])

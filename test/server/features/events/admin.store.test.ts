@@ -4,13 +4,14 @@ import { Effect, Layer, Redacted, Schema } from "effect"
 import { Admin, DgenServer, Tenant, Tuple } from "effect-dgen"
 import { EventBodies, getEventLogKeys } from "../../../../src/internal/server/features/events/layout.ts"
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
+import type { EventPageOptions } from "../../../../src/internal/tools/admin/servers/events.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { makeTests, otherTenantLayer, overwrite, rowsUnder } from "../../support.ts"
 import { chats, errorTag, findings, tuid } from "./support.ts"
 
 const { append, read } = chats()
 
-const shown = (options?: Admin.EventPageOptions) =>
+const shown = (options?: EventPageOptions) =>
   Effect.map(
     Tenant.transact(Admin.servers.events("Chat", tuid, options)),
     ({ items }) => items.map(({ event }) => event._tag === "Shown" ? event.value : event._tag)

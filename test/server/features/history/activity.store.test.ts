@@ -5,6 +5,7 @@ import { Admin, BackendError, DgenWorkflow, Jobs, Tenant, Tuple } from "effect-d
 import { Workflow } from "effect/workflow"
 import { accumulateAll, emptyValues, Hour } from "../../../../src/internal/store/monitoring/activityRows.ts"
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
+import type { Activity, ActivityOptions } from "../../../../src/internal/tools/admin/tenants/activity.ts"
 import { withClockOffset } from "../../../support/setClock.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import {
@@ -24,9 +25,9 @@ const HOUR_MILLIS = 3_600_000
 const { addTx, host } = till(0)
 const add = Tenant.transact(addTx(1))
 
-const read = (options?: Admin.ActivityOptions) => Tenant.transact(Admin.tenants.activity(options))
+const read = (options?: ActivityOptions) => Tenant.transact(Admin.tenants.activity(options))
 
-const totals = (options?: Admin.ActivityOptions) =>
+const totals = (options?: ActivityOptions) =>
   Effect.map(read(options), ({ buckets }) => {
     const values = emptyValues()
     for (const bucket of buckets) accumulateAll(values, bucket)
@@ -109,7 +110,7 @@ storeSuite((store, backend) =>
         const cast = till(0).Till.castTx("Put", 1, { tuid: ["ada"] })
         const send = Tenant.transact(Effect.all([cast, cast, cast, Mail.add("a", true), Mail.add("b", true)]))
         yield* withClockOffset({ aheadMillis: -HOUR_MILLIS }, inProcess(send))
-        const assertRamp = ({ buckets }: Admin.Activity, field: "maxQueueWaitMillis" | "maxJobWaitMillis") => {
+        const assertRamp = ({ buckets }: Activity, field: "maxQueueWaitMillis" | "maxJobWaitMillis") => {
           const waits = buckets.map((bucket) => bucket[field]).filter((millis) => millis > 0)
           assert.closeTo(waits.length, 12, 2)
           assert.closeTo(waits[5]! - waits[4]!, 300_000, 0)

@@ -4,6 +4,7 @@ import { Clock, Effect, Fiber, Layer, Redacted, Schema, Stream } from "effect"
 import { Admin, DgenServer, Tenant, Transaction } from "effect-dgen"
 import { StrictMode } from "effect-dgen/testing"
 import { History } from "../../../../src/internal/server/features/history/storage.ts"
+import type { HistoryRow } from "../../../../src/internal/tools/admin/servers/history.ts"
 import { controlledProcess } from "../../../support/commits.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { makeBank } from "../../extensions/transactional/bank.ts"
@@ -237,7 +238,7 @@ storeSuite((store, backend) =>
         const [row] = yield* rows
         assert.notInclude(Buffer.from(row!.value).toString(), "pin-4111")
         assert.isBelow(row!.value.length, 2_000)
-        const [{ payload }] = (yield* historyPage({ values: true })).items as [Admin.HistoryRow]
+        const [{ payload }] = (yield* historyPage({ values: true })).items as [HistoryRow]
         assert.deepNestedInclude(payload, { isTruncated: true, "value.card": "<redacted>" })
       })
     )

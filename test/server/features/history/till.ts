@@ -1,6 +1,8 @@
 /** A definition with a history, in several application versions. */
 import { Effect, Layer, Schedule, Schema } from "effect"
 import { Admin, DgenServer, Tenant } from "effect-dgen"
+import type { PageOptions } from "../../../../src/internal/tools/admin/servers/detail.ts"
+import type { HistoryRow } from "../../../../src/internal/tools/admin/servers/history.ts"
 import { startConsumer } from "../../startConsumer.ts"
 
 export class Refused extends Schema.TaggedError<Refused>()("Refused", {}) {}
@@ -62,10 +64,9 @@ export const till = (history: number) => {
   }
 }
 
-export const historyPage = (options?: Admin.PageOptions) =>
-  Tenant.transact(Admin.servers.history("Till", at.tuid, options))
+export const historyPage = (options?: PageOptions) => Tenant.transact(Admin.servers.history("Till", at.tuid, options))
 
-export const shown = ({ payload }: Admin.HistoryRow) => payload._tag === "Shown" ? payload.value : payload._tag
+export const shown = ({ payload }: HistoryRow) => payload._tag === "Shown" ? payload.value : payload._tag
 
 /** The entries, oldest first, as "tag payload outcome attempts". */
 export const summary = Effect.map(

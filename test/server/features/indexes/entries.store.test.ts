@@ -2,6 +2,7 @@
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Layer, Stream } from "effect"
 import { type Backend, DgenServer, Tenant, Transaction } from "effect-dgen"
+import type { FindOptions } from "../../../../src/internal/server/definition/types/queries.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { atOnce } from "../../../support/within.ts"
 import { startConsumer } from "../../startConsumer.ts"
@@ -13,7 +14,7 @@ const { all, client, emails, User, write } = Current
 const setTags = (name: string, tags: ReadonlyArray<readonly [string, number]>) =>
   Effect.flatMap(client(name), (user) => user.call("SetTags", tags))
 
-const tags = (options?: DgenServer.FindOptions) =>
+const tags = (options?: FindOptions) =>
   Effect.map(all("tags", options), (entries) => entries.map(({ key, tuid }) => [...key, ...tuid].join(" ")))
 
 const isIndexKey = (key: Uint8Array) => /index|catalog/.test(Buffer.from(key).toString("latin1"))

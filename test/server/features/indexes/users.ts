@@ -1,6 +1,8 @@
 /** A definition with indexes, in several application versions, and helpers for the index suites. */
 import { Effect, Exit, Layer, Schema, Scope, Stream } from "effect"
 import { Admin, DgenQueue, DgenServer, Tenant, Transaction, type Tuple } from "effect-dgen"
+import type { IndexOptions } from "../../../../src/internal/server/definition/indexes.ts"
+import type { FindOptions } from "../../../../src/internal/server/definition/types/queries.ts"
 import { inTenant, otherTenantLayer, until } from "../../support.ts"
 
 export const State = Schema.Struct({
@@ -37,7 +39,7 @@ const initialEmail = (tuid: Tuple.Tuple) => String(tuid[0]).startsWith("twin") ?
 
 const versions = new Map<DgenServer.Index<State>, number>()
 
-export const emailIndex = (options?: DgenServer.IndexOptions, normalize = (email: string) => email) => {
+export const emailIndex = (options?: IndexOptions, normalize = (email: string) => email) => {
   const index = DgenServer.index((state: State) => {
     if (state.email === "throw") throw new Error("no such luck")
     if (state.email === "garbage") return [[undefined]] as never
@@ -104,7 +106,7 @@ export const makeUsers = (indexes: Partial<Record<"email" | "tags", DgenServer.I
   })
   const layer = (hostOptions?: DgenServer.HostOptions) =>
     Layer.fresh(Layer.provide(User.layerHost(behaviour, { lockTimeout: "1 minute", ...hostOptions }), locked))
-  const all = (index: "email" | "tags", query?: DgenServer.FindOptions) => Stream.runCollect(User.findAll(index, query))
+  const all = (index: "email" | "tags", query?: FindOptions) => Stream.runCollect(User.findAll(index, query))
   const readEmails = Effect.map(all("email"), (entries) => entries.map(({ key, tuid }) => `${key[0]} ${tuid[0]}`))
   const version = Effect.map(
     Effect.orElseSucceed(Tenant.transact(Admin.indexes.list("User")), () => []),

@@ -2,6 +2,7 @@
 import { Effect, Layer, Redacted, Schedule, Schema, type Scope } from "effect"
 import { Admin, DgenServer, Tenant } from "effect-dgen"
 import { Leases } from "../../../../src/internal/jobs/storage/leaseRecords.ts"
+import type { DurableWorkerOptions } from "../../../../src/internal/server/definition/types/durable.ts"
 import { actionJobType } from "../../../../src/internal/server/features/outbox/storage.ts"
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
 import { fastRestart, rowsUnder } from "../../support.ts"
@@ -168,7 +169,7 @@ export const kinds: { readonly started: Variant; readonly hosted: Variant } = {
 export const startWorker = (
   definition: typeof Mailer,
   recorder: Recorder,
-  options?: DgenServer.DurableWorkerOptions
+  options?: DurableWorkerOptions
 ): Effect.Effect<unknown, DgenServer.InvalidOption, Tenant.Tenant | Scope.Scope> =>
   Layer.build(
     Layer.fresh(definition.layerDurable(options).pipe(Layer.provide(handlerLayers(definition, recorder))))

@@ -1,6 +1,7 @@
 /** The operator, who repairs broken work, purges servers and restores backups. Each repair commits with its journal entry. */
 import { Effect, Random, Schedule } from "effect"
 import { Admin, Tenant, type Transaction } from "effect-dgen"
+import type { Value } from "../../../../src/internal/tools/admin/display/values.ts"
 import type { World } from "../../../../src/testing/Simulation.ts"
 import { Flow, idOfPayload, Work } from "./application.ts"
 import { deathNotice, repair, type Run } from "./journal.ts"
@@ -12,7 +13,7 @@ const SHOWN = { values: true }
 
 type Command = Effect.Effect<unknown, unknown, Transaction.Transaction>
 
-const idOf = ({ payload }: { readonly payload: Admin.Value }): string =>
+const idOf = ({ payload }: { readonly payload: Value }): string =>
   idOfPayload(payload._tag === "Shown" ? payload.value : undefined)
 
 /** Repairs a failing message, or interferes with a healthy one that a host may be handling. */

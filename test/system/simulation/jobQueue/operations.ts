@@ -2,6 +2,7 @@
 import { Clock, Effect, Option, type Random, Schedule, Schema } from "effect"
 import { Jobs, Tenant, type Transaction } from "effect-dgen"
 import type { Rate } from "../../../../src/internal/jobs/definition/model.ts"
+import type { LimitChanges } from "../../../../src/internal/jobs/storage/limits.ts"
 import { type Definition, type Limits, UNDECODABLE } from "./model.ts"
 
 const { transact } = Tenant
@@ -95,7 +96,7 @@ export class Generator {
     return work.add(this.#newId("job"), this.#data(), { ...this.#place(), delay, ...options })
   }
 
-  #changeLimits(scale: number): Jobs.LimitChanges {
+  #changeLimits(scale: number): LimitChanges {
     const { maxRunning, rateLimit } = this.#limits(scale)
     return {
       maxRunning: this.pick([maxRunning, maxRunning, Infinity, null, null]),

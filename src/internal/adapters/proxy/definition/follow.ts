@@ -71,8 +71,6 @@ export interface EventsUpdate<out A> extends Connection {
  * The options of `follow`. Only an event log has `cursor` and `from`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface FollowOptions {
   /** The cursor after which the events begin. */
@@ -90,8 +88,6 @@ export interface FollowOptions {
  * The fields that `follow` passes to its function, which adds them to the request for an event log.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export type FollowStart = Pick<FollowOptions, "cursor" | "from"> & { readonly cursors: true }
 

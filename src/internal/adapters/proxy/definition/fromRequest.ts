@@ -45,8 +45,6 @@ type Source<Value, Address, R> = [Value] extends [never] ? "no exposed message h
  * The option `fromRequest`: for each field, an effect or a function of the request.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export type FromRequest<Message, Field extends string, Address, R> = {
   readonly [F in Field]: NoInfer<Source<FieldType<Message, F>, Address, R>>

@@ -20,8 +20,6 @@ import type { Read } from "./reads.ts"
  * The schemas of a group's views, by name.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export type ViewSchemas = Readonly<Record<string, PureSchema>>
 

@@ -19,8 +19,6 @@ import { type Batch, type Element, END, type OpenReader, toElement } from "./sub
  * uses the services `R` of the authorization middleware.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export type EventMapper<Event, Exposed, R = never> = (
   event: Event,

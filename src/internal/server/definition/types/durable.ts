@@ -87,12 +87,7 @@ export interface DurableContext<out Tuid = Tuple.Tuple> {
   readonly stopSignal: AbortSignal
 }
 
-/**
- * Options of `layerDurable`.
- *
- * @since 0.1.0
- * @category models
- */
+/** Options of `layerDurable`. */
 export interface DurableWorkerOptions {
   /** Maximum number of durable actions with one tag that run at once. Actions of the same server never overlap. Default: 64. */
   readonly concurrency?: number | undefined

@@ -45,8 +45,6 @@ export interface ProjectedDeletion<Tuid = Tuple.Tuple> {
  * The options of a projection. `R` is what `onDelete` requires.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface ProjectionOptions<R = never, Tuid = Tuple.Tuple> {
   /**
@@ -94,8 +92,6 @@ export interface ProjectionOptions<R = never, Tuid = Tuple.Tuple> {
  * The options of `layerProjectionSql`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface SqlProjectionOptions<R = never, Tuid = Tuple.Tuple> extends ProjectionOptions<R, Tuid> {
   /** Time limit for the SQL transaction of one batch, after which the batch fails. Default: 1 minute. */

@@ -59,8 +59,6 @@ const OUTCOMES = [
  * - `removed`: an operator deleted the message from the queue.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export type HistoryOutcome = typeof OUTCOMES[number]
 

@@ -57,25 +57,9 @@ import {
 const MAX_CHUNKS_PER_PAGE = 100
 
 /**
- * The state of a durable action:
- *
- * - `pending`: it waits for its next attempt, or for earlier actions of its server.
- * - `running`: its handler is running.
- * - `finished`: its handler succeeded. Finished actions are retained for one hour.
- * - `dead`: it will not be retried. Dead actions stay until they are requeued or removed.
- *
- * @stability unstable
- * @since 0.1.0
- * @category models
- */
-export type DurableState = State
-
-/**
  * The number of durable actions in each state, over all servers of a definition. An action that waits behind an earlier one is `delayed`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export type DurableCounts = Listing.Counts
 
@@ -83,8 +67,6 @@ export type DurableCounts = Listing.Counts
  * A durable action, as returned by `Admin.durableActions.list`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface DurableAction<out Tag extends string, out Payload> {
   readonly id: string
@@ -93,7 +75,7 @@ export interface DurableAction<out Tag extends string, out Payload> {
   readonly tag: Tag
   /** The payload decoded with the action's schema, or the decoding error. `Redacted` parts stay wrapped. */
   readonly payload: Result.Result<Payload, InvalidPayload>
-  readonly state: DurableState
+  readonly state: State
   readonly attempts: number
   /** The error of the last attempt, or an empty string if it did not fail. */
   readonly error: string
@@ -107,8 +89,6 @@ export interface DurableAction<out Tag extends string, out Payload> {
  * Options of `Admin.durableActions.list`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export type DurableListOptions = Omit<Listing.ListOptions, "prefix">
 

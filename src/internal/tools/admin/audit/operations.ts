@@ -13,6 +13,7 @@ import type { Transaction } from "../../../../Transaction.ts"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import type { Page } from "../../../base/encoding/page.ts"
 import * as Options from "../../../base/options/options.ts"
+import type { UnstableShape } from "../../../base/platform/unstableShape.ts"
 import { toDateTime } from "../../../jobs/definition/model.ts"
 import * as Trail from "../../../store/monitoring/auditRows.ts"
 import * as Table from "../../../store/table/table.ts"
@@ -40,8 +41,6 @@ import { plural, serverSubject, type Subject } from "../problems/problem.ts"
  * `servers.purge` or `jobs.removeAll`, can have done some or all of its work unless it was `denied`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface AuditRow {
   /** Consecutive within a tenant, so a gap means that a record is damaged or was deleted by hand. */
@@ -76,7 +75,7 @@ export interface AuditRow {
 /** The type of `Admin.audit`. */
 export interface AuditAdmin {
   /** Returns a page of records, newest first. `limit` is from 1 to 1,000 and defaults to 100. */
-  readonly list: (options?: ListOptions) => Effect.Effect<Page<AuditRow>, InvalidOption, Transaction>
+  readonly list: (options?: ListOptions) => Effect.Effect<Page<UnstableShape<AuditRow>>, InvalidOption, Transaction>
 
   /**
    * Sets for how long the tenant keeps its records: at least 1 day, and by default 400 days. Deletes all older records, and

@@ -25,8 +25,6 @@ export type FindingKind = "unreadable" | "chunks" | "counter" | "orphan" | "miss
  * definition, or a formatted job type.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface Finding {
   readonly kind: FindingKind
@@ -39,8 +37,6 @@ export interface Finding {
  * The progress of a consistency check.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface CheckProgress {
   /** All rows so far. The check reads them before it begins with the servers. */

@@ -55,8 +55,6 @@ const MAX_BATCHES = 16
  * - `slot`: the key waits for a free slot. Tools do not know the definition, so this includes its limits for the whole type.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface WaitReason {
   readonly kind:
@@ -80,8 +78,6 @@ export interface WaitReason {
  * A concurrency key, as returned by `Admin.jobs.keys` and `Admin.workflows.keys`. Jobs that wait for parents are not counted.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface KeyRow {
   /**
@@ -106,8 +102,6 @@ export interface KeyRow {
  * The options of `Admin.jobs.keys` and `Admin.workflows.keys`. `limit` is from 1 to 1,000 and defaults to 100.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface KeyListOptions extends ListOptions {
   /** Lists only this key, even if it has no jobs. */

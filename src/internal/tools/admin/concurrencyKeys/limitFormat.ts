@@ -15,8 +15,6 @@ import * as Input from "../operation/input.ts"
  * tools do not know, or if there is no pause.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface LimitsRow {
   /** It can be `Infinity`, which JSON writes as `null`. */

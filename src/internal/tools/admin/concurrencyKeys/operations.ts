@@ -9,6 +9,7 @@ import * as Effect from "effect/Effect"
 import type { Transaction } from "../../../../Transaction.ts"
 import * as Tuple from "../../../../Tuple.ts"
 import * as Options from "../../../base/options/options.ts"
+import type { UnstableShape } from "../../../base/platform/unstableShape.ts"
 import { genericJobScope, type JobScope } from "../../../jobs/definition/model.ts"
 import * as Limits from "../../../jobs/storage/limits.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
@@ -36,20 +37,26 @@ export interface KeyAdmin<Name> {
    * after the jobs without a key. A page reads a bounded number of rows, so it can be short or empty and still have a `cursor`.
    * `minDue` finds the large backlogs, and `concurrencyKey` looks up one key.
    */
-  readonly keys: (name: Name, options?: KeyListOptions) => Effect.Effect<ScanPage<KeyRow>, LookupError, Transaction>
+  readonly keys: (
+    name: Name,
+    options?: KeyListOptions
+  ) => Effect.Effect<UnstableShape<ScanPage<KeyRow>>, LookupError, Transaction>
 
   /** Returns the limits that `setLimits` has stored for a concurrency key, or without one for all jobs or executions. */
   readonly getLimits: (
     name: Name,
     options?: Pick<Limits.LimitChanges, "concurrencyKey">
-  ) => Effect.Effect<LimitsRow, LookupError, Transaction>
+  ) => Effect.Effect<UnstableShape<LimitsRow>, LookupError, Transaction>
 
   /**
    * Changes limits like the `setLimits` of a job type, and returns those that are then stored. Invalid limits fail with
    * `InvalidOption`, and change nothing. A workflow with a redacted payload takes only the digest of a key, which `keys` shows.
    * Also pass the digest if the function in `Limits` returns a `Redacted`.
    */
-  readonly setLimits: (name: Name, changes: Limits.LimitChanges) => Effect.Effect<LimitsRow, LookupError, Transaction>
+  readonly setLimits: (
+    name: Name,
+    changes: Limits.LimitChanges
+  ) => Effect.Effect<UnstableShape<LimitsRow>, LookupError, Transaction>
 }
 
 type Owner = OfType | { readonly workflow: string }

@@ -10,8 +10,6 @@ export { elementToJson, formatJson, parseElement, printElement }
  * A tuid in two representations, for display and for programs that do not use this library.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface Tuid {
   /** The tuid as a string that `Admin.parseTuid` accepts. */

@@ -22,8 +22,6 @@ import { toDateTime } from "../../../jobs/definition/model.ts"
  * - `TooLarge`: the value is a state of more than 2 MB, which is read only with the option `full`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export type Value =
   | { readonly _tag: "Shown"; readonly value: unknown; readonly isTruncated: boolean; readonly bytes: number }

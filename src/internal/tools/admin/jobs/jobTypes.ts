@@ -52,8 +52,6 @@ export const MAX_SCHEDULES_PER_PAGE = 1_000
  * A job type, as returned by `Admin.jobs.types`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface JobTypeRow {
   readonly type: ElementRow

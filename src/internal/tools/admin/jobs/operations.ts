@@ -65,8 +65,6 @@ import { warnOfAll, warnOfOne } from "./requeueWarning.ts"
  * A job, as returned by `Admin.jobs.list` and `Admin.jobs.get`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface JobRow extends Omit<Listing.ListedJob<unknown>, "id" | "data" | "concurrencyKey"> {
   readonly type: ElementRow
@@ -84,8 +82,6 @@ export interface JobRow extends Omit<Listing.ListedJob<unknown>, "id" | "data" |
  * Options of `Admin.jobs.list` and `Admin.jobs.listAll`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface JobListOptions extends Listing.ListOptions, ReadOptions {
   /** Reverses the order. Without a `prefix`, dead and finished jobs are then listed newest first. Default: `false`. */
@@ -179,8 +175,6 @@ const DAMAGED_JOB_PROBLEM = "refers to a job whose stored row is damaged. Remove
  * Options of `Admin.jobs.requeue`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface RequeueJobOptions {
   /** The state that the job must be in. Default: pending or dead. */
@@ -260,8 +254,6 @@ const removeJob = onJob(Effect.fnUntraced(function*(jobScope: JobScope, { id, ty
  * Options of `Admin.jobs.requeueAll` and `Admin.jobs.removeAll`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface BulkJobOptions extends Pick<Bulk.BulkOptions<unknown>, "prefix"> {
   /**

@@ -28,8 +28,6 @@ import { jobType, MAX_SCHEDULES_PER_PAGE, type OfType, withExistingType } from "
  * A schedule, as returned by `Admin.schedules.list`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface ScheduleRow {
   /** The job type of the jobs that the schedule adds. */

@@ -9,8 +9,6 @@ import { InvalidOption } from "./errors.ts"
  * Selects one page of a list. Each operation documents its default and maximum `limit`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface ListOptions {
   /** Maximum number of items in the page. */

@@ -50,8 +50,6 @@ export const readAdaptively = <A, E>(
  * A `Page` that also reports how many entries were scanned. It can be empty and still have a `cursor`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface ScanPage<out Row> extends Page<Row> {
   /** The number of entries that were read for this page, including those that a filter excluded. */

@@ -7,8 +7,6 @@ import { elementToJson, printElement, type Tuid } from "../display/tupleSyntax.t
  * A tuple element, such as a job type or a job id, in two representations.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface ElementRow {
   /** The element as a string that `Admin.parseElement` accepts. */
@@ -64,8 +62,6 @@ export type StuckReason =
  * Something that needs an operator's attention.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface Problem<out Tag extends string = StuckReason> {
   readonly _tag: Tag
@@ -87,8 +83,6 @@ export interface Problem<out Tag extends string = StuckReason> {
  * An object in a tenant, or the store that contains it: the subject of a problem, or a result of a search.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export type Subject =
   | { readonly _tag: "Store" }

@@ -34,8 +34,6 @@ import { plural, type Problem, toElementRow } from "./problem.ts"
  * The lock of a server. `tag` and `kind` describe the message that holds it.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface LockInfo {
   /** Identifies this acquisition of the lock, in hexadecimal. */

@@ -79,8 +79,6 @@ import { readUnreadyProblems } from "./unreadyProblems.ts"
  *   run waits for something that is not an event. Only the oldest running executions of each workflow are examined, up to `limit`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface TenantProblem extends
   Problem<
@@ -112,8 +110,6 @@ export interface TenantProblem extends
  * The options of `Admin.tenants.problems`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface ProblemOptions {
   /** The age after which a message, a lock, an event, a due job or timer, or a run without progress counts as a problem. Default: 1 minute. */
@@ -126,8 +122,6 @@ export interface ProblemOptions {
  * The result of `Admin.tenants.problems`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface ProblemReport {
   /** When the search began. */

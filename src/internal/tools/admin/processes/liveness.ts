@@ -22,8 +22,6 @@ import { printElement } from "../display/tupleSyntax.ts"
  * Identifies a process. Each `Tenant.layer` that runs servers, workers or projections counts as one process.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface ProcessRef {
   /** Unique among all processes of the store, in hexadecimal. */

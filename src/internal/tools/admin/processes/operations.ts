@@ -14,6 +14,7 @@ import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import * as Cursor from "../../../base/encoding/cursor.ts"
 import type { Page } from "../../../base/encoding/page.ts"
+import type { UnstableShape } from "../../../base/platform/unstableShape.ts"
 import { genericModel, toDateTime } from "../../../jobs/definition/model.ts"
 import * as Listing from "../../../jobs/operations/list.ts"
 import { Projections } from "../../../server/features/events/projectionRows.ts"
@@ -37,8 +38,6 @@ import { type ProcessRef, readRegistryFrom, type RegisteredProcess, type Registr
  * A process, as returned by `Admin.processes.list`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface ProcessRow extends ProcessRef {
   /** When the process began to run its first server, worker or projection. */
@@ -77,7 +76,7 @@ export interface ProcessAdmin {
    */
   readonly list: (
     options?: Pagination.ListOptions
-  ) => Effect.Effect<Page<ProcessRow>, InvalidOption | BackendError, Tenant>
+  ) => Effect.Effect<Page<UnstableShape<ProcessRow>>, InvalidOption | BackendError, Tenant>
 }
 
 /** Bounds of the search for the locks of one definition. */

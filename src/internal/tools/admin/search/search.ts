@@ -37,8 +37,6 @@ import { findByElement, MAX_ID_BYTES, prefixRange, type Transact, tuidRanges } f
  * The result of `Admin.search`. Exact matches are first.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface SearchResult {
   readonly items: ReadonlyArray<Extract<Subject, { readonly _tag: "Server" | "Job" | "Execution" }>>

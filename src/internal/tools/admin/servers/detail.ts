@@ -44,8 +44,6 @@ const MAX_EXAMINED_MESSAGES = 50
  * Options that control how stored values are shown.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface ReadOptions {
   /** Shows values whose definition has no manifest. They may contain secrets. Default: `false`. */
@@ -58,8 +56,6 @@ export interface ReadOptions {
  * Options for listing a server's queue, dead letters, timers or idempotency records.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface PageOptions extends ReadOptions {
   /** Maximum number of items in the page, from 1 to 200. Default: 50. */
@@ -72,8 +68,6 @@ export interface PageOptions extends ReadOptions {
  * A stored message.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface MessageRow {
   readonly id: string
@@ -110,8 +104,6 @@ export interface MessageRow {
  * A dead letter, as returned by `Admin.deadLetters.list`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface DeadLetterRow extends MessageRow {
   /** When the message was dead-lettered, or `undefined` if the time is unknown. */
@@ -125,8 +117,6 @@ export interface DeadLetterRow extends MessageRow {
  * `undefined`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface TimerRow {
   readonly id: string | undefined
@@ -150,8 +140,6 @@ export interface TimerRow {
  * - `damaged`: the record cannot be decoded.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface IdempotencyKeyRow {
   readonly idempotencyKey: string
@@ -167,8 +155,6 @@ export interface IdempotencyKeyRow {
  * The details of one server, as returned by `Admin.servers.get`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface ServerDetail extends ServerRow {
   /** `undefined` if the server has no state or its header is damaged. */
@@ -193,8 +179,6 @@ export interface ServerDetail extends ServerRow {
  * A summary of a definition's manifest.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface DefinitionInfo {
   readonly name: string

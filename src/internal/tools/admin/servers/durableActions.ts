@@ -15,6 +15,7 @@ import type * as Tuple from "../../../../Tuple.ts"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
 import type { Page } from "../../../base/encoding/page.ts"
 import * as Options from "../../../base/options/options.ts"
+import type { UnstableShape } from "../../../base/platform/unstableShape.ts"
 import { PAGE_LIMIT } from "../../../jobs/operations/list.ts"
 import { readJobManifest } from "../../../jobs/storage/manifest.ts"
 import * as OutboxAdmin from "../../../server/features/outbox/admin.ts"
@@ -40,8 +41,6 @@ import type { ReadOptions } from "./detail.ts"
  * A durable action as it is listed without its definition.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface DurableActionRow extends Omit<OutboxAdmin.DurableAction<string, never>, "tuid" | "payload"> {
   readonly tuid: Tuid
@@ -56,7 +55,7 @@ export interface DurableActionsByName {
   readonly list: (
     definition: string,
     options?: OutboxAdmin.DurableListOptions & ReadOptions
-  ) => Effect.Effect<Page<DurableActionRow>, LookupError, Transaction>
+  ) => Effect.Effect<Page<UnstableShape<DurableActionRow>>, LookupError, Transaction>
   readonly requeue: (
     definition: string,
     id: string

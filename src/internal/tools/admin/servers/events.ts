@@ -20,8 +20,6 @@ import { findServer } from "./list.ts"
  * An event in a server's log, as returned by `Admin.servers.events`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface EventRow {
   /** The same cursor that the application's readers get. */
@@ -36,8 +34,6 @@ export interface EventRow {
  * Options of `Admin.servers.events`. `limit` is from 1 to 1,000, and defaults to 100.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface EventPageOptions extends PageOptions {
   /** Lists the newest events first. Default: `false`. */

@@ -24,8 +24,6 @@ import { findServer } from "./list.ts"
  * A message in a server's history, as returned by `Admin.servers.history`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface HistoryRow {
   /** The message id that the handler received. */

@@ -13,6 +13,7 @@ import type { Transaction } from "../../../../Transaction.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import type { Page } from "../../../base/encoding/page.ts"
 import * as Options from "../../../base/options/options.ts"
+import type { UnstableShape } from "../../../base/platform/unstableShape.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import type { IndexNotReady } from "../../../server/definition/indexes.ts"
 import { dropIndex } from "../../../server/features/indexes/drop.ts"
@@ -38,8 +39,6 @@ import { readDefinitionNames } from "./addressScan.ts"
  * are `unindexed`, or `problems`. Most queries succeed in all but `dropping`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface IndexRow {
   readonly definition: string
@@ -63,8 +62,6 @@ export interface IndexRow {
  * - `unreadableState`: the host cannot decode or migrate the state.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface IndexProblemRow {
   readonly tuid: Tuid
@@ -78,7 +75,7 @@ export interface IndexAdmin {
   /** Returns all registered versions of a definition's indexes, in the order of their registration. */
   readonly list: (
     definition: string
-  ) => Effect.Effect<ReadonlyArray<IndexRow>, InvalidOption | NameNotFound, Transaction>
+  ) => Effect.Effect<ReadonlyArray<UnstableShape<IndexRow>>, InvalidOption | NameNotFound, Transaction>
 
   /**
    * Returns a page of the servers that have a problem in an index, in tuid order. A problem disappears shortly
@@ -89,7 +86,7 @@ export interface IndexAdmin {
     index: string,
     version: number,
     options?: ListOptions
-  ) => Effect.Effect<Page<IndexProblemRow>, InvalidOption | NameNotFound, Transaction>
+  ) => Effect.Effect<Page<UnstableShape<IndexProblemRow>>, InvalidOption | NameNotFound, Transaction>
 
   /**
    * Deletes one version of an index, in bounded transactions that visit every server. If it is interrupted, the index

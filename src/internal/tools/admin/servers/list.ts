@@ -64,8 +64,6 @@ const MAX_PAGE_BYTES = 5_000_000
  * The summary of a server, as returned by `Admin.servers.list`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface ServerRow {
   /** The name of the server's definition. Together with `tuid`, it is the server's address. */
@@ -108,8 +106,6 @@ export interface ServerRow {
  * Options of `Admin.servers.list` and `Admin.servers.listAll`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface ServerListOptions {
   /** Lists only servers of the definition with this name. */

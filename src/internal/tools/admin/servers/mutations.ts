@@ -139,8 +139,6 @@ export const purge = (
  * Options of `Admin.servers.cast`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface CastOptions {
   /** The message's idempotency key, from 1 to 256 bytes. */

@@ -20,6 +20,7 @@ import * as Bytes from "../../../base/encoding/bytes.ts"
 import * as Cursor from "../../../base/encoding/cursor.ts"
 import type { Page } from "../../../base/encoding/page.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
+import type { UnstableShape } from "../../../base/platform/unstableShape.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import { formatProjection } from "../../../server/extensions/projections/cursor.ts"
 import { readBacklog, readIsolated } from "../../../server/extensions/projections/log.ts"
@@ -54,8 +55,6 @@ const MAX_DEFINITIONS = 100
  * The status of a projection.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface ProjectionRow {
   readonly definition: string
@@ -88,8 +87,6 @@ export interface ProjectionRow {
  * The options of `Admin.projections.list`. `limit` is from 1 to 100 and defaults to 100.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface ProjectionListOptions extends Pagination.ListOptions {
   /** Lists only the projections of this definition. */
@@ -110,9 +107,9 @@ export interface ProjectionAdmin {
    */
   readonly list: (
     options?: ProjectionListOptions
-  ) => Effect.Effect<Page<ProjectionRow>, InvalidOption | NameNotFound, Transaction>
+  ) => Effect.Effect<Page<UnstableShape<ProjectionRow>>, InvalidOption | NameNotFound, Transaction>
   /** Returns the lag and the last error of a projection. */
-  readonly get: ProjectionOperation<ProjectionRow>
+  readonly get: ProjectionOperation<UnstableShape<ProjectionRow>>
   /**
    * Restarts a projection at the oldest retained event. A batch in progress is interrupted and cannot store its cursor.
    * Delete what the projection has derived in the same transaction. Fails with `OperationRefused` if retention has deleted

@@ -47,8 +47,6 @@ const STRING_PAGE_CHARS = 20_000
  * Options of `Admin.servers.state`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface StateOptions {
   /** The keys and array indexes that lead to the part. Default: `[]`, the whole state. */
@@ -65,8 +63,6 @@ export interface StateOptions {
  * A part of a state, in the JSON form of its schema. A hidden or unreadable part has the kind `"value"`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface StateNode {
   readonly kind: "object" | "array" | "value"
@@ -80,8 +76,6 @@ export interface StateNode {
  * An entry of an object or an array. Append `key` to the path to request it.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface StateItem extends StateNode {
   readonly key: string
@@ -92,8 +86,6 @@ export interface StateItem extends StateNode {
  * Any other part has a `value`. A long string continues on the next page.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface StatePage extends StateNode, Page<StateItem> {
   readonly path: ReadonlyArray<string>

@@ -29,8 +29,6 @@ import { addUnsampledBacklogs } from "./unsampledBacklogs.ts"
  * Options of `Admin.tenants.activity`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface ActivityOptions {
   /** Only the servers of this definition. Default: the whole tenant. */
@@ -51,8 +49,6 @@ export interface ActivityOptions {
  * oldest message or job, and only the last bucket has the length of the backlog.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface ActivityBucket {
   /** The start of the interval. */
@@ -92,8 +88,6 @@ export interface ActivityBucket {
  * The result of `Admin.tenants.activity`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface Activity {
   readonly intervalMillis: number

@@ -77,8 +77,6 @@ const DEFAULT_PAGE_SIZE = 100
  * Options of `Admin.tenants.list`. `limit` is from 1 to 1,000 and defaults to 100.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface TenantListOptions extends Pagination.ListOptions {
   /** Lists only the tenants below this path. Default: all tenants of the store. */

@@ -40,8 +40,6 @@ const MAX_HOSTS = 1_000
  * A count that stops at 1,000. If `isAtLeast` is true, the actual number is higher.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface Count {
   readonly count: number
@@ -52,8 +50,6 @@ export interface Count {
  * The statistics of one server definition.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface DefinitionRow {
   readonly name: string
@@ -79,8 +75,6 @@ export interface DefinitionRow {
  * The statistics of a tenant, as returned by `Admin.tenants.stats`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface Stats {
   /** When the statistics were read. */

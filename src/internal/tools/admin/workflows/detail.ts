@@ -67,8 +67,6 @@ const UNCLAIMED_MILLIS = 10_000
  * - `queueElement`: the job of the `DurableQueue` element that the execution waits for is dead or was removed.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface ExecutionProblem {
   readonly kind: "noWorker" | "paused" | "retrying" | "stopped" | "blocked" | "noJob" | "queueElement"
@@ -79,8 +77,6 @@ export interface ExecutionProblem {
  * An execution, as returned by `Admin.workflows.get`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface ExecutionDetail extends List.ExecutionRow {
   readonly payload: Value

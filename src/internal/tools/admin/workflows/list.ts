@@ -64,8 +64,6 @@ export type ExecutionStatus = "running" | "suspended" | "stopped" | "succeeded" 
  * A workflow with the numbers of its stored executions.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface WorkflowRow {
   readonly name: string
@@ -84,8 +82,6 @@ export interface WorkflowRow {
  * An execution of a workflow.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface ExecutionRow {
   readonly workflow: string
@@ -107,8 +103,6 @@ export interface ExecutionRow {
  * The options of `Admin.workflows.list`. `limit` is from 1 to 1,000 and defaults to 100.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface ExecutionListOptions extends Pagination.ListOptions {
   /** Lists only the executions of this workflow. It is required in a tenant with more than 500 workflows. */

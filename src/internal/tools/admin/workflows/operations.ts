@@ -14,6 +14,7 @@ import type { Transaction } from "../../../../Transaction.ts"
 import type * as Tuple from "../../../../Tuple.ts"
 import type { OperationRefused } from "../../../base/diagnostics/operationRefused.ts"
 import type { Page } from "../../../base/encoding/page.ts"
+import type { UnstableShape } from "../../../base/platform/unstableShape.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../../../store/transaction/chunks.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
@@ -45,17 +46,19 @@ export interface WorkflowAdmin extends KeyAdmin<string> {
    * Returns a page of the workflows that a process has registered or started, in order of name, with their numbers of
    * executions by status. `limit` is from 1 to 100 and defaults to 25.
    */
-  readonly types: (options?: ListOptions) => Effect.Effect<Page<List.WorkflowRow>, InvalidOption, Transaction>
+  readonly types: (
+    options?: ListOptions
+  ) => Effect.Effect<Page<UnstableShape<List.WorkflowRow>>, InvalidOption, Transaction>
 
   /** Returns a page of executions, latest start first, optionally of one workflow, one status and a range of start times. */
   readonly list: (
     options?: List.ExecutionListOptions
-  ) => Effect.Effect<Page<List.ExecutionRow>, LookupError, Transaction>
+  ) => Effect.Effect<Page<UnstableShape<List.ExecutionRow>>, LookupError, Transaction>
 
   /** Streams all executions that `list` would return. Each page is read in its own transaction. */
   readonly listAll: (
     options?: List.ExecutionListOptions
-  ) => Stream.Stream<List.ExecutionRow, LookupError | BackendError, Tenant>
+  ) => Stream.Stream<UnstableShape<List.ExecutionRow>, LookupError | BackendError, Tenant>
 
   /**
    * Returns a page of the executions that the handlers and actions of a server have started, latest start first. They stay
@@ -65,10 +68,12 @@ export interface WorkflowAdmin extends KeyAdmin<string> {
     definition: string,
     tuid: Tuple.Tuple,
     options?: ListOptions
-  ) => Effect.Effect<Page<List.ExecutionRow>, InvalidOption, Transaction>
+  ) => Effect.Effect<Page<UnstableShape<List.ExecutionRow>>, InvalidOption, Transaction>
 
   /** Returns the executions that have this id or idempotency key, in the first 500 workflows. */
-  readonly find: (id: string) => Effect.Effect<ReadonlyArray<List.ExecutionRow>, InvalidOption, Transaction>
+  readonly find: (
+    id: string
+  ) => Effect.Effect<ReadonlyArray<UnstableShape<List.ExecutionRow>>, InvalidOption, Transaction>
 
   /**
    * Returns an execution with its payload, result, waits, parents and steps, and the reason if it makes no progress.
@@ -78,7 +83,7 @@ export interface WorkflowAdmin extends KeyAdmin<string> {
     workflow: string,
     id: string,
     options?: PageOptions
-  ) => Effect.Effect<ExecutionDetail, LookupError, Transaction>
+  ) => Effect.Effect<UnstableShape<ExecutionDetail>, LookupError, Transaction>
 
   /**
    * Requests an interrupt, like the workflow's `interrupt`, or like `interruptUnsafe` with `unsafe: true`. A process
@@ -119,7 +124,7 @@ export interface WorkflowAdmin extends KeyAdmin<string> {
     workflow: string,
     id: string,
     options?: Retry.RetryOptions
-  ) => Effect.Effect<RetryPlan, LookupError | OperationRefused, Transaction>
+  ) => Effect.Effect<UnstableShape<RetryPlan>, LookupError | OperationRefused, Transaction>
 
   /**
    * Stops the unfinished executions that have recorded an activity, each in its own transaction, and returns their number. No
@@ -141,7 +146,7 @@ export interface WorkflowAdmin extends KeyAdmin<string> {
   readonly retryAll: (
     workflow: string,
     options?: Retry.RetryAllOptions
-  ) => Effect.Effect<Retry.RetryAllResult, LookupError | BackendError, Tenant>
+  ) => Effect.Effect<UnstableShape<Retry.RetryAllResult>, LookupError | BackendError, Tenant>
 
   /**
    * Permanently deletes an execution with its history and its job. Its id can then start a new execution. Its children

@@ -122,8 +122,6 @@ const retryRefused = (
  * The options of `Admin.workflows.retry`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface RetryOptions {
   /** The name of the first step to discard, with all its attempts. Defaults to the step that has failed. */
@@ -298,8 +296,6 @@ const retryAs = Effect.fnUntraced(function*({ dryRun, id, workflow, ...options }
  * The options of `Admin.workflows.retryAll`. A time that is present but `undefined` fails with `InvalidOption`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface RetryAllOptions extends RetryOptions {
   /**
@@ -317,8 +313,6 @@ export interface RetryAllOptions extends RetryOptions {
  * What `Admin.workflows.retryAll` has done, or would do in a dry run.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface RetryAllResult {
   readonly retried: number

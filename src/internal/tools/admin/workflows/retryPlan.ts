@@ -17,8 +17,6 @@ import { printElement } from "../display/tupleSyntax.ts"
  * What a retry does, as returned by `Admin.workflows.retry`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface RetryPlan {
   /** The first discarded step. It is `undefined` if no step has failed, so that only the function runs again. */

@@ -45,8 +45,6 @@ const FRAME = /^\s+at (?!.*node_modules[/\\]effect[/\\])/
  * How an execution, an activity or a deferred ended.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface ExitRow {
   readonly outcome: "succeeded" | "failed" | "died" | "interrupted"
@@ -67,8 +65,6 @@ export interface ExitRow {
  * - A `patch` is the marker of an execution for which `DgenWorkflow.patched` is true.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface StepRow {
   readonly kind: "activity" | "sleep" | "deferred" | "child" | "patch"

@@ -22,8 +22,6 @@ import { forEachExecution } from "./list.ts"
  * The options of `Admin.workflows.stopAll`. A time that is present but `undefined` fails with `InvalidOption`.
  *
  * @stability unstable
- * @since 0.1.0
- * @category models
  */
 export interface StopAllOptions {
   /** Selects only the executions in which an attempt of the activity ended at or after this time. */

@@ -8,6 +8,7 @@ import * as Admin from "../../../../Admin.ts"
 import * as Tenant from "../../../../Tenant.ts"
 import { formatDuration } from "../../admin/display/format.ts"
 import { parseElementArgument } from "../../admin/display/tupleSyntax.ts"
+import type { ActivityBucket } from "../../admin/tenants/activity.ts"
 import * as Arguments from "../arguments.ts"
 import { inTenant } from "../stores.ts"
 import { writeTable } from "../terminal/values.ts"
@@ -15,7 +16,7 @@ import { writeTable } from "../terminal/values.ts"
 const formatWait = (millis: number): string => millis < 1_000 ? `${millis}ms` : formatDuration(millis)
 
 /** The title of each field, and its format if it is not a count. */
-const FIELDS: ReadonlyArray<readonly [string, Exclude<keyof Admin.ActivityBucket, "startedAt">, typeof formatWait?]> = [
+const FIELDS: ReadonlyArray<readonly [string, Exclude<keyof ActivityBucket, "startedAt">, typeof formatWait?]> = [
   ["MESSAGES", "messages"],
   ["CRASHES", "crashes"],
   ["DEAD LETTERS", "deadLetters"],
@@ -47,7 +48,7 @@ export const activityCommand = Command.make(
     const { buckets } = yield* inTenant(options, Tenant.transact(read))
     // Omit the fields that are always 0, except the number of messages.
     const shown = FIELDS.filter(([, field]) => field === "messages" || buckets.some((bucket) => bucket[field] > 0))
-    const cells = (row: Admin.ActivityBucket) =>
+    const cells = (row: ActivityBucket) =>
       shown.map(([title, field, format]) => [title, format?.(row[field]) ?? row[field]])
     yield* writeTable(buckets, (row) => ({ FROM: row.startedAt, ...Object.fromEntries(cells(row)) }), { json })
   })

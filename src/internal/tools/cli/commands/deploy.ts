@@ -61,7 +61,7 @@ const writeReport = Effect.fnUntraced(function*({ checked, findings, isSampled, 
   if (findings.length === 0) yield* writeLine("no findings")
 })
 
-const checkWithProgress = (layer: Layer.Layer<never, never, Tenant>, options: Deployment.Options) =>
+const checkWithProgress = (layer: Layer.Layer<never, never, Tenant>, options: Parameters<typeof Deployment.check>[1]) =>
   withProgress(Effect.fnUntraced(function*(bar) {
     yield* writeNote("checking the layer against the stored work")
     bar.show("building the layer")

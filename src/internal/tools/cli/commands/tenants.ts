@@ -8,10 +8,12 @@ import * as Effect from "effect/Effect"
 import * as Stream from "effect/Stream"
 import * as Admin from "../../../../Admin.ts"
 import * as Tenant from "../../../../Tenant.ts"
+import type { CheckProgress, Finding } from "../../admin/check/finding.ts"
 import { formatCount, formatTime } from "../../admin/display/format.ts"
 import { jobTypeOperations } from "../../admin/jobs/jobTypes.ts"
 import { pages } from "../../admin/operation/operation.ts"
 import { collect } from "../../admin/operation/scan.ts"
+import type { DefinitionRow, Stats } from "../../admin/tenants/stats.ts"
 import { workflowOperations } from "../../admin/workflows/operations.ts"
 import * as Arguments from "../arguments.ts"
 import { CheckFailed } from "../errors.ts"
@@ -34,12 +36,12 @@ const tenants = Command.make(
   }, Effect.scoped)
 ).pipe(Command.withDescription("List the tenants of a store"))
 
-const formatKind = ({ manifest }: Admin.DefinitionRow): string => {
+const formatKind = ({ manifest }: DefinitionRow): string => {
   if (manifest === undefined) return "?"
   return manifest.hosted ? "hosted" : "started"
 }
 
-const definitionColumns = (row: Admin.DefinitionRow) => ({
+const definitionColumns = (row: DefinitionRow) => ({
   DEFINITION: row.name,
   KIND: formatKind(row),
   SERVERS: row.servers,
@@ -58,7 +60,7 @@ const stats = Command.make(
     const { items: workflows } = yield* collect(pages(workflowOperations.types, {}), {})
     let { at, cursor, definitions, sizeBytes } = yield* Tenant.transact(Admin.tenants.stats())
     while (cursor !== undefined) {
-      const nextPage: Admin.Stats = yield* Tenant.transact(Admin.tenants.stats({ cursor }))
+      const nextPage: Stats = yield* Tenant.transact(Admin.tenants.stats({ cursor }))
       definitions = definitions.concat(nextPage.definitions)
       cursor = nextPage.cursor
     }
@@ -77,7 +79,7 @@ const stats = Command.make(
   }, (print, options) => inTenant(options, print))
 ).pipe(Command.withDescription("Show summary statistics for a tenant"))
 
-const findingColumns = (row: Admin.Finding) => ({
+const findingColumns = (row: Finding) => ({
   KIND: row.kind,
   SCOPE: row.scope,
   SUBJECT: row.subject,
@@ -92,7 +94,7 @@ const check = Command.make(
     let checked = ""
     let problems = 0
     yield* withProgress((bar) => {
-      const onProgress = ({ definitions, jobs, rows, servers }: Admin.CheckProgress) => {
+      const onProgress = ({ definitions, jobs, rows, servers }: CheckProgress) => {
         const count = (value: number, unit: string) => `${value.toLocaleString("en")} ${unit}`
         checked = `${count(servers, "servers")}, ${count(definitions, "index entries")}, ${count(jobs, "job rows")}`
         bar.show(`checked ${count(rows, "rows")} and ${count(servers, "servers")}`)

@@ -5,14 +5,14 @@
 import * as Clock from "effect/Clock"
 import * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
-import type * as Admin from "../../../../Admin.ts"
 import { formatCount, formatTime } from "../../admin/display/format.ts"
 import { formatJson } from "../../admin/display/tupleSyntax.ts"
+import type { Value } from "../../admin/display/values.ts"
 import type { Cell } from "../../admin/operation/operation.ts"
 import { CurrentOutput, formatTable, write, writeJsonLines } from "./output.ts"
 
 /** Formats a value on one line. */
-export const formatValueInline = (value: Admin.Value | undefined): string => {
+export const formatValueInline = (value: Value | undefined): string => {
   if (value === undefined) return ""
   switch (value._tag) {
     case "Shown":
@@ -27,7 +27,7 @@ export const formatValueInline = (value: Admin.Value | undefined): string => {
 }
 
 /** Formats a value on several lines, and notes if it is truncated or why it is hidden. */
-export const formatValueBlock = (value: Admin.Value): string => {
+export const formatValueBlock = (value: Value): string => {
   if (value._tag === "Shown") return `${formatJson(value.value, 2)}${value.isTruncated ? "\n(truncated)" : ""}`
   if (value._tag === "TooLarge") {
     return `(${

@@ -3,8 +3,10 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Admin from "../../../../Admin.ts"
 import { printElement } from "../../admin/display/tupleSyntax.ts"
+import type { ListOptions } from "../../admin/operation/listOptions.ts"
 import { execute, pages } from "../../admin/operation/operation.ts"
 import { collect } from "../../admin/operation/scan.ts"
+import type { Subject } from "../../admin/problems/problem.ts"
 import { processOperations } from "../../admin/processes/operations.ts"
 import { tenantOperations } from "../../admin/tenants/operations.ts"
 import { view } from "../commands/adminOperations.ts"
@@ -13,7 +15,7 @@ import { write, writeJson, writeJsonLines, writeLine, writeNote } from "../termi
 import { writeProblem } from "./problem.ts"
 
 /** Commands take the id of an execution, but people know its key. */
-const formatTitle = (subject: Admin.Subject): string =>
+const formatTitle = (subject: Subject): string =>
   Admin.formatSubject(subject) + ("idempotencyKey" in subject ? `, key ${printElement(subject.idempotencyKey)}` : "")
 
 const problems = view(
@@ -35,7 +37,7 @@ const problems = view(
 const processes = view(
   processOperations.list,
   Effect.fnUntraced(function*(input, { json, limit }) {
-    const bounds = { limit, cursor: (input as Admin.ListOptions).cursor }
+    const bounds = { limit, cursor: (input as ListOptions).cursor }
     const { cursor, items } = yield* collect(pages(processOperations.list, input), bounds)
     if (cursor !== undefined) yield* writeNote(`There are more processes: pass --all, or --cursor ${cursor}`)
     if (json) return yield* writeJsonLines(items)

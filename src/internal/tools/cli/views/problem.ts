@@ -3,14 +3,14 @@
  * shell, so that an operator can paste them into the command that repairs it.
  */
 import * as Effect from "effect/Effect"
-import type * as Admin from "../../../../Admin.ts"
 import { quoteArgument } from "../../../base/diagnostics/sanitize.ts"
 import { formatAge } from "../../admin/display/format.ts"
+import type { Problem } from "../../admin/problems/problem.ts"
 import { type Output, writeLine } from "../terminal/output.ts"
 
 /** Prints up to `errorLines` lines of the problem's error. */
 export const writeProblem = (
-  { _tag, description, error, job, messageId, remedy, startedAt }: Admin.Problem<string>,
+  { _tag, description, error, job, messageId, remedy, startedAt }: Problem<string>,
   now: number,
   errorLines: number
 ): Effect.Effect<void, never, Output> => {

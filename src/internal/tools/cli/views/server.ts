@@ -3,11 +3,11 @@
  * repair it. `servers kill` also waits until the server's events are deleted.
  */
 import * as Effect from "effect/Effect"
-import type * as Admin from "../../../../Admin.ts"
 import { quoteArgument } from "../../../base/diagnostics/sanitize.ts"
 import { cleanKilledEvents } from "../../../server/features/events/maintenance.ts"
 import { CurrentTenant } from "../../../store/tenant/service.ts"
 import { formatAge, formatAgo, formatTime } from "../../admin/display/format.ts"
+import type { ServerDetail } from "../../admin/servers/detail.ts"
 import { serverOperations } from "../../admin/servers/operations.ts"
 import { detailView, printMutation, view } from "../commands/adminOperations.ts"
 import { type Field, toLines, write, writeFields } from "../terminal/output.ts"
@@ -18,7 +18,7 @@ const MAX_ERROR_LINES = 30
 
 /** The first lines for a server with a failing message: its error and the repair commands. */
 const failingMessageFields = (
-  { definition, failingMessage, tuid }: Admin.ServerDetail,
+  { definition, failingMessage, tuid }: ServerDetail,
   now: number
 ): ReadonlyArray<Field> => {
   if (failingMessage === undefined) return []
@@ -37,12 +37,12 @@ const failingMessageFields = (
   ]
 }
 
-const formatDefinition = ({ definition, hosted }: Admin.ServerDetail): string => {
+const formatDefinition = ({ definition, hosted }: ServerDetail): string => {
   if (hosted === undefined) return `${definition} (no manifest)`
   return hosted ? `${definition} (hosted)` : definition
 }
 
-const detailFields = (detail: Admin.ServerDetail, now: number): ReadonlyArray<Field> => {
+const detailFields = (detail: ServerDetail, now: number): ReadonlyArray<Field> => {
   const { alarmAt, lock, lockedMessage: locked, oldestAt, stateVersion } = detail
   const held = lock && `${lock.tag} (${lock.kind}), for ${formatAge(lock.acquiredAt, now)}`
   const [size, maxSize] = [detail.stateSize, detail.stateSizeLimit].map((bytes) => bytes?.toLocaleString("en"))

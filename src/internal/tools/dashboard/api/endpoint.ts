@@ -7,12 +7,12 @@
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import type * as Admin from "../../../../Admin.ts"
 import type { Tenant } from "../../../../Tenant.ts"
 import * as Tuple from "../../../../Tuple.ts"
 import { validateTuid } from "../../../server/storage/tuid.ts"
 import { parseElement } from "../../admin/display/tupleSyntax.ts"
 import type { Failure } from "../../admin/operation/operation.ts"
+import type { Subject as ProblemSubject } from "../../admin/problems/problem.ts"
 import { RequestError, type Subject } from "./authorization.ts"
 import type { CursorCipher } from "./cursors.ts"
 import type { Samples } from "./samples.ts"
@@ -33,7 +33,7 @@ export interface RunContext {
   readonly jobServers: (
     type: Tuple.Element,
     id: Tuple.Element
-  ) => Effect.Effect<ReadonlyArray<Admin.Subject>, Failure>
+  ) => Effect.Effect<ReadonlyArray<ProblemSubject>, Failure>
   /** Returns whether the requester may also run another query. Use it before returning data outside the target. */
   readonly mayRead: (operation: QueryOperation, target: Target) => Effect.Effect<boolean>
 }

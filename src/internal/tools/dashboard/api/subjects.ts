@@ -4,13 +4,13 @@
  * policy that denies `servers.get` for a server thus also hides it from lists and searches.
  */
 import * as Effect from "effect/Effect"
-import type * as Admin from "../../../../Admin.ts"
 import { ownerOf } from "../../admin/jobs/jobTypes.ts"
 import { mayReadEach, type NamedJob, type ServerPart } from "../../admin/operation/operation.ts"
+import type { Subject } from "../../admin/problems/problem.ts"
 import { parseAddress, parseElementField, type RunContext } from "./endpoint.ts"
 
 /** Returns whether the requester may open the page of a subject. A subject whose name cannot be parsed is denied. */
-export const mayOpen = (context: RunContext, subject: Admin.Subject | NamedJob | ServerPart): Effect.Effect<boolean> =>
+export const mayOpen = (context: RunContext, subject: Subject | NamedJob | ServerPart): Effect.Effect<boolean> =>
   Effect.gen(function*() {
     const { mayRead } = context
     switch (subject._tag) {

@@ -9,8 +9,8 @@ import * as Effect from "effect/Effect"
 import * as Admin from "../../../../Admin.ts"
 import { transact } from "../../../../Tenant.ts"
 import { adaptively, collect } from "../../admin/operation/scan.ts"
-import { serverPageReader } from "../../admin/servers/list.ts"
-import { readDefinitions } from "../../admin/tenants/stats.ts"
+import { serverPageReader, type ServerRow } from "../../admin/servers/list.ts"
+import { type DefinitionRow, readDefinitions } from "../../admin/tenants/stats.ts"
 
 /** The time limit for all definitions together. Once it has passed, each remaining scan reads only one page. */
 const TIME_LIMIT_MILLIS = 3_000
@@ -36,11 +36,11 @@ export const readJobTypes = (cursor?: string) => transact(Admin.jobs.types({ lim
 
 export const readWorkflows = (cursor?: string) => transact(Admin.workflows.types({ cursor }))
 
-const readTotals = Effect.fnUntraced(function*(row: Omit<Admin.DefinitionRow, "sizeBytes">, timeLimitMillis: number) {
+const readTotals = Effect.fnUntraced(function*(row: Omit<DefinitionRow, "sizeBytes">, timeLimitMillis: number) {
   const { hosts, manifest, name, ready, servers } = row
   const candidates = adaptively(SERVERS_PER_PAGE, serverPageReader({ definition: name, candidates: true }))
   const { cursor, items } = yield* collect(candidates, { timeLimitMillis, scanLimit: MAX_SERVERS })
-  const sum = (count: (row: Admin.ServerRow) => number) => items.reduce((total, row) => total + count(row), 0)
+  const sum = (count: (row: ServerRow) => number) => items.reduce((total, row) => total + count(row), 0)
   const oldestAt = Math.min(...items.map((row) => row.oldestAt?.epochMilliseconds ?? Infinity))
   return {
     name,

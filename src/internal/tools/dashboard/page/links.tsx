@@ -1,6 +1,7 @@
 // Links to the dashboard's pages of servers, jobs and the other objects of a tenant, so that all views name them alike.
 // A `Subject` is any such object, as a problem or a search result refers to it.
-import type { ProcessRef, Subject } from "../../../../Admin.ts"
+import type { Subject } from "../../admin/problems/problem.ts"
+import type { ProcessRef } from "../../admin/processes/liveness.ts"
 import { Badge } from "./components.tsx"
 import { routeUrl } from "./route.ts"
 

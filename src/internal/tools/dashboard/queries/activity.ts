@@ -6,9 +6,10 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import * as Admin from "../../../../Admin.ts"
 import { transact } from "../../../../Tenant.ts"
+import type { ActivityBucket, ActivityOptions } from "../../admin/tenants/activity.ts"
 import { badRequest, type Endpoint, query } from "../api/endpoint.ts"
 
-export type ActivityField = Exclude<keyof Admin.ActivityBucket, "startedAt">
+export type ActivityField = Exclude<keyof ActivityBucket, "startedAt">
 
 export interface ActivityPage {
   readonly now: number
@@ -17,12 +18,12 @@ export interface ActivityPage {
   readonly buckets: ReadonlyArray<{ readonly at: number } & { readonly [Field in ActivityField]?: number }>
 }
 
-const RANGES = new Map<string, Admin.ActivityOptions>([
+const RANGES = new Map<string, ActivityOptions>([
   ["day", { window: "24 hours", interval: "5 minutes" }],
   ["hour", { window: "1 hour", interval: "1 minute" }]
 ])
 
-const readPage = Effect.fnUntraced(function*(options: Admin.ActivityOptions) {
+const readPage = Effect.fnUntraced(function*(options: ActivityOptions) {
   const { buckets, intervalMillis } = yield* transact(Admin.tenants.activity(options))
   const page: ActivityPage = {
     now: yield* Clock.currentTimeMillis,

@@ -6,16 +6,18 @@ import * as Effect from "effect/Effect"
 import * as Schema from "effect/Schema"
 import * as Admin from "../../../../Admin.ts"
 import { transact } from "../../../../Tenant.ts"
+import type { Value } from "../../admin/display/values.ts"
+import type { StateItem, StateNode } from "../../admin/servers/state.ts"
 import { badRequest, type Endpoint, parseAddress, query } from "../api/endpoint.ts"
 
 /** An entry of an object or an array. `key` is `undefined` for a part that is a single value. */
 export type StateEntry =
   | { readonly _tag: "Shown"; readonly key: string | undefined; readonly value: unknown }
-  | { readonly _tag: "NotShown"; readonly key: string | undefined; readonly value: Admin.Value }
+  | { readonly _tag: "NotShown"; readonly key: string | undefined; readonly value: Value }
   | {
     readonly _tag: "Large"
     readonly key: string
-    readonly kind: Admin.StateNode["kind"]
+    readonly kind: StateNode["kind"]
     readonly count: number | undefined
   }
 
@@ -28,12 +30,12 @@ const MAX_ENTRIES = 50
 
 const decodePath = Schema.decodeUnknownEffect(Schema.fromJsonString(Schema.Array(Schema.String)))
 
-const toEntry = (key: string | undefined, value: Admin.Value): StateEntry =>
+const toEntry = (key: string | undefined, value: Value): StateEntry =>
   value._tag === "Shown"
     ? { _tag: "Shown", key, value: value.value }
     : { _tag: "NotShown", key, value }
 
-const nodeToEntry = ({ count, key, kind, value }: Admin.StateItem): StateEntry => {
+const nodeToEntry = ({ count, key, kind, value }: StateItem): StateEntry => {
   const isTruncated = value?._tag === "Shown" && value.isTruncated
   if (value === undefined || isTruncated) return { _tag: "Large", key, kind, count }
   return toEntry(key, value)

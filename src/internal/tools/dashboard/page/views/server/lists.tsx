@@ -1,6 +1,6 @@
 // The cards on a server's dashboard page that show what it has done and will do: its history, timers, events and
 // durable actions.
-import type { HistoryRow } from "../../../../../../Admin.ts"
+import type { HistoryRow } from "../../../../admin/servers/history.ts"
 import type { ServerPage } from "../../../queries/server.ts"
 import { Badge, Card, Count, Countdown, Disclosure, None, RelativeTime, Table, type Tone } from "../../components.tsx"
 import { duration, storedValue } from "../../format.ts"
