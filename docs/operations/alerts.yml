@@ -106,6 +106,7 @@ groups:
           unless (effect_dgen_removal_lateness_millis{data=~"finishedJobs|deadJobs|executions"} and on ()
             sum(rate(effect_dgen_jobs_removed_total[15m]))
               > 1.1 * sum(rate(effect_dgen_jobs_finished_total[15m]) or vector(0))
+              + 1.1 * sum(rate(effect_dgen_workflows_ended_total[15m]) or vector(0))
               + 1.1 * sum(rate(effect_dgen_jobs_dead_total[15m]) or vector(0)))
         for: 35m
         labels: { severity: warning }

@@ -236,10 +236,11 @@ test(
             all.reduce((sum, { id, state }) => id === `effect_dgen_${name}_total` ? sum + (state as any).count : sum, 0)
           )
       )
+    const added = totals("messages", "events_emitted", "jobs_finished", "jobs_dead", "workflows_ended")
     const removed = totals("idempotency_keys_removed", "events_removed", "jobs_removed")
     const { fault, run } = yield* stuckProcess
     yield* run(fill)
-    assert.deepStrictEqual(yield* totals("messages", "events_emitted", "jobs_finished", "jobs_dead"), [1, 1, 2, 1])
+    assert.deepStrictEqual(yield* added, [1, 1, 1, 1, 1])
     fault.isStuck = true
     assert.deepStrictEqual(yield* Effect.delay(removed, "7 minutes"), [0, 0, 0])
     fault.isStuck = false

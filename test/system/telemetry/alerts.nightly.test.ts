@@ -182,7 +182,7 @@ it.each([
   ["events", "events_emitted_total", "events_removed_total"],
   ["finishedJobs", "jobs_finished_total", "jobs_removed_total"],
   ["deadJobs", "jobs_dead_total", "jobs_removed_total"],
-  ["executions", "jobs_finished_total", "jobs_removed_total"]
+  ["executions", "workflows_ended_total", "jobs_removed_total"]
 ])("a burst of expired %s fires no alert for as long as its backlog shrinks", (data, added, removed) => {
   const burst = (removals: string, late = data) => ({
     [latenessOf(late)]: `0+${MINUTE}x240`,
