@@ -51,6 +51,9 @@ const SERVER_LIMIT_STEP = 8
 /** With narrower batches, the round trips to a distant store would slow the removal too much. */
 const MIN_SERVER_LIMIT = 32
 
+/** A batch with more conflicts halves below `MIN_SERVER_LIMIT`, so that it commits before the waiting calls time out. */
+const USUAL_CONFLICTS = 2
+
 /** Interval between two steps of the scan. */
 const SCAN_INTERVAL_MILLIS = 30 * 60_000
 
@@ -94,12 +97,13 @@ export const runExpiry = (
   let rowsPerServer = 1
   let serverLimit = MAX_CLEANUP_ITEMS
   const process = (tx: Attempt, limit: number) => {
-    const hasConflicted = (tx.history?.conflicts ?? 0) > 0
-    serverLimit = hasConflicted
-      ? Math.max(MIN_SERVER_LIMIT, Math.ceil(serverLimit / 2))
-      : Math.min(MAX_CLEANUP_ITEMS, serverLimit + SERVER_LIMIT_STEP)
+    const conflicts = tx.history?.conflicts ?? 0
+    if (conflicts > 0) serverLimit = Math.max(MIN_SERVER_LIMIT, Math.ceil(serverLimit / 2))
+    // A retry that added servers would lose its place among their writers.
+    else if (tx.attemptNumber === 1) serverLimit = Math.min(MAX_CLEANUP_ITEMS, serverLimit + SERVER_LIMIT_STEP)
     const maxRows = tx.pageSize(limit)
-    const maxServers = Math.min(serverLimit, Math.ceil(maxRows / (2 * rowsPerServer)))
+    const halvings = Math.max(0, conflicts - USUAL_CONFLICTS)
+    const maxServers = Math.ceil(Math.min(serverLimit, maxRows / (2 * rowsPerServer)) / 2 ** halvings)
     return processDueAlarms(tx, definition, { shards: getShards?.(), maxServers, maxRows })
   }
   return runSweeper(tenant, {
