@@ -17,6 +17,10 @@
  * `DateTime.Utc`, which `JSON.stringify` writes as ISO 8601 strings. Strings in results come from the store, so escape
  * them before you display them.
  *
+ * **The shapes of the results are unstable.** They follow the dashboard, so even a patch release can change them. The
+ * types of rows and options are not exported. To name one, derive it from its operation:
+ * `Effect.Success<ReturnType<typeof Admin.servers.get>>` or `Parameters<typeof Admin.servers.list>[0]`.
+ *
  * **Manifests and redaction.** An application stores a manifest of a definition when it starts or hosts its servers,
  * runs its workers or sends redacted values. The manifest lists the messages, whether the servers are hosted, and which
  * parts of states, payloads and job data are `Schema.Redacted`. Results omit the redacted parts. Without a manifest,

@@ -2,6 +2,7 @@
 import { Effect, Exit, Layer, type Option, Schedule, Schema, type Scope } from "effect"
 import { Admin, type BackendError, DgenQueue, DgenServer, Tenant, type Transaction } from "effect-dgen"
 import { describe, expect, it } from "tstyche"
+import type { UnstableShape } from "../../src/internal/base/platform/unstableShape.ts"
 import type { LockInfo } from "../../src/internal/tools/admin/problems/serverProblems.ts"
 import { behaviour, Counter, handlers, init, Other, Overflow, type State } from "./counter.ts"
 
@@ -308,7 +309,7 @@ describe("admin operations", () => {
   it("Admin.servers.lock and unlock are transaction effects", () => {
     expect(Admin.servers.lock("Counter", ["Counter"])).type.toBe<
       Effect.Effect<
-        Option.Option<LockInfo>,
+        Option.Option<UnstableShape<LockInfo>>,
         Admin.InvalidOption | Admin.NameNotFound,
         Transaction.Transaction
       >
