@@ -166,6 +166,27 @@ test(
 )
 
 test(
+  "a sweep of keys that conflicts whenever it has more than four servers commits within eight attempts",
+  Effect.fnUntraced(function*() {
+    yield* inShortProcess(Effect.andThen(host, Effect.forEach(Array.from({ length: 40 }), (_, n) => add(n, "lone"))))
+    yield* Effect.sleep("6 minutes")
+    const widths: Array<number> = []
+    const tenant = yield* interceptedTenant({
+      before: ({ mutations }) => {
+        // A sweep clears each record and its index entry.
+        const width = mutations.filter((each) => each.op === "clear" && Buffer.from(each.key).includes("lone")).length /
+          2
+        if (width > 0) widths.push(width)
+        return width > 4 ? failWith("Conflict") : Effect.void
+      }
+    })
+    yield* Effect.all([inTenant(tenant)(host), Effect.sleep("3 minutes"), assertNothingOverdue])
+    assert.isAbove(widths[0]!, 4)
+    assert.isAtMost(Math.min(...widths.slice(0, 8)), 4)
+  })
+)
+
+test(
   "a paused tenant has no overdue data, and a stuck cleaner shows again when it resumes",
   Effect.fnUntraced(function*() {
     const { fault, run } = yield* stuckProcess
@@ -206,7 +227,65 @@ test(
   })
 )
 
+test(
+  "the shorter retention of a stopped canary no longer counts once another host has started",
+  Effect.fnUntraced(function*() {
+    class Stable extends DgenServer.Service<Stable>()("Cart", {
+      hosted: true,
+      state: Schema.Int,
+      messages: {},
+      events: Schema.Int,
+      eventRetention: "1 day"
+    }) {}
+    const stable = Layer.build(
+      Layer.fresh(Stable.layerHost(Stable.behaviour({ init: Effect.succeed(0), handlers: {} })))
+    )
+    yield* Effect.all([stable, inShortProcess(Effect.andThen(host, add(0, "first"))), Effect.sleep("15 minutes")])
+    assert.deepStrictEqual(yield* problems, ["Cart: Expired events have not been removed. 10"])
+    yield* Effect.all([inShortProcess(stable), Effect.sleep("2 minutes"), assertNothingOverdue])
+  })
+)
+
+test(
+  "the counters that the alert compares show as much removed as added, once everything has expired",
+  Effect.fnUntraced(function*() {
+    const totals = (...names: ReadonlyArray<string>) =>
+      Effect.map(
+        Metric.snapshot,
+        (all) =>
+          names.map((name) =>
+            all.reduce((sum, { id, state }) => id === `effect_dgen_${name}_total` ? sum + (state as any).count : sum, 0)
+          )
+      )
+    const added = totals("messages", "events_emitted", "jobs_finished", "jobs_dead", "workflows_ended")
+    const removed = totals("idempotency_keys_removed", "events_removed", "jobs_removed")
+    const { fault, run } = yield* stuckProcess
+    yield* run(fill)
+    assert.deepStrictEqual(yield* added, [1, 1, 1, 1, 1])
+    fault.isStuck = true
+    assert.deepStrictEqual(yield* Effect.delay(removed, "7 minutes"), [0, 0, 0])
+    fault.isStuck = false
+    assert.deepStrictEqual(yield* Effect.delay(removed, "3 minutes"), [1, 1, 3])
+  })
+)
+
 for (const knowsVersions of [true, false]) {
+  test(
+    `a process with 100 tenants removes their keys in time, ${knowsVersions ? "with" : "without"} directory versions`,
+    Effect.fnUntraced(function*() {
+      const backend = yield* Backend.Backend
+      const open = (n: number) => Effect.tap(Layer.build(Tenant.layer([`${n}`])), (all) => Effect.provide(host, all))
+      const tenants = yield* Effect.all(Array.from({ length: 100 }, (_, n) => open(n))).pipe(
+        Effect.provideService(Backend.Backend, knowsVersions ? backend : { ...backend, directoryVersion: undefined })
+      )
+      const active = tenants.slice(0, 10)
+      yield* Effect.sleep("10 seconds")
+      for (const tenant of active) yield* Effect.provide(add(0, "first"), tenant)
+      yield* Effect.sleep("8 minutes")
+      for (const tenant of active) yield* Effect.provide(assertNothingOverdue, tenant)
+    })
+  )
+
   test(
     `an idle tenant is not sampled on a backend that ${knowsVersions ? "can" : "cannot"} tell whether it has changed`,
     Effect.fnUntraced(function*() {

@@ -19,6 +19,7 @@ import * as Effect from "effect/Effect"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import { MAX_CLEANUP_ITEMS } from "../../../base/scheduling/workClass.ts"
+import { recordMetric } from "../../../base/telemetry/defects.ts"
 import type { DefinitionInfo } from "../../../queue/inbox.ts"
 import { getIndexKeys, SHARD_COUNT } from "../../../queue/readyIndex.ts"
 import { ServerSpace } from "../../../queue/spaces.ts"
@@ -27,9 +28,10 @@ import type { TenantRuntime } from "../../../store/tenant/service.ts"
 import { runSweeper } from "../../../store/tenant/sweeper.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { runTransaction } from "../../../store/transaction/retries/retryLoop.ts"
+import { getServerMetrics } from "../../definition/metrics.ts"
 import type { Definition } from "../../definition/model.ts"
 import { dueMillisOf, ExpiryAlarms, readEachShard, readNextAlarms } from "../alarmIndex.ts"
-import { sweep } from "../idempotency/records.ts"
+import { nextExpiry, sweep } from "../idempotency/records.ts"
 import { ServerKeys } from "../layout.ts"
 import { ensureExpiryDueBy, openAgenda } from "./access.ts"
 import { nextMarkerExpiry, sweepMarkers } from "./markerExpiry.ts"
@@ -48,6 +50,9 @@ const SERVER_LIMIT_STEP = 8
 
 /** With narrower batches, the round trips to a distant store would slow the removal too much. */
 const MIN_SERVER_LIMIT = 32
+
+/** A batch with more conflicts halves below `MIN_SERVER_LIMIT`, so that it commits before the waiting calls time out. */
+const USUAL_CONFLICTS = 2
 
 /** Interval between two steps of the scan. */
 const SCAN_INTERVAL_MILLIS = 30 * 60_000
@@ -71,6 +76,17 @@ export const readExpiryMillis = (tx: Attempt, tenant: TenantRuntime, name: strin
     return millis
   })
 
+/**
+ * Returns when the oldest record of a definition expires, for monitoring. A server with a backlog moves its expiry alarm
+ * behind the others in each batch, so its records are read too.
+ */
+export const nextRecordRemoval = Effect.fnUntraced(function*(tx: Attempt, name: string) {
+  const alarms = yield* readNextAlarms(tx, getIndexKeys(tx.prefix, name), ExpiryAlarms)
+  const due = alarms.flatMap(({ key }) => key !== undefined && key[1] <= tx.timeMillis ? [key[2]] : [])
+  const expiries = due.map((tuid) => nextExpiry(tx, new ServerKeys(tx.prefix, tuid, { name, hosted: false })))
+  return Math.max(0, Math.min(...alarms.map(dueMillisOf), ...yield* allReads(expiries)))
+})
+
 /** Handles the due expiry alarms of the given shards, or of all, until the fiber is interrupted. */
 export const runExpiry = (
   tenant: TenantRuntime,
@@ -81,12 +97,13 @@ export const runExpiry = (
   let rowsPerServer = 1
   let serverLimit = MAX_CLEANUP_ITEMS
   const process = (tx: Attempt, limit: number) => {
-    const hasConflicted = (tx.history?.conflicts ?? 0) > 0
-    serverLimit = hasConflicted
-      ? Math.max(MIN_SERVER_LIMIT, Math.ceil(serverLimit / 2))
-      : Math.min(MAX_CLEANUP_ITEMS, serverLimit + SERVER_LIMIT_STEP)
+    const conflicts = tx.history?.conflicts ?? 0
+    if (conflicts > 0) serverLimit = Math.max(MIN_SERVER_LIMIT, Math.ceil(serverLimit / 2))
+    // A retry that added servers would lose its place among their writers.
+    else if (tx.attemptNumber === 1) serverLimit = Math.min(MAX_CLEANUP_ITEMS, serverLimit + SERVER_LIMIT_STEP)
     const maxRows = tx.pageSize(limit)
-    const maxServers = Math.min(serverLimit, Math.ceil(maxRows / (2 * rowsPerServer)))
+    const halvings = Math.max(0, conflicts - USUAL_CONFLICTS)
+    const maxServers = Math.ceil(Math.min(serverLimit, maxRows / (2 * rowsPerServer)) / 2 ** halvings)
     return processDueAlarms(tx, definition, { shards: getShards?.(), maxServers, maxRows })
   }
   return runSweeper(tenant, {
@@ -96,12 +113,14 @@ export const runExpiry = (
     batchSize: 2 * MAX_CLEANUP_ITEMS,
     maxAttempts: MAX_ATTEMPTS,
     pollMillis: Math.min(POLL_INTERVAL_MILLIS, Math.max(MIN_DELAY_MILLIS, definition.idempotencyRetentionMillis)),
+    // A poll then finds a new record by the time that it expires.
+    maxPollMillis: Math.max(POLL_INTERVAL_MILLIS, definition.idempotencyRetentionMillis),
     minDelayMillis: MIN_DELAY_MILLIS,
     wakeKey: wakeKey(tenant, definition.name),
     pass: (batch) =>
-      Effect.map(batch(process), (result) => {
+      Effect.flatMap(batch(process), (result) => {
         rowsPerServer = result.rowsPerServer
-        return result.dueMillis
+        return Effect.as(recordMetric(getServerMetrics(definition.name).keysRemoved, result.keyCount), result.dueMillis)
       })
   })
 }
@@ -181,6 +200,7 @@ const processDueAlarms = Effect.fnUntraced(function*(
   const left = [...rows.slice(due.length), ...pages.flatMap((page) => page[limit - 1] ?? [])]
   const sweptCount = visits.reduce((sum, { sweptCount }) => sum + sweptCount, 0)
   return {
+    keyCount: visits.reduce((sum, { keyCount }) => sum + keyCount, 0),
     rowsPerServer: sweptCount > visits.length ? sweptCount / visits.length : 1,
     dueMillis: Math.min(...visits.map(({ dueMillis }) => dueMillis), ...left.map(dueMillisOf))
   }
@@ -203,6 +223,6 @@ const visit = (tx: Attempt, definition: Definition, keys: ServerKeys, limit: num
       // The caller has cleared the entry, which must be written again even if its time stays the same.
       agenda.setExpiry(Infinity)
       agenda.setExpiry(Math.max(dueMillis, tx.timeMillis))
-      return { agenda, dueMillis, sweptCount: records.sweptCount + markers.sweptCount }
+      return { agenda, dueMillis, keyCount: records.sweptCount, sweptCount: records.sweptCount + markers.sweptCount }
     }
   )
