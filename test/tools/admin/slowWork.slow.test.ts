@@ -114,13 +114,21 @@ describe("code that hangs", () => {
 
   test("an activity that hangs is reported by name", function*() {
     const observed = yield* observe(startFlow(Activity.make({ name: "charge", execute: Effect.never })))
-    assertReported(observed, /Flow.*execution.*"charge"/, /^slowActivity execution.*"charge".* for 4m10s\.$/)
+    assertReported(
+      observed,
+      /Flow.*execution.*"charge"/,
+      /^slowActivity execution.*"charge".* for 4m10s without reporting progress\.$/
+    )
   })
 
   test("an activity that hangs after some progress is reported, although another makes progress", function*() {
     const charge = Activity.make({ name: "charge", execute: Effect.andThen(saveProgress, Effect.never) })
     const observed = yield* observe(startFlow(Effect.all([upload, charge], { concurrency: 2, discard: true })))
-    assertReported(observed, /"charge"/, /^slowActivity execution.*"charge".* for 4m(0+s)?\.$/)
+    assertReported(
+      observed,
+      /"charge"/,
+      /^slowActivity execution.*"charge".* for 4m(0+s)? without reporting progress\.$/
+    )
   })
 
   test("a durable action that hangs is reported", function*() {

@@ -55,7 +55,8 @@ const slowActivity = Effect.fnUntraced(function*(
   return {
     _tag: "slowActivity",
     subject: { _tag: "Execution", ...address, ...idempotencyKey !== undefined && { idempotencyKey } },
-    description: `The activity "${sanitizeText(name)}" has been running for ${formatDuration(tx.timeMillis - since)}.`,
+    description: `The activity "${sanitizeText(name)}" has been running for ${formatDuration(tx.timeMillis - since)} ` +
+      "without reporting progress.",
     startedAt: toDateTime(since),
     remedy: "If the activity hangs, give it a timeout. To run it again, restart its process, which " +
       "`processes list` shows. If it is meant to take long, let it save its progress with checkLeaseTx."
