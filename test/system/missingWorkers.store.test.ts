@@ -212,6 +212,21 @@ storeSuite((name, backend) => {
     )
 
     timed(
+      "an execution that a short run has left asleep causes a warning only once it is due",
+      0,
+      Effect.gen(function*() {
+        const { run, seen } = yield* startProcess()
+        yield* run(Child.execute({ n: 1 }, { discard: true }))
+        const worker = yield* startProcess()
+        const stop = yield* worker.run(openLayer(Child.toLayer(() => Effect.as(Effect.sleep("3 minutes"), ""))))
+        yield* Effect.all([pass("5 seconds"), stop, pass("2 minutes")])
+        assert.deepStrictEqual(seen.warnings, [])
+        yield* pass("2 minutes")
+        yield* assertWarning(seen.warnings, `workflow "Child"`)
+      })
+    )
+
+    timed(
       "a backlog that a caller of accept works through causes no warning",
       0,
       Effect.gen(function*() {

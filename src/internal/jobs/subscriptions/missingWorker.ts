@@ -75,9 +75,8 @@ const look = Effect.fnUntraced(function*(tx: Attempt, type: Tuple.Element, clock
     return isRunning || dueAt <= tx.timeMillis ? "unfinished" : "settled"
   }
   if ((yield* isPausedIn(tx)) || (yield* Settings.read(jobScope)).isPaused) return "unfinished"
-  if (labelsOfType(type).kind === "workflow") return "noWorker"
   // The callers of `accept` and the takers of a persisted queue are not in the process registry. Only their work shows.
-  if (isRunning) return "unfinished"
+  if (isRunning) return labelsOfType(type).kind === "workflow" ? "noWorker" : "unfinished"
   const [latest] = yield* readEnded(jobScope, "finished", { reverse: true, limit: 1, snapshot: true })
   const unclaimedMillis = tx.timeMillis - Math.max(dueAt, latest?.endedAt ?? dueAt)
   return unclaimedMillis >= UNCLAIMED_MILLIS ? "noWorker" : Math.max(0, dueAt - tx.timeMillis)
