@@ -93,15 +93,52 @@ workflowSuite("activities that keep failing", (test) => {
     )
   }
 
+  for (const options of [undefined, UNCACHED]) {
+    const suffix = options ? ", also across replays" : ""
+    test(
+      `an activity that keeps failing with RetryAfter is a problem until it succeeds${suffix}`,
+      Effect.gen(function*() {
+        let calls = 0
+        const later = Effect.die(new Jobs.RetryAfter({ delay: "10 seconds" }))
+        const throttled = step([], "charge", Effect.suspend(() => ++calls < 3 ? later : Effect.void))
+        yield* start(Effect.andThen(throttled, gate), options)
+        assert.strictEqual(yield* problemsAfter(5), "")
+        assert.match(yield* problemsAfter(10), /"charge" has failed 2 times/)
+        assert.strictEqual(yield* problemsAfter(10), "")
+      })
+    )
+
+    test(
+      `an activity is logged and reported although another step follows each failure${suffix}`,
+      Effect.gen(function*() {
+        const dunning = Effect.tapError(charge, () => step([], "remind"))
+        const { loggedAttempts } = yield* start(Activity.retry(dunning, { schedule, name: "dunning" }), options)
+        assert.match(yield* problemsAfter(15), /"charge" has failed 2 times/)
+        assert.deepStrictEqual([yield* problemsAfter(20), loggedAttempts()], ["", "1,2,3"])
+      })
+    )
+  }
+
   test(
-    "an activity that keeps failing with RetryAfter is a problem until it succeeds",
+    "a later retry is not taken for that of an activity whose retries have ended",
     Effect.gen(function*() {
-      let calls = 0
-      const later = Effect.die(new Jobs.RetryAfter({ delay: "10 seconds" }))
-      yield* start(Effect.andThen(step([], "charge", Effect.suspend(() => ++calls < 3 ? later : Effect.void)), gate))
-      assert.strictEqual(yield* problemsAfter(5), "")
-      assert.match(yield* problemsAfter(10), /"charge" has failed 2 times/)
-      assert.strictEqual(yield* problemsAfter(10), "")
+      const poll = Activity.retry(Effect.flip(step([], "status")), { schedule, name: "poll" })
+      const { loggedAttempts } = yield* start(Effect.catch(Activity.retry(broken, { times: 1 }), () => poll))
+      assert.deepStrictEqual([yield* problemsAfter(15), loggedAttempts()], ["", "1"])
+    })
+  )
+
+  test(
+    "the log and the problem show the causes of an error",
+    Effect.gen(function*() {
+      class BankError extends Schema.TaggedError<BankError>()("BankError", { cause: Schema.Defect() }) {}
+      const cause = new Error("fetch failed", { cause: new Error("ECONNREFUSED") })
+      const execute = Effect.fail(new BankError({ cause }))
+      const refused = Activity.make({ name: "charge", success: Schema.String, error: BankError, execute })
+      const { logs } = yield* start(Effect.orDie(Activity.retry(refused, { schedule })))
+      for (const text of [yield* problemsAfter(15), logs.lines.join()]) {
+        assert.match(text, /BankError.*fetch failed.*ECONNREFUSED/)
+      }
     })
   )
 

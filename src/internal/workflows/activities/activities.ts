@@ -127,6 +127,15 @@ const countVersionWait = (run: Run, name: string, error: Error): Effect.Effect<v
   return run.reportMismatch(`${problem}. Deploy that code: ${formatThrownMessage(error)}`)
 }
 
+/** Counts a failure after which an attempt is repeated. It leaves no step for a replay to find, so the count is stored. */
+const countRepeat = ({ history, now }: Run, name: string, attempt: number, error: Error): FailingActivity => {
+  const path = ["value", `repeats/${name}/${attempt}`] as const
+  const stored = history.get(path)
+  const failing = countFailure(name, error, now, stored && { failures: stored.value as number, since: stored.at })
+  history.put(path, { at: failing.since, value: failing.failures })
+  return failing
+}
+
 /**
  * Runs an activity's body, and repeats it after a `RetryAfter` or after an error that a rolling deploy causes. If the
  * activity's schema declares the latter, the workflow receives it instead, and only its next attempt is delayed. A
@@ -153,7 +162,7 @@ const obeyRetryErrors = Effect.fnUntraced(function*<A, E, R>(
       return yield* exit
     }
     if (waits === 0) yield* logWarning(`${formatAddress(run.address)}: an activity waits for a retry`, reason)
-    failing = countFailure(activity.name, reason, run.now, failing)
+    failing = countRepeat(run, activity.name, yield* Activity.CurrentAttempt, reason)
     const delayMillis = Math.max(minimumDelayMillis(exit.cause), yield* backoffMillis(waits))
     yield* run.retries.during(failing, waitInActivity(run, delayMillis))
     const frame = yield* CurrentFrame

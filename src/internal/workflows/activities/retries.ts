@@ -7,7 +7,7 @@
  *
  * Owner: the _run_, which is one pass through the workflow's function. Its replay finds the earlier failures again.
  *
- * 1. A failure is logged at most once, by the run in which it happened, when its retry is certain.
+ * 1. A failure is logged when its retry becomes certain, unless the run only replays that moment.
  * 2. An activity counts as being retried only while a fiber waits for its retry, so whatever ends that fiber ends the report.
  * 3. The function's fibers take the same operations here in a first run and in a replay.
  */
@@ -44,15 +44,25 @@ interface FailedAttempt {
   /** The index of the event with which the attempt ended. */
   readonly position: number
   readonly report: FailingActivity
+  readonly isNested: boolean
   needsLog: boolean
 }
 
+/** Includes the causes, because a declared error often only wraps another. The stack would be that of the decoder. */
+const describe = (error: unknown): string =>
+  error instanceof Error && error.cause !== undefined ? `${error}, caused by ${describe(error.cause)}` : String(error)
+
 /** Adds a failure to the `earlier` ones of an activity. `error` must be decoded, so that its redacted parts hide themselves. */
-export const countFailure = (name: string, error: unknown, at: number, earlier?: FailingActivity): FailingActivity => ({
+export const countFailure = (
+  name: string,
+  error: unknown,
+  at: number,
+  earlier?: Pick<FailingActivity, "failures" | "since">
+): FailingActivity => ({
   name: sanitizeText(name),
   failures: (earlier?.failures ?? 0) + 1,
   since: earlier?.since ?? at,
-  error: sanitizeText(String(sanitizeThrown(error)))
+  error: sanitizeText(describe(sanitizeThrown(error)))
 })
 
 export class Retries {
@@ -61,8 +71,8 @@ export class Retries {
   readonly #run: Run
   /** The activities whose latest attempt has failed, by name. */
   readonly #failed = new Map<string, FailedAttempt>()
-  /** The failure that each retry is handling, by the name of the retry. */
-  readonly #backoffs = new Map<string, FailedAttempt | undefined>()
+  /** The failure that each retry is handling, and the index of the event before its latest wait, by the retry's name. */
+  readonly #backoffs = new Map<string, { readonly failed: FailedAttempt | undefined; readonly position: number }>()
   readonly #failing = new Set<FailingActivity>()
   #latest: FailedAttempt | undefined
 
@@ -94,13 +104,10 @@ export class Retries {
   followBackoff<A>(name: string, wait: Effect.Effect<A>): Effect.Effect<A> {
     const [, sleep, retry, attempt] = BACKOFF.exec(name) ?? []
     if (retry === undefined) return wait
-    if (sleep !== undefined) this.#log(this.#backoffs.get(retry))
-    else {
-      // A retry need not have the name of its activity. It then handles the failure that has just happened, if any.
-      const latest = this.#latest?.position === this.#run.loop.position ? this.#latest : undefined
-      this.#backoffs.set(retry, [this.#failed.get(retry), latest].find((each) => each?.attempt === Number(attempt)))
-    }
-    return this.during(this.#backoffs.get(retry)?.report, wait)
+    const failed = sleep === undefined ? this.#findFailure(retry, Number(attempt)) : this.#backoffs.get(retry)?.failed
+    this.#backoffs.set(retry, { failed, position: this.#run.loop.position })
+    if (sleep !== undefined) this.#log(failed)
+    return this.during(failed?.report, wait)
   }
 
   /** Wraps the wait for the decoded exit of an attempt. One that `isNested` runs inside another activity. */
@@ -119,9 +126,7 @@ export class Retries {
     const fail = (error: unknown) => {
       const at = history.get(["step", name, attempt])?.at ?? loop.timeMillis
       const report = countFailure(name, error, at, previous?.report)
-      // The end of a nested attempt is no event of the function.
-      const needsLog = isNested ? isNewNested : loop.isPastHistory
-      const failed = { attempt, position: loop.position, report, needsLog }
+      const failed = { attempt, position: loop.position, report, isNested, needsLog: !isNested || isNewNested }
       this.#failed.set(name, failed)
       // A failure cancels the activities beside it, which are not the reason for the retry.
       if (error !== CANCELLED || this.#latest?.position !== loop.position) this.#latest = failed
@@ -132,10 +137,22 @@ export class Retries {
     })
   }
 
+  /**
+   * A retry need not have the name of its activity. It then handles the latest failure since its previous backoff, because
+   * other steps can follow a failure. The start of a first attempt is unknown, so its failure must have just happened.
+   */
+  #findFailure(retry: string, attempt: number): FailedAttempt | undefined {
+    const since = this.#backoffs.get(retry)?.position ?? this.#run.loop.position
+    const latest = this.#latest !== undefined && this.#latest.position >= since ? this.#latest : undefined
+    return [this.#failed.get(retry), latest].find((each) => each?.attempt === attempt)
+  }
+
   #log(failed: FailedAttempt | undefined): void {
     const { address, loop, services } = this.#run
     if (!failed?.needsLog || loop.isDropped) return
     failed.needsLog = false
+    // The end of a nested attempt is no event of the function.
+    if (!failed.isNested && !loop.isPastHistory) return
     const { attempt, report: { error, name } } = failed
     const text = `${formatAddress(address)}: the activity "${name}" failed on attempt ${attempt} and will be retried`
     // With the real loggers and clock, all executions share one count of repeats.
