@@ -151,6 +151,17 @@ storeSuite((name, backend) => {
     )
 
     timed(
+      "startTx warns although an earlier process has started the execution",
+      0,
+      Effect.gen(function*() {
+        const start = Tenant.transact(DgenWorkflow.startTx(Child, { n: 1 }))
+        const { run, seen } = yield* startProcess()
+        yield* Effect.all([start, run(start), pass("59 seconds")])
+        yield* assertWarning(seen.warnings, `workflow "Child"`)
+      })
+    )
+
+    timed(
       "a delayed job causes a warning only once it is due, and does not delay that of a later job",
       0,
       Effect.gen(function*() {

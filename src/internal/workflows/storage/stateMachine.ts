@@ -255,14 +255,16 @@ export const start = Effect.fnUntraced(function*(
 })
 
 /** Like `start`, for a caller that only asks whether the execution is new, and so does not conflict with its runs. */
-export const startIfAbsent = (...[tx, address, ...rest]: Parameters<typeof start>): Effect.Effect<boolean> =>
-  Effect.flatMap(
+export const startIfAbsent = (...[tx, address, ...rest]: Parameters<typeof start>): Effect.Effect<boolean> => {
+  expectWorker(tx.keyspace, jobTypeOf(address.workflow))
+  return Effect.flatMap(
     allReads([
       Effect.flatMapEager(readExistence(tx, keyOf(tx, address, "state")), (bytes) => requireState(address, bytes)),
       Indexes.prefetchRows(jobScopeOf(tx, address), () => [address.id])
     ]),
     ([stored]) => stored ? Effect.succeed(false) : Effect.map(start(tx, address, ...rest), ({ started }) => started)
   )
+}
 
 /** Gives a leased execution a concurrency key, and returns it to the queue. */
 export const requeueWithKey = (tx: Attempt, address: Address, state: State, change: Partial<State>, lane: Lane) =>
