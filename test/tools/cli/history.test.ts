@@ -42,4 +42,15 @@ describe("history and activity on the command line", () => {
         }
       })
   )
+
+  it.live("servers history does not blame the definition alone for a server that has yet to handle a message", () =>
+    Effect.gen(function*() {
+      const filename = path.join(temporaryFolder(), "till.db")
+      const tenant = Layer.provide(Tenant.layer(["app"]), SqliteBackend.layer({ filename }))
+      yield* Effect.provide(Tenant.transact(till(2).Till.castTx("Put", 1, { tuid: ["ada"] })), tenant)
+      const command = ["servers", "history", "Till", "ada", "--store", `sqlite:${filename}`, "--tenant", "app"]
+      let notes = ""
+      yield* run(command, { write: (text) => notes += text })
+      assert.match(notes, /unless.*option history.*begins with the next message/)
+    }))
 })

@@ -158,8 +158,8 @@ export const serverOperations = {
     // The history stores its payloads already shortened.
     options: { values: Input.values },
     run: listHistory,
-    emptyNote: "No history is kept for this server. Its definition must set the option history, such as " +
-      "history: 100. The history then begins with the next message that leaves the server with a state.",
+    emptyNote: "Nothing is recorded. No history is kept unless the definition sets the option history, such as " +
+      "history: 100. If it does, the history begins with the next message that leaves the server with a state.",
     columns: (row) => ({
       TIME: row.endedAt,
       TAG: row.tag,
