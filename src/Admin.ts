@@ -627,6 +627,34 @@ export const schedules: {
  * Operations on the secondary indexes of a definition. An index is addressed by its name and its version. They fail
  * with `NameNotFound` if the definition or that version does not exist, and they never return an index key.
  *
+ * **Example** (Finding who is past due)
+ *
+ * ```ts import.meta.vitest
+ * import { Effect, Schema } from "effect"
+ * import { Admin, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
+ *
+ * class Plan extends DgenServer.Service<Plan>()("Plan", {
+ *   hosted: true,
+ *   state: Schema.String,
+ *   messages: { Decline: DgenServer.call({ transactional: true }) },
+ *   indexes: { status: DgenServer.index((status: string) => [[status]]) }
+ * }) {}
+ *
+ * const plan = Plan.behaviour({
+ *   init: Effect.succeed("active"),
+ *   handlers: { Decline: () => DgenServer.reply(undefined, "pastDue") }
+ * })
+ *
+ * const program = Effect.gen(function*() {
+ *   yield* Tenant.transact(plan.callTx("Decline", undefined, { tuid: ["ada"] }))
+ *   const { items } = yield* Tenant.transact(Admin.indexes.find("Plan", "status", 1, ["pastDue"]))
+ *   return items.map(({ tuid }) => tuid.elements)
+ * })
+ *
+ * await Effect.runPromise(program.pipe(Effect.provide(Tenant.layer(["docs"])), Effect.provide(MemoryBackend.layer)))
+ * // => [["ada"]]
+ * ```
+ *
  * @stability unstable
  * @since 0.1.0
  * @category operations

@@ -3,7 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Schema } from "effect"
 import { Admin, DgenServer, Tenant, type Tuple } from "effect-dgen"
 import { Current, LowerCase, Unindexed } from "../../server/features/indexes/users.ts"
-import { makeTests, until } from "../../server/support.ts"
+import { inTenant, interceptedTenant, makeTests, until } from "../../server/support.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 
 const { transact } = Tenant
@@ -61,6 +61,25 @@ storeSuite((name, backend) => {
         for (const key of [["paid"], ["du"], [""]]) {
           assert.deepStrictEqual(yield* find("Account", "status", 1, key), { items: [], cursor: undefined })
         }
+      })
+    )
+
+    test(
+      "a page of a lookup reads no more rows in a larger index",
+      Effect.gen(function*() {
+        let count = 0
+        const tenant = yield* interceptedTenant({ rows: (rows) => void (count += rows.length) })
+        const countRowsWith = Effect.fnUntraced(function*(servers: number) {
+          // A third of the servers have the key, and the others have the keys before and after it.
+          for (let id = 0; id < servers; id++) yield* setKey(id, 1 + id % 3)
+          count = 0
+          const page = yield* inTenant(tenant)(find("Account", "status", 1, ["due"], { limit: 2 }))
+          assert.deepStrictEqual(idsOf(page), [1, 4])
+          return count
+        })
+        const few = yield* countRowsWith(12)
+        assert.isAtLeast(few, 2)
+        assert.isAtMost(yield* countRowsWith(120), few)
       })
     )
 

@@ -130,7 +130,7 @@ const readDefinitionCatalog = (tx: Attempt, definition: string) =>
 const INDEX = {
   definition: Input.definition,
   index: Input.text("Name of the index"),
-  version: Input.fromRule(Options.rule(Schema.Int, "an integer"), "integer", "Version of the index")
+  version: Input.fromRule(Options.rule(Schema.Int, "an integer"), "integer", "Version, such as 1. See `indexes list`")
 }
 
 type Index = Input.Decoded<typeof INDEX>
