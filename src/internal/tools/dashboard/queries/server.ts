@@ -1,7 +1,7 @@
 /**
  * The endpoint behind the dashboard's page of one server. It combines several admin queries, so that the page shows the
- * state, queue, dead letters and timers of the same moment. Each part is authorized separately, and a denied part is
- * empty.
+ * state, queue, dead letters and timers of the same moment. Each part is authorized separately, and a denied list is
+ * empty. The result of `servers.get` is always whole, with the state and a failing or locked message.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
