@@ -187,6 +187,21 @@ describe("the same work", () => {
       assertKeys([...attempts, yield* Effect.andThen(Tenant.transact(Charges.resubmit("a")), work())], 4, 2)
     }))
 
+  test("a dead job gets a new key when it is added again with the same id and data", () =>
+    Effect.gen(function*() {
+      const additions = [
+        Charges.add("a", "a"),
+        Charges.add("a", "a", { ifExists: "resubmit" }),
+        Charges.add("a", "a", { ifExists: "replaceIfEnded" }),
+        Effect.andThen(Charges.remove("a"), Charges.add("a", "a"))
+      ]
+      const runs = yield* Effect.forEach(
+        additions,
+        (add) => failNext("a", "a").pipe(Effect.andThen(Tenant.transact(add)), Effect.andThen(work()))
+      )
+      assertKeys(runs, 2 * additions.length, additions.length)
+    }))
+
   for (const [data, distinct] of [["a", 1], ["b", 2]] as const) {
     test(`a job that waits for a retry ${distinct === 1 ? "keeps its key with the same" : "gets a new key with other"} data`, () =>
       Effect.gen(function*() {
