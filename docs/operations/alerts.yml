@@ -91,7 +91,8 @@ groups:
       # when a paused tenant resumes.
       #
       # The lateness also rises while a burst is being removed. So each `unless` leaves out a kind of data of which all
-      # processes together remove more than they add, by a tenth to allow for noise. A message adds at most one key.
+      # processes together remove more than they add. The margin is a tenth plus one row a second, so that the random
+      # variation of a small load hides no stuck cleaner.
       - alert: DgenLateRemoval
         expr: |
           effect_dgen_removal_lateness_millis > 30 * 60 * 1000
@@ -99,13 +100,13 @@ groups:
             >= min_over_time(effect_dgen_removal_lateness_millis[15m] offset 15m)
           unless (effect_dgen_removal_lateness_millis{data="idempotencyKeys"} and on ()
             sum(rate(effect_dgen_idempotency_keys_removed_total[15m]))
-              > 1.1 * sum(rate(effect_dgen_messages_total[15m])))
+              > 1 + 1.1 * sum(rate(effect_dgen_idempotency_keys_added_total[15m])))
           unless (effect_dgen_removal_lateness_millis{data="events"} and on ()
             sum(rate(effect_dgen_events_removed_total[15m]))
-              > 1.1 * sum(rate(effect_dgen_events_emitted_total[15m])))
+              > 1 + 1.1 * sum(rate(effect_dgen_events_emitted_total[15m])))
           unless (effect_dgen_removal_lateness_millis{data=~"finishedJobs|deadJobs|executions"} and on ()
             sum(rate(effect_dgen_jobs_removed_total[15m]))
-              > 1.1 * sum(rate(effect_dgen_jobs_finished_total[15m]) or vector(0))
+              > 1 + 1.1 * sum(rate(effect_dgen_jobs_finished_total[15m]) or vector(0))
               + 1.1 * sum(rate(effect_dgen_workflows_ended_total[15m]) or vector(0))
               + 1.1 * sum(rate(effect_dgen_jobs_dead_total[15m]) or vector(0)))
         for: 35m

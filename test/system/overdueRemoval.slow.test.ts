@@ -257,15 +257,17 @@ test(
             all.reduce((sum, { id, state }) => id === `effect_dgen_${name}_total` ? sum + (state as any).count : sum, 0)
           )
       )
-    const added = totals("messages", "events_emitted", "jobs_finished", "jobs_dead", "workflows_ended")
+    const added = totals("idempotency_keys_added", "events_emitted", "jobs_finished", "jobs_dead", "workflows_ended")
     const removed = totals("idempotency_keys_removed", "events_removed", "jobs_removed")
     const { fault, run } = yield* stuckProcess
     yield* run(fill)
-    assert.deepStrictEqual(yield* added, [1, 1, 1, 1, 1])
+    // Neither a duplicate nor a call without a key adds a key.
+    yield* run(Effect.all([add(0, "first"), Effect.flatMap(Cart.client({ tuid: [0] }), (cart) => cart.call("Add"))]))
+    assert.deepStrictEqual(yield* added, [1, 2, 1, 1, 1])
     fault.isStuck = true
     assert.deepStrictEqual(yield* Effect.delay(removed, "7 minutes"), [0, 0, 0])
     fault.isStuck = false
-    assert.deepStrictEqual(yield* Effect.delay(removed, "3 minutes"), [1, 1, 3])
+    assert.deepStrictEqual(yield* Effect.delay(removed, "3 minutes"), [1, 2, 3])
   })
 )
 

@@ -178,7 +178,7 @@ it("late removal fires an alert while it falls further behind, and at no time wh
 })
 
 it.each([
-  ["idempotencyKeys", "messages_total", "idempotency_keys_removed_total"],
+  ["idempotencyKeys", "idempotency_keys_added_total", "idempotency_keys_removed_total"],
   ["events", "events_emitted_total", "events_removed_total"],
   ["finishedJobs", "jobs_finished_total", "jobs_removed_total"],
   ["deadJobs", "jobs_dead_total", "jobs_removed_total"],
@@ -186,6 +186,8 @@ it.each([
 ])("a burst of expired %s fires no alert for as long as its backlog shrinks", (data, added, removed) => {
   const burst = (removals: string, late = data) => ({
     [latenessOf(late)]: `0+${MINUTE}x240`,
+    // Messages without keys leave nothing to remove.
+    messages_total: "0+9000x240",
     [`${added}{instance="web"}`]: "0+1000x240",
     [`${removed}{instance="worker"}`]: removals
   })
@@ -195,6 +197,8 @@ it.each([
     removalCase(burst("0+800x240"), true),
     removalCase(burst("0+1010x240"), true),
     removalCase(burst("0+1500x120 180000x119"), true),
+    // A small application happens to remove a few more rows than it adds, beside the ones that are stuck.
+    removalCase({ ...burst("0+3x240"), [`${added}{instance="web"}`]: "0+2x240" }, true),
     // Another kind of data is stuck meanwhile.
     removalCase(burst("0+1500x240", data === "events" ? "idempotencyKeys" : "events"), true)
   ]

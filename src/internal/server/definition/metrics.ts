@@ -70,6 +70,7 @@ const METRICS = {
   conflicts: Metrics.counter("effect_dgen_conflicts_total", "Transaction retries caused by a conflict"),
   deadLetters: Metrics.counter("effect_dgen_dead_letters_total", "Messages that were dead-lettered"),
   purged: Metrics.counter("effect_dgen_purged_total", "Servers that were purged"),
+  keysAdded: Metrics.counter("effect_dgen_idempotency_keys_added_total", "New keys that were stored"),
   keysRemoved: Metrics.counter("effect_dgen_idempotency_keys_removed_total", "Expired keys that were deleted"),
   subscriptionLoads: Metrics.counter("effect_dgen_subscription_loads_total", "States that were loaded for subscribers"),
   subscriptions: Metrics.gauge("effect_dgen_subscriptions", "Open subscriptions to the states of servers"),

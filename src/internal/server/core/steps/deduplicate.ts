@@ -19,6 +19,7 @@ import * as Effect from "effect/Effect"
 import { logWarning } from "../../../base/telemetry/logging.ts"
 import { isExpired } from "../../../queue/envelope.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
+import * as Metrics from "../../definition/metrics.ts"
 import { openAgenda } from "../../storage/agenda/access.ts"
 import { RecordCount } from "../../storage/agenda/row.ts"
 import { computeFingerprint, isSameMessage } from "../../storage/idempotency/fingerprint.ts"
@@ -89,6 +90,7 @@ export const deduplicate = Effect.fnUntracedEager(function*(
     if ((yield* agenda.countRecords()) >= definition.maxIdempotencyKeys) return { _tag: "TooManyKeys" }
   }
   IdempotencyRecords.open(agenda, keys, { key, storeKey, messageId: id, fingerprint }, record)
+  if (record === undefined) tx.onCommit.push(() => Metrics.record(server, server.metrics.keysAdded, 1))
   return FRESH
 })
 
