@@ -109,7 +109,7 @@ export const handle = successOf(Counter)
 export const remote = successOf(Remote.client(address))
 // A method that is taken from its object has its whole signature written out.
 export const methods = [{ ...client }, { ...hosted }, { ...handle }, { ...remote }, { ...account }] as const
-export const { action, castTx, castLaterTx } = Account
+export const { action, castTx, castLaterTx, find, findAll, list, listAll, purge } = Account
 export const withdraw = Effect.fn(function*(n: number) {
   return yield* client.call("Withdraw", { n })
 })
@@ -124,6 +124,8 @@ export const promised = {
   remote: runtime.client(Remote, address),
   report: runtime.jobs(Report)
 }
+export const jobMethods = { ...promised.report }
+export const listJobs = Report.list
 
 // --- proxies ---
 
@@ -156,6 +158,8 @@ export const ofSearch = Admin.search("a")
 export const actionsOfAccount = Admin.durableActions.list(Account)
 export const actionsByName = (name: string) => Admin.durableActions.list(name)
 export const listServers = (options: Parameters<typeof Admin.servers.list>[0]) => Admin.servers.list(options)
+export interface ServerOptions extends NonNullable<Parameters<typeof Admin.servers.list>[0]> {}
+export const tracedList = Effect.fn("list")((options: ServerOptions) => Admin.servers.list(options))
 export const statusOf = (id: string) => Effect.map(Admin.workflows.get("Order", id), ({ status }) => status)
 export const subjects = Effect.map(Admin.tenants.problems(), ({ items }) => items.map(({ subject }) => subject))
 export const listed = (states: boolean) => [Account.list({ states }), Account.find("byBalance", { states })] as const

@@ -61,6 +61,9 @@ const MAX_JOBS_PER_PASS = 200
 /**
  * The filters of `removeAll` and `requeueAll`. A job must match all given filters. A filter that is present but
  * `undefined` fails with `InvalidOption`, so that a missing value never selects every job.
+ *
+ * @since 0.1.0
+ * @category models
  */
 export interface BulkOptions<in A> {
   readonly state?: State

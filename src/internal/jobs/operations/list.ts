@@ -126,7 +126,12 @@ export interface ListedJob<out A> {
   readonly remainingParents: number
 }
 
-/** The options of `list`. Without `state`, jobs in all states are listed. */
+/**
+ * The options of `list`. Without `state`, jobs in all states are listed.
+ *
+ * @since 0.1.0
+ * @category models
+ */
 export interface ListOptions {
   readonly state?: State | undefined
   /**

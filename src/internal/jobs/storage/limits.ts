@@ -35,6 +35,9 @@ import * as Settings from "./settings.ts"
 /**
  * The argument of `setLimits`. A limit that is left out stays as it is, and `null` clears it, so that the definition's applies
  * again.
+ *
+ * @since 0.1.0
+ * @category models
  */
 export interface LimitChanges {
   /** The key whose limits change. Without this property, those of the whole type change. */

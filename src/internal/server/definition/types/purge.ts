@@ -6,7 +6,12 @@ import type * as Tuple from "../../../../Tuple.ts"
 import type { InvalidOption } from "../errors/errors.ts"
 import type { TuidPrefix } from "../options.ts"
 
-/** Selects the servers to purge. */
+/**
+ * Selects the servers to purge.
+ *
+ * @since 0.1.0
+ * @category models
+ */
 export interface PurgeOptions<Tuid = Tuple.Tuple> {
   /** Selects the tuids that equal or start with these elements. It must have at least one element. */
   readonly prefix: TuidPrefix<Tuid>

@@ -27,7 +27,12 @@ interface PageOptions<States extends boolean> {
   readonly states?: States | undefined
 }
 
-/** The options of `list` and `listAll`. */
+/**
+ * The options of `list` and `listAll`.
+ *
+ * @since 0.1.0
+ * @category models
+ */
 export interface ListOptions<Tuid = Tuple.Tuple, States extends boolean = false> extends PageOptions<States> {
   /** Selects the tuids that equal this tuple or start with its elements. */
   readonly prefix?: TuidPrefix<Tuid> | undefined
@@ -46,6 +51,9 @@ export interface IndexEntry<Tuid = Tuple.Tuple> {
 
 /**
  * The options of `find` and `findAll`. `prefix`, `from` and `to` are compared with whole keys, and all of them apply.
+ *
+ * @since 0.1.0
+ * @category models
  */
 export interface FindOptions<States extends boolean = false> extends PageOptions<States> {
   /** Selects the keys that equal this tuple or start with its elements. */
@@ -58,13 +66,23 @@ export interface FindOptions<States extends boolean = false> extends PageOptions
   readonly reverse?: boolean | undefined
 }
 
-/** An item of `list`: a tuid or, with `states: true`, the tuid with its state or with the error of reading it. */
+/**
+ * An item of `list`: a tuid or, with `states: true`, the tuid with its state or with the error of reading it.
+ *
+ * @since 0.1.0
+ * @category models
+ */
 export type Listed<Tuid, State, States> = States extends true ?
     | { readonly tuid: Tuid; readonly state: State; readonly error?: undefined }
     | { readonly tuid: Tuid; readonly state: undefined; readonly error: StateError }
   : Tuid
 
-/** An item of `find`: an `IndexEntry` and, with `states: true`, its server's state or the error of reading it. */
+/**
+ * An item of `find`: an `IndexEntry` and, with `states: true`, its server's state or the error of reading it.
+ *
+ * @since 0.1.0
+ * @category models
+ */
 export type Found<Tuid, State, States> = States extends true ? Listed<Tuid, State, true> & { readonly key: Tuple.Tuple }
   : IndexEntry<Tuid>
 
