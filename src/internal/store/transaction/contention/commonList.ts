@@ -5,27 +5,21 @@
  * A transaction on one object joins if that object is busy and has recently had a conflict. One on several objects joins
  * if either holds for one of them.
  *
- * A slow transaction would delay all others in the list, so two rules keep it out:
- *
- * - Its objects are _isolated_ for a while. No transaction that uses one of them joins.
- * - Slow transactions can use other objects each time. So one on several objects also stays out if its first attempt was
- *   much slower than is usual for the list.
+ * A slow transaction would delay all others in the list, so one stays out if its first attempt was much slower than is
+ * usual for the list. So does one that uses an _isolated_ object, whose transactions have lately held up the list.
  */
 import type * as Clock from "effect/Clock"
 import { monotonicMillis } from "../../../base/time/clock.ts"
-import { SLOW_MILLIS } from "./sharedCommit.ts"
 import { hadConflict, RECENT_MILLIS, type WaitList } from "./waitLists.ts"
 
 /** The id of the common list. */
 export const COMMON = ""
 
-/** The reads of a shared commit's member are prefetched, so one that takes this long does something slow besides. */
-const SLOW_MEMBER_MILLIS = 25
-
 /** A first attempt is slow if it takes this multiple of the median. A fixed time would not suit every network and load. */
 const SLOW_FIRST_FACTOR = 4
 
-/** Each attempt moves the estimate of that median up or down by this factor. */
+/** The first estimate of that median, and the factor by which each attempt moves it up or down. */
+const INITIAL_MEDIAN_MILLIS = 25
 const MEDIAN_STEP = 1.1
 
 /**
@@ -34,16 +28,12 @@ const MEDIAN_STEP = 1.1
  */
 const ISOLATION_FACTOR = 10
 
-/** Returns whether an attempt or a backoff has taken so long that the transaction's objects must be isolated. */
-export const isSlow = (millis: number, isMember: boolean): boolean =>
-  millis > (isMember ? SLOW_MEMBER_MILLIS : SLOW_MILLIS)
-
 /** Returns the time for which objects are isolated after their transaction has caused a delay. */
 export const isolationMillis = (delayMillis: number): number => Math.min(RECENT_MILLIS, ISOLATION_FACTOR * delayMillis)
 
 export class CommonListPolicy {
-  /** The median duration of the first attempts on several objects that qualify for the list. */
-  #medianMillis = SLOW_MEMBER_MILLIS
+  /** The median duration of the first attempts that qualify for the list. */
+  #medianMillis = INITIAL_MEDIAN_MILLIS
 
   /**
    * Returns the object because of which a transaction joins the list, or `undefined` if it stays out. Its attempt began
@@ -58,8 +48,9 @@ export class CommonListPolicy {
     const nowMillis = monotonicMillis(clock)
     if (uses.some(({ list }) => nowMillis < list.isolatedMillis)) return undefined
     const isBusy = ({ list }: Use) => startMillis < list.busyMillis
-    if (uses.length === 1) return uses.find((use) => isBusy(use) && hadConflict(use.list, clock))
-    const contended = uses.find((use) => isBusy(use) || hadConflict(use.list, clock))
+    const contended = uses.length === 1
+      ? uses.find((use) => isBusy(use) && hadConflict(use.list, clock))
+      : uses.find((use) => isBusy(use) || hadConflict(use.list, clock))
     if (contended === undefined) return undefined
     const medianMillis = this.#medianMillis
     this.#medianMillis = Math.max(1, medianMillis * (elapsedMillis > medianMillis ? MEDIAN_STEP : 1 / MEDIAN_STEP))
