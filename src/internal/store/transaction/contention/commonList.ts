@@ -6,11 +6,11 @@
  * if either holds for one of them.
  *
  * A slow transaction would delay all others in the list, so one stays out if its first attempt was much slower than is
- * usual for the list. So does one that uses an _isolated_ object, whose transactions have lately held up the list.
+ * usual for the list. So does one that uses an _isolated_ object, on which a transaction has lately had to run alone.
  */
 import type * as Clock from "effect/Clock"
 import { monotonicMillis } from "../../../base/time/clock.ts"
-import { hadConflict, RECENT_MILLIS, type WaitList } from "./waitLists.ts"
+import { hadConflict, type WaitList } from "./waitLists.ts"
 
 /** The id of the common list. */
 export const COMMON = ""
@@ -21,15 +21,6 @@ const SLOW_FIRST_FACTOR = 4
 /** The first estimate of that median, and the factor by which each attempt moves it up or down. */
 const INITIAL_MEDIAN_MILLIS = 25
 const MEDIAN_STEP = 1.1
-
-/**
- * An object is isolated for this multiple of the delay that it has caused, so a stall of the process isolates it only
- * briefly.
- */
-const ISOLATION_FACTOR = 10
-
-/** Returns the time for which objects are isolated after their transaction has caused a delay. */
-export const isolationMillis = (delayMillis: number): number => Math.min(RECENT_MILLIS, ISOLATION_FACTOR * delayMillis)
 
 export class CommonListPolicy {
   /** The median duration of the first attempts that qualify for the list. */
