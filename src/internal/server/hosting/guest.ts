@@ -9,20 +9,15 @@
  *    transaction assumes the cached header without a round trip (`hasSpeculated`).
  */
 import * as Effect from "effect/Effect"
+import { allReads } from "../../base/runtime/eager.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import type { Read } from "../../store/transaction/reads/reads.ts"
 import type { ServerInstance } from "../core/instance/instance.ts"
 import { LARGE_STATE_BYTES } from "../core/instance/largeStates.ts"
 import { storedStateReads } from "../core/instance/record.ts"
+import { catalogKey } from "../core/steps/reads.ts"
 import { latestStateVersion, type ServerHeader } from "../storage/header.ts"
-import {
-  declareSecrets,
-  isKnownPublished,
-  isPublished,
-  manifestKey,
-  undeclaredManifestKeys
-} from "../storage/manifest.ts"
-import { ReadHint } from "../storage/readHint.ts"
+import { declareSecrets, isPublished, manifestKey, undeclaredManifestKeys } from "../storage/manifest.ts"
 
 /** The servers whose state was large when this process last saw it. */
 const largeServers = new WeakSet<ServerInstance>()
@@ -36,16 +31,14 @@ export const recordStateSize = (server: ServerInstance, size = 0): boolean => {
   return true
 }
 
-/** Whether the servers that this guest has lately called were new. */
-const newServers = new ReadHint()
-
-/** Returns the key of the manifest if `admitGuest` is likely to read it. */
-const likelyManifestKeys = ({ cache, definition }: ServerInstance, tx: Attempt): ReadonlyArray<Uint8Array> => {
-  const mayBeNew = cache.record === undefined && newServers.isLikely(tx, definition)
-  return mayBeNew && !isKnownPublished(tx, definition)
+/**
+ * Returns the key of the manifest if `admitGuest` may read it. From version 2 of the state, it does so for every new server,
+ * and one that is not cached may be new. On a sharded store, all those reads would go to one shard, so they wait for the header.
+ */
+const likelyManifestKeys = ({ cache, definition }: ServerInstance, tx: Attempt): ReadonlyArray<Uint8Array> =>
+  cache.record === undefined && latestStateVersion(definition) > 1 && tx.keyspace.backend.isSharded !== true
     ? [manifestKey(tx.prefix, definition.name)]
     : undeclaredManifestKeys(tx, definition)
-}
 
 /** Returns the reads of the state, which another process has probably changed, and of the manifest if it will be needed. */
 export const guestReads = (server: ServerInstance, tx: Attempt): ReadonlyArray<Read> =>
@@ -55,17 +48,18 @@ export const guestReads = (server: ServerInstance, tx: Attempt): ReadonlyArray<R
 
 /** A guest may create a state of a published version, and may run a small one that needs no migration. */
 const mayRunState = (server: ServerInstance, tx: Attempt, header: ServerHeader | undefined) => {
-  if (header === undefined) return isPublished(tx, server.definition)
+  if (header === undefined) {
+    // A new server also needs the catalog of indexes, which can share the round trip.
+    const reads = allReads([isPublished(tx, server.definition), tx.prefetch(() => [catalogKey(server.keys)])])
+    return Effect.mapEager(reads, ([mayCreate]) => mayCreate)
+  }
   const isLarge = recordStateSize(server, header.stateSize)
   return Effect.succeed(!isLarge && header.stateVersion === latestStateVersion(server.definition))
 }
 
 /** Returns whether a guest may run a state. If so, it records in the manifest which fields the tools must redact. */
-export const admitGuest = (server: ServerInstance, tx: Attempt, header: ServerHeader | undefined) => {
-  const { definition } = server
-  if (server.cache.record === undefined) newServers.record(tx, definition, header === undefined ? "needed" : "unneeded")
-  return Effect.flatMapEager(mayRunState(server, tx, header), (mayRun) => {
+export const admitGuest = (server: ServerInstance, tx: Attempt, header: ServerHeader | undefined) =>
+  Effect.flatMapEager(mayRunState(server, tx, header), (mayRun) => {
     if (!mayRun) return Effect.succeed(false)
-    return Effect.mapEager(declareSecrets(tx, definition), () => true)
+    return Effect.mapEager(declareSecrets(tx, server.definition), () => true)
   })
-}

@@ -224,13 +224,9 @@ export const publishManifest = (tx: Attempt, definition: Definition): Effect.Eff
  */
 const publishedForGood = new ManifestCache()
 
-/** Returns whether `isPublished` holds without a read. */
-export const isKnownPublished = (tx: Attempt, definition: Definition): boolean =>
-  publishedForGood.isDone(tx, definition)
-
 /** Returns whether a host has published the definition's latest state version. */
 export const isPublished = (tx: Attempt, definition: Definition): Effect.Effect<boolean> => {
-  if (isKnownPublished(tx, definition)) return Effect.succeed(true)
+  if (publishedForGood.isDone(tx, definition)) return Effect.succeed(true)
   const version = latestStateVersion(definition)
   return Effect.mapEager(tx.get(manifestKey(tx.prefix, definition.name), "snapshot"), (bytes) => {
     const isListed = decode(bytes)?.published.includes(version) === true
