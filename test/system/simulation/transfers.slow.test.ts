@@ -207,15 +207,19 @@ it.live.each([1, 2])(
 
 type Body = Effect.Effect<unknown, unknown, Transaction.Transaction>
 
-/** Returns the time of 300 transactions by `callers`, while `others` more callers of the process keep running `other`. */
+/**
+ * Returns the time of 300 transactions by `callers`, while `others` more callers of the process keep running `other`, and
+ * another process `remote`.
+ */
 const timeBeside = (
   makeBody: Effect.Effect<Body>,
   callers: number,
   other: Effect.Effect<Body> | undefined,
-  others = 3
+  others = 3,
+  remote: Effect.Effect<unknown, unknown, Tenant.Tenant> = Tenant.transact(Transaction.add(["contended"], 1))
 ) =>
   simulate(Effect.fnUntraced(function*(world) {
-    const rival = Effect.forever(Tenant.transact(Transaction.add(["contended"], 1)))
+    const rival = Effect.forever(remote)
     yield* world.spawn("rival", Effect.provide(Effect.all([rival, rival], { concurrency: 2 }), tenant))
     const run = (body: Effect.Effect<Body>) => Effect.flatMap(body, Tenant.transact)
     const all = Effect.replicateEffect(run(makeBody), 300, { concurrency: callers })
@@ -246,6 +250,16 @@ it.live.each(
       assert.isBelow(yield* timeBeside(transferAmong(20), 16, other, others), 1.25 * alone)
     })
 )
+
+it.live("slow transactions on one contended server do not hold up the contended transfers between other accounts", () =>
+  Effect.gen(function*() {
+    const add = account.callTx("Add", 1, at(100))
+    const slow = Effect.succeed(Effect.andThen(add, Effect.sleep(20)))
+    const alone = yield* timeBeside(transferAmong(20), 16, undefined)
+    // One conflict makes the server contended for the rest of the test.
+    const rival = Effect.andThen(Effect.delay(Tenant.transact(add), 10), Effect.never)
+    assert.isBelow(yield* timeBeside(transferAmong(20), 16, slow, 3, rival), 1.25 * alone)
+  }))
 
 it.live.each(
   [
