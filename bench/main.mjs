@@ -5,6 +5,7 @@ import { installIfNeeded } from "../scripts/install.mjs"
 import { storeResults, writePage } from "./report/page.ts"
 import { scaleTable } from "./report/scale.ts"
 import { rateTables, TABLES } from "./report/tables.ts"
+import { parseRules, RULES_HELP, runRules } from "./rules/benchmark.ts"
 import { parseScale, runScale, SCALE_HELP } from "./scale/benchmark.ts"
 import { BENCHMARKS, helpFor, parseRun } from "./support/commandLine.ts"
 import { openPostgres } from "./support/postgres.ts"
@@ -67,6 +68,9 @@ const simulateScale = async () => {
   writePage()
 }
 
+const simulateRules = () =>
+  wantsHelp ? console.log(RULES_HELP) : runRules(parseOrExit(() => parseRules(args), RULES_HELP))
+
 const runNode = (file, nodeArgs) =>
   process.exit(spawnSync(process.execPath, [join(folder, file), ...nodeArgs], { stdio: "inherit" }).status ?? 1)
 
@@ -82,6 +86,7 @@ const COMMANDS = {
     Object.entries(BENCHMARKS).map(([name, { about }]) => [name, { about, run: () => measure([name]) }])
   ),
   scale: { about: "A simulation of how rates and costs change from 1 to 64 processes", run: simulateScale },
+  rules: { about: "A simulation of each adaptive rule, switched on and off", run: simulateRules },
   all: {
     about: "All benchmarks of the page except scale, in about an hour",
     run: () => measure(Object.keys(TABLES))

@@ -1,4 +1,4 @@
-/** Switches a fast path off by changing the library's source as Node loads it, so that the library needs no option. */
+/** Switches a fast path or a rule off by changing the library's source as Node loads it, so that it needs no option. */
 import { registerHooks } from "node:module"
 import type { Participant } from "../support/load.ts"
 
@@ -14,23 +14,28 @@ const urlOf = ({ file }: Patch): URL => new URL(`../../src/internal/${file}`, im
 export const applyPatch = ({ file, replacements }: Patch, source: string): string =>
   Object.entries(replacements).reduce((patched, [text, replacement]) => {
     const parts = patched.split(text)
-    if (parts.length !== 2) throw new Error(`${file} must contain "${text}" once. Update bench/fastPaths/benchmark.ts`)
+    if (parts.length !== 2) throw new Error(`${file} must contain "${text}" once. Update the patch in bench/`)
     return parts.join(replacement)
   }, source)
 
-/** Starts the participant of `module` on the patched library. */
-export const start = async (settings: { readonly module: string; readonly patch: Patch }): Promise<Participant> => {
-  const { module, patch } = settings
-  let isPatched = false
+/** Runs `load`, which must import the library for the first time, with the patches applied. */
+export const withPatches = async <A>(patches: ReadonlyArray<Patch>, load: () => Promise<A>): Promise<A> => {
+  const unused = new Map(patches.map((patch) => [urlOf(patch).href, patch]))
   registerHooks({
     load: (url, context, nextLoad) => {
       const loaded = nextLoad(url, context)
-      if (url !== urlOf(patch).href) return loaded
-      isPatched = true
+      const patch = unused.get(url)
+      if (patch === undefined) return loaded
+      unused.delete(url)
       return { ...loaded, source: applyPatch(patch, String(loaded.source)) }
     }
   })
-  const participant = await (await import(module)).start(settings)
-  if (!isPatched) throw new Error(`${patch.file} was not loaded, so the fast path is still on`)
-  return participant
+  const result = await load()
+  const [missed] = unused.values()
+  if (missed !== undefined) throw new Error(`${missed.file} was not loaded, so nothing is switched off`)
+  return result
 }
+
+/** Starts the participant of `module` on the patched library. */
+export const start = (settings: { readonly module: string; readonly patch: Patch }): Promise<Participant> =>
+  withPatches([settings.patch], async () => (await import(settings.module)).start(settings))

@@ -2,9 +2,8 @@
 import { parseArgs } from "node:util"
 import { parseCount } from "../support/commandLine.ts"
 import { describeCommit } from "../support/run.ts"
-import { formatNumber, sum } from "../support/statistics.ts"
 import { type LoadId, LOADS } from "./loads.ts"
-import { type Figures, measure } from "./measure.ts"
+import { describeFigures, type Figures, measureMean } from "./measure.ts"
 
 export interface LoadResult {
   readonly id: LoadId
@@ -52,27 +51,15 @@ export const parseScale = (args: Array<string>) => {
   }
 }
 
-const measureMean = async (id: LoadId, size: number, seeds: number): Promise<Figures> => {
-  const runs: Array<Figures> = []
-  for (let seed = 1; seed <= seeds; seed++) runs.push(await measure(LOADS[id], size, seed))
-  const mean = (name: keyof Figures) => sum(runs.map((run) => run[name])) / seeds
-  const figures = {
-    rate: mean("rate"),
-    transactions: mean("transactions"),
-    conflicts: mean("conflicts"),
-    rows: mean("rows")
-  }
-  const described = Object.entries(figures).map(([name, value]) => `${name} ${formatNumber(value)}`)
-  console.error(`${id} × ${size}: ${described.join(", ")}`)
-  return figures
-}
-
 export const runScale = async ({ ids, seeds, sizes }: ReturnType<typeof parseScale>): Promise<ScaleResults> => {
   const commit = describeCommit()
   const loads: Array<LoadResult> = []
   for (const id of ids) {
     const figures: Array<Figures> = []
-    for (const size of sizes) figures.push(await measureMean(id, size, seeds))
+    for (const size of sizes) {
+      figures.push(await measureMean(LOADS[id], size, seeds))
+      console.error(`${id} × ${size}: ${describeFigures(figures.at(-1)!)}`)
+    }
     loads.push({ id, title: LOADS[id].title, figures })
   }
   return { commit, seeds, sizes, loads }

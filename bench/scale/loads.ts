@@ -19,6 +19,10 @@ export interface Load {
   readonly title: string
   /** The number of operations of each process. */
   readonly operations: number
+  /** The operations of each process that precede those, and are not measured. */
+  readonly warmUp?: number
+  /** How the store differs from that of `measure.ts`. Its capacity is limited from the start of the measurement. */
+  readonly store?: { readonly keysPerSecond?: number; readonly roundTripMillis?: number; readonly isSharded?: boolean }
   /** Whether the operations are removals of finished jobs, which only the store sees. */
   readonly countsRemovals?: boolean
   /** What each process runs from its start. */
@@ -32,10 +36,10 @@ export interface Load {
 
 const range = (count: number) => Array.from({ length: count }, (_, index) => index)
 
-const concurrently = <E, R>(count: number, run: (index: number) => Effect.Effect<unknown, E, R>) =>
+export const concurrently = <E, R>(count: number, run: (index: number) => Effect.Effect<unknown, E, R>) =>
   Effect.forEach(range(count), run, { concurrency: "unbounded", discard: true })
 
-const finished = ({ finish }: Process) => Effect.sync(() => finish())
+export const finished = ({ finish }: Process) => Effect.sync(() => finish())
 
 // --- Servers ---
 

@@ -2,9 +2,11 @@
  * Runs a load in the simulator. The store has FoundationDB's conflicts and options, unlimited capacity, and a mean round
  * trip of 2 ms. Time is virtual and computing takes none, so whatever fails to grow is limited by the design.
  */
-import { type Cause, Clock, Deferred, Effect, Layer, Logger, Random } from "effect"
+import { type Cause, Clock, Deferred, Effect, identity, Layer, Logger, Random } from "effect"
 import { Backend, Tenant } from "effect-dgen"
 import { Simulation } from "../../src/testing/index.ts"
+import { LimitedStore } from "../../test/system/simulation/limitedStore.ts"
+import { formatNumber, sum } from "../support/statistics.ts"
 import type { Load, Process } from "./loads.ts"
 
 /** The rate per virtual second, and the other figures per operation. */
@@ -30,9 +32,9 @@ const isRemoval = ({ key, op }: { readonly op: string; readonly key?: Uint8Array
   op === "clear" && Buffer.from(key!).includes("\x02ended\x00")
 
 /** Gives a backend FoundationDB's options, and counts its work. */
-const counted = (counts: Counts) => (backend: Backend.Backend["Service"]): Backend.Backend["Service"] => ({
+const counted = (counts: Counts, load: Load) => (backend: Backend.Backend["Service"]): Backend.Backend["Service"] => ({
   ...backend,
-  isSharded: true,
+  isSharded: load.store?.isSharded ?? true,
   maxWatches: 100_000,
   directoryVersion: undefined,
   begin: Effect.map(backend.begin, (tx) => {
@@ -65,13 +67,15 @@ const runLoad = Effect.fnUntraced(function*({ prepare, run }: Load, process: Pro
 const simulate = Effect.fnUntraced(function*(world: Simulation.World, load: Load, size: number) {
   const startMillis = (yield* Clock.currentTimeMillis) + 5_000
   const counts = noCounts()
+  const store = new LimitedStore(Infinity)
   const failure = yield* Deferred.make<Cause.Cause<unknown>>()
   const spawn = (body: ReturnType<typeof runLoad>, layer: Layer.Layer<never, unknown, Tenant.Tenant> = Layer.empty) =>
     world.spawn(
       "process",
       Effect.andThen(body, Effect.never).pipe(
         Effect.provide(Layer.provideMerge(layer, Tenant.layer(["t"]))),
-        Effect.updateService(Backend.Backend, counted(counts)),
+        Effect.updateService(Backend.Backend, counted(counts, load)),
+        load.store?.keysPerSecond === undefined ? identity : store.provide,
         Effect.tapCause((cause) => Deferred.succeed(failure, cause))
       )
     )
@@ -81,10 +85,16 @@ const simulate = Effect.fnUntraced(function*(world: Simulation.World, load: Load
     if (load.hasFrontends) yield* spawn(runLoad(load, process))
   }
   yield* sleepUntil(startMillis - 1)
-  Object.assign(counts, noCounts())
+  store.keysPerSecond = load.store?.keysPerSecond ?? Infinity
   const done = () => load.countsRemovals ? counts.removals : counts.finished.size
-  let millis = 0
-  for (; done() < MEASURED_SHARE * load.operations * size && millis < MAX_MILLIS; millis++) yield* Effect.sleep(1)
+  const timeOperations = Effect.fnUntraced(function*(operations: number) {
+    Object.assign(counts, noCounts())
+    let millis = 0
+    for (; done() < operations * size && millis < MAX_MILLIS; millis++) yield* Effect.sleep(1)
+    return millis
+  })
+  yield* timeOperations(load.warmUp ?? 0)
+  const millis = yield* timeOperations(MEASURED_SHARE * load.operations)
   if (yield* Deferred.isDone(failure)) return yield* Effect.orDie(Effect.failCause(yield* Deferred.await(failure)))
   return {
     rate: 1_000 * done() / millis,
@@ -96,8 +106,22 @@ const simulate = Effect.fnUntraced(function*(world: Simulation.World, load: Load
 
 /** Runs a load in `size` processes. The result depends only on the arguments and on the library's code. */
 export const measure = (load: Load, size: number, seed: number): Promise<Figures> =>
-  Simulation.run({ seed, faults: { latencyMillis: 4 } }, (world) => simulate(world, load, size)).pipe(
+  Simulation.run(
+    { seed, faults: { latencyMillis: 2 * (load.store?.roundTripMillis ?? 2) } },
+    (world) => simulate(world, load, size)
+  ).pipe(
     Effect.map(({ value }) => value),
     Effect.provide(Logger.layer([])),
     Effect.runPromise
   )
+
+/** Returns the means over the seeds from 1 to `seeds`. */
+export const measureMean = async (load: Load, size: number, seeds: number): Promise<Figures> => {
+  const runs: Array<Figures> = []
+  for (let seed = 1; seed <= seeds; seed++) runs.push(await measure(load, size, seed))
+  const mean = (name: keyof Figures) => sum(runs.map((run) => run[name])) / seeds
+  return { rate: mean("rate"), transactions: mean("transactions"), conflicts: mean("conflicts"), rows: mean("rows") }
+}
+
+export const describeFigures = (figures: Figures): string =>
+  Object.entries(figures).map(([name, value]) => `${name} ${formatNumber(value)}`).join(", ")

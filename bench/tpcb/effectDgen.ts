@@ -23,7 +23,7 @@ class Total extends DgenServer.Service<Total>()("Total", {
   messages: { Add: DgenServer.call({ payload: { amount: Schema.Int }, transactional: true }) }
 }) {}
 
-class Account extends DgenServer.Service<Account>()("Account", {
+export class Account extends DgenServer.Service<Account>()("Account", {
   hosted: true,
   state: Schema.Int,
   events: Payment,
@@ -65,8 +65,10 @@ const sumBalances = Effect.fnUntraced(function*(kind: string, count: number) {
   return sum(balances.map((balance) => balance ?? 0))
 })
 
+export const hosts = Layer.merge(Account.layerHost(account), Total.layerHost(total))
+
 export const start = async ({ branches, callers, url }: Settings): Promise<Participant> => {
-  const runtime = await startApplication(url, Layer.merge(Account.layerHost(account), Total.layerHost(total)))
+  const runtime = await startApplication(url, hosts)
   return {
     run: closedLoop(callers, () => runtime.runPromise(pay(branches))),
     countStored: () =>

@@ -5,6 +5,7 @@ import { applyPatch } from "../../bench/fastPaths/patch.ts"
 import { compare } from "../../bench/report/comparison.ts"
 import { loadResults, renderFiles } from "../../bench/report/page.ts"
 import { TABLES } from "../../bench/report/tables.ts"
+import { RULES } from "../../bench/rules/benchmark.ts"
 import { parseRun } from "../../bench/support/commandLine.ts"
 import { read, root } from "./documents.ts"
 
@@ -60,8 +61,8 @@ it("the jobs benchmark says how to get a missing Redis, before it starts anythin
   assert.match(run.stderr, /^BullMQ needs redis-server on the PATH\. Install it/)
 })
 
-it("the patch that switches a fast path off still applies to the source", () => {
-  for (const { patch } of Object.values(FAST_PATHS)) {
+it("the patch that switches a fast path or an adaptive rule off still applies to the source", () => {
+  for (const { patch } of [...Object.values(FAST_PATHS), ...Object.values(RULES)]) {
     const source = read(`src/internal/${patch.file}`)
     assert.notStrictEqual(applyPatch(patch, source), source)
   }

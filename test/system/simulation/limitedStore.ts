@@ -1,6 +1,7 @@
 /** A store of limited capacity, for simulations. All processes that use it wait in one queue, in simulated time. */
 import { Clock, Duration, Effect, Exit } from "effect"
-import { Backend, type BackendError } from "effect-dgen"
+// The benchmarks load this file too, and run without the condition that resolves "effect-dgen" to the sources.
+import { Backend, type BackendError } from "../../../src/index.ts"
 import { backendError } from "../../../src/internal/backend/shared/errors.ts"
 import { monotonicMillis } from "../../../src/internal/base/time/clock.ts"
 
