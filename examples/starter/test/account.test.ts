@@ -8,7 +8,12 @@ import { Receipts } from "../src/receipts.ts"
 
 /** Runs a test with a host and an empty in-memory store. */
 const run = <E>(effect: Effect.Effect<void, E, Tenant.Tenant | Scope.Scope>) =>
-  Effect.runPromise(Effect.provide(Effect.scoped(effect), Layer.provideMerge(AccountHost, DgenTest.layer())))
+  Effect.scoped(effect).pipe(
+    Effect.provide(Layer.provideMerge(AccountHost, DgenTest.layer())),
+    // Node's test runner prints a tagged error's fields, but not its message.
+    Effect.tapCause(Effect.logError),
+    Effect.runPromise
+  )
 
 test("a withdrawal lowers the balance and sends one receipt, even if it is retried", () =>
   run(Effect.gen(function*() {
