@@ -33,7 +33,8 @@ export class ImpureTransaction extends Schema.TaggedError<ImpureTransaction>("ef
 ) {
   override get message(): string {
     return "a transaction body wrote different data in two runs on the same snapshot. It must be deterministic and use only " +
-      `Transaction operations.\nFirst run:\n  ${this.first.join("\n  ")}\nSecond run:\n  ${this.second.join("\n  ")}`
+      "Transaction operations. Replace Date.now() with DateTime.now, and Math.random() with Random.\n" +
+      `First run:\n  ${this.first.join("\n  ")}\nSecond run:\n  ${this.second.join("\n  ")}`
   }
 }
 
