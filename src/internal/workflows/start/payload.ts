@@ -7,7 +7,6 @@ import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import * as SchemaIssue from "effect/SchemaIssue"
-import type * as Workflow from "effect/workflow/Workflow"
 import { catchProblems } from "../../base/encoding/codec.ts"
 import { describeMismatch } from "../../server/storage/payloadErrors.ts"
 
@@ -20,9 +19,12 @@ const construct = (schema: Schema.Top, input: unknown): Result.Result<unknown, S
   })
 
 /** Fails with an error that names the workflow and the field. An exception in the schema's own code is a defect. */
-export const makePayload = (workflow: Workflow.Any, input: unknown): Effect.Effect<unknown, Schema.SchemaError> =>
+export const makePayload = (
+  workflow: { readonly _tag: string; readonly payloadSchema: Schema.Top },
+  input: unknown
+): Effect.Effect<unknown, Schema.SchemaError> =>
   Effect.suspend(() => {
-    const schema = workflow.payloadSchema as Schema.Top as Schema.Codec<unknown, unknown>
+    const schema = workflow.payloadSchema as Schema.Codec<unknown, unknown>
     const made = catchProblems(schema, (value) => construct(schema, value))(input)
     if (Result.isSuccess(made)) return Effect.succeed(made.success)
     const message = describeMismatch(`the payload of the workflow "${workflow._tag}"`, made.failure)
