@@ -17,7 +17,7 @@ import { isDigest, packKey } from "../../../workflows/start/limitsAndOptions.ts"
 import { jobTypeOf } from "../../../workflows/storage/stateMachine.ts"
 import { formatOverdue } from "../display/format.ts"
 import { printElement } from "../display/tupleSyntax.ts"
-import { describeType, type OfType, onType, workflowOf } from "../jobs/jobTypes.ts"
+import { describeType, JOB_TYPE, type OfType, workflowOf } from "../jobs/jobTypes.ts"
 import type { LookupError } from "../operation/errors.ts"
 import * as Input from "../operation/input.ts"
 import { invalidOption } from "../operation/listOptions.ts"
@@ -145,39 +145,37 @@ const SET_LIMITS = {
 
 export const jobKeyOperations = {
   keys: Operation.list("jobs.keys", {
-    ...onType,
+    arguments: JOB_TYPE,
     ...KEYS,
     description: "List the concurrency keys of a type, with their backlogs and why they wait"
   }),
   getLimits: Operation.query("jobs.getLimits", {
-    ...onType,
+    arguments: JOB_TYPE,
     ...GET_LIMITS,
     description: "Show the limits that set-limits has stored for a job type or a key"
   }),
   setLimits: Operation.mutation("jobs.setLimits", {
-    ...onType,
+    arguments: JOB_TYPE,
     ...SET_LIMITS,
     description: "Change the limits of a job type or of one concurrency key, or pause the key"
   })
 }
 
-const onWorkflow = {
-  arguments: { workflow: nameField("Name of the workflow, such as Order") }
-}
+const WORKFLOW = { workflow: nameField("Name of the workflow, such as Order") }
 
 export const workflowKeyOperations = {
   keys: Operation.list("workflows.keys", {
-    ...onWorkflow,
+    arguments: WORKFLOW,
     ...KEYS,
     description: "List the concurrency keys of a workflow, with their backlogs and why they wait"
   }),
   getLimits: Operation.query("workflows.getLimits", {
-    ...onWorkflow,
+    arguments: WORKFLOW,
     ...GET_LIMITS,
     description: "Show the limits that set-limits has stored for a workflow or a key"
   }),
   setLimits: Operation.mutation("workflows.setLimits", {
-    ...onWorkflow,
+    arguments: WORKFLOW,
     ...SET_LIMITS,
     description: "Change the limits of a workflow or of one concurrency key, or pause the key"
   })

@@ -102,7 +102,7 @@ export interface OfType {
 }
 
 /** The arguments of an operation on all jobs of a type. */
-export const onType = { arguments: { type: jobType } }
+export const JOB_TYPE = { type: jobType }
 
 /** Returns the name of the workflow whose executions run as jobs of this type. */
 export const workflowOf = (type: Tuple.Element): string | undefined => {
@@ -217,13 +217,13 @@ export const jobTypeOperations = {
     })
   }),
   pause: Operation.mutation("jobs.pause", {
-    ...onType,
+    arguments: JOB_TYPE,
     description: "Pause a job type, so that workers claim none of its jobs",
     run: ({ type }) => withExistingType(type, Settings.pause),
     report: (_, { type }) => `Paused ${describeType(type)}.`
   }),
   resume: Operation.mutation("jobs.resume", {
-    ...onType,
+    arguments: JOB_TYPE,
     description: "Resume a paused job type",
     run: ({ type }) => withExistingType(type, Settings.resume),
     report: (_, { type }) => `Resumed ${describeType(type)}.`

@@ -39,11 +39,11 @@ import { type ElementRow, plural, toElementRow } from "../problems/problem.ts"
 import type { ReadOptions } from "../servers/detail.ts"
 import { mayShowKeys } from "../workflows/list.ts"
 import {
+  JOB_TYPE,
   jobType,
   jobTypeOperations,
   makeAdminModel,
   type OfType,
-  onType,
   withExistingType,
   withTypeOfJob,
   workflowOf
@@ -280,15 +280,13 @@ const jobId = Input.fromValidator<Tuple.Element>(
   "Id of a job"
 )
 
-const onOne = {
-  arguments: { type: jobType, id: jobId }
-}
+const JOB = { type: jobType, id: jobId }
 
 export const jobOperations = {
   ...jobTypeOperations,
   ...jobKeyOperations,
   list: Operation.list("jobs.list", {
-    ...onType,
+    arguments: JOB_TYPE,
     description: "List the jobs of a type",
     options: {
       state: Input.optional(jobState),
@@ -311,13 +309,13 @@ export const jobOperations = {
     })
   }),
   get: Operation.query("jobs.get", {
-    ...onOne,
+    arguments: JOB,
     description: "Show one job",
     options: Input.display,
     run: getJob
   }),
   requeue: Operation.mutation("jobs.requeue", {
-    ...onOne,
+    arguments: JOB,
     description: "Run a pending job now, or a dead job again. A running or finished job needs --state",
     options: { state: Input.optional(Input.oneOf(STATES, "The state that the job must be in")) },
     warn: warnOfJob,
@@ -325,7 +323,7 @@ export const jobOperations = {
     report: (_, { id }) => `Requeued the job ${printElement(id)}.`
   }),
   requeueAll: Operation.mutation("jobs.requeueAll", {
-    ...onType,
+    arguments: JOB_TYPE,
     description: "Requeue the dead jobs of a type, or with --state its finished jobs",
     options: BULK_OPTIONS,
     ownsTransactions: true,
@@ -338,14 +336,14 @@ export const jobOperations = {
     report: (count, { prefix }) => `Requeued ${plural(count, "job")}${describePrefix(prefix)}.`
   }),
   remove: Operation.mutation("jobs.remove", {
-    ...onOne,
+    arguments: JOB,
     description: "Permanently remove a job in any state, even while it runs",
     confirm: ({ id, type }) => `Permanently remove job ${printElement(id)} of type ${printElement(type)}?`,
     run: removeJob,
     report: (_, { id }) => `Removed the job ${printElement(id)}.`
   }),
   removeAll: Operation.mutation("jobs.removeAll", {
-    ...onType,
+    arguments: JOB_TYPE,
     description: "Permanently remove all jobs of a type, or those in one state or with an id prefix",
     options: BULK_OPTIONS,
     ownsTransactions: true,

@@ -102,8 +102,6 @@ export type Subject =
     readonly idempotencyKey?: string
   }
 
-export const serverSubject = (definition: string, tuid: Tuid): Subject => ({ _tag: "Server", definition, tuid })
-
 /** Names a subject for display, such as `Cart ["ada"]`. */
 export const formatSubject = (subject: Subject): string => {
   switch (subject._tag) {

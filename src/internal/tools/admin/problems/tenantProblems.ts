@@ -45,7 +45,7 @@ import { readStopCause, STOP_REMEDIES } from "../workflows/detail.ts"
 import { readExecutionRows } from "../workflows/list.ts"
 import { failingActivity } from "./failingActivities.ts"
 import { overloadProblems } from "./overloadProblems.ts"
-import { plural, type Problem, serverSubject, type StuckReason, type Subject } from "./problem.ts"
+import { plural, type Problem, type StuckReason, type Subject } from "./problem.ts"
 import { removalReaders } from "./removalProblems.ts"
 import { slowJobReader } from "./slowJobProblems.ts"
 import { readUnreadyProblems } from "./unreadyProblems.ts"
@@ -428,7 +428,7 @@ const searchDefinition = Effect.fnUntraced(function*(definition: string, context
   return [
     ...own,
     ...servers.flatMap(({ problems, tuid }) =>
-      problems.map((problem): TenantProblem => ({ ...problem, subject: serverSubject(definition, tuid) }))
+      problems.map((problem): TenantProblem => ({ ...problem, subject: { _tag: "Server", definition, tuid } }))
     )
   ]
 })

@@ -126,21 +126,19 @@ const requireName = (definition: string) => withAttempt((tx) => requireDefinitio
 
 const requireNameFirst = (definition: string) => runTransaction(() => requireName(definition))
 
-const onAll = {
-  arguments: { definition: Input.definition }
-}
+const DEFINITION = { definition: Input.definition }
 
 /** The dashboard changes a single action through the action's job. */
-const onOne = { arguments: { ...onAll.arguments, id: Input.text("Id of a dead durable action") }, hasNoEndpoint: true }
+const onOne = { arguments: { ...DEFINITION, id: Input.text("Id of a dead durable action") }, hasNoEndpoint: true }
 
 export const durableActionOperations = {
   counts: Operation.query("durableActions.counts", {
-    ...onAll,
+    arguments: DEFINITION,
     description: "Count the durable actions of a definition by state",
     run: ({ definition }) => Effect.andThen(requireName(definition), OutboxAdmin.counts(definition))
   }),
   list: Operation.list("durableActions.list", {
-    ...onAll,
+    arguments: DEFINITION,
     ...actionList,
     description: "List the durable actions of a definition, with their servers and jobs",
     options: { state: Input.optional(jobState), ...Input.display }
@@ -157,7 +155,7 @@ export const durableActionOperations = {
     report: (_, { id }) => `Requeued the durable action ${id}.`
   }),
   requeueAll: Operation.mutation("durableActions.requeueAll", {
-    ...onAll,
+    arguments: DEFINITION,
     description: "Requeue the dead durable actions of a definition",
     ownsTransactions: true,
     warn: Effect.fnUntraced(function*({ definition }) {
@@ -177,7 +175,7 @@ export const durableActionOperations = {
     report: (_, { id }) => `Removed the durable action ${id}.`
   }),
   removeAll: Operation.mutation("durableActions.removeAll", {
-    ...onAll,
+    arguments: DEFINITION,
     description: "Permanently remove the dead durable actions of a definition",
     options: {
       limit: Input.optional(

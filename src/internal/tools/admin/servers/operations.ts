@@ -227,9 +227,7 @@ export const serverOperations = {
   })
 }
 
-const onDeadLetter = {
-  arguments: { ...Input.server, id: Input.text("Id of a dead letter, as listed by `dead-letters list`") }
-}
+const DEAD_LETTER = { ...Input.server, id: Input.text("Id of a dead letter, as listed by `dead-letters list`") }
 
 const formatRequeued = (count: number, server: Input.Server) =>
   `Requeued ${plural(count, "dead letter")} of ${nameOf(server)}.`
@@ -250,7 +248,7 @@ export const deadLetterOperations = {
     })
   }),
   requeue: Operation.mutation("deadLetters.requeue", {
-    ...onDeadLetter,
+    arguments: DEAD_LETTER,
     description: "Move a dead letter back to its server's queue",
     warn: ServerAdmin.adviseOnDeadLetter,
     run: ServerAdmin.requeueDeadLetter,
@@ -268,7 +266,7 @@ export const deadLetterOperations = {
       (callsLeft === 0 ? "" : ` Left ${plural(callsLeft, "call")} in place. ${DEAD_CALL_ADVICE}`)
   }),
   remove: Operation.mutation("deadLetters.remove", {
-    ...onDeadLetter,
+    arguments: DEAD_LETTER,
     description: "Permanently remove a dead letter",
     confirm: (input) =>
       Effect.map(

@@ -253,10 +253,6 @@ const skip = Effect.fnUntraced(function*(input: Projection & { readonly cursor: 
   keys.notify(tx, "change")
 })
 
-const onOne = {
-  arguments: projection
-}
-
 export const projectionOperations = {
   list: Operation.list("projections.list", {
     description: "List projections with their lag and last error",
@@ -276,12 +272,12 @@ export const projectionOperations = {
     })
   }),
   get: Operation.query("projections.get", {
-    ...onOne,
+    arguments: projection,
     description: "Show the lag and the last error of a projection",
     run: (input) => Effect.flatMap(findProjection(input), ({ keys, row, tx }) => toRow(tx, keys, row))
   }),
   reset: Operation.mutation("projections.reset", {
-    ...onOne,
+    arguments: projection,
     description: "Restart a projection at the oldest retained event",
     options: { force: Input.flag("Reset it even if retention has deleted events that it has consumed") },
     confirm: ({ definition, name }) =>
@@ -290,14 +286,13 @@ export const projectionOperations = {
     report: (_, { name }) => `Reset the projection ${name}.`
   }),
   retry: Operation.mutation("projections.retry", {
-    ...onOne,
+    arguments: projection,
     description: "Retry a failing projection now",
     run: retry,
     report: (wasFailing, { name }) =>
       wasFailing ? `Requested a retry of the projection ${name}.` : `The projection ${name} is not failing.`
   }),
   skip: Operation.mutation("projections.skip", {
-    ...onOne,
     arguments: { ...projection, cursor: Input.text("Cursor of the failing event, as shown by `projections list`") },
     description: "Skip the event that a projection fails to handle",
     confirm: ({ cursor, definition, name }) =>
@@ -306,7 +301,7 @@ export const projectionOperations = {
     report: (_, { name }) => `The projection ${name} has skipped one event.`
   }),
   remove: Operation.mutation("projections.remove", {
-    ...onOne,
+    arguments: projection,
     description: "Stop a projection and delete its cursor",
     confirm: ({ definition, name }) =>
       `Remove the projection ${name} of ${definition}? Its cursor will be lost, and retention will no longer wait for it.`,

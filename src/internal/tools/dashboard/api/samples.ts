@@ -19,7 +19,7 @@ import { withCleanContext } from "../../../base/platform/asyncContext.ts"
 import { withAttempt } from "../../../store/transaction/service.ts"
 import type { Failure } from "../../admin/operation/operation.ts"
 import { readDefinitionNames } from "../../admin/servers/addressScan.ts"
-import { readDefinitionTotals, readJobTypes, readWorkflows } from "./totals.ts"
+import { readDefinitionTotals } from "./totals.ts"
 
 const MIN_DELAY_MILLIS = 2_000
 const MAX_DELAY_MILLIS = 30_000
@@ -32,6 +32,8 @@ const MAX_SUBJECTS = 25
 
 /** Maximum number of definitions that the list of servers offers as a filter. */
 const MAX_NAMES = 200
+
+const MAX_JOB_TYPES = 200
 
 /** A result, and the time at which its read began. */
 type Sample<A> = A & { readonly sampledAt: number }
@@ -60,8 +62,8 @@ export const make = Effect.map(Effect.scope, (scope) => {
   }
   return {
     problems: share(Admin.tenants.problems({ limit: MAX_SUBJECTS })),
-    jobTypes: share(readJobTypes),
-    workflows: share(readWorkflows),
+    jobTypes: share(transact(Admin.jobs.types({ limit: MAX_JOB_TYPES }))),
+    workflows: share(transact(Admin.workflows.types())),
     definitions: share(readDefinitionTotals(new Map())),
     names: share(transact(withAttempt((tx) => readDefinitionNames(tx, MAX_NAMES)))),
     invalidate: Effect.sync(() => {

@@ -1,12 +1,11 @@
 /**
- * Reads the totals of the dashboard's overview, in bounded time however large the tenant is. Jobs, executions and servers
+ * Reads each definition's totals for the dashboard's overview, in bounded time however large the tenant is. Servers
  * have counters. A backlog is the sum over the servers that can have one
  * (`tools/admin/servers/addressScan.ts`), so an idle hosted server is never read. A figure whose read reaches a limit
  * is a lower bound.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
-import * as Admin from "../../../../Admin.ts"
 import { transact } from "../../../../Tenant.ts"
 import { adaptively, collect } from "../../admin/operation/scan.ts"
 import { serverPageReader, type ServerRow } from "../../admin/servers/list.ts"
@@ -21,8 +20,6 @@ const SERVERS_PER_PAGE = 50
 /** Maximum number of servers that are read for the backlog of one definition. */
 const MAX_SERVERS = 10_000
 
-const MAX_JOB_TYPES = 200
-
 /** How often a definition's hosts had been notified of work at a time. Two readings give a rate. */
 interface Reading {
   readonly count: number
@@ -31,10 +28,6 @@ interface Reading {
 
 /** The previous reading of each definition. */
 type Readings = Map<string, Reading>
-
-export const readJobTypes = transact(Admin.jobs.types({ limit: MAX_JOB_TYPES }))
-
-export const readWorkflows = transact(Admin.workflows.types())
 
 const readTotals = Effect.fnUntraced(function*(row: Omit<DefinitionRow, "sizeBytes">, timeLimitMillis: number) {
   const { hosts, manifest, name, ready, servers } = row
