@@ -20,7 +20,6 @@ import * as Result from "effect/Result"
 import * as Scope from "effect/Scope"
 import { Backend } from "./Backend.ts"
 import type { BackendError } from "./BackendError.ts"
-import { backendError } from "./internal/backend/shared/errors.ts"
 import { retryIdempotent } from "./internal/backend/shared/retries.ts"
 import { formatValue } from "./internal/base/diagnostics/formatValue.ts"
 import { InvalidOption } from "./internal/base/diagnostics/invalidOption.ts"
@@ -46,7 +45,7 @@ import { CleanupQueue } from "./internal/store/tenant/cleanupQueue.ts"
 import { copyKey, userPrefix } from "./internal/store/tenant/layout.ts"
 import { CurrentTenantStarter, makeTenantStarter } from "./internal/store/tenant/lifetime.ts"
 import { CurrentLogTrimmer, LogTrimmer } from "./internal/store/tenant/logTrimmer.ts"
-import { checkPath } from "./internal/store/tenant/path.ts"
+import { checkPath, failInvalid } from "./internal/store/tenant/path.ts"
 import * as ShortRun from "./internal/store/tenant/runUntilIdle.ts"
 import { CurrentTenant, type Tenant, type TenantRuntime } from "./internal/store/tenant/service.ts"
 import { WorkGate } from "./internal/store/tenant/workGate.ts"
@@ -68,9 +67,6 @@ const makeInstanceId = makeIdSource("tenant layer")
 const closedWithScope = <A extends { close(): Effect.Effect<unknown> }>(part: A) =>
   Effect.as(Effect.addFinalizer(() => Effect.suspend(() => part.close())), part)
 
-const failInvalidArgument = (message: string): Effect.Effect<never, BackendError> =>
-  Effect.fail(backendError("InvalidArgument", message))
-
 /** Returns whether `effect-dgen copy` has begun to fill a tenant and has not verified it. It cannot fill a memory store. */
 const isUnfinishedCopy = ({ begin, name }: Backend["Service"], prefix: Uint8Array) =>
   name === "memory" ? Effect.succeed(false) : retryIdempotent(Effect.acquireUseRelease(
@@ -83,12 +79,12 @@ const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
   yield* forbidInDryRun("Tenant.layer")
   yield* checkPath("Tenant.layer", path)
   const problem = findEffectProblem()
-  if (problem !== undefined) return yield* failInvalidArgument(`Tenant.layer: ${problem}`)
+  if (problem !== undefined) return yield* failInvalid(`Tenant.layer: ${problem}`)
   const backend = yield* Backend
   const { epoch } = backend.timeline
   const prefix = yield* backend.directory.open(path)
   if (yield* isUnfinishedCopy(backend, prefix)) {
-    return yield* failInvalidArgument(
+    return yield* failInvalid(
       `Tenant.layer: ${JSON.stringify(path)} is an unfinished copy. Run effect-dgen copy again to finish it`
     )
   }
@@ -253,7 +249,7 @@ export const transact = <A, E>(
   Effect.withFiber((fiber) => {
     const tenant = Context.getUnsafe(fiber.context, CurrentTenant)
     if (!Effect.isEffect(effect)) {
-      return failInvalidArgument(`Tenant.transact: a transaction must be an Effect, not ${formatValue(effect)}`)
+      return failInvalid(`Tenant.transact: a transaction must be an Effect, not ${formatValue(effect)}`)
     }
     return fiber.getRef(OperationGuard)?.("Tenant.transact", transact(effect)) ??
       transactIn(fiber, tenant, effect, { runsUserCode: true, hasFixedSize: true, isRequest: true })

@@ -12,7 +12,7 @@ import { isPathName } from "./layout.ts"
  */
 const MAX_PATH_BYTES = KEY_LIMIT_BYTES - 2 * KEY_PREFIX_ALLOWANCE_BYTES
 
-const failInvalid = (message: string): Effect.Effect<never, BackendError> =>
+export const failInvalid = (message: string): Effect.Effect<never, BackendError> =>
   Effect.fail(backendError("InvalidArgument", message))
 
 /** Fails with `InvalidArgument` unless `path` is a valid tenant path. */

@@ -35,10 +35,10 @@ import { allReads } from "../../../base/runtime/eager.ts"
 import * as Table from "../../../store/table/table.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { type CompiledIndex, type IndexNotReady, InvalidIndexKeys, UniqueViolation } from "../../definition/indexes.ts"
-import type { Definition } from "../../definition/model.ts"
 import * as Header from "../../storage/header.ts"
 import { serverIdentity, ServerKeys } from "../../storage/layout.ts"
 import { writeHeader, writeInterimHeader } from "../../storage/stateWrite.ts"
+import type { Recipient } from "../../storage/target.ts"
 import { computeAllKeys, type StateKeys } from "./keys.ts"
 import { IndexReader } from "./reader.ts"
 import * as Storage from "./storage.ts"
@@ -65,17 +65,12 @@ interface Plan {
 
 const isCovered = ({ error, problem }: Plan): boolean => error === undefined && problem?.kind !== "invalidKeys"
 
-interface Server {
-  readonly definition: Definition
-  readonly keys: ServerKeys
-}
-
 export class IndexWriter {
   /** The header's `indexes`. The array is replaced whenever it changes. */
   indexes: ReadonlyArray<string> | undefined
   /** Whether the server is not stored, and no update has succeeded. */
   isNew: boolean
-  readonly #server: Server
+  readonly #server: Recipient
   readonly #tx: Attempt
   readonly #header: Header.ServerHeader
   /** The keys of the state before the next update, or `undefined` if there is none or it is unknown. */
@@ -87,7 +82,7 @@ export class IndexWriter {
 
   /** `previous` has the stored state, unless the server is new or its state was not read. */
   constructor(
-    server: Server,
+    server: Recipient,
     tx: Attempt,
     header: Header.ServerHeader,
     previous: { readonly state: unknown } | undefined
