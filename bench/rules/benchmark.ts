@@ -21,8 +21,11 @@ export const RULES: Record<string, ReturnType<typeof rule>> = {
   commonList: rule("TPC-B, ten branches", COMMON_LIST, { "contended === undefined": "true" }),
   passing: rule("beside a long transfer and its waiters", RESERVATION, { "id === COMMON &&": "false &&" }),
   median: rule("beside scattered long transfers", COMMON_LIST, { "> SLOW_FIRST_FACTOR": "> Infinity" }),
+  fixedTimes: rule("bursts beside long transfers", RESERVATION, { "isSlow(elapsedMillis, isMember)": "false" }),
   leaving: rule("beside a backoff", RESERVATION, { "> SLOW_MILLIS": "> Infinity" }),
-  isolation: rule("beside conflicting transfers", RESERVATION, { "this.#isolate()": "this.#leaveCommonList()" }),
+  isolation: rule("beside conflicting transfers", RESERVATION, {
+    "this.#isolate(Infinity)": "this.#leaveCommonList()"
+  }),
   busy: rule("TPC-B, one branch", RESERVATION, { "tx.timeMillis < list.busyMillis": "false" }),
   delay: rule("transfers, saturated", RESERVATION, { "+ random *": "+ 0 *" }),
   spread: rule("backlog of jobs", CLAIM_HISTORY, { "this.hasLost ?": "false ?" }),

@@ -95,6 +95,11 @@ const transfer = (accounts: number, first = 0, extra: Body = Effect.void) =>
 /** Takes 20 round trips. */
 const manyReads = Effect.forEach([...Array(20).keys()], (key) => Transaction.get([key]))
 
+/** Takes 20 round trips in a shared commit too, because each attempt reads other keys. */
+const changingReads = Effect.replicateEffect(Effect.flatMap(below(1_000_000), (key) => Transaction.get([key])), 20)
+
+const burst = Effect.delay(Effect.replicateEffect(transfer(2), 6, { concurrency: 2 }), 300)
+
 const transfers = { processes: 2, warmUp: 100, operations: 400, run: counting(32, transfer(100)) }
 
 const tpcb = (branches: number): RuleLoad => {
@@ -133,6 +138,12 @@ export const RULE_LOADS = {
     together(repeat(1, transfer(2, 100, manyReads)), repeat(3, transfer(2, 100)))
   ),
   "beside scattered long transfers": transfersBeside(repeat(8, transfer(100, 100, manyReads))),
+  "bursts beside long transfers": {
+    processes: 1,
+    warmUp: 3,
+    operations: 10,
+    run: (process) => together(repeat(3, transfer(2, 100, changingReads)), counting(1, burst)(process))
+  },
   "beside conflicting transfers": transfersBeside(
     repeat(3, transfer(2, 100, Transaction.get(["contended"]))),
     repeat(2, Tenant.transact(Transaction.add(["contended"], 1)))

@@ -251,6 +251,19 @@ it.live.each(
     })
 )
 
+it.live("a burst of transfers does not wait for slow ones between other accounts, although those have set the median", () =>
+  simulate(Effect.fnUntraced(function*(world) {
+    const SLOW_MILLIS = 80
+    const slow = Effect.flatMap(elsewhere(Effect.sleep(SLOW_MILLIS)), Tenant.transact)
+    const burst = Effect.replicateEffect(Tenant.transact(transfer(0, 1)), 6, { concurrency: 2 })
+    const program = Effect.gen(function*() {
+      yield* Effect.replicateEffect(Effect.forkChild(Effect.forever(slow)), 3)
+      return yield* Effect.delay(durationOf(burst), "2 seconds")
+    })
+    const { exit } = yield* world.spawn("caller", Effect.provide(program, tenant))
+    assert.isBelow(Number(yield* Effect.flatten(exit)), SLOW_MILLIS)
+  })))
+
 it.live("slow transactions on one contended server do not hold up the contended transfers between other accounts", () =>
   Effect.gen(function*() {
     const add = account.callTx("Add", 1, at(100))

@@ -5,26 +5,46 @@
  * A transaction on one object joins if that object is busy and has recently had a conflict. One on several objects joins
  * if either holds for one of them.
  *
- * A slow transaction would delay all others in the list, so one stays out if its first attempt was much slower than is
- * usual for the list. So does one that uses an _isolated_ object, on which a transaction has lately had to run alone.
+ * A slow transaction would delay all others in the list, so two rules keep it out:
+ *
+ * - Its objects are _isolated_ for a while. No transaction that uses one of them joins. This rule uses fixed times, so
+ *   it also works when most transactions in the list are slow.
+ * - Slow transactions can use other objects each time. So one also stays out if its first attempt was much slower
+ *   than is usual for the list.
  */
 import type * as Clock from "effect/Clock"
 import { monotonicMillis } from "../../../base/time/clock.ts"
-import { hadConflict, type WaitList } from "./waitLists.ts"
+import { SLOW_MILLIS } from "./sharedCommit.ts"
+import { hadConflict, RECENT_MILLIS, type WaitList } from "./waitLists.ts"
 
 /** The id of the common list. */
 export const COMMON = ""
 
+/** The reads of a shared commit's member are prefetched, so one that takes this long does something slow besides. */
+const SLOW_MEMBER_MILLIS = 25
+
 /** A first attempt is slow if it takes this multiple of the median. A fixed time would not suit every network and load. */
 const SLOW_FIRST_FACTOR = 4
 
-/** The first estimate of that median, and the factor by which each attempt moves it up or down. */
-const INITIAL_MEDIAN_MILLIS = 25
+/** Each attempt moves the estimate of that median up or down by this factor. */
 const MEDIAN_STEP = 1.1
+
+/**
+ * An object is isolated for this multiple of the delay that it has caused, so a stall of the process isolates it only
+ * briefly.
+ */
+const ISOLATION_FACTOR = 10
+
+/** Returns whether an attempt has taken so long that the transaction's objects must be isolated. */
+export const isSlow = (millis: number, isMember: boolean): boolean =>
+  millis > (isMember ? SLOW_MEMBER_MILLIS : SLOW_MILLIS)
+
+/** Returns the time for which objects are isolated after their transaction has caused a delay. */
+export const isolationMillis = (delayMillis: number): number => Math.min(RECENT_MILLIS, ISOLATION_FACTOR * delayMillis)
 
 export class CommonListPolicy {
   /** The median duration of the first attempts that qualify for the list. */
-  #medianMillis = INITIAL_MEDIAN_MILLIS
+  #medianMillis = SLOW_MEMBER_MILLIS
 
   /**
    * Returns the object because of which a transaction joins the list, or `undefined` if it stays out. Its attempt began
