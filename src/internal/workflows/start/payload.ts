@@ -7,7 +7,7 @@ import * as Predicate from "effect/Predicate"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import * as SchemaIssue from "effect/SchemaIssue"
-import { catchProblems } from "../../base/encoding/codec.ts"
+import { catchProblems, reportingProblem } from "../../base/encoding/codec.ts"
 import { describeMismatch } from "../../server/storage/payloadErrors.ts"
 
 const construct = (schema: Schema.Top, input: unknown): Result.Result<unknown, Schema.SchemaError> =>
@@ -29,6 +29,6 @@ export const makePayload = (
     if (Result.isSuccess(made)) return Effect.succeed(made.success)
     const message = describeMismatch(`the payload of the workflow "${workflow._tag}"`, made.failure)
     return made.failure.threw
-      ? Effect.die(new TypeError(message))
+      ? Effect.die(reportingProblem(made.failure, new TypeError(message)))
       : Effect.fail(new Schema.SchemaError(new SchemaIssue.InvalidValue({ message })))
   })
