@@ -19,7 +19,9 @@
  *
  * **The shapes of the results are unstable.** They follow the dashboard, so even a patch release can change them. The
  * types of rows and options are not exported. To name one, derive it from its operation:
- * `Effect.Success<ReturnType<typeof Admin.servers.get>>` or `Parameters<typeof Admin.servers.list>[0]`.
+ * `Effect.Success<ReturnType<typeof Admin.servers.get>>` or
+ * `interface Options extends NonNullable<Parameters<typeof Admin.servers.list>[0]> {}`. With `declaration: true`, the
+ * options need an interface, because the compiler replaces an alias with the internal name.
  *
  * **Manifests and redaction.** An application stores a manifest of a definition when it starts or hosts its servers,
  * runs its workers or sends redacted values. The manifest lists the messages, whether the servers are hosted, and which
