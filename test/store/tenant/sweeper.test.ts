@@ -10,13 +10,16 @@ import { withVirtualTime } from "../../support/virtualTime.ts"
 const services = Layer.merge(Tenant.layer(["sweeper"]).pipe(Layer.provide(MemoryBackend.layer)), Logger.layer([]))
 
 /** Returns the times of the passes within a minute. The nth pass reports the nth due time. */
-const passTimes = Effect.fnUntraced(function*(options: Partial<Sweeper>, dueTimes: ReadonlyArray<number>) {
-  const times: Array<number> = []
-  const pass = () => Effect.map(Clock.currentTimeMillis, (now) => dueTimes[times.push(now) - 1] ?? Infinity)
-  yield* startSweeper(yield* CurrentTenant, { component: "jobs", name: "the sweeper", pass, ...options })
-  yield* TestClock.adjust("1 minute")
-  return times
-}, Effect.provide(services))
+const passTimes = Effect.fnUntraced(
+  function*(options: Partial<Sweeper>, dueTimes: ReadonlyArray<number>, wait = TestClock.adjust("1 minute")) {
+    const times: Array<number> = []
+    const pass = () => Effect.map(Clock.currentTimeMillis, (now) => dueTimes[times.push(now) - 1] ?? Infinity)
+    yield* startSweeper(yield* CurrentTenant, { component: "jobs", name: "the sweeper", pass, ...options })
+    yield* wait
+    return times
+  },
+  Effect.provide(services)
+)
 
 describe("a sweeper", () => {
   it.effect("continues at once with overdue work, and otherwise sleeps until the due time or its least delay", () =>
@@ -35,10 +38,18 @@ describe("a sweeper", () => {
       assert.deepStrictEqual(times, [0, 1_000, 2_000])
     }))
 
-  it.effect("polls at its interval while it has not caught up", () =>
+  const midScan = { pollMillis: 20_000, firstPollMillis: 20_000, isCaughtUp: () => false }
+
+  it.live("polls at its interval while it has not caught up", () =>
+    withVirtualTime(Effect.gen(function*() {
+      const start = yield* Clock.currentTimeMillis
+      const times = yield* passTimes(midScan, [], Effect.sleep("61 seconds"))
+      assert.deepStrictEqual(times.map((time) => time - start), [20_000, 40_000, 60_000])
+    })))
+
+  it.effect("polls only once after a write under a TestClock, even if it has not caught up", () =>
     Effect.gen(function*() {
-      const options = { pollMillis: 20_000, firstPollMillis: 20_000, isCaughtUp: () => false }
-      assert.deepStrictEqual(yield* passTimes(options, []), [20_000, 40_000, 60_000])
+      assert.deepStrictEqual(yield* passTimes(midScan, []), [20_000])
     }))
 
   it.effect("repeats a batch that is too large for the store with fewer items", () =>
