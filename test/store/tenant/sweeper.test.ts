@@ -11,7 +11,11 @@ const services = Layer.merge(Tenant.layer(["sweeper"]).pipe(Layer.provide(Memory
 
 /** Returns the times of the passes within a minute. The nth pass reports the nth due time. */
 const passTimes = Effect.fnUntraced(
-  function*(options: Partial<Sweeper>, dueTimes: ReadonlyArray<number>, wait = TestClock.adjust("1 minute")) {
+  function*(
+    options: Partial<Sweeper>,
+    dueTimes: ReadonlyArray<number>,
+    wait: Effect.Effect<void> = TestClock.adjust("1 minute")
+  ) {
     const times: Array<number> = []
     const pass = () => Effect.map(Clock.currentTimeMillis, (now) => dueTimes[times.push(now) - 1] ?? Infinity)
     yield* startSweeper(yield* CurrentTenant, { component: "jobs", name: "the sweeper", pass, ...options })
