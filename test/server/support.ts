@@ -6,7 +6,7 @@ import * as Bytes from "../../src/internal/base/encoding/bytes.ts"
 import * as Ranges from "../../src/internal/base/encoding/tuple/ranges.ts"
 import { ServerKeys, serversPrefix } from "../../src/internal/server/storage/layout.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
-import { interceptCommits } from "../support/commits.ts"
+import { createsMarker, interceptCommits } from "../support/commits.ts"
 import { tracked } from "../support/idle.ts"
 import { withSuiteTime } from "../support/suiteTime.ts"
 
@@ -62,7 +62,7 @@ export const otherTenantLayer = Effect.gen(function*() {
   return yield* Layer.build(Layer.fresh(Tenant.layer(path)))
 })
 
-/** Callbacks that intercept the reads and commits of a tenant layer. */
+/** Callbacks that intercept the reads and commits of a tenant layer, except the creation of commit markers. */
 export interface BackendHooks {
   /** Runs before a commit that has writes. If the hook fails, the commit fails with the same error. */
   readonly before?: (request: Backend.CommitRequest) => Effect.Effect<void, BackendError.BackendError>
@@ -84,6 +84,7 @@ export const interceptedTenant = (hooks: BackendHooks) =>
     const { path } = yield* CurrentTenant
     const backend = yield* Backend.Backend
     const intercepted = interceptCommits(backend, (request, commit) => {
+      if (createsMarker(request)) return commit
       const { mutations, watches } = request
       if (mutations.length === 0) {
         return watches.length === 0 ? commit : Effect.tap(commit, () => hooks.watched?.(watches) ?? Effect.void)

@@ -1,6 +1,6 @@
 /** Holds, fails or loses chosen commits, so that a test can put a race or a crash exactly where it wants one. */
 import { Effect, Exit, Fiber, Latch, Layer, Scope } from "effect"
-import { Backend, BackendError, Tenant } from "effect-dgen"
+import { Backend, BackendError, Tenant, Tuple } from "effect-dgen"
 
 type Service = Backend.Backend["Service"]
 
@@ -34,6 +34,16 @@ export const interceptCommits = (backend: Service, hook: CommitHook, options: In
     speculativeReads: driver.speculativeReads
   }))
 })
+
+const MARKER_TABLE = Buffer.from(Tuple.pack(["commit"]))
+
+/**
+ * Returns whether a commit only creates a commit marker. On PostgreSQL and FoundationDB, a tenant layer makes such a
+ * commit whenever more of its transactions overlap than ever before. That depends on the store's real latency, so a
+ * store suite must neither count these commits nor take one for "the next commit".
+ */
+export const createsMarker = ({ mutations: [first] }: Backend.CommitRequest): boolean =>
+  first?.op === "set" && first.value.length === 0 && Buffer.from(first.key).includes(MARKER_TABLE)
 
 type Reason = "Conflict" | "Unavailable" | "CommitUnknown" | "DiskFull" | "InvalidArgument"
 
@@ -69,7 +79,8 @@ const controlCommits = Effect.gen(function*() {
   const faults: Array<{ readonly choice: Choice; readonly hook: CommitHook }> = []
   const [awake, durable] = [Latch.makeUnsafe(true), Latch.makeUnsafe(true)]
   const backend = interceptCommits(yield* Backend.Backend, (request, commit, onPreCommit) => {
-    const index = faults.findIndex(({ choice }) => request.mutations.some((write) => matches(choice, write)))
+    const writes = createsMarker(request) ? [] : request.mutations
+    const index = faults.findIndex(({ choice }) => writes.some((write) => matches(choice, write)))
     if (index >= 0) return faults.splice(index, 1)[0]!.hook(request, commit, onPreCommit)
     return durable.isOpen() ? commit : Effect.tap(commit, durable.await)
   }, { includesReadOnly: true })
@@ -119,7 +130,7 @@ export const controlledProcess = Effect.gen(function*() {
   const tenant = Layer.fresh(Tenant.layer((yield* Tenant.Tenant).path))
   const layer = Layer.provideMerge(tenant, Layer.succeed(Backend.Backend, commits.backend))
   const run = Effect.provideContext(yield* Layer.buildWithScope(layer, scope))
-  // A layer's first transaction can begin with the commit of a commit marker, which no test wants to choose.
+  // A layer's first transaction can wait for the creation of a commit marker, which would reorder a test's race.
   yield* run(Tenant.transact(Effect.void))
   return { ...commits, run, stop: Scope.close(scope, Exit.void) }
 })

@@ -3,7 +3,7 @@ import { type Duration, Effect, Latch, Schema } from "effect"
 import { Admin, Backend, BackendError, type DgenWorkflow, Tenant } from "effect-dgen"
 import { DurableClock, DurableDeferred } from "effect/workflow"
 import type { ExecutionStatus } from "../../src/internal/tools/admin/workflows/list.ts"
-import { type Commit, interceptCommits } from "../support/commits.ts"
+import { type Commit, createsMarker, interceptCommits } from "../support/commits.ts"
 import { until } from "../support/until.ts"
 import { type Body, checkWorkflows, define, Gate, openGate, startProcess, step, UNCACHED } from "./support.ts"
 
@@ -11,10 +11,16 @@ export const refuse: Commit = Effect.fail(
   new BackendError.BackendError({ reason: new BackendError.Unavailable({ message: "the store is down" }) })
 )
 
-/** Returns the current backend with `hook` around each commit that writes. `onRead` receives the rows of each read. */
+/**
+ * Returns the current backend with `hook` around each commit that writes, unless it creates a commit marker. `onRead`
+ * receives the rows of each read.
+ */
 export const aroundCommits = (hook: (commit: Commit, writes: number) => Commit, onRead = (_rows: number) => {}) =>
   Effect.map(Backend.Backend, (backend) => {
-    const { begin } = interceptCommits(backend, ({ mutations }, commit) => hook(commit, mutations.length))
+    const { begin } = interceptCommits(
+      backend,
+      (request, commit) => createsMarker(request) ? commit : hook(commit, request.mutations.length)
+    )
     return Backend.Backend.of({
       ...backend,
       begin: Effect.map(begin, (driver) => ({

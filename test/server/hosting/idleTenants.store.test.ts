@@ -5,6 +5,7 @@ import { Admin, Backend, BackendError, DgenServer, DgenWorkflow, Jobs, Tenant } 
 import { Workflow } from "effect/workflow"
 import { Membership } from "../../../src/internal/server/hosting/membership.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
+import { createsMarker } from "../../support/commits.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { byTier } from "../../support/tier.ts"
 import { withVirtualTime } from "../../support/virtualTime.ts"
@@ -48,7 +49,7 @@ const startReplica = Effect.fnUntraced(function*<E>(count: number, layer: Layer.
       getRange: (...args) => read(driver.getRange(...args)),
       commit: (request, onPreCommit) => {
         if (request.mutations.length > 0 && link.isRefusing) return Effect.fail(refusal)
-        if (request.mutations.length > 0) link.commits++
+        if (request.mutations.length > 0 && !createsMarker(request)) link.commits++
         return driver.commit(request, onPreCommit)
       },
       close: () => driver.close()
@@ -96,8 +97,7 @@ storeSuite((store, backend) => {
         yield* Effect.sleep("40 minutes")
         const { directoryVersion } = yield* Backend.Backend
         for (const { link, tenants } of replicas) {
-          // Transactions that overlap for the first time create a commit marker.
-          assert.isAtMost(link.commits, 45)
+          assert.isAtMost(link.commits, 41)
           // A heartbeat can read those of its peers. Without `directoryVersion`, the tenants are polled.
           if (directoryVersion !== undefined) assert.isAtMost(link.readers, 45)
           const { items } = yield* Effect.provide(Admin.processes.list(), tenants[0]!.context)

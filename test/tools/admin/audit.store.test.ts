@@ -12,7 +12,7 @@ import { decodeNamed } from "../../../src/internal/tools/admin/operation/input.t
 import type { Mutation } from "../../../src/internal/tools/admin/operation/operation.ts"
 import { forEachBatch } from "../../../src/internal/tools/cli/maintenance/tenantScan.ts"
 import { interceptedTenant } from "../../server/support.ts"
-import { failWith, interceptCommits } from "../../support/commits.ts"
+import { createsMarker, failWith, interceptCommits } from "../../support/commits.ts"
 import { withClockOffset } from "../../support/setClock.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { Cart, cartHostLayer, cast, Letters, mountDashboard, MUTATION_HEADERS, until } from "../dashboard/support.ts"
@@ -46,7 +46,7 @@ const storedText = Effect.gen(function*() {
 const withOnlyCommits = Effect.fnUntraced(function*<A, E>(count: number, effect: Effect.Effect<A, E, Tenant.Tenant>) {
   const tenant = yield* CurrentTenant
   const backend = interceptCommits(tenant.backend, (request, commit) => {
-    if (request.mutations.length > 0) count--
+    if (request.mutations.length > 0 && !createsMarker(request)) count--
     return count < 0 ? failWith("InvalidArgument") : commit
   }, { includesReadOnly: true })
   return yield* Effect.provideService(effect, CurrentTenant, { ...tenant, backend })

@@ -153,9 +153,6 @@ storeSuite((store, backend) =>
         yield* Tenant.transact(till(3).addTx(1))
         let commits = 0
         const tenant = yield* interceptedTenant({ before: () => Effect.sync(() => void commits++) })
-        // The first transaction of a tenant layer may create a commit marker.
-        yield* inTenant(tenant)(Tenant.transact(Effect.void))
-        commits = 0
         for (const { addTx } of [till(3), till(5), till(0)]) {
           yield* inTenant(tenant)(Tenant.transact(Effect.all([addTx(0), Effect.flip(addTx(-1))])))
         }
