@@ -5,6 +5,7 @@ import { Backend, Jobs, Tenant } from "effect-dgen"
 import { getModel } from "../../src/internal/jobs/definition/model.ts"
 import * as Bulk from "../../src/internal/jobs/operations/bulk.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
+import { inBatches } from "../support/inBatches.ts"
 import { remoteTenant } from "../support/remoteLink.ts"
 import { byTier } from "../support/tier.ts"
 import { until } from "../support/until.ts"
@@ -68,7 +69,7 @@ jobsSuite("bulk operations", ({ live }) => {
       const all = Array.from({ length: 450 }, (_, i) => i)
       const runs = new Map<unknown, number>()
       const untilDead = until(transact(Once.counts), ({ dead }) => dead === all.length)
-      yield* transact(Effect.forEach(all, (i) => Once.add(i, data(i))))
+      yield* inBatches(all, (i) => Once.add(i, data(i)))
       yield* openLayer(Once.layerWorker(({ id }) =>
         Effect.suspend(() => {
           runs.set(id, 1 + (runs.get(id) ?? 0))
@@ -158,7 +159,7 @@ jobsSuite("bulk operations", ({ live }) => {
       const CHILDREN = 25
       const ids = (count: number) => Array.from({ length: count }, (_, i) => i)
       const dependsOn = ids(PARENTS).map((id) => ({ job: Parents, id }))
-      yield* transact(Effect.forEach(ids(PARENTS), (id) => Parents.add(id, data(id))))
+      yield* inBatches(ids(PARENTS), (id) => Parents.add(id, data(id)))
       yield* Effect.forEach(ids(CHILDREN), (id) => transact(Children.add(id, data(id), { dependsOn })))
       yield* transact(Parents.remove(0))
       yield* until(transact(Children.counts), ({ dead }) => dead === CHILDREN)

@@ -4,6 +4,7 @@ import { Effect, Latch, Layer, Option, Schema } from "effect"
 import { Admin, Jobs, Tenant, Transaction } from "effect-dgen"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { failWithDefect } from "../support/defects.ts"
+import { inBatches } from "../support/inBatches.ts"
 import { byTier } from "../support/tier.ts"
 import { until } from "../support/until.ts"
 import { jobsSuite } from "./suite.ts"
@@ -452,14 +453,10 @@ const dependentTests = ({ live }: Harness) => {
     Effect.gen(function*() {
       const { Parts: Parents, Sums: Children } = definitions("many")
       yield* transact(Effect.forEach(range(2), (id) => Parents.add(id, data(0))))
-      for (let from = 0; from < CHILDREN; from += 500) {
-        yield* transact(
-          Effect.forEach(
-            range(500),
-            (i) => Children.add(from + i, { of: "" }, { dependsOn: parentRefs(Parents, [i % 2 === 0 ? 0 : 1]) })
-          )
-        )
-      }
+      yield* inBatches(
+        range(CHILDREN),
+        (id) => Children.add(id, { of: "" }, { dependsOn: parentRefs(Parents, [id % 2]) })
+      )
       yield* finishNext(Parents, data(1))
       yield* failNext(Parents, "no")
       // A new job with the id of a removed parent does not affect the dependents of the old job.
@@ -488,9 +485,7 @@ const dependentTests = ({ live }: Harness) => {
     Effect.gen(function*() {
       const { Parts: Parents, Sums: Children } = definitions("ended process")
       yield* transact(Parents.add(0, data(0)))
-      yield* transact(
-        Effect.forEach(range(1_000), (id) => Children.add(id, { of: "" }, { dependsOn: parentRefs(Parents, [0]) }))
-      )
+      yield* inBatches(range(1_000), (id) => Children.add(id, { of: "" }, { dependsOn: parentRefs(Parents, [0]) }))
       yield* inOtherProcess(finishNext(Parents))
       assert.isAbove(yield* countWaiting, 0)
       yield* Parents.accept({ timeout: 0 })

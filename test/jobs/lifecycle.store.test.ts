@@ -5,6 +5,7 @@ import { DgenServer, Jobs, Tenant, Transaction } from "effect-dgen"
 import { TestClock } from "effect/testing"
 import { failWithDefect } from "../support/defects.ts"
 import { idle } from "../support/idle.ts"
+import { inBatches } from "../support/inBatches.ts"
 import { atOnce } from "../support/within.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, allKeys, Data, data, inOtherProcess, pass, removeOldestDead, SHORT_LEASE } from "./support.ts"
@@ -358,8 +359,8 @@ jobsSuite("lifecycle", ({ live, timed }) => {
     Effect.gen(function*() {
       const Once = Jobs.make("once", { data: Data, maxAttempts: 1 })
       const all = Array.from({ length: 450 }, (_, i) => i)
-      yield* transact(Effect.forEach(all, (i) => Once.add(i, data(i))))
-      yield* transact(Effect.forEach(yield* Effect.replicateEffect(accepted(Once), 420), (job) => Once.fail(job, "no")))
+      yield* inBatches(all, (i) => Once.add(i, data(i)))
+      yield* inBatches(yield* Effect.replicateEffect(accepted(Once), 420), (job) => Once.fail(job, "no"))
       const isSelected = (job: Jobs.ListedJob<typeof Data.Type>) =>
         Result.isSuccess(job.data) && job.data.success.done >= 10
       assert.strictEqual(yield* Once.requeueAll({ where: isSelected }), 410)

@@ -7,6 +7,7 @@ import { getJobKeys } from "../../src/internal/jobs/definition/model.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { Attempt } from "../../src/internal/store/transaction/attempt/attempt.ts"
 import { idle } from "../support/idle.ts"
+import { inBatches } from "../support/inBatches.ts"
 import { atOnce } from "../support/within.ts"
 import { jobsSuite } from "./suite.ts"
 import { Data, data, inOtherProcess } from "./support.ts"
@@ -307,9 +308,9 @@ jobsSuite("subscriptions", ({ live }) => {
     "1,200 subscribers are all notified, in bounded batches",
     Effect.gen(function*() {
       const ids = Array.from({ length: 1_200 }, (_, i) => i)
-      yield* transact(Effect.forEach(ids, (id) => Work.add(id, data(0), { delay: "1 day" })))
+      yield* inBatches(ids, (id) => Work.add(id, data(0), { delay: "1 day" }))
       const subscriptions = yield* Effect.forEach(ids, (id) => Work.subscribe(id), { concurrency: 50 })
-      yield* inOtherProcess(transact(Effect.forEach(ids, (id) => Work.remove(id))))
+      yield* inOtherProcess(transact(Effect.forEach(ids, (id) => Work.remove(id), { concurrency: "unbounded" })))
       const changes = yield* Effect.forEach(subscriptions, (subscription) => next(subscription), {
         concurrency: "unbounded"
       })

@@ -11,6 +11,7 @@ import { acquireTypeRuntime } from "../../src/internal/jobs/maintenance/typeRunt
 import { Heartbeats } from "../../src/internal/jobs/storage/leaseRecords.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { CurrentAttempt } from "../../src/internal/store/transaction/service.ts"
+import { inBatches } from "../support/inBatches.ts"
 import { byTier } from "../support/tier.ts"
 import { atOnce } from "../support/within.ts"
 import { jobsSuite } from "./suite.ts"
@@ -389,14 +390,7 @@ jobsSuite("workers", ({ live, timed }) => {
       const options = { data: Data, leaseTimeout: "20 seconds" } as const
       const Mass = Jobs.make("mass", options)
       const add = (from: number, count: number) =>
-        Effect.forEach(
-          Array.from({ length: count / 1_000 }, (_, page) => page),
-          (page) =>
-            transact(Effect.forEach(
-              Array.from({ length: 1_000 }, (_, i) => from + page * 1_000 + i),
-              (i) => Mass.add(i, data(i))
-            ))
-        )
+        inBatches(Array.from({ length: count }, (_, i) => from + i), (id) => Mass.add(id, data(id)))
       const allRun = yield* Deferred.make<void>()
       let running = 0
       // These jobs are claimed by a worker that renews their leases.

@@ -49,7 +49,7 @@ storeSuite((name, backend) => {
             const server = yield* start({ consumeK })
             const replies = yield* Effect.forEach(
               Array.from({ length: 100 }, (_, i) => i),
-              (i) => server.call("Append", { item: `item ${i}` }),
+              (i) => server.call("Append", { item: `item ${i}` }, { timeout: "1 minute" }),
               { concurrency: "unbounded" }
             )
             assert.deepStrictEqual([...replies].sort((a, b) => a - b), Array.from({ length: 100 }, (_, i) => i + 1))

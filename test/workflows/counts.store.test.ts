@@ -1,5 +1,5 @@
 /** Tests the counts of executions by status. Every workflow suite also compares them with the index when a test ends. */
-import { assert } from "@effect/vitest"
+import { assert, inject } from "@effect/vitest"
 import { Array, Effect, Record, Stream } from "effect"
 import { Admin, DgenWorkflow, Tenant, type Transaction } from "effect-dgen"
 import { withAttempt } from "../../src/internal/store/transaction/service.ts"
@@ -70,8 +70,10 @@ workflowSuite("counts", (test) => {
             Effect.sync(() => void writes.push(...mutations.filter(touches(prefix)).map(({ op }) => op)))
         })
       )
-      yield* observed(transact(Effect.forEach(Array.range(1, 1_100), startTx)))
-      assert.deepStrictEqual(writes, ["add"])
+      // A real store limits a transaction to 5 seconds of real time.
+      const batches = Array.chunksOf(Array.range(1, 1_100), inject("store") === "memory" ? 1_100 : 100)
+      for (const batch of batches) yield* observed(transact(Effect.forEach(batch, startTx)))
+      assert.deepStrictEqual(writes, batches.map(() => "add"))
       rowsRead = 0
       assert.deepStrictEqual(yield* observed(counts), { running: 1_100 })
       assert.isBelow(rowsRead, 50)

@@ -146,7 +146,7 @@ storeSuite((store, backend) => {
             (open) =>
               Effect.andThen(open.call("Comment", ADA), open.call("Refund", Array(number % 9).fill(`hang ${ADA}`)))
           )
-        yield* Effect.forEach(Array.from({ length: 70 }, (_, number) => number), fill, { concurrency: "unbounded" })
+        yield* Effect.forEach(Array.from({ length: 70 }, (_, number) => number), fill, { concurrency: 10 })
         const reason = new BackendError.Unavailable({ message: "injected by a test" })
         let remaining = Infinity
         const failing = yield* interceptedTenant({
@@ -173,7 +173,7 @@ storeSuite((store, backend) => {
         const measure = Effect.fnUntraced(function*(others: number) {
           const customers = [ADA, ...Array.from({ length: others }, (_, number) => `other ${number}`)]
           const refund = (customer: string) => Effect.tap(ticket(customer), (open) => open.call("Refund", ["fail"]))
-          yield* Effect.forEach(customers, refund, { concurrency: "unbounded" })
+          yield* Effect.forEach(customers, refund, { concurrency: 10 })
           yield* until(actionCounts, ({ dead }) => dead === customers.length)
           yield* until((yield* ticket(ADA)).queueLength, (length) => length === 0)
           reads = 0

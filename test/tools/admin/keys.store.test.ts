@@ -6,6 +6,7 @@ import type { LimitChanges } from "../../../src/internal/jobs/storage/limits.ts"
 import type { KeyListOptions, KeyRow } from "../../../src/internal/tools/admin/concurrencyKeys/keyList.ts"
 import type { Count } from "../../../src/internal/tools/admin/tenants/stats.ts"
 import { makeTests, otherTenantLayer, until } from "../../server/support.ts"
+import { inBatches } from "../../support/inBatches.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { virtualOnly } from "../../support/suiteTime.ts"
 import { aroundCommits } from "../../workflows/observe.ts"
@@ -21,7 +22,7 @@ let lastId = 0
 
 /** Adds one job for each key. */
 const addEach = (keys: ReadonlyArray<Tuple.Element | undefined>, options?: Jobs.AddOptions) =>
-  transact(Effect.forEach(keys, (concurrencyKey) => Mail.add(++lastId, null, { ...options, concurrencyKey })))
+  inBatches(keys, (concurrencyKey) => Mail.add(++lastId, null, { ...options, concurrencyKey }))
 
 const add = (key: Tuple.Element | undefined, count = 1, options?: Jobs.AddOptions) =>
   addEach(Array.from({ length: count }, () => key), options)
@@ -117,7 +118,7 @@ storeSuite((store, backend) => {
     test.slow(
       "large backlogs are found among thousands of keys, and no key is read far beyond 1,000 jobs",
       Effect.gen(function*() {
-        for (const from of [0, 800, 1_600]) yield* addEach(Array.from({ length: 800 }, (_, index) => from + index))
+        yield* addEach(Array.from({ length: 2_400 }, (_, index) => index))
         yield* Effect.all([add(500, 999), add(501, 600), Effect.replicateEffect(add(1_700, 1_000), 5)])
         yield* Effect.all([add("hidden", 1_001, { delay: "1 day", priority: 5 }), add("hidden", 1, { delay: 1 })])
         const large = ["500 1000/0/0 noWorker", "501 601/0/0 noWorker", "1700 1000+/0/0 noWorker"]

@@ -3,6 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Logger, type Scope, Stream } from "effect"
 import { Admin, type Backend, Tenant } from "effect-dgen"
 import { until } from "../../server/support.ts"
+import { inBatches } from "../../support/inBatches.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { Cart, cartHost, jobType, populate, tenantRows } from "./populated.ts"
 import { dashboard } from "./requests.ts"
@@ -184,11 +185,7 @@ storeSuite((store, backend) => {
 
     test("the closest name is suggested even among thousands of names", () =>
       Effect.gen(function*() {
-        for (let from = 0; from < 1_500; from += 500) {
-          yield* transact(
-            Effect.forEach(Array.from({ length: 500 }, (_, n) => `job-${from + n}-done`), (type) => jobType(type).pause)
-          )
-        }
+        yield* inBatches(Array.from({ length: 1_500 }, (_, n) => `job-${n}-done`), (type) => jobType(type).pause)
         const error = yield* Effect.flip(transact(Admin.jobs.list("job-777-doen")))
         assert.include(error.message, `The closest existing name is "job-777-done"`)
       }))

@@ -214,9 +214,13 @@ storeSuite((name, backend) => {
           const client = yield* inTenant(other)(Gate.client())
           assert.isTrue((yield* server.call("Echo", { bytes })) === text)
           assert.isTrue((yield* queued.call("Echo", { bytes })) === text)
-          const several = yield* Effect.forEach([1, 2, 3], () => client.call("Echo", { bytes }), {
-            concurrency: "unbounded"
-          })
+          const several = yield* Effect.forEach(
+            [1, 2, 3],
+            () => client.call("Echo", { bytes }, { timeout: "1 minute" }),
+            {
+              concurrency: "unbounded"
+            }
+          )
           assert.isTrue(several.every((reply) => reply === text))
           assert.isTrue((yield* server.priorityCall("Echo", { bytes })) === text)
         })

@@ -3,6 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Layer, Metric, Schedule, Schema, Stream } from "effect"
 import { Admin, DgenServer, Tenant, Transaction } from "effect-dgen"
 import { StrictMode } from "effect-dgen/testing"
+import { inBatches } from "../../../support/inBatches.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { untilTrue } from "../../../support/until.ts"
 import { captureLogs, conflict, inTenant, interceptedTenant, makeTests, until } from "../../support.ts"
@@ -58,7 +59,7 @@ storeSuite((store, backend) => {
       Effect.gen(function*() {
         class Texts extends DgenServer.Service<Texts>()("Feed", { ...feedOptions, events: Schema.String }) {}
         const count = 1_000
-        yield* Tenant.transact(Effect.forEach(range(0, count), (n) => Texts.emitTx("x".repeat(3_900), { tuid: [n] })))
+        yield* inBatches(range(0, count), (n) => Texts.emitTx("x".repeat(3_900), { tuid: [n] }))
         let [reads, seen] = [0, 0]
         const layer = yield* interceptedTenant({ reads: () => reads++ })
         const handler = ({ length }: ReadonlyArray<unknown>) => Effect.sync(() => seen += length)

@@ -7,6 +7,7 @@ import { controlledProcess } from "../../../support/commits.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { hasRemoteWatches } from "../../../support/suiteTime.ts"
 import { untilTrue } from "../../../support/until.ts"
+import { withVirtualTime } from "../../../support/virtualTime.ts"
 import { captureLogs, conflict, inTenant, interceptedTenant, makeTests, until } from "../../support.ts"
 import { Account, at, balances, makeBank, Overdrawn } from "./bank.ts"
 
@@ -77,6 +78,9 @@ const makeProcess = Effect.gen(function*() {
 storeSuite((name, backend) => {
   const test = makeTests(backend, "shared commits")
   const gen = (title: string, body: () => Effect.fn.Return<void, unknown, any>) => test(title, Effect.gen(body) as any)
+  // On the live clock, the time for starting members can end before the last one, which then gets another commit.
+  const virtualTest = makeTests(backend, "counted shared commits", withVirtualTime)
+  const virtual: typeof gen = (title, body) => virtualTest(title, Effect.gen(body) as any)
 
   describe(`${name}: shared commits`, () => {
     gen("transactions that wait for one server share a commit, each with its own result, id and logs", function*() {
@@ -110,7 +114,7 @@ storeSuite((name, backend) => {
       yield* Effect.andThen(held.release, Fiber.joinAll(fibers))
     })
 
-    gen("a member that fails, dies or exceeds a limit writes nothing, and the others commit", function*() {
+    virtual("a member that fails, dies or exceeds a limit writes nothing, and the others commit", function*() {
       const process = yield* makeProcess
       const failing = (key: number, failure: Body) => (isFirst: boolean) =>
         Effect.tap(process.pay(key), isFirst ? Effect.void : failure)
@@ -180,7 +184,7 @@ storeSuite((name, backend) => {
       assert.deepStrictEqual(yield* process.results([() => process.pay(0), guarded]), [102, 103])
     })
 
-    gen("the members' casts, timers and durable actions are all kept, in order", function*() {
+    virtual("the members' casts, timers and durable actions are all kept, in order", function*() {
       const process = yield* makeProcess
       const { account, actionIds, host, messageIds, scripts } = process
       const order: Array<number> = []
@@ -305,7 +309,7 @@ storeSuite((name, backend) => {
       assert.strictEqual(yield* Fiber.join(starving!), 104)
     })
 
-    gen("members share a commit in strict mode, which still detects an impure one", function*() {
+    virtual("members share a commit in strict mode, which still detects an impure one", function*() {
       const process = yield* makeProcess
       let runs = 0
       const cast = (key: number) => () => Effect.tap(process.pay(key), Account.castTx("Bonus", 1, at("queue")))
