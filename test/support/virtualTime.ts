@@ -7,7 +7,7 @@ import { Clock, Context, Duration, Effect } from "effect"
 import { WebCrypto } from "effect/crypto/WebCrypto"
 import { TestClock } from "effect/testing"
 import { makeWebCrypto } from "../../src/internal/base/platform/webCrypto.ts"
-import { makeClock } from "../../src/internal/base/time/clock.ts"
+import { asVirtual, makeClock } from "../../src/internal/base/time/clock.ts"
 import { currentOperations, idle, isRetrying, observeIterations } from "./idle.ts"
 
 /** Virtual time does not wait for the real digest, with which Effect computes the id of a workflow execution. */
@@ -93,7 +93,7 @@ export const withVirtualTime = <A, E, R>(
         duration: hungAfter,
         orElse: () => Effect.die(new Error(`The test did not end within ${hungAfter} of virtual time.`))
       }),
-      Effect.provideService(Clock.Clock, timeline.toClock()),
+      Effect.provideService(Clock.Clock, asVirtual(timeline.toClock())),
       withLocalDigest,
       Effect.ensuring(Effect.sync(stop))
     )

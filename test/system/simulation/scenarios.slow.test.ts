@@ -4,6 +4,7 @@ import { Effect, Logger, Schema } from "effect"
 import { DgenServer, Tenant, Transaction } from "effect-dgen"
 import { run } from "../../../src/testing/Simulation.ts"
 import { seeds } from "../../support/seed.ts"
+import { onSlowMachine } from "../../support/slowMachine.ts"
 import { byTier, NIGHTLY } from "../../support/tier.ts"
 import { scenarios } from "./scenarios.ts"
 
@@ -72,7 +73,7 @@ for (const scenario of scenarios) {
 
     it.live("a simulation produces the same history for the same seed", () =>
       Effect.gen(function*() {
-        assert.deepStrictEqual(yield* scenario.run(7), yield* scenario.run(7))
+        assert.deepStrictEqual(yield* scenario.run(7), yield* onSlowMachine(scenario.run(7)))
       }).pipe(quiet), NIGHTLY)
   })
 }

@@ -60,6 +60,12 @@ export const makeClock = (
   }
 }
 
+/** The mark is a property, so a wrapper that copies a clock keeps it. */
+const VIRTUAL = Symbol.for("effect-dgen/virtualClock")
+
+/** Marks a clock that jumps to its next timer whenever all fibers wait, so that no wait needs a limit in real time. */
+export const asVirtual = (clock: Clock.Clock): Clock.Clock => Object.assign(clock, { [VIRTUAL]: true })
+
 /**
  * Measures for how long this process has seen a stored value unchanged. A timeout that is based on it does not depend
  * on the clocks of other processes.
@@ -78,7 +84,8 @@ export class ChangeTimer {
 
 /**
  * Returns whether an effect completes within `millis` of the fiber's clock. The wait also ends after `realMillis` of
- * real time, in case that clock is a test clock that stands still.
+ * real time, in case that clock is a test clock that stands still. A virtual clock never does, and real time would make
+ * its runs depend on the machine's speed.
  */
 export const completesWithin = (
   effect: Effect.Effect<unknown>,
@@ -87,7 +94,7 @@ export const completesWithin = (
 ): Effect.Effect<boolean> =>
   Clock.clockWith((clock) => {
     const sleep = clock.sleep(Duration.millis(millis))
-    const timeout = clock === systemClock
+    const timeout = clock === systemClock || VIRTUAL in clock
       ? sleep
       : Effect.raceFirst(sleep, systemClock.sleep(Duration.millis(realMillis)))
     return Effect.raceFirst(Effect.as(effect, true), Effect.as(timeout, false))

@@ -20,7 +20,7 @@ import type * as Scheduler from "effect/Scheduler"
 import { countBefore } from "../../../base/collections/binarySearch.ts"
 import { opCountOf } from "../../../base/platform/effectInternals.ts"
 import { addEventLoop } from "../../../base/scheduling/scheduler.ts"
-import { makeClock } from "../../../base/time/clock.ts"
+import { asVirtual, makeClock } from "../../../base/time/clock.ts"
 import type { SeededRandom } from "./random.ts"
 
 /** The start time of every simulation. The value is arbitrary. */
@@ -48,12 +48,12 @@ export class ProcessRuntime {
 
   constructor(time: VirtualTime, skewMillis: number, random: SeededRandom) {
     this.#time = time
-    this.clock = makeClock(
+    this.clock = asVirtual(makeClock(
       // Sleeps can be fractional, but the clock reports whole milliseconds.
       () => Math.floor(time.nowMillis + skewMillis),
       () => BigInt(Math.round((time.nowMillis - EPOCH_MILLIS) * 1_000)) * 1_000n,
       (duration) => time.sleep(Duration.toMillis(duration), this)
-    )
+    ))
     let computeMillis = 0
     addEventLoop({
       clock: this.clock,
