@@ -71,10 +71,11 @@ const INVALID: ReadonlyArray<readonly [tag: string, payload: unknown, pattern: R
 ]
 
 storeSuite((store, backend) => {
+  const test = makeTests(backend, "payloads")
   // Uses the live clock, because virtual time does not wait for the dashboard's asynchronous file and request reads.
-  const test = makeTests(backend, "payloads", identity)
+  const inRealTime = makeTests(backend, "payloads in real time", identity)
   describe(`${store}: payload validation in Admin.servers.cast`, () => {
-    test(
+    inRealTime(
       "an invalid payload is not sent, and the error names the field but not its value",
       Effect.gen(function*() {
         yield* Effect.scoped(start(messages, false))
