@@ -8,6 +8,7 @@
  * 2. A key without listeners uses no memory.
  */
 import * as Effect from "effect/Effect"
+import { getOrCreate } from "../../base/collections/getOrCreate.ts"
 import { sharedValue } from "../../base/platform/acrossCopies.ts"
 
 export class LocalNotifier {
@@ -23,9 +24,8 @@ export class LocalNotifier {
 
   /** Registers a listener and returns a function that removes it. */
   listen(key: string, listener: () => void): () => void {
-    const listeners = this.#listeners.get(key) ?? new Set()
+    const listeners = getOrCreate(this.#listeners, key, () => new Set())
     listeners.add(listener)
-    this.#listeners.set(key, listeners)
     return () => {
       listeners.delete(listener)
       if (listeners.size === 0 && this.#listeners.get(key) === listeners) this.#listeners.delete(key)
@@ -46,9 +46,8 @@ const localNotifiers = sharedValue(
 
 /** Returns the notifier that all open backend layers of a store share. */
 export const acquireLocalNotifier = Effect.fnUntraced(function*(store: string) {
-  const entry = localNotifiers.get(store) ?? { notifier: new LocalNotifier(), layers: 0 }
+  const entry = getOrCreate(localNotifiers, store, () => ({ notifier: new LocalNotifier(), layers: 0 }))
   entry.layers++
-  localNotifiers.set(store, entry)
   yield* Effect.addFinalizer(() =>
     Effect.sync(() => {
       entry.layers--

@@ -8,6 +8,7 @@
  *
  * The shared objects change from version to version, so all copies in a realm must have the same one.
  */
+import { getOrCreate } from "../collections/getOrCreate.ts"
 import { VERSION } from "./version.ts"
 
 /** The library's only property of the global object. Every version must find the `version` of any other in it. */
@@ -43,14 +44,7 @@ export const sharedWeakMap = <K extends object, V>(name: string): WeakMap<K, V> 
 /** Like `memoize`, with results that all copies share. */
 export const memoizeAcrossCopies = <K extends object, V extends object>(name: string, make: (key: K) => V) => {
   const values = sharedWeakMap<K, V>(name)
-  return (key: K): V => {
-    let value = values.get(key)
-    if (value === undefined) {
-      value = make(key)
-      values.set(key, value)
-    }
-    return value
-  }
+  return (key: K): V => getOrCreate(values, key, make)
 }
 
 /** Makes `instanceof` accept the instances of all copies of a class in this version. Schema classes use `isInstanceOf` instead. */

@@ -3,6 +3,7 @@
  * `occurrences.ts` needs both to handle daylight saving time.
  */
 import type * as DateTime from "effect/DateTime"
+import { getOrCreate } from "../collections/getOrCreate.ts"
 
 export const DAY_MILLIS = 86_400_000
 
@@ -41,12 +42,7 @@ const makeNamedZoneOffset = (id: string): ZoneOffset => {
 export const getZoneOffset = (zone: DateTime.TimeZone): ZoneOffset => {
   if (zone._tag === "Offset") return () => zone.offset
   if (zone.id === "UTC") return UTC
-  let found = namedZones.get(zone.id)
-  if (found === undefined) {
-    found = makeNamedZoneOffset(zone.id)
-    namedZones.set(zone.id, found)
-  }
-  return found
+  return getOrCreate(namedZones, zone.id, makeNamedZoneOffset)
 }
 
 /**

@@ -8,6 +8,7 @@ import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
 import { memoize } from "effect/Function"
 import * as Metric from "effect/Metric"
+import { getOrCreate } from "../collections/getOrCreate.ts"
 import { tryOr } from "../diagnostics/formatValue.ts"
 import type { Labels } from "./metrics.ts"
 
@@ -37,11 +38,8 @@ export class CombinedGauge {
 
   /** Replaces the value of a source, which always has the same labels. Exceptions from the registry are ignored. */
   set(source: { readonly context: Context.Context<never> }, labels: Labels, value: Value, subject?: Subject): void {
-    let series = this.#seriesOfSource.get(source)
-    if (series === undefined) {
-      series = tryOr(() => this.#register(source.context, labels), undefined) ?? new Map()
-      this.#seriesOfSource.set(source, series)
-    }
+    const register = () => tryOr(() => this.#register(source.context, labels), undefined) ?? new Map()
+    const series = getOrCreate(this.#seriesOfSource, source, register)
     series.delete(source)
     if (value !== 0) series.set(source, { value, subject })
   }

@@ -12,6 +12,7 @@
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"
+import { getOrCreate } from "../collections/getOrCreate.ts"
 import { systemClock } from "../platform/effectInternals.ts"
 import { monotonicMillis } from "../time/clock.ts"
 import { setUnreferencedTimeout } from "../time/sharedTimers.ts"
@@ -117,10 +118,7 @@ class Groups {
 
 const groupsByClock = new WeakMap<Clock.Clock, Groups>()
 
-const groupsOf = (clock: Clock.Clock): Groups => {
-  if (!groupsByClock.has(clock)) groupsByClock.set(clock, new Groups(clock))
-  return groupsByClock.get(clock)!
-}
+const groupsOf = (clock: Clock.Clock): Groups => getOrCreate(groupsByClock, clock, () => new Groups(clock))
 
 /**
  * Returns `undefined` if the entry must be written. Otherwise counts it, and returns the id of the entry that it

@@ -21,6 +21,7 @@ import * as Schema from "effect/Schema"
 import * as SchemaGetter from "effect/SchemaGetter"
 import type { Transaction } from "../../../Transaction.ts"
 import * as Tuple from "../../../Tuple.ts"
+import { getOrCreate } from "../../base/collections/getOrCreate.ts"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { type Codec, getCodec, reportingProblem, tryPackValue, unpackValue } from "../../base/encoding/codec.ts"
@@ -363,13 +364,10 @@ const keysCache = memoize((_tenantPrefix: Uint8Array) => new Map<string, JobKeys
 export const getJobKeys = (tenantPrefix: Uint8Array, type: Tuple.Element): JobKeys => {
   const byType = keysCache(tenantPrefix)
   const mapKey = elementToMapKey(type)
-  let keys = byType.get(mapKey)
-  if (keys === undefined) {
+  return getOrCreate(byType, mapKey, () => {
     if (byType.size >= MAX_CACHED_TYPES) byType.clear()
-    keys = new JobKeys(JobType.prefix(tenantPrefix, [type]))
-    byType.set(mapKey, keys)
-  }
-  return keys
+    return new JobKeys(JobType.prefix(tenantPrefix, [type]))
+  })
 }
 
 /** The context of a job operation: the job type, the transaction attempt and the type's keys. */

@@ -15,6 +15,7 @@ import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Latch from "effect/Latch"
 import type * as Tuple from "../../../Tuple.ts"
+import { getOrCreate } from "../../base/collections/getOrCreate.ts"
 import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
 import { logDebug, logWarning } from "../../base/telemetry/logging.ts"
 import { awaitPollsActive } from "../../base/time/polling.ts"
@@ -117,8 +118,7 @@ export const expectWorker = ({ services }: Keyspace, type: Tuple.Element): void 
   if (start === undefined) return
   const checks = checksOf(start)
   const key = elementToMapKey(type)
-  const armed = checks.get(key) ?? Latch.makeUnsafe()
-  checks.set(key, armed)
+  const armed = getOrCreate(checks, key, () => Latch.makeUnsafe())
   armed.openUnsafe()
   start(armed, (tenant) => check(tenant, type, armed, () => checks.delete(key)))
 }

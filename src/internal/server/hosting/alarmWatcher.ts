@@ -26,6 +26,7 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
 import * as Tuple from "../../../Tuple.ts"
+import { getOrCreate } from "../../base/collections/getOrCreate.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
 import { allReads } from "../../base/runtime/eager.ts"
@@ -223,8 +224,7 @@ export class AlarmWatcher {
   }
 
   #shard(shard: number): ShardAlarms {
-    if (!this.#shards.has(shard)) this.#shards.set(shard, new ShardAlarms(shard))
-    return this.#shards.get(shard)!
+    return getOrCreate(this.#shards, shard, () => new ShardAlarms(shard))
   }
 
   /** Runs a read of the index, after which the loop plans again. A failed read has forgotten due times, so a scan follows it. */

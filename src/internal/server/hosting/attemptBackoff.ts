@@ -8,6 +8,7 @@
  * learn nothing if there are many servers.
  */
 import { memoize } from "effect/Function"
+import { getOrCreate } from "../../base/collections/getOrCreate.ts"
 import type { TenantRuntime } from "../../store/tenant/service.ts"
 import type { ServerInstance } from "../core/instance/instance.ts"
 
@@ -38,8 +39,5 @@ class AttemptBackoff {
 
 const backoffsOf = memoize((_tenant: TenantRuntime) => new WeakMap<object, AttemptBackoff>())
 
-export const backoffOf = ({ definition, tenant }: ServerInstance, tag: string): AttemptBackoff => {
-  const [backoffs, message] = [backoffsOf(tenant), definition.messages.get(tag)!]
-  if (!backoffs.has(message)) backoffs.set(message, new AttemptBackoff())
-  return backoffs.get(message)!
-}
+export const backoffOf = ({ definition, tenant }: ServerInstance, tag: string): AttemptBackoff =>
+  getOrCreate(backoffsOf(tenant), definition.messages.get(tag)!, () => new AttemptBackoff())

@@ -22,6 +22,7 @@
 import * as Result from "effect/Result"
 import type { KeyValue } from "../../../Backend.ts"
 import * as Tuple from "../../../Tuple.ts"
+import { getOrCreate } from "../../base/collections/getOrCreate.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { CodecError, type Path, Unstorable } from "../../base/encoding/codecError.ts"
 import { decodeMsgpack, setOwnProperty } from "../../base/encoding/msgpack.ts"
@@ -197,15 +198,6 @@ const insertRow = (root: NodeRef, elements: ReadonlyArray<Tuple.Element>, row: K
     if (isLast) throw new CodecError(path, "invalid key in the stored state")
   }
   throw new CodecError(path, `entries are nested more than ${MAX_DEPTH} levels deep`)
-}
-
-const getOrCreate = <H extends NodeRef>(refs: Map<string, H>, name: string, make: () => H): H => {
-  let ref = refs.get(name)
-  if (ref === undefined) {
-    ref = make()
-    refs.set(name, ref)
-  }
-  return ref
 }
 
 const emptyNode = (tag: Tuple.Element | undefined, path: Path): StoredNode => {

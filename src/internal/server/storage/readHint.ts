@@ -5,6 +5,7 @@
  * For example, a small state is inside the header row, and a large one has rows of its own. If the last 16 servers of a
  * definition were small, the next transaction reads only the header.
  */
+import { getOrCreate } from "../../base/collections/getOrCreate.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 
 /** A round trip costs far more than a read beside others, so one server that needs the rows outweighs this many that do not. */
@@ -22,8 +23,7 @@ export class ReadHint {
     // A look-ahead is a trial run that collects reads. It sees unread headers as missing, so it proves nothing.
     if (tx.isLookAhead) return
     const { services } = tx.keyspace
-    const credits = this.#credits.get(services) ?? new WeakMap<object, number>()
+    const credits = getOrCreate(this.#credits, services, () => new WeakMap<object, number>())
     credits.set(definition, rows === "needed" ? READS_PER_ROUND_TRIP : Math.max(0, (credits.get(definition) ?? 0) - 1))
-    this.#credits.set(services, credits)
   }
 }

@@ -15,6 +15,7 @@
  *    began to have requests waiting.
  * 4. Every other batch begins with the oldest enqueue, which may be too large to join a batch that has begun.
  */
+import { getOrCreate } from "../../base/collections/getOrCreate.ts"
 import { LinkedList, type ListNode } from "../../base/collections/linkedList.ts"
 import { NewestFirst } from "../../base/scheduling/newestFirst.ts"
 
@@ -133,8 +134,6 @@ export class EnqueueQueue<A extends Enqueue> {
   }
 
   #lineOf(server: string): Line<A> {
-    const line = this.#lines.get(server) ?? { entries: new LinkedList(), node: undefined }
-    this.#lines.set(server, line)
-    return line
+    return getOrCreate(this.#lines, server, () => ({ entries: new LinkedList(), node: undefined }))
   }
 }

@@ -23,6 +23,7 @@
 import * as Effect from "effect/Effect"
 import * as Scope from "effect/Scope"
 import * as Tuple from "../../../Tuple.ts"
+import { getOrCreate } from "../../base/collections/getOrCreate.ts"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import * as Ranges from "../../base/encoding/tuple/ranges.ts"
 import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
@@ -100,8 +101,7 @@ class Registration implements HeartbeatUser {
       if (isFirst) yield* this.#start()
       const key = Tuple.pack(role, this.#key)
       const id = Bytes.toLatin1(key)
-      const state = this.#roles.get(id) ?? { count: 0, isStored: false }
-      this.#roles.set(id, state)
+      const state = getOrCreate(this.#roles, id, () => ({ count: 0, isStored: false }))
       state.count++
       yield* Effect.addFinalizer(() => Effect.sync(() => this.#release(role, id)))
       const write = (tx: Attempt) => {

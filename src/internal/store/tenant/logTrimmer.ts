@@ -12,6 +12,7 @@
 import type * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"
+import { getOrCreate } from "../../base/collections/getOrCreate.ts"
 import { Coalescer } from "../../base/runtime/coalescer.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
 import { logDebug } from "../../base/telemetry/logging.ts"
@@ -57,8 +58,7 @@ export class LogTrimmer {
 
   /** Counts an append to the log at `prefix`, whether or not its transaction commits. */
   recordAppend(prefix: Uint8Array, trim: Trim): void {
-    const log = this.#logs.get(prefix) ?? { prefix, trim, appends: 0 }
-    this.#logs.set(prefix, log)
+    const log = getOrCreate(this.#logs, prefix, () => ({ prefix, trim, appends: 0 }))
     log.appends++
     if (log.appends % APPENDS_PER_TRIM === 0) this.#due.add(log)
   }

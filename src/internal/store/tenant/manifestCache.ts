@@ -3,6 +3,7 @@
  * checked or updated, so that the layer reads each manifest only once per epoch of the store. A new _epoch_ begins when
  * the store may have lost commits, as after a restore, and a manifest may then be missing again.
  */
+import { getOrCreate } from "../../base/collections/getOrCreate.ts"
 import type { Attempt } from "../transaction/attempt/attempt.ts"
 import { isRunTwice } from "../transaction/strictMode.ts"
 
@@ -23,9 +24,7 @@ export class ManifestCache {
   markDone(tx: Attempt, subject: object): void {
     const { epoch, keyspace } = tx
     tx.onCommit.push(() => {
-      const epochs = this.#epochs.get(keyspace) ?? new WeakMap<object, number>()
-      epochs.set(subject, epoch)
-      this.#epochs.set(keyspace, epochs)
+      getOrCreate(this.#epochs, keyspace, () => new WeakMap()).set(subject, epoch)
     })
   }
 }

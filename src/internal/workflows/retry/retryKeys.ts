@@ -9,6 +9,7 @@
  * A key changes if the operator names it. If any is named, the _spent_ keys change too: those that a discarded compensation has
  * used successfully. A provider would otherwise answer the next refund with the receipt of the last one.
  */
+import { getOrCreate } from "../../base/collections/getOrCreate.ts"
 import * as Layout from "../storage/layout.ts"
 import { hasSucceeded, isDiscardedBy, isWork, nameOf, type Recorded, withinOf } from "./fromStep.ts"
 
@@ -91,8 +92,7 @@ const readUses = ({ entries }: Recorded): ReadonlyMap<string, ReadonlyArray<Use>
     if (path[0] !== "use") continue
     const [, name, activity, attempt] = path
     const step = attempt === 0 ? undefined : Layout.toEventKey(["step", activity, attempt])
-    if (!uses.has(name)) uses.set(name, [])
-    uses.get(name)!.push({ ...value as Layout.KeyUse, step })
+    getOrCreate(uses, name, () => []).push({ ...value as Layout.KeyUse, step })
   }
   return uses
 }

@@ -5,6 +5,7 @@
  */
 import * as Context from "effect/Context"
 import type * as Workflow from "effect/workflow/Workflow"
+import { getOrCreate } from "../../base/collections/getOrCreate.ts"
 import {
   canonicalPayload,
   type Creation,
@@ -38,9 +39,8 @@ const findSideEffect = (context: Context.Context<never>): IdentitySource | undef
   const { call, run } = Context.get(context, CurrentFrame) ?? {}
   if (call === undefined || run === undefined) return Context.get(context, SideEffectIdentities)
   const { id, workflow } = run.address
-  const source = callIdentities.get(call) ?? new IdentitySource(run.salt, JSON.stringify([workflow, id, call.wait.key]))
-  callIdentities.set(call, source)
-  return source
+  const make = () => new IdentitySource(run.salt, JSON.stringify([workflow, id, call.wait.key]))
+  return getOrCreate(callIdentities, call, make)
 }
 
 /** One side effect can start executions in several tenants. */

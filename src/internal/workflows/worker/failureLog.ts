@@ -6,6 +6,7 @@
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import type * as Workflow from "effect/workflow/Workflow"
+import { getOrCreate } from "../../base/collections/getOrCreate.ts"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
 import { hasSecret } from "../../base/redaction/deriveMask.ts"
@@ -26,12 +27,7 @@ export class Callers {
     return withFrame((frame) => {
       const key = childKey(address)
       const caller = { frame }
-      const add = () => {
-        const all = this.#callers.get(key) ?? new Set()
-        all.add(caller)
-        this.#callers.set(key, all)
-        return all
-      }
+      const add = () => getOrCreate(this.#callers, key, () => new Set()).add(caller)
       const remove = (all: Set<object>) => {
         const wasWaiting = all.delete(caller)
         if (wasWaiting && all.size === 0) this.#callers.delete(key)

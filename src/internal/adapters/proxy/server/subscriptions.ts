@@ -36,6 +36,7 @@ import * as Random from "effect/Random"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import * as Scope from "effect/Scope"
+import { getOrCreate } from "../../../base/collections/getOrCreate.ts"
 import { schemaErrorToProblem } from "../../../base/encoding/codec.ts"
 import { optionalReference } from "../../../base/runtime/optionalReference.ts"
 import { EXACT_RESOLUTION, setSharedTimeout } from "../../../base/time/sharedTimers.ts"
@@ -222,8 +223,7 @@ class Outlet {
 /** Opens a subscription that counts towards `maxSubscriptions`, and that ends after its lifetime or at shutdown. */
 const acquireOutlet = ({ openSubscriptions }: Serving, { limits, server, tag }: Exposure) => {
   const { maxSubscriptionBytes: maxBytes, maxSubscriptions: max, subscriptionLifetimeMillis: lifetimeMillis } = limits
-  const open = openSubscriptions.get(limits) ?? new Set()
-  openSubscriptions.set(limits, open)
+  const open = getOrCreate(openSubscriptions, limits, () => new Set())
   const acquire = Effect.flatMap(Random.nextBetween(MIN_LIFETIME, 1), (fraction) =>
     Effect.withFiber((fiber) => {
       if (open.size === max) return Effect.fail(new TooManySubscriptions({ server, tag, limit: max }))

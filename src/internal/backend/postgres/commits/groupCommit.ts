@@ -22,6 +22,7 @@
  *    the lost ones, so its result is unknown.
  */
 import type { BackendError } from "../../../../BackendError.ts"
+import { getOrCreate } from "../../../base/collections/getOrCreate.ts"
 import { runClean } from "../../../base/platform/asyncContext.ts"
 import { backendError } from "../../shared/errors.ts"
 import { lateCommitError } from "../../shared/timeline.ts"
@@ -149,11 +150,7 @@ export class GroupCommitter {
     // There is one queue per partition, and one per combination of partitions that a commit spans.
     const { partitions } = request.rwSet
     const queueKey = partitions.length === 1 ? partitions[0]! : partitions.join("\n")
-    let queue = this.#queues.get(queueKey)
-    if (queue === undefined) {
-      queue = this.#makeQueue(partitions)
-      this.#queues.set(queueKey, queue)
-    }
+    const queue = getOrCreate(this.#queues, queueKey, () => this.#makeQueue(partitions))
     queue.waiting.push(request)
     if (!queue.isBusy) void runClean(() => this.#run(queue))
   }

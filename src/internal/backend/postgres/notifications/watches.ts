@@ -30,6 +30,7 @@
  */
 import type { WatchRequest } from "../../../../Backend.ts"
 import { type BackendError, isBackendError } from "../../../../BackendError.ts"
+import { getOrCreate } from "../../../base/collections/getOrCreate.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { runClean } from "../../../base/platform/asyncContext.ts"
 import { FORMAT_VERSION } from "../../shared/format.ts"
@@ -316,12 +317,8 @@ export class PartitionWatches {
   }
 
   #add(watch: ArmedWatch): void {
-    const withHash = this.#byHash.get(watch.hash) ?? new Set()
-    withHash.add(watch)
-    this.#byHash.set(watch.hash, withHash)
-    const withKey = this.#byKey.get(watch.key) ?? new Set()
-    withKey.add(watch)
-    this.#byKey.set(watch.key, withKey)
+    getOrCreate(this.#byHash, watch.hash, () => new Set()).add(watch)
+    getOrCreate(this.#byKey, watch.key, () => new Set()).add(watch)
   }
 
   /** Returns whether the watch was still armed. */

@@ -6,6 +6,7 @@
  * 1. The cached version is never newer than the partition's current version, and never older than a commit to that
  *    partition that this backend layer has acknowledged. All entries are dropped when the incarnation changes.
  */
+import { getOrCreate } from "../../../base/collections/getOrCreate.ts"
 import { IdleMap } from "../maintenance/removedPartitions.ts"
 import type { Partition } from "../partitions.ts"
 
@@ -61,11 +62,6 @@ export class VersionCache {
   }
 
   #entry(partition: Partition): CachedVersion {
-    let entry = this.#partitions.get(partition)
-    if (entry === undefined) {
-      entry = { version: 0n, updatedAtMillis: -Infinity }
-      this.#partitions.set(partition, entry)
-    }
-    return entry
+    return getOrCreate(this.#partitions, partition, () => ({ version: 0n, updatedAtMillis: -Infinity }))
   }
 }

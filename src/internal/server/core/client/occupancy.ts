@@ -17,6 +17,7 @@
  */
 import * as Deferred from "effect/Deferred"
 import * as Effect from "effect/Effect"
+import { getOrCreate } from "../../../base/collections/getOrCreate.ts"
 import { memoizeAcrossCopies } from "../../../base/platform/acrossCopies.ts"
 import { withFinalizer } from "../../../base/runtime/withFinalizer.ts"
 import type { Keyspace } from "../../../store/transaction/attempt/attempt.ts"
@@ -112,8 +113,7 @@ export class Occupancy {
   }
 
   #holdKey(key: string): () => void {
-    const entry = this.#keys.get(key) ?? { holders: 0, ended: Deferred.makeUnsafe<void>() }
-    this.#keys.set(key, entry)
+    const entry = getOrCreate(this.#keys, key, () => ({ holders: 0, ended: Deferred.makeUnsafe<void>() }))
     entry.holders++
     return () => {
       entry.holders--

@@ -13,6 +13,7 @@ import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Tuple from "../../../../Tuple.ts"
+import { getOrCreate } from "../../../base/collections/getOrCreate.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import type { Caller } from "../../../queue/envelope.ts"
 import { CurrentPendingReplies, writeReply } from "../../../store/messaging/pendingReplies.ts"
@@ -151,9 +152,7 @@ export class CallerSet {
 
   add({ id, instance }: Pick<Caller, "instance" | "id">): void {
     const key = Bytes.toLatin1(instance)
-    const existing = this.#byTenantLayer.get(key)
-    if (existing === undefined) this.#byTenantLayer.set(key, { instance, ids: [id] })
-    else existing.ids.push(id)
+    getOrCreate(this.#byTenantLayer, key, () => ({ instance, ids: [] })).ids.push(id)
   }
 
   /** Sends the same short reply to every caller, like `sendReply`. Any number of callers fits in one transaction. */

@@ -28,6 +28,7 @@ import * as Effect from "effect/Effect"
 import * as Fiber from "effect/Fiber"
 import { memoize } from "effect/Function"
 import type { BackendError } from "../../../../BackendError.ts"
+import { getOrCreate } from "../../../base/collections/getOrCreate.ts"
 import { LinkedList, type ListNode } from "../../../base/collections/linkedList.ts"
 import { withoutStackTrace } from "../../../base/diagnostics/withoutStackTrace.ts"
 import { sharedValue } from "../../../base/platform/acrossCopies.ts"
@@ -113,11 +114,7 @@ class Admission implements LineGroup {
   }
 
   lineOf(keys: ServerKeys): ServerLine {
-    const existing = this.lines.get(keys.prefixString)
-    if (existing !== undefined) return existing
-    const line = new ServerLine(this, keys)
-    this.lines.set(keys.prefixString, line)
-    return line
+    return getOrCreate(this.lines, keys.prefixString, () => new ServerLine(this, keys))
   }
 
   /** Starts the review, unless it is running: a loop that reads the servers' queues to find the calls of (3). */

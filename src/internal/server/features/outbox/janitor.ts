@@ -19,6 +19,7 @@ import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../../BackendError.ts"
 import type * as Tuple from "../../../../Tuple.ts"
+import { getOrCreate } from "../../../base/collections/getOrCreate.ts"
 import * as Counters from "../../../base/encoding/counters.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import { logError, logWarning } from "../../../base/telemetry/logging.ts"
@@ -121,8 +122,7 @@ const checkUnknownTags = Effect.fnUntraced(function*(
       stalledTags.delete(tag)
       continue
     }
-    const timer = stalledTags.get(tag) ?? new ChangeTimer()
-    stalledTags.set(tag, timer)
+    const timer = getOrCreate(stalledTags, tag, () => new ChangeTimer())
     const remainingMillis = timer.unchangedSince(claimCount, now) + UNKNOWN_TAG_GRACE_MILLIS - now
     if (remainingMillis > 0) waitMillis = Math.min(waitMillis, remainingMillis)
     else {
