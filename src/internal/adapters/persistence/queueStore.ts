@@ -26,10 +26,11 @@ import { captureContext } from "../../base/telemetry/userContext.ts"
 import * as Model from "../../jobs/definition/model.ts"
 import { RegisteredWorkers } from "../../jobs/definition/registries.ts"
 import { TYPE_PREFIXES } from "../../jobs/definition/typeNames.ts"
+import { removeEach } from "../../jobs/maintenance/cleaner.ts"
 import { addInScope } from "../../jobs/operations/operations.ts"
-import { load, prefetchRows, readEnded, tryLoad } from "../../jobs/storage/indexes.ts"
+import { load, prefetchRows, readEnded } from "../../jobs/storage/indexes.ts"
 import { hasEnded } from "../../jobs/storage/parents.ts"
-import { eraseJob, removeEnded } from "../../jobs/storage/removal.ts"
+import { eraseJob } from "../../jobs/storage/removal.ts"
 import { listTypeNames } from "../../jobs/storage/typeFamilies.ts"
 import { CurrentTenant, type TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
@@ -144,10 +145,7 @@ const removeEndedJobs = Effect.fnUntraced(function*(
         const limit = jobScope.tx.pageSize(MAX_CLEANUP_ITEMS)
         const entries = yield* readEnded(jobScope, state, { begin, before, limit, snapshot: true })
         yield* prefetchRows(jobScope, () => entries.map(({ id }) => id))
-        for (const { id, key } of entries) {
-          const row = yield* tryLoad(jobScope, id)
-          if (row !== "unreadable") yield* removeEnded(jobScope, id, row, key, state)
-        }
+        yield* removeEach(jobScope, entries, state)
         return entries.length < limit ? undefined : Bytes.keyAfter(entries.at(-1)!.key)
       }))
   const remove = (begin?: Uint8Array) => transact(tenant, removeBatch(begin), { workClass: "cleanup" })

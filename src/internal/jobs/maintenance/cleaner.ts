@@ -122,8 +122,8 @@ const takeRange = Effect.fnUntraced(function*(
   return { begin, end }
 })
 
-/** The work of a look-ahead. Unlike `processEntries`, it does not record that a damaged job was reported. */
-const removeEach = Effect.fnUntraced(
+/** Removes ended jobs, and skips damaged ones. Unlike `processEntries`, it records no report of those, so a look-ahead can use it. */
+export const removeEach = Effect.fnUntraced(
   function*(jobScope: JobScope, entries: ReadonlyArray<IndexEntry>, state: EndedState) {
     for (const { id, key } of entries) {
       const row = yield* tryLoad(jobScope, id)

@@ -18,6 +18,7 @@ import type * as Scope from "effect/Scope"
 import type { BackendError } from "../../../BackendError.ts"
 import type * as Tuple from "../../../Tuple.ts"
 import { memoizeAcrossCopies } from "../../base/platform/acrossCopies.ts"
+import { addScoped } from "../../base/runtime/addScoped.ts"
 import { ensureRemovalGauge } from "../../store/monitoring/removalGauge.ts"
 import { hasLostRoles, readRegistered } from "../../store/processes/processHeartbeat.ts"
 import { addIdleCheck, type DueCheck } from "../../store/tenant/idleChecks.ts"
@@ -142,12 +143,4 @@ export const ensureJobRetention = ({ services }: TenantRuntime): void =>
 
 /** Like `ensureJobRetention`, for a worker, whose retention the passes keep stored until the scope closes. */
 export const keepRetentionStored = (tenant: TenantRuntime, model: JobTypeModel) =>
-  Effect.acquireRelease(
-    Effect.sync(() => {
-      const worker = { model }
-      localWorkers(tenant).add(worker)
-      ensureJobRetention(tenant)
-      return worker
-    }),
-    (worker) => Effect.sync(() => localWorkers(tenant).delete(worker))
-  )
+  Effect.map(addScoped(localWorkers(tenant), { model }), () => ensureJobRetention(tenant))

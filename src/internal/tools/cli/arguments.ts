@@ -4,14 +4,17 @@ import * as Option from "effect/Option"
 import * as Input from "../admin/operation/input.ts"
 import { STORE_VARIABLE, TENANT_VARIABLE } from "./stores.ts"
 
-/** Declares an optional string flag. */
-export const optionalString = (name: string, metavar: string, description: string) =>
-  Flag.String(name).pipe(
+const optional = <A>(flag: Flag.Flag<A>, metavar: string, description: string) =>
+  flag.pipe(
     Flag.withMetavar(metavar),
     Flag.withDescription(description),
     Flag.optional,
     Flag.map(Option.getOrUndefined)
   )
+
+/** Declares an optional string flag. */
+export const optionalString = (name: string, metavar: string, description: string) =>
+  optional(Flag.String(name), metavar, description)
 
 /** Declares a flag that can be repeated. It is `undefined` if it is absent, and an empty value gives no names. */
 export const optionalNames = (name: string, description: string) =>
@@ -22,13 +25,7 @@ export const optionalNames = (name: string, description: string) =>
     Flag.map((values) => values.length === 0 ? undefined : values.flatMap(Input.parseNames))
   )
 
-export const optionalInt = (name: string, description: string) =>
-  Flag.Int(name).pipe(
-    Flag.withMetavar("N"),
-    Flag.withDescription(description),
-    Flag.optional,
-    Flag.map(Option.getOrUndefined)
-  )
+export const optionalInt = (name: string, description: string) => optional(Flag.Int(name), "N", description)
 
 export const flag = (name: string, description: string) =>
   Flag.Boolean(name).pipe(Flag.withDescription(description), Flag.withDefault(false))

@@ -60,11 +60,11 @@ export interface ScanPage<out Row> extends Page<Row> {
  * Reads one page of at most `limit` items from `cursor`, scanning at most `scanLimit` entries. `scanned` defaults to the
  * number of items.
  */
-export type PageReader<Row, E> = (
+export type PageReader<Row, E, R = Transaction> = (
   limit: number,
   cursor: string | undefined,
   scanLimit: number
-) => Effect.Effect<Page<Row> & { readonly scanned?: number }, E, Transaction>
+) => Effect.Effect<Page<Row> & { readonly scanned?: number }, E, R>
 
 /** The start and the limits of a scan. The scan stops as soon as it reaches any limit. */
 export interface ScanBounds {
@@ -75,11 +75,7 @@ export interface ScanBounds {
 }
 
 /** A `PageReader` that runs its own transaction. */
-export type PageSource<Row, E> = (
-  limit: number,
-  cursor: string | undefined,
-  scanLimit: number
-) => Effect.Effect<Page<Row> & { readonly scanned?: number }, E | BackendError, Tenant>
+export type PageSource<Row, E> = PageReader<Row, E | BackendError, Tenant>
 
 /** Reads pages of at most `max` entries, or fewer while the store allows only short transactions. */
 export const adaptively = <Row, E>(max: number, read: PageReader<Row, E>): PageSource<Row, E> => {
