@@ -44,11 +44,8 @@ export const versionstamp = kind<Tuple.Versionstamp>((element) => element instan
 export const oneOf = <const A extends string>(label: string, values: ReadonlyArray<A>): Column<A> =>
   kind<A>((element) => values.includes(element as A))(label)
 
-/** The rest of the key, which has `length` bytes if that is given. It must be the last column. */
-export const raw = (label: string, length?: number): Column<Uint8Array> => ({
-  ...kind<Uint8Array>((rest) => length === undefined || (rest as Uint8Array).length === length)(label),
-  isRaw: true
-})
+/** The rest of the key. It must be the last column. */
+export const raw = (label: string): Column<Uint8Array> => ({ ...kind<Uint8Array>(() => true)(label), isRaw: true })
 
 /** Decodes the columns that begin at `offset`. Returns their elements and their end, or `undefined` if they do not match. */
 export const unpack = (
