@@ -20,6 +20,7 @@ import { allReads } from "../../base/runtime/eager.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
 import { CurrentWork } from "../../base/scheduling/workClass.ts"
 import { currentTraceContext } from "../../base/telemetry/traceContext.ts"
+import { expectWorker } from "../../jobs/subscriptions/missingWorker.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { subscribeToKey } from "../../store/watches/keyWatcher.ts"
 import { type Watch, watchKey } from "../../store/watches/watch.ts"
@@ -177,6 +178,8 @@ const prepareStart = Effect.fnUntraced(function*(
     const stored = { ...encoded, salt, ...parent && { owner: Layout.toOwner(parent) } }
     const eager = local && (yield* local.start(tx, address, stored, trace, queueing))
     if (eager !== undefined) return { state: eager.rows.state, eager }
+    // This also covers a caller that waits for an existing execution, because every wait begins with a start.
+    expectWorker(tx.keyspace, Executions.jobTypeOf(address.workflow))
     const { state } = yield* Executions.start(tx, address, stored, trace, queueing)
     return isSettled(state) && parent === undefined ? yield* readStatus(tx, address) : { state }
   })

@@ -231,7 +231,7 @@ export const create = (
   return Effect.as(recordMetric(tx, address.workflow, "started"), state)
 }
 
-/** Starts an execution unless it exists, and returns its state and whether it is new. */
+/** Starts an execution unless it exists, and returns its state and whether it is new. The caller calls `expectWorker`. */
 export const start = Effect.fnUntraced(function*(
   tx: Attempt,
   address: Address,
@@ -239,8 +239,6 @@ export const start = Effect.fnUntraced(function*(
   trace: TraceContext | undefined,
   queueing: Queueing
 ) {
-  // This also covers a caller that waits for an existing execution, because every wait begins with a start.
-  expectWorker(tx.keyspace, jobTypeOf(address.workflow))
   const [stored] = yield* allReads([
     readState(tx, address),
     Indexes.prefetchRows(jobScopeOf(tx, address), () => [address.id])
@@ -476,6 +474,7 @@ export const writeWaits = (
   value: ReadonlyArray<Tuple.Tuple>,
   failing?: FailingActivity
 ): void => {
+  // An earlier run may have left the row. After a retry or a change of the code, this run's replay does not show that.
   if (failing === undefined) tx.clear(keyOf(tx, address, "failing"))
   else tx.set(keyOf(tx, address, "failing"), packValue(failing))
   Chunks.clear(tx, keyOf(tx, address, "waits"))
