@@ -60,11 +60,5 @@ class DeferredWrites {
 const DEFERRED_WRITES = Symbol.for("effect-dgen/jobs/touched")
 
 /** Returns the transaction attempt's buffer, creating the buffer on first use. */
-export const deferredWrites = (tx: Attempt): DeferredWrites => {
-  let writes = tx.getLocal<DeferredWrites>(DEFERRED_WRITES)
-  if (writes === undefined) {
-    writes = new DeferredWrites(tx)
-    tx.setLocal(DEFERRED_WRITES, writes)
-  }
-  return writes
-}
+export const deferredWrites = (tx: Attempt): DeferredWrites =>
+  tx.getOrCreateLocal(DEFERRED_WRITES, () => new DeferredWrites(tx))

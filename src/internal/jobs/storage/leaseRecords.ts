@@ -213,14 +213,8 @@ class LeaseRecords {
 const LEASE_RECORDS = Symbol.for("effect-dgen/jobs/leaseRecords")
 
 /** Returns the transaction attempt's buffer, creating the buffer on first use. */
-export const leaseRecords = (tx: Attempt): LeaseRecords => {
-  let records = tx.getLocal<LeaseRecords>(LEASE_RECORDS)
-  if (records === undefined) {
-    records = new LeaseRecords(tx)
-    tx.setLocal(LEASE_RECORDS, records)
-  }
-  return records
-}
+export const leaseRecords = (tx: Attempt): LeaseRecords =>
+  tx.getOrCreateLocal(LEASE_RECORDS, () => new LeaseRecords(tx))
 
 /** Reads all stored records of a type. The read has no limit, because their number depends only on the running jobs. */
 export const readLeases = ({ keys, tx }: Pick<JobScope, "keys" | "tx">) =>

@@ -40,11 +40,7 @@ export class AttemptStates {
   }
 
   static of(tx: Attempt): AttemptStates {
-    const existing = tx.getLocal<AttemptStates>(ATTEMPT_STATES)
-    if (existing !== undefined) return existing
-    const states = new AttemptStates(tx)
-    tx.setLocal(ATTEMPT_STATES, states)
-    return states
+    return tx.getOrCreateLocal(ATTEMPT_STATES, () => new AttemptStates(tx))
   }
 
   get(definition: Definition, keys: ServerKeys): CachedState | undefined {

@@ -122,8 +122,7 @@ const POSITIONS = Symbol.for("effect-dgen/server/history")
 
 /** Returns the first free position of the attempt's snapshot. Only an attempt's first call reads. */
 const readPosition = (tx: Attempt, keys: ServerKeys): Effect.Effect<number> => {
-  const positions = tx.getLocal<Map<string, number>>(POSITIONS) ?? new Map<string, number>()
-  tx.setLocal(POSITIONS, positions)
+  const positions = tx.getOrCreateLocal(POSITIONS, () => new Map<string, number>())
   const known = positions.get(keys.prefixString)
   if (known !== undefined) return Effect.succeed(known)
   // A transaction that has speculated has assumed the results of its reads, which are validated later. It then also

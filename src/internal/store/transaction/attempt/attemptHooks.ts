@@ -3,6 +3,7 @@
  * savepoints. A body can run several times, so it leaves effects on the process, such as the delivery of a reply, to a
  * hook. `attemptOutcome.ts` runs the hooks of a commit.
  */
+import { getOrCreate } from "../../../base/collections/getOrCreate.ts"
 
 /**
  * A module that buffers writes itself, instead of passing them to the attempt at once. Calling it captures the buffer
@@ -44,6 +45,12 @@ export abstract class AttemptHooks {
    */
   getLocal<A>(name: symbol): A | undefined {
     return this.#locals?.get(name) as A | undefined
+  }
+
+  /** Like `getLocal`, and creates the value on its first use. */
+  getOrCreateLocal<A extends object>(name: symbol, make: () => A): A {
+    this.#locals ??= new Map()
+    return getOrCreate(this.#locals as Map<symbol, A>, name, make)
   }
 
   setLocal(name: symbol, value: unknown): void {

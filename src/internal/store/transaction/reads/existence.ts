@@ -28,11 +28,7 @@ const removalKeyOf = (tx: Attempt, key: Uint8Array): Uint8Array => {
 const FOUND_ROWS = Symbol.for("effect-dgen/transaction/foundRows")
 
 /** Returns the keys of the rows that `readExistence` has found, by their removal keys. Both are latin1 strings. */
-export const foundRows = (tx: Attempt): Map<string, string> => {
-  const rows = tx.getLocal<Map<string, string>>(FOUND_ROWS) ?? new Map<string, string>()
-  tx.setLocal(FOUND_ROWS, rows)
-  return rows
-}
+export const foundRows = (tx: Attempt): Map<string, string> => tx.getOrCreateLocal(FOUND_ROWS, () => new Map())
 
 /** Reads a row for a caller whose result and writes depend only on whether it exists. */
 export const readExistence = (tx: Attempt, key: Uint8Array): Effect.Effect<Uint8Array | undefined> =>

@@ -40,11 +40,10 @@ export const readManifest = (
   tx: Attempt,
   name: string
 ): Effect.Effect<ServerManifest | undefined> => {
-  const cache = tx.getLocal<Map<string, ServerManifest | undefined>>(MANIFEST_CACHE) ?? new Map()
+  const cache = tx.getOrCreateLocal(MANIFEST_CACHE, () => new Map<string, ServerManifest | undefined>())
   if (cache.has(name)) return Effect.succeed(cache.get(name))
   return Effect.map(Manifests.in(tx.prefix, [name]).get(tx, [], "snapshot"), (manifest) => {
     cache.set(name, manifest)
-    tx.setLocal(MANIFEST_CACHE, cache)
     return manifest
   })
 }
