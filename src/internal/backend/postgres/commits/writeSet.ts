@@ -13,11 +13,10 @@
 import type { CommitRequest, KeyRange, Mutation } from "../../../../Backend.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import { addBytes } from "../../../base/encoding/counters.ts"
-import { VERSIONSTAMP_BYTES } from "../../shared/values.ts"
+import { VERSIONSTAMP_BYTES, type VersionstampedKey, versionstampedKeyRange } from "../../shared/values.ts"
 import { invalidArgumentError, multipleDirectoriesError } from "../errors.ts"
 import { type Partition, partitionOf, partitionOfRange } from "../partitions.ts"
 
-type VersionstampedKey = Extract<Mutation, { readonly op: "versionstampedKey" }>
 type PointMutation = Exclude<Mutation, { readonly op: "clearRange" | "versionstampedKey" }>
 
 export interface ReadWriteSet {
@@ -34,25 +33,12 @@ export interface ReadWriteSet {
   readonly bytes: number
 }
 
-const MAX_VERSIONSTAMP = "\xff".repeat(VERSIONSTAMP_BYTES)
-
 export const toVersionstamp = (version: bigint, index: number): Uint8Array => {
   const stamp = new Uint8Array(VERSIONSTAMP_BYTES)
   Bytes.writeUint32(stamp, 0, Number(version >> 32n))
   Bytes.writeUint32(stamp, 4, Number(BigInt.asUintN(32, version)))
   Bytes.writeUint16(stamp, 8, index)
   return stamp
-}
-
-/** Returns the range of the keys that a versionstamped key can become with `minStamp` or a later versionstamp. */
-export const versionstampedKeyRange = (
-  { key, position }: VersionstampedKey,
-  minStamp = "\0".repeat(VERSIONSTAMP_BYTES)
-): readonly [begin: string, end: string] => {
-  const keyString = Bytes.toLatin1(key)
-  const before = keyString.slice(0, position)
-  const after = keyString.slice(position + VERSIONSTAMP_BYTES)
-  return [before + minStamp + after, `${before}${MAX_VERSIONSTAMP}${after}\0`]
 }
 
 class WriteSetBuilder {

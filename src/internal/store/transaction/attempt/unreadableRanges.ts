@@ -3,13 +3,9 @@
  * ten bytes of such a key at the commit. Until then, a read of any key that it could become has no known answer, and
  * fails with `AccessedUnreadable`.
  */
-import type { Mutation } from "../../../../Backend.ts"
 import * as BackendError from "../../../../BackendError.ts"
+import { type VersionstampedKey, versionstampedKeyRange } from "../../../backend/shared/values.ts"
 import * as Bytes from "../../../base/encoding/bytes.ts"
-
-const STAMP_BYTES = 10
-const MIN_STAMP = "\0".repeat(STAMP_BYTES)
-const MAX_STAMP = "\xff".repeat(STAMP_BYTES)
 
 /**
  * The range of keys that a versionstamped key can resolve to. The bounds are strings because every read is compared
@@ -22,24 +18,20 @@ export interface UnreadableRange {
   readonly position: number
 }
 
-const toRange = ({ key, position }: StampedKey): UnreadableRange => {
-  const keyString = Bytes.toLatin1(key)
-  const before = keyString.slice(0, position)
-  const after = keyString.slice(position + STAMP_BYTES)
-  return { begin: `${before}${MIN_STAMP}${after}`, end: `${before}${MAX_STAMP}${after}\0`, position }
+const toRange = (mutation: VersionstampedKey): UnreadableRange => {
+  const [begin, end] = versionstampedKeyRange(mutation)
+  return { begin, end, position: mutation.position }
 }
-
-type StampedKey = Extract<Mutation, { readonly op: "versionstampedKey" }>
 
 /** The versionstamped keys of an attempt. Their ranges are computed only when a read needs them. */
 export class StampedKeys {
-  readonly mutations: Array<StampedKey> = []
+  readonly mutations: Array<VersionstampedKey> = []
   readonly #ranges: Array<UnreadableRange> = []
   /** The bytes before the versionstamps, and their distinct lengths. They spare most reads a scan of the ranges. */
   readonly #prefixes = new Set<string>()
   #lengths: ReadonlyArray<number> = []
 
-  add(mutation: StampedKey): void {
+  add(mutation: VersionstampedKey): void {
     const { key, position } = mutation
     this.mutations.push(mutation)
     this.#prefixes.add(Bytes.prefixToLatin1(key, position))
