@@ -23,13 +23,8 @@ import { type ByteArrays, decodeMsgpack, encodeMsgpack, NO_PATH } from "./msgpac
 import { EXPECTED_JSON, findNonJson } from "./nonJson.ts"
 
 /** Encodes a JSON value as MessagePack. Fails if the value cannot be encoded without loss. */
-export const tryPackValue = (value: unknown): Result.Result<Uint8Array, CodecProblem> => {
-  try {
-    return Result.succeed(packValue(value))
-  } catch (cause) {
-    return Result.fail(thrownToProblem(cause))
-  }
-}
+export const tryPackValue = (value: unknown): Result.Result<Uint8Array, CodecProblem> =>
+  Result.try({ try: () => packValue(value), catch: thrownToProblem })
 
 /** Encodes a value that the library built itself, and that is therefore known to be encodable. */
 export const packValue = (value: unknown): Uint8Array => encodeMsgpack(value, NO_PATH)
@@ -43,13 +38,8 @@ export const unpackValue = (bytes: Uint8Array): Result.Result<unknown, string> =
  */
 export const unpackZeroCopy = (bytes: Uint8Array): Result.Result<unknown, string> => unpack(bytes, "views")
 
-const unpack = (bytes: Uint8Array, byteArrays: ByteArrays): Result.Result<unknown, string> => {
-  try {
-    return Result.succeed(decodeMsgpack(bytes, NO_PATH, byteArrays))
-  } catch (cause) {
-    return Result.fail(thrownToProblem(cause).problem)
-  }
-}
+const unpack = (bytes: Uint8Array, byteArrays: ByteArrays): Result.Result<unknown, string> =>
+  Result.try({ try: () => decodeMsgpack(bytes, NO_PATH, byteArrays), catch: (cause) => thrownToProblem(cause).problem })
 
 const thrownToProblem = (cause: unknown): CodecProblem =>
   isInstanceOf(cause, CodecError)

@@ -3,6 +3,7 @@
  * The files contain no data from a store.
  */
 import * as Effect from "effect/Effect"
+import * as Record from "effect/Record"
 import { readBuiltFile } from "./builtFiles.ts"
 
 /** A static file. */
@@ -22,12 +23,10 @@ export type AssetName = keyof typeof CONTENT_TYPES
 
 export const NAMES = Object.keys(CONTENT_TYPES) as ReadonlyArray<AssetName>
 
-const read = (name: AssetName): Asset => ({ type: CONTENT_TYPES[name], text: readBuiltFile(name) })
-
 let cache: Readonly<Record<AssetName, Asset>> | undefined
 
 /** Loads all static files. */
 export const load: Effect.Effect<Readonly<Record<AssetName, Asset>>> = Effect.sync(() => {
-  cache ??= Object.fromEntries(NAMES.map((name) => [name, read(name)])) as Record<AssetName, Asset>
+  cache ??= Record.map(CONTENT_TYPES, (type, name) => ({ type, text: readBuiltFile(name) }))
   return cache
 })
