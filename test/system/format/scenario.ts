@@ -244,10 +244,11 @@ const paymentWorker = Payment.toLayer(() =>
 const Booking = Workflow.make("Booking", { ...workflow, error: Schema.String })
 const Letter = Workflow.make("Letter", workflow)
 
-/** Counts a wait for a newer version, and fails with one child that it releases and one of a compensation. */
+/** Counts a wait for a newer version, and fails with a child that it interrupts, one that it spares and one of a compensation. */
 const bookingWorker = Booking.toLayer(Effect.fnUntraced(function*() {
   const send = (n: number) => Effect.asVoid(Letter.execute({ n }, { discard: true }))
   yield* Booking.withCompensation(send(1), () => send(2))
+  yield* send(3)
   const read = Activity.make({ name: "read", error: StateError, execute: Effect.fail(newerState) })
   return yield* Effect.mapError(read, () => "not booked")
 }))
@@ -260,6 +261,19 @@ const reminderWorker = Reminder.toLayer(() =>
     Activity.retry({ schedule: Schedule.exponential("100 millis", 10_000_000) })
   )
 )
+
+const Import = Workflow.make("Import", workflow)
+
+/** Its activity stores a count of repeats, a note that it awaits a child, or the time of its latest progress. */
+const importWorker = Import.toLayer(({ n }) => {
+  const execute = Effect.gen(function*() {
+    if (n === 1) return yield* Effect.die(new Jobs.RetryAfter({ delay: "1 day" }))
+    if (n === 2) return yield* Letter.execute({ n: 4 })
+    yield* Effect.orDie(transact(DgenWorkflow.checkLeaseTx))
+    return yield* Effect.never
+  })
+  return Activity.make({ name: "import", execute })
+})
 
 export const workflowWorkers = Layer.merge(checkoutWorker, shipmentWorker).pipe(
   Layer.provideMerge(DgenWorkflow.layer())
@@ -278,9 +292,12 @@ const workflows = Effect.gen(function*() {
   yield* Effect.andThen(Effect.provide(Layer.build(paymentWorker), engine), settle)
   yield* transact(Admin.workflows.retry("Payment", executionId, { from: "charge", undone: ["charge"] }))
   yield* Effect.andThen(settle, transact(DgenWorkflow.startTx(Booking, { n: 1 })))
+  yield* transact(DgenWorkflow.startTx(Letter, { n: 3 }))
   yield* Effect.andThen(Effect.provide(Layer.build(bookingWorker), engine), settle)
   yield* transact(DgenWorkflow.startTx(Reminder, { n: 1 }))
   yield* Effect.andThen(Effect.provide(Layer.build(reminderWorker), engine), settle)
+  yield* Effect.andThen(Effect.provide(Layer.build(importWorker), engine), settle)
+  for (const n of [1, 2, 3]) yield* Effect.andThen(transact(DgenWorkflow.startTx(Import, { n })), settle)
 })
 
 export const stores = Layer.provide(PersistedQueue.layer, DgenPersistence.layerPersistedQueue)
