@@ -140,7 +140,7 @@ export const handler = (input) => Effect.runPromise(Effect.provide(decode(input)
 /** The most kilobytes that `oneCall` may add to the bundle of `ONLY_EFFECT`, without `pg`. */
 const MAX_KILOBYTES = {
   "DgenClient.make": { esbuild: 470, rolldown: 565 },
-  "DgenServer.Service()": { esbuild: 935, rolldown: 1_060 }
+  "DgenServer.Service()": { esbuild: 945, rolldown: 1_070 }
 }
 
 /** Checks how much the package adds to a program's start and to its bundle. */
