@@ -18,10 +18,11 @@ const CASES = [
   { name: "setting one id twice", stored: "abcde", sets: "ff", cancels: "" },
   { name: "cancelling one id twice", stored: "abcde", sets: "", cancels: "aa" },
   { name: "setting a timer and cancelling the only other", stored: "a", sets: "b", cancels: "a" },
+  { name: "setting a timer while the agenda is packed", stored: "abcde", sets: "f", cancels: "abcde", stepMillis: 2 },
   { name: "replacing a timer during a split", stored: "ab", sets: "a", cancels: "b", isCallerManaged: true }
 ]
 
-for (const { cancels, isCallerManaged, name, sets, stored } of CASES) {
+for (const { cancels, isCallerManaged, name, sets, stepMillis = 0, stored } of CASES) {
   test(
     `fibers of one transaction leave the right timers, count and alarm after ${name}`,
     Effect.gen(function*() {
@@ -43,7 +44,8 @@ for (const { cancels, isCallerManaged, name, sets, stored } of CASES) {
         const set = (id: string) => Reminders.castLaterTx("Ring", { text: id }, { tuid, id, delay: HOUR })
         const cancel = (id: string) => Reminders.cancelTimerTx(id, { tuid })
         const options = { concurrency: 2 }
-        const body = Effect.all([Effect.forEach(sets, set, options), Effect.forEach(cancels, cancel, options)], options)
+        const setAll = Effect.delay(Effect.forEach(sets, set, options), round * stepMillis)
+        const body = Effect.all([setAll, Effect.forEach(cancels, cancel, options)], options)
         yield* runOnce(isCallerManaged ? { ...tenant, isCallerManaged } : tenant, slowDriver, body)
         const timers = yield* (yield* Reminders.client({ tuid })).timers
         const alarms = yield* rowsUnder(Alarms.in(tenant.prefix, ["Reminders"]).prefix)

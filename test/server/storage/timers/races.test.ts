@@ -103,6 +103,11 @@ describe("a started server", () => {
     assert.deepStrictEqual(yield* timerIds, [])
   })
 
+  race("two transactions that set one id in a split agenda leave one timer", function*() {
+    yield* Effect.andThen(split, overtake(transact(set("a")), transact(set("a"))))
+    assert.deepStrictEqual(yield* timerIds, ["a"])
+  })
+
   race("a timer without an id is kept if its agenda is packed before its commit", function*() {
     yield* split
     const [id] = yield* overtake(transact(Reminders.castLaterTx("Tick", { ...address, delay: HOUR })), pack)
@@ -174,6 +179,14 @@ describe("a started server", () => {
     ({ items }) => Admin.messages.deadLetter("Reminders", address.tuid, items[0]!.id)
   ))
   const setAndFire = Effect.all([transact(set("a", 1)), Effect.sleep(10), fire])
+
+  for (const ids of [["a"], ["a", "b", "c", "d", "e", "f"]]) {
+    race(`the queued messages of ${ids.length} fired timers survive splitting and packing their agenda`, function*() {
+      yield* transact(Effect.forEach(ids, (id) => set(id, 1)))
+      yield* Effect.all([Effect.sleep(10), fire, split, pack, run])
+      assert.deepStrictEqual(yield* rungSoon, ids)
+    })
+  }
 
   for (
     const [when, before, meanwhile] of [
