@@ -3,6 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Exit, Layer, Logger, Schema } from "effect"
 import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { recordKey } from "../../../../src/internal/server/storage/idempotency/records.ts"
+import { assertConsistent } from "../../../support/races.ts"
 import { pass } from "../../../support/virtualTime.ts"
 import { interceptedTenant, overwrite, serverKeys, until } from "../../support.ts"
 import { keyRows, kinds, tuid } from "./support.ts"
@@ -67,6 +68,52 @@ describe("idempotency retention", () => {
         assert.deepStrictEqual((yield* server.state)?.done, ["pay", "30 minutes 1", "90 minutes 1"])
       })))
   }
+
+  const checkout = Effect.andThen(kinds.started.run(), kinds.started.client)
+
+  it.effect("a long reply is deleted with its idempotency record", () =>
+    inMemory(Effect.gen(function*() {
+      yield* (yield* checkout).call("Pay", { item: "long" }, { idempotencyKey: "a" })
+      yield* pass("62 minutes")
+      assert.deepStrictEqual(yield* keyRows, [0, 0, 0, 0, 0])
+    })))
+
+  it.effect("the done and the freed records of a terminated server are counted and expire", () =>
+    inMemory(Effect.gen(function*() {
+      const server = yield* checkout
+      yield* server.call("Pay", pay, { idempotencyKey: "done" })
+      yield* Effect.forkChild(server.call("Later", pay, { idempotencyKey: "freed" }))
+      yield* Effect.all([pass(1), server.call("End", pay), pass("12 minutes"), assertConsistent, pass("50 minutes")])
+      assert.deepStrictEqual(yield* keyRows, [0, 0, 0, 0, 0])
+    })))
+
+  it.effect("an expired key is free before its record is deleted, and its next use leaves nothing of that record", () =>
+    inMemory(Effect.gen(function*() {
+      const server = yield* checkout
+      // After deleting the record of "a", the sweeper leaves the server alone for a minute.
+      yield* server.call("Pay", pay, { idempotencyKey: "a" })
+      yield* pass("20 seconds")
+      yield* server.call("Pay", { item: "long" }, { idempotencyKey: "b" })
+      yield* pass("3610 seconds")
+      assert.strictEqual((yield* keyRows)[0], 1)
+      assert.strictEqual(yield* server.call("Pay", pay, { idempotencyKey: "b" }), "pay 3")
+      assert.deepStrictEqual(yield* keyRows, [1, 0, 1, 0, 1])
+      yield* assertConsistent
+    })))
+
+  it.effect("the expiry of damaged records neither stops the sweep nor frees a key that is in use again", () =>
+    inMemory(Effect.gen(function*() {
+      const [server, keys] = [yield* checkout, yield* serverKeys(tuid, "Checkout")]
+      for (const idempotencyKey of ["a", "b"]) {
+        yield* server.call("Pay", pay, { idempotencyKey })
+        yield* overwrite([{ op: "set", key: recordKey(keys, idempotencyKey), value: Uint8Array.of(0xc1) }])
+      }
+      yield* Effect.forkChild(server.call("Later", pay, { idempotencyKey: "b" }))
+      yield* pass("62 minutes")
+      assert.strictEqual((yield* keyRows)[2], 0)
+      yield* server.call("Reply", { item: "late" })
+      assert.deepStrictEqual(yield* server.result("b"), { _tag: "Done", exit: Exit.succeed("late") })
+    })))
 })
 
 const many = {

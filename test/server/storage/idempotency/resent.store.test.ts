@@ -3,7 +3,17 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Latch, Layer, Schema } from "effect"
 import { Admin, DgenServer, Tenant } from "effect-dgen"
 import { storeSuite } from "../../../support/storeSuite.ts"
-import { inTenant, interceptedTenant, makeTests, otherTenantLayer, scan, until } from "../../support.ts"
+import {
+  inTenant,
+  interceptedTenant,
+  makeTests,
+  otherTenantLayer,
+  overwrite,
+  rowsUnder,
+  scan,
+  serverKeys,
+  until
+} from "../../support.ts"
 
 class Till extends DgenServer.Service<Till>()("Till", {
   maxQueueLength: 3,
@@ -73,6 +83,19 @@ storeSuite((name, backend) => {
         yield* Tenant.transact(Till.castTx("Note", 1, { ...address, ...noted }))
         assert.strictEqual((yield* Effect.flip(remote.castAll([["Note", 1, noted], ["Note", 5]])))._tag, "QueueFull")
         assert.strictEqual(yield* local.queueLength, 3)
+      })
+    )
+    test(
+      "a message can be sent again after its damaged original was removed",
+      Effect.gen(function*() {
+        const client = yield* Till.client(address)
+        yield* client.cast("Note", 1, noted)
+        const [row] = yield* rowsUnder((yield* serverKeys(address.tuid, "Till")).items)
+        yield* overwrite([{ op: "set", key: row!.key, value: row!.value.slice(0, -5) }])
+        const { items: [original] } = yield* Tenant.transact(Admin.servers.queue("Till", address.tuid))
+        yield* Tenant.transact(Admin.messages.remove("Till", address.tuid, original!.id))
+        yield* client.cast("Note", 1, noted)
+        assert.strictEqual(yield* client.queueLength, 1)
       })
     )
     test(

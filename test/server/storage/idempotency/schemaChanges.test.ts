@@ -1,6 +1,6 @@
 /** A deploy that changes a payload's schema comes between a call and its retry. */
 import { assert, it } from "@effect/vitest"
-import { Effect, Option, Schema } from "effect"
+import { Effect, Option, Schema, SchemaGetter } from "effect"
 import { DgenServer } from "effect-dgen"
 import { DgenTest } from "effect-dgen/testing"
 
@@ -67,4 +67,14 @@ for (const [name, place] of Object.entries(PLACES)) {
 it.effect("a retry gets the first reply although the old receiver has ignored one of its fields", () =>
   Effect.gen(function*() {
     for (const receiver of [Old, New]) assert.strictEqual(yield* pay(New, { ...NEW, note: "gift" }, receiver), 1)
+  }).pipe(Effect.provide(DgenTest.layer())))
+
+it.effect("payloads that cannot be compared after decoding are compared as they were sent", () =>
+  Effect.gen(function*() {
+    const Opaque = Schema.Int.pipe(Schema.decodeTo(Schema.Any, {
+      decode: SchemaGetter.transform((cents) => () => cents),
+      encode: SchemaGetter.transform((getCents) => getCents())
+    }))
+    const replies = yield* Effect.forEach([5, 5, 6], (cents) => pay(Opaque, () => cents))
+    assert.deepStrictEqual(replies, [1, 1, "IdempotencyKeyReused"])
   }).pipe(Effect.provide(DgenTest.layer())))
