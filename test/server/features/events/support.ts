@@ -37,9 +37,9 @@ export const chats = (eventRetention?: Duration.Input, name = "Chat") => {
   })
   const read = (options?: DgenServer.ReadEventsOptions & { readonly tuid?: Tuple.Tuple }) =>
     Tenant.transact(Chat.readEvents({ tuid, ...options }))
-  const { client, emitSelfTx, emitTx, readEvents } = Chat
+  const { client, emitSelfTx, emitTx, layerProjection, layerProjectionTx, readEvents } = Chat
   return {
-    Chat: { client, emitSelfTx, emitTx, readEvents },
+    Chat: { client, emitSelfTx, emitTx, layerProjection, layerProjectionTx, readEvents },
     read,
     host: Layer.build(Layer.fresh(Chat.layerHost(behaviour, { deadLetterThreshold: 1 }))),
     client: Chat.client({ tuid }),
