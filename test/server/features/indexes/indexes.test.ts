@@ -38,6 +38,16 @@ describe("secondary indexes", () => {
       assert.isAbove(yield* count("effect_dgen_index_backfills_total"), 0)
     }).pipe(Effect.provideService(Metric.MetricRegistry, new Map()), Effect.provide(DgenTest.layer())))
 
+  it.effect("a batch that changes a key and changes it back leaves only that key, for a stored and a new server", () =>
+    Effect.gen(function*() {
+      yield* Current.write("ada", "ada@")
+      for (const name of ["ada", "bob"]) {
+        yield* (yield* Current.client(name)).castAll([["CastEmail", `other ${name}`], ["CastEmail", `${name}@`]])
+      }
+      yield* Effect.andThen(Layer.build(Current.layer({ consumeK: 10 })), DgenTest.awaitIdle())
+      assert.deepStrictEqual(yield* Current.emails, ["ada@ ada", "bob@ bob"])
+    }).pipe(Effect.provide(DgenTest.layer())))
+
   it.effect("a remote caller learns no tuid and no key from a UniqueViolation", () =>
     Effect.gen(function*() {
       yield* Current.write("ada", "secret@")
