@@ -11,6 +11,7 @@ const State = Schema.Struct({
   note: Schema.optionalKey(Schema.String),
   position: Position,
   point: StateCodec.term(Schema.Struct({ x: Schema.Int, y: Schema.Int })),
+  address: Schema.NullOr(Schema.Struct({ city: Schema.String })),
   counts: Schema.Record(Schema.String, Schema.Int),
   items: Schema.Array(Schema.Struct({ id: Schema.String, n: Schema.Int }))
 })
@@ -23,6 +24,7 @@ const base: State = {
   title: "t",
   position: new Position({ x: 1, y: 1 }),
   point: { x: 1, y: 1 },
+  address: { city: "Oslo" },
   counts: { a: 1, b: 2 },
   items: [{ id: "one", n: 1 }, { id: "two", n: 2 }, { id: "three", n: 3 }]
 }
@@ -89,6 +91,14 @@ describe("conflicting changes", () => {
       counts: { a: 2, b: 2 }
     }
   )
+  testConflicts("setting a struct to null conflicts with a change to it", { address: null }, {
+    address: { city: "Rome" }
+  })
+  it.effect("two structs that replace null conflict", () =>
+    Effect.map(
+      codec.merge({ ...base, address: null }, base, { ...base, address: { city: "Rome" } }),
+      (merged) => assert.isTrue(Option.isNone(merged))
+    ))
   testConflicts("two removals of the same entry conflict", { counts: { a: 1 } }, { counts: { a: 1 } })
   testConflicts("changes to different parts of a term conflict", { point: { x: 2, y: 1 } }, { point: { x: 1, y: 2 } })
   testConflicts("different changes to the same item conflict", {

@@ -49,6 +49,10 @@ describe("a packed state", () => {
     assert.deepStrictEqual(rows.map((row) => textOf(row.value)), ["(the id)", "1"])
   })
 
+  it("reading a pack that has a row twice fails", () => {
+    assert.throws(() => unpackState(repack(NO_ROWS, [set("a", "1"), set("a", "2")], PREFIX.length)), CodecError)
+  })
+
   it("changing a pack that is cut off anywhere fails", () => {
     const packed = repack(NO_ROWS, [set("a", "1"), set("ab", "2")], PREFIX.length)
     for (let length = 1; length < packed.length; length++) {

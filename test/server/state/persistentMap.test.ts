@@ -30,3 +30,10 @@ it.effect("every version of a persistent map matches its model after later updat
     const none = PersistentMap.update(versions.at(-1)![0], (put) => ids.forEach((id) => put(id, undefined)))
     assert.deepStrictEqual(none, PersistentMap.empty)
   }).pipe(Random.withSeed(seed)))
+
+it("an id does not get the value of another id with the same hash", () => {
+  // The hash has a random seed, so the collision is made by renaming the entry in its leaf.
+  const { root } = PersistentMap.update<string>(PersistentMap.empty, (put) => put("a", "value"))
+  const collided = { root: (root as Array<string>).map((part) => part === "a" ? "b" : part), size: 1 }
+  assert.isUndefined(PersistentMap.get(collided, "a"))
+})

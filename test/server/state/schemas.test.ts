@@ -53,6 +53,8 @@ const Nested = Schema.Struct({
   )
 })
 
+const WithId = Schema.Struct({ id: Schema.String })
+
 /** Each value overwrites the previous one. */
 const cases: Record<string, readonly [Schema.Codec<any, any>, ReadonlyArray<unknown>]> = {
   class: [Point, [new Point({ x: 1, y: 2 }), new Point({ x: 1, y: -0 })]],
@@ -148,6 +150,21 @@ const cases: Record<string, readonly [Schema.Codec<any, any>, ReadonlyArray<unkn
     { groups: {} },
     { groups: { g: { members: [] }, h: { members: [{ id: "1", tags: ["t"] }, { id: "2", tags: [] }] } } },
     { groups: { h: { members: [{ id: "2", tags: [] }, { id: "3", tags: ["u"] }] }, i: { members: [] } } }
+  ]],
+  "list with optional ids": [Schema.Array(Schema.Struct({ id: Schema.optionalKey(Schema.String) })), [[
+    { id: "a" },
+    {}
+  ]]],
+  "list of a union with and without ids": [Schema.Array(Schema.Union([WithId, Schema.Int])), [[{ id: "a" }, 1]]],
+  "list with another first element": [Schema.TupleWithRest(Schema.Tuple([Schema.Int]), [WithId]), [[1, { id: "a" }]]],
+  "nullable struct as a JSON string": [Schema.fromJsonString(Schema.NullOr(WithId)), [null, { id: "a" }]],
+  "suspended struct as a JSON string": [Schema.fromJsonString(Schema.suspend(() => WithId)), [{ id: "a" }]],
+  "encoded keys": [Schema.Record(Schema.StringFromBase64, Schema.Int), [{ a: 1 }, { b: 2 }]],
+  "long list that is emptied": [Schema.Array(WithId), [Array.from({ length: 101 }, (_, id) => ({ id: `${id}` })), []]],
+  "split map": [StateCodec.components(Schema.HashMap(Schema.String, Schema.UndefinedOr(Schema.Int))), [
+    HashMap.make(["a", 1]),
+    HashMap.make(["a", 2]),
+    HashMap.make(["b", undefined])
   ]],
   "empty struct": [Schema.Struct({}), [{}, {}]],
   "empty list": [Schema.Array(Schema.Struct({ id: Schema.String })), [[], [{ id: "" }], []]],
@@ -261,6 +278,24 @@ describe("StateCodec", () => {
       assert.deepStrictEqual(yield* makeTestState<any>(Schema.Struct({ list })).load, { list: [{ id: "x", n: 1 }] })
     }).pipe(Effect.provide(testLayer)))
 
+  for (
+    const [kind, item] of [["union", Schema.Union([WithId, Note])], [
+      "suspended",
+      Schema.suspend(() => WithId)
+    ]] as const
+  ) {
+    it.effect(`a list stays readable if the encoding of its ${kind} items changes their ids`, () =>
+      Effect.gen(function*() {
+        const lowerCase = SchemaGetter.transform(({ id }: typeof WithId.Type) => ({ id: id.toLowerCase() }))
+        const Item = WithId.pipe(
+          Schema.decodeTo(item as Schema.Codec<typeof WithId.Type>, { decode: lowerCase, encode: lowerCase })
+        )
+        const state = makeTestState(Schema.Array(Item))
+        yield* state.write([{ id: "A" }])
+        assert.deepStrictEqual(yield* state.check, [{ id: "a" }])
+      }).pipe(Effect.provide(testLayer)))
+  }
+
   const isNot = (rejected: number) =>
     Schema.makeFilter((value: { readonly n: number }) => value.n === rejected ? `not ${rejected}` : undefined)
   class Odd extends Schema.Class<Odd>("Odd")(Schema.Struct({ n: Rounded }).check(isNot(1.4))) {}
@@ -276,6 +311,9 @@ describe("StateCodec", () => {
     "a class instance after a round trip": [Even, new Even({ n: 1.4 })],
     "a list before encoding": [listIsNot(1.4), [{ id: "x", n: 1.4 }]],
     "a list after a round trip": [listIsNot(1), [{ id: "x", n: 1.4 }]],
+    "a nullable struct": [Schema.NullOr(WithId).check(Schema.makeFilter((value) => value?.id !== "x")), { id: "x" }],
+    "a string key of a record of lists": [Schema.Record(Schema.NonEmptyString, Schema.Array(WithId)), { "": [] }],
+    "an array in place of a record": [Schema.Record(Schema.String, Schema.Int), [1]],
     "a key of a record of records": [
       Schema.Record(Schema.TemplateLiteral(["user-", Schema.Int]), Schema.Record(Schema.String, Schema.Int)),
       { "user-x": {} }
