@@ -227,18 +227,22 @@ const recordDurableVersion = (filename: string, version: number): void => {
 }
 
 describe("SqliteBackend without a checkpointer thread", () => {
-  it.live("commits checkpoint the WAL and keep it small when the checkpointer thread is unavailable", () =>
-    Effect.gen(function*() {
-      const filename = databasePath("no checkpointer")
-      const spy = vi.spyOn(Checkpointer.prototype, "run").mockImplementation((_, onDone) => onDone(undefined))
-      yield* withBackend(filename, (backend) =>
-        Effect.gen(function*() {
-          for (let i = 0; i < 200; i++) yield* write(backend, put("large", String(i % 10).repeat(90_000)))
-          assert.isAtMost(fs.statSync(`${filename}-wal`).size, 8_388_608)
-          assert.strictEqual(yield* read(backend, "large"), "9".repeat(90_000))
-        }))
-      spy.mockRestore()
-    }))
+  it.live(
+    "commits checkpoint the WAL and keep it small when the checkpointer thread is unavailable",
+    () =>
+      Effect.gen(function*() {
+        const filename = databasePath("no checkpointer")
+        const spy = vi.spyOn(Checkpointer.prototype, "run").mockImplementation((_, onDone) => onDone(undefined))
+        yield* withBackend(filename, (backend) =>
+          Effect.gen(function*() {
+            for (let i = 0; i < 200; i++) yield* write(backend, put("large", String(i % 10).repeat(90_000)))
+            assert.isAtMost(fs.statSync(`${filename}-wal`).size, 8_388_608)
+            assert.strictEqual(yield* read(backend, "large"), "9".repeat(90_000))
+          }))
+        spy.mockRestore()
+      }),
+    { tags: ["slow"] }
+  )
 })
 
 describe("a WAL that is truncated during a sync", () => {
@@ -270,10 +274,14 @@ describe("a WAL that is truncated during a sync", () => {
   it.live("a commit fails when the WAL is truncated to its previous size during the sync", () =>
     truncateDuringSync("truncated to previous size", 0, () => Effect.void))
 
-  it.live("a commit fails when the WAL is truncated during the sync and a reader detects it first", () =>
-    truncateDuringSync(
-      "truncated and detected",
-      3,
-      (backend) => until(outcome(withDriver(backend, (driver) => get(driver, "cut"))), (read) => read === "Corrupt")
-    ))
+  it.live(
+    "a commit fails when the WAL is truncated during the sync and a reader detects it first",
+    () =>
+      truncateDuringSync(
+        "truncated and detected",
+        3,
+        (backend) => until(outcome(withDriver(backend, (driver) => get(driver, "cut"))), (read) => read === "Corrupt")
+      ),
+    { tags: ["slow"] }
+  )
 })
