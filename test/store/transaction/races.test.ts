@@ -2,8 +2,11 @@
 import { assert } from "@effect/vitest"
 import { Effect, Fiber, Latch } from "effect"
 import { Backend, Tenant, Transaction, Tuple } from "effect-dgen"
+import { libraryPrefix } from "../../../src/internal/store/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import type { Attempt } from "../../../src/internal/store/transaction/attempt/attempt.ts"
+import { encode } from "../../../src/internal/store/transaction/contention/backoffRequest.ts"
+import { readExistence, removeRow } from "../../../src/internal/store/transaction/reads/existence.ts"
 import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { readDurably } from "../../../src/internal/tools/cli/maintenance/tenantScan.ts"
 import { controlledProcess, failWith, interceptCommits, overtake } from "../../support/commits.ts"
@@ -80,4 +83,24 @@ race("a transaction depends on each of two ranges, even if their bounds join to 
   const insert = withAttempt((tx) => Effect.sync(() => tx.set(key(tx, "a"), Uint8Array.of(1))))
   const [rows] = yield* overtake(transact(count), transact(insert))
   assert.strictEqual(rows, 1)
+})
+
+race("a transaction that asks whether a row exists conflicts with its creation and with its removal", function*() {
+  const key = Tuple.pack(["row"], libraryPrefix((yield* CurrentTenant).prefix))
+  const ask = transact(withAttempt((tx) => Effect.tap(readExistence(tx, key), Transaction.add(["asked"], 1))))
+  const create = transact(withAttempt((tx) => Effect.sync(() => tx.set(key, Uint8Array.of(1)))))
+  const remove = transact(withAttempt((tx) => Effect.sync(() => removeRow(tx, key))))
+  assert.isDefined((yield* overtake(ask, create))[0])
+  assert.isUndefined((yield* overtake(ask, remove))[0])
+})
+
+race("a request to back off also stops the writer of a server whose commit is in flight", function*() {
+  const backoff = Tuple.pack(["backoff"], (yield* CurrentTenant).userPrefix)
+  const writer = withAttempt((tx) => {
+    tx.contendFor({ prefixString: "server", backoff }, "write")
+    return Effect.as(Transaction.add(["state"], 1), tx.attemptNumber)
+  })
+  const request = Transaction.set(["backoff"], encode({ ticket: 0n, millis: 100, id: "starving" }))
+  const [attempts] = yield* overtake(transact(writer), transact(request))
+  assert.isAbove(attempts, 1)
 })
