@@ -4,12 +4,12 @@ import { plan } from "./plan.ts"
 
 declare global {
   var coveredMutants: Set<string>
-  var mutationProbe: (id: string, replacement?: boolean, value?: unknown) => unknown
+  var mutationProbe: (id: string, replacement: boolean, value?: unknown) => unknown
 }
 
 globalThis.coveredMutants = new Set()
 globalThis.mutationProbe = (id, replacement, value) => {
-  if (Boolean(value) !== replacement) coveredMutants.add(id)
+  if (value !== replacement) coveredMutants.add(id)
   return value
 }
 

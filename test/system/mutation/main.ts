@@ -16,12 +16,13 @@ const SCOPE = [
   "base/redaction",
   "jobs/{claim,maintenance,operations,schedules,storage,worker}",
   "queue",
-  "server/{api,core,features,hosting,state,storage,extensions/projections,extensions/transactional}",
-  "store/{tenant,transaction,userTransaction}",
+  "server/{api,core,extensions,features,hosting,state,storage}",
+  "store/{messaging,tenant,transaction,userTransaction}",
   "tools/{admin/audit,admin/display,admin/jobs,admin/operation,admin/servers,admin/tenants,admin/workflows,dashboard/api}",
   "workflows"
 ].map((folder) => `${folder}/**/*.ts`).concat(
   "backend/{sqlite/store,sqlite/database,foundationdb/transaction}.ts",
+  "store/monitoring/auditRows.ts",
   "tools/dashboard/*.ts"
 )
 

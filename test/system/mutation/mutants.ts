@@ -18,7 +18,10 @@ export interface Mutant extends Change {
 const TELEMETRY = /^(yield\* )?[\w.#?]*([mM]etric|[sS]pan|\blog[A-Z]|\bwarn|annotate)/
 const REFUSAL = /^(undefined$|Effect\.(void|fail|die)\b)/
 
-/** The position of the `ReadMode` among the arguments of the functions that have one. */
+/**
+ * The position of the `ReadMode` among the arguments of the functions that have one. Names are matched without their
+ * types, so a few mutants pass an argument that changes nothing.
+ */
 const MODE_POSITIONS: ReadonlyArray<readonly [call: RegExp, position: number]> = [
   [/^(\w+\.#?)?tx\.get\(|\.(read|readOwnRow)\(tx\)$/, 1],
   [/\.(get|has|read)\(\s*(\w+\.#?)?tx,|^(\w+\.)?(readCatalog|readBackfill)\(/, 2]
@@ -111,5 +114,5 @@ export const withFaults = rewriteWith((_, { replacement }) => replacement)
 export const withProbes = rewriteWith((text, { id, kind, replacement }) =>
   kind === "guard" || kind === "operand"
     ? `mutationProbe("${id}", ${replacement}, ${text})`
-    : `mutationProbe("${id}", mutationProbe("${id}"), ${text})`
+    : `mutationProbe("${id}", mutationProbe("${id}", true), ${text})`
 )
