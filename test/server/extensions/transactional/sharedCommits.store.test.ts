@@ -1,79 +1,21 @@
 /** Tests transactions that wait for the same server and share a commit. */
 import { assert, describe } from "@effect/vitest"
-import { Context, Effect, Exit, Fiber, Latch, Layer, Schema, Stream } from "effect"
-import { Admin, Backend, type BackendError, DgenServer, Jobs, Tenant, Transaction, Tuple } from "effect-dgen"
+import { Context, Effect, Fiber, Latch, Layer, Schema, Stream } from "effect"
+import { Admin, Backend, DgenServer, Jobs, Tenant, Transaction, Tuple } from "effect-dgen"
 import { StrictMode } from "effect-dgen/testing"
 import { controlledProcess } from "../../../support/commits.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { hasRemoteWatches } from "../../../support/suiteTime.ts"
 import { untilTrue } from "../../../support/until.ts"
 import { withVirtualTime } from "../../../support/virtualTime.ts"
-import { captureLogs, conflict, inTenant, interceptedTenant, makeTests, until } from "../../support.ts"
+import { captureLogs, conflict, inTenant, makeTests, until } from "../../support.ts"
 import { Account, at, balances, makeBank, Overdrawn } from "./bank.ts"
+import { type Body, makeProcess, mark } from "./waitingLine.ts"
 
 const { transact } = Tenant
 const range = (length: number) => [...Array(length).keys()]
 const stored = (...keys: ReadonlyArray<number>) =>
   transact(Effect.filter(keys, (key) => Effect.map(Transaction.get([key]), (value) => value !== undefined)))
-const mark = (key: number) => Transaction.set([key], Uint8Array.of(1))
-const outcomes = (exits: ReadonlyArray<Exit.Exit<unknown, any>>) =>
-  exits.map((exit) =>
-    Exit.isSuccess(exit)
-      ? exit.value
-      : exit.cause.reasons.map((reason) =>
-        reason._tag === "Fail" ? reason.error.reason?._tag ?? reason.error._tag : reason._tag
-      ).join()
-  )
-
-type Body = Effect.Effect<unknown, unknown, Transaction.Transaction>
-
-/**
- * Builds a tenant layer on a store that counts as remote. `line` makes transactions wait, in order, behind one that adds
- * 1 to the account "hot". `commits` counts the later commits that change a server.
- */
-const makeProcess = Effect.gen(function*() {
-  const bank = makeBank()
-  const backend = yield* Backend.Backend
-  const process = {
-    ...bank,
-    commits: 0,
-    gets: 0,
-    isWaiting: false,
-    before: Effect.void as Effect.Effect<void, BackendError.BackendError>
-  }
-  const gate = Latch.makeUnsafe(true)
-  const tenant = yield* Effect.provideService(
-    interceptedTenant({
-      gets: () => void process.gets++,
-      before: ({ mutations }) => {
-        if (!mutations.some((it) => "key" in it && Buffer.from(it.key).includes("header"))) return Effect.void
-        process.isWaiting = !gate.isOpen()
-        return process.isWaiting ? gate.await : (process.commits++, process.before)
-      }
-    }),
-    Backend.Backend,
-    { ...backend, isRemote: true }
-  )
-  const run = <A, E>(body: Effect.Effect<A, E, Transaction.Transaction>) => inTenant(tenant)(transact(body))
-  /** Each body is told whether it runs for the first time, which is before its reservation is granted. */
-  const line = Effect.fnUntraced(function*(bodies: ReadonlyArray<(isFirst: boolean) => Body>) {
-    gate.closeUnsafe()
-    const first = yield* Effect.forkChild(run(bank.add("hot", 1)))
-    yield* untilTrue(() => process.isWaiting)
-    const fibers = yield* Effect.forEach(bodies, (body) => {
-      let hasRun = false
-      const once = Effect.suspend(() => Effect.ensuring(body(!gate.isOpen()), Effect.sync(() => hasRun = true)))
-      return Effect.tap(Effect.forkChild(run(once)), untilTrue(() => hasRun))
-    })
-    process.commits = process.gets = 0
-    yield* Effect.andThen(gate.open, Fiber.join(first))
-    return fibers
-  })
-  const results = (bodies: ReadonlyArray<(isFirst: boolean) => Body>) =>
-    Effect.map(Effect.flatMap(line(bodies), Fiber.awaitAll), outcomes)
-  const pay = (key: number) => Effect.andThen(mark(key), bank.add("hot", 1))
-  return Object.assign(process, { line, results, run, tenant, gate, pay })
-})
 
 storeSuite((name, backend) => {
   const test = makeTests(backend, "shared commits")
