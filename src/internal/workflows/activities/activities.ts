@@ -98,10 +98,9 @@ export const withPatches = <A>(operation: string, name: string, use: (patches: P
 /** `SuspendOnFailure` turns an encoded error into a defect, which tools show. Decoding it hides its redacted parts. */
 const redactCause = (subject: Values.Subject, { errorSchema }: Exits.ExitSchemas, result: Workflow.Suspended) => {
   if (result.cause === undefined || !hasSecret(errorSchema as Schema.Top)) return Effect.succeed(result)
-  return Effect.match(Values.decodeValue(subject, errorSchema, Cause.squash(result.cause)), {
-    onFailure: () => result,
-    onSuccess: (error) => new Workflow.Suspended({ cause: Cause.die(error), failed: result.failed })
-  })
+  const stopWith = (error: unknown) => new Workflow.Suspended({ cause: Cause.die(error), failed: result.failed })
+  const decoded = Values.decodeValue(subject, errorSchema, Cause.squash(result.cause))
+  return Effect.match(decoded, { onFailure: stopWith, onSuccess: stopWith })
 }
 
 /** Sleeps inside an activity. Unlike `Effect.sleep`, this delays no interrupt, and lets the execution be suspended. */
@@ -208,13 +207,18 @@ export const executeActivity = Effect.fnUntraced(function*(
     const own = Object.assign(makeInstance(run), { interrupted })
     const outer = Context.get(context, CurrentKeyScope)!
     const keys = new KeyScope(run, { name, number: attempt, call: inner!.call!, outer })
-    const note = () => noteCompensations(run, own, keys)
+    let hasEncodedError = false
+    const note = (cause: Cause.Cause<unknown>) => {
+      hasEncodedError = Cause.hasFails(cause)
+      return noteCompensations(run, own, keys)
+    }
     // @effect-diagnostics-next-line anyUnknownInErrorContext:off
     const encoded = executeEncoded(run, subject, activity, activity.execute as Effect.Effect<unknown, unknown>)
     const result = Workflow.intoResult(Effect.onError(encoded, note))
     const store = (result: Workflow.Result<unknown, unknown>): Effect.Effect<unknown> => {
       if (result._tag === "Suspended") {
-        return Effect.andThen(releaseInstance(run, own), redactCause(subject, activity, result))
+        const redacted = hasEncodedError ? redactCause(subject, activity, result) : Effect.succeed(result)
+        return Effect.andThen(releaseInstance(run, own), redacted)
       }
       const stored = Exits.withMask(activity, Exits.toStoredExit(result.exit, Exits.encodeDefect))
       return Exits.orDefectExit(Exits.fitExit(subject, activity, stored))
