@@ -37,7 +37,7 @@ import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
 import * as Scope from "effect/Scope"
 import { getOrCreate } from "../../../base/collections/getOrCreate.ts"
-import { schemaErrorToProblem } from "../../../base/encoding/codec.ts"
+import { catchProblems } from "../../../base/encoding/codec.ts"
 import { optionalReference } from "../../../base/runtime/optionalReference.ts"
 import { EXACT_RESOLUTION, setSharedTimeout } from "../../../base/time/sharedTimers.ts"
 import type { AccessPeriod } from "../../../server/features/events/accessPeriod.ts"
@@ -112,15 +112,15 @@ export interface Admission {
 /** `undefined` if the request has only one pass. */
 export const CurrentAdmission = optionalReference<Admission>("DgenProxy/Admission")
 
-const getEncoder = memoize((schema: Schema.Top) =>
-  Schema.encodeUnknownResult(Schema.toCodecJson(schema as Schema.Codec<unknown, unknown>))
+const getEncoder = memoize((schema: Schema.Codec<unknown, unknown>) =>
+  catchProblems(schema, Schema.encodeUnknownResult(Schema.toCodecJson(schema)))
 )
 
 /** Encodes a value. Throws a `TypeError` that begins with `subject` if it does not match the schema. */
 export const toElement = (subject: string, schema: Schema.Top, value: unknown) => {
-  const encoded = getEncoder(schema)(value)
+  const encoded = getEncoder(schema as Schema.Codec<unknown, unknown>)(value)
   if (Result.isSuccess(encoded)) return { value, json: JSON.stringify(encoded.success) }
-  throw new TypeError(describeMismatch(subject, schemaErrorToProblem(encoded.failure)))
+  throw new TypeError(describeMismatch(subject, encoded.failure))
 }
 
 const sizeOf = ({ elements }: Batch): number =>
