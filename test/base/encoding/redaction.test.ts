@@ -119,4 +119,16 @@ describe("schema errors", () => {
       assert.notInclude(JSON.stringify(result), SECRET)
     }
   })
+
+  it("a schema error reveals no key or value of a secret whose field is stored under another name", () => {
+    const Pin = Schema.String.check(Schema.makeFilter((text) => `rejected ${text}`))
+    const schema = Schema.Struct({
+      pins: Schema.RedactedFromValue(Schema.Record(Schema.String, Pin)),
+      card: Schema.optionalKey(Schema.Redacted(Schema.String).check(Schema.makeFilter((card) => Redacted.value(card))))
+    })
+      .pipe(Schema.encodeKeys({ pins: "codes", card: "number" }))
+    for (const value of [{ pins: Redacted.make({ [SECRET]: SECRET }) }, { pins: Redacted.make({}), card: secret }]) {
+      assert.notInclude(JSON.stringify(Result.getOrThrow(Result.flip(getCodec(schema).encode(value)))), SECRET)
+    }
+  })
 })

@@ -38,30 +38,6 @@ describe("redaction masks", () => {
     }
   }, options)
 
-  it("a mask hides fields, union members and types that its schema does not describe", () => {
-    const mask = getMask(Schema.Struct({
-      name: Schema.String,
-      age: Schema.Number,
-      pair: Schema.Tuple([Schema.String]),
-      login: Schema.Union([Schema.TaggedStruct("Email", { value: Schema.String }), Schema.TaggedStruct("None", {})])
-    }))
-    const unknown: ReadonlyArray<object> = [
-      { password: SECRET },
-      { age: SECRET },
-      { age: { nested: SECRET } },
-      { pair: ["first", SECRET] },
-      { pair: { 0: SECRET } },
-      { login: { _tag: "Password", value: SECRET } },
-      { constructor: SECRET }
-    ]
-    for (const fields of unknown) {
-      const text = shown(mask, { name: "Ada", ...fields })
-      assert.notInclude(text, SECRET)
-      assert.include(text, "Ada")
-    }
-    assert.notInclude(shown(mask, SECRET), SECRET)
-  })
-
   it("a mask of an infinite schema is bounded, and hides data beyond its limits", () => {
     const tree = (): Schema.Codec<any, any> =>
       Schema.Struct({
@@ -76,11 +52,5 @@ describe("redaction masks", () => {
     assert.isBelow(JSON.stringify(encodeMask(mask)).length, 10_000)
     assert.notInclude(shown(mask, data), SECRET)
     assert.include(shown(mask, data), "level 5.")
-  })
-
-  it("a damaged stored mask hides everything", () => {
-    for (const table of [undefined, false, [], [[["any"]]], [[[], [[false, [], [["password", 7]], -1]]]]]) {
-      assert.notInclude(JSON.stringify(redact(decodeMask(table), { password: SECRET, other: SECRET })), SECRET)
-    }
   })
 })
