@@ -1,11 +1,13 @@
 /** Tests how many transactions a scan uses, and how it adapts when the store allows only short transactions. */
 import { assert, describe } from "@effect/vitest"
-import { Effect, Layer } from "effect"
-import { type Backend, BackendError, MemoryBackend, Tenant } from "effect-dgen"
+import { Effect, Layer, Schema } from "effect"
+import { type Backend, BackendError, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { withRole } from "../../../src/internal/store/processes/registry.ts"
 import { CurrentTenant, type TenantRuntime } from "../../../src/internal/store/tenant/service.ts"
+import { scheduleOperations } from "../../../src/internal/tools/admin/jobs/schedules.ts"
 import { adaptively, collect } from "../../../src/internal/tools/admin/operation/scan.ts"
 import { serverPageReader } from "../../../src/internal/tools/admin/servers/list.ts"
+import { idle } from "../../support/idle.ts"
 import { itVirtual } from "../../support/itVirtual.ts"
 import { Journal } from "./busyServer.ts"
 
@@ -102,3 +104,17 @@ describe("server scans", () => {
     })
   )
 })
+
+itVirtual("the pages of all job types' schedules have each schedule once, and then end", () =>
+  Effect.gen(function*() {
+    for (const [type, name] of [["a", "x"], ["a", "y"], ["a", "z"], ["b", "w"]] as const) {
+      yield* Layer.build(Jobs.make(type, { data: Schema.Int }).layerCron(name, { cron: "0 3 1 1 *", data: 0 }))
+    }
+    yield* idle
+    const read = (cursor?: string) =>
+      Tenant.transact(scheduleOperations.list.call(undefined, { limit: cursor ? 10 : 2, cursor }))
+    const first = yield* read()
+    const second = yield* read(first.cursor)
+    assert.deepStrictEqual([...first.items, ...second.items].map(({ name }) => name), ["x", "y", "z", "w"])
+    assert.isUndefined(second.cursor)
+  }).pipe(Effect.scoped, Effect.provide(Layer.provide(Tenant.layer(["schedules"]), MemoryBackend.layer))))
