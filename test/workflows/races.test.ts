@@ -3,12 +3,10 @@ import { assert } from "@effect/vitest"
 import { Effect, Fiber, Latch, Layer, Schema } from "effect"
 import { DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
-import { genericJobScope } from "../../src/internal/jobs/definition/model.ts"
-import { remove } from "../../src/internal/jobs/operations/operations.ts"
-import { jobTypeOf } from "../../src/internal/workflows/storage/stateMachine.ts"
-import { clearing, controlledProcess } from "../support/commits.ts"
-import { backgroundStep, backUp, race } from "../support/races.ts"
+import { clearing } from "../support/commits.ts"
+import { backUp, race } from "../support/races.ts"
 import { untilTrue } from "../support/until.ts"
+import { requeue, startControlled } from "./controlled.ts"
 import {
   awaitGate,
   awaitSignal,
@@ -23,14 +21,8 @@ import {
 } from "./observe.ts"
 import { type Body, increment, readCounter, step, UNCACHED } from "./support.ts"
 
-const startWorker = Effect.fnUntraced(function*(body: Body) {
-  const process = yield* controlledProcess
-  const workflows = Layer.merge(Flow.toLayer(() => body), Child.toLayer(() => Effect.succeed("child")))
-  const context = yield* process.run(Layer.build(Layer.provideMerge(workflows, DgenWorkflow.layer(UNCACHED))))
-  // A start is eager only once the worker has found the queue empty.
-  yield* Effect.sleep(10)
-  return { ...process, run: <A, E, R>(effect: Effect.Effect<A, E, R>) => process.run(Effect.provide(effect, context)) }
-})
+const startWorker = (body: Body) =>
+  startControlled(Layer.merge(Flow.toLayer(() => body), Child.toLayer(() => Effect.succeed("child"))), UNCACHED)
 
 for (
   const [event, choice, before] of [["the start", "Flow", []], ["the previous step", "reserve", ["reserve"]]] as const
@@ -92,9 +84,7 @@ const takeOver = Effect.gen(function*() {
   const worker = yield* startWorker(
     Effect.tap(charge(Effect.succeed("new receipt")), inOrder(step(log, "ship", proceed.await), awaitGate))
   )
-  const id = yield* Flow.executionId({ n: 1 })
-  yield* backgroundStep((tx) => remove(genericJobScope(tx, jobTypeOf("Flow")).model, id))
-  yield* Effect.andThen(worker.run(Flow.resume(id)), untilTrue(() => log.length > 0))
+  yield* Effect.andThen(worker.run(requeue), untilTrue(() => log.length > 0))
   return { toGate: Effect.andThen(proceed.open, untilWaiting("gate")), result: worker.run(finish()) }
 })
 

@@ -1,0 +1,182 @@
+/** Tests what arrives, or is still in progress, while a run is suspended, stopped or ended. */
+import { assert } from "@effect/vitest"
+import { Array, Effect, Latch, Schema } from "effect"
+import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
+import { Workflow } from "effect/workflow"
+import { atOnce } from "../support/within.ts"
+import {
+  atFirst,
+  failOnce,
+  interrupt,
+  result,
+  resume,
+  runUntilCrash,
+  SHORT_LEASE,
+  startControlled,
+  test
+} from "./controlled.ts"
+import {
+  awaitGate,
+  awaitSignal,
+  concurrently,
+  finish,
+  Flow,
+  inOrder,
+  note,
+  replayAtGate,
+  start,
+  startFlow,
+  storedSleep,
+  undoable,
+  untilStatus,
+  untilWaiting
+} from "./observe.ts"
+import { type Body, increment, openGate, readCounter, startProcess, step, UNCACHED } from "./support.ts"
+
+test("an interrupt that arrives while its execution is being suspended ends it", function*() {
+  const held = yield* (yield* startControlled(Flow.toLayer(() => awaitGate))).hold("suspended")
+  yield* Effect.all([start(), held.reached, interrupt, held.release, untilStatus("interrupted")])
+})
+
+test("an interrupt that arrives while its execution is being stopped after a lost run compensates it", function*() {
+  const log: Array<string> = []
+  const body = (crash: Effect.Effect<unknown>) => inOrder(undoable(log, "charge"), step(log, "ship", crash))
+  yield* Effect.andThen(start(), runUntilCrash(body))
+  const worker = yield* startControlled(Flow.toLayer(() => body(Effect.void)), { ...SHORT_LEASE, maxLostRuns: 1 })
+  const held = yield* worker.hold("stopped")
+  yield* Effect.all([held.reached, interrupt, held.release, untilStatus("interrupted")])
+  assert.deepStrictEqual(log, ["charge", "ship", "undo charge"])
+})
+
+for (const moment of ["during", "after"]) {
+  test(`a shared latch that opens ${moment} the commit of a suspension wakes the execution at once`, function*() {
+    const latch = Latch.makeUnsafe()
+    const worker = yield* startControlled(Flow.toLayer(() => Effect.race(awaitGate, Effect.as(latch.await, "latch"))))
+    const held = yield* worker.hold("suspended")
+    const events = [latch.open, Effect.sleep(10), held.release]
+    yield* Effect.all([start(), held.reached, ...moment === "during" ? events : events.toReversed()])
+    assert.strictEqual(yield* atOnce(result), "latch")
+  })
+}
+
+test("a resume that arrives while a function is suspending itself runs it again", function*() {
+  const charge = step([], "charge", failOnce())
+  const worker = yield* startControlled(Flow.annotate(Workflow.SuspendOnFailure, true).toLayer(() => charge))
+  const held = yield* worker.hold("stopped")
+  yield* Effect.all([start(), held.reached, resume, held.release])
+  assert.strictEqual(yield* result, "charge")
+})
+
+/** The function may not use the store itself, so this stops its run. */
+const misuse = Tenant.transact(Effect.succeed("")) as unknown as Body
+
+test("a run that stops stores the result of its activity in progress, which does not run again", function*() {
+  const log: Array<string> = []
+  const body = (other: Body) => concurrently(step(log, "charge", Effect.sleep(100)), Effect.delay(other, 10))
+  const old = yield* startFlow(body(misuse))
+  yield* Effect.all([start(), untilStatus("stopped"), old.stop, startFlow(body(step(log, "ship"))), result])
+  assert.deepStrictEqual(log, ["charge", "ship"])
+})
+
+test("a run stops although its activity in progress never ends", function*() {
+  yield* startFlow(concurrently(step([], "poll", Effect.never), Effect.delay(misuse, 10)))
+  yield* Effect.all([start(), Effect.sleep("40 seconds"), untilStatus("stopped")])
+})
+
+/** A charge that a failure refunds, and a finalizer that waits for the gate before that. */
+const charging = (log: Array<string>, ending: Body) =>
+  inOrder(undoable(log, "charge"), Effect.andThen(Workflow.addFinalizer(() => Effect.asVoid(awaitGate)), ending))
+
+const ENDINGS = { succeed: Effect.succeed("shipped"), fail: Effect.fail("declined") }
+
+for (const [before, after] of [["succeed", "fail"], ["fail", "succeed"]] as const) {
+  test(`new code cannot make a function ${after} whose finalizers have seen it ${before}`, function*() {
+    const log: Array<string> = []
+    yield* replayAtGate(charging(log, ENDINGS[before]), Effect.void, charging(log, ENDINGS[after]))
+    yield* Effect.all([openGate(Flow, 1), untilStatus("stopped")])
+    assert.deepStrictEqual(log, ["charge"])
+  })
+}
+
+test("an interrupt that arrives after a success does not compensate it in a replay of the finalizers", function*() {
+  const log: Array<string> = []
+  yield* Effect.all([replayAtGate(charging(log, ENDINGS.succeed)), interrupt])
+  assert.deepStrictEqual([yield* finish(), log], ["shipped", ["charge"]])
+})
+
+test("a resume does not repeat an activity whose defect the function has caught before a race", function*() {
+  const log: Array<string> = []
+  const body = inOrder(
+    Effect.catchDefect(step(log, "charge", Effect.die("bug")), (defect) => step(log, `report ${defect}`)),
+    Effect.race(step(log, "pack"), awaitGate),
+    step(log, "ship", atFirst(Effect.die("bug"), Effect.void))
+  )
+  yield* startProcess(Flow.annotate(Workflow.CaptureDefects, false).toLayer(() => body))
+  yield* Effect.all([Effect.exit(result), resume, result])
+  assert.deepStrictEqual(log, ["charge", "report bug", "pack", "ship", "ship"])
+})
+
+test("a resume repeats an activity whose defect has cancelled another branch before a cleanup", function*() {
+  const charge = step([], "charge", atFirst(Effect.die("bug"), Effect.void))
+  const body = Effect.ensuring(concurrently(charge, awaitGate), Effect.ignore(step([], "cleanup")))
+  yield* startProcess(Flow.annotate(Workflow.CaptureDefects, false).toLayer(() => body))
+  yield* Effect.andThen(Effect.exit(result), resume)
+  assert.strictEqual(yield* finish(), "charge,open")
+})
+
+test("a function that computes for longer than one time slice is not suspended", function*() {
+  const compute = Effect.forEach(Array.range(1, 60_000), () => Effect.sync(() => {}), { discard: true })
+  yield* startFlow(Effect.as(compute, "done"), UNCACHED)
+  assert.strictEqual(yield* atOnce(result), "done")
+})
+
+test("a fiber that outlives its activity and its run can signal its own execution", function*() {
+  const approveLater = Effect.forkDetach(Effect.delay(openGate(Flow, 1), 100))
+  yield* startFlow(inOrder(step([], "request", approveLater), awaitGate), UNCACHED)
+  assert.strictEqual(yield* result, "open")
+})
+
+const pay = DgenWorkflow.activityTx({ name: "pay", success: Schema.Int, execute: increment("paid") })
+
+test("an activityTx that was cancelled after its commit does not write again when its activity repeats it", function*() {
+  const order = step([], "order", Effect.andThen(Effect.timeoutOption(pay, 100), pay))
+  const held = yield* (yield* startControlled(Flow.toLayer(() => order))).holdDurability("paid")
+  yield* Effect.all([start(), held.reached, Effect.sleep(200), held.release, result])
+  assert.strictEqual(yield* Tenant.transact(readCounter("paid")), 1)
+})
+
+test("a replay passes an activityTx between two sleeps", function*() {
+  yield* replayAtGate(inOrder(storedSleep("before", 10), Effect.as(pay, ""), storedSleep("after", 10), awaitGate))
+  assert.deepStrictEqual([yield* finish(), yield* Tenant.transact(readCounter("paid"))], ["open", 1])
+})
+
+test("an execution that was given up runs all its compensations, although one of them is suspended", function*() {
+  const log: Array<string> = []
+  const old = yield* startFlow(charging(log, awaitSignal("old name")))
+  yield* Effect.all([start(), untilWaiting("old name"), old.stop])
+  yield* Effect.all([startFlow(charging(log, awaitSignal("new name")), UNCACHED), resume, untilStatus("stopped")])
+  yield* Tenant.transact(Admin.workflows.interrupt("Flow", "1", { unsafe: true }))
+  yield* Effect.all([untilWaiting("gate"), openGate(Flow, 1), untilStatus("interrupted")])
+  assert.deepStrictEqual(log, ["charge", "undo charge"])
+})
+
+test("a run that is dropped during a finalizer leaves the remaining compensations to the next run", function*() {
+  const log: Array<string> = []
+  const release = Flow.withCompensation(Effect.succeed(""), () => Effect.asVoid(note(log, "release")))
+  yield* Effect.andThen(replayAtGate(inOrder(release, charging(log, ENDINGS.fail))), Effect.flip(finish()))
+  assert.deepStrictEqual(log, ["charge", "undo charge", "release"])
+})
+
+test("after a resume, a function can await the signal that its failure under SuspendOnFailure has cancelled", function*() {
+  const body = concurrently(awaitGate, Effect.tap(step([], "quote"), failOnce()))
+  yield* startProcess(Flow.annotate(Workflow.SuspendOnFailure, true).toLayer(() => body))
+  yield* Effect.all([start(), untilStatus("stopped"), resume])
+  assert.strictEqual(yield* finish(), "open,quote")
+})
+
+test("a safe interrupt does not weaken an earlier unsafe one, which ends an execution that is stopped", function*() {
+  const stopping = yield* replayAtGate(awaitGate, Effect.void, awaitSignal("renamed"))
+  yield* Effect.all([resume, untilStatus("stopped"), stopping.stop])
+  yield* Effect.all([Tenant.transact(Admin.workflows.interrupt("Flow", "1", { unsafe: true })), interrupt])
+  yield* Effect.all([startFlow(awaitSignal("renamed")), untilStatus("interrupted")])
+})
