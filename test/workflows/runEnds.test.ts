@@ -104,6 +104,14 @@ test("an interrupt that arrives after a success does not compensate it in a repl
   assert.deepStrictEqual([yield* finish(), log], ["shipped", ["charge"]])
 })
 
+test("an execution that has begun to compensate goes on although SuspendOnFailure was added since", function*() {
+  const log: Array<string> = []
+  const old = yield* startFlow(charging(log, ENDINGS.fail))
+  yield* Effect.all([start(), untilWaiting("gate"), old.stop])
+  yield* startProcess(Flow.annotate(Workflow.SuspendOnFailure, true).toLayer(() => charging(log, ENDINGS.fail)))
+  assert.deepStrictEqual([yield* Effect.flip(finish()), log], ["declined", ["charge", "undo charge"]])
+})
+
 test("a resume does not repeat an activity whose defect the function has caught before a race", function*() {
   const log: Array<string> = []
   const body = inOrder(

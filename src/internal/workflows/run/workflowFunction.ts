@@ -149,6 +149,11 @@ const runFunction = Effect.fnUntraced(function*<E>(run: Run, instance: Instance,
 
 export const startFunction = <E>(run: Run, execute: Execute<E>, context: Context.Context<never>): void => {
   const instance = makeInstance(run)
+  // Effect reads the annotation too, and would suspend a function that an earlier run has begun to compensate.
+  if (run.loop.marks.end !== undefined) {
+    const workflow = instance.workflow as Workflow.Workflow<string, any, any, any>
+    Object.assign(instance, { workflow: workflow.annotate(Workflow.SuspendOnFailure, false) })
+  }
   const release = releaseInstance(run, instance)
   // This finalizer is added last, so it runs before the compensations.
   const guard = Scope.addFinalizer(instance.scope, Effect.suspend(() => run.loop.isDropped ? release : Effect.void))
