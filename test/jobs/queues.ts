@@ -28,7 +28,7 @@ export const memoryTest = (
   body: () => Effect.gen.Return<void, unknown, Tenant.Tenant | Backend.Backend | Scope.Scope>
 ) =>
   it.live(title, () => {
-    const layer = Tenant.layer(["queues"]).pipe(Layer.provideMerge(MemoryBackend.layer), Layer.merge(Logger.layer([])))
+    const layer = Tenant.layer(["queues"]).pipe(Layer.provideMerge([MemoryBackend.layer, Logger.layer([])]))
     return withVirtualTime(Effect.provide(Effect.scoped(Effect.gen(body)), layer), "600 minutes")
   })
 

@@ -9,7 +9,7 @@ import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { clearing, type CommitHook, controlledProcess, interceptCommits, overtake } from "../support/commits.ts"
 import { race } from "../support/races.ts"
 import { untilTrue } from "../support/until.ts"
-import { addJobs, makeWork, type Work } from "./queues.ts"
+import { acceptAll, addJobs, makeWork, type Work } from "./queues.ts"
 import { acceptNow, openLayer, setClock } from "./support.ts"
 
 const { transact } = Tenant
@@ -25,7 +25,8 @@ describe("claims", () => {
   for (const [option, limit] of Object.entries(limits)) {
     race(`two claims of different jobs do not exceed ${option}`, function*() {
       const work = makeWork({ [option]: limit })
-      yield* addJobs(work, "key", 2)
+      // The first `accept` stores the type's retention, over which the two claims would conflict anyway.
+      yield* Effect.andThen(acceptNow(work), addJobs(work, "key", 2))
       const rival = Effect.andThen(addJobs(work, "key", 1, { priority: 1 }), acceptNow(work))
       yield* overtake(acceptNow(work), rival, "lease")
       assert.strictEqual((yield* transact(work.counts)).running, 1)
@@ -39,6 +40,90 @@ describe("claims", () => {
     yield* overtake(acceptNow(work), limitTo(1), "lease")
     assert.strictEqual((yield* transact(work.counts)).running, 1)
   })
+
+  for (const job of ["an immediate job", "a scheduled job"]) {
+    race(`${job} starts if it is added while a claim takes the last of its key`, function*() {
+      const work = makeWork()
+      yield* Effect.andThen(acceptNow(work), addJobs(work, "key"))
+      const scheduledAt = job === "a scheduled job" ? yield* Clock.currentTimeMillis : undefined
+      yield* overtake(acceptNow(work), addJobs(work, "key", 1, { scheduledAt }), "lease")
+      assert.isDefined(yield* acceptNow(work))
+    })
+  }
+
+  race("a claim obeys a pause that began before its commit", function*() {
+    const work = makeWork()
+    yield* addJobs(work, "key")
+    const [job] = yield* overtake(acceptNow(work), transact(work.pause), "lease")
+    assert.isUndefined(job)
+  })
+})
+
+describe("a concurrency key at its limit", () => {
+  const work = makeWork({ maxRunningPerConcurrencyKey: 1 })
+  const raiseLimit = transact(work.setLimits({ concurrencyKey: "key", maxRunning: 5 }))
+  const addAndAccept = (priority = 0) => Effect.andThen(addJobs(work, "key", 1, { priority }), acceptNow(work))
+
+  race("it continues if a claim holds it while its run ends", function*() {
+    const job = yield* addAndAccept()
+    yield* overtake(transact(work.finish(job!)), addAndAccept())
+    assert.isDefined(yield* acceptNow(work))
+  })
+
+  race("it continues if a claim holds it while its limit is raised", function*() {
+    yield* Effect.andThen(addAndAccept(), overtake(raiseLimit, addAndAccept()))
+    assert.isDefined(yield* acceptNow(work))
+  })
+
+  race("it continues if its run ends before the commit of the claim that holds it", function*() {
+    const job = yield* Effect.tap(addAndAccept(), addJobs(work, "key"))
+    const [next] = yield* overtake(acceptNow(work), transact(work.finish(job!)), "hold-end")
+    assert.isDefined(next)
+  })
+
+  race("all of its priorities continue after two claims have held it at once", function*() {
+    yield* Effect.andThen(addAndAccept(), addJobs(work, "key"))
+    yield* overtake(acceptNow(work), addAndAccept(-1), "hold-end")
+    assert.lengthOf(yield* Effect.andThen(raiseLimit, acceptAll(work)), 2)
+  })
+})
+
+describe("limits", () => {
+  const work = makeWork()
+
+  for (const [owner, key] of [["type", undefined], ["key", "key"]] as const) {
+    const of = key === undefined ? {} : { concurrencyKey: key }
+    const limitTo = (maxRunning: number) => transact(work.setLimits({ ...of, maxRunning }))
+
+    race(`a change of the rate of a ${owner} does not undo a change of its maxRunning`, function*() {
+      yield* limitTo(5)
+      yield* overtake(transact(work.setLimits({ ...of, rateLimit: ONE_A_SECOND })), limitTo(1))
+      assert.strictEqual((yield* transact(work.getLimits(key))).maxRunning, 1)
+    })
+
+    race(`a transaction does not act on outdated limits of a ${owner}`, function*() {
+      const [limits] = yield* overtake(transact(Effect.tap(work.getLimits(key), work.add("a", ""))), limitTo(1))
+      assert.strictEqual(limits.maxRunning, 1)
+    })
+  }
+})
+
+describe("dependents", () => {
+  const work = makeWork()
+  const addChild = (id: string) => transact(work.add(id, "", { dependsOn: { job: work, id: "parent" } }))
+
+  // Only the first dependent changes the row of its parent.
+  for (const [child, siblings] of [["first", []], ["second", ["first"]]] as const) {
+    for (const slow of ["add", "end"]) {
+      race(`a ${child} dependent runs if it is added as its parent ends, and the ${slow} commits last`, function*() {
+        const parent = yield* Effect.andThen(transact(work.add("parent", "")), acceptNow(work))
+        for (const id of siblings) yield* addChild(id)
+        const [add, end] = [addChild(child), transact(work.finish(parent!))]
+        yield* slow === "add" ? overtake(add, end) : overtake(end, add)
+        assert.sameMembers((yield* acceptAll(work)).map(({ id }) => id), [...siblings, child])
+      })
+    }
+  }
 })
 
 describe("the cleaner", () => {
@@ -69,6 +154,17 @@ describe("the cleaner", () => {
     yield* overtake(clean(work, { nextExpiryAt: 0 }), rival.run(addAndAccept(work)))
     assert.isUndefined(yield* addAndAccept(work))
   })
+
+  for (const [concurrencyKey, others] of [["paused", ["a", "b", "c"]], ["other", []]] as const) {
+    race(`a limit that the ${concurrencyKey} key gets while an ended pause is deleted applies`, function*() {
+      const work = makeWork()
+      const limit = (concurrencyKey: string) => transact(work.setLimits({ concurrencyKey, maxRunning: 1 }))
+      for (const key of others) yield* limit(key)
+      yield* transact(work.setLimits({ concurrencyKey: "paused", pausedUntil: (yield* Clock.currentTimeMillis) + 50 }))
+      yield* Effect.delay(overtake(clean(work, { nextExpiryAt: 0 }), limit(concurrencyKey)), 100)
+      assert.lengthOf(yield* Effect.andThen(addJobs(work, concurrencyKey, 2), acceptAll(work)), 1)
+    })
+  }
 
   race("a job that is scheduled while the empty count of its time is deleted counts as delayed", function*() {
     const work = makeWork()

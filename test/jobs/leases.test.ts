@@ -1,0 +1,154 @@
+/** Tests that a live owner keeps its lease until its outcome is stored, so that its job does not run twice. */
+import { assert, describe } from "@effect/vitest"
+import { Effect } from "effect"
+import { Admin, Backend, BackendError, type Jobs, Tenant, type Transaction } from "effect-dgen"
+import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
+import { clearing, type CommitHook, controlledProcess, failWith, interceptCommits } from "../support/commits.ts"
+import { backUp, race } from "../support/races.ts"
+import { acceptAll, addJobs, makeWork, NO_KEY, Runs } from "./queues.ts"
+import { acceptNow, openLayer } from "./support.ts"
+
+const { transact } = Tenant
+const work = makeWork({ leaseTimeout: "1 second" })
+const add = (id: string) => transact(work.add(id, id))
+const start = (id: string) => Effect.map(Effect.andThen(add(id), acceptNow(work)), (job) => job!)
+
+const processWith = (hook: CommitHook) =>
+  Effect.updateService(controlledProcess, Backend.Backend, (backend) => interceptCommits(backend, hook))
+
+const tooLarge = Effect.fail(
+  new BackendError.BackendError({ reason: new BackendError.TransactionTooLarge({ message: "" }) })
+)
+
+const stores = ({ mutations }: Backend.CommitRequest, text: string) =>
+  mutations.some((write) => write.op === "set" && Buffer.from(write.value).includes(text))
+
+type Operations = Record<string, (job: Jobs.Job<string>) => Effect.Effect<unknown, unknown, Transaction.Transaction>>
+
+describe("renewals", () => {
+  const renewals: Operations = {
+    "update with data": (job) => work.update(job, "progress"),
+    "resubmitJob": (job) => work.resubmitJob(job)
+  }
+  for (const [name, renew] of Object.entries(renewals)) {
+    race(`${name} renews the lease`, function*() {
+      const job = yield* start("a")
+      yield* Effect.replicateEffect(Effect.delay(transact(renew(job)), 600), 4)
+      assert.strictEqual(yield* transact(work.getState("a")), "running")
+    })
+  }
+
+  race("a worker renews its lease while other leases are revoked all the time", function*() {
+    const runs = new Runs(() => "1 hour")
+    yield* Effect.andThen(add("a"), runs.startWorker(work, 1))
+    yield* Effect.replicateEffect(Effect.delay(Effect.andThen(start("b"), transact(work.remove("b"))), 200), 10)
+    assert.deepStrictEqual([runs.starts.length, runs.running("a")], [1, 1])
+  })
+
+  race("a late renewal leaves the lease of the job's next owner, which can therefore expire", function*() {
+    const old = yield* Effect.andThen(add("a"), controlledProcess)
+    yield* Effect.andThen(
+      old.run(openLayer(work.layerWorker(() => Effect.never, { shutdownGrace: 0 }))),
+      Effect.sleep(10)
+    )
+    yield* old.whileAsleep(Effect.all([Effect.sleep(400), transact(work.remove("a")), start("a")]))
+    yield* Effect.all([Effect.sleep(10), old.stop, Effect.sleep(2_000)])
+    assert.strictEqual((yield* acceptNow(work))?.attempt, 2)
+  })
+})
+
+describe("the rescuer", () => {
+  race("it does not count the time for which its own process has stalled", function*() {
+    const process = yield* controlledProcess
+    const job = yield* process.run(start("a"))
+    yield* Effect.all([Effect.sleep(300), process.whileAsleep(Effect.sleep(3_000)), Effect.sleep(10)])
+    yield* transact(work.finish(job))
+  })
+
+  race("it gives an owner a whole timeout after the store has lost a renewal", function*() {
+    const job = yield* start("a")
+    const { restore } = yield* backUp
+    yield* Effect.all([Effect.sleep(900), transact(work.update(job)), restore, Effect.sleep(800)])
+    yield* transact(work.finish(job))
+  })
+
+  race("it gives an owner a whole timeout after the store accepts writes again", function*() {
+    let isFull = false
+    const process = yield* processWith((_, commit) => isFull ? failWith("DiskFull") : commit)
+    const job = yield* process.run(start("a"))
+    isFull = true
+    yield* Effect.sleep(2_200)
+    isFull = false
+    yield* Effect.delay(transact(work.finish(job)), 950)
+  })
+
+  race("it gets past a job whose expiry the store always refuses", function*() {
+    let isRefusing = false
+    const process = yield* processWith((request, commit) =>
+      isRefusing && stores(request, "refused") ? tooLarge : commit
+    )
+    yield* process.run(Effect.andThen(start("refused"), start("other")))
+    isRefusing = true
+    yield* Effect.sleep("10 seconds")
+    assert.deepStrictEqual((yield* acceptAll(work)).map(({ id }) => id), ["other"])
+  })
+})
+
+describe("outcomes", () => {
+  const ends: Operations = {
+    finish: (job) => work.finish(job),
+    fail: (job) => work.fail(job, "failed"),
+    release: (job) => work.release(job)
+  }
+  for (const [name, end] of Object.entries(ends)) {
+    race(`a handler that has called ${name} is not interrupted, even if its job runs again`, function*() {
+      let [runs, hasEnded] = [0, false]
+      const handler = Effect.fnUntraced(function*(job: Jobs.Job<string>) {
+        if (++runs > 1) return
+        yield* Effect.andThen(transact(end(job)), Effect.sleep(1_500))
+        hasEnded = true
+      })
+      yield* Effect.all([add("a"), openLayer(work.layerWorker(handler, { concurrency: 2 })), Effect.sleep(1_600)])
+      assert.isTrue(hasEnded)
+    })
+  }
+
+  race("jobs whose common completion conflicts all finish after one run", function*() {
+    const process = yield* Effect.andThen(addJobs(work, NO_KEY, 20), controlledProcess)
+    const completion = yield* process.fail("Conflict", clearing("lease"))
+    let runs = 0
+    yield* process.run(openLayer(work.layerWorker(() => Effect.sync(() => void runs++), { concurrency: 20 })))
+    yield* Effect.all([completion.reached, Effect.sleep(200), addJobs(work, NO_KEY), Effect.sleep(200)])
+    assert.deepStrictEqual([runs, (yield* transact(work.counts)).finished], [21, 21])
+  })
+
+  const refusals = [["is too large", tooLarge, 1], ["meets a full disk", failWith("DiskFull"), 3]] as const
+  for (const [event, refusal, times] of refusals) {
+    race(`a job keeps its result if a transaction that stores it ${event}, and a later one commits`, function*() {
+      let refused = 0
+      const process = yield* processWith((request, commit) =>
+        stores(request, "result") && refused++ < times ? refusal : commit
+      )
+      yield* Effect.all([add("a"), process.run(openLayer(work.layerWorker(() => Effect.succeed("result"))))])
+      assert.strictEqual(yield* Effect.delay(transact(work.getData("a")), 900), "result")
+    })
+  }
+
+  race("a job does not start, and keeps its only attempt, if its tenant is paused during its claim", function*() {
+    const process = yield* Effect.andThen(add("a"), controlledProcess)
+    const claim = yield* process.hold("lease")
+    yield* process.run(openLayer(makeWork({ maxAttempts: 1 }).layerWorker(() => Effect.void)))
+    yield* Effect.all([claim.reached, transact(Admin.tenants.pause()), Effect.sleep(100), claim.release])
+    assert.strictEqual(yield* Effect.delay(transact(work.getState("a")), 100), "pending")
+  })
+
+  for (const [cause, state] of [["the pause", "pending"], ["its own error", "dead"]] as const) {
+    race(`a job whose only attempt fails of ${cause} while its tenant is paused is ${state}`, function*() {
+      const { gate } = yield* CurrentTenant
+      const fail = Effect.fail(state === "pending" ? gate.refusal : cause)
+      const worker = makeWork({ maxAttempts: 1 }).layerWorker(() => Effect.delay(fail, 100))
+      yield* Effect.all([add("a"), openLayer(worker), Effect.sleep(10), transact(Admin.tenants.pause())])
+      assert.strictEqual(yield* Effect.delay(transact(work.getState("a")), 200), state)
+    })
+  }
+})
