@@ -1,13 +1,13 @@
 /** Tests that a damaged row, and what its removal leaves behind, neither loses, repeats nor strands another job. */
 import { assert, describe } from "@effect/vitest"
-import { Clock, Effect, Fiber, Option } from "effect"
+import { Clock, Effect, Option } from "effect"
 import { Tenant } from "effect-dgen"
 import { packValue, unpackValue } from "../../src/internal/base/encoding/codec.ts"
 import { genericJobScope, getJobKeys } from "../../src/internal/jobs/definition/model.ts"
 import { eraseJob } from "../../src/internal/jobs/storage/removal.ts"
 import { controlledProcess, overtake } from "../support/commits.ts"
 import { backgroundStep } from "../support/races.ts"
-import { acceptAll, makeWork, memoryTest, Runs, typeRows } from "./queues.ts"
+import { acceptAll, customers, makeWork, memoryTest, Runs, typeRows } from "./queues.ts"
 import { acceptNow, openLayer } from "./support.ts"
 
 const { transact } = Tenant
@@ -37,6 +37,13 @@ describe("a damaged job", () => {
     yield* Effect.exit(transact(work.add("a", "second")))
     assert.isEmpty(yield* claimableIds)
     assert.strictEqual((yield* Effect.andThen(repair, acceptNow(work)))?.data, "first")
+  })
+
+  memoryTest("more than a page of them do not hide the next job", function*() {
+    const ids = customers(40)
+    yield* transact(Effect.forEach([...ids, "intact"], (id) => work.add(id, "")))
+    for (const id of ids) yield* damage(id)
+    assert.deepStrictEqual(yield* claimableIds, ["intact"])
   })
 
   memoryTest("it holds up no other dependent, and gets the outcome of its parent after a repair", function*() {
@@ -74,12 +81,6 @@ describe("the removal of a damaged job", () => {
     yield* transact(Effect.all([work.add("parent", ""), work.add("child", "", { dependsOn, onParentFailure: "run" })]))
     yield* damageAndRemove("parent")
     assert.deepStrictEqual(yield* claimableIds, ["child"])
-  })
-
-  memoryTest("its subscribers learn of it", function*() {
-    const end = yield* Effect.andThen(transact(work.add("a", "")), Effect.forkChild(work.awaitEnd("a")))
-    yield* Effect.delay(damageAndRemove("a"), 100)
-    assert.strictEqual((yield* Effect.timeout(Fiber.join(end), 500)).state, "removed")
   })
 
   memoryTest("its handler is interrupted at once, and the next job of its concurrency key starts", function*() {

@@ -113,6 +113,23 @@ describe("outcomes", () => {
     })
   }
 
+  race("a handler is not interrupted while its own finish is slow to become durable", function*() {
+    const process = yield* Effect.andThen(add("a"), controlledProcess)
+    const finish = yield* process.holdDurability("ended")
+    let hasEnded = false
+    const worker = work.layerWorker((job) => Effect.map(transact(work.finish(job)), () => void (hasEnded = true)))
+    yield* Effect.all([process.run(openLayer(worker)), finish.reached, Effect.sleep(1_500), finish.release])
+    yield* Effect.sleep(10)
+    assert.isTrue(hasEnded)
+  })
+
+  race("a job whose handler has ended keeps its lease while the commit of its outcome is slow", function*() {
+    const process = yield* Effect.andThen(add("a"), controlledProcess)
+    const outcome = yield* process.hold("ended")
+    yield* Effect.andThen(process.run(openLayer(work.layerWorker(() => Effect.void))), outcome.reached)
+    assert.isUndefined(yield* Effect.ensuring(Effect.delay(acceptNow(work), 2_000), outcome.release))
+  })
+
   race("jobs whose common completion conflicts all finish after one run", function*() {
     const process = yield* Effect.andThen(addJobs(work, NO_KEY, 20), controlledProcess)
     const completion = yield* process.fail("Conflict", clearing("lease"))

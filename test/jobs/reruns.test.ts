@@ -32,6 +32,12 @@ describe("a resubmit", () => {
     }
   }
 
+  race("of a finished dependent keeps the outcomes of its parents", function*() {
+    yield* Effect.all([add("parent"), add("child", "parent"), makeNext.finished, makeNext.finished])
+    const parents = yield* transact(Effect.andThen(work.resubmit("child"), work.parents("child")))
+    assert.deepStrictEqual(parents.map(({ state }) => state), ["finished"])
+  })
+
   race("without data is not lost if the last attempt of the current run fails", function*() {
     const job = yield* Effect.andThen(add("a"), next)
     assert.strictEqual(yield* transact(Effect.andThen(work.resubmit("a"), work.fail(job, "failed"))), "pending")
@@ -54,6 +60,12 @@ describe("a dead dependent", () => {
     yield* Effect.andThen(transact(work.resubmit("parent")), makeNext.dead)
     assert.isTrue(yield* transact(work.requeue("child")))
     assert.deepStrictEqual((yield* transact(work.parents("child"))).map(({ state }) => state), ["finished"])
+  })
+
+  race("it does not end again when a second parent dies", function*() {
+    const error = Effect.map(transact(work.list()), ({ items }) => items.find(({ id }) => id === "child")!.error)
+    yield* Effect.all([add("a"), add("b"), add("child", "a", "b"), makeNext.dead, makeNext.dead])
+    assert.include(yield* error, `parent job "a"`)
   })
 
   race("after a requeue, it still waits for a parent that has been running all along", function*() {
