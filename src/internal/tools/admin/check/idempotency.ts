@@ -11,7 +11,7 @@ import * as Table from "../../../store/table/table.ts"
 import type { ServerSnapshot } from "./serverSnapshot.ts"
 
 /** Checks the layout described in `server/storage/idempotency/records.ts`. */
-export const checkIdempotencyRecords = ({ agenda, findings, messages, rowsOf }: ServerSnapshot): void => {
+export const checkIdempotencyRecords = ({ agenda, findings, messages, queued, rowsOf }: ServerSnapshot): void => {
   const keysOf = (rows: ReadonlyArray<Table.Row<readonly [string], unknown>>) =>
     new Set(rows.flatMap(({ key }) => key ?? []))
   const records = new Map(rowsOf(Records).filter(Table.isIntact).map(({ key: [key], value }) => [key, value]))
@@ -54,8 +54,9 @@ export const checkIdempotencyRecords = ({ agenda, findings, messages, rowsOf }: 
   for (const [row, keys] of Object.entries(orphans)) {
     for (const key of keys) findings.add("orphan", `${row} of ${label(key)} has no matching record`)
   }
+  const queuedKeys = new Set(queued.map(({ key }) => key))
   for (const key of keysOf(rowsOf(QueuedKeys))) {
-    if (!messageKeys.has(key)) findings.add("orphan", `${label(key)} is listed as queued, but its message is missing`)
+    if (!queuedKeys.has(key)) findings.add("orphan", `${label(key)} is listed as queued, but no queued message has it`)
   }
   const actualCount = [...records.values()].filter(({ _tag }) => _tag !== "Free").length
   // The count is in the server's agenda row, unless `isSplit` says that it has moved to a row of its own.

@@ -94,8 +94,9 @@ export const checkServer = Effect.fnUntraced(function*(
   const header = rowsOf(Headers)[0]?.value
   const items = rowsOf(QueueItems)
   const deadLetters = rowsOf(DeadLetterRows)
+  const queued = items.flatMap(({ value }) => (value && Envelopes.tryDecode(Queue.stripHeader(value))) ?? [])
   const messages = [
-    ...items.flatMap(({ value }) => (value && Envelopes.tryDecode(Queue.stripHeader(value))) ?? []),
+    ...queued,
     ...deadLetters.filter(Table.isIntact).flatMap(({ key: [stamp], value }) => {
       const envelope = Envelopes.decode(value.message)
       if (Result.isFailure(envelope)) {
@@ -106,7 +107,7 @@ export const checkServer = Effect.fnUntraced(function*(
     ...rowsOf(LockedMessages).flatMap(({ value }) => value ?? [])
   ]
   const agenda = rowsOf(Agendas).map(({ value }) => value ?? DAMAGED)[0] ?? EMPTY
-  const snapshot: ServerSnapshot = { agenda, keys, rowsOf, findings, header, messages }
+  const snapshot: ServerSnapshot = { agenda, keys, rowsOf, findings, header, messages, queued }
   const enqueued = rowsOf(Enqueued)[0]?.value ?? 0
   const dequeued = rowsOf(Dequeued)[0]?.value ?? 0
   findings.compareCount("messages", enqueued - dequeued, items.length)

@@ -26,4 +26,5 @@ export interface ServerSnapshot {
   readonly header: Header.ServerHeader | undefined
   /** All stored messages of the server: queued, locked and dead-lettered. */
   readonly messages: ReadonlyArray<Envelopes.Envelope>
+  readonly queued: ReadonlyArray<Envelopes.Envelope>
 }
