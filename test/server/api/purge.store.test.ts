@@ -263,6 +263,9 @@ storeSuite((store, backend) => {
         yield* purgeAda
         yield* assertErased
         assert.deepStrictEqual((yield* Tenant.transact(withAttempt((tx) => readBackfill(tx, layout))))?.last, ["abe"])
+        // A backfill that has not reached the purged servers must not skip ahead.
+        yield* Ticket.purge({ prefix: ["zora"] })
+        assert.deepStrictEqual((yield* Tenant.transact(withAttempt((tx) => readBackfill(tx, layout))))?.last, ["abe"])
       })
     )
 

@@ -1,0 +1,135 @@
+/** Tests starts, kills, terminations and an operator's changes that another process overtakes. */
+import { assert } from "@effect/vitest"
+import { Effect, Fiber, Layer } from "effect"
+import { Admin, Tenant, Tuple } from "effect-dgen"
+import { markWaiting } from "../../../src/internal/server/core/client/replyDelivery.ts"
+import { INSTANCE_ID_BYTES } from "../../../src/internal/store/table/limits.ts"
+import { clearing, controlledProcess, overtake } from "../../support/commits.ts"
+import { assertConsistent, backgroundStep, race } from "../../support/races.ts"
+import { Desk, operate, queued, startDesk } from "../desk.ts"
+import { address, begin, makeShelf, settle } from "../shelf.ts"
+import { scan, serverKeys } from "../support.ts"
+import { rowsContaining } from "./tickets.ts"
+
+const { transact } = Tenant
+const { client, host, kill, put, Shelf, texts } = makeShelf()
+
+race("a slow first start does not replace the state that another process has stored meanwhile", function*() {
+  const rival = Effect.flatMap(startDesk(), ({ server }) => server.call("Ask", "a"))
+  const [{ server }] = yield* Effect.andThen(
+    // The first start of a definition also stores its description, on which the two starts would conflict.
+    Effect.scoped(Effect.flatMap(startDesk(), ({ server }) => server.kill)),
+    overtake(startDesk(), rival, "header")
+  )
+  assert.deepStrictEqual(yield* server.call("Ids"), ["a"])
+})
+
+race("a slow batch keeps the change of another process's priority message", function*() {
+  const { server } = yield* startDesk({ consume: false })
+  yield* server.cast("Put", "queued")
+  yield* overtake(startDesk(), server.info("Tell", "priority"), "queued")
+  assert.deepStrictEqual(yield* server.call("Ids"), ["priority", "queued"])
+})
+
+const ENDS_OF_LOCK = {
+  "breaking a lock": () => Admin.servers.unlock("Shelf", address.tuid),
+  "removing the message of a lock": (id: string) => Admin.messages.remove("Shelf", address.tuid, id)
+}
+
+for (const [title, end] of Object.entries(ENDS_OF_LOCK)) {
+  race(`${title} keeps the change of a priority message that overtakes it`, function*() {
+    const server = yield* host()
+    yield* Effect.andThen(server.cast("Hold", "held"), settle)
+    const { lock } = yield* transact(Admin.servers.get("Shelf", address.tuid))
+    yield* overtake(transact(Effect.asVoid(end(lock!.token))), server.priorityCast("Put", "a"))
+    assert.deepStrictEqual(yield* texts, ["a"])
+  })
+}
+
+race("a call that is enqueued during a kill fails with ServerKilled", function*() {
+  const [, call] = yield* overtake(kill, begin((yield* client).call("Ask", "a")))
+  assert.strictEqual(yield* call.outcome, "ServerKilled")
+})
+
+race("a kill answers a caller behind a damaged waiting marker and a whole page of others", function*() {
+  const [keys, instance] = [yield* serverKeys(address.tuid, "Shelf"), new Uint8Array(INSTANCE_ID_BYTES)]
+  yield* backgroundStep((tx) =>
+    Effect.sync(() => {
+      tx.set(Tuple.pack(["damaged"], keys.waiting), Uint8Array.of(1))
+      for (let id = 0; id < 1_000; id++) markWaiting(tx, keys, { instance, id, millis: 1 })
+    })
+  )
+  const call = yield* begin((yield* client).call("Ask", "a"))
+  yield* kill
+  assert.strictEqual(yield* call.outcome, "ServerKilled")
+})
+
+race("a call whose reply is deferred during a termination fails with ServerKilled", function*() {
+  const { behaviour, client, host, Shelf } = makeShelf()
+  const other = yield* controlledProcess
+  const server = yield* other.run(host())
+  yield* Layer.build(Shelf.layerInline(behaviour))
+  // An earlier caller has set the alarm for the waiting markers, so that the later one writes only its marker.
+  yield* begin(server.call("Wait"))
+  const held = yield* other.hold(clearing("header"))
+  yield* Effect.andThen(Effect.forkChild(server.priorityCast("Close")), held.reached)
+  const call = yield* begin((yield* client).call("Wait"))
+  yield* held.release
+  assert.strictEqual(yield* call.outcome, "ServerKilled")
+})
+
+/** Gives the server a state, an idempotency record, a timer, a dead letter and a queued message. */
+const populate = Effect.scoped(Effect.gen(function*() {
+  const server = yield* host({ deadLetterThreshold: 1 })
+  yield* server.castAll([["Put", "private", { idempotencyKey: "private" }], ["Put", "crash private"]])
+  yield* Effect.andThen(server.castLater("Put", "private", { delay: "1 day" }), settle)
+})).pipe(Effect.andThen(put("private")))
+
+/** The notification log keeps a tuid until it is trimmed. */
+const leftovers = Effect.map(rowsContaining("shelf"), (keys) => keys.filter((key) => !key.includes("log")))
+
+/** Starts a kill that conflicts until it falls back to two transactions, and holds the commit of the first. */
+const beginContendedKill = Effect.gen(function*() {
+  const other = yield* controlledProcess
+  for (let count = 0; count < 16; count++) yield* other.fail("Conflict", clearing("shelf"))
+  const [first, second] = [yield* other.hold(clearing("shelf")), yield* other.hold(clearing("shelf"))]
+  const fiber = yield* Effect.tap(Effect.forkChild(other.run(kill)), first.reached)
+  return {
+    commitFirst: Effect.andThen(first.release, second.reached),
+    finish: Effect.andThen(second.release, Fiber.join(fiber))
+  }
+})
+
+race("a kill leaves no row that names its server", function*() {
+  yield* Effect.andThen(populate, kill)
+  assert.deepStrictEqual(yield* leftovers, [])
+})
+
+race("a kill in two transactions deletes the data in the first, and answers the callers in the second", function*() {
+  yield* populate
+  const call = yield* begin((yield* client).call("Ask", "private", { timeout: "1 minute" }))
+  const { commitFirst, finish } = yield* beginContendedKill
+  yield* commitFirst
+  assert.deepStrictEqual(yield* rowsContaining("private"), [])
+  yield* finish
+  assert.deepStrictEqual([yield* call.outcome, yield* leftovers], ["ServerKilled", []])
+})
+
+race("a server is counted as deleted once if another kill overtakes a kill in two transactions", function*() {
+  const { commitFirst, finish } = yield* Effect.andThen(populate, beginContendedKill)
+  yield* Effect.all([kill, commitFirst, finish, assertConsistent])
+})
+
+race("a consumer continues if an operator removes a message while its crash is being recorded", function*() {
+  yield* (yield* Desk.client()).castAll([["Put", "crash"], ["Put", "b"]])
+  const [first] = yield* queued
+  const [{ server }] = yield* overtake(startDesk(), operate("remove", first!.id), "crash failed")
+  assert.deepStrictEqual(yield* server.call("Ids"), ["b"])
+})
+
+race("a purge also erases a server that gets a message after the purge has passed it", function*() {
+  yield* put("a")
+  const rival = transact(Shelf.castLaterTx("Put", "b", { tuid: ["shelf", 1], delay: "1 day" }))
+  yield* overtake(Shelf.purge({ prefix: address.tuid }), rival)
+  assert.deepStrictEqual(yield* scan(["shelf", 1]), [])
+})
