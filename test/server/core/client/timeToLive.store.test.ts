@@ -88,7 +88,8 @@ storeSuite((name, backend) => {
         const original = yield* Effect.forkChild(client.call("Next", options))
         yield* until(client.queueLength, (length) => length === 1)
         const duplicate = yield* Effect.forkChild(client.call("Next", { ...options, timeToLive: 100 }))
-        yield* Effect.sleep("2 seconds")
+        // A caller withdraws its message two seconds after the deadline.
+        yield* Effect.sleep("3 seconds")
         const handlers = { Next: (_: unknown, count: number) => DgenServer.reply(count + 1, count + 1) }
         yield* Layer.build(Counter.layerHost(Counter.behaviour({ init: Effect.succeed(0), handlers })))
         assert.deepStrictEqual([yield* Fiber.join(original), yield* Fiber.join(duplicate)], [1, 1])

@@ -98,3 +98,13 @@ race("a guest whose version has no locks waits for the lock of a newer version",
   yield* Layer.build(Old.layerInline(Old.behaviour({ init, handlers: { Read: read } })))
   assert.strictEqual(yield* (yield* Old.client(address)).call("Read"), 2)
 })
+
+race("a consumer fires a timer that is set while another process holds the lock", function*() {
+  const { begun, go, locked } = yield* makeBlockingHandler
+  const owner = yield* (yield* controlledProcess).run(startLockServer(locked, { consume: false }))
+  yield* Effect.all([Effect.forkChild(owner.priorityCall("Work", { item: "a" })), begun, startLockServer(locked)])
+  yield* Effect.delay(owner.castLater("Note", { item: "b" }, { delay: 10 }), 10)
+  assert.strictEqual(yield* Effect.delay(owner.queueLength, 50), 1)
+  yield* go
+  assert.deepStrictEqual((yield* Effect.delay(owner.state, 50))?.log, ["lock a", "done a", "b"])
+})

@@ -1,6 +1,6 @@
 /** Tests the quality of the `Random` services that the library provides. */
 import { assert, describe, it } from "@effect/vitest"
-import { Effect, Layer, Option, Random, Schema } from "effect"
+import { Effect, Layer, Logger, Option, Random, Schema } from "effect"
 import { Backend, DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { Simulation } from "effect-dgen/testing"
 import * as Bytes from "../../../../src/internal/base/encoding/bytes.ts"
@@ -133,3 +133,17 @@ describe("ids from outside", () => {
       assert.deepStrictEqual((yield* simulate(2)).filter((id) => first.includes(id)), [])
     }))
 })
+
+itVirtual(
+  "a message that has crashed on its random number draws another one in its next attempt",
+  () =>
+    Effect.gen(function*() {
+      const messages = { Draw: DgenServer.call() }
+      class Lot extends DgenServer.Service<Lot>()("Lot", { state: Schema.Null, messages }) {}
+      const drawn = new Set<number>()
+      const Draw = () => Effect.flatMap(Random.next, (number) => Effect.die(drawn.add(number)))
+      const behaviour = Lot.behaviour({ init: Effect.succeed(null), handlers: { Draw } })
+      yield* Effect.flip((yield* Lot.start(behaviour, { tuid: ["lot"], deadLetterThreshold: 3 })).call("Draw"))
+      assert.strictEqual(drawn.size, 3)
+    }).pipe(Effect.scoped, inMemory, Effect.provide(Logger.layer([])))
+)

@@ -1,7 +1,7 @@
 /** Tests the time that a timer's handler sees if its batch gets a snapshot late, as after a freeze of the process. */
 import { assert } from "@effect/vitest"
 import { Clock, Effect, Layer, Schema } from "effect"
-import { Backend, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
+import { Admin, Backend, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { itVirtual } from "../../../support/itVirtual.ts"
 
 class Offer extends DgenServer.Service<Offer>()("Offer", {
@@ -43,22 +43,32 @@ const lateSnapshots = (backend: Backend.Backend["Service"], freeze: { millis: nu
     })
   })
 
-itVirtual(
-  "the handler of a timer that fires after a batch has begun sees no time before the due time",
-  () =>
-    Effect.gen(function*() {
-      const freeze = { millis: 0 }
-      const tenant = Layer.provide(Tenant.layer(["offers"]), lateSnapshots(yield* Backend.Backend, freeze))
-      yield* Layer.build(Layer.provide(Offer.layerHost(behaviour), tenant))
-      const offer = yield* Offer.client({ tuid: ["a"] })
-      const dueMillis = (yield* Clock.currentTimeMillis) + 1_000
-      yield* offer.castLater("RecordTime", { delay: 1_000 })
-      yield* Effect.sleep(100)
-      freeze.millis = 2_000
-      yield* offer.cast("RecordTime")
-      yield* Effect.sleep("5 seconds")
-      const [castMillis, timerMillis] = (yield* offer.state)!
-      assert.isBelow(castMillis!, dueMillis)
-      assert.isAtLeast(timerMillis!, dueMillis)
-    }).pipe(Effect.scoped, Effect.provide(Layer.provideMerge(Tenant.layer(["offers"]), MemoryBackend.layer)))
+const removeCast = Tenant.transact(
+  Effect.flatMap(
+    Admin.servers.queue("Offer", ["a"]),
+    ({ items }) => Admin.messages.remove("Offer", ["a"], items[0]!.id)
+  )
 )
+
+for (const place of ["first", "second"]) {
+  itVirtual(
+    `the handler of a timer that fires after a batch has begun sees no time before the due time (${place} in the batch)`,
+    () =>
+      Effect.gen(function*() {
+        const freeze = { millis: 0 }
+        const tenant = Layer.provide(Tenant.layer(["offers"]), lateSnapshots(yield* Backend.Backend, freeze))
+        yield* Layer.build(Layer.provide(Offer.layerHost(behaviour), tenant))
+        const offer = yield* Offer.client({ tuid: ["a"] })
+        const dueMillis = (yield* Clock.currentTimeMillis) + 1_000
+        yield* offer.castLater("RecordTime", { delay: 1_000 })
+        yield* Effect.sleep(100)
+        freeze.millis = 2_000
+        yield* offer.cast("RecordTime")
+        if (place === "first") yield* Effect.delay(removeCast, 100)
+        yield* Effect.sleep("5 seconds")
+        const times = (yield* offer.state)!
+        if (place === "second") assert.isBelow(times[0]!, dueMillis)
+        assert.isAtLeast(times.at(-1)!, dueMillis)
+      }).pipe(Effect.scoped, Effect.provide(Layer.provideMerge(Tenant.layer(["offers"]), MemoryBackend.layer)))
+  )
+}
