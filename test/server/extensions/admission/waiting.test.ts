@@ -1,12 +1,9 @@
 /** Tests that a call does not keep waiting for admission after its handle or layer has closed, nor for work that is stuck. */
-import { assert, it } from "@effect/vitest"
-import { Clock, Effect, Exit, Fiber, Latch, Layer, Schema, Scope } from "effect"
-import { Admin, type Backend, DgenServer, Jobs, Tenant, Transaction } from "effect-dgen"
-import { addEventLoop } from "../../../../src/internal/base/scheduling/scheduler.ts"
-import { makeClock } from "../../../../src/internal/base/time/clock.ts"
-import { memoryWithCommitHook } from "../../../support/driver.ts"
-import { withVirtualTime } from "../../../support/virtualTime.ts"
+import { assert } from "@effect/vitest"
+import { Effect, Exit, Fiber, Layer, Schema, Scope } from "effect"
+import { Admin, DgenServer, Jobs, Tenant, Transaction } from "effect-dgen"
 import { burst } from "../../../system/simulation/traffic.ts"
+import { test } from "./support.ts"
 
 const shape = { state: Schema.Int, messages: { Buy: DgenServer.call() } }
 
@@ -17,44 +14,6 @@ const behaviour = {
   init: Effect.succeed(0),
   handlers: { Buy: (_: unknown, n: number) => DgenServer.reply(undefined, n + 1) }
 }
-
-/**
- * Runs in virtual time with a scheduler. While the latch is closed, the commits with "blocked" in a key wait. `compute` lets
- * time pass without firing a timer, as in a busy process.
- */
-const test = (
-  title: string,
-  body: (
-    latch: Latch.Latch,
-    compute: (millis: number) => void
-  ) => Effect.gen.Return<void, unknown, Backend.Backend | Scope.Scope>
-) =>
-  it.live(title, () =>
-    withVirtualTime(Effect.clockWith((virtual) => {
-      let computedMillis = 0
-      const now = () => virtual.currentTimeMillisUnsafe() + computedMillis
-      const clock = makeClock(now, () => virtual.monotonicTimeNanosUnsafe(), (duration) => virtual.sleep(duration))
-      const schedule = (task: () => void) => setImmediate(task)
-      addEventLoop({
-        clock,
-        nowMillis: now,
-        computeMillis: now,
-        schedule,
-        scheduleAfterDelay: schedule
-      })
-      const latch = Latch.makeUnsafe(true)
-      const backend = memoryWithCommitHook(({ mutations }, commit) =>
-        mutations.some((mutation) => mutation.op === "set" && Buffer.from(mutation.key).includes("blocked"))
-          ? latch.whenOpen(commit)
-          : Effect.delay(commit, 1)
-      )
-      return Effect.gen(() => body(latch, (millis) => computedMillis += millis)).pipe(
-        Effect.ensuring(latch.open),
-        Effect.scoped,
-        Effect.provide(backend),
-        Effect.provideService(Clock.Clock, clock)
-      )
-    })))
 
 test("the calls that wait fail when their handle stops", function*() {
   const tenant = yield* Layer.build(Tenant.layer(["shop"]))
@@ -135,7 +94,7 @@ for (const [name, servers] of Object.entries({ "one server": 1, "many servers": 
     const open = (path: string) =>
       Layer.build(Layer.provideMerge(Cart.layerHost(Cart.behaviour(behaviour)), Tenant.layer([path])))
     const buy = (n: number) => Effect.flatMap(Cart.client({ tuid: [n % servers] }), (cart) => cart.call("Buy"))
-    const buyAll = Effect.forEach(Array(300).keys(), buy, { concurrency: "unbounded", discard: true })
+    const buyAll = Effect.forEach([...Array(300).keys()], buy, { concurrency: "unbounded", discard: true })
     const [paused, other] = [yield* open("paused"), yield* open("other")]
     const worker = Orders.layerWorker(() => Effect.andThen(Tenant.transact(Admin.tenants.pause()), buyAll))
     yield* Effect.provide(Effect.andThen(Layer.build(worker), Tenant.transact(Orders.add(1, 0))), paused)
