@@ -1,10 +1,12 @@
 /** Tests that the timeout of a call names the crash that has kept its reply away, and no crash that is over. */
 import { assert, describe } from "@effect/vitest"
-import { Array, Effect, Layer, Redacted, Schedule, Schema } from "effect"
+import { Array, Effect, Layer, Logger, Redacted, Schedule, Schema } from "effect"
 import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { itVirtual } from "../../../support/itVirtual.ts"
 
-const inMemory = Effect.provide(Tenant.layer(["crashes"]).pipe(Layer.provide(MemoryBackend.layer)))
+const inMemory = Effect.provide(
+  Tenant.layer(["crashes"]).pipe(Layer.provide(MemoryBackend.layer), Layer.provideMerge(Logger.layer([])))
+)
 
 const definition = {
   state: Schema.Struct({ count: Schema.Int, pin: Schema.Redacted(Schema.String.check(Schema.isMaxLength(4))) }),
