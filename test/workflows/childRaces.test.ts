@@ -135,3 +135,22 @@ test("a parent replaces a child's failure of several chunks with its result, onc
   yield* Effect.all([Effect.flip(result), Tenant.transact(Admin.workflows.retry("Child", "1")), awaitChild, retry()])
   assert.isTrue((yield* Effect.andThen(untilWaiting("gate"), finish())) === parcel)
 })
+
+test("a parent keeps waiting for a child that has failed, was retried and is stopped before the parent runs", function*() {
+  const parent = yield* startFlow(awaitChild)
+  yield* Effect.all([start(), untilStatus("suspended"), parent.stop])
+  const old = yield* startProcess(Child.toLayer(() => step([], "pack", Effect.fail("down"))))
+  const retryChild = Tenant.transact(Admin.workflows.retry("Child", "1"))
+  yield* Effect.all([Effect.flip(awaitChild), old.stop, retryChild])
+  const pack = step([], "pack", failOnce())
+  yield* startProcess(Child.annotate(Workflow.SuspendOnFailure, true).toLayer(() => pack))
+  yield* Effect.all([untilStatus("stopped", 1, Child), startFlow(awaitChild), untilStatus("suspended"), retryChild])
+  assert.strictEqual(yield* result, "pack")
+})
+
+test("a retry needs force to keep a child that has interrupted itself", function*() {
+  yield* startProcess(Child.toLayer(() => Effect.interrupt))
+  yield* startFlow(inOrder(startChild, step([], "charge", Effect.delay(failOnce(), 100))))
+  yield* Effect.flip(result)
+  assert.include((yield* Effect.flip(retry())).message, "interrupted")
+})

@@ -5,11 +5,12 @@ import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { DurableDeferred } from "effect/workflow"
 import { computeExecutionId } from "../../src/internal/workflows/storage/executionKeys.ts"
 import * as Layout from "../../src/internal/workflows/storage/layout.ts"
-import { PAGE_ROWS, stop } from "../../src/internal/workflows/storage/stateMachine.ts"
+import { linkChild, PAGE_ROWS, stop } from "../../src/internal/workflows/storage/stateMachine.ts"
 import { clearing } from "../support/commits.ts"
 import { backgroundStep } from "../support/races.ts"
 import { until } from "../support/until.ts"
-import { atFirst, requeue, result, retry, startControlled, test } from "./controlled.ts"
+import { atOnce } from "../support/within.ts"
+import { atFirst, failOnce, requeue, result, retry, startControlled, test } from "./controlled.ts"
 import {
   awaitGate,
   Child,
@@ -102,4 +103,24 @@ test("a retry that discards more than a page is completed after a crash, and onl
   yield* Effect.andThen(retry({ from: "quote" }), crash.reached)
   yield* old.whileAsleep(Effect.all([requeue, startFlow(body, UNCACHED), untilWaiting("gate"), finish()]))
   assert.deepStrictEqual(log, ["quote", "quote"])
+})
+
+test("the run that completes a retry of more than a page does not replay what it has discarded", function*() {
+  const log: Array<string> = []
+  const patches = Effect.forEach(Array.range(1, PAGE_ROWS), (n) => DgenWorkflow.patched(`${n}`))
+  yield* startFlow(inOrder(step(log, "quote"), Effect.andThen(patches, step(log, "charge", failOnce()))))
+  yield* Effect.all([Effect.flip(result), retry({ from: "quote" }), atOnce(result)])
+  assert.deepStrictEqual(log, ["quote", "charge", "quote", "charge"])
+})
+
+test("the removal of expired executions moves on from a child with a full page of unfinished parents", function*() {
+  yield* Effect.all([startProcess(child, { retention: "1 second" }), awaitChild, Child.execute({ n: 2 })])
+  yield* backgroundStep(Effect.fnUntraced(function*(tx) {
+    for (let n = 0; n < PAGE_ROWS; n++) {
+      yield* DgenWorkflow.startTx(Flow, { n })
+      linkChild(tx, addressOf("Flow", n), addressOf("Child"))
+    }
+  }))
+  yield* until(Child.poll(addressOf("Child", 2).id), Option.isNone)
+  assert.isTrue(Option.isSome(yield* Child.poll(addressOf("Child").id)))
 })

@@ -1,13 +1,16 @@
 /** Tests what a retry or a resume keeps of the clocks, the elements of queues and the keys of an execution. */
 import { assert } from "@effect/vitest"
-import { Effect, Layer, Schema } from "effect"
-import { Admin, DgenPersistence, DgenWorkflow } from "effect-dgen"
+import { Array, Effect, Latch, Layer, Schema } from "effect"
+import { Admin, DgenPersistence, DgenWorkflow, Tenant } from "effect-dgen"
 import { PersistedQueue } from "effect/persistence"
 import { Activity, DurableClock, DurableDeferred, DurableQueue, Workflow, WorkflowEngine } from "effect/workflow"
+import { CHUNK_BYTES } from "../../src/internal/store/transaction/chunks.ts"
+import { untilTrue } from "../support/until.ts"
 import { atOnce } from "../support/within.ts"
 import { atFirst, failOnce, result, resume, retry, runUntilCrash, startControlled, test } from "./controlled.ts"
 import {
   awaitGate,
+  detailOf,
   finish,
   Flow,
   inOrder,
@@ -176,3 +179,83 @@ for (const [name, runAgain] of [["a resume", resume], ["a retry", retry()]] as c
     assert.isFalse(yield* resume)
   })
 }
+
+test("a resume offers a removed element again although it arrives while an outdated run is being dropped", function*() {
+  const [dropping, resumed] = [Latch.makeUnsafe(), Latch.makeUnsafe()]
+  const body = Effect.ensuring(DurableQueue.process(Mail, {}), Effect.andThen(dropping.open, resumed.await))
+  const outdated = yield* startControlled(Layer.provide(Flow.toLayer(() => body), Queues))
+  const wake = (name: string) => Effect.andThen(signal(name), untilStatus("suspended"))
+  yield* Effect.all([start(), untilStatus("suspended")])
+  yield* outdated.whileAsleep(Effect.flatMap(startProcess(unserved), ({ stop }) => Effect.andThen(wake("first"), stop)))
+  yield* Effect.all([removeElements, signal("second"), dropping.await, resume, resumed.open, untilStatus("suspended")])
+  assert.strictEqual(yield* removeElements, 1)
+})
+
+test("a retry processes a failed element again although code that does not fit stops the execution first", function*() {
+  const old = yield* startMailing(Effect.fail("down"))
+  const [, , , wrong] = yield* Effect.all([Effect.flip(result), old.stop, retry(), startFlow(awaitGate)])
+  yield* Effect.all([untilStatus("stopped"), wrong.stop, startMailing(Effect.succeed("sent"))])
+  assert.strictEqual(yield* result, "sent")
+})
+
+test("a retry keeps the payload of an execution that has started eagerly", function*() {
+  const charge = step([], "charge", failOnce())
+  yield* (yield* startControlled(Flow.toLayer(() => charge))).run(Effect.flip(result))
+  assert.strictEqual(yield* Effect.andThen(retry(), result), "charge")
+})
+
+for (const ending of ["failed", "suspended"] as const) {
+  test(`a failed refund keeps its key after a retry that is ${ending} before it refunds`, function*() {
+    const refund = inOrder(DgenWorkflow.idempotencyKey("refund"), step([], "refund", Effect.fail("no answer")))
+    const charge = request(
+      new Set(),
+      "charge",
+      atFirst(Effect.void, ending === "failed" ? Effect.fail("down") : Effect.void)
+    )
+    const refundable = Flow.withCompensation(charge, () => Effect.ignore(refund))
+    yield* startFlow(inOrder(undoable([], "reserve"), refundable, step([], "ship", failOnce()), awaitGate))
+    yield* Effect.all([Effect.flip(result), retry({ from: "charge", undone: [] }), untilStatus(ending)])
+    yield* Admin.workflows.stopAll("Flow", "charge")
+    const { keys } = yield* retry({ from: "charge", undone: ["charge"], dryRun: true })
+    assert.deepStrictEqual(keys.map(({ isChanged, name }) => [name, isChanged]), [["charge", true], ["refund", false]])
+  })
+}
+
+test("a retry does not change the key of a compensation that it keeps", function*() {
+  const undo = inOrder(request(new Set(), "refund"), request(new Set(), "release"))
+  yield* startFlow(
+    inOrder(Flow.withCompensation(step([], "charge"), () => Effect.ignore(undo)), Effect.fail("declined"))
+  )
+  const { keys } = yield* Effect.andThen(Effect.flip(result), retry({ from: "release", undone: ["release"] }))
+  assert.deepStrictEqual(keys.map(({ isChanged, name }) => [name, isChanged]), [["refund", false], ["release", true]])
+})
+
+test("a payload stays readable when the keys that a retry changes add a chunk to it", function*() {
+  const Large = Workflow.make("Flow", {
+    payload: { text: Schema.String },
+    error: Schema.String,
+    idempotencyKey: () => "1"
+  })
+  const undone = Array.makeBy(100, (n) => `instalment ${n}`)
+  const charge = step(
+    [],
+    "charge",
+    Effect.andThen(Effect.forEach(undone, (name) => DgenWorkflow.idempotencyKey(name)), failOnce())
+  )
+  const execute = Large.execute({ text: "x".repeat(CHUNK_BYTES - 1_000) })
+  yield* Effect.all([startProcess(Large.toLayer(() => Effect.asVoid(charge))), Effect.flip(execute)])
+  yield* Effect.all([retry({ from: "charge", undone }), execute])
+  assert.propertyVal((yield* detailOf()).payload, "_tag", "Shown")
+})
+
+test("an element whose handler succeeds during a pause of the tenant is not processed again", function*() {
+  const [log, paused] = [[] as Array<string>, Latch.makeUnsafe()]
+  yield* Effect.all([
+    startMailing(Effect.tap(note(log, "sent"), paused.await)),
+    start(),
+    untilTrue(() => log.length > 0)
+  ])
+  yield* Effect.andThen(Tenant.transact(Admin.tenants.pause()), Effect.delay(paused.open, "2 seconds"))
+  yield* Effect.delay(Tenant.transact(Admin.tenants.resume()), "1 second")
+  assert.deepStrictEqual([yield* result, log], ["sent", ["sent"]])
+})

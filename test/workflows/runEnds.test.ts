@@ -1,8 +1,9 @@
 /** Tests what arrives, or is still in progress, while a run is suspended, stopped or ended. */
 import { assert } from "@effect/vitest"
 import { Array, Effect, Latch, Schema } from "effect"
-import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
-import { Workflow } from "effect/workflow"
+import { Admin, Backend, BackendError, DgenWorkflow, Tenant } from "effect-dgen"
+import { Activity, Workflow } from "effect/workflow"
+import { untilTrue } from "../support/until.ts"
 import { atOnce } from "../support/within.ts"
 import {
   atFirst,
@@ -10,14 +11,17 @@ import {
   interrupt,
   result,
   resume,
+  retry,
   runUntilCrash,
   SHORT_LEASE,
   startControlled,
   test
 } from "./controlled.ts"
 import {
+  aroundCommits,
   awaitGate,
   awaitSignal,
+  checkFlow,
   concurrently,
   finish,
   Flow,
@@ -187,4 +191,83 @@ test("a safe interrupt does not weaken an earlier unsafe one, which ends an exec
   yield* Effect.all([resume, untilStatus("stopped"), stopping.stop])
   yield* Effect.all([Tenant.transact(Admin.workflows.interrupt("Flow", "1", { unsafe: true })), interrupt])
   yield* Effect.all([startFlow(awaitSignal("renamed")), untilStatus("interrupted")])
+})
+
+const payAfter = (work: Effect.Effect<void>) =>
+  DgenWorkflow.activityTx({ name: "pay", success: Schema.String, execute: Effect.as(work, "paid") })
+
+test("a timer that fires during an activityTx also precedes it in a replay", function*() {
+  yield* replayAtGate(Effect.gen(function*() {
+    const order: Array<string> = []
+    const branches: Array<Body> = [payAfter(Effect.sleep(100)), storedSleep("late", 10)]
+    yield* inOrder(concurrently(...branches.map(Effect.flatMap((name) => note(order, name)))), awaitGate)
+    return order.join()
+  }))
+  assert.strictEqual(yield* finish(), "late,paid")
+})
+
+test("an activityTx that is called again after a timeout returns its result", function*() {
+  const slowAtFirst = payAfter(atFirst(Effect.never, Effect.void))
+  yield* startFlow(Effect.andThen(Effect.timeoutOption(slowAtFirst, 100), slowAtFirst))
+  assert.strictEqual(yield* atOnce(result), "paid")
+})
+
+test("an activity that has lost a race although its result was stored returns a new result when called again", function*() {
+  const ready = Latch.makeUnsafe()
+  const execute = atFirst(Effect.as(ready.await, "old"), Effect.succeed("new"))
+  const quote = Activity.make({ name: "quote", success: Schema.String, execute })
+  yield* startFlow(inOrder(Effect.race(step([], "cached", ready.await), quote), quote))
+  yield* Effect.all([start(), Effect.delay(ready.open, 100)])
+  assert.strictEqual(yield* result, "new")
+})
+
+test("a run that stops leaves no deadline to the corrected code", function*() {
+  const wrong = yield* startFlow(concurrently(storedSleep("pause", "20 seconds"), misuse))
+  yield* Effect.all([start(), untilStatus("stopped"), wrong.stop, startFlow(storedSleep("pause", 10)), atOnce(result)])
+})
+
+test("a replay that does not fit leaves no deadline when its process shuts down", function*() {
+  const body = inOrder(awaitGate, storedSleep("pause", 10))
+  const blocked = concurrently(storedSleep("pause", "20 seconds"), Effect.as(Latch.makeUnsafe().await, ""))
+  const wrong = yield* replayAtGate(body, Effect.void, blocked)
+  yield* Effect.all([resume, untilTrue(() => wrong.counts.runs > 0), wrong.stop, startFlow(body), atOnce(finish())])
+})
+
+test("an execution is suspended once the last working branch of its waiting activity ends", function*() {
+  yield* startFlow(step([], "order", Effect.all([awaitGate, Effect.sleep(10)], { concurrency: 2 })))
+  yield* Effect.andThen(start(), atOnce(untilWaiting("gate")))
+})
+
+test("a permanent failure of the store in an activityTx does not become its result, and another run follows", function*() {
+  const corrupt = new BackendError.BackendError({ reason: new BackendError.Corrupt({ message: "a damaged page" }) })
+  const faults: Array<BackendError.BackendError> = []
+  const backend = yield* aroundCommits((commit) => faults.length > 0 ? Effect.fail(faults.pop()!) : commit)
+  const body = payAfter(atFirst(Effect.sync(() => void faults.push(corrupt)), Effect.void))
+  const { counts } = yield* Effect.provideService(startFlow(body), Backend.Backend, backend)
+  assert.deepStrictEqual([yield* Effect.delay(result, 100), counts.runs], ["paid", 2])
+})
+
+test("a resume repeats an activity whose defect several cleanups have followed", function*() {
+  const charge = step([], "charge", atFirst(Effect.die("bug"), Effect.void))
+  const body = Effect.ensuring(charge, Effect.ignore(inOrder(step([], "unlock"), step([], "report"))))
+  yield* startProcess(Flow.annotate(Workflow.CaptureDefects, false).toLayer(() => body))
+  yield* Effect.andThen(Effect.exit(result), resume)
+  assert.strictEqual(yield* result, "charge")
+})
+
+test("a deployment check finds the renaming of a concurrent activity that was in progress at a crash", function*() {
+  const body = (name: string, work: Effect.Effect<never>) => concurrently(awaitGate, step([], name, work))
+  yield* Effect.andThen(start(), runUntilCrash((crash) => body("charge", crash)))
+  assert.lengthOf(yield* checkFlow(body("pay", Effect.never)), 1)
+})
+
+test("a deployment check finds the renaming of a signal that an execution awaits again after a retry", function*() {
+  const charge = step([], "charge", failOnce())
+  yield* Effect.all([startFlow(concurrently(awaitGate, charge)), Effect.flip(result), retry(), untilWaiting("gate")])
+  assert.lengthOf(yield* checkFlow(concurrently(awaitSignal("renamed"), charge)), 1)
+})
+
+test("a shutdown does not wait for a function that a shared latch blocks", function*() {
+  const worker = yield* startFlow(Effect.as(Latch.makeUnsafe().await, ""))
+  yield* Effect.all([start(), Effect.sleep(100), atOnce(worker.stop)])
 })

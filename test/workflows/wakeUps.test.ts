@@ -1,8 +1,11 @@
 /** Tests that news from another process reaches a run or a caller at once, and before the next activity begins. */
 import { assert } from "@effect/vitest"
-import { Effect, Fiber, Latch, Layer } from "effect"
+import { Effect, Exit, Fiber, Latch, Layer, Schema } from "effect"
 import { Admin, Backend, DgenWorkflow, Tenant } from "effect-dgen"
 import { DurableClock, DurableDeferred, WorkflowEngine } from "effect/workflow"
+import { load, writeJobAndResumeKey } from "../../src/internal/jobs/storage/indexes.ts"
+import { jobScopeOf } from "../../src/internal/workflows/storage/stateMachine.ts"
+import { backgroundStep } from "../support/races.ts"
 import { untilTrue } from "../support/until.ts"
 import { atOnce, within } from "../support/within.ts"
 import { forceRemoval, interrupt, removeJob, result, resume, startControlled, test } from "./controlled.ts"
@@ -48,7 +51,9 @@ for (const [name, cancel] of Object.entries(CANCELLATIONS)) {
   testRemotely(`${name} cancels an activity in progress without waiting for a heartbeat`, function*() {
     const log: Array<string> = []
     const ship = step(log, "ship", Effect.onInterrupt(Effect.never, () => note(log, "cancelled")))
-    yield* Effect.all([startFlow(inOrder(step([], "quote"), ship)), start(), Effect.sleep("2 seconds"), cancel])
+    // With a free slot, the worker would also notice by claiming the job again.
+    yield* startFlow(inOrder(step([], "quote"), ship), { concurrency: 1 })
+    yield* Effect.all([start(), Effect.sleep("2 seconds"), cancel])
     yield* within(1_000, untilTrue(() => log.includes("cancelled")))
   })
 }
@@ -138,4 +143,37 @@ test("a sleeping execution whose job was removed reports that, and a resume lets
   yield* Effect.all([startFlow(storedSleep("pause", "5 seconds")), start(), untilStatus("suspended"), removeJob])
   assert.strictEqual((yield* detailOf()).problem?.kind, "noJob")
   assert.strictEqual(yield* Effect.andThen(resume, result), "pause")
+})
+
+test("a sleeping execution does not expire although its job was wrongly finished", function*() {
+  yield* startFlow(storedSleep("pause", "5 seconds"), { retention: 100 })
+  const [id] = yield* Effect.all([start(), untilStatus("suspended")])
+  yield* backgroundStep(Effect.fnUntraced(function*(tx) {
+    const jobScope = jobScopeOf(tx, { workflow: "Flow", id })
+    const job = (yield* load(jobScope, id))!
+    yield* writeJobAndResumeKey(jobScope, id, job, { ...job, state: "finished", lane: "new", endedAt: tx.timeMillis })
+  }))
+  assert.isTrue(yield* Effect.delay(resume, "15 seconds"))
+})
+
+test("a signal with a failure wakes its execution", function*() {
+  const review = DurableDeferred.make("review", { success: Schema.String, error: Schema.String })
+  const token = yield* DurableDeferred.tokenFromPayload(review, { workflow: Flow, payload: { n: 1 } })
+  yield* Effect.all([startFlow(DurableDeferred.await(review)), start(), untilWaiting("review")])
+  yield* DurableDeferred.fail(review, { token, error: "rejected" })
+  assert.strictEqual(yield* Effect.flip(result), "rejected")
+})
+
+test("a waiting caller is interrupted when its engine closes", function*() {
+  const call = Effect.tap(Effect.forkDetach(result), Effect.sleep(100))
+  const caller = yield* Effect.provide(call, Layer.fresh(DgenWorkflow.layer()))
+  assert.isTrue(Exit.hasInterrupts(yield* atOnce(Fiber.await(caller))))
+})
+
+test("an activity that a pause of the tenant has held back begins while another is still in progress", function*() {
+  const shipping = inOrder(step([], "pack", Effect.sleep("2 seconds")), step([], "ship"))
+  yield* Effect.all([startFlow(Effect.race(step([], "poll", Effect.never), shipping)), start(), Effect.sleep(100)])
+  yield* Tenant.transact(Admin.tenants.pause())
+  yield* Effect.delay(Tenant.transact(Admin.tenants.resume()), "3 seconds")
+  yield* within(2_000, untilStatus("succeeded"))
 })

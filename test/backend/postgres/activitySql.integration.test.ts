@@ -429,6 +429,36 @@ describe("activitySql and faults", () => {
       return []
     }))
 
+  /** An activity around SQL steps. Unlike the function, it can cancel one during its COMMIT. */
+  const enclosing = (execute: SqlBody) =>
+    Activity.make({ name: "order", success: Schema.String, error: Schema.String, execute })
+
+  test("a COMMIT that arrives after an enclosing activity has cancelled its SQL step commits nothing", (schema) =>
+    Effect.gen(function*() {
+      const proxy = yield* delayFirstCommit
+      const order = enclosing(Effect.race(sqlStep(schema, 1), Effect.as(proxy.isHeld, "cancelled")))
+      assert.strictEqual(yield* runFlow(Effect.tap(order, step([], "after", proxy.release)), proxy), "cancelled")
+      return []
+    }))
+
+  test("a SQL step that was cancelled after its COMMIT does not write again when its activity repeats it", (schema) =>
+    Effect.gen(function*() {
+      const proxy = yield* atFirstCommit((connection) => connection.silence("responses"))
+      const cancelled = Effect.race(sqlStep(schema, 1), untilRows(`SELECT FROM ${schema}_events`))
+      assert.strictEqual(yield* runFlow(enclosing(Effect.andThen(cancelled, sqlStep(schema, 1))), proxy), "step 1")
+      proxy.drop()
+      return [1]
+    }))
+
+  test("the execute of a SQL step that has committed returns its result to an activity that runs again", (schema) =>
+    Effect.gen(function*() {
+      const order = enclosing(Effect.tap(sqlStep(schema, 1).execute, awaitSignal("a")))
+      const stop = yield* startWorker(order)
+      yield* Effect.all([start(), untilStatus("suspended"), stop, signal("a")])
+      assert.strictEqual(yield* runFlow(order), "step 1")
+      return [1]
+    }))
+
   test("the COMMIT of a SQL step fails if the lease was lost after the step had checked it", (schema) =>
     Effect.gen(function*() {
       const proxy = yield* delayFirstCommit
