@@ -201,10 +201,10 @@ export const executeActivity = Effect.fnUntraced(function*(
   }
   const path = ["step", name, attempt] as const
   yield* checkReuse(frame, path)
-  const { interrupted } = yield* WorkflowInstance
+  const { interrupted, workflow } = yield* WorkflowInstance
   const context = yield* Effect.context<never>()
   const body = Effect.flatMap(CurrentFrame, (inner) => {
-    const own = Object.assign(makeInstance(run), { interrupted })
+    const own = Object.assign(makeInstance(run), { interrupted, workflow })
     const outer = Context.get(context, CurrentKeyScope)!
     const keys = new KeyScope(run, { name, number: attempt, call: inner!.call!, outer })
     let hasEncodedError = false

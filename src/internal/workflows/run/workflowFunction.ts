@@ -150,7 +150,8 @@ const runFunction = Effect.fnUntraced(function*<E>(run: Run, instance: Instance,
 export const startFunction = <E>(run: Run, execute: Execute<E>, context: Context.Context<never>): void => {
   const instance = makeInstance(run)
   // Effect reads the annotation too, and would suspend a function that an earlier run has begun to compensate.
-  if (run.loop.marks.end !== undefined) {
+  // Activities take the annotations from this instance.
+  if (run.loop.marks.end?.ending === "failed") {
     const workflow = instance.workflow as Workflow.Workflow<string, any, any, any>
     Object.assign(instance, { workflow: workflow.annotate(Workflow.SuspendOnFailure, false) })
   }
