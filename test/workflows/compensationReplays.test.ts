@@ -8,6 +8,7 @@ import { failOnce, interrupt, result, resume, retry, test } from "./controlled.t
 import {
   awaitGate,
   awaitSignal,
+  detailOf,
   finish,
   Flow,
   inOrder,
@@ -18,7 +19,8 @@ import {
   storedSleep,
   undoable,
   untilStatus,
-  untilWaiting
+  untilWaiting,
+  withAndWithoutCache
 } from "./observe.ts"
 import { type Body, openGate, startProcess, step, UNCACHED } from "./support.ts"
 
@@ -87,3 +89,14 @@ for (const [place, ending] of [["before", awaitSignal("new")], ["after", decline
     assert.deepStrictEqual(log, ["refund"])
   })
 }
+
+withAndWithoutCache(
+  test,
+  "a failure that was stopped and then interrupted ends as interrupted",
+  (options) =>
+    function*() {
+      yield* startProcess(Suspending.toLayer(() => inOrder(onFailure(awaitGate), declined)), options)
+      yield* Effect.all([start(), untilStatus("stopped"), interrupt, untilWaiting("gate"), Effect.exit(finish())])
+      assert.strictEqual((yield* detailOf()).status, "interrupted")
+    }
+)

@@ -113,11 +113,12 @@ const runFunction = Effect.fnUntraced(function*<E>(run: Run, instance: Instance,
   )
   const exit = yield* Fiber.await(body)
   run.functionExit = isInterrupted ? Exit.interrupt() : exit
+  let cause = Exit.isFailure(exit) ? exit.cause : Cause.interrupt()
   // An interrupt that was accepted before the end still applies. The driver delivers it, or stops the run.
   if (loop.waits.get(INTERRUPT)?.isRecorded || (Exit.isSuccess(exit) && hasPendingInterrupt(run))) {
     yield* Fiber.await(interrupt)
+    cause = Cause.interrupt()
   }
-  let cause = Exit.isFailure(exit) ? exit.cause : Cause.interrupt()
   const suspends = instance.suspended || Context.get(workflow.annotations, Workflow.SuspendOnFailure)
   const hasFailed = Exit.isFailure(exit) && !isInterrupted
   // An execution that has begun to compensate goes on with it, even if `SuspendOnFailure` was added since.
