@@ -3,12 +3,14 @@ import { assert, describe } from "@effect/vitest"
 import { Context, Effect, Fiber, Latch, Layer, Schema, Stream } from "effect"
 import { Admin, Backend, DgenServer, Jobs, Tenant, Transaction, Tuple } from "effect-dgen"
 import { StrictMode } from "effect-dgen/testing"
+import { appendHistory } from "../../../../src/internal/server/features/history/storage.ts"
+import { withAttempt } from "../../../../src/internal/store/transaction/service.ts"
 import { controlledProcess } from "../../../support/commits.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { hasRemoteWatches } from "../../../support/suiteTime.ts"
 import { untilTrue } from "../../../support/until.ts"
 import { withVirtualTime } from "../../../support/virtualTime.ts"
-import { captureLogs, conflict, inTenant, makeTests, until } from "../../support.ts"
+import { captureLogs, conflict, inTenant, makeTests, serverKeys, until } from "../../support.ts"
 import { Account, at, balances, makeBank, Overdrawn } from "./bank.ts"
 import { type Body, makeProcess, mark } from "./waitingLine.ts"
 
@@ -44,6 +46,21 @@ storeSuite((name, backend) => {
       assert.deepStrictEqual(yield* stored(...range(20)), range(20))
       assert.strictEqual(yield* process.run(process.add("hot", 0)), 121)
       assert.deepStrictEqual(yield* Stream.runCollect(Admin.tenants.check()), [])
+    })
+
+    gen("a member that writes only a history entry runs again if a key that it has read changes", function*() {
+      const process = yield* makeProcess
+      const keys = yield* serverKeys(["reader"], "Account")
+      const message = { id: "id", tag: "Read", outcome: "reply", attempts: 1, payload: null } as const
+      const entry = { ...message, durationMillis: 0, traceId: undefined, mask: [] }
+      // This is what a server with a history does if its handler only reads, and uses `callTx`.
+      const read = (isFirst: boolean) =>
+        process.add("hot", isFirst ? 1 : 0).pipe(
+          Effect.andThen(withAttempt((tx) => appendHistory(tx, keys, 1, [entry]))),
+          Effect.andThen(Effect.map(Transaction.get([9]), (value) => value?.[0]))
+        )
+      process.before = yield* Effect.cached(Effect.provide(transact(mark(9)), yield* Effect.context<Tenant.Tenant>()))
+      assert.deepStrictEqual(yield* process.results([() => process.pay(0), read]), [102, 1])
     })
 
     gen("no member returns before the shared commit is durable", function*() {
