@@ -4,7 +4,7 @@ import { Effect, Layer } from "effect"
 import { Admin, DgenServer, Tenant, Transaction } from "effect-dgen"
 import { clearing, controlledProcess, overtake } from "../../../support/commits.ts"
 import { backUp, race } from "../../../support/races.ts"
-import { emailIndex, LowerCase, makeUsers, Newer, State, Unindexed } from "./users.ts"
+import { Current, emailIndex, LowerCase, makeUsers, Newer, State, Unindexed } from "./users.ts"
 
 const EmailOnly = makeUsers({ email: emailIndex() })
 
@@ -141,4 +141,16 @@ race("a host tries a marked server again after its visit has kept conflicting", 
   yield* Effect.replicateEffect(host.fail("Conflict", "header"), 8)
   yield* host.run(Layer.build(EmailOnly.layer()))
   assert.strictEqual(yield* Effect.delay(EmailOnly.status, 5_000), "ready")
+})
+
+race("the backfill of another index does not index a server that a drop has passed", function*() {
+  yield* Effect.andThen(Unindexed.write("ada", "ada@"), Current.write("bob", null))
+  yield* overtake(drop, Effect.andThen(Current.startHost, Effect.sleep(500)), ({ op }) => op === "clearRange")
+  assert.deepStrictEqual(yield* Current.emailsWhenReady, ["ada@ ada"])
+})
+
+race("an insertion fails if a server takes back the key of its out-of-date entry before the commit", function*() {
+  yield* Effect.all([EmailOnly.write("ada", "x@"), EmailOnly.write("bob", null), Unindexed.write("ada", null)])
+  const [error] = yield* overtake(Effect.flip(EmailOnly.write("bob", "x@")), EmailOnly.write("ada", "x@"))
+  assert.strictEqual(error._tag, "UniqueViolation")
 })

@@ -1,9 +1,10 @@
 /** Tests queries and insertions while an index does not cover many of the servers. */
 import { assert } from "@effect/vitest"
-import { Effect } from "effect"
+import { Effect, Layer } from "effect"
 import type { Transaction } from "effect-dgen"
 import { ServerList } from "../../../../src/internal/queue/readyIndex.ts"
 import { IndexMarks, readCatalog } from "../../../../src/internal/server/features/indexes/storage.ts"
+import { controlledProcess } from "../../../support/commits.ts"
 import { backgroundStep, race } from "../../../support/races.ts"
 import { Current, emailIndex, LowerCase, makeUsers, Unindexed } from "./users.ts"
 
@@ -60,16 +61,27 @@ race("a host visits more marked servers than one page holds", function*() {
   assert.strictEqual(yield* Effect.delay(LowerCase.status, 1_000), "ready")
 })
 
+/** Lists more servers than one page holds. */
+const fillers = (write: "set" | "clear") =>
+  backgroundStep((tx) =>
+    Effect.sync(() => {
+      for (let user = 0; user < 260; user++) ServerList.in(tx.prefix, ["User"])[write](tx, [[`${user}`]], "stored")
+    })
+  )
+
 race("a backfill visits more servers than one page holds", function*() {
-  const fillers = (write: "set" | "clear") =>
-    backgroundStep((tx) =>
-      Effect.sync(() => {
-        for (let user = 0; user < 260; user++) ServerList.in(tx.prefix, ["User"])[write](tx, [[`${user}`]], "stored")
-      })
-    )
   yield* Effect.all([fillers("set"), Unindexed.write("zoe", "zoe@"), LowerCase.startHost])
   assert.deepStrictEqual(yield* LowerCase.emailsWhenReady, ["zoe@ zoe"])
   yield* fillers("clear")
+})
+
+race("a slow host does not reopen a backfill that another host has finished", function*() {
+  yield* Effect.all([fillers("set"), LowerCase.write("zoe", null)])
+  const slow = yield* controlledProcess
+  const page = yield* slow.hold("backfill")
+  yield* Effect.all([slow.run(Layer.build(LowerCase.layer())), page.reached, fillers("clear")])
+  yield* Effect.scoped(Effect.andThen(LowerCase.startHost, LowerCase.emailsWhenReady))
+  assert.strictEqual(yield* slow.whileAsleep(Effect.andThen(page.release, LowerCase.status)), "ready")
 })
 
 race("a write that changes no key replaces the out-of-date entries of its server", function*() {

@@ -1,10 +1,14 @@
 /** Tests changes of an outbox that is damaged, or that another process changes first. */
 import { assert } from "@effect/vitest"
 import { Effect } from "effect"
+import { MemoryBackend } from "effect-dgen"
 import { NextSequences } from "../../../../src/internal/server/features/outbox/layout.ts"
+import { actionJobScope } from "../../../../src/internal/server/features/outbox/storage.ts"
+import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
 import { clearing, overtake } from "../../../support/commits.ts"
 import { backgroundStep, race } from "../../../support/races.ts"
-import { kinds, Mailer, makeRecorder, startWorker, tuid } from "./support.ts"
+import { makeTests, rowsUnder, until } from "../../support.ts"
+import { actionCounts, kinds, Mailer, makeRecorder, startWorker, tuid } from "./support.ts"
 
 /** Requests an action for each part of an item such as "a+b", and runs none. */
 const submit = (item: string) =>
@@ -46,3 +50,25 @@ race("an action that is requested after the sequence number was damaged runs aft
   )
   assert.deepStrictEqual(yield* Effect.andThen(submit("d"), work), ["a", "b", "c", "d"])
 })
+
+// A damaged job leaves index entries for a later cleanup, which the consistency check of `race` would report.
+const test = makeTests(MemoryBackend.layer, "outbox")
+
+test(
+  "a purge leaves no key with the tuid of a server whose dead action is damaged",
+  Effect.gen(function*() {
+    const recorder = makeRecorder(() => Effect.fail("down"))
+    const untilDead = until(actionCounts(Mailer), ({ dead }) => dead === 1)
+    yield* Effect.scoped(Effect.all([submit("a"), startWorker(Mailer, recorder), untilDead]))
+    yield* backgroundStep((tx) =>
+      Effect.sync(() =>
+        tx.set(actionJobScope(tx, "Mailer", "Send").keys.job(recorder.runs[0]!.id), Uint8Array.of(0xc1))
+      )
+    )
+    const rows = yield* Effect.andThen(purge, rowsUnder((yield* CurrentTenant).prefix))
+    assert.deepStrictEqual(
+      rows.map(({ key }) => Buffer.from(key).toString()).filter((key) => key.includes("mailer")),
+      []
+    )
+  })
+)
