@@ -188,6 +188,29 @@ describe("a started server", () => {
     })
   }
 
+  /** Gives the only timer a schedule of which its due time is no occurrence, as other time zone data can. */
+  const changeSchedule = (timeZone: string) =>
+    withAgenda((agenda) =>
+      Effect.map(agenda.findTimer("a"), (record) => {
+        const recurrence = { cron: "0 0 29 2 *", timeZone, missed: "latest" } as const
+        agenda.putTimer({ ...agenda.row.timers[0]!, recurrence }, record)
+      })
+    )
+
+  for (
+    const [situation, timeZone, before] of [
+      ["the rules of its time zone have changed", "UTC", Effect.void],
+      ["its time zone is unknown", "Nowhere/Land", Effect.void],
+      ["its time zone becomes unknown while its message is queued", "Nowhere/Land", fire]
+    ] as const
+  ) {
+    race(`the due message of a repeating timer is handled once if ${situation}`, function*() {
+      yield* transact(Reminders.castLaterTx("Ring", { text: "a" }, { ...address, id: "a", every: 1_000 }))
+      yield* Effect.all([Effect.sleep(1_100), before, changeSchedule(timeZone), Effect.sleep(1_000), fire, run])
+      assert.deepStrictEqual(yield* rungSoon, ["a"])
+    })
+  }
+
   for (
     const [when, before, meanwhile] of [
       ["fired before", setAndFire, deadLetter],
