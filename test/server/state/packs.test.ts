@@ -1,6 +1,7 @@
 /** Tests changes of a state whose rows are in packs. A draft is stored in packs at any size, which keeps this quick. */
 import { assert, it } from "@effect/vitest"
 import { Effect, Schema } from "effect"
+import { Backend } from "effect-dgen"
 import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { makeCodec, testLayer, transactOnState } from "./support.ts"
 
@@ -21,4 +22,18 @@ it.effect("packs replace the earlier rows, and each later change or removal of a
       stored = yield* transactOnState((prefix) => codec.write(prefix, stored, value))
       assert.deepStrictEqual(yield* read, value)
     }
+  }).pipe(Effect.provide(testLayer)))
+
+it.effect("a draft is stored as a difference if the transaction has no room for all of it", () =>
+  Effect.gen(function*() {
+    const large = "x".repeat(1_000_000)
+    yield* transactOnState((prefix) => codec.write(prefix, undefined, { large }))
+    const next = { large, added: "new" }
+    yield* transactOnState((prefix) =>
+      withAttempt((tx) => {
+        tx.size = Backend.TRANSACTION_LIMIT_BYTES - large.length
+        return codec.replaceIn(tx, prefix, next, undefined, codec.draft(tx, prefix, next))
+      })
+    )
+    assert.deepStrictEqual(yield* read, next)
   }).pipe(Effect.provide(testLayer)))

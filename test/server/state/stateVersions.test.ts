@@ -1,9 +1,10 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Schema } from "effect"
-import { DgenServer } from "effect-dgen"
+import { DgenServer, Tenant } from "effect-dgen"
 import { StateSamples } from "effect-dgen/testing"
 import * as fs from "node:fs"
 import * as path from "node:path"
+import { race } from "../../support/races.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { toV2, toV3, V1, V2, V3 } from "./cart.ts"
 
@@ -56,4 +57,19 @@ describe("state samples", () => {
       assert.include((yield* Effect.flip(StateSamples.check(Narrow, { folder: tempFolder }))).message, "version-1.json")
       yield* Effect.flip(StateSamples.write(Narrow, { folder: tempFolder, state: { lines: ["ink"] } }))
     }))
+})
+
+race("the message that migrates a state cannot grow it beyond the limit", function*() {
+  const messages = { Pad: DgenServer.call({ payload: Schema.Int, transactional: true }) }
+  const pad = (state: Schema.String, length: number) => {
+    class Text extends DgenServer.Service<Text>()("Text", { hosted: true, state, messages }) {}
+    const text = Text.behaviour({
+      init: Effect.succeed(""),
+      handlers: { Pad: (length, text) => DgenServer.reply(undefined, text.padEnd(length)) }
+    })
+    return Tenant.transact(text.callTx("Pad", length, { tuid: ["a"] }))
+  }
+  yield* pad(Schema.String, 1)
+  const newer = DgenServer.versions(Schema.String).to(Schema.String, (text) => text) as never
+  assert.include((yield* Effect.flip(pad(newer, DgenServer.STATE_LIMIT_BYTES + 1))).message, "it would grow to")
 })
