@@ -143,6 +143,13 @@ test(
   }
 )
 
+test("a pause does not reject the waiting call of work that runs at most once", function*() {
+  const asAction = Effect.provideService(CurrentWork, { gate: (yield* CurrentTenant).gate, isAtMostOnce: true })
+  yield* Effect.andThen(start("ada"), Tenant.transact(Admin.tenants.pause()))
+  yield* Effect.forkChild(Effect.delay(Tenant.transact(Admin.tenants.resume()), "4 seconds"))
+  assert.deepStrictEqual(yield* asAction(burst(LIMIT + 1, () => add("ada"))), { answered: LIMIT + 1 })
+})
+
 test("calls that nobody answers for seconds leave the whole limit to other servers", function*() {
   yield* Effect.andThen(fill((n) => add(n)), Effect.sleep(2_000))
   assert.deepStrictEqual(yield* burst(LIMIT, (n) => add(LIMIT + n, 20)), { CallTimeout: LIMIT })
