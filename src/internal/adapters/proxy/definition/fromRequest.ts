@@ -9,7 +9,7 @@ import * as Predicate from "effect/Predicate"
 import * as Schema from "effect/Schema"
 import * as SchemaAST from "effect/SchemaAST"
 import * as Struct from "effect/Struct"
-import { formatValue } from "../../../base/diagnostics/formatValue.ts"
+import { formatValue, tryOr } from "../../../base/diagnostics/formatValue.ts"
 import { catchIfPromise } from "../../../base/diagnostics/unresolved.ts"
 import type { PayloadOf } from "../../../server/definition/protocol.ts"
 
@@ -96,8 +96,8 @@ export const splitPayload = (
     const value: unknown = Effect.isEffect(result) ? yield* Effect.orDie(result) : result
     if (catchIfPromise(value)) throw invalid(`fromRequest.${name} must return a value or an Effect, not a promise`)
     if (value === undefined && SchemaAST.isOptional(fields[name]!.ast)) return []
-    // The client cannot correct this value, so it must not get an `InvalidPayload`.
-    if (!Schema.is(fields[name] as Schema.Top)(value)) {
+    // The client cannot correct this value, so it must not get an `InvalidPayload`. An exception could quote a secret.
+    if (!tryOr(() => Schema.is(fields[name] as Schema.Top)(value), false)) {
       throw invalid(`the value of fromRequest.${name} does not match the schema of "${tag}"`)
     }
     return [[name, value] as const]

@@ -41,6 +41,8 @@ export interface Exposure {
   /** The tag of a message, or the name of a view. */
   readonly tag: string
   readonly kind: "call" | "cast" | "read" | "subscription"
+  /** The schema of the payload that the client sends. */
+  readonly payload?: Schema.Top | undefined
   /** The schema of a view. */
   readonly view?: Schema.Top
   /** The schema of the exposed events of a log. */
@@ -181,7 +183,7 @@ export const resolveGroup = (
         throw invalid(`${formatValue(tag)} is not a call or cast of this server; only calls and casts can be exposed`)
       }
       const { completePayload, payload } = splitPayload(tag, message.payload, fromRequest, invalid)
-      return { ...message, exposure: { ...expose(tag, kind), completePayload }, payload }
+      return { ...message, exposure: { ...expose(tag, kind), completePayload, payload }, payload }
     })
   }
 }

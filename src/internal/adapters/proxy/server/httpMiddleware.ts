@@ -22,7 +22,8 @@ import { HttpServerRequest } from "effect/http/HttpServerRequest"
 import * as HttpServerResponse from "effect/http/HttpServerResponse"
 import { isInstanceOf } from "../../../base/diagnostics/formatValue.ts"
 import { sanitizeText } from "../../../base/diagnostics/sanitize.ts"
-import { schemaErrorToProblem } from "../../../base/encoding/codec.ts"
+import { describeRejection, schemaErrorToProblem } from "../../../base/encoding/codec.ts"
+import { hasSecret } from "../../../base/redaction/deriveMask.ts"
 import * as Errors from "../../../server/definition/errors/errors.ts"
 import { isRetryable } from "../../../server/definition/errors/retryable.ts"
 import { BodyTimeout } from "../definition/errors.ts"
@@ -77,7 +78,7 @@ const readBody = Effect.fnUntraced(function*(exposure: Exposure, tuid: string) {
  * Converts a schema failure in the request to an error of the endpoint. Returns `undefined` if the failure is in the
  * response.
  */
-const fromSchemaError = ({ server, tag }: Exposure, tuid: string, error: HttpApiSchemaError): unknown => {
+const fromSchemaError = ({ payload, server, tag }: Exposure, tuid: string, error: HttpApiSchemaError): unknown => {
   const { field, problem } = schemaErrorToProblem(error.cause)
   switch (error.kind) {
     case "Params":
@@ -86,7 +87,7 @@ const fromSchemaError = ({ server, tag }: Exposure, tuid: string, error: HttpApi
     case "Query":
       return new Errors.InvalidOption({ server, option: field, problem })
     case "Payload":
-      return new Errors.InvalidPayload({ server, tuid, tag, field, problem })
+      return new Errors.InvalidPayload({ server, tuid, tag, ...describeRejection(payload!, null, error.cause) })
     default:
       return undefined
   }
@@ -147,11 +148,15 @@ const setRetryAfter = (error: unknown) => {
   )
 }
 
+const HIDDEN_DEFECT = "a schema threw an exception: details are hidden because the payload has redacted fields"
+
 /** Returns the error that the client receives for a failure. */
 const toResponseError = (exposure: Exposure, address: string, cause: Cause.Cause<unknown>): Effect.Effect<unknown> => {
   const request = { server: exposure.server, tag: exposure.tag, address, key: undefined }
   const failure = cause.reasons.find((reason) => reason._tag === "Fail")
-  if (failure === undefined) return sanitizeCause(request, cause)
+  // The handler of a message sanitizes its own defects, so this one comes from a schema.
+  const mayQuoteSecret = Cause.hasDies(cause) && exposure.payload !== undefined && hasSecret(exposure.payload)
+  if (failure === undefined) return sanitizeCause(request, mayQuoteSecret ? Cause.die(HIDDEN_DEFECT) : cause)
   if (!HttpApiSchemaError.is(failure.error)) return Effect.succeed(failure.error)
   const error = fromSchemaError(exposure, address, failure.error)
   return error === undefined ? sanitizeCause(request, Cause.die(failure.error.cause)) : Effect.succeed(error)
