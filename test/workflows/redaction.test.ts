@@ -1,8 +1,9 @@
 /** Tests that no tool, log or error shows a secret of a workflow, also when something else has gone wrong. */
 import { assert } from "@effect/vitest"
 import { Effect, Exit, Layer, Redacted, Schema, SchemaGetter } from "effect"
-import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
-import { Activity, DurableDeferred, Workflow } from "effect/workflow"
+import { Admin, DgenPersistence, DgenWorkflow, Tenant } from "effect-dgen"
+import { PersistedQueue } from "effect/persistence"
+import { Activity, DurableDeferred, DurableQueue, Workflow } from "effect/workflow"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { jobTypeOf } from "../../src/internal/workflows/storage/stateMachine.ts"
 import { captureLogs, rowsUnder } from "../server/support.ts"
@@ -50,7 +51,44 @@ const STEPS = {
     startProcess(Layer.merge(Flow.toLayer(() => ending(Pay.execute(card))), Pay.toLayer(() => exit)))
 }
 
+const Quoting = Card.check(Schema.makeFilter(({ pin }) => `${Redacted.value(pin)} is no pin`))
+const Throwing = Card.check(Schema.makeFilter(({ pin }) => BigInt(Redacted.value(pin)) > 0n))
+const quoting = { payload: { card: Quoting }, idempotencyKey: () => "" }
+
+const offer = (schema: typeof Card) =>
+  Effect.flatMap(PersistedQueue.make({ name: "cards", schema }), (queue) => Effect.orDie(queue.offer(card)))
+
+/** Each gives the secret to a schema whose error quotes it. */
+const REJECTIONS = {
+  "the payload of a child": Effect.suspend(() => Workflow.make("Child", quoting).execute({ card })),
+  "the payload of an execution id": Effect.suspend(() => Workflow.make("Child", quoting).executionId({ card })),
+  "the payload of a DurableQueue": DurableQueue.process(DurableQueue.make({ name: "cards", ...quoting }), { card }),
+  "an offer": offer(Quoting),
+  "an offer, by throwing": offer(Throwing),
+  "an offer of an activity": Activity.make({ name: "a", execute: Effect.asVoid(offer(Quoting)) }),
+  "the error of activityTx, by throwing": DgenWorkflow.activityTx({
+    name: "a",
+    error: Throwing,
+    execute: Effect.fail(card)
+  })
+}
+
 workflowSuite("redaction", (test) => {
+  for (const [kind, body] of Object.entries(REJECTIONS)) {
+    test(
+      `no secret is stored or logged if a check rejects ${kind}`,
+      Effect.gen(function*() {
+        const logs = captureLogs()
+        const queues = Layer.provide(PersistedQueue.layer, DgenPersistence.layerPersistedQueue)
+        const worker = Flow.toLayer(() => ending<unknown, typeof card, Effect.Services<typeof body>>(body))
+        yield* Effect.andThen(Effect.provide(startProcess(Layer.provide(worker, queues)), logs.layer), start())
+        yield* untilTrue(() => logs.count("has failed") > 0)
+        const rows = yield* rowsUnder((yield* CurrentTenant).prefix)
+        assertHidden([logs.lines, rows.map(({ value }) => Buffer.from(value).toString())], "Die")
+      })
+    )
+  }
+
   for (const [kind, prepare] of Object.entries(STEPS)) {
     for (const [outcome, exit] of [["result", Exit.succeed(card)], ["error", Exit.fail(card)]] as const) {
       test(

@@ -88,16 +88,17 @@ export const sanitizeThrown = (thrown: unknown, depth = 0): unknown => {
   }
 }
 
-const hidesFields = (thrown: unknown, depth = 0): boolean =>
-  depth <= MAX_DEPTH && isError(thrown) &&
-  (Boolean(describeByFields(thrown)?.message) || hidesFields(thrown.cause, depth + 1))
+const needsCopy = (thrown: unknown, depth = 0): boolean =>
+  SchemaIssue.isIssue(thrown) || (depth <= MAX_DEPTH && isError(thrown) &&
+    (Boolean(describeByFields(thrown)?.message) || needsCopy(thrown.cause, depth + 1)))
 
 /**
  * Prepares an error for a tracer or `Schema.Defect`, which keep its message but not its fields. If the error or one of its
- * causes has only fields, this returns a sanitized copy, whose message lists them.
+ * causes has only fields, this returns a sanitized copy, whose message lists them. It does the same for a schema's issue,
+ * which they would keep whole, although it can quote a redacted value.
  */
 export const withMessage = (thrown: unknown): unknown =>
-  tryOr(() => hidesFields(thrown), false) ? sanitizeThrown(thrown) : thrown
+  tryOr(() => needsCopy(thrown), false) ? sanitizeThrown(thrown) : thrown
 
 /** Applies `withMessage` to the defects of an exit, or to its errors as well. */
 export const withMessages = <A, E>(exit: Exit.Exit<A, E>, select: "defects" | "all"): Exit.Exit<A, E> => {

@@ -273,7 +273,6 @@ const transactionalBody = Effect.fnUntraced(function*<E, R, R2>(
   const { call, run, subject } = yield* requireFrame(name)
   if (call === undefined) return yield* Effect.die(new Error(`the activity "${name}" must be yielded, not its execute`))
   const path = ["step", name, yield* Activity.CurrentAttempt] as const
-  const isDeclared = Schema.is(schemas.errorSchema as Schema.Top)
   const produce = Effect.matchCauseEffect(execute, {
     onFailure: (cause) => Effect.fail({ cause }),
     onSuccess: (value) => Effect.orDie(Exits.encodeExit(subject, schemas, Exit.succeed(value)))
@@ -286,7 +285,7 @@ const transactionalBody = Effect.fnUntraced(function*<E, R, R2>(
     }
     const cause = Cause.fromReasons(
       outcome.failure.cause.reasons.map((reason) =>
-        reason._tag === "Fail" && !isDeclared(reason.error) ? Cause.makeDieReason(reason.error) : reason
+        reason._tag === "Fail" && !Exits.isDeclared(schemas, reason.error) ? Cause.makeDieReason(reason.error) : reason
       )
     )
     // A `Blockage` is a temporary obstacle, such as a full queue. The step waits and runs again instead of failing.

@@ -8,6 +8,7 @@ import * as Effect from "effect/Effect"
 import type * as Exit from "effect/Exit"
 import { PersistedQueueError, PersistedQueueFactory } from "effect/persistence/PersistedQueue"
 import * as Schema from "effect/Schema"
+import * as SchemaIssue from "effect/SchemaIssue"
 import { DURABLE_QUEUE_PREFIX } from "../../base/platform/effectInternals.ts"
 import { retryUntilSuccess } from "../../base/runtime/backgroundLoop.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
@@ -15,6 +16,7 @@ import { decodeStored } from "../activities/activities.ts"
 import { type Frame, noteStart, withFrame } from "../run/runState.ts"
 import * as Exits from "../storage/exits.ts"
 import { formatAddress } from "../storage/layout.ts"
+import { describeCodecFailure, encodeValue } from "../storage/values.ts"
 
 const OFFER_SCHEMAS = { successSchema: Schema.String, errorSchema: PersistedQueueError }
 
@@ -57,8 +59,16 @@ export const recordOffers = (
         ...queue,
         offer: (value, settings) =>
           withFrame((frame) => {
-            const offer = queue.offer(value, settings)
-            if (frame === undefined) return offer
+            if (frame === undefined) return queue.offer(value, settings)
+            const subject = { address: frame.run.address, name: `the offer to "${options.name}"` }
+            // The failure is stored, and Effect's own error, or an exception in the schema, could quote a redacted value.
+            const offer = queue.offer(value, settings).pipe(
+              Effect.tapDefect(() => Effect.orDie(encodeValue(subject, options.schema, value))),
+              Effect.catchTag("SchemaError", (error) => {
+                const message = `${subject.name}: ${describeCodecFailure(options.schema, value, error)}`
+                return Effect.fail(new Schema.SchemaError(new SchemaIssue.InvalidValue({ message })))
+              })
+            )
             if (options.name.startsWith(DURABLE_QUEUE_PREFIX)) noteStart(frame, `offer/${options.name}/${settings?.id}`)
             if (frame.call !== undefined) return offer
             const checked = Effect.catchTag(offer, "SchemaError", Effect.die) as Effect.Effect<string, never>

@@ -86,8 +86,12 @@ export interface ExitSchemas {
   readonly errorSchema: Schema.Constraint
 }
 
-export const hasDeclaredError = ({ errorSchema }: ExitSchemas, cause: Cause.Cause<unknown>): boolean =>
-  cause.reasons.some((reason) => reason._tag === "Fail" && Schema.is(errorSchema as Schema.Top)(reason.error))
+/** An exception in a check counts as a mismatch, because its message could quote a redacted value. */
+export const isDeclared = ({ errorSchema }: ExitSchemas, error: unknown): boolean =>
+  tryOr(() => Schema.is(errorSchema as Schema.Top)(error), false)
+
+export const hasDeclaredError = (schemas: ExitSchemas, cause: Cause.Cause<unknown>): boolean =>
+  cause.reasons.some((reason) => reason._tag === "Fail" && isDeclared(schemas, reason.error))
 
 /** Adds the redaction mask to an exit. Each exit has its own, because a step's schemas are known only while it runs. */
 export const withMask = ({ errorSchema, successSchema }: ExitSchemas, exit: StoredExit): StoredExit => ({

@@ -61,7 +61,7 @@ const codecOf = memoize((schema: Schema.Constraint) => {
   return { encoded: Schema.encodeUnknownEffect(json), decoded: Schema.decodeUnknownEffect(json) }
 })
 
-const describeCodecFailure = (schema: Schema.Constraint, value: unknown, error: unknown): string => {
+export const describeCodecFailure = (schema: Schema.Constraint, value: unknown, error: unknown): string => {
   if (isStackOverflow(error)) return TOO_DEEP
   if (isUnreadableSecretError(error)) return UNREADABLE_SECRET
   if (Schema.isSchemaError(error)) return inField(describeRejection(schema as Schema.Top, value, error))
