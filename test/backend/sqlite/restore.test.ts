@@ -68,6 +68,20 @@ describe("SqliteBackend with a database that is restored while it is open", () =
       assert.strictEqual(backend.timeline.epoch, 1)
     }))
 
+  for (const [size, key] of [["smaller", "k"], ["larger", "another key"]] as const) {
+    it.live(`a SQLite backend notices a restore after which a ${size} commit has reached exactly its version`, () =>
+      Effect.gen(function*() {
+        const [filename, saved] = [freshFile(), freshFile()]
+        const backend = yield* open(filename)
+        yield* copy(filename, saved)
+        const lost = yield* write(backend, put("key", "lost"))
+        assert.deepStrictEqual(yield* withBackend(saved, (other) => write(other, put(key, ""))), lost)
+        yield* copy(saved, filename)
+        assert.isUndefined(yield* retrying(read(backend, "key")))
+        assert.strictEqual(backend.timeline.epoch, 1)
+      }))
+  }
+
   it.live("an idle SQLite backend notices a restore in place", () =>
     Effect.gen(function*() {
       const filename = freshFile()

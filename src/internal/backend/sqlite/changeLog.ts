@@ -82,7 +82,8 @@ export class ChangeLog {
       changes.push({ keys: decoded.keys, ranges: decoded.ranges, since: rowSince, version: rowVersion })
       covered = rowVersion
     }
-    const isComplete = covered === version
+    // After a restore, rows of another history can follow `afterId` although the version is the same.
+    const isComplete = covered === version && changes.length === rows.length
     return {
       lastId: rows.at(-1)?.[0] ?? afterId,
       changes: isComplete ? changes : [{ ...ALL_KEYS, since, version }],
