@@ -1,17 +1,23 @@
 /** Rare orders of pending commits, readers, watches and the commits of other processes. */
-import { assert, describe, it } from "@effect/vitest"
+import { assert, beforeEach, describe, it } from "@effect/vitest"
 import { Effect, Fiber } from "effect"
 import type { Backend, BackendError } from "effect-dgen"
+import { vi } from "vitest"
 import { BaseStoreBusy } from "../../../src/internal/backend/embedded/sharedStore.ts"
 import { REMOVALS_KEY, toPrefix, usedKey } from "../../../src/internal/backend/shared/directory.ts"
 import { backendError } from "../../../src/internal/backend/shared/errors.ts"
 import { between, bytes, clear, commit, get, outcome, point, put, range, text } from "../../support/driver.ts"
-import { itFrozen } from "../../support/frozenTime.ts"
 import { add, append, clearRange } from "../../support/mapStore.ts"
 import { untilTrue } from "../../support/until.ts"
 import { MANY_ROWS, SharedFile } from "./sharedFile.ts"
 
 type Operation = Effect.Effect<unknown, BackendError.BackendError>
+
+// The store rechecks watches in slices of real time, and treats a file as contended for some real time.
+beforeEach(() => {
+  const now = vi.spyOn(performance, "now").mockReturnValue(0)
+  return () => now.mockRestore()
+})
 
 const run = Effect.runSync
 
@@ -145,12 +151,12 @@ describe("a pending commit", () => {
     assert.deepStrictEqual([start(commit(versioned, []))(), start(commit(empty, []))()], ["waiting", "waiting"])
   })
 
-  itFrozen("does not leave a reader of its versionstamp waiting when it fails", function*() {
+  it("does not leave a reader of its versionstamp waiting when it fails", () => {
     for (const isRejected of [false, true]) {
       const file = new SharedFile()
       file.commitExternally(put("a", "1"))
       update(file, "a", append("log"))
-      const read = yield* Effect.forkChild(range(file.begin(), "l", "m"), { startImmediately: true })
+      const read = Effect.runFork(range(file.begin(), "l", "m"))
       assert.isUndefined(read.pollUnsafe())
       file.commitExternally(put("a", "2"))
       if (isRejected) file.flush()

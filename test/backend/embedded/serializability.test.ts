@@ -10,11 +10,13 @@ import { makeRandom, seed } from "../../support/seed.ts"
 import { byTier } from "../../support/tier.ts"
 import { MANY_ROWS, SharedFile } from "./sharedFile.ts"
 
+/** Returns the number of transactions that have committed writes. */
 const runHistory = (random: SeededRandom, initial: Rows) => {
   const draw = randomOperations(random, "abcde")
   const file = new SharedFile(initial)
   /** The rows after each durable commit. */
   const states = [initial]
+  let commits = 0
   const unfired = new Set<{ readonly key: string; readonly value: string | undefined }>()
   const paused: Array<() => void> = []
   const pause = Effect.callback<void>((resume) => void paused.push(() => resume(Effect.void)))
@@ -43,6 +45,7 @@ const runHistory = (random: SeededRandom, initial: Rows) => {
     assert.isTrue(candidates.some((rows) => checks.every((holds) => holds(rows))), "the reads fit no state")
     if (mutations.length === 0) return
     states.push(applyAll(states.at(-1)!, mutations, text(stamp)))
+    commits++
     watched.value = states.at(-1)!.get(key)
   }, (run, driver) => Effect.ensuring(Effect.ignore(run), Effect.sync(() => driver.close())))
 
@@ -60,11 +63,13 @@ const runHistory = (random: SeededRandom, initial: Rows) => {
   for (const fiber of fibers) Effect.runSync(fiber.pollUnsafe() ?? Exit.die("a transaction never ends"))
   file.store.pollExternal()
   for (const { key, value } of unfired) assert.strictEqual(file.rows.get(key), value, "a watch has missed a change")
+  return commits
 }
 
-for (const [size, rows, count] of [["small", new Map(), 150], ["large", MANY_ROWS, 40]] as const) {
+for (const [size, rows, count] of [["small", new Map(), 75], ["large", MANY_ROWS, 25]] as const) {
   itFrozen(`transactions on a shared file with ${size} ranges are serializable (seed ${seed})`, function*() {
-    const streams = Array(byTier({ quick: count, full: 20 * count })).keys()
-    yield* Effect.forEach(streams, (stream) => Effect.sync(() => runHistory(makeRandom(stream), rows)))
+    const streams = Array(byTier({ quick: count, full: 40 * count })).keys()
+    const commits = yield* Effect.forEach(streams, (stream) => Effect.sync(() => runHistory(makeRandom(stream), rows)))
+    assert.isAbove(commits.filter(Boolean).length, commits.length / 2, "most histories must contain a commit")
   })
 }
