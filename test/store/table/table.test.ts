@@ -13,6 +13,8 @@ import type { Attempt } from "../../../src/internal/store/transaction/attempt/at
 import { CHUNK_BYTES, chunkKey } from "../../../src/internal/store/transaction/chunks.ts"
 import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { TABLES } from "../../../src/internal/tools/admin/check/catalog.ts"
+import { overtake } from "../../support/commits.ts"
+import { backgroundStep, race } from "../../support/races.ts"
 
 const Shop = Table.space(Table.Library, "shop", [Key.string("name")], "A shop")
 const Prices = Table.make(Shop, "price", {
@@ -87,6 +89,48 @@ describe("typed tables", () => {
     assert.deepStrictEqual((yield* prices.range(tx)).map(({ value }) => value), [10])
   })
 
+  test("a value that is cleared or removed leaves no chunk, and takes none of its neighbour's", function*(tx) {
+    const images = Images.in(tx.prefix, ["a"])
+    for (const id of [1, 2, 3]) images.set(tx, [id], new Uint8Array(2 * CHUNK_BYTES))
+    images.clear(tx, [1])
+    images.remove(tx, (yield* images.read(tx, [3]))!)
+    assert.deepStrictEqual(yield* Effect.forEach([1, 2, 3], (id) => images.has(tx, [id])), [false, true, false])
+    images.set(tx, [3], new Uint8Array(1))
+    const lengths = (options: Table.RangeOptions<readonly [number]>) =>
+      Effect.map(images.range(tx, options), (rows) => rows.map(({ value }) => value?.length))
+    assert.deepStrictEqual(yield* lengths({ reverse: true }), [1, 2 * CHUNK_BYTES])
+    assert.deepStrictEqual(yield* lengths({ limit: 1 }), [2 * CHUNK_BYTES])
+  })
+
+  test("each kind of bound selects exactly its rows", function*(tx) {
+    const prices = Prices.in(tx.prefix, ["a"])
+    for (const [price, item] of ["a", "b", "c"].entries()) prices.set(tx, [item, 1], price)
+    tx.set(prices.prefix, Uint8Array.of(1))
+    const b = ["b", 1] as const
+    const bounds = [{ within: b }, { from: b }, { after: b }, { before: b }, { begin: prices.pack(b) }, {
+      end: prices.pack(b)
+    }]
+    const found = yield* Effect.forEach(bounds, (bound) => prices.range(tx, bound))
+    assert.deepStrictEqual(found.map((rows) => rows.map(({ value }) => value)), [[1], [1, 2], [2], [0], [1, 2], [0]])
+    prices.clear(tx, ["b"])
+    assert.deepStrictEqual(yield* Effect.forEach(["a", "b", "c"], (item) => prices.has(tx, [item])), [
+      true,
+      false,
+      true
+    ])
+  })
+
+  it("a value of another format, length or type counts as damaged", () => {
+    const codec = Value.fields({ at: Value.Time, count: Value.counter }, { format: 1, isValid: ({ at }) => at !== 0 })
+    const decode = (stored: unknown) => codec.decode(Value.schema(Schema.Unknown).encode(stored))
+    const count = Value.counter.encode(7)
+    assert.deepStrictEqual(decode([1, 5, count]), { at: 5, count: 7 })
+    for (const stored of [null, [2, 5, count], [1, 5, count, 0], [1, 5, null], [1, 5, count.slice(1)]]) {
+      assert.isUndefined(decode(stored))
+    }
+    for (const at of [0, "5", 9e15]) assert.isUndefined(decode([1, at, count]))
+  })
+
   test("a space lists each instance once, even if one name is a byte prefix of another", function*(tx) {
     const names = ["a", "a\0", "b"]
     for (const name of names) for (const size of [1, 2]) Prices.in(tx.prefix, [name]).set(tx, ["hat", size], 1)
@@ -108,3 +152,32 @@ describe("typed tables", () => {
     }))
   })
 })
+
+const Seats = Table.make(Shop, "seat", { key: [Key.integer("id")], value: Value.bytes, about: "" })
+
+type Lookup = (rows: Table.Rows<readonly [number], Uint8Array>, tx: Attempt) => Effect.Effect<unknown>
+
+const LOOKUPS: Record<string, Lookup> = {
+  "read": (rows, tx) => rows.read(tx, [1]),
+  "get": (rows, tx) => rows.get(tx, [1]),
+  "has": (rows, tx) => rows.has(tx, [1]),
+  "range": (rows, tx) => Effect.map(rows.range(tx, { limit: 1 }), ([row]) => row),
+  "a reverse range": (rows, tx) => Effect.map(rows.range(tx, { reverse: true }), ([row]) => row),
+  "page": (rows, tx) => Effect.map(rows.page(tx, { limit: 1, snapshot: false }), ({ items }) => items[0])
+}
+
+for (const [name, lookup] of Object.entries(LOOKUPS)) {
+  race(`two transactions do not both create a row that ${name} has not found`, function*() {
+    for (const table of [Seats, Images]) {
+      const create = backgroundStep((tx) => {
+        const rows = table.in(tx.prefix, ["a"])
+        return Effect.map(lookup(rows, tx), (found) => {
+          rows.set(tx, [1], Uint8Array.of(1))
+          return !found
+        })
+      })
+      assert.deepStrictEqual(yield* overtake(create, create), [false, true])
+    }
+    yield* backgroundStep((tx) => Effect.sync(() => Shop.clear(tx, [])))
+  })
+}
