@@ -3,8 +3,9 @@ import { assert } from "@effect/vitest"
 import { Duration, Effect, Exit, Fiber, Schedule, Scope } from "effect"
 import { Admin, DgenPersistence, Tenant } from "effect-dgen"
 import { PersistedQueue } from "effect/persistence"
+import { JobRows } from "../../../src/internal/jobs/storage/row.ts"
 import { clearing, controlledProcess, overtake } from "../../support/commits.ts"
-import { race } from "../../support/races.ts"
+import { backgroundStep, race } from "../../support/races.ts"
 import { counts, open, scenario } from "./support.ts"
 
 const retrySchedule = Schedule.spaced(1)
@@ -92,4 +93,17 @@ race("an element that is too large is a defect only for a DurableQueue, which wo
     (name) => Effect.exit(store.offer({ name, id: "large", element: "x".repeat(4_000_001), isCustomId: true }))
   )
   assert.deepStrictEqual(exits.map(Exit.hasDies), [false, true])
+})
+
+race("a cleanup leaves a damaged element as it is, and removes the others", function*() {
+  const { next, queue } = yield* open()
+  yield* Effect.all([offer, next, queue.offer("intact"), next])
+  const replaceRow = (value: Uint8Array) =>
+    backgroundStep((tx) => {
+      const key = JobRows.in(tx.prefix, [["PersistedQueue", "mails"]]).pack(["invoice"])
+      return Effect.tap(tx.get(key), Effect.sync(() => tx.set(key, value)))
+    })
+  const intact = yield* replaceRow(Uint8Array.of(0xc1))
+  yield* Effect.andThen(cleanUp, replaceRow(intact!))
+  assert.strictEqual((yield* counts).finished, 1)
 })

@@ -5,9 +5,14 @@ import { Backend, SqliteBackend } from "effect-dgen"
 import nodeFs, * as fs from "node:fs"
 import { syncBuiltinESMExports } from "node:module"
 import * as path from "node:path"
+import { DatabaseSync } from "node:sqlite"
 import { crc32 } from "node:zlib"
 import { vi } from "vitest"
+import { make } from "../../../src/internal/backend/memory/memory.ts"
 import { Checkpointer } from "../../../src/internal/backend/sqlite/checkpointer.ts"
+import { CheckpointPolicy } from "../../../src/internal/backend/sqlite/checkpointPolicy.ts"
+import { SqliteFile } from "../../../src/internal/backend/sqlite/database.ts"
+import { SqliteStore } from "../../../src/internal/backend/sqlite/store.ts"
 import { commit, get, outcome, put, withDriver, write } from "../../support/driver.ts"
 import { skipUnless } from "../../support/skipUnless.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
@@ -185,6 +190,57 @@ describe("SqliteBackend WAL syncs", () => {
         })
       )
     }))
+
+  for (const state of ["pending", "unsynced"]) {
+    it.live(`a store does not close with a commit that is ${state} when its checkpointer has stopped`, () =>
+      Effect.gen(function*() {
+        const sqlite = new SqliteStore(SqliteFile.open(databasePath(state)))
+        yield* Effect.addFinalizer(() => Effect.sync(() => sqlite.close()))
+        const backend = yield* make(sqlite.store)
+        let isDrained = false
+        yield* withHeldSyncs(Effect.fnUntraced(function*(syncs) {
+          const stop = vi.spyOn(CheckpointPolicy.prototype, "stopThread").mockImplementationOnce(() => {})
+          sqlite.onDrained(() => isDrained = true)
+          const writer = yield* Effect.forkChild(write(backend, put("a", "1")), { startImmediately: true })
+          if (state === "unsynced") yield* syncs.awaitStarted(1)
+          const [onStopped] = stop.mock.calls[0]!
+          onStopped()
+          assert.isFalse(isDrained)
+          syncs.resumeAll()
+          yield* Effect.andThen(Fiber.join(writer), untilTrue(() => isDrained))
+        }))
+      }))
+  }
+
+  it.live("the first commit has an unknown result if the WAL's directory cannot be synced", () =>
+    withBackend(databasePath("directory"), (backend) =>
+      withHeldSyncs(Effect.fnUntraced(function*(syncs) {
+        const fail = (_: number, done: Done) => done(Object.assign(new Error("i/o error"), { code: "EIO" }))
+        vi.spyOn(nodeFs, "fsync").mockImplementation(fail as typeof nodeFs.fsync)
+        syncBuiltinESMExports()
+        syncs.resumeAll()
+        assert.strictEqual(yield* outcome(write(backend, put("a", "1"))), "CommitUnknown")
+      }))))
+
+  for (const [checkpoint, expected] of [["succeeds", "success"], ["is blocked", "Corrupt"], ["fails", "Corrupt"]]) {
+    it.live(`a commit whose WAL is deleted during the sync ends with ${expected} if its checkpoint ${checkpoint}`, () => {
+      const filename = databasePath(`checkpoint ${checkpoint}`)
+      return withBackend(filename, (backend) =>
+        withHeldSyncs(Effect.fnUntraced(function*(syncs) {
+          const reader = new DatabaseSync(filename, { readOnly: true })
+          yield* Effect.addFinalizer(() => Effect.sync(() => reader.close()))
+          if (checkpoint === "is blocked") reader.exec("BEGIN; SELECT * FROM kv")
+          const writer = yield* Effect.forkChild(outcome(write(backend, put("a", "1"))))
+          yield* syncs.awaitStarted(1)
+          fs.rmSync(`${filename}-wal`)
+          if (checkpoint === "fails") {
+            vi.spyOn(DatabaseSync.prototype, "prepare").mockImplementation(() => assert.fail())
+          }
+          syncs.resumeAll()
+          assert.strictEqual(yield* Fiber.join(writer), expected)
+        }, Effect.scoped)))
+    })
+  }
 
   it.live("a failed sync fails its commits with CommitUnknown, and all later operations until the file is reopened", () =>
     Effect.gen(function*() {

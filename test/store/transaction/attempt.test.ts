@@ -1,6 +1,6 @@
 /** What one attempt reads of its own writes, undoes at a rollback, and refuses to commit. */
 import { assert, describe } from "@effect/vitest"
-import { Effect, Exit } from "effect"
+import { Effect, Exit, Fiber } from "effect"
 import { Backend, Tenant, Transaction, Tuple } from "effect-dgen"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import type { Attempt } from "../../../src/internal/store/transaction/attempt/attempt.ts"
@@ -174,3 +174,14 @@ for (const canLoseReplies of [false, true]) {
     assert.deepStrictEqual(ran, [...names])
   })
 }
+
+race("an attempt without a commit marker ends with its commit, if its caller has been interrupted", function*() {
+  const { hold, run } = yield* controlledProcess
+  const held = yield* hold("paid")
+  let ends = 0
+  const payer = yield* Effect.forkChild(
+    run(transact(Effect.andThen(pay, onAttempt((tx) => tx.onEnd.push(() => ends++)))))
+  )
+  yield* Effect.all([held.reached, Fiber.interrupt(payer), held.release, Effect.sleep(10)])
+  assert.strictEqual(ends, 1)
+})

@@ -1,8 +1,10 @@
 /** A commit without a reply is neither repeated nor reported as failed, whatever else its transaction meets. */
 import { assert } from "@effect/vitest"
-import { Effect, Fiber, Logger, type Scope } from "effect"
+import { Clock, Effect, Fiber, Logger, type Scope } from "effect"
 import { Backend, Tenant, Transaction, Tuple } from "effect-dgen"
 import type { StoreTimeline } from "../../../src/internal/backend/shared/timeline.ts"
+import { addEventLoop, getScheduler } from "../../../src/internal/base/scheduling/scheduler.ts"
+import { getStoreLoad, StoreSlot } from "../../../src/internal/store/overload/storeLoad.ts"
 import { processesPrefix } from "../../../src/internal/store/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import type { Attempt } from "../../../src/internal/store/transaction/attempt/attempt.ts"
@@ -175,4 +177,43 @@ test("a transaction that gives up in doubt tells those who must look for its wri
 test("a layer stops if its tenant is removed before it has a commit marker", function*(late) {
   yield* late.backend.directory.remove(["unknown"])
   assert.include((yield* Effect.flip(pay)).message, "Its tenant layer has stopped")
+})
+
+test(
+  "a commit in doubt is fenced, however many transactions have waited for the fence of an earlier one",
+  function*(late) {
+    const delays = [100, 1_000]
+    const { run } = yield* processOn(
+      interceptCommits(
+        late.backend,
+        ({ mutations }, commit) => mutations[0]!.op === "clear" ? Effect.delay(commit, delays.shift() ?? 0) : commit
+      )
+    )
+    const giveUp = Effect.flip(run(pay))
+    deliverAt(late, "paid", "late", "full", "late", "full")
+    yield* Effect.andThen(giveUp, Effect.all([giveUp, Effect.delay(run(check), 10)], { concurrency: 2 }))
+    assert.deepStrictEqual([yield* run(deposits), yield* Effect.andThen(late.arrive, deposits)], [0, 0])
+  }
+)
+
+test("a transaction in doubt does not wait for another slot, where an outage would hide its doubt", function*(late) {
+  // Only a clock with an event loop has slots.
+  const clock = yield* Clock.Clock
+  const [now, schedule] = [() => clock.currentTimeMillisUnsafe(), (task: () => void) => setImmediate(task)]
+  addEventLoop({ clock, nowMillis: now, computeMillis: now, schedule, scheduleAfterDelay: schedule })
+  const load = getStoreLoad(getScheduler(clock)!, late.backend)
+  const [conflict, outage] = [yield* Effect.flip(failWith("Conflict")), yield* Effect.flip(failWith("Unavailable"))]
+  const others: Array<StoreSlot> = []
+  deliverAt(late, "paid", "late")
+  const payer = yield* Effect.forkChild(outcome(backgroundStep((tx) => {
+    for (const workClass of ["request", "retry"] as const) {
+      while (!load.pools[workClass].hasWaiters) others.push(new StoreSlot(load, late, workClass))
+    }
+    if ([2, 3].includes(tx.attemptNumber)) tx.fail(conflict.reason)
+    return deposit
+  })))
+  yield* Effect.sleep("40 seconds")
+  load.recordError(outage)
+  for (const slot of others) slot.release()
+  assert.deepStrictEqual([yield* Fiber.join(payer), yield* Effect.andThen(late.arrive, deposits)], ["success", 1])
 })

@@ -1,7 +1,7 @@
 /** The part of `transactWith` that runs in the process. A simulated client gives answers that a server rarely does. */
 import { assert, it } from "@effect/vitest"
-import { Effect, Latch } from "effect"
-import { Transaction, Tuple } from "effect-dgen"
+import { Effect, Latch, Layer } from "effect"
+import { MemoryBackend, Tenant, Transaction, Tuple } from "effect-dgen"
 import { internalsByBackend } from "../../../src/internal/backend/postgres/userTransaction/internals.ts"
 import type { StoreTimeline } from "../../../src/internal/backend/shared/timeline.ts"
 import { toHex } from "../../../src/internal/base/encoding/bytes.ts"
@@ -177,3 +177,13 @@ race("a SqlClient for another kind of database is refused", function*() {
   const error = yield* Effect.flip(checkClient(tenant, sqlite as never, "activitySql", "an activity"))
   assert.include(error.message, "the SqlClient is not for PostgreSQL")
 })
+
+// Only the system's clock is checked, so this test runs in real time.
+it.live("a call waits for a running check of the clock, and then uses the store's time", () =>
+  Effect.gen(function*() {
+    const measure = Effect.sync((): void => void (clockCheck.offsetMillis = 86_400_000))
+    const clockCheck = { offsetMillis: 0, confirm: () => measure }
+    const before = yield* Tenant.transact(Transaction.currentTimeMillis)
+    Object.assign((yield* CurrentTenant).backend, { clockCheck })
+    assert.isBelow((yield* call(Transaction.currentTimeMillis, {})).result as number, before)
+  }).pipe(Effect.provide(Layer.provide(Tenant.layer(["clock"]), MemoryBackend.layer))))
