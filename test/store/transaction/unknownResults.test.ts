@@ -207,7 +207,7 @@ test("a transaction in doubt does not wait for another slot, where an outage wou
   deliverAt(late, "paid", "late")
   const payer = yield* Effect.forkChild(outcome(backgroundStep((tx) => {
     for (const workClass of ["request", "retry"] as const) {
-      while (!load.pools[workClass].hasWaiters) others.push(new StoreSlot(load, late, workClass))
+      while (!load.pools[workClass].hasWaiters) others.push(new StoreSlot(load, {}, workClass))
     }
     if ([2, 3].includes(tx.attemptNumber)) tx.fail(conflict.reason)
     return deposit
