@@ -71,6 +71,15 @@ describe.each(Object.entries(READS))("a transaction that reads a %s", (_, read) 
     })
   }
 
+  it("cannot commit what it has derived from a pending commit whose flush has failed", () => {
+    const file = new SharedFile()
+    update(file, "a", put("b100", "lost"))
+    const writer = file.begin()
+    run(read(writer))
+    file.failFlush()
+    assert.strictEqual(start(commit(writer, [put("copy", "lost")]))(), "TransactionTooOld")
+  })
+
   it("never sees a large clear that follows its snapshot", () => {
     const file = new SharedFile(MANY_ROWS)
     const reader = file.begin()
