@@ -139,5 +139,14 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
     seeds: [3],
     features: ["jobs"],
     problem: /was not charged, because/
+  },
+  {
+    name: "the idempotency key of a dead letter still counts as queued",
+    file: "server/core/deadLetters/attempts.ts",
+    text: "server.keys.onRemove(tx, message)",
+    replacement: "",
+    seeds: [21, 58, 285],
+    features: ["idempotency keys"],
+    problem: /is listed as queued/
   }
 ]
