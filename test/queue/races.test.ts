@@ -1,7 +1,7 @@
 /** Tests concurrent changes of a queue and its dead letters, and the boundaries of their pages. */
 import { assert } from "@effect/vitest"
 import { Effect } from "effect"
-import { DgenQueue, Tenant } from "effect-dgen"
+import { Admin, DgenQueue, Tenant } from "effect-dgen"
 import * as DeadLetters from "../../src/internal/queue/deadLetters.ts"
 import { queueKeys } from "../../src/internal/queue/layout.ts"
 import { address, begin, makeShelf, operate, otherVersion, queued, settle } from "../server/shelf.ts"
@@ -28,6 +28,12 @@ for (const [rival, expected] of [["requeue", ["b"]], ["removeDeadLetter", undefi
 race("a dead letter that arrives during the removal of the last one is counted", function*() {
   yield* overtake(transact(DgenQueue.removeDeadLetter(queue, yield* bury("a"))), bury("b"))
   assert.strictEqual(yield* transact(DgenQueue.deadLetterCount(queue)), 1)
+})
+
+race("an idle hosted server with a dead letter is listed as stuck", function*() {
+  yield* Effect.all([put("crash"), host({ deadLetterThreshold: 1 })])
+  const { items } = yield* transact(Admin.servers.list({ stuck: true }))
+  assert.deepStrictEqual(items.map(({ stuck }) => stuck), [["deadLetters"]])
 })
 
 race("requeueAll ends although it leaves a dead call", function*() {

@@ -1,6 +1,7 @@
 /** Tests running servers whose store goes back to an earlier state, as after a restore or a failover. */
 import { assert } from "@effect/vitest"
-import { Effect } from "effect"
+import { Effect, Schedule } from "effect"
+import { controlledProcess } from "../support/commits.ts"
 import { backUp, race } from "../support/races.ts"
 import { makeBlockingHandler, startLockServer } from "./core/locks/lockServer.ts"
 import { startDesk } from "./desk.ts"
@@ -46,3 +47,13 @@ for (const consume of [true, false]) {
     assert.isUndefined(yield* server.state)
   })
 }
+
+race("a lock that expires while the store fails does not make its message a dead letter", function*() {
+  const { restore } = yield* Effect.scoped(
+    Effect.flatMap(host(), (server) => Effect.andThen(begin(server.call("Work", "a")), backUp))
+  )
+  const other = yield* Effect.andThen(restore, controlledProcess)
+  const failure = yield* other.fail("DiskFull", "header")
+  yield* Effect.andThen(other.run(host({ deadLetterThreshold: 1, restart: Schedule.spaced(100) })), failure.reached)
+  assert.deepStrictEqual(yield* Effect.delay(texts, 3_000), ["a"])
+})

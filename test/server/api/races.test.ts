@@ -1,12 +1,15 @@
 /** Tests starts, kills, terminations and an operator's changes that another process overtakes. */
 import { assert } from "@effect/vitest"
 import { Effect, Fiber, Layer } from "effect"
-import { Admin, Tenant, Tuple } from "effect-dgen"
+import { Admin, DgenServer, Tenant, Tuple } from "effect-dgen"
 import { markWaiting } from "../../../src/internal/server/core/client/replyDelivery.ts"
+import { recordLoadFailure } from "../../../src/internal/server/storage/loadFailure.ts"
 import { INSTANCE_ID_BYTES } from "../../../src/internal/store/table/limits.ts"
+import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { clearing, controlledProcess, overtake } from "../../support/commits.ts"
 import { assertConsistent, backgroundStep, race } from "../../support/races.ts"
 import { Desk, operate, queued, startDesk } from "../desk.ts"
+import { Feed } from "../extensions/projections/feed.ts"
 import { address, begin, makeShelf, settle } from "../shelf.ts"
 import { scan, serverKeys } from "../support.ts"
 import { rowsContaining } from "./tickets.ts"
@@ -132,4 +135,46 @@ race("a purge also erases a server that gets a message after the purge has passe
   const rival = transact(Shelf.castLaterTx("Put", "b", { tuid: ["shelf", 1], delay: "1 day" }))
   yield* overtake(Shelf.purge({ prefix: address.tuid }), rival)
   assert.deepStrictEqual(yield* scan(["shelf", 1]), [])
+})
+
+/** Creates the server with an inline call, which writes neither its queue nor a waiting marker. */
+const create = Effect.scoped(Effect.flatMap(host(), (server) => server.call("Ask", "a")))
+
+race("a server that is created during a kill is counted as deleted", function*() {
+  yield* Effect.all([Effect.scoped(host()), overtake(kill, create), assertConsistent])
+})
+
+race("a server that is created during both transactions of a kill is counted as deleted", function*() {
+  const { commitFirst, finish } = yield* Effect.andThen(Effect.scoped(host()), beginContendedKill)
+  yield* Effect.all([create, commitFirst, create, finish, assertConsistent])
+})
+
+race("a purge erases a server whose kill has stopped after the first of two transactions", function*() {
+  const { commitFirst, finish } = yield* Effect.andThen(create, beginContendedKill)
+  yield* Effect.andThen(commitFirst, Shelf.purge({ prefix: address.tuid }))
+  assert.deepStrictEqual(yield* leftovers, [])
+  yield* finish
+})
+
+race("a termination leaves no row of a timer, of ended subscriptions or of another process's failed load", function*() {
+  const server = yield* host()
+  yield* Effect.andThen(server.call("Ask", "a"), server.castLater("Put", "b", { delay: "1 day" }))
+  yield* transact(Shelf.endSubscriptionsTx(address))
+  const target = { keys: yield* serverKeys(address.tuid, "Shelf"), tenant: yield* CurrentTenant }
+  yield* recordLoadFailure(target, { error: new Error("a bug in the migration") })
+  yield* Effect.andThen(server.priorityCast("Close"), settle)
+  assert.deepStrictEqual(yield* leftovers, [])
+})
+
+race("a projection learns of a kill in two transactions, although the server has no events", function*() {
+  const deleted: Array<unknown> = []
+  const onDelete = ({ tuid }: { readonly tuid: unknown }) => Effect.sync(() => deleted.push(tuid))
+  const behaviour = Feed.behaviour({ init: Effect.succeed(0), handlers: { Note: () => DgenServer.noReply(1) } })
+  yield* Layer.build(Layer.merge(Feed.layerHost(behaviour), Feed.layerProjection("p", () => Effect.void, { onDelete })))
+  const other = yield* controlledProcess
+  const feed = yield* other.run(Feed.client(address))
+  yield* Effect.andThen(feed.cast("Note"), settle)
+  for (let count = 0; count < 16; count++) yield* other.fail("Conflict", clearing("shelf"))
+  yield* Effect.andThen(feed.kill, Effect.sleep("1 second"))
+  assert.deepStrictEqual(deleted, [address.tuid])
 })

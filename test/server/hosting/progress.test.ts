@@ -3,20 +3,32 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Exit, Fiber, Schema, Scope, Stream } from "effect"
 import { Admin, DgenServer, Tenant, Tuple } from "effect-dgen"
 import { hash, SHARD_COUNT } from "../../../src/internal/queue/readyIndex.ts"
+import type { Behaviour } from "../../../src/internal/server/definition/model.ts"
+import { fireDueAlarms } from "../../../src/internal/server/hosting/dueTimers.ts"
 import { Members } from "../../../src/internal/server/hosting/membership.ts"
+import { Alarms } from "../../../src/internal/server/storage/alarmIndex.ts"
+import { ServerKeys } from "../../../src/internal/server/storage/layout.ts"
 import { INSTANCE_ID_BYTES } from "../../../src/internal/store/table/limits.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
-import { controlledProcess } from "../../support/commits.ts"
-import { race } from "../../support/races.ts"
+import { controlledProcess, overtake } from "../../support/commits.ts"
+import { backgroundStep, race } from "../../support/races.ts"
 import { pushRaw } from "../../support/rawQueue.ts"
 import { address, begin, makeShelf, operate, settle } from "../shelf.ts"
 import { inTenant, interceptedTenant, otherTenantLayer, overwrite } from "../support.ts"
 
 const { transact } = Tenant
-const { client, host, put, queue, Shelf, texts } = makeShelf()
+const { behaviour, client, host, put, queue, Shelf, texts } = makeShelf()
 
 const shelfAt = (number: number) => Shelf.client({ tuid: [number] })
 const statesOf = (numbers: ReadonlyArray<number>) => transact(Shelf.statesTx(numbers.map((number) => [number])))
+
+/** Fires the server's alarm before its timer is due, as a host does whose clock has just been set back. */
+const fireAlarmEarly = backgroundStep(Effect.fnUntraced(function*(tx) {
+  const { definition } = behaviour as unknown as Behaviour
+  const { indexes } = new ServerKeys(tx.prefix, address.tuid, definition).ref
+  const alarms = yield* Alarms.of(indexes).range(tx, { limit: 1 })
+  yield* fireDueAlarms(definition, indexes, [alarms[0]!.rawKey])
+}))
 
 describe("the store is consistent after every commit, so that another host could continue,", () => {
   type Server = Effect.Success<ReturnType<typeof host>>
@@ -34,6 +46,9 @@ describe("the store is consistent after every commit, so that another host could
     "a timer fires during a lock": (
       server
     ) => [server.cast("Hold", "a"), server.castLater("Put", "last", { delay: 500 })],
+    "an alarm fires early during a lock": (
+      server
+    ) => [server.cast("Hold", "a"), server.castLater("Put", "last", { delay: 500 }), settle, fireAlarmEarly],
     "a server with an idempotency record terminates": (server) => [
       server.castAll([["Put", "a", { idempotencyKey: "a" }], ["Close"], ["Put", "last", { idempotencyKey: "last" }]])
     ]
@@ -117,6 +132,11 @@ describe("a host's timers", () => {
       assert.notInclude(yield* statesOf(servers), undefined)
     })
   }
+
+  race("a timer fires although the clock was set back after a host had found its alarm due", function*() {
+    yield* Effect.all([transact(Shelf.castLaterTx("Put", "a", { ...address, delay: 500 })), fireAlarmEarly, host()])
+    assert.deepStrictEqual(yield* Effect.delay(texts, 500), ["a"])
+  })
 
   race("a timer that is due during a pause fires when the tenant resumes", function*() {
     yield* Effect.all([host(), transact(Admin.tenants.pause()), settle, transact(remind(1, 10)), settle])
@@ -215,4 +235,35 @@ race("a host keeps its slots when the servers in its run queue move to a host th
   yield* transact(Effect.forEach(servers, (number) => Shelf.castTx("Put", "a", { tuid: [number] })))
   yield* inTenant(yield* otherTenantLayer)(host())
   assert.notInclude(yield* Effect.delay(statesOf(servers), 2_000), undefined)
+})
+
+describe("servers that move between hosts", () => {
+  const servers = Array.from({ length: 12 }, (_, number) => number)
+  const castToAll = (tag: "Put" | "Hold", text: string) =>
+    transact(Effect.forEach(servers, (number) => Shelf.castTx(tag, text, { tuid: [number] })))
+  const assertAllHave = (expected: ReadonlyArray<string>) =>
+    Effect.map(statesOf(servers), (states) => assert.deepStrictEqual(states, servers.map(() => expected)))
+
+  race("a server gets a lock permit although those that waited before it have moved", function*() {
+    yield* Effect.all([host({ maxLocked: 1 }), castToAll("Hold", "a"), settle])
+    yield* inTenant(yield* otherTenantLayer)(host())
+    yield* Effect.delay(assertAllHave(["a"]), servers.length * 1_000 + 100)
+  })
+
+  race("a host handles the messages of servers that return from a host that could not handle them", function*() {
+    const fixed = makeShelf()
+    fixed.control.isFixed = true
+    const server = yield* fixed.host({ maxActions: 1 })
+    yield* Effect.all([castToAll("Put", "a"), settle, server.call("Ship"), castToAll("Put", "crash")])
+    yield* Effect.scoped(Effect.andThen(inTenant(yield* otherTenantLayer)(host()), Effect.sleep(1_500)))
+    yield* Effect.delay(assertAllHave(["a", "crash"]), 100)
+  })
+})
+
+race("a batch that conflicts after the tenant was paused leaves its messages until the tenant resumes", function*() {
+  yield* put("a")
+  yield* overtake(host(), Effect.all([transact(Admin.tenants.pause()), put("b"), settle]), "header")
+  assert.isUndefined(yield* texts)
+  yield* transact(Admin.tenants.resume())
+  assert.deepStrictEqual(yield* texts, ["a", "b"])
 })

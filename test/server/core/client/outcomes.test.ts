@@ -1,12 +1,13 @@
 /** Tests that what a caller is told agrees with what happened to its message, in rare orders of events. */
 import { assert } from "@effect/vitest"
-import { Effect, Exit, Layer, Schema } from "effect"
+import { Effect, Exit, Layer, Schedule, Schema } from "effect"
 import { Backend, DgenServer, Tenant } from "effect-dgen"
-import { controlledProcess, failWith, interceptCommits } from "../../../support/commits.ts"
+import { controlledProcess, failWith, interceptCommits, overtake } from "../../../support/commits.ts"
 import { race } from "../../../support/races.ts"
 import { startDesk } from "../../desk.ts"
 import { address, begin, makeShelf, settle } from "../../shelf.ts"
-import { defectOf, inTenant, otherTenantLayer, scan } from "../../support.ts"
+import { HOUR, makeReminders } from "../../storage/timers/reminders.ts"
+import { defectOf, inTenant, interceptedTenant, otherTenantLayer, scan } from "../../support.ts"
 
 const { behaviour, client, host, Shelf, texts } = makeShelf()
 
@@ -92,4 +93,28 @@ race("a call that times out during its own enqueue leaves no waiting marker", fu
   const call = yield* begin((yield* other.run(client)).call("Ask", "late", { timeout: 100 }))
   yield* Effect.all([call.outcome, Effect.sleep(1_000), held.release, Effect.sleep(1_000)])
   assert.notInclude((yield* scan(address.tuid)).map(([table]) => table), "wait")
+})
+
+race("a call whose locked handler will be retried is not told that a termination has killed it", function*() {
+  const { client, control, host } = makeShelf()
+  const call = yield* begin((yield* client).call("Work", "crash"))
+  const server = yield* host({ deadLetterThreshold: 2, restart: Schedule.spaced("1 second") })
+  yield* Effect.delay(server.priorityCast("Close"), 1_100)
+  control.isFixed = true
+  assert.strictEqual(yield* call.outcome, "crash")
+})
+
+race("a call that times out while its handler defers the reply leaves no waiting marker", function*() {
+  const call = yield* begin((yield* client).call("Wait", { timeout: 500 }))
+  yield* Effect.andThen(overtake(host(), Effect.andThen(call.outcome, Effect.sleep(1_000)), "header"), settle)
+  assert.notInclude((yield* scan(address.tuid)).map(([table]) => table), "wait")
+})
+
+race("a queued call is answered although timers become due during every commit of its server", function*() {
+  const reminders = makeReminders({ hosted: false })
+  const server = yield* Effect.andThen(Effect.scoped(reminders.run), reminders.client)
+  for (let delay = 0; delay < 800; delay += 20) yield* server.castLater("Tick", { delay })
+  const call = yield* begin(server.call("Postpone", { id: "a", delay: HOUR }, { timeout: 700 }))
+  yield* inTenant(yield* interceptedTenant({ after: () => Effect.sleep(40) }))(reminders.run)
+  assert.notStrictEqual<unknown>(yield* call.outcome, "CallTimeout")
 })

@@ -1,9 +1,10 @@
 /** Tests processes whose knowledge of a server's lock is out of date. */
 import { assert } from "@effect/vitest"
 import { Effect, Fiber, Layer, Schema } from "effect"
-import { Admin, DgenServer, Tenant } from "effect-dgen"
-import { controlledProcess } from "../../../support/commits.ts"
+import { Admin, DgenServer, Tenant, Transaction } from "effect-dgen"
+import { controlledProcess, overtake } from "../../../support/commits.ts"
 import { race } from "../../../support/races.ts"
+import { withClockOffset } from "../../../support/setClock.ts"
 import { makeBlockingHandler, startLockServer } from "../locks/lockServer.ts"
 
 const TUID = ["LockServer"]
@@ -107,4 +108,22 @@ race("a consumer fires a timer that is set while another process holds the lock"
   assert.strictEqual(yield* Effect.delay(owner.queueLength, 50), 1)
   yield* go
   assert.deepStrictEqual((yield* Effect.delay(owner.state, 50))?.log, ["lock a", "done a", "b"])
+})
+
+race("a consumer does not break the lock of its own inline call when the clock jumps ahead", function*() {
+  const [{ begun, go, locked, runs }, offset] = [yield* makeBlockingHandler, { aheadMillis: 0 }]
+  const server = yield* withClockOffset(offset, startLockServer(locked, { lockTimeout: "1 second" }))
+  yield* Effect.all([Effect.sleep(10), Effect.forkChild(server.call("Work", { item: "a" })), begun])
+  offset.aheadMillis = 2_000
+  yield* Effect.all([server.cast("Note", { item: "b" }), Effect.sleep(500), go, server.call("Log")])
+  assert.deepStrictEqual(runs, ["a 1"])
+})
+
+race("a transaction that has found no lock runs again if the server is locked before its commit", function*() {
+  const { begun, go, locked } = yield* makeBlockingHandler
+  const server = yield* startLockServer(locked)
+  const read = Tenant.transact(Effect.tap(Admin.servers.lock("LockServer", TUID), Transaction.add(["reads"], 1)))
+  const [lock] = yield* overtake(read, Effect.andThen(server.cast("WorkCast", { item: "a" }), begun))
+  yield* go
+  assert.strictEqual(lock._tag, "Some")
 })
