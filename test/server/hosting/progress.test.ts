@@ -250,6 +250,18 @@ describe("servers that move between hosts", () => {
     yield* Effect.delay(assertAllHave(["a"]), servers.length * 1_000 + 100)
   })
 
+  race("all servers run if some move during a turn that finds no lock permit", function*() {
+    const first = yield* controlledProcess
+    yield* begin((yield* first.run(host({ maxLocked: 1 }))).call("Work", "a"))
+    // The casts commit after the new host's scan, and notify only the first host.
+    const held = yield* first.hold("local")
+    yield* begin(first.run(castToAll("Hold", "local")))
+    yield* first.whileAsleep(Effect.all([host(), Effect.sleep(400), held.release, settle]))
+    // The servers that have moved start at once, so no further one starts until the first host has a permit again.
+    assert.deepStrictEqual(yield* Effect.delay(statesOf(servers), 50), yield* Effect.delay(statesOf(servers), 300))
+    yield* Effect.delay(assertAllHave(["local"]), servers.length * 1_000 + 1_100)
+  })
+
   race("a host handles the messages of servers that return from a host that could not handle them", function*() {
     const fixed = makeShelf()
     fixed.control.isFixed = true

@@ -366,6 +366,8 @@ export class Host implements LocalHost {
       case "Idle":
         return this.#suspend(activation, batch.dueMillis)
       case "NoLockPermit":
+        // A server that has moved during its turn must not wait here, because it would wake no successor.
+        if (!this.#mayRun(activation)) break
         activation.status = "suspended"
         return this.#hostServices.lockLimit.addWaiter(activation, () => this.#enqueue(activation))
       case "Processed":
