@@ -1,9 +1,10 @@
 /** Tests that a damaged row, and what its removal leaves behind, neither loses, repeats nor strands another job. */
 import { assert, describe } from "@effect/vitest"
-import { Clock, Effect, Option } from "effect"
-import { Tenant } from "effect-dgen"
+import { Clock, Effect, Option, Schema } from "effect"
+import { DgenQueue, DgenServer, Jobs, Tenant } from "effect-dgen"
 import { packValue, unpackValue } from "../../src/internal/base/encoding/codec.ts"
 import { genericJobScope, getJobKeys } from "../../src/internal/jobs/definition/model.ts"
+import { Parents } from "../../src/internal/jobs/storage/parents.ts"
 import { eraseJob } from "../../src/internal/jobs/storage/removal.ts"
 import { controlledProcess, overtake } from "../support/commits.ts"
 import { backgroundStep } from "../support/races.ts"
@@ -98,6 +99,31 @@ describe("the removal of a damaged job", () => {
     yield* transact(Effect.andThen(work.finish(parent, "diagnosis"), work.remove("parent")))
     yield* Effect.andThen(damage("child"), backgroundStep((tx) => eraseJob(genericJobScope(tx, "work"), "child")))
     assert.isEmpty((yield* typeRows).filter(({ value }) => Buffer.from(value).includes("diagnosis")))
+  })
+
+  class Inbox extends DgenServer.Service<Inbox>()("Inbox", {
+    hosted: true,
+    state: Schema.Null,
+    messages: { Ended: DgenServer.cast({ payload: Jobs.Ended(Schema.String) }) }
+  }) {}
+
+  for (const state of ["pending", "finished"]) {
+    memoryTest(`the recipient of its end gets one message in all if it was ${state}`, function*() {
+      const address = { tuid: ["ada"] }
+      yield* transact(work.add("a", "", { onEnd: Inbox.continuation("Ended", address) }))
+      if (state === "finished") yield* transact(work.finish((yield* acceptNow(work))!))
+      yield* damageAndRemove("a")
+      assert.strictEqual(yield* transact(DgenQueue.length(Inbox.queue(address))), 1)
+    })
+  }
+
+  memoryTest("a new job with its id does not start when its parent ends", function*() {
+    const [parent] = yield* Effect.all([start("parent"), start("other"), transact(work.add("a", "", { dependsOn }))])
+    yield* backgroundStep((tx) =>
+      Effect.sync(() => tx.set(Parents.in(tx.prefix, ["work"]).pack(["a", 0]), Uint8Array.of(1)))
+    )
+    yield* transact(Effect.andThen(work.remove("a"), work.add("a", "", { dependsOn: { job: work, id: "other" } })))
+    assert.isEmpty(yield* Effect.andThen(transact(work.finish(parent)), claimableIds))
   })
 
   memoryTest("a new job with its id does not start at its due time", function*() {

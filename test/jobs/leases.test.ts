@@ -1,12 +1,14 @@
 /** Tests that a live owner keeps its lease until its outcome is stored, so that its job does not run twice. */
 import { assert, describe } from "@effect/vitest"
-import { Effect } from "effect"
+import { Clock, Duration, Effect, Latch } from "effect"
 import { Admin, Backend, BackendError, type Jobs, Tenant, type Transaction } from "effect-dgen"
+import { makeClock } from "../../src/internal/base/time/clock.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { clearing, type CommitHook, controlledProcess, failWith, interceptCommits } from "../support/commits.ts"
 import { backUp, race } from "../support/races.ts"
+import { withClockOffset } from "../support/setClock.ts"
 import { acceptAll, addJobs, makeWork, NO_KEY, Runs } from "./queues.ts"
-import { acceptNow, openLayer } from "./support.ts"
+import { acceptNow, inOtherProcess, openLayer } from "./support.ts"
 
 const { transact } = Tenant
 const work = makeWork({ leaseTimeout: "1 second" })
@@ -15,6 +17,11 @@ const start = (id: string) => Effect.map(Effect.andThen(add(id), acceptNow(work)
 
 const processWith = (hook: CommitHook) =>
   Effect.updateService(controlledProcess, Backend.Backend, (backend) => interceptCommits(backend, hook))
+
+const withSlowCommits = Effect.updateService(
+  Backend.Backend,
+  (backend) => interceptCommits(backend, (_, commit) => Effect.delay(commit, 10))
+)
 
 const tooLarge = Effect.fail(
   new BackendError.BackendError({ reason: new BackendError.TransactionTooLarge({ message: "" }) })
@@ -43,6 +50,44 @@ describe("renewals", () => {
     yield* Effect.andThen(add("a"), runs.startWorker(work, 1))
     yield* Effect.replicateEffect(Effect.delay(Effect.andThen(start("b"), transact(work.remove("b"))), 200), 10)
     assert.deepStrictEqual([runs.starts.length, runs.running("a")], [1, 1])
+  })
+
+  race("a worker renews its lease after each of several stalls that outlast it", function*() {
+    const [clock, runs] = [yield* Clock.Clock, new Runs(() => "1 hour")]
+    let stalledNanos = 0n
+    // The timers that are due during a stall fire together at its end.
+    const resumed = Latch.makeUnsafe()
+    const sleep = (duration: Duration.Duration) =>
+      Effect.raceFirst(clock.sleep(duration), Duration.toSeconds(duration) < 5 ? resumed.await : Effect.never)
+    const stalling = makeClock(
+      () => clock.currentTimeMillisUnsafe(),
+      () => clock.monotonicTimeNanosUnsafe() + stalledNanos,
+      sleep
+    )
+    yield* add("a")
+    yield* Effect.provideService(withSlowCommits(runs.startWorker(work, 1)), Clock.Clock, stalling)
+    const stall = Effect.sync(() => stalledNanos += 5_000_000_000n)
+    yield* Effect.replicateEffect(Effect.all([Effect.sleep(100), stall, resumed.release, Effect.sleep(400)]), 2)
+    assert.deepStrictEqual([runs.starts.length, runs.running("a")], [1, 1])
+  })
+
+  race("a worker keeps a lease that is already older than a shortened timeout", function*() {
+    const [long, runs] = [makeWork({ leaseTimeout: "1 hour" }), new Runs(() => "1 hour")]
+    yield* Effect.all([add("a"), withSlowCommits(runs.startWorker(long, 1)), Effect.sleep(5_000)])
+    yield* Effect.all([transact(long.setLeaseTimeout("1 second")), acceptNow(long), Effect.sleep(6_000)])
+    assert.deepStrictEqual([runs.starts.length, runs.running("a")], [1, 1])
+  })
+
+  race("a job keeps its only attempt if its lease runs out while the store refuses renewals", function*() {
+    let [isFull, runs] = [false, 0]
+    const process = yield* processWith((_, commit) => isFull ? failWith("DiskFull") : commit)
+    const once = makeWork({ leaseTimeout: "1 second", maxAttempts: 1 })
+    const worker = once.layerWorker(() => ++runs === 1 ? Effect.never : Effect.void)
+    yield* Effect.all([add("a"), process.run(openLayer(worker)), Effect.sleep(10)])
+    isFull = true
+    yield* Effect.sleep(1_500)
+    isFull = false
+    assert.strictEqual(yield* Effect.delay(transact(work.getState("a")), 1_000), "finished")
   })
 
   race("a late renewal leaves the lease of the job's next owner, which can therefore expire", function*() {
@@ -80,6 +125,29 @@ describe("the rescuer", () => {
     yield* Effect.sleep(2_200)
     isFull = false
     yield* Effect.delay(transact(work.finish(job)), 950)
+  })
+
+  race("it gives an owner time to learn of a shortened timeout", function*() {
+    const job = yield* Effect.andThen(transact(work.setLeaseTimeout("1 hour")), start("a"))
+    yield* Effect.delay(transact(work.setLeaseTimeout("1 second")), 5_000)
+    yield* Effect.delay(transact(work.finish(job)), 2_000)
+  })
+
+  race("it expires a lease that was taken just as it was about to stop for lack of work", function*() {
+    const reads = Latch.makeUnsafe(true)
+    const hook: CommitHook = ({ mutations }, commit) => mutations.length === 0 ? reads.whenOpen(commit) : commit
+    const backend = interceptCommits(yield* Backend.Backend, hook, { includesReadOnly: true })
+    const process = yield* Effect.provideService(controlledProcess, Backend.Backend, backend)
+    yield* Effect.all([process.run(work.accept({ timeout: 10 })), reads.close, Effect.sleep(300)])
+    yield* Effect.all([process.run(start("a")), reads.open, Effect.sleep(2_000)])
+    assert.strictEqual(yield* transact(work.getState("a")), "pending")
+  })
+
+  race("it expires a lease in runUntilIdle, although an earlier process had a fast clock", function*() {
+    const invoke = inOtherProcess(Effect.provide(Tenant.runUntilIdle(), work.layerWorker(() => Effect.void)))
+    yield* Effect.andThen(inOtherProcess(start("a")), withClockOffset({ aheadMillis: 3_600_000 }, invoke))
+    yield* Effect.all([invoke, Effect.sleep(1_100), invoke])
+    assert.strictEqual(yield* transact(work.getState("a")), "finished")
   })
 
   race("it gets past a job whose expiry the store always refuses", function*() {
@@ -168,4 +236,24 @@ describe("outcomes", () => {
       assert.strictEqual(yield* Effect.delay(transact(work.getState("a")), 200), state)
     })
   }
+})
+
+race("a prefetched job that is removed neither starts nor keeps its slot", function*() {
+  const ids = yield* addJobs(work, NO_KEY, 30)
+  const elsewhere = Effect.provideContext(yield* Effect.context<Tenant.Tenant>())
+  const started: Array<number> = []
+  let removed: number | undefined
+  const worker = work.layerWorker(
+    Effect.fnUntraced(function*({ id }) {
+      started.push(Number(id))
+      const next = Number(id) + 1
+      if (removed !== undefined || (yield* elsewhere(transact(work.getState(next)))) !== "running") return
+      removed = next
+      yield* Effect.andThen(elsewhere(transact(work.remove(next))), Effect.sleep(5))
+    }),
+    { concurrency: 1 }
+  )
+  yield* withSlowCommits(inOtherProcess(Effect.provide(Effect.sleep(1_000), worker)))
+  assert.isDefined(removed)
+  assert.deepStrictEqual(started, ids.filter((id) => id !== removed))
 })

@@ -1,6 +1,6 @@
 /** Tests claims, cleaners and workers that another process overtakes. */
 import { assert, describe } from "@effect/vitest"
-import { Clock, Effect, Latch } from "effect"
+import { Clock, Duration, Effect, Latch } from "effect"
 import { Backend, Tenant, Transaction } from "effect-dgen"
 import { getModel } from "../../src/internal/jobs/definition/model.ts"
 import { cleanKeys, type KeyWork } from "../../src/internal/jobs/maintenance/keyCleaner.ts"
@@ -182,12 +182,22 @@ describe("leases", () => {
     Effect.andThen(transact(Effect.forEach(ids, (id) => work.remove(id))), add(...ids))
   const takeOver = Effect.andThen(replace("a"), acceptNow(work))
 
+  /** The data of a job with an additional first run, whose handler ends only after the next run has started. */
+  const LINGERS = "lingers"
+
   /** Starts a process whose handlers never end. */
   const startWorker = Effect.gen(function*() {
     const process = yield* controlledProcess
     const runs: Array<{ readonly id: unknown; readonly signal: AbortSignal; readonly overlaps: boolean }> = []
     const running = () => runs.filter(({ signal }) => !signal.aborted).map(({ id }) => id)
-    yield* process.run(openLayer(work.layerWorker(({ id }, { signal }) => {
+    yield* process.run(openLayer(work.layerWorker((job, { signal }) => {
+      const { data, id } = job
+      if (data === LINGERS) {
+        return Effect.andThen(
+          transact(Effect.andThen(work.resubmit(id, { data: "" }), work.finish(job))),
+          Effect.sleep(5)
+        )
+      }
       runs.push({ id, signal, overlaps: running().includes(id) })
       return Effect.never
     }, { concurrency: 5, shutdownGrace: 0 })))
@@ -219,15 +229,26 @@ describe("leases", () => {
     assert.isTrue(yield* worker.whileAsleep(Effect.map(Effect.sleep(3_000), () => worker.runs[0]!.signal.aborted)))
   })
 
-  race("a worker that claims a job again aborts its earlier handler first", function*() {
-    // The worker checks its leases in a transaction without writes, which must not end before the claim.
-    const checks = Latch.makeUnsafe(true)
-    const hook: CommitHook = ({ mutations }, commit) => mutations.length === 0 ? checks.whenOpen(commit) : commit
-    const backend = interceptCommits(yield* Backend.Backend, hook, { includesReadOnly: true })
-    const worker = yield* Effect.andThen(add("a"), Effect.provideService(startWorker, Backend.Backend, backend))
-    yield* worker.whileAsleep(Effect.all([add("b"), Effect.sleep(10), replace("a"), checks.close]))
-    yield* Effect.all([Effect.sleep(100), checks.open, untilTrue(() => worker.runs.length === 3)])
-    assert.isFalse(worker.runs.some(({ overlaps }) => overlaps))
+  for (const [run, data] of [["second", ""], ["third", LINGERS]] as const) {
+    race(`a worker that claims a job for a ${run} run aborts its earlier handler first`, function*() {
+      // The worker checks its leases in a transaction without writes, which must not end before the claim.
+      const checks = Latch.makeUnsafe(true)
+      const hook: CommitHook = ({ mutations }, commit) => mutations.length === 0 ? checks.whenOpen(commit) : commit
+      const backend = interceptCommits(yield* Backend.Backend, hook, { includesReadOnly: true })
+      yield* transact(work.add("a", data))
+      const worker = yield* Effect.provideService(startWorker, Backend.Backend, backend)
+      yield* worker.whileAsleep(Effect.all([add("b"), Effect.sleep(10), replace("a"), checks.close]))
+      yield* Effect.all([Effect.sleep(100), checks.open, untilTrue(() => worker.runs.length === 3)])
+      assert.isFalse(worker.runs.some(({ overlaps }) => overlaps))
+    })
+  }
+
+  race("a handler is aborted when its worker cannot renew the lease, and stalls again and again", function*() {
+    const clock = yield* Clock.Clock
+    const sleep = (duration: Duration.Duration) => clock.sleep(Duration.sum(duration, Duration.millis(200)))
+    const late = { ...setClock(clock).offsetClock, sleep }
+    const worker = yield* Effect.andThen(add("a"), Effect.provideService(startWorker, Clock.Clock, late))
+    assert.isTrue(yield* worker.whileAsleep(Effect.map(Effect.sleep(3_000), () => worker.runs[0]!.signal.aborted)))
   })
 
   race("a handler does not start if another one has blocked the process for longer than the lease", function*() {

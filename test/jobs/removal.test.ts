@@ -1,14 +1,14 @@
 /** Tests that a removal deletes all of a job's data, and no job that must stay. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Schema } from "effect"
-import { Admin, Jobs, Tenant } from "effect-dgen"
+import { Admin, Backend, Jobs, Tenant } from "effect-dgen"
 import { getModel } from "../../src/internal/jobs/definition/model.ts"
 import { removeExpired } from "../../src/internal/jobs/maintenance/cleaner.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
-import { clearing, overtake } from "../support/commits.ts"
+import { clearing, interceptCommits, overtake } from "../support/commits.ts"
 import { race } from "../support/races.ts"
 import { withClockOffset } from "../support/setClock.ts"
-import { addJobs, makeWork, NO_KEY, typeRows } from "./queues.ts"
+import { addJobs, makeWork, NO_KEY, Runs, typeRows } from "./queues.ts"
 import { acceptNow, inOtherProcess } from "./support.ts"
 
 const { transact } = Tenant
@@ -32,6 +32,27 @@ describe("neither large data nor the copy of a parent's result remains of a job 
       assert.isEmpty((yield* typeRows).filter(({ value }) => Buffer.from(value).includes("diagnosis")))
     })
   }
+})
+
+race("no row names a concurrency key after the window of its last start", function*() {
+  const limited = makeWork({ retention: 0, leaseTimeout: 400, rateLimitPerConcurrencyKey: { limit: 5, window: 1_000 } })
+  yield* new Runs().startWorker(limited, 1)
+  yield* Effect.andThen(Effect.replicateEffect(Effect.delay(addJobs(limited, "ada"), 700), 4), Effect.sleep(5_000))
+  assert.isEmpty((yield* typeRows).filter(({ key }) => key.includes("ada")))
+})
+
+race("a process that only accepts jobs removes the expired ones of a type without a worker", function*() {
+  yield* inOtherProcess(Effect.andThen(transact(work.add("a", "")), finishNext()))
+  yield* Effect.andThen(acceptNow(Jobs.make("other", { data: Schema.String })), Effect.sleep("2 minutes"))
+  assert.isEmpty((yield* transact(work.list())).items)
+})
+
+race("a transaction can remove a job that it has added, on a store that predicts reads", function*() {
+  const backend = interceptCommits(yield* Backend.Backend, (_, commit) => commit)
+  const begin = Effect.map(backend.begin, (driver) => ({ ...driver, speculativeReads: { assume: () => true } }))
+  const addAndRemove = transact(Effect.andThen(work.add("a", ""), work.remove("a")))
+  yield* Effect.provideService(inOtherProcess(addAndRemove), Backend.Backend, { ...backend, begin })
+  assert.isUndefined(yield* acceptNow(work))
 })
 
 race("removeAll leaves a dependent of another type", function*() {

@@ -1,7 +1,8 @@
 /** Tests that a job which is resubmitted, requeued or replaced runs once more, with the right key and parents. */
 import { assert, describe } from "@effect/vitest"
-import { Clock, Effect } from "effect"
+import { Clock, Effect, Schedule } from "effect"
 import { Tenant } from "effect-dgen"
+import { overtake } from "../support/commits.ts"
 import { race } from "../support/races.ts"
 import { makeWork } from "./queues.ts"
 import { transactWithSlowReads } from "./slowReads.ts"
@@ -36,6 +37,20 @@ describe("a resubmit", () => {
     yield* Effect.all([add("parent"), add("child", "parent"), makeNext.finished, makeNext.finished])
     const parents = yield* transact(Effect.andThen(work.resubmit("child"), work.parents("child")))
     assert.deepStrictEqual(parents.map(({ state }) => state), ["finished"])
+  })
+
+  race("without data does not take the place of the current run's retry", function*() {
+    const retried = makeWork({ retry: Schedule.forever })
+    const job = yield* Effect.andThen(add("a"), next)
+    yield* transact(Effect.andThen(retried.resubmit("a"), retried.fail(job, "failed")))
+    assert.deepInclude(yield* acceptNow(retried), { idempotencyKey: job.idempotencyKey, isResubmitted: true })
+  })
+
+  race("by two concurrent adds in a transaction queues an ended job once", function*() {
+    yield* Effect.all([add("parent"), add("a", "parent"), makeNext.finished, makeNext.dead])
+    const resubmit = (data: string) => work.add("a", data, { ifExists: "resubmit" })
+    yield* transactWithSlowReads(Effect.forEach(["first", "second"], resubmit, { concurrency: 2 }))
+    assert.deepInclude(yield* transact(work.counts), { pending: 1, dead: 0 })
   })
 
   race("without data is not lost if the last attempt of the current run fails", function*() {
@@ -75,6 +90,13 @@ describe("a dead dependent", () => {
     assert.strictEqual((yield* Effect.andThen(transact(work.finish(running)), next)).id, "child")
   })
 
+  race("it runs if its last parent finishes during its requeue", function*() {
+    const [, running] = yield* Effect.all([add("a"), next, add("b"), add("child", "a", "b"), makeNext.dead])
+    yield* Effect.andThen(transact(work.requeue("b")), makeNext.finished)
+    yield* overtake(transact(work.requeue("child")), transact(work.finish(running)))
+    assert.strictEqual((yield* acceptNow(work))?.id, "child")
+  })
+
   race("if it is resubmitted for later, it waits for a requeued parent that is itself waiting", function*() {
     yield* Effect.all([add("a"), add("b", "a"), add("c", "b"), makeNext.dead])
     yield* transact(work.resubmit("c", { scheduledAt: (yield* Clock.currentTimeMillis) + 100 }))
@@ -82,6 +104,14 @@ describe("a dead dependent", () => {
     assert.isUndefined(yield* Effect.delay(acceptNow(work), 100))
     yield* Effect.andThen(transact(work.finish(first)), makeNext.finished)
     assert.strictEqual((yield* acceptNow(work))?.id, "c")
+  })
+
+  race("if it is resubmitted for later, it ignores a waiting job that has taken a finished parent's id", function*() {
+    yield* Effect.all([add("a"), add("b"), add("child", "a", "b"), makeNext.finished, makeNext.dead])
+    yield* transact(work.resubmit("child", { scheduledAt: (yield* Clock.currentTimeMillis) + 100 }))
+    yield* Effect.all([add("grandchild", "child"), transact(work.requeue("b")), next])
+    yield* Effect.all([transact(work.remove("a")), add("a", "b"), Effect.sleep(100), acceptNow(work)])
+    assert.strictEqual(yield* transact(work.getState("child")), "pending")
   })
 
   race("if it gets a dependent between two resubmits, that one learns when it is dead again", function*() {

@@ -105,6 +105,36 @@ describe("an occurrence", () => {
     assert.strictEqual(yield* countPending, 0)
   })
 
+  memoryTest("it gets its job if it precedes the next occurrence of the replaced expression", function*() {
+    yield* Effect.all([Effect.flatten(start()), start({ cron: "0,45 * * * * *" }), sleepUntil(minute(0.75))])
+    assert.strictEqual(yield* countPending, 1)
+  })
+
+  memoryTest(
+    "it gets its job after a short outage that ends a time without occurrences longer than catchUpWindow",
+    function*() {
+      const rare = start({ cron: "6,7 * * * *", catchUpWindow: "5 minutes" })
+      const stop = yield* rare
+      yield* Effect.all([sleepUntil(minute(5)), stop, sleepUntil(minute(6.5)), rare])
+      assert.strictEqual(yield* countPending, 1)
+    }
+  )
+
+  memoryTest("it gets no job if its replaced expression returns after more than catchUpWindow", function*() {
+    const original = start({ missed: "all", catchUpWindow: "5 minutes" })
+    yield* Effect.all([Effect.flatten(original), Effect.flatten(start({ cron: "30 * * * *" }))])
+    yield* Effect.andThen(sleepUntil(minute(10.5)), original)
+    assert.strictEqual(yield* countPending, 0)
+  })
+
+  memoryTest("runUntilIdle waits for its job if the first commit of the schedule is slow", function*() {
+    yield* Effect.andThen(Effect.flatten(start()), sleepUntil(minute(1.5)))
+    const process = yield* controlledProcess
+    yield* Effect.forkChild(Effect.delay((yield* process.hold("cron")).release, 100))
+    yield* process.run(Effect.andThen(start(), Tenant.runUntilIdle()))
+    assert.strictEqual((yield* transact(work.counts)).pending, 1)
+  })
+
   memoryTest("runUntilIdle adds its job although the timers of a frozen process have stood still", function*() {
     const clock = { aheadMillis: 0 }
     const process = yield* withClockOffset(clock, controlledProcess)

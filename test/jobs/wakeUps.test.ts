@@ -5,7 +5,7 @@ import { Backend, Jobs, Tenant } from "effect-dgen"
 import { controlledProcess, failWith, interceptCommits } from "../support/commits.ts"
 import { race } from "../support/races.ts"
 import { withClockOffset } from "../support/setClock.ts"
-import { addJobs, customers, makeWork, NO_KEY, Runs } from "./queues.ts"
+import { acceptAll, addJobs, customers, makeWork, NO_KEY, Runs } from "./queues.ts"
 import { acceptNow, openLayer } from "./support.ts"
 
 const { transact } = Tenant
@@ -16,6 +16,14 @@ describe("a job with a concurrency key", () => {
     const [removed, kept] = yield* addJobs(work, "key", 2, { delay: 100 })
     yield* Effect.andThen(transact(work.remove(removed!)), acceptNow(work))
     assert.strictEqual((yield* Effect.delay(acceptNow(work), 100))?.id, kept)
+  })
+
+  race("it starts although conflicts have made claims take the jobs of its key out of order", function*() {
+    const process = yield* Effect.andThen(addJobs(work, "key", 5), controlledProcess)
+    const claim = yield* process.hold("lease")
+    const loser = yield* Effect.forkChild(process.run(acceptAll(work)))
+    yield* Effect.all([claim.reached, acceptNow(work), claim.release])
+    assert.lengthOf(yield* Fiber.join(loser), 4)
   })
 
   race("it starts after a claim has queued it by giving up on its parent", function*() {
@@ -91,6 +99,25 @@ describe("a worker", () => {
       assert.strictEqual((yield* transact(work.counts)).finished, 2)
     })
   }
+
+  race("it runs a job that must run alone after such a job of another type has ended", function*() {
+    const types = ["a", "b"].map((name) => Jobs.make(name, { data: Schema.String, leaseTimeout: 500, maxAttempts: 2 }))
+    for (const type of types) yield* Effect.all([addJobs(type, NO_KEY), acceptNow(type), Effect.sleep(1_000)])
+    for (const type of types) yield* openLayer(type.layerWorker(() => Effect.sleep(100)))
+    yield* Effect.sleep(500)
+    for (const type of types) assert.strictEqual((yield* transact(type.counts)).finished, 1)
+  })
+
+  race("it starts a full batch at once, and no second one in the place of a job that is removed", function*() {
+    const [first] = yield* addJobs(work, NO_KEY, 4)
+    let batches = 0
+    const handler = () => Effect.andThen(Effect.sync(() => batches++), Effect.never)
+    yield* openLayer(work.layerBatchWorker(handler, { maxJobs: 2, maxWait: 100, concurrency: 1, shutdownGrace: 0 }))
+    yield* Effect.sleep(10)
+    assert.strictEqual(batches, 1)
+    yield* Effect.andThen(transact(work.remove(first!)), Effect.sleep(500))
+    assert.strictEqual(batches, 1)
+  })
 
   race("it runs a due job in runUntilIdle, although the timers of its frozen process have stood still", function*() {
     const clock = { aheadMillis: 0 }
