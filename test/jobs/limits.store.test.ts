@@ -277,7 +277,7 @@ jobsSuite("limits", ({ live }) => {
         retention: 0
       })
       const runs = new Runs(() => 100)
-      yield* Effect.replicateEffect(addJobs(work, "key", 100), 15)
+      yield* Effect.replicateEffect(Effect.suspend(() => addJobs(work, "key", 100)), 15)
       yield* runs.startWorker(work, 3)
       yield* Effect.sleep(window - 1_000)
       assert.lengthOf(runs.starts, limit)
