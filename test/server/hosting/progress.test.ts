@@ -1,8 +1,9 @@
 /** Tests that a hosted server's work is found and run at once, and never has to wait for a poll. */
 import { assert, describe } from "@effect/vitest"
-import { Effect, Exit, Fiber, Schema, Scope, Stream } from "effect"
+import { Effect, Exit, Fiber, Latch, Schema, Scope, Stream } from "effect"
 import { Admin, DgenServer, Tenant, Tuple } from "effect-dgen"
-import { hash, SHARD_COUNT } from "../../../src/internal/queue/readyIndex.ts"
+import { trimLog } from "../../../src/internal/queue/notificationLog.ts"
+import { getIndexKeys, hash, LOG_NAMES, SHARD_COUNT } from "../../../src/internal/queue/readyIndex.ts"
 import type { Behaviour } from "../../../src/internal/server/definition/model.ts"
 import { fireDueAlarms } from "../../../src/internal/server/hosting/dueTimers.ts"
 import { Members } from "../../../src/internal/server/hosting/membership.ts"
@@ -28,6 +29,15 @@ const fireAlarmEarly = backgroundStep(Effect.fnUntraced(function*(tx) {
   const { indexes } = new ServerKeys(tx.prefix, address.tuid, definition).ref
   const alarms = yield* Alarms.of(indexes).range(tx, { limit: 1 })
   yield* fireDueAlarms(definition, indexes, [alarms[0]!.rawKey])
+}))
+
+/** Discards the stored notifications, so that a host that has not read them must scan. */
+const trimNotifications = backgroundStep(Effect.fnUntraced(function*(tx) {
+  for (const name of LOG_NAMES) {
+    const log = getIndexKeys(tx.prefix, "Shelf").log(name)
+    const [last] = yield* tx.getRange(log, Uint8Array.of(...log, 0xff), { limit: 1, reverse: true })
+    if (last !== undefined) trimLog(tx, log, last.key)
+  }
 }))
 
 describe("the store is consistent after every commit, so that another host could continue,", () => {
@@ -260,6 +270,16 @@ describe("servers that move between hosts", () => {
     // The servers that have moved start at once, so no further one starts until the first host has a permit again.
     assert.deepStrictEqual(yield* Effect.delay(statesOf(servers), 50), yield* Effect.delay(statesOf(servers), 300))
     yield* Effect.delay(assertAllHave(["local"]), servers.length * 1_000 + 1_100)
+  })
+
+  race("a cast that overtakes the release of a lock runs, although the new host misses that release", function*() {
+    const mayCommit = yield* Latch.make(true)
+    const [first, second] = [yield* interceptedTenant({ before: () => mayCommit.await }), yield* controlledProcess]
+    yield* Effect.all([inTenant(first)(host()), castToAll("Hold", "a"), settle, second.run(host())])
+    // The locked handlers end while the first host cannot commit.
+    yield* Effect.all([Effect.sleep(850), mayCommit.close, Effect.sleep(100), castToAll("Put", "b"), settle])
+    yield* second.whileAsleep(Effect.all([mayCommit.open, settle, trimNotifications]))
+    yield* Effect.delay(assertAllHave(["a", "b"]), 500)
   })
 
   race("a host handles the messages of servers that return from a host that could not handle them", function*() {
