@@ -4,9 +4,10 @@ import { Effect } from "effect"
 import { Admin, DgenQueue, Tenant } from "effect-dgen"
 import * as DeadLetters from "../../src/internal/queue/deadLetters.ts"
 import { queueKeys } from "../../src/internal/queue/layout.ts"
+import * as Queue from "../../src/internal/queue/queue.ts"
 import { address, begin, makeShelf, operate, otherVersion, queued, settle } from "../server/shelf.ts"
 import { scan } from "../server/support.ts"
-import { overtake } from "../support/commits.ts"
+import { controlledProcess, overtake } from "../support/commits.ts"
 import { backgroundStep, race } from "../support/races.ts"
 
 const { transact } = Tenant
@@ -104,4 +105,28 @@ race("the undecodable message of a valid timer is kept for a version that can de
   yield* (yield* client).castLater("Put", "a", { id: "t", delay: 1 })
   yield* Effect.andThen(Effect.scoped(otherVersion({ undecodableGrace: 0 })), host())
   assert.deepStrictEqual(yield* texts, ["a"])
+})
+
+race("an undecodable message gets its grace period although the stored start of that period is corrupt", function*() {
+  yield* put("a")
+  yield* backgroundStep(Effect.fnUntraced(function*(tx) {
+    const [item] = yield* Queue.peek(tx, queueKeys(queue, tx.prefix), 1)
+    yield* Queue.updateHeader(tx, item!, () => ({ firstSeenMillis: NaN }))
+  }))
+  yield* Effect.scoped(otherVersion({ undecodableGrace: "1 minute", deadLetterThreshold: 1 }))
+  yield* host()
+  assert.deepStrictEqual(yield* texts, ["a"])
+})
+
+race("a cast does not overtake the slow commit of an earlier one", function*() {
+  const sender = yield* controlledProcess
+  const server = yield* sender.run(client)
+  const send = (text: string) => begin(server.cast("Put", text))
+  // "a" commits in its sender's fiber. "c" follows concurrent casts, so it commits in a background batch.
+  for (const [earlier, later] of [["a", "b"], ["c", "d"]] as const) {
+    const held = yield* sender.hold()
+    yield* Effect.all([send(earlier), held.reached, send(later), held.release, settle])
+  }
+  yield* host()
+  assert.deepStrictEqual(yield* texts, ["a", "b", "c", "d"])
 })

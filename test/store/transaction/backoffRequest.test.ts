@@ -41,7 +41,7 @@ const readRequest = withAttempt((tx) => Effect.map(tx.get(keyOf(tx, "backoff"), 
 
 /** What the other processes do to the transaction. */
 interface Script {
-  readonly access?: "read" | "write"
+  readonly accesses?: ReadonlyArray<"read" | "write">
   readonly conflicts?: number
   /** Their request during the last attempt that conflicts, given that attempt's version of the store. */
   readonly duringAttempt?: (version: bigint) => BackoffRequest
@@ -51,7 +51,7 @@ interface Script {
 }
 
 /** Returns the wait before each retry, the request that each retry has found, and the request that is left in the end. */
-const run = Effect.fnUntraced(function*({ access = "write", conflicts = 1, ...script }: Script) {
+const run = Effect.fnUntraced(function*({ accesses = ["write"], conflicts = 1, ...script }: Script) {
   const others = yield* Effect.context<Tenant.Tenant>()
   const interfere = (name: string, value: Uint8Array) => Effect.orDie(Effect.setContext(write(name, value), others))
   const ask = (request?: BackoffRequest) => request === undefined ? Effect.void : interfere("backoff", encode(request))
@@ -70,7 +70,7 @@ const run = Effect.fnUntraced(function*({ access = "write", conflicts = 1, ...sc
     found.push(yield* readRequest)
     // As with `callTx`, even the first attempt uses a reservation.
     tx.hasTransactionalCalls = true
-    tx.contendFor({ prefixString: "object", backoff: keyOf(tx, "backoff") }, access)
+    for (const access of accesses) tx.contendFor({ prefixString: "object", backoff: keyOf(tx, "backoff") }, access)
     tx.set(keyOf(tx, "copy"), (yield* tx.get(keyOf(tx, "row"))) ?? Uint8Array.of(0))
     if (starts.length <= conflicts) yield* interfere("row", Uint8Array.of(starts.length))
     if (starts.length === conflicts) yield* ask(script.duringAttempt?.(yield* tx.readVersion))
@@ -94,7 +94,7 @@ const SHORT_MILLIS = ATTEMPT_MILLIS / 4
 
 for (const access of ["write", "read"] as const) {
   test(`a starving transaction that ${access}s an object requests a backoff, and clears it when it commits`, function*() {
-    const { found, left, waits } = yield* run({ access })
+    const { found, left, waits } = yield* run({ accesses: [access] })
     assertIsOwn(found[0])
     assertWaits(waits, [SHORT_MILLIS])
     assert.isUndefined(left)
@@ -112,6 +112,13 @@ test("a transaction backs off once for an older request, for at most three secon
   assertWaits(waits, [3_000])
   assert.isUndefined(left)
 })
+
+for (const accesses of [["write", "read"], ["read", "write"]] as const) {
+  test(`a transaction that ${accesses[0]}s an object and then ${accesses[1]}s it backs off as a writer`, function*() {
+    yield* write("backoff", encode(OLDER))
+    assertWaits((yield* run({ accesses, conflicts: 0 })).waits, [BACKOFF_MILLIS])
+  })
+}
 
 test("a starving transaction replaces a younger request", function*() {
   const { found, waits } = yield* run({ duringAttempt: () => YOUNGER })
