@@ -117,6 +117,15 @@ test("a retry from a failed compensation runs only that compensation again", fun
   assert.deepStrictEqual(log, ["charge", "pack", "undo pack", "refund", "refund"])
 })
 
+test("under SuspendOnFailure, a retry does not go back to a timeout that the function has handled", function*() {
+  const log: Array<string> = []
+  const quote = Effect.orElseSucceed(Effect.timeout(step(log, "quote", Effect.never), 100), () => "list price")
+  const body = Effect.tap(inOrder(quote, step(log, "charge")), failOnce())
+  yield* startProcess(Flow.annotate(Workflow.SuspendOnFailure, true).toLayer(() => body))
+  yield* Effect.all([start(), untilStatus("stopped"), retry(), result])
+  assert.deepStrictEqual(log, ["quote", "charge"])
+})
+
 test("a retry does not repeat a named sleep that has ended before its step", function*() {
   yield* startFlow(inOrder(storedSleep("pause", 500), step([], "charge", failOnce())))
   assert.deepStrictEqual((yield* Effect.andThen(Effect.flip(result), retry())).repeated.map(({ name }) => name), [

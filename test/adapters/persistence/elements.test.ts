@@ -46,6 +46,14 @@ race("a slow taker keeps its element, and completes it after its layer has close
   assert.strictEqual((yield* counts).finished, 1)
 })
 
+race("runUntilIdle waits for the element that the only taker is processing", function*() {
+  const { hold, queue } = yield* open()
+  const { end } = yield* Effect.andThen(queue.offer("mail"), hold)
+  yield* Effect.forkChild(Effect.delay(end(Exit.void), "2 seconds"))
+  yield* Tenant.runUntilIdle()
+  assert.include(yield* counts, { running: 0, finished: 1 })
+})
+
 race("an element that was claimed for a taker that has left is released before the layer closes", function*() {
   const [{ next, queue }, other] = [yield* open(), yield* controlledProcess]
   yield* queue.offer("mail", { id: "invoice" })

@@ -362,6 +362,7 @@ describe("StateCodec", () => {
       "duplicate item id \"x\""
     )
     testRejection("a write rejects a state that is not an object", State, null, "", "object")
+    testRejection("a write rejects null in place of a record", State, { ...valid, record: null }, "record", "object")
     testRejection(
       "a write rejects a value that cannot be serialized",
       Schema.Struct({ any: Schema.Any }),
