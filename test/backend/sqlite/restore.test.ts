@@ -56,29 +56,32 @@ describe("SqliteBackend with a database that is restored while it is open", () =
       assert.strictEqual(readFromFile(filename, "key"), "later")
     }))
 
-  it.live("a SQLite backend notices a restore after which another process has passed its version", () =>
-    Effect.gen(function*() {
-      const [filename, saved] = [freshFile(), freshFile()]
-      const backend = yield* open(filename)
-      yield* copy(filename, saved)
-      yield* write(backend, put("key", "lost"))
-      yield* withBackend(saved, (other) => Effect.replicateEffect(write(other, put("other", "")), 3))
-      yield* copy(saved, filename)
-      assert.isUndefined(yield* retrying(read(backend, "key")))
-      assert.strictEqual(backend.timeline.epoch, 1)
-    }))
+  /** Restores a copy that has `commits` writes of `key` in place of the backend's only commit, which wrote "key". */
+  const restoreOtherHistory = Effect.fnUntraced(function*(key: string, commits: number) {
+    const [filename, saved] = [freshFile(), freshFile()]
+    const backend = yield* open(filename)
+    yield* copy(filename, saved)
+    const lost = yield* write(backend, put("key", "lost"))
+    const versions = yield* withBackend(saved, (other) => Effect.replicateEffect(write(other, put(key, "")), commits))
+    assert.deepStrictEqual(versions[0], lost)
+    yield* copy(saved, filename)
+    return backend
+  })
 
-  for (const [size, key] of [["smaller", "k"], ["larger", "another key"]] as const) {
-    it.live(`a SQLite backend notices a restore after which a ${size} commit has reached exactly its version`, () =>
+  for (const [progress, commits] of [["reached", 1], ["passed", 3]] as const) {
+    for (const [size, key] of [["smaller", "k"], ["larger", "another key"]] as const) {
+      it.live(`a SQLite backend notices a restore after which ${size} commits have ${progress} its version`, () =>
+        Effect.gen(function*() {
+          const backend = yield* restoreOtherHistory(key, commits)
+          assert.isUndefined(yield* retrying(read(backend, "key")))
+          assert.strictEqual(backend.timeline.epoch, 1)
+        }))
+    }
+
+    it.live(`a SQLite backend reads no lost value after commits of the same size have ${progress} its version`, () =>
       Effect.gen(function*() {
-        const [filename, saved] = [freshFile(), freshFile()]
-        const backend = yield* open(filename)
-        yield* copy(filename, saved)
-        const lost = yield* write(backend, put("key", "lost"))
-        assert.deepStrictEqual(yield* withBackend(saved, (other) => write(other, put(key, ""))), lost)
-        yield* copy(saved, filename)
+        const backend = yield* restoreOtherHistory("new", commits)
         assert.isUndefined(yield* retrying(read(backend, "key")))
-        assert.strictEqual(backend.timeline.epoch, 1)
       }))
   }
 

@@ -61,7 +61,7 @@ export class ChangeLog {
   /** Appends a row after the newest row, `lastId`, inside a write transaction. Returns the new row's id. */
   append(lastId: number, changes: LoggedChanges): number {
     const encoded = encode(changes)
-    const id = lastId + ROW_OVERHEAD_BYTES + encoded.length
+    const id = nextId(lastId, encoded)
     this.#insert.get(id, changes.since, changes.version, encoded)
     const startsInterval = Math.floor(id / TRIM_INTERVAL_BYTES) > Math.floor(lastId / TRIM_INTERVAL_BYTES)
     if (startsInterval) this.#trim.get(id - MAX_LOG_BYTES)
@@ -76,8 +76,10 @@ export class ChangeLog {
     const rows = this.#select.all(afterId) as unknown as Array<[number, number, number, unknown]>
     const changes: Array<LoggedChanges> = []
     let covered = since
-    for (const [, rowSince, rowVersion, encoded] of rows) {
-      const decoded = rowSince === covered ? decode(encoded) : undefined
+    for (const [index, [id, rowSince, rowVersion, encoded]] of rows.entries()) {
+      // After a restore, a row of another history can begin at the right version, but follow another row.
+      const isNext = isBytes(encoded) && id === nextId(rows[index - 1]?.[0] ?? afterId, encoded)
+      const decoded = isNext && rowSince === covered ? decode(encoded) : undefined
       if (decoded === undefined) break
       changes.push({ keys: decoded.keys, ranges: decoded.ranges, since: rowSince, version: rowVersion })
       covered = rowVersion
@@ -91,6 +93,8 @@ export class ChangeLog {
     }
   }
 }
+
+const nextId = (lastId: number, encoded: Uint8Array): number => lastId + ROW_OVERHEAD_BYTES + encoded.length
 
 const encode = (changes: ChangeSet): Buffer => {
   const strings = changes.ranges.length === 0
@@ -107,8 +111,7 @@ const encode = (changes: ChangeSet): Buffer => {
 const uint16 = (value: number): string => String.fromCharCode(value >> 8, value & 0xff)
 
 /** Decodes a row's changes. Returns `undefined` if they are corrupt. */
-const decode = (encoded: unknown): ChangeSet | undefined => {
-  if (!isBytes(encoded)) return undefined
+const decode = (encoded: Uint8Array): ChangeSet | undefined => {
   const text = Buffer.from(encoded.buffer, encoded.byteOffset, encoded.length).toString("latin1")
   const uint16At = (offset: number) => text.charCodeAt(offset) << 8 | text.charCodeAt(offset + 1)
   const keys: Array<string> = []

@@ -261,11 +261,10 @@ export class SqliteStore {
     this.#schemaVersion = schemaVersion
     if (version < this.#version) return this.#rewind(version)
     if (mayBeRestored && !this.#continuesHistory(version)) return this.#rewind(version)
-    // Another program may have edited rows without increasing the version.
-    if (version === this.#version) {
-      this.#cache.clear()
-      return undefined
-    }
+    // The log does not show a restored history whose rows have the same sizes as the lost ones. Another program may
+    // also have edited rows without increasing the version.
+    if (mayBeRestored || version === this.#version) this.#cache.clear()
+    if (version === this.#version) return undefined
     const { changes, lastId } = this.#file.changeLog.read(this.#changeLogId, this.#version, version)
     this.#version = version
     this.#changeLogId = lastId
