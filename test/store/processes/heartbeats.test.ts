@@ -2,9 +2,13 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Latch } from "effect"
 import { Backend } from "effect-dgen"
-import { BackendHeartbeat, readHeartbeats } from "../../../src/internal/store/processes/backendHeartbeat.ts"
-import { failWith, interceptCommits } from "../../support/commits.ts"
-import { backgroundStep, race } from "../../support/races.ts"
+import {
+  BackendHeartbeat,
+  readHeartbeats,
+  readSequence
+} from "../../../src/internal/store/processes/backendHeartbeat.ts"
+import { controlledProcess, failWith, interceptCommits } from "../../support/commits.ts"
+import { backgroundStep, backUp, race } from "../../support/races.ts"
 
 const TIMEOUT_MILLIS = 5_000
 
@@ -96,4 +100,97 @@ describe.each([["watches", undefined], ["reads", 100]] as const)("a host that %s
 race("a heartbeat ends with its last user, and leaves no row", function*() {
   yield* Effect.scoped(Effect.flatMap(startRing(undefined), ({ pass }) => pass(1_000)))
   assert.isEmpty(yield* Effect.delay(backgroundStep(readHeartbeats), "65 seconds"))
+})
+
+/** Starts one host, whose peers the test adds. `told` has what the host last learned of each of them. */
+const startHost = Effect.gen(function*() {
+  const [{ backend, fail }, context] = [yield* controlledProcess, yield* Effect.context()]
+  const host = BackendHeartbeat.of(backend, context)
+  const timeouts = new Map<string, number>()
+  const told = new Map<string, "unseen" | "live" | "failed">()
+  const user = {
+    onNewId: () => {},
+    ring: () =>
+      [[host.id, TIMEOUT_MILLIS] as const, ...timeouts].map(([heartbeat, timeoutMillis]) => ({
+        heartbeat,
+        timeoutMillis
+      })),
+    onPeersRead: () => {
+      for (const [id, millis] of timeouts) {
+        if (host.silenceOf(id) >= millis) told.set(id, "failed")
+        else told.set(id, host.isLive(id) ? "live" : "unseen")
+      }
+    }
+  }
+  const attach = Effect.sync(() => host.attach(user, context))
+  yield* Effect.acquireRelease(attach, () => host.detach(user))
+  const addPeer = (id: string, peer: { timeoutMillis?: number; hasRegistered?: boolean; sequence?: number } = {}) => {
+    const { hasRegistered = false, sequence, timeoutMillis = TIMEOUT_MILLIS } = peer
+    timeouts.set(id, timeoutMillis)
+    host.observe(id, timeoutMillis, hasRegistered, sequence)
+  }
+  const writeCount = backgroundStep((tx) => readSequence(tx, host.id))
+  return { addPeer, fail, host, timeouts, told, writeCount, restart: Effect.andThen(host.detach(user), attach) }
+})
+
+describe("a host", () => {
+  race("learns at once that a peer which has just registered is live", function*() {
+    const { addPeer, told } = yield* startHost
+    addPeer("peer", { hasRegistered: true })
+    assert.strictEqual(told.get("peer"), "live")
+  })
+
+  race("sees a peer fail that has written only before the host's first read", function*() {
+    const [{ addPeer, told }, { host: peer }] = [yield* startHost, yield* startHost]
+    yield* peer.writeNow
+    addPeer(peer.id)
+    yield* Effect.sleep(8_000)
+    assert.strictEqual(told.get(peer.id), "failed")
+  })
+
+  race("does not take the deletion of a peer's row for a sign of life", function*() {
+    const { addPeer, told } = yield* startHost
+    addPeer("peer", { sequence: 7 })
+    yield* Effect.sleep(1_000)
+    assert.strictEqual(told.get("peer"), "unseen")
+  })
+
+  race("sees a peer fail although its own heartbeats keep conflicting", function*() {
+    const { addPeer, fail, told } = yield* startHost
+    addPeer("peer")
+    yield* Effect.replicateEffect(Effect.andThen(fail("Conflict"), Effect.sleep(2_000)), 4)
+    assert.strictEqual(told.get("peer"), "failed")
+  })
+
+  race("writes within a timeout that has just become shorter", function*() {
+    const { addPeer, writeCount } = yield* startHost
+    addPeer("peer", { hasRegistered: true })
+    const before = yield* Effect.delay(writeCount, 10)
+    addPeer("peer", { timeoutMillis: 500 })
+    assert.isAbove(yield* Effect.delay(writeCount, 400), before)
+  })
+
+  for (const absent of ["peer", "host"]) {
+    race(`does not hold an old silence against a peer after the ${absent} was away`, function*() {
+      const { addPeer, host, restart, timeouts } = yield* startHost
+      addPeer("peer")
+      yield* Effect.sleep(8_000)
+      timeouts.clear()
+      yield* absent === "peer" ? Effect.sleep(2_000) : restart
+      addPeer("peer")
+      assert.strictEqual(host.silenceOf("peer"), 0)
+    })
+  }
+
+  race("without peers writes once a minute", function*() {
+    const { writeCount } = yield* startHost
+    assert.strictEqual(yield* Effect.delay(writeCount, "65 seconds"), 1)
+  })
+
+  race("takes a new id after a restore, so that the restored rows of its closed layers expire", function*() {
+    const { host } = yield* startHost
+    const { id } = host
+    yield* (yield* backUp).restore
+    assert.notStrictEqual(host.id, id)
+  })
 })

@@ -167,6 +167,21 @@ race("one of ten tenants is polled once within two minutes of its start, and of 
   assert.deepStrictEqual(yield* Effect.all([polls, polls, Effect.andThen(restore, polls)]), [1, 0, 1])
 })
 
+for (const witness of ["its layer", "the store"]) {
+  race(`one of very many tenants is polled within the poll's limit after a write that ${witness} reports`, function*() {
+    const changes = { count: 0 }
+    const isOwn = witness === "its layer"
+    const { tenant } = yield* makeWatcher("work", { directoryVersion: () => isOwn ? undefined : changes.count })
+    const gate = new PollGate({ ...tenant, writes: isOwn ? changes : undefined })
+    pollingTenants(tenant.backend).count += 1_000_000
+    const countPolls = () => Array.from({ length: 60 }).filter(() => gate.tick(1_000, 20_000)).length
+    gate.mark()
+    assert.isAtMost(countPolls(), 1)
+    changes.count++
+    assert.strictEqual(countPolls(), 3)
+  })
+}
+
 race("the application's watch fires at a change, and fails if the store can no longer watch its key", function*() {
   for (const [fault, expected] of [["work", "success"], ["fail", "Unavailable"]] as const) {
     const { change, run } = yield* makeWatcher(fault)
