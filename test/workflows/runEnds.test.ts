@@ -255,6 +255,28 @@ test("a resume repeats an activity whose defect several cleanups have followed",
   assert.strictEqual(yield* result, "charge")
 })
 
+/** Starts a worker whose function succeeds, and leaves `cleanup` to a finalizer. A resume can follow its defect. */
+const startWithCleanup = (log: Array<string>, cleanup: Body) => {
+  const body = Effect.andThen(Workflow.addFinalizer(() => Effect.ignore(cleanup)), step(log, "charge"))
+  return startProcess(Flow.annotate(Workflow.CaptureDefects, false).toLayer(() => body))
+}
+
+test("a resume repeats a finalizer's activity that has died, although the finalizer then decided a race", function*() {
+  const log: Array<string> = []
+  const unlock = step(log, "unlock", atFirst(Effect.die("bug"), Effect.void))
+  yield* startWithCleanup(log, Effect.ensuring(unlock, Effect.ignore(Effect.race(step([], "report"), awaitGate))))
+  yield* Effect.all([Effect.exit(result), resume, result])
+  assert.deepStrictEqual(log, ["charge", "unlock", "unlock"])
+})
+
+test("a resume runs a corrected finalizer whose activities differ from those before its defect", function*() {
+  const log: Array<string> = []
+  const old = yield* startWithCleanup(log, inOrder(step(log, "report"), Effect.die("bug")))
+  yield* Effect.all([Effect.exit(result), old.stop, startWithCleanup(log, step(log, "unlock")), resume])
+  yield* Effect.timeout(result, "10 seconds")
+  assert.deepStrictEqual(log, ["charge", "report", "unlock"])
+})
+
 test("a deployment check finds the renaming of a concurrent activity that was in progress at a crash", function*() {
   const body = (name: string, work: Effect.Effect<never>) => concurrently(awaitGate, step([], name, work))
   yield* Effect.andThen(start(), runUntilCrash((crash) => body("charge", crash)))
