@@ -59,6 +59,14 @@ const DISGUISES: Record<string, readonly [schema: Codec, value: unknown]> = {
     storedAs(Schema.Option(Schema.Redacted(Text)), Text, ({ value }) => Redacted.value(value)),
     Option.some(pin)
   ],
+  "an Option that is unwrapped after its content": [
+    storedAs(
+      storedAs(Schema.Option(Schema.Redacted(Text)), Schema.Option(Text), Option.map(Redacted.value)),
+      Text,
+      Option.getOrNull
+    ),
+    Option.some(pin)
+  ],
   "a declared container": [
     box(Schema.Redacted(Text), { toCodecJson: () => Schema.link()(Text, encoding(({ pin }) => Redacted.value(pin))) }),
     { pin }
