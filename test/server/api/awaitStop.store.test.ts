@@ -75,6 +75,15 @@ storeSuite((name, backend) => {
     }
 
     test(
+      "awaitStop ends when a handler terminates the server of a handle that has no consumer",
+      Effect.gen(function*() {
+        const door = yield* Door.start(behaviour, { tuid: ["door"], consume: false })
+        yield* door.priorityCast("Terminate")
+        assert.strictEqual((yield* Effect.timeout(door.awaitStop, "1 minute"))._tag, "ServerKilled")
+      })
+    )
+
+    test(
       "awaitStop ends when the scope of the server closes",
       Effect.gen(function*() {
         const door = yield* Effect.scoped(start)

@@ -8,7 +8,7 @@ import { INSTANCE_ID_BYTES } from "../../../src/internal/store/table/limits.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { clearing, controlledProcess, overtake } from "../../support/commits.ts"
 import { assertConsistent, backgroundStep, race } from "../../support/races.ts"
-import { Desk, operate, queued, startDesk } from "../desk.ts"
+import { Desk, detail, operate, queued, startDesk } from "../desk.ts"
 import { Feed } from "../extensions/projections/feed.ts"
 import { address, begin, makeShelf, settle } from "../shelf.ts"
 import { scan, serverKeys } from "../support.ts"
@@ -177,4 +177,12 @@ race("a projection learns of a kill in two transactions, although the server has
   for (let count = 0; count < 16; count++) yield* other.fail("Conflict", clearing("shelf"))
   yield* Effect.andThen(feed.kill, Effect.sleep("1 second"))
   assert.deepStrictEqual(deleted, [address.tuid])
+})
+
+race("a cast that overtakes the last batch of a started server counts towards the length of its queue", function*() {
+  const other = yield* controlledProcess
+  const { server } = yield* startDesk({ consume: false })
+  const held = yield* Effect.andThen(other.run(startDesk()), other.hold("first"))
+  yield* Effect.all([server.cast("Put", "first"), held.reached, server.cast("Put", "crash"), held.release, settle])
+  assert.strictEqual((yield* detail).queueLength, 1)
 })

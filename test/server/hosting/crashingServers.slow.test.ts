@@ -13,8 +13,13 @@ class Crashing extends DgenServer.Service<Crashing>()("Crashing", {
   messages: { Crash: DgenServer.cast(), Ping: DgenServer.call() }
 }) {}
 
+class Started extends DgenServer.Service<Started>()("Started", {
+  state: Schema.Int,
+  messages: { Crash: DgenServer.cast(), Ping: DgenServer.call() }
+}) {}
+
 makeTests(MemoryBackend.layer, "crashing servers")(
-  "an operator ends the restart delay of a hosted server that has no watch",
+  "an operator ends the restart delay of a hosted server that has no watch, and that of a started server beside it",
   Effect.gen(function*() {
     let runs = 0
     const behaviour = Crashing.behaviour({
@@ -33,5 +38,18 @@ makeTests(MemoryBackend.layer, "crashing servers")(
     yield* Tenant.transact(Admin.messages.remove("Crashing", ["last"], id))
     yield* (yield* Crashing.client({ tuid: ["last"] })).call("Ping")
     assert.strictEqual(runs, 1_002)
+
+    // No host notifies a started server, so it needs its watch even now.
+    const started = yield* Started.start(
+      Started.behaviour({
+        init: Effect.succeed(0),
+        handlers: { Crash: () => Effect.die("bug"), Ping: (_, state) => DgenServer.reply(undefined, state) }
+      }),
+      { tuid: ["started"], restart: Schedule.spaced("1 hour") }
+    )
+    yield* Effect.andThen(started.cast("Crash"), idle)
+    const { failingMessage } = yield* Tenant.transact(Admin.servers.get("Started", ["started"]))
+    yield* Tenant.transact(Admin.messages.remove("Started", ["started"], failingMessage!.id))
+    yield* started.call("Ping")
   })
 )

@@ -3,7 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Exit, Fiber, Latch, Schema, Scope, Stream } from "effect"
 import { Admin, DgenServer, Tenant, Tuple } from "effect-dgen"
 import { trimLog } from "../../../src/internal/queue/notificationLog.ts"
-import { getIndexKeys, hash, LOG_NAMES, SHARD_COUNT } from "../../../src/internal/queue/readyIndex.ts"
+import { getIndexKeys, hash, LOG_NAMES, ReadyMarkers, SHARD_COUNT } from "../../../src/internal/queue/readyIndex.ts"
 import type { Behaviour } from "../../../src/internal/server/definition/model.ts"
 import { fireDueAlarms } from "../../../src/internal/server/hosting/dueTimers.ts"
 import { Members } from "../../../src/internal/server/hosting/membership.ts"
@@ -183,6 +183,13 @@ race("removing an undecodable message lets the next one run at once", function*(
   class Newer extends DgenServer.Service<Newer>()("Shelf", { hosted: true, state: Schema.Null, messages }) {}
   yield* Effect.all([transact(Newer.castTx("Other", undefined, address)), put("a"), host(), operate("remove")])
   assert.deepStrictEqual(yield* texts, ["a"])
+})
+
+race("a server whose only message was removed no longer counts as having work", function*() {
+  yield* Effect.all([put("crash"), host(), operate("remove"), Effect.sleep(5_000)])
+  assert.isEmpty(
+    yield* backgroundStep((tx) => ReadyMarkers.of(getIndexKeys(tx.prefix, "Shelf")).range(tx, { limit: 1 }))
+  )
 })
 
 race("removing one of two messages whose locked handlers have crashed ends the delay of the other", function*() {

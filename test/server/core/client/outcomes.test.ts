@@ -104,6 +104,14 @@ race("a call whose locked handler will be retried is not told that a termination
   assert.strictEqual(yield* call.outcome, "crash")
 })
 
+race("the first call to a hosted server is not told of a kill when its inline attempt fails", function*() {
+  const other = yield* controlledProcess
+  const server = yield* other.run(host())
+  const failure = yield* other.fail("Conflict", "first")
+  assert.strictEqual(yield* Effect.tap(server.call("Ask", "first"), failure.reached), "first")
+  assert.deepStrictEqual(yield* texts, ["first"])
+})
+
 race("a call that times out while its handler defers the reply leaves no waiting marker", function*() {
   const call = yield* begin((yield* client).call("Wait", { timeout: 500 }))
   yield* Effect.andThen(overtake(host(), Effect.andThen(call.outcome, Effect.sleep(1_000)), "header"), settle)
