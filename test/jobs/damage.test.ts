@@ -4,6 +4,7 @@ import { Clock, Effect, Option, Schema } from "effect"
 import { DgenQueue, DgenServer, Jobs, Tenant } from "effect-dgen"
 import { packValue, unpackValue } from "../../src/internal/base/encoding/codec.ts"
 import { genericJobScope, getJobKeys } from "../../src/internal/jobs/definition/model.ts"
+import { MAX_BATCH_JOBS } from "../../src/internal/jobs/storage/batchLimits.ts"
 import { Parents } from "../../src/internal/jobs/storage/parents.ts"
 import { eraseJob } from "../../src/internal/jobs/storage/removal.ts"
 import { controlledProcess, overtake } from "../support/commits.ts"
@@ -55,6 +56,14 @@ describe("a damaged job", () => {
     assert.deepStrictEqual(yield* claimableIds, ["b"])
     yield* Effect.andThen(repair, Effect.sleep(600))
     assert.deepStrictEqual(yield* claimableIds, ["a"])
+  })
+
+  memoryTest("a whole batch of them does not hold up the next dependent", function*() {
+    const [parent, ids] = [yield* start("parent"), customers(MAX_BATCH_JOBS)]
+    yield* transact(Effect.forEach([...ids, "intact"], (id) => work.add(id, "", { dependsOn })))
+    for (const id of ids) yield* damage(id)
+    yield* Effect.andThen(transact(work.finish(parent)), Effect.sleep(10))
+    assert.deepStrictEqual(yield* claimableIds, ["intact"])
   })
 
   memoryTest("it runs again after a repair, although its worker has meanwhile renewed the other leases", function*() {

@@ -23,6 +23,23 @@ const withSlowCommits = Effect.updateService(
   (backend) => interceptCommits(backend, (_, commit) => Effect.delay(commit, 10))
 )
 
+/** Starts a worker whose event loop `stall` blocks for five seconds. */
+const startStallingWorker = Effect.fnUntraced(function*(runs: Runs) {
+  const clock = yield* Clock.Clock
+  let stalledNanos = 0n
+  // The timers that are due during a stall fire together at its end.
+  const resumed = Latch.makeUnsafe()
+  const sleep = (duration: Duration.Duration) =>
+    Effect.raceFirst(clock.sleep(duration), Duration.toSeconds(duration) < 5 ? resumed.await : Effect.never)
+  const stalling = makeClock(
+    () => clock.currentTimeMillisUnsafe(),
+    () => clock.monotonicTimeNanosUnsafe() + stalledNanos,
+    sleep
+  )
+  yield* Effect.provideService(withSlowCommits(runs.startWorker(work, 1)), Clock.Clock, stalling)
+  return { stall: Effect.andThen(Effect.sync(() => stalledNanos += 5_000_000_000n), resumed.release) }
+})
+
 const tooLarge = Effect.fail(
   new BackendError.BackendError({ reason: new BackendError.TransactionTooLarge({ message: "" }) })
 )
@@ -53,22 +70,23 @@ describe("renewals", () => {
   })
 
   race("a worker renews its lease after each of several stalls that outlast it", function*() {
-    const [clock, runs] = [yield* Clock.Clock, new Runs(() => "1 hour")]
-    let stalledNanos = 0n
-    // The timers that are due during a stall fire together at its end.
-    const resumed = Latch.makeUnsafe()
-    const sleep = (duration: Duration.Duration) =>
-      Effect.raceFirst(clock.sleep(duration), Duration.toSeconds(duration) < 5 ? resumed.await : Effect.never)
-    const stalling = makeClock(
-      () => clock.currentTimeMillisUnsafe(),
-      () => clock.monotonicTimeNanosUnsafe() + stalledNanos,
-      sleep
-    )
-    yield* add("a")
-    yield* Effect.provideService(withSlowCommits(runs.startWorker(work, 1)), Clock.Clock, stalling)
-    const stall = Effect.sync(() => stalledNanos += 5_000_000_000n)
-    yield* Effect.replicateEffect(Effect.all([Effect.sleep(100), stall, resumed.release, Effect.sleep(400)]), 2)
+    const runs = new Runs(() => "1 hour")
+    const { stall } = yield* Effect.andThen(add("a"), startStallingWorker(runs))
+    yield* Effect.replicateEffect(Effect.all([Effect.sleep(100), stall, Effect.sleep(400)]), 2)
     assert.deepStrictEqual([runs.starts.length, runs.running("a")], [1, 1])
+  })
+
+  race("a worker renews a lease after a stall, although no renewal followed the stall of an earlier job", function*() {
+    const runs = new Runs(() => "1 hour")
+    let isFull = false
+    const backend = interceptCommits(yield* Backend.Backend, (_, commit) => isFull ? failWith("DiskFull") : commit)
+    const { stall } = yield* Effect.provideService(startStallingWorker(runs), Backend.Backend, backend)
+    yield* Effect.andThen(add("a"), Effect.sleep(100))
+    isFull = true
+    yield* Effect.all([stall, Effect.sleep(100), transact(work.remove("a")), Effect.sleep(500)])
+    isFull = false
+    yield* Effect.all([Effect.sleep(500), add("b"), Effect.sleep(100), stall, Effect.sleep(400)])
+    assert.deepStrictEqual([runs.startsOf("b").length, runs.running("b")], [1, 1])
   })
 
   race("a worker keeps a lease that is already older than a shortened timeout", function*() {
