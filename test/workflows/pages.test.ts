@@ -113,6 +113,15 @@ test("the run that completes a retry of more than a page does not replay what it
   assert.deepStrictEqual(log, ["quote", "charge", "quote", "charge"])
 })
 
+test("an execution continues after a crash between the commit of a patch and the next page of its writes", function*() {
+  const patches = Effect.forEach(Array.range(1, 500), (n) => DgenWorkflow.patched(`${n}`))
+  const body = Effect.tap(awaitGate, patches)
+  const old = yield* startControlled(Flow.toLayer(() => body))
+  const crash = yield* old.holdDurability("patch")
+  yield* Effect.all([start(), untilWaiting("gate"), openGate(Flow, 1), crash.reached])
+  yield* old.whileAsleep(Effect.all([requeue, startFlow(body), atOnce(result)]))
+})
+
 test("the removal of expired executions moves on from a child with a full page of unfinished parents", function*() {
   yield* Effect.all([startProcess(child, { retention: "1 second" }), awaitChild, Child.execute({ n: 2 })])
   yield* backgroundStep(Effect.fnUntraced(function*(tx) {

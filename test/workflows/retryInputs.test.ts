@@ -10,6 +10,7 @@ import { atOnce } from "../support/within.ts"
 import { atFirst, failOnce, result, resume, retry, runUntilCrash, startControlled, test } from "./controlled.ts"
 import {
   awaitGate,
+  concurrently,
   detailOf,
   finish,
   Flow,
@@ -23,7 +24,7 @@ import {
   untilStatus,
   untilWaiting
 } from "./observe.ts"
-import { increment, startProcess, step } from "./support.ts"
+import { increment, openGate, startProcess, step } from "./support.ts"
 
 const Mail = DurableQueue.make({
   name: "mail",
@@ -267,4 +268,18 @@ test("an element whose handler succeeds during a pause of the tenant is not proc
   yield* Effect.andThen(Tenant.transact(Admin.tenants.pause()), Effect.delay(paused.open, "2 seconds"))
   yield* Effect.delay(Tenant.transact(Admin.tenants.resume()), "1 second")
   assert.deepStrictEqual([yield* result, log], ["sent", ["sent"]])
+})
+
+test("a retry keeps a deferred that the function has completed before the step, and awaited after it", function*() {
+  const body = Effect.tap(inOrder(step([], "quote"), awaitGate), step([], "ship", failOnce()))
+  yield* Effect.all([startFlow(Effect.andThen(openGate(Flow, 1), body)), Effect.flip(result), retry({ from: "quote" })])
+  assert.strictEqual(yield* atOnce(result), "open")
+})
+
+test("a retry keeps a result that was stored, but that the function had not received when it failed", function*() {
+  const [log, ready] = [[] as Array<string>, Latch.makeUnsafe()]
+  const quote = Effect.tap(step(log, "quote", ready.await), failOnce())
+  yield* startFlow(concurrently(quote, step(log, "charge", ready.await)))
+  yield* Effect.all([start(), Effect.delay(ready.open, 100), Effect.flip(result), retry()])
+  assert.deepStrictEqual([yield* atOnce(result), log], ["quote,charge", ["quote", "charge"]])
 })

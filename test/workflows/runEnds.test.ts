@@ -28,6 +28,7 @@ import {
   inOrder,
   note,
   replayAtGate,
+  signal,
   start,
   startFlow,
   storedSleep,
@@ -221,6 +222,13 @@ test("an activity that has lost a race although its result was stored returns a 
   assert.strictEqual(yield* result, "new")
 })
 
+test("a replay gets the result that the function got, although an activity ran the same step meanwhile", function*() {
+  const execute = atFirst(Effect.as(Effect.sleep(20), "first"), Effect.as(Effect.sleep(20), "second"))
+  const quote = Activity.make({ name: "quote", success: Schema.String, execute })
+  yield* replayAtGate(Effect.tap(concurrently(quote, step([], "order", Effect.delay(quote, 10))), awaitGate))
+  assert.strictEqual(yield* finish(), "first,order")
+})
+
 test("a run that stops leaves no deadline to the corrected code", function*() {
   const wrong = yield* startFlow(concurrently(storedSleep("pause", "20 seconds"), misuse))
   yield* Effect.all([start(), untilStatus("stopped"), wrong.stop, startFlow(storedSleep("pause", 10)), atOnce(result)])
@@ -238,14 +246,38 @@ test("an execution is suspended once the last working branch of its waiting acti
   yield* Effect.andThen(start(), atOnce(untilWaiting("gate")))
 })
 
+const corrupt = new BackendError.BackendError({ reason: new BackendError.Corrupt({ message: "a damaged page" }) })
+
 test("a permanent failure of the store in an activityTx does not become its result, and another run follows", function*() {
-  const corrupt = new BackendError.BackendError({ reason: new BackendError.Corrupt({ message: "a damaged page" }) })
   const faults: Array<BackendError.BackendError> = []
   const backend = yield* aroundCommits((commit) => faults.length > 0 ? Effect.fail(faults.pop()!) : commit)
   const body = payAfter(atFirst(Effect.sync(() => void faults.push(corrupt)), Effect.void))
   const { counts } = yield* Effect.provideService(startFlow(body), Backend.Backend, backend)
   assert.deepStrictEqual([yield* Effect.delay(result, 100), counts.runs], ["paid", 2])
 })
+
+const READERS: Record<string, (before: Effect.Effect<void>) => Body> = {
+  "an activityTx": (before) =>
+    Effect.as(DgenWorkflow.activityTx({ name: "pay", execute: Effect.tap(before, readCounter("damaged")) }), "pay"),
+  "an activity's signal to another execution": (before) => step([], "pay", Effect.andThen(before, signal("damaged", 2)))
+}
+
+for (const [name, read] of Object.entries(READERS)) {
+  test(`another run follows when a read of ${name} meets a permanent failure of the store`, function*() {
+    const [backend, faults] = [yield* Backend.Backend, [corrupt]]
+    const damage = (key: Uint8Array) =>
+      faults.length > 0 && Buffer.from(key).includes("damaged") ? Effect.fail(faults.pop()!) : undefined
+    const begin = Effect.map(backend.begin, (driver): Backend.DriverTransaction => ({
+      ...driver,
+      get: (key) => damage(key) ?? driver.get(key),
+      getRange: (...args) => damage(args[0]) ?? driver.getRange(...args)
+    }))
+    // After the sleep, the run has nothing else to wake it.
+    const worker = startFlow(read(Effect.sleep(10)))
+    const { counts } = yield* Effect.provideService(worker, Backend.Backend, { ...backend, begin })
+    assert.deepStrictEqual([yield* Effect.timeout(result, "10 seconds"), counts.runs], ["pay", 2])
+  })
+}
 
 test("a resume repeats an activity whose defect several cleanups have followed", function*() {
   const charge = step([], "charge", atFirst(Effect.die("bug"), Effect.void))

@@ -450,6 +450,17 @@ describe("activitySql and faults", () => {
       return [1]
     }))
 
+  test("the execute of a SQL step writes nothing if a cancelled call turns out to have committed it", (schema) =>
+    Effect.gen(function*() {
+      const proxy = yield* atFirstCommit((connection) => connection.silence("responses"))
+      const cancelled = Effect.race(sqlStep(schema, 1), untilRows(`SELECT FROM ${schema}_events`))
+      // Unlike a new call, `execute` begins before the result of the cancelled COMMIT is known.
+      const order = enclosing(Effect.andThen(cancelled, sqlStep(schema, 1).execute))
+      assert.strictEqual(yield* runFlow(order, proxy), "step 1")
+      proxy.drop()
+      return [1]
+    }))
+
   test("the execute of a SQL step that has committed returns its result to an activity that runs again", (schema) =>
     Effect.gen(function*() {
       const order = enclosing(Effect.tap(sqlStep(schema, 1).execute, awaitSignal("a")))
