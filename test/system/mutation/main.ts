@@ -17,12 +17,12 @@ const SCOPE = [
   "jobs/{claim,maintenance,operations,schedules,storage,worker}",
   "queue",
   "server/{api,core,extensions,features,hosting,state,storage}",
-  "store/{messaging,tenant,transaction,userTransaction}",
+  "store/{messaging,processes,table,tenant,transaction,userTransaction}",
   "tools/{admin/audit,admin/display,admin/jobs,admin/operation,admin/servers,admin/tenants,admin/workflows,dashboard/api}",
   "workflows"
 ].map((folder) => `${folder}/**/*.ts`).concat(
   "backend/{sqlite/store,sqlite/database,foundationdb/transaction}.ts",
-  "store/monitoring/auditRows.ts",
+  "store/monitoring/{activityRows,auditRows}.ts",
   "tools/dashboard/*.ts"
 )
 
