@@ -6,7 +6,9 @@ import * as path from "node:path"
 import { pathToFileURL } from "node:url"
 import { readText } from "../../../scripts/portable.mjs"
 import type { Page } from "../../../src/internal/base/encoding/page.ts"
+import { makeLocator } from "../../../src/internal/store/table/catalog.ts"
 import * as Key from "../../../src/internal/store/table/key.ts"
+import { isCount, makeIdSource } from "../../../src/internal/store/table/limits.ts"
 import * as Table from "../../../src/internal/store/table/table.ts"
 import * as Value from "../../../src/internal/store/table/value.ts"
 import type { Attempt } from "../../../src/internal/store/transaction/attempt/attempt.ts"
@@ -22,6 +24,7 @@ const Prices = Table.make(Shop, "price", {
   value: Value.schema(Schema.Int),
   about: ""
 })
+const Seats = Table.make(Shop, "seat", { key: [Key.integer("id")], value: Value.bytes, about: "" })
 const Images = Table.make(Shop, "image", { key: [Key.integer("id")], value: Value.chunked(Value.bytes), about: "" })
 
 const test = (title: string, body: (tx: Attempt) => Generator<Effect.Effect<any>, void, any>) =>
@@ -139,6 +142,64 @@ describe("typed tables", () => {
     assert.deepStrictEqual(pages.flat().map(({ key }) => key?.[0]), [...names, undefined])
   })
 
+  test("a space is cleared and listed without its neighbours, also behind a damaged key", function*(tx) {
+    for (const name of ["a", "a\0", "b"]) Prices.in(tx.prefix, [name]).set(tx, ["hat", 1], 1)
+    tx.set(Tuple.pack([null], Shop.prefix(tx.prefix, [])), Uint8Array.of(1))
+    Shop.clear(tx, ["a"])
+    const names = (within?: readonly [string]) =>
+      Effect.map(Shop.children(tx, [], { limit: 9, within }), ({ items }) => items.map(({ key }) => key?.[0]))
+    assert.deepStrictEqual([yield* names(), yield* names(["b"])], [[undefined, "a\0", "b"], ["b"]])
+  })
+
+  test("pages reach the small values behind a large one, and a last value that lacks a chunk", function*(tx) {
+    const images = Images.in(tx.prefix, ["a"])
+    const lengths = [5 * CHUNK_BYTES, 1, 2 * CHUNK_BYTES]
+    lengths.forEach((length, id) => images.set(tx, [id], new Uint8Array(length)))
+    tx.clear(chunkKey(images.pack([2]), 1, 2))
+    const pages = yield* allPages((cursor) => images.page(tx, { cursor, limit: 1 }))
+    assert.deepStrictEqual(pages.flat().map(({ value }) => value?.length), [5 * CHUNK_BYTES, 1, undefined])
+  })
+
+  test("a reverse range with a limit returns the last row", function*(tx) {
+    for (const rows of [Seats.in(tx.prefix, ["a"]), Images.in(tx.prefix, ["a"])]) {
+      for (const id of [1, 2]) rows.set(tx, [id], Uint8Array.of(id))
+      assert.deepStrictEqual((yield* rows.range(tx, { reverse: true, limit: 1 })).map(({ key }) => key), [[2]])
+    }
+  })
+
+  it("a value is read as it was written, unless it does not match its schema", () => {
+    const codec = Value.fields({ price: Value.schema(Schema.Int) })
+    assert.deepStrictEqual([7, 0.5].map((price) => codec.decode(codec.encode({ price }))), [{ price: 7 }, undefined])
+  })
+
+  it("a key with another type, an empty tuid or a further element counts as damaged", () => {
+    const unpack = (key: Tuple.Tuple) => Key.unpackAll([Key.tuid, Key.oneOf("kind", ["job"])], Tuple.pack(key), 0)
+    assert.deepStrictEqual(unpack([["a"], "job"]), [["a"], "job"])
+    for (const key of [["a", "job"], [[], "job"], [["a"], "other"], [["a"], "job", 1]]) assert.isUndefined(unpack(key))
+  })
+
+  it("a stored count is a safe integer that is not negative", () => {
+    assert.deepStrictEqual([0, 7, -1, 0.5, 2 ** 53, "1", null].filter(isCount), [0, 7])
+  })
+
+  it("ids differ within a process and between processes", () => {
+    const nextId = makeIdSource("test")
+    const backends = [1, 2].map((n) => ({ processId: new Uint8Array(16).fill(n) }))
+    assert.lengthOf(new Set([...backends, ...backends].map((backend) => nextId(backend).join())), 4)
+  })
+
+  it("a key belongs to the table that it matches, or else to the table in whose range it lies", () => {
+    const Unnamed = Table.make(Shop, [], { key: [Key.integer("id")], value: Value.bytes, about: "" })
+    const Currency = Table.make(Shop, "price", { key: [], value: Value.bytes, about: "" })
+    const [tenant, tables] = [Uint8Array.of(1), { Currency, Prices, Images, Unnamed }]
+    const locate = makeLocator(Object.values(tables))
+    const names = [["price"], ["price", "hat", 1], ["image", "damaged"], [7], ["unknown"]].map((key) => {
+      const found = locate(tenant, Tuple.pack(key, Shop.prefix(tenant, ["a"])))
+      return Object.entries(tables).find(([, table]) => table === found?.table)?.[0]
+    })
+    assert.deepStrictEqual(names, ["Currency", "Prices", "Images", "Unnamed", undefined])
+  })
+
   it("every table that the library declares is in the catalog of the consistency check", () => {
     const src = path.join(import.meta.dirname, "../../../src")
     const declarations = fs.globSync("**/*.ts", { cwd: src }).flatMap((file) =>
@@ -152,8 +213,6 @@ describe("typed tables", () => {
     }))
   })
 })
-
-const Seats = Table.make(Shop, "seat", { key: [Key.integer("id")], value: Value.bytes, about: "" })
 
 type Lookup = (rows: Table.Rows<readonly [number], Uint8Array>, tx: Attempt) => Effect.Effect<unknown>
 
