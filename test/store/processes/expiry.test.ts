@@ -1,6 +1,6 @@
 /** The keys and roles of a process last as long as it can need them, and no longer. */
 import { assert } from "@effect/vitest"
-import { Effect, Exit, Scope } from "effect"
+import { Duration, Effect, Exit, Scope } from "effect"
 import { Backend, Tenant, Tuple } from "effect-dgen"
 import { readRenewal } from "../../../src/internal/store/processes/backendHeartbeat.ts"
 import { isGone } from "../../../src/internal/store/processes/processHeartbeat.ts"
@@ -8,7 +8,7 @@ import { Process, Records, ReplyWatch, Roles } from "../../../src/internal/store
 import { readWorkers, withRole } from "../../../src/internal/store/processes/registry.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { pollingTenants } from "../../../src/internal/store/watches/pollGate.ts"
-import { clearing, controlledProcess } from "../../support/commits.ts"
+import { clearing, controlledProcess, interceptCommits } from "../../support/commits.ts"
 import { bytes, text } from "../../support/driver.ts"
 import { backgroundStep, backUp, race } from "../../support/races.ts"
 
@@ -182,4 +182,121 @@ race("a worker is found at the end of a full page of roles, and one without a re
   assert.deepStrictEqual((yield* workers("mail")).map(({ instance }) => instance), [known])
   // The consistency check would take long for so many rows.
   yield* backgroundStep((tx) => Effect.sync(() => Roles.in(tx.prefix, []).clear(tx, [])))
+})
+
+race("workers are found in and behind a process whose roles fill a page", function*() {
+  const [large, small] = [Uint8Array.of(1), Uint8Array.of(2)]
+  yield* age(0, large, small)
+  const found = yield* backgroundStep((tx) => {
+    const roles = Roles.in(tx.prefix, [])
+    for (let n = 0; n < 10_000; n++) roles.set(tx, [large, Tuple.pack(["worker", n])], null)
+    for (const instance of [large, small]) roles.set(tx, [instance, Tuple.pack(["worker", "mail"])], null)
+    // The failure saves the time to commit and to check so many rows.
+    return Effect.flip(readWorkers(tx, "mail"))
+  }).pipe(Effect.flip)
+  assert.deepStrictEqual(Array.isArray(found) && found.map(({ instance }) => instance), [large, small])
+})
+
+race("a worker is listed for its own first transaction after a restore from before its start", function*() {
+  yield* PASTS["a restore from before its start"]
+  assert.lengthOf(yield* workers("mail"), 1)
+})
+
+race("a renewal stores a role that its start has not stored", function*() {
+  yield* Effect.andThen(startWorker("other"), withRole(yield* CurrentTenant, ["worker", "mail"], () => Effect.void))
+  assert.lengthOf(yield* Effect.delay(workers("mail"), "65 seconds"), 1)
+})
+
+race("a renewal ends the role of a started server that has stopped", function*() {
+  const start = withRole(yield* CurrentTenant, ["started", "Cart"], (store) => Tenant.transact(store))
+  yield* Effect.andThen(startWorker("mail"), Effect.scoped(start))
+  assert.deepStrictEqual((yield* Effect.delay(workers("mail"), "65 seconds"))[0]!.roles, [["worker", "mail"]])
+})
+
+race("an idle worker deletes the keys and roles of a crashed process", function*() {
+  // This id is the last of the registry.
+  const crashed = new Uint8Array(20).fill(0xff)
+  const roles = Roles.in((yield* CurrentTenant).prefix, [])
+  yield* Effect.andThen(startWorker("mail"), age(26, crashed))
+  yield* backgroundStep((tx) => Effect.sync(() => roles.set(tx, [crashed, Tuple.pack(["worker", "mail"])], null)))
+  yield* Effect.sleep("65 seconds")
+  assert.isFalse(yield* hasKey(crashed))
+  assert.isFalse(yield* backgroundStep((tx) => roles.has(tx, [crashed])))
+})
+
+race("sweeps continue after a clock was set back, and beside an id that is too long for a record", function*() {
+  const [crashed, { prefix }] = [Uint8Array.of(2), yield* CurrentTenant]
+  const maxKeyBytes = Backend.KEY_LIMIT_BYTES - Backend.KEY_PREFIX_ALLOWANCE_BYTES + prefix.length
+  const idBytes = maxKeyBytes - Process.prefix(prefix, [new Uint8Array(0)]).length
+  const damaged = Process.prefix(prefix, [new Uint8Array(idBytes).fill(1)])
+  yield* backgroundStep((tx) => Effect.sync(() => tx.set(damaged, Uint8Array.of(1))))
+  yield* Effect.all([sweep(1_000), age(26, crashed), sweep()])
+  assert.isFalse(yield* hasKey(crashed))
+  yield* backgroundStep((tx) => Effect.sync(() => tx.clear(damaged)))
+})
+
+race("a closed layer keeps the keys of a commit in flight when another commit ends, but lets them expire", function*() {
+  const { heartbeat, instance, run, stop } = yield* otherProcess
+  yield* run(startWorker("mail"))
+  heartbeat.onMarkerAcquired()
+  heartbeat.onMarkerAcquired()
+  yield* Effect.andThen(stop, age("no record", instance))
+  heartbeat.onMarkerReleased()
+  assert.isTrue(yield* Effect.delay(hasKey(instance), 100))
+  assert.notProperty(yield* backgroundStep((tx) => Records.in(tx.prefix, [instance]).get(tx, [])), "heartbeat")
+})
+
+race("a renewal that arrives after its layer has closed restores no role", function*() {
+  const { hold, run, stop } = yield* otherProcess
+  yield* run(Effect.andThen(startWorker("mail"), Effect.scoped(startWorker("other"))))
+  const renewal = yield* hold(clearing("registry"))
+  yield* Effect.all([renewal.reached, stop, renewal.release])
+  assert.isEmpty(yield* workers("mail"))
+})
+
+for (const hasRole of [true, false]) {
+  race(`a layer ${hasRole ? "with" : "without"} a role closes although its deletion gets no answer`, function*() {
+    const { heartbeat, hold, run, stop } = yield* otherProcess
+    if (hasRole) yield* run(startWorker("mail"))
+    else yield* run(backgroundStep((tx) => Effect.sync(() => heartbeat.renew(tx))))
+    const { id } = heartbeat.shared
+    const deletion = yield* hold(clearing())
+    const closing = yield* Effect.forkDetach(stop)
+    yield* Effect.andThen(deletion.reached, Effect.sleep("10 seconds"))
+    assert.isDefined(closing.pollUnsafe())
+    if (hasRole) assert.notStrictEqual(heartbeat.shared.id, id, "the heartbeat would keep the role alive")
+  })
+}
+
+race("a layer closes although its sweep gets no answer, and does not try that sweep again", function*() {
+  const [crashed, { heartbeat, hold, run, stop }] = [bytes("crashed"), yield* otherProcess]
+  const deletion = yield* Effect.andThen(age(26, crashed), hold(clearing(crashed)))
+  yield* Effect.andThen(run(backgroundStep((tx) => Effect.sync(() => heartbeat.renew(tx)))), deletion.reached)
+  const [elapsed] = yield* Effect.timed(stop)
+  assert.isBelow(Duration.toMillis(elapsed), 2_000)
+  // The new record makes the sweep conflict.
+  yield* Effect.andThen(age(27, crashed), deletion.release)
+  assert.isTrue(yield* Effect.delay(hasKey(crashed), "1 second"))
+})
+
+race("a damaged role keeps no worker from starting or from being found", function*() {
+  const damaged = Tuple.pack(["no id", "worker"], Roles.in((yield* CurrentTenant).prefix, []).prefix)
+  yield* Effect.andThen(backgroundStep((tx) => Effect.sync(() => tx.set(damaged, bytes("")))), startWorker("mail"))
+  assert.lengthOf(yield* workers("mail"), 1)
+  yield* backgroundStep((tx) => Effect.sync(() => tx.clear(damaged)))
+})
+
+race("a layer whose roles have ended and whose keys are gone commits no further deletion", function*() {
+  let commits = 0
+  const backend = interceptCommits(yield* Backend.Backend, ({ mutations }, commit) => {
+    if (mutations.some(({ op }) => op === "clearRange")) commits++
+    return commit
+  })
+  const { instance, run, stop } = yield* Effect.provideService(otherProcess, Backend.Backend, backend)
+  yield* run(Effect.scoped(startWorker("mail")))
+  yield* backgroundStep((tx) =>
+    Effect.sync(() => [Process.clear(tx, [instance]), Roles.in(tx.prefix, []).clear(tx, [])])
+  )
+  yield* Effect.delay(stop, "2 seconds")
+  assert.strictEqual(commits, 0)
 })

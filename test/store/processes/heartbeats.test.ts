@@ -1,13 +1,16 @@
 /** A process counts as failed if it has stopped writing heartbeats, and only then. */
 import { assert, describe } from "@effect/vitest"
-import { Effect, Latch } from "effect"
+import { Context, Effect, Latch } from "effect"
 import { Backend } from "effect-dgen"
+import { RESERVED_PREFIX } from "../../../src/internal/backend/shared/directory.ts"
 import {
   BackendHeartbeat,
   readHeartbeats,
   readSequence
 } from "../../../src/internal/store/processes/backendHeartbeat.ts"
+import { Heartbeats } from "../../../src/internal/store/processes/processTables.ts"
 import { controlledProcess, failWith, interceptCommits } from "../../support/commits.ts"
+import { bytes, text } from "../../support/driver.ts"
 import { backgroundStep, backUp, race } from "../../support/races.ts"
 
 const TIMEOUT_MILLIS = 5_000
@@ -133,6 +136,13 @@ const startHost = Effect.gen(function*() {
   return { addPeer, fail, host, timeouts, told, writeCount, restart: Effect.andThen(host.detach(user), attach) }
 })
 
+/** Stores the row of a process whose last heartbeat was some minutes ago. */
+const leaveRow = (id: string, minutes: number) =>
+  backgroundStep((tx) => {
+    const row = { sequence: 7, renewedMillis: tx.timeMillis - minutes * 60_000 }
+    return Effect.sync(() => Heartbeats.in(RESERVED_PREFIX, []).set(tx, [bytes(id)], row))
+  })
+
 describe("a host", () => {
   race("learns at once that a peer which has just registered is live", function*() {
     const { addPeer, told } = yield* startHost
@@ -182,6 +192,58 @@ describe("a host", () => {
     })
   }
 
+  race("sees a peer fail although it keeps finding the peer's registration", function*() {
+    const { addPeer, told } = yield* startHost
+    yield* Effect.replicateEffect(Effect.delay(Effect.sync(() => addPeer("peer")), 2_000), 6)
+    assert.strictEqual(told.get("peer"), "failed")
+  })
+
+  race("does not take the row of a crashed peer for a sign of life after its own heartbeat has failed", function*() {
+    const { addPeer, fail, told } = yield* startHost
+    yield* Effect.andThen(leaveRow("peer", 0), fail("Unavailable"))
+    addPeer("peer")
+    yield* Effect.sleep(1_000)
+    assert.strictEqual(told.get("peer"), "unseen")
+  })
+
+  race("keeps its id and its heartbeats when another tenant layer starts and closes", function*() {
+    const { host, writeCount } = yield* startHost
+    const [{ id }, other] = [host, { onNewId: () => {} }]
+    host.attach(other, yield* Effect.context())
+    yield* host.detach(other)
+    assert.deepStrictEqual([yield* Effect.delay(writeCount, "65 seconds"), host.id], [1, id])
+  })
+
+  race("deletes the row of its earlier id, damaged rows and those that are an hour old, and no other", function*() {
+    const { host } = yield* startHost
+    yield* Effect.all([leaveRow("recent", 55), leaveRow("expired", 65), leaveRow("damaged", -1e20), host.writeNow])
+    yield* host.withdraw(failWith("DiskFull"))
+    const rows = yield* Effect.delay(backgroundStep(readHeartbeats), "65 seconds")
+    assert.sameMembers(rows.map(({ key }) => text(key![0])), ["recent", host.id])
+  })
+
+  race("asks the store to notify its peers at once, and keeps only one watch on its successor", function*() {
+    const [open, awaited] = [new Set<Backend.WatchRequest>(), new Set<boolean | undefined>()]
+    const backend = interceptCommits(
+      yield* Backend.Backend,
+      ({ isAwaited, watches }, commit) =>
+        Effect.tap(
+          commit,
+          Effect.sync(() => {
+            for (const watch of watches) {
+              awaited.add(isAwaited)
+              open.add(watch)
+              watch.onCancel = () => void open.delete(watch)
+            }
+          })
+        )
+    )
+    const { addPeer } = yield* Effect.provideService(startHost, Backend.Backend, backend)
+    addPeer("peer", { hasRegistered: true })
+    yield* Effect.sleep(3_500)
+    assert.deepStrictEqual([open.size, [...awaited]], [1, [true]])
+  })
+
   race("without peers writes once a minute", function*() {
     const { writeCount } = yield* startHost
     assert.strictEqual(yield* Effect.delay(writeCount, "65 seconds"), 1)
@@ -193,4 +255,15 @@ describe("a host", () => {
     yield* (yield* backUp).restore
     assert.notStrictEqual(host.id, id)
   })
+})
+
+race("a heartbeat reports a wrong clock only while the clock is wrong", function*() {
+  const check = { problem: "" as string | undefined, offsetMillis: 0, confirm: () => undefined, listen: () => () => {} }
+  // Only the system's clock is checked, and an empty context has that clock.
+  const host = BackendHeartbeat.of({ ...yield* Backend.Backend, clockCheck: check }, Context.empty())
+  for (const [problem, cause] of [["an hour ahead", "clock"], [undefined, undefined]]) {
+    check.problem = problem
+    const [row] = yield* Effect.andThen(host.writeNow, backgroundStep(readHeartbeats))
+    assert.strictEqual(row!.value!.unready?.cause, cause)
+  }
 })
