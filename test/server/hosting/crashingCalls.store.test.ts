@@ -7,6 +7,7 @@ import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { failWith } from "../../support/commits.ts"
 import { idle } from "../../support/idle.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
+import { hasRemoteWatches } from "../../support/suiteTime.ts"
 import { untilTrue } from "../../support/until.ts"
 import { atOnce, within } from "../../support/within.ts"
 import { failureOf, inTenant, interceptedTenant, makeTests, otherTenantLayer, serverKeys, until } from "../support.ts"
@@ -124,8 +125,10 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         yield* makeTill().host()
         const till = yield* inTenant(yield* otherTenantLayer)(client)
+        // A real FoundationDB cluster runs on the live clock, where the time for a hundred crashes depends on the machine.
+        const options = hasRemoteWatches() ? PATIENT : {}
         const ask = (does: string) =>
-          Effect.match(till.call("Ask", does), { onSuccess: () => "add", onFailure: (error) => error._tag })
+          Effect.match(till.call("Ask", does, options), { onSuccess: () => "add", onFailure: (error) => error._tag })
         const pairs = (second: string) => Array.from({ length: 20 }, () => ["add", second]).flat()
         const results = yield* Effect.forEach(pairs("crash"), ask, { concurrency: "unbounded" })
         assert.deepStrictEqual(results, pairs("DeadLettered"))
