@@ -98,7 +98,8 @@ for (const shape of SHAPES) {
         fleet.store.keysPerSecond = 3_000
         yield* fleet.start(shape)
         const capacity = yield* measureCapacity(fleet.add(servers))
-        const size = shape === "1x" && servers === 1 ? 50_000 : 3_000
+        // A guest's first call can cost the host one batch of about 800 calls, so a rate needs many such batches.
+        const size = shape !== "1+1" && servers === 1 ? 50_000 : 3_000
         const [duration, counts] = yield* Effect.timed(burst(size, fleet.add(servers, PATIENT)))
         assertAllAnswered(counts)
         assert.isAbove(size / Duration.toSeconds(duration), 0.9 * capacity)
