@@ -144,7 +144,7 @@ const listOrRun = async (command: "list" | "run", args: Array<string>) => {
     ? candidates
     : candidates.toSorted((a, b) => lotOf(a) < lotOf(b) ? -1 : 1).slice(0, Number(values.sample))
 
-  if (!fs.existsSync(COVERAGE)) throw new Error("Run `npm run mutate -- coverage` first.")
+  if (values.tests === undefined && !fs.existsSync(COVERAGE)) throw new Error("Run `npm run mutate -- coverage` first.")
   const covering = new Map(mutants.map(({ id }) => [id, new Array<TestRecord>()]))
   for (const test of new Map(readRecords(COVERAGE).map((test) => [test.project + test.title, test])).values()) {
     if (test.hasPassed) { for (const id of test.covered.split(" ")) covering.get(id)?.push(test) }
