@@ -3,20 +3,15 @@ import { assert, it } from "@effect/vitest"
 import { Effect, Layer, Logger } from "effect"
 import { Backend, SqliteBackend, Tenant } from "effect-dgen"
 import * as path from "node:path"
-import { SqliteFile } from "../../../src/internal/backend/sqlite/database.ts"
-import { SqliteStore } from "../../../src/internal/backend/sqlite/store.ts"
 import { CHANGES, EXISTENCE_READS, overtaken } from "../../jobs/existence.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
+import { openConnection } from "./support.ts"
 
 const folder = temporaryFolder()
 
-/** A store with its own connection behaves like another process. */
 const otherProcess = Effect.fnUntraced(function*(filename: string) {
-  const store = yield* Effect.acquireRelease(
-    Effect.sync(() => new SqliteStore(SqliteFile.open(filename))),
-    (store) => Effect.callback<void>((resume) => store.onDrained(() => resume(Effect.sync(() => store.close()))))
-  )
-  const backend = Layer.succeed(Backend.Backend, { ...yield* Backend.Backend, begin: store.store.open().begin })
+  const { begin } = yield* openConnection(filename)
+  const backend = Layer.succeed(Backend.Backend, { ...yield* Backend.Backend, begin })
   return yield* Layer.build(Layer.fresh(Layer.provide(Tenant.layer(["app"]), backend)))
 })
 

@@ -10,27 +10,18 @@ import { vi } from "vitest"
 import { SeededRandom } from "../../../src/internal/backend/memory/simulation/random.ts"
 import * as Directory from "../../../src/internal/backend/shared/directory.ts"
 import { SqliteFile } from "../../../src/internal/backend/sqlite/database.ts"
-import { SqliteStore } from "../../../src/internal/backend/sqlite/store.ts"
 import { between, bytes, clear, commit, get, outcome, point, put, range, text } from "../../support/driver.ts"
 import { withDriver, write } from "../../support/driver.ts"
 import { freezeTime } from "../../support/frozenTime.ts"
 import { seed } from "../../support/seed.ts"
 import { skipUnless } from "../../support/skipUnless.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
+import { openConnection } from "./support.ts"
 
 type Service = Backend.Backend["Service"]
 
 const folder = temporaryFolder()
 let files = 0
-
-const openProcess = (filename: string) =>
-  Effect.map(
-    Effect.acquireRelease(
-      Effect.sync(() => new SqliteStore(SqliteFile.open(filename))),
-      (store) => Effect.callback<void>((resume) => store.onDrained(() => resume(Effect.sync(() => store.close()))))
-    ),
-    (store) => ({ begin: store.store.open().begin }) as Service
-  )
 
 const twoProcesses = (
   title: string,
@@ -39,7 +30,7 @@ const twoProcesses = (
   it.live(title, () =>
     Effect.gen(function*() {
       const filename = path.join(folder, `${files++}.db`)
-      const [local, other] = [yield* openProcess(filename), yield* openProcess(filename)]
+      const [local, other] = [yield* openConnection(filename), yield* openConnection(filename)]
       yield* write(other, put("a", "1"), put("b", "1"), put("c", "1"))
       yield* test(local, other)
     }))
@@ -175,7 +166,7 @@ describe("SqliteBackend transactions during external commits", () => {
         for (const isContended of [true, false]) {
           const advance = yield* freezeTime
           const filename = path.join(folder, `${files++}.db`)
-          const processes = yield* Effect.forEach([0, 1, 2], () => openProcess(filename))
+          const processes = yield* Effect.forEach([0, 1, 2], () => openConnection(filename))
           const history: History = { committed: [], acknowledged: "" }
           yield* Effect.forEach(Array.from({ length: 12 }, (_, i) => i), (fiber) => {
             const random = new SeededRandom(seed, fiber)

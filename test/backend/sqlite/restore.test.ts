@@ -4,11 +4,11 @@ import { Context, Effect, Layer } from "effect"
 import { Backend, SqliteBackend } from "effect-dgen"
 import * as path from "node:path"
 import { backup, DatabaseSync } from "node:sqlite"
-import { outcome, put, write } from "../../support/driver.ts"
+import { between, outcome, put, write } from "../../support/driver.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { armWatch, assertContinuesAfterRestore, read, retrying } from "../../support/timeline.ts"
 import { untilTrue } from "../../support/until.ts"
-import { readFromFile, withBackend } from "./support.ts"
+import { openConnection, readFromFile, withBackend } from "./support.ts"
 
 const folder = temporaryFolder()
 let files = 0
@@ -54,6 +54,20 @@ describe("SqliteBackend with a database that is restored while it is open", () =
       assert.strictEqual(yield* outcome(write(backend, put("key", "refused"))), "Conflict")
       yield* write(backend, put("key", "later"))
       assert.strictEqual(readFromFile(filename, "key"), "later")
+    }))
+
+  it.live("a SQLite backend that falls behind the change log does not take a large clear for a restore", () =>
+    Effect.gen(function*() {
+      const filename = freshFile()
+      const idle = yield* open(filename)
+      const busy = yield* openConnection(filename)
+      const rows = Array.from({ length: 600 }, (_, index) => put(`row${index}`.padEnd(450), ""))
+      yield* write(busy, ...rows)
+      yield* write(busy, { op: "clearRange", ...between("r", "s") })
+      // The log keeps 512 KiB, and these keys take 720 kB.
+      yield* Effect.replicateEffect(write(busy, ...rows.slice(0, 200), put("key", "new")), 8)
+      assert.strictEqual(yield* retrying(read(idle, "key")), "new")
+      assert.strictEqual(idle.timeline.epoch, 0)
     }))
 
   /** Restores a copy that has `commits` writes of `key` in place of the backend's only commit, which wrote "key". */

@@ -3,6 +3,9 @@ import { assert } from "@effect/vitest"
 import { Context, Effect, Layer } from "effect"
 import { DatabaseSync } from "node:sqlite"
 import * as Backend from "../../../src/Backend.ts"
+import { make } from "../../../src/internal/backend/memory/memory.ts"
+import { SqliteFile } from "../../../src/internal/backend/sqlite/database.ts"
+import { SqliteStore } from "../../../src/internal/backend/sqlite/store.ts"
 import * as SqliteBackend from "../../../src/SqliteBackend.ts"
 import { bytes, put, range, withDriver, write } from "../../support/driver.ts"
 
@@ -15,6 +18,13 @@ export const withBackend = <A, E>(filename: string, use: (backend: Service) => E
       (context) => use(Context.get(context, Backend.Backend))
     )
   )
+
+/** Opens a connection of its own, like another process. Two backend layers would share one. */
+export const openConnection = (filename: string) =>
+  Effect.acquireRelease(
+    Effect.sync(() => new SqliteStore(SqliteFile.open(filename))),
+    (sqlite) => Effect.callback<void>((resume) => sqlite.onDrained(() => resume(Effect.sync(() => sqlite.close()))))
+  ).pipe(Effect.flatMap(({ store }) => make(store)))
 
 export const keyAt = (i: number): string => `k${String(i).padStart(4, "0")}`
 export const valueAt = (i: number): string => `${i} `.repeat(60)

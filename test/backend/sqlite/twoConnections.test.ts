@@ -2,22 +2,15 @@
 import { assert, it } from "@effect/vitest"
 import { Effect } from "effect"
 import * as path from "node:path"
-import { make } from "../../../src/internal/backend/memory/memory.ts"
-import { SqliteFile } from "../../../src/internal/backend/sqlite/database.ts"
-import { SqliteStore } from "../../../src/internal/backend/sqlite/store.ts"
 import { commit, get, outcome, point, put, withDriver, write } from "../../support/driver.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { armWatch, read } from "../../support/timeline.ts"
 import { untilTrue } from "../../support/until.ts"
+import { openConnection } from "./support.ts"
 
 const folder = temporaryFolder()
 
-/** Two backend layers would share one store. */
-const openTwice = (name: string) =>
-  Effect.acquireRelease(
-    Effect.sync(() => new SqliteStore(SqliteFile.open(path.join(folder, name)))),
-    (sqlite) => Effect.callback<void>((resume) => sqlite.onDrained(() => resume(Effect.sync(() => sqlite.close()))))
-  ).pipe(Effect.flatMap(({ store }) => make(store)), (open) => Effect.all([open, open]))
+const openTwice = (name: string) => openConnection(path.join(folder, name)).pipe((open) => Effect.all([open, open]))
 
 it.effect("of two pending commits on different connections that have read and written a key, one conflicts", () =>
   Effect.gen(function*() {

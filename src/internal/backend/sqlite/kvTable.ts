@@ -85,13 +85,14 @@ export type RawRow = readonly [key: string, value: unknown]
 export class KvTable {
   readonly #db: DatabaseSync
   readonly #kv: TableStatements
-  #staged: TableStatements | undefined
+  readonly #staged: TableStatements
   /** The cached tombstones in key order, or `undefined` if they must be reloaded. */
   #tombstones: ReadonlyArray<StringRange> | undefined
 
   constructor(db: DatabaseSync) {
     this.#db = db
     this.#kv = prepareStatements(db, "kv")
+    this.#staged = prepareStatements(db, "kv_staged")
   }
 
   /** Whether tombstones may exist, as of the last read of the version. */
@@ -141,7 +142,7 @@ export class KvTable {
   clear(range: StringRange): void {
     const tombstones = this.#getTombstones()
     if (tombstones.some((tombstone) => overlaps(tombstone, range))) {
-      this.#stagedTable().deleteRange.run(encodeKey(range.begin), encodeKey(range.end))
+      this.#staged.deleteRange.run(encodeKey(range.begin), encodeKey(range.end))
     }
     const added: Array<StringRange> = []
     for (const part of subtractRanges(range, tombstones)) {
@@ -157,11 +158,10 @@ export class KvTable {
   deleteDeadRows(maxRows: number): void {
     const first = this.#getTombstones()[0]
     if (first === undefined) return
-    const staged = this.#stagedTable()
     const [begin, end] = [encodeKey(first.begin), encodeKey(first.end)]
     // The pass covers at most `maxRows` rows of each table.
     let passEnd = first.end
-    for (const table of [this.#kv, staged]) {
+    for (const table of [this.#kv, this.#staged]) {
       const row = table.keyAtOffset.get(begin, end, maxRows)
       if (row === undefined) continue
       const key = decodeKey(row.k)
@@ -170,17 +170,13 @@ export class KvTable {
     const until = encodeKey(passEnd)
     this.#kv.deleteRange.run(begin, until)
     this.#db.prepare("INSERT INTO kv SELECT k, v FROM kv_staged WHERE k >= ? AND k < ?").run(begin, until)
-    staged.deleteRange.run(begin, until)
+    this.#staged.deleteRange.run(begin, until)
     if (passEnd === first.end) this.#db.prepare("DELETE FROM range_tombstones WHERE begin_key = ?").run(begin)
     else this.#db.prepare("UPDATE range_tombstones SET begin_key = ? WHERE begin_key = ?").run(until, begin)
     this.#tombstones = this.#loadTombstones()
   }
 
   #addTombstones(ranges: ReadonlyArray<StringRange>): void {
-    this.#db.exec(
-      "CREATE TABLE IF NOT EXISTS range_tombstones (begin_key BLOB PRIMARY KEY, end_key BLOB NOT NULL) WITHOUT ROWID"
-    )
-    this.#db.exec("CREATE TABLE IF NOT EXISTS kv_staged (k BLOB PRIMARY KEY, v BLOB NOT NULL) WITHOUT ROWID")
     const insert = this.#db.prepare("INSERT INTO range_tombstones VALUES (?, ?)")
     for (const { begin, end } of ranges) insert.run(encodeKey(begin), encodeKey(end))
     this.#tombstones = this.#loadTombstones()
@@ -198,14 +194,9 @@ export class KvTable {
     return this.#tombstones
   }
 
-  #stagedTable(): TableStatements {
-    this.#staged ??= prepareStatements(this.#db, "kv_staged")
-    return this.#staged
-  }
-
   #tableForKey(key: string): TableStatements {
     const ranges = this.#getTombstones()
-    return ranges.some((range) => containsKey(range, key)) ? this.#stagedTable() : this.#kv
+    return ranges.some((range) => containsKey(range, key)) ? this.#staged : this.#kv
   }
 
   /** Splits a range into ordered parts, each paired with the table that contains its live rows. */
@@ -216,7 +207,7 @@ export class KvTable {
     for (const tombstone of tombstones) {
       const begin = tombstone.begin < range.begin ? range.begin : tombstone.begin
       const end = tombstone.end < range.end ? tombstone.end : range.end
-      parts.push([this.#stagedTable(), { begin, end }])
+      parts.push([this.#staged, { begin, end }])
     }
     return parts.sort((a, b) => (a[1].begin < b[1].begin ? -1 : 1))
   }

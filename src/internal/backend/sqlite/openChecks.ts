@@ -223,6 +223,9 @@ export const ensureTables = (filename: string, db: DatabaseSync): void => {
     // Another process may have created the tables first.
     if (pragma(db, "application_id") !== APPLICATION_ID) {
       db.exec("CREATE TABLE kv (k BLOB PRIMARY KEY, v BLOB NOT NULL) WITHOUT ROWID")
+      // Only large clears use these two. Creating them then would change the schema, which is a sign of a restore.
+      db.exec("CREATE TABLE kv_staged (k BLOB PRIMARY KEY, v BLOB NOT NULL) WITHOUT ROWID")
+      db.exec("CREATE TABLE range_tombstones (begin_key BLOB PRIMARY KEY, end_key BLOB NOT NULL) WITHOUT ROWID")
       db.exec("CREATE TABLE meta (name TEXT PRIMARY KEY, value INTEGER NOT NULL) WITHOUT ROWID")
       db.exec("CREATE TABLE change_log (id INTEGER PRIMARY KEY, since INTEGER, version INTEGER, changes BLOB)")
       db.exec("INSERT INTO meta VALUES ('version', 1), ('store', random() >> 16)")

@@ -8,7 +8,7 @@
  *
  * Owner: `database.ts`, one instance per connection.
  *
- * 1. A restore increments the schema version in the database header. So do `VACUUM` and the first range tombstone,
+ * 1. A restore increments the schema version in the database header. So do another program's `VACUUM` and `ANALYZE`,
  *    so `store.ts` then consults the change log.
  * 2. Each store has a random id, which its backups share. A database with another id or format is not read or written.
  *    The failure lasts only until the right contents are back.
