@@ -4,6 +4,7 @@ import { Array, Effect, Redacted, Schedule, Schema } from "effect"
 import { Admin, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
 import { Activity, DurableDeferred } from "effect/workflow"
 import { captureLogs } from "../server/support.ts"
+import { until, untilTrue } from "../support/until.ts"
 import { type Body, define, Gate, startProcess, step, UNCACHED, workflowSuite } from "./support.ts"
 
 const Bill = define("Bill")
@@ -154,7 +155,8 @@ workflowSuite("activities that keep failing", (test) => {
       const { loggedAttempts, logs } = yield* start(
         Effect.orDie(Activity.retry(declined, { schedule: Schedule.spaced("700 millis") }))
       )
-      for (const text of [yield* problemsAfter(15), logs.lines.join()]) {
+      yield* Effect.delay(untilTrue(() => logs.count("more entries like this") > 0), "15 seconds")
+      for (const text of [yield* problems, logs.lines.join()]) {
         assert.match(text, /Declined.*Acme/)
         assert.notInclude(text, "secret-card")
       }
@@ -198,7 +200,7 @@ workflowSuite("activities that keep failing", (test) => {
       yield* startProcess(Bill.toLayer(({ n }) => n <= healthy ? gate : retried))
       yield* Tenant.transact(Effect.forEach(Array.range(1, healthy + 1), (n) => DgenWorkflow.startTx(Bill, { n })))
       const { run, store } = yield* startProcess(define("Other").toLayer(() => gate))
-      yield* Effect.sleep("15 seconds")
+      yield* Effect.delay(until(problems, (text) => text.includes("failingActivity")), "15 seconds")
       store.rangeRows = 0
       assert.include(yield* run(problems), "failingActivity")
       assert.isBelow(store.rangeRows, healthy / 2)
