@@ -176,6 +176,25 @@ describe("SqliteBackend with files that change while they are open", () => {
         }))
     }))
 
+  for (const wal of ["has all commits", "was checkpointed after the backup"]) {
+    it.live(`commits and reads fail after a backup is copied over the open database, whose WAL ${wal}`, () => {
+      const filename = makeDatabasePath(`backup, ${wal}`)
+      return withBackend(filename, (backend) =>
+        Effect.gen(function*() {
+          yield* writeKeys(backend, 0, 3)
+          const tool = new DatabaseSync(filename)
+          tool.prepare("VACUUM INTO ?").run(`${filename}.backup`)
+          yield* writeKeys(backend, 3, 3)
+          if (wal !== "has all commits") tool.exec("PRAGMA wal_checkpoint(TRUNCATE)")
+          tool.close()
+          yield* writeKeys(backend, 6, 3)
+          fs.writeFileSync(filename, fs.readFileSync(`${filename}.backup`))
+          assert.strictEqual(yield* outcome(writeKeys(backend, 9, 1)), "Corrupt")
+          assert.strictEqual(yield* outcome(withDriver(backend, (driver) => get(driver, "k0000"))), "Corrupt")
+        }))
+    })
+  }
+
   it.live("a watch fires when the open database is deleted, and the next read fails", () =>
     Effect.gen(function*() {
       const filename = makeDatabasePath("watched")

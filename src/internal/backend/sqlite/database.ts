@@ -148,7 +148,7 @@ export class SqliteFile {
       const defersSync = canDeferSync()
       configureConnection(db, defersSync)
       versionFile.open()
-      file.#fileIdentity = new FileIdentity(filename)
+      file.#fileIdentity = new FileIdentity(filename, db)
       if (defersSync) file.#walFd = file.#openWal()
       return file
     } catch (cause) {

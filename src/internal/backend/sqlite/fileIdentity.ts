@@ -16,7 +16,8 @@
  *    connection when `stat` shows that the database was modified or that the WAL has shrunk.
  * 4. Intact files never fail the check. A checkpoint by any process can grow or shrink the database file. Unlike a
  *    truncation or an overwrite, it updates the size in the header to match, and lowers the stored version only after a
- *    restore through SQLite, which raises the schema version (`storeIdentity.ts`).
+ *    restore through SQLite, which raises the schema version (`storeIdentity.ts`). It copies only what is in the WAL, so
+ *    the file's schema version never exceeds the one that the open connection then reads.
  * 5. A deleted WAL is still readable through this connection, and is checkpointed immediately to preserve acknowledged
  *    commits. This is safe only if no other process has written a new WAL, so it is skipped if the database or the
  *    `-shm` file was replaced. A process that shares the original `-shm` file cannot write a new WAL: the WAL index in
@@ -65,6 +66,7 @@ export class FileIdentity {
   readonly #directory: DirectoryStat
   #walFd: number | undefined
   readonly #filename: string
+  readonly #connection: DatabaseSync
   readonly #walStat: BigIntStats | undefined
   readonly #shmStat: BigIntStats | undefined
   #databaseStat: BigIntStats
@@ -77,9 +79,10 @@ export class FileIdentity {
   #lastCheckMillis = -Infinity
   walBytes = 0
 
-  /** Records the identity of files that a connection has just opened. */
-  constructor(filename: string) {
+  /** Records the identity of the files that `connection` has just opened. */
+  constructor(filename: string, connection: DatabaseSync) {
     this.#filename = filename
+    this.#connection = connection
     this.#directory = new DirectoryStat(dirname(filename))
     this.#databaseStat = statIfExists(filename)!
     this.#walStat = statIfExists(`${filename}-wal`)
@@ -201,7 +204,9 @@ export class FileIdentity {
         version: readVersion(this.#filename, prepareVersionQuery(db))
       }))
       if (stat.size < bytes) return `${this.#filename} was truncated`
-      if (version < this.#checkpointedVersion && schemaVersion <= this.#checkpointedSchemaVersion) {
+      const hasGoneBack = version < this.#checkpointedVersion && schemaVersion <= this.#checkpointedSchemaVersion
+      // A copy from `VACUUM INTO` has a higher schema version than its source, so it would pass for a restore.
+      if (hasGoneBack || schemaVersion > pragma(this.#connection, "schema_version")) {
         return `${this.#filename} was overwritten with an older copy`
       }
       this.#checkpointedSchemaVersion = schemaVersion
