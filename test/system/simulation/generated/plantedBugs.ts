@@ -117,7 +117,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
     file: "server/api/purge.ts",
     text: "purgeOutbox(tx, name, jobScopes, keys.tuid, tx.pageSize(limit))",
     replacement: "Effect.succeed(true)",
-    seeds: [570, 1124],
+    seeds: [13],
     features: ["durable actions", "continuations"],
     problem: /after its server was purged/
   },
@@ -126,7 +126,7 @@ export const PLANTED_BUGS: ReadonlyArray<PlantedBug> = [
     file: "store/transaction/identities.ts",
     text: "identitiesOf(tx).next(creation)",
     replacement: `new IdentitySource(tx.transactionId, identitiesOf(tx).next(creation)).next(creation)`,
-    seeds: [19],
+    seeds: [166],
     features: ["durable actions", "timers"],
     problem: /was charged 2 times/
   },
