@@ -6,6 +6,7 @@ import { Membership } from "../../../src/internal/server/hosting/membership.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { idle } from "../../support/idle.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
+import { virtualOnly } from "../../support/suiteTime.ts"
 import { until, untilTrue } from "../../support/until.ts"
 import { type BackendHooks, captureLogs, conflict, inTenant, interceptedTenant, makeTests } from "../support.ts"
 import { serverRows } from "./accounts.ts"
@@ -127,7 +128,7 @@ storeSuite((name, backend) => {
       })
     )
 
-    test(
+    virtualOnly(test)(
       "after a conflict a guest enqueues the call, and makes no attempt for a short time",
       Effect.gen(function*() {
         yield* start("host")

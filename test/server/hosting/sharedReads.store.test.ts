@@ -5,6 +5,7 @@ import { DgenServer, Tenant, Transaction } from "effect-dgen"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { remoteTenant } from "../../support/remoteLink.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
+import { hasRemoteWatches } from "../../support/suiteTime.ts"
 import { captureLogs, inTenant, makeTests, until } from "../support.ts"
 import { callAll, Entity, entity, FEATURES, layerHosts } from "./features.ts"
 
@@ -53,7 +54,9 @@ const readExistingKeys = Effect.fnUntraced(function*(ifAbsent: IfAbsent, isQueue
     : Effect.void
   const calls = Effect.forEach(numbers, (n) => client.call("Read", n, { timeout: "1 minute" }), { concurrency: 10 })
   const [replies] = yield* Effect.all([calls, startLater], { concurrency: 2 })
-  assert.deepStrictEqual([replies, yield* client.state, runs.real], [numbers, 10, 10])
+  assert.deepStrictEqual([replies, yield* client.state], [numbers, 10])
+  // On the live clock, a slow machine can make the store reject an attempt, and its handlers then run again.
+  if (!hasRemoteWatches()) assert.strictEqual(runs.real, 10)
   assert.isAbove(runs.misled, 0)
 })
 

@@ -266,6 +266,7 @@ storeSuite((store, backend) => {
     const Emails = Jobs.make("emails", {
       data: Schema.String,
       maxAttempts: 1,
+      leaseTimeout: "1 hour",
       maxRunningPerConcurrencyKey: 1
     })
     test.slow(
@@ -316,7 +317,8 @@ storeSuite((store, backend) => {
             added("chunk", "dead", 1, 1)
           ],
           ["job \"dead\" is dead, but has no index entry", cleared(first("ended", "dead"))],
-          ["finished jobs, but found 2", added("ended", "finished", 7, "none")],
+          // With an end time in the past, the cleanup could remove this entry before the check.
+          ["finished jobs, but found 2", added("ended", "finished", 2 ** 50, "none")],
           ["job \"later\" is pending, but has no index entry", cleared(first("pending"))],
           ["job \"held\" is pending, but has no index entry", cleared(first("now", 1, "k"))],
           ["job \"held\" has no ready marker", cleared(first("next", "hold"))],

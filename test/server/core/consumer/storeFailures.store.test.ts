@@ -190,10 +190,11 @@ storeSuite((name, backend) => {
         )
         const callers = yield* Effect.forEach(
           Array.from({ length: 64 }, (_, i) => i),
-          (i) =>
-            Effect.forkChild(
-              Effect.flip(Effect.forever((i % 2 === 0 ? server : other).call("Ask", { item: `${i}`, does: "" })))
-            )
+          (i) => {
+            // With the default timeout, a slow store would make a call fail with `Overloaded`.
+            const call = (i % 2 === 0 ? server : other).call("Ask", { item: `${i}`, does: "" }, { timeout: "1 minute" })
+            return Effect.forkChild(Effect.flip(Effect.forever(call)))
+          }
         )
         yield* until(server.state, (state) => (state?.log.length ?? 0) > 200)
         yield* server.kill

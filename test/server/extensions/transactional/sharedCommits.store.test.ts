@@ -39,7 +39,9 @@ storeSuite((name, backend) => {
         Effect.provideService(Name, "mine"),
         Effect.provide(logs.layer)
       )
-      assert.deepStrictEqual(results, range(20).map((index) => `${102 + index},,mine`))
+      // On the live clock the members can be split among commits, which need not keep their order.
+      const inOrder = hasRemoteWatches() ? results.toSorted() : results
+      assert.deepStrictEqual(inOrder, range(20).map((index) => `${102 + index},,mine`))
       assert.deepStrictEqual([new Set(messageIds).size, logs.count("called")], [21, 20])
       // On the live clock, the time for starting members can end before the last one.
       assert.oneOf(process.commits, hasRemoteWatches() ? [1, 2, 3, 4] : [1])
