@@ -4,6 +4,7 @@ import { Deferred, Effect, Exit, Fiber, Schema, Scope } from "effect"
 import { Backend, BackendError, Jobs, Tenant } from "effect-dgen"
 import { isPauseWatch } from "../../../support/pauseWatch.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
+import { hasRemoteWatches } from "../../../support/suiteTime.ts"
 import * as DgenServer from "../../hostable.ts"
 import {
   conflict,
@@ -188,11 +189,12 @@ storeSuite((name, backend) => {
           otherTenantLayer,
           (context) => inTenant(context)(startFailureServer({ consumeK: 3 }))
         )
+        // On the live clock and with the default timeout, a slow store would make a call fail with `Overloaded`.
+        const options = hasRemoteWatches() ? { timeout: "1 minute" } as const : {}
         const callers = yield* Effect.forEach(
           Array.from({ length: 64 }, (_, i) => i),
           (i) => {
-            // With the default timeout, a slow store would make a call fail with `Overloaded`.
-            const call = (i % 2 === 0 ? server : other).call("Ask", { item: `${i}`, does: "" }, { timeout: "1 minute" })
+            const call = (i % 2 === 0 ? server : other).call("Ask", { item: `${i}`, does: "" }, options)
             return Effect.forkChild(Effect.flip(Effect.forever(call)))
           }
         )
