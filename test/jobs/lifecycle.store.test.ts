@@ -357,7 +357,7 @@ jobsSuite("lifecycle", ({ live, timed }) => {
   live.nightly(
     "requeueAll and removeAll filter many jobs by state and predicate, in bounded batches",
     Effect.gen(function*() {
-      // The first lease must outlast the other 419 claims, which can take minutes on the live clock.
+      // The first lease must outlast the other 419 claims, which a slow store delays.
       const Once = Jobs.make("once", { data: Data, maxAttempts: 1, leaseTimeout: "1 hour" })
       const all = Array.from({ length: 450 }, (_, i) => i)
       yield* inBatches(all, (i) => Once.add(i, data(i)))

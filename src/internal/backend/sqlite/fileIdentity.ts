@@ -12,12 +12,12 @@
  *    it.
  * 2. A detected failure is permanent: all operations fail until the database is reopened. When a connection to replaced
  *    files closes, SQLite does not touch the files that are now at those paths.
- * 3. Only SQLite opens the files (see `openChecks.ts`). This module uses `stat`, and reads through a separate SQLite
- *    connection when `stat` shows that the database was modified or that the WAL has shrunk.
+ * 3. Only SQLite opens the files (see `openChecks.ts`). This module uses `stat`, and reads through SQLite
+ *    connections when `stat` shows that the database was modified or that the WAL has shrunk.
  * 4. Intact files never fail the check. A checkpoint by any process can grow or shrink the database file. Unlike a
  *    truncation or an overwrite, it updates the size in the header to match, and lowers the stored version only after a
- *    restore through SQLite, which raises the schema version (`storeIdentity.ts`). It copies only what is in the WAL, so
- *    the file's schema version never exceeds the one that the open connection then reads.
+ *    restore through SQLite, which raises the schema version (`storeIdentity.ts`). A checkpoint copies only what is in
+ *    the WAL, so the file's schema version never exceeds the one that the open connection then reads.
  * 5. A deleted WAL is still readable through this connection, and is checkpointed immediately to preserve acknowledged
  *    commits. This is safe only if no other process has written a new WAL, so it is skipped if the database or the
  *    `-shm` file was replaced. A process that shares the original `-shm` file cannot write a new WAL: the WAL index in
