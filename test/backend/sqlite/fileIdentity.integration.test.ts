@@ -346,7 +346,7 @@ describe(
       settleDirectory(file)
       assert.strictEqual(fs.statSync(filename).size, older.length)
       fs.writeFileSync(filename, older)
-      assert.throws(() => file.checkIdentity(0), /overwritten with an older copy/)
+      assert.throws(() => file.checkIdentity(0), /overwritten with an older copy.*restore a backup before/)
     })
 
     it("a directory's timestamp is not trusted while another change could produce the same timestamp", ({ onTestFinished }) => {

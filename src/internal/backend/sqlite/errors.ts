@@ -150,7 +150,8 @@ export const filesChangedError = (filename: string, problem: string) =>
   backendError(
     "Corrupt",
     `${problem} while this process had ${filename} open. All further reads and commits fail. Stop all ` +
-      "processes that use the database, check that it and its -wal file are the intended ones, and restart"
+      "processes that use the database, check that it and its -wal file are the intended ones, and restart. " +
+      "If another file was copied over it, the database may be corrupt: restore a backup before you restart"
   )
 
 /** Returns the error for all operations after a failed sync. Earlier writes may or may not be on disk. */
