@@ -145,6 +145,9 @@ const RULES = {
  * A call, a cast, a read or a transaction of this library belongs in an activity. In a workflow's function, it has no effect
  * and stops the execution. In a compensation or a workflow's finalizer, it runs with a warning.
  *
+ * A compensation or a finalizer that does not succeed stops the execution too, and so does a result that cannot be stored.
+ * An optional clean-up must therefore catch its error inside its activity.
+ *
  * During a rolling deploy, an activity can get `NewerVersion` or `IndexNotReady`:
  *
  * - If it does not declare the error, it starts again every minute within the same attempt.
@@ -484,7 +487,8 @@ export const startTx = <
  * - By default, the activities in progress end, and then the compensations run, as with the workflow's `interrupt`.
  * - With `unsafe: true`, those activities are cancelled, as with `interruptUnsafe`. Their `checkLeaseTx` fails from
  *   this commit on. One that is `compensable` or uninterruptible then runs again, and is awaited. In a stopped
- *   execution, a `compensable` one is only compensated.
+ *   execution, a `compensable` one is only compensated. Compensations and finalizers that have stopped the execution are
+ *   given up.
  * - Children are always interrupted safely, because one may be paying. To cancel the activity of a child, interrupt
  *   that child too.
  *
@@ -814,25 +818,33 @@ export const idempotencyKey = (name: string): Effect.Effect<string, never, Workf
  * request whose answer is late or lost. It remains right for `activityTx` and `activitySql`.
  *
  * The compensation is registered before the first attempt. If it gets `None`, look the request up by its
- * `idempotencyKey`, without sending it again, and undo only what you find. If the activity has compensations of its own,
+ * `idempotencyKey`, without sending it again, and undo only what you find. `None` can also mean that nothing was sent.
+ * Give each compensation its own activity name and its own key, both derived from the activity's name. If the activity has compensations of its own,
  * derive that key before the activity, because its attempts would get different ones.
  *
- * An attempt that the function has reached is not interrupted, and runs again after a crash. The wait between attempts
+ * An attempt that has been sent is not interrupted, and runs again after a crash. The wait between attempts
  * can be interrupted. So put the request's timeout inside the activity:
  *
  * - A failing sibling, an outer timeout and an interrupt wait for the attempt.
  * - An unsafe interrupt acts like a crash: the attempt is abandoned, runs again with the same key, and is awaited. If the
  *   execution was stopped, or its code no longer fits the history, the attempt is instead compensated at once.
- * - If an interrupt arrives before the execution's start or during the preceding activity, the attempt is still made, and
- *   then compensated. The engine cannot tell it from one that a crash has cut off.
+ * - After an interrupt, and outside `Effect.uninterruptible`, an attempt is sent only if an earlier run may have sent it,
+ *   as before a crash or a deploy. Its compensation runs either way.
+ *
+ * A compensation that does not succeed is logged, and stops the execution. If one of its activities has crashed, that is
+ * tried again with a backoff. After any other death, the remaining compensations run first. An unsafe interrupt then
+ * gives up those that have failed, and lets the execution end.
  *
  * Under `Workflow.SuspendOnFailure`, a failed attempt is recorded, so `Admin.workflows.retry` repeats it, and `resume` does not.
  *
- * Two cases can leave a request in effect:
+ * Unless an operator gives a compensation up or discards the step, only two cases leave a request in effect:
  *
  * - A request that a crash, a shutdown, a lost lease, an unsafe interrupt or its own timeout has abandoned can arrive
  *   after the compensation.
  * - An execution that succeeds compensates nothing, even if it has caught this activity's error, or the activity has lost a race.
+ *   It logs a warning then, unless nothing was sent, or `while` or `until` has called the error final. So `while` must be
+ *   true for every error after which the request may have arrived, and false for a refusal. Fall back only after a
+ *   refusal, and never race payments, not even in children.
  *
  * A call inside an activity or a compensation is a defect. So is a second call with the same activity name, as in a loop
  * or an outer retry, and an unknown option.

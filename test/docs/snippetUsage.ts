@@ -66,9 +66,6 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
       const VoucherApp = Layer.provideMerge(Layer.merge(Failing, SlowWorker), DgenWorkflow.layer())
       const voucher = Parcel.execute({ orderId: "voucher-a", line: 0, item: "started too late" })
       $equal(await $run(Effect.andThen(Effect.exit(Order.execute({ orderId: "a" })), voucher), VoucherApp), "voucher")`,
-    pay: `const Parent = Order.toLayer(({ orderId }) => Effect.as(pay(orderId), "paid"))
-      const App = Layer.provideMerge(Layer.merge(Parent, PaymentWorker), DgenWorkflow.layer())
-      $equal(await $run(Order.execute({ orderId: "a" }), App), "paid")`,
     takeSeat: `const Host = Seats.layerHost(Seats.behaviour({
         init: Effect.succeed(1),
         handlers: { Take: ({ count }, free) => count > free ? Effect.fail(new SoldOut()) : DgenServer.reply(undefined, free - count) }
@@ -78,6 +75,15 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
       $equal(await $run(orders, Layer.provideMerge(Layer.merge(Host, Worker), DgenWorkflow.layer())), ["taken", "SoldOut"])`,
     placeApprovedOrder: `const result = Effect.andThen(placeApprovedOrder, Order.execute({ orderId: "b" }))
       $equal(await $run(result, Layer.provideMerge(OrderWorker, DgenWorkflow.layer())), "shipped b")`
+  },
+  "docs/how-to/sagas.md": {
+    payWithEither: `const Parent = PlaceOrder.toLayer(({ card }) => Effect.asVoid(payWithEither(card, "spare")))
+      await $run(PlaceOrder.execute({ orderId: "D", sku: "", card: "expired" }), Layer.provideMerge(Parent, DgenWorkflow.layer()))
+      $equal([...receipts.values()].at(-1), "the spare card")`,
+    payInChild: `const Parent = PlaceOrder.toLayer(({ orderId }) => payInChild(orderId))
+      const Workers = Layer.provideMerge(Layer.merge(Parent, PaymentWorker), DgenWorkflow.layer())
+      await $run(PlaceOrder.execute({ orderId: "E", sku: "", card: "" }), Workers)
+      $equal([...charged], ["E"])`
   },
   "docs/guides/operating-workflows.md": {
     cancel: "await Effect.runPromise(Effect.provide(cancel, Engine))",

@@ -1,4 +1,4 @@
-/** Tests the recipe of docs/guides/workflows.md for a payment in a child, by ending the order at each of its commits. */
+/** Tests the recipe of docs/how-to/sagas.md for a payment in a child, by ending the order at each of its commits. */
 import { assert, it } from "@effect/vitest"
 import { Effect, Exit, Latch, Layer, Option, Schema } from "effect"
 import { Backend, DgenWorkflow, Tenant } from "effect-dgen"
@@ -13,7 +13,7 @@ const byOrder = {
   payload: { orderId: Schema.String },
   idempotencyKey: ({ orderId }: { readonly orderId: string }) => orderId
 }
-const Order = Workflow.make("Order", { ...byOrder, error: Schema.String })
+const PlaceOrder = Workflow.make("Order", { ...byOrder, error: Schema.String })
 const Payment = Workflow.make("Payment", byOrder)
 
 const makeShop = () => {
@@ -26,13 +26,13 @@ const makeShop = () => {
       execute: Effect.sync(() => void (bookings.includes("charge") && bookings.push("refund")))
     })
   // recipe
-  const pay = Effect.fnUntraced(function*(orderId: string) {
+  const payInChild = Effect.fnUntraced(function*(orderId: string) {
     const undo = Effect.fnUntraced(function*(id: string) {
       yield* Payment.interrupt(id)
       yield* Effect.exit(Payment.execute({ orderId })) // Waits for a charge in progress.
       yield* refundIfCharged(orderId)
     })
-    yield* Effect.uninterruptible(Order.withCompensation(Payment.execute({ orderId }, { discard: true }), undo))
+    yield* Effect.uninterruptible(PlaceOrder.withCompensation(Payment.execute({ orderId }, { discard: true }), undo))
     yield* Payment.execute({ orderId })
   })
   // recipe
@@ -40,16 +40,19 @@ const makeShop = () => {
   const payment = Effect.all([wait("check"), book("charge"), Effect.sleep(2_000), wait("receipt")], { discard: true })
   const failure = Effect.flatMap(DurableDeferred.await(Gate), Effect.fail)
   const order = (orderId: string) =>
-    Effect.all([Effect.all([wait("reserve"), pay(orderId), book("paid")]), failure], { concurrency: 2, discard: true })
-  const layer = Layer.merge(Order.toLayer(({ orderId }) => order(orderId)), Payment.toLayer(() => payment))
+    Effect.all([Effect.all([wait("reserve"), payInChild(orderId), book("paid")]), failure], {
+      concurrency: 2,
+      discard: true
+    })
+  const layer = Layer.merge(PlaceOrder.toLayer(({ orderId }) => order(orderId)), Payment.toLayer(() => payment))
   return { bookings, layer }
 }
 
 const endings = {
-  cancelled: (id: string) => Order.interrupt(id),
+  cancelled: (id: string) => PlaceOrder.interrupt(id),
   failed: (executionId: string) =>
     DurableDeferred.succeed(Gate, {
-      token: DurableDeferred.tokenFromExecutionId(Gate, { workflow: Order, executionId }),
+      token: DurableDeferred.tokenFromExecutionId(Gate, { workflow: PlaceOrder, executionId }),
       value: "declined"
     })
 }
@@ -77,10 +80,10 @@ workflowSuite("a payment in a child", (test) => {
             const payload = { orderId: String(commits) }
             commitsLeft = commits
             proceed = Latch.makeUnsafe()
-            const { executionId } = yield* Tenant.transact(DgenWorkflow.startTx(Order, payload))
+            const { executionId } = yield* Tenant.transact(DgenWorkflow.startTx(PlaceOrder, payload))
             yield* untilTrue(() => commitsLeft <= 0 || bookings.includes("paid"))
             yield* Effect.andThen(end(executionId), proceed.open)
-            assert.isTrue(Exit.isFailure(yield* Effect.exit(Order.execute(payload))))
+            assert.isTrue(Exit.isFailure(yield* Effect.exit(PlaceOrder.execute(payload))))
             // A payment that had outlived its order would have charged by now.
             yield* Effect.sleep(3_000)
             yield* until(
@@ -107,11 +110,11 @@ workflowSuite("a payment in a child", (test) => {
           commitsLeft = Infinity
           const first = yield* Effect.provideService(startProcess(layer, options), Backend.Backend, backend)
           commitsLeft = commits
-          const { executionId } = yield* Tenant.transact(DgenWorkflow.startTx(Order, payload))
+          const { executionId } = yield* Tenant.transact(DgenWorkflow.startTx(PlaceOrder, payload))
           yield* untilTrue(() => commitsLeft < 0 || bookings.includes("paid"))
           yield* Effect.andThen(first.stop, end(executionId))
           const second = yield* startProcess(layer, options)
-          yield* Effect.andThen(Effect.exit(Order.execute(payload)), second.stop)
+          yield* Effect.andThen(Effect.exit(PlaceOrder.execute(payload)), second.stop)
           assert.strictEqual(bookings.at(-1), bookings.includes("charge") ? "refund" : undefined, `commit ${commits}`)
         }
       })
@@ -121,5 +124,5 @@ workflowSuite("a payment in a child", (test) => {
 
 it("the guide shows the recipe for a payment that is tested here", () => {
   const read = (path: string) => fs.readFileSync(new URL(path, import.meta.url), "utf8").replaceAll(/\s+/g, " ")
-  assert.include(read("../../docs/guides/workflows.md"), read(import.meta.url).split("// recipe")[1]!.trim())
+  assert.include(read("../../docs/how-to/sagas.md"), read(import.meta.url).split("// recipe")[1]!.trim())
 })

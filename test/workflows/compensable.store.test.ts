@@ -4,12 +4,13 @@ import { Effect, Exit, Latch, Option, Schedule, Schema } from "effect"
 import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
 import type { CompensableOptions } from "../../src/internal/workflows/activities/compensable.ts"
+import { captureLogs } from "../server/support.ts"
 import { idle } from "../support/idle.ts"
 import { until, untilTrue } from "../support/until.ts"
 import { awaitGate, awaitSignal, concurrently, detailOf, Flow, inOrder, signal, start, startFlow } from "./observe.ts"
-import { untilStatus, untilWaiting, withAndWithoutCache } from "./observe.ts"
+import { Child, finish, untilStatus, untilWaiting, withAndWithoutCache } from "./observe.ts"
 import { makeProvider } from "./provider.ts"
-import { type Body, defectOf, startProcess, step, workflowSuite } from "./support.ts"
+import { type Body, defectOf, startProcess, step, UNCACHED, workflowSuite } from "./support.ts"
 
 type Options = CompensableOptions<string, string, never>
 
@@ -143,25 +144,77 @@ workflowSuite("compensable activities", (test) => {
   )
 
   test(
-    "after an interrupt during the preceding activity, one attempt is still made and compensated",
+    "after an interrupt during the preceding activity, no attempt is made, and the compensation gets no value",
     Effect.gen(function*() {
       const log: Array<string> = []
       const { release, work } = makeHeld(log)
       yield* startFlow(inOrder(step(log, "quote", work), undoable(log, "car"), undoable(log, "hotel")))
       yield* Effect.all([start(), untilTrue(() => log.includes("quote")), interrupt(false), release, result])
-      assert.deepStrictEqual(log, ["quote", "answered", "car", "undo car: car"])
+      assert.deepStrictEqual(log, ["quote", "answered", "undo car: no value"])
     })
   )
 
   test(
-    "an execution that is interrupted before its first run still makes and compensates its first attempt",
+    "an execution that is interrupted before its first run sends nothing, and still compensates",
     Effect.gen(function*() {
       const log: Array<string> = []
       yield* Effect.all([start(), interrupt(false)])
-      yield* Effect.andThen(startFlow(inOrder(undoable(log, "car"), undoable(log, "hotel"))), result)
+      const detached = Effect.as(Effect.forkDetach(undoable(log, "boat")), "")
+      yield* Effect.andThen(startFlow(inOrder(detached, undoable(log, "car"), undoable(log, "hotel"))), result)
+      assert.sameMembers(log, ["undo boat: no value", "undo car: no value"])
+    })
+  )
+
+  test(
+    "inside Effect.uninterruptible, an attempt is sent although the execution was interrupted before its first run",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      yield* Effect.all([start(), interrupt(false), startFlow(Effect.uninterruptible(undoable(log, "car"))), result])
       assert.deepStrictEqual(log, ["car", "undo car: car"])
     })
   )
+
+  test(
+    "the children that a failure interrupts before their first run send nothing",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const invoices = Effect.forEach([1, 2, 3], (n) => Child.execute({ n }, { discard: true }))
+      yield* Effect.andThen(startFlow(Effect.andThen(invoices, Effect.fail("declined"))), result)
+      yield* startProcess(Child.toLayer(({ n }) => undoable(log, `invoice ${n}`)))
+      yield* Effect.forEach([1, 2, 3], (n) => untilStatus("interrupted", n, Child))
+      assert.sameMembers(log, [1, 2, 3].map((n) => `undo invoice ${n}: no value`))
+    })
+  )
+
+  const isLost = (error: string) => error === "no answer"
+  const lost = Effect.fail("no answer")
+  const orSecond = (first: Body) => Effect.catch(first, () => undoable([], "second"))
+  const successes: Record<string, readonly [Body, warnings: number]> = {
+    "whose answers were lost": [orSecond(undoable([], "first", lost, { times: 2, while: isLost })), 1],
+    "whose error no option has judged": [orSecond(undoable([], "first", Effect.fail("declined"))), 1],
+    "that has lost a race": [Effect.race(undoable([], "first", Effect.sleep(300)), undoable([], "second")), 1],
+    "that while calls refused": [orSecond(undoable([], "first", Effect.fail("declined"), { while: isLost })), 0],
+    "that until calls refused, although its schedule has ended": [
+      orSecond(undoable([], "first", Effect.fail("declined"), { schedule: Schedule.recurs(0), until: () => true })),
+      0
+    ],
+    "that was never sent": [Effect.raceFirst(undoable([], "first"), Effect.succeed("")), 0]
+  }
+  for (const [request, [body, warnings]] of Object.entries(successes)) {
+    test(
+      `each success logs ${warnings === 0 ? "no" : "one"} warning about a request ${request}, also after a replay`,
+      Effect.gen(function*() {
+        const logs = captureLogs()
+        const orders = [1, 2, 3, 4, 5, 6, 7]
+        yield* Effect.provide(startFlow(inOrder(body, awaitGate), UNCACHED), logs.layer)
+        for (const n of orders) yield* Effect.all([start(n), untilWaiting("gate", n), finish(n)])
+        yield* idle
+        const found = logs.lines.filter((line) => line.includes("compensable activity"))
+        assert.lengthOf(found, warnings * orders.length)
+        for (const line of found) assert.match(line, /"first".*while must be true.*false for a refusal/)
+      })
+    )
+  }
 
   const retyped = (log: Array<string>) =>
     DgenWorkflow.compensable(Activity.make({ name: "hotel", success: Schema.Null, execute: Effect.succeed(null) }), {
@@ -250,14 +303,20 @@ workflowSuite("compensable activities", (test) => {
     })
   )
 
+  test(
+    "a call of compensable inside a compensation is that compensation's death",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const undone = Flow.withCompensation(Effect.succeed(""), () => Effect.ignore(undoable(log, "car")))
+      yield* Effect.andThen(startFlow(inOrder(undone, Effect.interrupt)), start())
+      assert.match((yield* untilStatus("stopped")).problem!.message, /has died: .*or a compensation/)
+      assert.isEmpty(log)
+    })
+  )
+
   const compensate = () => Effect.void
   const misuses: Record<string, (log: Array<string>) => readonly [Body, RegExp, ReadonlyArray<string>]> = {
     "inside an activity": (log) => [step(log, "outer", undoable(log, "car")), /not inside an activity/, ["outer"]],
-    "inside a compensation": (log) => [
-      inOrder(Flow.withCompensation(Effect.succeed(""), () => Effect.ignore(undoable(log, "car"))), Effect.interrupt),
-      /or a compensation/,
-      []
-    ],
     "with one name in a loop": (log) => [
       inOrder(undoable(log, "car"), undoable(log, "car")),
       /"car".*its own name/,

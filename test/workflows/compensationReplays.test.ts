@@ -45,10 +45,10 @@ for (const [annotation, workflow] of Object.entries(ANNOTATED)) {
   })
 }
 
-test("SuspendOnFailure still applies to an activity in the replayed finalizer of a success", function*() {
+test("under SuspendOnFailure, the finalizer of a success handles the error of its activity itself", function*() {
   const finalizer = Effect.ignore(inOrder(awaitGate, step([], "notify", failOnce())))
   yield* startProcess(Suspending.toLayer(() => Effect.as(Workflow.addFinalizer(() => finalizer), "done")), UNCACHED)
-  yield* Effect.all([start(), untilWaiting("gate"), openGate(Flow, 1), untilStatus("stopped"), resume])
+  yield* Effect.all([start(), untilWaiting("gate"), openGate(Flow, 1)])
   assert.strictEqual(yield* result, "done")
 })
 

@@ -71,9 +71,7 @@ workflowSuite("parents that fail", (test) => {
     "fails while an activity awaits its child": concurrently(
       step([], "await", child()),
       Effect.delay(Effect.fail("no"), 2_000)
-    ),
-    "returns a value that cannot be stored": Effect.as(discarded(), 7 as never),
-    "has a finalizer that dies": Effect.andThen(Workflow.addFinalizer(() => Effect.die("bug")), discarded())
+    )
   }
   for (const [failure, body] of Object.entries(failures)) {
     test(
@@ -101,6 +99,13 @@ workflowSuite("parents that fail", (test) => {
       "the child of a parent that catches its error",
       Effect.orElseSucceed(concurrently(child(), Effect.delay(failed, 100)), () => ""),
       "succeeded",
+      Flow
+    ],
+    ["the child of a parent whose value cannot be stored", Effect.as(discarded(), 7 as never), "stopped", Flow],
+    [
+      "the child of a parent whose finalizer dies",
+      Effect.andThen(Workflow.addFinalizer(() => Effect.die("bug")), discarded()),
+      "stopped",
       Flow
     ],
     ["the child of a parent that SuspendOnFailure stops", inOrder(discarded(), failed), "stopped", stopping]

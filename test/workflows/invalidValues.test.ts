@@ -1,7 +1,7 @@
 /** The error for a payload, a signal or a result that its schema rejects names the workflow and the field, but no secret. */
 import { assert, it } from "@effect/vitest"
 import { Effect, Exit, Layer, ManagedRuntime, Redacted, Schema } from "effect"
-import { DgenWorkflow, Tenant } from "effect-dgen"
+import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { DgenPromise } from "effect-dgen/promise"
 import { DgenTest } from "effect-dgen/testing"
 import { Activity, DurableDeferred, Workflow, type WorkflowEngine } from "effect/workflow"
@@ -38,6 +38,15 @@ const execute = (
   body: Effect.Effect<Invoice, never, WorkflowEngine.WorkflowEngine | WorkflowEngine.WorkflowInstance>
 ) => run(Effect.provide(Bill.execute(invoice(1)), Bill.toLayer(() => body)))
 
+/** An invalid result stops the execution, so its error is that of the problem. */
+const stopWith = (value: Invoice) =>
+  Effect.all([Bill.execute(invoice(1), { discard: true }), DgenTest.awaitIdle()]).pipe(
+    Effect.andThen(Admin.tenants.problems()),
+    Effect.flatMap(({ items }) => Effect.die(new Error(items[0]?.error, { cause: items }))),
+    Effect.provide(Bill.toLayer(() => Effect.succeed(value))),
+    run
+  )
+
 const entryPoints: Record<string, (value: Invoice) => Promise<unknown>> = {
   "startTx": (value) => run(Tenant.transact(DgenWorkflow.startTx(Bill, value))),
   "completeTx": (value) => run(Tenant.transact(DgenWorkflow.completeTx(Paid, { token, exit: Exit.succeed(value) }))),
@@ -47,7 +56,7 @@ const entryPoints: Record<string, (value: Invoice) => Promise<unknown>> = {
   "a promise client's execute": (value) => withClient((client) => client.execute(value)),
   "a promise client's executionId": (value) => withClient((client) => client.executionId(value)),
   "a promise client's succeed": (value) => withClient((client) => client.succeed(Paid, { token, value })),
-  "a workflow's result": (value) => execute(Effect.succeed(value)),
+  "a workflow's result": stopWith,
   "an activity's result": (value) =>
     execute(Activity.make({ name: "a", success: Invoice, execute: Effect.succeed(value) }))
 }

@@ -108,12 +108,14 @@ test("a key that the function derives after a lost run is stored before the next
   assert.deepStrictEqual((yield* retry({ dryRun: true })).keys.map(({ name }) => name), ["charge"])
 })
 
-test("a retry from a failed compensation runs only that compensation again", function*() {
+test("a retry from a compensation that was given up runs only that compensation again", function*() {
   const log: Array<string> = []
   const refund = Effect.asVoid(Effect.orDie(step(log, "refund", failOnce())))
   const charge = Flow.withCompensation(step(log, "charge"), () => refund)
   yield* startFlow(inOrder(charge, undoable(log, "pack"), Effect.fail("declined")))
-  yield* Effect.all([Effect.exit(result), retry({ from: "refund", undone: [] })])
+  const giveUp = Tenant.transact(Admin.workflows.interrupt("Flow", "1", { unsafe: true }))
+  yield* Effect.all([start(), untilStatus("stopped"), giveUp, Effect.exit(result)])
+  yield* Effect.all([retry({ from: "refund", undone: [] })])
   assert.strictEqual(yield* Effect.flip(result), "declined")
   assert.deepStrictEqual(log, ["charge", "pack", "undo pack", "refund", "refund"])
 })

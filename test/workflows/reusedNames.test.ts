@@ -45,8 +45,6 @@ const mistakes: Record<string, Body> = {
   "a transaction": twice(DgenWorkflow.activityTx({ name: "charge", execute: Effect.void })),
   "a short sleep": twice(DurableClock.sleep({ name: "charge", duration: "5 seconds" })),
   "a long sleep": twice(storedSleep("charge", "5 seconds")),
-  "two compensations": inOrder(book("car"), book("hotel"), Effect.fail("no")),
-  "an activity and its compensation": inOrder(book("charge"), Effect.fail("no")),
   "a loop inside an activity": step([], "year", twice(charge)),
   "a short sleep inside an activity": step([], "year", twice(DurableClock.sleep({ name: "charge", duration: 5 }))),
   "a long sleep inside an activity": step([], "year", twice(storedSleep("charge", "5 seconds"))),
@@ -66,6 +64,17 @@ for (const [place, body] of Object.entries(mistakes)) {
       yield* Effect.provide(Effect.ignore(execute(body, { strict: false })), logs.layer)
       assert.match(logs.lines.join("\n"), REUSE)
     }))
+}
+
+const inCompensations: Record<string, Body> = {
+  "two compensations": inOrder(book("car"), book("hotel"), Effect.fail("no")),
+  "an activity and its compensation": inOrder(book("charge"), Effect.fail("no"))
+}
+
+// Otherwise it stops the execution, which `failedCompensations.store.test.ts` tests.
+for (const [place, body] of Object.entries(inCompensations)) {
+  it.effect(`one name for ${place} is a defect in strict mode`, () =>
+    Effect.map(defectOf(execute(body)), (message) => assert.match(message, REUSE)))
 }
 
 it.effect("an endless Effect.retry around an activity is a defect that advises Activity.retry under the same name", () =>

@@ -301,10 +301,11 @@ test("a resume repeats a finalizer's activity that has died, although the finali
   assert.deepStrictEqual(log, ["charge", "unlock", "unlock"])
 })
 
-test("a resume runs a corrected finalizer whose activities differ from those before its defect", function*() {
+test("a resume runs a corrected finalizer that has stopped the execution", function*() {
   const log: Array<string> = []
   const old = yield* startWithCleanup(log, inOrder(step(log, "report"), Effect.die("bug")))
-  yield* Effect.all([Effect.exit(result), old.stop, startWithCleanup(log, step(log, "unlock")), resume])
+  yield* Effect.all([start(), untilStatus("stopped"), old.stop])
+  yield* Effect.andThen(startWithCleanup(log, inOrder(step(log, "report"), step(log, "unlock"))), resume)
   yield* Effect.timeout(result, "10 seconds")
   assert.deepStrictEqual(log, ["charge", "report", "unlock"])
 })

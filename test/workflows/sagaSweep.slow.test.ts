@@ -131,7 +131,8 @@ const sweep = Effect.fnUntraced(function*(saga: Saga, ending: Ending, phase: Pha
   for (const fault of FAULTS) {
     for (let commits = 1; found.length < maxFound; commits++) {
       const { isClean, isFaulted, log } = yield* runTrip(saga, ending, phase, fault, commits)
-      assert.isNotEmpty(log)
+      // A trip that is cancelled before its first run books nothing.
+      if (!isFaulted) assert.isNotEmpty(log)
       if (!isClean) found.push(`${fault.name} commit ${commits}: ${log}`)
       if (!isFaulted) break
     }

@@ -19,6 +19,7 @@ import {
   start,
   startFlow,
   storedSleep,
+  untilStatus,
   untilWaiting,
   withAndWithoutCache
 } from "./observe.ts"
@@ -28,7 +29,30 @@ const sleep = (millis: number) => Effect.as(Effect.sleep(millis), "slept")
 
 const realTime = (name: string) => Activity.make({ name, success: Schema.Number, execute: Clock.currentTimeMillis })
 
+/** Deploys a renewal while it sleeps. Its duration was three seconds, and is `millis` in the replay, as with `at - Date.now()`. */
+const renewAfterDeploy = Effect.fnUntraced(function*(millis: number) {
+  const renewal = (duration: number) => Effect.as(DurableClock.sleep({ name: "renewal", duration }), "renewed")
+  const old = yield* startFlow(renewal(3_000))
+  yield* Effect.all([start(), untilWaiting("renewal"), old.stop, startFlow(renewal(millis))])
+})
+
 workflowSuite("time and chance", (test) => {
+  test(
+    "a named sleep whose duration is negative in a replay waits for its stored timer",
+    Effect.gen(function*() {
+      yield* renewAfterDeploy(-5)
+      assert.strictEqual(yield* Flow.execute({ n: 1 }), "renewed")
+    })
+  )
+
+  test(
+    "a named sleep whose duration is zero in a replay stops the execution, with an error that names Date.now()",
+    Effect.gen(function*() {
+      yield* renewAfterDeploy(0)
+      assert.include((yield* untilStatus("stopped")).problem?.message, "likely cause is Date.now()")
+    })
+  )
+
   test(
     "the function reads the same times and random numbers in a replay, and another execution reads other numbers",
     Effect.gen(function*() {

@@ -7,6 +7,7 @@ import { Activity, DurableDeferred, Workflow } from "effect/workflow"
 import { Account, at, balances, makeBank, Overdrawn } from "../server/extensions/transactional/bank.ts"
 import { untilTrue } from "../support/until.ts"
 import { atOnce } from "../support/within.ts"
+import { untilStatus } from "./observe.ts"
 import {
   defectOf,
   define,
@@ -155,7 +156,7 @@ workflowSuite("transactions", (test) => {
   )
 
   test.slow(
-    "a result that is too large or cannot be encoded ends only its own execution",
+    "a result that is too large or cannot be encoded ends or stops only its own execution",
     Effect.gen(function*() {
       const invalid = 5 as unknown as string
       const activity = (value: string) =>
@@ -163,8 +164,6 @@ workflowSuite("transactions", (test) => {
       const tx = (value: string) =>
         DgenWorkflow.activityTx({ name: "a", success: Schema.String, execute: Effect.as(increment("count"), value) })
       const cases = [
-        [Effect.succeed(HUGE), /"Flow", execution "\w+": the result is too large: 41\d+ bytes/],
-        [Effect.succeed(invalid), /the result cannot be encoded: Expected string/],
         [Effect.fail(invalid), /the result cannot be encoded: Expected string/],
         [activity(HUGE), /the result of the activity "a" is too large/],
         [activity(invalid), /Expected string/],
@@ -172,7 +171,15 @@ workflowSuite("transactions", (test) => {
         [tx(invalid), /the result of the activity "a" cannot be encoded/],
         [DurableDeferred.await(Gate), /the exit of the deferred "gate" is too large/]
       ] as const
-      yield* startProcess(Flow.toLayer(({ n }) => cases[n]?.[0] ?? Effect.succeed("fine")))
+      const successes = [
+        [HUGE, /"Flow", execution "\w+": the result is too large: 41\d+ bytes/],
+        [invalid, /the result cannot be encoded: Expected string/]
+      ] as const
+      yield* startProcess(Flow.toLayer(({ n }) => cases[n]?.[0] ?? Effect.succeed(successes[n - 50]?.[0] ?? "fine")))
+      for (const [index, [, message]] of successes.entries()) {
+        yield* Flow.execute({ n: 50 + index }, { discard: true })
+        assert.match((yield* untilStatus("stopped", 50 + index, Flow)).problem!.message, message)
+      }
       yield* openGate(Flow, cases.length - 1, HUGE)
       for (const [n, [, message]] of cases.entries()) assert.match(yield* defectOf(Flow.execute({ n })), message)
       assert.strictEqual(yield* Flow.execute({ n: 100 }), "fine")

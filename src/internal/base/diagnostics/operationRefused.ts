@@ -7,9 +7,11 @@ import * as Schema from "effect/Schema"
  *
  * - `unfinished`: an execution was not removed, because it has not finished.
  * - `parent`: an execution was not removed, because an unfinished parent still needs its result.
- * - `status`: an execution was not retried, because it is neither failed nor stopped.
+ * - `status`: an execution was not retried, because it is neither failed nor stopped, or is stopped in its compensations or
+ *   finalizers.
  * - `compensated`: an execution was not retried, because a compensation or a finalizer of `Workflow.addFinalizer` has
- *   run, and `from` or `undone` is not set, or because it would keep a step that has used an undone key.
+ *   run, and `from` or `undone` is not set, or because it would keep a step that has used an undone key. `retryAll`
+ *   also refuses one that its `undone` does not fit.
  * - `committed`: an execution was not retried, because that would repeat a committed `activityTx` or `activitySql`, and
  *   `force` is not set.
  * - `startedLater`: an execution was not retried, because it would keep a child or a queue's element that is unfinished,

@@ -24,18 +24,25 @@ import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
 import { findUnknownOption } from "../../base/options/unknownOptions.ts"
 import { SLEEP_PREFIX } from "../../base/platform/effectInternals.ts"
 import { hasSecret } from "../../base/redaction/deriveMask.ts"
+import { jitteredMillis } from "../../base/runtime/backgroundLoop.ts"
 import { yieldInHandler } from "../../base/scheduling/handlerScheduler.ts"
 import { CurrentWorkClass } from "../../base/scheduling/workClass.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { Halt } from "../../jobs/definition/errors.ts"
-import { findRetryError, findRolloutError, minimumDelayMillis } from "../../jobs/definition/retryErrors.ts"
+import {
+  findRetryError,
+  findRolloutError,
+  minimumDelayMillis,
+  PermanentFailure
+} from "../../jobs/definition/retryErrors.ts"
 import { type Blockage, findBlockage } from "../../server/core/handlers/backpressure.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import type { Patches } from "../replay/patches.ts"
 import { noteCompensations } from "../run/compensations.ts"
+import { CurrentFinalizer, type Finalizer } from "../run/finalizers.ts"
 import { isSilent } from "../run/functionContext.ts"
 import { CurrentFrame, type Frame, type Run, withFrame } from "../run/runState.ts"
-import { makeInstance, releaseInstance } from "../run/workflowFunction.ts"
+import { makeInstance, releaseInstance, withoutSuspension } from "../run/workflowFunction.ts"
 import { OPTION_PLACES } from "../start/limitsAndOptions.ts"
 import * as Exits from "../storage/exits.ts"
 import { type Entry, type FailingActivity, formatAddress, type Path, problemOf, toEventKey } from "../storage/layout.ts"
@@ -127,7 +134,7 @@ const countVersionWait = (run: Run, name: string, error: Error): Effect.Effect<v
 }
 
 /** Counts a failure after which an attempt is repeated. It leaves no step for a replay to find, so the count is stored. */
-const countRepeat = ({ history, now }: Run, name: string, attempt: number, error: Error): FailingActivity => {
+const countRepeat = ({ history, now }: Run, name: string, attempt: number, error: unknown): FailingActivity => {
   const path = ["value", `repeats/${name}/${attempt}`] as const
   const stored = history.get(path)
   const failing = countFailure(name, error, now, stored && { failures: stored.value as number, since: stored.at })
@@ -135,16 +142,27 @@ const countRepeat = ({ history, now }: Run, name: string, attempt: number, error
   return failing
 }
 
+/** The delays after the crashes of a finalizer's activity. Even the first is too long for a run to keep its lease. */
+const crashBackoffMillis = (failures: number) => jitteredMillis(Math.min(5 * 60_000, 2_000 * 2 ** failures))
+
+const isCrash = (activity: Exits.ExitSchemas, cause: Cause.Cause<unknown>): boolean =>
+  Cause.hasDies(cause) || (Cause.hasFails(cause) && !Exits.hasDeclaredError(activity, cause))
+
 /**
  * Runs an activity's body, and repeats it after a `RetryAfter` or after an error that a rolling deploy causes. If the
  * activity's schema declares the latter, the workflow receives it instead, and only its next attempt is delayed. A
- * `PermanentFailure` becomes a defect, which nothing retries.
+ * `PermanentFailure` becomes a defect, which nothing retries. In a compensation or a finalizer, any other crash is
+ * repeated too, because its recorded defect would outlast the rollback that cures it.
  */
 const obeyRetryErrors = Effect.fnUntraced(function*<A, E, R>(
   run: Run,
   activity: Activity.Any & Exits.ExitSchemas,
   execute: Effect.Effect<A, E, R>
 ) {
+  const finalizer = yield* CurrentFinalizer
+  if (finalizer !== undefined && run.finalizers.isGivenUp(finalizer)) {
+    return yield* Effect.die(new PermanentFailure({ cause: "an operator has given it up" }))
+  }
   const retryAt = run.retryTimes.get(activity.name)
   if (retryAt !== undefined && retryAt > run.now) yield* waitInActivity(run, retryAt - run.now)
   let failing: FailingActivity | undefined
@@ -154,16 +172,22 @@ const obeyRetryErrors = Effect.fnUntraced(function*<A, E, R>(
     const request = findRetryError(exit.cause)
     if (request?._tag === "PermanentFailure") return yield* Effect.die(request)
     const reason = request ?? findRolloutError(exit.cause)
-    if (reason === undefined) return yield* exit
-    if (request === undefined) yield* countVersionWait(run, activity.name, reason)
-    if (request === undefined && Exits.hasDeclaredError(activity, exit.cause)) {
-      run.retryTimes.set(activity.name, run.now + minimumDelayMillis(exit.cause))
-      return yield* exit
+    if (reason === undefined) {
+      if (finalizer === undefined || !isCrash(activity, exit.cause)) return yield* exit
+      failing = countRepeat(run, activity.name, yield* Activity.CurrentAttempt, Cause.squash(exit.cause))
+      const backoff = waitInActivity(run, yield* crashBackoffMillis(failing.failures))
+      yield* run.finalizers.whileCrashed(finalizer, exit.cause, run.retries.during(failing, backoff))
+    } else {
+      if (request === undefined) yield* countVersionWait(run, activity.name, reason)
+      if (request === undefined && Exits.hasDeclaredError(activity, exit.cause)) {
+        run.retryTimes.set(activity.name, run.now + minimumDelayMillis(exit.cause))
+        return yield* exit
+      }
+      if (waits === 0) yield* logWarning(`${formatAddress(run.address)}: an activity waits for a retry`, reason)
+      failing = countRepeat(run, activity.name, yield* Activity.CurrentAttempt, reason)
+      const delayMillis = Math.max(minimumDelayMillis(exit.cause), yield* backoffMillis(waits))
+      yield* run.retries.during(failing, waitInActivity(run, delayMillis))
     }
-    if (waits === 0) yield* logWarning(`${formatAddress(run.address)}: an activity waits for a retry`, reason)
-    failing = countRepeat(run, activity.name, yield* Activity.CurrentAttempt, reason)
-    const delayMillis = Math.max(minimumDelayMillis(exit.cause), yield* backoffMillis(waits))
-    yield* run.retries.during(failing, waitInActivity(run, delayMillis))
     const frame = yield* CurrentFrame
     frame!.call!.nestedKeys.clear()
   }
@@ -201,8 +225,12 @@ export const executeActivity = Effect.fnUntraced(function*(
   }
   const path = ["step", name, attempt] as const
   yield* checkReuse(frame, path)
-  const { interrupted, workflow } = yield* WorkflowInstance
-  const context = yield* Effect.context<never>()
+  const context = yield* Effect.context<WorkflowInstance>()
+  const finalizer = Context.get(context, CurrentFinalizer)
+  if (finalizer !== undefined) finalizer.firstActivity ??= name
+  const { interrupted, workflow: annotated } = Context.get(context, WorkflowInstance)
+  // A finalizer handles the errors of its activities itself, and an operator cannot retry from one of them.
+  const workflow = finalizer === undefined ? annotated : withoutSuspension(annotated)
   const body = Effect.flatMap(CurrentFrame, (inner) => {
     const own = Object.assign(makeInstance(run), { interrupted, workflow })
     const outer = Context.get(context, CurrentKeyScope)!
@@ -214,7 +242,16 @@ export const executeActivity = Effect.fnUntraced(function*(
     }
     // @effect-diagnostics-next-line anyUnknownInErrorContext:off
     const encoded = executeEncoded(run, subject, activity, activity.execute as Effect.Effect<unknown, unknown>)
-    const result = Workflow.intoResult(Effect.onError(encoded, note))
+    let ownFinalizers: ReadonlyArray<Finalizer> = []
+    const follow = (exit: Exits.AnyExit) => {
+      const toPlace = (number: number) => `compensation or finalizer ${number} of the activity ${formatElement(name)}`
+      ownFinalizers = run.finalizers.follow(own.scope, own, toPlace)
+      return Exit.isSuccess(exit) ? Effect.void : note(exit.cause)
+    }
+    const result = Effect.onExit(
+      Workflow.intoResult(Effect.onExit(encoded, follow)),
+      () => run.finalizers.holdIfDead(ownFinalizers)
+    )
     const store = (result: Workflow.Result<unknown, unknown>): Effect.Effect<unknown> => {
       if (result._tag === "Suspended") {
         const redacted = hasEncodedError ? redactCause(subject, activity, result) : Effect.succeed(result)

@@ -15,6 +15,7 @@ import * as Equal from "effect/Equal"
 import { deriveIdentity } from "../../base/encoding/identity.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
 import type { EventLoop } from "../replay/eventLoop.ts"
+import { CurrentFinalizer } from "../run/finalizers.ts"
 import type { History } from "../run/history.ts"
 import type { Lease } from "../run/lease.ts"
 import * as Layout from "../storage/layout.ts"
@@ -74,7 +75,8 @@ export class KeyScope {
     const { address, salt } = this.#run
     const storedName = Layout.fitToKey(name) as string
     const generation = `${this.#generations.get(storedName) ?? 0}${this.#compensatedAttempts()}`
-    return Effect.as(this.#recordUse(storedName), toKey(salt, generation, address.id, name))
+    const record = Effect.flatMap(CurrentFinalizer, (finalizer) => this.#recordUse(storedName, finalizer?.undoes))
+    return Effect.as(record, toKey(salt, generation, address.id, name))
   }
 
   /** An attempt gets new keys after each earlier attempt of its activity that has run compensations of its own. */
@@ -86,13 +88,17 @@ export class KeyScope {
     return outer.#compensatedAttempts() + (earlier > 0 ? `/${earlier}` : "")
   }
 
-  #recordUse(name: string): Effect.Effect<void> {
+  #recordUse(name: string, undoes: string | undefined): Effect.Effect<void> {
     const { calls, history, lease, loop, now, owner } = this.#run
     const { call, name: activity = "", number = 0 } = this.#attempt ?? {}
     if (this.#used.has(name) || loop.isDropped || owner.isReadOnly) return Effect.void
     this.#used.add(name)
     const path = ["use", name, activity, number] as const
-    const value: Layout.KeyUse = { role: this.role, after: loop.latestKeys.get(call?.wait.key) ?? null }
+    const value: Layout.KeyUse = {
+      role: this.role,
+      after: loop.latestKeys.get(call?.wait.key) ?? null,
+      ...undoes !== undefined && { undoes: Layout.fitToKey(undoes) as string }
+    }
     if (Equal.equals(history.get(path)?.value, value)) return Effect.void
     history.put(path, { at: now, value })
     if (lease.lostRuns === 0) return Effect.void

@@ -7,9 +7,12 @@
  *
  * A `Frame` says where a fiber runs: in the workflow's function if `call` is `undefined`, and otherwise in an activity.
  */
+import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import { SLEEP_PREFIX } from "../../base/platform/effectInternals.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
+import { PermanentFailure } from "../../jobs/definition/retryErrors.ts"
+import { CurrentFinalizer } from "../run/finalizers.ts"
 import type { Frame } from "../run/runState.ts"
 import { formatAddress, formatEvent, fromEventKey, type Path, toEventKey } from "../storage/layout.ts"
 
@@ -28,18 +31,31 @@ const isReused = ({ call, run: { loop } }: Frame, key: string): boolean => {
   return call === undefined || nameOf(activity) !== nameOf(call.wait.key) || call.nestedKeys.has(key)
 }
 
-/** Checks a use of the step or the clock at `path`. Reuse fails the execution in strict mode, and otherwise logs once. */
+/**
+ * Checks a use of the step or the clock at `path`. Reuse fails the execution in strict mode. Otherwise it is the death of
+ * a compensation or a finalizer, which would skip a refund, and is logged once in the function.
+ */
 export const checkReuse = (frame: Frame, path: Path): Effect.Effect<void> => {
   const { call, run } = frame
   const key = toEventKey(path)
-  const isReported = isReused(frame, key) && (run.owner.isStrict || run.loop.nextOrdinal(key) === 1)
+  const isFirstUse = !isReused(frame, key)
   call?.nestedKeys.add(key)
-  if (!isReported) return Effect.void
+  if (isFirstUse) return Effect.void
   const problem = `${formatEvent(key)} ${String(path[1]).startsWith(SLEEP_PREFIX) ? REUSED_CLOCK : REUSED_ACTIVITY}`
-  const warning = `${formatAddress(run.address)}: ${problem}`
-  // The function's warnings are muted until it gets a new event, but an activity that runs is never a replay.
-  if (!run.owner.isStrict) return call === undefined ? run.services.warn(warning) : logWarning(warning)
-  run.strictFailure ??= problem
-  // The fiber waits here until the execution ends, so that a loop does not go on.
-  return run.reportMismatch(problem)
+  if (run.owner.isStrict) {
+    run.strictFailure ??= problem
+    // The fiber waits here until the execution ends, so that a loop does not go on.
+    return run.reportMismatch(problem)
+  }
+  return Effect.flatMap(CurrentFinalizer, (finalizer) => {
+    if (finalizer !== undefined) {
+      finalizer.cause ??= Cause.die(new Error(problem))
+      // An enclosing activity would be tried again after any other defect.
+      return Effect.die(new PermanentFailure({ cause: problem }))
+    }
+    if (run.loop.nextOrdinal(key) > 1) return Effect.void
+    const warning = `${formatAddress(run.address)}: ${problem}`
+    // The function's warnings are muted until it gets a new event, but an activity that runs is never a replay.
+    return call === undefined ? run.services.warn(warning) : logWarning(warning)
+  })
 }

@@ -50,7 +50,7 @@ const follow = Effect.fnUntraced(function*(run: Run): Effect.fn.Return<ReplayPro
     if (progress === "spinning") return { kind: "divergence", message: Replay.SPINNING }
     const limit = deliveredAt + Replay.HOLD_TIMEOUT_MILLIS
     if (progress === "yielded" || iterations % Replay.ITERATIONS_PER_SLICE === 0) yield* Effect.yieldNow
-    else if (run.isFailing) loop.release(Replay.FAILURE)
+    else if (run.isEnding) loop.release(Replay.PREPARED)
     else if (!loop.fibers.isBusy && Replay.deliver(run)) deliveredAt = run.now
     else if (loop.fibers.isBusy || (Replay.isBehind(run) && Replay.mayCatchUp(run, { isPatient: false }))) {
       if (run.now >= limit) return { kind: "timeout", message: Replay.BLOCKED }

@@ -32,14 +32,17 @@ export const ITERATIONS_PER_SLICE = 256
 /** The key for which a function that has ended waits until its finalizers may run. */
 export const END = "end"
 
-/** The key for which a function that has failed waits until its children are interrupted. */
-export const FAILURE = "failure"
+/** The key for which a function then waits until the driver has encoded its value, or has interrupted its children. */
+export const PREPARED = "prepared"
 
 export const SPINNING =
   `the function has run ${MAX_OPS} operations without waiting. A loop needs a new name in each round`
 
 export const BLOCKED = `the function has waited over ${HOLD_TIMEOUT_MILLIS / 1_000} seconds for something that is ` +
   "not an event, such as a promise or a semaphore"
+
+const DIVERGENCE_ADVICE = "Roll back, or guard the change with DgenWorkflow.patched. If the code is unchanged, the " +
+  "likely cause is Date.now() or another changing value outside an activity. Read the time with DateTime.now"
 
 /** Maximum number of waits that a message names. */
 const MAX_NAMED_WAITS = 3
@@ -131,6 +134,6 @@ export const describeDivergence = (run: Run): string => {
   const recorded = describeHistory(run)
   const patch = run.patches.findMismatch() ?? run.patches.describePassed()
   if (recorded === undefined) return patch!
-  const advice = patch === undefined ? "Roll back, or guard the change with DgenWorkflow.patched" : `Also, ${patch}`
+  const advice = patch === undefined ? DIVERGENCE_ADVICE : `Also, ${patch}`
   return `${recorded}, but the code now ${describeCode(run)}. ${advice}`
 }

@@ -189,6 +189,11 @@ export class EventLoop {
     return this.#current.index >= this.marks.loadedCount
   }
 
+  /** Whether the function has ended, so that only its finalizers and detached fibers run. */
+  get hasEnded(): boolean {
+    return this.#endedAfter < Infinity
+  }
+
   /** The index of the latest event among the marks. */
   get position(): number {
     return this.#current.index

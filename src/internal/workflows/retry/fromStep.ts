@@ -34,7 +34,7 @@ import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../../store/transaction/chunks.ts"
 import { readResumably } from "../../store/transaction/reads/resumableRead.ts"
 import { toQueueJob } from "../durableQueue/jobNames.ts"
-import { CUT, keyOfId, type Mark } from "../replay/marks.ts"
+import { CUT, keyOfId, type Mark, Marks } from "../replay/marks.ts"
 import type { Lease } from "../run/lease.ts"
 import type { StoredExit } from "../storage/exits.ts"
 import * as Layout from "../storage/layout.ts"
@@ -161,6 +161,9 @@ const toDelivery = ({ events }: Recorded, index: number): number => {
 }
 
 export const isCompensated = ({ events }: Recorded): boolean => events.some(({ key }) => kindOf(key) === "compensation")
+
+/** Whether the function has ended, so that only its compensations and finalizers are left. */
+export const hasEnded = ({ stored }: Recorded): boolean => new Marks(stored.map(({ mark }) => mark)).end !== undefined
 
 /** Returns the number of events that precede the end of the function. */
 const countUntilEnd = ({ events }: Recorded): number => {

@@ -7,7 +7,8 @@
  * path, such as `["step","charge",1]`. _Work_ is an activity, a child execution or an element of a queue.
  *
  * A key changes if the operator names it. If any is named, the _spent_ keys change too: those that a discarded compensation has
- * used successfully. A provider would otherwise answer the next refund with the receipt of the last one.
+ * used successfully. A provider would otherwise answer the next refund with the receipt of the last one. A refund that has
+ * failed may have arrived too, so the keys of a `compensable` activity's compensation also change with that activity's key.
  */
 import { getOrCreate } from "../../base/collections/getOrCreate.ts"
 import * as Layout from "../storage/layout.ts"
@@ -152,6 +153,20 @@ export interface KeyPlan {
   readonly keys: ReadonlyArray<RetryKey>
   /** An undone key, and a kept step that has used it. The retry would go on with the result of the undone request. */
   readonly keptUse: { readonly key: string; readonly step: string } | undefined
+  /** The keys of `compensable` activities that are not named, although their compensation has spent a key. */
+  readonly unnamed: ReadonlyArray<string>
+}
+
+/** Returns a function that lists the keys of the `compensable` activities whose compensations have made these uses. */
+const indexRequestKeys = (usesByName: ReadonlyMap<string, ReadonlyArray<Use>>) => {
+  const keysByActivity = new Map<string | undefined, Set<string>>()
+  for (const [name, uses] of usesByName) {
+    for (const { role, step } of uses) {
+      if (role === "forward" && step !== undefined) getOrCreate(keysByActivity, nameOf(step), () => new Set()).add(name)
+    }
+  }
+  return (uses: ReadonlyArray<Use>): ReadonlyArray<string> =>
+    uses.flatMap(({ undoes }) => [...keysByActivity.get(undoes) ?? []])
 }
 
 /** Decides which keys change. `undone` has the names that the operator gave, shortened by `fitToKey`. */
@@ -159,17 +174,23 @@ export const planKeys = (history: Recorded, cut: number | undefined, undone: Rea
   const stored = new Map(history.entries.get(Layout.START)?.keys?.map((state) => [state[0], state]))
   const findKeptUser = indexKeptUsers(history, cut)
   const isSuccessful = indexSuccesses(history)
+  const usesByName = readUses(history)
+  const listRequestKeys = indexRequestKeys(usesByName)
   let keptUse: KeyPlan["keptUse"]
-  const keys = Array.from(readUses(history), ([name, uses]): RetryKey => {
+  const unnamed = new Set<string>()
+  const keys = Array.from(usesByName, ([name, uses]): RetryKey => {
     const [, generation = 0, wasSpent = false] = stored.get(name) ?? []
     const step = uses.map(findKeptUser).find((user) => user !== undefined)
     if (step !== undefined && undone.has(name)) keptUse ??= { key: name, step }
     // A refund can derive the key of its charge in order to refer to it. Only the operator may change that key.
-    const isOfCompensations = uses.every(({ role }) => role !== "forward")
-    const isSpent = isOfCompensations && step === undefined && (wasSpent || uses.some(isSuccessful))
-    return { name, generation, isChanged: undone.has(name) || (isSpent && undone.size > 0), isSpent }
+    const isOfDiscardedCompensations = step === undefined && uses.every(({ role }) => role !== "forward")
+    const isSpent = isOfDiscardedCompensations && (wasSpent || uses.some(isSuccessful))
+    const requestKeys = isOfDiscardedCompensations ? listRequestKeys(uses) : []
+    const isRequestUndone = requestKeys.some((key) => undone.has(key))
+    if (isSpent && !isRequestUndone) { for (const key of requestKeys) unnamed.add(key) }
+    return { name, generation, isChanged: undone.has(name) || isRequestUndone || (isSpent && undone.size > 0), isSpent }
   })
-  return { keys, keptUse }
+  return { keys, keptUse, unnamed: [...unnamed] }
 }
 
 /** Returns what the payload's entry stores after the retry. A spent key stays spent until a retry changes it. */

@@ -1,17 +1,45 @@
 /**
- * Records in an execution's history that its compensations have begun. They may undo recorded steps, as a refund undoes
- * a charge. An operator's retry must then say what was undone. If the compensations are an activity's own, its next
- * attempt gets new idempotency keys.
+ * What the end of a workflow's function means for its requests to other systems. A failure ends the attempts that are
+ * still under way, and records that the compensations begin. A success warns of requests that may be in effect although
+ * the function has gone on without them.
  */
 import * as Effect from "effect/Effect"
+import * as Fiber from "effect/Fiber"
 import * as Scope from "effect/Scope"
 import type { WorkflowInstance } from "effect/workflow/WorkflowEngine"
+import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import type { KeyScope } from "../activities/idempotencyKeys.ts"
 import type { Run } from "./runState.ts"
 
+/** A `compensable` activity whose value its caller has not received. */
+export interface Unanswered {
+  readonly name: string
+  /** The fiber that awaits the activity or its next attempt, if one still does. */
+  caller: Fiber.Fiber<unknown, unknown> | undefined
+  /** Whether an attempt was sent, and the latest did not end with an error that the options of its retry call final. */
+  readonly mayBeInEffect: () => boolean
+}
+
+/** A forked caller can outlive the function, and must not send a request during the compensations or after them. */
+export const interruptCallers = ({ unanswered }: Run): Effect.Effect<void> =>
+  Effect.suspend(() => Fiber.interruptAll([...unanswered].flatMap(({ caller }) => caller ?? [])))
+
 /**
- * Returns the effect to run when the function or activity of `instance` has failed. Its finalizer is added last, so the note
- * precedes the compensations, and is durable before their first activity.
+ * Returns the warnings of a success. It compensates nothing, because a compensation that looks a charge up by its order
+ * would refund the card that has paid in the end.
+ */
+export const describeUnanswered = ({ unanswered }: Run): ReadonlyArray<string> =>
+  [...unanswered].filter(({ mayBeInEffect }) => mayBeInEffect()).map(({ name }) =>
+    `it has succeeded without the value of the compensable activity ${formatElement(name)}, whose request may be in ` +
+    "effect and is not compensated. Ask the provider, and undo it by hand. Fall back only after a refusal, and never " +
+    "race payments. The option retry.while must be true for every error after which the request may have arrived, " +
+    "and false for a refusal"
+  )
+
+/**
+ * Returns the effect to run when the function or activity of `instance` has failed. It notes that the compensations
+ * begin, so that an operator's retry must say what was undone. If they are an activity's own, its next attempt gets new
+ * idempotency keys. The finalizer is added last, so the note is durable before the compensations' first activity.
  */
 export const noteCompensations = (
   { loop }: Run,

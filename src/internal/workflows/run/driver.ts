@@ -37,6 +37,7 @@ import { logWarning } from "../../base/telemetry/logging.ts"
 import * as Replay from "../replay/divergence.ts"
 import { compareArrivals, type Wait } from "../replay/eventLoop.ts"
 import { CUT } from "../replay/marks.ts"
+import { encodeExit } from "../storage/exits.ts"
 import * as Layout from "../storage/layout.ts"
 import { writeState } from "../storage/stateMachine.ts"
 import { logForkFailures } from "../worker/failureLog.ts"
@@ -65,6 +66,9 @@ type Outcome =
   | { readonly _tag: "Shutdown" }
 
 const SHUTDOWN: Outcome = { _tag: "Shutdown" }
+
+/** Keeps an execution from ending after one of its compensations or finalizers has died. */
+const STUCK: Outcome = { _tag: "Idle", wakeAt: Infinity, suspended: undefined }
 
 /** Ends an execution that is given up, if its function cannot be interrupted. */
 const ABANDONED: Outcome = { _tag: "Complete", exit: Exit.interrupt() }
@@ -139,10 +143,16 @@ class Driver {
 
   /**
    * Whether a requested interrupt applies even if the code does not fit the history. It does if it is _unsafe_, the
-   * kind that also does not wait for activities, or if the execution has recorded nothing yet.
+   * kind that also does not wait for activities, or if no earlier run can have started an activity.
    */
   get #isForced(): boolean {
-    return this.#findInterrupt() !== undefined && (this.#run.isUnsafe || this.#run.history.hasOnlyPayload)
+    return this.#findInterrupt() !== undefined && (this.#run.isUnsafe || this.#hasNotBegun)
+  }
+
+  /** The mark of the start commits before the first activity, which leaves no other trace until it ends. */
+  get #hasNotBegun(): boolean {
+    const { history, isEager, loop } = this.#run
+    return history.hasOnlyPayload && (isEager || loop.marks.loadedCount === 0)
   }
 
   get #patientUntil(): number {
@@ -185,13 +195,13 @@ class Driver {
     if (loop.fibers.hasAwaitedPromise && !run.owner.hasWarned) return this.#warnOfPromise()
     const { exit, now } = run
     if (run.mismatch !== undefined && exit === undefined && !this.#isForced) return this.#stop(run.mismatch)
-    if (run.isFailing) return this.#fail()
+    if (run.isEnding) return Exit.isSuccess(run.functionExit!) ? this.#succeed() : this.#fail()
     if (this.#isReportedBlocked && this.#isPatient(now)) return this.#reportBlocked({ isBlocked: false })
     if (Replay.isBehind(run)) return progress === "spinning" ? this.#replaySpinning() : this.#replay(now)
     if (!loop.isCaughtUp && !loop.fibers.isBusy) loop.catchUp()
     if (exit !== undefined && !this.#holdsCalls(now)) {
       const awaitsFinalizers = calls.cancelled.size > 0 && calls.isInProgress
-      if (!awaitsFinalizers) return { _tag: "Complete", exit }
+      if (!awaitsFinalizers) return run.finalizers.isStuck ? STUCK : { _tag: "Complete", exit }
     }
     if (progress === "spinning") {
       const interrupt = this.#findInterrupt()
@@ -222,7 +232,7 @@ class Driver {
     }
     // A divergence that this run is the first to find stops it, even under an unsafe interrupt. The operator may prefer
     // to roll the code back, so that every step is compensated.
-    const isKnown = run.mismatch !== undefined || run.patches.findMismatch() !== undefined || run.history.hasOnlyPayload
+    const isKnown = run.mismatch !== undefined || run.patches.findMismatch() !== undefined || this.#hasNotBegun
     if (run.isGivenUp || (isKnown && this.#isForced)) return this.#giveUp()
     return this.#stop(Replay.describeDivergence(run))
   }
@@ -394,7 +404,24 @@ class Driver {
   #fail(): Effect.Effect<unknown> {
     const run = this.#run
     const interrupted = run.loop.marks.end === undefined ? interruptChildrenOfFailure(run) : Effect.void
-    return Effect.map(interrupted, () => run.loop.release(Replay.FAILURE))
+    return Effect.map(interrupted, () => run.loop.release(Replay.PREPARED))
+  }
+
+  /** Lets a function that has succeeded end, if its value can be stored. A failure here would compensate nothing. */
+  #succeed(): Effect.Effect<unknown> {
+    const run = this.#run
+    const { address, functionExit, loop, owner } = run
+    return Effect.match(encodeExit({ address, name: "the result" }, owner.workflow, functionExit!), {
+      onSuccess: (stored) => {
+        run.storedSuccess = stored
+        loop.release(Replay.PREPARED)
+      },
+      onFailure: (error) => {
+        run.isEnding = false
+        run.stopsAtOnce = true
+        run.mismatch ??= `${Layout.problemOf(address, error)}. An interrupt compensates the execution`
+      }
+    })
   }
 
   #warnOfPromise(): Next {

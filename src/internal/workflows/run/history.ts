@@ -36,7 +36,7 @@ import type { Transaction } from "../../store/transaction/service.ts"
 import type { Mark } from "../replay/marks.ts"
 import { defectExit } from "../storage/exits.ts"
 import * as Layout from "../storage/layout.ts"
-import { markRunning, writeState } from "../storage/stateMachine.ts"
+import { lastingProblem, markRunning, writeState } from "../storage/stateMachine.ts"
 import type { Lease, Transactor } from "./lease.ts"
 
 /** Number of history rows and of inbox rows per transaction. A retry reads fewer, in case the rows are large. */
@@ -343,8 +343,8 @@ export class History {
   #begin(tx: Attempt, state: Layout.State | undefined): number {
     if (!this.#mayRun(state)) return 0
     const isWaiting = state.status !== "running"
-    if (!isWaiting && state.cachedRun === undefined && state.problem === undefined) return state.revision
-    const change = { cachedRun: undefined, problem: undefined }
+    const change = { cachedRun: undefined, problem: lastingProblem(state) }
+    if (!isWaiting && state.cachedRun === undefined && state.problem === change.problem) return state.revision
     tx.addReadConflict(Bytes.singleKeyRange(Layout.keyOf(tx, this.#address, "state")))
     if (isWaiting) return markRunning(tx, this.#address, state, change).revision
     return writeState(tx, this.#address, state, change).revision

@@ -32,7 +32,10 @@ import { Retries } from "../activities/retries.ts"
 import { EventLoop } from "../replay/eventLoop.ts"
 import type { Mark } from "../replay/marks.ts"
 import { Patches } from "../replay/patches.ts"
+import type { StoredExit } from "../storage/exits.ts"
 import * as Layout from "../storage/layout.ts"
+import type { Unanswered } from "./compensations.ts"
+import { Finalizers } from "./finalizers.ts"
 import { ReportedDefects } from "./forkFailures.ts"
 import { FunctionContext } from "./functionContext.ts"
 import type { History } from "./history.ts"
@@ -110,6 +113,9 @@ export class Run {
   readonly loop: EventLoop
   readonly calls = new Calls(this)
   readonly retries = new Retries(this)
+  readonly finalizers = new Finalizers(this)
+  /** The `compensable` activities that the function has reached, and whose value their caller has not received. */
+  readonly unanswered = new Set<Unanswered>()
   /** Answers `DgenWorkflow.patched`, which chooses between old and new code. */
   readonly patches: Patches
   /** Derives the function's keys for `DgenWorkflow.idempotencyKey`. */
@@ -132,8 +138,12 @@ export class Run {
    * Set by `runFunction` when the function ends, before the workflow's finalizers. An interrupt can still replace it.
    */
   functionExit: Exit.Exit<unknown, unknown> | undefined
-  /** Set by `runFunction` while a function that has failed waits for the driver to interrupt its children. */
-  isFailing = false
+  /**
+   * Set by `runFunction` while the function waits for the driver to prepare its end. The driver sets `storedSuccess`, or
+   * interrupts the children after a failure.
+   */
+  isEnding = false
+  storedSuccess: StoredExit | undefined
   /** The execution's result. Set by `startFunction` once the compensations and finalizers have ended too. */
   exit: Exit.Exit<unknown, unknown> | undefined
   /**
@@ -150,7 +160,10 @@ export class Run {
   mismatch: string | undefined
   /** The mistake for which strict mode ends the execution at once. The function can neither catch it nor be stopped by it. */
   strictFailure: string | undefined
-  /** Set with a `mismatch` that another run would find only by repeating an activity. The worker then does not retry. */
+  /**
+   * Set with a `mismatch` that another run would find only by repeating an activity, or with a result that cannot be
+   * stored. The worker then does not retry.
+   */
   stopsAtOnce = false
   /** Set by the worker when it creates the run, if the transaction that started the execution also leased its job. */
   isEager = false
@@ -375,7 +388,9 @@ export class Run {
     return withFrame((frame) => {
       // An activity can have a value that has captured the function's clock.
       if (frame?.run !== this || frame.call !== undefined) return this.#clock.sleep(duration)
-      if (millis <= 0 && !this.loop.isDropped) return Effect.yieldNow
+      // A duration that is computed from `Date.now()` can be negative in a replay, although its timer is stored.
+      const isStored = frame.timerName !== undefined && this.history.get(["clock", frame.timerName]) !== undefined
+      if (millis <= 0 && !isStored && !this.loop.isDropped) return Effect.yieldNow
       const { name, startedAt } = frame.timerName === undefined ? this.#nextTimer(millis) : { name: frame.timerName }
       if (millis < Infinity) this.scheduleClock(frame, name, millis, startedAt)
       return Effect.asVoid(this.awaitDeferred(frame, name))

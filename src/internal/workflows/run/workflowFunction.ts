@@ -15,7 +15,8 @@
  * 2. A function that suspends itself, or fails under `SuspendOnFailure`, is still open to an interrupt.
  * 3. A dropped run releases its resources, and runs no compensation or workflow finalizer.
  * 4. A function that ends on a path that does not fit its history runs no compensation either, and interrupts no child.
- * 5. The end of a function that fails is marked only after the driver has interrupted its children.
+ * 5. The end of a function is marked only after the driver has interrupted the children of a failure, or has encoded
+ *    the value of a success. Until then, an execution whose value cannot be stored can still be compensated.
  */
 import * as Cause from "effect/Cause"
 import * as Context from "effect/Context"
@@ -26,10 +27,10 @@ import * as Scope from "effect/Scope"
 import * as Workflow from "effect/workflow/Workflow"
 import { WorkflowInstance } from "effect/workflow/WorkflowEngine"
 import { runForkClean } from "../../base/platform/asyncContext.ts"
-import { END, endingOf, FAILURE, mayEnd } from "../replay/divergence.ts"
+import { END, endingOf, mayEnd, PREPARED } from "../replay/divergence.ts"
 import { formatAddress, INTERRUPT, problemOf, START } from "../storage/layout.ts"
 import * as Values from "../storage/values.ts"
-import { noteCompensations } from "./compensations.ts"
+import { interruptCallers, noteCompensations } from "./compensations.ts"
 import type { Run } from "./runState.ts"
 
 export type Instance = WorkflowInstance["Service"]
@@ -75,6 +76,9 @@ export const makeInstance = ({ address, loop, owner }: Run): Instance => {
   Object.assign(fields, { [ABANDONMENT]: { assigned, loop } })
   return Object.defineProperty(fields, "abandoned", ABANDONED_ACCESSORS) as Instance
 }
+
+export const withoutSuspension = (workflow: Workflow.Any): Workflow.Any =>
+  (workflow as Workflow.Workflow<string, any, any, any>).annotate(Workflow.SuspendOnFailure, false)
 
 /** Closes the scope of an instance as abandoned. If it is already closing, its remaining compensations are skipped. */
 export const releaseInstance = ({ address, services }: Run, instance: Instance): Effect.Effect<void> =>
@@ -130,17 +134,22 @@ const runFunction = Effect.fnUntraced(function*<E>(run: Run, instance: Instance,
   }
   // Holds the compensations back while this end does not fit the history (invariant 4).
   if (!mayEnd(run)) yield* loop.wait(END, { kind: "manual", isOrdered: false })
-  if (hasFailed && !isInterrupted) {
-    run.isFailing = true
-    yield* loop.wait(FAILURE, { kind: "manual", isOrdered: false })
-    run.isFailing = false
+  if (!isInterrupted) {
+    run.isEnding = true
+    yield* loop.wait(PREPARED, { kind: "manual", isOrdered: false })
+    run.isEnding = false
   }
   loop.end(endingOf(run)!)
+  const scope = yield* Effect.scope
+  run.finalizers.follow(scope, instance, (number) => `scoped finalizer ${number}`)
+  run.finalizers.follow(instance.scope, instance, (number) => `compensation or finalizer ${number}`)
   if (Exit.isSuccess(exit) && !isInterrupted) {
     // The success must be durable before a finalizer acts on it, or a replay could apply a later interrupt.
     loop.hasNewEvents = true
     return exit.value
   }
+  // Added last, so it runs before any compensation or finalizer.
+  yield* Scope.addFinalizer(scope, interruptCallers(run))
   if (run.mayLackCompensations) cause = Cause.interrupt()
   // As on Effect's engines, the function's own finalizers have not seen the interrupt on the instance.
   run.suspended = undefined
@@ -153,8 +162,7 @@ export const startFunction = <E>(run: Run, execute: Execute<E>, context: Context
   // Effect reads the annotation too, and would suspend a function that an earlier run has begun to compensate.
   // Activities take the annotations from this instance.
   if (run.loop.marks.end?.ending === "failed") {
-    const workflow = instance.workflow as Workflow.Workflow<string, any, any, any>
-    Object.assign(instance, { workflow: workflow.annotate(Workflow.SuspendOnFailure, false) })
+    Object.assign(instance, { workflow: withoutSuspension(instance.workflow) })
   }
   const release = releaseInstance(run, instance)
   // This finalizer is added last, so it runs before the compensations.

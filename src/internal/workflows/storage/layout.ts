@@ -77,6 +77,18 @@ export const workflowsPrefix = (tenantPrefix: Uint8Array): Uint8Array => Workflo
  */
 export const offerOf = (result: string): Path => ["value", `offer/${result}#1`]
 
+/**
+ * Where the history has the names of the compensations and finalizers that have stopped the execution. The value maps
+ * each name to `State.giveUps` at that stop.
+ */
+export const FAILED_FINALIZERS: Path = ["value", "failedFinalizers"]
+
+/** Returns the names in the entry `FAILED_FINALIZERS` that an unsafe interrupt has given up since their stop. */
+export const listGivenUp = (entry: Entry | undefined, { giveUps = 0 }: State): ReadonlyArray<string> =>
+  Object.entries((entry?.value ?? {}) as Record<string, number>).flatMap(([name, count]) =>
+    count < giveUps ? [name] : []
+  )
+
 /** The names under which the rows of one execution are stored. The tables below describe them. */
 type Kind = "state" | "signal" | "inbox" | "parent" | "result" | "waits" | "failing" | "history"
 
@@ -202,8 +214,15 @@ const State = Schema.Struct({
   revision: Schema.Int,
   /** The requested interrupt. A `"safe"` one waits for the activities in progress, and an `"unsafe"` one does not. */
   interrupt: Schema.Literals(["none", "safe", "unsafe"]),
-  /** The time of the first request for an interrupt, and its place among the signals (see `Entry.ordinal`). */
-  interruptedAt: Schema.optional(Schema.Struct({ at: Schema.Finite, ordinal: Schema.Int })),
+  /**
+   * The time of the first request for an interrupt, and its place among the signals (see `Entry.ordinal`). With
+   * `onlyGivesUp`, it was made to give up a compensation, and not to cancel the execution.
+   */
+  interruptedAt: Schema.optional(
+    Schema.Struct({ at: Schema.Finite, ordinal: Schema.Int, onlyGivesUp: Schema.optionalKey(Schema.Boolean) })
+  ),
+  /** Number of unsafe interrupts that have found the execution stopped. */
+  giveUps: Schema.optional(Schema.Int),
   /**
    * Whether a fresh replay has been requested: by `resume`, a retry, or an unsafe interrupt of the stopped execution.
    * It stays set until a run suspends, stops or finishes the execution.
@@ -215,12 +234,14 @@ const State = Schema.Struct({
    * Why the execution is stopped or makes no progress:
    *
    * - `mismatch`: the code no longer does what the history records.
+   * - `finalizer`: a compensation or a finalizer has not succeeded. This problem stays during the next run, which may
+   *   only be trying it again.
    * - `lostRuns`: the leases of too many runs in a row have expired, as in crashes.
    * - `operator`: `workflows stop-all` has stopped it.
    * - `blocked`: the function has waited too long for something that is not an event, such as a promise.
    */
   problem: Schema.optional(Schema.Struct({
-    kind: Schema.Literals(["mismatch", "lostRuns", "operator", "blocked"]),
+    kind: Schema.Literals(["mismatch", "finalizer", "lostRuns", "operator", "blocked"]),
     /** The activities because of which an operator has stopped it since its last run. */
     activities: Schema.optionalKey(Schema.Array(Schema.String)),
     message: Schema.String
@@ -320,6 +341,8 @@ export interface KeyUse {
   readonly role: "forward" | "compensation" | "finalizer"
   /** The event key of the latest event that the code had received. */
   readonly after: string | null
+  /** The name of the `compensable` activity whose compensation has derived it. */
+  readonly undoes?: string
 }
 
 /**

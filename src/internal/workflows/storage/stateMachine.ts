@@ -200,11 +200,15 @@ const signal = (tx: Attempt, address: Address, state: State | undefined): void =
   if (state?.status === "running") notifySubscribers(tx, key)
 }
 
+/** Returns the problem that stays when a run begins. An operator must be able to give up a compensation during its retry. */
+export const lastingProblem = ({ problem }: State): State["problem"] =>
+  problem?.kind === "finalizer" ? problem : undefined
+
 /** Marks a suspended or stopped execution as running. */
 export const markRunning = (tx: Attempt, address: Address, state: State, change?: Partial<State>): State => {
   Chunks.clear(tx, keyOf(tx, address, "waits"))
   Chunks.clear(tx, keyOf(tx, address, "result"))
-  return writeState(tx, address, state, { ...change, status: "running", problem: undefined })
+  return writeState(tx, address, state, { problem: lastingProblem(state), ...change, status: "running" })
 }
 
 export const wake = (tx: Attempt, address: Address, state: State, change?: Partial<State>, lane: Lane = "woken") =>
@@ -348,7 +352,8 @@ export const writeOnce = Effect.fnUntraced(function*(
 
 /**
  * Requests an interrupt, which a run then delivers to the function. A `"safe"` one waits for the activities in
- * progress. An `"unsafe"` one revokes the run's lease, and so interrupts them too.
+ * progress. An `"unsafe"` one revokes the run's lease, and so interrupts them too. It also gives up the compensations
+ * and finalizers that have stopped the execution.
  */
 export const interrupt = Effect.fnUntraced(function*(tx: Attempt, address: Address, mode: "safe" | "unsafe") {
   const { keys } = jobScopeOf(tx, address)
@@ -357,12 +362,19 @@ export const interrupt = Effect.fnUntraced(function*(tx: Attempt, address: Addre
   // Another fiber of this transaction may have changed the state or the job during the reads.
   const state = yield* readState(tx, address)
   const interrupt = state?.interrupt === "unsafe" ? "unsafe" : mode
+  if (!isUnfinished(state)) return
+  const onlyGivesUp = mode === "unsafe" && state.problem?.kind === "finalizer"
+  const isStopped = state.status === "stopped" || onlyGivesUp
   // The engine can stop an execution before it has delivered an earlier request.
-  if (!isUnfinished(state) || (state.interrupt === interrupt && state.status !== "stopped")) return
+  if (state.interrupt === interrupt && !isStopped) return
   // `isResumed` with an unsafe interrupt ends the execution even if its code does not fit (`isGivenUp`). That is only
   // meant for a stopped execution, so the flag of an earlier `resume` is cleared.
-  const isResumed = mode === "unsafe" ? state.status === "stopped" : state.isResumed
-  const change = { interrupt, interruptedAt: state.interruptedAt ?? { at: tx.timeMillis, ordinal }, isResumed }
+  const change: Partial<State> = {
+    interrupt,
+    interruptedAt: state.interruptedAt ?? { at: tx.timeMillis, ordinal, ...onlyGivesUp && { onlyGivesUp } },
+    isResumed: mode === "unsafe" ? isStopped : state.isResumed,
+    ...mode === "unsafe" && isStopped && { giveUps: (state.giveUps ?? 0) + 1, problem: undefined }
+  }
   signal(tx, address, state)
   if (state.status !== "running") return yield* wake(tx, address, state, change)
   writeState(tx, address, state, change)
@@ -585,7 +597,10 @@ export const finish = Effect.fnUntraced(function*(
     cachedRun: undefined,
     problem: undefined,
     mismatch: undefined,
-    isResumed: false
+    isResumed: false,
+    // Otherwise an operator's retry of the failed execution would be interrupted at once.
+    ...status === "failed" && state.interruptedAt?.onlyGivesUp &&
+      { interrupt: "none" as const, interruptedAt: undefined }
   } as const
   return writeState(tx, address, state, canRunAgain ? { ...ended, canRunAgain } : ended)
 })

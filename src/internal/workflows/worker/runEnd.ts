@@ -32,6 +32,7 @@ import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import * as Chunks from "../../store/transaction/chunks.ts"
 import { allowLateNotification } from "../../store/watches/watch.ts"
 import { interruptChildrenOfFailure, protectChildren, warnOfDiscardedChildren } from "../run/children.ts"
+import { describeUnanswered } from "../run/compensations.ts"
 import { MAX_COMMIT_BYTES } from "../run/history.ts"
 import type { Lease } from "../run/lease.ts"
 import type { Idle, Run } from "../run/runState.ts"
@@ -78,16 +79,27 @@ const discardDefects = ({ history, loop, patches }: Run): void => {
 const describeResult = (run: Run, exit: Exits.AnyExit, result: Exits.StoredExit) => {
   const stored = (Exits.fromStoredExit(result, Exits.decodeDefect) as Exit.Failure<never, unknown>).cause
   const own = Exit.isFailure(exit) ? exit.cause : Cause.empty
-  // If the function's value or error cannot be stored, the stored result is a defect that says why.
+  // If the function's error cannot be stored, the stored result is a defect that says why.
   const isReplaced = Cause.hasDies(stored) && !Cause.hasDies(own)
   return describeFailure(run, "the execution has failed", isReplaced ? Cause.combine(own, stored) : own)
 }
 
+/** Warns of what an execution may have left in effect. Each text is its own kind, so that none counts as a repeat. */
+const warnOfOpenRequests = (run: Run, { status }: State): Effect.Effect<void> =>
+  Effect.forEach([
+    ...run.mayLackCompensations ? [GIVEN_UP] : [],
+    ...run.finalizers.givenUp.map((name) => `an unsafe interrupt has given up ${name}, so its work may be missing`),
+    ...status === "succeeded" ? describeUnanswered(run) : []
+  ], (problem) => {
+    const { text } = describeFailure(run, problem, Cause.empty)
+    return logWarning(text, undefined, { kind: text })
+  }, { discard: true })
+
 export const commitResult = Effect.fnUntraced(
   function*(callers: Callers, run: Run, exit: Exits.AnyExit, eager?: EagerRun) {
     const { address, history, lease, owner: { workflow } } = run
-    const result = yield* encodeResult(run, exit)
-    // An execution can fail although its function has not, as when its value cannot be stored or a finalizer dies.
+    const result = Exit.isSuccess(exit) ? run.storedSuccess! : yield* encodeResult(run, exit)
+    // An execution can fail although its function has not, as when strict mode refuses it or an operator gives it up.
     if (result._tag === "Failure" && run.functionExit?._tag !== "Failure") yield* interruptChildrenOfFailure(run)
     const hasDied = Exit.hasDies(Exits.fromStoredExit(result))
     // After a compensation, the recorded steps may have been undone, so only an operator's retry may run the execution again.
@@ -123,7 +135,7 @@ export const commitResult = Effect.fnUntraced(
       })
     })
     if (eager !== undefined) eager.finished = { state, result }
-    if (run.mayLackCompensations) yield* logWarning(`${formatAddress(address)}: ${GIVEN_UP}`)
+    yield* warnOfOpenRequests(run, state)
     if (state.status !== "failed") return
     yield* warnOfDiscardedChildren(run)
     if (isAwaited) return
@@ -132,19 +144,52 @@ export const commitResult = Effect.fnUntraced(
   }
 )
 
+/** Why an idle execution is stopped instead of suspended, with what is stored, logged and reported. */
+interface Stop extends Pick<Executions.Suspension, "problem" | "wakeAt"> {
+  readonly stored: Cause.Cause<unknown> | undefined
+  readonly failure: ReturnType<typeof describeFailure> | undefined
+  readonly needsReport: boolean
+}
+
+const findStop = (run: Run, { suspended, wakeAt }: Idle): Stop | undefined => {
+  if (run.finalizers.isStuck) {
+    const { cause, isRetried, message } = run.finalizers.describeStop()
+    const problem = { kind: "finalizer" as const, message: `${formatAddress(run.address)}: ${message}` }
+    return {
+      problem,
+      wakeAt: isRetried ? wakeAt : Infinity,
+      stored: Cause.die(problem.message),
+      failure: describeFailure(run, `the execution is stopped, because ${message}`, cause),
+      // Each retry of a crash stops the execution again.
+      needsReport: run.lease.state!.problem?.kind !== "finalizer" && needsReport(run, cause)
+    }
+  }
+  if (!suspended?.failed) return undefined
+  return {
+    wakeAt: Infinity,
+    stored: suspended.cause,
+    failure: suspended.cause && describeFailure(run, "the execution has failed and is stopped", suspended.cause),
+    // The suspension has turned a declared error into a defect.
+    needsReport: needsReport(run, run.functionExit?._tag === "Failure" ? run.functionExit.cause : Cause.empty)
+  }
+}
+
 /** Returns `false` if the run must continue, because a signal or an interrupt has arrived. */
 export const commitSuspension = Effect.fnUntraced(function*(cache: RunCache, run: Run, idle: Idle) {
   const { address, history, lease, loop } = run
-  const { suspended, wakeAt } = idle
-  const isCached = suspended === undefined && cache.capacity > 0 && !run.owner.isStopping()
+  const stop = findStop(run, idle)
+  const { failure, problem } = stop ?? {}
+  const cause = stop === undefined ? idle.suspended?.cause : stop.stored
+  const isCached = stop === undefined && idle.suspended === undefined && cache.capacity > 0 && !run.owner.isStopping()
   const signals = Iterable.filter(loop.waits.values(), ({ key }) => /^\["(deferred|child)"/.test(key))
   const suspension: Executions.Suspension = {
-    status: suspended?.failed ? "stopped" : "suspended",
+    status: stop === undefined ? "suspended" : "stopped",
+    problem,
     waits: Array.from(Iterable.take(signals, MAX_STORED_WAITS), ({ key }) => fromEventKey(key)),
     failing: run.retries.failing,
-    wakeAt: suspended?.failed ? Infinity : wakeAt,
-    isRetry: run.calls.hasLastActivityFailed,
-    cause: suspended?.cause && (yield* encodeResult(run, Exit.failCause(suspended.cause))),
+    wakeAt: (stop ?? idle).wakeAt,
+    isRetry: run.calls.hasLastActivityFailed || problem !== undefined,
+    cause: cause && (yield* encodeResult(run, Exit.failCause(cause))),
     revision: lease.revision,
     cachedRun: isCached ? Bytes.toHex(lease.token) : undefined
   }
@@ -152,9 +197,8 @@ export const commitSuspension = Effect.fnUntraced(function*(cache: RunCache, run
   if (run.suspended !== undefined) loop.discardCancellations()
   loop.seal()
   run.stageMarks()
+  run.finalizers.stageNames()
   const { interrupt } = lease.state!
-  const failure = suspended?.failed && suspended.cause &&
-    describeFailure(run, "the execution has failed and is stopped", suspended.cause)
   const isSuspended = yield* history.commit(lease, {
     inbox: "conflict",
     read: (tx) => Executions.readToEndRun(tx, address),
@@ -162,9 +206,7 @@ export const commitSuspension = Effect.fnUntraced(function*(cache: RunCache, run
       if (hasNews || state.interrupt !== interrupt) return Effect.succeed(false)
       trackLocalCompletion(tx, lease.token)
       const written = Effect.as(Executions.suspend(tx, address, state, suspension), true)
-      // The suspension has turned a declared error into a defect.
-      const cause = run.functionExit?._tag === "Failure" ? run.functionExit.cause : Cause.empty
-      if (!failure || !needsReport(run, cause)) return written
+      if (!failure || !stop?.needsReport) return written
       return Effect.tap(written, reportOnCommit(tx, { name: "StoppedWorkflow", ...failure }))
     }
   })

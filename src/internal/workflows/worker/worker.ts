@@ -21,6 +21,7 @@
  *    While some worker has not tried it, its job also becomes due with a backoff, because that worker may only have
  *    been busy. A worker that has already tried it postpones the job without a run. An execution whose activity has
  *    waited too often for a newer version is stopped at once, because each further run would repeat that activity.
+ *    So is one whose result cannot be stored, because no earlier run has shown that another version fits it.
  * 5. An execution that was started without a concurrency key, for example by an earlier version, gets its key before it runs.
  *    A key is never replaced, so two versions cannot keep returning an execution to the queue.
  */

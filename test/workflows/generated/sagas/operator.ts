@@ -11,11 +11,11 @@ import { Order } from "./workflows.ts"
 type Problem = Effect.Success<ReturnType<typeof Admin.tenants.problems>>["items"][number]
 type Options = Parameters<typeof Admin.workflows.retry>[2] & {}
 
-export const makeOperator = ({ operator, root }: Saga, { ledger }: Provider) => {
+export const makeOperator = ({ operator, root }: Saga, { isInEffect, ledger }: Provider) => {
   const requests = nodesOf(root).flatMap((node) => node.kind === "request" ? [node.name] : [])
   const inEffect = (execution: string) => ledger.filter((line) => line.execution === execution && line.undone === 0)
-  /** The executions that were retried after a suspension, and those with a compensation that was given up. */
-  const [retried, givenUp] = [new Set<string>(), new Set<string>()]
+  /** The executions that were retried after a failure under `SuspendOnFailure`. After the next, they are interrupted. */
+  const retried = new Set<string>()
 
   const retry = (workflow: string, execution: string, options: Options) =>
     Effect.result(Effect.map(Tenant.transact(Admin.workflows.retry(workflow, execution, options)), (plan) => {
@@ -28,7 +28,6 @@ export const makeOperator = ({ operator, root }: Saga, { ledger }: Provider) => 
       for (const line of inEffect(execution)) if (error?.includes(`the compensation of "${line.name}"`)) line.undone++
     })
     const giveUp = Tenant.transact(Admin.workflows.interrupt(workflow, execution, { unsafe: true }))
-    givenUp.add(execution)
     const order = remedy.includes("first give it up") ? [giveUp, settle] : [settle, giveUp]
     // Work by hand takes a while.
     yield* Effect.all([order[0]!, Effect.sleep(ARRIVAL_MILLIS), order[1]!])
@@ -52,12 +51,11 @@ export const makeOperator = ({ operator, root }: Saga, { ledger }: Provider) => 
     const dryRun = (options: Options) =>
       Effect.orDie(Tenant.transact(Admin.workflows.retry(Order._tag, execution, { ...options, dryRun: true })))
     const { from: failed, keys, kept } = yield* dryRun({})
-    const isUndone = (name: string) => !inEffect(execution).some((line) => line.name === name)
     const isNamed = (name: string) =>
       kept.includes(name) ||
       refusal.includes("every request that was undone") && refusal.includes("a compensable step that failed")
     const undone = keys.map(({ name }) => name).filter((name) =>
-      requests.includes(name) && isUndone(name) && isNamed(name)
+      requests.includes(name) && !isInEffect(execution, name) && isNamed(name)
     )
     // The earliest step is the one from which a retry repeats the most.
     const steps = [...undone, ...failed === undefined ? [] : [failed]]
@@ -69,14 +67,15 @@ export const makeOperator = ({ operator, root }: Saga, { ledger }: Provider) => 
 
   const retryFailed = Effect.fnUntraced(function*(execution: string, retriesAll: boolean) {
     const first = yield* retry(Order._tag, execution, {})
-    if (Result.isSuccess(first) || first.failure._tag !== "OperationRefused" || first.failure.reason === "status") return
+    if (Result.isSuccess(first) || first.failure._tag !== "OperationRefused" || first.failure.reason === "status") {
+      return
+    }
     const options = yield* decide(execution, first.failure.message)
     if (retriesAll) yield* Effect.ignore(Admin.workflows.retryAll(Order._tag, options))
     else yield* retry(Order._tag, execution, options)
   })
 
   return {
-    givenUp,
     handleProblems: Effect.flatMap(Admin.tenants.problems(), ({ items }) => Effect.forEach(items, handle)),
     /** With `retryAll`, the options that fit the first order are tried on all. Those that it skips are retried one by one. */
     retryOrders: Effect.fnUntraced(function*(failed: ReadonlyArray<string>) {

@@ -127,6 +127,7 @@ export const generate = (seed: number): Saga => {
   const requests = nodesOf(root).filter((node) => node.kind === "request")
   const undoNames = requests.map(({ undoName }) => undoName)
   const activities = [...requests.map(({ name }) => name), ...undoNames, ...undoNames, FINALIZER, RESULT]
+  const broken = pick(...activities)
   return {
     root,
     suspendsOnFailure: random.chance(0.15),
@@ -139,8 +140,9 @@ export const generate = (seed: number): Saga => {
     cancel,
     crash: maybe(0.5, { commit: commit(), kind: pick("before", "after", "shutdown") }),
     fault: maybe(0.5, {
-      name: pick(...activities),
-      isDeploy: random.chance(0.5),
+      name: broken,
+      // One version of a function always returns the same result.
+      isDeploy: random.chance(0.5) || broken === RESULT,
       fromMillis: pick(0, 0, 300, 2_000),
       millis: pick(6_000, 20_000)
     }),

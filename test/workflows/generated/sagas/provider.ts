@@ -38,6 +38,8 @@ export const makeProvider = (nextAnswer: (execution: string, name: string) => An
     const [senders, strayUndos] = [new Set<string>(), new Set<string>()]
     const [results, searched] = [new Map<string, number | "declined">(), new Set<string>()]
 
+    const latestKeys = new Map<string, string>()
+
     const mention = (key: string) => {
       for (const line of ledger) if (line.key === key) line.isDiscarded = false
     }
@@ -57,6 +59,7 @@ export const makeProvider = (nextAnswer: (execution: string, name: string) => An
     const request = (execution: string, name: string, key: string) => {
       const answer = nextAnswer(execution, name)
       senders.add(execution)
+      latestKeys.set(`${execution} ${name}`, key)
       mention(key)
       return send(answer, key, () => {
         const wasMissed = answer === "late" && searched.has(key)
@@ -79,7 +82,11 @@ export const makeProvider = (nextAnswer: (execution: string, name: string) => An
         return receipt
       })
 
-    return { ledger, senders, strayUndos, request, find, undo }
+    /** Only the latest key of a name counts, because a retry can have changed it. */
+    const isInEffect = (execution: string, name: string): boolean =>
+      ledger.some(({ key, undone }) => key === latestKeys.get(`${execution} ${name}`) && undone === 0)
+
+    return { ledger, isInEffect, senders, strayUndos, request, find, undo }
   })
 
 export type Provider = Effect.Success<ReturnType<typeof makeProvider>>

@@ -79,7 +79,9 @@ const startWorkers = Effect.fnUntraced(function*(saga: Saga, outside: Pick<World
 
 const readEnds = Stream.runCollect(Admin.workflows.listAll()).pipe(
   Effect.flatMap(Effect.forEach(Effect.fnUntraced(function*({ id, idempotencyKey, status }) {
-    const polled = status === "succeeded" ? Option.getOrUndefined(yield* workflowOf(idempotencyKey!).poll(id)) : undefined
+    const polled = status === "succeeded"
+      ? Option.getOrUndefined(yield* workflowOf(idempotencyKey!).poll(id))
+      : undefined
     const receipts = polled?._tag === "Complete" && Exit.isSuccess(polled.exit) ? polled.exit.value : []
     return { execution: idempotencyKey!, id, status, receipts } satisfies End
   })))

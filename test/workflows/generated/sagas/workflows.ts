@@ -27,7 +27,8 @@ export interface World {
 type Services = WorkflowEngine.WorkflowEngine | WorkflowEngine.WorkflowInstance
 type Body = Effect.Effect<ReadonlyArray<number>, Failure, Services>
 
-const timeout = (duration: number) => Effect.timeoutOrElse({ duration, orElse: () => Effect.fail("no answer" as const) })
+const timeout = (duration: number) =>
+  Effect.timeoutOrElse({ duration, orElse: () => Effect.fail("no answer" as const) })
 
 /** Returns the body of the activity `name`. `work` receives the key of that name. */
 const attempt = <A>(world: World, name: string, work: (key: string) => Effect.Effect<A, Failure>) =>
@@ -47,7 +48,9 @@ const undo = (world: World, execution: string, { name, undoName }: Request) => (
       const receipt = Option.getOrUndefined(recorded) ?? world.provider.find(key)
       if (receipt === undefined) return
       yield* attempt(world, undoName, (undoKey) => world.provider.undo(execution, undoName, receipt, undoKey))
-    }).pipe(Effect.catchIf((failure) => failure === "declined", (cause) => Effect.die(new Jobs.PermanentFailure({ cause }))))
+    }).pipe(
+      Effect.catchIf((failure) => failure === "declined", (cause) => Effect.die(new Jobs.PermanentFailure({ cause })))
+    )
   }).pipe(Activity.retry({ schedule: Schedule.spaced(1_500), times: 1 }), Effect.orDie)
 
 const interpretRequest = (world: World, execution: string, node: Request): Body => {
@@ -118,6 +121,9 @@ export const workersOf = (world: World, { root, suspendsOnFailure }: Saga) => {
     return world.isBroken(RESULT) ? [19.99 * 100] : receipts
   })
   const child = ({ name }: { readonly name: string }) =>
-    interpret(world, name, { ...nodesOf(root).find((node) => name.endsWith(`/${node.name}`)) as Group, kind: "sequence" })
+    interpret(world, name, {
+      ...nodesOf(root).find((node) => name.endsWith(`/${node.name}`)) as Group,
+      kind: "sequence"
+    })
   return Layer.merge(Order.annotate(Workflow.SuspendOnFailure, suspendsOnFailure).toLayer(order), Child.toLayer(child))
 }

@@ -77,6 +77,7 @@ import { readUnreadyProblems } from "./unreadyProblems.ts"
  *   or after a `RetryAfter`. An execution reports the one with the most failures. While it runs, the report can be a second late.
  * - `deadJobs`: a job type has dead jobs. For a type of durable actions, it is left out if a server's `deadActions` reports one.
  * - `stoppedExecution`: an execution was suspended by a failure, was stopped by an operator, does not fit the code, or has lost too many runs.
+ *   Or its result cannot be stored, or one of its compensations or finalizers has not succeeded.
  * - `failingExecution`: the last run of an execution has failed, for example because its payload cannot be decoded, or its
  *   run waits for something that is not an event. Only the oldest running executions of each workflow are examined, up to `limit`.
  *
@@ -295,6 +296,8 @@ const stoppedExecution = (tx: Attempt, address: Address) =>
     _tag: "stoppedExecution" as const,
     description: state?.problem === undefined
       ? "The execution was suspended by a failure, and waits to be retried."
+      : state.problem.kind === "finalizer"
+      ? "The execution is stopped, because a compensation or a finalizer has not succeeded."
       : "The execution was stopped without being compensated.",
     startedAt: state && toDateTime(state.mismatch?.since ?? state.updatedAt),
     remedy: state?.problem === undefined

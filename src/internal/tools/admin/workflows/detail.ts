@@ -60,8 +60,8 @@ const UNCLAIMED_MILLIS = 10_000
  * - `noWorker`: no live process runs the workflow, or none has claimed the execution for over 10 seconds although no other runs.
  * - `paused`: the workflow's job type is paused.
  * - `retrying`: the last run ended with an error, such as a payload that cannot be decoded.
- * - `stopped`: an operator has stopped the execution, it has failed under `Workflow.SuspendOnFailure`, its history does not fit the code, or it has
- *   lost `maxLostRuns` runs.
+ * - `stopped`: an operator has stopped the execution, it has failed under `Workflow.SuspendOnFailure`, its history does not fit the code,
+ *   its result cannot be stored, a compensation or a finalizer has not succeeded, or it has lost `maxLostRuns` runs.
  * - `blocked`: the workflow's function has waited over 10 seconds for something that is not an event, such as a promise.
  * - `noJob`: the execution's job is missing or damaged.
  * - `queueElement`: the job of the `DurableQueue` element that the execution waits for is dead or was removed.
@@ -120,6 +120,10 @@ const readParents = Effect.fnUntraced(function*({ address: { id, workflow }, tx 
 export const STOP_REMEDIES = {
   mismatch: "Deploy a version that fits its history, which continues it, or give it up with " +
     "`workflows interrupt --unsafe`, after which compensations may be missing.",
+  finalizer: "An activity that has crashed is tried again with a backoff, so roll back or fix its cause. An optional " +
+    "clean-up must catch its error inside the activity. Any other failure is not tried again. To settle the case " +
+    "yourself, first give it up with `workflows interrupt --unsafe`, which lets the execution go on without it. Then " +
+    "ask the provider, and do the missing work by hand.",
   lostRuns: "Fix what crashes the process and run `workflows resume`, or compensate it with `workflows interrupt`.",
   operator: "Run it again from that step with `workflows retry --from`, or let it go on with `workflows resume`.",
   blocked: "Move that work into an activity, or end the execution with `workflows interrupt`."

@@ -85,7 +85,8 @@ export interface WorkflowAdmin extends KeyAdmin<string> {
   /**
    * Requests an interrupt, like the workflow's `interrupt`, or like `interruptUnsafe` with `unsafe: true`. A process
    * that runs the workflow then runs the compensations. Only an unsafe interrupt ends an execution whose code does not
-   * fit its history, and compensations may then be missing. Children are always interrupted safely. Returns `false` if
+   * fit its history, and compensations may then be missing. If compensations or finalizers have stopped the execution,
+   * an unsafe interrupt gives up only those, and the execution ends with its own result. Children are always interrupted safely. Returns `false` if
    * the execution had already finished.
    */
   readonly interrupt: (
@@ -112,7 +113,8 @@ export interface WorkflowAdmin extends KeyAdmin<string> {
    * No idempotency key changes unless `undone` names one. After a compensation, both `from` and `undone` are required.
    *
    * Fails with `NameNotFound` for an unknown step, and with `InvalidOption` for an unknown key. Fails with `OperationRefused` for
-   * any other status, or if a kept step has used an undone key. Without `force`, it is also refused if it would repeat a committed
+   * any other status, for an execution that is stopped in its compensations or finalizers or after an interrupt, or if a
+   * kept step has used an undone key. Without `force`, it is also refused if it would repeat a committed
    * transaction, unless `from` is a step that has succeeded and no compensation has run. It also needs `force` to keep a child, a
    * detached execution or a queue's element that was started at or after `from`, if that is unfinished or a compensation has run,
    * and to keep any child that was interrupted, as by the failure of this execution.
@@ -139,6 +141,9 @@ export interface WorkflowAdmin extends KeyAdmin<string> {
    * Retries the failed executions of a workflow, or those that started in a range of time, each in its own transaction.
    * It goes on after an execution that `retry` refuses, and repeats no committed transaction without `force`.
    * An execution that fails again meanwhile is not retried twice.
+   *
+   * One list in `undone` cannot fit all executions. So it also refuses one whose compensations have used more keys than
+   * `undone` has names, have undone a `compensable` request that it does not name, or were given up.
    */
   readonly retryAll: (
     workflow: string,
@@ -295,7 +300,10 @@ export const workflowOperations = {
     ...onOne,
     description: "Interrupt an execution, which runs its compensations",
     options: {
-      unsafe: Input.flag("Also interrupt its activities in progress. Children are always interrupted safely")
+      unsafe: Input.flag(
+        "Also interrupt its activities in progress, and give up compensations that have stopped it. " +
+          "Children are always interrupted safely"
+      )
     },
     confirm: (address) => `Interrupt ${Layout.formatAddress(address)}, and run its compensations?`,
     run: ({ id, unsafe, workflow }) =>

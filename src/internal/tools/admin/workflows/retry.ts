@@ -47,10 +47,13 @@ const MAX_KEY_STATE_BYTES = 1_000_000
 
 const REFUSALS = {
   status: "only a failed or stopped execution can be retried. `workflows stop-all` stops unfinished ones",
-  compensated:
-    "its compensations or workflow finalizers have run. Name the first step to do again with --from, and the " +
-    `keys whose requests were undone, such as a refunded charge, with --undone NAMES or --undone "" for none. ` +
-    "In code, pass { from, undone }. Do not name a request that may still be in effect, because it would happen twice",
+  finalizing: "it is stopped in its compensations or finalizers, or on its way there after an interrupt. A retry " +
+    "could leave its requests in effect. Follow the advice of `workflows get` until it has ended",
+  compensated: "its compensations or workflow finalizers have run. Ask the provider first: a key too many charges " +
+    "twice, and a key too few ships unpaid. With --undone NAMES, name the key of every request that was undone, by " +
+    "whatever means. That includes a compensable step that failed, if its compensation succeeded. With --from, begin " +
+    `at the earliest such step. If nothing was undone, pass --undone "" and the first step to do again. ` +
+    "In code, pass { from, undone }",
   ambiguous: "the function went on after its latest failed step, and ended with another error. " +
     "Name the step to start from with --from or { from }"
 }
@@ -126,12 +129,14 @@ export interface RetryOptions {
   /** The name of the first step to discard, with all its attempts. Defaults to the step that has failed. */
   readonly from?: string | undefined
   /**
-   * The requests that were undone, such as a charge that was refunded, so that a provider acts on them again. Give the
-   * names that were passed to `DgenWorkflow.idempotencyKey`.
+   * Every request that was undone, by whatever means, so that a provider acts on it again. That includes a `compensable`
+   * step that failed, if its compensation succeeded. Ask the provider first, and give the names that were passed to
+   * `DgenWorkflow.idempotencyKey`.
    *
    * These keys change, and no others:
    *
    * - the keys that you name
+   * - the keys that only the compensation of a named `compensable` activity has used
    * - if you name any, also the keys that only discarded compensations have used, if they did so successfully
    *
    * After a compensation, `from` and this option are required, and the list may be empty. `from` cannot be later than
@@ -184,6 +189,26 @@ const listCommitted = (repeated: RetryPlan["repeated"], requested: string | unde
     ? []
     : repeated.filter(({ isTransaction }) => isTransaction).map(({ name }) => name)
 
+/**
+ * One list of undone keys cannot fit all executions. Returns why a bulk retry must leave this one out: it would keep
+ * the key of a refunded charge, and ship unpaid.
+ */
+const findMisfit = (
+  { keys, unnamed }: Pick<Keys.KeyPlan, "keys" | "unnamed">,
+  { undone }: RetryOptions,
+  givenUp: ReadonlyArray<string>
+): string | undefined => {
+  if (undone === undefined) return undefined
+  const spent = keys.flatMap(({ isSpent, name }) => isSpent ? [name] : [])
+  const problem = sentence("an operator has given up", givenUp) ||
+    sentence("its compensations have undone requests whose keys are not named", quote(unnamed)) ||
+    sentence(
+      "its compensations have used more keys than are named",
+      spent.length > new Set(undone).size ? quote(spent) : []
+    )
+  return problem === "" ? undefined : `${problem}Retry it by itself, with the keys that were undone for it. `
+}
+
 /** Returns why a plan needs a decision that the operator has not made. Each refusal lists all that `force` would override. */
 const findRefusal = (
   plan: RetryPlan,
@@ -220,6 +245,14 @@ const planKeys = Effect.fnUntraced(
 )
 
 /**
+ * Whether a stopped execution has only its compensations and finalizers left. One that is being interrupted counts too,
+ * because its next run would compensate without reaching the discarded steps. With `state.cut`, its end is discarded.
+ */
+const isFinalizing = ({ cut, interrupt, problem, status }: Layout.State, history: Retry.Recorded): boolean =>
+  status === "stopped" &&
+  (problem?.kind === "finalizer" || interrupt !== "none" || (cut === undefined && Retry.hasEnded(history)))
+
+/**
  * In a `bulk` retry, the execution is queued like a new one: under the rate limits, and behind those that are woken. A dry run
  * is then refused like the retry itself.
  */
@@ -233,6 +266,9 @@ const retryAs = Effect.fnUntraced(function*({ dryRun, id, workflow, ...options }
   const isStoppedByOperator = state.problem?.kind === "operator"
   if (options.stopped && !isStoppedByOperator) return yield* refuse("status", "`workflows stop-all` has not stopped it")
   const history = yield* Retry.readHistory(tx, address, state)
+  // Without `from`, an execution that `stop-all` has stopped only continues. Nothing is discarded, so there is no risk.
+  const onlyContinues = isStoppedByOperator && options.from === undefined && options.undone === undefined
+  if (!onlyContinues && isFinalizing(state, history)) return yield* refuse("status", REFUSALS.finalizing)
   const result = yield* Layout.readEntry(tx, address, "result")
   const failed = options.from === undefined && !isStoppedByOperator ? Retry.findFailedStep(history, result) : undefined
   const isCompensated = Retry.isCompensated(history)
@@ -254,12 +290,10 @@ const retryAs = Effect.fnUntraced(function*({ dryRun, id, workflow, ...options }
   // `state.cut` is left by an earlier retry whose deletions are not finished. What it discards must stay discarded.
   const cut = state.cut === undefined ? chosen : Math.min(state.cut, chosen ?? Infinity)
   const isSeenByParent = (yield* readParentLinks(tx, address)).parents.some(({ hasCopy }) => hasCopy)
-  const { keptUse, keys, states } = yield* planKeys(history, cut, options)
+  const { keptUse, keys, states, unnamed } = yield* planKeys(history, cut, options)
   const repeated = Retry.listRepeated(history, cut, lost)
   const kept = Keys.listKept(history, cut)
   const started = Started.listStartedLater(history, from, cut)
-  // Without `from`, an execution that `stop-all` has stopped only continues. Nothing is discarded, so there is no risk.
-  const onlyContinues = isStoppedByOperator && from === undefined && options.undone === undefined
   const risks = onlyContinues ? [] : listRisks({
     // A bulk retry also selects the executions that were stopped because of another activity.
     wrong: isBulk ? quote(kept.filter((name) => isStoppedFor(state, name))) : [],
@@ -284,6 +318,9 @@ const retryAs = Effect.fnUntraced(function*({ dryRun, id, workflow, ...options }
   if (dryRun && !isBulk) return plan
   const refusal = onlyContinues ? undefined : findRefusal(plan, options, keptUse, risks[0]?.reason)
   if (refusal !== undefined) return yield* refuse(refusal.reason, `${refusal.sentences}The execution is unchanged`)
+  const givenUp = Layout.listGivenUp(history.entries.get(Layout.toEventKey(Layout.FAILED_FINALIZERS)), state)
+  const misfit = isBulk ? findMisfit({ keys, unnamed }, options, givenUp) : undefined
+  if (misfit !== undefined) return yield* refuse("compensated", `${misfit}The execution is unchanged`)
   if (dryRun) return plan
   Retry.writeKeys(tx, address, history, states)
   Retry.discardSignals(tx, address, plan.discardedSignals)

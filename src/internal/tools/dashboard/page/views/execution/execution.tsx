@@ -128,7 +128,8 @@ const Actions = ({ data }: { readonly data: ExecutionPage }) => {
           Activities in progress will be interrupted, and what they have done will not be compensated. A compensable
           activity is compensated, and first runs again unless the execution is stopped. Children are always interrupted
           safely, so their activities continue until you interrupt each child unsafely too. The execution will then run
-          its compensations. If the code does not fit its history, some or all of them may be missing.
+          its compensations. If the code does not fit its history, some or all of them may be missing. A compensation or
+          a finalizer that has stopped the execution is given up.
         </MutationButton>
       )}
       <MutationButton

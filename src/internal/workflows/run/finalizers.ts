@@ -1,0 +1,188 @@
+/**
+ * Follows the compensations and finalizers of a run, so that an execution does not end while one of them has not
+ * succeeded. Otherwise a refund that throws would leave a failed order charged, and nothing would show it.
+ *
+ * A _run_ is one pass of a process through the workflow's function. Effect stores a compensation as a finalizer of a
+ * scope, so both are called _finalizers_ here. A finalizer _crashes_ if one of its activities throws, and that activity
+ * is then tried again. It _dies_ if it fails in any other way, and the remaining finalizers then run. Either stops the
+ * execution, until an operator _gives up_ the finalizer with an unsafe interrupt.
+ *
+ * Owner: the run. Its replay finds the earlier deaths again, so only the names of the failed finalizers are stored.
+ *
+ * 1. The exit of a finalizer never changes the result of its execution or activity.
+ * 2. An unsafe interrupt gives up only the finalizers that a stop has named before it. Each name is stored with the
+ *    count of such interrupts, `State.giveUps`, and is given up once that count is higher.
+ * 3. A finalizer that is given up starts no further activity, because the operator may have done its work by hand.
+ */
+import * as Cause from "effect/Cause"
+import * as Effect from "effect/Effect"
+import * as Exit from "effect/Exit"
+import type * as Scope from "effect/Scope"
+import type { WorkflowInstance } from "effect/workflow/WorkflowEngine"
+import { formatElement } from "../../base/diagnostics/formatElement.ts"
+import { formatThrownMessage, sanitizeThrown } from "../../base/diagnostics/formatError.ts"
+import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
+import { optionalReference } from "../../base/runtime/optionalReference.ts"
+import type { EventLoop } from "../replay/eventLoop.ts"
+import { type Address, FAILED_FINALIZERS, formatAddress, listGivenUp } from "../storage/layout.ts"
+import type { FunctionContext } from "./functionContext.ts"
+import type { History } from "./history.ts"
+import type { Lease } from "./lease.ts"
+
+/** The part of a run that its finalizers use. */
+interface Run {
+  readonly address: Address
+  readonly history: History
+  readonly loop: EventLoop
+  readonly lease: Lease
+  readonly services: FunctionContext
+  readonly owner: { readonly isReadOnly: boolean }
+  readonly exit: unknown
+  readonly now: number
+}
+
+export interface Finalizer {
+  /** Effect gives a finalizer no name, so this is its place in its scope, such as "finalizer 2". */
+  readonly place: string
+  /** The name of the `compensable` activity that it undoes. */
+  undoes?: string
+  firstActivity?: string
+  /** Why it has died. A reused name sets this at once, because the finalizer could catch that defect. */
+  cause?: Cause.Cause<unknown>
+}
+
+/** The finalizer that a fiber runs, also inside that finalizer's activities. */
+export const CurrentFinalizer = optionalReference<Finalizer>("workflows/CurrentFinalizer")
+
+/** Prefers the name of a step, which stays the same if a deploy adds another finalizer. */
+const nameOf = ({ firstActivity, place, undoes }: Finalizer): string => {
+  if (undoes !== undefined) return `the compensation of ${formatElement(undoes)}`
+  return firstActivity === undefined
+    ? place
+    : `the compensation or finalizer that calls ${formatElement(firstActivity)}`
+}
+
+interface Failure {
+  readonly name: string
+  readonly cause: Cause.Cause<unknown>
+}
+
+/** Maximum lengths of the parts of a message, in characters. They keep it within the 10,000 that tools show. */
+const [MAX_NAMES_CHARS, MAX_ERROR_CHARS] = [4_000, 500]
+
+const describe = (what: string, failures: ReadonlyArray<Failure>): ReadonlyArray<string> => {
+  if (failures.length === 0) return []
+  const names = sanitizeText(failures.map(({ name }) => name).join(", "), MAX_NAMES_CHARS)
+  const error = sanitizeText(formatThrownMessage(sanitizeThrown(Cause.squash(failures[0]!.cause))), MAX_ERROR_CHARS)
+  return [`${failures.length === 1 ? names : `each of these ${failures.length}, ${names},`} ${what}: ${error}`]
+}
+
+type Close = (exit: Exit.Exit<unknown, unknown>) => Effect.Effect<void>
+
+export class Finalizers {
+  readonly #run: Run
+  readonly #deaths: Array<Failure> = []
+  readonly #crashes = new Set<Failure>()
+  /** Number of activities that do not end, because one of their own finalizers has died. */
+  #heldCount = 0
+
+  constructor(run: Run) {
+    this.#run = run
+  }
+
+  /** The names of the finalizers that an operator has given up. */
+  get givenUp(): ReadonlyArray<string> {
+    const { history, lease, owner } = this.#run
+    return owner.isReadOnly ? [] : listGivenUp(history.get(FAILED_FINALIZERS), lease.state!)
+  }
+
+  /** A finalizer that has died before its first activity was named by its place. */
+  isGivenUp(finalizer: Finalizer): boolean {
+    return this.givenUp.some((name) => name === nameOf(finalizer) || name === finalizer.place)
+  }
+
+  /** Whether the finalizers keep the execution from going on. Deaths do so once the remaining finalizers have run. */
+  get isStuck(): boolean {
+    return this.#crashes.size > 0 || this.#heldCount > 0 || (this.#deaths.length > 0 && this.#run.exit !== undefined)
+  }
+
+  /**
+   * Follows the finalizers of a scope that is about to close. Effect would only return all their defects together with
+   * those of the scope's owner. `toPlace` describes a finalizer by its number. Returns the finalizers.
+   */
+  follow(
+    { state }: Scope.Scope,
+    instance: WorkflowInstance["Service"],
+    toPlace: (number: number) => string
+  ): ReadonlyArray<Finalizer> {
+    const followed: Array<Finalizer> = []
+    const wrap = (close: Close): Close => {
+      const finalizer: Finalizer = { place: toPlace(followed.length + 1) }
+      followed.push(finalizer)
+      return (exit) => this.#close(finalizer, instance, Effect.suspend(() => close(exit)))
+    }
+    if (state._tag !== "Open") return followed
+    state.finalizer &&= wrap(state.finalizer)
+    state.finalizers?.forEach((close, key, all) => all.set(key, wrap(close)))
+    return followed
+  }
+
+  /** Counts a finalizer as crashed while `backoff` runs. */
+  whileCrashed(finalizer: Finalizer, cause: Cause.Cause<unknown>, backoff: Effect.Effect<void>): Effect.Effect<void> {
+    const crash = { name: nameOf(finalizer), cause }
+    return Effect.acquireUseRelease(
+      Effect.sync(() => this.#crashes.add(crash)),
+      () => backoff,
+      () => Effect.sync(() => this.#crashes.delete(crash))
+    )
+  }
+
+  /** Keeps an activity from ending if one of its own finalizers has died. A replay would skip it, and miss that death. */
+  holdIfDead(own: ReadonlyArray<Finalizer>): Effect.Effect<void> {
+    if (own.every((finalizer) => finalizer.cause === undefined || this.isGivenUp(finalizer))) return Effect.void
+    return Effect.acquireUseRelease(
+      Effect.sync(() => this.#heldCount++),
+      () => this.#run.loop.wait("dead finalizer", { kind: "manual", isOrdered: false }),
+      () => Effect.sync(() => this.#heldCount--)
+    )
+  }
+
+  /** Says why the execution is stuck. `isRetried` says that a later run may get further by itself. */
+  describeStop(): { readonly message: string; readonly cause: Cause.Cause<unknown>; readonly isRetried: boolean } {
+    const crashes = [...this.#crashes]
+    const problems = [
+      ...describe("has died", this.#deaths),
+      ...describe("has crashed in an activity, which is tried again", crashes)
+    ]
+    return {
+      message: problems.join(". Also, "),
+      cause: (crashes[0] ?? this.#deaths[0])!.cause,
+      isRetried: crashes.length > 0
+    }
+  }
+
+  /** Stages the names that the next unsafe interrupt gives up. One that no longer fails is removed. */
+  stageNames(): void {
+    const { history, lease, now } = this.#run
+    const stored = history.get(FAILED_FINALIZERS)
+    if (stored === undefined && !this.isStuck) return
+    const failures = this.isStuck ? [...this.#deaths, ...this.#crashes] : []
+    const value = Object.fromEntries([
+      ...failures.map(({ name }) => [name, lease.state!.giveUps ?? 0]),
+      ...this.givenUp.map((name) => [name, (stored!.value as Record<string, number>)[name]])
+    ])
+    history.put(FAILED_FINALIZERS, { at: now, value })
+  }
+
+  #close(finalizer: Finalizer, instance: WorkflowInstance["Service"], close: Effect.Effect<void>): Effect.Effect<void> {
+    const { address, services } = this.#run
+    return Effect.flatMap(Effect.exit(Effect.provideService(close, CurrentFinalizer, finalizer)), (exit) => {
+      // The run is being dropped from memory, or the finalizer has called `Workflow.suspend`. A later run repeats it.
+      if (instance.abandoned || instance.suspended) return exit
+      if (Exit.isFailure(exit)) finalizer.cause ??= exit.cause
+      if (finalizer.cause === undefined || this.isGivenUp(finalizer)) return Effect.void
+      this.#deaths.push({ name: nameOf(finalizer), cause: finalizer.cause })
+      return services.warn(`${formatAddress(address)}: ${nameOf(finalizer)} has died`, finalizer.cause)
+    })
+  }
+}

@@ -1,0 +1,111 @@
+/** Runs the first example and "Sleep until a date" of docs/guides/workflows.md, and the payments of docs/how-to/sagas.md, with faults. */
+import { assert, it } from "@effect/vitest"
+import { Array, Console, DateTime, Effect, Fiber, Layer, Logger, Schema } from "effect"
+import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
+import { DgenTest } from "effect-dgen/testing"
+import { TestClock } from "effect/testing"
+import { Workflow } from "effect/workflow"
+import { markdownBlocks } from "./documents.ts"
+import { importCode } from "./importCode.ts"
+
+/** Returns the blocks of a page that contain the texts, each without the program that runs it. */
+const codeOf = (page: string, ...texts: Array<string>) =>
+  texts.map((text) => markdownBlocks(page).find(({ code }) => code.includes(text))!.code.split("const program")[0])
+    .join("\n")
+
+const [GUIDE, HOW_TO] = ["docs/guides/workflows.md", "docs/how-to/sagas.md"]
+
+const order = await importCode(
+  "first-order",
+  `${codeOf(GUIDE, "const warehouse")}\nexport { Order, OrderWorker, warehouse }`
+)
+const { sleepUntil } = await importCode(
+  "sleep-until",
+  `${codeOf(GUIDE, "const attemptCharge", "const sleepUntil")}\nexport { sleepUntil }`
+)
+const saga = await importCode(
+  "saga",
+  `${codeOf(HOW_TO, "const refund", "const payWithEither")}\nexport { pay, payWithEither, provider, receipts }`
+)
+
+const Task = Workflow.make("Task", { payload: {}, error: Schema.Unknown, idempotencyKey: () => "" })
+
+const App = DgenWorkflow.layer({ maxCachedRuns: 0 }).pipe(
+  Layer.provideMerge(DgenTest.layer()),
+  Layer.provideMerge(Logger.layer([])),
+  Layer.provideMerge(Layer.succeed(Console.Console, { ...console, log: () => {} }))
+)
+
+/** Runs `body` as a workflow while `duration` passes, and returns its exit. */
+const runTask = (body: Effect.Effect<unknown, unknown>, duration: `${number} ${"minutes" | "days"}`) =>
+  Effect.forkChild(Task.execute({})).pipe(
+    Effect.tap(TestClock.adjust(duration)),
+    Effect.flatMap(Fiber.await),
+    Effect.provide(Layer.provideMerge(Task.toLayer(() => Effect.asVoid(body)), App))
+  )
+
+it.effect("the first example releases only what it has reserved, so a stock of three sells three", () =>
+  Effect.gen(function*() {
+    const held = new Set<string>()
+    let stock = 3
+    Object.assign(order.warehouse, {
+      reserve: (key: string) => stock === 0 ? Effect.die("sold out") : Effect.sync(() => void (stock--, held.add(key))),
+      isReserved: (key: string) => Effect.sync(() => held.has(key)),
+      release: () => Effect.sync(() => void stock++)
+    })
+    for (const orderId of Array.makeBy(9, String)) {
+      yield* Effect.andThen(
+        order.Order.execute({ orderId }, { discard: true }) as Effect.Effect<string>,
+        DgenTest.awaitIdle()
+      )
+    }
+    const { items: [row] } = yield* Tenant.transact(Admin.workflows.types())
+    assert.deepStrictEqual([row!.counts.suspended, row!.counts.failed, stock], [3, 6, 0])
+  }).pipe(Effect.provide(Layer.provideMerge(order.OrderWorker as Layer.Layer<never>, App))))
+
+it.effect("sleepUntil wakes at its date in a replay, and not at all before a date that has passed", () =>
+  Effect.gen(function*() {
+    const start = yield* DateTime.now
+    const days: Array<number> = []
+    const body = Effect.forEach(
+      [30, 10, 60],
+      (day) =>
+        Effect.andThen(
+          sleepUntil(`day ${day}`, DateTime.add(start, { days: day })) as Effect.Effect<void>,
+          DateTime.now
+        )
+    )
+    const record = (times: Array<DateTime.Utc>) =>
+      Effect.sync(() =>
+        days.push(...times.map((time) => Math.round((time.epochMilliseconds - start.epochMilliseconds) / 86_400_000)))
+      )
+    assert.strictEqual((yield* runTask(Effect.tap(body, record), "61 days"))._tag, "Success")
+    assert.deepStrictEqual(days.slice(-3), [30, 30, 60])
+  }))
+
+/** Replaces the how-to's refund with one that applies each key once, and returns the refunds by key. */
+const recordRefunds = () => {
+  const refunds = new Map<string, string>()
+  saga.receipts.clear()
+  saga.provider.refund = (receipt: string, key: string) =>
+    Effect.sync(() => refunds.has(key) || refunds.set(key, receipt))
+  return refunds
+}
+
+it.effect("the how-to refunds each of three instalments, including one whose answer is lost", () =>
+  Effect.gen(function*() {
+    const refunds = recordRefunds()
+    const instalments = Effect.forEach(
+      ["first", "second", "slow"],
+      (card) => saga.pay(card, card) as Effect.Effect<string>
+    )
+    assert.strictEqual((yield* runTask(instalments, "1 minutes"))._tag, "Failure")
+    assert.deepStrictEqual([...refunds.values()], ["the slow card", "the second card", "the first card"])
+  }))
+
+it.effect("the how-to charges no second card after a lost answer, and refunds the first", () =>
+  Effect.gen(function*() {
+    const refunds = recordRefunds()
+    assert.strictEqual((yield* runTask(saga.payWithEither("slow", "spare"), "1 minutes"))._tag, "Failure")
+    assert.deepStrictEqual([[...saga.receipts.values()], [...refunds.values()]], [["the slow card"], ["the slow card"]])
+  }))

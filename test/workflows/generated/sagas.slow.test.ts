@@ -1,0 +1,55 @@
+/**
+ * Runs generated sagas against a provider's ledger, for the guarantee "An execution that has ended owes nothing".
+ * `SEEDS=2000` runs more seeds.
+ */
+import { assert, describe, it } from "@effect/vitest"
+import { Array, Effect } from "effect"
+import { seeds } from "../../support/seed.ts"
+import { byTier } from "../../support/tier.ts"
+import { format, generate, nodesOf, type Saga } from "./sagas/program.ts"
+import { runSaga } from "./sagas/run.ts"
+
+const GATE_SEEDS = 60
+
+/** Asserts that a saga violates nothing, and returns the number of its commits. */
+const verify = Effect.fnUntraced(function*(saga: Saga) {
+  const { commits, ends, ledger, logs, violations } = yield* runSaga(saga)
+  if (violations.length === 0) return commits
+  const { root, ...events } = saga
+  const details = [events, ...ends, ...ledger].map((each) => JSON.stringify(each))
+  return assert.fail([violations.join("; "), format(root), ...details, ...logs].join("\n"))
+})
+
+describe("generated sagas", () => {
+  it("the fixed seeds of the gate use every construct and every event", () => {
+    const sagas = Array.range(1, GATE_SEEDS).map(generate)
+    const kinds = Array.dedupe(sagas.flatMap(({ root }) => nodesOf(root)).map(({ kind }) => kind))
+    const choices = ["afterRefusal", "afterError", "afterTimeout", "race", "namedRace"]
+    const groups = ["sequence", "all", "pool", "deadline", "fork", "forkDetach", "child"]
+    assert.sameMembers(kinds, ["request", "ship", "sleep", ...choices, ...groups])
+    assert.includeMembers(sagas.map(({ crash }) => crash?.kind), ["before", "after", "shutdown"])
+    assert.includeMembers(sagas.map(({ cancel }) => cancel?.isUnsafe), [true, false])
+    assert.include(sagas.map(({ cancel }) => cancel?.commit), 0)
+    assert.includeMembers(sagas.map(({ fault }) => fault?.isDeploy), [true, false])
+  })
+
+  for (const seed of seeds(byTier({ quick: GATE_SEEDS, full: 300 }))) {
+    it.live(`an ended saga owes nothing, through cancellations, crashes, bad deploys and an operator's retries (seed ${seed})`, () =>
+      verify(generate(seed)))
+  }
+
+  // Not `seeds`, because each of these costs as much as dozens of the others.
+  for (const offset of Array.range(0, byTier({ quick: 0, full: 9 }))) {
+    const seed = seeds(1)[0]! + offset
+    it.live(`a saga that is cancelled at any commit, and crashes soon after, owes nothing (seed ${seed})`, () =>
+      Effect.gen(function*() {
+        const generated = generate(seed)
+        const saga = { ...generated, orders: generated.orders.slice(1, 2).map((order) => ({ ...order, name: "a" })) }
+        const commits = yield* verify({ ...saga, cancel: undefined, crash: undefined })
+        for (let commit = 1; commit <= commits; commit++) {
+          const crash = { commit: commit + commit % 4, kind: commit % 3 === 0 ? "before" : "after" } as const
+          yield* verify({ ...saga, cancel: { commit, isUnsafe: commit % 5 === 0 }, crash })
+        }
+      }))
+  }
+})
