@@ -45,24 +45,26 @@ const startWorkers = Effect.fnUntraced(function*(saga: Saga, outside: Pick<World
   const replace: Effect.Effect<void> = oneAtATime.withPermit(Effect.gen(function*() {
     yield* stop
     let isDead = false
+    // The commits with which a process starts are not counted.
+    let worker: Effect.Success<ReturnType<typeof startProcess>> | undefined = undefined
     const isBadVersion = isFaulty
     const isBroken = (name: string) => name === fault?.name && (fault.isDeploy ? isBadVersion : isFaulty)
     const strike = Effect.suspend(() => {
-      isDead = worker.store.isDown = crash!.kind !== "shutdown"
+      isDead = worker!.store.isDown = crash!.kind !== "shutdown"
       return inBackground(replace)
     })
     const backend = yield* aroundCommits((commit) => {
       if (isDead) return refuse
+      if (worker === undefined) return commit
       const number = ++counts.commits
       const applied = number === cancel?.commit ? Effect.tap(commit, inBackground(cancelFirst(saga))) : commit
       if (number !== crash?.commit) return applied
       return crash.kind === "before" ? Effect.andThen(strike, refuse) : Effect.tap(applied, strike)
     })
     const workers = workersOf({ ...outside, isBroken, isDead: () => isDead }, saga)
-    let worker = { store: { isDown: false }, stop }
     worker = yield* Effect.provideService(startProcess(workers, options), Backend.Backend, backend)
     stop = worker.stop
-  })).pipe(Effect.provideContext(context), Effect.catchCauseIf(() => true, () => Effect.void))
+  })).pipe(Effect.provideContext(context), Effect.orDie)
   yield* replace
   const setFault = (value: boolean) =>
     Effect.suspend(() => {
