@@ -55,7 +55,6 @@ export {
   QueueFull,
   ServerKilled,
   ServerStopped,
-  TooManyIdempotencyKeys,
   TooManyTimers,
   WouldDeadlock
 } from "./internal/server/definition/errors/errors.ts"
@@ -687,9 +686,7 @@ export const index = <State, Tuid = unknown>(
  *   that wait in the sender's process count too. Priority and info messages are rejected only if that many of them are
  *   waiting. Default: no limit.
  * - `idempotencyRetention`: how long the result of a message with an idempotency key is retained after its reply.
- *   It is deleted only while a process runs the definition. Default: 24 hours.
- * - `maxIdempotencyKeys`: maximum number of retained idempotency keys per server. Default and maximum: 1,000,000.
- *   One client of a proxy can use them all.
+ *   It is deleted only while a process runs the definition. Nothing else limits the number of keys. Default: 24 hours.
  *
  * Throws a `TypeError` if the definition is invalid.
  *

@@ -24,8 +24,6 @@ type Texts = ReadonlyArray<string>
 
 interface Limits {
   readonly maxQueueLength?: number
-  readonly maxIdempotencyKeys?: number
-  readonly idempotencyRetention?: number
 }
 
 /** A text that starts with "crash" crashes its handler until `isFixed` is set. Each side effect takes one second. */

@@ -106,7 +106,6 @@ describe("CallError", () => {
       | DgenServer.QueueFull
       | DgenServer.ServerKilled
       | DgenServer.ServerStopped
-      | DgenServer.TooManyIdempotencyKeys
       | DgenServer.UniqueViolation
       | DgenServer.WouldDeadlock
     >()

@@ -287,13 +287,5 @@ layer(layerTestServer(store), { excludeTestServices: true })("the HTTP proxy", (
         }
         assert.strictEqual(yield* withdrawals, before)
       }))
-    it.effect("a new Idempotency-Key gets 503 when the server has reached maxIdempotencyKeys", () =>
-      Effect.gen(function*() {
-        const withdraw = (key: string) => post("/accounts/withdraw/many", { json: { amount: 1 }, key })
-        for (const key of ["1", "2", "3"]) assert.strictEqual((yield* withdraw(key)).status, 200)
-        const { body, headers, status } = yield* withdraw("4")
-        assert.deepStrictEqual([status, body._tag, headers.get("retry-after")], [503, "TooManyIdempotencyKeys", "60"])
-        assert.strictEqual((yield* withdraw("1")).status, 200)
-      }))
   })
 })

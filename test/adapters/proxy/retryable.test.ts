@@ -36,7 +36,6 @@ const PASSING = [
   new DgenServer.LockFenced({ ...fields, requeued: false }),
   new DgenServer.ServerStopped({ ...fields, reason: "a deploy" }),
   new DgenServer.MessageExpired(fields),
-  new DgenServer.TooManyIdempotencyKeys({ ...fields, limit: 1 }),
   new DgenProxy.StoreUnavailable({ ...fields, id: "1" }),
   new DgenProxy.BodyTimeout({ ...fields, timeoutMillis: 1 }),
   new DgenProxy.TooManySubscriptions({ ...fields, limit: 1 }),

@@ -57,8 +57,7 @@ export class Account extends DgenServer.Service<Account>()(AccountProtocol, {
     notes: Schema.Array(Schema.String),
     balance: Schema.Int,
     frozen: Schema.optionalKey(Schema.DateTimeUtcFromString)
-  }),
-  maxIdempotencyKeys: 3
+  })
 }) {}
 
 const SINCE = DateTime.makeUnsafe("2026-01-01T00:00:00Z")

@@ -84,7 +84,7 @@ const makeVectors = (identities: IdentitySource): Record<string, ReadonlyArray<u
     })
   ],
   "reply": [
-    [Reply.crashed("a"), Reply.stopped("a"), Reply.deadLettered(1, "a"), Reply.keyReused("a"), Reply.tooManyKeys(1)],
+    [Reply.crashed("a"), Reply.stopped("a"), Reply.deadLettered(1, "a"), Reply.keyReused("a")],
     [Reply.killed, Reply.expired, Reply.removed, Reply.inProgress]
   ].flat(),
   "agenda with a fired timer": [Agendas.value.encode({ ...EMPTY, fired: [{ id: "timer", generation: id }] })],

@@ -181,7 +181,6 @@ describe("decoder fuzzing", () => {
     name: "Vault",
     hosted: false,
     maxQueueLength: Infinity,
-    maxIdempotencyKeys: 1,
     idempotencyRetentionMillis: 1,
     history: 0,
     maxTimers: 1,
@@ -211,8 +210,7 @@ describe("decoder fuzzing", () => {
     Replies.stopped("reason"),
     Replies.deadLettered(3, "reason"),
     Replies.killed,
-    Replies.keyReused("k"),
-    Replies.tooManyKeys(3)
+    Replies.keyReused("k")
   ]
   const replyShapes = replies.map((bytes) => Result.getOrThrow(unpackValue(bytes)) as ReadonlyArray<unknown>)
   fuzzDecoder("fuzzed bytes decode to either a valid reply or a known error", 6, replies, replyShapes, (bytes) => {
@@ -230,7 +228,6 @@ describe("decoder fuzzing", () => {
       "DeadLettered",
       "ServerKilled",
       "IdempotencyKeyReused",
-      "TooManyIdempotencyKeys",
       "MessageExpired",
       "MessageRemoved"
     ], error._tag)

@@ -77,12 +77,6 @@ const MAX_DURABLE_TAG_BYTES = 256
 /** Default and maximum number of timers per server. Larger workloads should be spread over several servers. */
 const MAX_TIMERS = 100_000
 
-/**
- * Default and maximum number of idempotency keys per server. Larger workloads need more servers or a shorter retention.
- * One busy minute can bring 100,000 keys, and must not make a server reject new keys for the rest of the retention.
- */
-const MAX_IDEMPOTENCY_KEYS = 1_000_000
-
 /** Default retention of idempotency records. It is longer than senders usually keep retrying. */
 const DEFAULT_IDEMPOTENCY_RETENTION = Duration.hours(24)
 
@@ -95,7 +89,6 @@ const MAX_HISTORY = 1_000
 const RULES = {
   actions: Options.optional(Options.rule(Schema.declare(Predicate.isObject), "an object"), {}),
   hosted: Options.optional(Options.boolean, false),
-  maxIdempotencyKeys: Options.optional(Options.integer(1, MAX_IDEMPOTENCY_KEYS), MAX_IDEMPOTENCY_KEYS),
   idempotencyRetentionMillis: Options.optional(
     Options.rule(
       Options.MillisBetween(Number.MIN_VALUE, MAX_IDEMPOTENCY_RETENTION_MILLIS),

@@ -77,8 +77,6 @@ export interface Definition {
   readonly maxTimers: number
   /** Maximum number of queued messages per server, or `Infinity` if there is no limit. */
   readonly maxQueueLength: number
-  /** Maximum number of idempotency records per server. */
-  readonly maxIdempotencyKeys: number
   readonly idempotencyRetentionMillis: number
   /** The latest schema of the state. */
   readonly state: AnyCodec

@@ -10,7 +10,6 @@ import { begin, settle } from "../../shelf.ts"
 class Member extends DgenServer.Service<Member>()("Member", {
   hosted: true,
   state: Schema.Array(Schema.String),
-  maxIdempotencyKeys: 1,
   messages: { Greet: DgenServer.cast(), Visit: DgenServer.cast(), Ask: DgenServer.call(), Leave: DgenServer.cast() }
 }) {}
 
@@ -30,21 +29,12 @@ const behaviour = Member.behaviour({
 const host = Effect.andThen(Layer.build(Member.layerHost(behaviour, { deadLetterThreshold: 1 })), settle)
 const client = Member.client(address)
 
-for (
-  const [kind, idempotencyKey] of [["a duplicate", "first"], ["a cast over maxIdempotencyKeys", "second"]] as const
-) {
-  race(`${kind} does not create a terminated server again`, function*() {
-    const member = yield* client
-    yield* Effect.all([
-      member.cast("Visit", undefined, { idempotencyKey: "first" }),
-      host,
-      member.cast("Leave"),
-      settle
-    ])
-    yield* Effect.andThen(member.cast("Visit", undefined, { idempotencyKey }), settle)
-    assert.deepStrictEqual([yield* member.state, yield* member.queueLength], [undefined, 0])
-  })
-}
+race("a duplicate does not create a terminated server again", function*() {
+  const member = yield* client
+  const visit = member.cast("Visit", undefined, { idempotencyKey: "first" })
+  yield* Effect.all([visit, host, member.cast("Leave"), settle, visit, settle])
+  assert.deepStrictEqual([yield* member.state, yield* member.queueLength], [undefined, 0])
+})
 
 race("an inline call that expires while it waits for its turn does not create its server", function*() {
   const other = yield* controlledProcess

@@ -276,30 +276,6 @@ storeSuite((name, backend) => {
             })
           )
         }
-        test(
-          "beyond maxIdempotencyKeys, a call fails with TooManyIdempotencyKeys and a cast is dead-lettered",
-          Effect.gen(function*() {
-            yield* start()
-            const checkout = yield* client
-            for (const i of [1, 2, 3]) yield* checkout.call("Pay", pay, { idempotencyKey: `${i}` })
-            const error = yield* Effect.flip(checkout.call("Pay", pay, { idempotencyKey: "4" }))
-            assert.deepInclude(error, { _tag: "TooManyIdempotencyKeys", limit: 3, tag: "Pay" })
-            yield* checkout.cast("Note", { item: "a", times: 1 }, { idempotencyKey: "4" })
-            yield* checkout.cast("Note", { item: "b", times: 1 })
-            yield* until(checkout.queueLength, (length) => length === 0)
-            yield* until(done, (items) => items.length === 4)
-            const letters = (yield* Tenant.transact(DgenQueue.peekDeadLetters(queue))).items
-            assert.deepStrictEqual(letters.map(({ attempts }) => attempts), [0])
-            assert.include(letters[0]!.cause, "already has 3 idempotency keys")
-            const counters = (yield* Metric.snapshot).filter(({ id, state }) =>
-              id === "effect_dgen_messages_total" && "count" in state && state.count > 0
-            )
-            const outcomes = counters.map(({ attributes }) => attributes?.["outcome"])
-            assert.include(outcomes, "rejected")
-            assert.notInclude(outcomes, "duplicate")
-            assert.strictEqual(yield* checkout.call("Pay", pay, { idempotencyKey: "1" }), "pay 1")
-          }).pipe(Effect.provideService(Metric.MetricRegistry, new Map()))
-        )
       })
     }
     describe(`${name}: validation and deletion of idempotency keys of a ${kind} server`, () => {

@@ -72,14 +72,6 @@ race("a cast takes effect if it is resent after the locked handler of its origin
   assert.deepStrictEqual(yield* texts, ["crash"])
 })
 
-race("a cast beyond maxIdempotencyKeys is reported, also within a batch, and can be resent later", function*() {
-  const { control, host, texts } = makeShelf({ ...LIMITED, maxIdempotencyKeys: 1, idempotencyRetention: 1_000 })
-  const server = yield* host()
-  yield* server.castAll([["Put", "a", { idempotencyKey: "a" }], ["Put", "b", KEYED], ["Put", "c"]])
-  yield* Effect.delay(server.cast("Put", "b", KEYED), "2 seconds")
-  assert.deepStrictEqual([yield* texts, control.deadLetters], [["a", "c", "b"], ["b"]])
-})
-
 for (const way of ["together", "separately"]) {
   race(`two different casts with one key are both enqueued if they are sent ${way}`, function*() {
     const shelf = makeShelf(LIMITED)

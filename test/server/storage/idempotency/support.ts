@@ -27,7 +27,7 @@ const messages = {
 }
 const state = Schema.Struct({ done: Schema.Array(Schema.String), waiting: Schema.Array(DgenServer.From) })
 type State = typeof state.Type
-const options = { state, messages, idempotencyRetention: "1 hour", maxIdempotencyKeys: 3 } as const
+const options = { state, messages, idempotencyRetention: "1 hour" } as const
 
 export class Checkout extends DgenServer.Service<Checkout>()("Checkout", options) {}
 export class HostedCheckout

@@ -18,7 +18,7 @@ const shape = {
   eventRetention: RETENTION,
   idempotencyRetention: RETENTION
 } as const
-class Hosted extends DgenServer.Service<Hosted>()("Hosted", { ...shape, hosted: true, maxIdempotencyKeys: 1 }) {}
+class Hosted extends DgenServer.Service<Hosted>()("Hosted", { ...shape, hosted: true }) {}
 class Started extends DgenServer.Service<Started>()("Started", shape) {}
 
 const Mails = Jobs.make("mails", { data: Schema.Null, leaseTimeout: "1 second", retention: { finished: RETENTION } })
@@ -161,17 +161,6 @@ for (const size of [1_000, 2_000]) {
       assert.isAtMost(size - (yield* countKeys(backlog.keyPart)), 400)
     }))
 }
-
-test("a server at maxIdempotencyKeys takes a new key before a backlog of expired records is deleted", (world) =>
-  Effect.gen(function*() {
-    const backlog = BACKLOGS["records of hosted servers"]
-    yield* expire(world, backlog)
-    const rings = new Set<string>()
-    yield* Tenant.transact(Hosted.castTx("Ring", "new", { tuid: [backlog.size], idempotencyKey: "new" }))
-    yield* launch(world, hostLayer(rings))
-    yield* Effect.timeout(Effect.repeat(Effect.sleep(10), { until: () => rings.size === 1 }), "30 seconds")
-    assert.isAbove(yield* countKeys(backlog.keyPart), backlog.size / 2)
-  }))
 
 test("a crashed worker's job runs again before a backlog of expired jobs is removed", (world) =>
   Effect.gen(function*() {

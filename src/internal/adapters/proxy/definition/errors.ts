@@ -170,7 +170,6 @@ export const callErrors = [
   withStatus(503, Errors.Locked, "The message requested a lock, but the server is already locked."),
   withStatus(503, Errors.LockFenced, "The lock was broken while the message was handled."),
   withStatus(503, Errors.ServerStopped, "The server has stopped in this process."),
-  withStatus(503, Errors.TooManyIdempotencyKeys, "The server has reached its limit of idempotency keys."),
   withStatus(504, Errors.CallTimeout, "The call timed out. The message may still be processed.")
 ] as const
 

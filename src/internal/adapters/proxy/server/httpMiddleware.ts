@@ -32,16 +32,10 @@ import { admit } from "./admission.ts"
 import { requireAllowedOrigin } from "./origins.ts"
 import { sanitizeCause } from "./sanitizeErrors.ts"
 
-/** Default `Retry-After` in seconds. A full queue or an unavailable store usually recovers within this time. */
+/** `Retry-After` in seconds. A full queue or an unavailable store usually recovers within this time. */
 const RETRY_AFTER_SECONDS = 1
 
-/**
- * `Retry-After` in seconds for `TooManyIdempotencyKeys`. It is longer because idempotency keys take hours to expire.
- */
-const RETRY_AFTER_KEYS_SECONDS = 60
-
 const retryAfter = (error: unknown): number | undefined => {
-  if (isInstanceOf(error, Errors.TooManyIdempotencyKeys)) return RETRY_AFTER_KEYS_SECONDS
   // After a timeout, the client has already waited.
   if (isInstanceOf(error, Errors.CallTimeout) || isInstanceOf(error, BodyTimeout)) return undefined
   return isRetryable(error) ? RETRY_AFTER_SECONDS : undefined

@@ -117,7 +117,6 @@ const ERRORS_WITH_TUID: ReadonlyArray<ErrorClass> = [
   Errors.PayloadTooLarge,
   Errors.QueueFull,
   Errors.ServerKilled,
-  Errors.TooManyIdempotencyKeys,
   MessageExpired,
   MessageRemoved,
   UniqueViolation

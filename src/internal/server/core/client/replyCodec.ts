@@ -16,7 +16,6 @@ import {
   IdempotencyKeyReused,
   ServerKilled,
   ServerStopped,
-  TooManyIdempotencyKeys
 } from "../../definition/errors/errors.ts"
 import { MessageExpired, MessageRemoved } from "../../definition/errors/messageErrors.ts"
 import { UniqueViolation } from "../../definition/indexes.ts"
@@ -31,7 +30,6 @@ const STOPPED = 3
 const DEAD_LETTERED = 4
 const KILLED = 5
 const KEY_REUSED = 6
-const TOO_MANY_KEYS = 7
 const IN_PROGRESS = 8
 const UNIQUE_VIOLATION = 9
 const EXPIRED = 20
@@ -62,9 +60,6 @@ export const removed: Uint8Array = packValue([REMOVED])
 
 /** Encodes a reply that fails the call with `IdempotencyKeyReused`. */
 export const keyReused = (key: string): Uint8Array => packValue([KEY_REUSED, key])
-
-/** Encodes a reply that fails the call with `TooManyIdempotencyKeys`. */
-export const tooManyKeys = (limit: number): Uint8Array => packValue([TOO_MANY_KEYS, limit])
 
 /**
  * The interim reply to a duplicate whose original message is still in progress. The caller then waits on the
@@ -162,8 +157,6 @@ const toLibraryError = (call: Record<"server" | "tuid" | "tag", string>, kind: u
       return new ServerKilled({ server, tuid })
     case KEY_REUSED:
       return new IdempotencyKeyReused({ ...call, idempotencyKey: value })
-    case TOO_MANY_KEYS:
-      return new TooManyIdempotencyKeys({ ...call, limit: value })
     case UNIQUE_VIOLATION:
       return Array.isArray(value)
         ? new UniqueViolation({ server: value[0], tuid: value[1], index: value[2] })

@@ -25,7 +25,6 @@ import { withAttempt } from "../../../store/transaction/service.ts"
 import { exemptFromComparison } from "../../../store/transaction/strictMode.ts"
 import type { ServerHeader } from "../../storage/header.ts"
 import { clearQueuedKey } from "../../storage/idempotency/queuedKeys.ts"
-import { deadLetterItem } from "../deadLetters/attempts.ts"
 import type { HandlerCrash } from "../handlers/invoke.ts"
 import { resetGauges } from "../instance/gauges.ts"
 import { isEnded, type ServerInstance, UnreadableState } from "../instance/instance.ts"
@@ -34,7 +33,6 @@ import { awaitOrBreakLock } from "../locks/lockExpiry.ts"
 import { applyMessages } from "../pipeline/apply.ts"
 import { finishTransaction } from "../pipeline/finish.ts"
 import type { Delivery } from "../pipeline/model.ts"
-import { formatTooManyKeys } from "../steps/deduplicate.ts"
 import { dropExpiredHead, mustCheckExpiry } from "../steps/expiredMessages.ts"
 import { tryAcquireLockPermit } from "../steps/hostLimits.ts"
 import { measureQueue, recordQueueHead, recordQueueWait, shouldMeasureQueue } from "../steps/queueGauges.ts"
@@ -128,19 +126,13 @@ const processItems = Effect.fnUntracedEager(function*(
   const source = { kind: "queue", next, waitedMillis, queuedCount: items.length } as const
   const batch = yield* applyMessages(server, tx, context, header, source, consumer)
   const count = batch.applied.length
-  const lastItem = items[count - 1]!
   dequeue(server, tx, items.slice(0, count), envelopeAt)
   const { acquired, applied } = yield* finishTransaction(batch)
-
-  // `tooManyKeys` is a cast that would exceed `maxIdempotencyKeys`.
-  const deadLetter = applied.at(-1)!.outcome === "tooManyKeys"
-    ? yield* deadLetterItem(server, tx, lastItem, formatTooManyKeys(server))
-    : undefined
   const isDrained = head.isEnd && count === head.items.length
   server.hasBacklog = !isDrained || acquired !== undefined
   const isMarkerCleared = !server.hasBacklog && consumer.mayClearMarker &&
     (yield* tryClearReadyMarker(server, tx, true))
-  return { _tag: "Processed", applied, acquired, deadLetter, isDrained, isMarkerCleared }
+  return { _tag: "Processed", applied, acquired, isDrained, isMarkerCleared }
 })
 
 /**

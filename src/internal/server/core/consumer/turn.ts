@@ -191,7 +191,7 @@ const isRecordedMidBatch = (
 /** Runs the actions of a committed batch, and then its locked section. Actions receive the state after the batch. */
 const runActionsAndLockedSection = <E>(
   server: ServerInstance,
-  { acquired, applied, deadLetter }: Extract<BatchResult, { _tag: "Processed" }>,
+  { acquired, applied }: Extract<BatchResult, { _tag: "Processed" }>,
   runSection: RunLockedSection<E>
 ): Effect.Effect<void, BackendError | UnreadableState | E> => {
   record(server, server.metrics.batchSize, applied.length)
@@ -201,7 +201,6 @@ const runActionsAndLockedSection = <E>(
     const message = { id: delivery.input.id, span: handled!.span, requests: actions.ordinary }
     steps.push(runActions(server, message, applied.at(-1)!.state))
   }
-  if (deadLetter !== undefined) steps.push(Effect.suspend(() => reportDeadLetter(server, deadLetter)))
   if (steps.length === 0) return acquired === undefined ? Effect.void : runSection(acquired)
   const run = Effect.all(steps, { discard: true })
   if (acquired === undefined) return run

@@ -145,8 +145,7 @@ const repeatWithoutInit = (batch: Batch, { delivery, handled }: AppliedMessage, 
 
 /** Returns whether no message may follow this one. */
 const endsBatch = ({ server, source }: Batch, { actions, handled, outcome }: AppliedMessage): boolean => {
-  // The consumer must dead-letter a cast that exceeds the limit of idempotency keys.
-  if (handled === undefined) return outcome === "tooManyKeys"
+  if (handled === undefined) return false
   if (outcome === "stop" || handled.locks || handled.terminates === true) return true
   // The actions of a queued message run before the next message is handled.
   return source.kind === "queue" && isAdaptive(server, source) && actions.ordinary.length > 0

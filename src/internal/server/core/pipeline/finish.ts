@@ -108,7 +108,7 @@ const needsStoredServer = (batch: Batch, lock: ServerLock | undefined): boolean 
 const afterCommit = ({ applied, invoker, server }: Batch, acquired: AcquiredLock | undefined): void => {
   if (acquired !== undefined) acquired.expiryMillis = monotonicMillis(invoker.clock) + server.options.lockTimeoutMillis
   invoker.logs.flush()
-  for (const { outcome } of applied) if (outcome !== "tooManyKeys") record(server, server.metrics.outcomes[outcome], 1)
+  for (const { outcome } of applied) record(server, server.metrics.outcomes[outcome], 1)
   const { delivery, handled } = applied.at(-1)!
   if (handled?.outcome === "stop") {
     // The handler's reason can quote its message, so only that message's reply, the owner and the log have it.

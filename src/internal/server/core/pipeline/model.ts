@@ -94,7 +94,7 @@ export interface AppliedMessage {
   readonly delivery: Delivery
   /** `undefined` if the message was dropped without running its handler. */
   readonly handled: HandlerResult | undefined
-  readonly outcome: HandlerResult["outcome"] | "crash" | "staleTimer" | "duplicate" | "tooManyKeys" | "expired"
+  readonly outcome: HandlerResult["outcome"] | "crash" | "staleTimer" | "duplicate" | "expired"
   /** The encoded reply, unless the message is not a call or its reply comes later. */
   readonly reply: Uint8Array | undefined
   readonly actions: PreparedActions

@@ -12,8 +12,6 @@
  *    is rejected. The handler does not run in any of these cases.
  * 2. A new message opens the record, and its reply completes the record. This happens in the same transaction or, for a
  *    later reply, in `replyTo` or in the commit that releases the lock.
- * 3. The deletion of expired records yields to other work. A message that would exceed `maxIdempotencyKeys` therefore
- *    first deletes some itself.
  */
 import * as Effect from "effect/Effect"
 import { logWarning } from "../../../base/telemetry/logging.ts"
@@ -21,7 +19,6 @@ import { isExpired } from "../../../queue/envelope.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import * as Metrics from "../../definition/metrics.ts"
 import { openAgenda } from "../../storage/agenda/access.ts"
-import { RecordCount } from "../../storage/agenda/row.ts"
 import { computeFingerprint, isSameMessage } from "../../storage/idempotency/fingerprint.ts"
 import * as IdempotencyRecords from "../../storage/idempotency/records.ts"
 import * as Replies from "../client/replyCodec.ts"
@@ -34,13 +31,8 @@ export type DeduplicationResult =
   | { readonly _tag: "Fresh" }
   /** The message must not be handled. A call gets `reply`. */
   | { readonly _tag: "Duplicate"; readonly reply: Uint8Array }
-  /** The server has reached `maxIdempotencyKeys`. */
-  | { readonly _tag: "TooManyKeys" }
   /** The message is new, but has expired. Its key is not recorded. */
   | { readonly _tag: "Expired" }
-
-/** The number of expired records that a message deletes to make room. It is small, because a caller waits. */
-const RECORDS_PER_SWEEP = 100
 
 const FRESH: DeduplicationResult = { _tag: "Fresh" }
 
@@ -61,7 +53,7 @@ export const deduplicate = Effect.fnUntracedEager(function*(
   key: string,
   encodedPayload: unknown
 ): Effect.fn.Return<DeduplicationResult> {
-  const { definition, keys } = server
+  const { keys } = server
   const { id, message } = input
   const storeKey = recordKeyOf(server, input)
   const record = yield* IdempotencyRecords.readAt(tx, storeKey)
@@ -82,13 +74,7 @@ export const deduplicate = Effect.fnUntracedEager(function*(
     return { _tag: "Duplicate", reply: reply ?? Replies.keyReused(key) }
   }
   if (isExpired(input, tx.timeMillis)) return EXPIRED
-  // The agenda is the server's row for what becomes due. It also counts the records.
   const agenda = yield* openAgenda(tx, keys)
-  const addsRecord = record?._tag !== "Done"
-  if (addsRecord && (yield* agenda.countRecords()) >= definition.maxIdempotencyKeys) {
-    yield* IdempotencyRecords.sweep(tx, keys, tx.pageSize(RECORDS_PER_SWEEP))
-    if ((yield* agenda.countRecords()) >= definition.maxIdempotencyKeys) return { _tag: "TooManyKeys" }
-  }
   IdempotencyRecords.open(agenda, keys, { key, storeKey, messageId: id, fingerprint }, record)
   if (record === undefined) tx.onCommit.push(() => Metrics.record(server, server.metrics.keysAdded, 1))
   return FRESH
@@ -122,11 +108,5 @@ export const idempotencyPrefetchKeys = (
   }
   if (storeKeys.length === 0) return storeKeys
   storeKeys.push(keys.agenda)
-  // An agenda that has been split into several rows keeps the count under a key of its own.
-  if (keys.wasSplit) storeKeys.push(RecordCount.prefixOf(keys))
   return storeKeys
 }
-
-/** Returns the cause of the dead letter of a cast that exceeds `maxIdempotencyKeys`. */
-export const formatTooManyKeys = ({ definition: { maxIdempotencyKeys } }: ServerInstance): string =>
-  `the server already has ${maxIdempotencyKeys} idempotency keys. Requeue the message when older keys have expired`

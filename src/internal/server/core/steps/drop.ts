@@ -4,11 +4,9 @@
  * 1. The timer that sent the message has been cancelled or replaced.
  * 2. The message is a duplicate. It gets the reply of its original even if it has expired, because the original took effect.
  * 3. Its `timeToLive` has ended.
- * 4. Its idempotency key would exceed `maxIdempotencyKeys`.
  */
 import * as Effect from "effect/Effect"
 import { isExpired } from "../../../queue/envelope.ts"
-import type { Message } from "../../definition/model.ts"
 import { acceptTimerMessage } from "../../storage/timers/validity.ts"
 import { NO_ACTIONS } from "../actions/prepare.ts"
 import * as Replies from "../client/replyCodec.ts"
@@ -66,27 +64,10 @@ type DropReason = Exclude<DeduplicationResult, { _tag: "Fresh" }>
 
 const drop = (batch: Batch, delivery: Delivery, state: unknown, reason: DropReason): Effect.Effect<AppliedMessage> => {
   const { caller, message } = delivery.input
-  const reply = dropReply(batch.server, reason)
+  const outcome = reason._tag === "Duplicate" ? "duplicate" : "expired"
+  const reply = reason._tag === "Duplicate" ? reason.reply : Replies.expired
   const sent = caller === undefined ? Effect.void : sendReply(batch, message, caller, reply)
-  return Effect.mapEager(sent, () => ({ ...unhandled(delivery, dropOutcome(message, reason), state), reply }))
-}
-
-const dropReply = ({ definition }: ServerInstance, reason: DropReason): Uint8Array => {
-  switch (reason._tag) {
-    case "Duplicate":
-      return reason.reply
-    case "Expired":
-      return Replies.expired
-    case "TooManyKeys":
-      return Replies.tooManyKeys(definition.maxIdempotencyKeys)
-  }
-}
-
-const dropOutcome = (message: Message, reason: DropReason): AppliedMessage["outcome"] => {
-  if (reason._tag === "Expired") return "expired"
-  if (reason._tag === "Duplicate") return "duplicate"
-  // `tooManyKeys` makes the message a dead letter. A call needs none, because its caller gets the error.
-  return message.kind === "call" ? "rejected" : "tooManyKeys"
+  return Effect.mapEager(sent, () => ({ ...unhandled(delivery, outcome, state), reply }))
 }
 
 /** Returns the result of a message whose handler has not run or has not finished. */
@@ -100,4 +81,4 @@ export const mayChangeNothing = ({ definition }: ServerInstance, { input }: Deli
 
 /** Returns whether the message has expired, or a unique index or its idempotency key has rejected it. */
 export const changesNothing = ({ outcome }: AppliedMessage): boolean =>
-  outcome === "rejected" || outcome === "duplicate" || outcome === "tooManyKeys" || outcome === "expired"
+  outcome === "rejected" || outcome === "duplicate" || outcome === "expired"

@@ -42,9 +42,7 @@ const toEntry = (batch: Batch, message: AppliedMessage): NewEntry | undefined =>
   const { delivery: { data, input }, outcome } = message
   // A message that takes the lock gets its entry when its locked handler ends.
   if (outcome === "lock") return undefined
-  if (outcome === "duplicate" || outcome === "staleTimer" || outcome === "tooManyKeys") return undefined
-  // Calls beyond the limit of idempotency keys would displace the entries of the handled messages.
-  if (outcome === "rejected" && message.handled === undefined) return undefined
+  if (outcome === "duplicate" || outcome === "staleTimer") return undefined
   const trace = traceOf(batch, message)
   const millis = source.kind === "lock" ? tx.timeMillis - loaded.header.lock!.millis : message.durationMillis ?? 0
   const isExpired = outcome === "expired"

@@ -391,22 +391,3 @@ export class IdempotencyKeyReused
       "If a deploy has just changed the payload's schema, this can be a retry whose original has taken effect"
   }
 }
-
-/**
- * The message has a new idempotency key, and the server already retains `maxIdempotencyKeys` keys. The message was not
- * handled. A call fails with this error, and a cast is dead-lettered.
- *
- * @since 0.1.0
- * @category errors
- */
-export class TooManyIdempotencyKeys
-  extends Schema.TaggedError<TooManyIdempotencyKeys>("effect-dgen/DgenServer/TooManyIdempotencyKeys")(
-    "TooManyIdempotencyKeys",
-    { ...messageFields, limit: Schema.Number }
-  )
-{
-  override get message(): string {
-    return `${this.server} ${this.tuid}: message "${this.tag}" was rejected because the limit of ${this.limit} idempotency keys is reached. ` +
-      "Retry when older keys have expired. A shorter idempotencyRetention applies only to new keys"
-  }
-}

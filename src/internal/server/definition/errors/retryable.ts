@@ -15,7 +15,6 @@ const PASSING_ERRORS = [
   Errors.Locked,
   Errors.LockFenced,
   Errors.ServerStopped,
-  Errors.TooManyIdempotencyKeys,
   MessageExpired,
   IndexNotReady
 ]
@@ -55,7 +54,7 @@ const isPassingTransportError = ({ reason }: any): boolean => {
  * Returns whether a passing condition has failed a request, so that it is worth sending again. The request may have
  * taken effect, so send it **with the same idempotency key**, and after a delay. It is `true` for:
  *
- * - load: `CallTimeout`, `Overloaded`, `QueueFull`, `MessageExpired` and `TooManyIdempotencyKeys`
+ * - load: `CallTimeout`, `Overloaded`, `QueueFull` and `MessageExpired`
  * - locks and restarts: `Locked`, `LockFenced` and `ServerStopped`. A started server that has stopped needs a new handle.
  * - a rolling deploy: `IndexNotReady`, and a state or an event with the reason `NewerVersion`
  * - a `BackendError` of a store that is busy, unreachable, paused, read-only or full. That includes `CommitUnknown`,

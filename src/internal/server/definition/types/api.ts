@@ -96,7 +96,6 @@ export type CallError =
   | Errors.Overloaded
   | Errors.DeadLettered
   | Errors.IdempotencyKeyReused
-  | Errors.TooManyIdempotencyKeys
   | Errors.WouldDeadlock
   | MessageExpired
   | MessageRemoved

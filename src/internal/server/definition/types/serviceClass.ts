@@ -489,6 +489,5 @@ export interface DefinitionOptions<S, A, H, E, I extends string, Tuid> {
   readonly history?: number
   readonly maxTimers?: number
   readonly maxQueueLength?: number
-  readonly maxIdempotencyKeys?: number
   readonly idempotencyRetention?: Duration.Input
 }
