@@ -49,7 +49,7 @@ const makeLoads = (retention: number): Record<SteadyKind, Load> => {
       create: () =>
         Effect.flatMap(Till.client({ tuid: [pickServer()] }), (till) =>
           till.call("Pay", { emits: table === "order" }, {
-            idempotencyKey: table === "idemExpiry" ? randomUUID() : undefined
+            idempotencyKey: table === "idem" ? randomUUID() : undefined
           }))
     })
   }
@@ -60,8 +60,8 @@ const makeLoads = (retention: number): Record<SteadyKind, Load> => {
   const Mails = Jobs.make("mails", { data: Mail, leaseTimeout, retention: { finished: retention } })
   const unsent = new Map<unknown, Deferred.Deferred<void>>()
   return {
-    "keys, new servers": plain("idemExpiry", randomUUID),
-    "keys, 100 servers": plain("idemExpiry", few),
+    "keys, new servers": plain("idem", randomUUID),
+    "keys, 100 servers": plain("idem", few),
     "events, new servers": plain("order", randomUUID),
     "events, 100 servers": plain("order", few),
     "history, 100 servers": recorded("history", few),

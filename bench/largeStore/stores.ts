@@ -34,10 +34,10 @@ export const KINDS = {
     create: (id: string) => Tenant.transact(Mails.add(id, { to: "ada@example.org", template: "receipt" }))
   },
   events: { table: "order", items: 4, create: (id: string) => openAccount(id, 4) },
-  records: { table: "idemExpiry", items: 1, create: (id: string) => openAccount(id, 0, `open-${id}`) },
+  records: { table: "idem", items: 1, create: (id: string) => openAccount(id, 0, `open-${id}`) },
   executions: { table: "ended", items: 1, create: (id: string) => Order.execute({ id }) },
   servers: {
-    table: "idemExpiry",
+    table: "idem",
     items: 1,
     create: (id: string) =>
       Effect.flatMap(
@@ -109,8 +109,10 @@ const copyRow = ([key, value]: readonly [string, string], copy: number, copies: 
   const isAlarm = key.includes("\x02alarm\0") || key.includes("\x02expiry\0")
   if (isAlarm) {
     const tuple = Tuple.unpack(newKey!)
-    const shard = hash(Tuple.pack(tuple.at(-1) as Tuple.Tuple)) % SHARD_COUNT
-    return [Tuple.pack(tuple.with(tuple.length - 3, shard)), newValue!] as const
+    // The shard and the due time precede the tuid.
+    const tuidAt = tuple.findLastIndex(Array.isArray)
+    const shard = hash(Tuple.pack(tuple[tuidAt] as Tuple.Tuple)) % SHARD_COUNT
+    return [Tuple.pack(tuple.with(tuidAt - 2, shard)), newValue!] as const
   }
   // The last 12 bytes of an event's keys are a versionstamp. Its version is multiplied, so that the copies interleave.
   const isEvent = key.includes("\x02e\0\x02Account\0") && key.at(-13) === "\x33"

@@ -41,9 +41,6 @@ export const RULES: Record<string, ReturnType<typeof rule>> = {
   }),
   guestBackoff: rule("calls with an action", "server/hosting/attemptBackoff.ts", { "this.#skippedCalls > 0": "false" }),
   lockingLimit: rule("stream of locking calls", "server/extensions/admission/serverLine.ts", { "locks ?": "false ?" }),
-  sweepLimit: rule("calls with expiring keys", "server/storage/agenda/expiry.ts", {
-    "tx.history?.conflicts ?? 0": "0"
-  }),
   cleanupDelay: rule("jobs beside expired jobs", "base/scheduling/scheduler.ts", {
     "this.#updateCleanupDelay() === 0": "true"
   })

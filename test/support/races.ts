@@ -19,9 +19,14 @@ export const assertConsistent = Effect.map(
 /** Declares a test in virtual time that ends with the consistency check. */
 export const race = (
   title: string,
-  body: () => Effect.gen.Return<void, unknown, Tenant.Tenant | Backend.Backend | Scope.Scope>
+  body: () => Effect.gen.Return<void, unknown, Tenant.Tenant | Backend.Backend | Scope.Scope>,
+  hungAfter?: `${number} minutes`
 ) =>
-  itVirtual(title, () => Effect.andThen(Effect.gen(body), assertConsistent).pipe(Effect.scoped, Effect.provide(layer)))
+  itVirtual(
+    title,
+    () => Effect.andThen(Effect.gen(body), assertConsistent).pipe(Effect.scoped, Effect.provide(layer)),
+    hungAfter
+  )
 
 /** Runs one transaction of the library's background work, at the moment that the test chooses. */
 export const backgroundStep = <A, E>(step: (tx: Attempt) => Effect.Effect<A, E, Transaction.Transaction>) =>

@@ -5,6 +5,7 @@ import { Backend, DgenServer, DgenWorkflow, Jobs, PostgresBackend, Tenant, Trans
 import { LocalNotifier } from "../../src/internal/backend/shared/localNotifier.ts"
 import { temporaryDatabase } from "../backend/postgres/sharedServer.ts"
 import { harness, openLayer } from "../jobs/support.ts"
+import { rowsContaining } from "../server/api/tickets.ts"
 import { inTenant, otherTenantLayer } from "../server/support.ts"
 import { idle } from "../support/idle.ts"
 import { pass, withLocalDigest } from "../support/virtualTime.ts"
@@ -88,10 +89,14 @@ describe("keys of jobs and workflows on PostgreSQL", () => {
   }
 })
 
+const RETENTION_MILLIS = 5_000
+
 class Cart extends DgenServer.Service<Cart>()("Cart", {
   hosted: true,
   state: Schema.Array(Schema.Struct({ id: Schema.String, cents: Schema.Int })),
   events: Schema.String,
+  eventRetention: RETENTION_MILLIS,
+  idempotencyRetention: RETENTION_MILLIS,
   messages: { Add: DgenServer.call({ payload: Schema.String }), Abandon: DgenServer.cast() }
 }) {}
 
@@ -123,13 +128,37 @@ describe("keys of calls on PostgreSQL", () => {
       const otherBackend = { ...yield* Backend.Backend, notifier: new LocalNotifier() }
       const elsewhere = inTenant(yield* Effect.provideService(otherTenantLayer, Backend.Backend, otherBackend))
       const routes = [
-        // A new server also adds itself to the list, to the count and to both indexes of alarms.
-        ["new", yield* measureCalls("a"), 6, 14],
+        // A new server also adds itself to the list, to the count and to the alarm index.
+        ["new", yield* measureCalls("a"), 6, 13],
         ["cached", yield* measureCalls("b"), 5, 9],
         ["queued", yield* elsewhere(measureCalls("c")), 9, 23],
         ["not cached", yield* elsewhere(Effect.provide(measureCalls("d"), Cart.layerInline(cart))), 6, 9]
       ] as const
       for (const [route, measured, reads, writes] of routes) assertWithin(measured, { reads, writes }, route)
+    })
+  )
+
+  timed(
+    "a steady cart takes at most 10 reads and 15 writes, with the removal of its idempotency key and its event",
+    1_000_000,
+    Effect.gen(function*() {
+      const CARTS = 200
+      const ROUNDS = 3
+      yield* openLayer(Cart.layerHost(cart))
+      const add = (id: string) => (n: number) =>
+        Effect.flatMap(Cart.client({ tuid: [n] }), (client) => client.call("Add", id, { idempotencyKey: id }))
+      // A round ends with the removal of what it has added, so that no removal serves two calls to one cart.
+      const round = (id: string) =>
+        Effect.andThen(
+          Effect.forEach(Array(CARTS).keys(), add(id), { concurrency: 16 }),
+          Effect.andThen(pass(RETENTION_MILLIS), pass(2_000))
+        )
+      yield* round("first")
+      Object.assign(counts, { reads: 0, writes: 0 })
+      for (let n = 0; n < ROUNDS; n++) yield* round(`${n}`)
+      const measured = { reads: counts.reads / (CARTS * ROUNDS), writes: counts.writes / (CARTS * ROUNDS) }
+      assertWithin(measured, { reads: 10, writes: 15 }, "steady cart")
+      for (const table of ["idem", "expiry", "order"]) assert.isEmpty(yield* rowsContaining(`\x02${table}\0`), table)
     })
   )
 

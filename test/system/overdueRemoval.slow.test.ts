@@ -166,27 +166,6 @@ test(
 )
 
 test(
-  "a sweep of keys that conflicts whenever it has more than four servers commits within eight attempts",
-  Effect.fnUntraced(function*() {
-    yield* inShortProcess(Effect.andThen(host, Effect.forEach(Array.from({ length: 40 }), (_, n) => add(n, "lone"))))
-    yield* Effect.sleep("6 minutes")
-    const widths: Array<number> = []
-    const tenant = yield* interceptedTenant({
-      before: ({ mutations }) => {
-        // A sweep clears each record and its index entry.
-        const width = mutations.filter((each) => each.op === "clear" && Buffer.from(each.key).includes("lone")).length /
-          2
-        if (width > 0) widths.push(width)
-        return width > 4 ? failWith("Conflict") : Effect.void
-      }
-    })
-    yield* Effect.all([inTenant(tenant)(host), Effect.sleep("3 minutes"), assertNothingOverdue])
-    assert.isAbove(widths[0]!, 4)
-    assert.isAtMost(Math.min(...widths.slice(0, 8)), 4)
-  })
-)
-
-test(
   "a paused tenant has no overdue data, and a stuck cleaner shows again when it resumes",
   Effect.fnUntraced(function*() {
     const { fault, run } = yield* stuckProcess

@@ -66,6 +66,45 @@ storeSuite((store, backend) => {
     )
 
     test(
+      "purge erases the idempotency keys of servers that were killed before, and keeps those of similar tuids",
+      Effect.gen(function*() {
+        yield* Layer.build(layerTickets())
+        const kept = [["a\0"], ["ab"], [["a"]], ["b", ["a"]]]
+        const erased = [["a"], ["a", null], ...Array.from({ length: 8 }, (_, number) => ["a", number])]
+        for (const tuid of [...kept, ...erased]) {
+          const open = yield* ticket(...tuid)
+          yield* open.call("Comment", "text", { idempotencyKey: kept.includes(tuid as never) ? "kept" : ADA })
+          yield* open.kill
+        }
+        assert.lengthOf(yield* rowsContaining(ADA), erased.length)
+        yield* Ticket.purge({ prefix: ["a"] })
+        yield* assertErased
+        assert.lengthOf(yield* rowsContaining("kept"), kept.length)
+      })
+    )
+
+    test.slow(
+      "purge erases more idempotency keys than one transaction reads, beside calls to other servers",
+      Effect.gen(function*() {
+        yield* Layer.build(layerTickets())
+        const [open, other] = [yield* ticket(ADA), yield* ticket("customer-bob")]
+        for (let page = 0; page < 11; page++) {
+          const casts = Array.from(
+            { length: 500 },
+            (_, n) => ["Note", undefined, { idempotencyKey: `${page} ${n}` }] as const
+          )
+          yield* Effect.andThen(open.castAll(casts), until(open.queueLength, (length) => length === 0))
+        }
+        const keys = Array.from({ length: 20 }, (_, number) => `key of bob ${number}`)
+        const calls = Effect.forEach(keys, (idempotencyKey) => other.call("Refund", [], { idempotencyKey }))
+        yield* Effect.all([purgeAda, calls], { concurrency: 2 })
+        yield* assertErased
+        // Each key has its record and its expiry entry.
+        assert.lengthOf(yield* rowsContaining("key of bob"), 2 * keys.length)
+      })
+    )
+
+    test(
       "purge selects whole tuid elements of one definition, and a later message creates a new server",
       Effect.gen(function*() {
         yield* Layer.build(layerTickets())
@@ -165,7 +204,7 @@ storeSuite((store, backend) => {
     )
 
     test.slow(
-      "the number of reads of a purge does not depend on other customers",
+      "the number of reads of a purge does not depend on other customers without idempotency keys",
       Effect.gen(function*() {
         yield* Layer.build(layerTickets({ pay }))
         let reads = 0

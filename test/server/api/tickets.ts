@@ -17,6 +17,7 @@ export class Ticket extends DgenServer.Service<Ticket>()("Ticket", {
     Work: DgenServer.call({ payload: Schema.String, locks: true }),
     /** Makes the tickets 0 and 1 of a customer send this message to each other forever. */
     Forward: DgenServer.cast({ payload: Schema.String }),
+    Note: DgenServer.cast(),
     Close: DgenServer.call()
   },
   actions: {
@@ -39,6 +40,7 @@ const behaviour = Ticket.behaviour({
     Work: (_, comments) => DgenServer.lock(comments),
     Forward: (text, _, { tuid: [customer, number] }) =>
       Effect.as(Ticket.castTx("Forward", text, { tuid: [customer!, 1 - Number(number)] }), DgenServer.noReply([text])),
+    Note: (_, comments) => DgenServer.noReply(comments),
     Close: () => DgenServer.reply(undefined, DgenServer.terminate)
   }
 })

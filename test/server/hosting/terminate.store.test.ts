@@ -3,7 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Latch, Layer, Schema } from "effect"
 import { DgenServer } from "effect-dgen"
 import { IndexKeys, ReadyMarkers, ServerList } from "../../../src/internal/queue/readyIndex.ts"
-import { Alarms, ExpiryAlarms } from "../../../src/internal/server/storage/alarmIndex.ts"
+import { Alarms, Expiries } from "../../../src/internal/server/storage/alarmIndex.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { failureOf, inTenant, makeTests, otherTenantLayer, rowsUnder, scan, until, waitingCalls } from "../support.ts"
@@ -63,7 +63,7 @@ const host = (pay: Effect.Effect<void> = Effect.void) =>
 
 const indexes = Effect.flatMap(CurrentTenant, ({ prefix }) => {
   const indexes = new IndexKeys(prefix, "Order")
-  const tables = [ServerList, Alarms, ExpiryAlarms, ReadyMarkers]
+  const tables = [ServerList, Alarms, Expiries, ReadyMarkers]
   return Effect.map(
     Effect.forEach(tables, (table) => rowsUnder(table.prefixOf(indexes))),
     ([list, alarms, expiries, ready]) => [list!.length, alarms!.length + expiries!.length, ready!.length]

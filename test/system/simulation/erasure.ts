@@ -50,6 +50,8 @@ export const send = (observed: Observations, customer: string) =>
 export const purge = (observed: Observations) =>
   Effect.gen(function*() {
     yield* Effect.sleep(30_000 + (yield* Random.next) * 30_000)
+    // A kill leaves entries in the expiry index, which the purge must find without their server.
+    yield* Effect.retry(Effect.flatMap(Ticket.client({ tuid: [ERASED, 0] }), ({ kill }) => kill), retryOnBackendError)
     yield* Effect.retry(Ticket.purge({ prefix: [ERASED] }), retryOnBackendError)
     observed.isPurged = true
   }).pipe(Effect.provide(tenant))

@@ -201,18 +201,15 @@ storeSuite((store, backend) => {
             ["a message is stored for a lock that is not held", added("lock", new Uint8Array(20), 0)],
             [`unreadable: the row ["wait","none"] is damaged: its key is invalid`, added("wait", "none")],
             [`unreadable: the row ["idem","echo"]`, corrupted(first("idem", "echo"))],
-            ["an expiry entry of idempotency key \"echo\" has no matching record", cleared(first("idem", "echo"))],
-            ["idempotency key \"echo\" has no expiry entry", cleared(findExpiryRow(server, "echo"))],
+            ["idempotency key \"echo\" has no expiry entry", cleared(findExpiryRow(base, kind, "echo"))],
             [`chunks: the row ["idemChunk","echo",`, cleared(first("idemChunk"))],
             ["a reply chunk of idempotency key \"none\"", added("idemChunk", "none", 1, 1)],
             ["key \"later\" is open, but the index of open keys does not match", cleared(first("idemOpen", "later"))],
             ["an open-key entry of idempotency key \"none\"", added("idemOpen", "none")],
-            ["idempotency keys, but found 4", cleared(first("idemCount"))],
             ["has no matching id record", cleared(first("timerId"))],
             ["timer \"timer\" has an id record but does not exist", cleared(first("timer"))],
             [`unreadable: the row ["timer",`, corrupted(first("timer"))],
             ["but its agenda is not split", cleared(first("agenda"))],
-            ["has idempotency records but no expiry alarm", cleared(first("agenda"))],
             [`unreadable: the row ["agenda"]`, corrupted(first("agenda"))],
             ["timers, but found 1", cleared(first("timerCount"))],
             ["is missing from its definition's server list", Effect.succeed(clear(listKey(base, kind)))],
@@ -254,7 +251,9 @@ storeSuite((store, backend) => {
             )
             yield* assertFinding(
               "the expiry alarm index entry of [\"gone\"] does not match",
-              Effect.succeed(set(Tuple.pack(["d", "HostedJournal", "expiry", 0, 7, ["gone"]], base), new Uint8Array(0)))
+              Effect.succeed(
+                set(Tuple.pack(["d", "HostedJournal", "expiry", 0, 7, ["gone"], ""], base), new Uint8Array(0))
+              )
             )
           }
         })
@@ -446,11 +445,11 @@ const definitionName = (kind: string) => kind === "hosted" ? "HostedJournal" : "
 const listKey = (base: Uint8Array, kind: string, serverTuid: Tuple.Tuple = tuid) =>
   Tuple.pack(["d", definitionName(kind), "list", serverTuid], base)
 
-const findExpiryRow = (server: Uint8Array, key: string) => {
-  const prefix = Tuple.pack(["idemExpiry"], server)
+const findExpiryRow = (base: Uint8Array, kind: string, key: string) => {
+  const prefix = Tuple.pack(["d", definitionName(kind), "expiry"], base)
   return Effect.map(
     rowsUnder(prefix),
-    (rows) => rows.find((row) => Tuple.unpack(row.key, prefix.length)[1] === key)!
+    (rows) => rows.find((row) => Tuple.unpack(row.key, prefix.length)[3] === key)!
   )
 }
 

@@ -1,7 +1,8 @@
 /**
  * Kills a server. One commit deletes its state, queue, dead letters, lock and waiting markers. The cost does not depend
  * on the number of messages. The commit also hides the server's events, which are deleted in the background, and
- * records the deletion for the projections (consumers of events) that have `onDelete`.
+ * records the deletion for the projections (consumers of events) that have `onDelete`. The entries of its idempotency
+ * records stay in the definition's expiry index until they are due, or until a purge.
  *
  * A waiting marker is the stored key that says that a caller still waits for its reply. The agenda is the row with the
  * server's timers and its alarm, the time at which it is next due.

@@ -11,6 +11,8 @@
  * 2. Servers are found through every key range that names a tuid, because a server can have rows but no state.
  * 3. A server of a later group can send a message to a server that is already purged. The scan is therefore repeated until it finds
  *    nothing, but at most `MAX_PASSES` times, because new messages create new servers.
+ * 4. A kill leaves the entries of its server's idempotency records in the expiry index. They are erased after the last
+ *    kill, and even if no server was found, because an earlier kill or a failed purge can have left them.
  */
 import * as Effect from "effect/Effect"
 import type { BackendError } from "../../../BackendError.ts"
@@ -50,6 +52,7 @@ import {
   writeBackfill
 } from "../features/indexes/storage.ts"
 import { outboxTuidPrefixes, purgeOutbox, readJobScopes } from "../features/outbox/purge.ts"
+import { eraseStaleEntries } from "../storage/idempotency/staleEntries.ts"
 import { ServerKeys, serversPrefix } from "../storage/layout.ts"
 import { removeAll } from "./kill.ts"
 import { checkPrefix } from "./validation.ts"
@@ -236,6 +239,7 @@ export const purge = (
     for (let passes = 1; found > 0 && passes < MAX_PASSES; passes++) {
       found = yield* runPass(tenant, name, prefix)
     }
+    yield* eraseStaleEntries(tenant, name, prefix)
     yield* cleanIndexes(tenant, name, prefix)
     yield* Effect.repeat(runTransaction(tenant, (tx) => eraseAuditedServers(tx, name, prefix)), {
       while: (hasMore) => hasMore

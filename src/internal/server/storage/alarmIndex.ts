@@ -1,11 +1,11 @@
 /**
- * The two indexes that order a definition's servers by the time at which each next needs attention. They let a process
- * find what is due among millions of servers without loading them. A shard is a group of servers, and hosts divide the
- * shards among themselves.
+ * The two indexes that order a definition's work by the time at which it is due. They let a process find what is due
+ * among millions of servers without loading them. A shard is a group of servers, and hosts divide the shards among
+ * themselves.
  *
- * - A hosted server's _alarm_ is due when its next timer fires.
- * - A server's _expiry alarm_ is due when its next idempotency record or waiting marker (the key of a caller that awaits
- *   a reply) expires (`agenda/expiry.ts`). These have an index of their own, so that no timer waits behind them.
+ * - The _alarm index_ has a hosted server's _alarm_, which is due when its next timer fires.
+ * - The _expiry index_ has the rows to delete (`agenda/expiry.ts`), so that no timer waits behind them. Each idempotency
+ *   record has an entry. A server's waiting markers (the keys of callers that await a reply) share one, its _expiry alarm_.
  */
 import * as Array from "effect/Array"
 import * as Effect from "effect/Effect"
@@ -27,51 +27,69 @@ export const Alarms = Table.make(DefinitionSpace, "alarm", {
   about: "The alarm index."
 })
 
-export const ExpiryAlarms = Table.make(DefinitionSpace, "expiry", {
-  key: [Key.integer("shard"), Key.number("due time"), Key.tuid],
-  value: Value.bytes,
-  about: "The servers that have idempotency records or waiting markers to delete, by the time of that."
+export const Expiries = Table.make(DefinitionSpace, "expiry", {
+  key: [Key.integer("shard"), Key.number("due time"), Key.tuid, Key.string("idempotency key")],
+  value: Value.empty,
+  about:
+    "The expiry index: the done and free idempotency records, and under the empty key the expiry alarm of a server's waiting markers."
 })
 
-export type AlarmRow = Table.Row<readonly [shard: number, dueMillis: number, tuid: Tuple.Tuple], Uint8Array>
+/** What an expiry alarm has in place of an idempotency key, which is never empty. */
+export const EXPIRY_ALARM = ""
 
-/** Returns the key of a server's entry in the alarm index, or in that of the expiry alarms. */
-export const alarmKey = ({ indexes, shard, tuid }: ServerRef, millis: number, index = Alarms): Uint8Array =>
-  index.of(indexes).pack([shard, Math.floor(millis), tuid])
+/** What the keys of both indexes begin with. */
+export type TimedKey = readonly [shard: number, dueMillis: number, tuid: Tuple.Tuple, ...rest: Tuple.Tuple]
 
-/** Returns the due time of an entry in the alarm index. A malformed entry is due at once, so that it is deleted. */
-export const dueMillisOf = ({ key }: AlarmRow): number => key?.[1] ?? 0
+type TimeIndex<K extends TimedKey, V> = Table.Table<typeof DefinitionSpace, K, V>
+
+type AlarmKey = readonly [shard: number, dueMillis: number, tuid: Tuple.Tuple]
+
+export type AlarmRow = Table.Row<AlarmKey, Uint8Array>
+
+export type ExpiryRow = Table.Row<readonly [...AlarmKey, idempotencyKey: string], null>
+
+/** Returns the key of a server's entry in the alarm index. */
+export const alarmKey = ({ indexes, shard, tuid }: ServerRef, millis: number): Uint8Array =>
+  Alarms.of(indexes).pack([shard, Math.floor(millis), tuid])
+
+/** Returns the key of an entry in the expiry index. `key` is an idempotency key or `EXPIRY_ALARM`. */
+export const expiryKey = ({ indexes, shard, tuid }: ServerRef, millis: number, key: string): Uint8Array =>
+  Expiries.of(indexes).pack([shard, Math.floor(millis), tuid, key])
+
+/** Returns the due time of an entry. A malformed entry is due at once, so that it is deleted. */
+export const dueMillisOf = ({ key }: Table.Row<TimedKey, unknown>): number => key?.[1] ?? 0
 
 /** Returns the keys of a shard. The shards leave no gaps, so that a malformed entry belongs to one too. */
-export const shardRange = (indexes: IndexKeys, shard: number, index = Alarms): Tuple.KeyRange =>
+export const shardRange = (indexes: IndexKeys, shard: number, index: Table.AnyTable = Alarms): Tuple.KeyRange =>
   index.of(indexes).bounds({
     from: shard === 0 ? undefined : [shard],
     before: shard === SHARD_COUNT - 1 ? undefined : [shard + 1]
   })
 
-interface EndOptions {
+interface EndOptions<K extends TimedKey, V> {
   readonly limit: number
   /** Whether to read the latest alarms instead of the earliest. */
   readonly reverse?: boolean
   /** Default: `Alarms`. */
-  readonly index?: typeof Alarms
+  readonly index?: TimeIndex<K, V>
   /** The shards to read. The others count as empty. Default: all. */
   readonly shards?: ReadonlyArray<number> | undefined
 }
 
 /** Reads up to `limit` alarms from one end of each shard, without a read conflict. The result is indexed by shard. */
-export const readEachShard = (
+export const readEachShard = <K extends TimedKey = AlarmKey, V = Uint8Array>(
   tx: Attempt,
   indexes: IndexKeys,
-  { index = Alarms, shards, ...options }: EndOptions
-): Effect.Effect<ReadonlyArray<ReadonlyArray<AlarmRow>>> => {
+  { index = Alarms as Table.AnyTable, shards, ...options }: EndOptions<K, V>
+): Effect.Effect<ReadonlyArray<ReadonlyArray<Table.Row<K, V>>>> => {
+  type Row = Table.Row<K, V>
   const alarms = index.of(indexes)
   return Effect.flatMap(alarms.range(tx, { limit: SMALL_INDEX_ALARMS, snapshot: true }), (first) => {
-    if (first.length === 0) return Effect.succeed<ReadonlyArray<ReadonlyArray<AlarmRow>>>([])
-    return allReads(Array.makeBy(SHARD_COUNT, (shard): Effect.Effect<ReadonlyArray<AlarmRow>> => {
+    if (first.length === 0) return Effect.succeed<ReadonlyArray<ReadonlyArray<Row>>>([])
+    return allReads(Array.makeBy(SHARD_COUNT, (shard): Effect.Effect<ReadonlyArray<Row>> => {
       if (shards?.includes(shard) === false) return Effect.succeed([])
       const { begin, end } = shardRange(indexes, shard, index)
-      const isBefore = (key: Uint8Array) => (row: AlarmRow) => Tuple.compareBytes(row.rawKey, key) < 0
+      const isBefore = (key: Uint8Array) => (row: Row) => Tuple.compareBytes(row.rawKey, key) < 0
       const mayHaveMore = first.length === SMALL_INDEX_ALARMS && first.every(isBefore(end))
       if (mayHaveMore) return alarms.range(tx, { ...options, begin, end, snapshot: true })
       const rows = Array.dropWhile(first.filter(isBefore(end)), isBefore(begin))
@@ -81,11 +99,11 @@ export const readEachShard = (
 }
 
 /** Reads the earliest alarm of each shard, and returns the earliest of them first. */
-export const readNextAlarms = (
+export const readNextAlarms = <K extends TimedKey = AlarmKey, V = Uint8Array>(
   tx: Attempt,
   indexes: IndexKeys,
-  index = Alarms
-): Effect.Effect<ReadonlyArray<AlarmRow>> =>
+  index: TimeIndex<K, V> = Alarms as Table.AnyTable
+): Effect.Effect<ReadonlyArray<Table.Row<K, V>>> =>
   Effect.map(
     readEachShard(tx, indexes, { limit: 1, index }),
     (shards) => shards.flat().sort((a, b) => dueMillisOf(a) - dueMillisOf(b))

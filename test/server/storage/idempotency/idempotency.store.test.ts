@@ -317,7 +317,8 @@ storeSuite((name, backend) => {
           yield* other.waiting
           yield* kill
           for (const call of [open, duplicate]) assert.strictEqual(yield* errorTag(call), "ServerKilled")
-          assert.deepStrictEqual(yield* keyRows, [0, 0, 0, 0, 0])
+          // The expiry entry of the done record stays until it is due.
+          assert.deepStrictEqual(yield* keyRows, [0, 0, 1, 0, 0])
         })
       )
     })

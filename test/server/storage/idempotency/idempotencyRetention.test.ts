@@ -29,10 +29,10 @@ describe("idempotency retention", () => {
         yield* pass("29 minutes")
         assert.strictEqual(yield* server.call("Pay", pay, { idempotencyKey: "a" }), "pay 1")
         assert.strictEqual((yield* server.result("a"))._tag, "Done")
-        assert.deepStrictEqual(yield* keyRows, [2, 0, 2, 0, 1])
+        assert.deepStrictEqual(yield* keyRows, [2, 0, 2, 0, 0])
         yield* pass("2 minutes")
         assert.deepStrictEqual(yield* server.result("a"), { _tag: "Unknown" })
-        assert.deepStrictEqual(yield* keyRows, [1, 0, 1, 0, 1])
+        assert.deepStrictEqual(yield* keyRows, [1, 0, 1, 0, 0])
         yield* pass("1 hour")
         yield* pass("1 minute")
         assert.deepStrictEqual(yield* keyRows, [0, 0, 0, 0, 0])
@@ -49,7 +49,7 @@ describe("idempotency retention", () => {
         assert.strictEqual(yield* server.call("Pay", pay, { idempotencyKey: "a" }), "pay 2")
         yield* pass("59 minutes")
         // The index entry of the damaged record has expired, and only it is gone.
-        assert.deepStrictEqual(yield* keyRows, [1, 0, 1, 0, 1])
+        assert.deepStrictEqual(yield* keyRows, [1, 0, 1, 0, 0])
         assert.strictEqual(yield* server.call("Pay", pay, { idempotencyKey: "a" }), "pay 2")
       })))
     it.effect(`idempotency records of a ${kind} server expire without delaying its timers`, () =>
@@ -78,7 +78,7 @@ describe("idempotency retention", () => {
       assert.deepStrictEqual(yield* keyRows, [0, 0, 0, 0, 0])
     })))
 
-  it.effect("the done and the freed records of a terminated server are counted and expire", () =>
+  it.effect("the done and the freed records of a terminated server expire", () =>
     inMemory(Effect.gen(function*() {
       const server = yield* checkout
       yield* server.call("Pay", pay, { idempotencyKey: "done" })
@@ -90,14 +90,14 @@ describe("idempotency retention", () => {
   it.effect("an expired key is free before its record is deleted, and its next use leaves nothing of that record", () =>
     inMemory(Effect.gen(function*() {
       const server = yield* checkout
-      // After deleting the record of "a", the sweeper leaves the server alone for a minute.
+      // After deleting the record of "a", the sweeper pauses for ten seconds.
       yield* server.call("Pay", pay, { idempotencyKey: "a" })
-      yield* pass("20 seconds")
+      yield* pass("2 seconds")
       yield* server.call("Pay", { item: "long" }, { idempotencyKey: "b" })
-      yield* pass("3610 seconds")
+      yield* pass("3603 seconds")
       assert.strictEqual((yield* keyRows)[0], 1)
       assert.strictEqual(yield* server.call("Pay", pay, { idempotencyKey: "b" }), "pay 3")
-      assert.deepStrictEqual(yield* keyRows, [1, 0, 1, 0, 1])
+      assert.deepStrictEqual(yield* keyRows, [1, 0, 1, 0, 0])
       yield* assertConsistent
     })))
 
@@ -149,7 +149,7 @@ describe("large numbers of idempotency records", () => {
         yield* server.castAll(casts)
         yield* until(server.state, (state) => state === 1_800)
         yield* until(server.queueLength, (length) => length === 0)
-        assert.deepStrictEqual(yield* keyRows, [1_800, 0, 1_800, 0, 1])
+        assert.deepStrictEqual(yield* keyRows, [1_800, 0, 1_800, 0, 0])
         yield* pass("61 minutes")
         yield* until(keyRows, ([rows]) => rows === 0)
         assert.deepStrictEqual(yield* keyRows, [0, 0, 0, 0, 0])
@@ -170,11 +170,10 @@ const plain = Plain.behaviour({
 
 describe("the cost of idempotency keys", () => {
   for (const consumeK of [1, 5]) {
-    it.effect(`an idempotency key costs three rows, and a message without a key costs none (consumeK ${consumeK})`, () =>
+    it.effect(`an idempotency key costs two rows, and a message without a key costs none (consumeK ${consumeK})`, () =>
       inMemory(Effect.gen(function*() {
-        const { prefix } = yield* serverKeys(["Plain"])
         const seen = { read: [] as Array<string>, written: [] as Array<string> }
-        const keyName = (key: Uint8Array) => Buffer.from(key.subarray(prefix.length)).toString("latin1")
+        const keyName = (key: Uint8Array) => Buffer.from(key).toString("latin1")
         const tenant = yield* interceptedTenant({
           gets: (key) => seen.read.push(keyName(key)),
           reads: (begin) => seen.read.push(keyName(begin)),
@@ -195,10 +194,8 @@ describe("the cost of idempotency keys", () => {
         assert.isAbove(seen.written.length, 0)
         seen.read.length = seen.written.length = 0
         yield* server.call("Add", { idempotencyKey: "a" })
-        const written = seen.written.filter((name) => /idem|agenda/.test(name)).map((name) =>
-          name.slice(0, name.indexOf("\u0000"))
-        )
-        assert.deepStrictEqual(written.sort(), ["\u0002agenda", "\u0002idem", "\u0002idemExpiry"])
+        const written = seen.written.flatMap((name) => /idem[A-Za-z]*|agenda|expiry/.exec(name) ?? [])
+        assert.deepStrictEqual(written.sort(), ["expiry", "idem"])
         seen.written.length = 0
         assert.strictEqual(yield* server.call("Add", { idempotencyKey: "a" }), 3)
         assert.deepStrictEqual(idempotencyNames(seen.written), [])

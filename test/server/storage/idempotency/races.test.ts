@@ -26,8 +26,7 @@ race("a late reply to a killed server's call does not answer a later call with t
 })
 
 race("of two concurrent replies to one call, the first to commit stays its result", function*() {
-  // This record has set the expiry alarm, so the replies do not conflict on that.
-  yield* Effect.andThen(run(), (yield* client).call("Pay", { item: "earlier" }, { idempotencyKey: "earlier" }))
+  yield* run()
   const reply = yield* defer("ada")
   yield* overtake(reply("second"), reply("first"))
   assert.strictEqual(yield* resend("ada"), "first")

@@ -1,10 +1,11 @@
 /** Fixture for the idempotency tests: a started and a hosted server that record each message that takes effect. */
 import { Deferred, Effect, Exit, Layer, Schema } from "effect"
 import { Admin, DgenServer, Tenant } from "effect-dgen"
+import { DefinitionSpace } from "../../../../src/internal/queue/spaces.ts"
 import { recordKey } from "../../../../src/internal/server/storage/idempotency/records.ts"
 import { ServerKeys } from "../../../../src/internal/server/storage/layout.ts"
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
-import { fastRestart, interceptedTenant, scan } from "../../support.ts"
+import { fastRestart, interceptedTenant, rowsUnder, scan } from "../../support.ts"
 
 export class Rejected extends Schema.TaggedError<Rejected>()("Rejected", { item: Schema.String }) {}
 
@@ -170,14 +171,16 @@ export const observeWaiter = (key: string) =>
     return { context, waiting: Deferred.await(waiting) }
   })
 
-/** Returns the number of stored rows in the four idempotency keyspaces, and in the agenda, which counts the records. */
-export const keyRows = Effect.map(
-  scan(tuid),
-  (rows) =>
-    ["idem", "idemChunk", "idemExpiry", "idemOpen", "agenda"].map((part) =>
-      rows.filter(([area]) => area === part).length
-    )
-)
+/** Returns the numbers of stored records, reply chunks, expiry entries of records, open-key entries and agendas. */
+export const keyRows = Effect.gen(function*() {
+  const rows = yield* scan(tuid)
+  const count = (part: string) => rows.filter(([area]) => area === part).length
+  const shared = yield* rowsUnder(DefinitionSpace.prefix((yield* CurrentTenant).prefix, []))
+  // An expiry alarm ends with the empty string.
+  const entries = shared.map(({ key }) => Buffer.from(key).toString("latin1"))
+    .filter((key) => key.includes("\x02expiry\0") && !key.endsWith("\x02\0"))
+  return [count("idem"), count("idemChunk"), entries.length, count("idemOpen"), count("agenda")]
+})
 
 /** Starts another handle of the started server, without a consumer. */
 export const startCheckout = Effect.provide(

@@ -124,13 +124,6 @@ describe("a started server", () => {
     assert.isDefined(yield* withAgenda((agenda) => Effect.succeed(agenda.alarmMillis)))
   })
 
-  race("packing an agenda counts an idempotency record that was added meanwhile", function*() {
-    const server = yield* run
-    const call = (idempotencyKey: string) => server.call("Cancel", "none", { idempotencyKey })
-    yield* Effect.all([call("a"), Effect.sleep(100), split, overtake(pack, call("b"))])
-    assert.strictEqual(yield* withAgenda((agenda) => agenda.countRecords()), 2)
-  })
-
   race("a kill leaves no alarm that was set meanwhile", function*() {
     const kill = Effect.flatMap(CurrentTenant, (tenant) => remove({ definition, tenant, keys: keysIn(tenant) }))
     yield* Effect.andThen(split, overtake(kill, setAlarm))

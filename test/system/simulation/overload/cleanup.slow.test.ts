@@ -74,14 +74,14 @@ const BACKLOGS = {
   },
   "records of hosted servers": {
     size: 1_000,
-    keyPart: ["idemExpiry"],
+    keyPart: ["idem"],
     layer: hostLayer(),
     create: (size) =>
       times(size, (n) => Tenant.transact(Hosted.castTx("Emit", 0, { tuid: [n], idempotencyKey: "key" })))
   },
   "records of a started server": {
     size: 3_000,
-    keyPart: ["idemExpiry"],
+    keyPart: ["idem"],
     layer: startedLayer,
     create: (size) =>
       Effect.flatMap(

@@ -47,10 +47,10 @@ const makeKinds = (retention: number) => {
   const Order = Workflow.make("Order", { payload: { id: Schema.Int }, idempotencyKey: ({ id }) => `${id}` })
   const orders = Order.toLayer(() => Activity.make({ name: "charge", execute: Effect.void }))
   const expiring = {
-    "keys of many servers": { keyPart: ["idemExpiry"], layer: host, create: callHost("Pay", Infinity) },
-    "keys of few servers": { keyPart: ["idemExpiry"], layer: host, create: callHost("Pay", FEW_SERVERS) },
+    "keys of many servers": { keyPart: ["idem"], layer: host, create: callHost("Pay", Infinity) },
+    "keys of few servers": { keyPart: ["idem"], layer: host, create: callHost("Pay", FEW_SERVERS) },
     "keys of started servers that have stopped": {
-      keyPart: ["idemExpiry"],
+      keyPart: ["idem"],
       layer: Layer.effectDiscard(start(-1)),
       create: (id) =>
         Effect.scoped(Effect.flatMap(start(id), (server) => server.call("Pay", undefined, { idempotencyKey: "key" })))

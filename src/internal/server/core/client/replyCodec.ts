@@ -15,7 +15,7 @@ import {
   HandlerCrashed,
   IdempotencyKeyReused,
   ServerKilled,
-  ServerStopped,
+  ServerStopped
 } from "../../definition/errors/errors.ts"
 import { MessageExpired, MessageRemoved } from "../../definition/errors/messageErrors.ts"
 import { UniqueViolation } from "../../definition/indexes.ts"

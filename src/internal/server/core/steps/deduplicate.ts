@@ -18,7 +18,6 @@ import { logWarning } from "../../../base/telemetry/logging.ts"
 import { isExpired } from "../../../queue/envelope.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import * as Metrics from "../../definition/metrics.ts"
-import { openAgenda } from "../../storage/agenda/access.ts"
 import { computeFingerprint, isSameMessage } from "../../storage/idempotency/fingerprint.ts"
 import * as IdempotencyRecords from "../../storage/idempotency/records.ts"
 import * as Replies from "../client/replyCodec.ts"
@@ -74,8 +73,7 @@ export const deduplicate = Effect.fnUntracedEager(function*(
     return { _tag: "Duplicate", reply: reply ?? Replies.keyReused(key) }
   }
   if (isExpired(input, tx.timeMillis)) return EXPIRED
-  const agenda = yield* openAgenda(tx, keys)
-  IdempotencyRecords.open(agenda, keys, { key, storeKey, messageId: id, fingerprint }, record)
+  IdempotencyRecords.open(tx, keys, { key, storeKey, messageId: id, fingerprint }, record)
   if (record === undefined) tx.onCommit.push(() => Metrics.record(server, server.metrics.keysAdded, 1))
   return FRESH
 })
@@ -107,6 +105,7 @@ export const idempotencyPrefetchKeys = (
     if (message.key !== undefined) storeKeys.push(recordKeyOf(server, message))
   }
   if (storeKeys.length === 0) return storeKeys
+  // The records take a round trip anyway, so a handler that sets a timer need not take another for the agenda.
   storeKeys.push(keys.agenda)
   return storeKeys
 }

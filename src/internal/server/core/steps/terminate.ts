@@ -14,7 +14,7 @@ import { terminateLog } from "../../features/events/removal.ts"
 import { deleteIndexRows } from "../../features/indexes/storage.ts"
 import { openAgenda } from "../../storage/agenda/access.ts"
 import { initialHeader } from "../../storage/header.ts"
-import { freeOpen, setAlarmToNextExpiry } from "../../storage/idempotency/records.ts"
+import { freeOpen } from "../../storage/idempotency/records.ts"
 import { States, SubscriptionsEnded } from "../../storage/layout.ts"
 import { loadFailureKey } from "../../storage/loadFailure.ts"
 import { clearUnusedCounters } from "../../storage/queueCounters.ts"
@@ -50,7 +50,7 @@ export const terminate = Effect.fnUntraced(function*(
   tx.clear(loadFailureKey(keys))
   const { events, name } = server.definition
   if (events !== undefined) yield* terminateLog(tx, getEventLogKeys(tx.prefix, name, keys.tuid))
-  yield* setAlarmToNextExpiry(tx, keys)
+  yield* agenda.clearAlarms()
   // For a hosted server, the host clears the counters.
   if (!keys.isDefinitionHosted) yield* clearUnusedCounters(tx, keys)
   notifyDeleted(server, tx)

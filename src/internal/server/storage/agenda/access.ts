@@ -1,6 +1,6 @@
 /**
- * Gives a transaction access to a server's agenda: its timers, its alarms (the times at which it next needs attention)
- * and its count of idempotency records. A packed agenda is one row. In a split one, each timer has rows of its own.
+ * Gives a transaction access to a server's agenda: its timers and its alarms (the times at which it next needs
+ * attention). A packed agenda is one row. In a split one, each timer has rows of its own.
  *
  * Reading an agenda causes no conflict. Opening it adds the read conflict that a change needs: on the row if it is
  * packed, and otherwise on the fence, a key that is written only when the agenda is packed or deleted. The writers of

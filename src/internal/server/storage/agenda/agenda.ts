@@ -1,9 +1,9 @@
 /**
- * A server's agenda: its timers, its alarms (the times at which it next needs attention) and the number of its
- * idempotency records. This class hides its two forms:
+ * A server's agenda: its timers and its alarms (the times at which it next needs attention). This class hides its two
+ * forms:
  *
  * - *Packed*: everything is in one row (`row.ts`), so a call that uses it reads and writes few keys.
- * - *Split*: the row keeps only the alarms. Each timer and each count has rows of its own (`storage/timers/storage.ts`), so that
+ * - *Split*: the row keeps only the alarms. Each timer has rows of its own (`storage/timers/storage.ts`), so that
  *   their writers do not conflict.
  *
  * A change of form must lose no timer. Suppose that A finds the agenda split and writes a timer's own rows, while B
@@ -24,13 +24,12 @@
 import * as Effect from "effect/Effect"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
-import { allReads } from "../../../base/runtime/eager.ts"
 import { notifyAlarm } from "../../../queue/notificationLog.ts"
 import { markReady, type ServerRef } from "../../../queue/readyIndex.ts"
 import type { ServerSpace } from "../../../queue/spaces.ts"
 import * as Table from "../../../store/table/table.ts"
 import type { Attempt, ContendedObject } from "../../../store/transaction/attempt/attempt.ts"
-import { alarmKey, ExpiryAlarms } from "../alarmIndex.ts"
+import { alarmKey, EXPIRY_ALARM, expiryKey } from "../alarmIndex.ts"
 import * as TimerStorage from "../timers/storage.ts"
 import {
   type StoredTimer,
@@ -41,7 +40,7 @@ import {
   Timers
 } from "../timers/storage.ts"
 import * as Row from "./row.ts"
-import { type AgendaRow, type FiredTimer, RecordCount } from "./row.ts"
+import { type AgendaRow, type FiredTimer } from "./row.ts"
 
 export interface AgendaKeys extends ContendedObject, Table.Instance<typeof ServerSpace> {
   readonly agenda: Uint8Array
@@ -143,38 +142,30 @@ export class Agenda {
     const expiryMillis = dueMillis === Infinity ? undefined : dueMillis
     this.addReadConflict()
     if (expiryMillis === row.expiryMillis) return
-    if (row.expiryMillis !== undefined) tx.clear(alarmKey(keys.ref, row.expiryMillis, ExpiryAlarms))
+    if (row.expiryMillis !== undefined) tx.clear(expiryKey(keys.ref, row.expiryMillis, EXPIRY_ALARM))
     this.#write({ ...row, expiryMillis })
-    if (expiryMillis !== undefined) tx.set(alarmKey(keys.ref, expiryMillis, ExpiryAlarms), new Uint8Array(0))
+    if (expiryMillis !== undefined) tx.set(expiryKey(keys.ref, expiryMillis, EXPIRY_ALARM), new Uint8Array(0))
   }
 
   ensureExpiryDueBy(dueMillis: number): void {
     this.setExpiry(Math.min(dueMillis, this.row.expiryMillis ?? Infinity))
   }
 
-  // --- Counts, which are read without a read conflict ---
-
-  countRecords(): Effect.Effect<number> {
-    const { isSplit, recordCount } = this.row
-    return isSplit ? this.#readCounter(RecordCount) : Effect.succeed(recordCount)
-  }
-
-  countTimers(): Effect.Effect<number> {
-    const { isSplit, timers } = this.row
-    return isSplit ? this.#readCounter(TimerCount) : Effect.succeed(timers.length)
-  }
-
-  #readCounter(counter: typeof TimerCount): Effect.Effect<number> {
-    return Effect.mapEager(counter.of(this.keys).get(this.tx, [], "snapshot"), (count) => count ?? 0)
-  }
-
-  addRecords(amount: number): void {
-    const { row } = this
-    if (row.isSplit) RecordCount.of(this.keys).add(this.tx, [], amount)
-    else this.#write({ ...row, recordCount: Math.max(0, row.recordCount + amount) })
+  /** Deletes both alarms of a server that has no state and no timers, and packs the agenda so that it leaves no row. */
+  clearAlarms(): Effect.Effect<void> {
+    this.setAlarm(Infinity)
+    this.setExpiry(Infinity)
+    return this.tryPack()
   }
 
   // --- Timers ---
+
+  /** Counts the timers without a read conflict. */
+  countTimers(): Effect.Effect<number> {
+    const { isSplit, timers } = this.row
+    if (!isSplit) return Effect.succeed(timers.length)
+    return Effect.mapEager(TimerCount.of(this.keys).get(this.tx, [], "snapshot"), (count) => count ?? 0)
+  }
 
   /**
    * Looks up a timer. Its `generation` is unique each time the id is set, and a queued message of the timer is valid
@@ -233,16 +224,14 @@ export class Agenda {
     if (!row.isSplit || row === Row.DAMAGED) this.#moveToOwnRows(row)
   }
 
-  #moveToOwnRows({ fired, recordCount, timers }: AgendaRow): void {
+  #moveToOwnRows({ fired, timers }: AgendaRow): void {
     const { keys, tx } = this
     for (const timer of timers) TimerStorage.write(tx, keys, timer, undefined)
     for (const { generation, id } of fired) TimerIds.of(keys).set(tx, [id], { generation, position: undefined })
-    if (recordCount > 0) RecordCount.of(keys).add(tx, [], recordCount)
     this.#write({
       ...this.row,
       isSplit: true,
       splitUntilMillis: tx.timeMillis + MIN_SPLIT_MILLIS,
-      recordCount: 0,
       timers: [],
       fired: []
     })
@@ -254,21 +243,18 @@ export class Agenda {
     const { keys, tx } = this
     const { writeCount } = tx
     const ids = TimerIds.of(keys)
-    const reads = allReads([ids.range(tx, { limit: Row.MAX_PACKED_TIMERS, snapshot: true }), this.countRecords()])
-    return Effect.mapEager(reads, ([rows, recordCount]) => {
+    return Effect.mapEager(ids.range(tx, { limit: Row.MAX_PACKED_TIMERS, snapshot: true }), (rows) => {
       const hasChangedMeanwhile = tx.writeCount !== writeCount
       const hasTimer = rows.some(({ value }) => value?.position !== undefined)
       if (hasChangedMeanwhile || hasTimer || rows.length === Row.MAX_PACKED_TIMERS) return
       // A terminating server has cleared the whole range, which also deletes timers that are set concurrently. It needs
       // no read conflict, with which caller-managed transactions that keep setting timers could starve it.
       if (!tx.hasCleared(ids.bounds())) tx.addReadConflict(ids.bounds())
-      tx.addReadConflict(Bytes.singleKeyRange(RecordCount.prefixOf(keys)))
       // The tables of the timers are adjacent.
       tx.clearRange(Timers.prefixOf(keys), Ranges.endOf(TimerMessageKeys.prefixOf(keys)))
-      tx.clear(RecordCount.prefixOf(keys))
       tx.clear(fenceKey(keys))
       const fired = rows.filter(Table.isIntact).map(({ key: [id], value: { generation } }) => ({ id, generation }))
-      this.#write({ ...this.row, isSplit: false, splitUntilMillis: 0, recordCount: Math.max(0, recordCount), fired })
+      this.#write({ ...this.row, isSplit: false, splitUntilMillis: 0, fired })
     })
   }
 

@@ -12,7 +12,6 @@ import * as Effect from "effect/Effect"
 import { mapRead } from "../../../base/runtime/eager.ts"
 import { isTime, MAX_CALL_TIMEOUT_MILLIS } from "../../../store/table/limits.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
-import type { SweepResult } from "../idempotency/records.ts"
 import { type ServerKeys, WaitingMarkers } from "../layout.ts"
 import { ensureExpiryDueBy } from "./access.ts"
 
@@ -36,10 +35,10 @@ export const nextMarkerExpiry = (tx: Attempt, keys: ServerKeys): Effect.Effect<n
 export const scheduleMarkerExpiry = (tx: Attempt, keys: ServerKeys, sentMillis: number): Effect.Effect<void> =>
   ensureExpiryDueBy(tx, keys, sentMillis + LIFETIME_MILLIS)
 
-/** Deletes up to `limit` expired markers. */
-export const sweepMarkers = (tx: Attempt, keys: ServerKeys, limit: number): Effect.Effect<SweepResult> =>
+/** Deletes up to `limit` expired markers, and returns the time at which the next one expires, or `Infinity`. */
+export const sweepMarkers = (tx: Attempt, keys: ServerKeys, limit: number): Effect.Effect<number> =>
   mapRead(readOldest(tx, keys, limit + 1), (markers) => {
     const expired = markers.slice(0, limit).filter(({ dueMillis }) => dueMillis <= tx.timeMillis)
     for (const { key } of expired) tx.clear(key)
-    return { sweptCount: expired.length, dueMillis: markers[expired.length]?.dueMillis ?? Infinity }
+    return markers[expired.length]?.dueMillis ?? Infinity
   })

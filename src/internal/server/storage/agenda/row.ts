@@ -1,6 +1,6 @@
 /**
- * The encoding of a server's agenda (`agenda.ts`): the row with its alarms (the times at which it next needs attention),
- * its count of idempotency records and its first few timers. They share a row because the cost of a call grows with the
+ * The encoding of a server's agenda (`agenda.ts`): the row with its alarms (the times at which it next needs attention)
+ * and its first few timers. They share a row because the cost of a call grows with the
  * number of its keys. If the timers do not fit, the agenda is split, and they get rows of their own.
  *
  * The row is a head of fixed length, followed by the timers as MessagePack.
@@ -20,18 +20,16 @@ import { decodePosition, encodePosition, isRecurrence, type StoredTimer } from "
 export type FiredTimer = Pick<StoredTimer, "id" | "generation">
 
 export interface AgendaRow {
-  /** Whether the timers and the counts have rows of their own. If so, this row holds none of them. */
+  /** Whether the timers and their count have rows of their own. If so, this row holds none of them. */
   readonly isSplit: boolean
   /** Whether the alarm has fired, and the server has yet to check its timers and set the alarm again. */
   readonly hasAlarmFired: boolean
   /** The time of the server's entry in the alarm index, which lists a definition's servers by due time. */
   readonly indexedMillis: number | undefined
-  /** The time of the server's entry in the index of expiry alarms. */
+  /** The time of the server's entry in the expiry index, at which a waiting marker can have expired. */
   readonly expiryMillis: number | undefined
   /** The time until which a split agenda that is in use stays split, or 0. */
   readonly splitUntilMillis: number
-  /** The number of idempotency records whose message is in progress or was handled. */
-  readonly recordCount: number
   /** In the order in which they fire. */
   readonly timers: ReadonlyArray<StoredTimer>
   readonly fired: ReadonlyArray<FiredTimer>
@@ -43,7 +41,6 @@ export const EMPTY: AgendaRow = {
   indexedMillis: undefined,
   expiryMillis: undefined,
   splitUntilMillis: 0,
-  recordCount: 0,
   timers: [],
   fired: []
 }
@@ -58,9 +55,8 @@ const OFFSET = {
   expiryMillis: 13,
   splitUntilMillis: 21,
   timerCount: 29,
-  recordCount: 30,
-  bodyLength: 34,
-  body: 38
+  bodyLength: 30,
+  body: 34
 }
 
 /** Maximum size of the row without its key. */
@@ -119,7 +115,6 @@ const encode = (row: AgendaRow): Uint8Array => {
   head.setUint8(OFFSET.hasExpiry, row.expiryMillis === undefined ? 0 : 1)
   head.setFloat64(OFFSET.expiryMillis, row.expiryMillis ?? 0)
   head.setFloat64(OFFSET.splitUntilMillis, row.splitUntilMillis)
-  head.setUint32(OFFSET.recordCount, row.recordCount)
   head.setUint8(OFFSET.timerCount, row.timers.length)
   head.setUint32(OFFSET.bodyLength, body.length)
   return Bytes.concat(headBytes, body)
@@ -162,7 +157,6 @@ const decode = (bytes: Uint8Array): AgendaRow | undefined => {
     indexedMillis: head.getUint8(OFFSET.hasAlarm) === 0 ? undefined : indexedMillis,
     expiryMillis: head.getUint8(OFFSET.hasExpiry) === 0 ? undefined : expiryMillis,
     splitUntilMillis,
-    recordCount: head.getUint32(OFFSET.recordCount),
     timers: contents.timers,
     fired: contents.fired
   }
@@ -171,15 +165,8 @@ const decode = (bytes: Uint8Array): AgendaRow | undefined => {
 export const Agendas = Table.make(ServerSpace, "agenda", {
   key: [],
   value: Value.custom(encode, decode),
-  about:
-    "The due times of the server's alarms. Unless the agenda is split, also the timers and the number of idempotency records.",
+  about: "The due times of the server's alarms. Unless the agenda is split, also the timers.",
   isHot: true
-})
-
-export const RecordCount = Table.make(ServerSpace, "idemCount", {
-  key: [],
-  value: Value.counter,
-  about: "The number of open and done idempotency records, if the agenda is split."
 })
 
 /** A damaged row counts as split, so that it hides no timer that has rows of its own. */
@@ -198,7 +185,7 @@ export const decodeAlarm = (bytes: Uint8Array | undefined): number | undefined =
 
 /** Returns whether a row is an empty agenda, which need not be stored. */
 export const isEmpty = (row: AgendaRow): boolean =>
-  !row.isSplit && !hasAnyAlarm(row) && row.recordCount + row.timers.length + row.fired.length === 0
+  !row.isSplit && !hasAnyAlarm(row) && row.timers.length + row.fired.length === 0
 
 /** Returns whether a row can hold its timers. */
 export const fits = (row: AgendaRow, key: Uint8Array): boolean => {
@@ -210,7 +197,7 @@ export const fits = (row: AgendaRow, key: Uint8Array): boolean => {
 
 /**
  * Adding these zeros atomically to the row deletes everything after its alarms, because an atomic addition cuts or pads
- * a value to the length of its operand. A kill thus drops the timers and the count without reading the row. The fields
+ * a value to the length of its operand. A kill thus drops the timers without reading the row. The fields
  * that were cut off decode as zeros.
  */
 export const KEEP_ONLY_ALARM = new Uint8Array(OFFSET.splitUntilMillis)

@@ -12,17 +12,16 @@
  * 3. Only the message that opened a record can complete it, and only once. A late reply to an earlier message with the
  *    same key changes nothing.
  * 4. Callers that wait for a result watch the record's key. They are not registered or counted.
- * 5. Expired records are deleted in bounded sweeps, in order of expiry. The server's expiry alarm triggers the sweep. That
- *    is a stored time, which the server's `Agenda` keeps together with the count of records.
- * 6. A sweep deletes a record only if the record itself has expired, whatever the index says.
+ * 5. A done or free record has one entry in its definition's expiry index, through which it is deleted
+ *    (`agenda/expiry.ts`). An entry is *stale* if no record has its key and its expiry time. A kill leaves such entries,
+ *    because they lie outside the server's prefix.
+ * 6. A stale entry deletes no record. Suppose that a server is killed, and that its successor gets the same key an hour
+ *    later. The old entry is due an hour before the new record expires.
  */
-import * as Array from "effect/Array"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
-import { keyAfter } from "../../../base/encoding/bytes.ts"
 import { packValue, unpackValue } from "../../../base/encoding/codec.ts"
 import { isBytes } from "../../../base/platform/realms.ts"
-import { allReads } from "../../../base/runtime/eager.ts"
 import { ServerSpace } from "../../../queue/spaces.ts"
 import * as Key from "../../../store/table/key.ts"
 import { isTime } from "../../../store/table/limits.ts"
@@ -32,15 +31,15 @@ import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import type { RowEncoder } from "../../../store/transaction/attempt/overlay.ts"
 import * as Chunks from "../../../store/transaction/chunks.ts"
 import { signalKey } from "../../../store/watches/watch.ts"
-import { openAgenda } from "../agenda/access.ts"
-import type { Agenda } from "../agenda/agenda.ts"
-import { RecordCount } from "../agenda/row.ts"
+import { expiryKey } from "../alarmIndex.ts"
 import type { ServerKeys } from "../layout.ts"
 
 const FORMAT = 1
 const OPEN = 0
 const DONE = 1
 const FREE = 2
+
+const NO_BYTES = new Uint8Array(0)
 
 /**
  * Retention of a free record, in milliseconds. It must be longer than a process can be frozen, so that a waiting caller
@@ -122,12 +121,6 @@ export const LongReplies = Table.make(ServerSpace, "idemChunk", {
   about: "A reply that is too long for its idempotency record."
 })
 
-export const RecordExpiries = Table.make(ServerSpace, "idemExpiry", {
-  key: [Key.millis("expiry time"), idempotencyKey],
-  value: Value.empty,
-  about: "The done and free idempotency records, in order of expiry."
-})
-
 export const OpenRecords = Table.make(ServerSpace, "idemOpen", {
   key: [idempotencyKey],
   value: Value.empty,
@@ -167,7 +160,7 @@ const OPEN_ENCODER: RowEncoder<OpenRecord> = {
 
 /** Opens a record for a message. `previous` is the expired or free record that it replaces, if any. */
 export const open = (
-  agenda: Agenda,
+  tx: Attempt,
   keys: ServerKeys,
   { fingerprint, key, messageId, storeKey }: Pick<OpenRecord, "fingerprint" | "messageId"> & {
     readonly key: string
@@ -175,15 +168,13 @@ export const open = (
   },
   previous: IdempotencyRecord | undefined
 ): void => {
-  const { tx } = agenda
   if (previous !== undefined && previous._tag !== "Open") clearExpiryAndChunks(tx, keys, key, previous)
-  if (previous?._tag !== "Done") agenda.addRecords(1)
   tx.setRow(storeKey, { _tag: "Open", fingerprint, messageId, isIndexed: false }, OPEN_ENCODER)
 }
 
 /** Deletes the expiry index entry and the reply chunks of a done or free record. */
 const clearExpiryAndChunks = (tx: Attempt, keys: ServerKeys, key: string, { expiryMillis, reply }: FinishedRecord) => {
-  RecordExpiries.of(keys).clear(tx, [expiryMillis, key])
+  tx.clear(expiryKey(keys.ref, expiryMillis, key))
   if (reply === "chunked") LongReplies.of(keys).clear(tx, [key])
 }
 
@@ -225,9 +216,9 @@ const finish = (
   _tag: "Done" | "Free",
   retentionMillis: number
 ): Effect.Effect<void> =>
-  Effect.flatMapEager(readAt(tx, storeKey), (record) => {
+  Effect.mapEager(readAt(tx, storeKey), (record) => {
     // The handler may have completed its own record with `replyTo`.
-    if (record?._tag !== "Open" || record.messageId !== messageId) return Effect.void
+    if (record?._tag !== "Open" || record.messageId !== messageId) return
     const expiryMillis = Math.ceil(tx.timeMillis + retentionMillis)
     const isChunked = reply !== undefined && reply.length > Chunks.CHUNK_BYTES
     const { fingerprint } = record
@@ -235,11 +226,7 @@ const finish = (
     signalKey(tx.keyspace, tx, storeKey)
     if (isChunked) LongReplies.of(keys).set(tx, [key], reply)
     if (record.isIndexed) OpenRecords.of(keys).clear(tx, [key])
-    RecordExpiries.of(keys).set(tx, [expiryMillis, key], null)
-    return Effect.mapEager(openAgenda(tx, keys), (agenda) => {
-      if (_tag === "Free") agenda.addRecords(-1)
-      agenda.ensureExpiryDueBy(expiryMillis)
-    })
+    tx.set(expiryKey(keys.ref, expiryMillis, key), NO_BYTES)
   })
 
 /** Frees all open records of a terminating server, whose pending messages will never get a reply. */
@@ -256,60 +243,26 @@ export const freeOpen = Effect.fnUntraced(function*(
   }
 })
 
-/** A damaged entry counts as expired, so that it does not hide the others. */
-const expiryOf = (entry: Table.Row<readonly [number, string], null> | undefined): number =>
-  entry === undefined ? Infinity : entry.key?.[0] ?? 0
+/**
+ * Reads the record of an entry in the expiry index, or `undefined` if the entry is stale. The read conflict keeps a
+ * record that is written meanwhile from being deleted, or from losing its entry.
+ */
+export const readIndexed = (tx: Attempt, keys: ServerKeys, key: string, expiryMillis: number) =>
+  Effect.mapEager(
+    Records.of(keys).get(tx, [key]),
+    (record) => record?._tag !== "Open" && record?.expiryMillis === expiryMillis ? record : undefined
+  )
 
-/** Returns the earliest expiry time of the server's records, or `Infinity`. */
-export const nextExpiry = (tx: Attempt, keys: ServerKeys): Effect.Effect<number> =>
-  Effect.map(RecordExpiries.of(keys).range(tx, { limit: 1 }), ([first]) => expiryOf(first))
-
-/** Deletes the alarm of a server without timers, and sets its expiry alarm to the earliest expiry of its records. */
-export const setAlarmToNextExpiry = (tx: Attempt, keys: ServerKeys): Effect.Effect<void> =>
-  Effect.flatMap(allReads([openAgenda(tx, keys), nextExpiry(tx, keys)]), ([agenda, expiry]) => {
-    agenda.setAlarm(Infinity)
-    agenda.setExpiry(Math.max(0, expiry))
-    return agenda.packIfUnused()
-  })
-
-export interface SweepResult {
-  readonly sweptCount: number
-  /** The expiry time of the next row, or `Infinity`. */
-  readonly dueMillis: number
-}
-
-/** Deletes up to `limit` expired records, in two round trips. */
-export const sweep = Effect.fnUntracedEager(function*(
+/** Deletes the record of an entry that is due, unless the entry is stale. Returns whether it has. */
+export const removeExpired = (
   tx: Attempt,
   keys: ServerKeys,
-  limit: number
-): Effect.fn.Return<SweepResult> {
-  const [agenda, entries] = yield* allReads([
-    openAgenda(tx, keys),
-    RecordExpiries.of(keys).range(tx, { limit: limit + 1 })
-  ])
-  const expired = Array.takeWhile(entries.slice(0, limit), (entry) => expiryOf(entry) <= tx.timeMillis)
-  const named = expired.flatMap(({ key }) => key ? { key: key[1], storeKey: recordKey(keys, key[1]) } : [])
-  yield* tx.prefetch(() => named.map(({ storeKey }) => storeKey))
-  let doneCount = 0
-  for (const { key, storeKey } of named) {
-    const record = yield* readAt(tx, storeKey)
-    if (record === undefined || record._tag === "Open" || record.expiryMillis > tx.timeMillis) continue
-    tx.clear(storeKey)
+  key: string,
+  expiryMillis: number
+): Effect.Effect<boolean> =>
+  Effect.mapEager(readIndexed(tx, keys, key, expiryMillis), (record) => {
+    if (record === undefined) return false
+    Records.of(keys).clear(tx, [key])
     if (record.reply === "chunked") LongReplies.of(keys).clear(tx, [key])
-    if (record._tag === "Done") doneCount++
-  }
-  // The entries are adjacent, so one write clears them. A single key is cheaper to clear than a range.
-  if (expired.length === 1) tx.clear(expired[0]!.rawKey)
-  else if (expired.length > 1) tx.clearRange(expired[0]!.rawKey, keyAfter(expired.at(-1)!.rawKey))
-  if (doneCount > 0) agenda.addRecords(-doneCount)
-  const dueMillis = expiryOf(entries[expired.length])
-  // A split agenda keeps the count of records in a row of its own. Delete that counter with the last record. The
-  // counter is read with a read conflict, so the deletion cannot overwrite a concurrent increment.
-  if (dueMillis === Infinity && agenda.isSplit) {
-    const count = RecordCount.of(keys)
-    const remaining = (yield* count.get(tx, [])) ?? 0
-    if (remaining === 0) count.clear(tx, [])
-  }
-  return { sweptCount: expired.length, dueMillis }
-})
+    return true
+  })

@@ -20,7 +20,6 @@ import { TooManyTimers } from "../../definition/errors/errors.ts"
 import { openForTimer, readAgenda } from "../agenda/access.ts"
 import type { Agenda } from "../agenda/agenda.ts"
 import { MAX_VALUE_BYTES } from "../agenda/row.ts"
-import { setAlarmToNextExpiry } from "../idempotency/records.ts"
 import { serverIdentity, type ServerKeys } from "../layout.ts"
 import { checkPayloadSize } from "../payloadErrors.ts"
 import { areCurrentKeys } from "../serverAccess.ts"
@@ -137,7 +136,7 @@ export const cancelTimer = Effect.fnUntracedEager(function*(
   if (header === undefined && (yield* readFirstDue(tx, keys)) === Infinity) {
     if (agenda.isSplit) tx.addReadConflict(Timers.of(keys).bounds())
     yield* Queue.clearCountersIfEmpty(tx, keys)
-    yield* setAlarmToNextExpiry(tx, keys)
+    yield* agenda.clearAlarms()
     // Another fiber of the transaction can have set a timer during those reads.
     if (keys.isDefinitionHosted) agenda.ensureAlarmDueBy(yield* readFirstDue(tx, keys))
   }

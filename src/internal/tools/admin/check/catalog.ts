@@ -44,6 +44,7 @@ import * as Workflows from "../../../workflows/storage/layout.ts"
 import { AUDIT_RULES } from "./audit.ts"
 import { DEFINITION_RULES } from "./definitions.ts"
 import { EVENT_RULES } from "./events.ts"
+import { IDEMPOTENCY_RULES } from "./idempotency.ts"
 import { INDEX_RULES } from "./indexes.ts"
 import { JOB_RULES } from "./jobs.ts"
 import { OUTBOX_RULES } from "./outbox.ts"
@@ -106,6 +107,7 @@ export const RULES = [
 
   // Servers
   ...DEFINITION_RULES,
+  ...IDEMPOTENCY_RULES,
   ...INDEX_RULES,
   ...EVENT_RULES,
 

@@ -9,7 +9,7 @@ import { DeadLetterCount } from "../../../queue/layout.ts"
 import { ServerCount, ServerList } from "../../../queue/readyIndex.ts"
 import { DeadIndex, type DefinitionSpace, type ServerSpace } from "../../../queue/spaces.ts"
 import { Agendas } from "../../../server/storage/agenda/row.ts"
-import { Alarms, ExpiryAlarms } from "../../../server/storage/alarmIndex.ts"
+import { Alarms, Expiries, EXPIRY_ALARM, type TimedKey } from "../../../server/storage/alarmIndex.ts"
 import { Headers } from "../../../server/storage/layout.ts"
 import { LoadFailures } from "../../../server/storage/loadFailure.ts"
 import type * as Table from "../../../store/table/table.ts"
@@ -17,7 +17,7 @@ import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { printElement } from "../display/tupleSyntax.ts"
 import { Findings } from "./finding.ts"
 import { countValues, ENTRIES_PER_READ } from "./rows.ts"
-import { rule } from "./rule.ts"
+import { type CheckedRow, rule } from "./rule.ts"
 
 /** Declares that each server in an index has a row in another table. */
 const requires = (
@@ -36,21 +36,30 @@ const requires = (
       )
   )
 
-const matchesAgenda = (index: typeof Alarms, field: "indexedMillis" | "expiryMillis", label: string) =>
-  rule(index, (tx, { expect, key: [, millis, tuid], path: [name] }) =>
-    expect(
-      Effect.map(Agendas.in(tx.prefix, [name, tuid]).get(tx, [], "snapshot"), (row) =>
-        Math.floor(row?.[field] ?? NaN) === millis),
-      "orphan",
-      `the ${label} index entry of ${printElement(tuid)} does not match the server's ${label}`
-    ))
+/** Checks that an entry of an index by time has the time that its server's agenda records. */
+const matchAgenda = (
+  tx: Attempt,
+  { expect, key: [, millis, tuid], path: [name] }: CheckedRow<readonly [string], TimedKey, unknown>,
+  field: "indexedMillis" | "expiryMillis",
+  label: string
+) =>
+  expect(
+    Effect.map(Agendas.in(tx.prefix, [name, tuid]).get(tx, [], "snapshot"), (row) =>
+      Math.floor(row?.[field] ?? NaN) === millis),
+    "orphan",
+    `the ${label} index entry of ${printElement(tuid)} does not match the server's ${label}`
+  )
 
 export const DEFINITION_RULES = [
   requires(ServerList, Headers, "the server list", "state"),
   requires(LoadFailures, Headers, "the index of stuck servers", "state"),
   requires(DeadIndex, DeadLetterCount, "the index of stuck servers", "dead letters"),
-  matchesAgenda(Alarms, "indexedMillis", "alarm"),
-  matchesAgenda(ExpiryAlarms, "expiryMillis", "expiry alarm")
+  rule(Alarms, (tx, row) => matchAgenda(tx, row, "indexedMillis", "alarm")),
+  // The entry of an idempotency record may outlive it, for example after a kill.
+  rule(
+    Expiries,
+    (tx, row) => row.key[3] === EXPIRY_ALARM ? matchAgenda(tx, row, "expiryMillis", "expiry alarm") : undefined
+  )
 ]
 
 /** Checks a definition's counter of servers against its list, without the entries that a kill has marked. */

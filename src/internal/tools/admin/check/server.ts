@@ -24,7 +24,7 @@ import { ServerSpace } from "../../../queue/spaces.ts"
 import { History } from "../../../server/features/history/storage.ts"
 import { parseRows, rowSize, toJson } from "../../../server/state/read.ts"
 import { Agendas, alarmOf, DAMAGED, EMPTY } from "../../../server/storage/agenda/row.ts"
-import { alarmKey, ExpiryAlarms } from "../../../server/storage/alarmIndex.ts"
+import { alarmKey, EXPIRY_ALARM, expiryKey } from "../../../server/storage/alarmIndex.ts"
 import * as Header from "../../../server/storage/header.ts"
 import { type Address, Headers, LockedMessages } from "../../../server/storage/layout.ts"
 import { loadResumably } from "../../../server/storage/state.ts"
@@ -192,7 +192,7 @@ const checkIndexes = Effect.fnUntraced(function*(
     readManifest(tx, name),
     hasKey(tx, keys.ref.readyKey),
     millis === undefined ? Effect.succeed(true) : hasKey(tx, alarmKey(keys.ref, millis)),
-    expiryMillis === undefined ? Effect.succeed(true) : hasKey(tx, alarmKey(keys.ref, expiryMillis, ExpiryAlarms))
+    expiryMillis === undefined ? Effect.succeed(true) : hasKey(tx, expiryKey(keys.ref, expiryMillis, EXPIRY_ALARM))
   ])
   if (!isExpiryIndexed) findings.add("missing", "the server's expiry alarm is missing from its index")
   if (rowsOf(Headers).length > 0 && !isListed) {

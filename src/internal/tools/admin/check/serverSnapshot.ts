@@ -18,9 +18,7 @@ export interface ServerSnapshot {
   readonly rowsOf: <K extends Tuple.Tuple, V>(
     table: Table.Table<typeof ServerSpace, K, V>
   ) => ReadonlyArray<Table.Row<K, V>>
-  /**
-   * The row with the server's next wake-up time and, unless `isSplit`, its timers and its count of idempotency records.
-   */
+  /** The row with the server's next wake-up time and, unless `isSplit`, its timers. */
   readonly agenda: AgendaRow
   readonly findings: Findings
   readonly header: Header.ServerHeader | undefined

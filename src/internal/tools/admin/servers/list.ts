@@ -90,10 +90,9 @@ export interface ServerRow {
   /** When a consumer first failed to decode the message at the head of the queue. */
   readonly firstUndecodableAt: DateTime.Utc | undefined
   readonly lock: LockInfo | undefined
-  /** The numbers of dead letters, timers and idempotency records. */
+  /** The numbers of dead letters and timers. */
   readonly deadLetters: number
   readonly timers: number
-  readonly idempotencyKeys: number
   /** The number of durable actions that have not ended, including those that wait behind the first. */
   readonly pendingActions: number
   /** What is wrong with the server, causes first. Empty for a healthy server. */
@@ -166,7 +165,6 @@ export const readServerSummary = Effect.fnUntraced(function*(
     deadLetters,
     timers,
     timerDueMillis,
-    idempotencyKeys,
     outbox,
     loadFailure,
     deadAction,
@@ -179,7 +177,6 @@ export const readServerSummary = Effect.fnUntraced(function*(
     counter(DeadLetterCount.prefixOf(keys)),
     Effect.flatMap(readAgenda(tx, keys), (agenda) => agenda.countTimers()),
     readFirstDueWithoutAlarm(tx, keys),
-    Effect.flatMap(readAgenda(tx, keys), (agenda) => agenda.countRecords()),
     readOutbox(tx, address),
     LoadFailures.of(keys.ref.indexes).get(tx, [keys.tuid], "snapshot"),
     readDeadAction(tx, address),
@@ -221,7 +218,6 @@ export const readServerSummary = Effect.fnUntraced(function*(
     lock,
     deadLetters,
     timers,
-    idempotencyKeys,
     pendingActions: outbox === undefined ? 0 : outbox.waiting + 1,
     problems,
     stuck: [...new Set(problems.map(({ _tag }) => _tag))]

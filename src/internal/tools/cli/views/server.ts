@@ -56,7 +56,6 @@ const detailFields = (detail: ServerDetail, now: number): ReadonlyArray<Field> =
     ["actions", `${detail.pendingActions} pending`],
     ["dead letters", detail.deadLetters],
     ["timers", `${detail.timers}${alarmAt ? `, next alarm at ${formatTime(alarmAt)}` : ""}`],
-    ["idempotency", `${detail.idempotencyKeys} keys`],
     ["calls", `${detail.waitingCalls} waiting for a reply`],
     ["state", stateVersion === undefined ? "none" : `version ${stateVersion}, ${size} of at most ${maxSize} bytes`]
   ]

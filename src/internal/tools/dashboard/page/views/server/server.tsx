@@ -97,7 +97,6 @@ const Summary = ({ data }: { readonly data: ServerPage }) => {
           <Age at={server.oldestAt} now={now} />
         </Fact>
         <Fact name="Waiting calls">{exact(server.waitingCalls)}</Fact>
-        <Fact name="Idempotency keys">{exact(server.idempotencyKeys)}</Fact>
         <Fact name="State size">{stateSize === undefined ? "–" : bytes(stateSize)}</Fact>
         {alarmAt === undefined ? null : (
           <Fact name="Next alarm">
