@@ -13,139 +13,24 @@ import * as Context from "effect/Context"
 import * as DateTime from "effect/DateTime"
 import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
-import * as Exit from "effect/Exit"
 import * as Layer from "effect/Layer"
 import type * as Option from "effect/Option"
 import * as Result from "effect/Result"
-import * as Scope from "effect/Scope"
 import { Backend } from "./Backend.ts"
 import type { BackendError } from "./BackendError.ts"
-import { retryIdempotent } from "./internal/backend/shared/retries.ts"
 import { formatValue } from "./internal/base/diagnostics/formatValue.ts"
 import { InvalidOption } from "./internal/base/diagnostics/invalidOption.ts"
 import * as Options from "./internal/base/options/options.ts"
-import { findEffectProblem } from "./internal/base/platform/effectCheck.ts"
-import { KeyedTasks } from "./internal/base/runtime/coalescer.ts"
-import { forbidInDryRun } from "./internal/base/runtime/dryRun.ts"
-import { startCounters } from "./internal/base/telemetry/defects.ts"
-import { summarizeRepeats } from "./internal/base/telemetry/repeats.ts"
-import { captureContext } from "./internal/base/telemetry/userContext.ts"
-import { EnqueueBatcher } from "./internal/store/messaging/enqueueBatcher.ts"
-import { CurrentLocalHosts } from "./internal/store/messaging/localHosts.ts"
-import { CurrentPendingReplies, PendingReplies } from "./internal/store/messaging/pendingReplies.ts"
-import { ActivityRecorder, CurrentActivityRecorder } from "./internal/store/monitoring/activityRecorder.ts"
-import { reportTenantDelay } from "./internal/store/overload/delayGauge.ts"
-import { recordOverload } from "./internal/store/overload/overloadReport.ts"
-import { WaitingRequests } from "./internal/store/overload/waitingRequests.ts"
-import { CurrentProcessHeartbeat, ProcessHeartbeat } from "./internal/store/processes/processHeartbeat.ts"
-import { CommitMarkers, Probe } from "./internal/store/processes/processTables.ts"
-import { Readiness } from "./internal/store/processes/readiness.ts"
-import { makeIdSource } from "./internal/store/table/limits.ts"
-import { CleanupQueue } from "./internal/store/tenant/cleanupQueue.ts"
-import { copyKey, userPrefix } from "./internal/store/tenant/layout.ts"
-import { CurrentTenantStarter, makeTenantStarter } from "./internal/store/tenant/lifetime.ts"
-import { CurrentLogTrimmer, LogTrimmer } from "./internal/store/tenant/logTrimmer.ts"
+import { Probe } from "./internal/store/processes/processTables.ts"
+import { makeTenant } from "./internal/store/tenant/layer.ts"
 import { checkPath, failInvalid } from "./internal/store/tenant/path.ts"
 import * as ShortRun from "./internal/store/tenant/runUntilIdle.ts"
-import { CurrentTenant, type Tenant, type TenantRuntime } from "./internal/store/tenant/service.ts"
-import { WorkGate } from "./internal/store/tenant/workGate.ts"
+import { CurrentTenant, type Tenant } from "./internal/store/tenant/service.ts"
 import { guardOperation, OperationGuard } from "./internal/store/transaction/operationGuard.ts"
-import { Recovery } from "./internal/store/transaction/recovery.ts"
-import { CommitMarkerPool } from "./internal/store/transaction/retries/commitMarkers.ts"
 import { runTransaction, transactIn } from "./internal/store/transaction/retries/retryLoop.ts"
-import { awaitStoreDuringShutdown } from "./internal/store/transaction/storeWaits.ts"
-import { KeyWatcher } from "./internal/store/watches/keyWatcher.ts"
-import { fallbacks } from "./internal/store/watches/watchLoop.ts"
 import type { Transaction } from "./Transaction.ts"
 
 export { Tenant } from "./internal/store/tenant/service.ts"
-
-/** A process can build several layers on one store, and each layer has its own pending replies and commit markers. */
-const makeInstanceId = makeIdSource("tenant layer")
-
-/** Closes a part of the tenant layer when the scope closes. */
-const closedWithScope = <A extends { close(): Effect.Effect<unknown> }>(part: A) =>
-  Effect.as(Effect.addFinalizer(() => Effect.suspend(() => part.close())), part)
-
-/** Returns whether `effect-dgen copy` has begun to fill a tenant and has not verified it. It cannot fill a memory store. */
-const isUnfinishedCopy = ({ begin, name }: Backend["Service"], prefix: Uint8Array) =>
-  name === "memory" ? Effect.succeed(false) : retryIdempotent(Effect.acquireUseRelease(
-    begin,
-    (driver) => Effect.map(driver.get(copyKey(prefix)), (checkpoint) => checkpoint !== undefined),
-    (driver) => Effect.sync(() => driver.close())
-  ))
-
-const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
-  yield* forbidInDryRun("Tenant.layer")
-  yield* checkPath("Tenant.layer", path)
-  const problem = findEffectProblem()
-  if (problem !== undefined) return yield* failInvalid(`Tenant.layer: ${problem}`)
-  const backend = yield* Backend
-  const { epoch } = backend.timeline
-  const prefix = yield* backend.directory.open(path)
-  if (yield* isUnfinishedCopy(backend, prefix)) {
-    return yield* failInvalid(
-      `Tenant.layer: ${JSON.stringify(path)} is an unfinished copy. Run effect-dgen copy again to finish it`
-    )
-  }
-  yield* summarizeRepeats
-  yield* startCounters({ fallbacks })
-  const instance = makeInstanceId(backend)
-  const keyspace = { backend, prefix, userPrefix: userPrefix(prefix), services: Context.empty() }
-  const context = yield* Effect.context<never>()
-  const captured = captureContext(context)
-  const heartbeat = yield* closedWithScope(new ProcessHeartbeat(keyspace, instance, captured))
-  const readiness = yield* Readiness.acquire(backend, captured)
-  const commitMarkers = backend.commitCanBeUnknown
-    ? new CommitMarkerPool(CommitMarkers.in(prefix, [instance]).prefix, heartbeat)
-    : undefined
-  const cleanupQueue = yield* closedWithScope(new CleanupQueue(keyspace, instance, context))
-  const recovery: Recovery = yield* Recovery.make({
-    path: [...path],
-    target: { ...keyspace, commitMarkers },
-    epoch,
-    stop: Effect.suspend(() => Scope.close(scope, Exit.void))
-  })
-  const base = { ...keyspace, commitMarkers, readiness, recovery }
-  const logTrimmer = yield* closedWithScope(new LogTrimmer(base, context, yield* Scope.fork(yield* Scope.Scope)))
-  const activityRecorder = yield* closedWithScope(new ActivityRecorder(base, captured))
-  let enqueues: Effect.Effect<void> = Effect.void
-  // An enqueue that outlasts its call queues the deletion of the waiting marker, so it must end before the cleanup does.
-  yield* Effect.addFinalizer(() => awaitStoreDuringShutdown(backend, enqueues))
-  const scope = yield* Scope.fork(yield* Scope.Scope)
-  const pendingReplies = yield* Scope.provide(PendingReplies.make(base, instance), scope)
-  yield* recovery.addStep(Effect.sync(() => pendingReplies.resetCursor()))
-  const services = Context.empty().pipe(
-    Context.add(CurrentLocalHosts, new Map()),
-    Context.add(CurrentActivityRecorder, activityRecorder),
-    Context.add(CurrentLogTrimmer, logTrimmer),
-    Context.add(CurrentTenantStarter, makeTenantStarter(() => tenant)),
-    Context.add(CurrentProcessHeartbeat, heartbeat),
-    Context.add(CurrentPendingReplies, pendingReplies)
-  )
-  const waitingRequests = new WaitingRequests(context, (caller) => recordOverload(tenant, null, caller))
-  const target = { ...base, services, waitingRequests, writes: { count: 0 } }
-  const enqueueBatcher = yield* Scope.provide(EnqueueBatcher.make(target), scope)
-  enqueues = enqueueBatcher.awaitTransactions
-  const keyWatcher = yield* Scope.provide(KeyWatcher.make(target, captured), scope)
-  const tenant: TenantRuntime = CurrentTenant.of({
-    ...target,
-    path: [...path],
-    instance,
-    pendingReplies,
-    enqueueBatcher,
-    cleanupQueue,
-    keyWatcher,
-    gate: new WorkGate(target, captured, scope),
-    heartbeat,
-    scope,
-    context: captured,
-    tasks: new KeyedTasks(scope)
-  })
-  yield* recovery.addStep(Effect.asVoid(tenant.gate.confirm))
-  yield* Scope.provide(reportTenantDelay(tenant), scope)
-  return tenant
-})
 
 /**
  * Provides the tenant at `path`, and creates it if it does not exist. The path consists of one or more non-empty
