@@ -262,14 +262,16 @@ export interface Directory {
    * only if it gets that prefix again. Otherwise nothing is written, and the result is some other prefix.
    */
   readonly open: (path: ReadonlyArray<string>, expected?: Uint8Array) => Effect.Effect<Uint8Array, BackendError>
+  /** Like `open`, but writes nothing, and returns `undefined` unless `open` has created the directory. */
+  readonly find: (path: ReadonlyArray<string>) => Effect.Effect<Uint8Array | undefined, BackendError>
   /**
    * Removes a directory, its subdirectories and all their keys. Returns whether the directory existed. A later transaction
    * on their keys fails with `Closed`. `Driver.make` adds that check to any driver.
    */
   readonly remove: (path: ReadonlyArray<string>) => Effect.Effect<boolean, BackendError>
   /**
-   * Returns whether a directory exists, without creating it. Only admin tools use `exists` and `list`, and a driver may
-   * omit them.
+   * Returns whether a directory exists, without creating it. A driver may omit `exists` and `list`, but admin tools use
+   * both, and `Tenant.makeMap` needs `list`.
    */
   readonly exists?: ((path: ReadonlyArray<string>) => Effect.Effect<boolean, BackendError>) | undefined
   /** Returns the names of a path's direct subdirectories. An empty path lists the top level. */

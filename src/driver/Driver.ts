@@ -8,7 +8,12 @@
 import * as Effect from "effect/Effect"
 import { Backend, type Directory, type KeyRange, type Mutation, type Timeline } from "../Backend.ts"
 import * as SharedDirectory from "../internal/backend/shared/directory.ts"
-import { checkOrWriteFormatMarker, requireMarker, requireNoFence } from "../internal/backend/shared/formatMarker.ts"
+import {
+  checkOrWriteFormatMarker,
+  hasFormatMarker,
+  requireMarker,
+  requireNoFence
+} from "../internal/backend/shared/formatMarker.ts"
 import { LocalNotifier } from "../internal/backend/shared/localNotifier.ts"
 import { StoreTimeline } from "../internal/backend/shared/timeline.ts"
 import * as Counters from "../internal/base/encoding/counters.ts"
@@ -39,7 +44,11 @@ const makeDirectory = (begin: Service["begin"]): Directory => {
       Effect.tap(directory.open(path, expected), (prefix) =>
         expected === undefined || equalsBytes(prefix, expected)
           ? checkOrWriteFormatMarker(begin, path, prefix)
-          : Effect.void)
+          : Effect.void),
+    find: Effect.fnUntraced(function*(path) {
+      const prefix = yield* directory.find(path)
+      return prefix !== undefined && (yield* hasFormatMarker(begin, path, prefix)) ? prefix : undefined
+    })
   }
 }
 

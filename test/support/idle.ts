@@ -109,12 +109,13 @@ const trackDriver = (driver: Backend.DriverTransaction, owner = Fiber.getCurrent
 })
 
 const trackBackend = (backend: Backend.Backend["Service"]): Backend.Backend["Service"] => {
-  const { advanceVersion, directory: { exists, list, open, remove }, inspection } = backend
+  const { advanceVersion, directory: { exists, find, list, open, remove }, inspection } = backend
   return {
     ...backend,
     begin: suspendEager(() => Effect.mapEager(evaluateEager(track(backend.begin)), (driver) => trackDriver(driver))),
     directory: {
       open: (...args) => track(open(...args)),
+      find: (path) => track(find(path)),
       remove: (path) => track(remove(path)),
       exists: exists && ((path) => track(exists(path))),
       list: list && ((path) => track(list(path)))

@@ -5,13 +5,14 @@ export const withRootDirectory = (
   root: ReadonlyArray<string>,
   backend: Backend.Backend["Service"]
 ): Backend.Backend["Service"] => {
-  const { exists, list, open, remove } = backend.directory
+  const { exists, find, list, open, remove } = backend.directory
   const underRoot = <A>(operation: (path: ReadonlyArray<string>) => A) => (path: ReadonlyArray<string>) =>
     operation([...root, ...path])
   return {
     ...backend,
     directory: {
       open: underRoot(open),
+      find: underRoot(find),
       remove: underRoot(remove),
       exists: exists && underRoot(exists),
       list: list && underRoot(list)

@@ -155,6 +155,29 @@ const openTenant = Effect.fnUntraced(function*(attempt: DirectoryAttempt, path: 
   return { prefix, marker: yield* checkOrWriteMarker(attempt, path, prefix) }
 })
 
+/** Returns `undefined` unless the path is a tenant. A directory that only encloses others has no marker. */
+const findTenant = Effect.fnUntraced(function*(attempt: DirectoryAttempt, path: Path) {
+  const prefix = (yield* exists(attempt, path)) ? prefixOf(yield* createOrOpen(attempt, path)) : undefined
+  const marker = prefix && (yield* attempt.run(() => attempt.transaction.snapshot().get(prefix)))
+  if (prefix === undefined || marker === undefined) return undefined
+  const mismatch = checkFirstRow(path, prefix, { key: prefix, value: marker })
+  return mismatch === undefined ? { prefix: new Uint8Array(prefix), marker } : yield* mismatch
+})
+
+/** Prepares the session for the transactions of a tenant, and returns its prefix. */
+const adoptTenant = Effect.fnUntraced(function*(
+  session: FoundationDbSession,
+  path: Path,
+  { marker, prefix }: { readonly marker: Uint8Array; readonly prefix: Uint8Array }
+) {
+  // At a cached read version from before its creation, the tenant would seem to have been removed.
+  session.readVersionCache.advance(yield* retryIdempotent(session.readOnce((snapshot) => snapshot.getReadVersion())))
+  const isOwnPrefix = markerOf(Bytes.keyAfter(prefix))?.length === prefix.length
+  if (!isOwnPrefix) session.foreignPrefixes.add(Bytes.toLatin1(prefix))
+  session.restoreDetector.track(path, prefix, marker)
+  return prefix
+})
+
 /** Rejects if an existing directory or a descendant is fenced. All are read concurrently, to stay within the time limit. */
 const requireNoFenceInTree = (attempt: DirectoryAttempt, path: Path): Promise<unknown> => {
   const { fdb, transaction } = attempt
@@ -169,14 +192,11 @@ const requireNoFenceInTree = (attempt: DirectoryAttempt, path: Path): Promise<un
 export const make = (session: FoundationDbSession): Directory => ({
   open: Effect.fnUntraced(function*(path, expected) {
     const tenant = yield* runTransaction(session, path, (attempt) => openTenant(attempt, path, expected))
-    if (tenant === undefined) return randomPrefix()
-    // At a cached read version from before its creation, the tenant would seem to have been removed.
-    session.readVersionCache.advance(yield* retryIdempotent(session.readOnce((snapshot) => snapshot.getReadVersion())))
-    const { marker, prefix } = tenant
-    const isOwnPrefix = markerOf(Bytes.keyAfter(prefix))?.length === prefix.length
-    if (!isOwnPrefix) session.foreignPrefixes.add(Bytes.toLatin1(prefix))
-    session.restoreDetector.track(path, prefix, marker)
-    return prefix
+    return tenant === undefined ? randomPrefix() : yield* adoptTenant(session, path, tenant)
+  }),
+  find: Effect.fnUntraced(function*(path) {
+    const tenant = yield* runTransaction(session, path, findTenant)
+    return tenant && (yield* adoptTenant(session, path, tenant))
   }),
   exists: (path) => runTransaction(session, path, exists),
   list: (path) =>

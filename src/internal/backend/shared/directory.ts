@@ -95,21 +95,24 @@ export const runDriverTransaction = <A>(
   return retryIdempotent(Effect.acquireUseRelease(begin, run, (driver) => Effect.sync(() => driver.close())))
 }
 
-/** Lists the direct children of a path. Uses one read per child, regardless of the number of deeper descendants. */
+/** Number of paths in one read of a listing. A read for each child would let the transaction of a long list expire. */
+const PATHS_PER_READ = 256
+
+/** Lists the direct children of a path. Uses at most one read per child, regardless of the number of deeper descendants. */
 const listChildren = Effect.fnUntraced(function*(
   driver: DriverTransaction,
   path: ReadonlyArray<string>
 ): Effect.fn.Return<ReadonlyArray<string>, BackendError> {
   const key = pathKey(path)
   const { begin, end } = Tuple.range([], key)
-  const names: Array<string> = []
+  const names = new Set<string>()
   let cursor = begin
   while (true) {
-    const [row] = yield* driver.getRange(cursor, end, { limit: 1, reverse: false })
-    const name = row && Tuple.unpack(row.key, key.length)[0]
-    if (typeof name !== "string") return names
-    names.push(name)
-    cursor = Ranges.endOf(pathKey([...path, name]))
+    const rows = yield* driver.getRange(cursor, end, { limit: PATHS_PER_READ, reverse: false })
+    const page = rows.map((row) => Tuple.unpack(row.key, key.length)[0]).filter((name) => typeof name === "string")
+    if (page.length === 0) return [...names]
+    for (const name of page) names.add(name)
+    cursor = Ranges.endOf(pathKey([...path, page.at(-1)!]))
   }
 })
 
@@ -167,6 +170,7 @@ export const make = (
   onRemoved: (prefixes: ReadonlyArray<Uint8Array>) => Effect.Effect<void> = () => Effect.void
 ): Directory => ({
   open: (path, expected) => runDriverTransaction(begin, (driver) => prepareOpen(driver, path, expected)),
+  find: (path) => runDriverTransaction(begin, (driver) => Effect.map(driver.get(pathKey(path)), withoutWrites)),
   exists: (path) =>
     runDriverTransaction(
       begin,

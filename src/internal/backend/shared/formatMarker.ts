@@ -112,6 +112,18 @@ export const requireMarker = (driver: DriverTransaction): DriverTransaction => {
   }
 }
 
+/** Returns whether a directory has a format marker. Fails if that has a different format version. */
+export const hasFormatMarker = (
+  begin: Effect.Effect<DriverTransaction, BackendError>,
+  path: ReadonlyArray<string>,
+  prefix: Uint8Array
+): Effect.Effect<boolean, BackendError> =>
+  runDriverTransaction(begin, (driver) =>
+    Effect.flatMap(driver.get(prefix), (value) => {
+      const mismatch = value && checkFirstRow(path, prefix, { key: prefix, value })
+      return mismatch ?? Effect.succeed(withoutWrites(value !== undefined))
+    }))
+
 /**
  * Writes the format marker to an empty directory. Fails if the directory has a different format version, or has keys
  * but no marker.

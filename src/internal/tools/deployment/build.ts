@@ -42,7 +42,7 @@ const readOnlyTransaction = (driver: DriverTransaction): DriverTransaction => ({
   close: () => driver.close()
 })
 
-const readOnlyBackend = ({ backend, prefix }: TenantRuntime): Backend["Service"] => ({
+const readOnlyBackend = ({ backend }: TenantRuntime): Backend["Service"] => ({
   ...backend,
   processId: globalThis.crypto.getRandomValues(new Uint8Array(16)),
   commitCanBeUnknown: false,
@@ -51,10 +51,8 @@ const readOnlyBackend = ({ backend, prefix }: TenantRuntime): Backend["Service"]
   directory: {
     // Opening a directory that does not exist would create it.
     open: (path) =>
-      Effect.flatMap(
-        backend.directory.exists?.(path) ?? Effect.succeed(true),
-        (exists) => exists ? backend.directory.open(path, prefix) : Effect.fail(removedError())
-      ),
+      Effect.flatMap(backend.directory.find(path), (prefix) => prefix ? Effect.succeed(prefix) : removedError()),
+    find: backend.directory.find,
     remove: () => refuseWrite
   }
 })
