@@ -19,7 +19,8 @@ import type { Operation } from "./types.ts"
 
 /**
  * The input of `authorize`. An admitted request receives the results of its operation for the whole tenant, except
- * redacted values. To separate customers, give each a tenant.
+ * redacted values. The dashboard is for operators and not for customers, because it also shows the processes and
+ * the database sessions of the whole store.
  *
  * It names no server, job or execution. A function that looks for such a field, as `tuid`, `job` or `workflow`, denies the
  * request, which is logged. So does one that lists or copies the fields, as `{ ...access }` does: read them by name.
@@ -128,7 +129,7 @@ export const runRule = Effect.fnUntraced(function*<A extends object, E, R>(
   const reject = (what: string): never => {
     misuse = new TypeError(
       `authorize has ${what}. Read only request, tenant, operation and isWrite, each by its name. ` +
-        "The dashboard does not authorize single objects: to separate customers, give each a tenant"
+        "The dashboard does not authorize single objects, so admit only operators"
     )
     throw misuse
   }

@@ -11,7 +11,7 @@ import type { Json } from "../api/types.ts"
 
 export type ProblemsPage = Json<Effect.Success<ReturnType<typeof readProblems>>>
 
-/** Each list has the time at which its read began, and says whether it is cut off. */
+/** Each list has the time at which its read began, and says whether it is cut off. A denied list is empty. */
 export type Overview = Json<Effect.Success<ReturnType<typeof readOverview>>>
 
 const readProblems = Effect.fnUntraced(function*(context: RunContext) {
@@ -21,6 +21,7 @@ const readProblems = Effect.fnUntraced(function*(context: RunContext) {
 
 const readOverview = Effect.fnUntraced(function*(context: RunContext) {
   const { samples } = context
+  const shows = yield* Effect.all({ jobs: context.mayRun("jobs.types"), workflows: context.mayRun("workflows.types") })
   const shared = yield* Effect.all([samples.definitions, samples.jobTypes, samples.workflows], { concurrency: 3 })
   const [definitions, jobs, workflows] = shared
   return {
@@ -28,10 +29,11 @@ const readOverview = Effect.fnUntraced(function*(context: RunContext) {
     definitions: definitions.items,
     definitionsAt: definitions.sampledAt,
     hasMoreDefinitions: definitions.cursor !== undefined,
-    jobs: jobs.items,
+    shows,
+    jobs: shows.jobs ? jobs.items : [],
     jobsAt: jobs.sampledAt,
     hasMoreJobs: jobs.cursor !== undefined,
-    workflows: workflows.items,
+    workflows: shows.workflows ? workflows.items : [],
     workflowsAt: workflows.sampledAt,
     hasMoreWorkflows: workflows.cursor !== undefined
   }

@@ -1,7 +1,7 @@
 /**
  * The endpoint behind the dashboard's page of one server. It combines several admin queries, so that the page shows the
  * state, queue, dead letters and timers of the same moment. Each part is authorized separately, and a denied list is
- * empty. The result of `servers.get` is always whole, with the state and a failing or locked message.
+ * empty.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -13,6 +13,7 @@ import type * as Input from "../../admin/operation/input.ts"
 import { serverActions } from "../../admin/servers/durableActions.ts"
 import { type Endpoint, type Params, parseAddress, query, type RunContext } from "../api/endpoint.ts"
 import { readListPage } from "../api/operations.ts"
+import { filterServer } from "../api/overlaps.ts"
 import type { Json } from "../api/types.ts"
 
 /** The paginated lists of a server. Each name is also the query parameter for that list's cursor. */
@@ -61,7 +62,8 @@ const readPage = Effect.fnUntraced(function*({ definition, tuid }: Input.Server,
     readListPage(serverActions, input, page("actions", MAX_MESSAGES), context)
   )
   const now = yield* Clock.currentTimeMillis
-  return { ...parts, now, shows, actions: { cursor, items } }
+  const server = yield* filterServer(parts.server, context.mayRun)
+  return { ...parts, server, now, shows, actions: { cursor, items } }
 })
 
 export const endpoints: ReadonlyArray<Endpoint> = [

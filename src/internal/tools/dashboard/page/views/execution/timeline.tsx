@@ -39,7 +39,6 @@ const toRows = (recorded: ReadonlyArray<Step>, open: ReadonlyArray<Step>): Reado
 const endOf = ({ endedAt, startedAt }: Step, data: ExecutionPage): number =>
   Math.max(startedAt, endedAt ?? (isFinished(data) ? data.updatedAt : data.now))
 
-/** A viewer who may not list the recorded steps still sees the open ones. */
 export const Timeline = ({ cursor, data }: { readonly data: ExecutionPage; readonly cursor: string | undefined }) => {
   const { id, workflow } = data
   const { data: page, failed } = useOperation("workflows.steps", { workflow, id, cursor, limit: MAX_STEPS })
