@@ -425,6 +425,8 @@ export class Backend extends Context.Service<Backend, {
   readonly directoryVersion?: ((prefix: Uint8Array) => bigint | number | undefined) | undefined
   /** The in-process notifier, shared by all layers on the same store. */
   readonly notifier: Notifier
+  /** An object that all layers of a process on the same store share, by which equal tenants are recognized. Default: `notifier`. */
+  readonly storeIdentity?: object | undefined
   readonly timeline: Timeline
   /**
    * Ensures that all later commits have a versionstamp greater than `version`. It is used when data with versionstamps

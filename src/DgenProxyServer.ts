@@ -42,7 +42,7 @@ import { rpcHandlerKey } from "./internal/base/platform/effectInternals.ts"
 import type { EventEntry } from "./internal/server/definition/events.ts"
 import type { Protocol } from "./internal/server/definition/protocol.ts"
 import { ProtocolTypeId } from "./internal/server/definition/protocol.ts"
-import { CurrentTenant } from "./internal/store/tenant/service.ts"
+import { CurrentTenant, ProvidedTenant } from "./internal/store/tenant/service.ts"
 import type { Tenant } from "./Tenant.ts"
 
 /**
@@ -182,6 +182,15 @@ const makeServing = (service: ServedDefinition<string, any, unknown>) =>
           for (const subscription of subscriptions) subscription.end()
         }
       })
+  )
+
+/** Builds a layer of HTTP handlers so that they see the `ProvidedTenant` of each request, and not that of the layer. */
+const showingTenantOfRequest = <A, E, R>(layer: Layer.Layer<A, E, R>): Layer.Layer<A, E, R> =>
+  Layer.fromBuild((memoMap, scope) =>
+    Effect.updateContext(
+      Layer.buildWithMemoMap(layer, memoMap, scope),
+      (context: Context.Context<R>) => Context.omit(ProvidedTenant)(context) as Context.Context<R>
+    )
   )
 
 /** Validates the functions in the options of a handler layer. */
@@ -382,7 +391,8 @@ export const layerHttpApi = <
     Layer.provide([
       Layer.succeed(HttpGuard, httpMiddleware as any),
       Layer.succeed(OriginGuard, originMiddleware as any)
-    ])
+    ]),
+    showingTenantOfRequest
   ) as any
 
 /**

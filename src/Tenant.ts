@@ -13,24 +13,27 @@ import * as Context from "effect/Context"
 import * as DateTime from "effect/DateTime"
 import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
-import * as Layer from "effect/Layer"
+import type * as Layer from "effect/Layer"
 import type * as Option from "effect/Option"
 import * as Result from "effect/Result"
+import type * as Scope from "effect/Scope"
 import { Backend } from "./Backend.ts"
 import type { BackendError } from "./BackendError.ts"
 import { formatValue } from "./internal/base/diagnostics/formatValue.ts"
 import { InvalidOption } from "./internal/base/diagnostics/invalidOption.ts"
 import * as Options from "./internal/base/options/options.ts"
 import { Probe } from "./internal/store/processes/processTables.ts"
-import { makeTenant } from "./internal/store/tenant/layer.ts"
+import { layerOfPath } from "./internal/store/tenant/layer.ts"
 import { checkPath, failInvalid } from "./internal/store/tenant/path.ts"
 import * as ShortRun from "./internal/store/tenant/runUntilIdle.ts"
 import { CurrentTenant, type Tenant } from "./internal/store/tenant/service.ts"
+import { makeTenantMap, type TenantMap } from "./internal/store/tenant/tenantMap.ts"
 import { guardOperation, OperationGuard } from "./internal/store/transaction/operationGuard.ts"
 import { runTransaction, transactIn } from "./internal/store/transaction/retries/retryLoop.ts"
 import type { Transaction } from "./Transaction.ts"
 
 export { Tenant } from "./internal/store/tenant/service.ts"
+export { type TenantMap, TenantNotFound } from "./internal/store/tenant/tenantMap.ts"
 
 /**
  * Provides the tenant at `path`, and creates it if it does not exist. The path consists of one or more non-empty
@@ -77,8 +80,52 @@ export { Tenant } from "./internal/store/tenant/service.ts"
  * @since 0.1.0
  * @category layers
  */
-export const layer = (path: ReadonlyArray<string>): Layer.Layer<Tenant, BackendError, Backend> =>
-  Layer.effect(CurrentTenant, guardOperation("Tenant.layer", makeTenant(path)))
+export const layer = (path: ReadonlyArray<string>): Layer.Layer<Tenant, BackendError, Backend> => layerOfPath(path)
+
+/**
+ * Runs a layer in every tenant directly below `parent`, such as one for each customer, and returns those tenants by id.
+ * `lookup` returns the layer for an id: the hosts, workers, workflows and other services that require `Tenant`. Requires a
+ * `Backend` and a `Scope`.
+ *
+ * - The whole layer is built afresh for each tenant, with the log annotation `tenant`. Provide the backend and other shared
+ *   services to `makeMap`, and not inside the layer.
+ * - The existing tenants open in the background. Creations and removals in other processes are followed within a
+ *   minute, and a tenant that was removed and created again is reopened. While the store cannot be listed, nothing closes.
+ * - Only `create` creates a tenant. As with `Tenant.layer`, an open tenant is created again if a restore loses its creation.
+ * - A layer that fails, or is not built within a minute, is logged. It is tried again after 20 seconds, and by each request for it.
+ * - When the scope closes, all tenants shut down together.
+ *
+ * Every tenant costs memory and CPU time in every process, even while it is idle. Fails with `BackendError` and the reason
+ * `InvalidArgument` if `parent` is not a valid path, or the backend cannot list its tenants.
+ *
+ * **Example** (A tenant for each customer)
+ *
+ * ```ts import.meta.vitest
+ * import { Effect, Schema } from "effect"
+ * import { Jobs, MemoryBackend, Tenant } from "effect-dgen"
+ *
+ * const Emails = Jobs.make("emails", { data: Schema.String })
+ *
+ * const program = Effect.gen(function*() {
+ *   const customers = yield* Tenant.makeMap(["customers"], () => Emails.layerWorker(() => Effect.void))
+ *   const welcome = Tenant.transact(Emails.add("welcome", "ada@example.org"))
+ *   yield* customers.create("acme")
+ *   yield* Effect.provide(welcome, customers.get("acme"))
+ *   const error = yield* Effect.flip(Effect.provide(welcome, customers.get("globex")))
+ *   return error._tag
+ * })
+ *
+ * await Effect.runPromise(Effect.provide(Effect.scoped(program), MemoryBackend.layer))
+ * // => "TenantNotFound"
+ * ```
+ *
+ * @since 0.1.0
+ * @category constructors
+ */
+export const makeMap: <A, E, R>(
+  parent: ReadonlyArray<string>,
+  lookup: (id: string) => Layer.Layer<A, E, R>
+) => Effect.Effect<TenantMap<A, E>, BackendError, Backend | Scope.Scope | Exclude<R, Tenant>> = makeTenantMap
 
 /**
  * Runs a transaction effect and commits its writes atomically and durably. Requires a `Tenant`.

@@ -32,6 +32,7 @@ import { load, prefetchRows, readEnded } from "../../jobs/storage/indexes.ts"
 import { hasEnded } from "../../jobs/storage/parents.ts"
 import { eraseJob } from "../../jobs/storage/removal.ts"
 import { listTypeNames } from "../../jobs/storage/typeFamilies.ts"
+import { refuseOtherTenant } from "../../store/tenant/otherTenant.ts"
 import { CurrentTenant, type TenantRuntime } from "../../store/tenant/service.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { guardOperation } from "../../store/transaction/operationGuard.ts"
@@ -167,7 +168,7 @@ export const makeQueueStore: Effect.Effect<Store, never, Tenant | Scope.Scope> =
         )),
     idleTimeToLive: CONSUMER_IDLE_MILLIS
   })
-  return PersistedQueueStore.of({
+  const store = PersistedQueueStore.of({
     offer: (options) =>
       Effect.withFiber((fiber) => {
         const frame = fiber.getRef(CurrentFrame)
@@ -208,5 +209,11 @@ export const makeQueueStore: Effect.Effect<Store, never, Tenant | Scope.Scope> =
         yield* removeEndedJobs(tenant, { ...template, type }, "dead", Duration.toMillis(failedTimeToLive))
       }
     }, Effect.mapError((error) => failure("PersistedQueue: cleanup", error)))
+  })
+  const check = refuseOtherTenant("DgenPersistence.layerPersistedQueue", tenant, "provide it together with that layer")
+  return PersistedQueueStore.of({
+    offer: (options) => Effect.andThen(check, store.offer(options)),
+    take: (options) => Effect.andThen(check, store.take(options)),
+    cleanup: (options) => Effect.andThen(check, store.cleanup(options))
   })
 })

@@ -25,6 +25,7 @@ export const makeBackend = (
         directory: Directory.make(session.begin),
         directoryVersion: store.directoryVersion,
         notifier,
+        storeIdentity: store,
         timeline,
         advanceVersion: (version) => Effect.sync(() => store.advance(Number(version)))
       })

@@ -4,6 +4,9 @@
  * messages that bypass the queue: `priorityCall`, `priorityCast` and `info`.
  */
 import * as Effect from "effect/Effect"
+import * as Predicate from "effect/Predicate"
+import * as Record from "effect/Record"
+import * as Stream from "effect/Stream"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import { guardOperation } from "../../store/transaction/operationGuard.ts"
 import { type HandleDispatcher, makeServerKeys } from "../core/client/client.ts"
@@ -87,3 +90,13 @@ export const toPublicHandle = <A extends Erased.WithRawCalls<Erased.HostedClient
   info: (tag: "info", payload?: unknown, options?: unknown) =>
     withoutOptions(definition, options, handle.info(tag, payload))
 })
+
+/** Makes every operation and stream of a handle run `check` first. */
+export const checkedBy = (check: Effect.Effect<void>, handle: Erased.Handle): Erased.Handle => {
+  const checked = (member: unknown): unknown => {
+    if (Effect.isEffect(member)) return Effect.andThen(check, member as Effect.Effect<unknown>)
+    if (Stream.isStream(member)) return Stream.unwrap(Effect.as(check, member as Stream.Stream<unknown>))
+    return Predicate.isFunction(member) ? (...args: ReadonlyArray<unknown>) => checked(member(...args)) : member
+  }
+  return Record.map(handle as unknown as Record<string, unknown>, checked) as unknown as Erased.Handle
+}

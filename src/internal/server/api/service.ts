@@ -22,7 +22,8 @@ import { resemblesOptions, throwIfUnknownOption } from "../../base/options/unkno
 import { CurrentWork } from "../../base/scheduling/workClass.ts"
 import { suspendUserEffect } from "../../base/telemetry/defects.ts"
 import { captureContext, withCapturedContext } from "../../base/telemetry/userContext.ts"
-import { CurrentTenant } from "../../store/tenant/service.ts"
+import { describeOtherTenant, refuseOtherTenant } from "../../store/tenant/otherTenant.ts"
+import { CurrentTenant, type TenantRuntime } from "../../store/tenant/service.ts"
 import { replyTo } from "../core/client/deferredReply.ts"
 import { castAllTx } from "../core/client/enqueue.ts"
 import { CurrentExecution } from "../core/client/reentrancy.ts"
@@ -54,7 +55,7 @@ import { checkTuidSchema } from "../storage/tuid.ts"
 import { rejectOtherOptions, resolveTuidUnchecked } from "./arguments.ts"
 import { makeClient } from "./client.ts"
 import { makeContinuation } from "./continuation.ts"
-import { makeHostedClient, toPublicHandle } from "./handle.ts"
+import { checkedBy, makeHostedClient, toPublicHandle } from "./handle.ts"
 import { purge } from "./purge.ts"
 import { makeQueryMethods } from "./queries.ts"
 import * as Runtime from "./start.ts"
@@ -78,19 +79,34 @@ type StartOptions = Options & { readonly tuid: unknown }
  */
 const GUEST_OPTIONS: HostOptions = { maxResident: 1_000 }
 
-/** Creates the service keys of a definition's side-effect handlers, and an effect that looks the handlers up. */
+/** Handlers, with the tenant that was among the services of their layer. */
+interface Bound<Handlers> {
+  readonly handlers: Handlers
+  readonly tenant: TenantRuntime | undefined
+}
+
+/** Creates the service keys of a definition's side-effect handlers, and effects that look the handlers up. */
 const makeHandlerServices = memoize((definition: Model.Definition) => {
-  const { actions, lockingTags, name } = definition
+  const { lockingTags, name } = definition
   const key = (suffix: string) => `effect-dgen/server/${name}/${suffix}`
-  const Actions = Context.Service<ActionsOf<string>, Model.SideEffectHandlers["actions"]>(key("actions"))
-  const Locked = Context.Service<LockedOf<string>, Model.SideEffectHandlers["locked"]>(key("locked"))
-  const DeadLetters = Context.Service<DeadLettersOf<string>, Model.DeadLetterHandler>(key("deadLetters"))
-  const effects: Effect.Effect<Model.SideEffectHandlers, never, ActionsOf<string> | LockedOf<string>> = Effect.all({
-    actions: actions.size > 0 ? Effect.service(Actions) : Effect.succeed(new Map()),
-    locked: lockingTags.length > 0 ? Effect.service(Locked) : Effect.succeed(new Map()),
-    deadLetter: Effect.map(Effect.serviceOption(DeadLetters), Option.getOrUndefined)
+  const Actions = Context.Service<ActionsOf<string>, Bound<Model.SideEffectHandlers["actions"]>>(key("actions"))
+  const Locked = Context.Service<LockedOf<string>, Bound<Model.SideEffectHandlers["locked"]>>(key("locked"))
+  const DeadLetters = Context.Service<DeadLettersOf<string>, Bound<Model.DeadLetterHandler>>(key("deadLetters"))
+  const accept = (layer: string) => <Handlers>({ handlers, tenant }: Bound<Handlers>) =>
+    Effect.flatMap(CurrentTenant, (current) => {
+      const problem = describeOtherTenant(tenant, current, "provide it inside the handler")
+      return problem === undefined ? Effect.succeed(handlers) : invalidOption(name, layer, problem)
+    })
+  const actions = Effect.flatMap(Actions, accept("layerActions"))
+  const effects = Effect.all({
+    actions: definition.actions.size > 0 ? actions : Effect.succeed(new Map()),
+    locked: lockingTags.length > 0 ? Effect.flatMap(Locked, accept("layerLocked")) : Effect.succeed(new Map()),
+    deadLetter: Effect.flatMap(
+      Effect.serviceOption(DeadLetters),
+      (bound) => Option.isSome(bound) ? accept("layerDeadLetter")(bound.value) : Effect.undefined
+    )
   })
-  return { Actions, Locked, DeadLetters, effects }
+  return { Actions, Locked, DeadLetters, actions, effects }
 })
 
 /**
@@ -102,6 +118,19 @@ const captureServices = Effect.map(
   Effect.context<never>(),
   (context) => captureContext(Context.omit(CurrentExecution, CurrentWork)(context)) as Context.Context<unknown>
 )
+
+/** Returns a layer that provides what `bind` makes of the services that are available when the layer is built. */
+const boundLayer = <Identifier, Handlers>(
+  service: Context.Service<Identifier, Bound<Handlers>>,
+  bind: (context: Context.Context<unknown>) => Handlers
+) =>
+  Layer.effect(
+    service,
+    Effect.map(
+      captureServices,
+      (context) => ({ handlers: bind(context), tenant: Context.getOrUndefined(context, CurrentTenant) })
+    )
+  )
 
 /** Returns a layer that provides `handlers`, bound to the services that are available when the layer is built. */
 const handlersLayer = <Identifier>(
@@ -117,7 +146,7 @@ const handlersLayer = <Identifier>(
     return Effect.isEffect(result) ? withCapturedContext(result, context) : result
   }
   const bindAll = (context: Context.Context<unknown>) => new Map(tags.map((tag) => [tag, bind(tag, context)]))
-  return Layer.effect(service, Effect.map(captureServices, bindAll))
+  return boundLayer(service, bindAll)
 }
 
 /** Runs a public transaction effect on the server at `address`. */
@@ -201,7 +230,7 @@ const makeHandlerMethods = (
   definition: Model.Definition
 ): Pick<Erased.Members, "action" | "layerActions" | "layerLocked" | "layerDeadLetter" | "layerDurable"> => {
   const { lockingTags, name } = definition
-  const { Actions, DeadLetters, Locked } = makeHandlerServices(definition)
+  const { actions, Actions, DeadLetters, Locked } = makeHandlerServices(definition)
   return {
     action: (tag, payload) => ({ server: name, tag, payload }),
     layerActions: (handlers) =>
@@ -211,7 +240,7 @@ const makeHandlerMethods = (
       if (!Predicate.isFunction(handler)) throw new TypeError(`${name}: the dead-letter handler must be a function`)
       const bind = (context: Context.Context<unknown>): Model.DeadLetterHandler => (deadLetter) =>
         withCapturedContext(suspendUserEffect(() => handler(deadLetter)), context)
-      return Layer.effect(DeadLetters, Effect.map(captureServices, bind))
+      return boundLayer(DeadLetters, bind)
     },
     layerDurable: (options) =>
       Layer.effectDiscard(Effect.gen(function*() {
@@ -219,11 +248,14 @@ const makeHandlerMethods = (
           return yield* invalidOption(name, "actions", "must include a DgenServer.durable action to use layerDurable")
         }
         const validated = yield* parseExactOptions(name, DURABLE_RULES, options, OPTION_PLACES)
+        const handlers = yield* actions
         yield* registerDefinition(definition, yield* CurrentTenant)
-        yield* startOutboxWorker(definition, yield* Actions, validated)
+        yield* startOutboxWorker(definition, handlers, validated)
       }))
   }
 }
+
+const SECOND_TENANT_ADVICE = "provide it together with that layer"
 
 const makeStartMethods = (definition: Model.Definition, key: ServiceKey): Pick<Erased.Members, "start" | "layer"> => {
   const { hosted, name } = definition
@@ -236,7 +268,12 @@ const makeStartMethods = (definition: Model.Definition, key: ServiceKey): Pick<E
     start,
     layer: (behaviour, options = {}) => {
       const started = start(behaviour, Predicate.isObject(options) ? { ...options, tuid: [name] } : options as never)
-      return Layer.effect(key, Effect.andThen(checkOptionNames(name, "layer", options), started))
+      const guarded = Effect.zipWith(
+        started,
+        CurrentTenant,
+        (handle, tenant) => checkedBy(refuseOtherTenant(`${name}.layer`, tenant, SECOND_TENANT_ADVICE), handle)
+      )
+      return Layer.effect(key, Effect.andThen(checkOptionNames(name, "layer", options), guarded))
     }
   }
 }
@@ -265,7 +302,9 @@ const makeHostMethods = (
         yield* startGuest(behaviour, validated)
       })),
     hosted: Effect.fnUntraced(function*(address) {
-      const client = yield* makeHostedClient(yield* HostService, resolveTuidUnchecked(definition, address))
+      const host = yield* HostService
+      yield* refuseOtherTenant(`${name}.layerHost`, host.tenant, SECOND_TENANT_ADVICE)
+      const client = yield* makeHostedClient(host, resolveTuidUnchecked(definition, address))
       return toPublicHandle(definition, client)
     })
   }

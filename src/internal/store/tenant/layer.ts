@@ -2,8 +2,10 @@
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
+import * as Layer from "effect/Layer"
 import * as Scope from "effect/Scope"
 import { Backend } from "../../../Backend.ts"
+import type { BackendError } from "../../../BackendError.ts"
 import { retryIdempotent } from "../../backend/shared/retries.ts"
 import { findEffectProblem } from "../../base/platform/effectCheck.ts"
 import { KeyedTasks } from "../../base/runtime/coalescer.ts"
@@ -22,6 +24,7 @@ import { CurrentProcessHeartbeat, ProcessHeartbeat } from "../processes/processH
 import { CommitMarkers } from "../processes/processTables.ts"
 import { Readiness } from "../processes/readiness.ts"
 import { makeIdSource } from "../table/limits.ts"
+import { guardOperation } from "../transaction/operationGuard.ts"
 import { Recovery } from "../transaction/recovery.ts"
 import { CommitMarkerPool } from "../transaction/retries/commitMarkers.ts"
 import { awaitStoreDuringShutdown } from "../transaction/storeWaits.ts"
@@ -32,7 +35,7 @@ import { copyKey, userPrefix } from "./layout.ts"
 import { CurrentTenantStarter, makeTenantStarter } from "./lifetime.ts"
 import { CurrentLogTrimmer, LogTrimmer } from "./logTrimmer.ts"
 import { checkPath, failInvalid } from "./path.ts"
-import { CurrentTenant, type TenantRuntime } from "./service.ts"
+import { CurrentTenant, ProvidedTenant, type Tenant, type TenantRuntime } from "./service.ts"
 import { WorkGate } from "./workGate.ts"
 
 /** A process can build several layers on one store, and each layer has its own pending replies and commit markers. */
@@ -50,14 +53,31 @@ const isUnfinishedCopy = ({ begin, name }: Backend["Service"], prefix: Uint8Arra
     (driver) => Effect.sync(() => driver.close())
   ))
 
-export const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>) {
+/** A tenant that existed in an epoch of the store. */
+export interface FoundTenant {
+  readonly path: ReadonlyArray<string>
+  readonly prefix: Uint8Array
+  readonly epoch: number
+}
+
+export const findTenant = Effect.fnUntraced(function*(
+  { directory, timeline }: Backend["Service"],
+  path: ReadonlyArray<string>
+): Effect.fn.Return<FoundTenant | undefined, BackendError> {
+  const { epoch } = timeline
+  const prefix = yield* directory.find(path)
+  return prefix && { path, prefix, epoch }
+})
+
+/** Opens `found`, or else the tenant at `path`, which it creates if necessary. */
+const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string>, found?: FoundTenant) {
   yield* forbidInDryRun("Tenant.layer")
   yield* checkPath("Tenant.layer", path)
   const problem = findEffectProblem()
   if (problem !== undefined) return yield* failInvalid(`Tenant.layer: ${problem}`)
   const backend = yield* Backend
-  const { epoch } = backend.timeline
-  const prefix = yield* backend.directory.open(path)
+  const { epoch } = found ?? backend.timeline
+  const prefix = found?.prefix ?? (yield* backend.directory.open(path))
   if (yield* isUnfinishedCopy(backend, prefix)) {
     return yield* failInvalid(
       `Tenant.layer: ${JSON.stringify(path)} is an unfinished copy. Run effect-dgen copy again to finish it`
@@ -79,6 +99,7 @@ export const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string
     path: [...path],
     target: { ...keyspace, commitMarkers },
     epoch,
+    expectsRemoval: found !== undefined,
     stop: Effect.suspend(() => Scope.close(scope, Exit.void))
   })
   const base = { ...keyspace, commitMarkers, readiness, recovery }
@@ -121,3 +142,14 @@ export const makeTenant = Effect.fnUntraced(function*(path: ReadonlyArray<string
   yield* Scope.provide(reportTenantDelay(tenant), scope)
   return tenant
 })
+
+const toLayer = (make: ReturnType<typeof makeTenant>): Layer.Layer<Tenant, BackendError, Backend> =>
+  Layer.effectContext(Effect.map(
+    guardOperation("Tenant.layer", make),
+    (tenant) => Context.add(Context.make(CurrentTenant, tenant), ProvidedTenant, tenant)
+  ))
+
+export const layerOfPath = (path: ReadonlyArray<string>) => toLayer(makeTenant(path))
+
+/** Never creates the tenant. If that has been removed since it was found, the layer's transactions fail with `Closed`. */
+export const layerOfFound = (found: FoundTenant) => toLayer(makeTenant(found.path, found))

@@ -25,3 +25,9 @@ export const checkPath = (operation: string, path: ReadonlyArray<string>): Effec
   const problem = `a path of ${bytes} bytes exceeds the limit of ${MAX_PATH_BYTES} bytes. Use shorter names`
   return bytes <= MAX_PATH_BYTES ? Effect.void : failInvalid(`${operation}: ${problem}`)
 }
+
+/** Formats a tenant path in the syntax of the CLI's `--tenant`. */
+export const formatTenantPath = (path: ReadonlyArray<string>): string =>
+  path.some((name) => name.includes("/") || name.startsWith("[") || !/^[\x20-\x7e]*$/.test(name))
+    ? JSON.stringify(path)
+    : path.join("/")

@@ -60,3 +60,9 @@ export interface TenantRuntime extends TransactionTarget {
 
 /** The key of the `Tenant` service for use inside the library. */
 export const CurrentTenant: Context.Service<Tenant, TenantRuntime> = Context.Service(Tenant.key)
+
+/**
+ * A second key under which a tenant layer provides itself. Effect runs an HTTP handler with the services of the handler's
+ * layer, whose `Tenant` hides that of the request. Such a layer is therefore built without this key.
+ */
+export const ProvidedTenant = Context.Service<never, TenantRuntime>("effect-dgen/ProvidedTenant")

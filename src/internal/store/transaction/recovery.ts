@@ -57,6 +57,8 @@ export interface RecoveryOptions {
   readonly target: TransactionTarget
   /** The epoch in which the tenant's directory was opened. */
   readonly epoch: number
+  /** Whether the layer's owner deals with a removal of the tenant, which is then not logged as an error. */
+  readonly expectsRemoval: boolean
   /** Stops the layer's background work. */
   readonly stop: Effect.Effect<void>
 }
@@ -184,8 +186,10 @@ export class Recovery implements RecoveryGate {
         finalErrors.add(error)
         this.#stopWith(error)
         const cause = error.reason.message
-        yield* logError(cause)
-        yield* reportFinalFailure({ name: "FailedRecovery", text: "a tenant layer has stopped", ids: {}, cause })
+        if (!this.#options.expectsRemoval || isFormatMismatch(error)) {
+          yield* logError(cause)
+          yield* reportFinalFailure({ name: "FailedRecovery", text: "a tenant layer has stopped", ids: {}, cause })
+        }
         return yield* Effect.uninterruptible(this.#options.stop)
       }
       const steps = Array.from(this.#steps)
@@ -197,13 +201,13 @@ export class Recovery implements RecoveryGate {
 
   /** Returns the error with which the layer must stop, if any. */
   #checkDirectory(): Effect.Effect<BackendError | undefined, BackendError> {
-    const { path, target: { backend, prefix } } = this.#options
+    const { expectsRemoval, path, target: { backend, prefix } } = this.#options
     const tenant = `the tenant ${JSON.stringify(path)}`
     return Effect.catchIf(
       Effect.map(backend.directory.open(path, prefix), (found) =>
         equalsBytes(found, prefix) ? undefined : closedError(
           `the store has changed, and ${tenant} was removed from it or replaced. Its tenant layer has stopped. ` +
-            "Restart the process, or build the layer again"
+            (expectsRemoval ? "Look the tenant up again" : "Restart the process, or build the layer again")
         )),
       isFormatMismatch,
       ({ reason }) => Effect.succeed(backendError(reason._tag, `the layer of ${tenant} has stopped. ${reason.message}`))

@@ -53,6 +53,7 @@ import { Callers } from "../worker/failureLog.ts"
 import { RunCache } from "../worker/runCache.ts"
 import { type Settings, startWorkflowWorker } from "../worker/worker.ts"
 import { checkDeferredName, checkExecutionId, checkInterruptedId } from "./deferredTokens.ts"
+import { onlyInOwnTenant } from "./ownTenant.ts"
 import { addressOf, type Engine, operate, ownFrame, query } from "./recordedOperations.ts"
 import { awaitStatus, CurrentCall, execute, isSettled, readStatus, toOutcome } from "./startAndAwait.ts"
 
@@ -217,7 +218,7 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
     scheduleClock: ({ _tag: workflow }, { clock, executionId: id }) => scheduleClock(engine, { workflow, id }, clock)
   }
   const base = WorkflowEngine.makeUnsafe(encoded as WorkflowEngine.Encoded)
-  const service: WorkflowEngine.WorkflowEngine["Service"] = {
+  const unchecked: WorkflowEngine.WorkflowEngine["Service"] = {
     ...base,
     register: (workflow, run) =>
       checkIdempotencyKey(workflow).pipe(
@@ -264,5 +265,6 @@ export const makeEngine = Effect.fnUntraced(function*(tenant: TenantRuntime, set
       })
     }
   }
+  const service = onlyInOwnTenant(engine, unchecked)
   return service
 })

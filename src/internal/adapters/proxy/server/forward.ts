@@ -15,7 +15,8 @@ import type { Tenant } from "../../../../Tenant.ts"
 import { noticeClosedConnections } from "../../../base/scheduling/connections.ts"
 import { makeServerKeys } from "../../../server/core/client/client.ts"
 import { type Definition, DefinitionKey } from "../../../server/definition/model.ts"
-import { CurrentTenant } from "../../../store/tenant/service.ts"
+import { refuseOtherTenant } from "../../../store/tenant/otherTenant.ts"
+import { CurrentTenant, ProvidedTenant } from "../../../store/tenant/service.ts"
 import { asEffect, type Exposure, type Limits } from "../definition/options.ts"
 import { sanitizeCause } from "./sanitizeErrors.ts"
 
@@ -54,14 +55,27 @@ const KEY_HEADER = "idempotency-key"
 const findTuid = ({ toTuid }: Exposure, { address }: IncomingRequest) =>
   Effect.suspend(() => asEffect("toTuid", toTuid(address))) as Effect.Effect<unknown>
 
+/** Dies if a request has another tenant than the serving layer, whose data it would otherwise get. */
+const checkTenant = ({ service, tenant }: Serving): Effect.Effect<void> =>
+  refuseOtherTenant(
+    `the DgenProxyServer layer of ${service[DefinitionKey].name}`,
+    Context.get(tenant, CurrentTenant),
+    "provide each tenant only to the layers that use it, and not to the HTTP or RPC server",
+    [CurrentTenant, ProvidedTenant]
+  )
+
 /** Returns the client of the server that a request addresses, in the tenant of the serving layer. */
-export const openClient = ({ service, tenant }: Serving, exposure: Exposure, request: IncomingRequest) =>
-  Effect.flatMap(findTuid(exposure, request), (tuid) => Effect.provideContext(service.client({ tuid }), tenant))
+export const openClient = (serving: Serving, exposure: Exposure, request: IncomingRequest) =>
+  checkTenant(serving).pipe(
+    Effect.andThen(findTuid(exposure, request)),
+    Effect.flatMap((tuid) => Effect.provideContext(serving.service.client({ tuid }), serving.tenant))
+  )
 
 /** Like `openClient`, for a subscription, which reads the store itself. */
 export const openTarget = Effect.fnUntraced(function*(serving: Serving, exposure: Exposure, request: IncomingRequest) {
   const definition = serving.service[DefinitionKey]
   const tenant = Context.get(serving.tenant, CurrentTenant)
+  yield* checkTenant(serving)
   const tuid = yield* findTuid(exposure, request)
   const keys = yield* makeServerKeys(definition, tenant, tuid)
   return { definition, tenant, keys }

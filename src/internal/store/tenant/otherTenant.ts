@@ -1,0 +1,48 @@
+/**
+ * Refuses to use a service under another tenant than the one with which it was built.
+ *
+ * Effect builds a layer value only once. Suppose that an application provides the same layer of actions to the hosts of
+ * two tenants. The actions keep the first tenant, so the second customer's action would read the first customer's data.
+ */
+import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
+import type { Backend } from "../../../Backend.ts"
+import { CurrentTenant, type TenantRuntime } from "./service.ts"
+
+const storeOf = ({ notifier, storeIdentity }: Backend["Service"]): object => storeIdentity ?? notifier
+
+const hasSamePath = (a: TenantRuntime, b: TenantRuntime): boolean =>
+  a.path.length === b.path.length && a.path.every((name, index) => name === b.path[index])
+
+/**
+ * Describes the mistake if a service that was built with `own` is used under `current`, and they are different tenants.
+ * The text continues a sentence that begins with the name of the service.
+ */
+export const describeOtherTenant = (
+  own: TenantRuntime | undefined,
+  current: TenantRuntime | undefined,
+  secondTenantAdvice: string
+): string | undefined => {
+  if (own === current || own === undefined || current === undefined) return undefined
+  const isSameStore = storeOf(own.backend) === storeOf(current.backend)
+  if (isSameStore && hasSamePath(own, current)) return undefined
+  return `was built with the tenant ${JSON.stringify(own.path)}, but is used under the tenant ` +
+    `${JSON.stringify(current.path)}${isSameStore ? "" : " of another store"}. Effect builds a layer only once, so ` +
+    "build each tenant's whole layer with Tenant.makeMap or inside Layer.fresh. " +
+    `To use a second tenant on purpose, ${secondTenantAdvice}`
+}
+
+/** Returns a check that dies if the fiber has another tenant than `own` under one of the `keys`. It passes without a tenant. */
+export const refuseOtherTenant = (
+  subject: string,
+  own: TenantRuntime,
+  secondTenantAdvice: string,
+  keys: ReadonlyArray<Context.Key<any, TenantRuntime>> = [CurrentTenant]
+): Effect.Effect<void> =>
+  Effect.withFiber(({ context }) => {
+    for (const key of keys) {
+      const problem = describeOtherTenant(own, Context.getOrUndefined(context, key), secondTenantAdvice)
+      if (problem !== undefined) return Effect.die(new Error(`${subject} ${problem}`))
+    }
+    return Effect.void
+  })
