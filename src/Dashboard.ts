@@ -196,7 +196,7 @@ export interface MiddlewareOptions<Request> extends Omit<Options<never, never>, 
  * @category constructors
  */
 export const middleware = <Request extends IncomingMessage = IncomingMessage>(
-  runtime: Runtime,
+  runtime: Pick<Runtime, "run">,
   options: MiddlewareOptions<Request>
 ): (request: Request, response: ServerResponse, next?: () => void) => void => {
   if (typeof runtime?.run !== "function" || typeof options?.authorize !== "function") {

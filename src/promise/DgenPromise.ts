@@ -20,6 +20,7 @@ import { type Bridge, makeBridge } from "../internal/adapters/promise/bridge.ts"
 import * as Clients from "../internal/adapters/promise/clients.ts"
 import { makeSharedBridge } from "../internal/adapters/promise/sharedBridge.ts"
 import { statusOf } from "../internal/adapters/promise/statuses.ts"
+import { bridgeToTenant } from "../internal/adapters/promise/tenants.ts"
 import type {
   Abortable,
   AnyDefinition,
@@ -28,6 +29,7 @@ import type {
   WorkflowClient
 } from "../internal/adapters/promise/types.ts"
 import { runClean } from "../internal/base/platform/asyncContext.ts"
+import { isTenantMap } from "../internal/store/tenant/tenantMap.ts"
 import type { JobType } from "../Jobs.ts"
 import type { Protocol } from "../Protocol.ts"
 import * as Tenant from "../Tenant.ts"
@@ -61,7 +63,7 @@ export interface Runtime<in R = Tenant.Tenant> extends AsyncDisposable {
    * @stability unstable
    */
   readonly workflow: <N extends string, P extends Workflow.AnyStructSchema, S extends Schema.Top, E extends Schema.Top>(
-    this: Runtime<WorkflowEngine>,
+    this: Pick<Runtime<WorkflowEngine>, "run">,
     workflow: Workflow.Workflow<N, P, S, E>
   ) => WorkflowClient<P["~type.make.in"], S["Type"], E["Type"]>
   /** Runs a transaction effect, such as `Orders.find(...)`, with `Tenant.transact`. */
@@ -72,6 +74,8 @@ export interface Runtime<in R = Tenant.Tenant> extends AsyncDisposable {
   readonly run: <A, E>(effect: Effect.Effect<A, E, R>, options?: Abortable) => Promise<A>
   /** Iterates over any stream that needs only the layer's services, such as `Orders.listAll()`. */
   readonly iterate: <A, E>(stream: Stream.Stream<A, E, R>, options?: Abortable) => AsyncIterable<A>
+  /** Returns the tenants of a service whose value is the result of `Tenant.makeMap`. The layer must provide that service. */
+  readonly tenants: <I extends R, A, E>(service: Context.Key<I, Tenant.TenantMap<A, E>>) => Tenants<R | A>
   /**
    * Stops the workers that `work` has started, whose handlers can use the runtime during their `shutdownGrace`. Then ends
    * pending operations and open iterators with `Interrupted`, and closes the layer.
@@ -80,10 +84,30 @@ export interface Runtime<in R = Tenant.Tenant> extends AsyncDisposable {
 }
 
 /**
+ * The tenants of a `Tenant.makeMap`, by id. Each has the services `R`.
+ *
+ * @since 0.1.0
+ * @category models
+ */
+export interface Tenants<in R = never> {
+  /**
+   * Returns the runtime of one tenant, which is cheap and holds no resources. Its operations reject with `TenantNotFound`
+   * unless the tenant exists. A worker that its `work` starts serves only that tenant, and ends with its removal, so put
+   * the workers of all tenants into their layer.
+   */
+  readonly get: (id: string) => Omit<Runtime<R | Tenant.Tenant>, "dispose" | typeof Symbol.asyncDispose>
+  /** Creates a tenant unless it exists. */
+  readonly create: (id: string, options?: Abortable) => Promise<void>
+  /** Deletes a tenant with all its data, and returns whether it existed. */
+  readonly remove: (id: string, options?: Abortable) => Promise<boolean>
+}
+
+/**
  * Builds a layer that provides a tenant, and returns its runtime. The layer's hosts and workers run until `dispose`. Make
  * one runtime per process. An application that already has a `ManagedRuntime` passes that instead.
  *
- * Rejects with the layer's error, and with a `TypeError` if the layer provides no tenant.
+ * Instead of a tenant, the layer can provide the result of `Tenant.makeMap` as a service. Clients then come from `tenants`.
+ * Rejects with the layer's error, and with a `TypeError` if the layer provides neither.
  *
  * **Example** (Calling a server)
  *
@@ -115,7 +139,10 @@ export interface Runtime<in R = Tenant.Tenant> extends AsyncDisposable {
 export const make = async <R, E>(
   source:
     & (Layer.Layer<R, E> | ManagedRuntime.ManagedRuntime<R, E>)
-    & ([Tenant.Tenant] extends [R] ? unknown : "add Tenant.layer to the layer, with Layer.provideMerge")
+    & ([Tenant.Tenant] extends [R] ? unknown
+      : [Extract<R, { readonly Service: Tenant.TenantMap<never, unknown> }>] extends [never]
+        ? "add Tenant.layer to the layer, with Layer.provideMerge"
+      : unknown)
 ): Promise<Runtime<R>> => toRuntime(...await open(source))
 
 const open = async (source: unknown): Promise<[Bridge, Context.Context<any>]> => {
@@ -125,7 +152,9 @@ const open = async (source: unknown): Promise<[Bridge, Context.Context<any>]> =>
     ? ManagedRuntime.make(source as Layer.Layer<any, unknown>)
     : source as ManagedRuntime.ManagedRuntime<any, unknown>
   const context = await runClean(runtime.context)
-  if (Context.getOrUndefined(context, Tenant.Tenant) === undefined) {
+  if (
+    Context.getOrUndefined(context, Tenant.Tenant) === undefined && ![...context.mapUnsafe.values()].some(isTenantMap)
+  ) {
     if (isLayer) await runtime.dispose()
     throw new TypeError("DgenPromise.make: the layer provides no tenant. Add Tenant.layer with Layer.provideMerge")
   }
@@ -170,7 +199,10 @@ export const shared = <R, E>(
   name: string,
   layer:
     & Layer.Layer<R, E>
-    & ([Tenant.Tenant] extends [R] ? unknown : "add Tenant.layer to the layer, with Layer.provideMerge")
+    & ([Tenant.Tenant] extends [R] ? unknown
+      : [Extract<R, { readonly Service: Tenant.TenantMap<never, unknown> }>] extends [never]
+        ? "add Tenant.layer to the layer, with Layer.provideMerge"
+      : unknown)
 ): Runtime<R> => {
   Clients.check(typeof name === "string", "shared", "a name", name)
   Clients.check(Layer.isLayer(layer), "shared", "a Layer", layer)
@@ -181,9 +213,24 @@ export const shared = <R, E>(
 }
 
 const toRuntime = <R>(bridge: Bridge, context?: Context.Context<any>): Runtime<R> => ({
+  ...toOperations(bridge, context),
+  dispose: bridge.dispose,
+  [Symbol.asyncDispose]: bridge.dispose
+})
+
+const toTenants = (bridge: Bridge, service: Context.Key<any, Tenant.TenantMap<any, unknown>>): Tenants<any> => {
+  Clients.check(Context.isKey(service), "tenants", "a service whose value is the result of Tenant.makeMap", service)
+  return {
+    get: (id) => toOperations(bridgeToTenant(bridge, service, id)),
+    create: (id, options) => bridge.run(Effect.flatMap(service, (tenants) => tenants.create(id)), options),
+    remove: (id, options) => bridge.run(Effect.flatMap(service, (tenants) => tenants.remove(id)), options)
+  }
+}
+
+const toOperations = (bridge: Bridge, context?: Context.Context<any>): ReturnType<Tenants<any>["get"]> => ({
   run: bridge.run,
   iterate: bridge.iterate,
-  dispose: bridge.dispose,
+  tenants: (service) => toTenants(bridge, service),
   client: (definition, ...[address]) => Clients.makeServerClient(bridge, definition, address) as never,
   jobs: (type) => Clients.makeJobsClient(bridge, type),
   workflow: (workflow) => Clients.makeWorkflowClient(bridge, context, workflow),
@@ -192,8 +239,7 @@ const toRuntime = <R>(bridge: Bridge, context?: Context.Context<any>): Runtime<R
     const { signal: _, ...runOptions } = options ?? {}
     const nextDue = await bridge.run(Tenant.runUntilIdle(runOptions), options)
     return Option.isSome(nextDue) ? DateTime.toDateUtc(nextDue.value) : undefined
-  },
-  [Symbol.asyncDispose]: bridge.dispose
+  }
 })
 
 /**

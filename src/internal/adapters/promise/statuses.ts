@@ -10,6 +10,7 @@ import { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
 import { sharedWeakMap } from "../../base/platform/acrossCopies.ts"
 import { InvalidData, JobExists, JobNotFound, JobTooLarge } from "../../jobs/definition/errors.ts"
 import { type Protocol, ProtocolTypeId } from "../../server/definition/protocol.ts"
+import { TenantNotFound } from "../../store/tenant/tenantMap.ts"
 import { declaredErrors, findStatus } from "../proxy/definition/errors.ts"
 import { libraryStatus } from "../proxy/server/sanitizeErrors.ts"
 import { Interrupted } from "./bridge.ts"
@@ -18,6 +19,7 @@ import { Interrupted } from "./bridge.ts"
 const OTHER_STATUSES: ReadonlyArray<readonly [new(...args: any) => unknown, number]> = [
   [InvalidData, 400],
   [JobNotFound, 404],
+  [TenantNotFound, 404],
   [JobExists, 409],
   [JobTooLarge, 413],
   // An interrupted execution is gone, like a killed server. `libraryStatus` has 503 for a disposed runtime.

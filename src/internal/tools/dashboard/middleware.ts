@@ -39,7 +39,7 @@ const withAddress = (request: HttpServerRequest): HttpServerRequest => {
 
 /** A request outside `base`, which has no trailing slash, goes to the next middleware. */
 export const makeMiddleware = (
-  runtime: Runtime,
+  runtime: Pick<Runtime, "run">,
   base: string,
   routes: Layer.Layer<never, never, HttpRouter.HttpRouter | Tenant>
 ) => {
