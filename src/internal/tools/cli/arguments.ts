@@ -44,6 +44,8 @@ export const yes = flag("yes", "Do not ask for confirmation")
 
 export const all = flag("all", "Read the whole list, however long it is")
 
+export const under = optionalString("under", "PATH", "Run in every tenant below this path, instead of in one --tenant")
+
 /** Flags of every command that operates on a tenant. */
 export const tenantFlags = {
   store,

@@ -35,6 +35,12 @@ export class StoreUnreadable
   })
 {}
 
+/** A command with `--under` has failed in some tenants. `exitCode` is that of their errors if they agree, and otherwise 1. */
+export class TenantsFailed extends Schema.TaggedError<TenantsFailed>("effect-dgen/cli/TenantsFailed")("TenantsFailed", {
+  message: Schema.String,
+  exitCode: Schema.Int
+}) {}
+
 /** Disk space could not be reclaimed. */
 export class VacuumFailed extends Schema.TaggedError<VacuumFailed>("effect-dgen/cli/VacuumFailed")("VacuumFailed", {
   message: Schema.String
@@ -60,6 +66,7 @@ const EXIT_CODES = new Map([
 
 /** Returns the exit code for an error. */
 export const exitCodeFor = (error: unknown): number => {
+  if (error instanceof TenantsFailed) return error.exitCode
   const tag = Predicate.hasProperty(error, "_tag") ? String(error._tag) : ""
   if (tag.endsWith("NotFound")) return NOT_FOUND_EXIT_CODE
   return EXIT_CODES.get(tag) ?? 1

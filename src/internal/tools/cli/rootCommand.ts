@@ -58,6 +58,7 @@ other commands   dashboard, copy, vacuum, sql, init
   PATH           the tenant path: names separated by /, or a JSON array of names
 
 EFFECT_DGEN_STORE and EFFECT_DGEN_TENANT are the defaults for --store and --tenant.
+tenants problems, pause and resume, and deploy check, accept --under PATH to cover every tenant below a path.
 effect-dgen --completions SHELL prints a shell completion script.
 
 Exit codes: 0 success, 1 failure, 2 invalid arguments, 3 not found, 4 deletion not confirmed, 5 check found problems.

@@ -18,6 +18,7 @@ import { parseConnectionUrl, URL_ADVICE } from "../../backend/postgres/connectio
 import { MayReplaceRoutines } from "../../backend/postgres/openChecks.ts"
 import { tryOr } from "../../base/diagnostics/formatValue.ts"
 import { isPathName } from "../../store/tenant/layout.ts"
+import { formatTenantPath } from "../../store/tenant/path.ts"
 import { NameNotFound } from "../admin/operation/errors.ts"
 import { requireTenant } from "../admin/tenants/list.ts"
 import { failUsage, type UsageError } from "./errors.ts"
@@ -127,12 +128,6 @@ export const parseTenantPath = (option: string, text: string): Effect.Effect<Rea
     ? Effect.succeed(names)
     : failUsage(`--${option} must be one or more names, such as my-app/counters`)
 }
-
-/** Formats a tenant path in the syntax of `--tenant`. */
-export const formatTenantPath = (path: ReadonlyArray<string>): string =>
-  path.some((name) => name.includes("/") || name.startsWith("[") || !/^[\x20-\x7e]*$/.test(name))
-    ? JSON.stringify(path)
-    : path.join("/")
 
 /** The values of `--store` and `--tenant`. */
 export interface TenantSelection {

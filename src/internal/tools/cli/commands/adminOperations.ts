@@ -12,14 +12,17 @@ import * as Option from "effect/Option"
 import * as Record from "effect/Record"
 import * as Tenant from "../../../../Tenant.ts"
 import type { Transaction } from "../../../../Transaction.ts"
+import { isPausedIn } from "../../../store/tenant/workGate.ts"
 import { localOperator, runMutation } from "../../admin/audit/auditedMutation.ts"
 import { formatJson } from "../../admin/display/tupleSyntax.ts"
 import * as Input from "../../admin/operation/input.ts"
 import * as Operation from "../../admin/operation/operation.ts"
 import { collect, runTransaction, type ScanPage } from "../../admin/operation/scan.ts"
+import { plural } from "../../admin/problems/problem.ts"
+import { tenantOperations } from "../../admin/tenants/operations.ts"
 import * as Arguments from "../arguments.ts"
+import { inSelectedTenants, type Narrowing } from "../eachTenant.ts"
 import { failUsage } from "../errors.ts"
-import { inTenant } from "../stores.ts"
 import {
   confirm,
   CurrentOutput,
@@ -152,6 +155,25 @@ const print = (operation: Operation.Any, input: unknown, flags: Flags): Printed 
   return detailView(operation, (result) => write(`${formatJson(result, 2)}\n`)).print(input, flags)
 }
 
+/** A tenant may be paused on purpose, so the operator sees which ones would be resumed. */
+const onlyPausedTenants = ({ json, yes }: Flags): Narrowing<Operation.Failure> => ({
+  select: Effect.tap(runTransaction(isPausedIn), (isPaused) => {
+    if (!isPaused) return Effect.void
+    return json ? writeJson({ isPaused }) : writeLine("paused")
+  }),
+  confirm: (count) => {
+    if (count === 0) return writeNote("No paused tenant was found.")
+    return yes ? Effect.void : confirm(`Resume ${plural(count, "paused tenant")}?`)
+  }
+})
+
+/** The operations whose commands accept `--under`. */
+const FOR_MANY_TENANTS = new Map<unknown, { readonly narrow?: typeof onlyPausedTenants }>([
+  [tenantOperations.problems, {}],
+  [tenantOperations.pause, {}],
+  [tenantOperations.resume, { narrow: onlyPausedTenants }]
+])
+
 const toCommand = (operation: Operation.Any, customView: View | undefined) => {
   // With a cursor, the CLI reads as many pages as `--limit` or `--all` asks for.
   const isPaged = operation.options?.["cursor"] !== undefined
@@ -159,10 +181,12 @@ const toCommand = (operation: Operation.Any, customView: View | undefined) => {
     Input.fieldsOf(operation),
     ({ syntax }, name) => syntax !== undefined && !(isPaged && name === "limit")
   )
+  const many = FOR_MANY_TENANTS.get(operation)
   const config = {
     ...Arguments.tenantFlags,
+    ...many && { under: Arguments.under },
     ...isPaged ? { limit: Arguments.optionalInt("limit", "Maximum number of rows"), all: Arguments.all } : {},
-    ...operation.kind === "mutation" && (operation.confirm ?? operation.warn) !== undefined
+    ...operation.kind === "mutation" && (operation.confirm ?? operation.warn ?? many?.narrow) !== undefined
       ? { yes: Arguments.yes }
       : {},
     input: Record.map(fields, (field, name) => toParameter(name, field, name in (operation.arguments ?? {})))
@@ -176,7 +200,7 @@ const toCommand = (operation: Operation.Any, customView: View | undefined) => {
       operation.resolve ? Tenant.transact(operation.resolve(input)) : Effect.succeed(input),
       (resolved) => customView === undefined ? print(operation, resolved, flags) : customView.print(resolved, flags)
     )
-    yield* inTenant(selection, printed)
+    yield* inSelectedTenants(selection, printed, { narrowing: many?.narrow?.(flags) })
   })
   return Command.withDescription(
     Command.make(commandWords(operation.name)[1], config as {}, handler),

@@ -9,12 +9,13 @@ import * as Effect from "effect/Effect"
 import * as Layer from "effect/Layer"
 import * as Predicate from "effect/Predicate"
 import { pathToFileURL } from "node:url"
+import type { BackendError } from "../../../../BackendError.ts"
 import * as Deployment from "../../../../Deployment.ts"
 import type { Tenant } from "../../../../Tenant.ts"
 import { formatThrownMessage } from "../../../base/diagnostics/formatError.ts"
 import * as Arguments from "../arguments.ts"
+import { inSelectedTenants } from "../eachTenant.ts"
 import { CheckFailed, StoreUnreadable } from "../errors.ts"
-import { inTenant } from "../stores.ts"
 import { toLines, withProgress, write, writeFields, writeJson, writeLine, writeNote } from "../terminal/output.ts"
 
 /** Node makes `module.exports` the default export, and a compiler or a bundler can each add one more `default` inside it. */
@@ -72,6 +73,9 @@ const checkWithProgress = (layer: Layer.Layer<never, never, Tenant>, options: Pa
     return yield* Effect.provideService(Deployment.check(layer, { ...options, onProgress }), Console.Console, toStderr)
   }))
 
+const onUnreadable = ({ message }: BackendError) =>
+  new StoreUnreadable({ message: `the store cannot be read, so the check has no result: ${message}` })
+
 export const deployCheckCommand = Command.make(
   "check",
   {
@@ -79,6 +83,7 @@ export const deployCheckCommand = Command.make(
       Argument.withDescription("A file whose default export is the application's layer, without the store")
     ),
     ...Arguments.tenantFlags,
+    under: Arguments.under,
     complete: Arguments.flag(
       "complete",
       "The layer is the tenant's only code, so a stored name without code is a finding"
@@ -87,15 +92,13 @@ export const deployCheckCommand = Command.make(
   },
   Effect.fnUntraced(function*({ complete, json, module, sample, ...selection }) {
     const layer = yield* importLayer(module)
-    const report = yield* Effect.catchTag(
-      inTenant(selection, checkWithProgress(layer, { complete, sample })),
-      "BackendError",
-      ({ message }) =>
-        new StoreUnreadable({ message: `the store cannot be read, so the check has no result: ${message}` })
-    )
-    yield* json ? writeJson(report) : writeReport(report)
-    if (report.findings.length === 0) return
-    return yield* new CheckFailed({ message: `findings: ${report.findings.length}. Do not deploy this code` })
+    const check = Effect.gen(function*() {
+      const report = yield* checkWithProgress(layer, { complete, sample })
+      yield* json ? writeJson(report) : writeReport(report)
+      if (report.findings.length === 0) return
+      return yield* new CheckFailed({ message: `findings: ${report.findings.length}. Do not deploy this code` })
+    })
+    yield* Effect.catchTag(inSelectedTenants(selection, check, { onUnreadable }), "BackendError", onUnreadable)
   })
 ).pipe(
   Command.withDescription(

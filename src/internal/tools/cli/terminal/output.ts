@@ -10,6 +10,7 @@ import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
 import * as readline from "node:readline"
 import { escapeMatches, sanitizeText } from "../../../base/diagnostics/sanitize.ts"
+import { formatTenantPath } from "../../../store/tenant/path.ts"
 import { formatJson } from "../../admin/display/tupleSyntax.ts"
 import { NotConfirmed } from "../errors.ts"
 
@@ -28,6 +29,8 @@ export interface Output {
   readonly isOutClosed?: (() => boolean) | undefined
   /** The stream from which confirmations are read. Undefined if the CLI is not interactive. */
   readonly input?: NodeJS.ReadableStream | undefined
+  /** The tenant that each line names, in a command that covers several. */
+  readonly tenant?: ReadonlyArray<string> | undefined
   /** A command that runs until it is stopped sets this flag, so that SIGINT and SIGTERM count as success. */
   readonly shutdown?: { succeedsOnSignal: boolean } | undefined
 }
@@ -48,10 +51,18 @@ const ESCAPES: Readonly<Record<string, string>> = { "\r": "\\r", "\n": "\\n", "\
 
 const INVISIBLE = /[\u00ad\u200b-\u200f\u2060-\u206f\ufff9-\ufffb]/g
 
-/** Writes one escaped line to stdout. */
-export const writeLine = (text: string): Effect.Effect<void, never, Output> => write(`${escapeLine(text)}\n`)
+const toLine = ({ tenant }: Output, text: string): string =>
+  `${escapeLine(tenant === undefined ? text : `${formatTenantPath(tenant)}: ${text}`)}\n`
 
-export const writeJson = (value: unknown): Effect.Effect<void, never, Output> => write(`${formatJson(value)}\n`)
+/** Writes one escaped line to stdout. */
+export const writeLine = (text: string): Effect.Effect<void, never, Output> =>
+  Effect.flatMap(CurrentOutput, (output) => write(toLine(output, text)))
+
+export const writeJson = (value: unknown): Effect.Effect<void, never, Output> =>
+  Effect.flatMap(
+    CurrentOutput,
+    ({ tenant }) => write(`${formatJson(tenant === undefined ? value : { tenant, ...value as object })}\n`)
+  )
 
 /** A table column: its title and a function that returns a row's cell. */
 export type Column<A> = readonly [title: string, text: (row: A) => string | number | undefined]
@@ -133,8 +144,8 @@ export const toLines = (title: string, text: string | undefined): ReadonlyArray<
 
 /** Writes one escaped line to stderr, so that it does not mix with piped rows. */
 export const writeNote = (text: string): Effect.Effect<void, never, Output> =>
-  Effect.map(CurrentOutput, ({ err }) => {
-    err.write(`${escapeLine(text)}\n`)
+  Effect.map(CurrentOutput, (output) => {
+    output.err.write(toLine(output, text))
   })
 
 const ERASE_REST_OF_LINE = "\u001b[K"
