@@ -8,6 +8,7 @@ import { LOADS, type OverloadRound, type Period } from "../overload/benchmark.ts
 import type { SteadyRound } from "../steadyState/benchmark.ts"
 import type { Results, Row } from "../support/benchmark.ts"
 import { formatNumber, median, sum } from "../support/statistics.ts"
+import type { TenantsRound } from "../tenants/benchmark.ts"
 import { compare, formatRatio, isOurs, ratesOf } from "./comparison.ts"
 
 export const table = (header: ReadonlyArray<string>, lines: ReadonlyArray<ReadonlyArray<string>>): string =>
@@ -119,6 +120,28 @@ const idleTable = ({ cases }: Results<IdleRound>): string => {
   )
 }
 
+const tenantsTable = ({ cases }: Results<TenantsRound>): string =>
+  table(
+    [
+      "Tenants",
+      "Heap per tenant, MB",
+      "Resident memory, MB",
+      "CPU to open a tenant, ms",
+      "Idle CPU, ms per second",
+      "CPU after a kill, s"
+    ],
+    cases.map(({ rows: [row], title }) => [
+      withProblems(title, row!),
+      ...[
+        (round: TenantsRound) => round.heapBytes / round.tenants / 1e6,
+        (round: TenantsRound) => round.residentBytes / 1e6,
+        (round: TenantsRound) => round.openCpuMillis / round.tenants,
+        (round: TenantsRound) => round.idleCpuMillisPerSecond,
+        (round: TenantsRound) => round.takeoverCpuMillis / 1_000
+      ].map((column) => spread(row!.rounds.map(column)))
+    ])
+  )
+
 const coldStartTable = ({ cases }: Results<StartRound>): string => {
   const columns = ["importedMillis", "builtMillis", "repliedMillis"] as const
   return table(
@@ -204,6 +227,7 @@ export const TABLES = {
   workflows: rateTables,
   tpcb: rateTables,
   idle: idleTable,
+  tenants: tenantsTable,
   coldStart: coldStartTable,
   catchUp: catchUpTables,
   retention: retentionTables

@@ -10,6 +10,7 @@ import { bulkJobs, jobs } from "../jobs/benchmark.ts"
 import { catchUp, retention } from "../largeStore/benchmark.ts"
 import { overload } from "../overload/benchmark.ts"
 import { steadyState } from "../steadyState/benchmark.ts"
+import { tenants } from "../tenants/benchmark.ts"
 import { tpcb } from "../tpcb/benchmark.ts"
 import { workflows } from "../workflows/benchmark.ts"
 import { type Benchmark, WARM_UP_SECONDS } from "./benchmark.ts"
@@ -27,6 +28,7 @@ export const BENCHMARKS: Record<string, Benchmark> = {
   workflows,
   tpcb,
   idle,
+  tenants,
   coldStart,
   catchUp,
   retention,
@@ -36,7 +38,7 @@ export const BENCHMARKS: Record<string, Benchmark> = {
 const OPTIONS_HELP = `Options:
   --rounds N        Measurements of each contender. Default: 3
   --seconds N       Length of a measurement. Default: 10
-  --warm-up N       Seconds of load before the first measurement. Default: ${WARM_UP_SECONDS}, except for fastPaths and coldStart
+  --warm-up N       Seconds of load before the first measurement. Default: ${WARM_UP_SECONDS}, except for fastPaths, coldStart and tenants
   --case LIST       Runs only these cases, separated by commas
   --only LIST       Runs only these contenders
   --processes N     Processes of each contender, each with the whole load of the case (jobs and workflows). Default: 1
