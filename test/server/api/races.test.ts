@@ -88,8 +88,9 @@ const populate = Effect.scoped(Effect.gen(function*() {
   yield* Effect.andThen(server.castLater("Put", "private", { delay: "1 day" }), settle)
 })).pipe(Effect.andThen(put("private")))
 
-/** The notification log keeps a tuid until it is trimmed. */
-const leftovers = Effect.map(rowsContaining("shelf"), (keys) => keys.filter((key) => !key.includes("log")))
+/** The notification log keeps a tuid until it is trimmed, and the expiry index an idempotency key until it is due. */
+const leftovers = (text: string) =>
+  Effect.map(rowsContaining(text), (keys) => keys.filter((key) => !/log|expiry.*private/s.test(key)))
 
 /** Starts a kill that conflicts until it falls back to two transactions, and holds the commit of the first. */
 const beginContendedKill = Effect.gen(function*() {
@@ -103,9 +104,9 @@ const beginContendedKill = Effect.gen(function*() {
   }
 })
 
-race("a kill leaves no row that names its server", function*() {
+race("a kill leaves no row that names its server, except in the notification log and the expiry index", function*() {
   yield* Effect.andThen(populate, kill)
-  assert.deepStrictEqual(yield* leftovers, [])
+  assert.deepStrictEqual(yield* leftovers("shelf"), [])
 })
 
 race("a kill in two transactions deletes the data in the first, and answers the callers in the second", function*() {
@@ -113,9 +114,9 @@ race("a kill in two transactions deletes the data in the first, and answers the 
   const call = yield* begin((yield* client).call("Ask", "private", { timeout: "1 minute" }))
   const { commitFirst, finish } = yield* beginContendedKill
   yield* commitFirst
-  assert.deepStrictEqual(yield* rowsContaining("private"), [])
+  assert.deepStrictEqual(yield* leftovers("private"), [])
   yield* finish
-  assert.deepStrictEqual([yield* call.outcome, yield* leftovers], ["ServerKilled", []])
+  assert.deepStrictEqual([yield* call.outcome, yield* leftovers("shelf")], ["ServerKilled", []])
 })
 
 race("a server is counted as deleted once if another kill overtakes a kill in two transactions", function*() {
@@ -152,7 +153,7 @@ race("a server that is created during both transactions of a kill is counted as 
 race("a purge erases a server whose kill has stopped after the first of two transactions", function*() {
   const { commitFirst, finish } = yield* Effect.andThen(create, beginContendedKill)
   yield* Effect.andThen(commitFirst, Shelf.purge({ prefix: address.tuid }))
-  assert.deepStrictEqual(yield* leftovers, [])
+  assert.deepStrictEqual(yield* leftovers("shelf"), [])
   yield* finish
 })
 
@@ -163,7 +164,7 @@ race("a termination leaves no row of a timer, of ended subscriptions or of anoth
   const target = { keys: yield* serverKeys(address.tuid, "Shelf"), tenant: yield* CurrentTenant }
   yield* recordLoadFailure(target, { error: new Error("a bug in the migration") })
   yield* Effect.andThen(server.priorityCast("Close"), settle)
-  assert.deepStrictEqual(yield* leftovers, [])
+  assert.deepStrictEqual(yield* leftovers("shelf"), [])
 })
 
 race("a projection learns of a kill in two transactions, although the server has no events", function*() {

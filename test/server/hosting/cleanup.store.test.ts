@@ -35,7 +35,7 @@ storeSuite((store, backend) => {
           assert.deepStrictEqual(yield* Stream.runCollect(Admin.tenants.check()), [])
           assert.strictEqual((yield* account.result("close"))._tag, "Done")
           yield* Admin.servers.kill("Account", tuid)
-          assert.deepStrictEqual(yield* serverRows, [])
+          assert.deepStrictEqual((yield* serverRows).map((key) => [key[2], key.at(-1)]), [["expiry", "close"]])
         })
       )
 
