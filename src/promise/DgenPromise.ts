@@ -145,6 +145,8 @@ export const make = async <R, E>(
       : unknown)
 ): Promise<Runtime<R>> => toRuntime(...await open(source))
 
+const hasTenant = (context: Context.Context<any>) => Context.getOrUndefined(context, Tenant.Tenant) !== undefined
+
 const open = async (source: unknown): Promise<[Bridge, Context.Context<any>]> => {
   const isLayer = Layer.isLayer(source)
   Clients.check(isLayer || ManagedRuntime.isManagedRuntime(source), "make", "a Layer or a ManagedRuntime", source)
@@ -152,9 +154,7 @@ const open = async (source: unknown): Promise<[Bridge, Context.Context<any>]> =>
     ? ManagedRuntime.make(source as Layer.Layer<any, unknown>)
     : source as ManagedRuntime.ManagedRuntime<any, unknown>
   const context = await runClean(runtime.context)
-  if (
-    Context.getOrUndefined(context, Tenant.Tenant) === undefined && ![...context.mapUnsafe.values()].some(isTenantMap)
-  ) {
+  if (!hasTenant(context) && ![...context.mapUnsafe.values()].some(isTenantMap)) {
     if (isLayer) await runtime.dispose()
     throw new TypeError("DgenPromise.make: the layer provides no tenant. Add Tenant.layer with Layer.provideMerge")
   }
@@ -227,20 +227,27 @@ const toTenants = (bridge: Bridge, service: Context.Key<any, Tenant.TenantMap<an
   }
 }
 
-const toOperations = (bridge: Bridge, context?: Context.Context<any>): ReturnType<Tenants<any>["get"]> => ({
-  run: bridge.run,
-  iterate: bridge.iterate,
-  tenants: (service) => toTenants(bridge, service),
-  client: (definition, ...[address]) => Clients.makeServerClient(bridge, definition, address) as never,
-  jobs: (type) => Clients.makeJobsClient(bridge, type),
-  workflow: (workflow) => Clients.makeWorkflowClient(bridge, context, workflow),
-  transact: (effect, options) => bridge.run(Tenant.transact(effect), options),
-  runUntilIdle: async (options) => {
-    const { signal: _, ...runOptions } = options ?? {}
-    const nextDue = await bridge.run(Tenant.runUntilIdle(runOptions), options)
-    return Option.isSome(nextDue) ? DateTime.toDateUtc(nextDue.value) : undefined
+/** `context` has the services of the operations, if they are known yet. */
+const toOperations = (bridge: Bridge, context?: Context.Context<any>): ReturnType<Tenants<any>["get"]> => {
+  const inTenant = (member: string): Bridge => {
+    if (context === undefined || hasTenant(context)) return bridge
+    throw new TypeError(`DgenPromise.${member}: the layer provides only a map of tenants. Use tenants(service).get(id)`)
   }
-})
+  return {
+    run: bridge.run,
+    iterate: bridge.iterate,
+    tenants: (service) => toTenants(bridge, service),
+    client: (definition, ...[address]) => Clients.makeServerClient(inTenant("client"), definition, address) as never,
+    jobs: (type) => Clients.makeJobsClient(inTenant("jobs"), type),
+    workflow: (workflow) => Clients.makeWorkflowClient(inTenant("workflow"), context, workflow),
+    transact: (effect, options) => inTenant("transact").run(Tenant.transact(effect), options),
+    runUntilIdle: async (options) => {
+      const { signal: _, ...runOptions } = options ?? {}
+      const nextDue = await inTenant("runUntilIdle").run(Tenant.runUntilIdle(runOptions), options)
+      return Option.isSome(nextDue) ? DateTime.toDateUtc(nextDue.value) : undefined
+    }
+  }
+}
 
 /**
  * Returns the HTTP status with which `DgenProxyServer` answers an error: 400 for `InvalidPayload`, 429 for `QueueFull`,

@@ -39,7 +39,7 @@ describe("dashboard authorization", () => {
         const read = yield* fetchApp(`/dgen/api/server?${CART}`)
         const write = yield* fetchApp("/dgen/api/mutate", { method: "POST", headers: MUTATION_HEADERS, body })
         assert.deepStrictEqual([read.status, write.status], [401, 401])
-        assert.include(logged.join(), "give each a tenant")
+        assert.include(logged.join(), "admit only operators")
       }).pipe(Effect.provide(Logger.layer([Logger.map(Logger.formatSimple, (line) => logged.push(line))])))
     )
   }

@@ -1,0 +1,59 @@
+/** Tests `Tenant.makeMap` through `effect-dgen/promise`. */
+import { Context, Effect, Layer, Logger, Schema } from "effect"
+import { DgenWorkflow, Jobs, MemoryBackend, Tenant } from "effect-dgen"
+import { DgenPromise } from "effect-dgen/promise"
+import { Workflow } from "effect/workflow"
+import { expect, it, onTestFinished } from "vitest"
+import { currentId, makeCustomerApp, Meter } from "../../store/tenant/customerApp.ts"
+
+const Whoami = Workflow.make("Whoami", { payload: {}, success: Schema.String, idempotencyKey: () => "" })
+const Mails = Jobs.make("mails", { data: Schema.String })
+
+const app = makeCustomerApp()
+const CustomerLive = Layer.merge(app.layer, Layer.provideMerge(Whoami.toLayer(() => currentId), DgenWorkflow.layer()))
+
+class Customers extends Context.Service<Customers>()("Customers", {
+  make: Tenant.makeMap(["customers"], () => CustomerLive)
+}) {}
+
+const layer = Layer.effect(Customers, Customers.make).pipe(Layer.provide([MemoryBackend.layer, Logger.layer([])]))
+
+const RUNTIMES = { make: () => DgenPromise.make(layer), shared: () => DgenPromise.shared("tenants", layer) }
+
+for (const [kind, open] of Object.entries(RUNTIMES)) {
+  it(`the runtime of ${kind} has clients, workers and streams for each tenant of a map`, async () => {
+    const dgen = await open()
+    onTestFinished(dgen.dispose)
+    const customers = dgen.tenants(Customers)
+    const meterOf = (id: string) => customers.get(id).client(Meter, { tuid: ["main"] })
+    const [acme, globex] = [meterOf("acme"), meterOf("globex")]
+    const unknown = await acme.call("Next").catch((error) => error)
+    expect([unknown._tag, DgenPromise.httpStatus(unknown)]).toEqual(["TenantNotFound", 404])
+
+    await Promise.all([customers.create("acme"), customers.create("globex")])
+    expect([await acme.call("Next"), await acme.call("Next"), await globex.call("Next")]).toEqual([1, 2, 1])
+    for (const id of ["acme", "globex"]) expect(await customers.get(id).workflow(Whoami).execute({})).toBe(id)
+    for await (const change of acme.changes()) {
+      expect(change).toBe(2)
+      break
+    }
+    const mails = customers.get("globex").jobs(Mails)
+    await mails.work(async ({ data }) => data.toUpperCase())
+    await mails.add(1, "hello")
+    expect(await mails.awaitEnd(1)).toMatchObject({ data: "HELLO" })
+
+    expect(await customers.remove("acme")).toBe(true)
+    await expect(acme.call("Next")).rejects.toBeInstanceOf(Tenant.TenantNotFound)
+    await customers.create("acme")
+    expect(await acme.call("Next")).toBe(1)
+    expect(await dgen.run(Effect.succeed("no tenant"))).toBe("no tenant")
+    await dgen.dispose()
+    expect(app.open).toEqual([])
+  })
+}
+
+it("a runtime that has only a map says where its clients come from", async () => {
+  const dgen = await DgenPromise.make(layer)
+  onTestFinished(dgen.dispose)
+  expect(() => dgen.client(Meter, { tuid: ["main"] })).toThrow("Use tenants(service).get(id)")
+})
