@@ -2,8 +2,8 @@
  * Builds large stores quickly. A small template is written through the public API with a clock that is eight days behind,
  * and its rows are then copied with new ids.
  *
- * The copying knows two parts of the key layout: the shard of an alarm, and the versionstamp of an event. It does not
- * multiply the stored counters, so the benchmarks count rows with SQL.
+ * The copying knows two parts of the key layout: the shard of an alarm or an expiry entry, and the versionstamp of an
+ * event. It does not multiply the stored counters, so the benchmarks count rows with SQL.
  */
 import { Effect, Layer } from "effect"
 import { Backend, Tenant, Transaction, Tuple } from "effect-dgen"

@@ -36,8 +36,7 @@ class Account extends DgenServer.Service<Account>()("Account", {
     Pay: DgenServer.call({ locks: true }),
     Ring: DgenServer.cast()
   },
-  actions: { Noted: {}, Mail: DgenServer.durable({}) },
-  idempotencyRetention: "3 seconds"
+  actions: { Noted: {}, Mail: DgenServer.durable({}) }
 }) {}
 
 const next = ({ count, text }: { readonly count: number; readonly text: string }) => ({ count: count + 1, text })
@@ -60,10 +59,10 @@ const host = (process: Process) =>
     Account.layerLocked({ Pay: (_, state) => Effect.as(Effect.sleep(500), DgenServer.reply(undefined, state)) })
   ])
 
-const callAmong = (servers: number, tag: "Add" | "Order" | "Note" | "Pay", options = {}) =>
+const callAmong = (servers: number, tag: "Add" | "Order" | "Note" | "Pay") =>
   below(servers).pipe(
     Effect.flatMap((id) => Account.client({ tuid: [id] })),
-    Effect.flatMap((client) => client.call(tag, undefined, options))
+    Effect.flatMap((client) => client.call(tag))
   )
 
 /** One process creates servers with states of this size, and another reads ten of them in each transaction. */
@@ -222,14 +221,6 @@ export const RULE_LOADS = {
     operations: 40,
     layer: host,
     run: (process) => stream(100, Effect.andThen(callAmong(1, "Pay"), finished(process)))
-  },
-  "calls with expiring keys": {
-    processes: 2,
-    warmUp: 500,
-    operations: 1_200,
-    store: { roundTripMillis: 50, isSharded: false },
-    layer: host,
-    run: counting(20, Effect.flatMap(Random.next, (key) => callAmong(1_500, "Add", { idempotencyKey: `${key}` })))
   },
   "jobs beside expired jobs": {
     processes: 1,

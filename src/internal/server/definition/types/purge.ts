@@ -22,7 +22,8 @@ export interface PurgeMethod<Tuid> {
   /**
    * Permanently deletes everything that is stored for the servers under a tuid prefix, including servers that have no
    * state, and returns their number. Unlike `kill`, it also deletes durable actions, and waits until events are
-   * deleted. Waiting calls fail with `ServerKilled`, and later messages create new servers.
+   * deleted. Waiting calls fail with `ServerKilled`, and later messages create new servers. Its time grows with
+   * the number of idempotency keys that the whole definition retains.
    *
    * It runs its own transactions and needs no host. If it fails or is interrupted, run it again. Fails with
    * `InvalidOption`, and deletes nothing, if `prefix` is missing, is empty or does not match the `tuid` schema.
