@@ -25,7 +25,8 @@ import type { Tenant } from "./Tenant.ts"
  * - If its process crashes or freezes, the element is delivered again after about 30 seconds. The old handler is not
  *   interrupted, and its outcome is discarded.
  *
- * Completed and failed elements remain until `PersistedQueue.layerCleanup` removes them.
+ * Completed and failed elements remain until `PersistedQueue.layerCleanup` removes them. Using a queue under another `Tenant`
+ * than that of this layer is a defect.
  *
  * **Example** (Offering an element twice)
  *

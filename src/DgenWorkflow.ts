@@ -142,6 +142,9 @@ const RULES = {
  * can start, await, signal and interrupt any other workflow of the tenant. Failures of the store are retried. An invalid or
  * unknown option is a defect, and so is a second workflow or function with a name that is already registered.
  *
+ * It is also a defect to register a workflow, or to start, await, signal or interrupt an execution, under another `Tenant`
+ * than the engine's. Provide a second tenant together with an engine of its own. An activity can run under any tenant.
+ *
  * A call, a cast, a read or a transaction of this library belongs in an activity. In a workflow's function, it has no effect
  * and stops the execution. In a compensation or a workflow's finalizer, it runs with a warning.
  *

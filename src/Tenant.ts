@@ -37,7 +37,7 @@ export { type TenantMap, TenantNotFound } from "./internal/store/tenant/tenantMa
 
 /**
  * Provides the tenant at `path`, and creates it if it does not exist. The path consists of one or more non-empty
- * strings. Requires a `Backend`.
+ * strings. Requires a `Backend`. For a tenant per customer, use {@link makeMap}.
  *
  * Layers with the same path on the same store share their keys. Different paths share no keys, even if one path is a
  * prefix of the other. When the layer's scope closes, its pending calls fail with `ServerStopped`.

@@ -280,7 +280,7 @@ interface HostOperations<Self, Name extends string, State, M, A, Event, Tuid> {
   ) => Layer.Layer<never, Errors.InvalidOption, Tenant>
   /**
    * Returns a client that uses this process's host, and therefore also has `info`, `priorityCall` and `priorityCast`.
-   * Fails with `InvalidTuid` if the tuid is invalid.
+   * Fails with `InvalidTuid` if the tuid is invalid. Running it under another `Tenant` than the host's is a defect.
    *
    * **Example** (Bypassing the queue of a hosted server)
    *
@@ -332,7 +332,10 @@ interface StartOperations<Self, Name extends string, State, M, A, Event, Tuid>
 }
 
 interface SingletonOperations<Self, Name extends string, M, A> {
-  /** Starts the singleton server of this definition, whose tuid is `[name]`, and provides its handle. */
+  /**
+   * Starts the singleton server of this definition, whose tuid is `[name]`, and provides its handle. Using that handle under
+   * another `Tenant` is a defect.
+   */
   readonly layer: <E>(
     behaviour: Behaviour<Self, E>,
     options?: Options
@@ -459,6 +462,9 @@ interface ActionOperations<Name extends string, State, M, A, Tuid> {
    * and `stopSignal`. A durable action's handler may fail, which counts as a failed attempt.
    *
    * The ordinary actions of concurrent inline calls from different callers are not ordered.
+   *
+   * The handlers keep the `Tenant` with which this layer is built, if any. A host or a server of another tenant refuses them
+   * with `InvalidOption`. The same holds for `layerLocked` and `layerDeadLetter`.
    */
   readonly layerActions: <H extends object = ProtocolTypes.ActionHandlers<A, State, any, Tuid>>(
     this: Explain<ActionMistakes<H, A>>,
