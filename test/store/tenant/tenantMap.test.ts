@@ -166,14 +166,16 @@ test("all tenants shut down together, and start no job meanwhile", function*() {
 test("the log of a dead job and that of a request name their tenant", function*(log) {
   const app = makeCustomerApp(() => Effect.fail("no paper"))
   const customers = yield* Tenant.makeMap(["customers"], () => app.layer)
-  for (const id of ["acme", "globex"]) {
+  // Only the first five of equal entries in one tenant are written.
+  const ids = [..."abcdefg"]
+  for (const id of ids) {
     yield* customers.create(id)
     yield* Effect.provide(Effect.andThen(Tenant.transact(Chores.add(1, "")), Effect.log("added")), customers.get(id))
   }
   yield* Effect.sleep("5 seconds")
   for (const words of ["no paper", "added"]) {
     const lines = log.filter(({ text }) => text.includes(words))
-    assert.sameMembers(lines.map(({ tenant }) => tenant), ["customers/acme", "customers/globex"])
+    assert.sameMembers(lines.map(({ tenant }) => tenant), ids.map((id) => `customers/${id}`))
   }
 })
 

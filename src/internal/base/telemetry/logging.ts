@@ -73,6 +73,15 @@ const describeDestination = (context: Context.Context<never>): string => {
   return `${Array.from(loggers, (logger) => identify(logger).id)} ${Context.get(context, References.MinimumLogLevel)}`
 }
 
+/**
+ * The errors of each tenant of `Tenant.makeMap` are counted apart, so that one customer's dead jobs do not hide another's.
+ * Warnings are not, because an outage causes the same ones in every tenant.
+ */
+const describeTenant = (context: Context.Context<never>, level: Level): string => {
+  const { tenant } = Context.get(context, References.CurrentLogAnnotations)
+  return level === "Error" && typeof tenant === "string" ? tenant : ""
+}
+
 /** Returns the writer of a summary. It outlives the failure, so it must not retain the failed fiber or transaction. */
 const makeSummarizer =
   (settings: Map<string, unknown>, level: Level, text: string, message: string) => (count: number) => {
@@ -92,7 +101,9 @@ export const logUnlessRepeated = (
     const detail = sanitizeDetail(rawDetail)
     const { message, origin } = splitDetail(detail ?? "")
     const repeatedId = countIfRepeated(Context.get(context, Clock.Clock), {
-      group: `${describeDestination(context)} ${level} ${kind ?? maskIds(text)} ${origin}`,
+      group: [describeDestination(context), describeTenant(context, level), level, kind ?? maskIds(text), origin].join(
+        " "
+      ),
       message,
       firstEntries,
       id,
