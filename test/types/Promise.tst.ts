@@ -1,5 +1,5 @@
 /** Type tests for `effect-dgen/promise`. */
-import { type DateTime, type Effect, type Layer, type Option, Schema } from "effect"
+import { Context, type DateTime, type Effect, type Layer, type Option, Schema } from "effect"
 import { type BackendError, DgenServer, Jobs, Tenant } from "effect-dgen"
 import { DgenPromise } from "effect-dgen/promise"
 import { DurableDeferred, Workflow, type WorkflowEngine } from "effect/workflow"
@@ -73,5 +73,18 @@ describe("the promise client", () => {
     // @ts-expect-error The 'this' context of type 'Runtime<Tenant>' is not assignable
     plain.workflow(Order)
     expect(dgen).type.toBeAssignableTo<DgenPromise.Runtime>()
+  })
+
+  test("accepts a map of tenants, whose runtimes have the services of its layer", async () => {
+    class Customers extends Context.Service<Customers>()("Customers", {
+      make: Tenant.makeMap(
+        ["customers"],
+        () => ({}) as Layer.Layer<WorkflowEngine.WorkflowEngine, "no licence", Tenant.Tenant>
+      )
+    }) {}
+    const customers = (await DgenPromise.make({} as Layer.Layer<Customers>)).tenants(Customers)
+    expect(customers.get("acme").workflow(Order)).type.toHaveProperty("execute")
+    expect(customers.get("acme")).type.not.toHaveProperty("dispose")
+    expect(dgen.tenants).type.not.toBeCallableWith(Customers)
   })
 })
