@@ -10,6 +10,7 @@ import { parseScale, runScale, SCALE_HELP } from "./scale/benchmark.ts"
 import { BENCHMARKS, helpFor, parseRun } from "./support/commandLine.ts"
 import { openPostgres } from "./support/postgres.ts"
 import { describePrograms, runBenchmark } from "./support/run.ts"
+import { parseWork, runWork, WORK_HELP } from "./work/benchmark.ts"
 
 const folder = import.meta.dirname
 const [command, ...args] = process.argv.slice(2)
@@ -33,13 +34,17 @@ const requirePrograms = (benchmarks) => {
   }
 }
 
+/** Without a listener, these signals would skip the exit listeners that stop the servers. */
+const exitOnSignals = () => {
+  for (const signal of ["SIGINT", "SIGTERM"]) process.once(signal, () => process.exit(1))
+}
+
 const measure = async (names) => {
   if (wantsHelp) return console.log(helpFor(names))
   const { benchmarks, options } = parseOrExit(() => parseRun(names, args), helpFor(names))
   requirePrograms(benchmarks)
   if (benchmarks.some(({ packages }) => packages.length > 0)) installIfNeeded(folder)
-  // Without a listener, these signals would skip the exit listeners that stop the servers.
-  for (const signal of ["SIGINT", "SIGTERM"]) process.once(signal, () => process.exit(1))
+  exitOnSignals()
   // Each temporary server adds exit listeners.
   process.setMaxListeners(0)
   const failed = []
@@ -71,6 +76,12 @@ const simulateScale = async () => {
 const simulateRules = () =>
   wantsHelp ? console.log(RULES_HELP) : runRules(parseOrExit(() => parseRules(args), RULES_HELP))
 
+const countWork = () => {
+  if (wantsHelp) return console.log(WORK_HELP)
+  exitOnSignals()
+  return runWork(parseOrExit(() => parseWork(args), WORK_HELP))
+}
+
 const runNode = (file, nodeArgs) =>
   process.exit(spawnSync(process.execPath, [join(folder, file), ...nodeArgs], { stdio: "inherit" }).status ?? 1)
 
@@ -87,6 +98,7 @@ const COMMANDS = {
   ),
   scale: { about: "A simulation of how rates and costs change from 1 to 64 processes", run: simulateScale },
   rules: { about: "A simulation of each adaptive rule, switched on and off", run: simulateRules },
+  work: { about: "The function calls and the allocated bytes of a cart, a job and a workflow", run: countWork },
   all: {
     about: "All benchmarks of the page except scale, in about an hour",
     run: () => measure(Object.keys(TABLES))

@@ -2,10 +2,9 @@
 import { type Benchmark, type Contender, EFFECT_DGEN, WARM_UP_SECONDS } from "../support/benchmark.ts"
 import { startProcesses } from "../support/processes.ts"
 import { createCounterFile } from "./counters.ts"
-import type { Load } from "./queue.ts"
+import { type Load, SINGLE } from "./queue.ts"
 import { describeRedis, startRedis } from "./redisServer.ts"
 
-const SINGLE: Load = { batchSize: 1, concurrency: 16, maxBacklog: 500 }
 const BATCHED: Load = { batchSize: 500, concurrency: 4, maxBacklog: 5_000 }
 
 const start = (file: string, settings: object): Contender["start"] => (environment, processes) => {

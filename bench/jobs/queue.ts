@@ -13,6 +13,9 @@ export interface Load {
   readonly maxBacklog: number
 }
 
+/** Jobs one by one. */
+export const SINGLE: Load = { batchSize: 1, concurrency: 16, maxBacklog: 500 }
+
 export interface Settings extends Load, CounterSettings {
   readonly url: string
 }
