@@ -152,7 +152,8 @@ export * as DgenProxy from "./DgenProxy.ts"
 /**
  * Serves the groups that `DgenProxy` creates. Each request becomes a call or a cast to the addressed server. It is sent
  * through the layer's tenant, so the server can run in any process. The usual guarantees for idempotency keys,
- * durability and message order apply. A view is computed in the serving process, from the stored state.
+ * durability and message order apply. A view is computed in the serving process, from the stored state. A request that
+ * has another `Tenant` than the layer is refused as an internal error.
  *
  * If a client disconnects, the proxy stops waiting for the reply, but the message may still be processed. In addition
  * to the responsibilities listed in `DgenProxy`, the application must limit the number of concurrent requests per
