@@ -107,7 +107,7 @@ test("a purge keeps the entry of a key that a new server has stored meanwhile, e
   const [stale] = yield* rowsUnder((yield* index).prefix)
   // No virtual time passes, so the new record expires at the same time as the old one.
   yield* overtake(purge, pay("key"), "expiry")
-  assert.deepStrictEqual(yield* rowsUnder((yield* index).prefix), [stale])
+  assert.deepStrictEqual(yield* rowsUnder((yield* index).prefix), [stale!])
   yield* Effect.sleep("61 minutes")
   assert.deepStrictEqual(yield* keyRows, NO_ROWS)
 })

@@ -3,7 +3,7 @@
  * the first message.
  */
 import { assert, describe } from "@effect/vitest"
-import { Cause, Effect, Exit, Fiber, Metric, Scope } from "effect"
+import { Cause, Effect, Exit, Fiber, Scope } from "effect"
 import { DgenQueue, type DgenServer, Tenant } from "effect-dgen"
 import { failWithDefect } from "../../../support/defects.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
