@@ -51,7 +51,7 @@ const readOnlyBackend = ({ backend }: TenantRuntime): Backend["Service"] => ({
   directory: {
     // Opening a directory that does not exist would create it.
     open: (path) =>
-      Effect.flatMap(backend.directory.find(path), (prefix) => prefix ? Effect.succeed(prefix) : removedError()),
+      Effect.filterOrFail(backend.directory.find(path), (prefix) => prefix !== undefined, () => removedError()),
     find: backend.directory.find,
     remove: () => refuseWrite
   }
