@@ -1,7 +1,8 @@
 /** Tests that the gauges report work that waits while nothing consumes it. */
 import { assert } from "@effect/vitest"
 import { type Duration, Effect, Latch, Layer, Logger, Metric, Schema, type Scope } from "effect"
-import { Admin, type Backend, DgenServer, Jobs, MemoryBackend, Tenant } from "effect-dgen"
+import { Admin, type Backend, DgenServer, DgenWorkflow, Jobs, MemoryBackend, Tenant } from "effect-dgen"
+import { Activity, Workflow } from "effect/workflow"
 import { interceptedTenant } from "../server/support.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 import { byTier } from "../support/tier.ts"
@@ -169,6 +170,58 @@ test(
     assert.strictEqual(yield* gauge("jobs_pending"), 0)
   })
 )
+
+const Limited = Jobs.make("limited", { data: Schema.Int, rateLimit: { limit: 1, window: "1 hour" } })
+const pauses = { "job type": [Limited.pause, Limited.resume], tenant: [Admin.tenants.pause(), Admin.tenants.resume()] }
+
+for (const [title, [pause, resume]] of Object.entries(pauses)) {
+  test(
+    `the jobs of a paused ${title} have no age, until it is resumed`,
+    Effect.fnUntraced(function*() {
+      yield* Tenant.transact(Effect.forEach([1, 2], (id) => Limited.add(id, id)))
+      yield* Layer.build(Limited.layerWorker(() => Effect.void))
+      yield* Effect.all([Effect.sleep("20 seconds"), Tenant.transact(pause!), Effect.sleep("20 seconds")])
+      assert.strictEqual(yield* gauge("jobs_oldest_age_millis"), 0)
+      yield* Effect.andThen(Tenant.transact(resume!), Effect.sleep("5 seconds"))
+      assert.closeTo(yield* gauge("jobs_oldest_age_millis"), 45_000, 2_000)
+    })
+  )
+}
+
+const Long = Jobs.make("long", { data: Schema.Int })
+const LongFlow = Workflow.make("Long", { payload: { id: Schema.Int }, idempotencyKey: ({ id }) => String(id) })
+const takeAMinute = () => Effect.sleep("1 minute")
+const addLong = (id: number) => Tenant.transact(Long.add(id, id))
+
+const busyWorkers = {
+  job: [Long.layerWorker(takeAMinute, { concurrency: 3 }), addLong, 3],
+  batch: [Long.layerBatchWorker(takeAMinute, { concurrency: 2, maxJobs: 2 }), addLong, 2],
+  workflow: [
+    Layer.provide(
+      LongFlow.toLayer(() => Activity.make({ name: "long", execute: takeAMinute() })),
+      DgenWorkflow.layer()
+    ),
+    (id: number) => Tenant.transact(DgenWorkflow.startTx(LongFlow, { id })),
+    3
+  ]
+} as const
+
+for (const [kind, [worker, add, slots]] of Object.entries(busyWorkers)) {
+  test(
+    `a ${kind} worker reports its busy slots while nothing waits, and none when its work has ended`,
+    Effect.fnUntraced(function*() {
+      for (const id of [1, 2, 3]) yield* add(id)
+      yield* Effect.andThen(
+        Layer.build(worker as Layer.Layer<never, unknown, Tenant.Tenant>),
+        Effect.sleep("30 seconds")
+      )
+      assert.deepStrictEqual(yield* Effect.forEach(["delay_millis", "jobs_oldest_age_millis"], gauge), [0, 0])
+      assert.strictEqual(yield* gauge("jobs_busy_slots"), slots)
+      yield* Effect.sleep("1 minute")
+      assert.strictEqual(yield* gauge("jobs_busy_slots"), 0)
+    })
+  )
+}
 
 test(
   "the jobs of a held key age from the end of the hold, although the worker is too busy to end it",

@@ -110,6 +110,7 @@ export class QueueConsumer {
       model,
       clock,
       wantsJobs: () => this.#takers.size > 0,
+      busySlots: () => this.#loop.leases.size,
       makeRequest: () => {
         const limit = Math.min(MAX_CLAIMS_PER_ITERATION, this.#takers.size)
         // The jobs must not share leases, because a taker completes its job even after the loop has removed it.

@@ -6,8 +6,10 @@
  */
 import * as Clock from "effect/Clock"
 import * as Context from "effect/Context"
+import * as Effect from "effect/Effect"
 import { memoize } from "effect/Function"
 import * as Metric from "effect/Metric"
+import type * as Scope from "effect/Scope"
 import { getOrCreate } from "../collections/getOrCreate.ts"
 import { tryOr } from "../diagnostics/formatValue.ts"
 import type { Labels } from "./metrics.ts"
@@ -44,6 +46,17 @@ export class CombinedGauge {
     if (value !== 0) series.set(source, { value, subject })
   }
 
+  /** Adds a source until the scope closes. `read` is called at each collection. */
+  report(labels: Labels, read: () => number): Effect.Effect<void, never, Scope.Scope> {
+    return Effect.withFiber(({ context }) => {
+      const source = { context }
+      return Effect.acquireRelease(
+        Effect.sync(() => this.set(source, labels, read)),
+        () => Effect.sync(() => this.set(source, labels, 0))
+      )
+    })
+  }
+
   #register(context: Context.Context<never>, labels: Labels): Series {
     const all = this.#seriesIn(Context.get(context, Metric.MetricRegistry))
     const key = JSON.stringify([labels, Context.get(context, Metric.CurrentMetricAttributes)])
@@ -75,7 +88,7 @@ export class CombinedGauge {
 }
 
 /** Returns an age that grows with the clock until it is replaced, so that a source that hangs does not look healthy. */
-export const ageSince = (context: Context.Context<never>, sinceMillis: number): Value => {
+export const ageSince = (context: Context.Context<never>, sinceMillis: number): () => number => {
   const clock = Context.get(context, Clock.Clock)
   return () => Math.max(0, clock.currentTimeMillisUnsafe() - sinceMillis)
 }

@@ -127,7 +127,11 @@ export const getLeaseTimeout = jobOperation((jobScope) =>
   Effect.map(read(jobScope), ({ leaseTimeoutMillis }) => Duration.millis(leaseTimeoutMillis))
 )
 
-export const pause = jobOperation((jobScope) => write(jobScope, { isPaused: true }))
+export const pause = jobOperation((jobScope) => {
+  // A worker that waits at a limit would otherwise go on reporting the age of the backlog.
+  deferredWrites(jobScope.tx).notify(jobScope.keys.pendingWatchKey)
+  return write(jobScope, { isPaused: true })
+})
 
 export const resume = jobOperation((jobScope) => {
   deferredWrites(jobScope.tx).notify(jobScope.keys.pendingWatchKey)

@@ -83,6 +83,10 @@ export class JobBatcher<A, E> {
     return this.#runningJobs + (this.#limits.maxBatches - this.#runningBatches) * this.#limits.maxJobs
   }
 
+  get runningBatches(): number {
+    return this.#runningBatches
+  }
+
   /** Adds a job to the open batch, waits for the batch to end and returns the job's result. */
   run(job: Job<A>, isLastAttempt: boolean): Effect.Effect<A | void | UnstorableResult, E> {
     return withFinalizer((addFinalizer, { context }) => {

@@ -55,6 +55,7 @@ import { closeRecord, type HeldRecord, keysOfRecord } from "./heldRecords.ts"
 import { checkWorker, dueOfWorker } from "./idleCheck.ts"
 import { type LeaseCallbacks, type LeasedJob, LeaseManager, makeLeasedJob } from "./leases.ts"
 import type { PoisonIsolator } from "./poisonIsolation.ts"
+import { reportBusySlots } from "./slotGauge.ts"
 
 /** Maximum number of jobs that one iteration claims. */
 export const MAX_CLAIMS_PER_ITERATION = 500
@@ -89,6 +90,8 @@ export interface Claimant extends LeaseCallbacks {
   readonly isolator?: PoisonIsolator
   /** Whether anybody waits for jobs. Otherwise, pending jobs are not unfinished work of this process. */
   readonly wantsJobs: () => boolean
+  /** Counts the handlers that are running, for the gauge. */
+  readonly busySlots: () => number
   /** Returns what an iteration that completes `completing` jobs should claim. */
   readonly makeRequest: (completing: number) => ClaimRequest | Obstacle
   /** Takes over the claimed jobs, and adds them to `leases`. */
@@ -162,6 +165,7 @@ export class ClaimLoop {
     yield* runtime.registerWorker(model)
     yield* startMaintenance(runtime)
     yield* this.#addIdleCheck()
+    yield* reportBusySlots(model, this.#claimant.busySlots)
     const loop = backgroundLoop(this.leases.retryOptions("completing or claiming jobs"), step)
     // The gate stops the work of a paused tenant, and starts closed until it has read whether there is a pause. A job
     // that was claimed before then would only be released again.

@@ -65,6 +65,8 @@ export type RunHandler<E> = (
 export interface WorkerCapacity {
   readonly jobs: () => number
   readonly isBatched: boolean
+  /** Counts the batches that run, each of which takes one unit of a batch worker's `concurrency`. */
+  readonly runningBatches?: () => number
   /** The time for which a batch waits for more jobs. */
   readonly batchWaitMillis?: number
   /** Whether the transaction that adds a job may lease it to this worker at once (`eagerStart.ts`). */
@@ -135,6 +137,10 @@ export class HandlerPool<E> {
   /** The monotonic time in fractional milliseconds. */
   get now(): number {
     return preciseMonotonicMillis(this.#clock)
+  }
+
+  get runningCount(): number {
+    return this.#runningCount
   }
 
   get hasPrefetched(): boolean {

@@ -254,6 +254,7 @@ export const layerBatchWorker = <A, E, R>(
     yield* startWorker(runtime, model, options.shutdownGraceMillis, {
       jobs: () => batcher.capacity,
       isBatched: true,
+      runningBatches: () => batcher.runningBatches,
       batchWaitMillis: limits.maxWaitMillis
     }, (workerStopping) => {
       stopping = workerStopping

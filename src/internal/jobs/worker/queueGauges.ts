@@ -10,14 +10,16 @@ import * as Effect from "effect/Effect"
 import type * as Latch from "effect/Latch"
 import * as Bytes from "../../base/encoding/bytes.ts"
 import { whenRequested } from "../../base/runtime/backgroundLoop.ts"
+import { allReads } from "../../base/runtime/eager.ts"
 import { ageSince, CombinedGauge } from "../../base/telemetry/combinedGauge.ts"
 import { transact } from "../../store/transaction/retries/retryLoop.ts"
 import { withAttempt } from "../../store/transaction/service.ts"
 import { earliestDueTime } from "../claim/dueTime.ts"
-import { elementToMapKey, type JobTypeModel } from "../definition/model.ts"
+import { elementToMapKey, type JobScope, type JobTypeModel } from "../definition/model.ts"
 import type { JobTypeRuntime } from "../maintenance/typeRuntime.ts"
 import { countStates } from "../operations/list.ts"
 import { getJobMetrics, recordJobActivity } from "../storage/metrics.ts"
+import { StoredSettings } from "../storage/settings.ts"
 import type { ClaimBackoff } from "./claimBackoff.ts"
 
 /** Minimum interval between samples, in milliseconds. */
@@ -37,9 +39,16 @@ const pendingGauge = new CombinedGauge(
 
 const ageGauge = new CombinedGauge(
   "effect_dgen_jobs_oldest_age_millis",
-  "Time since the oldest pending job that a worker has sampled became due, in milliseconds",
+  "Time since the oldest pending job that a worker has sampled became due, in milliseconds, or 0 during a pause",
   "max"
 )
+
+/** Returns the earliest due time, or `Infinity` while the type is paused, because more workers would not help then. */
+const readWaitingSince = (jobScope: JobScope): Effect.Effect<number> =>
+  Effect.map(
+    allReads([StoredSettings.of(jobScope.keys).get(jobScope.tx, [], "snapshot"), earliestDueTime(jobScope)]),
+    ([settings, dueMillis]) => settings?.isPaused === true ? Infinity : dueMillis
+  )
 
 /** Takes one sample and then waits for the interval, each time that `request` is opened. */
 export const sampleQueue = (
@@ -62,13 +71,16 @@ export const sampleQueue = (
     const reset = Effect.sync(() => gauges.forEach((gauge) => gauge.set(source, labels, 0)))
     let lastDueMillis = Infinity
     const length = hasLength ? countStates(model) : Effect.succeed({ pending: 0 })
-    const read = withAttempt((tx) => Effect.zip(length, earliestDueTime({ model, tx, keys: runtime.keys })))
+    const read = withAttempt((tx) => Effect.zip(length, readWaitingSince({ model, tx, keys: runtime.keys })))
+    // A pause of the tenant requests no sample, so it is checked at each collection.
+    const setAge = (ageMillis: () => number) =>
+      ageGauge.set(source, labels, () => runtime.tenant.gate.isPaused ? 0 : ageMillis(), subject)
     const sample = Effect.gen(function*() {
       const [{ pending }, oldest] = yield* transact(runtime.tenant, read)
       lastDueMillis = oldest
       if (hasLength) pendingGauge.set(source, labels, pending, subject)
       const ageMillis = Math.max(0, (yield* Clock.currentTimeMillis) - oldest)
-      ageGauge.set(source, labels, ageMillis, subject)
+      setAge(() => ageMillis)
       // Jobs that are not due yet are no activity.
       if (ageMillis === 0) return
       recordJobActivity(runtime.tenant, model.type, "maxPendingJobs", pending)
@@ -78,9 +90,9 @@ export const sampleQueue = (
       while: () => backoff.isStandby,
       times: STANDBY_INTERVALS
     })
-    // Without a request the queue has not moved, as under a pause or a rate limit, so its oldest job keeps ageing.
+    // Without a request the queue has not moved, as under a rate limit, so its oldest job keeps ageing.
     const letAge = Effect.sync(() => {
-      if (!request.isOpen()) ageGauge.set(source, labels, ageSince(context, lastDueMillis), subject)
+      if (!request.isOpen()) setAge(ageSince(context, lastDueMillis))
     })
     // The worker's own loops already log store failures.
     const step = whenRequested(request, Effect.all([Effect.ignore(sample), wait, letAge]))

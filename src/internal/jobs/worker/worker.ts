@@ -86,6 +86,7 @@ export class Worker<E> {
       clock: Context.get(services, Clock.Clock),
       isolator: this.#isolator,
       wantsJobs: () => true,
+      busySlots: capacity.runningBatches ?? (() => this.#handlers.runningCount),
       beforeIteration: () => this.#handlers.releaseOverdue(),
       makeRequest: (completing) => this.#findObstacle(completing) ?? this.#makeRequest(completing),
       onCommit: (iteration) => this.#onCommit(iteration),

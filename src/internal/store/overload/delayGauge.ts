@@ -27,13 +27,7 @@ export const admissionQueuesOf = memoizeAcrossCopies(
 )
 
 export const reportDelay = (delayMillis: () => number): Effect.Effect<void, never, Scope.Scope> =>
-  Effect.withFiber(({ context }) => {
-    const source = { context }
-    return Effect.acquireRelease(
-      Effect.sync(() => gauge.set(source, {}, () => Math.floor(delayMillis()))),
-      () => Effect.sync(() => gauge.set(source, {}, 0))
-    )
-  })
+  gauge.report({}, () => Math.floor(delayMillis()))
 
 /** Reports the waits for the admission of a tenant layer's calls, for its store, and for the CPU. */
 export const reportTenantDelay = Effect.fnUntraced(function*(tenant: TenantRuntime) {
