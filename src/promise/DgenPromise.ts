@@ -29,6 +29,7 @@ import type {
   WorkflowClient
 } from "../internal/adapters/promise/types.ts"
 import { runClean } from "../internal/base/platform/asyncContext.ts"
+import { CurrentWorkerGroup, type WorkerGroup } from "../internal/jobs/worker/workerGroup.ts"
 import { isTenantMap } from "../internal/store/tenant/tenantMap.ts"
 import type { JobType } from "../Jobs.ts"
 import type { Protocol } from "../Protocol.ts"
@@ -77,8 +78,14 @@ export interface Runtime<in R = Tenant.Tenant> extends AsyncDisposable {
   /** Returns the tenants of a service whose value is the result of `Tenant.makeMap`. The layer must provide that service. */
   readonly tenants: <I extends R, A, E>(service: Context.Key<I, Tenant.TenantMap<A, E>>) => Tenants<R | A>
   /**
-   * Stops the workers that `work` has started, whose handlers can use the runtime during their `shutdownGrace`. Then ends
-   * pending operations and open iterators with `Interrupted`, and closes the layer.
+   * Shuts the runtime down in three steps:
+   *
+   * 1. The workers of `work`, and the job and workflow workers of the layer, stop claiming together. Their handlers can use
+   *    the runtime and its hosts during their `shutdownGrace`.
+   * 2. Pending operations and open iterators end with `Interrupted`.
+   * 3. The layer closes, with its hosts and their durable actions.
+   *
+   * If `make` got a `ManagedRuntime`, the workers of its layer stop only in the third step, in that layer's order.
    */
   readonly dispose: () => Promise<void>
 }
@@ -150,15 +157,18 @@ const hasTenant = (context: Context.Context<any>) => Context.getOrUndefined(cont
 const open = async (source: unknown): Promise<[Bridge, Context.Context<any>]> => {
   const isLayer = Layer.isLayer(source)
   Clients.check(isLayer || ManagedRuntime.isManagedRuntime(source), "make", "a Layer or a ManagedRuntime", source)
+  const workers: WorkerGroup = new Set()
   const runtime = isLayer
-    ? ManagedRuntime.make(source as Layer.Layer<any, unknown>)
+    ? ManagedRuntime.make(
+      Layer.provide(source as Layer.Layer<any, unknown>, Layer.succeed(CurrentWorkerGroup, workers))
+    )
     : source as ManagedRuntime.ManagedRuntime<any, unknown>
   const context = await runClean(runtime.context)
   if (!hasTenant(context) && ![...context.mapUnsafe.values()].some(isTenantMap)) {
     if (isLayer) await runtime.dispose()
     throw new TypeError("DgenPromise.make: the layer provides no tenant. Add Tenant.layer with Layer.provideMerge")
   }
-  return [makeBridge(runtime, context), context]
+  return [makeBridge(runtime, context, workers), context]
 }
 
 /**

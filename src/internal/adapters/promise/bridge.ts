@@ -6,8 +6,8 @@
  *
  * 1. An operation starts nothing if its signal is aborted or the runtime is disposed.
  * 2. An iterator has a fiber that closes it. An abort or a disposal therefore releases the stream even if no read is pending.
- * 3. A disposal first closes the started layers, all at once, and meanwhile accepts operations, which their handlers need.
- *    It then ends the operations, and only then closes the runtime's own layer.
+ * 3. A disposal first stops the started layers and the workers of the runtime's own layer, all at once, and meanwhile accepts
+ *    operations, which their handlers need. It then ends the operations, and only then closes the runtime's own layer.
  */
 // This module turns effects of any type into promises.
 // @effect-diagnostics asyncFunction:off anyUnknownInErrorContext:off
@@ -31,6 +31,7 @@ import { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
 import { sharedValue } from "../../base/platform/acrossCopies.ts"
 import { runForkClean } from "../../base/platform/asyncContext.ts"
 import { CurrentWork, type RunningWork } from "../../base/scheduling/workClass.ts"
+import { stopWorkers, type WorkerGroup } from "../../jobs/worker/workerGroup.ts"
 
 /**
  * An operation ended without a result, because the runtime was disposed or the awaited workflow execution was interrupted.
@@ -72,10 +73,15 @@ export const inHandler = sharedValue("promise/inHandler", () => new AsyncLocalSt
 
 export type Bridge = ReturnType<typeof makeBridge>
 
-export const makeBridge = (runtime: ManagedRuntime.ManagedRuntime<any, unknown>, context: Context.Context<any>) => {
+export const makeBridge = (
+  runtime: ManagedRuntime.ManagedRuntime<any, unknown>,
+  context: Context.Context<any>,
+  workers: WorkerGroup
+) => {
   // A scope closes its children in reverse order.
   const operations = Scope.forkUnsafe(runtime.scope, "parallel")
   const startedLayers = Scope.forkUnsafe(runtime.scope, "parallel")
+  Effect.runSync(Scope.addFinalizer(startedLayers, stopWorkers(workers)))
   const isDisposed = () => operations.state._tag === "Closed"
   const runInOperations = Fiber.runIn(operations)
   const callerContext = () => {

@@ -41,6 +41,7 @@ import { HandlerPool, type WorkerSetup } from "./handlerPool.ts"
 import { type LeasedJob, type LeaseManager, makeLeasedJob } from "./leases.ts"
 import { PoisonIsolator } from "./poisonIsolation.ts"
 import { sampleQueue } from "./queueGauges.ts"
+import { addWorkerShutdown } from "./workerGroup.ts"
 
 /**
  * A free slot usually goes to the concurrency key with the fewest running jobs. This share of the slots may go
@@ -109,7 +110,7 @@ export class Worker<E> {
       yield* forkScopedClean(this.#leases.revocationLoop)
       yield* forkScopedClean(backgroundLoop(this.#leases.retryOptions("sampling the queue"), sample))
       // Finalizers run in reverse order, so the loops keep running until the drain has finished.
-      yield* Effect.addFinalizer(() => this.#drain(graceMillis))
+      yield* addWorkerShutdown(this.#drain(graceMillis))
     })
   }
 

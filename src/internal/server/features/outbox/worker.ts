@@ -22,6 +22,7 @@ import { PermanentFailure } from "../../../jobs/definition/retryErrors.ts"
 import type { Job } from "../../../jobs/storage/job.ts"
 import type { HandlerContext } from "../../../jobs/worker/context.ts"
 import { layerWorker, type WorkerOptions } from "../../../jobs/worker/layer.ts"
+import { CurrentWorkerGroup } from "../../../jobs/worker/workerGroup.ts"
 import { forkTenantScope } from "../../../store/tenant/lifetime.ts"
 import { CurrentTenant, type TenantRuntime } from "../../../store/tenant/service.ts"
 import { acquireShared } from "../../../store/tenant/sharedResources.ts"
@@ -67,7 +68,9 @@ export const startOutboxWorker = Effect.fnUntraced(
     const scope = yield* Scope.fork(yield* Scope.Scope, "parallel")
     const workers = [...getActionJobModels(definition)].map(([tag, model]) => {
       const layer = layerWorker<any, unknown, never>(model, makeJobHandler(tenant, definition, tag, handlers), options)
-      return Layer.buildWithScope(Layer.fresh(layer), Scope.forkUnsafe(scope))
+      const build = Layer.buildWithScope(Layer.fresh(layer), Scope.forkUnsafe(scope))
+      // A job or a request may wait for an action, so these workers do not stop with the application's own.
+      return Effect.provideService(build, CurrentWorkerGroup, undefined)
     })
     // The definition's options have already been validated.
     yield* Effect.orDie(Effect.all(workers, { concurrency: "unbounded", discard: true }))
