@@ -25,12 +25,21 @@ const Routes = RpcServer.layerHttp({ group: Rpcs, path: "/rpc", protocol: "webso
   Layer.merge(HttpStaticServer.layer({ root: join(import.meta.dirname, "page/dist") }))
 )
 
-HttpRouter.serve(Routes, { disableLogger: true, disableListenLog: true }).pipe(
+const Server = NodeHttpServer.layer(createServer, {
+  host: "127.0.0.1",
+  port: Number(PORT),
+  websocket: { maxPayload: 1_000_000 },
+  gracefulShutdownTimeout: "10 seconds"
+})
+
+const Http = HttpRouter.serve(Routes, { disableLogger: true, disableListenLog: true }).pipe(
   DgenProxyServer.endSubscriptionsFirst,
-  Layer.provide(
-    NodeHttpServer.layer(createServer, { host: "127.0.0.1", port: Number(PORT), websocket: { maxPayload: 1_000_000 } })
-  ),
-  Layer.provide([Conversation.layerHost(conversation), AnswerWorker]),
+  Layer.provide(Server)
+)
+
+// The HTTP server and the worker stop together, and before the host and the engine that they use.
+Layer.merge(Http, AnswerWorker).pipe(
+  Layer.provide(Conversation.layerHost(conversation)),
   Layer.provide([DgenWorkflow.layer(), OPENAI_API_KEY ? OpenAiModel : ScriptedModel]),
   Layer.provide(Tenant.layer(["demo", "agent"])),
   Layer.provide(backendAt(store)),

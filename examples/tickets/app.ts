@@ -1,19 +1,17 @@
-/** What each process runs. `TICKETS_STORE` is a SQLite file or a PostgreSQL URL. */
+/** The host, the workflow engine and the store of each process. `TICKETS_STORE` is a SQLite file or a PostgreSQL URL. */
 import { Layer } from "effect"
 import { DgenWorkflow, Tenant } from "effect-dgen"
 import { DgenPromise } from "effect-dgen/promise"
-import { FetchHttpClient } from "effect/http"
 import { backendAt } from "../support/backend.ts"
-import { CheckoutWorker } from "./checkout.ts"
 import { Show, show } from "./show.ts"
 
 const store = process.env["TICKETS_STORE"] ?? ".data/tickets.db"
 
 export const dgen = await DgenPromise.make(
-  Layer.merge(Show.layerHost(show), CheckoutWorker).pipe(
+  Show.layerHost(show).pipe(
     // When a process is killed, another one continues its checkouts after this time.
     Layer.provideMerge(DgenWorkflow.layer({ leaseTimeout: "5 seconds" })),
     Layer.provideMerge(Tenant.layer(["demo", "tickets"])),
-    Layer.provide([backendAt(store), FetchHttpClient.layer])
+    Layer.provide(backendAt(store))
   )
 )

@@ -43,7 +43,8 @@ const EDITS: Record<string, readonly [string, ...Array<readonly [string | RegExp
   ],
   "app.ts": [
     `import { DgenWorkflow } from "effect-dgen"\nimport { ShipWorker } from "./shipping.ts"`,
-    ["ReceiptWorker)", "ReceiptWorker, ShipWorker).pipe(Layer.provide(DgenWorkflow.layer()))"]
+    ["AccountHost)", "AccountHost, DgenWorkflow.layer())"],
+    ["ReceiptWorker)", "ReceiptWorker, ShipWorker)"]
   ],
   "account.ts": ["", ["yield* Receipts.add(", `yield* Effect.log("Withdrawn")\n$&`]],
   "receipts.ts": [

@@ -2,5 +2,11 @@ import { Layer } from "effect"
 import { AccountHost } from "./account.ts"
 import { ReceiptWorker } from "./receipts.ts"
 
-/** All hosts, workers, workflows and projections, without the store. `main.ts` runs this layer, and deploys check it. */
-export default Layer.mergeAll(AccountHost, ReceiptWorker)
+/** The hosts of servers. With workflows, add `DgenWorkflow.layer()` here. */
+export const Hosts = Layer.mergeAll(AccountHost)
+
+/** The workers, workflows, schedules and projections. At a shutdown, they stop before the hosts. */
+export const Workers = Layer.mergeAll(ReceiptWorker)
+
+/** The whole application without the store, which deploys check. */
+export default Layer.provideMerge(Workers, Hosts)

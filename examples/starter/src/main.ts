@@ -4,20 +4,24 @@ import { DgenProxyServer } from "effect-dgen"
 import { HttpRouter } from "effect/http"
 import { createServer } from "node:http"
 import { ApiRoutes } from "./api.ts"
-import App from "./app.ts"
+import { Hosts, Workers } from "./app.ts"
 import { HealthRoutes } from "./health.ts"
 import { Store } from "./store.ts"
 
 const Server = NodeHttpServer.layerConfig(createServer, {
   host: Config.withDefault(Config.String("HOST"), "127.0.0.1"),
-  port: Config.withDefault(Config.Port("PORT"), 3000)
+  port: Config.withDefault(Config.Port("PORT"), 3000),
+  gracefulShutdownTimeout: Config.succeed("10 seconds")
 })
 
-// Layers stop in reverse order, so subscriptions end and the HTTP server stops before the host, the worker and the store.
-HttpRouter.serve(Layer.merge(ApiRoutes, HealthRoutes)).pipe(
+const Http = HttpRouter.serve(Layer.merge(ApiRoutes, HealthRoutes)).pipe(
   DgenProxyServer.endSubscriptionsFirst,
-  Layer.provide(Server),
-  Layer.provide(App),
+  Layer.provide(Server)
+)
+
+// Merged layers stop together, and before what they are provided with: first HTTP and the workers, then the hosts, then the store.
+Layer.merge(Http, Workers).pipe(
+  Layer.provide(Hosts),
   Layer.provide(Store),
   Layer.launch,
   NodeRuntime.runMain
