@@ -78,6 +78,9 @@ storeSuite((name, backend) => {
         withLayer(ShopLive, Effect.flatMap(Shop.client({ tuid: [1] }), (shop) => shop.cast("Order"))),
         `"mail"`
       ],
+      "castTx": [Tenant.transact(Shop.castTx("Order", { tuid: [1] })), `"Shop"`, "layerHost"],
+      "a client's cast": [Effect.flatMap(Shop.client({ tuid: [1] }), (shop) => shop.cast("Order")), "layerHost"],
+      "a timer": [Tenant.transact(Shop.castLaterTx("Order", { tuid: [1], delay: "1 second" })), "timers", "layerHost"],
       "an offer to a persisted queue": [
         Effect.flatMap(PersistedQueue.make({ name: "faxes", schema: Schema.Int }), (queue) => queue.offer(1)),
         "faxes",
@@ -204,6 +207,27 @@ storeSuite((name, backend) => {
         assert.deepStrictEqual(seen.warnings, [])
         yield* Effect.andThen(stop, pass("70 seconds"))
         yield* assertWarning(seen.warnings, `"mail"`)
+      })
+    )
+
+    timed(
+      "casts and timers cause no warning while another process hosts them, or while the tenant is paused",
+      0,
+      Effect.gen(function*() {
+        const host = yield* startProcess()
+        const stop = yield* host.run(openLayer(ShopLive))
+        const { run, seen } = yield* startProcess()
+        const ofHosts = () => seen.warnings.filter((line) => line.includes("layerHost"))
+        const send = (id: number) =>
+          run(Tenant.transact(Effect.all([
+            Shop.castTx("Order", { tuid: [id] }),
+            Shop.castLaterTx("Order", { tuid: [id], delay: "40 seconds" })
+          ])))
+        yield* Effect.all([send(1), pass("2 minutes"), stop, Tenant.transact(Admin.tenants.pause()), send(2)])
+        yield* pass("2 minutes")
+        assert.deepStrictEqual(ofHosts(), [])
+        yield* Effect.andThen(Tenant.transact(Admin.tenants.resume()), pass("59 seconds"))
+        assert.sameMembers(ofHosts().map((line) => /runs the (\w+)/.exec(line)![1]), ["messages", "timers"])
       })
     )
 

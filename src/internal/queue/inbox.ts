@@ -8,6 +8,7 @@ import * as Table from "../store/table/table.ts"
 import type { Attempt } from "../store/transaction/attempt/attempt.ts"
 import { signalKey } from "../store/watches/watch.ts"
 import { Enqueued, QueueItems } from "./layout.ts"
+import { expectHost, MESSAGES } from "./missingHost.ts"
 import * as Queue from "./queue.ts"
 import { getIndexKeys, markReady, ServerRef } from "./readyIndex.ts"
 import { ServerSpace } from "./spaces.ts"
@@ -61,7 +62,9 @@ export class InboxKeys extends Table.Instance<typeof ServerSpace> {
   /** Notifies the server's consumers or hosts that it has pending work, for which a caller may wait until a given time. */
   notify(tx: Attempt, awaitedUntilMillis?: number): void {
     signalKey(tx.keyspace, tx, this.push)
-    if (this.definition.hosted) markReady(tx, this.ref, awaitedUntilMillis)
+    if (!this.definition.hosted) return
+    markReady(tx, this.ref, awaitedUntilMillis)
+    if (awaitedUntilMillis === undefined) expectHost(tx.keyspace, this.definition.name, MESSAGES)
   }
 }
 

@@ -53,21 +53,19 @@ export const failedKey = (tenant: Uint8Array, instance: Uint8Array): Uint8Array 
   Tuple.pack([instance, "failed"], registryPrefix(tenant))
 
 /**
- * Reads the tenant layers (usually one per process) that have a worker for a job type. One that has stopped sending
- * heartbeats counts until its roles expire, because it may only be cut off from the store.
+ * Reads the tenant layers (usually one per process) that have a role. One that has stopped sending heartbeats counts until
+ * its roles expire, because it may only be cut off from the store.
  */
-export const readWorkers = (
-  tx: Attempt,
-  type: Tuple.Element,
-  from?: Uint8Array
-): Effect.Effect<ReadonlyArray<Registered>> =>
+export const readWithRole = (tx: Attempt, role: Role, from?: Uint8Array): Effect.Effect<ReadonlyArray<Registered>> =>
   Effect.flatMap(readRegistered(tx, from), ({ layers, next }) => {
-    const packed = Tuple.pack(["worker", type])
-    const isWorker = (role: Tuple.Tuple) => Tuple.equalsBytes(Tuple.pack(role), packed)
-    const workers = layers.filter(({ record, roles }) => !hasLostRoles(tx, record) && roles.some(isWorker))
-    if (next === undefined) return Effect.succeed(workers)
-    return Effect.map(readWorkers(tx, type, next), (others) => [...workers, ...others])
+    const packed = Tuple.pack(role)
+    const isRole = (stored: Tuple.Tuple) => Tuple.equalsBytes(Tuple.pack(stored), packed)
+    const found = layers.filter(({ record, roles }) => !hasLostRoles(tx, record) && roles.some(isRole))
+    if (next === undefined) return Effect.succeed(found)
+    return Effect.map(readWithRole(tx, role, next), (others) => [...found, ...others])
   })
+
+export const readWorkers = (tx: Attempt, type: Tuple.Element) => readWithRole(tx, ["worker", type])
 
 const EMPTY = new Uint8Array(0)
 

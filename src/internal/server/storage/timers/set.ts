@@ -12,6 +12,7 @@
 import * as Effect from "effect/Effect"
 import * as Bytes from "../../../base/encoding/bytes.ts"
 import * as Counters from "../../../base/encoding/counters.ts"
+import { expectHost, type HostWork } from "../../../queue/missingHost.ts"
 import * as Queue from "../../../queue/queue.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { signalKey } from "../../../store/watches/watch.ts"
@@ -20,6 +21,7 @@ import { TooManyTimers } from "../../definition/errors/errors.ts"
 import { openForTimer, readAgenda } from "../agenda/access.ts"
 import type { Agenda } from "../agenda/agenda.ts"
 import { MAX_VALUE_BYTES } from "../agenda/row.ts"
+import { dueMillisOf, readNextAlarms } from "../alarmIndex.ts"
 import { serverIdentity, type ServerKeys } from "../layout.ts"
 import { checkPayloadSize } from "../payloadErrors.ts"
 import { areCurrentKeys } from "../serverAccess.ts"
@@ -84,10 +86,20 @@ export const setTimer = Effect.fnUntracedEager(function*(
   // transactions would keep conflicting with them.
   if (tx.isCallerManaged && !isOwn && agenda.stored !== undefined) agenda.split()
   agenda.putTimer(timer, previous)
-  if (!keys.isDefinitionHosted) wakeConsumers(tx, keys)
-  else agenda.ensureAlarmDueBy(due)
+  if (keys.isDefinitionHosted) {
+    agenda.ensureAlarmDueBy(due)
+    expectHost(tx.keyspace, definition.name, TIMERS)
+  } else {
+    wakeConsumers(tx, keys)
+  }
   return id
 })
+
+const TIMERS: HostWork = {
+  noun: "timers",
+  readDueMillis: (tx, indexes) =>
+    Effect.map(readNextAlarms(tx, indexes), ([first]) => first === undefined ? Infinity : dueMillisOf(first))
+}
 
 /**
  * Looks a timer up until no other fiber of the transaction has written during the read. A repetition finds its row in the
