@@ -34,6 +34,7 @@
  * @stability unstable
  * @since 0.1.0
  */
+import type * as DateTime from "effect/DateTime"
 import type * as Effect from "effect/Effect"
 import type * as Option from "effect/Option"
 import * as Result from "effect/Result"
@@ -621,8 +622,20 @@ export const schedules: {
    *
    * A process that runs the schedule adds the job. If there is no such process, the request waits. With `overlap: "skip"`, it
    * also waits until the previous job has ended. Fails with `InvalidOption` if 100 requests are already waiting.
+   *
+   * With `at`, it runs a past occurrence that got no job. The job has the id, the data and the idempotency key of that
+   * occurrence. The operation then also fails with `InvalidOption` if:
+   *
+   * - `at` is not a past occurrence of the schedule's present expression. The error names the nearest occurrences.
+   * - the occurrence has a job or a waiting request, or the schedule will still catch it up.
+   * - the occurrence may have run already, unless `force` is set. That is so if it is older than the retention of finished or
+   *   of dead jobs, or if it had the schedule's latest job. An earlier job that was removed by hand goes unnoticed.
    */
-  readonly run: ScheduleOperation<readonly [name: string, millis: number]>
+  readonly run: (
+    type: Tuple.Element,
+    name: string,
+    options?: { readonly at?: DateTime.DateTime.Input; readonly force?: boolean | undefined }
+  ) => Effect.Effect<readonly [name: string, millis: number], LookupError, Transaction>
 } = toFunctions(ScheduleAdmin.scheduleOperations)
 
 /**

@@ -20,6 +20,8 @@ export interface RecurrenceRule {
   readonly next: (afterMillis: number) => number | undefined
 }
 
+export const isOccurrence = ({ next }: RecurrenceRule, millis: number): boolean => next(millis - 1) === millis
+
 /** Returns a rule that occurs at `firstMillis` and then every `periodMillis`. */
 export const fixedInterval = (firstMillis: number, periodMillis: number): RecurrenceRule => ({
   next: (afterMillis) =>

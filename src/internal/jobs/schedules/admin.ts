@@ -12,6 +12,7 @@ import { SchedulesWatch } from "../definition/layout.ts"
 import { jobOperation, type JobScope, validateElement } from "../definition/model.ts"
 import { deferredWrites } from "../storage/deferredWrites.ts"
 import { tryLoad } from "../storage/indexes.ts"
+import { describeRisk, findRefusal, mayHaveRun } from "./backfill.ts"
 import { type Row, Schedules } from "./row.ts"
 
 /**
@@ -20,16 +21,16 @@ import { type Row, Schedules } from "./row.ts"
  */
 const MAX_PENDING_RUNS = 100
 
+const readRow = Effect.fnUntraced(function*({ keys, model, tx }: JobScope, name: string) {
+  const row = validateElement(name) === undefined ? yield* Schedules.of(keys).get(tx, [name]) : undefined
+  return row ?? (yield* new NameNotFound({ kind: "schedule", type: model.type, missing: JSON.stringify(name) }))
+})
+
 /** Declares an operation on the row of an existing schedule, which notifies the processes that run the schedule. */
 const onSchedule = <A>(use: (jobScope: JobScope, name: string, row: Row) => Effect.Effect<A, InvalidOption>) =>
   jobOperation(Effect.fnUntraced(function*(jobScope, name: string) {
-    const { keys, model, tx } = jobScope
-    const row = validateElement(name) === undefined ? yield* Schedules.of(keys).get(tx, [name]) : undefined
-    if (row === undefined) {
-      return yield* new NameNotFound({ kind: "schedule", type: model.type, missing: JSON.stringify(name) })
-    }
-    const result = yield* use(jobScope, name, row)
-    deferredWrites(tx).notify(SchedulesWatch.prefixOf(keys))
+    const result = yield* use(jobScope, name, yield* readRow(jobScope, name))
+    deferredWrites(jobScope.tx).notify(SchedulesWatch.prefixOf(jobScope.keys))
     return result
   }))
 
@@ -65,19 +66,50 @@ export const reset = updateRow((row, now) => ({ ...restartAt(row, now), requeste
 export const remove = onSchedule(({ keys, tx }, name) => Effect.sync(() => Schedules.of(keys).clear(tx, [name])))
 
 /**
- * The job id of a requested run has the first millisecond, starting from now, that meets three conditions: it is later than
- * all earlier requests, it is not the next occurrence, and no job has it in its id.
+ * Returns the time for the job id of an immediate run. It is the first millisecond, starting from now, that meets three
+ * conditions: it is later than all earlier requests, it is not the next occurrence, and no job has it in its id.
  */
-export const run = onSchedule(Effect.fnUntraced(function*(jobScope, name, row) {
-  const { nextMillis, requestedRuns } = row
-  if (requestedRuns.length >= MAX_PENDING_RUNS) {
-    const problem =
-      `refers to a schedule that already has ${MAX_PENDING_RUNS} requested runs waiting. Check that a process runs the schedule and its jobs`
-    return yield* new RefusedByTarget({ type: jobScope.model.type, option: "name", problem })
-  }
-  const lastRequest = requestedRuns.at(-1) ?? -Infinity
-  let millis = Math.max(jobScope.tx.timeMillis, lastRequest + 1)
+const findFreeTime = Effect.fnUntraced(function*(jobScope: JobScope, name: string, { nextMillis, requestedRuns }: Row) {
+  let millis = Math.max(jobScope.tx.timeMillis, Math.max(...requestedRuns) + 1)
   while (millis === nextMillis || (yield* tryLoad(jobScope, [name, millis])) !== undefined) millis++
-  Schedules.of(jobScope.keys).set(jobScope.tx, [name], { ...row, requestedRuns: [...requestedRuns, millis] })
-  return [name, millis] as const
-}))
+  return millis
+})
+
+export interface RunOptions {
+  /** The past occurrence to run, in epoch milliseconds. Without it, the run is an extra one. */
+  readonly at: number | undefined
+  readonly force: boolean
+}
+
+export const run = ({ at, force }: RunOptions) =>
+  onSchedule(Effect.fnUntraced(function*(jobScope, name, row) {
+    const refuse = (option: string, problem: string) =>
+      new RefusedByTarget({ type: jobScope.model.type, option, problem })
+    const { requestedRuns } = row
+    if (at !== undefined) {
+      const problem = yield* findRefusal(jobScope, name, row, at)
+      if (problem !== undefined) return yield* refuse("at", problem)
+      if (!force && (yield* mayHaveRun(jobScope, row, at))) {
+        return yield* refuse("force", `is required. ${describeRisk(at)}`)
+      }
+    }
+    if (requestedRuns.length >= MAX_PENDING_RUNS) {
+      return yield* refuse(
+        "name",
+        `refers to a schedule that already has ${MAX_PENDING_RUNS} requested runs waiting. Check that a process runs the schedule and its jobs`
+      )
+    }
+    const millis = at ?? (yield* findFreeTime(jobScope, name, row))
+    Schedules.of(jobScope.keys).set(jobScope.tx, [name], { ...row, requestedRuns: [...requestedRuns, millis] })
+    return [name, millis] as const
+  }))
+
+/** Returns the warning for a run that only `force` allows. It changes nothing. */
+export const warnOfRun = ({ at, force }: RunOptions) =>
+  jobOperation(Effect.fnUntraced(function*(jobScope, name: string) {
+    if (at === undefined || !force) return undefined
+    const row = yield* readRow(jobScope, name)
+    const isForced = (yield* findRefusal(jobScope, name, row, at)) === undefined &&
+      (yield* mayHaveRun(jobScope, row, at))
+    return isForced ? `${describeRisk(at)}.` : undefined
+  }))

@@ -2,8 +2,8 @@
  * Runs a schedule, which adds a job at each occurrence of a cron expression.
  *
  * The row also has a _heartbeat_, the time at which a process last wrote it. If that is older than `catchUpWindow`, the
- * schedule _restarts_: it continues from now, and skips what it has missed. A _requested run_ is an extra job that an
- * operator has asked for. A schedule's `identity` stands for its expression and time zone. During a deploy, processes
+ * schedule _restarts_: it continues from now, and skips what it has missed. A _requested run_ is a job that an
+ * operator has asked for, either for now or for a past occurrence (a _backfill_). A schedule's `identity` stands for its expression and time zone. During a deploy, processes
  * with different expressions share the row, and `displaced` keeps the progress of those that did not write it last.
  *
  * Owner: one fiber per layer. Any number of processes can run the same schedule. The schedule's row (row.ts) stores the
@@ -37,7 +37,7 @@ import { requirePlain } from "../../base/diagnostics/unresolved.ts"
 import { deriveIdentity } from "../../base/encoding/identity.ts"
 import { forkScopedClean } from "../../base/platform/asyncContext.ts"
 import { latestDue } from "../../base/recurrence/missed.ts"
-import { catchUpStart, occurrencesBetween } from "../../base/recurrence/occurrences.ts"
+import { catchUpStart, isOccurrence, occurrencesBetween } from "../../base/recurrence/occurrences.ts"
 import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import { logFinalFailure } from "../../base/telemetry/defects.ts"
@@ -174,7 +174,7 @@ const isUnfinished = (jobScope: JobScope, { name }: CronSchedule, millis: number
     ? Effect.succeed(false)
     : Effect.map(tryLoad(jobScope, [name, millis]), (job) => typeof job === "object" && !hasEnded(job.state))
 
-/** Adds the jobs of the requested runs and then those of `occurrences`. Returns the row's new fields, and what to log. */
+/** Adds the jobs of the requested runs and those of `occurrences`. Returns the row's new fields, and what to log. */
 const addJobs = Effect.fnUntraced(
   function*(jobScope: JobScope, schedule: CronSchedule, row: Row | undefined, occurrences: ReadonlyArray<number>) {
     const errors: Array<Effect.Effect<void>> = []
@@ -203,13 +203,20 @@ const addJobs = Effect.fnUntraced(
     })
 
     const requestedRuns = [...row?.requestedRuns ?? []]
-    while (requestedRuns.length > 0 && !(yield* wouldOverlap)) yield* addOrLog(requestedRuns.shift()!)
+    const addRequested = Effect.gen(function*() {
+      while (requestedRuns.length > 0 && !(yield* wouldOverlap)) yield* addOrLog(requestedRuns.shift()!)
+    })
+    // A backfill can wait, so with `overlap: "skip"` it must not take the place of an occurrence that is due.
+    const defersRequests = schedule.overlap === "skip" && occurrences.length > 0 &&
+      requestedRuns.some((millis) => isOccurrence(schedule.recurrence, millis))
+    if (!defersRequests) yield* addRequested
     const isHandled = row && makeIsHandled(schedule, row, jobScope.tx.timeMillis)
     for (const occurrence of occurrences) {
       if (yield* wouldOverlap) break
       if (!isHandled?.(occurrence)) yield* addOrLog(occurrence)
       lastMillis = occurrence
     }
+    if (defersRequests) yield* addRequested
     return { fields: { lastMillis, lastJobMillis, requestedRuns, requeuedJobs, salt }, errors }
   }
 )
@@ -262,7 +269,10 @@ const runIteration = Effect.fnUntraced(function*(
     heartbeatMillis: now,
     isPaused,
     sinceMillis: runningSince(schedule, row, from),
-    displaced: row && displacedBy(schedule, row, from)
+    displaced: row && displacedBy(schedule, row, from),
+    windowMillis: Math.min(effectiveCatchUpWindow(schedule, due), Number.MAX_SAFE_INTEGER),
+    missed: schedule.missed,
+    missedLimit: schedule.missedLimit
   }
   const writes = row === undefined || needsWrite(schedule, row, updated, { isFirst, from, now })
   if (writes) {
@@ -292,6 +302,8 @@ const runIteration = Effect.fnUntraced(function*(
   }
 })
 
+const CATCH_UP_FIELDS = ["windowMillis", "missed", "missedLimit"] as const
+
 /**
  * Returns whether an iteration must write the row. After the first iteration, a row written for another expression is
  * left unchanged until there is work to record, or until that expression is overdue: its next occurrence has stayed
@@ -306,6 +318,7 @@ const needsWrite = (
   if (updated.requestedRuns.length < row.requestedRuns.length) return true
   if (now >= nextOverdueMillis(schedule, row)) return true
   if (row.identity !== schedule.identity) return isFirst || updated.watermarkMillis !== from
+  if (isFirst && CATCH_UP_FIELDS.some((field) => updated[field] !== row[field])) return true
   if (Math.abs(now - row.heartbeatMillis) >= heartbeatInterval(schedule)) return true
   return !row.isPaused && (updated.watermarkMillis !== row.watermarkMillis || row.nextMillis === undefined)
 }

@@ -40,7 +40,10 @@ export const Schedules = Table.make(JobType, "cron", {
     /** The last heartbeat of a process that runs the schedule. It is written at least every 12 hours. */
     heartbeatMillis: Value.Time,
     isPaused: Schema.Boolean,
-    /** The runs that an operator requested. Each entry is the time that will be part of the id of the run's job. */
+    /**
+     * The runs that an operator requested. Each entry is the time that will be part of the id of the run's job: that of the
+     * request, or of a past occurrence.
+     */
     requestedRuns: Schema.Array(Value.Time),
     /** The time in the id of the latest job, whether it is that of an occurrence or of a requested run. */
     lastJobMillis: Schema.UndefinedOr(Value.Time),
@@ -52,7 +55,12 @@ export const Schedules = Table.make(JobType, "cron", {
     /**
      * Makes the idempotency keys of the jobs differ from those of a schedule with this name in another tenant or store.
      */
-    salt: Schema.String
+    salt: Schema.String,
+    /** The longest absence of all processes after which the schedule still catches up. */
+    windowMillis: Schema.Finite,
+    /** The options of these names, from which tools know what the schedule will catch up. */
+    missed: Schema.Literals(["latest", "skip", "all"]),
+    missedLimit: Schema.Int
   }, { format: 1 }),
   about: "Schedules."
 })

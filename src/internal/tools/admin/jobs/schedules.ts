@@ -9,9 +9,11 @@ import type * as Tuple from "../../../../Tuple.ts"
 import type { NameNotFound } from "../../../base/diagnostics/nameNotFound.ts"
 import * as Cursor from "../../../base/encoding/cursor.ts"
 import type { Page } from "../../../base/encoding/page.ts"
+import * as Options from "../../../base/options/options.ts"
 import type { JobTypeModel } from "../../../jobs/definition/model.ts"
 import * as ScheduleAdmin from "../../../jobs/schedules/admin.ts"
 import { Schedules } from "../../../jobs/schedules/row.ts"
+import { formatTime } from "../../../jobs/schedules/watermark.ts"
 import { readTypes } from "../../../jobs/storage/typeFamilies.ts"
 import { isIntact } from "../../../store/table/table.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
@@ -93,12 +95,20 @@ interface Schedule extends OfType {
 const formatSchedule = ({ name, type }: Schedule): string =>
   `schedule ${printElement(name)} of job type ${printElement(type)}`
 
+const SCHEDULE = { type: jobType, name: Input.text("Name of the schedule") }
+
+/** An `at` of `undefined` is refused, because it would request an extra run with a new idempotency key. */
+const occurrence = Input.filter({
+  ...Input.fromRule(Options.time, "text", "The past occurrence to run, such as 2030-01-31T02:30:00+01:00"),
+  toText: formatTime
+})
+
 /** The fields of a mutation of one schedule. */
 const onOne = <A>(
   use: (model: JobTypeModel, name: string) => Effect.Effect<A, NameNotFound | InvalidOption, Transaction>,
   pastTense: string
 ) => ({
-  arguments: { type: jobType, name: Input.text("Name of the schedule") },
+  arguments: SCHEDULE,
   run: ({ name, type }: Schedule) => withExistingType(type, (model) => use(model, name)),
   report: (_: A, { name }: Schedule) => `${pastTense} the schedule ${name}.`
 })
@@ -140,7 +150,13 @@ export const scheduleOperations = {
     confirm: (schedule) => `Remove ${formatSchedule(schedule)}?`
   }),
   run: Operation.mutation("schedules.run", {
-    ...onOne(ScheduleAdmin.run, "Requested a run of"),
-    description: "Request an immediate run of a schedule"
+    description: "Request an immediate run of a schedule, or the run of an occurrence that it has missed",
+    arguments: SCHEDULE,
+    options: { at: occurrence, force: Input.flag("Run the occurrence although it may have run already") },
+    run: ({ name, type, ...options }) => withExistingType(type, (model) => ScheduleAdmin.run(options)(model, name)),
+    warn: ({ name, type, ...options }) =>
+      withExistingType(type, (model) => ScheduleAdmin.warnOfRun(options)(model, name)),
+    report: (_, { at, name }) =>
+      `Requested a run of the schedule ${name}${at === undefined ? "" : ` for ${formatTime(at)}`}.`
   })
 }

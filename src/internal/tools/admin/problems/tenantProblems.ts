@@ -47,6 +47,7 @@ import { failingActivity } from "./failingActivities.ts"
 import { overloadProblems } from "./overloadProblems.ts"
 import { plural, type Problem, type StuckReason, type Subject } from "./problem.ts"
 import { removalReaders } from "./removalProblems.ts"
+import { scheduleProblems } from "./scheduleProblems.ts"
 import { slowJobReader } from "./slowJobProblems.ts"
 import { readUnreadyProblems } from "./unreadyProblems.ts"
 
@@ -69,6 +70,8 @@ import { readUnreadyProblems } from "./unreadyProblems.ts"
  * - `noWorker`, `pausedJobs`, `overdueJobs`: a job type or workflow has work that has been due for longer than `olderThan`.
  *   It has no live worker, it is paused, or neither. `noWorker` also covers work that was running when the last worker crashed.
  *   The backlog of a concurrency key does not count while its limit or its pause holds it. `jobs.keys` shows it.
+ * - `overdueSchedule`: no process runs a schedule. It is overdue by an hour and by a whole interval, whatever `olderThan` is,
+ *   and neither it nor the tenant is paused.
  * - `slowJob`: a job, a durable action or an element of a persisted queue has been running for longer than `olderThan`
  *   since it began or last stored data with `update` or `updateProgress`. About 20,000 running jobs of each type are examined.
  * - `slowActivity`: an activity of an execution has been running for longer than `olderThan` since it began or last
@@ -97,6 +100,7 @@ export interface TenantProblem extends
     | "noWorker"
     | "pausedJobs"
     | "overdueJobs"
+    | "overdueSchedule"
     | "slowJob"
     | "slowActivity"
     | "failingActivity"
@@ -361,6 +365,7 @@ const jobTypeProblems = Effect.fnUntraced(function*(type: Tuple.Element, context
     const { _tag, reason, remedy } = overdueProblem(row, hasNoWorker, workflow !== undefined)
     problems.push({ _tag, subject, description: `Work is overdue: ${reason}.`, startedAt: row.oldestDueAt, remedy })
   }
+  if (row.schedules > 0) problems.push(...yield* scheduleProblems(tx, type))
   if (row.counts.dead > 0) {
     const [oldest] = (yield* Effect.orDie(Listing.readPage(genericModel(type), { state: "dead", limit: 1 }))).rows
     problems.push({

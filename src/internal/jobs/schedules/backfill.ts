@@ -1,0 +1,71 @@
+/**
+ * Decides whether an operator may _backfill_ a past occurrence of a schedule, that is, request the job that it never got.
+ * The store has no list of the occurrences that got a job, so only the job itself is evidence, until it is removed.
+ */
+import * as Effect from "effect/Effect"
+import { recurrenceOfIdentity } from "../../base/recurrence/cronExpression.ts"
+import { latestDue } from "../../base/recurrence/missed.ts"
+import { catchUpStart, isOccurrence, latestOccurrence, type RecurrenceRule } from "../../base/recurrence/occurrences.ts"
+import { allReads } from "../../base/runtime/eager.ts"
+import type { JobScope } from "../definition/model.ts"
+import { tryLoad } from "../storage/indexes.ts"
+import { DeadRetention, readRetention } from "../storage/manifest.ts"
+import type { Row } from "./row.ts"
+import { formatTime } from "./watermark.ts"
+
+/** Returns whether a process that ran the schedule now would give a past occurrence its job. */
+const willCatchUp = (recurrence: RecurrenceRule, row: Row, millis: number, now: number): Effect.Effect<boolean> => {
+  const { heartbeatMillis, isPaused, missed, missedLimit, watermarkMillis, windowMillis } = row
+  if (isPaused || millis <= watermarkMillis || now - heartbeatMillis > windowMillis) return Effect.succeed(false)
+  if (missed === "all") {
+    return Effect.map(catchUpStart(recurrence, watermarkMillis, now, missedLimit), (start) => millis > start)
+  }
+  const latest = latestDue(recurrence, missed, watermarkMillis, now)
+  return Effect.succeed(latest?.millis === millis && latest.shouldRun)
+}
+
+/** Returns why a time cannot be backfilled even with `force`, as a text that follows the option's name. */
+export const findRefusal = Effect.fnUntraced(function*(
+  jobScope: JobScope,
+  name: string,
+  row: Row,
+  millis: number
+): Effect.fn.Return<string | undefined> {
+  const now = jobScope.tx.timeMillis
+  const time = formatTime(millis)
+  const expression = `${row.expression} (${row.timeZone})`
+  const recurrence = recurrenceOfIdentity(row.identity)
+  if (recurrence === undefined) {
+    return `cannot be checked, because this process cannot interpret ${expression}. Use the application's version of Node.js`
+  }
+  if (!isOccurrence(recurrence, millis)) {
+    const nearest = [latestOccurrence(recurrence, millis), recurrence.next(millis)].filter((at) => at !== undefined)
+    return `must be an occurrence of ${expression}, not ${time}. The nearest are ${
+      nearest.map(formatTime).join(" and ")
+    }`
+  }
+  if (millis > now) return `must be a past occurrence, but ${time} is still to come`
+  if ((yield* tryLoad(jobScope, [name, millis])) !== undefined) {
+    const id = JSON.stringify([name, millis])
+    return `is ${time}, which already has the job ${id}. If that job is dead, requeue it`
+  }
+  if (row.requestedRuns.includes(millis)) return `is ${time}, whose run has already been requested`
+  if (yield* willCatchUp(recurrence, row, millis, now)) {
+    return `is ${time}, which the schedule will still catch up. Check that a process runs the schedule`
+  }
+  return undefined
+})
+
+/** Returns whether an occurrence without a job may have had one that is gone. A job ends no earlier than its occurrence. */
+export const mayHaveRun = Effect.fnUntraced(function*({ model: { type }, tx }: JobScope, row: Row, millis: number) {
+  const [finished = Infinity, dead = Infinity] = yield* allReads([
+    readRetention(tx, type),
+    DeadRetention.in(tx.prefix, [type]).get(tx, [])
+  ])
+  return millis === row.lastJobMillis || tx.timeMillis - millis >= Math.min(finished, dead)
+})
+
+export const describeRisk = (millis: number): string =>
+  `The occurrence ${
+    formatTime(millis)
+  } may have run already, because its job could have been removed, as after its retention`
