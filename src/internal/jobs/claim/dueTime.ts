@@ -1,6 +1,6 @@
 /**
  * Samples how long the due jobs of a type have waited, for the gauges and the admin tools. PostgreSQL's views answer
- * without a process of the application, so they take their own sample in SQL (`backend/postgres/sql/views.ts`).
+ * without a process of the application, so they take their own sample in SQL (`backend/postgres/sql/jobViewParts.ts`).
  *
  * Each concurrency key has its own queue, and there can be too many to read. The sample therefore takes a few keys from
  * each table of `storage/readyKeys.ts`: _markers_ name the keys that may have due jobs, _wake entries_ those with a

@@ -13,7 +13,7 @@ import type { ConnectionPool } from "../connections/pool.ts"
 import { IDLE_TRANSACTION_LIMIT_MILLIS } from "../connections/sessions.ts"
 import { toServerError, tryRead } from "../errors.ts"
 import { array } from "../sql/parameters.ts"
-import { ROW_BYTES, rowsSql } from "../sql/views.ts"
+import { ROW_BYTES, rowsSql } from "../sql/viewBuilders.ts"
 
 /** A range with fewer rows is measured exactly. For a larger one, `SAMPLE_PAGES` random pages of the table are read. */
 const MAX_EXACT_ROWS = 2_000

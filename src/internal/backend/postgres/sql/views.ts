@@ -14,101 +14,20 @@
  * 3. The key layouts and field positions below repeat those of the modules that write the rows.
  *    `test/backend/postgres/views.integration.test.ts` compares each view with `Admin`.
  */
-import * as Tuple from "../../../../Tuple.ts"
-import { packValue } from "../../../base/encoding/codec.ts"
 import { Code } from "../../../base/encoding/tuple/element.ts"
-import { pathKey } from "../../shared/directory.ts"
-import { bytesSql, decodeStatements, FF, ZERO } from "./decodeFunctions.ts"
-import { entries } from "./hotValues.ts"
+import { bytesSql, decodeStatements, ZERO } from "./decodeFunctions.ts"
+import {
+  ACTION_TYPE,
+  countsByState,
+  IS_ACTION,
+  IS_WORKFLOW,
+  JOB_STATES,
+  oldestDue,
+  workflowName
+} from "./jobViewParts.ts"
 import * as Literals from "./literals.ts"
-import { longKeysBetween } from "./readFunctions.ts"
-
-/** Builds the key that extends the expression `prefix` by constant elements. */
-const key = (prefix: string, ...elements: Tuple.Tuple): string => `(${prefix} || ${bytesSql(Tuple.pack(elements))})`
-
-/** Builds a query for the rows from `begin` to `end`, in `data` and in `long_keys` (keys too long for an index). */
-export const rowsSql = (s: string, begin: string, end: string, limit: string | number = "ALL"): string =>
-  `((SELECT d.key, d.value FROM ${entries(s)} d WHERE d.key >= ${begin} AND d.key < ${end}
-    ORDER BY d.key LIMIT ${limit}) UNION ALL
-  (SELECT d.key, d.value FROM ${s}.long_keys d WHERE ${
-    longKeysBetween(begin, end)
-  } ORDER BY d.prefix, d.key LIMIT ${limit}))`
-
-/** The size of the row `r`. PostgreSQL knows the length of a large value without reading it. */
-export const ROW_BYTES = "length(r.key) + COALESCE(length(r.value), 0)"
-
-const makeBuilders = (s: string) => {
-  const first = (begin: string, end: string) => `(SELECT * FROM ${rowsSql(s, begin, end, 1)} r ORDER BY r.key LIMIT 1)`
-  const subtree = (prefix: string) => `${rowsSql(s, prefix, `(${prefix} || ${FF})`)} r`
-  const get = (key: string) => `(SELECT r.value FROM ${rowsSql(s, key, `(${key} || ${ZERO})`, 1)} r LIMIT 1)`
-  /**
-   * Builds a subquery with a row for each distinct element that follows `prefix`, like a listing of a folder. Its
-   * columns are the element as text (`element`, or `name` without quotes), its bytes (`packed`), the `prefix` that ends
-   * with it, and the first `key` and `value` under that prefix. `after` is where the search continues after the row
-   * `w`. By default, it skips all other keys with the same element.
-   *
-   * The last condition is always true. It lowers the planner's estimate to one row. The estimates of nested subqueries
-   * multiply, and PostgreSQL would otherwise spend seconds on compiling the query.
-   */
-  const children = (prefix: string, after = `(substr(w.key, 1, w.next) || ${FF})`) => {
-    const step = (from: string, begin: string) =>
-      `SELECT f.key, f.value, e.next, e.element FROM ${from} ${first(begin, `(${prefix} || ${FF})`)} f,
-        ${s}.decode_element(f.key, length(${prefix})) e`
-    return `LATERAL (WITH RECURSIVE w AS (${step("", `(${prefix} || ${ZERO})`)} UNION ALL ${step("w, LATERAL", after)})
-      SELECT w.key, w.value, w.element, ${s}.to_name(w.element) AS name, substr(w.key, 1, w.next) AS prefix,
-        substr(w.key, length(${prefix}) + 1, w.next - length(${prefix})) AS packed
-      FROM w WHERE w.element IS NOT NULL AND substr(w.key, 1, length(${prefix})) = ${prefix} OFFSET 0)`
-  }
-  const paths = bytesSql(pathKey([]))
-  /** The tenants `t`, named as in the CLI's `--tenant`. The library's own keys in a tenant start with `t.prefix`. */
-  const tenants = `(SELECT CASE WHEN p.path ~ '/|"[[]' OR strpos(p.path, chr(92)) > 0 THEN p.path
-          ELSE replace(left(substr(p.path, 3), -2), '","', '/') END AS tenant, p.path, ${key("p.value", 1)} AS prefix
-        FROM (SELECT ${s}.decode_tuple(substr(c.key, length(${paths}) + 1)) AS path, c.value
-          FROM ${children(paths, `(w.key || ${ZERO})`)} c OFFSET 0) p WHERE p.path IS NOT NULL OFFSET 0) t`
-  return {
-    children,
-    get,
-    subtree,
-    /**
-     * The tenants `t`, each with the names `n` under one letter: "s" for servers (by definition), "d" for the
-     * definitions' own rows, "j" for job types and "f" for workflows.
-     */
-    names: (space: string) => `${tenants}, ${children(key("t.prefix", space))} n`,
-    /**
-     * Decodes the first `count` fields of a MessagePack array. `numbers[i]` is field `i` if that is a number, and
-     * `rest` has the bytes of field `count`, for further decoding.
-     */
-    fields: (value: string, count: number) => `${s}.decode_fields(substr(${value}, 1), ${count})`,
-    time: (millis: string) => `${s}.to_time(${millis})`,
-    count: (number: string) => `${s}.to_count(${number})`,
-    counter: (key: string) => `${s}.decode_counter(${get(key)})`,
-    /** A subquery that is evaluated once for each row, and only if its column `v` is used. */
-    once: (expression: string) => `LATERAL (SELECT ${expression} AS v OFFSET 0)`,
-    tenants
-  }
-}
-
-/** Builds an expression that converts a formatted element to a number, or to NULL. */
-const toNumber = (element: string): string => `substring(${element} FROM '^[0-9]{1,16}(?:[.][0-9]+)?$')::float8`
-
-const JOB_STATES = ["pending", "running", "finished", "dead"]
-
-/**
- * Workflows and _durable actions_ (side effects that a server's handler has requested) run as jobs. The names of their
- * job types are nested tuples that start with these bytes.
- */
-const WORKFLOW_TYPE = Tuple.pack([["effect-dgen/workflow"]]).subarray(0, -1)
-const ACTION_TYPE = Tuple.pack([["effect-dgen/durable"]]).subarray(0, -1)
-
-/** Conditions on the job type `n`. */
-const IS_WORKFLOW = `substr(n.packed, 1, ${WORKFLOW_TYPE.length}) = ${bytesSql(WORKFLOW_TYPE)}`
-const IS_ACTION = `substr(n.packed, 1, ${ACTION_TYPE.length}) = ${bytesSql(ACTION_TYPE)}`
-
-/** The MessagePack header of an array with one element. */
-const ARRAY_OF_ONE = bytesSql([0x91])
-
-/** The name of a field with its length, so that it is not found in a longer name or value. */
-const UPDATED_AT = packValue("updatedAt")
+import { key, makeBuilders, ROW_BYTES, toNumber } from "./viewBuilders.ts"
+import { workQuery } from "./workView.ts"
 
 const tenantsQuery = (s: string): string => `SELECT t.tenant, t.path FROM ${makeBuilders(s).tenants}`
 
@@ -175,69 +94,12 @@ const jobsQuery = (s: string): string => {
         CASE g.numbers[2] ${stateNames} END AS state FROM ${fields("c.value", 14)} g) f WHERE NOT ${IS_WORKFLOW}`
 }
 
-/** How many concurrency keys `oldestDue` reads from "ready", and from "hold-end". A job type can have millions. */
-const SAMPLED_KEYS = 8
-
-/** The size of a versionstamp in a key, with its type code. */
-const VERSIONSTAMP_BYTES = 13
-
 /**
- * Builds an estimate of the earliest due time among the pending jobs of the type `n`.
- *
- * A job can have a _concurrency key_, such as a customer id, by which running jobs are limited. Each concurrency key
- * has its own queue, and the jobs without one share a queue. There can be too many queues to read, so the result is the
- * earliest time in the shared queue and in three indexes (`jobs/storage/readyKeys.ts`):
- *
- * - "ready" lists the concurrency keys that may have due jobs. The queues of a sample are read.
- * - "hold-end" lists those that are _held_ (paused or at a limit), by the time at which the hold ends. The queues of a
- *   sample whose time has passed are read.
- * - "due" lists the times at which scheduled jobs with a concurrency key become due. `nextWake` is the first.
- */
-const oldestDue = (s: string): string => {
-  const { children, once, time } = makeBuilders(s)
-  /**
-   * Builds the earliest due time in the queue of the concurrency key `packedKey`, or in the shared one if `hasKey` is
-   * 0. A queue is divided into _lanes_ `l` (new jobs, retries and so on) and these into priorities `p`, so the first
-   * job of each is read. The index "pending" has the scheduled jobs. "now" has those that were due when they were
-   * added, with a versionstamp (their commit order) before the due time.
-   */
-  const dueOf = (hasKey: number, packedKey: string) => {
-    const firstDue = (index: string, offset: number) => {
-      const due = toNumber(`(${s}.decode_element(p.key, length(p.prefix) + ${offset})).element`)
-      const queue = `(${key("n.prefix", index, hasKey)} || ${packedKey})`
-      return `(SELECT min(${due}) FROM ${children(queue)} l, ${children("l.prefix")} p)`
-    }
-    return `LEAST(${firstDue("pending", 0)}, ${firstDue("now", VERSIONSTAMP_BYTES)})`
-  }
-  const table = (name: string) => children(key("n.prefix", "next", name))
-  const sample = (source: string, since = "NULL::float8", condition = "true") =>
-    `(SELECT k.packed, ${since} AS since FROM ${source}, ${
-      children("c.prefix")
-    } k WHERE ${condition} LIMIT ${SAMPLED_KEYS})`
-  // An entry of "ready" is `[lane a, priority b, hash c, concurrency key k]`.
-  const ready = sample(`${table("ready")} a, ${children("a.prefix")} b, ${children("b.prefix")} c`)
-  // An entry of "hold-end" is `[hash of the limits a, end time c, concurrency key k]`.
-  const firstEnds = `${table("hold-end")} a, LATERAL (SELECT e.* FROM ${children("a.prefix")} e LIMIT 1) c`
-  const resumed = sample(firstEnds, toNumber("c.element"), `${time(toNumber("c.element"))} <= now()`)
-  // The jobs of a concurrency key that was held count as due only from the end of the hold (`q.since`).
-  const ofKeys = `(SELECT min(GREATEST(j.v, q.since)) FROM (${ready} UNION ALL ${resumed}) q,
-    ${once(dueOf(1, "q.packed"))} j WHERE j.v IS NOT NULL)`
-  const nextWake = `(SELECT ${toNumber("d.element")} FROM ${table("due")} d LIMIT 1)`
-  return time(`LEAST(${dueOf(0, bytesSql(Tuple.pack([null])))}, ${ofKeys}, ${nextWake})`)
-}
-
-/**
- * Builds the view `job_counts`. Each row `r` is a counter of state changes, with the path `[group, from, to]`. The jobs
- * in a state are those that entered it minus those that left it. Durable actions that have no job yet count as pending.
- * Their counter is under the letter "a", by the definition and the action's tag, which both are in the job type's name.
+ * Builds the view `job_counts`. Durable actions that have no job yet count as pending. Their counter is under the
+ * letter "a", by the definition and the action's tag, which both are in the job type's name.
  */
 const jobCountsQuery = (s: string): string => {
-  const { children, counter, names } = makeBuilders(s)
-  const enteredMinusLeft = (state: string) =>
-    `COALESCE(sum(${s}.decode_counter(r.value) * ((r.path->>2 = '${state}')::int - (r.path->>1 = '${state}')::int)), 0)::bigint`
-  const counts = JOB_STATES.map((state) => `${enteredMinusLeft(state)} AS ${state}`).join(", ")
-  const countersPrefix = key("n.prefix", "count")
-  const counterPath = `${s}.decode_tuple(substr(c.key, length(${countersPrefix}) + 1))`
+  const { counter, names } = makeBuilders(s)
   const actionsPrefix = `${key("t.prefix", "a")} || a.name`
   const waitingActions = counter(`${key(actionsPrefix, "tag")} || a.tag`)
   const definition = `substr(n.packed, ${ACTION_TYPE.length + 1}, e.next - ${ACTION_TYPE.length})`
@@ -246,14 +108,12 @@ const jobCountsQuery = (s: string): string => {
             substr(n.packed, e.next + 1, GREATEST(0, length(n.packed) - e.next - 1)) AS tag) a
           WHERE ${IS_ACTION})) AS pending, c.running, c.finished, c.dead,
         ${oldestDue(s)} AS oldest_due_at
-      FROM ${names("j")}, LATERAL (SELECT ${counts} FROM (SELECT c.value,
-          substring(${counterPath} FROM '^[[](?:"[a-z]+",){2}"[a-z]+"]$')::json AS path
-        FROM ${children(countersPrefix, `(w.key || ${ZERO})`)} c OFFSET 0) r) c
+      FROM ${names("j")}, ${countsByState(s)} c
       WHERE NOT ${IS_WORKFLOW}`
 }
 
 const workflowsQuery = (s: string): string =>
-  `SELECT t.tenant, ${s}.to_name((${s}.decode_element(n.packed, ${WORKFLOW_TYPE.length})).element) AS workflow,
+  `SELECT t.tenant, ${workflowName(s)} AS workflow,
         ${oldestDue(s)} AS oldest_due_at
       FROM ${makeBuilders(s).names("j")} WHERE ${IS_WORKFLOW}`
 
@@ -262,13 +122,11 @@ const workflowsQuery = (s: string): string =>
  * "status" is `[status u, start time b, execution id c]`, and `h.v` is the execution's state row, a MessagePack map.
  */
 const workflowExecutionsQuery = (s: string): string => {
-  const { children, fields, get, names, once, time } = makeBuilders(s)
+  const { children, fieldOfMap, get, names, once, time } = makeBuilders(s)
   const startedAt = time(toNumber("b.element"))
-  // The value follows the name of its field. `decode_fields` reads only arrays, so it gets the header of one.
-  const updatedAt = `${ARRAY_OF_ONE} || substr(h.v, position(${bytesSql(UPDATED_AT)} IN h.v) + ${UPDATED_AT.length})`
   const statuses = children(key("n.prefix", "status"))
   return `SELECT t.tenant, n.name AS workflow, c.name AS id, u.name AS status, ${startedAt} AS started_at,
-        ${time(`(${fields(updatedAt, 1)}).numbers[1]`)} AS updated_at
+        ${time(`(${fieldOfMap("h.v", "updatedAt")}).numbers[1]`)} AS updated_at
       FROM ${names("f")}, ${statuses} u, ${children("u.prefix")} b, ${children("b.prefix")} c,
         ${once(get(`(${key("n.prefix", "state")} || c.packed)`))} h`
 }
@@ -286,6 +144,10 @@ const VIEWS: Record<string, readonly [comment: string, query: (s: string) => str
   workflow_executions: [
     "One row for each execution of a workflow, without its payload, its idempotency key and its result.",
     workflowExecutionsQuery
+  ],
+  work: [
+    "One row for each source of work, with whether it needs a process. It reads indexes, not servers or jobs.",
+    workQuery
   ]
 }
 

@@ -1,0 +1,128 @@
+/**
+ * The SQL expressions about a job type that several views share. Each expects the tenant as `t` and the job type as `n`, as
+ * the builder `names("j")` provides them. `s` is the quoted schema name.
+ */
+import * as Tuple from "../../../../Tuple.ts"
+import { bytesSql, ZERO } from "./decodeFunctions.ts"
+import { key, makeBuilders, toNumber } from "./viewBuilders.ts"
+
+export const JOB_STATES = ["pending", "running", "finished", "dead"]
+
+/**
+ * Workflows and _durable actions_ (side effects that a server's handler has requested) run as jobs. The names of their
+ * job types are nested tuples that start with these bytes.
+ */
+const WORKFLOW_TYPE = Tuple.pack([["effect-dgen/workflow"]]).subarray(0, -1)
+export const ACTION_TYPE = Tuple.pack([["effect-dgen/durable"]]).subarray(0, -1)
+
+/** Conditions on the job type `n`. */
+export const IS_WORKFLOW = `substr(n.packed, 1, ${WORKFLOW_TYPE.length}) = ${bytesSql(WORKFLOW_TYPE)}`
+export const IS_ACTION = `substr(n.packed, 1, ${ACTION_TYPE.length}) = ${bytesSql(ACTION_TYPE)}`
+
+export const workflowName = (s: string): string =>
+  `${s}.to_name((${s}.decode_element(n.packed, ${WORKFLOW_TYPE.length})).element)`
+
+/**
+ * Builds a subquery with a column for each state. Each row `r` is a counter of state changes, with the path
+ * `[group, from, to]`. The jobs in a state are those that entered it minus those that left it.
+ */
+export const countsByState = (s: string): string => {
+  const enteredMinusLeft = (state: string) =>
+    `COALESCE(sum(${s}.decode_counter(r.value) * ((r.path->>2 = '${state}')::int - (r.path->>1 = '${state}')::int)), 0)::bigint`
+  const counts = JOB_STATES.map((state) => `${enteredMinusLeft(state)} AS ${state}`).join(", ")
+  const prefix = key("n.prefix", "count")
+  const path = `${s}.decode_tuple(substr(c.key, length(${prefix}) + 1))`
+  return `LATERAL (SELECT ${counts} FROM (SELECT c.value,
+          substring(${path} FROM '^[[](?:"[a-z]+",){2}"[a-z]+"]$')::json AS path
+        FROM ${makeBuilders(s).children(prefix, `(w.key || ${ZERO})`)} c OFFSET 0) r)`
+}
+
+export const isTenantPaused = (s: string): string => `(${makeBuilders(s).get(key("t.prefix", "pause"))} IS NOT NULL)`
+
+/** Field 2 of the type's settings is its own pause (`jobs/storage/settings.ts`). */
+export const isTypePaused = (s: string): string => {
+  const { get, isTrue } = makeBuilders(s)
+  return `(${isTenantPaused(s)} OR ${isTrue(get(key("n.prefix", "settings")), 2)})`
+}
+
+/** How many concurrency keys `oldestDue` reads from "ready", and from "hold-end". A job type can have millions. */
+const SAMPLED_KEYS = 8
+
+/** The size of a versionstamp in a key, with its type code. */
+const VERSIONSTAMP_BYTES = 13
+
+const NO_KEY = bytesSql(Tuple.pack([null]))
+
+/**
+ * Builds the earliest due time in the queue of the concurrency key `packedKey`, or in the shared one if `hasKey` is
+ * 0. A queue is divided into _lanes_ `l` (new jobs, retries and so on) and these into priorities `p`, so the first
+ * job of each is read. The index "pending" has the scheduled jobs. "now" has those that were due when they were
+ * added, with a versionstamp (their commit order) before the due time.
+ */
+const dueOf = (s: string, hasKey: number, packedKey: string): string => {
+  const { children } = makeBuilders(s)
+  const firstDue = (index: string, offset: number) => {
+    const due = toNumber(`(${s}.decode_element(p.key, length(p.prefix) + ${offset})).element`)
+    const queue = `(${key("n.prefix", index, hasKey)} || ${packedKey})`
+    return `(SELECT min(${due}) FROM ${children(queue)} l, ${children("l.prefix")} p)`
+  }
+  return `LEAST(${firstDue("pending", 0)}, ${firstDue("now", VERSIONSTAMP_BYTES)})`
+}
+
+/**
+ * Builds an estimate of the earliest due time among the pending jobs of the type `n`, or NULL during a pause.
+ *
+ * A job can have a _concurrency key_, such as a customer id, by which running jobs are limited. Each concurrency key
+ * has its own queue, and the jobs without one share a queue. There can be too many queues to read, so the result is the
+ * earliest time in the shared queue and in three indexes (`jobs/storage/readyKeys.ts`):
+ *
+ * - "ready" lists the concurrency keys that may have due jobs. The queues of a sample are read.
+ * - "hold-end" lists those that are _held_ (paused or at a limit), by the time at which the hold ends. The queues of a
+ *   sample whose time has passed are read.
+ * - "due" lists the times at which scheduled jobs with a concurrency key become due. `nextWake` is the first.
+ */
+export const oldestDue = (s: string): string => {
+  const { children, once, time } = makeBuilders(s)
+  const table = (name: string) => children(key("n.prefix", "next", name))
+  const sample = (source: string, since = "NULL::float8", condition = "true") =>
+    `(SELECT k.packed, ${since} AS since FROM ${source}, ${
+      children("c.prefix")
+    } k WHERE ${condition} LIMIT ${SAMPLED_KEYS})`
+  // An entry of "ready" is `[lane a, priority b, hash c, concurrency key k]`.
+  const ready = sample(`${table("ready")} a, ${children("a.prefix")} b, ${children("b.prefix")} c`)
+  // An entry of "hold-end" is `[hash of the limits a, end time c, concurrency key k]`.
+  const firstEnds = `${table("hold-end")} a, LATERAL (SELECT e.* FROM ${children("a.prefix")} e LIMIT 1) c`
+  const resumed = sample(firstEnds, toNumber("c.element"), `${time(toNumber("c.element"))} <= now()`)
+  // The jobs of a concurrency key that was held count as due only from the end of the hold (`q.since`).
+  const ofKeys = `(SELECT min(GREATEST(j.v, q.since)) FROM (${ready} UNION ALL ${resumed}) q,
+    ${once(dueOf(s, 1, "q.packed"))} j WHERE j.v IS NOT NULL)`
+  const nextWake = `(SELECT ${toNumber("d.element")} FROM ${table("due")} d LIMIT 1)`
+  return `CASE WHEN NOT ${isTypePaused(s)} THEN ${time(`LEAST(${dueOf(s, 0, NO_KEY)}, ${ofKeys}, ${nextWake})`)} END`
+}
+
+/**
+ * Builds a subquery with one row. `due_at` is the time at which a worker can next start a job of the type. Unlike `oldestDue`, it
+ * includes the ends of holds and of a concurrency key's pause, so it says when a process is needed and not how long jobs have waited.
+ *
+ * The indexes are only hints, so a few entries whose jobs were removed could hide one that has a job. `has_more` says that the
+ * sample has not covered all entries that are due. A worker must then run, and deletes the stale ones.
+ */
+export const nextStart = (s: string): string => {
+  const { children, fields, get, time } = makeBuilders(s)
+  const table = (name: string) => children(key("n.prefix", "next", name))
+  const sample = (source: string, since: string) =>
+    `(SELECT k.packed, ${since} AS since FROM ${source} c, ${children("c.prefix")} k LIMIT ${SAMPLED_KEYS + 1})`
+  const keys = [
+    sample(`${table("ready")} a, ${children("a.prefix")} b, ${children("b.prefix")}`, "1::float8"),
+    `SELECT h.* FROM ${table("hold-end")} a, LATERAL ${sample(children("a.prefix"), toNumber("c.element"))} h`,
+    sample(table("due"), toNumber("c.element"))
+  ].join(" UNION ALL ")
+  // Field 3 of a key's limits is the end of its pause (`jobs/storage/limits.ts`).
+  const pausedUntil = `(${fields(get(`(${key("n.prefix", "key-limits")} || q.packed)`), 3)}).numbers[3]`
+  // A key without jobs is never due.
+  const startOfKey = `GREATEST(COALESCE(${dueOf(s, 1, "q.packed")}, 'Infinity'), q.since, ${pausedUntil})`
+  // The last condition is always true. It lowers the planner's estimate, like that of `children`.
+  return `LATERAL (SELECT ${time(`LEAST(${dueOf(s, 0, NO_KEY)}, min(${startOfKey}))`)} AS due_at,
+          count(*) FILTER (WHERE ${time("q.since")} <= now()) > ${SAMPLED_KEYS} AS has_more
+        FROM (${keys} OFFSET 0) q WHERE length(q.packed) = octet_length(q.packed) OFFSET 0)`
+}

@@ -1,0 +1,101 @@
+/**
+ * The SQL fragments from which the operators' views (`views.ts`) are built.
+ *
+ * A stored key is a packed tuple: a tenant's prefix, a letter for the kind of object, a name, and further _elements_. In all
+ * builders, `s` is the quoted schema name. Positions in SQL arrays and in `substr` start at 1.
+ */
+import * as Tuple from "../../../../Tuple.ts"
+import { packValue } from "../../../base/encoding/codec.ts"
+import { pathKey } from "../../shared/directory.ts"
+import { bytesSql, FF, ZERO } from "./decodeFunctions.ts"
+import { entries } from "./hotValues.ts"
+import { longKeysBetween } from "./readFunctions.ts"
+
+/** Builds the key that extends the expression `prefix` by constant elements. */
+export const key = (prefix: string, ...elements: Tuple.Tuple): string =>
+  `(${prefix} || ${bytesSql(Tuple.pack(elements))})`
+
+/** Builds a query for the rows from `begin` to `end`, in `data` and in `long_keys` (keys too long for an index). */
+export const rowsSql = (s: string, begin: string, end: string, limit: string | number = "ALL"): string =>
+  `((SELECT d.key, d.value FROM ${entries(s)} d WHERE d.key >= ${begin} AND d.key < ${end}
+    ORDER BY d.key LIMIT ${limit}) UNION ALL
+  (SELECT d.key, d.value FROM ${s}.long_keys d WHERE ${
+    longKeysBetween(begin, end)
+  } ORDER BY d.prefix, d.key LIMIT ${limit}))`
+
+/** The size of the row `r`. PostgreSQL knows the length of a large value without reading it. */
+export const ROW_BYTES = "length(r.key) + COALESCE(length(r.value), 0)"
+
+/** The MessagePack header of an array with one element. */
+const ARRAY_OF_ONE = bytesSql([0x91])
+
+/** MessagePack's code of `true`. */
+const TRUE = bytesSql([0xc3])
+
+export const makeBuilders = (s: string) => {
+  const first = (begin: string, end: string) => `(SELECT * FROM ${rowsSql(s, begin, end, 1)} r ORDER BY r.key LIMIT 1)`
+  const subtree = (prefix: string) => `${rowsSql(s, prefix, `(${prefix} || ${FF})`)} r`
+  const get = (key: string) => `(SELECT r.value FROM ${rowsSql(s, key, `(${key} || ${ZERO})`, 1)} r LIMIT 1)`
+  /**
+   * Builds a subquery with a row for each distinct element that follows `prefix`, like a listing of a folder. Its
+   * columns are the element as text (`element`, or `name` without quotes), its bytes (`packed`), the `prefix` that ends
+   * with it, and the first `key` and `value` under that prefix. `after` is where the search continues after the row
+   * `w`. By default, it skips all other keys with the same element.
+   *
+   * The last condition is always true. It lowers the planner's estimate to one row. The estimates of nested subqueries
+   * multiply, and PostgreSQL would otherwise spend seconds on compiling the query.
+   */
+  const children = (prefix: string, after = `(substr(w.key, 1, w.next) || ${FF})`) => {
+    const step = (from: string, begin: string) =>
+      `SELECT f.key, f.value, e.next, e.element FROM ${from} ${first(begin, `(${prefix} || ${FF})`)} f,
+        ${s}.decode_element(f.key, length(${prefix})) e`
+    return `LATERAL (WITH RECURSIVE w AS (${step("", `(${prefix} || ${ZERO})`)} UNION ALL ${step("w, LATERAL", after)})
+      SELECT w.key, w.value, w.element, ${s}.to_name(w.element) AS name, substr(w.key, 1, w.next) AS prefix,
+        substr(w.key, length(${prefix}) + 1, w.next - length(${prefix})) AS packed
+      FROM w WHERE w.element IS NOT NULL AND substr(w.key, 1, length(${prefix})) = ${prefix} OFFSET 0)`
+  }
+  const paths = bytesSql(pathKey([]))
+  /** The tenants `t`, named as in the CLI's `--tenant`. The library's own keys in a tenant start with `t.prefix`. */
+  const tenants = `(SELECT CASE WHEN p.path ~ '/|"[[]' OR strpos(p.path, chr(92)) > 0 THEN p.path
+          ELSE replace(left(substr(p.path, 3), -2), '","', '/') END AS tenant, p.path, ${key("p.value", 1)} AS prefix
+        FROM (SELECT ${s}.decode_tuple(substr(c.key, length(${paths}) + 1)) AS path, c.value
+          FROM ${children(paths, `(w.key || ${ZERO})`)} c OFFSET 0) p WHERE p.path IS NOT NULL OFFSET 0) t`
+  return {
+    children,
+    /** Builds the condition that a key after `begin` starts with `prefix`. */
+    exists: (prefix: string, begin = prefix) => `EXISTS ${first(begin, `(${prefix} || ${FF})`)}`,
+    get,
+    subtree,
+    /**
+     * The tenants `t`, each with the names `n` under one letter: "s" for servers (by definition), "d" for the
+     * definitions' own rows, "j" for job types and "f" for workflows.
+     */
+    names: (space: string) => `${tenants}, ${children(key("t.prefix", space))} n`,
+    /**
+     * Decodes the first `count` fields of a MessagePack array. `numbers[i]` is field `i` if that is a number, and
+     * `rest` has the bytes of field `count`, for further decoding.
+     */
+    fields: (value: string, count: number) => `${s}.decode_fields(substr(${value}, 1), ${count})`,
+    /**
+     * Decodes the field `name` of a MessagePack map, as the only field of an array. The name is searched with its length, so
+     * that it is not found in a longer name or value.
+     */
+    fieldOfMap: (value: string, name: string) => {
+      const packed = packValue(name)
+      const rest = `substr(${value}, position(${bytesSql(packed)} IN ${value}) + ${packed.length})`
+      return `${s}.decode_fields(${ARRAY_OF_ONE} || ${rest}, 1)`
+    },
+    /** Builds the condition that field `position` of a MessagePack array is `true`. It is never NULL. */
+    isTrue: (value: string, position: number) =>
+      `(substr((${s}.decode_fields(substr(${value}, 1), ${position})).rest, 1, 1) = ${TRUE}) IS TRUE`,
+    time: (millis: string) => `${s}.to_time(${millis})`,
+    count: (number: string) => `${s}.to_count(${number})`,
+    counter: (key: string) => `${s}.decode_counter(${get(key)})`,
+    /** A subquery that is evaluated once for each row, and only if its column `v` is used. */
+    once: (expression: string) => `LATERAL (SELECT ${expression} AS v OFFSET 0)`,
+    tenants
+  }
+}
+
+/** Builds an expression that converts a formatted element to a number, or to NULL. */
+export const toNumber = (element: string): string => `substring(${element} FROM '^[0-9]{1,16}(?:[.][0-9]+)?$')::float8`
