@@ -602,7 +602,7 @@ export const completeTx = <Success extends Schema.Constraint, Error extends Sche
  *
  * It also deletes:
  *
- * - the children that the execution has started, except those that another stored execution has as a child
+ * - the children that the execution has started, except detached ones, and those that another stored execution has as a child
  * - its elements of `DurableQueue`s
  *
  * A parent keeps its copy of the result. If there is no such execution, it succeeds with `false`, and deletes the

@@ -35,10 +35,18 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
       $equal((await $run(Effect.all(steps), InvoiceWorker))[2].pending, 1)`,
     BulkMailWorker: "await $run(program, BulkMailWorker)"
   },
+  "docs/how-to/encryption.md": {
+    LetterWorker: `const add = Tenant.transact(Letters.add(1, { to: "ada@example.org" }))
+      const [, , { items }] = await $run(Effect.all([add, Letters.awaitEnd(1), Tenant.transact(Letters.list())]), LetterWorker)
+      $equal([/SendFailed.*550/.test(items[0].error), items[0].error.includes("ada@")], [true, false])`
+  },
   "docs/guides/operating-jobs.md": {
     showFailures: "await $run(showFailures)",
     retryCustomer: "await $run(retryCustomer)",
     pauseAll: "await $run(Effect.all([pauseAll, resumeAll, upgrade, pauseOne]))",
+    backfill: `const Reports = Jobs.make("reports", { data: Schema.Number })
+      const Nightly = Reports.layerCron("nightly", { cron: "30 2 * * *", timeZone: "Europe/Berlin", data: (at) => at })
+      $equal(await $run(Effect.andThen($idle, backfill), Nightly), ["nightly", Date.UTC(2026, 2, 29, 1)])`,
     showBacklog: "await $run(showBacklog)",
     removeDead: "await $run(removeDead)"
   },
