@@ -318,7 +318,26 @@ jobsSuite("schedule rows", ({ dated, timed }) => {
     "garbage": Uint8Array.of(0xc1, 1),
     "a value that is not a list": packValue("row"),
     "an empty list": packValue([]),
-    "out-of-range times": packValue([1, "x", "0 * * * *", "UTC", 1e300, null, 1e300, 0, false, [], null, null, 0, []])
+    "out-of-range times": packValue([
+      1,
+      "x",
+      "0 * * * *",
+      "UTC",
+      1e300,
+      null,
+      1e300,
+      0,
+      false,
+      [],
+      null,
+      null,
+      0,
+      [],
+      "salt",
+      1,
+      "all",
+      1
+    ])
   }
   for (const [description, value] of Object.entries(damaged)) {
     timed(
@@ -352,9 +371,8 @@ jobsSuite("schedule rows", ({ dated, timed }) => {
         const identity = ((yield* stored) as Array<unknown>)[1]
         const then = START + daysAhead * DAY
         // Simulates `Admin.schedules.reset` in the process with the wrong clock.
-        yield* write(
-          packValue([1, identity, "0 * * * *", "UTC", then, null, null, then, false, [], null, null, 0, [], "salt"])
-        )
+        const row = [1, identity, "0 * * * *", "UTC", then, null, null, then, false, [], null, null, 0, [], "salt"]
+        yield* write(packValue([...row, 30 * DAY, "all", 1_000]))
         yield* inOtherProcess(transact(Admin.schedules.run("work", "c")))
         yield* untilNext(hour(13))
         yield* untilProcessed(occurrences, 1)
