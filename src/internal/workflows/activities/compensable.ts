@@ -17,9 +17,8 @@ import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { tryOr } from "../../base/diagnostics/formatValue.ts"
 import { findUnknownOption } from "../../base/options/unknownOptions.ts"
 import type { Wait } from "../replay/eventLoop.ts"
-import type { Unanswered } from "../run/compensations.ts"
 import { CurrentFinalizer } from "../run/finalizers.ts"
-import { CurrentFrame, type Run } from "../run/runState.ts"
+import { CurrentFrame, type Run, type Unanswered } from "../run/runState.ts"
 import { toEventKey } from "../storage/layout.ts"
 
 /**
@@ -112,7 +111,7 @@ export const runCompensable = Effect.fnUntraced(function*<A, E, R, R2>(
       const wait = run.loop.waits.get(toEventKey(["step", name, number]))
       // Without a wait, no request is open. The attempt may instead be blocked on a result that no longer decodes.
       if (wait === undefined) return Fiber.interrupt(fiber)
-      if (!mayBeSent(run, wait)) return Effect.map(Fiber.interrupt(fiber), () => void (latest = earlier))
+      if (!mayBeSent(run, wait)) return Effect.andThen(Fiber.interrupt(fiber), Effect.sync(() => latest = earlier))
       // A run that an operator has given up may have left its history here, and then never starts the attempt.
       return run.isGivenUp && run.loop.isPastHistory ? Fiber.interrupt(fiber) : Effect.asVoid(Fiber.await(fiber))
     })

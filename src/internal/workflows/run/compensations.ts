@@ -11,15 +11,6 @@ import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import type { KeyScope } from "../activities/idempotencyKeys.ts"
 import type { Run } from "./runState.ts"
 
-/** A `compensable` activity whose value its caller has not received. */
-export interface Unanswered {
-  readonly name: string
-  /** The fiber that awaits the activity or its next attempt, if one still does. */
-  caller: Fiber.Fiber<unknown, unknown> | undefined
-  /** Whether an attempt was sent, and the latest did not end with an error that the options of its retry call final. */
-  readonly mayBeInEffect: () => boolean
-}
-
 /** A forked caller can outlive the function, and must not send a request during the compensations or after them. */
 export const interruptCallers = ({ unanswered }: Run): Effect.Effect<void> =>
   Effect.suspend(() => Fiber.interruptAll([...unanswered].flatMap(({ caller }) => caller ?? [])))

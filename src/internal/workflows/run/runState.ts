@@ -34,12 +34,20 @@ import type { Mark } from "../replay/marks.ts"
 import { Patches } from "../replay/patches.ts"
 import type { StoredExit } from "../storage/exits.ts"
 import * as Layout from "../storage/layout.ts"
-import type { Unanswered } from "./compensations.ts"
 import { Finalizers } from "./finalizers.ts"
 import { ReportedDefects } from "./forkFailures.ts"
 import { FunctionContext } from "./functionContext.ts"
 import type { History } from "./history.ts"
 import type { Lease } from "./lease.ts"
+
+/** A `compensable` activity whose value its caller has not received. */
+export interface Unanswered {
+  readonly name: string
+  /** The fiber that awaits the activity or its next attempt, if one still does. */
+  caller: Fiber.Fiber<unknown, unknown> | undefined
+  /** Whether an attempt was sent, and the latest did not end with an error that the options of its retry call final. */
+  readonly mayBeInEffect: () => boolean
+}
 
 /** A run keeps its lease for a timer that is due within this time, and waits this long for a cancelled call to end. */
 export const LINGER_MILLIS = 1_000

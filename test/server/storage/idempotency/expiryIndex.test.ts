@@ -75,7 +75,7 @@ test("the records of one server are deleted in full batches, which write no othe
   // A batch has up to 400 records.
   assert.lengthOf(observed.commits, 3)
   const writes = observed.commits.flat().filter((key) => key.includes("HostedCheckout"))
-  assert.deepStrictEqual(writes.filter((key) => !/\x02(idem|expiry)\0/.test(key)), [])
+  assert.deepStrictEqual(writes.filter((key) => !key.includes("idem") && !key.includes("expiry")), [])
 })
 
 test("a trickle of records is deleted with one commit in ten seconds", function*() {

@@ -12,7 +12,7 @@ type Problem = Effect.Success<ReturnType<typeof Admin.tenants.problems>>["items"
 type Options = Parameters<typeof Admin.workflows.retry>[2] & {}
 
 export const makeOperator = ({ operator, root }: Saga, { isInEffect, ledger }: Provider) => {
-  const requests = nodesOf(root).flatMap((node) => node.kind === "request" ? [node.name] : [])
+  const requests = new Set(nodesOf(root).flatMap((node) => node.kind === "request" ? [node.name] : []))
   const inEffect = (execution: string) => ledger.filter((line) => line.execution === execution && line.undone === 0)
   /** The executions that were retried after a failure under `SuspendOnFailure`. After the next, they are interrupted. */
   const retried = new Set<string>()
@@ -55,7 +55,7 @@ export const makeOperator = ({ operator, root }: Saga, { isInEffect, ledger }: P
       kept.includes(name) ||
       refusal.includes("every request that was undone") && refusal.includes("a compensable step that failed")
     const undone = keys.map(({ name }) => name).filter((name) =>
-      requests.includes(name) && !isInEffect(execution, name) && isNamed(name)
+      requests.has(name) && !isInEffect(execution, name) && isNamed(name)
     )
     // The earliest step is the one from which a retry repeats the most.
     const steps = [...undone, ...failed === undefined ? [] : [failed]]
