@@ -155,7 +155,7 @@ describe("tools", NIGHTLY, () =>
         if (operation.kind === "mutation") continue
         const fields = Record.filter(
           operation.name.startsWith("workflows") ? { ...ARGUMENTS, id: execution!.id } : ARGUMENTS,
-          (_, name) => name in (operation.arguments ?? {})
+          (_, name) => Input.argumentNames(operation).includes(name)
         )
         const input = yield* Input.decodeNamed(operation, fields)
         const read: Operation = operation.kind === "query"

@@ -25,11 +25,11 @@ it("no public function takes the raw key of a state, or the raw bytes of a messa
 })
 
 /** Calls an admin operation with each of the values as its arguments, and with forged cursors. */
-const callsOf = ({ arguments: fields = {}, call, options = {} }: Operation.Any) => {
+const callsOf = ({ arguments: fields = [], call, options = {} }: Operation.Any) => {
   const existing: Record<string, unknown> = { definition: "Cart", tuid: ["ada"], type: "llm" }
-  const given = (value: unknown) => Object.keys(fields).map((name) => existing[name] ?? value)
+  const given = (value: unknown) => fields.map(([name]) => existing[name] ?? value)
   return [
-    ...["", ones, ...TUPLES].flatMap((value) => [call(...Object.keys(fields).map(() => value)), call(...given(value))]),
+    ...["", ones, ...TUPLES].flatMap((value) => [call(...fields.map(() => value)), call(...given(value))]),
     ...CURSORS.flatMap((cursor) => "cursor" in options ? [call(...given("a"), { cursor })] : [])
   ]
 }

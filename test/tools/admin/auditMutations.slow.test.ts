@@ -49,7 +49,7 @@ const forEachMutation = Effect.fnUntraced(function*<E, R>(
 const toArguments = (mutation: Mutation, fields: Fields) => [
   ...commandWords(mutation.name),
   ...Object.entries(fields).map(([name, text]) =>
-    name in mutation.arguments! ? text : `--${commandWords(name)[0]}=${text}`
+    Input.argumentNames(mutation).includes(name) ? text : `--${commandWords(name)[0]}=${text}`
   ),
   ...mutation.confirm === undefined ? [] : ["--yes"]
 ]

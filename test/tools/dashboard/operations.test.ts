@@ -8,7 +8,7 @@ import { mountDashboard, MUTATION_HEADERS, test } from "./support.ts"
 
 /** Sends a valid request, with `extra` added. Returns its status, and whether it began a transaction. */
 const send = Effect.fnUntraced(function*(
-  { arguments: fields = {}, kind, name }: Operation.Any,
+  { arguments: fields = [], kind, name }: Operation.Any,
   { extra = {}, isAllowed = true, readOnly = false }
 ) {
   let isStoreUsed = false
@@ -17,10 +17,10 @@ const send = Effect.fnUntraced(function*(
   const fetchApp = yield* mountDashboard({ authorize: () => Effect.succeed(isAllowed), readOnly }).pipe(
     Effect.provideService(CurrentTenant, { ...tenant, backend: { ...tenant.backend, begin } })
   )
-  const input = { ...Object.fromEntries(Object.keys(fields).map((field) => [field, "1"])), ...extra }
+  const input = { ...Object.fromEntries(fields.map(([field]) => [field, "1"])), ...extra }
   const { status } = yield* kind === "mutation"
     ? fetchApp("/dgen/api/mutate", { method: "POST", headers: MUTATION_HEADERS, body: { operation: name, ...input } })
-    : Object.values(fields).some(({ isPrivate }) => isPrivate)
+    : fields.some(([, { isPrivate }]) => isPrivate)
     ? fetchApp(`/dgen/api/${name}`, { method: "POST", headers: MUTATION_HEADERS, body: input })
     : fetchApp(`/dgen/api/${name}?${new URLSearchParams(input)}`)
   return { status, isStoreUsed }

@@ -183,9 +183,7 @@ export const auditOperations = {
   }),
   setRetention: Operation.mutation("audit.setRetention", {
     description: "Set for how long audit records are kept (default: 400 days), and delete the older ones",
-    arguments: {
-      retention: Input.fromRule(Options.finiteDuration(MIN_RETENTION_MILLIS), "text", "Such as \"2200 days\"")
-    },
+    arguments: [["retention", Input.duration("Such as \"2200 days\"", Options.finiteDuration(MIN_RETENTION_MILLIS))]],
     hasNoEndpoint: true,
     ownsTransactions: true,
     confirm: ({ retention }) => `Permanently delete audit records once they are ${formatDuration(retention)} old?`,
@@ -194,11 +192,12 @@ export const auditOperations = {
   }),
   erase: Operation.mutation("audit.erase", {
     description: "Permanently remove an id from all audit records. Reads the whole trail",
-    arguments: {
-      id: Input.asPrivate(
+    arguments: [[
+      "id",
+      Input.asPrivate(
         Input.fromRule(Options.rule(Schema.NonEmptyString, "a non-empty string"), "text", "An id, such as user-7")
       )
-    },
+    ]],
     hasNoEndpoint: true,
     ownsTransactions: true,
     confirm: ({ id }) => `Permanently remove ${formatJson(id)} from all audit records?`,

@@ -5,7 +5,7 @@
 import * as DateTime from "effect/DateTime"
 import * as Duration from "effect/Duration"
 import * as Options from "../../../base/options/options.ts"
-import { RATE, type Rate, toDateTime } from "../../../jobs/definition/model.ts"
+import { RATE, type Rate, type RateLimit, toDateTime } from "../../../jobs/definition/model.ts"
 import { clearable, type StoredLimits } from "../../../jobs/storage/limits.ts"
 import { formatTime } from "../display/format.ts"
 import * as Input from "../operation/input.ts"
@@ -39,8 +39,12 @@ export const toLimitsRow = ({ maxRunning, pausedUntil, rateLimit: rate }: Stored
 }
 
 /** A text that does not parse is passed on, so that the rule rejects it. */
-const limitField = <A>(rule: Options.Rule<A>, description: string, parse: (text: string) => unknown) => ({
-  ...Input.fromRule(clearable(rule), "text", `${description}. null clears it`),
+const limitField = <A, In = A>(
+  rule: Options.Rule<A>,
+  description: string,
+  parse: (text: string) => unknown
+): Input.Field<A | null | undefined, In | null | undefined> => ({
+  ...Input.fromRule<A | null | undefined, In>(clearable(rule), "text", `${description}. null clears it`),
   fromText: (text: string) => text === "null" ? null : parse(text)
 })
 
@@ -56,7 +60,7 @@ export const LIMIT_OPTIONS = {
     (text) => /^(\d+|Infinity)$/.test(text) ? Number(text) : text
   ),
   rateLimit: {
-    ...limitField(
+    ...limitField<Rate | undefined, RateLimit>(
       { ...RATE, expected: `${RATE.expected} (as text: "100/minute" or "5/10 seconds")` },
       "The most starts per window, such as 100/minute or \"5/10 seconds\"",
       parseRate
@@ -64,7 +68,11 @@ export const LIMIT_OPTIONS = {
     toText: ({ limit, windowMillis }: Rate) => `${limit}/${windowMillis} millis`
   },
   pausedUntil: {
-    ...limitField(Options.time, "Start nothing of the key before a time, such as 2030-01-31T10:00:00Z", (text) => text),
+    ...limitField<number, DateTime.DateTime.Input>(
+      Options.time,
+      "Start nothing of the key before a time, such as 2030-01-31T10:00:00Z",
+      (text) => text
+    ),
     toText: (millis: number) => DateTime.formatIso(toDateTime(millis))
   }
 }

@@ -161,7 +161,7 @@ export const jobKeyOperations = {
   })
 }
 
-const WORKFLOW = { workflow: nameField("Name of the workflow, such as Order") }
+const WORKFLOW = [["workflow", nameField("Name of the workflow, such as Order")]] as const
 
 export const workflowKeyOperations = {
   keys: Operation.list("workflows.keys", {

@@ -102,7 +102,7 @@ export interface OfType {
 }
 
 /** The arguments of an operation on all jobs of a type. */
-export const JOB_TYPE = { type: jobType }
+export const JOB_TYPE = [["type", jobType]] as const
 
 /** Returns the name of the workflow whose executions run as jobs of this type. */
 export const workflowOf = (type: Tuple.Element): string | undefined => {

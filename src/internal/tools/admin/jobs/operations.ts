@@ -280,7 +280,7 @@ const jobId = Input.fromValidator<Tuple.Element>(
   "Id of a job"
 )
 
-const JOB = { type: jobType, id: jobId }
+const JOB = [["type", jobType], ["id", jobId]] as const
 
 export const jobOperations = {
   ...jobTypeOperations,

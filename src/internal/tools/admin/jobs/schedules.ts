@@ -9,7 +9,6 @@ import type * as Tuple from "../../../../Tuple.ts"
 import type { NameNotFound } from "../../../base/diagnostics/nameNotFound.ts"
 import * as Cursor from "../../../base/encoding/cursor.ts"
 import type { Page } from "../../../base/encoding/page.ts"
-import * as Options from "../../../base/options/options.ts"
 import type { JobTypeModel } from "../../../jobs/definition/model.ts"
 import * as ScheduleAdmin from "../../../jobs/schedules/admin.ts"
 import { Schedules } from "../../../jobs/schedules/row.ts"
@@ -95,11 +94,11 @@ interface Schedule extends OfType {
 const formatSchedule = ({ name, type }: Schedule): string =>
   `schedule ${printElement(name)} of job type ${printElement(type)}`
 
-const SCHEDULE = { type: jobType, name: Input.text("Name of the schedule") }
+const SCHEDULE = [["type", jobType], ["name", Input.text("Name of the schedule")]] as const
 
 /** An `at` of `undefined` is refused, because it would request an extra run with a new idempotency key. */
 const occurrence = Input.filter({
-  ...Input.fromRule(Options.time, "text", "The past occurrence to run, such as 2030-01-31T02:30:00+01:00"),
+  ...Input.time("The past occurrence to run, such as 2030-01-31T02:30:00+01:00"),
   toText: formatTime
 })
 
@@ -116,7 +115,7 @@ const onOne = <A>(
 export const scheduleOperations = {
   list: Operation.list("schedules.list", {
     description: "List the schedules of one job type, or of all types",
-    arguments: { type: Input.optional(jobType) },
+    arguments: [["type", Input.optional(jobType)]],
     limit: { default: MAX_SCHEDULES_PER_PAGE, max: MAX_SCHEDULES_PER_PAGE },
     run: ({ cursor, limit, type }) =>
       type === undefined

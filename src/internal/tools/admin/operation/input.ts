@@ -2,6 +2,8 @@
  * The inputs of admin operations. A field validates a value, and says how the CLI and the dashboard write that value
  * as text. Unknown options are rejected, because an ignored option might have been meant to narrow a deletion.
  */
+import type * as DateTime from "effect/DateTime"
+import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
 import * as Schema from "effect/Schema"
@@ -20,7 +22,10 @@ import { InvalidOption } from "./errors.ts"
  */
 export type Syntax = "text" | "flag" | "integer" | "element" | "tuid" | "json" | "keys" | "names"
 
-export interface Field<out A> {
+/** A field decodes a value to `A`. `In` is the type that a function of `Admin` accepts for it. */
+export interface Field<out A, out In = A> {
+  /** Never set. It only carries the type. */
+  readonly accepts?: In
   /** The help text of the CLI. */
   readonly description: string
   /** `undefined` if only a program can pass the value. */
@@ -40,19 +45,39 @@ export interface Field<out A> {
 
 export type Fields = Readonly<Record<string, Field<unknown>>>
 
-export type Decoded<F> = { readonly [Name in keyof F]: F[Name] extends Field<infer A> ? A : never }
+/** Names with their fields. They are a list, because the type of an object does not have the order of its properties. */
+export type Arguments = ReadonlyArray<readonly [name: string, field: Field<unknown>]>
+
+export type ByName<Args extends Arguments> = { readonly [Entry in Args[number] as Entry[0]]: Entry[1] }
+
+export type Decoded<F> = { readonly [Name in keyof F]: F[Name] extends Field<infer A, unknown> ? A : never }
+
+export type Accepted<F> = F extends Field<unknown, infer In> ? In : never
+
+type AcceptedArguments<Args extends Arguments> = { -readonly [Index in keyof Args]: Accepted<Args[Index][1]> }
+
+/** `Given` is there to refuse an unknown option, which TypeScript otherwise does only in an object literal. */
+type AcceptedOptions<Opts, Given> =
+  & Given
+  & { readonly [Name in keyof Opts]?: Accepted<Opts[Name]> }
+  & { readonly [Name in Exclude<keyof Given, keyof Opts>]?: never }
+
+/** The type of an operation's function. A public type with other parameters cannot be assigned to it. */
+export type Call<Args extends Arguments, Opts, Result> = <Given extends object = {}>(
+  ...parameters: [...AcceptedArguments<Args>, options?: AcceptedOptions<Opts, Given>]
+) => Result
 
 /** The parameters of an operation: its arguments in their order, and its options. */
-export interface Signature<Arguments = Fields, Opts = Fields> {
-  readonly arguments?: Arguments
+export interface Signature<Args = Arguments, Opts = Fields> {
+  readonly arguments?: Args
   readonly options?: Opts
 }
 
-export const fromRule = <A>(
+export const fromRule = <A, In = A>(
   { decode, expected }: Options.Rule<A>,
   syntax: Syntax | undefined,
   description: string
-): Field<A> => ({
+): Field<A, NoInfer<In>> => ({
   description,
   syntax,
   decode: (input) => Result.mapError(decode(input), () => `must be ${expected}, not ${formatValue(input)}`)
@@ -72,20 +97,23 @@ export const fromValidator = <A>(
   }
 })
 
-export const optional = <A, const B = undefined>(field: Field<A>, fallback?: B): Field<NoInfer<A | B>> => ({
+export const optional = <A, In, const B = undefined>(
+  field: Field<A, In>,
+  fallback?: B
+): Field<NoInfer<A | B>, In | undefined> => ({
   ...field,
   decode: (input, presence) => input === undefined ? Result.succeed(fallback as B) : field.decode(input, presence)
 })
 
 /** An option that narrows a bulk change. It can be omitted, but not `undefined`, which is usually a mistake. */
-export const filter = <A>(field: Field<A>): Field<A | undefined> => ({
+export const filter = <A, In>(field: Field<A, In>): Field<A | undefined, In> => ({
   ...field,
   decode: (input, presence) => presence === "given" ? field.decode(input, presence) : Result.succeed(undefined)
 })
 
-export const described = <A>(field: Field<A>, description: string): Field<A> => ({ ...field, description })
+export const described = <A, In>(field: Field<A, In>, description: string): Field<A, In> => ({ ...field, description })
 
-export const asPrivate = <A>(field: Field<A>): Field<A> => ({ ...field, isPrivate: true })
+export const asPrivate = <A, In>(field: Field<A, In>): Field<A, In> => ({ ...field, isPrivate: true })
 
 export const isOptional = (field: Field<unknown>): boolean => Result.isSuccess(field.decode(undefined, "omitted"))
 
@@ -100,7 +128,12 @@ export const oneOf = <const Values extends ReadonlyArray<string>>(values: Values
   fromRule(Options.oneOf(...values), "text", `${description}: ${values.join(", ")}`)
 
 /** A `Duration.Input`, decoded to milliseconds. */
-export const duration = (description: string) => fromRule(Options.duration, "text", description)
+export const duration = (description: string, rule = Options.duration) =>
+  fromRule<number, Duration.Input>(rule, "text", description)
+
+/** A `DateTime.Input`, decoded to epoch milliseconds. */
+export const time = (description: string) =>
+  fromRule<number, DateTime.DateTime.Input>(Options.time, "text", description)
 
 export const limit = (fallback: number, maximum: number, description = "Maximum number of rows") =>
   optional(fromRule(Options.integer(1, maximum), "integer", `${description} (default: ${fallback})`), fallback)
@@ -132,9 +165,9 @@ export const tuid = fromValidator<Tuple.Tuple>(
 )
 
 /** The arguments that address a server. */
-export const server = { definition, tuid }
+export const server = [["definition", definition], ["tuid", tuid]] as const
 
-export type Server = Decoded<typeof server>
+export type Server = Decoded<ByName<typeof server>>
 
 const decodeJsonNames = Schema.decodeUnknownResult(Schema.fromJsonString(Schema.Array(Schema.String)))
 
@@ -200,12 +233,12 @@ const rejectUnknown = (input: unknown, names: ReadonlyArray<string>): Effect.Eff
 }
 
 /** Decodes the parameters of a function of `Admin`: the arguments in their order, and then an object of options. */
-export const decodeCall = <A extends Fields = {}, O extends Fields = {}>(
+export const decodeCall = <const A extends Arguments = [], O extends Fields = {}>(
   signature: Signature<A, O>,
   parameters: ReadonlyArray<unknown>
-): Effect.Effect<Decoded<A & O>, InvalidOption> =>
+): Effect.Effect<Decoded<ByName<A> & O>, InvalidOption> =>
   Effect.suspend(() => {
-    const names = Object.keys(signature.arguments ?? {})
+    const names = argumentNames(signature)
     // A function without options ignores further parameters, such as the index that `Effect.forEach` passes.
     const [options = {}] = signature.options === undefined ? [] : parameters.slice(names.length)
     const byName = Object.fromEntries(names.map((name, index) => [name, parameters[index]]))
@@ -215,7 +248,13 @@ export const decodeCall = <A extends Fields = {}, O extends Fields = {}>(
     )
   })
 
-export const fieldsOf = (signature: Signature): Fields => ({ ...signature.arguments, ...signature.options })
+export const argumentNames = (signature: Signature): ReadonlyArray<string> =>
+  signature.arguments?.map(([name]) => name) ?? []
+
+export const fieldsOf = (signature: Signature): Fields => ({
+  ...Object.fromEntries(signature.arguments ?? []),
+  ...signature.options
+})
 
 /**
  * Decodes the named values of a command or a request. Strings are parsed in the syntax of their fields, except for

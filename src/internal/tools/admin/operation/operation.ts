@@ -90,26 +90,46 @@ type Declaration<Arguments, Options, Owns> = Input.Signature<Arguments, Options>
 
 type Requires<Owns> = Owns extends true ? Tenant : Transaction
 
-interface Declared<Kind, Name, A, E, R> extends Input.Signature {
+interface Declared<Kind, Name, A, E, R, Args extends Input.Arguments, Opts> extends Input.Signature {
   readonly kind: Kind
   readonly name: Name
-  /** The function for `Admin`, which gives it its parameter types. */
-  readonly call: (...parameters: ReadonlyArray<unknown>) => Effect.Effect<A, E | InvalidOption, R>
+  /** The function for `Admin`. It validates its parameters, because not every caller has types. */
+  readonly call: Input.Call<Args, Opts, Effect.Effect<A, E | InvalidOption, R>>
+  /** Never set. It gives the dashboard's page the types of the fields. */
+  readonly fields?: Input.ByName<Args> & Opts
 }
 
 type Services = Transaction | Tenant
 
-export interface Mutation<Name = string, I = any, A = any, E = Failure, R = Services>
-  extends Declared<"mutation", Name, A, E, R>, MutationFields<I, A, E, R>
-{}
+export interface Mutation<
+  Name = string,
+  I = any,
+  A = any,
+  E = Failure,
+  R = Services,
+  Args extends Input.Arguments = any,
+  Opts = any
+> extends Declared<"mutation", Name, A, E, R, Args, Opts>, MutationFields<I, A, E, R> {}
 
-export interface Query<Name = string, I = any, A = any, E = Failure, R = Services>
-  extends Declared<"query", Name, A, E, R>, QueryFields<I, A, E, R>
-{}
+export interface Query<
+  Name = string,
+  I = any,
+  A = any,
+  E = Failure,
+  R = Services,
+  Args extends Input.Arguments = any,
+  Opts = any
+> extends Declared<"query", Name, A, E, R, Args, Opts>, QueryFields<I, A, E, R> {}
 
-export interface List<Name = string, I = any, P extends Page<unknown> = Page<any>, E = Failure, R = Services>
-  extends Declared<"list", Name, P, E, R>, ListFields<I, P, E, R>
-{}
+export interface List<
+  Name = string,
+  I = any,
+  P extends Page<unknown> = Page<any>,
+  E = Failure,
+  R = Services,
+  Args extends Input.Arguments = any,
+  Opts = any
+> extends Declared<"list", Name, P, E, R, Args, Opts>, ListFields<I, P, E, R> {}
 
 export type Any = Mutation | Query | List
 
@@ -130,19 +150,23 @@ const declare = (
 
 type Fields = Input.Fields
 
+type Decoded<Args extends Input.Arguments, Opts> = Input.Decoded<Input.ByName<Args> & Opts>
+
+type Paging = { readonly limit: ReturnType<typeof Input.limit>; readonly cursor: typeof Input.cursor }
+
 export const mutation = <
   const Name extends string,
   A,
   E,
-  Args extends Fields = {},
+  const Args extends Input.Arguments = [],
   Opts extends Fields = {},
   Owns extends boolean = false
 >(
   name: Name,
   declaration:
     & Declaration<Args, Opts, Owns>
-    & MutationFields<NoInfer<Input.Decoded<Args & Opts>>, A, E, NoInfer<Requires<Owns>>>
-): Mutation<Name, Input.Decoded<Args & Opts>, A, E, Requires<Owns>> => {
+    & MutationFields<NoInfer<Decoded<Args, Opts>>, A, E, NoInfer<Requires<Owns>>>
+): Mutation<Name, Decoded<Args, Opts>, A, E, Requires<Owns>, Args, Opts> => {
   const declared = declare("mutation", name, declaration as any)
   if (declaration.ownsTransactions) return declared
   return { ...declared, call: (...parameters: ReadonlyArray<unknown>) => oneAtATime(declared.call(...parameters)) }
@@ -152,32 +176,32 @@ export const query = <
   const Name extends string,
   A extends object,
   E,
-  Args extends Fields = {},
+  const Args extends Input.Arguments = [],
   Opts extends Fields = {},
   Owns extends boolean = false
 >(
   name: Name,
   declaration:
     & Declaration<Args, Opts, Owns>
-    & QueryFields<NoInfer<Input.Decoded<Args & Opts>>, A, E, NoInfer<Requires<Owns>>>
-): Query<Name, Input.Decoded<Args & Opts>, A, E, Requires<Owns>> => declare("query", name, declaration as any)
+    & QueryFields<NoInfer<Decoded<Args, Opts>>, A, E, NoInfer<Requires<Owns>>>
+): Query<Name, Decoded<Args, Opts>, A, E, Requires<Owns>, Args, Opts> => declare("query", name, declaration as any)
 
 /** Declares a list, and adds the options `limit` and `cursor`. */
 export const list = <
   const Name extends string,
   P extends Page<unknown>,
   E,
-  Args extends Fields = {},
+  const Args extends Input.Arguments = [],
   Opts extends Fields = {},
   Owns extends boolean = false
 >(
   name: Name,
   declaration:
     & Declaration<Args, Opts, Owns>
-    & ListFields<NoInfer<Input.Decoded<Args & Opts>>, P, E, NoInfer<Requires<Owns>>>
-): List<Name, Input.Decoded<Args & Opts>, P, E | InvalidOption, Requires<Owns>> => {
+    & ListFields<NoInfer<Decoded<Args, Opts>>, P, E, NoInfer<Requires<Owns>>>
+): List<Name, Decoded<Args, Opts>, P, E | InvalidOption, Requires<Owns>, Args, Opts & Paging> => {
   const { hasOwnCursors, limit, options } = declaration
-  const paging = { limit: Input.limit(limit.default, limit.max), cursor: Input.cursor }
+  const paging: Paging = { limit: Input.limit(limit.default, limit.max), cursor: Input.cursor }
   // The field accepts any text, because the dashboard decrypts a cursor only after it has decoded the request.
   const run = (input: any) =>
     Effect.andThen(
@@ -215,10 +239,10 @@ export const pages = <I, P extends Page<unknown>, E>(
 }
 
 /** Returns the `listAll` function of a list. */
-export const toStream = <I, P extends Page<unknown>, E>(operation: List<string, I, P, E>) =>
-(
-  ...parameters: ReadonlyArray<unknown>
-): Stream.Stream<P["items"][number], E | InvalidOption | BackendError, Tenant> =>
+export const toStream = <I, P extends Page<unknown>, E, Args extends Input.Arguments, Opts>(
+  operation: List<string, I, P, E, Services, Args, Opts>
+): Input.Call<Args, Opts, Stream.Stream<P["items"][number], E | InvalidOption | BackendError, Tenant>> =>
+(...parameters) =>
   Stream.unwrap(Effect.map(
     Input.decodeCall(operation, parameters),
     (input: any) => streamRows(pages(operation, input), input.limit, input.cursor)

@@ -126,10 +126,13 @@ const requireName = (definition: string) => withAttempt((tx) => requireDefinitio
 
 const requireNameFirst = (definition: string) => runTransaction(() => requireName(definition))
 
-const DEFINITION = { definition: Input.definition }
+const DEFINITION = [["definition", Input.definition]] as const
 
 /** The dashboard changes a single action through the action's job. */
-const onOne = { arguments: { ...DEFINITION, id: Input.text("Id of a dead durable action") }, hasNoEndpoint: true }
+const onOne = {
+  arguments: [...DEFINITION, ["id", Input.text("Id of a dead durable action")]] as const,
+  hasNoEndpoint: true
+}
 
 export const durableActionOperations = {
   counts: Operation.query("durableActions.counts", {

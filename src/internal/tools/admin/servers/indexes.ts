@@ -127,13 +127,12 @@ export interface IndexAdmin {
 const readDefinitionCatalog = (tx: Attempt, definition: string) =>
   Effect.andThen(requireDefinition(tx, definition), Storage.readCatalog(tx, definition, "snapshot"))
 
-const INDEX = {
-  definition: Input.definition,
-  index: Input.text("Name of the index"),
-  version: Input.fromRule(Options.rule(Schema.Int, "an integer"), "integer", "Version, such as 1. See `indexes list`")
-}
+const INDEX = [["definition", Input.definition], ["index", Input.text("Name of the index")], [
+  "version",
+  Input.fromRule(Options.rule(Schema.Int, "an integer"), "integer", "Version, such as 1. See `indexes list`")
+]] as const
 
-type Index = Input.Decoded<typeof INDEX>
+type Index = Input.Decoded<Input.ByName<typeof INDEX>>
 
 /** Returns a registered index, or fails with the closest registered ones. */
 const requireIndex = Effect.fnUntraced(function*({ definition, index: name, version }: Index) {
@@ -254,7 +253,7 @@ export const indexOperations = {
   }),
   find: Operation.list("indexes.find", {
     description: "List the servers that have exactly this key in an index",
-    arguments: { ...INDEX, key: indexKey },
+    arguments: [...INDEX, ["key", indexKey]],
     limit: { default: 100, max: 1_000 },
     run: findServers,
     emptyNote: `No server has exactly this key. Give all of its elements. 7 is a number, and '"7"' a string.`,
@@ -290,7 +289,7 @@ export const indexAdmin: IndexAdmin = {
   ...Operation.toFunctions(indexOperations),
   list: (definition) =>
     Effect.andThen(
-      Input.decodeCall({ arguments: { definition: Input.definition } }, [definition]),
+      Input.decodeCall({ arguments: [["definition", Input.definition]] }, [definition]),
       readIndexes(definition)
     )
 }

@@ -42,9 +42,12 @@ export interface MessageAdmin {
   readonly remove: MessageOperation<void>
 }
 
-const message = { ...Input.server, id: Input.text("Id of a message, as shown by `servers get` or `servers queue`") }
+const message = [...Input.server, [
+  "id",
+  Input.text("Id of a message, as shown by `servers get` or `servers queue`")
+]] as const
 
-type Message = Input.Decoded<typeof message>
+type Message = Input.Decoded<Input.ByName<typeof message>>
 
 const onMessage = <A>(run: (tx: Attempt, keys: ServerKeys, found: Messages.FoundMessage) => Effect.Effect<A>) =>
   Effect.fnUntraced(function*({ definition: name, id, tuid }: Message) {

@@ -190,7 +190,7 @@ export const serverOperations = {
   }),
   purge: Operation.mutation("servers.purge", {
     description: "Permanently delete everything that is stored for the servers under a tuid prefix",
-    arguments: { definition: Input.definition },
+    arguments: [["definition", Input.definition]],
     options: {
       prefix: Input.asPrivate(Input.described(Input.tuid, "A tuid or its first elements, such as [\"ada\"] (required)"))
     },
@@ -209,7 +209,10 @@ export const serverOperations = {
   }),
   cast: Operation.mutation("servers.cast", {
     description: "Send a message to a server",
-    arguments: { ...Input.server, tag: Input.text("Message tag"), payload: sent("json", "Message payload, as JSON") },
+    arguments: [...Input.server, ["tag", Input.text("Message tag")], [
+      "payload",
+      sent("json", "Message payload, as JSON")
+    ]],
     options: {
       idempotencyKey: sent("text", "Idempotency key of the message"),
       timeToLive: sent("text", "Drop the message unless it is handled within this time, such as \"5 minutes\""),
@@ -220,14 +223,17 @@ export const serverOperations = {
   }),
   cancelTimer: Operation.mutation("servers.cancelTimer", {
     description: "Cancel a server's timer",
-    arguments: { ...Input.server, id: timerId },
+    arguments: [...Input.server, ["id", timerId]],
     confirm: (input) => `Cancel timer ${input.id} of ${nameOf(input)}?`,
     run: ServerAdmin.cancelTimer,
     report: (_, input) => `Cancelled timer ${input.id} of ${nameOf(input)}.`
   })
 }
 
-const DEAD_LETTER = { ...Input.server, id: Input.text("Id of a dead letter, as listed by `dead-letters list`") }
+const DEAD_LETTER = [...Input.server, [
+  "id",
+  Input.text("Id of a dead letter, as listed by `dead-letters list`")
+]] as const
 
 const formatRequeued = (count: number, server: Input.Server) =>
   `Requeued ${plural(count, "dead letter")} of ${nameOf(server)}.`

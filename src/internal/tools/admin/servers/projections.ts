@@ -193,16 +193,16 @@ const readPage = Effect.fnUntraced(function*(
   return { items, cursor: Cursor.encode(from, prefix) }
 })
 
-const projection = {
-  definition: Input.definition,
-  name: Input.fromValidator<string>(
+const projection = [["definition", Input.definition], [
+  "name",
+  Input.fromValidator<string>(
     (name) => isProjectionName(name) ? undefined : `must be ${PROJECTION_NAME_RULE}, not ${formatValue(name)}`,
     "text",
     "Name of the projection"
   )
-}
+]] as const
 
-type Projection = Input.Decoded<typeof projection>
+type Projection = Input.Decoded<Input.ByName<typeof projection>>
 
 /** Returns the keys and the row of a registered projection. The read is a snapshot read, so progress does not conflict with it. */
 const findProjection = Effect.fnUntraced(function*({ definition, name }: Projection) {
@@ -293,7 +293,7 @@ export const projectionOperations = {
       wasFailing ? `Requested a retry of the projection ${name}.` : `The projection ${name} is not failing.`
   }),
   skip: Operation.mutation("projections.skip", {
-    arguments: { ...projection, cursor: Input.text("Cursor of the failing event, as shown by `projections list`") },
+    arguments: [...projection, ["cursor", Input.text("Cursor of the failing event, as shown by `projections list`")]],
     description: "Skip the event that a projection fails to handle",
     confirm: ({ cursor, definition, name }) =>
       `Skip the event ${cursor}? The projection ${name} of ${definition} will not receive it.`,

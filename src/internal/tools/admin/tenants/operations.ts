@@ -13,8 +13,9 @@ import { findMatches, findMatchesWithStates } from "../search/search.ts"
 import { olderThan } from "../servers/operations.ts"
 
 const searchSignature = {
-  arguments: {
-    text: Input.fromValidator<string>(
+  arguments: [[
+    "text",
+    Input.fromValidator<string>(
       (text) =>
         typeof text === "string" && text.trim() !== ""
           ? undefined
@@ -22,7 +23,7 @@ const searchSignature = {
       "text",
       "An id, an idempotency key or the start of one, such as ada, 7 or [\"cart\",7]"
     )
-  },
+  ]] as const,
   options: { limit: Input.limit(20, 100, "Maximum number of matches") }
 }
 

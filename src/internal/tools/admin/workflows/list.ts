@@ -13,7 +13,6 @@ import * as Bytes from "../../../base/encoding/bytes.ts"
 import type { Page } from "../../../base/encoding/page.ts"
 import * as Ranges from "../../../base/encoding/tuple/ranges.ts"
 import { unpackOrEmpty } from "../../../base/encoding/unpackOrEmpty.ts"
-import * as Options from "../../../base/options/options.ts"
 import { child } from "../../../base/redaction/mask.ts"
 import { marksSecret } from "../../../base/redaction/storedMask.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
@@ -115,7 +114,7 @@ export interface ExecutionListOptions extends Pagination.ListOptions {
 }
 
 export const timeField = (relation: string) =>
-  Input.fromRule(Options.time, "text", `Only executions that started ${relation} a time, such as 2030-01-31T10:00:00Z`)
+  Input.time(`Only executions that started ${relation} a time, such as 2030-01-31T10:00:00Z`)
 
 /** The options that select a range of start times, decoded to epoch milliseconds. */
 export const START_TIMES = {

@@ -214,13 +214,12 @@ const remove = Effect.fnUntraced(function*({ force, id, workflow }: Layout.Addre
   yield* erase(tx, address, state)
 })
 
-const EXECUTION = {
-  workflow: List.nameField("Name of the workflow, such as Order"),
-  id: List.nameField("Id or idempotency key of the execution")
-}
+const workflowName = List.nameField("Name of the workflow, such as Order")
+
+const executionId = List.nameField("Id or idempotency key of the execution")
 
 const onOne = {
-  arguments: EXECUTION,
+  arguments: [["workflow", workflowName], ["id", executionId]] as const,
   resolve: List.resolveKey
 }
 
@@ -275,7 +274,7 @@ export const workflowOperations = {
   list: Operation.list("workflows.list", {
     description: "List executions, newest first",
     options: {
-      workflow: Input.optional(EXECUTION.workflow),
+      workflow: Input.optional(workflowName),
       status: Input.optional(Input.oneOf(Layout.STATUSES, "Only executions with this status")),
       ...List.START_TIMES
     },
@@ -336,7 +335,7 @@ export const workflowOperations = {
     description:
       "Stop the unfinished executions that have recorded an activity, without running their compensations. " +
       "Reads every unfinished execution of the workflow",
-    arguments: { workflow: EXECUTION.workflow, activity: Input.text("Name of the activity") },
+    arguments: [["workflow", workflowName], ["activity", Input.text("Name of the activity")]],
     options: STOP_ALL_OPTIONS,
     ownsTransactions: true,
     confirm: ({ dryRun, workflow }) =>
@@ -355,7 +354,7 @@ export const workflowOperations = {
   }),
   retryAll: Operation.mutation("workflows.retryAll", {
     description: "Retry the failed executions of a workflow, or those that stop-all has stopped. Reads each of them",
-    arguments: { workflow: EXECUTION.workflow },
+    arguments: [["workflow", workflowName]],
     options: Retry.RETRY_ALL_OPTIONS,
     ownsTransactions: true,
     confirm: ({ dryRun, ...input }) =>
@@ -404,5 +403,5 @@ export const workflowAdmin: WorkflowAdmin = {
   ...Operation.toFunctions(workflowOperations),
   listAll: Operation.toStream(workflowOperations.list),
   find: (id) =>
-    Effect.andThen(Input.decodeCall({ arguments: { id: EXECUTION.id } }, [id]), () => List.findExecutions(id))
+    Effect.andThen(Input.decodeCall({ arguments: [["id", executionId]] }, [id]), () => List.findExecutions(id))
 }

@@ -5,7 +5,6 @@
  */
 import type * as DateTime from "effect/DateTime"
 import * as Effect from "effect/Effect"
-import * as Options from "../../../base/options/options.ts"
 import { allReads } from "../../../base/runtime/eager.ts"
 import { CurrentTenant } from "../../../store/tenant/service.ts"
 import { transact } from "../../../store/transaction/retries/retryLoop.ts"
@@ -34,7 +33,7 @@ export interface StopAllOptions {
 
 const endTime = (relation: string) =>
   Input.filter(
-    Input.fromRule(Options.time, "text", `Only if the activity ended ${relation} a time, such as 2030-01-31T10:00:00Z`)
+    Input.time(`Only if the activity ended ${relation} a time, such as 2030-01-31T10:00:00Z`)
   )
 
 export const STOP_ALL_OPTIONS = {

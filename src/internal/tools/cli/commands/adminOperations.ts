@@ -189,7 +189,7 @@ const toCommand = (operation: Operation.Any, customView: View | undefined) => {
     ...operation.kind === "mutation" && (operation.confirm ?? operation.warn ?? many?.narrow) !== undefined
       ? { yes: Arguments.yes }
       : {},
-    input: Record.map(fields, (field, name) => toParameter(name, field, name in (operation.arguments ?? {})))
+    input: Record.map(fields, (field, name) => toParameter(name, field, Input.argumentNames(operation).includes(name)))
   } as typeof Arguments.tenantFlags & Partial<Record<"all" | "yes", Flag.Flag<boolean>>>
   const handler = Effect.fnUntraced(function*({ all, input: given, json, limit, yes = false, ...selection }: any) {
     if (limit < 1) return yield* failUsage("--limit must be at least 1")

@@ -8,6 +8,7 @@
 import type * as DateTime from "effect/DateTime"
 import type * as Effect from "effect/Effect"
 import type { DeclaredOperation } from "../../admin/allOperations.ts"
+import type { Accepted } from "../../admin/operation/input.ts"
 
 /** The read operations. `page` loads the HTML page and its assets. */
 export type QueryOperation =
@@ -17,6 +18,36 @@ export type QueryOperation =
 
 /** The operations that change the store. */
 export type MutationOperation = Extract<DeclaredOperation, { readonly kind: "mutation" }>["name"]
+
+/** A field is sent as text in its syntax, or as a JSON value. `null` clears a limit. */
+type Sent<In> =
+  | string
+  | undefined
+  | (unknown extends In ? In : Extract<In, boolean | number | null | ReadonlyArray<string>>)
+
+type SentFields<Fields> = { readonly [Name in keyof Fields]?: Sent<Accepted<Fields[Name]>> }
+
+type FieldsByMutation = {
+  readonly [O in Extract<DeclaredOperation, { readonly kind: "mutation" }> as O["name"]]: SentFields<
+    NonNullable<O["fields"]>
+  >
+}
+
+/** The fields of a mutation. Each is optional, because a button and its form each supply some. */
+export type MutationFields<Name extends MutationOperation> = FieldsByMutation[Name]
+
+export type MutationBody<Name extends MutationOperation = MutationOperation> = {
+  readonly [Each in Name]: { readonly operation: Each } & MutationFields<Each>
+}[Name]
+
+type FieldName<Name extends MutationOperation> = Name extends unknown ? keyof MutationFields<Name> : never
+
+/** Refuses a field that the operation does not have. TypeScript does that only in an object literal, and not in a spread. */
+export type OnlyFieldsOf<Name extends MutationOperation, Given> =
+  & Given
+  & {
+    readonly [Unknown in Exclude<keyof Given, "operation" | FieldName<Name>>]: never
+  }
 
 // The names are written out, so that the declarations of the operations are not public. A type test compares the two.
 /**

@@ -2,20 +2,26 @@
 // renders none, so a view does not have to check.
 import { type ComponentChildren, createContext } from "preact"
 import { useContext } from "preact/hooks"
+import type { MutationBody, MutationFields, MutationOperation, OnlyFieldsOf } from "../api/types.ts"
 import { Button } from "./components.tsx"
-import { type Confirmation, confirmMutation } from "./confirmDialog.tsx"
+import { confirmMutation } from "./confirmDialog.tsx"
 
 export const CanWrite = createContext(false)
 
+/** Passes the fields of a form to its dialog, which cannot be confirmed while they are `undefined`. */
+export type SetFields<Name extends MutationOperation> = <Given extends MutationFields<Name>>(
+  fields: OnlyFieldsOf<Name, Given> | undefined
+) => void
+
 /** Opens a confirmation dialog. `children` says what the mutation will do. */
-export const MutationButton = (props: {
+export const MutationButton = <const Body extends MutationBody>(props: {
   /** The verb on the button and on the dialog's confirm button. */
   readonly verb: string
   /** The object of the verb, for screen readers, if the page has several such buttons. */
   readonly object?: string | undefined
   readonly question: string
-  readonly body: object
-  readonly form?: Confirmation["form"]
+  readonly body: OnlyFieldsOf<Body["operation"], Body>
+  readonly form?: ((set: SetFields<Body["operation"]>) => ComponentChildren) | undefined
   readonly onSuccess?: (() => void) | undefined
   readonly tone?: "plain" | "primary" | "danger"
   readonly large?: boolean

@@ -3,18 +3,21 @@
 // requests were reversed, such as a refunded charge. The retry changes those keys, so that the provider acts again.
 import type { ComponentChildren } from "preact"
 import { useEffect, useState } from "preact/hooks"
+import type { MutationBody } from "../api/types.ts"
 import { mutate } from "./api.ts"
-import { MutationButton } from "./mutationButton.tsx"
+import { MutationButton, type SetFields } from "./mutationButton.tsx"
 
 /** Time after the last keystroke at which the dry run is repeated, in milliseconds. */
 const TYPING_MILLIS = 300
+
+type Retry = "workflows.retry" | "workflows.retryAll"
 
 interface DryRun {
   readonly text: string
   readonly isRefused: boolean
 }
 
-const RetryForm = ({ body, set }: { readonly body: object; readonly set: (fields: object | undefined) => void }) => {
+const RetryForm = ({ body, set }: { readonly body: MutationBody<Retry>; readonly set: SetFields<Retry> }) => {
   const [from, setFrom] = useState("")
   const [undone, setUndone] = useState("")
   const [isNoneUndone, setNoneUndone] = useState(false)
@@ -98,7 +101,7 @@ const RetryForm = ({ body, set }: { readonly body: object; readonly set: (fields
 export const RetryButton = ({ body, children, question, verb }: {
   readonly verb: string
   readonly question: string
-  readonly body: object
+  readonly body: MutationBody<Retry>
   readonly children?: ComponentChildren
 }) => (
   <MutationButton large verb={verb} question={question} body={body} form={(set) => <RetryForm body={body} set={set} />}>

@@ -2,17 +2,18 @@
 // that the operator has seen, so it is refused if the job has started or finished in the meantime.
 import { useEffect, useState } from "preact/hooks"
 import type { JobState } from "../../../../../Jobs.ts"
+import type { MutationBody, OnlyFieldsOf } from "../../api/types.ts"
 import { mutate } from "../api.ts"
 import type { JobRef } from "../links.tsx"
 import { MutationButton } from "../mutationButton.tsx"
 
-const Warning = ({ body, set }: { readonly body: object; readonly set: (fields: object) => void }) => {
+const Warning = ({ body, onShown }: { readonly body: MutationBody; readonly onShown: () => void }) => {
   const [text, setText] = useState("Finding what would be requeued …")
   useEffect(() => {
     // A failure is shown in place of the warning, and the operator still decides.
     void mutate({ ...body, warn: true }).catch((error: Error) => error).then(({ message }) => {
       setText(message)
-      set({})
+      onShown()
     })
   }, [])
   return (
@@ -23,9 +24,9 @@ const Warning = ({ body, set }: { readonly body: object; readonly set: (fields: 
 }
 
 /** The properties of a button whose dialog cannot be confirmed before it says how many jobs it requeues, and their age. */
-export const withWarning = (body: object) => ({
+export const withWarning = <const Body extends MutationBody>(body: OnlyFieldsOf<Body["operation"], Body>) => ({
   body,
-  form: (set: (fields: object) => void) => <Warning body={body} set={set} />
+  form: (set: (fields: {}) => void) => <Warning body={body} onShown={() => set({})} />
 })
 
 export const JobButtons = ({ job: { id, type }, large = false, name, noun, state }: {
@@ -37,7 +38,7 @@ export const JobButtons = ({ job: { id, type }, large = false, name, noun, state
 }) => {
   const shared = { large, object: name }
   const verb = state === "pending" ? "Run now" : "Requeue"
-  const body = { operation: "jobs.requeue", type, id, state }
+  const body = { operation: "jobs.requeue", type, id, state } as const
   const isLast = noun === "durable action" && state !== "pending"
   return (
     <>

@@ -1,9 +1,10 @@
 // The dashboard's view of the concurrency keys of a job type or a workflow. An operator sees which key, such as a
 // customer, has a backlog and why it waits, and can change its limits without a deploy.
+import type { MutationFields } from "../../api/types.ts"
 import { type Row, useOperation } from "../api.ts"
 import { Age, Badge, Card, Count, Loaded, None, Page, Pager, RelativeTime, Table, type Tone } from "../components.tsx"
 import { jobTypeName } from "../links.tsx"
-import { ACTIONS_COLUMN, MutationButton } from "../mutationButton.tsx"
+import { ACTIONS_COLUMN, MutationButton, type SetFields } from "../mutationButton.tsx"
 import { navigate, routeUrl, type ViewProps } from "../route.ts"
 
 type KeyRow = Row<"jobs.keys">
@@ -13,7 +14,7 @@ type Limits = KeyRow["limits"]
 interface Owner {
   readonly noun: "jobs" | "workflows"
   readonly name: string
-  readonly params: Readonly<Record<string, string>>
+  readonly params: { readonly type: string } | { readonly workflow: string }
 }
 
 const MAX_KEYS = 25
@@ -160,7 +161,7 @@ const FIELDS = [
   ["maxRunning", "Running at a time", "10, or Infinity"],
   ["rateLimit", "Starts per window", "100/minute, or 5/10 seconds"],
   ["pausedUntil", "Paused until", "2030-01-31T10:00:00Z"]
-] as const
+] as const satisfies ReadonlyArray<readonly [keyof MutationFields<"jobs.setLimits">, string, string]>
 
 const toTexts = ({ maxRunning, pausedUntil, rateLimit }: Limits) => ({
   // JSON writes `Infinity` as `null`.
@@ -173,7 +174,7 @@ const toTexts = ({ maxRunning, pausedUntil, rateLimit }: Limits) => ({
 const LimitsForm = ({ canPause, limits, set }: {
   readonly limits: Limits
   readonly canPause: boolean
-  readonly set: (fields: object | undefined) => void
+  readonly set: SetFields<"jobs.setLimits" | "workflows.setLimits">
 }) => {
   const texts = toTexts(limits)
   const onInput = ({ currentTarget }: { readonly currentTarget: HTMLElement }) => {

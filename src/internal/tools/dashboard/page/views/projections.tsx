@@ -3,7 +3,7 @@
 import { type Row, useOperation } from "../api.ts"
 import { Age, Badge, Card, Loaded, Page, Pager, RelativeTime, Table } from "../components.tsx"
 import { boundedCount, plural } from "../format.ts"
-import { ACTIONS_COLUMN, MutationButton } from "../mutationButton.tsx"
+import { ACTIONS_COLUMN, MutationButton, type SetFields } from "../mutationButton.tsx"
 import { UnlessTenantPaused } from "../pauseBanner.tsx"
 import { ErrorLine } from "../problems.tsx"
 import { routeUrl, type ViewProps } from "../route.ts"
@@ -86,7 +86,7 @@ const Status = ({ row }: { readonly row: ProjectionRow }) => {
 }
 
 /** The dialog cannot be confirmed until the box is checked. */
-const acceptLoss = (set: (fields: object | undefined) => void) => (
+const acceptLoss = (set: SetFields<"projections.reset">) => (
   <label class="check">
     <input type="checkbox" onChange={({ currentTarget }) => set(currentTarget.checked ? { force: true } : undefined)} />
     <span>Rebuild it without the events that retention has deleted</span>

@@ -92,14 +92,22 @@ const Actions = ({ data }: { readonly data: ExecutionPage }) => {
   const { id, workflow } = data
   const isOpen = !isFinished(data)
   const hasOpenParent = !data.parents.every(isFinished)
-  const body = (verb: string, fields = {}) => ({ operation: `workflows.${verb}`, workflow, id, ...fields })
   return (
     <>
       {(data.status === "failed" || data.status === "stopped") && (
-        <RetryButton verb="Retry" question="Retry this execution?" body={body("retry")} />
+        <RetryButton
+          verb="Retry"
+          question="Retry this execution?"
+          body={{ operation: "workflows.retry", workflow, id }}
+        />
       )}
       {data.canResume && (
-        <MutationButton large verb="Resume" question="Resume this execution?" body={body("resume")}>
+        <MutationButton
+          large
+          verb="Resume"
+          question="Resume this execution?"
+          body={{ operation: "workflows.resume", workflow, id }}
+        >
           {isOpen
             ? "It will run now. Recorded steps do not run again, and a wait that is not over continues."
             : "It will run again. Recorded steps do not run again, although their compensations have run."}
@@ -111,7 +119,7 @@ const Actions = ({ data }: { readonly data: ExecutionPage }) => {
           tone="danger"
           verb="Interrupt"
           question="Interrupt this execution?"
-          body={body("interrupt")}
+          body={{ operation: "workflows.interrupt", workflow, id }}
         >
           Activities in progress will end normally. It will then interrupt its children safely, so that their activities
           end normally too, and run its compensations.
@@ -123,7 +131,7 @@ const Actions = ({ data }: { readonly data: ExecutionPage }) => {
           tone="danger"
           verb="Interrupt unsafely"
           question="Interrupt this execution and its activities?"
-          body={body("interrupt", { unsafe: true })}
+          body={{ operation: "workflows.interrupt", workflow, id, unsafe: true }}
         >
           Activities in progress will be interrupted, and what they have done will not be compensated. A compensable
           activity is compensated, and first runs again unless the execution is stopped. Children are always interrupted
@@ -137,7 +145,7 @@ const Actions = ({ data }: { readonly data: ExecutionPage }) => {
         tone="danger"
         verb="Remove"
         question="Remove this execution?"
-        body={body("remove", { force: isOpen || hasOpenParent })}
+        body={{ operation: "workflows.remove", workflow, id, force: isOpen || hasOpenParent }}
         onSuccess={() => navigate("workflows", { workflow })}
       >
         {isOpen

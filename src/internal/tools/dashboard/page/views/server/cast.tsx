@@ -2,7 +2,7 @@
 // definition's manifest. It only checks that the payload is JSON, and `servers.cast` validates the rest.
 import { useLayoutEffect, useState } from "preact/hooks"
 import type { ServerPage } from "../../../queries/server.ts"
-import { MutationButton } from "../../mutationButton.tsx"
+import { MutationButton, type SetFields } from "../../mutationButton.tsx"
 import { addressOf, ServerName } from "./shared.tsx"
 
 export const CastButton = ({ data }: { readonly data: ServerPage }) => {
@@ -22,7 +22,7 @@ export const CastButton = ({ data }: { readonly data: ServerPage }) => {
 
 const CastForm = ({ set, tags }: {
   readonly tags: ReadonlyArray<string>
-  readonly set: (fields: object | undefined) => void
+  readonly set: SetFields<"servers.cast">
 }) => {
   const [tag, setTag] = useState(tags[0]!)
   const [text, setText] = useState("")
