@@ -58,12 +58,11 @@ type AcceptedArguments<Args extends Arguments> = { -readonly [Index in keyof Arg
 
 /** `Given` is there to refuse an unknown option, which TypeScript otherwise does only in an object literal. */
 type AcceptedOptions<Opts, Given> =
-  & Given
   & { readonly [Name in keyof Opts]?: Accepted<Opts[Name]> }
-  & { readonly [Name in Exclude<keyof Given, keyof Opts>]?: never }
+  & { readonly [Name in keyof Given]: Name extends keyof Opts ? unknown : never }
 
 /** The type of an operation's function. A public type with other parameters cannot be assigned to it. */
-export type Call<Args extends Arguments, Opts, Result> = <Given extends object = {}>(
+export type Call<Args extends Arguments, Opts, Result> = <Given = {}>(
   ...parameters: [...AcceptedArguments<Args>, options?: AcceptedOptions<Opts, Given>]
 ) => Result
 
