@@ -1,4 +1,4 @@
-// Builds or serves the documentation site. CONTRIBUTING.md describes it.
+// Builds or serves the documentation site. docs/internals/maintaining.md describes it.
 //
 //   node docs/site/main.mjs build   writes docs/site/dist and checks its links
 //   node docs/site/main.mjs serve   serves the site, and reloads a page when its document changes

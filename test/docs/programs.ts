@@ -1,4 +1,4 @@
-/** Assembles the TypeScript blocks of the documentation into modules. CONTRIBUTING.md describes the info strings. */
+/** Assembles the TypeScript blocks of the documentation into modules. docs/internals/maintaining.md describes the info strings. */
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { type Block, docstringBlocks, markdown, markdownBlocks, sources } from "./documents.ts"

@@ -1,4 +1,4 @@
-/** Mutation testing. `CONTRIBUTING.md` describes the commands. */
+/** Mutation testing. `docs/internals/maintaining.md` describes the commands. */
 import { spawn } from "node:child_process"
 import { hash } from "node:crypto"
 import { once } from "node:events"
@@ -170,4 +170,4 @@ fs.mkdirSync(FOLDER, { recursive: true })
 if (command === "coverage") {
   process.exitCode = await runVitest({ sources: sourcesOf(mutantsIn(SCOPE), withProbes), records: COVERAGE }, args) ?? 1
 } else if (command === "list" || command === "run") await listOrRun(command, args)
-else throw new Error("The commands are coverage, list and run. CONTRIBUTING.md describes them.")
+else throw new Error("The commands are coverage, list and run. docs/internals/maintaining.md describes them.")
