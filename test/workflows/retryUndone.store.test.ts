@@ -1,6 +1,6 @@
 /** Tests the retry of orders whose `compensable` requests were undone. `retryKeys.store.slow.test.ts` has the other keys. */
 import { assert } from "@effect/vitest"
-import { Effect, Option, Schema } from "effect"
+import { Effect, Latch, Option, Schema } from "effect"
 import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity } from "effect/workflow"
 import { Flow, inOrder, start, startFlow, untilStatus } from "./observe.ts"
@@ -113,4 +113,24 @@ workflowSuite("retries after compensable requests were undone", (test) => {
       assert.deepStrictEqual(held(), [])
     })
   )
+
+  for (const isGivenUp of [false, true]) {
+    test(
+      `an order that is cancelled during its compensations${isGivenUp ? ", after a give-up," : ""} cannot be retried`,
+      Effect.gen(function*() {
+        const refund = step([], "refund", isGivenUp ? Effect.die("bug") : Effect.void)
+        const charge = Flow.withCompensation(step([], "charge"), () => Effect.asVoid(Effect.orDie(refund)))
+        const interrupt = (unsafe: boolean) => Tenant.transact(Admin.workflows.interrupt("Flow", "1", { unsafe }))
+        const [began, mayEnd] = [Latch.makeUnsafe(), Latch.makeUnsafe()]
+        const undo = step([], "release", Effect.andThen(began.open, mayEnd.await))
+        const release = Flow.withCompensation(step([], "reserve"), () => Effect.asVoid(Effect.orDie(undo)))
+        yield* startFlow(inOrder(release, charge, step([], "ship", Effect.fail("down"))))
+        yield* start()
+        if (isGivenUp) yield* Effect.all([untilStatus("stopped"), interrupt(true)])
+        yield* Effect.all([began.await, interrupt(false), mayEnd.open, untilStatus("failed")])
+        const { message } = yield* Effect.flip(retry({ from: "reserve", undone: [] }))
+        assert.include(message, "it was interrupted before it failed")
+      })
+    )
+  }
 })

@@ -1,6 +1,7 @@
 /** Tests the clock, the timers and the random numbers of a workflow's function (rule W10). */
 import { assert } from "@effect/vitest"
 import { Clock, DateTime, Duration, Effect, Random, Schedule, Schema } from "effect"
+import { Admin, Tenant } from "effect-dgen"
 import { Activity, DurableClock } from "effect/workflow"
 import { setClock } from "../support/setClock.ts"
 import { hasRemoteWatches } from "../support/suiteTime.ts"
@@ -221,4 +222,20 @@ workflowSuite("time and chance", (test) => {
       assert.strictEqual(yield* finish(), "open")
     })
   )
+
+  for (const [kind, inMemoryThreshold] of [["short", 60_000], ["long", 1]] as const) {
+    test(
+      `a ${kind} named clock keeps its deadline when an operator retries a step beside it`,
+      Effect.gen(function*() {
+        let isDown = true
+        const offer = step([], "offer", Effect.suspend(() => isDown ? Effect.fail("down") : Effect.void))
+        const expiry = Effect.as(DurableClock.sleep({ name: "expiry", duration: 4_000, inMemoryThreshold }), "expired")
+        yield* startFlow(Effect.raceFirst(expiry, inOrder(offer, awaitSignal("accepted"))))
+        yield* Effect.all([Effect.flip(Flow.execute({ n: 1 })), Effect.sleep(4_000)])
+        isDown = false
+        yield* Tenant.transact(Admin.workflows.retry("Flow", "1", { from: "offer" }))
+        assert.strictEqual(yield* within(2_000, Flow.execute({ n: 1 })), "expired")
+      })
+    )
+  }
 })

@@ -72,9 +72,10 @@ const [MAX_NAMES_CHARS, MAX_ERROR_CHARS] = [4_000, 500]
 
 const describe = (what: string, failures: ReadonlyArray<Failure>): ReadonlyArray<string> => {
   if (failures.length === 0) return []
-  const names = sanitizeText(failures.map(({ name }) => name).join(", "), MAX_NAMES_CHARS)
+  const all = [...new Set(failures.map(({ name }) => name))]
+  const names = sanitizeText(all.join(", "), MAX_NAMES_CHARS)
   const error = sanitizeText(formatThrownMessage(sanitizeThrown(Cause.squash(failures[0]!.cause))), MAX_ERROR_CHARS)
-  return [`${failures.length === 1 ? names : `each of these ${failures.length}, ${names},`} ${what}: ${error}`]
+  return [`${all.length === 1 ? names : `each of these ${all.length}, ${names},`} ${what}: ${error}`]
 }
 
 type Close = (exit: Exit.Exit<unknown, unknown>) => Effect.Effect<void>

@@ -270,9 +270,8 @@ export class Run {
   /** Stores the deadline of a clock unless it has one. */
   scheduleClock({ call }: Frame, name: string, millis: number, startedAt?: number): void {
     if (this.history.get(["clock", name]) !== undefined) return
-    // In a replay, the function's time is in the past, so a timer that new code has added starts at the real time.
-    const { isReplaying, timeMillis } = this.loop
-    const at = startedAt ?? (call === undefined && !isReplaying ? timeMillis : this.now)
+    // The function's time is in the past during a replay, but a duration that leads to a date was computed from it.
+    const at = startedAt ?? (call === undefined ? this.loop.timeMillis : this.now)
     this.history.put(["clock", name], { at, value: Math.min(MAX_TIME_MILLIS, Math.ceil(at + millis)) })
   }
 
@@ -354,13 +353,16 @@ export class Run {
   /**
    * Names an unnamed timer by its duration and its ordinal, such as "5000 ms #1". If new code adds an equal sleep in an
    * earlier branch, the running timer becomes #2. It then takes the start time of #1, so that it does not start again.
+   * Any other that a replay adds starts at the real time, or a timeout would cancel its repeated step at once.
    */
   #nextTimer(millis: number): { readonly name: string; readonly startedAt?: number } {
     const prefix = `${SLEEP_PREFIX}${millis} ms #`
     const ordinal = this.loop.nextOrdinal(String(millis))
-    const previous = this.loop.isReplaying ? this.history.get(["clock", `${prefix}${ordinal - 1}`]) : undefined
+    const name = `${prefix}${ordinal}`
+    if (!this.loop.isReplaying) return { name }
+    const previous = this.history.get(["clock", `${prefix}${ordinal - 1}`])
     const mayBeDisplaced = previous !== undefined && previous.end === undefined && previous.at >= this.loop.timeMillis
-    return { name: `${prefix}${ordinal}`, ...mayBeDisplaced && { startedAt: previous.at } }
+    return { name, startedAt: mayBeDisplaced ? previous.at : this.now }
   }
 
   /**

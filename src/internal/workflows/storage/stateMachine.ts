@@ -365,13 +365,16 @@ export const interrupt = Effect.fnUntraced(function*(tx: Attempt, address: Addre
   if (!isUnfinished(state)) return
   const onlyGivesUp = mode === "unsafe" && state.problem?.kind === "finalizer"
   const isStopped = state.status === "stopped" || onlyGivesUp
+  // A safe interrupt is a cancellation, which an operator's retry must not undo, also if it follows a give-up.
+  const followsGiveUp = mode === "safe" && state.interruptedAt?.onlyGivesUp === true
+  const earlier = followsGiveUp ? Struct.omit(state.interruptedAt!, ["onlyGivesUp"]) : state.interruptedAt
   // The engine can stop an execution before it has delivered an earlier request.
-  if (state.interrupt === interrupt && !isStopped) return
+  if (state.interrupt === interrupt && !isStopped && !followsGiveUp) return
   // `isResumed` with an unsafe interrupt ends the execution even if its code does not fit (`isGivenUp`). That is only
   // meant for a stopped execution, so the flag of an earlier `resume` is cleared.
   const change: Partial<State> = {
     interrupt,
-    interruptedAt: state.interruptedAt ?? { at: tx.timeMillis, ordinal, ...onlyGivesUp && { onlyGivesUp } },
+    interruptedAt: earlier ?? { at: tx.timeMillis, ordinal, ...onlyGivesUp && { onlyGivesUp } },
     isResumed: mode === "unsafe" ? isStopped : state.isResumed,
     ...mode === "unsafe" && isStopped && { giveUps: (state.giveUps ?? 0) + 1, problem: undefined }
   }

@@ -47,6 +47,7 @@ const MAX_KEY_STATE_BYTES = 1_000_000
 
 const REFUSALS = {
   status: "only a failed or stopped execution can be retried. `workflows stop-all` stops unfinished ones",
+  cancelled: "it was interrupted before it failed. A retry would only send its requests again, and undo them",
   finalizing: "it is stopped in its compensations or finalizers, or on its way there after an interrupt. A retry " +
     "could leave its requests in effect. Follow the advice of `workflows get` until it has ended",
   compensated: "its compensations or workflow finalizers have run. Ask the provider first: a key too many charges " +
@@ -263,6 +264,7 @@ const retryAs = Effect.fnUntraced(function*({ dryRun, id, workflow, ...options }
   const state = yield* Effect.flatMap(List.requireExecution(tx, address, "conflict"), List.requireIntact)
   const refuse = (reason: OperationRefused["reason"], why: string) => retryRefused(address, state.status, reason, why)
   if (state.status !== "failed" && state.status !== "stopped") return yield* refuse("status", REFUSALS.status)
+  if (state.status === "failed" && state.interrupt !== "none") return yield* refuse("status", REFUSALS.cancelled)
   const isStoppedByOperator = state.problem?.kind === "operator"
   if (options.stopped && !isStoppedByOperator) return yield* refuse("status", "`workflows stop-all` has not stopped it")
   const history = yield* Retry.readHistory(tx, address, state)
