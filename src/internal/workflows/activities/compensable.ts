@@ -3,7 +3,8 @@
  * although its answer is late or lost, and Effect's `withCompensation` registers nothing until that answer has arrived.
  *
  * A _run_ is one pass of a process through the workflow's function. Every run registers the compensation again, and
- * gets the same value from the history, so nothing is stored here.
+ * gets the same value from the history, so nothing is stored here. The mark of each attempt commits before it is sent.
+ * Otherwise a replay that a semaphore delays, or that a deploy has changed, could end without its compensation.
  */
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
@@ -48,14 +49,9 @@ export interface CompensableOptions<A, E, R> {
   readonly compensate: (value: Option.Option<A>, cause: Cause.Cause<unknown>) => Effect.Effect<void, never, R>
 }
 
-/**
- * Whether any run may have sent an open attempt. No commit says that an attempt has begun, so an earlier run may have
- * sent each one that the stored events lead to. An eager run began with its execution, and follows no other.
- */
-const mayBeSent = ({ isEager, loop }: Run, wait: Wait): boolean => {
-  const isNew = isEager || wait.openedAfter >= loop.marks.loadedCount
-  return !wait.wasCancelled && !(isNew && loop.unstarted.has(wait))
-}
+/** Whether any run may have sent an open attempt. */
+const mayBeSent = ({ loop }: Run, wait: Wait): boolean =>
+  !wait.wasCancelled && (wait.wasAwaited || !loop.unstarted.has(wait))
 
 /** Whether the options of a retry call the error of an attempt final, which says that its request was refused. */
 const isRefusal = <E>(retry: CompensableOptions<never, E, never>["retry"], exit: Exit.Exit<unknown, E>): boolean =>
@@ -107,8 +103,10 @@ export const runCompensable = Effect.fnUntraced(function*<A, E, R, R2>(
   const attempt = Activity.CurrentAttempt.use((number) => {
     const earlier = latest
     latest = Exit.interrupt()
+    const key = toEventKey(["step", name, number])
+    run.loop.markedFirst.add(key)
     return Effect.acquireUseRelease(Effect.forkChild(request, { startImmediately: true }), Fiber.join, (fiber) => {
-      const wait = run.loop.waits.get(toEventKey(["step", name, number]))
+      const wait = run.loop.waits.get(key)
       // Without a wait, no request is open. The attempt may instead be blocked on a result that no longer decodes.
       if (wait === undefined) return Fiber.interrupt(fiber)
       if (!mayBeSent(run, wait)) return Effect.andThen(Fiber.interrupt(fiber), Effect.sync(() => latest = earlier))

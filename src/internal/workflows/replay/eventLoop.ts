@@ -23,7 +23,8 @@
  * 6. After `drop`, every wait ends with interruption, and no mark is added. A loop that catches the interruption would
  *    spin, so waits block for good once there have been far more of them than the finalizers of the run can need.
  * 7. A wait is marked as awaited if it is open at a suspension, or at an event or a commit of another wait. So is a
- *    timer whose deadline is stored. A call that is the only open wait is not marked, because that would cost a commit.
+ *    timer whose deadline is stored. A call that is the only open wait is not marked, because that would cost a commit,
+ *    unless it is in `markedFirst`.
  */
 import * as Arr from "effect/Array"
 import * as Effect from "effect/Effect"
@@ -85,7 +86,8 @@ export interface Wait extends Source {
   readonly id: string
   readonly waiters: Set<(effect: Effect.Effect<void>) => void>
   isRecorded: boolean
-  /** Whether an earlier run has cancelled it. */
+  /** Whether an earlier run has marked it as awaited, and whether one has cancelled it. */
+  readonly wasAwaited: boolean
   readonly wasCancelled: boolean
   /** The index of the latest event at its opening. */
   readonly openedAfter: number
@@ -122,6 +124,8 @@ export class EventLoop {
   /** The open waits, and the calls among them that have not started. */
   readonly waits = new Map<string, Wait>()
   readonly unstarted = new Set<Wait>()
+  /** The keys of the calls that start only once their mark is durable, so that every later run must reach them. */
+  readonly markedFirst = new Set<string>()
   /** Number of open waits of each kind. A wait that an earlier run has cancelled counts only under `cancelled`. */
   readonly counts = { signal: 0, timer: 0, call: 0, manual: 0, cancelled: 0 }
   /** The key of the latest event that each activity has received. That of the function is under `undefined`. */
@@ -336,6 +340,14 @@ export class EventLoop {
     }
   }
 
+  /** Marks the open waits if one of these calls is in `markedFirst`. The driver must then commit before it starts them. */
+  markBeforeStart(calls: ReadonlyArray<Wait>): void {
+    const marked = calls.filter(({ key, wasAwaited }) => this.markedFirst.delete(key) && !wasAwaited)
+    if (marked.length === 0) return
+    this.#markAwaited()
+    this.hasNewEvents = true
+  }
+
   /** Returns the calls that have ended, and leaves them to the caller to record. */
   takeEnded(): ReadonlyArray<Candidate> {
     return this.#ended.takeAll()
@@ -455,6 +467,7 @@ export class EventLoop {
       id,
       waiters: new Set(),
       isRecorded: recorded !== undefined,
+      wasAwaited: this.marks.awaited.has(id),
       wasCancelled: this.marks.cancelled.has(id),
       openedAfter: this.#current.index
     }
@@ -462,7 +475,7 @@ export class EventLoop {
     this.counts[countOf(wait)]++
     this.marks.missing.delete(id)
     if (wait.wasCancelled) return wait
-    if (wait.isOrdered && wait.kind !== "manual" && !this.marks.awaited.has(id)) this.#unmarked.add(wait)
+    if (wait.isOrdered && wait.kind !== "manual" && !wait.wasAwaited) this.#unmarked.add(wait)
     const arrival = this.#arrivals.get(key)
     const deadline = source.deadline ?? this.#deadlines.get(key)
     if (recorded !== undefined) this.#deliverable.add({ index: recorded.index, wait })

@@ -375,6 +375,7 @@ class Driver {
     const { history, loop } = this.#run
     const calls = this.#findCalls(now)
     if (calls.length === 0) return undefined
+    loop.markBeforeStart(calls)
     const start = (waits: ReadonlyArray<Wait>) =>
       Effect.sync(() => {
         for (const wait of waits) {
@@ -386,9 +387,11 @@ class Driver {
     if (isCurrent || calls.every(({ isStaged }) => isStaged)) return start(calls)
     return Effect.flatMap(this.#commit(), () => {
       // A signal that the commit finds may cancel the calls. The function may also have reached `DgenWorkflow.patched`
-      // in the meantime, whose answer must commit first.
+      // or a `compensable` attempt in the meantime, whose mark must commit first.
+      const current = this.#findCalls(now)
+      loop.markBeforeStart(current)
       const isStale = loop.hasNewEvents || loop.nextArrival(-Infinity) !== undefined
-      return start(isStale ? [] : this.#findCalls(now))
+      return start(isStale ? [] : current)
     })
   }
 
