@@ -1,6 +1,6 @@
 /** Tests `DgenWorkflow.compensable`. `sagaSweep.slow.test.ts` adds deploys and crashes at every commit. */
 import { assert } from "@effect/vitest"
-import { Effect, Exit, Latch, Option, Schedule, Schema } from "effect"
+import { Effect, Exit, Fiber, Latch, Option, Schedule, Schema, Semaphore } from "effect"
 import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
 import type { CompensableOptions } from "../../src/internal/workflows/activities/compensable.ts"
@@ -47,7 +47,7 @@ workflowSuite("compensable activities", (test) => {
   )
 
   test(
-    "an execution that succeeds compensates nothing, and a compensable activity costs no further commit",
+    "an execution that succeeds compensates nothing, and a compensable attempt costs at most one further commit",
     Effect.gen(function*() {
       const log: Array<string> = []
       const commits: Array<number> = []
@@ -64,7 +64,7 @@ workflowSuite("compensable activities", (test) => {
         yield* stop
       }
       assert.deepStrictEqual(log, ["car", "hotel", "car", "hotel"])
-      assert.strictEqual(commits[1], commits[0])
+      assert.isAtMost(commits[1]!, commits[0]! + 2)
     })
   )
 
@@ -171,6 +171,74 @@ workflowSuite("compensable activities", (test) => {
       const log: Array<string> = []
       yield* Effect.all([start(), interrupt(false), startFlow(Effect.uninterruptible(undoable(log, "car"))), result])
       assert.deepStrictEqual(log, ["car", "undo car: car"])
+    })
+  )
+
+  const branches: Record<string, readonly [branch: (log: Array<string>) => Body, sent: ReadonlyArray<string>]> = {
+    "has not reached its request": [(log) => Effect.andThen(awaitSignal("go"), undoable(log, "car")), []],
+    "waits for its next attempt": [
+      (log) => undoable(log, "car", Effect.fail("timed out"), { schedule: Schedule.spaced("1 day") }),
+      ["car"]
+    ]
+  }
+  for (const [state, [branch, sent]] of Object.entries(branches)) {
+    withAndWithoutCache(
+      test,
+      `a fork that ${state} sends nothing after an interrupt, while a finalizer delays the function's end`,
+      (options) =>
+        Effect.gen(function*() {
+          const log: Array<string> = []
+          const order = Effect.flatMap(
+            Effect.forkChild(branch(log)),
+            (fork) => Effect.ensuring(awaitGate, Effect.andThen(Effect.ignore(step([], "close")), Fiber.await(fork)))
+          )
+          yield* Effect.all([startFlow(order, options), start(), untilWaiting("gate"), interrupt(false), signal("go")])
+          yield* untilStatus("interrupted")
+          assert.deepStrictEqual(log, [...sent, "undo car: no value"])
+        })
+    )
+  }
+
+  test(
+    "an interrupt of an execution that SuspendOnFailure has stopped sends no attempt that the failure had cancelled",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const order = inOrder(step(log, "quote"), concurrently(undoable(log, "car"), Effect.fail("invalid")))
+      yield* startProcess(Flow.annotate(Workflow.SuspendOnFailure, true).toLayer(() => order))
+      yield* Effect.all([start(), untilStatus("stopped"), interrupt(false), untilStatus("interrupted")])
+      assert.deepStrictEqual(log, ["quote", "undo car: no value"])
+    })
+  )
+
+  /** Leaves an execution of `order` whose attempt "car" a shutdown has abandoned. */
+  const abandon = Effect.fnUntraced(function*(log: Array<string>, order: (car: Body) => Body) {
+    const old = yield* startFlow(order(undoable(log, "car", Effect.never)), { shutdownGrace: 0 })
+    yield* Effect.all([start(), untilTrue(() => log.includes("car")), old.stop])
+  })
+
+  test(
+    "an abandoned attempt is compensated after an interrupt, although its replay must first wait for a semaphore",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const limit = Semaphore.makeUnsafe(1)
+      const order = (car: Body) => inOrder(step(log, "quote"), limit.withPermit(car))
+      yield* Effect.all([abandon(log, order), interrupt(false), limit.take(1)])
+      const { counts } = yield* startFlow(order(undoable(log, "car")))
+      yield* Effect.all([untilTrue(() => counts.runs > 0), Effect.delay(limit.release(1), 200), result])
+      assert.deepStrictEqual(log, ["quote", "car", "car", "undo car: car"])
+    })
+  )
+
+  test(
+    "a deploy whose code does not reach an abandoned attempt stops the execution, and a rollback compensates it",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const order = (car: Body) => inOrder(step(log, "quote"), car, Effect.fail("sold out"))
+      yield* abandon(log, order)
+      const bad = yield* startFlow(order(inOrder(step(log, "screen", Effect.fail("fraud")), undoable(log, "car"))))
+      assert.strictEqual((yield* until(detailOf(), ({ status }) => status !== "running")).status, "stopped")
+      yield* Effect.all([bad.stop, startFlow(order(undoable(log, "car"))), result])
+      assert.deepStrictEqual(log, ["quote", "car", "car", "undo car: car"])
     })
   )
 

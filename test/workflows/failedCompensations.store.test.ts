@@ -1,10 +1,10 @@
 /** Tests that an execution does not end while a compensation or a finalizer has not succeeded, or its result cannot be stored. */
 import { assert } from "@effect/vitest"
-import { Effect, Latch, Logger, Schema } from "effect"
+import { Effect, Exit, Latch, Logger, Schema } from "effect"
 import { Admin, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
 import { until, untilTrue } from "../support/until.ts"
-import { awaitGate, detailOf, Flow, inOrder, start, startFlow, untilStatus } from "./observe.ts"
+import { awaitGate, Child, detailOf, Flow, inOrder, start, startFlow, untilStatus } from "./observe.ts"
 import { type Body, startProcess, step, workflowSuite } from "./support.ts"
 
 type Work = Effect.Effect<unknown, string>
@@ -194,6 +194,52 @@ workflowSuite("compensations that fail", (test) => {
       yield* startFlow(inOrder(paid(log, "stock"), paid(log, "renamed"), soldOut))
       yield* untilStatus("interrupted")
       assert.deepStrictEqual([...new Set(log)], ["stock", "card", "refund card"])
+    })
+  )
+
+  const refunds: Record<string, (log: Array<string>) => Body> = {
+    "an activity": (log) => step(log, "refund card"),
+    "a child": () => Child.execute({ n: 1 })
+  }
+  for (const [place, refund] of Object.entries(refunds)) {
+    test(
+      `a compensation that has thrown and is given up after a rollback does not refund in ${place}`,
+      Effect.gen(function*() {
+        const log: Array<string> = []
+        const card = (undo: Body) =>
+          DgenWorkflow.compensable(step(log, "card"), { compensate: () => Effect.asVoid(Effect.orDie(undo)) })
+        const order = (undo: Body) => inOrder(paid(log, "stock"), card(undo), soldOut)
+        yield* startProcess(Child.toLayer(() => step(log, "refund card")))
+        const bad = yield* startFlow(order(bug))
+        yield* Effect.all([start(), untilProblem, bad.stop, startFlow(order(refund(log))), interrupt(true)])
+        assert.strictEqual(yield* Effect.flip(result), "sold out")
+        assert.deepStrictEqual(log, ["stock", "card", "refund stock"])
+      })
+    )
+  }
+
+  test(
+    "a success ends as a success if its finalizer is given up after a deploy has removed it",
+    Effect.gen(function*() {
+      const log: Array<string> = []
+      const notify = Workflow.addFinalizer(() => Effect.ignore(step(log, "notify", refusal)))
+      const bad = yield* startFlow(Effect.andThen(notify, paid(log, "card")))
+      yield* Effect.all([start(), untilProblem, bad.stop, startFlow(paid(log, "card")), interrupt(true)])
+      assert.deepStrictEqual(yield* Effect.exit(result), Exit.succeed("card"))
+    })
+  )
+
+  test(
+    "if the names of the dead compensations do not fit one problem, an unsafe interrupt gives up only those that it has",
+    Effect.gen(function*() {
+      const names = ["a", "b", "c", "d", "e"].map((letter) => letter.repeat(1_000))
+      yield* startFlow(inOrder(...names.map((name) => paid([], name, refusal)), soldOut))
+      const first = (yield* Effect.andThen(start(), untilProblem)).error!
+      assert.include(first, "2 more")
+      yield* interrupt(true)
+      const second = (yield* untilProblem).error!
+      assert.deepStrictEqual(names.filter((name) => first.includes(name) === second.includes(name)), [])
+      yield* Effect.andThen(interrupt(true), untilStatus("failed"))
     })
   )
 

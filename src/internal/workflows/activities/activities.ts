@@ -29,17 +29,12 @@ import { yieldInHandler } from "../../base/scheduling/handlerScheduler.ts"
 import { CurrentWorkClass } from "../../base/scheduling/workClass.ts"
 import { logWarning } from "../../base/telemetry/logging.ts"
 import { Halt } from "../../jobs/definition/errors.ts"
-import {
-  findRetryError,
-  findRolloutError,
-  minimumDelayMillis,
-  PermanentFailure
-} from "../../jobs/definition/retryErrors.ts"
+import { findRetryError, findRolloutError, minimumDelayMillis } from "../../jobs/definition/retryErrors.ts"
 import { type Blockage, findBlockage } from "../../server/core/handlers/backpressure.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import type { Patches } from "../replay/patches.ts"
 import { noteCompensations } from "../run/compensations.ts"
-import { CurrentFinalizer, type Finalizer } from "../run/finalizers.ts"
+import { CurrentFinalizer, dieAsGivenUp, type Finalizer } from "../run/finalizers.ts"
 import { isSilent } from "../run/functionContext.ts"
 import { CurrentFrame, type Frame, type Run, withFrame } from "../run/runState.ts"
 import { makeInstance, releaseInstance, withoutSuspension } from "../run/workflowFunction.ts"
@@ -160,9 +155,7 @@ const obeyRetryErrors = Effect.fnUntraced(function*<A, E, R>(
   execute: Effect.Effect<A, E, R>
 ) {
   const finalizer = yield* CurrentFinalizer
-  if (finalizer !== undefined && run.finalizers.isGivenUp(finalizer)) {
-    return yield* Effect.die(new PermanentFailure({ cause: "an operator has given it up" }))
-  }
+  if (finalizer !== undefined && run.finalizers.isGivenUp(finalizer)) return yield* dieAsGivenUp
   const retryAt = run.retryTimes.get(activity.name)
   if (retryAt !== undefined && retryAt > run.now) yield* waitInActivity(run, retryAt - run.now)
   let failing: FailingActivity | undefined

@@ -35,9 +35,10 @@ import { BACKOFF_PREFIX } from "../../base/platform/effectInternals.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import type { Transaction } from "../../store/transaction/service.ts"
 import { recordMetric } from "../metrics.ts"
-import type { EventLoop, Wait } from "../replay/eventLoop.ts"
+import type { EventLoop, Source, Wait } from "../replay/eventLoop.ts"
 import { FiberStates } from "../replay/fiberStates.ts"
 import type { Mark } from "../replay/marks.ts"
+import type { Finalizers } from "../run/finalizers.ts"
 import type { History } from "../run/history.ts"
 import type { Lease, Transactor } from "../run/lease.ts"
 import { defectExit, encodeDefect, toStoredExit } from "../storage/exits.ts"
@@ -75,6 +76,7 @@ interface Run {
   readonly address: Address
   readonly history: History
   readonly loop: EventLoop
+  readonly finalizers: Finalizers
   readonly lease: Lease
   readonly now: number
   readonly onChange: () => void
@@ -118,7 +120,7 @@ export class Calls {
         wait.generation === 0 && history.get(path) !== undefined
           ? loop.complete(wait, this.#run.now)
           : this.#fork(caller, wait, path, context, body)
-      const wait = loop.wait(toEventKey(path), { kind: "call", ...placeOf(caller), start })
+      const wait = this.#wait(path, { kind: "call", ...placeOf(caller), start })
       return Effect.map(wait, () => history.get(path)?.value)
     })
   }
@@ -126,7 +128,7 @@ export class Calls {
   /** Runs an idempotent transaction as part of the run's next commit. Only its mark is recorded. */
   stage(caller: Call | undefined, path: Path, bytes: number, body: (tx: Attempt) => Effect.Effect<void>) {
     const { history, loop } = this.#run
-    return loop.wait(toEventKey(path), {
+    return this.#wait(path, {
       kind: "call",
       isOrdered: caller === undefined,
       isStaged: true,
@@ -211,6 +213,12 @@ export class Calls {
   }
 
   // --- internal ---
+
+  #wait(path: Path, source: Source): Effect.Effect<void> {
+    const key = toEventKey(path)
+    const wait = this.#run.loop.wait(key, source)
+    return source.isOrdered ? this.#run.finalizers.unlessGivenUp(key, wait) : wait
+  }
 
   #countTransaction<E>(commit: Effect.Effect<Entry, E>): Effect.Effect<Entry, E> {
     const countEnd = Effect.sync(() => {

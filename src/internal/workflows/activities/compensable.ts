@@ -94,6 +94,8 @@ export const runCompensable = Effect.fnUntraced(function*<A, E, R, R2>(
     yield* options.compensate(value, cause)
   })
   yield* Workflow.addFinalizer((exit) => Exit.isSuccess(exit) ? Effect.void : compensate(exit.cause))
+  // An interrupt reaches a fork only when the function ends, which a finalizer can delay.
+  if (run.isFinalizing) unanswered.caller!.interruptUnsafe()
   // The attempt's own fiber keeps the value, because the fiber that has started it may be interrupted.
   const request = Effect.onExit(activity, (exit) =>
     Effect.sync(() => {

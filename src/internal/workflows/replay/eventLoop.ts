@@ -215,6 +215,12 @@ export class EventLoop {
     return this.#delivered.has(key) || this.waits.has(key)
   }
 
+  /** Whether the function's next wait for an event has a mark, so that a replay must open it. */
+  isMarked(key: string): boolean {
+    const { awaited, cancelled, pending } = this.marks
+    return [pending, awaited, cancelled].some((ids) => ids.has(`${key}${this.#generations.get(key) ?? 0}`))
+  }
+
   /** Returns the key of the activity that has received an event in any run, or awaits it. */
   activityOf(key: string): string | undefined {
     return this.marks.noted.get(key) ?? this.waits.get(unorderedSlot(key))?.within

@@ -252,6 +252,8 @@ class Driver {
     const { marks, unstarted, waits } = run.loop
     run.isGivenUp = true
     run.mayLackCompensations = true
+    // A success has nothing to compensate, and its callers must not take it for a cancellation.
+    if (run.storedSuccess !== undefined) return { _tag: "Complete", exit: run.functionExit! }
     // Finalizers have begun, and this code could repeat them under other names.
     if (run.isFinalizing || marks.end !== undefined) return ABANDONED
     // An uninterruptible region would go on with these calls, which may be recorded steps under other names.

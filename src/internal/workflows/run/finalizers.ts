@@ -12,8 +12,10 @@
  * 1. The exit of a finalizer never changes the result of its execution or activity.
  * 2. An unsafe interrupt gives up only the finalizers that a stop has named before it. Each name is stored with the
  *    count of such interrupts, `State.giveUps`, and is given up once that count is higher.
- * 3. A finalizer that is given up starts no further activity, because the operator may have done its work by hand.
+ * 3. A finalizer that is given up starts no further activity, child or other call, because the operator may have done its work
+ *    by hand.
  */
+import * as Arr from "effect/Array"
 import * as Cause from "effect/Cause"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
@@ -23,6 +25,7 @@ import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { formatThrownMessage, sanitizeThrown } from "../../base/diagnostics/formatError.ts"
 import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
+import { PermanentFailure } from "../../jobs/definition/retryErrors.ts"
 import type { EventLoop } from "../replay/eventLoop.ts"
 import { type Address, FAILED_FINALIZERS, formatAddress, listGivenUp } from "../storage/layout.ts"
 import type { FunctionContext } from "./functionContext.ts"
@@ -54,6 +57,11 @@ export interface Finalizer {
 /** The finalizer that a fiber runs, also inside that finalizer's activities. */
 export const CurrentFinalizer = optionalReference<Finalizer>("workflows/CurrentFinalizer")
 
+/** Ends a finalizer that is given up. Nothing retries this defect. */
+export const dieAsGivenUp: Effect.Effect<never> = Effect.suspend(() =>
+  Effect.die(new PermanentFailure({ cause: "an operator has given it up" }))
+)
+
 /** Prefers the name of a step, which stays the same if a deploy adds another finalizer. */
 const nameOf = ({ firstActivity, place, undoes }: Finalizer): string => {
   if (undoes !== undefined) return `the compensation of ${formatElement(undoes)}`
@@ -70,12 +78,21 @@ interface Failure {
 /** Maximum lengths of the parts of a message, in characters. They keep it within the 10,000 that tools show. */
 const [MAX_NAMES_CHARS, MAX_ERROR_CHARS] = [4_000, 500]
 
-const describe = (what: string, failures: ReadonlyArray<Failure>): ReadonlyArray<string> => {
-  if (failures.length === 0) return []
-  const all = [...new Set(failures.map(({ name }) => name))]
-  const names = sanitizeText(all.join(", "), MAX_NAMES_CHARS)
+/** Returns the failures that a message has room to name. The others are left for the stop after the next unsafe interrupt. */
+const takeNamed = (failures: ReadonlyArray<Failure>): ReadonlyArray<Failure> => {
+  let length = 0
+  const distinct = Arr.dedupeWith(failures, (a, b) => a.name === b.name)
+  return distinct.filter(({ name }, index) => (length += `${name}, `.length) <= MAX_NAMES_CHARS || index === 0)
+}
+
+const describe = (what: string, all: ReadonlyArray<Failure>): ReadonlyArray<string> => {
+  if (all.length === 0) return []
+  const failures = takeNamed(all)
+  const rest = new Set(all.map(({ name }) => name)).size - failures.length
+  const more = rest === 0 ? [] : [`the problem names ${rest} more once these are given up`]
+  const names = sanitizeText(failures.map(({ name }) => name).join(", "), MAX_NAMES_CHARS)
   const error = sanitizeText(formatThrownMessage(sanitizeThrown(Cause.squash(failures[0]!.cause))), MAX_ERROR_CHARS)
-  return [`${all.length === 1 ? names : `each of these ${all.length}, ${names},`} ${what}: ${error}`]
+  return [`${failures.length === 1 ? names : `each of these ${failures.length}, ${names},`} ${what}: ${error}`, ...more]
 }
 
 type Close = (exit: Exit.Exit<unknown, unknown>) => Effect.Effect<void>
@@ -100,6 +117,14 @@ export class Finalizers {
   /** A finalizer that has died before its first activity was named by its place. */
   isGivenUp(finalizer: Finalizer): boolean {
     return this.givenUp.some((name) => name === nameOf(finalizer) || name === finalizer.place)
+  }
+
+  /** Makes the call `key` of the function, unless its finalizer is given up and no earlier run has made it. */
+  unlessGivenUp(key: string, call: Effect.Effect<void>): Effect.Effect<void> {
+    return Effect.withFiber((fiber) => {
+      const finalizer = fiber.getRef(CurrentFinalizer)
+      return finalizer !== undefined && this.isGivenUp(finalizer) && !this.#run.loop.isMarked(key) ? dieAsGivenUp : call
+    })
   }
 
   /** Whether the finalizers keep the execution from going on. Deaths do so once the remaining finalizers have run. */
@@ -167,7 +192,7 @@ export class Finalizers {
     const { history, lease, now } = this.#run
     const stored = history.get(FAILED_FINALIZERS)
     if (stored === undefined && !this.isStuck) return
-    const failures = this.isStuck ? [...this.#deaths, ...this.#crashes] : []
+    const failures = this.isStuck ? [this.#deaths, [...this.#crashes]].flatMap(takeNamed) : []
     const value = Object.fromEntries([
       ...failures.map(({ name }) => [name, lease.state!.giveUps ?? 0]),
       ...this.givenUp.map((name) => [name, (stored!.value as Record<string, number>)[name]])

@@ -112,6 +112,8 @@ const runFunction = Effect.fnUntraced(function*<E>(run: Run, instance: Instance,
       isInterrupted = true
       if (run.functionExit !== undefined) run.functionExit = Exit.interrupt()
       body.interruptUnsafe()
+      // A fork could otherwise send a request while a finalizer delays the end of the body.
+      for (const { caller } of run.unanswered) caller?.interruptUnsafe()
     }),
     Effect.forkChild({ startImmediately: true })
   )
