@@ -1,5 +1,5 @@
 /** Judges a saga by the provider's ledger, the ends of its executions, the logs and `problems`. It has no model of the engine. */
-import type { Saga } from "./program.ts"
+import { nodesOf, type Saga } from "./program.ts"
 import type { Line, Provider } from "./provider.ts"
 
 export interface End {
@@ -19,14 +19,25 @@ export interface Observation {
 
 export const hasEnded = ({ status }: End): boolean => ["succeeded", "failed", "interrupted"].includes(status)
 
-/** What the operator gives up is no exception here, because they undo by hand whatever the problem names. */
-const isExcepted = ({ isDiscarded, wasMissed }: Line): boolean => wasMissed || isDiscarded
+/**
+ * The operator undoes by hand whatever they give up, so that is no exception. An unsafe cancellation gives a compensation up
+ * too if it meets a stopped execution, and then only the log says so.
+ */
+const isExcepted = (
+  { cancel }: Saga,
+  { execution, isDiscarded, name, wasMissed }: Line,
+  logs: ReadonlyArray<string>
+) => {
+  const givenUp = `key "a": an unsafe interrupt has given up the compensation of "${name}"`
+  return wasMissed || isDiscarded ||
+    (cancel?.isUnsafe && execution === "a" && logs.some((log) => log.includes(givenUp)))
+}
 
-const findInEnd = (end: End, { logs, problems, provider: { ledger } }: Observation): Array<string> => {
+const findInEnd = (saga: Saga, end: End, { logs, problems, provider: { ledger } }: Observation): Array<string> => {
   const { execution, id, receipts, status } = end
   if (!hasEnded(end)) return [`${execution} has not ended, but is ${status}: ${problems.join("; ")}`]
   const held = ledger.filter((line, receipt) =>
-    line.execution === execution && line.undone === 0 && !isExcepted(line) && !receipts.includes(receipt)
+    line.execution === execution && line.undone === 0 && !isExcepted(saga, line, logs) && !receipts.includes(receipt)
   )
   if (status !== "succeeded") return held.map(({ name }) => `${execution} has ended, but ${name} is in effect`)
   const countWarnings = (name: string) =>
@@ -41,11 +52,18 @@ const findInEnd = (end: End, { logs, problems, provider: { ledger } }: Observati
   ]
 }
 
-export const findViolations = ({ cancel }: Saga, observation: Observation): Array<string> => {
+/** No interrupt reaches a detached fork, so it can start a child, whose requests are its own. */
+const isInDetachedChild = ({ root }: Saga, execution: string): boolean =>
+  nodesOf(root).some((node) =>
+    node.kind === "forkDetach" && nodesOf(node.parts[0]!).some(({ name }) => execution.split("/")[1] === name)
+  )
+
+export const findViolations = (saga: Saga, observation: Observation): Array<string> => {
   const { ledger, senders, strayUndos } = observation.provider
-  const hasSentEarly = cancel?.commit === 0 && [...senders].some((execution) => execution.startsWith("a"))
+  const hasSentEarly = saga.cancel?.commit === 0 &&
+    [...senders].some((execution) => execution.startsWith("a") && !isInDetachedChild(saga, execution))
   return [
-    ...observation.ends.flatMap((end) => findInEnd(end, observation)),
+    ...observation.ends.flatMap((end) => findInEnd(saga, end, observation)),
     ...ledger.flatMap(({ execution, name, undone }) => undone > 1 ? [`${execution} has undone ${name} twice`] : []),
     ...Array.from(strayUndos, (execution) => `${execution} has undone a request that it has not made`),
     ...hasSentEarly ? ["a was cancelled before its first run, but has sent a request"] : []
