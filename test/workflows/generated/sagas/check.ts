@@ -23,15 +23,18 @@ export const hasEnded = ({ status }: End): boolean => ["succeeded", "failed", "i
  * The operator undoes by hand whatever they give up, so that is no exception. An unsafe cancellation gives a compensation up
  * too if it meets a stopped execution, and then only the log says so.
  */
-const isExcepted = (
-  { cancel }: Saga,
-  { execution, isDiscarded, name, wasMissed }: Line,
-  logs: ReadonlyArray<string>
-) => {
-  const givenUp = `key "a": an unsafe interrupt has given up the compensation of "${name}"`
-  return wasMissed || isDiscarded ||
-    (cancel?.isUnsafe && execution === "a" && logs.some((log) => log.includes(givenUp)))
-}
+const isGivenUp = ({ cancel }: Saga, { execution, name }: Line, logs: ReadonlyArray<string>): boolean =>
+  cancel?.isUnsafe === true && execution === "a" &&
+  logs.some((log) => log.includes(`key "a": an unsafe interrupt has given up the compensation of "${name}"`))
+
+/**
+ * The run after a crash or a shutdown sends a request again, and so waits for it. A request is therefore abandoned for good
+ * only by its own timeout, or if the repeated activity throws.
+ */
+const isAbandoned = ({ fault }: Saga, { answer, name }: Line): boolean => answer === "late" || fault?.name === name
+
+const isExcepted = (saga: Saga, line: Line, logs: ReadonlyArray<string>): boolean =>
+  (line.wasMissed && isAbandoned(saga, line)) || isGivenUp(saga, line, logs) || line.isDiscarded
 
 const findInEnd = (saga: Saga, end: End, { logs, problems, provider: { ledger } }: Observation): Array<string> => {
   const { execution, id, receipts, status } = end

@@ -24,7 +24,8 @@ export interface Line {
   readonly name: string
   readonly key: string
   undone: number
-  /** Whether its own timeout has abandoned it, and it has arrived after a compensation had looked for it. */
+  readonly answer: Answer
+  /** Whether it has arrived after a compensation had looked for it. */
   readonly wasMissed: boolean
   /** Whether an operator's retry has discarded its step, and the execution has not mentioned its key since. */
   isDiscarded: boolean
@@ -62,8 +63,15 @@ export const makeProvider = (nextAnswer: (execution: string, name: string) => An
       latestKeys.set(`${execution} ${name}`, key)
       mention(key)
       return send(answer, key, () => {
-        const wasMissed = answer === "late" && searched.has(key)
-        return ledger.push({ execution, name, key, undone: 0, wasMissed, isDiscarded: false }) - 1
+        return ledger.push({
+          execution,
+          name,
+          key,
+          answer,
+          undone: 0,
+          wasMissed: searched.has(key),
+          isDiscarded: false
+        }) - 1
       })
     }
 
