@@ -29,8 +29,8 @@ import type {
   WorkflowClient
 } from "../internal/adapters/promise/types.ts"
 import { runClean } from "../internal/base/platform/asyncContext.ts"
-import { CurrentWorkerGroup, type WorkerGroup } from "../internal/jobs/worker/workerGroup.ts"
 import { isTenantMap } from "../internal/store/tenant/tenantMap.ts"
+import { CurrentWorkerGroup, type WorkerGroup } from "../internal/store/tenant/workerGroup.ts"
 import type { JobType } from "../Jobs.ts"
 import type { Protocol } from "../Protocol.ts"
 import * as Tenant from "../Tenant.ts"

@@ -31,7 +31,7 @@ import { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
 import { sharedValue } from "../../base/platform/acrossCopies.ts"
 import { runForkClean } from "../../base/platform/asyncContext.ts"
 import { CurrentWork, type RunningWork } from "../../base/scheduling/workClass.ts"
-import { stopWorkers, type WorkerGroup } from "../../jobs/worker/workerGroup.ts"
+import { stopWorkers, type WorkerGroup } from "../../store/tenant/workerGroup.ts"
 
 /**
  * An operation ended without a result, because the runtime was disposed or the awaited workflow execution was interrupted.

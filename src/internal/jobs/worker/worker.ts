@@ -26,6 +26,7 @@ import { backgroundLoop } from "../../base/runtime/backgroundLoop.ts"
 import { WaitGroup } from "../../base/runtime/waitGroup.ts"
 import { completesWithin } from "../../base/time/clock.ts"
 import { reportDelay } from "../../store/overload/delayGauge.ts"
+import { addWorkerShutdown } from "../../store/tenant/workerGroup.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import { awaitDuringShutdown, awaitStoreDuringShutdown } from "../../store/transaction/storeWaits.ts"
 import type { ClaimedJob, ClaimRequest } from "../claim/scan.ts"
@@ -41,7 +42,6 @@ import { HandlerPool, type WorkerSetup } from "./handlerPool.ts"
 import { type LeasedJob, type LeaseManager, makeLeasedJob } from "./leases.ts"
 import { PoisonIsolator } from "./poisonIsolation.ts"
 import { sampleQueue } from "./queueGauges.ts"
-import { addWorkerShutdown } from "./workerGroup.ts"
 
 /**
  * A free slot usually goes to the concurrency key with the fewest running jobs. This share of the slots may go

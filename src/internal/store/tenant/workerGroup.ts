@@ -16,7 +16,7 @@ import { optionalReference } from "../../base/runtime/optionalReference.ts"
 /** The shutdowns of the members. */
 export type WorkerGroup = Set<Effect.Effect<void>>
 
-export const CurrentWorkerGroup = optionalReference<WorkerGroup>("jobs/WorkerGroup")
+export const CurrentWorkerGroup = optionalReference<WorkerGroup>("tenant/WorkerGroup")
 
 /** Runs a worker's `shutdown` when the scope closes, or earlier if its group stops. */
 export const addWorkerShutdown = Effect.fnUntraced(function*(
