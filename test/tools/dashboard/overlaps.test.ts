@@ -51,6 +51,49 @@ test(
   })
 )
 
+test(
+  "a viewer who is denied a list does not get its objects from the search, or stored limits with the types",
+  Effect.gen(function*() {
+    const { id } = yield* seedOrder
+    yield* Effect.all([Layer.build(cartHostLayer), cast("Add", "a book"), seedJobs()])
+    const job = (yield* Tenant.transact(Admin.jobs.list("letters"))).items[0]!.id
+    const search = (text: string) => `tenants.search?${new URLSearchParams({ text })}`
+    yield* assertWithheld("servers.list", "Cart", search("cart"))
+    yield* assertWithheld("jobs.list", "letters", search(job.text))
+    yield* assertWithheld("workflows.list", "Order", search(id))
+    const limits = { maxRunning: 4711 }
+    yield* Tenant.transact(
+      Effect.all([Admin.jobs.setLimits("letters", limits), Admin.workflows.setLimits("Order", limits)])
+    )
+    yield* assertWithheld("jobs.getLimits", "\"maxRunning\":4711", "jobs.types")
+    yield* assertWithheld("workflows.getLimits", "\"maxRunning\":4711", "workflows.types")
+    const fetchApp = yield* mountDashboard({
+      authorize: ({ operation }) => Effect.succeed(!operation.endsWith("getLimits"))
+    })
+    const overview = yield* fetchApp("/dgen/api/overview")
+    assert.notInclude(yield* Effect.promise(() => overview.text()), "\"maxRunning\":4711")
+  })
+)
+
+test(
+  "a viewer who is denied an operation on workflows cannot run it on their job type",
+  Effect.gen(function*() {
+    const { childId } = yield* seedOrder
+    const type = JSON.stringify(["effect-dgen/workflow", "Shipment"])
+    for (const name of ["list", "get", "keys", "getLimits"] as const) {
+      const params = new URLSearchParams({ type, ...name === "get" && { id: JSON.stringify(childId) } })
+      const statuses = yield* Effect.forEach(
+        [undefined, `workflows.${name}`],
+        Effect.fnUntraced(function*(denied) {
+          const fetchApp = yield* mountDashboard({ authorize: ({ operation }) => Effect.succeed(operation !== denied) })
+          return (yield* fetchApp(`/dgen/api/jobs.${name}?${params}`)).status
+        })
+      )
+      assert.deepStrictEqual(statuses, [200, 401], name)
+    }
+  })
+)
+
 class Till extends DgenServer.Service<Till>()("Till", {
   state: Schema.Int,
   messages: { Sell: DgenServer.call() },

@@ -17,7 +17,7 @@ import * as Operation from "../../admin/operation/operation.ts"
 import { collect, runTransaction } from "../../admin/operation/scan.ts"
 import type { RequestError } from "./authorization.ts"
 import { badRequest, type Endpoint, type Plan, type RunContext } from "./endpoint.ts"
-import { withholdDenied } from "./overlaps.ts"
+import { refuseDenied, withholdDenied } from "./overlaps.ts"
 
 /** The bounds of the scan for one page. If it reaches one, the page is shorter than its limit and has a cursor. */
 const SCAN_BOUNDS = { scanLimit: 1_000, timeLimitMillis: 2_000 }
@@ -77,7 +77,8 @@ const OFFERED = OPERATIONS.filter(({ hasNoEndpoint }) => hasNoEndpoint !== true)
 
 export const endpoints = OFFERED.filter((operation) => operation.kind !== "mutation").map((operation): Endpoint => {
   const respond = (input: unknown, context: RunContext) =>
-    read(operation, input, context).pipe(
+    refuseDenied(operation.name, input, context.mayRun).pipe(
+      Effect.andThen(read(operation, input, context)),
       Effect.flatMap((result) => withholdDenied(operation.name, result, context.mayRun)),
       Effect.zipWith(Clock.currentTimeMillis, (result, now) => ({ ...result, now }))
     )

@@ -7,6 +7,7 @@ import * as Effect from "effect/Effect"
 import { isPausedIn } from "../../../store/tenant/workGate.ts"
 import { runTransaction } from "../../admin/operation/scan.ts"
 import { type Endpoint, query, type RunContext } from "../api/endpoint.ts"
+import { filterLimits } from "../api/overlaps.ts"
 import type { Json } from "../api/types.ts"
 
 export type ProblemsPage = Json<Effect.Success<ReturnType<typeof readProblems>>>
@@ -23,7 +24,9 @@ const readOverview = Effect.fnUntraced(function*(context: RunContext) {
   const { samples } = context
   const shows = yield* Effect.all({ jobs: context.mayRun("jobs.types"), workflows: context.mayRun("workflows.types") })
   const shared = yield* Effect.all([samples.definitions, samples.jobTypes, samples.workflows], { concurrency: 3 })
-  const [definitions, jobs, workflows] = shared
+  const [definitions, jobTypes, workflowTypes] = shared
+  const jobs = yield* filterLimits("jobs.getLimits")(jobTypes, context.mayRun)
+  const workflows = yield* filterLimits("workflows.getLimits")(workflowTypes, context.mayRun)
   return {
     now: yield* Clock.currentTimeMillis,
     definitions: definitions.items,
