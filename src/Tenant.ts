@@ -93,7 +93,7 @@ export const layer = (path: ReadonlyArray<string>): Layer.Layer<Tenant, BackendE
  *   minute, and a tenant that was removed and created again is reopened. While the store cannot be listed, nothing closes.
  * - Only `create` creates a tenant. As with `Tenant.layer`, an open tenant is created again if a restore loses its creation.
  * - A layer that fails, or is not built within a minute, is logged. It is tried again after 20 seconds, and by each request for it.
- * - When the scope closes, all tenants shut down together.
+ * - When the scope closes, all tenants shut down together: first their job and workflow workers, and then the rest.
  *
  * Every tenant costs memory and CPU time in every process, even while it is idle. Fails with `BackendError` and the reason
  * `InvalidArgument` if `parent` is not a valid path, or the backend cannot list its tenants.

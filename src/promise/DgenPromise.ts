@@ -30,7 +30,7 @@ import type {
 } from "../internal/adapters/promise/types.ts"
 import { runClean } from "../internal/base/platform/asyncContext.ts"
 import { isTenantMap } from "../internal/store/tenant/tenantMap.ts"
-import { CurrentWorkerGroup, type WorkerGroup } from "../internal/store/tenant/workerGroup.ts"
+import { CurrentWorkerGroup, WorkerGroup } from "../internal/store/tenant/workerGroup.ts"
 import type { JobType } from "../Jobs.ts"
 import type { Protocol } from "../Protocol.ts"
 import * as Tenant from "../Tenant.ts"
@@ -80,8 +80,8 @@ export interface Runtime<in R = Tenant.Tenant> extends AsyncDisposable {
   /**
    * Shuts the runtime down in three steps:
    *
-   * 1. The workers of `work`, and the job and workflow workers of the layer, stop claiming together. Their handlers can use
-   *    the runtime and its hosts during their `shutdownGrace`.
+   * 1. The workers of `work`, and the job and workflow workers of the layer and of its tenants, stop claiming together.
+   *    Their handlers can use the runtime and its hosts during their `shutdownGrace`.
    * 2. Pending operations and open iterators end with `Interrupted`.
    * 3. The layer closes, with its hosts and their durable actions.
    *
@@ -157,7 +157,7 @@ const hasTenant = (context: Context.Context<any>) => Context.getOrUndefined(cont
 const open = async (source: unknown): Promise<[Bridge, Context.Context<any>]> => {
   const isLayer = Layer.isLayer(source)
   Clients.check(isLayer || ManagedRuntime.isManagedRuntime(source), "make", "a Layer or a ManagedRuntime", source)
-  const workers: WorkerGroup = new Set()
+  const workers = new WorkerGroup()
   const runtime = isLayer
     ? ManagedRuntime.make(
       Layer.provide(source as Layer.Layer<any, unknown>, Layer.succeed(CurrentWorkerGroup, workers))

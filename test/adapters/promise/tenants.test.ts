@@ -1,10 +1,11 @@
 /** Tests `Tenant.makeMap` through `effect-dgen/promise`. */
-import { Context, Effect, Layer, Logger, Schema } from "effect"
+import { Context, Effect, Latch, Layer, Logger, Schema } from "effect"
 import { DgenWorkflow, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { DgenPromise } from "effect-dgen/promise"
 import { Workflow } from "effect/workflow"
 import { expect, it, onTestFinished } from "vitest"
-import { currentId, makeCustomerApp, Meter } from "../../store/tenant/customerApp.ts"
+import { Chores, currentId, makeCustomerApp, Meter } from "../../store/tenant/customerApp.ts"
+import { idle } from "../../support/idle.ts"
 
 const Whoami = Workflow.make("Whoami", { payload: {}, success: Schema.String, idempotencyKey: () => "" })
 const Mails = Jobs.make("mails", { data: Schema.String })
@@ -51,6 +52,36 @@ for (const [kind, open] of Object.entries(RUNTIMES)) {
     expect(app.open).toEqual([])
   })
 }
+
+it("a disposal stops the workers of all tenants together, before their hosts, and starts no job in a new tenant", async () => {
+  const events: Array<string> = []
+  const mayEnd = Latch.makeUnsafe()
+  const busyApp = makeCustomerApp((id) =>
+    Effect.promise(async () => {
+      events.push(`${id} started`)
+      await dgen.run(mayEnd.await)
+      await customers.get(id).client(Meter, { tuid: ["main"] }).call("Next")
+      events.push(`${id} ended`)
+    })
+  )
+  class Busy extends Context.Service<Busy, Tenant.TenantMap<never, unknown>>()("Busy") {}
+  const map = Layer.effect(Busy, Tenant.makeMap(["customers"], () => busyApp.layer))
+  const dgen: DgenPromise.Runtime<Busy> = await DgenPromise.make(Layer.provide(map, MemoryBackend.layer))
+  const customers = dgen.tenants(Busy)
+  const signUp = async (id: string) => {
+    await customers.create(id)
+    await customers.get(id).transact(Effect.forEach([1, 2], (job) => Chores.add(job, id)))
+  }
+  await Promise.all([signUp("acme"), signUp("globex")])
+  await expect.poll(() => events.length, { timeout: 20_000 }).toBe(2)
+
+  const disposed = dgen.dispose()
+  await Effect.runPromise(idle)
+  await signUp("initech")
+  await Effect.runPromise(Effect.andThen(idle, mayEnd.open))
+  await disposed
+  expect(events.toSorted()).toEqual(["acme ended", "acme started", "globex ended", "globex started"])
+})
 
 it("a runtime that has only a map says where its clients come from", async () => {
   const dgen = await DgenPromise.make(layer)

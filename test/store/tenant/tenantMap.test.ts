@@ -163,6 +163,39 @@ test("all tenants shut down together, and start no job meanwhile", function*() {
   assert.include((yield* Effect.flip(Effect.provide(next, customers.get("0")))).message, "has closed")
 })
 
+const addChores = Tenant.transact(Effect.forEach([1, 2, 3], (id) => Chores.add(id, "")))
+
+test("the hosts of all tenants outlast the jobs of all tenants", function*() {
+  const events: Array<string> = []
+  const callIdle = (): Effect.Effect<unknown, unknown> => Effect.provide(next, customers.get("idle"))
+  const note = (event: string) => Effect.sync(() => void events.push(event))
+  const app = makeCustomerApp(() =>
+    Effect.all([note("started"), Effect.sleep("8 seconds"), callIdle(), note("ended")], { discard: true })
+  )
+  const scope = yield* Scope.make()
+  const customers = yield* Scope.provide(Tenant.makeMap(["customers"], () => app.layer), scope)
+  yield* Effect.forEach(["idle", "busy"], customers.create)
+  yield* Effect.provide(addChores, customers.get("busy"))
+  yield* untilTrue(() => events.length === 1)
+  yield* Scope.close(scope, Exit.void)
+  assert.deepStrictEqual(events, ["started", "ended"])
+})
+
+test("stopWorkers awaits the running jobs, leaves the hosts, and covers a tenant that opens later", function*() {
+  const started: Array<string> = []
+  const app = makeCustomerApp(() => Effect.andThen(Effect.sync(() => started.push("job")), Effect.sleep("8 seconds")))
+  const customers = yield* Tenant.makeMap(["customers"], () => app.layer)
+  yield* Effect.andThen(customers.create("acme"), Effect.provide(addChores, customers.get("acme")))
+  yield* untilTrue(() => started.length === 1)
+  const start = yield* Clock.currentTimeMillis
+  yield* customers.stopWorkers
+  assert.closeTo((yield* Clock.currentTimeMillis) - start, 8_000, 100)
+  yield* Effect.provide(addChores, Tenant.layer(["customers", "globex"]))
+  for (const id of ["acme", "globex"]) assert.strictEqual(yield* Effect.provide(next, customers.get(id)), 1)
+  yield* aMinute
+  assert.deepStrictEqual(started, ["job"])
+})
+
 test("the log of a dead job and that of a request name their tenant", function*(log) {
   const app = makeCustomerApp(() => Effect.fail("no paper"))
   const customers = yield* Tenant.makeMap(["customers"], () => app.layer)

@@ -31,7 +31,7 @@ import { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
 import { sharedValue } from "../../base/platform/acrossCopies.ts"
 import { runForkClean } from "../../base/platform/asyncContext.ts"
 import { CurrentWork, type RunningWork } from "../../base/scheduling/workClass.ts"
-import { stopWorkers, type WorkerGroup } from "../../store/tenant/workerGroup.ts"
+import type { WorkerGroup } from "../../store/tenant/workerGroup.ts"
 
 /**
  * An operation ended without a result, because the runtime was disposed or the awaited workflow execution was interrupted.
@@ -81,7 +81,7 @@ export const makeBridge = (
   // A scope closes its children in reverse order.
   const operations = Scope.forkUnsafe(runtime.scope, "parallel")
   const startedLayers = Scope.forkUnsafe(runtime.scope, "parallel")
-  Effect.runSync(Scope.addFinalizer(startedLayers, stopWorkers(workers)))
+  Effect.runSync(Scope.addFinalizer(startedLayers, workers.stop))
   const isDisposed = () => operations.state._tag === "Closed"
   const runInOperations = Fiber.runIn(operations)
   const callerContext = () => {

@@ -5,7 +5,7 @@
  * prefix, and therefore gets another entry. A _pass_ compares the entries with the store's directory.
  *
  * Owner: the scope of `makeMap`. Each entry is a fiber, which holds the layer until it is interrupted. When the scope closes,
- * the passes end, and then all these fibers are interrupted at once.
+ * the passes end, then the workers of all entries stop, and then all these fibers are interrupted at once.
  *
  * 1. Only `create` writes to the directory. An entry gets a prefix that was found there.
  * 2. An id has at most one entry. An id without a tenant has none, so unknown ids use no memory.
@@ -38,6 +38,7 @@ import { guardOperation } from "../transaction/operationGuard.ts"
 import { findTenant, type FoundTenant, layerOfFound } from "./layer.ts"
 import { checkPath, failInvalid, formatTenantPath } from "./path.ts"
 import { CurrentTenant, type Tenant, type TenantRuntime } from "./service.ts"
+import { addWorkerShutdown, CurrentWorkerGroup, WorkerGroup } from "./workerGroup.ts"
 
 /**
  * A `TenantMap` has no tenant with this id. It was never created, or it was removed.
@@ -56,7 +57,7 @@ export class TenantNotFound extends Schema.TaggedError<TenantNotFound>("effect-d
 const TypeId = "~effect-dgen/TenantMap"
 
 /**
- * The running tenants below one path, by id. Each has the services `A`, and its layer can fail with `E`. All members
+ * The running tenants below one path, by id. Each has the services `A`, and its layer can fail with `E`. Its functions
  * fail with `BackendError` if the store fails, or with the reason `InvalidArgument` if the id is not a non-empty string.
  *
  * @since 0.1.0
@@ -76,6 +77,11 @@ export interface TenantMap<in A = never, out E = never> {
   readonly create: (id: string) => Effect.Effect<void, BackendError>
   /** Deletes a tenant as `Tenant.remove` does, and waits until its layer in this process has closed. Returns whether it existed. */
   readonly remove: (id: string) => Effect.Effect<boolean, BackendError>
+  /**
+   * Stops the job and workflow workers of all tenants for good, and waits for their running jobs, up to their `shutdownGrace`.
+   * The hosts go on serving. A map that closes does this first. Run it earlier to stop the workers beside your HTTP server.
+   */
+  readonly stopWorkers: Effect.Effect<void>
 }
 
 export const isTenantMap = (value: unknown): value is TenantMap<any, unknown> => Predicate.hasProperty(value, TypeId)
@@ -293,10 +299,12 @@ export const makeTenantMap = Effect.fnUntraced(function*<A, E, R>(
   if (directory.list === undefined) {
     return yield* failInvalid(`Tenant.makeMap: the backend ${name} cannot list tenants. Implement directory.list`)
   }
-  const context = captureContext(yield* Effect.context<Backend>())
+  const workers = new WorkerGroup()
+  const context = Context.add(captureContext(yield* Effect.context<Backend>()), CurrentWorkerGroup, workers)
   const scope = yield* Scope.fork(yield* Scope.Scope, "parallel")
   const tenants = new RunningTenants([...parent], lookup as unknown as Lookup<E>, context, scope)
   yield* Effect.addFinalizer(() => Effect.sync(() => tenants.isClosing = true))
+  yield* addWorkerShutdown(workers.stop)
   const loop = backgroundLoop(
     {
       component: "tasks",
@@ -313,6 +321,7 @@ export const makeTenantMap = Effect.fnUntraced(function*<A, E, R>(
         guardOperation("TenantMap.get", Effect.gen(() => tenants.get(id))) as Effect.Effect<Context.Context<A | Tenant>>
       ),
     create: (id) => guardOperation("TenantMap.create", Effect.gen(() => tenants.create(id))),
-    remove: (id) => guardOperation("TenantMap.remove", Effect.gen(() => tenants.remove(id)))
+    remove: (id) => guardOperation("TenantMap.remove", Effect.gen(() => tenants.remove(id))),
+    stopWorkers: workers.stop
   }
 })

@@ -6,27 +6,38 @@
  * Owner: whoever provides the group to the layer. A worker is a member until its scope closes.
  *
  * 1. A worker shuts down once. Its scope waits for a shutdown that the group has begun.
- * 2. The workers of durable actions are no members, because they stop with their host.
+ * 2. A worker that joins a stopped group shuts down at once, as in a tenant that a request opens during the shutdown.
+ * 3. The workers of durable actions are no members, because they stop with their host.
  */
 import * as Effect from "effect/Effect"
 import type * as Scope from "effect/Scope"
 import { addScoped } from "../../base/runtime/addScoped.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
 
-/** The shutdowns of the members. */
-export type WorkerGroup = Set<Effect.Effect<void>>
+export class WorkerGroup {
+  readonly #shutdowns = new Set<Effect.Effect<void>>()
+  #isStopped = false
+
+  /** Like a finalizer, it is uninterruptible, because a worker cannot resume a shutdown. */
+  readonly stop: Effect.Effect<void> = Effect.uninterruptible(Effect.suspend(() => {
+    this.#isStopped = true
+    return Effect.all([...this.#shutdowns], { concurrency: "unbounded", discard: true })
+  }))
+
+  join(shutdown: Effect.Effect<void>): Effect.Effect<void, never, Scope.Scope> {
+    const stopIfLate = Effect.suspend(() => this.#isStopped ? Effect.uninterruptible(shutdown) : Effect.void)
+    return Effect.andThen(addScoped(this.#shutdowns, shutdown), stopIfLate)
+  }
+}
 
 export const CurrentWorkerGroup = optionalReference<WorkerGroup>("tenant/WorkerGroup")
 
-/** Runs a worker's `shutdown` when the scope closes, or earlier if its group stops. */
+/** Runs the `shutdown` of a worker or of an inner group when the scope closes, or earlier if the current group stops. */
 export const addWorkerShutdown = Effect.fnUntraced(function*(
   shutdown: Effect.Effect<void>
 ): Effect.fn.Return<void, never, Scope.Scope> {
   const group = yield* CurrentWorkerGroup
   const once = yield* Effect.cached(Effect.provideContext(shutdown, yield* Effect.context<never>()))
-  if (group !== undefined) yield* addScoped(group, once)
+  if (group !== undefined) yield* group.join(once)
   yield* Effect.addFinalizer(() => once)
 })
-
-export const stopWorkers = (group: WorkerGroup): Effect.Effect<void> =>
-  Effect.suspend(() => Effect.all([...group], { concurrency: "unbounded", discard: true }))
