@@ -41,6 +41,7 @@ import type {
 import type { State as JobState } from "./internal/jobs/definition/layout.ts"
 import type { RateLimit } from "./internal/jobs/definition/model.ts"
 import * as Model from "./internal/jobs/definition/model.ts"
+import { formatJobs } from "./internal/jobs/definition/typeNames.ts"
 import { addAll, type NewJob } from "./internal/jobs/operations/addAll.ts"
 import * as Bulk from "./internal/jobs/operations/bulk.ts"
 import * as Dependencies from "./internal/jobs/operations/dependencies.ts"
@@ -59,6 +60,7 @@ import { accept } from "./internal/jobs/worker/accept.ts"
 import type { BatchResult } from "./internal/jobs/worker/batchWorker.ts"
 import type { HandlerContext } from "./internal/jobs/worker/context.ts"
 import * as WorkerLayer from "./internal/jobs/worker/layer.ts"
+import { forOneTenant } from "./internal/store/tenant/otherTenant.ts"
 import { oneAtATime } from "./internal/store/transaction/attempt/oneAtATime.ts"
 import type { Tenant } from "./Tenant.ts"
 import type { Transaction } from "./Transaction.ts"
@@ -679,11 +681,16 @@ export const make = <S extends Schema.Codec<any, any, never, never>>(
     awaitEnd: (id) => Subscriptions.awaitEnd(model, id),
     subscribe: (id) => Subscriptions.subscribe(model, id),
     changes: (id) => Subscriptions.changes(model, id),
-    layerWorker: (handler, options) => WorkerLayer.layerWorker(model, handler, options),
-    layerBatchWorker: (handler, options) => WorkerLayer.layerBatchWorker(model, handler, options),
-    layerCron: (name, options) => Cron.layerCron(model, name, options)
+    layerWorker: (handler, options) =>
+      forOneTenantOf(model, "layerWorker", WorkerLayer.layerWorker(model, handler, options)),
+    layerBatchWorker: (handler, options) =>
+      forOneTenantOf(model, "layerBatchWorker", WorkerLayer.layerBatchWorker(model, handler, options)),
+    layerCron: (name, options) => forOneTenantOf(model, "layerCron", Cron.layerCron(model, name, options))
   }, model)
 }
+
+const forOneTenantOf = <E, R>({ type }: Model.JobTypeModel, method: string, layer: Layer.Layer<never, E, R>) =>
+  forOneTenant(`the ${method} of the ${formatJobs(type)}`, layer)
 
 /**
  * Returns the payload schema of a continuation: the cast that a server receives when a job ends. `data` is the schema of

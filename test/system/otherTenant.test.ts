@@ -11,6 +11,7 @@ import {
   DgenProxyServer,
   DgenServer,
   DgenWorkflow,
+  Jobs,
   MemoryBackend,
   SqliteBackend,
   Tenant
@@ -94,6 +95,29 @@ for (const [method, [runner, definition]] of Object.entries(RUNNERS)) {
       assert.match(error.message, BOTH_TENANTS)
     })
   }
+}
+
+const Mails = Jobs.make("mails", { data: Schema.String })
+
+/** Each of these would run only in the first tenant. */
+const BACKGROUND_LAYERS: Record<string, AnyLayer> = {
+  "Hosted.layerHost": host,
+  "Hosted.layerInline": Hosted.layerInline(Hosted.behaviour(behaviour)),
+  "Hosted.layerDurable": Hosted.layerDurable(),
+  "the projection a of Hosted": Hosted.layerProjection("a", () => Effect.void),
+  "the projection b of Hosted": Hosted.layerProjectionTx("b", () => Effect.void),
+  "layerWorker": Mails.layerWorker(() => Effect.void),
+  "layerBatchWorker": Mails.layerBatchWorker(() => Effect.void),
+  "layerCron": Mails.layerCron("daily", { cron: "0 0 * * *", data: "" })
+}
+
+for (const [name, layer] of Object.entries(BACKGROUND_LAYERS)) {
+  test(`${name} refuses to be shared by two tenants, but not by two layers of one`, function*() {
+    const inTenant = (id: string) => Layer.provide(withHandlers(layer, Hosted), Tenant.layer([id]))
+    const build = (second: string) => Effect.scoped(Layer.build(Layer.provide(inTenant(second), inTenant("acme"))))
+    yield* assertRefused(build("globex"), new RegExp(`${name} .*${BOTH_TENANTS.source}`))
+    yield* build("acme")
+  })
 }
 
 test("hosts of two tenants can share handlers that were built without a tenant", function*() {

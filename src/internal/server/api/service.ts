@@ -22,7 +22,7 @@ import { resemblesOptions, throwIfUnknownOption } from "../../base/options/unkno
 import { CurrentWork } from "../../base/scheduling/workClass.ts"
 import { suspendUserEffect } from "../../base/telemetry/defects.ts"
 import { captureContext, withCapturedContext } from "../../base/telemetry/userContext.ts"
-import { describeOtherTenant, refuseOtherTenant } from "../../store/tenant/otherTenant.ts"
+import { describeOtherTenant, forOneTenant, refuseOtherTenant } from "../../store/tenant/otherTenant.ts"
 import { CurrentTenant, type TenantRuntime } from "../../store/tenant/service.ts"
 import { replyTo } from "../core/client/deferredReply.ts"
 import { castAllTx } from "../core/client/enqueue.ts"
@@ -243,15 +243,18 @@ const makeHandlerMethods = (
       return boundLayer(DeadLetters, bind)
     },
     layerDurable: (options) =>
-      Layer.effectDiscard(Effect.gen(function*() {
-        if (!definition.hasDurableActions) {
-          return yield* invalidOption(name, "actions", "must include a DgenServer.durable action to use layerDurable")
-        }
-        const validated = yield* parseExactOptions(name, DURABLE_RULES, options, OPTION_PLACES)
-        const handlers = yield* actions
-        yield* registerDefinition(definition, yield* CurrentTenant)
-        yield* startOutboxWorker(definition, handlers, validated)
-      }))
+      forOneTenant(
+        `${name}.layerDurable`,
+        Layer.effectDiscard(Effect.gen(function*() {
+          if (!definition.hasDurableActions) {
+            return yield* invalidOption(name, "actions", "must include a DgenServer.durable action to use layerDurable")
+          }
+          const validated = yield* parseExactOptions(name, DURABLE_RULES, options, OPTION_PLACES)
+          const handlers = yield* actions
+          yield* registerDefinition(definition, yield* CurrentTenant)
+          yield* startOutboxWorker(definition, handlers, validated)
+        }))
+      )
   }
 }
 
@@ -283,24 +286,22 @@ const makeHostMethods = (
 ): Pick<Erased.Members, "layerHost" | "layerInline" | "hosted"> => {
   const { name } = definition
   const HostService = Context.Service<Hosted<string>, Host>(`effect-dgen/server/${name}/host`)
+  const runHost = Effect.fnUntraced(function*(...[input, options]: Parameters<Erased.Members["layerHost"]>) {
+    const behaviour = yield* checkBehaviour(definition, input)
+    yield* checkOptionNames(name, "layerHost", options)
+    const validated = yield* checkHostOptions(name, options)
+    return yield* startHost(behaviour, yield* makeHandlerServices(definition).effects, validated)
+  })
+  const runGuest = Effect.fnUntraced(function*(...[input, options]: Parameters<Erased.Members["layerInline"]>) {
+    const behaviour = yield* checkBehaviour(definition, input)
+    yield* checkOptionNames(name, "layerInline", options)
+    const validated = yield* checkHostOptions(name, { ...GUEST_OPTIONS, maxCacheBytes: options?.maxCacheBytes })
+    yield* startGuest(behaviour, validated)
+  })
   return {
     layerHost: (input, options) =>
-      Layer.effect(
-        HostService,
-        Effect.gen(function*() {
-          const behaviour = yield* checkBehaviour(definition, input)
-          yield* checkOptionNames(name, "layerHost", options)
-          const validated = yield* checkHostOptions(name, options)
-          return yield* startHost(behaviour, yield* makeHandlerServices(definition).effects, validated)
-        })
-      ),
-    layerInline: (input, options) =>
-      Layer.effectDiscard(Effect.gen(function*() {
-        const behaviour = yield* checkBehaviour(definition, input)
-        yield* checkOptionNames(name, "layerInline", options)
-        const validated = yield* checkHostOptions(name, { ...GUEST_OPTIONS, maxCacheBytes: options?.maxCacheBytes })
-        yield* startGuest(behaviour, validated)
-      })),
+      forOneTenant(`${name}.layerHost`, Layer.effect(HostService, runHost(input, options))),
+    layerInline: (input, options) => forOneTenant(`${name}.layerInline`, Layer.effectDiscard(runGuest(input, options))),
     hosted: Effect.fnUntraced(function*(address) {
       const host = yield* HostService
       yield* refuseOtherTenant(`${name}.layerHost`, host.tenant, SECOND_TENANT_ADVICE)

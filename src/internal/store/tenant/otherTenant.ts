@@ -6,8 +6,9 @@
  */
 import * as Context from "effect/Context"
 import * as Effect from "effect/Effect"
+import * as Layer from "effect/Layer"
 import type { Backend } from "../../../Backend.ts"
-import { CurrentTenant, type TenantRuntime } from "./service.ts"
+import { CurrentTenant, type Tenant, type TenantRuntime } from "./service.ts"
 
 const storeOf = ({ notifier, storeIdentity }: Backend["Service"]): object => storeIdentity ?? notifier
 
@@ -46,3 +47,16 @@ export const refuseOtherTenant = (
     }
     return Effect.void
   })
+
+const FirstTenant = Context.Service<"effect-dgen/FirstTenant", TenantRuntime>("effect-dgen/FirstTenant")
+
+/**
+ * Makes a layer of background work die if two tenants share it. It would otherwise run only in the first, and the second's
+ * jobs or timers would silently wait. Effect builds `FirstTenant` once, like the layer, but runs `Layer.tap` at each use.
+ * Nothing can notice that the layer is part of a larger one that they share, because Effect does not enter that again.
+ */
+export const forOneTenant = <A, E, R>(subject: string, layer: Layer.Layer<A, E, R>): Layer.Layer<A, E, R | Tenant> => {
+  const check = (built: Context.Context<"effect-dgen/FirstTenant">) =>
+    refuseOtherTenant(subject, Context.get(built, FirstTenant), "wrap this layer in Layer.fresh")
+  return Layer.flatMap(Layer.tap(Layer.effect(FirstTenant, CurrentTenant), check), () => layer)
+}

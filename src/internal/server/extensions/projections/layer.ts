@@ -20,6 +20,7 @@ import { captureContext } from "../../../base/telemetry/userContext.ts"
 import { withRole } from "../../../store/processes/registry.ts"
 import { forkTenantScope } from "../../../store/tenant/lifetime.ts"
 import { registerName } from "../../../store/tenant/names.ts"
+import { forOneTenant } from "../../../store/tenant/otherTenant.ts"
 import { CurrentTenant, type TenantRuntime } from "../../../store/tenant/service.ts"
 import { transact } from "../../../store/transaction/retries/retryLoop.ts"
 import { withAttempt } from "../../../store/transaction/service.ts"
@@ -90,8 +91,8 @@ const makeLayer = <E, R>(
   [name, handler, input]: readonly [name: string, handler: unknown, options: unknown],
   makeDelivery: (handler: Handler<never>, tenant: TenantRuntime) => Effect.Effect<Delivery, E, R>,
   rules = RULES
-) =>
-  Layer.effectDiscard(Effect.gen(function*() {
+) => {
+  const run = Effect.gen(function*() {
     const { events, name: server } = definition
     if (events === undefined) return yield* invalidOption(server, "events", "must be set to run a projection")
     if (!isProjectionName(name)) {
@@ -130,7 +131,9 @@ const makeLayer = <E, R>(
       Scope.provide(yield* forkTenantScope(tenant)),
       Effect.setContext(context)
     )
-  }))
+  })
+  return forOneTenant(`the projection ${formatValue(name)} of ${definition.name}`, Layer.effectDiscard(run))
+}
 
 /** Returns the methods `layerProjection`, `layerProjectionTx` and `layerProjectionSql` of a definition. */
 export const makeProjectionMethods = (definition: Definition): ProjectionOperations<unknown, unknown> => ({
