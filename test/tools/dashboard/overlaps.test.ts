@@ -52,15 +52,9 @@ test(
 )
 
 test(
-  "a viewer who is denied a list does not get its objects from the search, or stored limits with the types",
+  "a viewer who is denied the stored limits does not get them with the job types, the workflows or the overview",
   Effect.gen(function*() {
-    const { id } = yield* seedOrder
-    yield* Effect.all([Layer.build(cartHostLayer), cast("Add", "a book"), seedJobs()])
-    const job = (yield* Tenant.transact(Admin.jobs.list("letters"))).items[0]!.id
-    const search = (text: string) => `tenants.search?${new URLSearchParams({ text })}`
-    yield* assertWithheld("servers.list", "Cart", search("cart"))
-    yield* assertWithheld("jobs.list", "letters", search(job.text))
-    yield* assertWithheld("workflows.list", "Order", search(id))
+    yield* Effect.all([seedJobs(), seedOrder])
     const limits = { maxRunning: 4711 }
     yield* Tenant.transact(
       Effect.all([Admin.jobs.setLimits("letters", limits), Admin.workflows.setLimits("Order", limits)])

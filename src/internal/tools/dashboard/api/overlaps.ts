@@ -3,13 +3,11 @@
  * `servers.get`, for example, includes the state, which a viewer may see only with `servers.state`.
  */
 import * as Effect from "effect/Effect"
-import * as Record from "effect/Record"
 import type { Page } from "../../../base/encoding/page.ts"
 import { TYPE_PREFIXES } from "../../../jobs/definition/typeNames.ts"
 import type { Value } from "../../admin/display/values.ts"
 import { type OfType, workflowOf } from "../../admin/jobs/jobTypes.ts"
 import type { JobRow } from "../../admin/jobs/operations.ts"
-import type { SearchResult } from "../../admin/search/search.ts"
 import type { ServerDetail } from "../../admin/servers/detail.ts"
 import type { ExecutionDetail } from "../../admin/workflows/detail.ts"
 import { DENIED, type RequestError } from "./authorization.ts"
@@ -62,19 +60,11 @@ export const filterLimits =
       (isAllowed) => isAllowed ? page : { ...page, items: page.items.map((row) => ({ ...row, limits: undefined })) }
     )
 
-const LISTS = { Server: "servers.list", Job: "jobs.list", Execution: "workflows.list" } as const
-
-const filterMatches: Filter<SearchResult> = Effect.fnUntraced(function*(result, mayRun) {
-  const isListed = yield* Effect.all(Record.map(LISTS, (operation) => mayRun(operation)))
-  return { ...result, items: result.items.filter(({ _tag }) => isListed[_tag]) }
-})
-
 const FILTERS: Partial<Record<QueryOperation, Filter<any>>> = {
   "servers.get": filterServer,
   "workflows.get": filterExecution,
   "workflows.types": filterLimits("workflows.getLimits"),
   "jobs.types": filterLimits("jobs.getLimits"),
-  "tenants.search": filterMatches,
   "jobs.get": (job: JobRow, mayRun) => Effect.map(filterJobs([job], mayRun), ([filtered]) => filtered),
   "jobs.list": (page: Page<JobRow>, mayRun) =>
     Effect.map(filterJobs(page.items, mayRun), (items) => ({ ...page, items }))
