@@ -445,7 +445,17 @@ describe("Dashboard.layer", () => {
       assert.isTrue(seen.every(({ tenant }) => tenant.join("/") === "shop/live"))
       assert.deepStrictEqual(
         seen.map(({ isWrite, operation }) => isWrite ? `write ${operation}` : operation),
-        ["page", "page", "page", "servers.get", "jobs.list", "write servers.kill", "write jobs.remove"]
+        [
+          "page",
+          "page",
+          "page",
+          "servers.get",
+          "servers.state",
+          "servers.queue",
+          "jobs.list",
+          "write servers.kill",
+          "write jobs.remove"
+        ]
       )
     })
   )
