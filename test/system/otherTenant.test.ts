@@ -100,7 +100,7 @@ for (const [method, [runner, definition]] of Object.entries(RUNNERS)) {
 const Mails = Jobs.make("mails", { data: Schema.String })
 
 /** Each of these would run only in the first tenant. */
-const BACKGROUND_LAYERS: Record<string, AnyLayer> = {
+const BACKGROUND_LAYERS = {
   "Hosted.layerHost": host,
   "Hosted.layerInline": Hosted.layerInline(Hosted.behaviour(behaviour)),
   "Hosted.layerDurable": Hosted.layerDurable(),
@@ -113,7 +113,7 @@ const BACKGROUND_LAYERS: Record<string, AnyLayer> = {
 
 for (const [name, layer] of Object.entries(BACKGROUND_LAYERS)) {
   test(`${name} refuses to be shared by two tenants, but not by two layers of one`, function*() {
-    const inTenant = (id: string) => Layer.provide(withHandlers(layer, Hosted), Tenant.layer([id]))
+    const inTenant = (id: string) => Layer.provide(withHandlers(layer as AnyLayer, Hosted), Tenant.layer([id]))
     const build = (second: string) => Effect.scoped(Layer.build(Layer.provide(inTenant(second), inTenant("acme"))))
     yield* assertRefused(build("globex"), new RegExp(`${name} .*${BOTH_TENANTS.source}`))
     yield* build("acme")
