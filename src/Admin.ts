@@ -629,7 +629,8 @@ export const schedules: {
    * - `at` is not a past occurrence of the schedule's present expression. The error names the nearest occurrences.
    * - the occurrence has a job or a waiting request, or the schedule will still catch it up.
    * - the occurrence may have run already, unless `force` is set. That is so if it is older than the retention of finished or
-   *   of dead jobs, or if it had the schedule's latest job. An earlier job that was removed by hand goes unnoticed.
+   *   of dead jobs, if it had the schedule's latest job, or if an earlier expression has a job between its neighbouring
+   *   occurrences. An older job that was removed by hand goes unnoticed.
    */
   readonly run: (
     type: Tuple.Element,

@@ -135,6 +135,19 @@ describe("a backfill", () => {
     }
   )
 
+  memoryTest("after a change of the expression, an hour that had its job at the old minute needs force", function*() {
+    const { backfill, start, times, work } = setUp()
+    const [stopOld] = yield* Effect.all([start({ cron: "10 * * * *" }), work, sleepUntil(minute(90))])
+    // The new expression misses the third hour.
+    yield* Effect.all([stopOld, Effect.flatten(start({ cron: "20 * * * *" })), sleepUntil(minute(210))])
+    yield* start({ cron: "20 * * * *" })
+    for (const n of [20, 80]) {
+      yield* assertRefused(backfill(minute(n)), `an earlier expression has the job ["report",${minute(n - 10)}]`)
+    }
+    yield* Effect.andThen(backfill(minute(140)), backfill(minute(80), true))
+    assert.deepStrictEqual(times(), [10, 70, 80, 140, 200].map(minute))
+  })
+
   memoryTest(
     "a short retention of dead jobs, or the removal of the latest job, also makes force necessary",
     function*() {

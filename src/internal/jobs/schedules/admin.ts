@@ -12,7 +12,7 @@ import { SchedulesWatch } from "../definition/layout.ts"
 import { jobOperation, type JobScope, validateElement } from "../definition/model.ts"
 import { deferredWrites } from "../storage/deferredWrites.ts"
 import { tryLoad } from "../storage/indexes.ts"
-import { describeRisk, findRefusal, mayHaveRun } from "./backfill.ts"
+import { findRefusal, findRisk } from "./backfill.ts"
 import { type Row, Schedules } from "./row.ts"
 
 /**
@@ -89,9 +89,8 @@ export const run = ({ at, force }: RunOptions) =>
     if (at !== undefined) {
       const problem = yield* findRefusal(jobScope, name, row, at)
       if (problem !== undefined) return yield* refuse("at", problem)
-      if (!force && (yield* mayHaveRun(jobScope, row, at))) {
-        return yield* refuse("force", `is required. ${describeRisk(at)}`)
-      }
+      const risk = force ? undefined : yield* findRisk(jobScope, name, row, at)
+      if (risk !== undefined) return yield* refuse("force", `is required. ${risk}`)
     }
     if (requestedRuns.length >= MAX_PENDING_RUNS) {
       return yield* refuse(
@@ -109,7 +108,7 @@ export const warnOfRun = ({ at, force }: RunOptions) =>
   jobOperation(Effect.fnUntraced(function*(jobScope, name: string) {
     if (at === undefined || !force) return undefined
     const row = yield* readRow(jobScope, name)
-    const isForced = (yield* findRefusal(jobScope, name, row, at)) === undefined &&
-      (yield* mayHaveRun(jobScope, row, at))
-    return isForced ? `${describeRisk(at)}.` : undefined
+    if ((yield* findRefusal(jobScope, name, row, at)) !== undefined) return undefined
+    const risk = yield* findRisk(jobScope, name, row, at)
+    return risk && `${risk}.`
   }))

@@ -57,7 +57,7 @@ export const findRefusal = Effect.fnUntraced(function*(
 })
 
 /** Returns whether an occurrence without a job may have had one that is gone. A job ends no earlier than its occurrence. */
-export const mayHaveRun = Effect.fnUntraced(function*({ model: { type }, tx }: JobScope, row: Row, millis: number) {
+const mayBeRemoved = Effect.fnUntraced(function*({ model: { type }, tx }: JobScope, row: Row, millis: number) {
   const [finished = Infinity, dead = Infinity] = yield* allReads([
     readRetention(tx, type),
     DeadRetention.in(tx.prefix, [type]).get(tx, [])
@@ -65,7 +65,35 @@ export const mayHaveRun = Effect.fnUntraced(function*({ model: { type }, tx }: J
   return millis === row.lastJobMillis || tx.timeMillis - millis >= Math.min(finished, dead)
 })
 
-export const describeRisk = (millis: number): string =>
-  `The occurrence ${
-    formatTime(millis)
-  } may have run already, because its job could have been removed, as after its retention`
+/**
+ * Returns the times at which the schedule's earlier expressions may have done the work of an occurrence. If a deploy has moved
+ * a nightly export from 2:00 to 3:00, no earlier night has a job for 3:00, although each had its export.
+ */
+const timesOfEarlierExpressions = ({ displaced = [], identity }: Row, millis: number): ReadonlyArray<number> => {
+  const neighboursIn = (expression: string) => {
+    const rule = recurrenceOfIdentity(expression)
+    return rule === undefined ? [] : [latestOccurrence(rule, millis - 1), rule.next(millis)]
+  }
+  const [previous = -Infinity, next = Infinity] = neighboursIn(identity)
+  return displaced
+    .flatMap((earlier) => neighboursIn(earlier.identity))
+    .filter((at): at is number => at !== undefined && previous < at && at < next)
+}
+
+/** Returns why an occurrence without a job may have run, and therefore needs `force`. */
+export const findRisk = Effect.fnUntraced(function*(
+  jobScope: JobScope,
+  name: string,
+  row: Row,
+  millis: number
+): Effect.fn.Return<string | undefined> {
+  const risk = `The occurrence ${formatTime(millis)} may have run already, because`
+  if (yield* mayBeRemoved(jobScope, row, millis)) {
+    return `${risk} its job could have been removed, as after its retention`
+  }
+  for (const at of timesOfEarlierExpressions(row, millis)) {
+    if ((yield* tryLoad(jobScope, [name, at])) === undefined) continue
+    return `${risk} an earlier expression has the job ${JSON.stringify([name, at])} for ${formatTime(at)}`
+  }
+  return undefined
+})

@@ -3,8 +3,9 @@
  *
  * The row also has a _heartbeat_, the time at which a process last wrote it. If that is older than `catchUpWindow`, the
  * schedule _restarts_: it continues from now, and skips what it has missed. A _requested run_ is a job that an
- * operator has asked for, either for now or for a past occurrence (a _backfill_). A schedule's `identity` stands for its expression and time zone. During a deploy, processes
- * with different expressions share the row, and `displaced` keeps the progress of those that did not write it last.
+ * operator has asked for, either for now or for a past occurrence (a _backfill_). A schedule's `identity` stands for its
+ * expression and time zone. During a deploy, processes with different expressions share the row, and `displaced` keeps the
+ * progress of those that did not write it last.
  *
  * Owner: one fiber per layer. Any number of processes can run the same schedule. The schedule's row (row.ts) stores the
  * watermark, the time up to which all occurrences are handled.
