@@ -7,7 +7,7 @@ import { Activity, DurableClock } from "effect/workflow"
 import { markdownBlocks } from "../../docs/documents.ts"
 import { until } from "../../support/until.ts"
 import { define } from "../../workflows/support.ts"
-import { freshSchema, run, server } from "./support.ts"
+import { freshSchema, run, server, session } from "./support.ts"
 
 const { transact } = Tenant
 const QUERY = markdownBlocks("docs/operations/overload.md").find(({ language }) => language === "sql")!.code
@@ -128,6 +128,12 @@ for (const [title, options] of Object.entries(jobs)) {
   })
 }
 
+test("a job that an SQL transaction has added at REPEATABLE READ wakes a deployment", function*({ assertWakes }) {
+  const sql = yield* session
+  const add = PostgresBackend.transactWith(sql.client, Mails.add(1, null))
+  yield* Effect.all([sql("BEGIN ISOLATION LEVEL REPEATABLE READ"), add, sql("COMMIT"), assertWakes(Worker)])
+})
+
 test("the jobs of a paused concurrency key wake a deployment only when the pause has ended", function*(store) {
   const pause = (millis: number) =>
     transact(Mails.setLimits({ concurrencyKey: "acme", pausedUntil: Date.now() + millis }))
@@ -209,6 +215,13 @@ test("a schedule wakes a deployment for a requested run, and after a reset", fun
       store.assertWakes(layer)
     ])
   }
+})
+
+test("a requested run wakes a deployment only when its job type is not paused", function*(store) {
+  const layer = Layer.merge(Worker, schedule(YEARLY))
+  yield* store.runUntil(layer, store.untilRow("kind = 'schedule'"))
+  yield* Effect.all([transact(Mails.pause), transact(Admin.schedules.run("mails", "report")), store.assertIdle])
+  yield* Effect.andThen(transact(Mails.resume), store.assertWakes(layer))
 })
 
 test("a schedule with a long gap is due before its catch-up window has passed", function*({ runUntil, untilRow }) {

@@ -55,9 +55,13 @@ export const makeBuilders = (s: string) => {
       FROM w WHERE w.element IS NOT NULL AND substr(w.key, 1, length(${prefix})) = ${prefix} OFFSET 0)`
   }
   const paths = bytesSql(pathKey([]))
-  /** The tenants `t`, named as in the CLI's `--tenant`. The library's own keys in a tenant start with `t.prefix`. */
+  /**
+   * The tenants `t`, named as in the CLI's `--tenant`. All keys of a tenant start with `t.directory`, and the library's own with
+   * `t.prefix`.
+   */
   const tenants = `(SELECT CASE WHEN p.path ~ '/|"[[]' OR strpos(p.path, chr(92)) > 0 THEN p.path
-          ELSE replace(left(substr(p.path, 3), -2), '","', '/') END AS tenant, p.path, ${key("p.value", 1)} AS prefix
+          ELSE replace(left(substr(p.path, 3), -2), '","', '/') END AS tenant, p.path, p.value AS directory,
+          ${key("p.value", 1)} AS prefix
         FROM (SELECT ${s}.decode_tuple(substr(c.key, length(${paths}) + 1)) AS path, c.value
           FROM ${children(paths, `(w.key || ${ZERO})`)} c OFFSET 0) p WHERE p.path IS NOT NULL OFFSET 0) t`
   return {

@@ -8,6 +8,7 @@
 import { Code } from "../../../base/encoding/tuple/element.ts"
 import { bytesSql, ZERO } from "./decodeFunctions.ts"
 import { countsByState, IS_WORKFLOW, isTenantPaused, isTypePaused, nextStart, workflowName } from "./jobViewParts.ts"
+import { hasPendingCommits } from "./readFunctions.ts"
 import { key, makeBuilders, toNumber } from "./viewBuilders.ts"
 
 /** The SQL expressions of a source's columns, and the tables from which they select. */
@@ -46,7 +47,10 @@ const EMPTY_ARRAY = bytesSql([0x90])
  */
 const WINDOW_SHARE = 0.75
 
-/** After a resume or a reset, a schedule has no next occurrence, and is due until a process has computed one. */
+/**
+ * After a resume or a reset, a schedule has no next occurrence, and is due until a process has computed one. A requested run
+ * does not count while its type is paused, because with `overlap: "skip"` it can wait for a job throughout the pause.
+ */
 const schedules = (s: string): Source => {
   const { children, fields, isTrue, names, once, time } = makeBuilders(s)
   const field = (name: keyof typeof SCHEDULE) => `f.numbers[${SCHEDULE[name]}]`
@@ -55,11 +59,12 @@ const schedules = (s: string): Source => {
   const bounded = (name: keyof typeof SCHEDULE) => `GREATEST(1, LEAST(${field(name)}, 1e16))`
   const millis = `LEAST(${next}, ${bounded("heartbeat")} + ${WINDOW_SHARE} * ${bounded("window")})`
   const dueAt = `CASE WHEN NOT ${isTrue("c.value", SCHEDULE.isPaused)} THEN ${time(millis)} END`
+  const hasRequest = `substr((${fields("c.value", SCHEDULE.requestedRuns)}).rest, 1, 1) <> ${EMPTY_ARRAY}`
   return {
     kind: "'schedule'",
     detail: "c.name",
     dueAt: "d.v",
-    isDue: `d.v <= now() OR substr((${fields("c.value", SCHEDULE.requestedRuns)}).rest, 1, 1) <> ${EMPTY_ARRAY}`,
+    isDue: `d.v <= now() OR ${hasRequest} AND NOT ${isTypePaused(s)}`,
     from: `${names("j")}, ${children(key("n.prefix", "cron"))} c, ${fields("c.value", SCHEDULE.window)} f, ${
       once(dueAt)
     } d`
@@ -107,8 +112,19 @@ const projections = (s: string): Source => {
   }
 }
 
+/**
+ * A `transactWith` above `READ COMMITTED` leaves its writes in `pending_commits`, where the other sources do not see them
+ * until a process uses the tenant.
+ */
+const commits = (s: string): Source => ({
+  kind: "'commits'",
+  name: "NULL::text",
+  isDue: hasPendingCommits(s, "t.directory"),
+  from: makeBuilders(s).tenants
+})
+
 export const workQuery = (s: string): string =>
-  [jobs, schedules, timers, messages, indexes, projections].map((source) => {
+  [jobs, schedules, timers, messages, indexes, projections, commits].map((source) => {
     const { detail = "NULL", dueAt = "NULL", from, isDue, kind, name = "n.name", running = "0" } = source(s)
     return `SELECT t.tenant, (${kind})::text AS kind, ${name} AS name, ${detail}::text AS detail,
         CASE WHEN NOT paused.v THEN (${dueAt})::timestamptz END AS due_at,
