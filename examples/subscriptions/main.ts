@@ -52,7 +52,8 @@ const program = Effect.gen(function*() {
   }
 })
 
-const App = Layer.merge(SubscriptionHost, InvoiceWorker).pipe(
+const App = InvoiceWorker.pipe(
+  Layer.provideMerge(SubscriptionHost),
   Layer.provide([FakePayments, FakeMails, DgenWorkflow.layer()]),
   Layer.provideMerge(DgenTest.layer())
 )

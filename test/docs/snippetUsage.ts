@@ -122,6 +122,12 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
     Supervised: "await $start(Supervised)"
   },
   "docs/guides/promises.md": {
+    runUntilSigterm: `const server = (await import("node:http")).createServer().listen(0, "127.0.0.1")
+      await once(server, "listening")
+      const stopped = runUntilSigterm(server)
+      process.emit("SIGTERM")
+      await stopped
+      $equal([server.listening, await dgen.run(Effect.void).catch(({ _tag }) => _tag)], [false, "Interrupted"])`,
     stockOf: `const take = async (body: string, headers = {}) =>
         (await app.request("/stock/plums", { method: "POST", body, headers })).status
       const statuses = [
