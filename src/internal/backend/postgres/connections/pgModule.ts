@@ -131,7 +131,7 @@ export const importPg = async (): Promise<PgModule> => {
 
 /** The option of esbuild that gives an ES module bundle the `require` with which `pg` loads Node's modules. */
 const REQUIRE_BANNER =
-  `--banner:js="import { createRequire } from 'node:module'; const require = createRequire(import.meta.url);"`
+  `--banner:js="import { createRequire as toRequire } from 'node:module'; const require = toRequire(import.meta.url);"`
 
 const describeLoadFailure = (cause: unknown): string => {
   const { code } = Object(cause) as { readonly code?: unknown }
