@@ -28,7 +28,7 @@ export const Alarms = Table.make(DefinitionSpace, "alarm", {
 })
 
 export const Expiries = Table.make(DefinitionSpace, "expiry", {
-  key: [Key.integer("shard"), Key.number("due time"), Key.tuid, Key.string("idempotency key")],
+  key: [Key.integer("shard"), Key.integer("due time"), Key.tuid, Key.string("idempotency key")],
   value: Value.empty,
   about:
     "The expiry index: the done and free idempotency records, and under the empty key the expiry alarm of a server's waiting markers."

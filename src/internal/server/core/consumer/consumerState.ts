@@ -39,7 +39,6 @@ export type BatchResult =
     readonly _tag: "Processed"
     readonly applied: ReadonlyArray<AppliedMessage>
     readonly acquired: AcquiredLock | undefined
-    /** The last message, if it was dead-lettered instead of being handled. */
     /** True if the batch took every queued message. */
     readonly isDrained: boolean
     /** True if the server has no more work and no longer has a ready marker. */
