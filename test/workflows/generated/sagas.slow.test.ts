@@ -11,6 +11,9 @@ import { runSaga } from "./sagas/run.ts"
 
 const GATE_SEEDS = 60
 
+/** In these sagas, an operator retries a request that was in progress at a timeout, whose event the retry keeps. */
+const REGRESSION_SEEDS = [61, 933, 1495]
+
 /** Asserts that a saga violates nothing, and returns the number of its commits. */
 const verify = Effect.fnUntraced(function*(saga: Saga) {
   const { commits, ends, ledger, logs, violations } = yield* runSaga(saga)
@@ -33,7 +36,7 @@ describe("generated sagas", () => {
     assert.includeMembers(sagas.map(({ fault }) => fault?.isDeploy), [true, false])
   })
 
-  for (const seed of seeds(byTier({ quick: GATE_SEEDS, full: 300 }))) {
+  for (const seed of Array.dedupe([...seeds(byTier({ quick: GATE_SEEDS, full: 300 })), ...REGRESSION_SEEDS])) {
     it.live(`an ended saga owes nothing, through cancellations, crashes, bad deploys and an operator's retries (seed ${seed})`, () =>
       verify(generate(seed)))
   }

@@ -51,7 +51,7 @@ export interface CompensableOptions<A, E, R> {
 
 /** Whether any run may have sent an open attempt. */
 const mayBeSent = ({ loop }: Run, wait: Wait): boolean =>
-  !wait.wasCancelled && (wait.wasAwaited || !loop.unstarted.has(wait))
+  !wait.wasCancelled && (loop.marks.awaitedEarlier.has(wait.id) || !loop.unstarted.has(wait))
 
 /** Whether the options of a retry call the error of an attempt final, which says that its request was refused. */
 const isRefusal = <E>(retry: CompensableOptions<never, E, never>["retry"], exit: Exit.Exit<unknown, E>): boolean =>

@@ -61,6 +61,8 @@ export class Marks {
   /** The ids of the waits that are marked as awaited or as cancelled, and the keys of the notes. */
   readonly awaited = new Set<string>()
   readonly cancelled = new Set<string>()
+  /** The ids of the waits that earlier runs have marked as awaited. Unlike `awaited`, it outlasts a cut, as do the kept events. */
+  readonly awaitedEarlier = new Set<string>()
   /** The keys of the notes, each with the key of its enclosing activity, if it has one. */
   readonly noted = new Map<string, string | undefined>()
   /** The ids of the waits that the replay has yet to open, or has cancelled although an earlier run did not. */
@@ -88,7 +90,10 @@ export class Marks {
       const isQueued = mark[2] === true
       if (fact === "sealed" || (isEvent && !isQueued)) this.#settledUntil = index
       if (fact === "sealed" || isEvent) isAfterEvent = isEvent
-      if (fact === "awaited") this.missing.add(id)
+      if (fact === "awaited") {
+        this.missing.add(id)
+        this.awaitedEarlier.add(id)
+      }
       // Something outside the execution, such as a shared latch, has won a race, and may win it at once in a replay.
       if (fact === "cancelled" && !isAfterEvent) this.missing.delete(id)
       if (mark[1] === "succeeded" || mark[1] === "failed") this.end = { ending: mark[1], afterId: mark[2], index }
@@ -144,7 +149,7 @@ export class Marks {
       this.pending.delete(id)
       this.cancelled.add(id)
     } else if (fact === "discarded") {
-      for (const ids of [this.pending, this.awaited, this.cancelled, this.missing]) ids.delete(id)
+      for (const ids of [this.pending, this.awaited, this.awaitedEarlier, this.cancelled, this.missing]) ids.delete(id)
     } else if (fact === "cut") {
       this.awaited.clear()
       this.missing.clear()
