@@ -9,10 +9,12 @@ import { addItem, type CartState, EMPTY_CART, type Settings } from "./cart.ts"
 
 interface Variant {
   readonly initial: CartState
+  /** The timeout of a call, in milliseconds. */
+  readonly timeout?: number
   readonly retentions?: { readonly idempotencyRetention: number; readonly eventRetention: number }
 }
 
-export const defineCarts = ({ initial, retentions }: Variant) => {
+export const defineCarts = ({ initial, retentions, timeout }: Variant) => {
   class Cart extends DgenServer.Service<Cart>()("Cart", {
     hosted: true,
     state: Schema.Struct({
@@ -38,7 +40,7 @@ export const defineCarts = ({ initial, retentions }: Variant) => {
 
   const addTo = Effect.fnUntraced(function*(cart: number, id: string) {
     const client = yield* Cart.client({ tuid: [cart] })
-    yield* client.call("Add", { id }, { idempotencyKey: id })
+    yield* client.call("Add", { id }, { idempotencyKey: id, timeout })
   })
 
   const countAdded = Effect.fnUntraced(function*(cart: number) {

@@ -13,8 +13,8 @@ import type { Counted, Settings } from "./counted.ts"
 const CASES = ["cart", "job", "workflow"] as const
 const STORES = ["sqlite", "postgres"] as const
 
-/** V8 allocates less in optimized code, so the load runs this long before it is counted. */
-const WARM_UP_SECONDS = 5
+/** The warm-up is a number of operations, which is slow on a busy machine and while V8 counts calls. */
+const MAX_WARM_UP_SECONDS = 600
 
 export const WORK_HELP = `npm run bench -- work [options]
 
@@ -54,7 +54,7 @@ const count = async (postgres: Postgres, store: typeof STORES[number], settings:
   const environment = await postgres.makeEnvironment(cleanUp)
   const url = store === "sqlite" ? newSqliteUrl(environment.folder) : environment.url
   const { runAll } = await startProcesses({ ...environment, url }, import.meta.resolve("./counted.ts"), settings)
-  await runAll("run", WARM_UP_SECONDS, WARM_UP_SECONDS)
+  await runAll("warmUp", undefined, MAX_WARM_UP_SECONDS)
   const { byFile, completed, failures } = (await runAll<Counted>("count", seconds, seconds))[0]!
   if (failures > 0) throw new Error(`${failures} operations failed`)
   return Object.entries(byFile).map(([file, amount]) => ({ file, amount: amount / completed }))

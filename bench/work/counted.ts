@@ -16,24 +16,35 @@ export interface Counted extends Pick<Tally, "completed" | "failures"> {
   readonly byFile: Record<string, number>
 }
 
+interface Load extends Pick<Participant, "run"> {
+  /** Stores what the operations change, so that none of those that are counted creates it. */
+  readonly prepare?: () => Promise<unknown>
+}
+
 /** V8 counts the calls of only those functions that it compiles later, so a load imports the library when it starts. */
-const LOADS: Record<Settings["load"], (url: string) => Promise<Pick<Participant, "run">>> = {
+const LOADS: Record<Settings["load"], (url: string) => Promise<Load>> = {
   cart: async (url) => {
     const [{ defineCarts }, { FULL_CART }] = await Promise.all([
       import("../carts/effectDgen.ts"),
       import("../steadyState/load.ts")
     ])
-    const { add, run } = await defineCarts({ initial: FULL_CART }).start({ url, carts: CARTS, callers: CALLERS })
+    // With the default timeout, a slow process would reject calls as overloaded.
+    const { start } = defineCarts({ initial: FULL_CART, timeout: 60_000 })
+    const { add, run } = await start({ url, carts: CARTS, callers: CALLERS })
     const carts = Array(CARTS).keys()
-    await inParallel(CALLERS, async () => {
-      for (const cart of carts) await add(cart)
-    })
-    return { run }
+    const prepare = () =>
+      inParallel(CALLERS, async () => {
+        for (const cart of carts) await add(cart)
+      })
+    return { prepare, run }
   },
   job: async (url) =>
     (await import("../jobs/effectDgen.ts")).start({ ...SINGLE, url, processes: 1, processIndex: 0, counterFile: "" }),
   workflow: async (url) => (await import("../workflows/effectDgen.ts")).start({ url, callers: 64 })
 }
+
+/** V8 allocates less in optimized code, and optimizes a function after a number of calls. It does not while it counts them. */
+const WARM_UP_OPERATIONS: Record<Settings["unit"], number> = { "function calls": 500, "allocated bytes": 10_000 }
 
 const SAMPLING = {
   samplingInterval: 16_384,
@@ -61,7 +72,18 @@ export const start = async ({ load, unit, url }: Settings & { readonly url: stri
     await session.post("Profiler.enable")
     await session.post("Profiler.startPreciseCoverage", { callCount: true })
   }
-  const { run } = await LOADS[load](url)
+  const { prepare, run } = await LOADS[load](url)
+
+  const warmUp = async () => {
+    await prepare?.()
+    let completed = 0
+    while (completed < WARM_UP_OPERATIONS[unit]) {
+      const tally = await run(1)
+      if (tally.failures > 0) return tally
+      completed += tally.completed
+    }
+    return { completed, failures: 0 }
+  }
 
   const countCalls = async (seconds: number, add: Add) => {
     // Taking the counts resets them.
@@ -88,5 +110,5 @@ export const start = async ({ load, unit, url }: Settings & { readonly url: stri
     return { byFile, completed, failures }
   }
 
-  return { run, count }
+  return { warmUp, count }
 }
