@@ -1,6 +1,6 @@
 /**
  * The connection to one SQLite file, which stores a key-value table. Calls are synchronous and short. A lock held by
- * another process causes an error and never blocks.
+ * another process causes an error and never blocks. Methods throw SQLite's own errors, which `store.ts` converts.
  *
  * The database's _version_ is the number of its latest commit. The _version file_ beside it records the newest durable
  * version, so that lost commits are detected. A _range tombstone_ hides the rows of a large cleared range until they
@@ -29,7 +29,7 @@ import type { Direction } from "../shared/sortedMap.ts"
 import { ChangeLog } from "./changeLog.ts"
 import { corruptFileError, filesChangedError, invalidPathError, syncFailedError, toBackendError } from "./errors.ts"
 import { FileIdentity } from "./fileIdentity.ts"
-import { KvTable, prepareArrayQuery, type RawRow } from "./kvTable.ts"
+import { KvTable, prepareArrayQuery } from "./kvTable.ts"
 import {
   checkFile,
   checkVersion,
@@ -215,16 +215,7 @@ export class SqliteFile {
    * thread.
    */
   enableAutoCheckpoint(): void {
-    this.mapErrors(() => this.#db.exec(`PRAGMA wal_autocheckpoint = ${AUTO_CHECKPOINT_FRAMES}`))
-  }
-
-  /** Calls `run` and rethrows its errors as `BackendError`. */
-  mapErrors<A>(run: () => A): A {
-    try {
-      return run()
-    } catch (cause) {
-      throw toBackendError(this.filename, cause)
-    }
+    this.#db.exec(`PRAGMA wal_autocheckpoint = ${AUTO_CHECKPOINT_FRAMES}`)
   }
 
   /**
@@ -233,7 +224,7 @@ export class SqliteFile {
    */
   beginWrite(version: number, next: number): boolean {
     this.execute("BEGIN IMMEDIATE")
-    const isAdvanced = this.mapErrors(() => this.#compareAndSetVersion.run(next, version).changes === 1)
+    const isAdvanced = this.#compareAndSetVersion.run(next, version).changes === 1
     this.#advancedTo = isAdvanced ? next : undefined
     if (isAdvanced) this.#table.refreshTombstones({ hasTombstones: false })
     return isAdvanced
@@ -243,7 +234,7 @@ export class SqliteFile {
     this.#advancedTo = undefined
     if (sql === "ROLLBACK") this.#table.invalidateTombstones()
     this.releaseSnapshot()
-    this.mapErrors(() => this.#statements.get(sql)!.get())
+    this.#statements.get(sql)!.get()
     if (sql === "COMMIT") this.#fileIdentity?.afterCommit()
   }
 
@@ -255,7 +246,7 @@ export class SqliteFile {
   /** Takes a snapshot of the latest state for the reads that follow immediately. Returns its `dataVersion`. */
   acquireSnapshot(): number {
     this.releaseSnapshot()
-    this.mapErrors(() => this.#statements.get("BEGIN")!.get())
+    this.#statements.get("BEGIN")!.get()
     this.#hasSnapshot = true
     this.#scheduleRelease()
     return this.dataVersion()
@@ -287,33 +278,30 @@ export class SqliteFile {
 
   /** Returns the version of the latest commit by any process. Throws if the database now has another store. */
   version(): number {
-    return this.mapErrors(() => {
-      this.storeIdentity.check()
-      const signed = readSignedVersion(this.filename, this.#selectVersion)
-      this.#table.refreshTombstones({ hasTombstones: signed < 0 })
-      return Math.abs(signed)
-    })
+    this.storeIdentity.check()
+    const signed = readSignedVersion(this.filename, this.#selectVersion)
+    this.#table.refreshTombstones({ hasTombstones: signed < 0 })
+    return Math.abs(signed)
   }
 
   /** Returns SQLite's `data_version`, which changes when another connection commits. It is unrelated to `version`. */
   dataVersion(): number {
-    return this.mapErrors(() => (this.#selectDataVersion.get() as unknown as [number])[0])
+    return (this.#selectDataVersion.get() as unknown as [number])[0]
   }
 
   /** Stores the version, negated while there are range tombstones, unless `beginWrite` has already stored it. */
   setVersion(version: number): void {
     const signed = this.#table.hasTombstones ? -version : version
-    if (signed !== this.#advancedTo) this.mapErrors(() => this.#updateVersion.get(signed))
+    if (signed !== this.#advancedTo) this.#updateVersion.get(signed)
   }
 
   get(key: string): Uint8Array | undefined {
-    const value = this.mapErrors(() => this.#table.get(key))
+    const value = this.#table.get(key)
     return value === undefined ? undefined : this.#requireBytes(value)
   }
 
   range(begin: string, end: string, limit: number, direction: Direction): Array<readonly [string, Uint8Array]> {
-    const rows: ReadonlyArray<RawRow> = this.mapErrors(() => this.#table.range(begin, end, limit, direction))
-    return rows.map(([key, value]) => [key, this.#requireBytes(value)])
+    return this.#table.range(begin, end, limit, direction).map(([key, value]) => [key, this.#requireBytes(value)])
   }
 
   /** Checks the type of a stored value. SQLite columns are dynamically typed, so another writer can store any type. */
@@ -323,12 +311,12 @@ export class SqliteFile {
   }
 
   write(key: string, value: Uint8Array | undefined): void {
-    this.mapErrors(() => this.#table.write(key, value))
+    this.#table.write(key, value)
   }
 
   /** Clears a range inside a write transaction. The rows of a large range are left for `deleteDeadRows`. */
   clear(range: StringRange): void {
-    this.mapErrors(() => this.#table.clear(range))
+    this.#table.clear(range)
   }
 
   /** Whether any cleared range still has rows to delete. */
@@ -338,7 +326,7 @@ export class SqliteFile {
 
   /** Deletes up to `maxRows` rows of cleared ranges, inside a write transaction. */
   deleteDeadRows(maxRows: number): void {
-    this.mapErrors(() => this.#table.deleteDeadRows(maxRows))
+    this.#table.deleteDeadRows(maxRows)
   }
 
   /** Size of the WAL file as of the last identity check. */
@@ -352,7 +340,7 @@ export class SqliteFile {
    */
   checkIdentity(maxAgeMillis: number): void {
     if (this.#fatalError !== undefined) throw this.#fatalError
-    this.mapErrors(() => this.#fileIdentity?.check(maxAgeMillis, () => this.#salvageWal()))
+    this.#fileIdentity?.check(maxAgeMillis, () => this.#salvageWal())
   }
 
   /**
@@ -361,7 +349,7 @@ export class SqliteFile {
    * the commit.
    */
   recordDurableVersion(version: number): void {
-    this.mapErrors(() => this.#fileIdentity?.checkCommitted(() => this.#salvageWal()))
+    this.#fileIdentity?.checkCommitted(() => this.#salvageWal())
     if (version > this.versionFile.read()) this.versionFile.write(version)
   }
 

@@ -80,7 +80,7 @@ const scratchValue = (value: Uint8Array): Uint8Array => {
 }
 
 /** A row as SQLite returns it. Columns are dynamically typed, so the value can have any type. */
-export type RawRow = readonly [key: string, value: unknown]
+type RawRow = readonly [key: string, value: unknown]
 
 export class KvTable {
   readonly #db: DatabaseSync

@@ -39,7 +39,7 @@
  */
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
-import { type BackendError, isBackendError } from "../../../BackendError.ts"
+import type { BackendError } from "../../../BackendError.ts"
 import { systemClock } from "../../base/platform/effectInternals.ts"
 import { ALL_KEYS, toChangeSet } from "../embedded/changeSet.ts"
 import { OptimisticStore } from "../embedded/optimisticStore.ts"
@@ -114,7 +114,7 @@ export class SqliteStore {
     this.#dataVersion = file.acquireSnapshot()
     this.#version = file.version()
     this.#schemaVersion = file.storeIdentity.schemaVersion
-    this.#changeLogId = file.mapErrors(() => file.changeLog.lastId())
+    this.#changeLogId = file.changeLog.lastId()
     file.releaseSnapshot()
     // If SQLite syncs each commit itself, every visible version is durable.
     const durableVersion = file.defersSync ? 0 : Infinity
@@ -327,7 +327,7 @@ export class SqliteStore {
       this.#file.checkIdentity(0)
       isUnchanged = this.#file.beginWrite(this.#version, this.store.version)
     } catch (cause) {
-      if (isBackendError(cause) && isBusy(cause)) {
+      if (isBusy(toBackendError(this.#file.filename, cause))) {
         const willRetry = this.#lockQueue.wait()
         if (willRetry) return this.#updateDetector()
       }
