@@ -41,20 +41,19 @@ class InternedKey extends IdentityConstructor {
     this.#latin1 = latin1
   }
 
-  static toLatin1(key: Uint8Array): string {
-    return #latin1 in key ? (key as InternedKey).#latin1 : prefixToLatin1(key, key.length)
-  }
+  static readonly toLatin1 = (key: Uint8Array): string =>
+    #latin1 in key ? (key as InternedKey).#latin1 : sliceToLatin1(key, 0, key.length)
 }
 
 /**
  * Caches the latin1 string on a frequently used key, so that map lookups reuse the string and its hash. The key must
  * not be interned already, and must never be modified.
  */
-export const intern = (key: Uint8Array, latin1 = prefixToLatin1(key, key.length)): Uint8Array =>
+export const intern = (key: Uint8Array, latin1 = sliceToLatin1(key, 0, key.length)): Uint8Array =>
   new InternedKey(key, latin1) as unknown as Uint8Array
 
 /** Returns a key as a latin1 string. */
-export const toLatin1 = (key: Uint8Array): string => InternedKey.toLatin1(key)
+export const { toLatin1 } = InternedKey
 
 /** Returns the first `length` bytes as a latin1 string. */
 export const prefixToLatin1 = (bytes: Uint8Array, length: number): string => sliceToLatin1(bytes, 0, length)
