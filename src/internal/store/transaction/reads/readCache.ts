@@ -158,7 +158,7 @@ export class ReadCache {
     const span = reverse ? this.#spanBelow(high) : this.#spanAt(low)
     if (span === undefined) {
       const send = () => this.#driver.getRange(read.begin, read.end, { limit, reverse })
-      return this.#fetch(idOf(read, low, high), send, (rows) => this.#addSpan(read, rows))
+      return this.#fetch(idOf(read, low, high), send, (rows) => this.#addSpan(read, low, high, rows))
     }
     const from = rowsBefore(span, low)
     const to = rowsBefore(span, high)
@@ -199,9 +199,7 @@ export class ReadCache {
   }
 
   /** Caches the part of a range that a read has covered. No span in `#spans` may contain another. */
-  #addSpan(read: RangeRead, rows: Rows): void {
-    let low = toLatin1(read.begin)
-    let high = toLatin1(read.end)
+  #addSpan(read: RangeRead, low: string, high: string, rows: Rows): void {
     const bytes = rows.reduce((sum, { key, value }) => sum + OVERHEAD_BYTES + key.length + value.length, 0)
     if (bytes > MAX_BYTES) {
       this.fetchedBytes += bytes
