@@ -43,7 +43,5 @@ export const stampRow = (tx: Attempt, key: Uint8Array): void => {
 
 /** Has the commit replace the placeholder at `position` in a queue entry, unless the body has since cleared the entry. */
 export const stampEntry = (tx: Attempt, key: Uint8Array, position: number): void => {
-  tx.beforeCommit.push(() => {
-    if (tx.hasSet(key)) tx.stampKey(key, position)
-  })
+  tx.beforeCommit.push(() => tx.stampKey(key, position))
 }

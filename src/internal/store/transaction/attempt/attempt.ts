@@ -390,14 +390,15 @@ export class Attempt extends AttemptHooks implements ReadingAttempt {
   }
 
   /**
-   * Makes an earlier `set` of `key` a versionstamped write: the store replaces the key's placeholder bytes at
-   * `position`. For `beforeCommit` hooks.
+   * If the latest write to `key` is a `set`, makes it a versionstamped write: the store replaces the key's placeholder
+   * bytes at `position`. For `beforeCommit` hooks.
    */
   stampKey(key: Uint8Array, position: number): void {
-    const value = this.applyWrites(key, undefined)!
-    this.#overlay.delete(Bytes.toLatin1(key))
-    this.size -= writeSize(this, key, value)
-    this.setVersionstampedKey(key, position, value)
+    const entry = this.#overlay.entries.get(Bytes.toLatin1(key))
+    if (entry?.op !== "set") return
+    this.#overlay.delete(entry.text)
+    this.size -= writeSize(this, key, entry.value)
+    this.setVersionstampedKey(key, position, entry.value)
   }
 
   setVersionstampedValue(key: Uint8Array, value: Uint8Array, position: number): void {
