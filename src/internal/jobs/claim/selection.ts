@@ -60,6 +60,12 @@ interface Proposal extends Level {
   readonly stops: ReadonlyArray<Stop>
 }
 
+const toProposal = (lane: Lane, ring: KeyRing | undefined, stops: ReadonlyArray<Stop>): Proposal => {
+  const heads = stops.map(({ visit }) => visit.cursor.head(lane)!)
+  const { priority, scheduledAt } = heads.reduce((a, b) => compareClaimOrder(b, a) < 0 ? b : a)
+  return { lane, priority, scheduledAt, ring, stops: stops.filter((_, n) => heads[n]!.priority === priority) }
+}
+
 /** What the selection needs of its claim. */
 export interface SelectionRules {
   readonly history: ClaimHistory
@@ -160,25 +166,14 @@ export class Selection {
 
   #propose({ lane, rings }: LaneRings): Proposal | undefined {
     const proposals: Array<Proposal> = []
-    const add = (ring: KeyRing | undefined, stops: ReadonlyArray<Stop>) => {
-      const heads = stops.map(({ visit }) => visit.cursor.head(lane)!)
-      const { priority, scheduledAt } = heads.reduce((a, b) => compareClaimOrder(b, a) < 0 ? b : a)
-      proposals.push({
-        lane,
-        priority,
-        scheduledAt,
-        ring,
-        stops: stops.filter((_, n) => heads[n]!.priority === priority)
-      })
-    }
     for (const ring of rings) {
       const stops = ring.stops.filter((stop) => this.#competes(stop, ring))
-      if (stops.length > 0) add(ring, stops)
+      if (stops.length > 0) proposals.push(toProposal(lane, ring, stops))
     }
     // In a level that has a ring, the jobs without a key wait for their place in it.
     const head = this.#unkeyed.cursor.head(lane)
     if (head !== undefined && !rings.some(({ priority }) => priority === head.priority)) {
-      add(undefined, [{ visit: this.#unkeyed, marker: undefined, isServed: false }])
+      proposals.push(toProposal(lane, undefined, [{ visit: this.#unkeyed, marker: undefined, isServed: false }]))
     }
     const [first] = proposals.sort(compareClaimOrder)
     // A key is in the ring of each of its priorities, but is served in that of its first job.
