@@ -12,6 +12,7 @@ import {
   rowsUnder,
   until
 } from "../server/support.ts"
+import { commitWith, setting } from "../support/commits.ts"
 import { storeSuite } from "../support/storeSuite.ts"
 import { address, behaviour, Hosted, hostedCall, Mail, PATHS } from "./operations.ts"
 
@@ -52,12 +53,8 @@ storeSuite((store, backend) => {
       Effect.gen(function*() {
         const [reached, removed] = [Deferred.makeUnsafe<void>(), Deferred.makeUnsafe<void>()]
         const hold = Effect.andThen(Deferred.succeed(reached, undefined), Deferred.await(removed))
-        const layer = yield* interceptedTenant({
-          before: ({ mutations }) =>
-            mutations.some((write) => write.op === "set" && Buffer.from(write.key).includes("late"))
-              ? hold
-              : Effect.void
-        })
+        const isLate = commitWith(setting("late"))
+        const layer = yield* interceptedTenant({ before: (request) => isLate(request) ? hold : Effect.void })
         const body = Effect.andThen(Transaction.get(["other"]), Transaction.set(["late"], Uint8Array.of(1)))
         const write = yield* Effect.forkChild(inTenant(layer)(Tenant.transact(body)))
         yield* Effect.all([Deferred.await(reached), remove, Deferred.succeed(removed, undefined)])

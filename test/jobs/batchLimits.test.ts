@@ -3,7 +3,9 @@ import { assert, describe } from "@effect/vitest"
 import { Effect } from "effect"
 import { Tenant } from "effect-dgen"
 import { MAX_BATCH_BYTES } from "../../src/internal/jobs/storage/batchLimits.ts"
+import { Outcomes } from "../../src/internal/jobs/storage/parents.ts"
 import { clearing, controlledProcess, overtake } from "../support/commits.ts"
+import { inTable } from "../support/matchers.ts"
 import { acceptAll, addJobs, makeWork, memoryTest, NO_KEY, StoreCounts, typeRows } from "./queues.ts"
 import { acceptNow, inOtherProcess, openLayer } from "./support.ts"
 
@@ -27,7 +29,7 @@ describe("dependents", () => {
     const parent = yield* Effect.tap(startParent, addJobs(work, NO_KEY, 75, after("parent")))
     yield* transact(work.finish(parent, LARGE_RESULT))
     assert.deepInclude(yield* countsSoon, { due: 75, delayed: 0 })
-    assert.isEmpty((yield* typeRows).filter(({ key }) => key[0] === "outcome"))
+    assert.isEmpty((yield* typeRows).filter(({ key }) => inTable(Outcomes)(key)))
   })
 
   memoryTest("the copies of a result leave room for the other writes of the parent's transaction", function*() {

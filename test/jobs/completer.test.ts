@@ -2,6 +2,7 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Latch, Layer, Logger, Schema, type Scope } from "effect"
 import { type Backend, BackendError, Jobs, MemoryBackend, Tenant } from "effect-dgen"
+import { commitWith, setting } from "../support/commits.ts"
 import { memoryWithCommitHook } from "../support/driver.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 import { until } from "../support/until.ts"
@@ -11,13 +12,14 @@ const { transact } = Tenant
 const message = "injected failure"
 
 /** Returns a memory backend that fails each commit that writes `marker`, as long as `fault.reason` is set. */
-const failingOnMarker = (marker: string, fault: { reason: BackendError.Reason | undefined }) =>
-  memoryWithCommitHook(({ mutations }, commit) =>
-    fault.reason !== undefined &&
-      mutations.some((mutation) => mutation.op === "set" && Buffer.from(mutation.value).includes(marker))
+const failingOnMarker = (marker: string, fault: { reason: BackendError.Reason | undefined }) => {
+  const writesMarker = commitWith(setting(marker))
+  return memoryWithCommitHook((request, commit) =>
+    fault.reason !== undefined && writesMarker(request)
       ? Effect.fail(new BackendError.BackendError({ reason: fault.reason }))
       : commit
   )
+}
 
 /** Runs a test and returns the number of lines that it logged. */
 const run = (
@@ -109,9 +111,10 @@ describe("job completion", () => {
   it.effect("a handler whose finish was pre-committed and then failed is still aborted when its job is removed", () => {
     const Work = Jobs.make("work", { data: Schema.String, leaseTimeout: "30 seconds" })
     const error = new BackendError.BackendError({ reason: new BackendError.DiskFull({ message }) })
-    const dropping = memoryWithCommitHook(({ mutations }, commit, accepted) =>
-      mutations.some((mutation) => mutation.op === "set" && Buffer.from(mutation.value).includes("result"))
-        ? Effect.andThen(Effect.sync(accepted), Effect.fail(error))
+    const isFinish = commitWith(setting("result"))
+    const dropping = memoryWithCommitHook((request, commit, accepted) =>
+      isFinish(request) ?
+        Effect.andThen(Effect.sync(accepted), Effect.fail(error))
         : commit
     )
     return run(

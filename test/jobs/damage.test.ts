@@ -106,8 +106,10 @@ describe("the removal of a damaged job", () => {
     const parent = yield* start("parent")
     yield* transact(work.add("child", "diagnosis".repeat(200), { dependsOn }))
     yield* transact(Effect.andThen(work.finish(parent, "diagnosis"), work.remove("parent")))
+    const copies = Effect.map(typeRows, (rows) => rows.filter(({ value }) => Buffer.from(value).includes("diagnosis")))
+    assert.isNotEmpty(yield* copies)
     yield* Effect.andThen(damage("child"), backgroundStep((tx) => eraseJob(genericJobScope(tx, "work"), "child")))
-    assert.isEmpty((yield* typeRows).filter(({ value }) => Buffer.from(value).includes("diagnosis")))
+    assert.isEmpty(yield* copies)
   })
 
   class Inbox extends DgenServer.Service<Inbox>()("Inbox", {

@@ -2,9 +2,13 @@
 import { assert } from "@effect/vitest"
 import { Effect, Latch, Layer, Option, Schema } from "effect"
 import { Admin, Jobs, Tenant, Transaction } from "effect-dgen"
+import { Waiting } from "../../src/internal/jobs/definition/layout.ts"
+import * as ParentTables from "../../src/internal/jobs/storage/parents.ts"
+import { tablesOf } from "../../src/internal/store/table/catalog.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { failWithDefect } from "../support/defects.ts"
 import { inBatches } from "../support/inBatches.ts"
+import { inTable } from "../support/matchers.ts"
 import { byTier } from "../support/tier.ts"
 import { until } from "../support/until.ts"
 import { jobsSuite } from "./suite.ts"
@@ -37,9 +41,8 @@ const storedError = <A>(type: Jobs.JobType<A>, id: number | string) =>
 
 /** Asserts that no dependency keys remain in the store. */
 const assertNoDependencyKeys = Effect.map(allKeys, (rows) => {
-  const names = rows.map(({ key }) => Buffer.from(key).toString("latin1"))
-  for (const name of ["parent", "parent-data", "dependents", "outcome", "dependents-id", "pending-waits"]) {
-    assert.isFalse(names.some((key) => key.includes(`\x02${name}\x00`)), name)
+  for (const table of [...tablesOf([ParentTables]), Waiting]) {
+    assert.isFalse(rows.some(({ key }) => inTable(table)(key)), table.name.join())
   }
 })
 
@@ -444,7 +447,7 @@ const CHILDREN = 3_000
 
 const countWaiting = Effect.map(
   allKeys,
-  (rows) => rows.filter(({ key }) => Buffer.from(key).toString("latin1").includes("pending-waits")).length
+  (rows) => rows.filter(({ key }) => inTable(Waiting)(key)).length
 )
 
 const dependentTests = ({ live }: Harness) => {

@@ -3,6 +3,7 @@ import { assert } from "@effect/vitest"
 import { Deferred, Effect, Option, Schedule } from "effect"
 import { Jobs, Tenant } from "effect-dgen"
 import { hostileValues, isPresentable } from "../support/hostileValues.ts"
+import { containing } from "../support/matchers.ts"
 import { until } from "../support/until.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, allKeys, Data, data, openLayer, SHORT_LEASE } from "./support.ts"
@@ -110,8 +111,11 @@ jobsSuite("failures", ({ live }) => {
     "a concurrency key leaves no stored keys after its last job is removed",
     Effect.gen(function*() {
       const Keyed = Jobs.make("work", { data: Data, maxRunningPerConcurrencyKey: 2 })
+      const namesKey = containing("key ")
+      const hasRows = Effect.map(allKeys, (rows) => rows.some(({ key }) => namesKey(key)))
       const round = Effect.fnUntraced(function*(concurrencyKey: string) {
         for (const id of [1, 2, 3]) yield* transact(Keyed.add(id, data(1), { concurrencyKey }))
+        assert.isTrue(yield* hasRows)
         const first = Option.getOrThrow(yield* Keyed.accept())
         const second = Option.getOrThrow(yield* Keyed.accept())
         assert.isUndefined(yield* acceptNow(Keyed))
@@ -121,7 +125,7 @@ jobsSuite("failures", ({ live }) => {
         for (const id of [1, 2, 3]) yield* transact(Keyed.remove(id))
       })
       for (const key of ["key a", "key b", "key c"]) yield* round(key)
-      yield* until(allKeys, (rows) => !rows.some(({ key }) => Buffer.from(key).includes("key ")))
+      yield* until(hasRows, (remains) => !remains)
     })
   )
 })

@@ -6,11 +6,13 @@ import { packValue } from "../../src/internal/base/encoding/codec.ts"
 import { Ended, type JobKeys, Scheduled } from "../../src/internal/jobs/definition/layout.ts"
 import { getJobKeys } from "../../src/internal/jobs/definition/model.ts"
 import { Heartbeats, Leases } from "../../src/internal/jobs/storage/leaseRecords.ts"
-import { Outcomes } from "../../src/internal/jobs/storage/parents.ts"
+import { Dependents, DependentsIds, Outcomes, Parents as ParentRows } from "../../src/internal/jobs/storage/parents.ts"
 import { JobChunks, JobRows } from "../../src/internal/jobs/storage/row.ts"
 import { StoredSettings } from "../../src/internal/jobs/storage/settings.ts"
+import type { AnyTable } from "../../src/internal/store/table/table.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { overwrite } from "../server/support.ts"
+import { inTable } from "../support/matchers.ts"
 import { until } from "../support/until.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, allKeys, Data, data, openLayer, removeOldestDead, SHORT_LEASE } from "./support.ts"
@@ -76,17 +78,16 @@ const writeCorruptJobs = Effect.fnUntraced(function*(at: (keys: JobKeys, id: str
 })
 
 /** The kinds of key that store dependencies. */
-const dependencyKeyKinds = ["parent", "dependents-id", "dependents", "outcome"] as const
+const DEPENDENCY_TABLES = [ParentRows, DependentsIds, Dependents, Outcomes]
 
-const dependencyRows = (kind: (typeof dependencyKeyKinds)[number]) =>
-  Effect.map(allKeys, (all) => all.filter(({ key }) => Buffer.from(key).toString("latin1").includes(`\x02${kind}\x00`)))
+const dependencyRows = (table: AnyTable) => Effect.map(allKeys, (all) => all.filter(({ key }) => inTable(table)(key)))
 
 const garbage = [EMPTY, Uint8Array.of(0xc1), packValue("x"), packValue([1, 2]), packValue([EMPTY, 5, "waiting", 1])]
 
 jobsSuite("corrupt data", ({ live }) => {
-  for (const kind of dependencyKeyKinds) {
+  for (const table of DEPENDENCY_TABLES) {
     live(
-      `a corrupt ${kind} key does not prevent jobs with dependencies from ending or being removed`,
+      `a corrupt ${table.name[0]} key does not prevent jobs with dependencies from ending or being removed`,
       Effect.forEach(garbage, (value, round) =>
         Effect.gen(function*() {
           const Parents = Jobs.make(["parents", round], { data: Data, maxAttempts: 1 })
@@ -100,8 +101,8 @@ jobsSuite("corrupt data", ({ live }) => {
           }))
           // Simulates an outcome that has not reached all dependents yet.
           const { prefix } = yield* CurrentTenant
-          if (kind === "outcome") yield* put(() => Outcomes.in(prefix, [["parents", round]]).pack([1, 1]), value)
-          for (const { key } of yield* dependencyRows(kind)) yield* overwrite([{ op: "set", key, value }])
+          if (table === Outcomes) yield* put(() => Outcomes.in(prefix, [["parents", round]]).pack([1, 1]), value)
+          for (const { key } of yield* dependencyRows(table)) yield* overwrite([{ op: "set", key, value }])
           const parent = (yield* acceptNow(Parents))!
           assert.isTrue(Exit.isSuccess(yield* Effect.exit(transact(Parents.finish(parent)))))
           assert.isTrue(Exit.isSuccess(yield* Effect.exit(transact(Children.parents("runs")))))
@@ -127,13 +128,13 @@ jobsSuite("corrupt data", ({ live }) => {
         yield* Parents.add(1, data(1))
         yield* Children.add("s", data(1), { dependsOn: { job: Parents, id: 1 } })
       }))
-      const [entry] = yield* dependencyRows("dependents")
+      const [entry] = yield* dependencyRows(Dependents)
       for (const end of [[0xff], [0x02, 0xff, 0x00], [0x15]]) {
         const key = new Uint8Array(Buffer.concat([entry!.key.subarray(0, -3), Uint8Array.from(end)]))
         yield* overwrite([{ op: "set", key, value: entry!.value }])
       }
       yield* transact(Parents.finish((yield* acceptNow(Parents))!))
-      assert.strictEqual((yield* dependencyRows("dependents")).length, 0)
+      assert.strictEqual((yield* dependencyRows(Dependents)).length, 0)
       assert.strictEqual((yield* acceptNow(Children))!.id, "s")
     })
   )

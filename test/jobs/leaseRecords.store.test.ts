@@ -6,7 +6,7 @@ import * as Counters from "../../src/internal/base/encoding/counters.ts"
 import * as Ranges from "../../src/internal/base/encoding/tuple/ranges.ts"
 import { getJobKeys } from "../../src/internal/jobs/definition/model.ts"
 import { withAttempt } from "../../src/internal/store/transaction/service.ts"
-import { text } from "../support/driver.ts"
+import { commitWith, setting } from "../support/commits.ts"
 import { virtualOnly } from "../support/suiteTime.ts"
 import { untilTrue } from "../support/until.ts"
 import { acceptAll, addJobs, assertConsistent, findProblems, makeWork, NO_KEY, StoreCounts } from "./queues.ts"
@@ -74,10 +74,8 @@ jobsSuite("lease records", ({ live }) => {
       Effect.gen(function*() {
         const refusal = new BackendError.BackendError({ reason: new BackendError.TransactionTooLarge({ message: "" }) })
         const store = new StoreCounts()
-        store.beforeCommit = ({ mutations }) =>
-          mutations.some((one) => one.op === "set" && text(one.value)!.includes("unstorable"))
-            ? Effect.fail(refusal)
-            : Effect.void
+        const isRefused = commitWith(setting("unstorable"))
+        store.beforeCommit = (request) => isRefused(request) ? Effect.fail(refusal) : Effect.void
         const [givenUp] = yield* addJobs(Work, "key", 3)
         const attempts: Array<number> = []
         const worker = Work.layerWorker(({ attempt, id }) => {

@@ -4,7 +4,15 @@ import { Clock, Duration, Effect, Latch } from "effect"
 import { Admin, Backend, BackendError, type Jobs, Tenant, type Transaction } from "effect-dgen"
 import { makeClock } from "../../src/internal/base/time/clock.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
-import { clearing, type CommitHook, controlledProcess, failWith, interceptCommits } from "../support/commits.ts"
+import {
+  clearing,
+  type CommitHook,
+  commitWith,
+  controlledProcess,
+  failWith,
+  interceptCommits,
+  setting
+} from "../support/commits.ts"
 import { backUp, race } from "../support/races.ts"
 import { withClockOffset } from "../support/setClock.ts"
 import { acceptAll, addJobs, makeWork, NO_KEY, Runs } from "./queues.ts"
@@ -43,9 +51,6 @@ const startStallingWorker = Effect.fnUntraced(function*(runs: Runs) {
 const tooLarge = Effect.fail(
   new BackendError.BackendError({ reason: new BackendError.TransactionTooLarge({ message: "" }) })
 )
-
-const stores = ({ mutations }: Backend.CommitRequest, text: string) =>
-  mutations.some((write) => write.op === "set" && Buffer.from(write.value).includes(text))
 
 type Operations = Record<string, (job: Jobs.Job<string>) => Effect.Effect<unknown, unknown, Transaction.Transaction>>
 
@@ -170,9 +175,8 @@ describe("the rescuer", () => {
 
   race("it gets past a job whose expiry the store always refuses", function*() {
     let isRefusing = false
-    const process = yield* processWith((request, commit) =>
-      isRefusing && stores(request, "refused") ? tooLarge : commit
-    )
+    const storesJob = commitWith((write) => write.op === "set" && Buffer.from(write.value).includes("refused"))
+    const process = yield* processWith((request, commit) => isRefusing && storesJob(request) ? tooLarge : commit)
     yield* process.run(Effect.andThen(start("refused"), start("other")))
     isRefusing = true
     yield* Effect.sleep("10 seconds")
@@ -229,8 +233,9 @@ describe("outcomes", () => {
   for (const [event, refusal, times] of refusals) {
     race(`a job keeps its result if a transaction that stores it ${event}, and a later one commits`, function*() {
       let refused = 0
+      const storesResult = commitWith(setting("result"))
       const process = yield* processWith((request, commit) =>
-        stores(request, "result") && refused++ < times ? refusal : commit
+        storesResult(request) && refused++ < times ? refusal : commit
       )
       yield* Effect.all([add("a"), process.run(openLayer(work.layerWorker(() => Effect.succeed("result"))))])
       assert.strictEqual(yield* Effect.delay(transact(work.getData("a")), 900), "result")

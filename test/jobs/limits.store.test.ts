@@ -212,12 +212,14 @@ jobsSuite("limits", ({ live }) => {
     Effect.gen(function*() {
       yield* transact(Work.setLimits({ concurrencyKey: "acme", pausedUntil: "2100-01-01T00:00:00Z" }))
       yield* Effect.all([addJobs(Work, "acme", 3), new Runs().startWorker(Work, 1), Effect.sleep("1 second")])
+      const rowsOfKey = Effect.map(typeRows, (rows) => rows.filter(({ key }) => key.includes("acme")))
+      assert.isNotEmpty(yield* rowsOfKey)
       yield* Work.removeAll()
       yield* Effect.andThen(
         transact(Work.setLimits({ concurrencyKey: "acme", pausedUntil: null })),
         Effect.sleep(2_000)
       )
-      assert.deepStrictEqual((yield* typeRows).filter(({ key }) => key.includes("acme")), [])
+      assert.deepStrictEqual(yield* rowsOfKey, [])
     })
   )
 

@@ -5,6 +5,7 @@ import { Jobs, Tenant } from "effect-dgen"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { CurrentAttempt } from "../../src/internal/store/transaction/service.ts"
 import { idle } from "../support/idle.ts"
+import { containing } from "../support/matchers.ts"
 import { virtualOnly } from "../support/suiteTime.ts"
 import { jobsSuite } from "./suite.ts"
 import { acceptNow, allKeys, Data, data, inOtherProcess, openLayer, pass } from "./support.ts"
@@ -91,12 +92,13 @@ jobsSuite("rate limits", ({ live, timed: byClock }) => {
       assert.deepStrictEqual(busy.map(({ id }) => id), range(9))
       assertWithinLimit(busy)
       assert.isBelow(busy.at(-1)!.at - busy[0]!.at, 3 * WINDOW)
+      const isBusy = containing("busy")
+      assert.isTrue((yield* allKeys).some(({ key }) => isBusy(key)))
       // The rate entries of unused concurrency keys are cleared.
       yield* pass(3 * WINDOW)
       yield* add(Rated, [300])
       yield* untilFinished(Rated, 16)
-      const keys = (yield* allKeys).map(({ key }) => Buffer.from(key).toString("latin1"))
-      assert.isFalse(keys.some((key) => key.includes("busy") || key.includes("calm")))
+      assert.isFalse((yield* allKeys).some(({ key }) => isBusy(key) || Buffer.from(key).includes("calm")))
     })
   )
 
@@ -182,8 +184,13 @@ jobsSuite("rate limits", ({ live, timed: byClock }) => {
         yield* Effect.repeat(Effect.andThen(pass(1), transact(Rated.counts)), {
           until: ({ pending, running }) => pending + running === 0
         })
+        const countLogs = Effect.map(
+          allKeys,
+          (rows) => rows.filter(({ key }) => Buffer.from(key).includes("of round")).length
+        )
+        assert.isAbove(yield* countLogs, 0)
         yield* pass(2 * WINDOW)
-        logs.push((yield* allKeys).filter(({ key }) => Buffer.from(key).includes("of round")).length)
+        logs.push(yield* countLogs)
       }
       assert.isAtMost(logs.at(-1)!, logs[0]!)
     })

@@ -28,8 +28,13 @@ describe("neither large data nor the copy of a parent's result remains of a job 
       yield* transact(work.add("parent", ""))
       yield* transact(work.add("child", "diagnosis".repeat(200), { dependsOn: { job: work, id: "parent" } }))
       yield* Effect.andThen(finishNext("diagnosis"), transact(work.remove("parent")))
+      const copies = Effect.map(
+        typeRows,
+        (rows) => rows.filter(({ value }) => Buffer.from(value).includes("diagnosis"))
+      )
+      assert.isNotEmpty(yield* copies)
       yield* remove((yield* acceptNow(work))!)
-      assert.isEmpty((yield* typeRows).filter(({ value }) => Buffer.from(value).includes("diagnosis")))
+      assert.isEmpty(yield* copies)
     })
   }
 })
@@ -37,8 +42,10 @@ describe("neither large data nor the copy of a parent's result remains of a job 
 race("no row names a concurrency key after the window of its last start", function*() {
   const limited = makeWork({ retention: 0, leaseTimeout: 400, rateLimitPerConcurrencyKey: { limit: 5, window: 1_000 } })
   yield* new Runs().startWorker(limited, 1)
-  yield* Effect.andThen(Effect.replicateEffect(Effect.delay(addJobs(limited, "ada"), 700), 4), Effect.sleep(5_000))
-  assert.isEmpty((yield* typeRows).filter(({ key }) => key.includes("ada")))
+  const rowsOfKey = Effect.map(typeRows, (rows) => rows.filter(({ key }) => key.includes("ada")))
+  yield* Effect.replicateEffect(Effect.delay(addJobs(limited, "ada"), 700), 4)
+  assert.isNotEmpty(yield* rowsOfKey)
+  assert.isEmpty(yield* Effect.delay(rowsOfKey, 5_000))
 })
 
 race("a process that only accepts jobs removes the expired ones of a type without a worker", function*() {

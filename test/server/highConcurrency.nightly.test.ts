@@ -3,7 +3,12 @@ import { assert, describe, it } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Latch, Layer, Schema } from "effect"
 import { Backend, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
+import { Agendas } from "../../src/internal/server/storage/agenda/row.ts"
+import { Alarms } from "../../src/internal/server/storage/alarmIndex.ts"
+import { States } from "../../src/internal/server/storage/layout.ts"
 import { memoryWithCommitHook } from "../support/driver.ts"
+import { bytes } from "../support/driver.ts"
+import { inTable } from "../support/matchers.ts"
 
 const numbers = (length: number) => Array.from({ length }, (_, i) => i + 1)
 
@@ -59,7 +64,7 @@ describe("concurrent inline calls", () => {
       )
       yield* gate.open
       assert.deepStrictEqual(yield* Fiber.joinAll(calls), numbers(5_001).slice(1))
-      assert.lengthOf(read.filter((key) => key.includes("state")), 0)
+      assert.lengthOf(read.map(bytes).filter(inTable(States)), 0)
     }).pipe(
       Effect.scoped,
       Effect.provide(tenantOn(memoryWithCommitHook((_, commit) => gate.whenOpen(commit)), (key) => read.push(key)))
@@ -207,7 +212,7 @@ describe("timers of hosted servers", () => {
     return Effect.gen(function*() {
       yield* Effect.andThen(setTimers(500, 1_000_000), setTimers(1, 100))
       yield* (yield* startHost(1)).allFired
-      assert.isBelow([...read].filter((key) => /alarm|agenda/.test(key)).length, 50)
+      assert.isBelow([...read].map(bytes).filter(inTable(Alarms, Agendas)).length, 50)
     }).pipe(Effect.scoped, Effect.provide(tenantOn(MemoryBackend.layer, (key) => read.add(key))))
   })
 

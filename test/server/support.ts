@@ -4,7 +4,9 @@ import { Cause, type Context, Effect, Exit, Fiber, Layer, Logger, Schedule, type
 import { Backend, BackendError, Tenant, Tuple } from "effect-dgen"
 import * as Bytes from "../../src/internal/base/encoding/bytes.ts"
 import * as Ranges from "../../src/internal/base/encoding/tuple/ranges.ts"
-import { ServerKeys, serversPrefix } from "../../src/internal/server/storage/layout.ts"
+import { QueuedKeys } from "../../src/internal/server/storage/idempotency/queuedKeys.ts"
+import { LongReplies, OpenRecords, Records } from "../../src/internal/server/storage/idempotency/records.ts"
+import { ServerKeys, serversPrefix, WaitingMarkers } from "../../src/internal/server/storage/layout.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { createsMarker, interceptCommits } from "../support/commits.ts"
 import { tracked } from "../support/idle.ts"
@@ -164,9 +166,15 @@ const rowsForTuid = (tuid: Tuple.Tuple) =>
 export const scan = (tuid: Tuple.Tuple) =>
   Effect.map(rowsForTuid(tuid), (rows): ReadonlyArray<Tuple.Tuple> => rows.map(({ elements }) => elements))
 
+/** The tables of a server that hold its idempotency keys. */
+export const IDEMPOTENCY_TABLES = [Records, LongReplies, OpenRecords, QueuedKeys]
+
 /** Returns the waiting markers stored under a tuid. */
 export const waitingCalls = (tuid: Tuple.Tuple) =>
-  Effect.map(rowsForTuid(tuid), (rows) => rows.flatMap(({ elements, row }) => elements[0] === "wait" ? [row] : []))
+  Effect.map(
+    rowsForTuid(tuid),
+    (rows) => rows.flatMap(({ elements, row }) => elements[0] === WaitingMarkers.name[0] ? [row] : [])
+  )
 
 /** Returns a predicate that matches single-key mutations under `prefix`. */
 export const touches = (prefix: Uint8Array) => (mutation: Backend.Mutation) =>

@@ -3,6 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Clock, Effect, Layer, Schema } from "effect"
 import { Admin, Backend, BackendError, Tenant, Transaction } from "effect-dgen"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
+import { containing } from "../support/matchers.ts"
 import { storeSuite } from "../support/storeSuite.ts"
 import { atOnce } from "../support/within.ts"
 import { assertConsistent, deadLetters, Desk, failing, operate, startDesk, TUID } from "./desk.ts"
@@ -25,15 +26,14 @@ const CAUSES = {
 const tooLarge = new BackendError.BackendError({ reason: new BackendError.TransactionTooLarge({ message: "commit" }) })
 const tooOld = new BackendError.BackendError({ reason: new BackendError.TransactionTooOld({ message: "slow" }) })
 
-const includes = (bytes: Uint8Array, text: string) => Buffer.from(bytes).includes(text)
-
 /** Builds a tenant layer in which `before` precedes the reads of the keys and ranges that contain `text`. */
 const withReadFault = Effect.fnUntraced(
   function*(text: string, before: Effect.Effect<void, BackendError.BackendError>) {
     const backend = yield* Backend.Backend
     // A handler's reads run with its frozen clock.
     const fault = Effect.provideService(before, Clock.Clock, yield* Clock.Clock)
-    const guard = (key: Uint8Array) => includes(key, text) ? fault : Effect.void
+    const hasText = containing(text)
+    const guard = (key: Uint8Array) => hasText(key) ? fault : Effect.void
     const begin = Effect.map(backend.begin, (driver): Backend.DriverTransaction => ({
       readVersion: driver.readVersion,
       get: (key) => Effect.andThen(guard(key), () => driver.get(key)),
@@ -111,8 +111,9 @@ storeSuite((name, backend) => {
       "a message that only the backend rejects at the commit is dead-lettered at once",
       Effect.gen(function*() {
         const { header, state } = yield* serverKeys(TUID)
+        const isBad = containing("bad")
         const isRefused = (write: Backend.Mutation) =>
-          write.op === "set" && (touches(state)(write) || touches(header)(write)) && includes(write.value, "bad")
+          write.op === "set" && (touches(state)(write) || touches(header)(write)) && isBad(write.value)
         const tenant = yield* interceptedTenant({
           before: ({ mutations }) => mutations.some(isRefused) ? Effect.fail(tooLarge) : Effect.void
         })

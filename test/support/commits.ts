@@ -1,41 +1,13 @@
 /** Holds, fails or loses chosen commits, so that a test can put a race or a crash exactly where it wants one. */
 import { Effect, Exit, Fiber, Latch, Layer, Scope } from "effect"
-import { Backend, BackendError, Tenant, Tuple } from "effect-dgen"
+import { Backend, BackendError, Tenant } from "effect-dgen"
+import { CommitMarkers } from "../../src/internal/store/processes/processTables.ts"
+import { type CommitHook, interceptCommits } from "./interceptCommits.ts"
+import { inTable, mustMatch } from "./matchers.ts"
 
-type Service = Backend.Backend["Service"]
+export { type Commit, type CommitHook, interceptCommits } from "./interceptCommits.ts"
 
-export type Commit = Effect.Effect<Uint8Array, BackendError.BackendError>
-
-/** Runs in place of a commit. `commit` sends the request to the store, and `onPreCommit` reports it as visible. */
-export type CommitHook = (request: Backend.CommitRequest, commit: Commit, onPreCommit: () => void) => Commit
-
-interface InterceptOptions {
-  /** Whether the hook also receives commits without writes. */
-  readonly includesReadOnly?: boolean
-  /** Whether the backend acts like one on a network: it reports no pre-commit, and a commit's result can be unknown. */
-  readonly canLoseReplies?: boolean
-}
-
-/** Returns a backend that passes each commit with writes through `hook`. */
-export const interceptCommits = (backend: Service, hook: CommitHook, options: InterceptOptions = {}): Service => ({
-  ...backend,
-  commitCanBeUnknown: options.canLoseReplies === true || backend.commitCanBeUnknown,
-  begin: Effect.map(backend.begin, (driver): Backend.DriverTransaction => ({
-    readVersion: Effect.suspend(() => driver.readVersion),
-    get: (key) => driver.get(key),
-    getRange: (...range) => driver.getRange(...range),
-    commit: (request, onPreCommit) => {
-      const send = () => driver.commit(request, options.canLoseReplies ? () => {} : onPreCommit)
-      if (request.mutations.length === 0 && !options.includesReadOnly) return send()
-      return Effect.suspend(() => hook(request, Effect.suspend(send), onPreCommit))
-    },
-    close: () => driver.close(),
-    markUrgent: driver.markUrgent?.bind(driver),
-    speculativeReads: driver.speculativeReads
-  }))
-})
-
-const MARKER_TABLE = Buffer.from(Tuple.pack(["commit"]))
+const isMarker = inTable(CommitMarkers)
 
 /**
  * Returns whether a commit only creates a commit marker. On PostgreSQL and FoundationDB, a tenant layer makes such a
@@ -43,7 +15,7 @@ const MARKER_TABLE = Buffer.from(Tuple.pack(["commit"]))
  * store suite must neither count these commits nor take one for "the next commit".
  */
 export const createsMarker = ({ mutations: [first] }: Backend.CommitRequest): boolean =>
-  first?.op === "set" && first.value.length === 0 && Buffer.from(first.key).includes(MARKER_TABLE)
+  first?.op === "set" && first.value.length === 0 && isMarker(first.key)
 
 type Reason = "Conflict" | "Unavailable" | "CommitUnknown" | "DiskFull" | "InvalidArgument"
 
@@ -61,9 +33,29 @@ const matches = (choice: Choice, write: Backend.Mutation): boolean =>
     ? choice(write)
     : Object.values(write).some((part) => part instanceof Uint8Array && Buffer.from(part).includes(Buffer.from(choice)))
 
+const toText = (choice: Choice): string =>
+  typeof choice === "function" ? String(choice) : JSON.stringify(Buffer.from(choice).toString("latin1"))
+
+const narrowing = (verb: string, isKind: (write: Backend.Mutation) => boolean) => (choice: Choice = ""): Choice =>
+  Object.assign((write: Backend.Mutation) => isKind(write) && matches(choice, write), {
+    toString: () => `${verb}(${toText(choice)})`
+  })
+
 /** Chooses a commit that deletes what `choice` chooses. */
-export const clearing = (choice: Choice = ""): Choice => (write) =>
-  write.op.startsWith("clear") && matches(choice, write)
+export const clearing = narrowing("clearing", ({ op }) => op.startsWith("clear"))
+
+/** Chooses a commit that sets what `choice` chooses. */
+export const setting = narrowing("setting", ({ op }) => op === "set")
+
+/** Returns the key of a write, or the beginning of its range. */
+export const keyOfWrite = (write: Backend.Mutation): Uint8Array => write.op === "clearRange" ? write.begin : write.key
+
+/**
+ * Recognizes the commits that `choice` chooses. The test fails if there is none. A hook checks its other conditions
+ * first, so that a match means that its fault has fired.
+ */
+export const commitWith = (choice: Choice): (request: Backend.CommitRequest) => boolean =>
+  mustMatch(`a commit with ${toText(choice)}`, ({ mutations }) => mutations.some((write) => matches(choice, write)))
 
 const awaitChosen = (reached: Latch.Latch) =>
   Effect.timeoutOrElse(reached.await, {
@@ -73,21 +65,24 @@ const awaitChosen = (reached: Latch.Latch) =>
 
 /**
  * Wraps the current backend. A function with a `choice` acts on the next commit that matches it, by default the
- * next one with writes. It returns `reached`, which waits for that commit.
+ * next one with writes. It returns `reached`, which waits for that commit. The test fails if no commit matches.
  */
 const controlCommits = Effect.gen(function*() {
-  const faults: Array<{ readonly choice: Choice; readonly hook: CommitHook }> = []
+  const faults: Array<{ readonly isChosen: (request: Backend.CommitRequest) => boolean; readonly hook: CommitHook }> =
+    []
   const [awake, durable] = [Latch.makeUnsafe(true), Latch.makeUnsafe(true)]
   const backend = interceptCommits(yield* Backend.Backend, (request, commit, onPreCommit) => {
-    const writes = createsMarker(request) ? [] : request.mutations
-    const index = faults.findIndex(({ choice }) => writes.some((write) => matches(choice, write)))
+    const index = createsMarker(request) ? -1 : faults.findIndex(({ isChosen }) => isChosen(request))
     if (index >= 0) return faults.splice(index, 1)[0]!.hook(request, commit, onPreCommit)
     return durable.isOpen() ? commit : Effect.tap(commit, durable.await)
   }, { includesReadOnly: true })
 
   const onNext = (choice: Choice, hook: CommitHook) =>
     Effect.map(Latch.make(), (reached) => {
-      faults.push({ choice, hook: (...args) => Effect.andThen(reached.open, () => hook(...args)) })
+      faults.push({
+        isChosen: commitWith(choice),
+        hook: (...args) => Effect.andThen(reached.open, () => hook(...args))
+      })
       return { reached: awaitChosen(reached) }
     })
 
@@ -96,7 +91,7 @@ const controlCommits = Effect.gen(function*() {
     const [reached, ended] = [Latch.makeUnsafe(), Latch.makeUnsafe()]
     const released = yield* Effect.acquireRelease(Latch.make(), (latch) => latch.open)
     const holding = hook(Effect.andThen(reached.open, released.await))
-    faults.push({ choice, hook: (...args) => Effect.ensuring(holding(...args), ended.open) })
+    faults.push({ isChosen: commitWith(choice), hook: (...args) => Effect.ensuring(holding(...args), ended.open) })
     return { reached: awaitChosen(reached), release: Effect.andThen(released.open, ended.await) }
   })
 

@@ -3,7 +3,7 @@
  */
 import { Effect, Layer } from "effect"
 import { Backend, MemoryBackend } from "effect-dgen"
-import { type CommitHook, interceptCommits } from "./commits.ts"
+import { type CommitHook, interceptCommits } from "./interceptCommits.ts"
 
 type Driver = Backend.DriverTransaction
 

@@ -4,6 +4,7 @@ import { type Duration, Effect, Latch, Layer, Logger, Metric, Schema, type Scope
 import { Admin, type Backend, DgenServer, DgenWorkflow, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
 import { interceptedTenant } from "../server/support.ts"
+import { clearing, commitWith } from "../support/commits.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 import { byTier } from "../support/tier.ts"
 
@@ -84,8 +85,7 @@ test(
   Effect.fnUntraced(function*() {
     const { putLater, run } = define(true)
     const firing = Latch.makeUnsafe(false)
-    const isFiring = ({ mutations }: Backend.CommitRequest) =>
-      mutations.some((each) => each.op === "clear" && Buffer.from(each.key).includes("alarm"))
+    const isFiring = commitWith(clearing("alarm"))
     const host = yield* interceptedTenant({ before: (request) => isFiring(request) ? firing.await : Effect.void })
     yield* Effect.all([putLater(1, "10 seconds"), putLater(2, "20 seconds"), putLater(3, "1 day")])
     yield* Effect.andThen(Effect.provide(run, host), Effect.sleep("5 seconds"))

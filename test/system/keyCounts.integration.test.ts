@@ -3,6 +3,9 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Schema } from "effect"
 import { Backend, DgenServer, DgenWorkflow, Jobs, PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { LocalNotifier } from "../../src/internal/backend/shared/localNotifier.ts"
+import { EventOrder } from "../../src/internal/server/features/events/layout.ts"
+import { Expiries } from "../../src/internal/server/storage/alarmIndex.ts"
+import { Records } from "../../src/internal/server/storage/idempotency/records.ts"
 import { temporaryDatabase } from "../backend/postgres/sharedServer.ts"
 import { harness, openLayer } from "../jobs/support.ts"
 import { rowsContaining } from "../server/api/tickets.ts"
@@ -158,7 +161,9 @@ describe("keys of calls on PostgreSQL", () => {
       for (let n = 0; n < ROUNDS; n++) yield* round(`${n}`)
       const measured = { reads: counts.reads / (CARTS * ROUNDS), writes: counts.writes / (CARTS * ROUNDS) }
       assertWithin(measured, { reads: 10, writes: 15 }, "steady cart")
-      for (const table of ["idem", "expiry", "order"]) assert.isEmpty(yield* rowsContaining(`\x02${table}\0`), table)
+      for (const { name } of [Records, Expiries, EventOrder]) {
+        assert.isEmpty(yield* rowsContaining(`\x02${name[0]}\0`), name.join())
+      }
     })
   )
 

@@ -3,12 +3,16 @@ import { assert } from "@effect/vitest"
 import { Clock, Effect, Exit, Layer, Logger, Metric, Schema, Scope } from "effect"
 import { Admin, Backend, DgenServer, DgenWorkflow, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { Workflow } from "effect/workflow"
+import { Ended } from "../../src/internal/jobs/definition/layout.ts"
+import { EventOrder } from "../../src/internal/server/features/events/layout.ts"
 import { serverRemovals } from "../../src/internal/server/features/events/nextRemovals.ts"
+import { Expiries } from "../../src/internal/server/storage/alarmIndex.ts"
 import { ensureRemovalGauge } from "../../src/internal/store/monitoring/removalGauge.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { inTenant, interceptedTenant, otherTenantLayer } from "../server/support.ts"
-import { failWith } from "../support/commits.ts"
+import { clearing, commitWith, failWith, keyOfWrite } from "../support/commits.ts"
 import { itVirtual } from "../support/itVirtual.ts"
+import { inTable } from "../support/matchers.ts"
 
 const MINUTE = 60_000
 
@@ -88,11 +92,10 @@ const assertNothingOverdue = Effect.map(Effect.all([problems, gauges]), (all) =>
 /** Builds a process whose commits fail while `isStuck`, if they delete from an expiry index. */
 const stuckProcess = Effect.gen(function*() {
   const fault = { isStuck: false }
-  const isRemoval = (write: Backend.Mutation) =>
-    write.op.startsWith("clear") &&
-    /expiry|order|ended/.test(Buffer.from(write.op === "clearRange" ? write.begin : write.key).toString("latin1"))
+  const isExpiryIndex = inTable(Expiries, EventOrder, Ended)
+  const isRemoval = commitWith(clearing((write) => isExpiryIndex(keyOfWrite(write))))
   const tenant = yield* interceptedTenant({
-    before: ({ mutations }) => fault.isStuck && mutations.some(isRemoval) ? failWith("Unavailable") : Effect.void
+    before: (request) => fault.isStuck && isRemoval(request) ? failWith("Unavailable") : Effect.void
   })
   return { fault, run: inTenant(tenant) }
 })
@@ -153,10 +156,11 @@ test(
     }))
     yield* Effect.sleep("65 minutes")
     let sweeps = 0
+    const isSweep = commitWith(clearing("expiry"))
     const tenant = yield* interceptedTenant({
-      before: ({ mutations }) =>
-        mutations.some((write) => write.op === "clear" && Buffer.from(write.key).includes("expiry")) && sweeps++ > 0
-          ? failWith("Unavailable")
+      before: (request) =>
+        isSweep(request) && sweeps++ > 0 ?
+          failWith("Unavailable")
           : Effect.void
     })
     yield* Effect.andThen(inTenant(tenant)(host), Effect.sleep("10 seconds"))

@@ -3,6 +3,7 @@ import { assert } from "@effect/vitest"
 import { Array, Effect, Latch, Schema } from "effect"
 import { Admin, Backend, BackendError, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
+import { containing } from "../support/matchers.ts"
 import { untilTrue } from "../support/until.ts"
 import { atOnce } from "../support/within.ts"
 import {
@@ -265,8 +266,8 @@ const READERS: Record<string, (before: Effect.Effect<void>) => Body> = {
 for (const [name, read] of Object.entries(READERS)) {
   test(`another run follows when a read of ${name} meets a permanent failure of the store`, function*() {
     const [backend, faults] = [yield* Backend.Backend, [corrupt]]
-    const damage = (key: Uint8Array) =>
-      faults.length > 0 && Buffer.from(key).includes("damaged") ? Effect.fail(faults.pop()!) : undefined
+    const isDamaged = containing("damaged")
+    const damage = (key: Uint8Array) => faults.length > 0 && isDamaged(key) ? Effect.fail(faults.pop()!) : undefined
     const begin = Effect.map(backend.begin, (driver): Backend.DriverTransaction => ({
       ...driver,
       get: (key) => damage(key) ?? driver.get(key),

@@ -9,6 +9,7 @@ import { withAttempt } from "../../src/internal/store/transaction/service.ts"
 import { workflowsPrefix } from "../../src/internal/workflows/storage/layout.ts"
 import { harness } from "../jobs/support.ts"
 import { createsMarker, interceptCommits } from "../support/commits.ts"
+import { containing } from "../support/matchers.ts"
 import { storeSuite } from "../support/storeSuite.ts"
 import { until } from "../support/until.ts"
 import { withLocalDigest } from "../support/virtualTime.ts"
@@ -110,6 +111,12 @@ export const defectOf = <R>(effect: Effect.Effect<unknown, unknown, R>) =>
     return String(Cause.squash((exit as Exit.Failure<unknown, unknown>).cause))
   })
 
+interface LateCommit {
+  readonly hasWord: (key: Uint8Array) => boolean
+  readonly delay: Effect.Effect<unknown>
+  readonly isReply: boolean
+}
+
 /**
  * Starts another process that runs `workflows`. While `store.isDown`, the process cannot begin a transaction.
  * `delayReply(word, delay)` delays the reply to the next commit that writes a key which contains `word`, and
@@ -121,12 +128,14 @@ export const startProcess = Effect.fnUntraced(function*<E>(
 ) {
   const [{ path }, backend] = [yield* CurrentTenant, yield* Backend.Backend]
   const store = { isDown: false, transactions: 0, rangeRows: 0 }
-  let late: { readonly word: string; readonly delay: Effect.Effect<unknown>; readonly isReply: boolean } | undefined
-  const delayReply = (word: string, delay: Effect.Effect<unknown>) => void (late = { word, delay, isReply: true })
-  const delayRequest = (word: string, delay: Effect.Effect<unknown>) => void (late = { word, delay, isReply: false })
+  let late: LateCommit | undefined
+  const delayReply = (word: string, delay: Effect.Effect<unknown>) =>
+    void (late = { hasWord: containing(word), delay, isReply: true })
+  const delayRequest = (word: string, delay: Effect.Effect<unknown>) =>
+    void (late = { hasWord: containing(word), delay, isReply: false })
   const takeDelay = ({ mutations }: Backend.CommitRequest) =>
     Effect.suspend(() => {
-      if (!late || !mutations.some((each) => "key" in each && Buffer.from(each.key).includes(late!.word))) {
+      if (!late || !mutations.some((each) => "key" in each && late!.hasWord(each.key))) {
         return Effect.void
       }
       const { delay } = late

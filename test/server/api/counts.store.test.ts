@@ -5,6 +5,7 @@ import { Admin, type Backend, DgenServer, Tenant } from "effect-dgen"
 import { ServerCount } from "../../../src/internal/queue/readyIndex.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { overtake } from "../../support/commits.ts"
+import { containing } from "../../support/matchers.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { conflict, inTenant, interceptedTenant, makeTests, overwrite, touches, until } from "../support.ts"
 
@@ -109,9 +110,10 @@ storeSuite((name, backend) => {
           yield* transact(Effect.all([addTx("a"), addTx("other")]))
           const second = yield* Deferred.make<void>()
           let conflicts = 0
+          const isAgenda = containing("agenda")
           const tenant = yield* interceptedTenant({
             before: ({ readConflicts }) => {
-              if (!readConflicts.some(({ begin }) => Buffer.from(begin).includes("agenda"))) return Effect.void
+              if (!readConflicts.some(({ begin }) => isAgenda(begin))) return Effect.void
               return conflicts++ < 16 ? Effect.fail(conflict) : Deferred.await(second)
             }
           })

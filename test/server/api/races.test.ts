@@ -105,8 +105,8 @@ const beginContendedKill = Effect.gen(function*() {
 })
 
 race("a kill leaves no row that names its server, except in the notification log and the expiry index", function*() {
-  yield* Effect.andThen(populate, kill)
-  assert.deepStrictEqual(yield* leftovers("shelf"), [])
+  assert.isNotEmpty(yield* Effect.andThen(populate, leftovers("shelf")))
+  assert.deepStrictEqual(yield* Effect.andThen(kill, leftovers("shelf")), [])
 })
 
 race("a kill in two transactions deletes the data in the first, and answers the callers in the second", function*() {

@@ -2,10 +2,12 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Logger } from "effect"
 import { Tenant } from "effect-dgen"
+import { Alarms, Expiries } from "../../../src/internal/server/storage/alarmIndex.ts"
 import { run } from "../../../src/testing/Simulation.ts"
+import { inTable } from "../../support/matchers.ts"
 import { accounts, serverRows } from "../hosting/accounts.ts"
 import { terminations } from "../hosting/terminations.ts"
-import { otherTenantLayer, type TestServices } from "../support.ts"
+import { IDEMPOTENCY_TABLES, otherTenantLayer, type TestServices } from "../support.ts"
 
 const idempotencyRetention = "1 minute"
 
@@ -87,7 +89,7 @@ for (const [kind, hosted] of [["started", false], ["hosted", true]] as const) {
         yield* account.call("Close", { idempotencyKey: "close" })
         assert.deepStrictEqual(yield* account.state, ["a"])
         yield* Effect.sleep("3 minutes")
-        assert.deepStrictEqual((yield* serverRows).filter((key) => String(key).match(/idem|alarm|expiry/)), [])
+        assert.deepStrictEqual((yield* serverRows).filter(inTable(...IDEMPOTENCY_TABLES, Alarms, Expiries)), [])
       })
     )
   })

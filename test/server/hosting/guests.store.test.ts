@@ -1,10 +1,18 @@
 /** Tests calls that run in a process on which their server is not placed. */
 import { assert, describe } from "@effect/vitest"
 import { Array, Effect, Exit, Fiber, Latch, Layer, Schema, Scope, Stream } from "effect"
-import { Admin, type Backend, type BackendError, DgenClient, DgenServer, Tenant, Tuple } from "effect-dgen"
-import { Membership } from "../../../src/internal/server/hosting/membership.ts"
+import { Admin, type Backend, type BackendError, DgenClient, DgenServer, Tenant } from "effect-dgen"
+import { QueueItems } from "../../../src/internal/queue/layout.ts"
+import { NotificationLog } from "../../../src/internal/queue/notificationLog.ts"
+import { ReadyMarkers } from "../../../src/internal/queue/readyIndex.ts"
+import { EventSpace } from "../../../src/internal/server/features/events/layout.ts"
+import { Members, Membership } from "../../../src/internal/server/hosting/membership.ts"
+import { WaitingMarkers } from "../../../src/internal/server/storage/layout.ts"
+import { Replies, Roles } from "../../../src/internal/store/processes/processTables.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
+import { commitWith } from "../../support/commits.ts"
 import { idle } from "../../support/idle.ts"
+import { inTable } from "../../support/matchers.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { virtualOnly } from "../../support/suiteTime.ts"
 import { until, untilTrue } from "../../support/until.ts"
@@ -51,15 +59,11 @@ const linesOf = (book: Book) => Effect.map(book.state, (state) => state?.lines ?
 
 const untilQueued = (book: Book, count: number) => until(book.queueLength, (length) => length === count)
 
-const includes = (key: Uint8Array, text: string) => Buffer.from(key).includes(Buffer.from(Tuple.pack([text])))
-
-const writes = ({ mutations }: Backend.CommitRequest, table: string) =>
-  mutations.some((mutation) => mutation.op !== "clearRange" && includes(mutation.key, table))
-
 /** Returns hooks that run `effect` before the first `count` commits that write a state. */
-const beforeStateWrites = (count: number, effect: Effect.Effect<void, BackendError.BackendError>): BackendHooks => ({
-  before: (request) => writes(request, "header") && count-- > 0 ? effect : Effect.void
-})
+const beforeStateWrites = (count: number, effect: Effect.Effect<void, BackendError.BackendError>): BackendHooks => {
+  const writesState = commitWith("header")
+  return { before: (request) => writesState(request) && count-- > 0 ? effect : Effect.void }
+}
 
 storeSuite((name, backend) => {
   const test = makeTests(backend, "guests")
@@ -72,9 +76,10 @@ storeSuite((name, backend) => {
         const commits: Array<Backend.CommitRequest> = []
         const { book } = yield* start("guest", { hooks: { after: (it) => Effect.sync(() => void commits.push(it)) } })
         for (const line of ["1", "2", "3"]) assert.strictEqual(yield* book.call("Add", line), "guest")
-        assert.strictEqual(commits.filter((commit) => writes(commit, "Notebook")).length, 3)
-        for (const table of ["item", "ready", "reply", "wait", "log", "registry", "h"]) {
-          assert.isFalse(commits.some((commit) => writes(commit, table)), table)
+        assert.strictEqual(commits.filter(commitWith("Notebook")).length, 3)
+        const keys = commits.flatMap(({ mutations }) => mutations.flatMap((write) => "key" in write ? [write.key] : []))
+        for (const table of [QueueItems, ReadyMarkers, Replies, WaitingMarkers, NotificationLog, Roles, Members]) {
+          assert.isFalse(keys.some(inTable(table)), table.name.join())
         }
         assert.deepStrictEqual(yield* linesOf(book), ["1", "2", "3"])
       })
@@ -318,7 +323,7 @@ storeSuite((name, backend) => {
         const call = yield* Effect.forkChild(shout)
         yield* untilQueued(book, 1)
         assert.deepStrictEqual([runs, yield* book.state, (yield* book.result("k"))._tag], [["1"], undefined, "Unknown"])
-        assert.isEmpty((yield* serverRows).filter(([area]) => area === "e"))
+        assert.isEmpty((yield* serverRows).filter(inTable(EventSpace)))
         assert.strictEqual((yield* Tenant.transact(Admin.servers.get("Notebook", ["a"]))).attempts, 0)
 
         yield* start("host", { sideEffect: recordIn(announced) })

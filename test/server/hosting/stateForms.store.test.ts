@@ -3,6 +3,11 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Latch, Layer, Schema, Stream } from "effect"
 import { Admin, Backend, DgenServer, StateCodec, Tenant, type Tuple } from "effect-dgen"
 import * as Header from "../../../src/internal/server/storage/header.ts"
+import { Headers, States } from "../../../src/internal/server/storage/layout.ts"
+import { LoadFailures } from "../../../src/internal/server/storage/loadFailure.ts"
+import { Manifests } from "../../../src/internal/server/storage/manifest.ts"
+import type { AnyTable } from "../../../src/internal/store/table/table.ts"
+import { inTable } from "../../support/matchers.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import {
   inTenant,
@@ -103,8 +108,8 @@ const fillHeader = Effect.fnUntraced(function*({ set }: ReturnType<typeof define
 
 /** Builds a tenant layer that prefetches as on a remote store, and counts its accesses to the rows of one server or definition. */
 const observedProcess = Effect.gen(function*() {
-  const accesses: Array<string> = []
-  const add = (key: Uint8Array) => void accesses.push(Buffer.from(key).toString("latin1"))
+  const accesses: Array<Uint8Array> = []
+  const add = (key: Uint8Array) => void accesses.push(key)
   const before = ({ mutations }: Backend.CommitRequest) =>
     Effect.sync(() => mutations.forEach((write) => add(write.op === "clearRange" ? write.begin : write.key)))
   const remote = { ...yield* Backend.Backend, isRemote: true }
@@ -113,7 +118,7 @@ const observedProcess = Effect.gen(function*() {
     Backend.Backend,
     remote
   )
-  const count = (table: string) => accesses.filter((key) => key.includes(`\x02${table}\0`)).length
+  const count = (table: AnyTable) => accesses.filter(inTable(table)).length
   return { accesses, count, inProcess: inTenant(context) }
 })
 
@@ -303,11 +308,11 @@ storeSuite((store, backend) => {
           yield* Effect.andThen(call("first"), Effect.sleep("1 second"))
           accesses.length = 0
           yield* Effect.all([call("packed"), call("new")])
-          assert.deepStrictEqual(["header", "state", "unloadable", "manifest"].map(count), [4, 0, 0, 0])
+          assert.deepStrictEqual([Headers, States, LoadFailures, Manifests].map(count), [4, 0, 0, 0])
           yield* call("split")
           accesses.length = 0
           yield* call("unknown")
-          assert.strictEqual(count("state"), 1)
+          assert.strictEqual(count(States), 1)
         })
       )
     }

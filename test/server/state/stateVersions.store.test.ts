@@ -1,7 +1,9 @@
 /** Tests state migrations: how an older state is upgraded, when the result is written, and what is rejected. */
 import { assert, describe } from "@effect/vitest"
 import { Cause, Effect, Exit, Layer, Schema, Stream } from "effect"
-import { DgenServer } from "effect-dgen"
+import { DgenServer, type Tuple } from "effect-dgen"
+import { States } from "../../../src/internal/server/storage/layout.ts"
+import { inTable } from "../../support/matchers.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { untilTrue } from "../../support/until.ts"
 import {
@@ -102,7 +104,7 @@ storeSuite((name, backend) => {
         assert.deepStrictEqual(yield* cold.state, expected)
         const fresh = yield* CartV3.start(behaviourV3, { tuid: ["cart", 8] })
         for (const id of ["ink", "pen", "nib", "cap"]) yield* fresh.call("Add", { id })
-        const shape = (keys: ReadonlyArray<ReadonlyArray<unknown>>) => keys.filter(([part]) => part === "state")
+        const shape = (keys: ReadonlyArray<Tuple.Tuple>) => keys.filter(inTable(States))
         assert.deepStrictEqual(shape(yield* scan(tuid)), shape(yield* scan(["cart", 8])))
       })
     )

@@ -11,6 +11,7 @@ import {
 } from "../../../src/internal/store/transaction/contention/backoffRequest.ts"
 import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { inTenant, interceptedTenant } from "../../server/support.ts"
+import { commitWith, setting } from "../../support/commits.ts"
 import { seed } from "../../support/seed.ts"
 
 const test = (
@@ -55,10 +56,11 @@ const run = Effect.fnUntraced(function*({ accesses = ["write"], conflicts = 1, .
   const others = yield* Effect.context<Tenant.Tenant>()
   const interfere = (name: string, value: Uint8Array) => Effect.orDie(Effect.setContext(write(name, value), others))
   const ask = (request?: BackoffRequest) => request === undefined ? Effect.void : interfere("backoff", encode(request))
-  const atRequest = (request?: BackoffRequest) => ({ mutations }: Backend.CommitRequest) =>
-    mutations.some((write) => write.op === "set" && Buffer.from(write.key).includes("backoff"))
-      ? ask(request)
-      : Effect.void
+  const atRequest = (request?: BackoffRequest) => {
+    if (request === undefined) return () => Effect.void
+    const isRequest = commitWith(setting("backoff"))
+    return (commit: Backend.CommitRequest) => isRequest(commit) ? ask(request) : Effect.void
+  }
   const tenant = yield* interceptedTenant({
     before: atRequest(script.beforeRequest),
     after: atRequest(script.afterRequest)

@@ -1,6 +1,7 @@
 /** A backend whose commits can lose their replies, or reach the store late. */
 import { Context, Effect, Latch, Layer } from "effect"
 import { Backend, BackendError, MemoryBackend, Tenant, Transaction } from "effect-dgen"
+import { containing } from "../../support/matchers.ts"
 
 type Service = Backend.Backend["Service"]
 
@@ -94,10 +95,11 @@ export const inOrder = (deliveries: Array<Delivery>) => (): Delivery => deliveri
 export const onTenant = (backend: Service, path: string) =>
   Effect.provide(Layer.fresh(Tenant.layer([path])).pipe(Layer.provide(Layer.succeed(Backend.Backend, backend))))
 
-/** Delivers the first commits of a key that contains `word` as listed. */
+/** Delivers the first commits of a key that contains `word` as listed. The test fails if there is none. */
 export const deliverAt = (late: LateBackend, word: string, ...deliveries: Array<Delivery>) => {
+  const hasWord = containing(word)
   late.delivery = ({ mutations }) =>
-    mutations.some((each) => "key" in each && Buffer.from(each.key).includes(word))
+    mutations.some((each) => "key" in each && hasWord(each.key))
       ? deliveries.shift() ?? "acknowledged"
       : "acknowledged"
   return deliveries

@@ -10,6 +10,7 @@ import { StoreTimeline } from "../../../src/internal/backend/shared/timeline.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { copy } from "../../../src/internal/tools/cli/maintenance/copy.ts"
+import { commitWith, setting } from "../../support/commits.ts"
 import { itVirtual } from "../../support/itVirtual.ts"
 import { untilTrue } from "../../support/until.ts"
 import { type Body, define, Gate, openGate, readCounter, step, UNCACHED, untilResult } from "../../workflows/support.ts"
@@ -332,12 +333,8 @@ describe("late commits", () => {
         const late = yield* makeLateBackend
         const to = { backend: late.backend, path: ["to"], name: "to" }
         let parts = 0
-        const row = Buffer.from("row")
-        late.delivery = ({ mutations }) =>
-          mutations.some(({ op, ...rest }) => op === "set" && Buffer.from((rest as any).key).includes(row)) &&
-            parts++ === 0
-            ? "late"
-            : "acknowledged"
+        const copiesRow = commitWith(setting("row"))
+        late.delivery = (request) => copiesRow(request) && parts++ === 0 ? "late" : "acknowledged"
         yield* copy(from, to, { restart: false, progress: () => Effect.void })
         assert.strictEqual(parts, 2)
         yield* onTenant(to.backend, "to")(Effect.gen(function*() {

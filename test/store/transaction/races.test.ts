@@ -9,7 +9,7 @@ import { encode } from "../../../src/internal/store/transaction/contention/backo
 import { readExistence, removeRow } from "../../../src/internal/store/transaction/reads/existence.ts"
 import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { readDurably } from "../../../src/internal/tools/cli/maintenance/tenantScan.ts"
-import { controlledProcess, failWith, interceptCommits, overtake } from "../../support/commits.ts"
+import { commitWith, controlledProcess, failWith, interceptCommits, overtake, setting } from "../../support/commits.ts"
 import { race } from "../../support/races.ts"
 
 const { transact } = Tenant
@@ -44,10 +44,11 @@ for (const [end, finish] of [["succeeds", Effect.void], ["fails", Effect.fail("a
 
 race("a transaction whose reply was lost succeeds only when the commit that it finds is durable", function*() {
   const durable = Latch.makeUnsafe(true)
+  const isPayment = commitWith(setting("paid"))
   const backend = interceptCommits(
     yield* Backend.Backend,
-    ({ mutations }, commit) =>
-      mutations.some((write) => write.op === "set" && Buffer.from(write.key).includes("paid"))
+    (request, commit) =>
+      isPayment(request)
         ? Effect.andThen(Effect.all([commit, durable.close]), failWith("CommitUnknown"))
         : durable.whenOpen(commit),
     { canLoseReplies: true, includesReadOnly: true }

@@ -4,6 +4,7 @@ import { Clock, Effect, Latch, Layer, Schema } from "effect"
 import { Backend, DgenServer, Jobs } from "effect-dgen"
 import type { World } from "../../../src/testing/Simulation.ts"
 import { Current, Unindexed } from "../../server/features/indexes/users.ts"
+import { containing } from "../../support/matchers.ts"
 import { tenant, test } from "./counters.ts"
 
 /** Runs a program whose backend runs `onRead` before each read. */
@@ -73,9 +74,10 @@ describe("a process that is frozen inside a transaction", () => {
     Effect.gen(function*() {
       yield* Effect.all([Unindexed.write("ada", "a@"), Unindexed.write("bob", "a@")])
       let isFreezing = false
+      const isHeader = containing("header")
       const onRead = (key: Uint8Array) =>
         Effect.suspend(() => {
-          if (!isFreezing || !Buffer.from(key).includes("header")) return Effect.void
+          if (!isFreezing || !isHeader(key)) return Effect.void
           isFreezing = false
           return Effect.sleep("10 minutes")
         })

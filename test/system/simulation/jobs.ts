@@ -3,8 +3,11 @@
  * job in the commit that finishes it.
  */
 import { Effect, Layer, Schema } from "effect"
-import { Jobs, Tenant, Transaction } from "effect-dgen"
+import { Jobs, Tenant, Transaction, Tuple } from "effect-dgen"
+import { toLatin1 } from "../../../src/internal/base/encoding/bytes.ts"
 import * as Ranges from "../../../src/internal/base/encoding/tuple/ranges.ts"
+import { Immediate, Scheduled } from "../../../src/internal/jobs/definition/layout.ts"
+import { Heartbeats, Leases } from "../../../src/internal/jobs/storage/leaseRecords.ts"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
 import type { World } from "../../../src/testing/Simulation.ts"
 import { retryOnBackendError } from "./retry.ts"
@@ -125,7 +128,9 @@ export const settle = (world: World, observed: Observations) =>
         // Index keys that must be gone once no job is pending or running.
         left: rows.map(({ key }) => Buffer.from(key).toString("latin1"))
           .filter((key) =>
-            ["pending", "now", "lease", "heartbeat"].some((kind) => key.includes(`\u0002work\0\u0002${kind}\0`))
+            [Scheduled, Immediate, Leases, Heartbeats].some(({ name }) =>
+              key.includes(toLatin1(Tuple.pack(["work", ...name])))
+            )
           )
       }
     }).pipe(Effect.provide(tenant))

@@ -7,7 +7,7 @@ import { processesPrefix } from "../../../src/internal/store/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { run, type World } from "../../../src/testing/Simulation.ts"
 import { rowsUnder } from "../../server/support.ts"
-import { interceptCommits } from "../../support/commits.ts"
+import { commitWith, interceptCommits, setting } from "../../support/commits.ts"
 import { withDriver } from "../../support/driver.ts"
 
 class Till extends DgenServer.Service<Till>()("Till", {
@@ -103,10 +103,9 @@ simulate(
     Effect.gen(function*() {
       const backend = yield* Backend.Backend
       const [held, released] = [Deferred.makeUnsafe<void>(), Deferred.makeUnsafe<void>()]
+      const isLate = commitWith(setting("late"))
       const { begin } = interceptCommits(backend, (request, commit, onPreCommit) =>
-        request.mutations.some((write) =>
-            write.op === "set" && Buffer.from(write.key).includes("late")
-          )
+        isLate(request)
           ? Effect.andThen(
             Effect.andThen(Deferred.succeed(held, undefined), Deferred.await(released)),
             // The store takes the snapshot of a transaction without reads when its commit arrives.

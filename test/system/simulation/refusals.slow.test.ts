@@ -3,12 +3,12 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Layer, Logger, Schema, type Scope } from "effect"
 import { Backend, BackendError, DgenServer, Jobs, Tenant, Transaction } from "effect-dgen"
 import { run } from "../../../src/testing/Simulation.ts"
-import { interceptCommits } from "../../support/commits.ts"
+import { commitWith, interceptCommits } from "../../support/commits.ts"
 
 const REASONS = [BackendError.InvalidArgument, BackendError.ReadOnly, BackendError.DiskFull, BackendError.Unavailable]
 
-/** Makes the store refuse the writes that match `pattern` for the given time. */
-type Refuse = (millis: number, pattern?: RegExp) => Effect.Effect<void>
+/** Makes the store refuse the writes that contain `text` for the given time. */
+type Refuse = (millis: number, text?: string) => Effect.Effect<void>
 
 /** Defines a test that runs once for each reason with which a store can refuse a write. */
 const test = (
@@ -21,17 +21,15 @@ const test = (
       Effect.forEach(REASONS, (Reason, seed) =>
         run({ seed }, () =>
           Effect.flatMap(Backend.Backend, (backend) => {
-            let refused: RegExp | undefined
-            const isRefused = (mutation: Backend.Mutation) =>
-              "key" in mutation && refused?.test(Buffer.from(mutation.key).toString("latin1")) === true
+            let isRefused: ((request: Backend.CommitRequest) => boolean) | undefined
             const { begin } = interceptCommits(backend, (request, commit) =>
-              request.mutations.some(isRefused)
+              isRefused?.(request)
                 ? Effect.fail(new BackendError.BackendError({ reason: new Reason({ message: "refused" }) }))
                 : commit)
-            const refuse: Refuse = (millis, pattern = /./s) =>
+            const refuse: Refuse = (millis, text = "") =>
               Effect.suspend(() => {
-                refused = pattern
-                return Effect.map(Effect.sleep(millis), () => refused = undefined)
+                isRefused = commitWith(text)
+                return Effect.map(Effect.sleep(millis), () => isRefused = undefined)
               })
             return Effect.scoped(program(refuse)).pipe(
               Effect.provide(Tenant.layer(["refusals"])),
@@ -74,7 +72,7 @@ describe("a store that refuses writes", () => {
   test("a refused write does not count as a delivery attempt", (refuse) =>
     Effect.gen(function*() {
       const server = yield* start()
-      yield* Effect.all([refuse(OUTAGE_MILLIS, /written/), server.cast("Add")], { concurrency: 2 })
+      yield* Effect.all([refuse(OUTAGE_MILLIS, "written"), server.cast("Add")], { concurrency: 2 })
       assert.strictEqual(yield* Effect.delay(server.state, "1 minute"), 1)
     }))
 

@@ -12,7 +12,7 @@ import { decodeNamed } from "../../../src/internal/tools/admin/operation/input.t
 import type { Mutation } from "../../../src/internal/tools/admin/operation/operation.ts"
 import { forEachBatch } from "../../../src/internal/tools/cli/maintenance/tenantScan.ts"
 import { interceptedTenant } from "../../server/support.ts"
-import { createsMarker, failWith, interceptCommits } from "../../support/commits.ts"
+import { commitWith, createsMarker, failWith, interceptCommits, setting } from "../../support/commits.ts"
 import { withClockOffset } from "../../support/setClock.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { Cart, cartHostLayer, cast, Letters, mountDashboard, MUTATION_HEADERS, until } from "../dashboard/support.ts"
@@ -61,9 +61,9 @@ const denyDuring = Effect.fnUntraced(function*(
   const mutation = findMutation(operation)
   const denial = recordDenial(mutation, yield* decodeNamed(mutation, fields), { tool: "dashboard", user: "eve" })
   const once = yield* Effect.cached(Effect.provideService(Effect.orDie(meanwhile), CurrentTenant, yield* CurrentTenant))
-  const isRecord = (write: Backend.Mutation) => write.op === "set" && Buffer.from(write.value).includes(operation)
+  const isRecord = commitWith(setting(operation))
   const tenant = yield* interceptedTenant({
-    before: ({ mutations }) => mutations.some(isRecord) ? Effect.asVoid(once) : Effect.void
+    before: (request) => isRecord(request) ? Effect.asVoid(once) : Effect.void
   })
   yield* Effect.provide(denial, tenant)
 })

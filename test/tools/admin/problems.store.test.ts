@@ -3,10 +3,12 @@ import { assert, describe } from "@effect/vitest"
 import { Effect, Exit, Layer, Logger, Redacted, References, Schedule, Schema, Scope, Stream } from "effect"
 import { Admin, DgenServer, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
 import { Workflow } from "effect/workflow"
+import { LoadFailures } from "../../../src/internal/server/storage/loadFailure.ts"
 import type { ProblemOptions } from "../../../src/internal/tools/admin/problems/tenantProblems.ts"
 import type { DurableActionRow } from "../../../src/internal/tools/admin/servers/durableActions.ts"
 import type { ServerListOptions } from "../../../src/internal/tools/admin/servers/list.ts"
 import { inTenant, interceptedTenant, makeTests, otherTenantLayer, until } from "../../server/support.ts"
+import { inTable } from "../../support/matchers.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 
 const { transact } = Tenant
@@ -213,7 +215,7 @@ storeSuite((store, backend) => {
         const stop = yield* spawn(newer.run)
         yield* Effect.all([newer.send("cast", "Add"), newer.send("call", "Get"), stop])
         let records = 0
-        const isRecord = (key: Uint8Array) => Buffer.from(key).includes("unloadable")
+        const isRecord = inTable(LoadFailures)
         const process = yield* interceptedTenant({
           before: ({ mutations }) =>
             Effect.sync(() =>

@@ -3,9 +3,12 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Fiber, Layer, Logger } from "effect"
 import { MemoryBackend, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
+import { Agendas } from "../../../../src/internal/server/storage/agenda/row.ts"
+import { Alarms, Expiries } from "../../../../src/internal/server/storage/alarmIndex.ts"
 import { run, type World } from "../../../../src/testing/Simulation.ts"
+import { inTable } from "../../../support/matchers.ts"
 import { accounts, serverRows } from "../../hosting/accounts.ts"
-import { overwrite, serverKeys, type TestServices, waitingCalls } from "../../support.ts"
+import { IDEMPOTENCY_TABLES, overwrite, serverKeys, type TestServices, waitingCalls } from "../../support.ts"
 
 const tenant = Tenant.layer(["crashed"])
 
@@ -31,7 +34,7 @@ const leavesNoMarker = Effect.fnUntraced(function*(hosted: boolean) {
   assert.lengthOf(yield* waitingCalls([1]), 1)
   yield* Effect.sleep("15 minutes")
   assert.deepStrictEqual(yield* waitingCalls([1]), [])
-  assert.deepStrictEqual((yield* serverRows).filter((key) => /alarm|expiry|agenda/.test(String(key))), [])
+  assert.deepStrictEqual((yield* serverRows).filter(inTable(Alarms, Expiries, Agendas)), [])
 })
 
 for (const [kind, hosted] of [["started", false], ["hosted", true]] as const) {
@@ -122,5 +125,5 @@ simulated("the idempotency records of a started server that no longer runs expir
     const { open } = accounts("Account", false, { idempotencyRetention: "1 minute" })
     yield* Effect.scoped(Effect.flatMap(open([1]), (account) => account.call("Append", "a", { idempotencyKey: "a" })))
     yield* Effect.sleep("1 hour")
-    assert.deepStrictEqual((yield* serverRows).filter((key) => String(key).match(/idem|alarm|expiry/)), [])
+    assert.deepStrictEqual((yield* serverRows).filter(inTable(...IDEMPOTENCY_TABLES, Alarms, Expiries)), [])
   }))

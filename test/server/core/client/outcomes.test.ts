@@ -2,7 +2,16 @@
 import { assert } from "@effect/vitest"
 import { Effect, Exit, Layer, Schedule, Schema } from "effect"
 import { Backend, DgenServer, Tenant } from "effect-dgen"
-import { controlledProcess, failWith, interceptCommits, overtake } from "../../../support/commits.ts"
+import { WaitingMarkers } from "../../../../src/internal/server/storage/layout.ts"
+import {
+  commitWith,
+  controlledProcess,
+  failWith,
+  interceptCommits,
+  overtake,
+  setting
+} from "../../../support/commits.ts"
+import { inTable } from "../../../support/matchers.ts"
 import { race } from "../../../support/races.ts"
 import { startDesk } from "../../desk.ts"
 import { address, begin, makeShelf, settle } from "../../shelf.ts"
@@ -55,9 +64,9 @@ race("replyTo refuses the caller of another definition that has a call with the 
 /** A process that gets no answer to the commit of a text, and fails to find out whether it was applied. */
 const doubtfulProcess = Effect.fnUntraced(function*(text: string) {
   let committer: number | undefined
-  const backend = interceptCommits(yield* Backend.Backend, ({ mutations }, commit) => {
-    const hasText = mutations.some((write) => write.op === "set" && Buffer.from(write.value).includes(text))
-    if (committer !== undefined || !hasText) return commit
+  const hasText = commitWith(setting(text))
+  const backend = interceptCommits(yield* Backend.Backend, (request, commit) => {
+    if (committer !== undefined || !hasText(request)) return commit
     return commit.pipe(
       Effect.andThen(Effect.fiberId),
       Effect.map((id) => committer = id),
@@ -92,7 +101,7 @@ race("a call that times out during its own enqueue leaves no waiting marker", fu
   const held = yield* other.hold("late")
   const call = yield* begin((yield* other.run(client)).call("Ask", "late", { timeout: 100 }))
   yield* Effect.all([call.outcome, Effect.sleep(1_000), held.release, Effect.sleep(1_000)])
-  assert.notInclude((yield* scan(address.tuid)).map(([table]) => table), "wait")
+  assert.isEmpty((yield* scan(address.tuid)).filter(inTable(WaitingMarkers)))
 })
 
 race("a call whose locked handler will be retried is not told that a termination has killed it", function*() {
@@ -115,7 +124,7 @@ race("the first call to a hosted server is not told of a kill when its inline at
 race("a call that times out while its handler defers the reply leaves no waiting marker", function*() {
   const call = yield* begin((yield* client).call("Wait", { timeout: 500 }))
   yield* Effect.andThen(overtake(host(), Effect.andThen(call.outcome, Effect.sleep(1_000)), "header"), settle)
-  assert.notInclude((yield* scan(address.tuid)).map(([table]) => table), "wait")
+  assert.isEmpty((yield* scan(address.tuid)).filter(inTable(WaitingMarkers)))
 })
 
 race("a queued call is answered although timers become due during every commit of its server", function*() {

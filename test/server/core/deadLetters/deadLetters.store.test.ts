@@ -5,6 +5,8 @@
 import { assert, describe } from "@effect/vitest"
 import { Context, DateTime, Effect, Layer } from "effect"
 import { DgenQueue, type DgenServer, Tenant } from "effect-dgen"
+import { DeadLetterCount, DeadLetterRows } from "../../../../src/internal/queue/layout.ts"
+import { inTable } from "../../../support/matchers.ts"
 import { pushRaw } from "../../../support/rawQueue.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import {
@@ -315,7 +317,7 @@ storeSuite((name, backend) => {
           assert.strictEqual(yield* DgenQueue.removeAllDeadLetters(queue), 2)
           assert.deepStrictEqual(yield* peek(), [])
           assert.strictEqual(yield* count, 0)
-          assert.isFalse((yield* scan(["FailureServer"])).some(([kind]) => kind === "dead" || kind === "deadCount"))
+          assert.isFalse((yield* scan(["FailureServer"])).some(inTable(DeadLetterRows, DeadLetterCount)))
           yield* makeDeadLetters(["d"])
           assert.strictEqual(yield* count, 1)
         })

@@ -2,10 +2,13 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Schedule, Schema } from "effect"
 import { Admin, DgenQueue, DgenServer, Tenant } from "effect-dgen"
-import { toRow } from "../../../../src/internal/server/storage/agenda/row.ts"
+import { Agendas, toRow } from "../../../../src/internal/server/storage/agenda/row.ts"
 import { serversPrefix } from "../../../../src/internal/server/storage/layout.ts"
+import { TimerIds } from "../../../../src/internal/server/storage/timers/storage.ts"
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
+import { commitWith, setting } from "../../../support/commits.ts"
 import { idle } from "../../../support/idle.ts"
+import { inTable } from "../../../support/matchers.ts"
 import { pushRaw, takeRaw } from "../../../support/rawQueue.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { atOnce } from "../../../support/within.ts"
@@ -27,8 +30,8 @@ const timerIds = Effect.map(
   Effect.flatMap(CurrentTenant, ({ prefix }) => rowsUnder(serversPrefix(prefix))),
   (rows) =>
     rows.flatMap(({ key, value }): ReadonlyArray<unknown> => {
-      if (Buffer.from(key).includes("timerId")) return [key]
-      return Buffer.from(key).includes("agenda") ? [...toRow(value).timers, ...toRow(value).fired] : []
+      if (inTable(TimerIds)(key)) return [key]
+      return inTable(Agendas)(key) ? [...toRow(value).timers, ...toRow(value).fired] : []
     })
 )
 
@@ -209,12 +212,8 @@ storeSuite((name, backend) => {
           Effect.flatMap(({ id }) => operate("deadLetter", id))
         )
         const once = yield* Effect.cached(Effect.asVoid(Effect.orDie(inTenant(yield* otherTenantLayer)(addLetter))))
-        const tenant = yield* interceptedTenant({
-          before: ({ mutations }) =>
-            mutations.some((write) => "key" in write && Buffer.from(write.key).includes("deadCount"))
-              ? once
-              : Effect.void
-        })
+        const isRemoval = commitWith("deadCount")
+        const tenant = yield* interceptedTenant({ before: (request) => isRemoval(request) ? once : Effect.void })
         const count = yield* inTenant(tenant)(Admin.deadLetters.removeAll("Desk", TUID))
         assert.deepStrictEqual([count, yield* timerIds], [1, []])
       })
@@ -247,12 +246,8 @@ storeSuite((name, backend) => {
       "a message that is removed while a consumer commits it has no effect",
       Effect.gen(function*() {
         let remove: Effect.Effect<void> | undefined
-        const tenant = yield* interceptedTenant({
-          before: ({ mutations }) =>
-            mutations.some((write) => write.op === "set" && Buffer.from(write.value).includes("raced"))
-              ? remove!
-              : Effect.void
-        })
+        const isBatch = commitWith(setting("raced"))
+        const tenant = yield* interceptedTenant({ before: (request) => isBatch(request) ? remove! : Effect.void })
         const removeHead = Effect.flatMap(queued, ([head]) => Effect.asVoid(operate("remove", head!.id)))
         remove = Effect.orDie(inTenant(yield* otherTenantLayer)(removeHead))
         const { server } = yield* inTenant(tenant)(startDesk())

@@ -17,6 +17,7 @@ import {
 } from "effect"
 import { Admin, BackendError, DgenServer as Hosted, Tenant, Transaction } from "effect-dgen"
 import { StrictMode } from "effect-dgen/testing"
+import { commitWith } from "../../../support/commits.ts"
 import { idle } from "../../../support/idle.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { atOnce } from "../../../support/within.ts"
@@ -318,11 +319,9 @@ storeSuite((name, backend) => {
         const { counts, pay } = makeBank()
         const full = new BackendError.BackendError({ reason: new BackendError.DiskFull({ message: "injected" }) })
         let refusals = 0
-        const isFirstRecord = ({ mutations }: { readonly mutations: ReadonlyArray<object> }) =>
-          mutations.some((row) => "value" in row && Buffer.from(row.value as Uint8Array).includes("ImpureHandler")) &&
-          refusals++ === 0
+        const isRecord = commitWith("ImpureHandler")
         const tenant = yield* interceptedTenant({
-          before: (request) => isFirstRecord(request) ? Effect.fail(full) : Effect.void
+          before: (request) => isRecord(request) && refusals++ === 0 ? Effect.fail(full) : Effect.void
         })
         const server = yield* inTenant(tenant)(start({ pay }, { deadLetterThreshold: 5 }))
         yield* server.cast("Cast", "pay")

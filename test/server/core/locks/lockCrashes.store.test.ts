@@ -4,6 +4,9 @@
 import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Schedule } from "effect"
 import { Admin, DgenQueue, DgenServer, Tenant } from "effect-dgen"
+import { QueueItems } from "../../../../src/internal/queue/layout.ts"
+import { LockedMessages } from "../../../../src/internal/server/storage/layout.ts"
+import { inTable } from "../../../support/matchers.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { captureLogs, makeTests, scan, until } from "../../support.ts"
 import { finishWork, type LockedHandler, LockServer, startLockServer } from "./lockServer.ts"
@@ -25,7 +28,7 @@ const letters = Effect.map(Tenant.transact(DgenQueue.peekDeadLetters(LockServer.
 
 /** Asserts that the message is stored neither in the queue nor under the lock. */
 const assertNoMessageStored = Effect.gen(function*() {
-  assert.isFalse((yield* scan(["LockServer"])).some(([kind]) => kind === "lock" || kind === "item"))
+  assert.isFalse((yield* scan(["LockServer"])).some(inTable(LockedMessages, QueueItems)))
 })
 
 const crashes: { readonly [how: string]: Effect.Effect<never> } = {

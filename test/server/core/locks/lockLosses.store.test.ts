@@ -5,8 +5,10 @@
 import { assert, describe } from "@effect/vitest"
 import { Clock, Deferred, Effect, Exit, Fiber, Option, Scope } from "effect"
 import { Admin, DgenQueue, type DgenServer, Tenant } from "effect-dgen"
+import { LockedMessages } from "../../../../src/internal/server/storage/layout.ts"
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
 import type { LockInfo } from "../../../../src/internal/tools/admin/problems/serverProblems.ts"
+import { inTable } from "../../../support/matchers.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { withoutHost } from "../../hostable.ts"
 import {
@@ -49,7 +51,7 @@ const readLock = Tenant.transact(Admin.servers.lock("LockServer", ["LockServer"]
 /** Asserts that neither the lock nor its message is still stored. */
 const assertNoLockStored = Effect.gen(function*() {
   assert.isTrue(Option.isNone(yield* readLock))
-  assert.isFalse((yield* scan(["LockServer"])).some(([kind]) => kind === "lock"))
+  assert.isFalse((yield* scan(["LockServer"])).some(inTable(LockedMessages)))
 })
 
 storeSuite((name, backend) => {

@@ -2,7 +2,10 @@
 import { assert, describe } from "@effect/vitest"
 import { Clock, Effect, Exit, Fiber, Latch, Option } from "effect"
 import { Admin, DgenQueue, DgenServer, Tenant, Transaction } from "effect-dgen"
+import { LockedMessages } from "../../../../src/internal/server/storage/layout.ts"
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
+import { commitWith } from "../../../support/commits.ts"
+import { inTable } from "../../../support/matchers.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { captureLogs, inTenant, interceptedTenant, makeTests, scan, until, waitingCalls } from "../../support.ts"
 import { appendLog, finishWork, LockServer, makeBlockingHandler, Refused, startLockServer } from "./lockServer.ts"
@@ -53,9 +56,10 @@ storeSuite((name, backend) => {
           Effect.gen(function*() {
             const { begun, go, locked } = yield* makeBlockingHandler
             const [reached, release, later] = [yield* Latch.make(), yield* Latch.make(), yield* Latch.make(true)]
+            const storesState = commitWith("done a")
             const tenant = yield* interceptedTenant({
-              before: ({ mutations }) =>
-                mutations.some((write) => "value" in write && Buffer.from(write.value).includes("done a"))
+              before: (request) =>
+                storesState(request)
                   ? Effect.all([later.close, reached.open, release.await], { discard: true })
                   : later.await
             })
@@ -118,7 +122,7 @@ storeSuite((name, backend) => {
             assert.isFalse(yield* server.locked)
             assert.deepStrictEqual(yield* server.call("Log"), ["lock a"])
             assert.strictEqual(runs, 1)
-            assert.isFalse((yield* scan(["LockServer"])).some(([kind]) => kind === "lock"))
+            assert.isFalse((yield* scan(["LockServer"])).some(inTable(LockedMessages)))
           })
         )
         live(

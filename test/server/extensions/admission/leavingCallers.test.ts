@@ -2,6 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Effect, Fiber, Layer, Schema } from "effect"
 import { DgenServer, Tenant, Transaction } from "effect-dgen"
+import { commitWith, setting } from "../../../support/commits.ts"
 import { memoryWithCommitHook } from "../../../support/driver.ts"
 import { itVirtual } from "../../../support/itVirtual.ts"
 import { burst } from "../../../system/simulation/traffic.ts"
@@ -15,11 +16,10 @@ const shop = Shop.behaviour({
   }
 })
 
-const backend = memoryWithCommitHook(({ mutations }, commit) =>
-  mutations.some((mutation) => mutation.op === "set" && Buffer.from(mutation.key).includes("slow"))
-    ? Effect.delay(commit, "1 second")
-    : commit
-)
+const backend = Layer.suspend(() => {
+  const isSlow = commitWith(setting("slow"))
+  return memoryWithCommitHook((request, commit) => isSlow(request) ? Effect.delay(commit, "1 second") : commit)
+})
 
 itVirtual("a caller who times out does not abort the batch that handles its call", () =>
   Effect.gen(function*() {

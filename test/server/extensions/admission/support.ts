@@ -4,6 +4,7 @@ import { Clock, Effect, Latch, type Scope } from "effect"
 import type { Backend } from "effect-dgen"
 import { addEventLoop } from "../../../../src/internal/base/scheduling/scheduler.ts"
 import { makeClock } from "../../../../src/internal/base/time/clock.ts"
+import { commitWith, setting } from "../../../support/commits.ts"
 import { memoryWithCommitHook } from "../../../support/driver.ts"
 import { withVirtualTime } from "../../../support/virtualTime.ts"
 
@@ -32,11 +33,12 @@ export const test = (
         scheduleAfterDelay: schedule
       })
       const latch = Latch.makeUnsafe(true)
-      const backend = memoryWithCommitHook(({ mutations }, commit) =>
-        mutations.some((mutation) => mutation.op === "set" && Buffer.from(mutation.key).includes("blocked"))
-          ? latch.whenOpen(commit)
-          : Effect.delay(commit, 1)
-      )
+      let isBlocked: ReturnType<typeof commitWith> | undefined
+      const backend = memoryWithCommitHook((request, commit) => {
+        // Only a test that closes the latch must have a commit that waits for it.
+        if (!latch.isOpen()) isBlocked ??= commitWith(setting("blocked"))
+        return isBlocked?.(request) ? latch.whenOpen(commit) : Effect.delay(commit, 1)
+      })
       return Effect.gen(() => body(latch, (millis) => computedMillis += millis)).pipe(
         Effect.ensuring(latch.open),
         Effect.scoped,

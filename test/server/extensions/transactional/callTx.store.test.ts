@@ -3,6 +3,7 @@ import { assert, describe } from "@effect/vitest"
 import { Clock, Effect, Exit, Fiber, Layer, Option, Random, Redacted, Schema, Stream, Tracer } from "effect"
 import { Admin, DgenServer, Tenant, Transaction } from "effect-dgen"
 import { StrictMode } from "effect-dgen/testing"
+import { commitWith } from "../../../support/commits.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { serverRows } from "../../hosting/accounts.ts"
 import { startConsumer } from "../../startConsumer.ts"
@@ -19,10 +20,11 @@ const yieldOften = Effect.repeat(Effect.yieldNow, { times: 5 })
 /** Returns a tenant layer that runs `interfere` before its first commit that changes an account. */
 const interferingOnce = (interfere: Effect.Effect<unknown, any>) => {
   let isFirst = true
+  const changesAccount = commitWith("header")
   return interceptedTenant({
-    before: ({ mutations }) =>
-      isFirst && mutations.some((mutation) => "key" in mutation && Buffer.from(mutation.key).includes("header"))
-        ? (isFirst = false, Effect.asVoid(interfere))
+    before: (request) =>
+      isFirst && changesAccount(request) ?
+        (isFirst = false, Effect.asVoid(interfere))
         : Effect.void
   })
 }

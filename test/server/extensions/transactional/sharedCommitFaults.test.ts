@@ -4,7 +4,7 @@ import { Effect, Fiber, Latch } from "effect"
 import { Backend, Tenant, Transaction } from "effect-dgen"
 import * as Chunks from "../../../../src/internal/store/transaction/chunks.ts"
 import { withAttempt } from "../../../../src/internal/store/transaction/service.ts"
-import { type Commit, failWith, interceptCommits } from "../../../support/commits.ts"
+import { type Commit, commitWith, failWith, interceptCommits } from "../../../support/commits.ts"
 import { bytes } from "../../../support/driver.ts"
 import { backgroundStep, race } from "../../../support/races.ts"
 import { untilTrue } from "../../../support/until.ts"
@@ -16,11 +16,11 @@ const receipt = Transaction.add(["receipt"], 1)
 
 /** Runs members that each add 1 to an account of 101 and then run a step. `hook` gets the commits with a receipt. */
 const share = Effect.fnUntraced(
-  function*(steps: Array<Body>, hook = (commit: Commit) => commit, canLoseReplies = false) {
+  function*(steps: Array<Body>, hook?: (commit: Commit) => Commit, canLoseReplies = false) {
+    const hasReceipt = hook && commitWith("receipt")
     const backend = interceptCommits(
       yield* Backend.Backend,
-      ({ mutations }, commit) =>
-        mutations.some((it) => "key" in it && Buffer.from(it.key).includes("receipt")) ? hook(commit) : commit,
+      (request, commit) => hasReceipt?.(request) ? hook!(commit) : commit,
       { canLoseReplies }
     )
     const { add, results } = yield* Effect.provideService(makeProcess, Backend.Backend, backend)

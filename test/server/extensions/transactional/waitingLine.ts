@@ -1,6 +1,8 @@
 /** Fixture: transactions that wait for the same server, and so share a commit. */
 import { Effect, Exit, Fiber, Latch } from "effect"
 import { Backend, type BackendError, Tenant, Transaction } from "effect-dgen"
+import { Headers } from "../../../../src/internal/server/storage/layout.ts"
+import { inTable } from "../../../support/matchers.ts"
 import { untilTrue } from "../../../support/until.ts"
 import { inTenant, interceptedTenant } from "../../support.ts"
 import { makeBank } from "./bank.ts"
@@ -32,11 +34,12 @@ export const makeProcess = Effect.gen(function*() {
     before: Effect.void as Effect.Effect<void, BackendError.BackendError>
   }
   const gate = Latch.makeUnsafe(true)
+  const isHeader = inTable(Headers)
   const tenant = yield* Effect.provideService(
     interceptedTenant({
       gets: () => void process.gets++,
       before: ({ mutations }) => {
-        if (!mutations.some((it) => "key" in it && Buffer.from(it.key).includes("header"))) return Effect.void
+        if (!mutations.some((it) => "key" in it && isHeader(it.key))) return Effect.void
         process.isWaiting = !gate.isOpen()
         return process.isWaiting ? gate.await : (process.commits++, process.before)
       }

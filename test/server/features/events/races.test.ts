@@ -12,6 +12,7 @@ import {
 } from "../../../../src/internal/server/features/events/removal.ts"
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
 import { interceptCommits, overtake } from "../../../support/commits.ts"
+import { containing } from "../../../support/matchers.ts"
 import { backgroundStep, backUp, race } from "../../../support/races.ts"
 import { atOnce } from "../../../support/within.ts"
 import { otherTenantLayer } from "../../support.ts"
@@ -137,13 +138,13 @@ race("a follower gets an event that is appended between its read and its wait", 
 
 race("a read that a kill overtakes is not shared with a follower that asks after the kill", function*() {
   const backend = yield* Backend.Backend
+  const isEvent = containing("event")
   // Only the reads of events are slow, so the process hears of the kill at once.
   const begin = Effect.map(
     interceptCommits(backend, (_, commit) => commit).begin,
     (driver): Backend.DriverTransaction => ({
       ...driver,
-      getRange: (...range) =>
-        Effect.tap(driver.getRange(...range), Effect.sleep(Buffer.from(range[0]).includes("event") ? 1_000 : 0))
+      getRange: (...range) => Effect.tap(driver.getRange(...range), Effect.sleep(isEvent(range[0]) ? 1_000 : 0))
     })
   )
   const process = yield* Effect.provideService(otherTenantLayer, Backend.Backend, { ...backend, begin })

@@ -6,6 +6,7 @@ import { StrictMode } from "effect-dgen/testing"
 import { History } from "../../../../src/internal/server/features/history/storage.ts"
 import type { HistoryRow } from "../../../../src/internal/tools/admin/servers/history.ts"
 import { controlledProcess } from "../../../support/commits.ts"
+import { inTable } from "../../../support/matchers.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { makeBank } from "../../extensions/transactional/bank.ts"
 import {
@@ -187,7 +188,7 @@ storeSuite((store, backend) =>
         const held = yield* Effect.delay(process.hold("history"), 100)
         const call = yield* Effect.forkChild(client.call("Sum"))
         yield* Effect.all([held.reached, (yield* Report.client(at)).kill, held.release, Fiber.await(call)])
-        assert.isFalse((yield* scan(at.tuid)).some(([table]) => table === "history"))
+        assert.isFalse((yield* scan(at.tuid)).some(inTable(History)))
       })
     )
 

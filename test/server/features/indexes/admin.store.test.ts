@@ -6,7 +6,7 @@ import { libraryPrefix } from "../../../../src/internal/store/tenant/layout.ts"
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { conflict, inTenant, interceptedTenant, makeTests, overwrite, rowsUnder, until } from "../../support.ts"
-import { Current, findings, Unindexed } from "./users.ts"
+import { Current, findings, Unindexed, writes } from "./users.ts"
 
 const list = Tenant.transact(Admin.indexes.list("User"))
 
@@ -54,10 +54,11 @@ storeSuite((name, backend) => {
         for (const user of ["ada", "bob", "eve"]) yield* Current.write(user, `${user}@`)
         yield* Unindexed.write("bob", "marked@")
         const stuck = yield* Deferred.make<void>()
+        const reachesEve = writes("eve")
         const tenant = yield* interceptedTenant({
-          before: ({ mutations }) =>
-            mutations.some((mutation) => "key" in mutation && Buffer.from(mutation.key).includes("eve"))
-              ? Effect.andThen(Deferred.succeed(stuck, undefined), Effect.fail(conflict))
+          before: (request) =>
+            reachesEve(request) ?
+              Effect.andThen(Deferred.succeed(stuck, undefined), Effect.fail(conflict))
               : Effect.void
         })
         const drop = Admin.indexes.drop("User", "email", 1)

@@ -5,6 +5,7 @@ import { Admin, Deployment, DgenServer, Tenant } from "effect-dgen"
 import { chunksOf } from "effect/Array"
 import { withoutFallbackTimers } from "../../../support/fallbackTimers.ts"
 import { idle } from "../../../support/idle.ts"
+import { containing } from "../../../support/matchers.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { atOnce } from "../../../support/within.ts"
 import {
@@ -88,8 +89,9 @@ storeSuite((name, backend) => {
         assert.include(["backfill", "unindexed"], yield* status)
         assert.deepStrictEqual(yield* Current.emails, expected)
         let headerReads = 0
+        const isHeader = containing("header")
         const next = yield* interceptedTenant({
-          gets: (key) => void (Buffer.from(key).includes("header") && headerReads++)
+          gets: (key) => void (isHeader(key) && headerReads++)
         })
         yield* inTenant(next)(Layer.build(Emails.layer()))
         assert.deepStrictEqual(yield* emailsWhenReady, expected)
@@ -118,8 +120,9 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         const expected = yield* populate(5)
         let isBusy = true
+        const indexesUser = writes("user1000@")
         const tenant = yield* interceptedTenant({
-          before: ({ mutations }) => isBusy && mutations.some(writes("user1000@")) ? Effect.fail(conflict) : Effect.void
+          before: (request) => isBusy && indexesUser(request) ? Effect.fail(conflict) : Effect.void
         })
         yield* inTenant(tenant)(Layer.build(Current.layer()))
         yield* atOnce(untilStatus("unindexed"))

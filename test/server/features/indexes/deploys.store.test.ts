@@ -3,6 +3,8 @@ import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Layer } from "effect"
 import { Tenant, Transaction } from "effect-dgen"
 import * as Header from "../../../../src/internal/server/storage/header.ts"
+import { Headers } from "../../../../src/internal/server/storage/layout.ts"
+import { inTable } from "../../../support/matchers.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import {
   captureLogs,
@@ -205,8 +207,9 @@ storeSuite((name, backend) => {
         const [abe, bob] = [yield* LowerCase.client("abe"), yield* LowerCase.client("bob")]
         yield* Effect.all([abe.cast("CastEmail", "zoe@"), bob.cast("CastEmail", "bob@")])
         const resume = yield* Deferred.make<void>()
+        const indexesUser = writes("user1")
         const tenant = yield* interceptedTenant({
-          before: ({ mutations }) => mutations.some(writes("user1")) ? Deferred.await(resume) : Effect.void
+          before: (request) => indexesUser(request) ? Deferred.await(resume) : Effect.void
         })
         yield* Effect.provide(inTenant(tenant)(Layer.build(LowerCase.layer({ deadLetterThreshold: 1 }))), logs.layer)
         yield* until(Effect.sync(() => logs.count("blocked by an index")), (count) => count > 1)
@@ -272,7 +275,7 @@ storeSuite((name, backend) => {
         yield* host.stop
         let headerReads = 0
         const tenant = yield* interceptedTenant({
-          gets: (key) => void (Buffer.from(key).includes("header") && headerReads++)
+          gets: (key) => void (inTable(Headers)(key) && headerReads++)
         })
         assert.deepStrictEqual(yield* inTenant(tenant)(Effect.forEach(["a@", "j@"], Same.lookUp)), [
           "ada,bob,eve",

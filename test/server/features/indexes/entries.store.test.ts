@@ -3,6 +3,8 @@ import { assert, describe } from "@effect/vitest"
 import { Deferred, Effect, Fiber, Layer, Stream } from "effect"
 import { type Backend, DgenServer, Tenant, Transaction } from "effect-dgen"
 import type { FindOptions } from "../../../../src/internal/server/definition/types/queries.ts"
+import { Catalogs, IndexSpace, ServerIndexKeys } from "../../../../src/internal/server/features/indexes/storage.ts"
+import { containing, inTable } from "../../../support/matchers.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import { atOnce } from "../../../support/within.ts"
 import { startConsumer } from "../../startConsumer.ts"
@@ -17,7 +19,7 @@ const setTags = (name: string, tags: ReadonlyArray<readonly [string, number]>) =
 const tags = (options?: FindOptions) =>
   Effect.map(all("tags", options), (entries) => entries.map(({ key, tuid }) => [...key, ...tuid].join(" ")))
 
-const isIndexKey = (key: Uint8Array) => /index|catalog/.test(Buffer.from(key).toString("latin1"))
+const isIndexKey = inTable(IndexSpace, ServerIndexKeys, Catalogs)
 
 storeSuite((name, backend) => {
   const test = makeTests(backend, "index entries")
@@ -162,10 +164,11 @@ storeSuite((name, backend) => {
         yield* (yield* Unindexed.client("ada")).kill
         // A kill that keeps conflicting takes two transactions. The first must already delete the entries.
         let conflicts = 0
+        const isAgenda = containing("agenda")
         const second = yield* Deferred.make<void>()
         const tenant = yield* interceptedTenant({
           before: ({ readConflicts }) => {
-            if (!readConflicts.some(({ begin }) => Buffer.from(begin).includes("agenda"))) return Effect.void
+            if (!readConflicts.some(({ begin }) => isAgenda(begin))) return Effect.void
             return conflicts++ < 16 ? Effect.fail(conflict) : Deferred.await(second)
           }
         })

@@ -3,6 +3,7 @@ import { Effect, Exit, Layer, Schema, Scope, Stream } from "effect"
 import { Admin, DgenQueue, DgenServer, Tenant, Transaction, type Tuple } from "effect-dgen"
 import type { IndexOptions } from "../../../../src/internal/server/definition/indexes.ts"
 import type { FindOptions } from "../../../../src/internal/server/definition/types/queries.ts"
+import { commitWith } from "../../../support/commits.ts"
 import { inTenant, otherTenantLayer, until } from "../../support.ts"
 
 export const State = Schema.Struct({
@@ -166,11 +167,11 @@ export const LowerCase = makeUsers({ email: emailIndex({ version: 2 }, (email) =
 export const Newer = makeUsers({}, DgenServer.versions(State).to(State, (state) => state) as never)
 
 /**
- * Returns whether the key of a mutation has a string that starts with `text`. Keys also hold random ids, which a text of
+ * Recognizes the commits with a key in which a string starts with `text`. Keys also hold random ids, which a text of
  * two characters would match once in a few thousand runs, so the match includes the type code of a string.
  */
-export const writes = (text: string) => (mutation: object) =>
-  "key" in mutation && Buffer.from(mutation.key as never).includes(`\x02${text}`)
+export const writes = (text: string) =>
+  commitWith((mutation) => "key" in mutation && Buffer.from(mutation.key).includes(`\x02${text}`))
 
 /** The findings of the consistency check. */
 export const findings = Effect.suspend(() => Stream.runCollect(Admin.tenants.check()))

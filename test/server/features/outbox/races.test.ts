@@ -65,10 +65,11 @@ test(
         tx.set(actionJobScope(tx, "Mailer", "Send").keys.job(recorder.runs[0]!.id), Uint8Array.of(0xc1))
       )
     )
-    const rows = yield* Effect.andThen(purge, rowsUnder((yield* CurrentTenant).prefix))
-    assert.deepStrictEqual(
-      rows.map(({ key }) => Buffer.from(key).toString()).filter((key) => key.includes("mailer")),
-      []
+    const keysOfServer = Effect.map(
+      rowsUnder((yield* CurrentTenant).prefix),
+      (rows) => rows.map(({ key }) => Buffer.from(key).toString()).filter((key) => key.includes("mailer"))
     )
+    assert.isNotEmpty(yield* keysOfServer)
+    assert.deepStrictEqual(yield* Effect.andThen(purge, keysOfServer), [])
   })
 )

@@ -2,10 +2,13 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Exit, Layer, Logger, Schema } from "effect"
 import { DgenServer, MemoryBackend, Tenant } from "effect-dgen"
+import { Agendas } from "../../../../src/internal/server/storage/agenda/row.ts"
 import { recordKey } from "../../../../src/internal/server/storage/idempotency/records.ts"
+import { bytes } from "../../../support/driver.ts"
+import { inTable } from "../../../support/matchers.ts"
 import { assertConsistent } from "../../../support/races.ts"
 import { pass } from "../../../support/virtualTime.ts"
-import { interceptedTenant, overwrite, serverKeys, until } from "../../support.ts"
+import { IDEMPOTENCY_TABLES, interceptedTenant, overwrite, serverKeys, until } from "../../support.ts"
 import { keyRows, kinds, tuid } from "./support.ts"
 
 const inMemory = <A, E>(effect: Effect.Effect<A, E, any>): Effect.Effect<A, E> =>
@@ -185,12 +188,13 @@ describe("the cost of idempotency keys", () => {
             })
         })
         const server = yield* Effect.provideContext(Plain.start(plain, { tuid: ["Plain"], consumeK }), tenant)
-        const idempotencyNames = (names: ReadonlyArray<string>) => names.filter((name) => name.includes("\u0002idem"))
+        const idempotencyNames = (names: ReadonlyArray<string>) =>
+          names.filter((name) => inTable(...IDEMPOTENCY_TABLES)(bytes(name)))
         yield* server.call("Add")
         yield* server.cast("Count")
         yield* until(server.queueLength, (length) => length === 0)
         assert.deepStrictEqual([idempotencyNames(seen.read), idempotencyNames(seen.written)], [[], []])
-        assert.notInclude(seen.written.join(), "agenda")
+        assert.isEmpty(seen.written.map(bytes).filter(inTable(Agendas)))
         assert.isAbove(seen.written.length, 0)
         seen.read.length = seen.written.length = 0
         yield* server.call("Add", { idempotencyKey: "a" })

@@ -2,6 +2,8 @@
 import { assert, describe } from "@effect/vitest"
 import { Effect, Fiber, Latch, Layer, Schema } from "effect"
 import { Admin, DgenServer, Tenant } from "effect-dgen"
+import { QueuedKeys } from "../../../../src/internal/server/storage/idempotency/queuedKeys.ts"
+import { containing, inTable } from "../../../support/matchers.ts"
 import { storeSuite } from "../../../support/storeSuite.ts"
 import {
   inTenant,
@@ -140,7 +142,7 @@ storeSuite((name, backend) => {
         yield* release.open
         assert.deepStrictEqual(yield* Fiber.joinAll(calls), [111, 111, 111])
         yield* until(local.state, (total) => total === 1_111)
-        assert.notInclude((yield* scan(address.tuid)).map(([kind]) => kind), "idemQueued")
+        assert.isEmpty((yield* scan(address.tuid)).filter(inTable(QueuedKeys)))
       })
     )
     test(
@@ -192,9 +194,9 @@ storeSuite((name, backend) => {
         const { holder, local, release } = yield* lockAfterPayment
         yield* local.castAll([["Note", 100], ["Note", 100]])
         const waiting = yield* Latch.make()
+        const isRecord = containing("held")
         const tenant = yield* interceptedTenant({
-          watched: (watches) =>
-            watches.some(({ key }) => Buffer.from(key).includes("held")) ? Effect.asVoid(waiting.open) : Effect.void
+          watched: (watches) => watches.some(({ key }) => isRecord(key)) ? Effect.asVoid(waiting.open) : Effect.void
         })
         const remote = yield* inTenant(tenant)(Till.client(address))
         const resent = yield* Effect.forkChild(remote.call("Hold", undefined, held))

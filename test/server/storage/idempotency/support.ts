@@ -2,9 +2,18 @@
 import { Deferred, Effect, Exit, Layer, Schema } from "effect"
 import { Admin, DgenServer, Tenant } from "effect-dgen"
 import { DefinitionSpace } from "../../../../src/internal/queue/spaces.ts"
-import { recordKey } from "../../../../src/internal/server/storage/idempotency/records.ts"
+import { Agendas } from "../../../../src/internal/server/storage/agenda/row.ts"
+import { Expiries } from "../../../../src/internal/server/storage/alarmIndex.ts"
+import {
+  LongReplies,
+  OpenRecords,
+  recordKey,
+  Records
+} from "../../../../src/internal/server/storage/idempotency/records.ts"
 import { ServerKeys } from "../../../../src/internal/server/storage/layout.ts"
+import type { AnyTable } from "../../../../src/internal/store/table/table.ts"
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
+import { inTable } from "../../../support/matchers.ts"
 import { fastRestart, interceptedTenant, rowsUnder, scan } from "../../support.ts"
 
 export class Rejected extends Schema.TaggedError<Rejected>()("Rejected", { item: Schema.String }) {}
@@ -174,12 +183,13 @@ export const observeWaiter = (key: string) =>
 /** Returns the numbers of stored records, reply chunks, expiry entries of records, open-key entries and agendas. */
 export const keyRows = Effect.gen(function*() {
   const rows = yield* scan(tuid)
-  const count = (part: string) => rows.filter(([area]) => area === part).length
+  const count = (table: AnyTable) => rows.filter(inTable(table)).length
   const shared = yield* rowsUnder(DefinitionSpace.prefix((yield* CurrentTenant).prefix, []))
   // An expiry alarm ends with the empty string.
-  const entries = shared.map(({ key }) => Buffer.from(key).toString("latin1"))
-    .filter((key) => key.includes("\x02expiry\0") && !key.endsWith("\x02\0"))
-  return [count("idem"), count("idemChunk"), entries.length, count("idemOpen"), count("agenda")]
+  const entries = shared.filter(({ key }) =>
+    inTable(Expiries)(key) && !Buffer.from(key).toString("latin1").endsWith("\x02\0")
+  )
+  return [count(Records), count(LongReplies), entries.length, count(OpenRecords), count(Agendas)]
 })
 
 /** Starts another handle of the started server, without a consumer. */

@@ -5,6 +5,7 @@ import { Admin, type Backend, Tenant, Transaction } from "effect-dgen"
 import { Simulation } from "effect-dgen/testing"
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
 import { runOnce } from "../../../../src/internal/store/transaction/retries/runAttempt.ts"
+import { clearing, commitWith, setting } from "../../../support/commits.ts"
 import { seed } from "../../../support/seed.ts"
 import { byTier } from "../../../support/tier.ts"
 import { inTenant, interceptedTenant } from "../../support.ts"
@@ -53,11 +54,9 @@ const whileBusy = Effect.fnUntraced(function*<E, R>(
   timerOf: (call: number) => { id: string; delay: number },
   work: (server: Client) => Effect.Effect<unknown, E, R>
 ) {
+  const isMessage = commitWith("header")
   const tenant = yield* interceptedTenant({
-    before: ({ mutations }) => {
-      const isMessage = mutations.some((write) => "key" in write && Buffer.from(write.key).includes("header"))
-      return Effect.sleep(isMessage ? FAST_MILLIS : SLOW_MILLIS)
-    }
+    before: (request) => Effect.sleep(isMessage(request) ? FAST_MILLIS : SLOW_MILLIS)
   })
   const server = yield* inTenant(tenant)(run)
   let calls = 0
@@ -257,12 +256,10 @@ test(
       outside.castLater("Tick", { delay: HOUR }),
       outside.cast("Tick")
     ]
+    const isTermination = commitWith(clearing("header"))
     const tenant = yield* interceptedTenant({
-      before: ({ mutations }) => {
-        const isTermination = mutations.some((write) =>
-          write.op === "clear" && Buffer.from(write.key).includes("header")
-        )
-        const interference = isTermination ? interferences.shift() : undefined
+      before: (request) => {
+        const interference = isTermination(request) ? interferences.shift() : undefined
         return Effect.asVoid(Effect.orDie(Effect.setContext(interference ?? Effect.void, context)))
       }
     })
@@ -280,8 +277,7 @@ test(
     const reminders = makeReminders({ hosted: true })
     const outside = yield* reminders.client
     const cast = Effect.orDie(Effect.setContext(outside.cast("Ring", { text: "a" }), yield* Effect.context<never>()))
-    const isBatch = ({ mutations }: Backend.CommitRequest) =>
-      mutations.some((write) => write.op === "set" && Buffer.from(write.key).includes("header"))
+    const isBatch = commitWith(setting("header"))
     let attempts = 0
     let hasCommitted = false
     const tenant = yield* interceptedTenant({

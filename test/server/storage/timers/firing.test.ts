@@ -3,6 +3,7 @@ import { assert } from "@effect/vitest"
 import { Effect } from "effect"
 import { MemoryBackend, Tenant } from "effect-dgen"
 import { TimerIds, Timers } from "../../../../src/internal/server/storage/timers/storage.ts"
+import { inTable } from "../../../support/matchers.ts"
 import { race } from "../../../support/races.ts"
 import { makeTests, overwrite, rowsUnder, scan, serverKeys } from "../../support.ts"
 import { gate, kinds } from "../idempotency/support.ts"
@@ -50,7 +51,7 @@ test(
   Effect.gen(function*() {
     yield* Effect.all([set("a", 100), set("b", 200), damageFirstRow(Timers), run])
     assert.deepStrictEqual(yield* rungSoon, ["b"])
-    assert.notInclude((yield* scan(address.tuid)).map(([table]) => table), "timer")
+    assert.isEmpty((yield* scan(address.tuid)).filter(inTable(Timers)))
   })
 )
 

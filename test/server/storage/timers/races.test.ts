@@ -126,9 +126,12 @@ describe("a started server", () => {
 
   race("a kill leaves no alarm that was set meanwhile", function*() {
     const kill = Effect.flatMap(CurrentTenant, (tenant) => remove({ definition, tenant, keys: keysIn(tenant) }))
-    yield* Effect.andThen(split, overtake(kill, setAlarm))
-    const keys = yield* backgroundStep((tx) => tx.getRange(tx.prefix, Uint8Array.of(...tx.prefix, 0xff)))
-    assert.isFalse(keys.some(({ key }) => Buffer.from(key).includes("ada")))
+    const hasRows = Effect.map(
+      backgroundStep((tx) => tx.getRange(tx.prefix, Uint8Array.of(...tx.prefix, 0xff))),
+      (rows) => rows.some(({ key }) => Buffer.from(key).includes("ada"))
+    )
+    assert.isTrue(yield* Effect.andThen(split, hasRows))
+    assert.isFalse(yield* Effect.andThen(overtake(kill, setAlarm), hasRows))
   })
 
   race("a cast that arrives while the last timer is cancelled counts towards the queue's length", function*() {
