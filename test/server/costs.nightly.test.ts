@@ -12,6 +12,7 @@ import type * as Table from "../../src/internal/store/table/table.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 import { inTenant, interceptedTenant, serverKeys } from "./support.ts"
+import { Outboxes } from "../../src/internal/server/features/outbox/layout.ts"
 
 const messages = {
   Count: DgenServer.call({ success: Schema.Int }),
@@ -202,7 +203,5 @@ describe("the store cost of a definition without optional features", () => {
 })
 
 /** Returns whether a key belongs to one of the tenant's outboxes. */
-const isOutboxKey = (tenantPrefix: Uint8Array, key: Uint8Array): boolean => {
-  const durable = Tuple.pack(["a"], Uint8Array.of(...tenantPrefix, ...Tuple.pack([1])))
-  return isUnder(durable, key)
-}
+const isOutboxKey = (tenantPrefix: Uint8Array, key: Uint8Array): boolean =>
+isUnder(Outboxes.prefix(tenantPrefix, []), key)

@@ -6,7 +6,7 @@ import { Effect, Exit, Fiber, Schema } from "effect"
 import { Admin, DgenQueue, Tenant, Tuple } from "effect-dgen"
 import { packValue } from "../../src/internal/base/encoding/codec.ts"
 import { DeadLetterRows } from "../../src/internal/queue/layout.ts"
-import { Process } from "../../src/internal/store/processes/processTables.ts"
+import { ReplyWatch, Replies } from "../../src/internal/store/processes/processTables.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { storeSuite } from "../support/storeSuite.ts"
 import * as DgenServer from "./hostable.ts"
@@ -71,8 +71,8 @@ const letters: { readonly [name: string]: unknown } = {
 /** Starts a call from a tenant layer that runs no server, and returns the keys through which its reply arrives. */
 const startCall = Effect.gen(function*() {
   const { instance, prefix } = yield* CurrentTenant
-  const replyPrefix = Tuple.pack(["reply"], Process.prefix(prefix, [instance]))
-  const watchKey = Tuple.pack(["watch"], Process.prefix(prefix, [instance]))
+  const replyPrefix = Replies.in(prefix, [instance]).prefix
+  const watchKey = ReplyWatch.in(prefix, [instance]).prefix
   const client = yield* Ledger.client({ tuid })
   const call = yield* Effect.forkChild(Effect.exit(client.call("Sum", undefined, { timeout: "20 seconds" })))
   const waiting = yield* until(
@@ -168,7 +168,7 @@ storeSuite((name, backend) => {
       "corrupt reply keys do not prevent valid replies from arriving",
       Effect.gen(function*() {
         const { instance, prefix } = yield* CurrentTenant
-        const replyPrefix = Tuple.pack(["reply"], Process.prefix(prefix, [instance]))
+        const replyPrefix = Replies.in(prefix, [instance]).prefix
         yield* put(Tuple.pack(["x"], replyPrefix), garbage)
         yield* put(Tuple.pack([999_999, 0, 5], replyPrefix), garbage)
         yield* put(new Uint8Array(Buffer.concat([replyPrefix, Uint8Array.of(3, 1)])), garbage)

@@ -6,6 +6,7 @@ import * as net from "node:net"
 import { freezeTime } from "../../support/frozenTime.ts"
 import { speculateAbsent } from "../speculation.ts"
 import { COMMIT_QUERY, freshSchema, server } from "./support.ts"
+import { mustMatch } from "../../support/matchers.ts"
 
 /**
  * Starts a TCP proxy that can delay the next commit request. The client sees its connection close, and PostgreSQL
@@ -18,6 +19,7 @@ const startProxy = () =>
     (resolve) => {
       let shouldDelay = false
       let deliver: () => Promise<void> = () => Promise.resolve()
+const isCommit = mustMatch("a commit query", (chunk) => COMMIT_QUERY.test(String(chunk)))
       const sockets = new Set<net.Socket>()
       const proxy = net.createServer((client) => {
         const toServer = net.connect(server.port, "127.0.0.1")
@@ -27,7 +29,7 @@ const startProxy = () =>
         }
         let isDisconnected = false
         client.on("data", (chunk) => {
-          if (!shouldDelay || !COMMIT_QUERY.test(String(chunk))) return void toServer.write(chunk)
+          if (!shouldDelay || !isCommit(chunk)) return void toServer.write(chunk)
           shouldDelay = false
           isDisconnected = true
           deliver = () =>

@@ -20,6 +20,7 @@ import { until, untilTrue } from "../../support/until.ts"
 import { increment } from "./counter.ts"
 import { untilListening } from "./listening.ts"
 import { backends, freshSchema, run, server, session, untilRows } from "./support.ts"
+import { containing } from "../../support/matchers.ts"
 
 type Service = Backend.Backend["Service"]
 
@@ -201,11 +202,12 @@ describe("PostgreSQL notifications", () => {
       const schema = freshSchema()
       const SYNC_BYTES = 5
       let resume = () => {}
+const isStalled = containing("stalled")
       const proxy = net.createServer((client) => {
         const upstream = net.connect(server.port, "127.0.0.1")
         upstream.pipe(client).on("close", () => upstream.destroy())
         client.on("data", (chunk: Buffer) => {
-          if (!chunk.includes("stalled")) return void upstream.write(chunk)
+          if (!isStalled(chunk)) return void upstream.write(chunk)
           upstream.write(chunk.subarray(0, -SYNC_BYTES))
           resume = () => upstream.write(chunk.subarray(-SYNC_BYTES))
         })

@@ -5,7 +5,7 @@ import { type Backend, DgenServer, Tuple } from "effect-dgen"
 import { NotificationLog } from "../../../src/internal/queue/notificationLog.ts"
 import { ReadyMarkers } from "../../../src/internal/queue/readyIndex.ts"
 import { Membership } from "../../../src/internal/server/hosting/membership.ts"
-import { Process } from "../../../src/internal/store/processes/processTables.ts"
+import { Replies } from "../../../src/internal/store/processes/processTables.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { untilTrue } from "../../support/until.ts"
@@ -61,7 +61,7 @@ const range = (length: number) => Array.from({ length }, (_, n) => n)
 
 const replyLog = Effect.map(
   CurrentTenant,
-  ({ instance, prefix }) => Tuple.pack(["reply"], Process.prefix(prefix, [instance]))
+  ({ instance, prefix }) => Replies.in(prefix, [instance]).prefix
 )
 
 storeSuite((name, backend) => {

@@ -1,17 +1,17 @@
 /** Tests hosts in separate processes that shut down, are killed, or are suspended for longer than any lease. */
 import { assert, beforeEach, describe, inject, it } from "@effect/vitest"
 import { Effect, Fiber, Logger, Schedule } from "effect"
-import { Tenant, Transaction, Tuple } from "effect-dgen"
+import { Tenant, Transaction } from "effect-dgen"
 import { fork } from "node:child_process"
 import { once } from "node:events"
 import * as path from "node:path"
-import { libraryPrefix } from "../../../src/internal/store/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { skipUnless } from "../../support/skipUnless.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { check, makeObservations, readFinalState, send, setTick, tenant } from "../../system/simulation/hosting.ts"
 import { rowsUnder } from "../support.ts"
 import { backendOf, Probe } from "./shared.ts"
+import { Members } from "../../../src/internal/server/hosting/membership.ts"
 
 beforeEach(() => skipUnless("signals"))
 
@@ -66,7 +66,7 @@ const makePlacementWaiter = Effect.gen(function*() {
     }).pipe(Effect.repeat({ schedule: POLL_SCHEDULE, until: (isShared) => isShared }))
 })
 
-const hostRows = Effect.flatMap(CurrentTenant, ({ prefix }) => rowsUnder(Tuple.pack(["h"], libraryPrefix(prefix))))
+const hostRows = Effect.flatMap(CurrentTenant, ({ prefix }) => rowsUnder(Members.in(prefix, []).prefix))
 
 const testHandover = Effect.fnUntraced(function*(store: string, root: string) {
   const awaitPlacement = yield* makePlacementWaiter

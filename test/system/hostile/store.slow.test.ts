@@ -6,7 +6,7 @@ import type { SeededRandom } from "../../../src/internal/backend/memory/simulati
 import { packValue } from "../../../src/internal/base/encoding/codec.ts"
 import * as Envelopes from "../../../src/internal/queue/envelope.ts"
 import { DeadLetterRows } from "../../../src/internal/queue/layout.ts"
-import { Process } from "../../../src/internal/store/processes/processTables.ts"
+import { Replies } from "../../../src/internal/store/processes/processTables.ts"
 import { INSTANCE_ID_BYTES } from "../../../src/internal/store/table/limits.ts"
 import { libraryPrefix } from "../../../src/internal/store/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
@@ -246,7 +246,7 @@ describe(`corrupt rows (seed ${seed})`, () => {
       Effect.gen(function*() {
         const caller: Context.Context<Tenant.Tenant> = yield* otherTenantLayer
         const { instance, prefix } = yield* inTenant(caller)(CurrentTenant)
-        const replies = Tuple.pack(["reply"], Process.prefix(prefix, [instance]))
+        const replies = Replies.in(prefix, [instance]).prefix
         const registrations = Tuple.pack(["p"], libraryPrefix(prefix))
         const corruptRows = makeRows(() =>
           [

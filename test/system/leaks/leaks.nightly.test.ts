@@ -1,9 +1,9 @@
 /** Checks that memory, fibers, watches and stored keys do not grow with the number of handled messages. */
 import { assert, describe, it } from "@effect/vitest"
 import { Context, Effect, Exit, Fiber, Layer, Logger, Schema } from "effect"
-import { Backend, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-dgen"
+import { Backend, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
 import { TestClock } from "effect/testing"
-import { Process } from "../../../src/internal/store/processes/processTables.ts"
+import { Replies } from "../../../src/internal/store/processes/processTables.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { inTenant, otherTenantLayer, rowsUnder, scan, until, waitingCalls } from "../../server/support.ts"
 import { idle } from "../../support/idle.ts"
@@ -61,7 +61,7 @@ const pendingReplyCount = Effect.map(
 
 const storedReplies = Effect.flatMap(
   CurrentTenant,
-  ({ instance, prefix }) => rowsUnder(Tuple.pack(["reply"], Process.prefix(prefix, [instance])))
+  ({ instance, prefix }) => rowsUnder(Replies.in(prefix, [instance]).prefix)
 )
 
 /**

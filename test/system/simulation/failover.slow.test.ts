@@ -1,12 +1,12 @@
 /** Tests when hosts take over each other's servers, with simulated processes that are killed, frozen and slowed (rule H12). */
 import { assert, it } from "@effect/vitest"
 import { Array, Clock, Deferred, type Duration, Effect, Layer, Logger, Schema, type Scope } from "effect"
-import { Backend, BackendError, DgenServer, Tenant, Tuple } from "effect-dgen"
-import { libraryPrefix } from "../../../src/internal/store/tenant/layout.ts"
+import { Backend, BackendError, DgenServer, Tenant } from "effect-dgen"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { run, type World } from "../../../src/testing/Simulation.ts"
 import { touches } from "../../server/support.ts"
 import { interceptCommits } from "../../support/commits.ts"
+import { Members } from "../../../src/internal/server/hosting/membership.ts"
 
 const SEED = 1
 const SERVERS = 64
@@ -57,7 +57,7 @@ const instrument = (host: string, store: Store) =>
   })
 
 const makeFleet = Effect.fnUntraced(function*(world: World) {
-  const isHostRow = touches(Tuple.pack(["h"], libraryPrefix((yield* CurrentTenant).prefix)))
+  const isHostRow = touches(Members.in((yield* CurrentTenant).prefix, []).prefix)
   const store: Store = { isHostRow, beforeWrite: () => Effect.void, writes: 0, rowsRead: 0, takeovers: 0 }
   const start = Effect.fnUntraced(function*(name: string, options: DgenServer.HostOptions = {}) {
     const [started, stopped] = [Deferred.makeUnsafe<void>(), Deferred.makeUnsafe<void>()]

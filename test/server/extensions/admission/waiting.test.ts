@@ -68,22 +68,21 @@ test(
 
 type Work = Effect.Effect<unknown, unknown, Tenant.Tenant>
 
+const sleeping = Tenant.transact(Effect.sleep("3 seconds"))
+
 /** Work that is stuck, and other work of the same tenant that must not wait for it. */
 const NEIGHBOURS: Record<string, readonly [stuck: Work, other: Work]> = {
   "blocked transactions keep no health check out": [write("blocked"), Tenant.ping],
   "blocked transactions keep no call out": [write("blocked"), buy("other")],
-  "transactions that sleep keep no other transaction out": [Tenant.transact(Effect.sleep("3 seconds")), write("other")],
+  "transactions that sleep keep no other transaction out": [sleeping, write("other")],
   "the calls to a blocked server keep no call to another server out": [buy("blocked"), buy("other")]
 }
 
 for (const [title, [stuck, other]] of Object.entries(NEIGHBOURS)) {
   test(title, function*(latch) {
     const tenant = yield* Layer.build(shop)
-    yield* Effect.all([
-      latch.close,
-      Effect.forkChild(Effect.provide(burst(300, () => stuck), tenant)),
-      Effect.sleep(100)
-    ])
+    if (stuck !== sleeping) yield* latch.close
+yield* Effect.andThen(Effect.forkChild(Effect.provide(burst(300, () => stuck), tenant)), Effect.sleep(100))
     assert.deepStrictEqual(yield* Effect.timeout(Effect.provide(burst(1, () => other), tenant), 500), { answered: 1 })
   })
 }

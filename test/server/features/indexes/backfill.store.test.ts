@@ -76,9 +76,10 @@ storeSuite((name, backend) => {
         assert.strictEqual(yield* Current.lookUp("user1000@"), "not ready: unregistered")
         let commits = 0
         const crashed = yield* Deferred.make<void>()
-        const tenant = yield* interceptedTenant({
-          before: ({ mutations }) =>
-            mutations.some(writes("entry")) && ++commits > 280
+        const writesEntry = writes("entry")
+const tenant = yield* interceptedTenant({
+before: (request) =>
+writesEntry(request) && ++commits > 280
               ? Effect.andThen(Deferred.succeed(crashed, undefined), Effect.fail(conflict))
               : Effect.void
         })

@@ -110,9 +110,10 @@ storeSuite((name, backend) => {
         Effect.gen(function*() {
           yield* Effect.all([register(Current), register(LowerCase)])
           const [reached, resume] = [yield* Deferred.make<void>(), yield* Deferred.make<void>()]
-          const slow = yield* interceptedTenant({
-            before: ({ mutations }) =>
-              mutations.some(writes("abe"))
+          const isInsertion = writes("abe")
+const slow = yield* interceptedTenant({
+before: (request) =>
+isInsertion(request)
                 ? Effect.andThen(Deferred.succeed(reached, undefined), Deferred.await(resume))
                 : Effect.void
           })
@@ -163,9 +164,9 @@ storeSuite((name, backend) => {
         yield* Current.write("ada", "old@")
         const ada = yield* Same.client("ada")
         yield* ada.castAll([["CastEmail", null], ["CountEmails"], ["CastEmail", "new@"], ["CountEmails"]])
-        const tenant = yield* interceptedTenant({
-          before: ({ mutations }) =>
-            mutations.some(writes("old@")) && !mutations.some(writes("new@")) ? Effect.fail(conflict) : Effect.void
+        const [writesOld, writesNew] = [writes("old@"), writes("new@")]
+const tenant = yield* interceptedTenant({
+before: (request) => !writesNew(request) && writesOld(request) ? Effect.fail(conflict) : Effect.void
         })
         yield* inTenant(tenant)(Layer.build(Same.layer()))
         assert.strictEqual(yield* ada.call("Bump"), 2)
@@ -177,9 +178,10 @@ storeSuite((name, backend) => {
       Effect.gen(function*() {
         yield* Effect.all([Unindexed.write("ada", "a@"), register(Same)])
         const [reached, resume] = [yield* Deferred.make<void>(), yield* Deferred.make<void>()]
-        const slow = yield* interceptedTenant({
-          before: ({ mutations }) =>
-            mutations.some(writes("seen"))
+        const storesResult = writes("seen")
+const slow = yield* interceptedTenant({
+before: (request) =>
+storesResult(request)
               ? Effect.andThen(Deferred.succeed(reached, undefined), Deferred.await(resume))
               : Effect.void
         })
