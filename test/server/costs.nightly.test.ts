@@ -7,12 +7,12 @@ import { Deferred, Effect, Layer, Logger, Schema, type Scope } from "effect"
 import { type Backend, DgenServer, MemoryBackend, Tenant, Tuple } from "effect-dgen"
 import { WatchKeys } from "../../src/internal/queue/notificationLog.ts"
 import { getIndexKeys, ReadyMarkers, ServerList } from "../../src/internal/queue/readyIndex.ts"
+import { Outboxes } from "../../src/internal/server/features/outbox/layout.ts"
 import { Alarms } from "../../src/internal/server/storage/alarmIndex.ts"
 import type * as Table from "../../src/internal/store/table/table.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { itVirtual } from "../support/itVirtual.ts"
 import { inTenant, interceptedTenant, serverKeys } from "./support.ts"
-import { Outboxes } from "../../src/internal/server/features/outbox/layout.ts"
 
 const messages = {
   Count: DgenServer.call({ success: Schema.Int }),
@@ -204,4 +204,4 @@ describe("the store cost of a definition without optional features", () => {
 
 /** Returns whether a key belongs to one of the tenant's outboxes. */
 const isOutboxKey = (tenantPrefix: Uint8Array, key: Uint8Array): boolean =>
-isUnder(Outboxes.prefix(tenantPrefix, []), key)
+  isUnder(Outboxes.prefix(tenantPrefix, []), key)

@@ -4,9 +4,9 @@ import { Effect, Layer } from "effect"
 import { PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import * as net from "node:net"
 import { freezeTime } from "../../support/frozenTime.ts"
+import { mustMatch } from "../../support/matchers.ts"
 import { speculateAbsent } from "../speculation.ts"
 import { COMMIT_QUERY, freshSchema, server } from "./support.ts"
-import { mustMatch } from "../../support/matchers.ts"
 
 /**
  * Starts a TCP proxy that can delay the next commit request. The client sees its connection close, and PostgreSQL
@@ -19,7 +19,7 @@ const startProxy = () =>
     (resolve) => {
       let shouldDelay = false
       let deliver: () => Promise<void> = () => Promise.resolve()
-const isCommit = mustMatch("a commit query", (chunk) => COMMIT_QUERY.test(String(chunk)))
+      const isCommit = mustMatch("a commit query", (chunk) => COMMIT_QUERY.test(String(chunk)))
       const sockets = new Set<net.Socket>()
       const proxy = net.createServer((client) => {
         const toServer = net.connect(server.port, "127.0.0.1")

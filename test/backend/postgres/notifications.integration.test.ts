@@ -15,12 +15,12 @@ import { partitionLockId } from "../../../src/internal/backend/postgres/partitio
 import { CurrentWork } from "../../../src/internal/base/scheduling/workClass.ts"
 import { between, bytes, commit, get, outcome, point, put, withDriver, write } from "../../support/driver.ts"
 import { withoutFallbackTimers, withoutListenerChecks, withoutTimersFrom } from "../../support/fallbackTimers.ts"
+import { containing } from "../../support/matchers.ts"
 import { skipUnless } from "../../support/skipUnless.ts"
 import { until, untilTrue } from "../../support/until.ts"
 import { increment } from "./counter.ts"
 import { untilListening } from "./listening.ts"
 import { backends, freshSchema, run, server, session, untilRows } from "./support.ts"
-import { containing } from "../../support/matchers.ts"
 
 type Service = Backend.Backend["Service"]
 
@@ -202,7 +202,7 @@ describe("PostgreSQL notifications", () => {
       const schema = freshSchema()
       const SYNC_BYTES = 5
       let resume = () => {}
-const isStalled = containing("stalled")
+      const isStalled = containing("stalled")
       const proxy = net.createServer((client) => {
         const upstream = net.connect(server.port, "127.0.0.1")
         upstream.pipe(client).on("close", () => upstream.destroy())

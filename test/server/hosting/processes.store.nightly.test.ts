@@ -5,13 +5,13 @@ import { Tenant, Transaction } from "effect-dgen"
 import { fork } from "node:child_process"
 import { once } from "node:events"
 import * as path from "node:path"
+import { Members } from "../../../src/internal/server/hosting/membership.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { skipUnless } from "../../support/skipUnless.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { check, makeObservations, readFinalState, send, setTick, tenant } from "../../system/simulation/hosting.ts"
 import { rowsUnder } from "../support.ts"
 import { backendOf, Probe } from "./shared.ts"
-import { Members } from "../../../src/internal/server/hosting/membership.ts"
 
 beforeEach(() => skipUnless("signals"))
 

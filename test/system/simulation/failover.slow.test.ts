@@ -2,11 +2,11 @@
 import { assert, it } from "@effect/vitest"
 import { Array, Clock, Deferred, type Duration, Effect, Layer, Logger, Schema, type Scope } from "effect"
 import { Backend, BackendError, DgenServer, Tenant } from "effect-dgen"
+import { Members } from "../../../src/internal/server/hosting/membership.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { run, type World } from "../../../src/testing/Simulation.ts"
 import { touches } from "../../server/support.ts"
 import { interceptCommits } from "../../support/commits.ts"
-import { Members } from "../../../src/internal/server/hosting/membership.ts"
 
 const SEED = 1
 const SERVERS = 64

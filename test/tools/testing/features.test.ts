@@ -69,8 +69,8 @@ it.effect("a backfill that keeps conflicting completes while the TestClock stand
     yield* Tenant.transact(unindexed.callTx("Add", 7, { tuid: ["a"] }))
     let conflicts = 0
     const writesEntry = writes("entry")
-const tenant = yield* interceptedTenant({
-before: (request) => writesEntry(request) && conflicts++ < 12 ? Effect.fail(conflict) : Effect.void
+    const tenant = yield* interceptedTenant({
+      before: (request) => writesEntry(request) && conflicts++ < 12 ? Effect.fail(conflict) : Effect.void
     })
     yield* inTenant(tenant)(
       Effect.andThen(Layer.build(Account.layerHost(account)), DgenTest.awaitIdle({ timeout: "20 seconds" }))

@@ -82,7 +82,7 @@ for (const [title, [stuck, other]] of Object.entries(NEIGHBOURS)) {
   test(title, function*(latch) {
     const tenant = yield* Layer.build(shop)
     if (stuck !== sleeping) yield* latch.close
-yield* Effect.andThen(Effect.forkChild(Effect.provide(burst(300, () => stuck), tenant)), Effect.sleep(100))
+    yield* Effect.andThen(Effect.forkChild(Effect.provide(burst(300, () => stuck), tenant)), Effect.sleep(100))
     assert.deepStrictEqual(yield* Effect.timeout(Effect.provide(burst(1, () => other), tenant), 500), { answered: 1 })
   })
 }

@@ -77,9 +77,9 @@ storeSuite((name, backend) => {
         let commits = 0
         const crashed = yield* Deferred.make<void>()
         const writesEntry = writes("entry")
-const tenant = yield* interceptedTenant({
-before: (request) =>
-writesEntry(request) && ++commits > 280
+        const tenant = yield* interceptedTenant({
+          before: (request) =>
+            writesEntry(request) && ++commits > 280
               ? Effect.andThen(Deferred.succeed(crashed, undefined), Effect.fail(conflict))
               : Effect.void
         })

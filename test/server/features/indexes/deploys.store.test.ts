@@ -111,9 +111,9 @@ storeSuite((name, backend) => {
           yield* Effect.all([register(Current), register(LowerCase)])
           const [reached, resume] = [yield* Deferred.make<void>(), yield* Deferred.make<void>()]
           const isInsertion = writes("abe")
-const slow = yield* interceptedTenant({
-before: (request) =>
-isInsertion(request)
+          const slow = yield* interceptedTenant({
+            before: (request) =>
+              isInsertion(request)
                 ? Effect.andThen(Deferred.succeed(reached, undefined), Deferred.await(resume))
                 : Effect.void
           })
@@ -165,8 +165,8 @@ isInsertion(request)
         const ada = yield* Same.client("ada")
         yield* ada.castAll([["CastEmail", null], ["CountEmails"], ["CastEmail", "new@"], ["CountEmails"]])
         const [writesOld, writesNew] = [writes("old@"), writes("new@")]
-const tenant = yield* interceptedTenant({
-before: (request) => !writesNew(request) && writesOld(request) ? Effect.fail(conflict) : Effect.void
+        const tenant = yield* interceptedTenant({
+          before: (request) => !writesNew(request) && writesOld(request) ? Effect.fail(conflict) : Effect.void
         })
         yield* inTenant(tenant)(Layer.build(Same.layer()))
         assert.strictEqual(yield* ada.call("Bump"), 2)
@@ -179,9 +179,9 @@ before: (request) => !writesNew(request) && writesOld(request) ? Effect.fail(con
         yield* Effect.all([Unindexed.write("ada", "a@"), register(Same)])
         const [reached, resume] = [yield* Deferred.make<void>(), yield* Deferred.make<void>()]
         const storesResult = writes("seen")
-const slow = yield* interceptedTenant({
-before: (request) =>
-storesResult(request)
+        const slow = yield* interceptedTenant({
+          before: (request) =>
+            storesResult(request)
               ? Effect.andThen(Deferred.succeed(reached, undefined), Deferred.await(resume))
               : Effect.void
         })
