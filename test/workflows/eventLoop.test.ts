@@ -1,8 +1,8 @@
 /** Tests the event loop of workflows alone, without a store (rules W9 to W11). */
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Exit, Fiber, Latch, Scheduler, Supervisor } from "effect"
-import { EventLoop, type Source } from "../../src/internal/workflows/replay/eventLoop.ts"
-import type { Mark } from "../../src/internal/workflows/replay/marks.ts"
+import { EventLoop, MAX_OPS, type Source } from "../../src/internal/workflows/replay/eventLoop.ts"
+import { type Mark, Marks } from "../../src/internal/workflows/replay/marks.ts"
 
 /** Runs a function in a loop that begins with `marks`. The test is its driver. */
 const start = <A>(
@@ -152,5 +152,242 @@ describe("the event loop of a workflow", () => {
     const progress = [loop.run()]
     while (progress.at(-1) === "yielded") progress.push(loop.run())
     assert.deepStrictEqual([progress[0], progress.at(-1)], ["yielded", "spinning"])
+  })
+})
+
+type Body = Parameters<typeof start>[0]
+
+/** Delivers signals in the given order, a millisecond apart. */
+const signal = (run: ReturnType<typeof start>, ...keys: ReadonlyArray<string>) => {
+  for (const key of keys) {
+    const at = run.loop.timeMillis + 1
+    run.loop.arrive(key, { at })
+    run.settle(at)
+  }
+}
+
+/** Opens a wait inside the activity "order". */
+const waitInside = ({ loop }: ReturnType<typeof start>, key: string) =>
+  Effect.runFork(loop.wait(key, { kind: "signal", isOrdered: false, within: "order" }))
+
+describe("the marks of a workflow's event loop", () => {
+  it("say which waits are open at a suspension", () => {
+    const { loop } = start((wait) => wait("approval"))
+    loop.seal()
+    loop.seal()
+    assert.deepStrictEqual(loop.takeMarks(), [["approval0", "awaited"], ["", "sealed", 0]])
+  })
+
+  it("leave a single call that has not started unmarked at a suspension, but not one of several", () => {
+    const [single, several] = [start((wait) => wait("a", "call")), start((wait) => both(wait("a", "call"), wait("b")))]
+    for (const { loop } of [single, several]) loop.seal()
+    assert.deepStrictEqual([single, several].map(({ loop }) => [...loop.marks.awaited]), [[], ["a0", "b0"]])
+  })
+
+  it("say which waits are open at a commit, except a single call", () => {
+    const bodies: Array<Body> = [
+      (wait) => wait("a", "call"),
+      (wait) => wait("a", "timer"),
+      (wait) => both(wait("a", "call"), wait("b", "call"), wait("interrupt", "manual"))
+    ]
+    const ids = bodies.map((body) => start(body).loop.takeMarks().map(([id]) => id))
+    assert.deepStrictEqual(ids, [[], ["a0"], ["a0", "b0"]])
+  })
+
+  it("do not say that a wait is open after it was cancelled, or again in a replay", () => {
+    const body: Body = (wait) => Effect.andThen(Effect.race(wait("a"), Effect.yieldNow), wait("b"))
+    const first = start(body)
+    first.loop.seal()
+    const marks = first.loop.takeMarks()
+    const replay = start(body, marks)
+    replay.loop.seal()
+    assert.deepStrictEqual([[...first.loop.marks.awaited], replay.loop.takeMarks()], [["b0"], []])
+  })
+
+  it("must be committed before the next call after an event, and only then", () => {
+    const run = start((wait) => Effect.andThen(wait("approval"), wait("pay", "call")))
+    signal(run, "approval")
+    assert.isTrue(run.loop.hasNewEvents)
+    run.loop.takeMarks()
+    assert.isFalse(run.loop.hasNewEvents)
+  })
+
+  it("give an event one place, also if it is recorded twice or its mark is already stored", () => {
+    const { loop } = start((wait) => both(wait("a", "call"), wait("b", "call")))
+    const [a, b] = ["a", "b"].map((key) => ({ wait: loop.waits.get(key)!, at: 1 }))
+    loop.takeMarks()
+    loop.record([a!], 1, loop.markOf(a!.wait, 1))
+    assert.deepStrictEqual([loop.hasNewEvents, [...loop.marks.pending.keys()]], [false, ["a0"]])
+    loop.record([a!, b!, b!], 2)
+    assert.deepStrictEqual(loop.takeMarks(), [["b0", 2, true]])
+  })
+
+  it("say that an event is queued if an earlier one may still cancel its wait", () => {
+    const { loop } = start((wait) => Effect.andThen(Effect.race(wait("a"), wait("b")), wait("c")))
+    const [a, b] = ["a", "b"].map((key) => loop.waits.get(key)!)
+    assert.deepStrictEqual([loop.markOf(b!, 1), loop.markOf(b!, 1, 1)], [["b0", 1], ["b0", 1, true]])
+    loop.record([{ wait: a!, at: 1 }], 1)
+    assert.deepStrictEqual(loop.markOf(b!, 1), ["b0", 1, true])
+  })
+
+  it("say that an event is queued if the function is still busy with an earlier one", () => {
+    const { loop } = start((wait) => Effect.race(Effect.tap(wait("a"), Effect.yieldNow), wait("b")))
+    loop.record([{ wait: loop.waits.get("a")!, at: 1 }], 1)
+    loop.deliver()
+    assert.deepStrictEqual(loop.markOf(loop.waits.get("b")!, 1), ["b0", 1, true])
+  })
+
+  it("note an event inside an activity once, even if the function has received it", () => {
+    const run = start((wait) => Effect.andThen(wait("approval"), wait("order", "call")))
+    signal(run, "approval")
+    run.loop.takeMarks()
+    for (let count = 0; count < 2; count++) {
+      const inner = waitInside(run, "approval")
+      run.settle()
+      assert.deepStrictEqual(inner.pollUnsafe(), Exit.void)
+    }
+    assert.deepStrictEqual([run.loop.hasNewEvents, run.loop.latestKeys.get("order")], [false, "approval"])
+    assert.deepStrictEqual(run.loop.takeMarks(), [["order0", "awaited"], ["approval", "noted", "order"]])
+  })
+
+  it("do not cancel a wait inside an activity, so that the next attempt can await the same event", () => {
+    const run = start((wait) => wait("order", "call"))
+    waitInside(run, "approval").interruptUnsafe()
+    const inner = waitInside(run, "approval")
+    signal(run, "approval")
+    assert.deepStrictEqual([inner.pollUnsafe(), [...run.loop.marks.cancelled]], [Exit.void, []])
+  })
+
+  it("store the end of the function once, and only if its finalizers wait", () => {
+    const [ended, waiting] = [start(() => Effect.void), start((wait) => wait("refund", "call"))]
+    for (const { loop } of [ended, waiting]) loop.end("failed")
+    const marks = waiting.loop.takeMarks()
+    assert.deepStrictEqual([ended.loop.takeMarks(), marks], [[], [["", "failed", ""]]])
+    const { loop } = start((wait) => wait("refund", "call"), marks)
+    loop.end("failed")
+    assert.deepStrictEqual([loop.hasEnded, loop.marks.end, loop.takeMarks()], [true, undefined, []])
+  })
+
+  it("discard an open wait that a replay was allowed to leave out", () => {
+    const { loop } = start((wait) => wait("kept"), [["kept0", "awaited"], ["removed0", "awaited"]])
+    assert.deepStrictEqual(loop.takeMarks(), [["removed0", "discarded"]])
+  })
+
+  it("let a replay notice that changed code cancels a wait which an earlier run has kept", () => {
+    const first = start((wait) => both(wait("a"), wait("b")))
+    signal(first, "a", "b")
+    const changed = start((wait) => Effect.race(wait("a"), wait("b")), first.loop.takeMarks())
+    assert.deepStrictEqual([changed.loop.marks.next?.id, changed.loop.takeMarks()], ["b0", []])
+  })
+
+  it("get back a cancellation that a crash has lost", () => {
+    const body: Body = (wait) => Effect.andThen(Effect.race(wait("a"), wait("b")), wait("c"))
+    const first = start(body)
+    signal(first, "a")
+    const marks = first.loop.takeMarks()
+    assert.deepStrictEqual(start(body, marks.slice(0, -1)).loop.takeMarks(), [["b0", "cancelled"]])
+    assert.isEmpty(start(body, marks).loop.takeMarks())
+  })
+})
+
+describe("a wait in a workflow's event loop", () => {
+  it("keeps the first deadline of its timer", () => {
+    const { loop } = start((wait) => wait("timer", "timer"))
+    for (const at of [200, 100]) loop.setDeadline("timer", at)
+    assert.strictEqual(loop.nextDeadline, 200)
+  })
+
+  it("gets a signal or a deadline that was there before it opened", () => {
+    const run = start((wait) => Effect.all([wait("first"), wait("early"), wait("timer", "timer")]))
+    run.loop.arrive("early", { at: 0 })
+    run.loop.setDeadline("timer", 1)
+    signal(run, "first")
+    assert.deepStrictEqual(run.delivered, ["first", "early", "timer"])
+  })
+
+  it("neither starts its call nor keeps its deadline once it is cancelled", () => {
+    const run = start((wait) => Effect.raceAll([wait("signal"), wait("timer", "timer"), wait("pay", "call")]))
+    run.loop.setDeadline("timer", 100)
+    signal(run, "signal")
+    assert.deepStrictEqual([run.unstarted(), run.loop.nextDeadline], [[], Infinity])
+  })
+
+  it("lets the function compute for longer than the limit of operations, if events come in between", () => {
+    const keys = ["a", "b", "c"]
+    const run = start((wait) => Effect.forEach(keys, (key) => Effect.replicateEffect(wait(key), MAX_OPS / 250)))
+    for (const key of keys) {
+      run.loop.arrive(key, { at: 1 })
+      run.loop.record([run.loop.nextArrival(1)!], 1)
+      run.loop.deliver()
+      while (run.loop.run() === "yielded");
+    }
+    assert.isDefined(run.exit())
+  })
+
+  it("is cancelled by a drop, after which nothing is noted", () => {
+    const run = start((wait) => Effect.uninterruptible(wait("charge", "call")))
+    run.drop()
+    run.loop.note("compensations")
+    assert.deepStrictEqual([run.cancelled, run.loop.takeMarks()], [["charge"], []])
+  })
+
+  it("ends with interruption if it opens in a task that was queued at the drop", () => {
+    const run = start((wait) => Effect.all([wait("first"), Effect.yieldNow, wait("pay", "call")]))
+    run.loop.arrive("first", { at: 1 })
+    run.loop.record([run.loop.nextArrival(1)!], 1)
+    run.loop.deliver()
+    run.drop()
+    assert.deepStrictEqual([Exit.hasInterrupts(run.exit()!), run.unstarted()], [true, []])
+  })
+
+  it("blocks for good if a dropped function keeps catching its interruption", () => {
+    let waits = 0
+    const run = start((wait) =>
+      Effect.uninterruptible(Effect.repeat(Effect.exit(wait("poll")), { until: () => ++waits === 1_000 }))
+    )
+    run.drop()
+    assert.isTrue(waits > 1 && waits < 100, `${waits} waits`)
+  })
+})
+
+describe("after a defect, a rewind of a workflow's event loop", () => {
+  /** Delivers `keys` to the function and then `finalizers` to its finalizers, rewinds, and returns a replay. */
+  const rewind = (body: Body, keys: ReadonlyArray<string>, finalizers: ReadonlyArray<string> = []) => {
+    const first = start(body)
+    signal(first, ...keys)
+    first.loop.end("failed")
+    signal(first, ...finalizers)
+    first.loop.rewind((key) => key === "died")
+    return start(body, first.loop.takeMarks())
+  }
+
+  it("discards the events from the one that has died", () => {
+    const keys = ["kept", "died", "later"]
+    assert.deepStrictEqual(rewind((wait) => Effect.forEach(keys, (key) => wait(key)), keys).delivered, ["kept"])
+  })
+
+  it("discards the events of the finalizers, even those that have decided a race", () => {
+    const body: Body = (wait) => Effect.andThen(wait("kept"), Effect.race(wait("refund"), wait("timeout")))
+    const replay = rewind(body, ["kept"], ["refund"])
+    assert.deepStrictEqual([replay.delivered, replay.loop.counts.cancelled], [["kept"], 0])
+  })
+
+  it("keeps the winner of a race, and all events before it", () => {
+    const body: Body = (wait) => Effect.all([wait("died"), Effect.race(wait("winner"), wait("loser")), wait("last")])
+    assert.deepStrictEqual(rewind(body, ["died", "winner", "last"]).delivered, ["died", "winner", "last"])
+  })
+
+  it("frees the replay from the waits that were open", () => {
+    const first = start((wait) => both(wait("died"), wait("open")))
+    signal(first, "died")
+    first.loop.rewind((key) => key === "died")
+    assert.isEmpty(new Marks(first.loop.takeMarks()).missing)
+  })
+
+  it("opens a race again that the defect has ended", () => {
+    const body: Body = (wait) => Effect.all([Effect.race(wait("died"), wait("other")), wait("last")])
+    const replay = rewind(body, ["died", "last"])
+    signal(replay, "other")
+    assert.deepStrictEqual(replay.delivered, ["other"])
   })
 })

@@ -1,7 +1,7 @@
 /** A process counts as failed if it has stopped writing heartbeats, and only then. */
 import { assert, describe } from "@effect/vitest"
 import { Context, Effect, Latch } from "effect"
-import { Backend } from "effect-dgen"
+import { Backend, BackendError } from "effect-dgen"
 import { RESERVED_PREFIX } from "../../../src/internal/backend/shared/directory.ts"
 import {
   BackendHeartbeat,
@@ -111,8 +111,10 @@ const startHost = Effect.gen(function*() {
   const host = BackendHeartbeat.of(backend, context)
   const timeouts = new Map<string, number>()
   const told = new Map<string, "unseen" | "live" | "failed">()
+  const notices = { newIds: 0, renewals: 0 }
   const user = {
-    onNewId: () => {},
+    onNewId: () => void notices.newIds++,
+    onRenewal: () => void notices.renewals++,
     ring: () =>
       [[host.id, TIMEOUT_MILLIS] as const, ...timeouts].map(([heartbeat, timeoutMillis]) => ({
         heartbeat,
@@ -133,7 +135,8 @@ const startHost = Effect.gen(function*() {
     host.observe(id, timeoutMillis, hasRegistered, sequence)
   }
   const writeCount = backgroundStep((tx) => readSequence(tx, host.id))
-  return { addPeer, fail, host, timeouts, told, writeCount, restart: Effect.andThen(host.detach(user), attach) }
+  const restart = Effect.andThen(host.detach(user), attach)
+  return { addPeer, fail, host, notices, timeouts, told, writeCount, restart }
 })
 
 /** Stores the row of a process whose last heartbeat was some minutes ago. */
@@ -222,10 +225,11 @@ describe("a host", () => {
     assert.sameMembers(rows.map(({ key }) => text(key![0])), ["recent", host.id])
   })
 
-  race("asks the store to notify its peers at once, and keeps only one watch on its successor", function*() {
+  /** Starts a host, and records its open watches and whether their commits ask for a notification at once. */
+  const startWatching = Effect.fnUntraced(function*(maxWatches?: number) {
     const [open, awaited] = [new Set<Backend.WatchRequest>(), new Set<boolean | undefined>()]
     const backend = interceptCommits(
-      yield* Backend.Backend,
+      { ...yield* Backend.Backend, maxWatches },
       ({ isAwaited, watches }, commit) =>
         Effect.tap(
           commit,
@@ -238,10 +242,31 @@ describe("a host", () => {
           })
         )
     )
-    const { addPeer } = yield* Effect.provideService(startHost, Backend.Backend, backend)
+    return { ...yield* Effect.provideService(startHost, Backend.Backend, backend), open, awaited }
+  })
+
+  race("asks the store to notify its peers at once, and keeps only one watch on its successor", function*() {
+    const { addPeer, awaited, open } = yield* startWatching()
     addPeer("peer", { hasRegistered: true })
     yield* Effect.sleep(3_500)
     assert.deepStrictEqual([open.size, [...awaited]], [1, [true]])
+  })
+
+  race("watches one of several peers, and none once they have left", function*() {
+    const { addPeer, open, timeouts } = yield* startWatching()
+    for (const id of ["first", "second"]) addPeer(id, { hasRegistered: true })
+    yield* Effect.sleep(1_500)
+    assert.strictEqual(open.size, 1)
+    timeouts.clear()
+    yield* Effect.sleep(1_500)
+    assert.isEmpty(open)
+  })
+
+  race("uses no watch of a backend that limits them", function*() {
+    const { addPeer, open, writeCount } = yield* startWatching(100)
+    addPeer("peer", { hasRegistered: true })
+    assert.isAbove(yield* Effect.delay(writeCount, 1_500), 0)
+    assert.isEmpty(open)
   })
 
   race("without peers writes once a minute", function*() {
@@ -254,6 +279,34 @@ describe("a host", () => {
     const { id } = host
     yield* (yield* backUp).restore
     assert.notStrictEqual(host.id, id)
+  })
+
+  race("tells its users of a new id, and writes the row of that id before a peer can miss it", function*() {
+    const { addPeer, host, notices, writeCount } = yield* startHost
+    addPeer("peer", { hasRegistered: true })
+    yield* Effect.delay(host.withdraw(failWith("DiskFull")), 10)
+    assert.isAbove(yield* Effect.delay(writeCount, 10), 0)
+    assert.strictEqual(notices.newIds, 1)
+  })
+
+  race("keeps its id after a deletion that has succeeded or whose tenant is gone", function*() {
+    const { host, notices } = yield* startHost
+    const closed = new BackendError.BackendError({ reason: new BackendError.Closed({ message: "removed" }) })
+    yield* Effect.andThen(host.withdraw(Effect.void), host.withdraw(Effect.fail(closed)))
+    assert.strictEqual(notices.newIds, 0)
+  })
+
+  race("tells its users of each renewal, and of no other heartbeat", function*() {
+    const { addPeer, notices } = yield* startHost
+    addPeer("peer", { hasRegistered: true })
+    yield* Effect.sleep("70 seconds")
+    assert.strictEqual(notices.renewals, 1)
+  })
+
+  race("has one heartbeat after a restart, which takes one new id after a restore", function*() {
+    const { notices, restart } = yield* startHost
+    yield* Effect.andThen(restart, Effect.flatMap(backUp, ({ restore }) => restore))
+    assert.strictEqual(notices.newIds, 1)
   })
 })
 
