@@ -2,7 +2,7 @@
 import { NodeHttpServer, NodeSocketServer } from "@effect/platform-node"
 import { assert, it } from "@effect/vitest"
 import { Context, Effect, Layer, Schema } from "effect"
-import { DgenProxy, DgenProxyServer, DgenServer, MemoryBackend, Tenant } from "effect-dgen"
+import { DgenProxy, DgenProxyServer, DgenServer } from "effect-dgen"
 import { HttpRouter, HttpServer, HttpServerResponse } from "effect/http"
 import { HttpApi, HttpApiBuilder, HttpApiMiddleware } from "effect/http-api"
 import { RpcMiddleware, RpcSerialization, RpcServer } from "effect/rpc"
@@ -25,7 +25,7 @@ class Tally extends DgenServer.Service<Tally>()("Tally", {
 const TallyHost = Tally.layerHost(Tally.behaviour({
   init: Effect.succeed(0),
   handlers: { Call: (_, n) => DgenServer.reply(undefined, n + 1), Cast: (_, n) => DgenServer.noReply(n + 1) }
-})).pipe(Layer.provideMerge(Tenant.layer(["origins"])), Layer.provide(MemoryBackend.layer))
+}))
 
 class HttpLogin extends HttpApiMiddleware.Service<HttpLogin>()("HttpLogin") {}
 class RpcLogin extends RpcMiddleware.Service<RpcLogin>()("RpcLogin") {}
