@@ -84,10 +84,14 @@ export const makeFake = (): Fake => {
     const watches: Array<Backend.WatchRequest> = []
     let hasStaleReadVersion = false
     let cancel: () => void = () => {}
-    const cancelled = new Promise<never>((_, reject) => {
-      cancel = () => reject(fdbError(1025))
-    })
-    cancelled.catch(() => {})
+    const untilCancelled = () => {
+      const promise = new Promise<never>((_, reject) => {
+        cancel = () => reject(fdbError(1025))
+      })
+      promise.catch(() => {})
+      return promise
+    }
+    let cancelled = untilCancelled()
     /** Resolves the promise of `getVersionstamp`. */
     let stamp: (bytes: Uint8Array) => void = () => {}
     let rejectStamp: (cause: unknown) => void = () => {}
@@ -205,6 +209,15 @@ export const makeFake = (): Fake => {
         fake.calls.push("cancel")
         cancel()
         driver.close()
+      },
+      rawReset: () => {
+        cancel()
+        cancelled = untilCancelled()
+        driver.close()
+        driver = Effect.runSync(begin)
+        for (const list of [directoryWrites, mutations, reads, watches]) list.length = 0
+        hasStaleReadVersion = false
+        directories.set(self, directoryWithin(driver, directoryWrites, reads))
       }
     }
     directories.set(self, directoryWithin(driver, directoryWrites, reads))

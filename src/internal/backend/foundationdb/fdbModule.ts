@@ -64,6 +64,8 @@ export interface FdbTransaction {
   readonly getVersionstamp: () => { readonly promise: Promise<Uint8Array> }
   readonly rawCommit: () => Promise<void>
   readonly rawCancel: () => void
+  /** Discards the reads, writes and options, and restarts the timeout. The connection's default options remain. */
+  readonly rawReset: () => void
 }
 
 /** A connection to a cluster. */

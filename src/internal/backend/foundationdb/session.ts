@@ -13,6 +13,7 @@
  * 2. No operation starts after `close`. Transactions that are not yet committing are cancelled, and armed watches fail
  *    with `Closed`. `close` waits for in-flight commits for a limited time, and then cancels them too.
  * 3. Resuming a fiber is the last step of every callback, because the fiber runs synchronously.
+ * 4. A transaction from the pool is as good as new. `transactionLoan.ts` decides which transactions may enter the pool.
  */
 import * as Effect from "effect/Effect"
 import { KEY_PREFIX_ALLOWANCE_BYTES } from "../../../Backend.ts"
@@ -57,6 +58,9 @@ const MAX_OPERATIONS_FOR_SAFE_STOP = 7
 const MAX_PRIORITIZED = 20
 const PRIORITY_WINDOW_MILLIS = 1_000
 
+/** Maximum number of transactions that wait for reuse. Each takes a few kilobytes. */
+export const MAX_POOLED_TRANSACTIONS = 1_000
+
 /** Number of unsettled operations in this process, including armed watches and connection attempts. */
 let processInFlight = 0
 
@@ -74,6 +78,7 @@ export class FoundationDbSession {
   readonly #database: FdbDatabase
   readonly #cancellable = new Set<FdbTransaction>()
   readonly #committing = new Set<FdbTransaction>()
+  readonly #pool: Array<FdbTransaction> = []
   readonly #watches = new Map<FdbWatch, { readonly fire: () => void; readonly fail: (error: BackendError) => void }>()
   #priorityWindow = { endMillis: -Infinity, count: 0 }
   #inFlight = 0
@@ -90,7 +95,7 @@ export class FoundationDbSession {
     })
   }
 
-  /** Creates a transaction. The caller must pass it to `end`. */
+  /** Returns an unused transaction. The caller must pass it to `end` or `recycle`. */
   get begin(): Effect.Effect<FdbTransaction, BackendError> {
     return Effect.suspend(() => this.#createTransaction(this.restoreDetector.refusal))
   }
@@ -109,7 +114,10 @@ export class FoundationDbSession {
     if (this.#closed) return Effect.fail(closedError())
     if (refusal !== undefined) return Effect.fail(refusal)
     try {
-      const transaction = this.#database.rawCreateTransaction()
+      const pooled = this.#pool.pop()
+      // The timeout counts from the latest reset, so it would otherwise include the time in the pool.
+      pooled?.rawReset()
+      const transaction = pooled ?? this.#database.rawCreateTransaction()
       this.#cancellable.add(transaction)
       return Effect.succeed(transaction)
     } catch (cause) {
@@ -153,6 +161,16 @@ export class FoundationDbSession {
     this.#committing.delete(transaction)
     const wasCancellable = this.#cancellable.delete(transaction)
     if (wasCancellable) transaction.rawCancel()
+  }
+
+  /** Ends a transaction that nothing refers to any more, and keeps it for reuse. */
+  recycle(transaction: FdbTransaction): void {
+    this.#committing.delete(transaction)
+    this.#cancellable.delete(transaction)
+    if (this.#closed) return
+    // This frees what the transaction has read and written, which can be megabytes.
+    transaction.rawReset()
+    if (this.#pool.length < MAX_POOLED_TRANSACTIONS) this.#pool.push(transaction)
   }
 
   /** Exempts a transaction whose commit has begun from cancellation by `end`, and at first by `close`. */
@@ -222,6 +240,7 @@ export class FoundationDbSession {
       this.#closed = true
       for (const transaction of this.#cancellable) transaction.rawCancel()
       this.#cancellable.clear()
+      this.#pool.length = 0
       this.restoreDetector.stop()
       for (const { fail } of this.#cancelWatches()) fail(closedError())
       return this.#closeWhenIdle

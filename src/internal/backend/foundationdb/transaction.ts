@@ -54,6 +54,7 @@ import { sameValue, VERSIONSTAMP_BYTES } from "../shared/values.ts"
 import { toBackendError } from "./errors.ts"
 import { allAfterSettled, type FdbModule, type FdbRows, type FdbTransaction } from "./fdbModule.ts"
 import { type FoundationDbSession, toVersion } from "./session.ts"
+import { TransactionLoan } from "./transactionLoan.ts"
 
 /** Largest row limit that the client accepts. A transaction cannot read more rows than this within its time limit. */
 const MAX_ROW_LIMIT = 2 ** 31 - 1
@@ -99,7 +100,7 @@ interface PendingWatch {
   readonly drop: () => void
 }
 
-const arm = (session: FoundationDbSession, transaction: FdbTransaction, request: WatchRequest): PendingWatch => {
+const arm = (session: FoundationDbSession, loan: TransactionLoan, request: WatchRequest): PendingWatch => {
   let phase: "committing" | "armed" | "finished" = "committing"
   let deferredCallback: (() => void) | undefined
   const settle = (callback: () => void) => {
@@ -109,7 +110,7 @@ const arm = (session: FoundationDbSession, transaction: FdbTransaction, request:
     } else if (phase === "committing") deferredCallback = callback
   }
   const cancel = session.trackWatch(
-    transaction.watch(request.key, { throwAllErrors: true }),
+    loan.watch(request.key),
     () => settle(request.fire),
     (error) => settle(() => request.fail(error))
   )
@@ -131,8 +132,7 @@ const arm = (session: FoundationDbSession, transaction: FdbTransaction, request:
 
 class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
   readonly #session: FoundationDbSession
-  readonly #transaction: FdbTransaction
-  readonly #snapshot: FdbTransaction
+  readonly #loan: TransactionLoan
   readonly #epoch: number
   #startedMillis: number | undefined
   /** The prefix of the directory, which is the key of its format marker. */
@@ -150,8 +150,7 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
   constructor(session: FoundationDbSession, transaction: FdbTransaction) {
     this.#session = session
     this.#epoch = session.restoreDetector.timeline.epoch
-    this.#transaction = transaction
-    this.#snapshot = transaction.snapshot()
+    this.#loan = new TransactionLoan(session, transaction)
   }
 
   get speculativeReads(): SpeculativeReads {
@@ -160,7 +159,7 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
 
   markUrgent(): void {
     this.#isUrgent = true
-    this.#session.prioritize(this.#transaction)
+    if (!this.#loan.isEnded) this.#session.prioritize(this.#loan.transaction)
   }
 
   assume(range: KeyRange, value: Uint8Array | undefined): boolean {
@@ -172,14 +171,14 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
   }
 
   get readVersion(): Effect.Effect<bigint, BackendError> {
-    return Effect.map(this.#read(() => this.#transaction.getReadVersion()), toVersion)
+    return Effect.map(this.#read(() => this.#loan.transaction.getReadVersion()), toVersion)
   }
 
   get(key: Uint8Array): Effect.Effect<Uint8Array | undefined, BackendError> {
     this.#marker ??= this.#session.markerOf(key)
     const speculativeRead = findSpeculativeRead(this.#speculativeReads, key)
     if (speculativeRead !== undefined) return Effect.succeed(speculativeRead.value)
-    return Effect.map(this.#read(() => this.#snapshot.get(key)), (value) => value && toUint8Array(value))
+    return Effect.map(this.#read(() => this.#loan.snapshot.get(key)), (value) => value && toUint8Array(value))
   }
 
   getRange(
@@ -208,7 +207,7 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
   }
 
   close(): void {
-    this.#session.end(this.#transaction)
+    this.#loan.end()
   }
 
   /** Returns `value` only if the store is still in the epoch in which this transaction began. */
@@ -231,12 +230,12 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
         const result = Promise.resolve().then(operation)
         return allAfterSettled<unknown>([this.#markerCheck, this.#validation, result]).then(([, , value]) => value as A)
       }
-      return this.#session.run(validateAndRead, "read", this.#elapsedMillis)
+      return this.#loan.run(validateAndRead, "read", this.#elapsedMillis)
     })
   }
 
   #checkMarker(marker: Uint8Array): Promise<void> {
-    return this.#session.markerCache.check(this.#snapshot, marker).then((refusal) => {
+    return this.#session.markerCache.check(this.#loan.snapshot, marker).then((refusal) => {
       this.#isMarkerChecked = true
       this.#refusal = refusal
     })
@@ -248,7 +247,7 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
       ? await this.#readRangeBatch(begin, end, 1, "forward", 1).then(({ more, results }) =>
         results.length === 0 && !more
       )
-      : sameValue(await this.#snapshot.get(begin), value)
+      : sameValue(await this.#loan.snapshot.get(begin), value)
     if (!isValid) throw speculationConflictError()
   }
 
@@ -257,8 +256,9 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
    * Returns whether the cached version was used.
    */
   #tryUseCachedVersion(): boolean {
-    const version = this.#startedMillis === undefined ? this.#session.readVersionCache.version : undefined
-    if (version !== undefined) this.#transaction.setReadVersion(version)
+    if (this.#startedMillis !== undefined || this.#loan.isEnded) return false
+    const { version } = this.#session.readVersionCache
+    if (version !== undefined) this.#loan.transaction.setReadVersion(version)
     return version !== undefined
   }
 
@@ -270,7 +270,7 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
     iteration: number
   ): Promise<FdbRows> {
     const { StreamingMode, keySelector } = this.#session.fdb
-    return this.#snapshot.getRangeNative(
+    return this.#loan.snapshot.getRangeNative(
       keySelector.firstGreaterOrEqual(begin),
       keySelector.firstGreaterOrEqual(end),
       // The client treats 0 as no limit.
@@ -307,17 +307,17 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
   #commitReadOnly(request: CommitRequest): Effect.Effect<Uint8Array, BackendError> {
     const emptyVersionstamp = new Uint8Array(VERSIONSTAMP_BYTES)
     if (request.watches.length === 0) return Effect.succeed(emptyVersionstamp)
-    const commit = this.#session.run(() => this.#transaction.rawCommit(), "read", this.#elapsedMillis)
+    const commit = this.#loan.run(() => this.#loan.transaction.rawCommit(), "read", this.#elapsedMillis)
     return this.#commitWithWatches(request, () => Effect.as(commit, emptyVersionstamp))
   }
 
   #commitWrite(request: CommitRequest, usesCachedVersion: boolean): Effect.Effect<Uint8Array, BackendError> {
-    const transaction = this.#transaction
     const { readVersionCache, restoreDetector } = this.#session
     const speculatedRanges = usesCachedVersion
       ? Array.from(this.#speculativeReads?.values() ?? [], ({ range }) => range)
       : []
     try {
+      const { transaction } = this.#loan
       for (const { begin, end } of [...request.readConflicts, ...speculatedRanges]) {
         transaction.addReadConflictRange(begin, end)
       }
@@ -327,8 +327,9 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
       return Effect.fail(toBackendError(cause, "read", this.#elapsedMillis()))
     }
     return this.#commitWithWatches(request, () => {
-      this.#session.markCommitting(transaction)
       const commit = () => {
+        const { transaction } = this.#loan
+        this.#session.markCommitting(transaction)
         const highestBefore = restoreDetector.highestVersion
         const stamp = transaction.getVersionstamp()
         // Await the commit first. If it fails, the versionstamp promise may reject earlier, with an error that hides
@@ -339,7 +340,7 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
         })
       }
       return Effect.onExitPrimitive(
-        Effect.map(this.#session.run(commit, "commit", this.#elapsedMillis), toUint8Array),
+        Effect.map(this.#loan.run(commit, "commit", this.#elapsedMillis), toUint8Array),
         (exit) => {
           if (Exit.isSuccess(exit)) {
             readVersionCache.advance(exit.value)
@@ -361,7 +362,7 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
   ): Effect.Effect<Uint8Array, BackendError> {
     const watches: Array<PendingWatch> = []
     try {
-      for (const watch of request.watches) watches.push(arm(this.#session, this.#transaction, watch))
+      for (const watch of request.watches) watches.push(arm(this.#session, this.#loan, watch))
     } catch (cause) {
       for (const watch of watches) watch.drop()
       return Effect.fail(toBackendError(cause, "read", this.#elapsedMillis()))
@@ -370,7 +371,7 @@ class FoundationDbTransaction implements DriverTransaction, SpeculativeReads {
       Effect.sync(() => {
         if (Exit.isFailure(exit)) return watches.forEach((watch) => watch.drop())
         // Cancelling a read-only transaction when it ends would cancel its watches too.
-        this.#session.markCommitting(this.#transaction)
+        if (!this.#loan.isEnded) this.#session.markCommitting(this.#loan.transaction)
         for (const watch of watches) watch.activate()
       }))
   }
