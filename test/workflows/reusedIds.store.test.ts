@@ -1,6 +1,6 @@
 /** Tests that an execution inherits nothing from a removed or expired execution with the same id. */
 import { assert } from "@effect/vitest"
-import { Clock, Effect, Latch, Layer, Schema } from "effect"
+import { Clock, Context, Effect, Latch, Layer, Schema } from "effect"
 import { Admin, DgenPersistence, DgenWorkflow, Jobs, MemoryBackend, Tenant } from "effect-dgen"
 import { PersistedQueue } from "effect/persistence"
 import { Activity, DurableQueue } from "effect/workflow"
@@ -142,14 +142,18 @@ workflowSuite("reused ids", (test) => {
   )
 
   test(
-    "an offer to a queue in another tenant is a defect",
+    "an offer to a queue in another tenant is a defect, even if the workflow provides that tenant",
     Effect.gen(function*() {
       const other = Layer.fresh(Layer.provide(Tenant.layer(["other"]), MemoryBackend.layer))
-      const queues = PersistedQueue.layer.pipe(Layer.provide(DgenPersistence.layerPersistedQueue), Layer.provide(other))
-      const flow = Flow.toLayer(() => DurableQueue.process(Mails, { to: "other" }))
-      const mailer = DurableQueue.worker(Mails, ({ to }) => Effect.succeed(to))
-      yield* startProcess(Layer.provide(Layer.merge(flow, mailer), queues))
-      assert.include(yield* defectOf(Flow.execute({ n: 1 })), "the same tenant")
+      const tenant = yield* Layer.build(other)
+      const store = Layer.provide(DgenPersistence.layerPersistedQueue, Layer.succeedContext(tenant))
+      const offer = DurableQueue.process(Mails, { to: "other" })
+      const flow = Flow.toLayer(({ n }) =>
+        n === 1 ? offer : Effect.provideService(offer, Tenant.Tenant, Context.get(tenant, Tenant.Tenant))
+      )
+      yield* startProcess(Layer.provide(flow, Layer.provide(PersistedQueue.layer, store)))
+      assert.include(yield* defectOf(Flow.execute({ n: 1 })), "was built with the tenant [\"other\"]")
+      assert.include(yield* defectOf(Flow.execute({ n: 2 })), "the same tenant")
     })
   )
 
