@@ -274,7 +274,7 @@ it.live("the CLI takes the undone keys as a list, as repeated flags, or as an em
       return [...requests.values()].slice(before)
     })
     yield* Effect.flip(Flow.execute({ n: 1 }))
-    assert.include((yield* Effect.flip(retry("--force"))).message, `--undone "" for none`)
+    assert.include((yield* Effect.flip(retry("--force"))).message, `pass --undone ""`)
     assert.include((yield* Effect.flip(retry("--undone", "chrage"))).message, `Its keys are: "charge";`)
     assert.include(yield* retry("--undone", "charge", "--dry-run"), `a provider acts again: "charge"; "refund".`)
     assert.deepStrictEqual(yield* newRequests("--undone", ""), [])
