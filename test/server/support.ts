@@ -7,6 +7,7 @@ import * as Ranges from "../../src/internal/base/encoding/tuple/ranges.ts"
 import { QueuedKeys } from "../../src/internal/server/storage/idempotency/queuedKeys.ts"
 import { LongReplies, OpenRecords, Records } from "../../src/internal/server/storage/idempotency/records.ts"
 import { ServerKeys, serversPrefix, WaitingMarkers } from "../../src/internal/server/storage/layout.ts"
+import type { AnyTable } from "../../src/internal/store/table/table.ts"
 import { CurrentTenant } from "../../src/internal/store/tenant/service.ts"
 import { createsMarker, interceptCommits } from "../support/commits.ts"
 import { tracked } from "../support/idle.ts"
@@ -167,7 +168,7 @@ export const scan = (tuid: Tuple.Tuple) =>
   Effect.map(rowsForTuid(tuid), (rows): ReadonlyArray<Tuple.Tuple> => rows.map(({ elements }) => elements))
 
 /** The tables of a server that hold its idempotency keys. */
-export const IDEMPOTENCY_TABLES = [Records, LongReplies, OpenRecords, QueuedKeys]
+export const IDEMPOTENCY_TABLES: ReadonlyArray<AnyTable> = [Records, LongReplies, OpenRecords, QueuedKeys]
 
 /** Returns the waiting markers stored under a tuid. */
 export const waitingCalls = (tuid: Tuple.Tuple) =>
