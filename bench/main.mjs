@@ -100,8 +100,8 @@ const COMMANDS = {
   rules: { about: "A simulation of each adaptive rule, switched on and off", run: simulateRules },
   work: { about: "The function calls and the allocated bytes of a cart, a job and a workflow", run: countWork },
   all: {
-    about: "All benchmarks of the page except scale, in about an hour",
-    run: () => measure(Object.keys(TABLES))
+    about: "All benchmarks of the page except scale and foundationDb, in about an hour",
+    run: () => measure(Object.keys(TABLES).filter((name) => name !== "foundationDb"))
   },
   page: withoutOptions("Renews the benchmarks page and the charts from the stored results", writePage),
   check: withoutOptions("Type-checks bench/, including the files that use competing libraries", checkTypes)

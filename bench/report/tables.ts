@@ -2,6 +2,7 @@
 import type { StartRound } from "../coldStart/benchmark.ts"
 import type { LockRound } from "../commitLock/benchmark.ts"
 import { type EverydayRound, type Operation, OPERATIONS } from "../everyday/benchmark.ts"
+import type { StoreRound } from "../foundationDb/benchmark.ts"
 import type { Costs, IdleRound } from "../idle/benchmark.ts"
 import type { CatchUpRound, KindsRound, RetentionRound } from "../largeStore/benchmark.ts"
 import { LOADS, type OverloadRound, type Period } from "../overload/benchmark.ts"
@@ -153,6 +154,15 @@ const coldStartTable = ({ cases }: Results<StartRound>): string => {
   )
 }
 
+const storesTable = ({ cases }: Results<StoreRound>): string =>
+  table(
+    ["Node's CPU time, µs", ...cases[0]!.rows.map((row) => row.contender)],
+    cases.map(({ rows, title }) => [
+      rows.reduce(withProblems, title),
+      ...rows.map((row) => spread(row.rounds.map((round) => round.nodeMicros)))
+    ])
+  )
+
 const catchUpTables = ({ cases }: Results<CatchUpRound>): string => {
   const { rows } = cases[0]!
   const titles = [
@@ -229,6 +239,7 @@ export const TABLES = {
   idle: idleTable,
   tenants: tenantsTable,
   coldStart: coldStartTable,
+  foundationDb: storesTable,
   catchUp: catchUpTables,
   retention: retentionTables
 }

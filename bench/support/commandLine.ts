@@ -5,6 +5,7 @@ import { coldStart } from "../coldStart/benchmark.ts"
 import { commitLock } from "../commitLock/benchmark.ts"
 import { everyday } from "../everyday/benchmark.ts"
 import { fastPaths } from "../fastPaths/benchmark.ts"
+import { foundationDb } from "../foundationDb/benchmark.ts"
 import { idle } from "../idle/benchmark.ts"
 import { bulkJobs, jobs } from "../jobs/benchmark.ts"
 import { catchUp, retention } from "../largeStore/benchmark.ts"
@@ -30,6 +31,7 @@ export const BENCHMARKS: Record<string, Benchmark> = {
   idle,
   tenants,
   coldStart,
+  foundationDb,
   catchUp,
   retention,
   fastPaths

@@ -1,13 +1,18 @@
 import { Layer, ManagedRuntime } from "effect"
-import { PostgresBackend, SqliteBackend, Tenant } from "effect-dgen"
+import { FoundationDbBackend, PostgresBackend, SqliteBackend, Tenant } from "effect-dgen"
 import { fileURLToPath } from "node:url"
 
-/** Starts an application in one tenant, with the backend's default options. A `file:` URL selects SQLite. */
+const backendOf = (url: string) => {
+  if (url.startsWith("file:")) return SqliteBackend.layer({ filename: fileURLToPath(url) })
+  if (url.startsWith("foundationdb:")) {
+    return FoundationDbBackend.layer({ clusterFile: url.replace("foundationdb:", "") })
+  }
+  return PostgresBackend.layer({ url })
+}
+
+/** Starts an application in one tenant, with the backend's default options. The URL's scheme selects the store. */
 export const startApplication = async <A, E>(url: string, application: Layer.Layer<A, E, Tenant.Tenant>) => {
-  const backend = url.startsWith("file:")
-    ? SqliteBackend.layer({ filename: fileURLToPath(url) })
-    : PostgresBackend.layer({ url })
-  const tenant = Layer.provideMerge(Tenant.layer(["bench"]), backend)
+  const tenant = Layer.provideMerge(Tenant.layer(["bench"]), backendOf(url))
   const runtime = ManagedRuntime.make(Layer.provideMerge(application, tenant))
   await runtime.context()
   return runtime

@@ -16,10 +16,11 @@ it("the benchmarks page and the charts show the stored results", () => {
 })
 
 it("--help describes every benchmark of the page, and starts none", () => {
-  const help = spawnSync(process.execPath, ["bench/main.mjs", "all", "--help"], { cwd: root, encoding: "utf8" })
+  const names = Object.keys(TABLES)
+  const help = spawnSync(process.execPath, ["bench/main.mjs", names.join(), "--help"], { cwd: root, encoding: "utf8" })
   assert.strictEqual(help.status, 0, help.stderr)
   assert.notInclude(help.stderr, "PostgreSQL")
-  for (const name of Object.keys(TABLES)) assert.include(help.stdout, `npm run bench -- ${name} [options]`)
+  for (const name of names) assert.include(help.stdout, `npm run bench -- ${name} [options]`)
 })
 
 it("a benchmark refuses to publish only some of its contenders", () => {
