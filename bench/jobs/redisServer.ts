@@ -1,7 +1,7 @@
 import { spawn, spawnSync } from "node:child_process"
 import * as fs from "node:fs"
 import * as path from "node:path"
-import { freePort } from "../../test/backend/postgres/throwawayServer.ts"
+import { freePort } from "../../test/support/freePort.ts"
 import type { Environment } from "../support/benchmark.ts"
 import { kill } from "../support/processes.ts"
 

@@ -3,7 +3,7 @@ import { Effect } from "effect"
 import { spawn } from "node:child_process"
 import * as fs from "node:fs"
 import * as path from "node:path"
-import { freePort } from "../../backend/postgres/throwawayServer.ts"
+import { freePort } from "../../support/freePort.ts"
 import { runIfInstalled } from "../../support/installed.ts"
 import { until } from "../../support/until.ts"
 

@@ -3,24 +3,16 @@ import { Effect } from "effect"
 import { execFile, spawn } from "node:child_process"
 import { once } from "node:events"
 import * as fs from "node:fs"
-import * as net from "node:net"
 import * as os from "node:os"
 import * as path from "node:path"
 import { promisify } from "node:util"
 import { findFoundationDb, type Found, whySkipped } from "../../../scripts/foundationDb.mjs"
+import { freePort } from "../../support/freePort.ts"
 
 /** Timeout of a command of `fdbcli`, in seconds. It allows for a busy machine. */
 const COMMAND_SECONDS = 60
 
 const MAX_COORDINATORS = 3
-
-const freeAddresses = async (count: number): Promise<Array<string>> => {
-  const listeners = Array.from({ length: count }, () => net.createServer().listen(0, "127.0.0.1"))
-  await Promise.all(listeners.map((listener) => once(listener, "listening")))
-  const addresses = listeners.map((listener) => `127.0.0.1:${(listener.address() as net.AddressInfo).port}`)
-  await Promise.all(listeners.map((listener) => once(listener.close(), "close")))
-  return addresses
-}
 
 interface Restartable {
   /** Sends SIGKILL and waits for the exit. Acknowledged commits remain on disk. */
@@ -73,7 +65,7 @@ export const startCluster = async (
   { knobs = {}, processes = 1, redundancy = "single" }: ClusterOptions = {}
 ): Promise<Cluster> => {
   const folder = fs.mkdtempSync(path.join(os.tmpdir(), "effect-dgen-fdb-"))
-  const addresses = await freeAddresses(processes)
+  const addresses = await Promise.all(Array.from({ length: processes }, async () => `127.0.0.1:${await freePort()}`))
   const clusterFile = path.join(folder, "fdb.cluster")
   const coordinators = addresses.slice(0, MAX_COORDINATORS).join(",")
   fs.writeFileSync(clusterFile, `test:${path.basename(folder).replace(/\W/g, "")}@${coordinators}`)

@@ -10,12 +10,13 @@ import * as fs from "node:fs"
 import * as path from "node:path"
 import { captureLogs } from "../../server/support.ts"
 import { get, outcome, put, withDriver, write } from "../../support/driver.ts"
+import { freePort } from "../../support/freePort.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { until, untilTrue } from "../../support/until.ts"
 import { isPgBouncerInstalled, startPgBouncer } from "./pgBouncer.ts"
 import { scopedProxy } from "./proxy.ts"
 import { freshSchema, ownServer, run, session, untilRows } from "./support.ts"
-import { freePort, scopedServer, setSetting, startServer } from "./throwawayServer.ts"
+import { scopedServer, setSetting, startServer } from "./throwawayServer.ts"
 
 const server = ownServer()
 

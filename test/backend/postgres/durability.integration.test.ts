@@ -9,13 +9,14 @@ import { speculate } from "../../../src/internal/store/transaction/reads/specula
 import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { bytes, commit, get, outcome, put, range, withDriver, write } from "../../support/driver.ts"
 import { withoutFallbackTimers } from "../../support/fallbackTimers.ts"
+import { freePort } from "../../support/freePort.ts"
 import { skipUnless } from "../../support/skipUnless.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { until } from "../../support/until.ts"
 import { untilListening } from "./listening.ts"
 import { isPgBouncerInstalled, startPgBouncer } from "./pgBouncer.ts"
 import { backends, freshSchema, holdPartitionLock, ownServer, run, session, sessionOn, untilRows } from "./support.ts"
-import { freePort, scopedServer, startServer, startStandby } from "./throwawayServer.ts"
+import { scopedServer, startServer, startStandby } from "./throwawayServer.ts"
 
 const server = ownServer()
 

@@ -5,10 +5,11 @@ import { once } from "node:events"
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { Client } from "pg"
+import { freePort } from "../../support/freePort.ts"
 import { runIfInstalled } from "../../support/installed.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { until } from "../../support/until.ts"
-import { asUser, type Database, freePort } from "./throwawayServer.ts"
+import { asUser, type Database } from "./throwawayServer.ts"
 
 export const isPgBouncerInstalled = runIfInstalled("pgbouncer", ["--version"])
 

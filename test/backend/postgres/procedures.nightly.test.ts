@@ -9,21 +9,14 @@ import { pathToFileURL } from "node:url"
 import { promisify } from "node:util"
 import { Client } from "pg"
 import { markdownBlocks, read, root } from "../../docs/documents.ts"
+import { freePort } from "../../support/freePort.ts"
 import { skipUnless } from "../../support/skipUnless.ts"
 import { until, untilTrue } from "../../support/until.ts"
 import { Account, CONSEQUENCES, hostLayer, readLog } from "./chaos/workload.ts"
 import { isPgBouncerInstalled, startPgBouncer } from "./pgBouncer.ts"
 import { program } from "./programs.ts"
 import { scopedProxy } from "./proxy.ts"
-import {
-  asUser,
-  freePort,
-  scopedServer,
-  type Server,
-  setSetting,
-  startServer,
-  startStandby
-} from "./throwawayServer.ts"
+import { asUser, scopedServer, type Server, setSetting, startServer, startStandby } from "./throwawayServer.ts"
 
 beforeEach(() => skipUnless("bash"))
 

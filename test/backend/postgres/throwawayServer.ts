@@ -6,12 +6,12 @@ import { Effect, type Scope } from "effect"
 import { type ChildProcess, execFile, execFileSync, spawn, spawnSync } from "node:child_process"
 import { once } from "node:events"
 import * as fs from "node:fs"
-import * as net from "node:net"
 import * as os from "node:os"
 import * as path from "node:path"
 import { promisify } from "node:util"
 import { Client } from "pg"
 import { fastestFolder, MEMORY_FOLDER } from "../../support/fastestFolder.ts"
+import { freePort } from "../../support/freePort.ts"
 import { program } from "./programs.ts"
 
 /** User and group id of the server when the tests run as root, because PostgreSQL does not run as root. */
@@ -20,14 +20,6 @@ const UNPRIVILEGED_ID = 65_534
 export const asUser = process.getuid?.() === 0 ? { uid: UNPRIVILEGED_ID, gid: UNPRIVILEGED_ID } : {}
 
 const WAIT_TIMEOUT_MILLIS = 60_000
-
-export const freePort = (): Promise<number> =>
-  new Promise((resolve) => {
-    const server = net.createServer().listen(0, "127.0.0.1", () => {
-      const { port } = server.address() as net.AddressInfo
-      server.close(() => resolve(port))
-    })
-  })
 
 export interface Database {
   readonly url: string

@@ -4,6 +4,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Context, Effect, Layer } from "effect"
 import { Backend, PostgresBackend } from "effect-dgen"
 import { clear, outcome, put, write } from "../../support/driver.ts"
+import { freePort } from "../../support/freePort.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
 import { assertContinuesAfterRestore, finalFailure, read, retrying } from "../../support/timeline.ts"
 import { until } from "../../support/until.ts"
@@ -11,7 +12,7 @@ import { dropSchema, dump, restoreDump } from "./dump.ts"
 import { isPgBouncerInstalled, startPgBouncer } from "./pgBouncer.ts"
 import { scopedProxy } from "./proxy.ts"
 import { freshSchema, ownServer, run, session } from "./support.ts"
-import { freePort, scopedServer, setSetting, startStandby } from "./throwawayServer.ts"
+import { scopedServer, setSetting, startStandby } from "./throwawayServer.ts"
 
 const server = ownServer()
 

@@ -4,7 +4,7 @@ import { once } from "node:events"
 import * as fs from "node:fs"
 import * as path from "node:path"
 import { onTestFinished, vi } from "vitest"
-import { freePort } from "../../backend/postgres/throwawayServer.ts"
+import { freePort } from "../../support/freePort.ts"
 import { read, root } from "../documents.ts"
 
 const IGNORED = [".git", ...read(".gitignore").trim().split("\n").map((pattern) => pattern.replace(/\/$/, ""))]
