@@ -20,6 +20,8 @@ export interface OpenTally {
   readonly timeline: ReadonlyArray<Second>
 }
 
+const MAX_PRINTED_FAILURES = 20
+
 /** Offers `rates[n]` calls in second n. */
 const openLoop = async (call: () => Promise<void>, rates: ReadonlyArray<number>): Promise<OpenTally> => {
   const timeline = rates.map((): Second => ({ answered: 0, offered: 0, rejected: 0, latencies: [] }))
@@ -35,7 +37,7 @@ const openLoop = async (call: () => Promise<void>, rates: ReadonlyArray<number>)
       if (current !== undefined) current.answered++
     } catch (error) {
       if (error instanceof DgenServer.Overloaded) second.rejected++
-      else tally.failures++
+      else if (++tally.failures <= MAX_PRINTED_FAILURES) console.error(`A call failed: ${error}`)
     }
   }
   const calls: Array<Promise<void>> = []
