@@ -315,13 +315,13 @@ const removeDeadBatch = Effect.fnUntraced(function*(name: string, limit: number)
 
 export const removeAll = Effect.fnUntraced(function*(
   service: unknown,
-  options: unknown = {},
+  options: { readonly limit?: number | undefined } = {},
   onProgress?: (total: number) => void
 ): Effect.fn.Return<number, InvalidOption | BackendError, Tenant> {
   const name = yield* resolveName(service)
   const invalid = validateFilterOptions(options, ["limit"])
   if (invalid !== undefined) return yield* invalidOption(name, invalid.option, invalid.problem)
-  const { limit = Number.MAX_SAFE_INTEGER } = options as { readonly limit?: number }
+  const { limit = Number.MAX_SAFE_INTEGER } = options
   if (!Number.isInteger(limit) || limit < 1) {
     return yield* invalidOption(name, "limit", `must be a positive integer, not ${formatValue(limit)}`)
   }

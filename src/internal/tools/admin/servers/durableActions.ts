@@ -197,7 +197,8 @@ export const durableActionOperations = {
 const { counts, list, remove, removeAll, requeue, requeueAll } = OutboxAdmin
 const BY_CLASS = { counts, list, remove, removeAll, requeue, requeueAll: (service: unknown) => requeueAll(service) }
 
-type ByName = { readonly [Verb in keyof typeof durableActionOperations]: typeof durableActionOperations[Verb]["call"] }
+/** Its type is checked here, because the functions for a class accept any first argument. */
+const BY_NAME = Operation.toFunctions(durableActionOperations) satisfies DurableActionsByName
 
 /** The public type of `list` derives the tags and payloads of the actions from the class. */
 type ByClass = Omit<typeof BY_CLASS, "list"> & {
@@ -211,7 +212,7 @@ type ByClass = Omit<typeof BY_CLASS, "list"> & {
  * a class, it calls `OutboxAdmin` directly.
  */
 export const durableActionAdmin = Record.map(
-  durableActionOperations,
-  ({ call }, verb) => (definition: unknown, second?: any) =>
+  BY_NAME,
+  (call, verb) => (definition: unknown, second?: any) =>
     typeof definition === "string" ? call(definition, second) : BY_CLASS[verb](definition, second)
-) as ByName & ByClass
+) as typeof BY_NAME & ByClass

@@ -13,6 +13,7 @@ import type * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Option from "effect/Option"
 import * as Result from "effect/Result"
+import type * as Tuple from "../../../../Tuple.ts"
 import { formatValue } from "../../../base/diagnostics/formatValue.ts"
 import { InvalidOption } from "../../../base/diagnostics/invalidOption.ts"
 import { NameNotFound } from "../../../base/diagnostics/nameNotFound.ts"
@@ -106,8 +107,8 @@ export const removeAllDeadLetters = (server: Input.Server & WithProgress) =>
 /**
  * Returns the lock of a server, or `None` if it is not locked. Unlike the other queries, this is not a snapshot read.
  */
-export const lock = Effect.fnUntraced(function*(...parameters: ReadonlyArray<unknown>) {
-  const server = yield* Input.decodeCall({ arguments: Input.server }, parameters)
+export const lock = Effect.fnUntraced(function*(definition: string, tuid: Tuple.Tuple) {
+  const server = yield* Input.decodeCall({ arguments: Input.server }, [definition, tuid])
   const { tx } = yield* findServer(server)
   const held = yield* LockAdmin.lock({ name: server.definition, hosted: false }, server.tuid)
   return Option.isNone(held) ? Option.none() : Option.some(yield* readLockInfo(tx, server.definition, held.value))

@@ -2,7 +2,6 @@
  * Declares the admin operations on a whole tenant: `problems`, `search`, `pause` and `resume`. The functions of
  * `Admin`, the CLI commands and the dashboard's endpoints are derived from these declarations.
  */
-import * as Effect from "effect/Effect"
 import { formatValue } from "../../../base/diagnostics/formatValue.ts"
 import { setPaused } from "../../../store/tenant/workGate.ts"
 import { withAttempt } from "../../../store/transaction/service.ts"
@@ -13,6 +12,7 @@ import { findMatches, findMatchesWithStates } from "../search/search.ts"
 import { olderThan } from "../servers/operations.ts"
 
 const searchSignature = {
+  description: "Find a server, a job or a workflow execution by its id, or an execution by its idempotency key",
   arguments: [[
     "text",
     Input.fromValidator<string>(
@@ -36,7 +36,6 @@ export const tenantOperations = {
   }),
   search: Operation.query("tenants.search", {
     ...searchSignature,
-    description: "Find a server, a job or a workflow execution by its id, or an execution by its idempotency key",
     ownsTransactions: true,
     run: findMatchesWithStates
   }),
@@ -53,8 +52,7 @@ export const tenantOperations = {
 }
 
 /** `Admin.search`, all of whose reads share the caller's transaction. */
-export const searchInTransaction = (...parameters: ReadonlyArray<unknown>) =>
-  Effect.flatMap(
-    Input.decodeCall(searchSignature, parameters),
-    (input) => findMatches(input, (read) => read)
-  )
+export const searchInTransaction = Operation.query("tenants.search", {
+  ...searchSignature,
+  run: (input) => findMatches(input, (read) => read)
+}).call

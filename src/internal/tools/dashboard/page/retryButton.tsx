@@ -37,7 +37,7 @@ const RetryForm = ({ body, set }: { readonly body: MutationBody<Retry>; readonly
       set(result.isRefused ? undefined : fields)
     }
     const run = () =>
-      mutate({ ...body, ...fields, dryRun: true }, setProgress, controller.signal).then(
+      mutate({ ...body, ...fields, dryRun: true } satisfies MutationBody<Retry>, setProgress, controller.signal).then(
         ({ message }) => show({ text: message, isRefused: false }),
         ({ message }: Error) => show({ text: message, isRefused: true })
       )
