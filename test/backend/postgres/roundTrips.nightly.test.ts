@@ -135,6 +135,8 @@ describe("round trips to PostgreSQL", () => {
       yield* Tenant.transact(Effect.forEach(Array(50).keys(), (id) => Mails.add(id, text)))
       sent.reads = 0
       assert.lengthOf((yield* Tenant.transact(Mails.list({ limit: 50 }))).items, 50)
+      // Every other bound on the reads in this file would also hold if no query were recognized as a read.
+      assert.isAbove(sent.reads, 0)
       assert.isBelow(sent.reads, 10)
       const claimed = yield* Deferred.make<readonly [jobs: number, reads: number]>()
       yield* Layer.build(Mails.layerBatchWorker(

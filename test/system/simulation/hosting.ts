@@ -8,11 +8,13 @@
 import { DateTime, Effect, Exit, Layer, Option, Random, Result, Schema } from "effect"
 import { BackendError, DgenServer, Tenant, Transaction, Tuple } from "effect-dgen"
 import * as Ranges from "../../../src/internal/base/encoding/tuple/ranges.ts"
+import { QueueItems } from "../../../src/internal/queue/layout.ts"
 import { IndexKeys, ReadyMarkers, ServerRef } from "../../../src/internal/queue/readyIndex.ts"
-import { decodeAlarm, toRow } from "../../../src/internal/server/storage/agenda/row.ts"
+import { Agendas, decodeAlarm, toRow } from "../../../src/internal/server/storage/agenda/row.ts"
 import { alarmKey, Alarms } from "../../../src/internal/server/storage/alarmIndex.ts"
 import * as Header from "../../../src/internal/server/storage/header.ts"
-import { ServerKeys, serversPrefix } from "../../../src/internal/server/storage/layout.ts"
+import { Headers, ServerKeys, serversPrefix } from "../../../src/internal/server/storage/layout.ts"
+import { Timers } from "../../../src/internal/server/storage/timers/storage.ts"
 import { CurrentAttempt } from "../../../src/internal/store/transaction/service.ts"
 import type { World } from "../../../src/testing/Simulation.ts"
 import { withClockOffset } from "../../support/setClock.ts"
@@ -256,13 +258,13 @@ const readSnapshot = Effect.gen(function*() {
     const keys = new ServerKeys(tx.prefix, tuid, { name: NAME, hosted: true })
     const status = servers.get(keys.prefixString) ?? { tuid, hasWork: false, firstTimer: undefined, alarm: undefined }
     servers.set(keys.prefixString, status)
-    if (part === "item") status.hasWork = true
-    if (part === "header") {
+    if (part === QueueItems.name[0]) status.hasWork = true
+    if (part === Headers.name[0]) {
       const header = Result.getOrThrow(Header.decode(value))
       status.hasWork ||= header.lock !== undefined
     }
-    if (part === "timer") status.firstTimer = Math.min(status.firstTimer ?? Infinity, due)
-    if (part === "agenda") {
+    if (part === Timers.name[0]) status.firstTimer = Math.min(status.firstTimer ?? Infinity, due)
+    if (part === Agendas.name[0]) {
       status.alarm = decodeAlarm(value)
       status.firstTimer = toRow(value).timers[0]?.due
     }

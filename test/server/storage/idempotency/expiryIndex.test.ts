@@ -4,7 +4,8 @@ import { Array, Effect } from "effect"
 import { type Backend, Tuple } from "effect-dgen"
 import { Expiries } from "../../../../src/internal/server/storage/alarmIndex.ts"
 import { CurrentTenant } from "../../../../src/internal/store/tenant/service.ts"
-import { controlledProcess, overtake } from "../../../support/commits.ts"
+import { controlledProcess, keyOfWrite, overtake } from "../../../support/commits.ts"
+import { inTable, mustMatch } from "../../../support/matchers.ts"
 import { assertConsistent, race } from "../../../support/races.ts"
 import { inTenant, interceptedTenant, overwrite, rowsUnder } from "../../support.ts"
 import { HostedCheckout, keyRows, kinds, tuid } from "./support.ts"
@@ -47,12 +48,12 @@ const expire = (keys: ReadonlyArray<string>) =>
 /** Opens the tenant in another process, and records the writes of its commits that touch the expiry index. */
 const observeCommits = Effect.gen(function*() {
   const commits: Array<ReadonlyArray<string>> = []
-  const toText = (write: Backend.Mutation) => Buffer.from("key" in write ? write.key : write.begin).toString("latin1")
+  const toText = (write: Backend.Mutation) => Buffer.from(keyOfWrite(write)).toString("latin1")
+  const isEntry = mustMatch("a write to the expiry index", inTable(Expiries))
   const tenant = yield* interceptedTenant({
     before: ({ mutations }) =>
       Effect.sync(() => {
-        const writes = mutations.map(toText)
-        if (writes.some((key) => key.includes("expiry"))) commits.push(writes)
+        if (mutations.map(keyOfWrite).some(isEntry)) commits.push(mutations.map(toText))
       })
   })
   return { commits, run: inTenant(tenant) }
