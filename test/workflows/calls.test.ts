@@ -3,17 +3,16 @@ import { assert } from "@effect/vitest"
 import { Effect, Schema } from "effect"
 import { DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity } from "effect/workflow"
-import { atFirst, result, startControlled, test } from "./controlled.ts"
+import { atFirst, result, runUntilCrash, startControlled, test } from "./controlled.ts"
 import { awaitGate, finish, Flow, note, start, untilWaiting } from "./observe.ts"
 import { type Body, increment, readCounter, step, UNCACHED } from "./support.ts"
 
 const startWorker = (body: Body) => startControlled(Flow.toLayer(() => body), UNCACHED)
 
 /** A transactional activity that returns the new number of payments. */
-const pay = Effect.map(
-  DgenWorkflow.activityTx({ name: "pay", success: Schema.Int, execute: increment("paid") }),
-  String
-)
+const payment = DgenWorkflow.activityTx({ name: "pay", success: Schema.Int, execute: increment("paid") })
+
+const pay = Effect.map(payment, String)
 
 const readPaid = Tenant.transact(readCounter("paid"))
 
@@ -60,4 +59,25 @@ test("a replay keeps the winner of a race between an activityTx and a timer", fu
   yield* startWorker(Effect.tap(raced, awaitGate))
   yield* Effect.all([start(), untilWaiting("gate"), Effect.sleep(200)])
   assert.deepStrictEqual([yield* finish(), yield* readPaid], ["1", 1])
+})
+
+test("an activity whose result was stored as it lost a race runs again when its name is repeated", function*() {
+  const receipt = atFirst(Effect.succeed("lost receipt"), Effect.succeed("new receipt"))
+  const raced = Effect.race(step([], "winner"), charge(receipt))
+  yield* startWorker(Effect.tap(Effect.zipWith(raced, charge(receipt), (a, b) => `${a}, ${b}`), awaitGate))
+  yield* Effect.andThen(start(), untilWaiting("gate"))
+  assert.strictEqual(yield* finish(), "winner, new receipt")
+})
+
+test("a replay passes an activity that has run an activityTx", function*() {
+  yield* startWorker(Effect.tap(step([], "order", pay), awaitGate))
+  yield* Effect.andThen(start(), untilWaiting("gate"))
+  assert.deepStrictEqual([yield* finish(), yield* readPaid], ["order", 1])
+})
+
+test("an activity that crashes after the execute of an activityTx runs again, and pays once", function*() {
+  const order = (next: Effect.Effect<void>) => step([], "order", Effect.andThen(payment.execute, next))
+  yield* Effect.andThen(start(), runUntilCrash(order))
+  yield* startWorker(order(Effect.void))
+  assert.deepStrictEqual([yield* result, yield* readPaid], ["order", 1])
 })

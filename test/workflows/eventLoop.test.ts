@@ -42,8 +42,8 @@ const start = <A>(
     settle(now)
   }
   const unstarted = () => [...loop.unstarted].map(({ key }) => key)
-  const drop = () => {
-    loop.drop(() => {})
+  const drop = (interrupt = () => {}) => {
+    loop.drop(interrupt)
     for (const task of afterDrop) task()
   }
   settle()
@@ -212,6 +212,16 @@ describe("the marks of a workflow's event loop", () => {
     assert.isFalse(run.loop.hasNewEvents)
   })
 
+  it("must be committed before a call that every later run has to reach, and only once", () => {
+    const { loop } = start((wait) => wait("charge", "call"))
+    const beforeStart = () => {
+      loop.markBeforeStart([...loop.unstarted])
+      return [loop.hasNewEvents, loop.takeMarks()]
+    }
+    loop.markedFirst.add("charge")
+    assert.deepStrictEqual([beforeStart(), beforeStart()], [[true, [["charge0", "awaited"]]], [false, []]])
+  })
+
   it("give an event one place, also if it is recorded twice or its mark is already stored", () => {
     const { loop } = start((wait) => both(wait("a", "call"), wait("b", "call")))
     const [a, b] = ["a", "b"].map((key) => ({ wait: loop.waits.get(key)!, at: 1 }))
@@ -256,6 +266,32 @@ describe("the marks of a workflow's event loop", () => {
     const inner = waitInside(run, "approval")
     signal(run, "approval")
     assert.deepStrictEqual([inner.pollUnsafe(), [...run.loop.marks.cancelled]], [Exit.void, []])
+  })
+
+  it("fit a replay, in which the activity that has cancelled a wait for the same event does not run", () => {
+    const body: Body = (wait) => Effect.andThen(wait("order", "call"), wait("approval"))
+    const first = start(body)
+    waitInside(first, "approval").interruptUnsafe()
+    first.end("order", 1)
+    signal(first, "approval")
+    assert.deepStrictEqual(start(body, first.loop.takeMarks()).exit(), Exit.succeed("approval"))
+  })
+
+  it("do not cancel the wait for an interrupt, which a resumed execution needs again", () => {
+    const run = start((wait) => Effect.race(wait("last"), wait("interrupt", "manual")))
+    signal(run, "last")
+    assert.deepStrictEqual([run.cancelled, [...run.loop.marks.cancelled]], [["interrupt"], []])
+  })
+
+  it("cancel a wait of an earlier run that loses a race against a latch after the replay", () => {
+    const latch = Latch.makeUnsafe()
+    const body: Body = (wait) => Effect.andThen(Effect.race(wait("approval"), latch.await), wait("next"))
+    const first = start(body)
+    first.loop.seal()
+    const replay = start(body, first.loop.takeMarks())
+    latch.openUnsafe()
+    replay.settle()
+    assert.deepStrictEqual(replay.loop.takeMarks(), [["approval0", "cancelled"]])
   })
 
   it("store the end of the function once, and only if its finalizers wait", () => {
@@ -324,6 +360,15 @@ describe("a wait in a workflow's event loop", () => {
     assert.isDefined(run.exit())
   })
 
+  it("counts as the function's latest event only if the function has awaited it", () => {
+    const run = start((wait) => Effect.andThen(wait("approval"), wait("order", "call")))
+    signal(run, "approval")
+    // An operation that an activity stages names no activity.
+    Effect.runFork(run.loop.wait("staged", { kind: "signal", isOrdered: false }))
+    signal(run, "staged")
+    assert.strictEqual(run.loop.latestKeys.get(undefined), "approval")
+  })
+
   it("is cancelled by a drop, after which nothing is noted", () => {
     const run = start((wait) => Effect.uninterruptible(wait("charge", "call")))
     run.drop()
@@ -347,6 +392,32 @@ describe("a wait in a workflow's event loop", () => {
     )
     run.drop()
     assert.isTrue(waits > 1 && waits < 100, `${waits} waits`)
+  })
+})
+
+describe("a function that a workflow's event loop has dropped", () => {
+  const bodies: Record<string, Body> = { blocks: () => Effect.never, spins: (wait) => Effect.forever(wait("file")) }
+  for (const [name, body] of Object.entries(bodies)) {
+    it(`runs its finalizers if it ${name}`, () => {
+      let [interrupt, isReleased] = [() => {}, false]
+      const run = start((wait) =>
+        Effect.withFiber((fiber) => {
+          interrupt = () => fiber.interruptUnsafe()
+          return Effect.ensuring(Effect.andThen(wait("file"), body(wait)), Effect.sync(() => isReleased = true))
+        })
+      )
+      signal(run, "file")
+      assert.isFalse(isReleased)
+      run.drop(interrupt)
+      assert.isTrue(isReleased)
+    })
+  }
+
+  it("stops if a finalizer computes without end", () => {
+    let rounds = 0
+    const compute = Effect.whileLoop({ while: () => rounds < MAX_OPS, body: () => Effect.void, step: () => rounds++ })
+    start((wait) => Effect.ensuring(wait("approval"), compute)).drop()
+    assert.isTrue(rounds > 0 && rounds < MAX_OPS, `${rounds} rounds`)
   })
 })
 

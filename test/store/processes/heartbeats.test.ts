@@ -161,6 +161,19 @@ describe("a host", () => {
     assert.strictEqual(told.get(peer.id), "failed")
   })
 
+  race("counts no silence for the peers that keep writing when a newcomer makes it read their rows", function*() {
+    const { addPeer, host } = yield* startHost
+    const peers = [yield* startHost, yield* startHost]
+    for (const peer of peers) addPeer(peer.host.id, { hasRegistered: true })
+    // The peers write halfway between the host's heartbeats.
+    yield* Effect.sleep(500)
+    for (const peer of peers) peer.addPeer(host.id, { hasRegistered: true })
+    yield* Effect.sleep(5_200)
+    addPeer("newcomer")
+    yield* Effect.sleep(10)
+    assert.deepStrictEqual(peers.map((peer) => host.silenceOf(peer.host.id)), [0, 0])
+  })
+
   race("does not take the deletion of a peer's row for a sign of life", function*() {
     const { addPeer, told } = yield* startHost
     addPeer("peer", { sequence: 7 })
