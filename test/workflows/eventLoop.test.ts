@@ -3,6 +3,7 @@ import { assert, describe, it } from "@effect/vitest"
 import { Effect, Exit, Fiber, Latch, Scheduler, Supervisor } from "effect"
 import { EventLoop, MAX_OPS, type Source } from "../../src/internal/workflows/replay/eventLoop.ts"
 import { type Mark, Marks } from "../../src/internal/workflows/replay/marks.ts"
+import { NIGHTLY } from "../support/tier.ts"
 
 /** Runs a function in a loop that begins with `marks`. The test is its driver. */
 const start = <A>(
@@ -413,7 +414,7 @@ describe("a function that a workflow's event loop has dropped", () => {
     })
   }
 
-  it("stops if a finalizer computes without end", () => {
+  it("stops if a finalizer computes without end", NIGHTLY, () => {
     let rounds = 0
     const compute = Effect.whileLoop({ while: () => rounds < MAX_OPS, body: () => Effect.void, step: () => rounds++ })
     start((wait) => Effect.ensuring(wait("approval"), compute)).drop()
