@@ -284,6 +284,18 @@ workflowSuite("compensable activities", (test) => {
     )
   }
 
+  test(
+    "a success logs a warning about a request that a detached fiber still awaits",
+    Effect.gen(function*() {
+      const logs = captureLogs()
+      const sent = Latch.makeUnsafe()
+      const forked = Effect.forkDetach(undoable([], "first", Effect.andThen(sent.open, Effect.never)))
+      yield* Effect.provide(startFlow(Effect.andThen(forked, step([], "second", sent.await))), logs.layer)
+      assert.deepStrictEqual(yield* result, Exit.succeed("second"))
+      yield* untilTrue(() => logs.lines.some((line) => line.includes(`compensable activity "first"`)))
+    })
+  )
+
   const retyped = (log: Array<string>) =>
     DgenWorkflow.compensable(Activity.make({ name: "hotel", success: Schema.Null, execute: Effect.succeed(null) }), {
       compensate: () => Effect.ignore(step(log, "undo hotel: no value"))

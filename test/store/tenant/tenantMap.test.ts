@@ -2,6 +2,7 @@
 import { assert } from "@effect/vitest"
 import { Cause, Clock, Context, Effect, Exit, Fiber, Layer, Logger, References, Scope } from "effect"
 import { Backend, BackendError, MemoryBackend, Tenant } from "effect-dgen"
+import type { StoreTimeline } from "../../../src/internal/backend/shared/timeline.ts"
 import { itVirtual } from "../../support/itVirtual.ts"
 import { untilTrue } from "../../support/until.ts"
 import { Chores, currentId, makeCustomerApp, next } from "./customerApp.ts"
@@ -88,6 +89,25 @@ test("a tenant that is removed just after it was found is not created again", fu
   )
   yield* aMinute
   assert.deepStrictEqual([yield* directory.list!(["customers"]), app.open], [[], []])
+})
+
+test("a tenant whose creation a restore has lost stays open, although a pass runs before it is created again", function*() {
+  const timeline = (yield* Backend.Backend).timeline as StoreTimeline
+  let isLost = false
+  const app = makeCustomerApp()
+  yield* create("acme")
+  const createSlowly = Effect.delay(Effect.sync(() => isLost = false), "30 seconds")
+  yield* Tenant.makeMap(["customers"], () => app.layer).pipe(
+    withDirectory(({ find, open }) => ({
+      find: (path) => Effect.suspend(() => isLost ? Effect.undefined : find(path)),
+      open: (path, prefix) => Effect.andThen(createSlowly, open(path, prefix))
+    }))
+  )
+  yield* Effect.sleep("1 second")
+  isLost = true
+  timeline.advance()
+  yield* aMinute
+  assert.deepStrictEqual([app.open, isLost], [["acme"], false])
 })
 
 for (const read of ["list", "find"] as const) {
