@@ -6,8 +6,9 @@ export const withRootDirectory = (
   backend: Backend.Backend["Service"]
 ): Backend.Backend["Service"] => {
   const { exists, find, list, open, remove } = backend.directory
-  const underRoot = <A>(operation: (path: ReadonlyArray<string>) => A) => (path: ReadonlyArray<string>) =>
-    operation([...root, ...path])
+  const underRoot =
+    <Rest extends Array<unknown>, A>(operation: (path: ReadonlyArray<string>, ...rest: Rest) => A) =>
+    (path: ReadonlyArray<string>, ...rest: Rest) => operation([...root, ...path], ...rest)
   return {
     ...backend,
     directory: {
