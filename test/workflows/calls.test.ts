@@ -76,7 +76,7 @@ test("a replay passes an activity that has run an activityTx", function*() {
 })
 
 test("an activity that crashes after the execute of an activityTx runs again, and pays once", function*() {
-  const order = (next: Effect.Effect<void>) => step([], "order", Effect.andThen(payment.execute, next))
+  const order = (next: Effect.Effect<void>) => step([], "order", Effect.scoped(Effect.andThen(payment.execute, next)))
   yield* Effect.andThen(start(), runUntilCrash(order))
   yield* startWorker(order(Effect.void))
   assert.deepStrictEqual([yield* result, yield* readPaid], ["order", 1])
