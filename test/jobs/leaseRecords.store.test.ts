@@ -31,6 +31,7 @@ const claimTogether = Effect.fnUntraced(function*(count: number, end: Effect.Eff
   yield* openLayer(Work.layerWorker((job) => (jobs.push(job), end), { concurrency: count, shutdownGrace: 0 }))
   yield* untilTrue(() => jobs.length === count)
   assert.lengthOf(yield* rowsOf("lease"), 1)
+  assert.lengthOf(yield* rowsOf("heartbeat"), 1)
   return jobs
 })
 

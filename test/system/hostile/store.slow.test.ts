@@ -6,9 +6,9 @@ import type { SeededRandom } from "../../../src/internal/backend/memory/simulati
 import { packValue } from "../../../src/internal/base/encoding/codec.ts"
 import * as Envelopes from "../../../src/internal/queue/envelope.ts"
 import { DeadLetterRows } from "../../../src/internal/queue/layout.ts"
-import { Replies } from "../../../src/internal/store/processes/processTables.ts"
+import { Records, Replies } from "../../../src/internal/store/processes/processTables.ts"
 import { INSTANCE_ID_BYTES } from "../../../src/internal/store/table/limits.ts"
-import { libraryPrefix } from "../../../src/internal/store/tenant/layout.ts"
+import { processesPrefix } from "../../../src/internal/store/tenant/layout.ts"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import {
   fastRestart,
@@ -247,7 +247,7 @@ describe(`corrupt rows (seed ${seed})`, () => {
         const caller: Context.Context<Tenant.Tenant> = yield* otherTenantLayer
         const { instance, prefix } = yield* inTenant(caller)(CurrentTenant)
         const replies = Replies.in(prefix, [instance]).prefix
-        const registrations = Tuple.pack(["p"], libraryPrefix(prefix))
+        const processes = processesPrefix(prefix)
         const corruptRows = makeRows(() =>
           [
             randomKeyUnder(random, replies, [
@@ -261,7 +261,7 @@ describe(`corrupt rows (seed ${seed})`, () => {
         yield* put([
           ...corruptRows,
           ...makeRows(() =>
-            [randomKeyUnder(random, registrations, [random.bytes(20), "record"]), randomBytes(random, 9)] as const
+            [randomKeyUnder(random, processes, [random.bytes(20), ...Records.name]), randomBytes(random, 9)] as const
           )
         ])
         const client = yield* inTenant(caller)(Log.client())

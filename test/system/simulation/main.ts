@@ -22,6 +22,12 @@ const { values } = parseArgs({
 })
 
 const chosen = scenarios.filter((scenario) => values.scenario === undefined || scenario.name === values.scenario)
+if (chosen.length === 0) {
+  const names = scenarios.map(({ name }) => name).join(", ")
+  console.error(`There is no scenario "${values.scenario}". Choose one of: ${names}`)
+  process.exit(2)
+}
+
 const command = (scenario: string, seed: number) => `npm run simulate -- --scenario ${scenario} --seed ${seed}`
 
 const runSeed = (scenario: (typeof scenarios)[number], seed: number) =>

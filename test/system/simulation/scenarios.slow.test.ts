@@ -2,6 +2,8 @@
 import { assert, describe, it } from "@effect/vitest"
 import { Effect, Logger, Schema } from "effect"
 import { DgenServer, Tenant, Transaction } from "effect-dgen"
+import { spawnSync } from "node:child_process"
+import { join } from "node:path"
 import { run } from "../../../src/testing/Simulation.ts"
 import { seeds } from "../../support/seed.ts"
 import { onSlowMachine } from "../../support/slowMachine.ts"
@@ -77,3 +79,10 @@ for (const scenario of scenarios) {
       }).pipe(quiet), NIGHTLY)
   })
 }
+
+it("npm run simulate refuses a misspelt scenario, instead of passing without a run", () => {
+  const args = ["--conditions=effect-dgen-source", join(import.meta.dirname, "main.ts"), "--scenario", "jornal"]
+  const { status, stderr } = spawnSync(process.execPath, args, { encoding: "utf8" })
+  assert.strictEqual(status, 2)
+  assert.match(stderr, /no scenario "jornal"\. Choose one of: .*journal/)
+})
