@@ -18,7 +18,6 @@ import type * as Context from "effect/Context"
 import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import type * as Exit from "effect/Exit"
-import { dual } from "effect/Function"
 import * as Layer from "effect/Layer"
 import * as Predicate from "effect/Predicate"
 import type * as Redacted from "effect/Redacted"
@@ -48,6 +47,7 @@ import { traceToStore } from "./internal/store/transaction/strictMode.ts"
 import { checkLease, transactionalActivity, withPatches } from "./internal/workflows/activities/activities.ts"
 import { type CompensableOptions, runCompensable } from "./internal/workflows/activities/compensable.ts"
 import { deriveKey } from "./internal/workflows/activities/idempotencyKeys.ts"
+import type { NoAnswer } from "./internal/workflows/activities/noAnswer.ts"
 import { commitSqlStep } from "./internal/workflows/activities/sqlActivities.ts"
 import { checkInterruptedId } from "./internal/workflows/client/deferredTokens.ts"
 import { makeEngine } from "./internal/workflows/client/engineService.ts"
@@ -75,6 +75,7 @@ import type { Transaction } from "./Transaction.ts"
 import type * as Tuple from "./Tuple.ts"
 
 export { OperationRefused } from "./internal/base/diagnostics/operationRefused.ts"
+export { NoAnswer } from "./internal/workflows/activities/noAnswer.ts"
 export type { ExecutionEnd, StartResult } from "./internal/workflows/start/startTxTypes.ts"
 export type { CompleteResult } from "./internal/workflows/storage/stateMachine.ts"
 
@@ -816,102 +817,106 @@ export const activitySql = <
 export const idempotencyKey = (name: string): Effect.Effect<string, never, WorkflowInstance> => deriveKey(name)
 
 /**
- * Runs an activity with its retries, and compensates it once if the execution fails or is interrupted. Use it for every
- * ordinary activity that can be undone. Effect's `withCompensation` compensates only a recorded success, so it misses a
- * request whose answer is late or lost. It remains right for `activityTx` and `activitySql`.
+ * Sends a request to another system, the _provider_, and undoes it if the execution fails or is interrupted. Use it for
+ * every request that can be undone, such as a charge or a booking. Effect's `withCompensation` undoes only a recorded
+ * success, so it misses a request whose answer is late or lost. It remains right for `activityTx` and `activitySql`.
  *
- * The compensation is registered before the first attempt. If it gets `None`, look the request up by its
- * `idempotencyKey`, without sending it again, and undo only what you find. `None` can also mean that nothing was sent.
- * Give each compensation its own activity name and its own key, both derived from the activity's name. If the activity has compensations of its own,
- * derive that key before the activity, because its attempts would get different ones.
+ * **The provider must apply each idempotency key once.** Requests are repeated, and would otherwise take effect twice.
+ * `send` and `find` get the key `idempotencyKey(name)`, and `compensate` gets another key.
  *
- * An attempt that has been sent is not interrupted, and runs again after a crash. The wait between attempts
- * can be interrupted. So put the request's timeout inside the activity:
+ * The call ends in one of three ways:
  *
- * - A failing sibling, an outer timeout and an interrupt wait for the attempt.
- * - An unsafe interrupt acts like a crash: the attempt is abandoned, runs again with the same key, and is awaited. If the
- *   execution was stopped, or its code no longer fits the history, the attempt is instead compensated at once.
- * - After an interrupt, and outside `Effect.uninterruptible`, an attempt is sent only if an earlier run may have sent it,
- *   as before a crash or a deploy. Its compensation runs either way.
+ * - It succeeds with the value of `send`.
+ * - It fails with an error that matches `refusal`, if the request was sent only once. After an unanswered attempt or a
+ *   crash, a refusal proves nothing about the earlier attempt, and counts as no answer.
+ * - It fails with `NoAnswer`. Any other failure of `send`, and its timeout, count as no answer, and `send` is repeated with
+ *   the same key on the schedule `retry`. `Jobs.RetryAfter` lengthens a delay, and `Jobs.PermanentFailure` ends the
+ *   repetitions. Providers forget keys, so `send` is never repeated more than 12 hours after its first attempt.
  *
- * A compensation that does not succeed is logged, and stops the execution. If one of its activities has crashed, that is
- * tried again with a backoff. After any other death, the remaining compensations run first. An unsafe interrupt then
- * gives up those that have failed, and lets the execution end.
+ * If the execution then fails or is interrupted, the compensation depends on what has happened:
  *
- * Under `Workflow.SuspendOnFailure`, a failed attempt is recorded, so `Admin.workflows.retry` repeats it, and `resume` does not.
+ * - If a value is recorded, it calls `compensate` with that value.
+ * - If nothing was sent, or the call has failed with a refusal, it does nothing.
+ * - Otherwise it waits for `settleTime`, calls `find`, and calls `compensate` with what was found. If nothing was found,
+ *   it logs a warning with the key.
  *
- * Unless an operator gives a compensation up or discards the step, only two cases leave a request in effect:
+ * A failure of `find` or `compensate` stops the execution, which is then listed as a problem. The callback is tried again
+ * with a backoff, and the execution continues by itself once it succeeds. After 12 hours, or after a
+ * `Jobs.PermanentFailure`, the execution waits for an operator.
  *
- * - A request that a crash, a shutdown, a lost lease, an unsafe interrupt or its own timeout has abandoned can arrive
- *   after the compensation.
- * - An execution that succeeds compensates nothing, even if it has caught this activity's error, or the activity has lost a race.
- *   It logs a warning then, unless nothing was sent, or `while` or `until` has called the error final. So `while` must be
- *   true for every error after which the request may have arrived, and false for a refusal. Fall back only after a
- *   refusal, and never race payments, not even in children.
+ * An attempt that has been sent is not interrupted. A failing sibling, an outer timeout and an interrupt wait for the
+ * attempt, and only end the wait between attempts. After a crash, a shutdown or an unsafe interrupt, the attempt is sent
+ * again, even if the execution is being interrupted. An unsafe interrupt of a stopped execution sends nothing again.
  *
- * A call inside an activity or a compensation is a defect. So is a second call with the same activity name, as in a loop
- * or an outer retry, and an unknown option.
+ * Unless an operator gives a compensation up or discards the request, only two cases leave a request in effect:
+ *
+ * - The request reaches the provider's search later than `settleTime`, so that `find` misses it.
+ * - The execution succeeds, for example after it has caught `NoAnswer`, or after the request has lost a race. A success
+ *   undoes nothing, and logs a warning for such a request. So fall back only after a refusal, and never race payments.
+ *
+ * Each call needs its own `name`, also another try after a refusal. A reused name stops the execution. A call inside an
+ * activity or a compensation is a defect, and so is an invalid or unknown option.
+ *
+ * Under `Workflow.SuspendOnFailure`, the failed attempts are recorded, so `Admin.workflows.retry` repeats the request, and
+ * `resume` does not.
  *
  * **Example** (Cancelling a booking whose answer was lost)
  *
  * ```ts import.meta.vitest
- * import { Effect, Layer, Option, Schema } from "effect"
- * import { DgenWorkflow, MemoryBackend, Tenant } from "effect-dgen"
- * import { Activity, Workflow } from "effect/workflow"
+ * import { Effect, Layer, Option, Schedule, Schema } from "effect"
+ * import { DgenWorkflow } from "effect-dgen"
+ * import { DgenTest } from "effect-dgen/testing"
+ * import { Workflow } from "effect/workflow"
  *
- * const Trip = Workflow.make("Trip", { payload: {}, error: Schema.String, idempotencyKey: () => "" })
+ * const Trip = Workflow.make("Trip", {
+ *   payload: {},
+ *   error: DgenWorkflow.NoAnswer,
+ *   idempotencyKey: () => ""
+ * })
  *
  * // The hotel's bookings, by the key of their request.
  * const bookings = new Map<string, string>()
  * const cancelled: Array<string> = []
- * const bookingKey = DgenWorkflow.idempotencyKey("book")
  *
- * const book = Activity.make({
+ * const bookHotel = DgenWorkflow.compensable({
  *   name: "book",
  *   success: Schema.String,
- *   error: Schema.String,
- *   execute: Effect.flatMap(bookingKey, (key) => {
- *     bookings.set(key, "room 7")
- *     return Effect.fail("timed out")
- *   })
+ *   send: (key) =>
+ *     Effect.andThen(Effect.sync(() => bookings.set(key, "room 7")), Effect.fail("timed out")),
+ *   find: (key) => Effect.sync(() => Option.fromUndefinedOr(bookings.get(key))),
+ *   compensate: (room) => Effect.sync(() => cancelled.push(room)),
+ *   retry: Schedule.recurs(2),
+ *   settleTime: "10 millis"
  * })
- *
- * const cancel = (booking: Option.Option<string>) =>
- *   Activity.make({
- *     name: "cancel",
- *     execute: Effect.gen(function*() {
- *       const room = Option.isSome(booking) ? booking.value : bookings.get(yield* bookingKey)
- *       if (room !== undefined) cancelled.push(room)
- *     })
- *   })
- *
- * const bookHotel = DgenWorkflow.compensable(book, { retry: { times: 2 }, compensate: cancel })
  *
  * const App = Trip.toLayer(() => Effect.asVoid(bookHotel)).pipe(
  *   Layer.provideMerge(DgenWorkflow.layer()),
- *   Layer.provide(Tenant.layer(["docs"])),
- *   Layer.provide(MemoryBackend.layer)
+ *   Layer.provide(DgenTest.layer())
  * )
  *
- * await Effect.runPromise(Effect.provide(Effect.map(Effect.flip(Trip.execute({})), () => cancelled), App))
- * // => ["room 7"]
+ * const program = Effect.map(Effect.flip(Trip.execute({})), () => cancelled)
+ *
+ * await Effect.runPromise(Effect.provide(program, App)) // => ["room 7"]
  * ```
  *
  * @stability unstable
  * @since 0.1.0
  * @category compensation
  */
-export const compensable: {
-  <A, E, R2>(
-    options: CompensableOptions<A, E, R2>
-  ): <R>(
-    activity: Effect.Effect<A, E, R> & Activity.Any
-  ) => Effect.Effect<A, E, R | R2 | WorkflowEngine | WorkflowInstance>
-  <A, E, R, R2>(
-    activity: Effect.Effect<A, E, R> & Activity.Any,
-    options: CompensableOptions<NoInfer<A>, NoInfer<E>, R2>
-  ): Effect.Effect<A, E, R | R2 | WorkflowEngine | WorkflowInstance>
-} = dual(2, runCompensable)
+export const compensable = runCompensable as <
+  Success extends Schema.Constraint = Schema.Void,
+  Refusal extends Schema.Constraint = Schema.Never,
+  R1 = never,
+  R2 = never,
+  R3 = never
+>(options: CompensableOptions<Success, Refusal, R1, R2, R3>) => Effect.Effect<
+  Success["Type"],
+  Refusal["Type"] | NoAnswer,
+  | Exclude<R1 | R2 | R3, Scope>
+  | (Success | Refusal)["DecodingServices" | "EncodingServices"]
+  | WorkflowEngine
+  | WorkflowInstance
+>
 
 /**
  * Chooses between the old and the new code of a workflow's function, so that you can change it while executions are

@@ -1,5 +1,5 @@
 /**
- * Checks the assumptions about Effect without which a handler could act twice, or a secret could be shown
+ * Checks the assumptions about Effect without which a handler could act twice, a refund could be lost, or a secret could be shown
  * (`docs/reference/private-access.md`). The checks observe behaviour, so they work in a minified bundle. Their fibers have
  * no services of the application, and end synchronously without a task or a timer.
  */
@@ -9,6 +9,7 @@ import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import { constVoid } from "effect/Function"
 import * as Schema from "effect/Schema"
+import * as Scope from "effect/Scope"
 import * as Supervisor from "effect/Supervisor"
 import * as Tracer from "effect/Tracer"
 import * as Version from "effect/Version"
@@ -67,13 +68,31 @@ const showsInterruptions = (): boolean => {
 const identifiesSecrets = (): boolean =>
   Internals.declarationId(Schema.Redacted(Schema.String).ast) === Internals.REDACTED_SCHEMA_ID
 
+/** A scope stores a single finalizer in another field than several. */
+const showsFinalizers = (): boolean =>
+  [1, 2].every((count) => {
+    const scope = Scope.makeUnsafe()
+    const seen: Array<unknown> = [Internals.phaseOf(scope)]
+    for (let added = 0; added < count; added++) Effect.runFork(Scope.addFinalizer(scope, Effect.void))
+    seen.push(Internals.phaseOf(scope))
+    let wrapped = 0
+    Internals.wrapFinalizers(scope, () => {
+      const number = ++wrapped
+      return () => Effect.sync(() => void seen.push(number))
+    })
+    Effect.runFork(Scope.close(scope, Exit.void))
+    return [...seen, Internals.phaseOf(scope)].join() ===
+      (count === 1 ? "Empty,Open,1,Closed" : "Empty,Open,2,1,Closed")
+  })
+
 /** Each check, by what the library cannot do if it fails. */
 const CHECKS = {
   "refuse a promise in a handler": refusesPromises,
   "tell a handler's own waits from others": allowsWaits,
   "count the fibers of a handler": reportsDetachedFibers,
   "see that a fiber is interrupted": showsInterruptions,
-  "recognize Redacted fields": identifiesSecrets
+  "recognize Redacted fields": identifiesSecrets,
+  "see that a compensation has failed": showsFinalizers
 }
 
 let failures: ReadonlyArray<string> | undefined

@@ -11,10 +11,12 @@ import * as Context from "effect/Context"
 import type * as Cron from "effect/Cron"
 import type * as Deferred from "effect/Deferred"
 import type * as Effect from "effect/Effect"
+import type * as Exit from "effect/Exit"
 import type * as Fiber from "effect/Fiber"
 import * as HashMap from "effect/HashMap"
 import type * as Scheduler from "effect/Scheduler"
 import type * as SchemaAST from "effect/SchemaAST"
+import type * as Scope from "effect/Scope"
 import * as Tracer from "effect/Tracer"
 
 // --- fibers and default services ---
@@ -53,6 +55,20 @@ export const evaluatePrimitive = <X>(primitive: Tracer.EffectPrimitive<X>, fiber
 /** Returns the result of a deferred, or `undefined` if it is not complete. */
 export const pollDeferred = <A, E>(deferred: Deferred.Deferred<A, E>): Effect.Effect<A, E> | undefined =>
   deferred.effect
+
+// --- Scope ---
+
+type Finalizer = (exit: Exit.Exit<unknown, unknown>) => Effect.Effect<void>
+
+/** Replaces each finalizer of an open scope, in the order in which they were added. */
+export const wrapFinalizers = ({ state }: Scope.Scope, wrap: (finalizer: Finalizer) => Finalizer): void => {
+  if (state._tag !== "Open") return
+  state.finalizer &&= wrap(state.finalizer)
+  state.finalizers?.forEach((finalizer, key, all) => all.set(key, wrap(finalizer)))
+}
+
+/** Returns whether a scope has no finalizer yet, has some, or has begun to close. */
+export const phaseOf = (scope: Scope.Scope): "Empty" | "Open" | "Closed" => scope.state._tag
 
 // --- TestClock ---
 

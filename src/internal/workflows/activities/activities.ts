@@ -22,7 +22,7 @@ import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { formatThrownMessage } from "../../base/diagnostics/formatError.ts"
 import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
 import { findUnknownOption } from "../../base/options/unknownOptions.ts"
-import { SLEEP_PREFIX } from "../../base/platform/effectInternals.ts"
+import { BACKOFF_PREFIX, SLEEP_PREFIX } from "../../base/platform/effectInternals.ts"
 import { hasSecret } from "../../base/redaction/deriveMask.ts"
 import { jitteredMillis } from "../../base/runtime/backgroundLoop.ts"
 import { yieldInHandler } from "../../base/scheduling/handlerScheduler.ts"
@@ -40,6 +40,7 @@ import { CurrentFrame, type Frame, type Run, withFrame } from "../run/runState.t
 import { makeInstance, releaseInstance, withoutSuspension } from "../run/workflowFunction.ts"
 import { OPTION_PLACES } from "../start/limitsAndOptions.ts"
 import * as Exits from "../storage/exits.ts"
+import { firstAttemptOf, mayKeyHaveExpired } from "../storage/firstAttempts.ts"
 import { type Entry, type FailingActivity, formatAddress, type Path, problemOf, toEventKey } from "../storage/layout.ts"
 import { backoffMillis } from "../storage/persist.ts"
 import { jobTypeOf } from "../storage/stateMachine.ts"
@@ -143,11 +144,29 @@ const crashBackoffMillis = (failures: number) => jitteredMillis(Math.min(5 * 60_
 const isCrash = (activity: Exits.ExitSchemas, cause: Cause.Cause<unknown>): boolean =>
   Cause.hasDies(cause) || (Cause.hasFails(cause) && !Exits.hasDeclaredError(activity, cause))
 
+/** Annotates an `activityTx` or an `activitySql`. */
+const IsTransactional = Context.Reference<boolean>("effect-dgen/workflows/IsTransactional", {
+  defaultValue: () => false
+})
+
+/** Whether a repetition of an activity is harmless only while a provider remembers its idempotency key. */
+const reliesOnKey = ({ annotations, name }: Activity.Any): boolean =>
+  !Context.get(annotations, IsTransactional) && !name.startsWith(BACKOFF_PREFIX) && !name.startsWith(SLEEP_PREFIX)
+
+/** Stages the time of an activity's first attempt. Returns `false` if the history already has it. */
+const stageFirstAttempt = ({ history, now }: Run, name: string): boolean => {
+  const path = firstAttemptOf(name)
+  if (history.get(path) !== undefined) return false
+  history.put(path, { at: now, value: true })
+  return true
+}
+
 /**
  * Runs an activity's body, and repeats it after a `RetryAfter` or after an error that a rolling deploy causes. If the
  * activity's schema declares the latter, the workflow receives it instead, and only its next attempt is delayed. A
  * `PermanentFailure` becomes a defect, which nothing retries. In a compensation or a finalizer, any other crash is
- * repeated too, because its recorded defect would outlast the rollback that cures it.
+ * repeated too, because its recorded defect would outlast the rollback that cures it. There, no repetition and no further
+ * attempt runs once the provider may have forgotten the activity's idempotency key.
  */
 const obeyRetryErrors = Effect.fnUntraced(function*<A, E, R>(
   run: Run,
@@ -160,6 +179,9 @@ const obeyRetryErrors = Effect.fnUntraced(function*<A, E, R>(
   if (retryAt !== undefined && retryAt > run.now) yield* waitInActivity(run, retryAt - run.now)
   let failing: FailingActivity | undefined
   for (let waits = 0;; waits++) {
+    if (finalizer !== undefined && mayKeyHaveExpired(run.history.get(firstAttemptOf(activity.name)), run.now)) {
+      return yield* run.finalizers.holdExpired(finalizer, activity.name)
+    }
     const exit = yield* Effect.exit(run.retries.during(failing, execute))
     if (Exit.isSuccess(exit)) return exit.value
     const request = findRetryError(exit.cause)
@@ -264,7 +286,10 @@ export const executeActivity = Effect.fnUntraced(function*(
     CurrentWorkClass,
     workClass
   )
-  const stored = run.calls.perform(frame.call, path, scheduled)
+  // Only the attempts of a `compensable` request are marked first.
+  const isTimed = finalizer === undefined ? run.loop.markedFirst.has(toEventKey(path)) : reliesOnKey(activity)
+  const prepare = isTimed ? () => stageFirstAttempt(run, name) : undefined
+  const stored = run.calls.perform(frame.call, path, scheduled, prepare)
   const exit = Effect.flatMap(stored, (json) => decodeStored(subject, activity, json))
   return new Workflow.Complete({
     exit: yield* run.retries.followAttempt(name, attempt, frame.call !== undefined, exit)
@@ -353,5 +378,11 @@ export const transactionalActivity = <Success extends Schema.Constraint, Error e
   if (unknown !== undefined) throw new TypeError(`the activity "${name}": ${unknown.option} ${unknown.problem}`)
   const schemas = { successSchema: success ?? Schema.Void, errorSchema: error ?? Schema.Never }
   const body = transactionalBody(name, schemas, wrap(execute), commit)
-  return Activity.make({ name, success, error, execute: body as Effect.Effect<Success["Type"], Error["Type"], R2> })
+  return Activity.make({
+    name,
+    success,
+    error,
+    execute: body as Effect.Effect<Success["Type"], Error["Type"], R2>,
+    annotations: Context.make(IsTransactional, true)
+  })
 }

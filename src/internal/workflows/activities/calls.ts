@@ -111,16 +111,22 @@ export class Calls {
 
   /**
    * Runs `body` as a call, with the process's clock and scheduler instead of the function's deterministic ones, and
-   * records its value. If it dies or is interrupted, an encoded failure is recorded as the value.
+   * records its value. If it dies or is interrupted, an encoded failure is recorded as the value. `prepare` can stage a
+   * write that commits before the call starts.
    */
-  perform(caller: Call | undefined, path: Path, body: Effect.Effect<unknown>): Effect.Effect<unknown> {
+  perform(
+    caller: Call | undefined,
+    path: Path,
+    body: Effect.Effect<unknown>,
+    prepare?: Source["prepare"]
+  ): Effect.Effect<unknown> {
     const { history, loop } = this.#run
     return Effect.withFiber(({ context }) => {
       const start = (wait: Wait) =>
         wait.generation === 0 && history.get(path) !== undefined
           ? loop.complete(wait, this.#run.now)
           : this.#fork(caller, wait, path, context, body)
-      const wait = this.#wait(path, { kind: "call", ...placeOf(caller), start })
+      const wait = this.#wait(path, { kind: "call", ...placeOf(caller), prepare, start })
       return Effect.map(wait, () => history.get(path)?.value)
     })
   }

@@ -1,129 +1,249 @@
 /**
- * Runs an activity whose compensation must also run if the activity has no recorded success. A request can take effect
- * although its answer is late or lost, and Effect's `withCompensation` registers nothing until that answer has arrived.
+ * Sends a request to another system, and undoes it if the execution fails. A request can take effect although its answer
+ * is late or lost, and Effect's `withCompensation` registers nothing until that answer has arrived.
  *
  * A _run_ is one pass of a process through the workflow's function. Every run registers the compensation again, and
- * gets the same value from the history, so nothing is stored here. The mark of each attempt commits before it is sent.
- * Otherwise a replay that a semaphore delays, or that a deploy has changed, could end without its compensation.
+ * learns from the history what became of the request. The request "charge" has these parts in the history:
+ *
+ * - The steps "charge", one for each attempt that has ended. `requests.ts` describes their three kinds of exit.
+ * - The entry `firstAttemptOf("charge")`, which commits before the request is first sent. An operator's retry must keep
+ *   it, unless the retry discards a refusal. If the retry discards a request without an answer, it must rewrite the entry
+ *   with the present time and `isRetried`, because the discarded attempts may still have arrived.
+ * - In the compensation, the timer "charge/wait", and the steps "charge/find" and "charge/compensate".
+ *
+ * The mark of each attempt also commits before it is sent. Otherwise a replay that a semaphore delays, or that a deploy
+ * has changed, could end without its compensation.
  */
 import * as Cause from "effect/Cause"
+import * as Duration from "effect/Duration"
 import * as Effect from "effect/Effect"
 import * as Exit from "effect/Exit"
 import * as Fiber from "effect/Fiber"
 import * as Option from "effect/Option"
-import type * as Schedule from "effect/Schedule"
+import * as Predicate from "effect/Predicate"
+import * as Result from "effect/Result"
+import * as Schedule from "effect/Schedule"
+import * as Schema from "effect/Schema"
 import * as Activity from "effect/workflow/Activity"
 import * as Workflow from "effect/workflow/Workflow"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
-import { tryOr } from "../../base/diagnostics/formatValue.ts"
-import { findUnknownOption } from "../../base/options/unknownOptions.ts"
+import * as Options from "../../base/options/options.ts"
+import { SLEEP_PREFIX } from "../../base/platform/effectInternals.ts"
+import { cappedBackoff } from "../../base/runtime/backgroundLoop.ts"
 import type { Wait } from "../replay/eventLoop.ts"
 import { CurrentFinalizer } from "../run/finalizers.ts"
 import { CurrentFrame, type Run, type Unanswered } from "../run/runState.ts"
-import { toEventKey } from "../storage/layout.ts"
+import { firstAttemptOf } from "../storage/firstAttempts.ts"
+import { formatAddress, toEventKey } from "../storage/layout.ts"
+import { deriveKey } from "./idempotencyKeys.ts"
+import { NoAnswer } from "./noAnswer.ts"
+import { checkAnswer, isUnansweredAttempt, makeSendActivity, withTimeout } from "./requests.ts"
+import { reportReuse } from "./reusedNames.ts"
 
 /**
  * The options of `compensable`.
  *
  * @stability unstable
  */
-export interface CompensableOptions<A, E, R> {
+export interface CompensableOptions<Success extends Schema.Constraint, Refusal extends Schema.Constraint, R1, R2, R3> {
+  /** Names the request within its execution. The names of all its steps, and both idempotency keys, follow from it. */
+  readonly name: string
+  /** The schema of the provider's answer, such as a receipt. Defaults to `Schema.Void`. */
+  readonly success?: Success | undefined
+  /** The schema of the errors of `send` which say that the provider has done nothing. By default, no error says that. */
+  readonly refusal?: Refusal | undefined
+  /** Sends the request with its idempotency key. It also stores the key with the request, so that `find` can search for it. */
+  readonly send: (key: string) => Effect.Effect<Success["Type"], unknown, R1>
+  /** Searches the provider's records for the request with this key, without sending it. Only the compensation calls it. */
+  readonly find: (key: string) => Effect.Effect<Option.Option<Success["Type"]>, unknown, R2>
+  /** Undoes the request, with an idempotency key of its own. It must succeed if the request is already undone. */
+  readonly compensate: (value: Success["Type"], key: string) => Effect.Effect<unknown, unknown, R3>
+  /** The time limit of each call of `send`, `find` and `compensate`. Defaults to 30 seconds. */
+  readonly timeout?: Duration.Input | undefined
   /**
-   * The options of `Activity.retry`. By default, the activity has one attempt. `while` must be true for every error after
-   * which the request may have arrived, and false for a refusal. `until` is the opposite.
+   * The delays before `send` is repeated after an attempt without an answer. By default, it is repeated ten times within
+   * about five minutes: the delays double from one second to one minute, and jitter shortens each by up to half.
    */
-  readonly retry?:
-    | {
-      readonly schedule?: Schedule.Schedule<unknown, E> | undefined
-      readonly times?: number | undefined
-      readonly while?: ((error: E) => boolean) | undefined
-      readonly until?: ((error: E) => boolean) | undefined
-    }
-    | undefined
+  readonly retry?: Schedule.Schedule<unknown, unknown> | undefined
   /**
-   * Undoes the activity. `value` is its result after a recorded success. Otherwise, also after a refusal, it is `None`,
-   * and the request may or may not have taken effect, or may never have been sent. `cause` is that of the execution's end.
-   *
-   * Like the workflow's function, it can be replayed, so it does its work in activities with their own idempotency keys.
+   * How long the compensation waits before it calls `find`. Choose the longest time that a request can need to reach the
+   * provider and to appear in its search. Defaults to 2 minutes.
    */
-  readonly compensate: (value: Option.Option<A>, cause: Cause.Cause<unknown>) => Effect.Effect<void, never, R>
+  readonly settleTime?: Duration.Input | undefined
 }
 
-/** Whether any run may have sent an open attempt. */
-const mayBeSent = ({ loop }: Run, wait: Wait): boolean =>
-  !wait.wasCancelled && (loop.marks.awaitedEarlier.has(wait.id) || !loop.unstarted.has(wait))
-
-/** Whether the options of a retry call the error of an attempt final, which says that its request was refused. */
-const isRefusal = <E>(retry: CompensableOptions<never, E, never>["retry"], exit: Exit.Exit<unknown, E>): boolean =>
-  Exit.isFailure(exit) && !Cause.hasDies(exit.cause) && Option.exists(
-    Cause.findErrorOption(exit.cause),
-    (error) => tryOr(() => retry?.while?.(error) === false || retry?.until?.(error) === true, false)
+/** The services of the callbacks are in the fiber's context, which the type of `DgenWorkflow.compensable` ensures. */
+const callback = <Args extends ReadonlyArray<unknown>, A>() =>
+  Options.rule(
+    Schema.declare((value): value is (...args: Args) => Effect.Effect<A, Error> => Predicate.isFunction(value)),
+    "a function"
   )
 
-export const runCompensable = Effect.fnUntraced(function*<A, E, R, R2>(
-  activity: Effect.Effect<A, E, R> & { readonly name: string },
-  options: CompensableOptions<A, E, R2>
-) {
-  const { name } = activity
-  const frame = yield* CurrentFrame
-  const reject = (problem: string) => Effect.die(new Error(`compensable(${formatElement(name)}): ${problem}`))
-  const unknown = findUnknownOption(options, ["retry", "compensate"]) ??
-    findUnknownOption(options.retry, ["schedule", "times", "while", "until"])
-  if (unknown !== undefined) return yield* reject(`${unknown.option} ${unknown.problem}`)
-  if (typeof name !== "string") return yield* reject("pass the activity itself, and its retries in the option retry")
-  if (frame === undefined) return yield* reject("call it in a workflow that DgenWorkflow.layer is running")
-  if (frame.run.loop.isDropped) return yield* Effect.interrupt
-  // Each attempt of an enclosing activity would get another key, and after the end nothing would compensate the request.
-  if (frame.call !== undefined || frame.run.loop.hasEnded) {
-    return yield* reject("call it in the workflow's function, and not inside an activity or a compensation")
-  }
-  // A second call would compensate the same request twice.
-  if (frame.run.loop.nextOrdinal(`~compensable/${name}`) > 1) {
-    return yield* reject("it is called again: put retries in the option retry. Only different work needs its own name")
-  }
-  const { run } = frame
-  let value = Option.none<A>()
-  // The exit of the latest attempt that may have been sent. One in progress counts as interrupted.
-  let latest: Exit.Exit<A, E> | undefined
-  const mayBeInEffect = () => latest !== undefined && !isRefusal(options.retry, latest)
-  const unanswered: Unanswered = { name, caller: yield* Effect.fiber, mayBeInEffect }
-  run.unanswered.add(unanswered)
-  const compensate = Effect.fnUntraced(function*(cause: Cause.Cause<unknown>) {
-    const finalizer = yield* CurrentFinalizer
-    if (finalizer !== undefined) finalizer.undoes = name
-    yield* options.compensate(value, cause)
+const schema = Options.rule(
+  Schema.declare((value): value is Schema.Codec<unknown, unknown> => Schema.isSchema(value)),
+  "a Schema"
+)
+
+const RULES = {
+  name: Options.rule(Schema.NonEmptyString, "a non-empty string"),
+  success: Options.optional(schema, Schema.Void as Schema.Codec<unknown, unknown>),
+  refusal: Options.optional(schema, Schema.Never as Schema.Codec<unknown, unknown>),
+  send: callback<[key: string], unknown>(),
+  find: callback<[key: string], Option.Option<unknown>>(),
+  compensate: callback<[value: unknown, key: string], unknown>(),
+  timeoutMillis: Options.optional(Options.finiteDuration(1), 30_000),
+  retry: Options.optional(Options.schedule, Schedule.upTo(cappedBackoff("1 second", "1 minute"), { times: 10 })),
+  settleTimeMillis: Options.optional(Options.finiteDuration(0), 120_000)
+}
+
+type Request = Options.Parsed<typeof RULES> & { readonly key: string }
+
+const REUSED_REQUEST = "is sent again, and the provider would ignore the repetition. Put retries in the option retry " +
+  "of compensable. Different work, such as the next instalment or another try after a refusal, needs its own name"
+
+/** Waits until a late request has had time to arrive, and then looks it up. */
+const lookUp = Effect.fnUntraced(function*(run: Run, request: Request) {
+  const { key, name, settleTimeMillis, success } = request
+  const timer = `${SLEEP_PREFIX}${name}/wait`
+  // The function's own clock shows the time of its latest event, which can be long before the request was abandoned.
+  run.scheduleClock({ run }, timer, settleTimeMillis, run.now)
+  yield* run.awaitDeferred({ run }, timer)
+  const execute = Effect.tap(Effect.orDie(withTimeout(request, "find", () => request.find(key))), (found) => {
+    if (!Option.isOption(found)) return Effect.die(new TypeError("find must succeed with an Option"))
+    return Option.isSome(found) ? checkAnswer(run, request, found.value) : Effect.void
   })
-  yield* Workflow.addFinalizer((exit) => Exit.isSuccess(exit) ? Effect.void : compensate(exit.cause))
-  // An interrupt reaches a fork only when the function ends, which a finalizer can delay.
-  if (run.isFinalizing) unanswered.caller!.interruptUnsafe()
-  // The attempt's own fiber keeps the value, because the fiber that has started it may be interrupted.
-  const request = Effect.onExit(activity, (exit) =>
-    Effect.sync(() => {
-      latest = exit
-      value = Exit.getSuccess(exit)
-    }))
-  const attempt = Activity.CurrentAttempt.use((number) => {
-    const earlier = latest
-    latest = Exit.interrupt()
-    const key = toEventKey(["step", name, number])
+  const found = yield* Activity.make({ name: `${name}/find`, success: Schema.Option(success), execute })
+  if (Option.isSome(found)) return found
+  const text = `${formatAddress(run.address)}: the request ${formatElement(name)} had no answer, and find has found ` +
+    `nothing under its idempotency key ${
+      formatElement(key)
+    }. Nothing was undone. If the provider shows a request with ` +
+    "this key later, undo it by hand"
+  // The text is its own kind, so that the warnings of different executions do not count as repeats.
+  yield* run.services.warn(text, undefined, { kind: text })
+  return found
+})
+
+/** Every failure of a callback becomes a defect of its activity, which the engine repeats in a compensation. */
+const undo = Effect.fnUntraced(function*(run: Run, request: Request, recorded: Option.Option<unknown>) {
+  const name = `${request.name}/compensate`
+  const key = yield* deriveKey(name)
+  const finalizer = yield* CurrentFinalizer
+  if (finalizer !== undefined) {
+    Object.assign(finalizer, { undoes: request.name, keys: { request: request.key, undo: key } })
+  }
+  const found = Option.isSome(recorded) ? recorded : yield* lookUp(run, request)
+  if (Option.isNone(found)) return
+  const execute = withTimeout(request, "compensate", () => request.compensate(found.value, key))
+  yield* Activity.make({ name, execute: Effect.orDie(Effect.asVoid(execute)) })
+})
+
+/** Whether any run may have sent an open attempt. */
+const mayBeSent = ({ history, loop }: Run, name: string, wait: Wait): boolean =>
+  !wait.wasCancelled && history.get(firstAttemptOf(name)) !== undefined &&
+  (loop.marks.awaitedEarlier.has(wait.id) || !loop.unstarted.has(wait))
+
+/** Follows the attempts of one request, to tell the compensation what it must undo. */
+class Attempts {
+  /** The exit of the latest attempt that may have been sent. One in progress counts as interrupted. */
+  #latest: Exit.Exit<unknown, unknown> | undefined
+  #lastFailure: string | undefined
+  readonly #run: Run
+  readonly #name: string
+  readonly #activity: ReturnType<typeof makeSendActivity>
+
+  constructor(run: Run, request: Request) {
+    this.#run = run
+    this.#name = request.name
+    this.#activity = makeSendActivity(run, request, () => request.send(request.key), () => this.#lastFailure)
+  }
+
+  get value(): Option.Option<unknown> {
+    return this.#latest === undefined ? Option.none() : Exit.getSuccess(this.#latest)
+  }
+
+  get mayBeInEffect(): boolean {
+    const firstAttempt = this.#run.history.get(firstAttemptOf(this.#name))
+    if (this.#latest === undefined) return firstAttempt?.isRetried === true
+    if (Exit.isSuccess(this.#latest)) return true
+    const { cause } = this.#latest
+    if (Cause.hasInterruptsOnly(cause)) return firstAttempt !== undefined
+    return Cause.hasDies(cause) || isUnansweredAttempt(Cause.squash(cause))
+  }
+
+  /** Makes one attempt. If its caller is interrupted, an attempt that may have been sent is awaited all the same. */
+  make(number: number) {
+    const run = this.#run
+    const earlier = this.#latest
+    this.#latest = Exit.interrupt()
+    const key = toEventKey(["step", this.#name, number])
     run.loop.markedFirst.add(key)
+    // The attempt's own fiber keeps the exit, because the fiber that has started it may be interrupted.
+    const request = Effect.onExit(this.#activity, (exit) => Effect.sync(() => this.#keep(exit)))
     return Effect.acquireUseRelease(Effect.forkChild(request, { startImmediately: true }), Fiber.join, (fiber) => {
       const wait = run.loop.waits.get(key)
       // Without a wait, no request is open. The attempt may instead be blocked on a result that no longer decodes.
       if (wait === undefined) return Fiber.interrupt(fiber)
-      if (!mayBeSent(run, wait)) return Effect.andThen(Fiber.interrupt(fiber), Effect.sync(() => latest = earlier))
+      if (!mayBeSent(run, this.#name, wait)) {
+        return Effect.andThen(Fiber.interrupt(fiber), Effect.sync(() => this.#latest = earlier))
+      }
       // A run that an operator has given up may have left its history here, and then never starts the attempt.
       return run.isGivenUp && run.loop.isPastHistory ? Fiber.interrupt(fiber) : Effect.asVoid(Fiber.await(fiber))
     })
-  })
-  // Outside `Activity.retry`, an attempt that fails under `SuspendOnFailure` never ends, and would block an interrupt.
-  const { schedule, ...limits } = options.retry ?? { times: 0 }
-  return yield* Effect.onExit(
-    Activity.retry(attempt, { ...limits, schedule: schedule!, name }),
-    (exit) =>
-      Effect.sync(() => {
-        unanswered.caller = undefined
-        if (Exit.isSuccess(exit)) run.unanswered.delete(unanswered)
-      })
+  }
+
+  #keep(exit: Exit.Exit<unknown, unknown>): void {
+    this.#latest = exit
+    const error = Exit.isFailure(exit) ? Cause.squash(exit.cause) : undefined
+    if (isUnansweredAttempt(error)) this.#lastFailure = error.message
+  }
+}
+
+/** Repeats the attempts until one has an answer, or the schedule ends. */
+const sendWithRetries = ({ key, name, retry }: Request, attempts: Attempts) =>
+  Activity.retry(Activity.CurrentAttempt.use((number) => attempts.make(number)), {
+    name,
+    while: (error) => isUnansweredAttempt(error) && !error.isLast,
+    schedule: Schedule.modifyDelay(
+      retry,
+      ({ duration, input }) =>
+        Effect.succeed(Math.max(Duration.toMillis(duration), isUnansweredAttempt(input) ? input.minimumDelayMillis : 0))
+    )
+  }).pipe(
+    Effect.mapError((error) =>
+      isUnansweredAttempt(error) ? new NoAnswer({ request: name, key, lastFailure: error.message }) : error
+    )
   )
+
+export const runCompensable = Effect.fnUntraced(function*(options: { readonly name: string }) {
+  const frame = yield* CurrentFrame
+  const reject = (problem: string) => Effect.die(new Error(`compensable(${formatElement(options?.name)}): ${problem}`))
+  const parsed = Options.parseExact(RULES, options)
+  if (Result.isFailure(parsed)) return yield* reject(`${parsed.failure.option} ${parsed.failure.problem}`)
+  if (frame === undefined) return yield* reject("call it in a workflow that DgenWorkflow.layer is running")
+  const [{ run }, { name }] = [frame, parsed.success]
+  if (run.loop.isDropped) return yield* Effect.interrupt
+  // An enclosing activity would hide the request from replays, and after the end nothing would compensate the request.
+  if (frame.call !== undefined || run.loop.hasEnded) {
+    return yield* reject("call it in the workflow's function, and not inside an activity or a compensation")
+  }
+  // A second call would have the same keys, and would compensate the same request twice.
+  if (run.loop.nextOrdinal(`~compensable/${name}`) > 1 || run.loop.isKnown(toEventKey(["step", name, 1]))) {
+    return yield* reportReuse(frame, `the request ${formatElement(name)} ${REUSED_REQUEST}`)
+  }
+  const request: Request = { ...parsed.success, key: yield* deriveKey(name) }
+  const attempts = new Attempts(run, request)
+  const caller = yield* Effect.fiber
+  const unanswered: Unanswered = { name, key: request.key, caller, mayBeInEffect: () => attempts.mayBeInEffect }
+  run.unanswered.add(unanswered)
+  yield* Workflow.addFinalizer((exit) =>
+    Exit.isSuccess(exit) || !attempts.mayBeInEffect ? Effect.void : undo(run, request, attempts.value)
+  )
+  // An interrupt reaches a fork only when the function ends, which a finalizer can delay.
+  if (run.isFinalizing) caller.interruptUnsafe()
+  return yield* Effect.onExit(sendWithRetries(request, attempts), (exit) =>
+    Effect.sync(() => {
+      unanswered.caller = undefined
+      if (Exit.isSuccess(exit)) run.unanswered.delete(unanswered)
+    }))
 })

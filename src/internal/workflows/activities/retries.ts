@@ -52,6 +52,9 @@ interface FailedAttempt {
 const describe = (error: unknown): string =>
   error instanceof Error && error.cause !== undefined ? `${error}, caused by ${describe(error.cause)}` : String(error)
 
+/** Returns the text of an error, in which its redacted parts hide themselves. */
+export const describeError = (error: unknown): string => sanitizeText(describe(sanitizeThrown(error)))
+
 /** Adds a failure to the `earlier` ones of an activity. `error` must be decoded, so that its redacted parts hide themselves. */
 export const countFailure = (
   name: string,
@@ -62,7 +65,7 @@ export const countFailure = (
   name: sanitizeText(name),
   failures: (earlier?.failures ?? 0) + 1,
   since: earlier?.since ?? at,
-  error: sanitizeText(describe(sanitizeThrown(error)))
+  error: describeError(error)
 })
 
 export class Retries {

@@ -16,11 +16,11 @@ import { CurrentFinalizer } from "../run/finalizers.ts"
 import type { Frame } from "../run/runState.ts"
 import { formatAddress, formatEvent, fromEventKey, type Path, toEventKey } from "../storage/layout.ts"
 
-const REUSED_CLOCK = "is used again, so it keeps its first deadline. Give each sleep its own name"
+const REUSED_CLOCK = "is used again, and would keep its first deadline. Give each sleep its own name"
 
 /** A provider's key usually follows from the name, so a retry under a new name could charge twice. */
-const REUSED_ACTIVITY = "is called again, so it returns the first result without running. To retry it, keep its name " +
-  "and use Activity.retry instead of Effect.retry. Only different work, such as the next instalment, needs another name"
+const REUSED_ACTIVITY = "is called again, and would return the first result without running. To retry it, keep its " +
+  "name and use Activity.retry instead of Effect.retry. Only different work, such as the next instalment, needs another name"
 
 const nameOf = (key: string) => fromEventKey(key)[1]
 
@@ -32,16 +32,10 @@ const isReused = ({ call, run: { loop } }: Frame, key: string): boolean => {
 }
 
 /**
- * Checks a use of the step or the clock at `path`. Reuse fails the execution in strict mode. Otherwise it is the death of
- * a compensation or a finalizer, which would skip a refund, and is logged once in the function.
+ * Ends a call that has reused a name. In strict mode, that fails the execution. In a compensation or a finalizer, it is
+ * that finalizer's death. Otherwise the driver stops the execution, until new code renames the call or an interrupt ends it.
  */
-export const checkReuse = (frame: Frame, path: Path): Effect.Effect<void> => {
-  const { call, run } = frame
-  const key = toEventKey(path)
-  const isFirstUse = !isReused(frame, key)
-  call?.nestedKeys.add(key)
-  if (isFirstUse) return Effect.void
-  const problem = `${formatEvent(key)} ${String(path[1]).startsWith(SLEEP_PREFIX) ? REUSED_CLOCK : REUSED_ACTIVITY}`
+export const reportReuse = ({ call, run }: Frame, problem: string): Effect.Effect<never> => {
   if (run.owner.isStrict) {
     run.strictFailure ??= problem
     // The fiber waits here until the execution ends, so that a loop does not go on.
@@ -53,9 +47,27 @@ export const checkReuse = (frame: Frame, path: Path): Effect.Effect<void> => {
       // An enclosing activity would be tried again after any other defect.
       return Effect.die(new PermanentFailure({ cause: problem }))
     }
-    if (run.loop.nextOrdinal(key) > 1) return Effect.void
-    const warning = `${formatAddress(run.address)}: ${problem}`
-    // The function's warnings are muted until it gets a new event, but an activity that runs is never a replay.
-    return call === undefined ? run.services.warn(warning) : logWarning(warning)
+    // For example, an interrupt has made `Effect.ensuring` run. A stop would keep the compensations from running.
+    if (run.isFinalizing) {
+      const text = `${formatAddress(run.address)}: the execution is ending, and has skipped a call, because ${problem}`
+      // The function's warnings are muted until it gets a new event, but an activity that runs is never a replay.
+      const warn = call === undefined ? run.services.warn(text) : logWarning(text)
+      return Effect.andThen(warn, call === undefined ? Effect.interrupt : Effect.die(new Error(problem)))
+    }
+    run.reusedName ??= problem
+    // An interrupt must be able to end the execution, even in an uninterruptible region.
+    return Effect.interruptible(
+      run.loop.wait("reused name", { kind: "manual", isOrdered: false }) as Effect.Effect<never>
+    )
   })
+}
+
+/** Checks a use of the step or the clock at `path`. */
+export const checkReuse = (frame: Frame, path: Path): Effect.Effect<void> => {
+  const key = toEventKey(path)
+  const isFirstUse = !isReused(frame, key)
+  frame.call?.nestedKeys.add(key)
+  if (isFirstUse) return Effect.void
+  const advice = String(path[1]).startsWith(SLEEP_PREFIX) ? REUSED_CLOCK : REUSED_ACTIVITY
+  return reportReuse(frame, `${formatEvent(key)} ${advice}`)
 }

@@ -22,7 +22,7 @@ import { History } from "../run/history.ts"
 import { Run } from "../run/runState.ts"
 import { type Execute, startFunction } from "../run/workflowFunction.ts"
 import { computeExecutionId, keyOf } from "../storage/executionKeys.ts"
-import { START } from "../storage/layout.ts"
+import { INTERRUPT, START } from "../storage/layout.ts"
 import * as Replay from "./divergence.ts"
 
 /** What `startWorkflowWorker` would get: the workflow, its function, and the context of the fiber that registers it. */
@@ -42,11 +42,14 @@ export interface ReplayProblem {
 /** Delivers events until none is left. A run that cannot receive all the recorded ones (`isBehind`) has diverged. */
 const follow = Effect.fnUntraced(function*(run: Run): Effect.fn.Return<ReplayProblem | undefined> {
   const { history, loop } = run
+  const isInterrupted = loop.isMarked(INTERRUPT)
   let deliveredAt = run.now
   for (let iterations = 1;; iterations++) {
     run.isChanged = true
     const progress = loop.run()
     if (run.mismatch !== undefined) return { kind: "undecodable", message: run.mismatch }
+    // An execution that has received an interrupt has gone on to its compensations.
+    if (run.reusedName !== undefined && !isInterrupted) return { kind: "divergence", message: run.reusedName }
     if (progress === "spinning") return { kind: "divergence", message: Replay.SPINNING }
     const limit = deliveredAt + Replay.HOLD_TIMEOUT_MILLIS
     if (progress === "yielded" || iterations % Replay.ITERATIONS_PER_SLICE === 0) yield* Effect.yieldNow

@@ -73,6 +73,8 @@ export interface Source {
   readonly isStaged?: boolean
   /** The deadline of a timer that is not stored. */
   readonly deadline?: number
+  /** Runs before a call starts, and can run repeatedly. Returns whether it has staged a write that must commit first. */
+  readonly prepare?: (() => boolean) | undefined
   readonly start?: (wait: Wait) => void
   onRecord?: ((arrival: Arrival) => void) | undefined
   onCancel?: (() => void) | undefined
@@ -346,12 +348,15 @@ export class EventLoop {
     }
   }
 
-  /** Marks the open waits if one of these calls is in `markedFirst`. The driver must then commit before it starts them. */
-  markBeforeStart(calls: ReadonlyArray<Wait>): void {
+  /**
+   * Prepares calls, and marks the open waits if one of the calls is in `markedFirst`. If that sets `hasNewEvents`, the
+   * driver must commit before it starts the calls.
+   */
+  prepareStart(calls: ReadonlyArray<Wait>): void {
+    const prepared = calls.filter(({ prepare }) => prepare?.())
     const marked = calls.filter(({ key, wasAwaited }) => this.markedFirst.delete(key) && !wasAwaited)
-    if (marked.length === 0) return
-    this.#markAwaited()
-    this.hasNewEvents = true
+    if (marked.length > 0) this.#markAwaited()
+    if (prepared.length + marked.length > 0) this.hasNewEvents = true
   }
 
   /** Returns the calls that have ended, and leaves them to the caller to record. */

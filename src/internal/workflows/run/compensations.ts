@@ -8,6 +8,7 @@ import * as Fiber from "effect/Fiber"
 import * as Scope from "effect/Scope"
 import type { WorkflowInstance } from "effect/workflow/WorkflowEngine"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
+import { phaseOf } from "../../base/platform/effectInternals.ts"
 import type { KeyScope } from "../activities/idempotencyKeys.ts"
 import type { Run } from "./runState.ts"
 
@@ -15,16 +16,12 @@ import type { Run } from "./runState.ts"
 export const interruptCallers = ({ unanswered }: Run): Effect.Effect<void> =>
   Effect.suspend(() => Fiber.interruptAll([...unanswered].flatMap(({ caller }) => caller ?? [])))
 
-/**
- * Returns the warnings of a success. It compensates nothing, because a compensation that looks a charge up by its order
- * would refund the card that has paid in the end.
- */
+/** Returns the warnings of a success. A success compensates nothing, because the function may rely on the request. */
 export const describeUnanswered = ({ unanswered }: Run): ReadonlyArray<string> =>
-  [...unanswered].filter(({ mayBeInEffect }) => mayBeInEffect()).map(({ name }) =>
+  [...unanswered].filter(({ mayBeInEffect }) => mayBeInEffect()).map(({ key, name }) =>
     `it has succeeded without the value of the compensable activity ${formatElement(name)}, whose request may be in ` +
-    "effect and is not compensated. Ask the provider, and undo it by hand. Fall back only after a refusal, and never " +
-    "race payments. The option retry.while must be true for every error after which the request may have arrived, " +
-    "and false for a refusal"
+    `effect and is not compensated. Ask the provider for the idempotency key ${formatElement(key)}, and undo the ` +
+    "request by hand. In the workflow, fall back only after a refusal, and never race payments"
   )
 
 /**
@@ -44,5 +41,5 @@ export const noteCompensations = (
     // This makes the driver commit the note before it starts another activity.
     loop.hasNewEvents = true
   })
-  return instance.scope.state._tag === "Empty" ? Effect.void : Scope.addFinalizer(instance.scope, note)
+  return phaseOf(instance.scope) === "Empty" ? Effect.void : Scope.addFinalizer(instance.scope, note)
 }

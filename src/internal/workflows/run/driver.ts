@@ -195,6 +195,10 @@ class Driver {
     if (loop.fibers.hasAwaitedPromise && !run.owner.hasWarned) return this.#warnOfPromise()
     const { exit, now } = run
     if (run.mismatch !== undefined && exit === undefined && !this.#isForced) return this.#stop(run.mismatch)
+    // After an interrupt, the call that has reused a name waits until the interrupt ends it, so the execution compensates.
+    if (run.reusedName !== undefined && this.#lease.state?.interrupt === "none") {
+      return this.#stopForReuse(run.reusedName)
+    }
     if (run.isEnding) return Exit.isSuccess(run.functionExit!) ? this.#succeed() : this.#fail()
     if (this.#isReportedBlocked && this.#isPatient(now)) return this.#reportBlocked({ isBlocked: false })
     if (Replay.isBehind(run)) return progress === "spinning" ? this.#replaySpinning() : this.#replay(now)
@@ -377,7 +381,7 @@ class Driver {
     const { history, loop } = this.#run
     const calls = this.#findCalls(now)
     if (calls.length === 0) return undefined
-    loop.markBeforeStart(calls)
+    loop.prepareStart(calls)
     const start = (waits: ReadonlyArray<Wait>) =>
       Effect.sync(() => {
         for (const wait of waits) {
@@ -391,7 +395,7 @@ class Driver {
       // A signal that the commit finds may cancel the calls. The function may also have reached `DgenWorkflow.patched`
       // or a `compensable` attempt in the meantime, whose mark must commit first.
       const current = this.#findCalls(now)
-      loop.markBeforeStart(current)
+      loop.prepareStart(current)
       const isStale = loop.hasNewEvents || loop.nextArrival(-Infinity) !== undefined
       return start(isStale ? [] : current)
     })
@@ -452,6 +456,12 @@ class Driver {
           })
       )
     )
+  }
+
+  /** A run that is behind its history may only be the wrong version of the code, so other versions get their chance. */
+  #stopForReuse(message: string): Next {
+    this.#run.stopsAtOnce ||= !Replay.isBehind(this.#run)
+    return this.#stop(`${message}. An ordinary interrupt compensates the execution`)
   }
 
   #stop(message: string): Next {

@@ -7,6 +7,9 @@
  * is then tried again. It _dies_ if it fails in any other way, and the remaining finalizers then run. Either stops the
  * execution, until an operator _gives up_ the finalizer with an unsafe interrupt.
  *
+ * An activity has _expired_ if it is due to be repeated although the provider may have forgotten its idempotency key. It
+ * then does not run, and stops the execution too, until an operator gives its finalizer up or resumes the execution.
+ *
  * Owner: the run. Its replay finds the earlier deaths again, so only the names of the failed finalizers are stored.
  *
  * 1. The exit of a finalizer never changes the result of its execution or activity.
@@ -24,6 +27,7 @@ import type { WorkflowInstance } from "effect/workflow/WorkflowEngine"
 import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { formatThrownMessage, sanitizeThrown } from "../../base/diagnostics/formatError.ts"
 import { sanitizeText } from "../../base/diagnostics/sanitize.ts"
+import { wrapFinalizers } from "../../base/platform/effectInternals.ts"
 import { optionalReference } from "../../base/runtime/optionalReference.ts"
 import { PermanentFailure } from "../../jobs/definition/retryErrors.ts"
 import type { EventLoop } from "../replay/eventLoop.ts"
@@ -47,8 +51,10 @@ interface Run {
 export interface Finalizer {
   /** Effect gives a finalizer no name, so this is its place in its scope, such as "finalizer 2". */
   readonly place: string
-  /** The name of the `compensable` activity that it undoes. */
+  /** The name of the `compensable` request that it undoes. */
   undoes?: string
+  /** The idempotency keys of that request and of its compensation, for which an operator can ask the provider. */
+  keys?: { readonly request: string; readonly undo: string }
   firstActivity?: string
   /** Why it has died. A reused name sets this at once, because the finalizer could catch that defect. */
   cause?: Cause.Cause<unknown>
@@ -75,8 +81,25 @@ interface Failure {
   readonly cause: Cause.Cause<unknown>
 }
 
+interface Expiry extends Failure {
+  readonly activity: string
+}
+
+/** Why the finalizers have stopped the execution. */
+interface Stop {
+  readonly message: string
+  readonly cause: Cause.Cause<unknown>
+  /** Whether a later run may get further by itself. */
+  readonly isRetried: boolean
+  /** The expired activities that the message names. */
+  readonly expired: ReadonlyArray<string>
+}
+
 /** Maximum lengths of the parts of a message, in characters. They keep it within the 10,000 that tools show. */
 const [MAX_NAMES_CHARS, MAX_ERROR_CHARS] = [4_000, 500]
+
+/** Maximum number of expired activities that one stop names. The stop after the next `resume` names the others. */
+const MAX_NAMED_EXPIRIES = 10
 
 /** Returns the failures that a message has room to name. The others are left for the stop after the next unsafe interrupt. */
 const takeNamed = (failures: ReadonlyArray<Failure>): ReadonlyArray<Failure> => {
@@ -95,12 +118,16 @@ const describe = (what: string, all: ReadonlyArray<Failure>): ReadonlyArray<stri
   return [`${failures.length === 1 ? names : `each of these ${failures.length}, ${names},`} ${what}: ${error}`, ...more]
 }
 
-type Close = (exit: Exit.Exit<unknown, unknown>) => Effect.Effect<void>
+const describeExpiry = ({ keys }: Finalizer, activity: string): string =>
+  `the activity ${formatElement(activity)} first ran more than 12 hours ago, so the provider may have forgotten its ` +
+  "idempotency key, and a repetition could take effect a second time" +
+  (keys === undefined ? "" : `. The request has the key ${keys.request}, and its compensation has the key ${keys.undo}`)
 
 export class Finalizers {
   readonly #run: Run
   readonly #deaths: Array<Failure> = []
   readonly #crashes = new Set<Failure>()
+  readonly #expiries = new Set<Expiry>()
   /** Number of activities that do not end, because one of their own finalizers has died. */
   #heldCount = 0
 
@@ -129,7 +156,8 @@ export class Finalizers {
 
   /** Whether the finalizers keep the execution from going on. Deaths do so once the remaining finalizers have run. */
   get isStuck(): boolean {
-    return this.#crashes.size > 0 || this.#heldCount > 0 || (this.#deaths.length > 0 && this.#run.exit !== undefined)
+    const waitingCount = this.#crashes.size + this.#expiries.size + this.#heldCount
+    return waitingCount > 0 || (this.#deaths.length > 0 && this.#run.exit !== undefined)
   }
 
   /**
@@ -137,19 +165,16 @@ export class Finalizers {
    * those of the scope's owner. `toPlace` describes a finalizer by its number. Returns the finalizers.
    */
   follow(
-    { state }: Scope.Scope,
+    scope: Scope.Scope,
     instance: WorkflowInstance["Service"],
     toPlace: (number: number) => string
   ): ReadonlyArray<Finalizer> {
     const followed: Array<Finalizer> = []
-    const wrap = (close: Close): Close => {
+    wrapFinalizers(scope, (close) => {
       const finalizer: Finalizer = { place: toPlace(followed.length + 1) }
       followed.push(finalizer)
       return (exit) => this.#close(finalizer, instance, Effect.suspend(() => close(exit)))
-    }
-    if (state._tag !== "Open") return followed
-    state.finalizer &&= wrap(state.finalizer)
-    state.finalizers?.forEach((close, key, all) => all.set(key, wrap(close)))
+    })
     return followed
   }
 
@@ -163,6 +188,16 @@ export class Finalizers {
     )
   }
 
+  /** Keeps an expired activity from running. Only a later run can go on, after an operator has decided how. */
+  holdExpired(finalizer: Finalizer, activity: string): Effect.Effect<never> {
+    const expiry = { name: nameOf(finalizer), cause: Cause.die(describeExpiry(finalizer, activity)), activity }
+    return Effect.acquireUseRelease(
+      Effect.sync(() => this.#expiries.add(expiry)),
+      () => this.#run.loop.wait("expired activity", { kind: "manual", isOrdered: false }) as Effect.Effect<never>,
+      () => Effect.sync(() => this.#expiries.delete(expiry))
+    )
+  }
+
   /** Keeps an activity from ending if one of its own finalizers has died. A replay would skip it, and miss that death. */
   holdIfDead(own: ReadonlyArray<Finalizer>): Effect.Effect<void> {
     if (own.every((finalizer) => finalizer.cause === undefined || this.isGivenUp(finalizer))) return Effect.void
@@ -173,17 +208,19 @@ export class Finalizers {
     )
   }
 
-  /** Says why the execution is stuck. `isRetried` says that a later run may get further by itself. */
-  describeStop(): { readonly message: string; readonly cause: Cause.Cause<unknown>; readonly isRetried: boolean } {
+  describeStop(): Stop {
     const crashes = [...this.#crashes]
+    const expiries = this.#namedExpiries
     const problems = [
       ...describe("has died", this.#deaths),
-      ...describe("has crashed in an activity, which is tried again", crashes)
+      ...describe("has crashed in an activity, which is tried again", crashes),
+      ...expiries.flatMap((expiry) => describe("is not tried again", [expiry]))
     ]
     return {
       message: problems.join(". Also, "),
-      cause: (crashes[0] ?? this.#deaths[0])!.cause,
-      isRetried: crashes.length > 0
+      cause: (expiries[0] ?? crashes[0] ?? this.#deaths[0])!.cause,
+      isRetried: crashes.length > 0,
+      expired: expiries.map(({ activity }) => activity)
     }
   }
 
@@ -192,12 +229,17 @@ export class Finalizers {
     const { history, lease, now } = this.#run
     const stored = history.get(FAILED_FINALIZERS)
     if (stored === undefined && !this.isStuck) return
-    const failures = this.isStuck ? [this.#deaths, [...this.#crashes]].flatMap(takeNamed) : []
+    const failures = this.isStuck ? [this.#deaths, [...this.#crashes], this.#namedExpiries].flatMap(takeNamed) : []
     const value = Object.fromEntries([
       ...failures.map(({ name }) => [name, lease.state!.giveUps ?? 0]),
       ...this.givenUp.map((name) => [name, (stored!.value as Record<string, number>)[name]])
     ])
     history.put(FAILED_FINALIZERS, { at: now, value })
+  }
+
+  /** `resume` repeats only the activities that a stop has named, so that the operator has asked the provider about each. */
+  get #namedExpiries(): ReadonlyArray<Expiry> {
+    return [...this.#expiries].slice(0, MAX_NAMED_EXPIRIES)
   }
 
   #close(finalizer: Finalizer, instance: WorkflowInstance["Service"], close: Effect.Effect<void>): Effect.Effect<void> {

@@ -40,12 +40,14 @@ import { FunctionContext } from "./functionContext.ts"
 import type { History } from "./history.ts"
 import type { Lease } from "./lease.ts"
 
-/** A `compensable` activity whose value its caller has not received. */
+/** A `compensable` request whose value its caller has not received. */
 export interface Unanswered {
   readonly name: string
+  /** The idempotency key with which the request is sent. */
+  readonly key: string
   /** The fiber that awaits the activity or its next attempt, if one still does. */
   caller: Fiber.Fiber<unknown, unknown> | undefined
-  /** Whether an attempt was sent, and the latest did not end with an error that the options of its retry call final. */
+  /** Whether the request may have been sent, and the provider has not refused it. */
   readonly mayBeInEffect: () => boolean
 }
 
@@ -73,7 +75,7 @@ export interface RunOwner {
   readonly workflow: Workflow.Any
   /** Whether the runs only replay, without a lease (`deploymentCheck.ts`). */
   readonly isReadOnly: boolean
-  /** Whether a promise outside an activity, or a step's reused name, fails the execution instead of logging a warning. */
+  /** Whether a promise outside an activity, or a step's reused name, fails the execution with a defect. */
   readonly isStrict: boolean
   /** Whether a promise has been logged. */
   hasWarned: boolean
@@ -122,7 +124,7 @@ export class Run {
   readonly calls = new Calls(this)
   readonly retries = new Retries(this)
   readonly finalizers = new Finalizers(this)
-  /** The `compensable` activities that the function has reached, and whose value their caller has not received. */
+  /** The `compensable` requests that the function has reached, and whose value their caller has not received. */
   readonly unanswered = new Set<Unanswered>()
   /** Answers `DgenWorkflow.patched`, which chooses between old and new code. */
   readonly patches: Patches
@@ -166,11 +168,13 @@ export class Run {
    * or refusal of `#guard`. The driver clears it when an interrupt ends the function.
    */
   mismatch: string | undefined
+  /** Says which name the function has used twice. The driver then stops the execution, unless it is being interrupted. */
+  reusedName: string | undefined
   /** The mistake for which strict mode ends the execution at once. The function can neither catch it nor be stopped by it. */
   strictFailure: string | undefined
   /**
-   * Set with a `mismatch` that another run would find only by repeating an activity, or with a result that cannot be
-   * stored. The worker then does not retry.
+   * Set with a `mismatch` that another run would find only by repeating an activity, with a result that cannot be
+   * stored, or with a `reusedName`. The worker then does not retry.
    */
   stopsAtOnce = false
   /** Set by the worker when it creates the run, if the transaction that started the execution also leased its job. */

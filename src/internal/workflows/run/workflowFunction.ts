@@ -27,6 +27,7 @@ import * as Scope from "effect/Scope"
 import * as Workflow from "effect/workflow/Workflow"
 import { WorkflowInstance } from "effect/workflow/WorkflowEngine"
 import { runForkClean } from "../../base/platform/asyncContext.ts"
+import { phaseOf } from "../../base/platform/effectInternals.ts"
 import { END, endingOf, mayEnd, PREPARED } from "../replay/divergence.ts"
 import { formatAddress, INTERRUPT, problemOf, START } from "../storage/layout.ts"
 import * as Values from "../storage/values.ts"
@@ -177,7 +178,7 @@ export const startFunction = <E>(run: Run, execute: Execute<E>, context: Context
   ))
   const beforeDrop = () => {
     if (run.idle !== undefined) Object.assign(instance, { suspended: true, cause: run.idle.suspended?.cause })
-    if (run.exit === undefined && instance.scope.state._tag === "Closed") fork(release)
+    if (run.exit === undefined && phaseOf(instance.scope) === "Closed") fork(release)
   }
   run.root = { fiber, beforeDrop }
   fiber.addObserver((exit) => {

@@ -244,6 +244,8 @@ const State = Schema.Struct({
     kind: Schema.Literals(["mismatch", "finalizer", "lostRuns", "operator", "blocked"]),
     /** The activities because of which an operator has stopped it since its last run. */
     activities: Schema.optionalKey(Schema.Array(Schema.String)),
+    /** The activities of compensations and finalizers that only `resume` repeats, because their keys may have expired. */
+    expired: Schema.optionalKey(Schema.Array(Schema.String)),
     message: Schema.String
   })),
   /**
@@ -375,7 +377,8 @@ export interface Entry extends Masked, Origin {
   readonly isTransaction?: boolean
   /**
    * Set on an offer to a `DurableQueue` if a retry has discarded the element's failure. Each replay then offers the
-   * element again, until it has a new result.
+   * element again, until it has a new result. Also set on the first attempt of a `compensable` request if a retry has
+   * discarded attempts that had no answer.
    */
   readonly isRetried?: boolean
   /**

@@ -60,6 +60,7 @@ import type { Queueing } from "../start/limitsAndOptions.ts"
 import { sendEnd } from "./continuation.ts"
 import { countChange } from "./counts.ts"
 import type { StoredExit } from "./exits.ts"
+import { firstAttemptOf } from "./firstAttempts.ts"
 import {
   type Address,
   decodeEntry,
@@ -439,6 +440,17 @@ const reclaimReleased = Effect.fnUntraced(function*(tx: Attempt, parent: Address
   return true
 })
 
+/**
+ * Forgets when the expired activities of a problem first ran, so that the next run repeats them. Returns the problem
+ * without them, because a second `resume` must not make it forget that repetition too.
+ */
+const renewExpired = (tx: Attempt, address: Address, { problem }: State): State["problem"] => {
+  for (const activity of problem?.expired ?? []) {
+    Chunks.clear(tx, keyOf(tx, address, "history", firstAttemptOf(activity)))
+  }
+  return problem && Struct.omit(problem, ["expired"])
+}
+
 /** Runs an execution now. Returns `false` if it does not exist, or has finished and cannot run again. */
 export const resume = Effect.fnUntraced(function*(tx: Attempt, address: Address) {
   const found = yield* readState(tx, address)
@@ -446,12 +458,12 @@ export const resume = Effect.fnUntraced(function*(tx: Attempt, address: Address)
   // Another fiber of this transaction may have changed the execution during the reads.
   const state = yield* readState(tx, address)
   if (!mayRun || state === undefined) return false
-  const change = { canRunAgain: false, isResumed: true }
+  const problem = renewExpired(tx, address, state)
   if (state.status !== "running") {
-    yield* wake(tx, address, state, change)
+    yield* wake(tx, address, { ...state, problem }, { canRunAgain: false, isResumed: true })
     return true
   }
-  writeState(tx, address, state, { isResumed: true })
+  writeState(tx, address, state, { problem, isResumed: true })
   const job = yield* Indexes.load(jobScopeOf(tx, address), address.id)
   if (job?.state === "running") return true
   // An operator may have removed the job.

@@ -38,7 +38,15 @@ import type { Lease } from "../run/lease.ts"
 import type { Idle, Run } from "../run/runState.ts"
 import { type EagerRun, predictEnd } from "../start/eagerStart.ts"
 import * as Exits from "../storage/exits.ts"
-import { type Address, formatAddress, fromEventKey, hasTried, readState, type State } from "../storage/layout.ts"
+import {
+  type Address,
+  fitToKey,
+  formatAddress,
+  fromEventKey,
+  hasTried,
+  readState,
+  type State
+} from "../storage/layout.ts"
 import { persist } from "../storage/persist.ts"
 import * as Executions from "../storage/stateMachine.ts"
 import { type Callers, describeFailure, idsOf, needsReport } from "./failureLog.ts"
@@ -153,15 +161,21 @@ interface Stop extends Pick<Executions.Suspension, "problem" | "wakeAt"> {
 
 const findStop = (run: Run, { suspended, wakeAt }: Idle): Stop | undefined => {
   if (run.finalizers.isStuck) {
-    const { cause, isRetried, message } = run.finalizers.describeStop()
-    const problem = { kind: "finalizer" as const, message: `${formatAddress(run.address)}: ${message}` }
+    const { cause, expired, isRetried, message } = run.finalizers.describeStop()
+    const problem: State["problem"] = {
+      kind: "finalizer",
+      message: `${formatAddress(run.address)}: ${message}`,
+      ...expired.length > 0 && { expired: expired.map((name) => fitToKey(name) as string) }
+    }
+    const earlier = run.lease.state!.problem
+    // Each retry of a crash stops the execution again. Its expiry is news, because only an operator can end that.
+    const isNew = earlier?.kind !== "finalizer" || (expired.length > 0 && earlier.expired === undefined)
     return {
       problem,
       wakeAt: isRetried ? wakeAt : Infinity,
       stored: Cause.die(problem.message),
       failure: describeFailure(run, `the execution is stopped, because ${message}`, cause),
-      // Each retry of a crash stops the execution again.
-      needsReport: run.lease.state!.problem?.kind !== "finalizer" && needsReport(run, cause)
+      needsReport: isNew && needsReport(run, cause)
     }
   }
   if (!suspended?.failed) return undefined
@@ -260,15 +274,15 @@ export const commitPostponement = (lease: Lease, address: Address): Effect.Effec
     return Effect.flatMap(readNextOffer(tx, address, state), (at) => Executions.postpone(tx, address, state, at))
   })
 
-/** Stops an execution without compensating it. */
+/** Stops an execution without compensating it. `interrupt` is what the run knew of interrupts when it decided to stop. */
 export const commitStop = Effect.fnUntraced(function*(
   workflow: Workflow.Any,
   lease: Lease,
   address: Address,
   problem: State["problem"] & {},
-  waits: Executions.Suspension["waits"]
+  waits: Executions.Suspension["waits"],
+  interrupt: State["interrupt"]
 ) {
-  const { interrupt } = lease.state!
   const ids = idsOf(workflow, address, lease.state)
   const cause = Exits.defectExit(new Error(problem.message))
   const stop = Effect.fnUntraced(function*(tx: Attempt, state: State) {

@@ -21,7 +21,7 @@
  *    While some worker has not tried it, its job also becomes due with a backoff, because that worker may only have
  *    been busy. A worker that has already tried it postpones the job without a run. An execution whose activity has
  *    waited too often for a newer version is stopped at once, because each further run would repeat that activity.
- *    So is one whose result cannot be stored, because no earlier run has shown that another version fits it.
+ *    So is one whose result cannot be stored, or that reuses a name, because no earlier run has shown that another version fits it.
  * 5. An execution that was started without a concurrency key, for example by an earlier version, gets its key before it runs.
  *    A key is never replaced, so two versions cannot keep returning an execution to the queue.
  */
@@ -169,7 +169,7 @@ const acquireRun = Effect.fnUntraced(
       const names = reports.map(([, name]) => `"${name}"`).join(" or ")
       const message = `${formatAddress(address)}: ${lease.lostRuns} runs in a row were lost without completing an ` +
         `activity. The ${names ? `activity ${sanitizeText(names, 500)}` : "next activity"} may crash its process`
-      yield* commitStop(worker.workflow, lease, address, { kind: "lostRuns", message }, reports)
+      yield* commitStop(worker.workflow, lease, address, { kind: "lostRuns", message }, reports, state.interrupt)
       return undefined
     }
     if (eager === undefined && (yield* assignKey(worker.workflow, lease, address, history, state))) return undefined
@@ -211,6 +211,8 @@ const runJob = Effect.fnUntraced(
     const driven = Effect.andThen(Effect.annotateCurrentSpan(ids), drive(worker, run, lease, eager))
     const outcome = yield* Effect.onExit(Effect.annotateLogs(driven, ids), leave)
     if (outcome._tag === "Complete" || outcome._tag === "Idle") return COMPLETED
+    // The next commit may find an interrupt, which this run has not tried to deliver.
+    const { interrupt } = lease.state!
     if (outcome._tag === "Mismatch") yield* recordMismatch(lease, address, worker.tenant)
     // Another process, whose code may fit the history, continues a released job at once.
     if (outcome._tag === "Shutdown" || (!run.stopsAtOnce && declineJob(worker.model, job.id, run.now))) {
@@ -220,7 +222,7 @@ const runJob = Effect.fnUntraced(
     const message = `${formatAddress(address)}: ${outcome.message}`
     // One retry gives the other versions a further chance before the execution is stopped.
     if (job.attempt < 2 && !run.stopsAtOnce) return yield* Effect.die(new Error(message))
-    yield* commitStop(worker.workflow, lease, address, { kind: "mismatch", message }, [])
+    yield* commitStop(worker.workflow, lease, address, { kind: "mismatch", message }, [], interrupt)
     return COMPLETED
   }
 )

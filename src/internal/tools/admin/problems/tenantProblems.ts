@@ -41,7 +41,7 @@ import { readDefinitionNames } from "../servers/addressScan.ts"
 import { indexAdmin, type IndexRow } from "../servers/indexes.ts"
 import { serverPageReader } from "../servers/list.ts"
 import { projectionOperations, type ProjectionRow } from "../servers/projections.ts"
-import { readStopCause, STOP_REMEDIES } from "../workflows/detail.ts"
+import { readStopCause, remedyOf } from "../workflows/detail.ts"
 import { readExecutionRows } from "../workflows/list.ts"
 import { failingActivity } from "./failingActivities.ts"
 import { overloadProblems } from "./overloadProblems.ts"
@@ -306,7 +306,7 @@ const stoppedExecution = (tx: Attempt, address: Address) =>
     startedAt: state && toDateTime(state.mismatch?.since ?? state.updatedAt),
     remedy: state?.problem === undefined
       ? "Read its steps with `workflows get`, fix the cause, then run `workflows retry`."
-      : STOP_REMEDIES[state.problem.kind],
+      : remedyOf(state.problem),
     error
   }))
 
@@ -320,7 +320,7 @@ const failingExecution = Effect.fnUntraced(function*(tx: Attempt, { id, workflow
       _tag: "failingExecution" as const,
       description: "The execution's run makes no progress.",
       startedAt: toDateTime(state.updatedAt),
-      remedy: STOP_REMEDIES[state.problem.kind],
+      remedy: remedyOf(state.problem),
       error: sanitizeText(state.problem.message)
     }
   }

@@ -117,10 +117,10 @@ const readParents = Effect.fnUntraced(function*({ address: { id, workflow }, tx 
 
 // --- problems ---
 
-export const STOP_REMEDIES = {
+const STOP_REMEDIES = {
   mismatch: "Deploy a version that fits its history, which continues it, or give it up with " +
     "`workflows interrupt --unsafe`, after which compensations may be missing.",
-  finalizer: "An activity that has crashed is tried again with a backoff, so roll back or fix its cause. An optional " +
+  finalizer: "An activity that has crashed is tried again for 12 hours, so roll back or fix its cause. An optional " +
     "clean-up must catch its error inside the activity. Any other failure is not tried again. To settle the case " +
     "yourself, first give it up with `workflows interrupt --unsafe`, which lets the execution go on without it. Then " +
     "ask the provider, and do the missing work by hand.",
@@ -128,6 +128,14 @@ export const STOP_REMEDIES = {
   operator: "Run it again from that step with `workflows retry --from`, or let it go on with `workflows resume`.",
   blocked: "Move that work into an activity, or end the execution with `workflows interrupt`."
 }
+
+const EXPIRY_REMEDY =
+  "Ask the provider whether the compensation has arrived. If it has, give the compensation up with " +
+  "`workflows interrupt --unsafe`, which lets the execution go on without it. Otherwise fix the cause and run " +
+  "`workflows resume`, which tries the compensation for another 12 hours."
+
+export const remedyOf = ({ expired, kind }: State["problem"] & {}): string =>
+  expired === undefined ? STOP_REMEDIES[kind] : EXPIRY_REMEDY
 
 const readQueueProblem = (tx: Attempt, { kind, name }: StepRow): Effect.Effect<ExecutionProblem | undefined> => {
   const job = kind === "deferred" ? toQueueJob(name) : undefined
@@ -202,7 +210,7 @@ const readProgress = Effect.fnUntraced(function*(
   if (isLeased && lacksWorker && !isFinished(state)) return noWorker
   if (state.problem !== undefined) {
     const { kind, message } = state.problem
-    return report(kind === "blocked" ? kind : "stopped", `${sanitizeText(message)}. ${STOP_REMEDIES[kind]}`)
+    return report(kind === "blocked" ? kind : "stopped", `${sanitizeText(message)}. ${remedyOf(state.problem)}`)
   }
   if (isFinished(state) || isLeased) return progress
   if (state.status === "stopped") {

@@ -1,0 +1,98 @@
+/**
+ * The activity that sends the request of a `compensable`. Each attempt records one of three exits as its step:
+ *
+ * - a success, with the provider's answer;
+ * - a declared error that is a refusal, which proves that the provider has done nothing;
+ * - a declared error with the tag `UnansweredAttempt`, after which the request may or may not be in effect.
+ *
+ * A _run_ is one pass of a process through the workflow's function. The entry of the _first attempt_ says that the
+ * request may have been sent, and when (`storage/firstAttempts.ts`).
+ *
+ * A refusal proves nothing about an earlier attempt. For example, a charge arrives and its answer is lost. The provider
+ * then declines the repetition, because the first charge has emptied the account.
+ */
+import * as Cause from "effect/Cause"
+import * as Effect from "effect/Effect"
+import * as Schema from "effect/Schema"
+import * as Activity from "effect/workflow/Activity"
+import { formatElement } from "../../base/diagnostics/formatElement.ts"
+import { findRetryError, minimumDelayMillis } from "../../jobs/definition/retryErrors.ts"
+import type { Run } from "../run/runState.ts"
+import { isDeclared } from "../storage/exits.ts"
+import { firstAttemptOf, mayKeyHaveExpired } from "../storage/firstAttempts.ts"
+import { encodeValue } from "../storage/values.ts"
+import { describeError } from "./retries.ts"
+
+/** It is recorded, so a replay makes the same decisions about the next attempt. */
+export class UnansweredAttempt extends Schema.TaggedError<UnansweredAttempt>()("UnansweredAttempt", {
+  message: Schema.String,
+  /** Whether no attempt may follow. */
+  isLast: Schema.Boolean,
+  /** The delay that a `RetryAfter` asks for. */
+  minimumDelayMillis: Schema.Finite
+}) {}
+
+export const isUnansweredAttempt = (error: unknown): error is UnansweredAttempt => error instanceof UnansweredAttempt
+
+export interface Request {
+  readonly name: string
+  readonly success: Schema.Codec<unknown, unknown>
+  readonly refusal: Schema.Codec<unknown, unknown>
+  readonly timeoutMillis: number
+}
+
+/** Runs a callback of the application with the request's timeout, and turns the timeout into a defect. */
+export const withTimeout = <A, E>(
+  { timeoutMillis }: Request,
+  callback: string,
+  call: () => Effect.Effect<A, E>
+): Effect.Effect<A, E> =>
+  Effect.timeoutOrElse(Effect.suspend(call), {
+    duration: timeoutMillis,
+    orElse: () =>
+      Effect.die(new Cause.TimeoutError(`${callback} has not ended within its timeout of ${timeoutMillis} ms`))
+  })
+
+/** Dies unless the provider's answer fits `success`. The step would otherwise record a defect, which nothing retries. */
+export const checkAnswer = ({ address }: Run, { name, success }: Request, answer: unknown): Effect.Effect<unknown> =>
+  Effect.orDie(encodeValue({ address, name: `the answer to the request ${formatElement(name)}` }, success, answer))
+
+const EXPIRED = "The request is not sent again, because its first attempt was more than 12 hours ago, and the " +
+  "provider may have forgotten its idempotency key"
+
+const toUnanswered = (cause: Cause.Cause<unknown>, note = ""): UnansweredAttempt =>
+  new UnansweredAttempt({
+    message: `${describeError(Cause.squash(cause))}${note}`,
+    isLast: findRetryError(cause)?._tag === "PermanentFailure",
+    minimumDelayMillis: minimumDelayMillis(cause)
+  })
+
+/** `lastFailure` returns the message of the previous attempt, if one has ended. */
+export const makeSendActivity = <E>(
+  run: Run,
+  request: Request,
+  send: () => Effect.Effect<unknown, E>,
+  lastFailure: () => string | undefined
+) => {
+  const { name, refusal, success } = request
+  const readFirstAttempt = () => run.history.get(firstAttemptOf(name))
+  // This run has not started the activity yet, so only an earlier run can have written the entry.
+  let mayHaveBeenSent = readFirstAttempt() !== undefined
+  const isRefusal = (reason: Cause.Reason<unknown>) =>
+    reason._tag === "Fail" && isDeclared({ successSchema: success, errorSchema: refusal }, reason.error)
+  const execute = Effect.suspend(() => {
+    const isRepetition = mayHaveBeenSent
+    mayHaveBeenSent = true
+    if (isRepetition && mayKeyHaveExpired(readFirstAttempt(), run.now)) {
+      const message = `${lastFailure() ?? "the attempt was abandoned, for example in a crash"}. ${EXPIRED}`
+      return Effect.fail(new UnansweredAttempt({ message, isLast: true, minimumDelayMillis: 0 }))
+    }
+    const answer = Effect.tap(withTimeout(request, "send", send), (value) => checkAnswer(run, request, value))
+    return Effect.catchCause(answer, (cause): Effect.Effect<never, E | UnansweredAttempt> => {
+      if (!Cause.hasFails(cause) || !cause.reasons.every(isRefusal)) return Effect.fail(toUnanswered(cause))
+      if (!isRepetition) return Effect.failCause(cause)
+      return Effect.fail(toUnanswered(cause, ". This refusal proves nothing about an earlier attempt"))
+    })
+  })
+  return Activity.make({ name, success, error: Schema.Union([UnansweredAttempt, refusal]), execute })
+}
