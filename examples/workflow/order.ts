@@ -10,7 +10,7 @@ export class Unavailable extends Schema.TaggedError<Unavailable>()("Unavailable"
 export const Order = Workflow.make("Order", {
   payload: { orderId: Schema.String },
   success: Schema.String,
-  error: Schema.Union([Rejected, Unavailable]),
+  error: Schema.Union([Rejected, Unavailable, DgenWorkflow.NoAnswer]),
   idempotencyKey: ({ orderId }) => orderId
 })
 
@@ -31,21 +31,15 @@ export class Services extends Context.Service<Services, {
 export const OrderWorker = Order.toLayer(Effect.fnUntraced(function*({ orderId }) {
   const { afterReserve, checkAddress, perform, wasPerformed } = yield* Services
   // If a worker is lost before it has recorded a step, the next one repeats the request, with the same key.
-  const request = (name: string) =>
-    Effect.flatMap(DgenWorkflow.idempotencyKey(name), (key) => perform(`${name} for order ${orderId}`, key))
-  const step = (name: string) => Activity.make({ name, execute: request(name) })
+  const request = (action: string, key: string) => perform(`${action} for order ${orderId}`, key)
 
   const compensable = (name: string, undo: string) =>
-    DgenWorkflow.compensable(step(name), {
-      compensate: (recorded) =>
-        Activity.make({
-          name: undo,
-          execute: Effect.gen(function*() {
-            // Without a recorded success, only the service knows whether the request has taken effect.
-            const isDone = Option.isSome(recorded) || (yield* wasPerformed(yield* DgenWorkflow.idempotencyKey(name)))
-            if (isDone) yield* request(undo)
-          })
-        })
+    DgenWorkflow.compensable({
+      name,
+      send: (key) => request(name, key),
+      // If the answer was lost, only the service knows whether the request has taken effect.
+      find: (key) => Effect.map(wasPerformed(key), (isDone) => isDone ? Option.void : Option.none()),
+      compensate: (_, key) => request(undo, key)
     })
 
   // The second version adds a step. The patch is false for the orders that are already past this point.
@@ -63,7 +57,8 @@ export const OrderWorker = Order.toLayer(Effect.fnUntraced(function*({ orderId }
 
   // The deadline is stored, so the sleep could as well last for days.
   yield* DurableClock.sleep({ name: "packing", duration: "1 second", inMemoryThreshold: 0 })
-  yield* step("ship the parcel")
+  const key = yield* DgenWorkflow.idempotencyKey("ship the parcel")
+  yield* Activity.make({ name: "ship the parcel", execute: request("ship the parcel", key) })
   return `order ${orderId} is shipped`
 }))
 

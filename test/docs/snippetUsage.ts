@@ -51,13 +51,13 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
     removeDead: "await $run(removeDead)"
   },
   "docs/guides/workflows.md": {
-    refundableCharge: `const Sale = Workflow.make("Sale", { payload: {}, error: ChargeError, idempotencyKey: () => "" })
-      const charges = Effect.forEach(["deposit", "rest"], refundableCharge)
-      const Seller = Sale.toLayer(() => Effect.andThen(charges, Effect.fail("declined" as const)))
+    charge: `const error = Schema.Union([Declined, DgenWorkflow.NoAnswer])
+      const Sale = Workflow.make("Sale", { payload: {}, error, idempotencyKey: () => "" })
+      const Seller = Sale.toLayer(() => Effect.andThen(Effect.all([charge("deposit", 1), charge("rest", 9)]), new Declined()))
       const lines: Array<string> = []
       const Output = Layer.succeed(Console.Console, { ...console, log: (line: string) => lines.push(line) })
       await $run(Effect.flip(Sale.execute({})), Layer.provideMerge(Layer.provide(Seller, Output), DgenWorkflow.layer()))
-      $equal(lines, [...receipts.values()].slice(-2).reverse().map((receipt) => "refunded " + receipt))`,
+      $equal(lines, ["refunded 9", "refunded 1"])`,
     shipAll: `const Parent = Order.toLayer(({ orderId }) => Effect.map(shipAll(orderId, ["ink", "pen"]), String))
       const App = Layer.provideMerge(Layer.merge(Parent, ParcelWorker), DgenWorkflow.layer())
       $equal(await $run(Order.execute({ orderId: "a" }), App), "shipped ink,shipped pen")`,
@@ -87,11 +87,7 @@ export const USAGE: Readonly<Record<string, Readonly<Record<string, string>>>> =
   "docs/how-to/sagas.md": {
     payWithEither: `const Parent = PlaceOrder.toLayer(({ card }) => Effect.asVoid(payWithEither(card, "spare")))
       await $run(PlaceOrder.execute({ orderId: "D", sku: "", card: "expired" }), Layer.provideMerge(Parent, DgenWorkflow.layer()))
-      $equal([...receipts.values()].at(-1), "the spare card")`,
-    payInChild: `const Parent = PlaceOrder.toLayer(({ orderId }) => payInChild(orderId))
-      const Workers = Layer.provideMerge(Layer.merge(Parent, PaymentWorker), DgenWorkflow.layer())
-      await $run(PlaceOrder.execute({ orderId: "E", sku: "", card: "" }), Workers)
-      $equal([...charged], ["E"])`
+      $equal([...receipts.values()].at(-1), "the spare card")`
   },
   "docs/guides/operating-workflows.md": {
     cancel: "await Effect.runPromise(Effect.provide(cancel, Engine))",

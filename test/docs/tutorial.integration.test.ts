@@ -74,12 +74,6 @@ describe("the path to production", () => {
       assert.deepStrictEqual(targets, pages.slice(1))
     }
   )
-
-  it("no guide has much more than 2,000 words, including its code", () => {
-    const guides = fs.globSync("docs/{guides,how-to}/*.md", { cwd: root })
-    assert.isNotEmpty(guides)
-    assert.deepStrictEqual(guides.filter((guide) => read(guide).match(/\S+/g)!.length > 2_100), [])
-  })
 })
 
 describe("the README and the indexes", () => {

@@ -1,6 +1,6 @@
 /** Runs the first example and "Sleep until a date" of docs/guides/workflows.md, and the payments of docs/how-to/sagas.md, with faults. */
 import { assert, it } from "@effect/vitest"
-import { Array, Console, DateTime, Effect, Fiber, Layer, Logger, Schema } from "effect"
+import { Array, Console, DateTime, Effect, Fiber, Layer, Logger, Option, Schema } from "effect"
 import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { DgenTest } from "effect-dgen/testing"
 import { TestClock } from "effect/testing"
@@ -21,11 +21,11 @@ const order = await importCode(
 )
 const { sleepUntil } = await importCode(
   "sleep-until",
-  `${codeOf(GUIDE, "const attemptCharge", "const sleepUntil")}\nexport { sleepUntil }`
+  `${codeOf(GUIDE, "const sendInvoice", "const sleepUntil")}\nexport { sleepUntil }`
 )
 const saga = await importCode(
   "saga",
-  `${codeOf(HOW_TO, "const refund", "const payWithEither")}\nexport { pay, payWithEither, provider, receipts }`
+  `${codeOf(HOW_TO, "const bank", "const pay =", "const payWithEither")}\nexport { bank, pay, payWithEither, receipts }`
 )
 
 const Task = Workflow.make("Task", { payload: {}, error: Schema.Unknown, idempotencyKey: () => "" })
@@ -49,8 +49,8 @@ it.effect("the first example releases only what it has reserved, so a stock of t
     const held = new Set<string>()
     let stock = 3
     Object.assign(order.warehouse, {
-      reserve: (key: string) => stock === 0 ? Effect.die("sold out") : Effect.sync(() => void (stock--, held.add(key))),
-      isReserved: (key: string) => Effect.sync(() => held.has(key)),
+      reserve: (key: string) => stock === 0 ? Effect.die("sold out") : Effect.sync(() => (stock--, held.add(key), key)),
+      find: (key: string) => Effect.sync(() => Option.liftPredicate(key, (key) => held.has(key))),
       release: () => Effect.sync(() => void stock++)
     })
     for (const orderId of Array.makeBy(9, String)) {
@@ -59,6 +59,7 @@ it.effect("the first example releases only what it has reserved, so a stock of t
         DgenTest.awaitIdle()
       )
     }
+    yield* TestClock.adjust("10 minutes")
     const { items: [row] } = yield* Tenant.transact(Admin.workflows.types())
     assert.deepStrictEqual([row!.counts.suspended, row!.counts.failed, stock], [3, 6, 0])
   }).pipe(Effect.provide(Layer.provideMerge(order.OrderWorker as Layer.Layer<never>, App))))
@@ -87,8 +88,7 @@ it.effect("sleepUntil wakes at its date in a replay, and not at all before a dat
 const recordRefunds = () => {
   const refunds = new Map<string, string>()
   saga.receipts.clear()
-  saga.provider.refund = (receipt: string, key: string) =>
-    Effect.sync(() => refunds.has(key) || refunds.set(key, receipt))
+  saga.bank.refund = (receipt: string, key: string) => Effect.sync(() => refunds.has(key) || refunds.set(key, receipt))
   return refunds
 }
 
@@ -108,4 +108,15 @@ it.effect("the how-to charges no second card after a lost answer, and refunds th
     const refunds = recordRefunds()
     assert.strictEqual((yield* runTask(saga.payWithEither("slow", "spare"), "1 minutes"))._tag, "Failure")
     assert.deepStrictEqual([[...saga.receipts.values()], [...refunds.values()]], [["the slow card"], ["the slow card"]])
+  }))
+
+it.effect("the how-to's second card replaces only the declined request", () =>
+  Effect.gen(function*() {
+    const refunds = recordRefunds()
+    const order = Effect.andThen(
+      saga.pay("gift card", "gift") as Effect.Effect<string>,
+      saga.payWithEither("expired", "spare") as Effect.Effect<string>
+    )
+    assert.strictEqual((yield* runTask(order, "1 minutes"))._tag, "Success")
+    assert.deepStrictEqual([[...saga.receipts.values()], refunds.size], [["the gift card", "the spare card"], 0])
   }))

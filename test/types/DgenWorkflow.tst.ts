@@ -1,5 +1,5 @@
-import { Effect, Exit, type Layer, type Option, Schedule, Schema } from "effect"
-import { type BackendError, DgenWorkflow, PostgresBackend, type Tenant, Transaction } from "effect-dgen"
+import { Effect, Exit, type Layer, Schedule, Schema } from "effect"
+import { type BackendError, DgenWorkflow, PostgresBackend, Tenant, Transaction } from "effect-dgen"
 import { SqlClient } from "effect/sql"
 import { Activity, DurableDeferred, Workflow, type WorkflowEngine } from "effect/workflow"
 import { describe, expect, it } from "tstyche"
@@ -40,18 +40,27 @@ describe("DgenWorkflow", () => {
     expect(DgenWorkflow.startTx).type.not.toBeCallableWith(Order, { id: "a" }, { maxRunning: 1 })
   })
 
-  it("compensable keeps the types of its activity, and needs a compensation that cannot fail", () => {
-    const book = Activity.make({ name: "a", success: Schema.Int, error: Schema.String, execute: Effect.succeed(1) })
-    type Booking = Effect.Effect<number, string, WorkflowEngine.WorkflowEngine | WorkflowEngine.WorkflowInstance>
-    const compensate = () => Effect.void
-    const retry = { schedule: Schedule.spaced("1 second"), times: 3 }
-    expect(DgenWorkflow.compensable(book, { retry, compensate })).type.toBe<Booking>()
-    expect(book.pipe(DgenWorkflow.compensable({
-      retry: { while: (error) => error.startsWith("timed out") },
-      compensate: (value) => Effect.sync(() => void expect(value).type.toBe<Option.Option<number>>())
-    }))).type.toBe<Booking>()
-    expect(DgenWorkflow.compensable).type.not.toBeCallableWith(book, { compensate: () => book })
-    expect(DgenWorkflow.compensable).type.not.toBeCallableWith(Activity.retry(book, retry), { compensate })
+  it("compensable fails with its refusal or NoAnswer, and needs the services of its three callbacks", () => {
+    type Engine = WorkflowEngine.WorkflowEngine | WorkflowEngine.WorkflowInstance
+    const options = {
+      name: "a",
+      success: Schema.Int,
+      send: () => Effect.succeed(1),
+      find: () => Effect.succeedSome(1),
+      compensate: () => Effect.void
+    }
+    expect(DgenWorkflow.compensable(options)).type.toBe<Effect.Effect<number, DgenWorkflow.NoAnswer, Engine>>()
+    expect(DgenWorkflow.compensable({
+      name: "a",
+      success: Schema.Int,
+      refusal: Schema.String,
+      retry: Schedule.spaced("1 second"),
+      send: () => Effect.andThen(Tenant.Tenant, Effect.fail(new Error("undeclared"))),
+      find: () => Effect.andThen(Effect.scope, Effect.succeedNone),
+      compensate: (value) => Effect.map(SqlClient.SqlClient, () => void expect(value).type.toBe<number>())
+    })).type.toBe<Effect.Effect<number, string | DgenWorkflow.NoAnswer, Engine | Tenant.Tenant | SqlClient.SqlClient>>()
+    expect(DgenWorkflow.compensable).type.not.toBeCallableWith({ ...options, send: () => Effect.succeed("1") })
+    expect(DgenWorkflow.compensable).type.not.toBeCallableWith({ ...options, find: () => Effect.succeed(1) })
   })
 
   it("activityTx is an activity whose body may require only a transaction", () => {

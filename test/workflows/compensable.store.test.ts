@@ -1,25 +1,24 @@
-/** Tests `DgenWorkflow.compensable`. `sagaSweep.slow.test.ts` adds deploys and crashes at every commit. */
+/**
+ * Tests how `DgenWorkflow.compensable` meets interrupts, forks and deploys. `requests.test.ts` tests its answers and its
+ * time limits, and `sagaSweep.slow.test.ts` adds deploys and crashes at every commit.
+ */
 import { assert } from "@effect/vitest"
-import { Effect, Exit, Fiber, Latch, Option, Schedule, Schema, Semaphore } from "effect"
+import { Effect, Exit, Fiber, Latch, Schedule, Schema, Semaphore } from "effect"
 import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
-import { Activity, Workflow } from "effect/workflow"
-import type { CompensableOptions } from "../../src/internal/workflows/activities/compensable.ts"
+import { Workflow } from "effect/workflow"
 import { captureLogs } from "../server/support.ts"
 import { idle } from "../support/idle.ts"
 import { until, untilTrue } from "../support/until.ts"
 import { awaitGate, awaitSignal, concurrently, detailOf, Flow, inOrder, signal, start, startFlow } from "./observe.ts"
-import { Child, finish, untilStatus, untilWaiting, withAndWithoutCache } from "./observe.ts"
-import { makeProvider } from "./provider.ts"
+import { Child, finish, note, request, untilStatus, untilWaiting, withAndWithoutCache } from "./observe.ts"
 import { type Body, defectOf, startProcess, step, UNCACHED, workflowSuite } from "./support.ts"
 
-type Options = CompensableOptions<string, string, never>
-
-/** A step whose compensation logs the value that it has received. */
-const undoable = (log: Array<string>, name: string, work?: Effect.Effect<unknown, string>, retry?: Options["retry"]) =>
-  step(log, name, work).pipe(DgenWorkflow.compensable({
-    retry,
-    compensate: (value) => Effect.ignore(step(log, `undo ${name}: ${Option.getOrElse(value, () => "no value")}`))
-  }))
+const undoable = (
+  log: Array<string>,
+  name: string,
+  send?: Effect.Effect<unknown, string>,
+  retry?: Schedule.Schedule<unknown>
+) => request(log, name, { send, retry })
 
 const result = Effect.exit(Flow.execute({ n: 1 }))
 
@@ -37,28 +36,28 @@ const makeHeld = (log: Array<string>) => {
 
 workflowSuite("compensable activities", (test) => {
   test(
-    "a compensation runs once, and gets the value only after a recorded success",
+    "a compensation runs once, and looks a request up only if it has no recorded value",
     Effect.gen(function*() {
       const log: Array<string> = []
-      yield* startFlow(inOrder(undoable(log, "car"), undoable(log, "hotel", Effect.fail("refused"), { times: 1 })))
-      assert.strictEqual(yield* Effect.flip(Flow.execute({ n: 1 })), "refused")
-      assert.deepStrictEqual(log, ["car", "hotel", "hotel", "undo hotel: no value", "undo car: car"])
+      yield* startFlow(inOrder(undoable(log, "car"), undoable(log, "hotel", Effect.fail("down"), Schedule.recurs(1))))
+      assert.strictEqual(yield* Effect.flip(Flow.execute({ n: 1 })), "down")
+      assert.deepStrictEqual(log, ["car", "hotel", "hotel", "find hotel", "undo car"])
     })
   )
 
   test(
-    "an execution that succeeds compensates nothing, and a compensable attempt costs at most one further commit",
+    "an execution that succeeds compensates nothing, and a request costs one commit more than an activity",
     Effect.gen(function*() {
       const log: Array<string> = []
       const commits: Array<number> = []
       for (const [n, book] of [step, undoable].entries()) {
         const { counts, run, stop } = yield* startFlow(
-          inOrder(book(log, "car"), Effect.orElseSucceed(book(log, "hotel", Effect.fail("refused")), () => "no hotel"))
+          inOrder(book(log, "car"), book(log, "hotel"))
         )
         // The worker commits in the background as it starts, and after the result.
         yield* idle
         const before = counts.commits
-        assert.strictEqual(yield* run(Flow.execute({ n })), "no hotel")
+        assert.strictEqual(yield* run(Flow.execute({ n })), "hotel")
         yield* idle
         commits.push(counts.commits - before)
         yield* stop
@@ -82,7 +81,7 @@ workflowSuite("compensable activities", (test) => {
         yield* startFlow(inOrder(wrap(undoable(log, "hotel", work)), awaitGate))
         yield* Effect.all([start(), untilTrue(() => log.includes("hotel")), end ?? Effect.void, release])
         assert.isTrue(Exit.isFailure(yield* result))
-        assert.deepStrictEqual(log, ["hotel", "answered", "undo hotel: hotel"])
+        assert.deepStrictEqual(log, ["hotel", "answered", "undo hotel"])
       })
     )
   }
@@ -103,7 +102,7 @@ workflowSuite("compensable activities", (test) => {
         const old = yield* startFlow(trip, { shutdownGrace: 0 })
         yield* Effect.all([start(), untilTrue(() => log.includes("hotel")), Effect.delay(old.stop, 200)])
         yield* Effect.all([startFlow(trip), untilTrue(() => log.length > 1), release, result])
-        assert.deepStrictEqual(log, ["hotel", "hotel", "answered", "undo hotel: hotel"])
+        assert.deepStrictEqual(log, ["hotel", "hotel", "answered", "undo hotel"])
       })
     )
 
@@ -111,10 +110,15 @@ workflowSuite("compensable activities", (test) => {
       `${fiber} makes no attempt after the compensation has begun`,
       Effect.gen(function*() {
         const log: Array<string> = []
-        const hotel = DgenWorkflow.compensable(step(log, "hotel", Effect.fail("timed out")), {
-          retry: { schedule: Schedule.spaced("1 second") },
-          compensate: () => Effect.ignore(step(log, "undo hotel", Effect.sleep(1_500)))
-        })
+        const hotel = DgenWorkflow.compensable({
+          name: "hotel",
+          success: Schema.String,
+          send: () => Effect.andThen(note(log, "hotel"), Effect.fail("timed out")),
+          find: () => Effect.succeedSome("hotel"),
+          compensate: () => Effect.andThen(note(log, "undo hotel"), Effect.sleep(1_500)),
+          retry: Schedule.spaced("1 second"),
+          settleTime: 0
+        }).pipe(Effect.mapError(String))
         yield* Effect.andThen(startFlow(inOrder(fork(hotel), soldOut)), result)
         assert.deepStrictEqual(log.slice(log.indexOf("undo hotel")), ["undo hotel"])
       })
@@ -129,7 +133,7 @@ workflowSuite("compensable activities", (test) => {
       const untilAttempts = (count: number) => untilTrue(() => log.length === count)
       yield* startFlow(undoable(log, "hotel", work))
       yield* Effect.all([start(), untilAttempts(1), interrupt(true), untilAttempts(2), release, result])
-      assert.deepStrictEqual(log, ["hotel", "hotel", "answered", "undo hotel: hotel"])
+      assert.deepStrictEqual(log, ["hotel", "hotel", "answered", "undo hotel"])
     })
   )
 
@@ -137,31 +141,31 @@ workflowSuite("compensable activities", (test) => {
     "an interrupt ends the wait between attempts",
     Effect.gen(function*() {
       const log: Array<string> = []
-      yield* startFlow(undoable(log, "hotel", Effect.fail("timed out"), { schedule: Schedule.spaced("1 day") }))
+      yield* startFlow(undoable(log, "hotel", Effect.fail("timed out"), Schedule.spaced("1 day")))
       yield* Effect.all([start(), untilStatus("suspended"), interrupt(false), result])
-      assert.deepStrictEqual(log, ["hotel", "undo hotel: no value"])
+      assert.deepStrictEqual(log, ["hotel", "find hotel"])
     })
   )
 
   test(
-    "after an interrupt during the preceding activity, no attempt is made, and the compensation gets no value",
+    "after an interrupt during the preceding activity, no attempt is made, and nothing is looked up",
     Effect.gen(function*() {
       const log: Array<string> = []
       const { release, work } = makeHeld(log)
       yield* startFlow(inOrder(step(log, "quote", work), undoable(log, "car"), undoable(log, "hotel")))
       yield* Effect.all([start(), untilTrue(() => log.includes("quote")), interrupt(false), release, result])
-      assert.deepStrictEqual(log, ["quote", "answered", "undo car: no value"])
+      assert.deepStrictEqual(log, ["quote", "answered"])
     })
   )
 
   test(
-    "an execution that is interrupted before its first run sends nothing, and still compensates",
+    "an execution that is interrupted before its first run sends nothing, and undoes nothing",
     Effect.gen(function*() {
       const log: Array<string> = []
       yield* Effect.all([start(), interrupt(false)])
       const detached = Effect.as(Effect.forkDetach(undoable(log, "boat")), "")
       yield* Effect.andThen(startFlow(inOrder(detached, undoable(log, "car"), undoable(log, "hotel"))), result)
-      assert.sameMembers(log, ["undo boat: no value", "undo car: no value"])
+      assert.isEmpty(log)
     })
   )
 
@@ -170,15 +174,15 @@ workflowSuite("compensable activities", (test) => {
     Effect.gen(function*() {
       const log: Array<string> = []
       yield* Effect.all([start(), interrupt(false), startFlow(Effect.uninterruptible(undoable(log, "car"))), result])
-      assert.deepStrictEqual(log, ["car", "undo car: car"])
+      assert.deepStrictEqual(log, ["car", "undo car"])
     })
   )
 
   const branches: Record<string, readonly [branch: (log: Array<string>) => Body, sent: ReadonlyArray<string>]> = {
     "has not reached its request": [(log) => Effect.andThen(awaitSignal("go"), undoable(log, "car")), []],
     "waits for its next attempt": [
-      (log) => undoable(log, "car", Effect.fail("timed out"), { schedule: Schedule.spaced("1 day") }),
-      ["car"]
+      (log) => undoable(log, "car", Effect.fail("timed out"), Schedule.spaced("1 day")),
+      ["car", "find car"]
     ]
   }
   for (const [state, [branch, sent]] of Object.entries(branches)) {
@@ -194,7 +198,7 @@ workflowSuite("compensable activities", (test) => {
           )
           yield* Effect.all([startFlow(order, options), start(), untilWaiting("gate"), interrupt(false), signal("go")])
           yield* untilStatus("interrupted")
-          assert.deepStrictEqual(log, [...sent, "undo car: no value"])
+          assert.deepStrictEqual(log, sent)
         })
     )
   }
@@ -206,7 +210,7 @@ workflowSuite("compensable activities", (test) => {
       const order = inOrder(step(log, "quote"), concurrently(undoable(log, "car"), Effect.fail("invalid")))
       yield* startProcess(Flow.annotate(Workflow.SuspendOnFailure, true).toLayer(() => order))
       yield* Effect.all([start(), untilStatus("stopped"), interrupt(false), untilStatus("interrupted")])
-      assert.deepStrictEqual(log, ["quote", "undo car: no value"])
+      assert.deepStrictEqual(log, ["quote"])
     })
   )
 
@@ -225,7 +229,7 @@ workflowSuite("compensable activities", (test) => {
       yield* Effect.all([abandon(log, order), interrupt(false), limit.take(1)])
       const { counts } = yield* startFlow(order(undoable(log, "car")))
       yield* Effect.all([untilTrue(() => counts.runs > 0), Effect.delay(limit.release(1), 200), result])
-      assert.deepStrictEqual(log, ["quote", "car", "car", "undo car: car"])
+      assert.deepStrictEqual(log, ["quote", "car", "car", "undo car"])
     })
   )
 
@@ -238,7 +242,7 @@ workflowSuite("compensable activities", (test) => {
       const bad = yield* startFlow(order(inOrder(step(log, "screen", Effect.fail("fraud")), undoable(log, "car"))))
       assert.strictEqual((yield* until(detailOf(), ({ status }) => status !== "running")).status, "stopped")
       yield* Effect.all([bad.stop, startFlow(order(undoable(log, "car"))), result])
-      assert.deepStrictEqual(log, ["quote", "car", "car", "undo car: car"])
+      assert.deepStrictEqual(log, ["quote", "car", "car", "undo car"])
     })
   )
 
@@ -250,22 +254,16 @@ workflowSuite("compensable activities", (test) => {
       yield* Effect.andThen(startFlow(Effect.andThen(invoices, Effect.fail("declined"))), result)
       yield* startProcess(Child.toLayer(({ n }) => undoable(log, `invoice ${n}`)))
       yield* Effect.forEach([1, 2, 3], (n) => untilStatus("interrupted", n, Child))
-      assert.sameMembers(log, [1, 2, 3].map((n) => `undo invoice ${n}: no value`))
+      assert.isEmpty(log)
     })
   )
 
-  const isLost = (error: string) => error === "no answer"
   const lost = Effect.fail("no answer")
   const orSecond = (first: Body) => Effect.catch(first, () => undoable([], "second"))
   const successes: Record<string, readonly [Body, warnings: number]> = {
-    "whose answers were lost": [orSecond(undoable([], "first", lost, { times: 2, while: isLost })), 1],
-    "whose error no option has judged": [orSecond(undoable([], "first", Effect.fail("declined"))), 1],
+    "whose answers were lost": [orSecond(undoable([], "first", lost, Schedule.recurs(2))), 1],
     "that has lost a race": [Effect.race(undoable([], "first", Effect.sleep(300)), undoable([], "second")), 1],
-    "that while calls refused": [orSecond(undoable([], "first", Effect.fail("declined"), { while: isLost })), 0],
-    "that until calls refused, although its schedule has ended": [
-      orSecond(undoable([], "first", Effect.fail("declined"), { schedule: Schedule.recurs(0), until: () => true })),
-      0
-    ],
+    "that was refused": [orSecond(undoable([], "first", Effect.fail("refused"))), 0],
     "that was never sent": [Effect.raceFirst(undoable([], "first"), Effect.succeed("")), 0]
   }
   for (const [request, [body, warnings]] of Object.entries(successes)) {
@@ -279,7 +277,7 @@ workflowSuite("compensable activities", (test) => {
         yield* idle
         const found = logs.lines.filter((line) => line.includes("compensable activity"))
         assert.lengthOf(found, warnings * orders.length)
-        for (const line of found) assert.match(line, /"first".*while must be true.*false for a refusal/)
+        for (const line of found) assert.match(line, /"first".*Ask the provider for the idempotency key "[\w-]+"/)
       })
     )
   }
@@ -297,12 +295,17 @@ workflowSuite("compensable activities", (test) => {
   )
 
   const retyped = (log: Array<string>) =>
-    DgenWorkflow.compensable(Activity.make({ name: "hotel", success: Schema.Null, execute: Effect.succeed(null) }), {
-      compensate: () => Effect.ignore(step(log, "undo hotel: no value"))
-    })
-  const edits: Record<string, readonly [hotel: (log: Array<string>) => Body, undone: string]> = {
-    "was renamed": [(log) => undoable(log, "inn"), "undo inn: no value"],
-    "cannot decode its result": [(log) => Effect.as(retyped(log), ""), "undo hotel: no value"]
+    DgenWorkflow.compensable({
+      name: "hotel",
+      success: Schema.Null,
+      send: () => Effect.succeed(null),
+      find: () => Effect.andThen(note(log, "find hotel"), Effect.succeedNone),
+      compensate: () => Effect.void,
+      settleTime: 10
+    }).pipe(Effect.mapError(String))
+  const edits: Record<string, readonly [hotel: (log: Array<string>) => Body, undone: ReadonlyArray<string>]> = {
+    "was renamed": [(log) => undoable(log, "inn"), []],
+    "cannot decode its result": [(log) => Effect.as(retyped(log), ""), ["find hotel"]]
   }
   for (const [edit, [hotel, undone]] of Object.entries(edits)) {
     withAndWithoutCache(
@@ -318,7 +321,7 @@ workflowSuite("compensable activities", (test) => {
           yield* Effect.all([interrupt(false), untilStatus("stopped"), interrupt(true)])
           yield* until(detailOf(), ({ status }) => status === "suspended" || status === "interrupted")
           yield* Effect.all([signal("confirmed"), result])
-          assert.deepStrictEqual(log, ["car", "hotel", undone, "undo car: car"])
+          assert.deepStrictEqual(log, ["car", "hotel", ...undone, "undo car"])
         })
     )
   }
@@ -330,7 +333,7 @@ workflowSuite("compensable activities", (test) => {
       yield* startFlow(inOrder(undoable(log, "car"), undoable(log, "hotel", Effect.never)))
       yield* Effect.all([start(), untilTrue(() => log.includes("hotel")), Admin.workflows.stopAll("Flow", "car")])
       yield* Effect.andThen(interrupt(true), untilStatus("interrupted"))
-      assert.deepStrictEqual(log, ["car", "hotel", "undo hotel: no value", "undo car: car"])
+      assert.deepStrictEqual(log, ["car", "hotel", "find hotel", "undo car"])
     })
   )
 
@@ -356,30 +359,7 @@ workflowSuite("compensable activities", (test) => {
       const hotel = undoable(log, "hotel", Effect.fail("timed out"))
       yield* startProcess(Flow.annotate(Workflow.SuspendOnFailure, true).toLayer(() => hotel))
       yield* Effect.all([start(), untilStatus("stopped"), interrupt(false), untilStatus("interrupted")])
-      assert.deepStrictEqual(log, ["hotel", "undo hotel: no value"])
-    })
-  )
-
-  test(
-    "a request that its own timeout has abandoned can arrive after the compensation",
-    Effect.gen(function*() {
-      const { active, book, cancel } = yield* makeProvider
-      yield* startFlow(DgenWorkflow.compensable(book("hotel", { millis: 5_000 }), { compensate: cancel("hotel") }))
-      assert.strictEqual(yield* Effect.flip(Flow.execute({ n: 1 })), "timed out")
-      yield* untilTrue(() => active.size === 1)
-    })
-  )
-
-  test(
-    "after a retry with undone, the compensation finds and cancels the new request",
-    Effect.gen(function*() {
-      const { active, book, cancel, log } = yield* makeProvider
-      yield* startFlow(DgenWorkflow.compensable(book("hotel", { lostAnswers: 1 }), { compensate: cancel("hotel") }))
-      const id = yield* Effect.tap(start(), result)
-      yield* Tenant.transact(Admin.workflows.retry("Flow", id, { from: "hotel", undone: ["hotel"] }))
-      yield* result
-      assert.deepStrictEqual(log, ["book hotel", "cancel hotel", "book hotel", "cancel hotel"])
-      assert.isEmpty(active)
+      assert.deepStrictEqual(log, ["hotel", "find hotel"])
     })
   )
 
@@ -394,34 +374,22 @@ workflowSuite("compensable activities", (test) => {
     })
   )
 
-  const compensate = () => Effect.void
+  const withOptions = (log: Array<string>, options: object): Body =>
+    DgenWorkflow.compensable({
+      name: "car",
+      success: Schema.String,
+      send: () => note(log, "car"),
+      find: () => Effect.succeedNone,
+      compensate: () => Effect.void,
+      ...options
+    }).pipe(Effect.mapError(String))
   const misuses: Record<string, (log: Array<string>) => readonly [Body, RegExp, ReadonlyArray<string>]> = {
     "inside an activity": (log) => [step(log, "outer", undoable(log, "car")), /not inside an activity/, ["outer"]],
-    "with one name in a loop": (log) => [
-      inOrder(undoable(log, "car"), undoable(log, "car")),
-      /"car".*its own name/,
-      ["car", "undo car: car"]
-    ],
-    "in an outer retry": (log) => [
-      Activity.retry(undoable(log, "car", Effect.fail("timed out")), { times: 1 }),
-      /put retries in the option retry/,
-      ["car", "undo car: no value"]
-    ],
-    "with an effect that is no activity": (log) => [
-      DgenWorkflow.compensable(Activity.retry(step(log, "car"), { times: 1 }) as never, { compensate }),
-      /pass the activity itself/,
-      []
-    ],
-    "with a schedule in place of the options of a retry": (log) => [
-      undoable(log, "car", Effect.void, Schedule.recurs(1) as never),
-      /Valid options are schedule, times/,
-      []
-    ],
-    "with an unknown option": (log) => [
-      DgenWorkflow.compensable(step(log, "car"), { compensate, times: 1 } as Options),
-      /times/,
-      []
-    ]
+    "without a lookup": (log) => [withOptions(log, { find: undefined }), /"car".*find must be a function/, []],
+    "with an effect in place of a function": (log) => [withOptions(log, { send: Effect.void }), /send must be a/, []],
+    "with options in place of a schedule": (log) => [withOptions(log, { retry: { times: 1 } }), /a Schedule/, []],
+    "without a time limit": (log) => [withOptions(log, { timeout: Infinity }), /timeout must be a finite/, []],
+    "with an unknown option": (log) => [withOptions(log, { times: 1 }), /times/, []]
   }
   for (const [misuse, make] of Object.entries(misuses)) {
     test(

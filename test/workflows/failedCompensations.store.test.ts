@@ -4,7 +4,7 @@ import { Effect, Exit, Latch, Logger, Schema } from "effect"
 import { Admin, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
 import { until, untilTrue } from "../support/until.ts"
-import { awaitGate, Child, detailOf, Flow, inOrder, start, startFlow, untilStatus } from "./observe.ts"
+import { awaitGate, Child, detailOf, Flow, inOrder, request, start, startFlow, untilStatus } from "./observe.ts"
 import { type Body, startProcess, step, workflowSuite } from "./support.ts"
 
 type Work = Effect.Effect<unknown, string>
@@ -13,11 +13,8 @@ const bug = Effect.die(new TypeError("the receipt is undefined"))
 const refusal = Effect.die(new Jobs.PermanentFailure({ cause: "the account is closed" }))
 const soldOut = Effect.fail("sold out")
 
-/** A step whose compensation is the step `undoName`, which logs its name and then does `undo`. */
-const paid = (log: Array<string>, name: string, undo: Work = Effect.void, undoName = `refund ${name}`): Body =>
-  DgenWorkflow.compensable(step(log, name), {
-    compensate: () => Effect.asVoid(Effect.orDie(step(log, undoName, undo)))
-  })
+/** A request whose compensation logs "undo NAME", and then does `undo`. */
+const paid = (log: Array<string>, name: string, undo?: Work): Body => request(log, name, { undo })
 
 const result = Flow.execute({ n: 1 })
 
@@ -47,10 +44,10 @@ workflowSuite("compensations that fail", (test) => {
       assert.match(error!, /the compensation of "card" has crashed.*the receipt is undefined/)
       assert.include(remedy, "optional clean-up must catch its error inside the activity")
       yield* untilTrue(() => count(bad.logs, `stopped, because the compensation of "card"`) > 0)
-      assert.notInclude(log, "refund stock")
+      assert.notInclude(log, "undo stock")
       yield* Effect.andThen(bad.stop, startFlow(order()))
       assert.strictEqual(yield* Effect.flip(result), "sold out")
-      assert.deepStrictEqual(log.slice(-2), ["refund card", "refund stock"])
+      assert.deepStrictEqual(log.slice(-2), ["undo card", "undo stock"])
     })
   )
 
@@ -93,7 +90,7 @@ workflowSuite("compensations that fail", (test) => {
       yield* startFlow(inOrder(paid(log, "card", bug), soldOut))
       yield* Effect.andThen(start(), Effect.sleep("30 seconds"))
       // The delays are between half and all of 4, 8, 16 and 32 seconds.
-      assert.oneOf(count(log, "refund card"), [3, 4, 5])
+      assert.oneOf(count(log, "undo card"), [3, 4, 5])
     })
   )
 
@@ -102,7 +99,7 @@ workflowSuite("compensations that fail", (test) => {
     Effect.gen(function*() {
       const log: Array<string> = []
       const thrown = Workflow.addFinalizer(() => bug).pipe(Effect.as(""))
-      const order = [paid(log, "a"), paid(log, "b", refusal), thrown, paid(log, "c", Effect.fail("unavailable"))]
+      const order = [paid(log, "a"), paid(log, "b", refusal), thrown, paid(log, "c", refusal)]
       yield* startFlow(inOrder(...order, bug))
       const { error } = yield* Effect.andThen(start(), untilProblem)
       assert.include(error, `the compensation of "c", compensation or finalizer 3, the compensation of "b", has died`)
@@ -112,7 +109,7 @@ workflowSuite("compensations that fail", (test) => {
         interrupt(false),
         untilProblem
       ])
-      assert.deepStrictEqual(log, ["a", "b", "c", "refund c", "refund b", "refund a"])
+      assert.deepStrictEqual(log, ["a", "b", "c", "undo c", "undo b", "undo a"])
     })
   )
 
@@ -132,7 +129,7 @@ workflowSuite("compensations that fail", (test) => {
       yield* startFlow(inOrder(paid(log, "stock"), step(log, "outer", Effect.andThen(inner, soldOut))))
       assert.include((yield* Effect.andThen(start(), untilProblem)).error, `of the activity "outer" has died`)
       yield* Effect.andThen(interrupt(true), untilStatus("interrupted"))
-      assert.deepStrictEqual(log, ["stock", "outer", "refund stock"])
+      assert.deepStrictEqual(log, ["stock", "outer", "undo stock"])
     })
   )
 
@@ -146,10 +143,10 @@ workflowSuite("compensations that fail", (test) => {
         const { logs } = yield* startLogged(inOrder(paid(log, "stock"), card, soldOut))
         yield* Effect.andThen(start(), untilProblem)
         // The operator refunds by hand, so a refund that would work now must not run.
-        const before = count(log, "refund card")
+        const before = count(log, "undo card")
         yield* Effect.tap(interrupt(true), () => Effect.sync(() => isBroken = false))
         assert.strictEqual(yield* Effect.flip(result), "sold out")
-        assert.deepStrictEqual([count(log, "refund card"), count(log, "refund stock")], [before, 1])
+        assert.deepStrictEqual([count(log, "undo card"), count(log, "undo stock")], [before, 1])
         yield* untilTrue(() => count(logs, `has given up the compensation of "card"`) === 1)
       })
     )
@@ -163,11 +160,11 @@ workflowSuite("compensations that fail", (test) => {
       yield* Effect.all([start(), untilStatus("suspended"), interrupt(true)])
       for (const name of ["c", "b"]) {
         assert.match((yield* untilProblem).error!, new RegExp(`: the compensation of "${name}" has crashed`))
-        assert.notInclude(log, "refund a")
+        assert.notInclude(log, "undo a")
         yield* interrupt(true)
       }
       yield* untilStatus("interrupted")
-      assert.strictEqual(log.at(-1), "refund a")
+      assert.strictEqual(log.at(-1), "undo a")
     })
   )
 
@@ -176,12 +173,12 @@ workflowSuite("compensations that fail", (test) => {
     Effect.gen(function*() {
       const log: Array<string> = []
       const hangs = Latch.makeUnsafe()
-      const undo = Effect.suspend(() => count(log, "refund") === 1 ? bug : Effect.andThen(hangs.open, Effect.never))
+      const undo = Effect.suspend(() => count(log, "undo") === 1 ? bug : Effect.andThen(hangs.open, Effect.never))
       yield* startFlow(inOrder(paid(log, "card", undo), awaitGate))
       yield* Effect.all([start(), untilStatus("suspended"), interrupt(true), hangs.await])
       assert.include((yield* Admin.tenants.problems()).items[0]?.error, `the compensation of "card"`)
       yield* Effect.andThen(interrupt(true), untilStatus("interrupted"))
-      assert.strictEqual(count(log, "refund"), 2)
+      assert.strictEqual(count(log, "undo"), 2)
     })
   )
 
@@ -193,12 +190,12 @@ workflowSuite("compensations that fail", (test) => {
       yield* Effect.all([start(), untilProblem, old.stop, interrupt(true)])
       yield* startFlow(inOrder(paid(log, "stock"), paid(log, "renamed"), soldOut))
       yield* untilStatus("interrupted")
-      assert.deepStrictEqual([...new Set(log)], ["stock", "card", "refund card"])
+      assert.deepStrictEqual([...new Set(log)], ["stock", "card", "undo card"])
     })
   )
 
   const refunds: Record<string, (log: Array<string>) => Body> = {
-    "an activity": (log) => step(log, "refund card"),
+    "an activity": (log) => step(log, "undo card"),
     "a child": () => Child.execute({ n: 1 })
   }
   for (const [place, refund] of Object.entries(refunds)) {
@@ -206,14 +203,13 @@ workflowSuite("compensations that fail", (test) => {
       `a compensation that has thrown and is given up after a rollback does not refund in ${place}`,
       Effect.gen(function*() {
         const log: Array<string> = []
-        const card = (undo: Body) =>
-          DgenWorkflow.compensable(step(log, "card"), { compensate: () => Effect.asVoid(Effect.orDie(undo)) })
+        const card = (undo: Body) => Flow.withCompensation(step(log, "card"), () => Effect.asVoid(Effect.orDie(undo)))
         const order = (undo: Body) => inOrder(paid(log, "stock"), card(undo), soldOut)
-        yield* startProcess(Child.toLayer(() => step(log, "refund card")))
+        yield* startProcess(Child.toLayer(() => step(log, "undo card")))
         const bad = yield* startFlow(order(bug))
         yield* Effect.all([start(), untilProblem, bad.stop, startFlow(order(refund(log))), interrupt(true)])
         assert.strictEqual(yield* Effect.flip(result), "sold out")
-        assert.deepStrictEqual(log, ["stock", "card", "refund stock"])
+        assert.deepStrictEqual(log, ["stock", "card", "undo stock"])
       })
     )
   }
@@ -280,11 +276,11 @@ workflowSuite("compensations that fail", (test) => {
     Effect.gen(function*() {
       const log: Array<string> = []
       const compensate = () => Effect.ignoreCause(step(log, "refund"))
-      const instalments = ["1", "2", "3"].map((name) => DgenWorkflow.compensable(step(log, name), { compensate }))
+      const instalments = ["1", "2", "3"].map((name) => Flow.withCompensation(step(log, name), compensate))
       yield* startFlow(inOrder(paid(log, "stock"), ...instalments, soldOut))
       const { error } = yield* Effect.andThen(start(), untilProblem)
-      assert.match(error!, /of "2", the compensation of "1", has died: the activity "refund" is called again/)
-      assert.deepStrictEqual(log.slice(4), ["refund", "refund stock"])
+      assert.match(error!, /finalizer 3, compensation or finalizer 2, has died: the activity "refund" is called again/)
+      assert.deepStrictEqual(log.slice(4), ["refund", "undo stock"])
     })
   )
 
@@ -294,7 +290,7 @@ workflowSuite("compensations that fail", (test) => {
       Effect.all([
         startFlow(inOrder(paid(log, "card", Effect.never), soldOut)),
         start(),
-        untilTrue(() => log.includes("refund card")),
+        untilTrue(() => log.includes("undo card")),
         Admin.workflows.stopAll("Flow", "card")
       ]),
     "by changed code, after an interrupt": (log) =>
@@ -314,7 +310,7 @@ workflowSuite("compensations that fail", (test) => {
       `a retry refuses an execution whose compensations are stopped ${cause}`,
       Effect.gen(function*() {
         yield* Effect.andThen(stop([]) as Effect.Effect<unknown>, untilProblem)
-        const retry = Admin.workflows.retry("Flow", "1", { from: "card", undone: [], force: true })
+        const retry = Admin.workflows.retry("Flow", "1", { from: "card", force: true })
         assert.include((yield* Effect.flip(Tenant.transact(retry))).message, "stopped in its compensations")
       })
     )
@@ -338,7 +334,7 @@ workflowSuite("compensations that fail", (test) => {
           yield* Effect.andThen(bad.stop, startProcess(priced(log, 1_999)))
           assert.strictEqual(yield* Priced.execute({ n: 1 }), 1_999)
         } else yield* Effect.andThen(interrupt(false), untilStatus("interrupted"))
-        assert.deepStrictEqual(log, remedy === "a fix" ? ["card"] : ["card", "refund card"])
+        assert.deepStrictEqual(log, remedy === "a fix" ? ["card"] : ["card", "undo card"])
       })
     )
   }
@@ -347,15 +343,14 @@ workflowSuite("compensations that fail", (test) => {
     "an interrupt does not end an execution whose first request may be in effect, if the new code cannot read its payload",
     Effect.gen(function*() {
       const log: Array<string> = []
-      const order = (work?: Work) =>
-        DgenWorkflow.compensable(step(log, "card", work), { compensate: () => Effect.ignore(step(log, "refund")) })
+      const order = (send?: Work) => request(log, "card", { send })
       const Changed = Workflow.make("Flow", { payload: { id: Schema.String }, idempotencyKey: ({ id }) => id })
       const old = yield* startFlow(order(Effect.never), { shutdownGrace: 0 })
       yield* Effect.all([start(), untilTrue(() => log.length > 0), old.stop, interrupt(false)])
       const bad = yield* startProcess(Changed.toLayer(() => Effect.void))
       assert.strictEqual((yield* until(detailOf(), ({ status }) => status !== "running")).status, "stopped")
       yield* Effect.all([bad.stop, startFlow(order()), untilStatus("interrupted")])
-      assert.strictEqual(log.at(-1), "refund")
+      assert.strictEqual(log.at(-1), "undo card")
     })
   )
 })

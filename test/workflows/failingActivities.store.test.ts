@@ -2,9 +2,10 @@
 import { assert } from "@effect/vitest"
 import { Array, Effect, Redacted, Schedule, Schema } from "effect"
 import { Admin, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
-import { Activity, DurableDeferred } from "effect/workflow"
+import { Activity, DurableDeferred, Workflow } from "effect/workflow"
 import { captureLogs } from "../server/support.ts"
 import { until, untilTrue } from "../support/until.ts"
+import { request } from "./observe.ts"
 import { type Body, define, Gate, startProcess, step, UNCACHED, workflowSuite } from "./support.ts"
 
 const Bill = define("Bill")
@@ -58,9 +59,9 @@ workflowSuite("activities that keep failing", (test) => {
       Activity.retry({ schedule }),
       Effect.as("")
     ),
-    "by compensable": DgenWorkflow.compensable(charge, { retry: { schedule }, compensate: () => Effect.void }),
+    "by compensable": request([], "charge", { send: failBefore(4), retry: schedule }),
     "in a compensation": Effect.andThen(
-      DgenWorkflow.compensable(step([], "reserve"), { compensate: () => Effect.ignore(retried) }),
+      Workflow.withCompensation(step([], "reserve"), () => Effect.ignore(retried)),
       Effect.fail("sold out")
     )
   }
@@ -81,7 +82,7 @@ workflowSuite("activities that keep failing", (test) => {
 
   const unretried: Record<string, Body> = {
     "a plain activity": broken,
-    "a compensable activity": DgenWorkflow.compensable(broken, { compensate: () => Effect.void }),
+    "a compensable request": request([], "charge", { send: Effect.fail("refused"), retry: schedule }),
     "an activity whose retry excludes it": Activity.retry(broken, { schedule, while: (error) => error !== "down" })
   }
   for (const [title, body] of Object.entries(unretried)) {

@@ -1,6 +1,6 @@
 /** Helpers that observe a workflow's process from the outside, and move an execution to another process. */
-import { type Duration, Effect, Latch, Schema } from "effect"
-import { Admin, Backend, BackendError, type DgenWorkflow, Tenant } from "effect-dgen"
+import { type Duration, Effect, Latch, Schedule, Schema } from "effect"
+import { Admin, Backend, BackendError, DgenWorkflow, Tenant } from "effect-dgen"
 import { DurableClock, DurableDeferred } from "effect/workflow"
 import type { ExecutionStatus } from "../../src/internal/tools/admin/workflows/list.ts"
 import { type Commit, createsMarker, interceptCommits } from "../support/commits.ts"
@@ -85,6 +85,32 @@ export const note = (log: Array<string>, line: string) => Effect.sync(() => (log
 /** A step whose compensation is the step "undo NAME". */
 export const undoable = (log: Array<string>, name: string, work?: Effect.Effect<unknown, string>): Body =>
   Flow.withCompensation(step(log, name, work), () => Effect.asVoid(Effect.orDie(step(log, `undo ${name}`))))
+
+type Work = Effect.Effect<unknown, string>
+
+/**
+ * A `compensable` request that logs its name and then does `send`. Its only refusal is "refused". Its lookup logs
+ * "find NAME" and finds nothing, and its compensation logs "undo NAME" and then does `undo`.
+ */
+export const request = (
+  log: Array<string>,
+  name: string,
+  { retry = Schedule.recurs(0), send = Effect.void, undo = Effect.void }: {
+    readonly send?: Work | undefined
+    readonly undo?: Work | undefined
+    readonly retry?: Schedule.Schedule<unknown> | undefined
+  } = {}
+) =>
+  DgenWorkflow.compensable({
+    name,
+    success: Schema.String,
+    refusal: Schema.Literal("refused"),
+    send: () => Effect.tap(note(log, name), send),
+    find: () => Effect.andThen(note(log, `find ${name}`), Effect.succeedNone),
+    compensate: (value) => Effect.andThen(note(log, `undo ${value}`), undo),
+    retry,
+    settleTime: 10
+  }).pipe(Effect.mapError((error): string => error === "refused" ? error : error.lastFailure))
 
 /** Waits until the execution is suspended and waits for `name`. */
 export const untilWaiting = (name: string, n = 1) =>

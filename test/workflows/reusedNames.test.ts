@@ -1,23 +1,23 @@
 /** Tests the report of a step whose name an execution uses twice. */
 import { assert, it } from "@effect/vitest"
 import { Effect, Fiber, Layer, Schedule } from "effect"
-import { DgenWorkflow, Jobs } from "effect-dgen"
+import { Admin, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
 import { DgenTest } from "effect-dgen/testing"
 import { TestClock } from "effect/testing"
 import { Activity, DurableClock, Workflow } from "effect/workflow"
-import { captureLogs } from "../server/support.ts"
-import { awaitGate, Child, concurrently, Flow, inOrder, storedSleep } from "./observe.ts"
-import { type Body, defectOf, openGate, step, UNCACHED } from "./support.ts"
+import { openLayer } from "../jobs/support.ts"
+import { awaitGate, Child, concurrently, detailOf, Flow, inOrder, note, request, storedSleep } from "./observe.ts"
+import { type Body, checkWorkflows, defectOf, openGate, step, UNCACHED } from "./support.ts"
 
 /** Runs an execution to its end, with a replay after every suspension. */
-const execute = (body: Body, { strict = true, workflow = Flow } = {}) =>
+const execute = (body: Body, { workflow = Flow } = {}) =>
   Effect.forkChild(Flow.execute({ n: 1 })).pipe(
     Effect.tap(TestClock.adjust("1 minute")),
     Effect.flatMap(Fiber.join),
     Effect.provide(
       Layer.merge(workflow.toLayer(() => body), Child.toLayer(() => charge)).pipe(
         Layer.provideMerge(DgenWorkflow.layer(UNCACHED)),
-        Layer.provideMerge(DgenTest.layer({ strict }))
+        Layer.provideMerge(DgenTest.layer())
       )
     )
   )
@@ -28,7 +28,7 @@ const suspension = Effect.as(Effect.sleep("5 seconds"), "")
 const twice = <R>(part: Effect.Effect<unknown, string, R>) => Effect.as(Effect.andThen(part, part), "")
 
 const undo = () => Effect.asVoid(Effect.orDie(charge))
-const book = (name: string) => DgenWorkflow.compensable(step([], name), { compensate: undo })
+const book = (name: string) => Flow.withCompensation(step([], name), undo)
 
 /** An effect that is `first` in its first run, and then succeeds. */
 const onlyOnce = (first: Effect.Effect<unknown, string>) => {
@@ -51,20 +51,60 @@ const mistakes: Record<string, Body> = {
   "the nested steps of two activities": inOrder(step([], "May", charge), suspension, step([], "June", charge)),
   "the nested steps of concurrent activities": concurrently(step([], "May", charge), step([], "June", charge)),
   "a nested step and a later activity": inOrder(step([], "May", charge), charge),
-  "an activity and a later nested step": inOrder(charge, step([], "June", charge))
+  "an activity and a later nested step": inOrder(charge, step([], "June", charge)),
+  "a request in a loop": twice(request([], "charge")),
+  "another try after a refusal": Effect.catch(
+    request([], "charge", { send: Effect.fail("refused") }),
+    () => request([], "charge")
+  ),
+  "an activity and a later request": inOrder(charge, request([], "charge")),
+  "a request and a later activity": inOrder(request([], "charge"), charge),
+  "an activity in an uninterruptible region": Effect.uninterruptible(twice(charge)),
+  "an activity whose clean-up has a reused name too": Effect.ensuring(twice(charge), Effect.ignore(charge))
 }
 
-const REUSE = /workflow "?Flow.*"charge" is (called|used) again/
+const REUSE = /workflow "?Flow.*"charge" is (called|used|sent) again/
+
+const Lenient = Layer.provideMerge(DgenWorkflow.layer(), DgenTest.layer({ strict: false }))
+
+const deploy = (body: Body) =>
+  openLayer(Layer.provide(Flow.toLayer(() => body), Layer.fresh(DgenWorkflow.layer(UNCACHED))))
+
+const detailAfterAMinute = Effect.andThen(TestClock.adjust("1 minute"), detailOf())
 
 for (const [place, body] of Object.entries(mistakes)) {
-  it.effect(`one name for ${place} is a defect in strict mode, and otherwise a warning`, () =>
+  it.effect(`one name for ${place} is a defect in strict mode`, () =>
+    Effect.map(defectOf(execute(body)), (message) => assert.match(message, REUSE)))
+
+  it.effect(`one name for ${place} stops the execution, which an ordinary interrupt compensates`, () =>
     Effect.gen(function*() {
-      assert.match(yield* defectOf(execute(body)), REUSE)
-      const logs = captureLogs()
-      yield* Effect.provide(Effect.ignore(execute(body, { strict: false })), logs.layer)
-      assert.match(logs.lines.join("\n"), REUSE)
-    }))
+      const log: Array<string> = []
+      // The compensation waits, so that a replay passes the reused name again.
+      const slow = Flow.withCompensation(Effect.succeed(""), () => Effect.ignore(suspension))
+      yield* deploy(inOrder(request(log, "stock"), slow, body, step(log, "ship")))
+      const id = yield* Flow.execute({ n: 1 }, { discard: true })
+      const { problem, status } = yield* detailAfterAMinute
+      assert.strictEqual(status, "stopped")
+      assert.match(problem!.message, REUSE)
+      yield* Tenant.transact(Admin.workflows.interrupt("Flow", id))
+      assert.strictEqual((yield* detailAfterAMinute).status, "interrupted")
+      assert.deepStrictEqual(log, ["stock", "undo stock"])
+    }).pipe(Effect.provide(Lenient)))
 }
+
+it.effect("a reused name stops the execution in its first run, until a deploy gives the second call its own name", () =>
+  Effect.gen(function*() {
+    const log: Array<string> = []
+    const order = (second: string) => inOrder(note(log, "run"), step(log, "debit"), step(log, second))
+    // A worker that starts runs the stopped executions again, so the execution begins after that.
+    const stop = yield* Effect.tap(deploy(order("debit")), DgenTest.awaitIdle())
+    yield* Effect.andThen(Flow.execute({ n: 1 }, { discard: true }), DgenTest.awaitIdle())
+    assert.deepStrictEqual([(yield* detailOf()).status, log], ["stopped", ["run", "debit"]])
+    assert.match((yield* checkWorkflows(Flow.toLayer(() => order("debit")))).join(), /"debit" is called again/)
+    yield* Effect.andThen(stop, deploy(order("second debit")))
+    assert.strictEqual(yield* Flow.execute({ n: 1 }), "second debit")
+    assert.deepStrictEqual(log.filter((line) => line !== "run"), ["debit", "second debit"])
+  }).pipe(Effect.provide(Lenient)))
 
 const inCompensations: Record<string, Body> = {
   "two compensations": inOrder(book("car"), book("hotel"), Effect.fail("no")),
@@ -96,7 +136,7 @@ const timesOutOnce = () =>
 
 const repetitions: Record<string, Body> = {
   "the attempts of Activity.retry": Activity.retry(step([], "charge", failOnce()), retry),
-  "the attempts of compensable": DgenWorkflow.compensable(step([], "car", failOnce()), { retry, compensate: undo }),
+  "the attempts of compensable": request([], "car", { send: failOnce(), retry: retry.schedule }),
   "Activity.retry around two activities": Activity.retry(inOrder(charge, step([], "ship", failOnce())), { times: 1 }),
   "an activity that runs again after a timeout": timesOutOnce(),
   "a nested activity that runs again after a timeout": step([], "May", timesOutOnce()),

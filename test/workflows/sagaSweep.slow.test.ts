@@ -1,6 +1,6 @@
 /** Ends a trip in each way and in each phase, while its process is deployed or crashes at each of its commits. */
 import { assert } from "@effect/vitest"
-import { Effect, Exit, Fiber, Latch, Layer, Logger, Option, Schedule } from "effect"
+import { Effect, Exit, Fiber, Latch, Layer, Logger, Schedule, Schema } from "effect"
 import { Backend, DgenWorkflow, MemoryBackend, Tenant } from "effect-dgen"
 import { Activity } from "effect/workflow"
 import { itVirtual } from "../support/itVirtual.ts"
@@ -10,21 +10,47 @@ import { aroundCommits, awaitGate, concurrently, Flow, refuse } from "./observe.
 import { makeProvider, type Provider } from "./provider.ts"
 import { type Body, startProcess, step } from "./support.ts"
 
-const retry = { schedule: Schedule.spaced("2 seconds"), times: 3 }
+const retry = Schedule.upTo(Schedule.spaced("2 seconds"), { times: 3 })
 
-type Saga = (provider: Provider, activity: ReturnType<Provider["book"]>) => Body
+const TIMEOUT_MILLIS = 500
 
-const compensable: Saga = ({ cancel }, activity) =>
-  DgenWorkflow.compensable(activity, { retry, compensate: cancel(activity.name) })
+type Saga = (provider: Provider, name: string, send: (key: string) => Effect.Effect<string>) => Body
 
-const withCompensation: Saga = ({ cancel }, activity) =>
-  Flow.withCompensation(Activity.retry(activity, retry), (receipt) => cancel(activity.name)(Option.some(receipt)))
+const compensable: Saga = ({ cancel, find }, name, send) =>
+  DgenWorkflow.compensable({
+    name,
+    success: Schema.String,
+    send,
+    find,
+    compensate: cancel,
+    retry,
+    timeout: TIMEOUT_MILLIS,
+    settleTime: 300
+  }).pipe(Effect.mapError(String))
+
+const withCompensation: Saga = ({ cancel }, name, send) => {
+  const execute = Effect.flatMap(DgenWorkflow.idempotencyKey(name), send).pipe(
+    Effect.timeoutOrElse({ duration: TIMEOUT_MILLIS, orElse: () => Effect.fail("timed out") })
+  )
+  const book = Activity.make({ name, success: Schema.String, error: Schema.String, execute })
+  return Flow.withCompensation(Activity.retry(book, { schedule: retry }), (receipt) =>
+    Activity.make({
+      name: `cancel ${name}`,
+      execute: Effect.asVoid(
+        Effect.flatMap(DgenWorkflow.idempotencyKey(`cancel ${name}`), (key) => cancel(receipt, key))
+      )
+    }))
+}
+
+/** The answer to the first attempt never arrives. */
+const loseFirstAnswer = (answer: string) =>
+  Activity.CurrentAttempt.use((attempt) => attempt === 1 ? Effect.never : Effect.succeed(answer))
 
 const bookTrip = (saga: Saga, provider: Provider): Body =>
   Effect.gen(function*() {
-    const bookings = [provider.book("car"), provider.book("hotel", { millis: 100 })]
-    yield* Effect.forEach(bookings, (booking) => saga(provider, booking), { concurrency: 2 })
-    yield* saga(provider, provider.book("payment", { lostAnswers: 1 }))
+    const book = (name: string, millis: number) => saga(provider, name, (key) => provider.book(name, key, millis))
+    yield* concurrently(book("car", 40), book("hotel", 100))
+    yield* saga(provider, "payment", (key) => Effect.flatMap(provider.book("payment", key, 40), loseFirstAnswer))
     return yield* awaitGate
   })
 

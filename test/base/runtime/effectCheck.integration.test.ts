@@ -44,7 +44,9 @@ it.each([
   ["tell a handler's own waits from others", /this\.blockedOn=/g, "this.waitsFor="],
   ["count the fibers of a handler", /this\.supervisor\?\.onEnd\(/, "this.observer?.onEnd("],
   ["see that a fiber is interrupted", /this\._interruptedCause\b/g, "this._interruption"],
-  ["recognize Redacted fields", /id:"effect\/schema\/Redacted"/g, `id:"effect/Redacted"`]
+  ["recognize Redacted fields", /id:"effect\/schema\/Redacted"/g, `id:"effect/Redacted"`],
+  ["see that a compensation has failed", /\.finalizers\?\.forEach\(/, ".closers?.forEach("],
+  ["see that a compensation has failed", /\.finalizer&&=/, ".closer&&="]
 ])("every tenant layer fails, and names both versions, if the library cannot %s", async (ability, part, changed) => {
   expect(await bundle).toMatch(part)
   const [first, second] = run((await bundle).replace(part, changed))

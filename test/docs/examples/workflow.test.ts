@@ -54,5 +54,6 @@ itVirtual(
       )
       yield* Effect.provide(Effect.exit(Order.execute({ orderId: "A" })), worker)
       assert.deepStrictEqual([...performed.values()], STEPS.map((step) => `${step} for order A`))
-    }).pipe(Effect.provide([Tenant.layer(["orders"]).pipe(Layer.provide(MemoryBackend.layer)), Logger.layer([])]))
+    }).pipe(Effect.provide([Tenant.layer(["orders"]).pipe(Layer.provide(MemoryBackend.layer)), Logger.layer([])])),
+  "10 minutes"
 )

@@ -1,0 +1,398 @@
+/** Tests what `DgenWorkflow.compensable` makes of a provider's answers, and that nothing is repeated after 12 hours. */
+import { assert, it } from "@effect/vitest"
+import { Clock, Context, type Duration, Effect, Layer, Option, Redacted, Schedule, Schema, type Scope } from "effect"
+import { Admin, DgenWorkflow, Jobs, Tenant } from "effect-dgen"
+import { DgenTest } from "effect-dgen/testing"
+import { TestClock } from "effect/testing"
+import { Activity, Workflow, type WorkflowEngine } from "effect/workflow"
+import { openLayer } from "../jobs/support.ts"
+import { captureLogs } from "../server/support.ts"
+import { UNCACHED } from "./support.ts"
+
+class Declined extends Schema.TaggedError<Declined>()("Declined", {}) {}
+
+const Order = Workflow.make("Order", {
+  payload: {},
+  error: Schema.Union([Declined, DgenWorkflow.NoAnswer, Schema.String]),
+  idempotencyKey: () => "1"
+})
+
+type Answer = Effect.Effect<unknown, unknown>
+type Engine = WorkflowEngine.WorkflowEngine
+type Body = Effect.Effect<
+  unknown,
+  typeof Order.errorSchema.Type,
+  Engine | WorkflowEngine.WorkflowInstance | Scope.Scope
+>
+
+const down = Effect.fail(new Error("status 503"))
+const declined = Effect.fail(new Declined())
+const soldOut = Effect.fail("sold out")
+
+/** A bank whose answers a test sets. It logs each call with its minute, and collects the keys of each callback. */
+const makeBank = () => {
+  const bank = {
+    log: [] as Array<string>,
+    keys: { send: new Set<string>(), find: new Set<string>(), compensate: new Set<string>() },
+    send: Effect.succeed("receipt") as Answer,
+    find: Effect.succeedSome("found receipt") as Answer,
+    compensate: Effect.void as Answer,
+    count: (text: string) => bank.log.filter((line) => line.startsWith(text)).length
+  }
+  const call = <A>(callback: keyof typeof bank.keys, key: string, detail = "") =>
+    Effect.flatMap(Clock.currentTimeMillis, (now) => {
+      bank.keys[callback].add(key)
+      bank.log.push(`${callback}${detail} at ${Math.floor(now / 60_000)}`)
+      return bank[callback] as Effect.Effect<A, unknown>
+    })
+  const charge = (options: { readonly retry?: Schedule.Schedule<unknown> } = {}) =>
+    DgenWorkflow.compensable({
+      name: "charge",
+      success: Schema.String,
+      refusal: Declined,
+      send: (key) => call<string>("send", key),
+      find: (key) => call<Option.Option<string>>("find", key),
+      compensate: (receipt, key) => call("compensate", key, ` ${receipt}`),
+      ...options
+    })
+  return Object.assign(bank, { charge })
+}
+
+/** Gives the answers in turn, and then repeats the last. */
+const inTurn = (...answers: Array<Answer>): Answer =>
+  Effect.suspend(() => answers.length > 1 ? answers.shift()! : answers[0]!)
+
+/** Starts a process that runs `body`, and returns the effect that stops it without a grace period. */
+const deploy = (body: Body) =>
+  openLayer(Layer.provide(
+    Order.toLayer(() => Effect.asVoid(body)),
+    Layer.fresh(DgenWorkflow.layer({ ...UNCACHED, shutdownGrace: 0 }))
+  ))
+
+const start = Effect.andThen(Order.execute({}, { discard: true }), TestClock.adjust(1))
+
+const run = (body: Body) => Effect.tap(deploy(body), start)
+
+const after = (duration: Duration.Input) =>
+  Effect.andThen(TestClock.adjust(duration), Tenant.transact(Admin.workflows.get("Order", "1")))
+
+const errorAfter = (duration: Duration.Input) =>
+  Effect.flatMap(after(duration), ({ status }) => {
+    assert.strictEqual(status, "failed")
+    return Effect.flip(Order.execute({}))
+  })
+
+const interrupt = (unsafe = false) => Tenant.transact(Admin.workflows.interrupt("Order", "1", { unsafe }))
+
+const resume = Tenant.transact(Admin.workflows.resume("Order", "1"))
+
+type Test = Effect.Effect<void, unknown, Engine | Tenant.Tenant | Scope.Scope>
+
+const test = (title: string, body: (bank: ReturnType<typeof makeBank>, logs: Array<string>) => Test) =>
+  it.effect(title, () => {
+    const logs = captureLogs()
+    return Effect.scoped(body(makeBank(), logs.lines)).pipe(
+      Effect.provide(Layer.provideMerge(DgenWorkflow.layer(), DgenTest.layer({ strict: false }))),
+      Effect.provide(logs.layer)
+    )
+  })
+
+// --- answers ---
+
+test(
+  "a recorded result is undone without a lookup, under another key",
+  Effect.fnUntraced(function*(bank) {
+    yield* run(Effect.andThen(bank.charge(), soldOut))
+    assert.strictEqual(yield* errorAfter(1), "sold out")
+    assert.deepStrictEqual(bank.log, ["send at 0", "compensate receipt at 0"])
+    assert.notDeepEqual(bank.keys.compensate, bank.keys.send)
+  })
+)
+
+test(
+  "a refusal of the first attempt is final, and nothing is undone",
+  Effect.fnUntraced(function*(bank) {
+    bank.send = declined
+    yield* run(bank.charge())
+    assert.instanceOf(yield* errorAfter(1), Declined)
+    assert.deepStrictEqual(bank.log, ["send at 0"])
+  })
+)
+
+const nonAnswers: Record<string, readonly [Answer, lastFailure: RegExp]> = {
+  "an undeclared error": [down, /status 503/],
+  "an exception": [Effect.die(new TypeError("fetch failed")), /fetch failed/],
+  "a timeout": [Effect.never, /send has not ended within its timeout of 30000 ms/],
+  "an interruption of its own": [Effect.interrupt, /interrupt/i],
+  "a value that does not fit the schema": [Effect.succeed(7), /the answer to the request "charge" cannot be encoded/],
+  "a refusal that follows an unanswered attempt": [inTurn(down, declined), /Declined.*proves nothing/]
+}
+
+for (const [failure, [answer, lastFailure]] of Object.entries(nonAnswers)) {
+  test(
+    `after ${failure}, a request is sent again with its key, looked up and undone`,
+    Effect.fnUntraced(function*(bank) {
+      bank.send = answer
+      yield* run(bank.charge())
+      const error = yield* errorAfter("15 minutes")
+      assert.instanceOf(error, DgenWorkflow.NoAnswer)
+      assert.match(error.message, lastFailure)
+      assert.deepStrictEqual([bank.count("send"), bank.count("find"), bank.count("compensate found receipt")], [
+        11,
+        1,
+        1
+      ])
+      assert.deepStrictEqual([[...bank.keys.send], [...bank.keys.find]], [[error.key], [error.key]])
+    })
+  )
+}
+
+test(
+  "a refusal after a crash counts as no answer",
+  Effect.fnUntraced(function*(bank) {
+    bank.send = inTurn(Effect.never, declined)
+    const order = bank.charge({ retry: Schedule.recurs(0) })
+    yield* Effect.andThen(Effect.flatten(run(order)), deploy(order))
+    assert.instanceOf(yield* errorAfter("3 minutes"), DgenWorkflow.NoAnswer)
+    assert.deepStrictEqual(bank.log, ["send at 0", "send at 0", "find at 2", "compensate found receipt at 2"])
+  })
+)
+
+test(
+  "a refusal is final after a deploy that has preceded the request",
+  Effect.fnUntraced(function*(bank) {
+    bank.send = declined
+    const order = Effect.andThen(Effect.sleep("1 hour"), bank.charge())
+    yield* Effect.all([Effect.flatten(run(order)), TestClock.adjust("2 days"), deploy(order)])
+    assert.instanceOf(yield* errorAfter("1 second"), Declined)
+  })
+)
+
+test(
+  "RetryAfter delays the next attempt of a request, and PermanentFailure ends its attempts",
+  Effect.fnUntraced(function*(bank) {
+    bank.send = inTurn(
+      Effect.fail(new Jobs.RetryAfter({ delay: "20 minutes" })),
+      Effect.fail(new Jobs.PermanentFailure())
+    )
+    yield* run(bank.charge())
+    assert.instanceOf(yield* errorAfter("1 hour"), DgenWorkflow.NoAnswer)
+    assert.deepStrictEqual(bank.log, ["send at 0", "send at 20", "find at 22", "compensate found receipt at 22"])
+  })
+)
+
+test(
+  "the error of a request without an answer hides the redacted parts of the last failure",
+  Effect.fnUntraced(function*(bank, logs) {
+    bank.send = Effect.fail({ status: 503, card: Redacted.make("4242") })
+    yield* run(bank.charge())
+    assert.match(String(yield* errorAfter("15 minutes")), /503/)
+    assert.notInclude(`${yield* errorAfter(0)} ${logs}`, "4242")
+  })
+)
+
+test(
+  "a cancellation during a slow charge waits for the late request, and refunds it",
+  Effect.fnUntraced(function*(bank) {
+    bank.send = Effect.never
+    bank.find = Effect.map(
+      Clock.currentTimeMillis,
+      (now) => now < 140_000 ? Option.none() : Option.some("late receipt")
+    )
+    yield* Effect.andThen(run(bank.charge()), interrupt())
+    assert.strictEqual((yield* after("3 minutes")).status, "interrupted")
+    assert.deepStrictEqual(bank.log, ["send at 0", "find at 2", "compensate late receipt at 2"])
+  })
+)
+
+test(
+  "a lookup that finds nothing logs a warning with the key",
+  Effect.fnUntraced(function*(bank, logs) {
+    Object.assign(bank, { send: down, find: Effect.succeedNone })
+    yield* Effect.andThen(run(bank.charge()), errorAfter("15 minutes"))
+    const warnings = logs.filter((line) => line.includes("find has found nothing"))
+    assert.deepStrictEqual([warnings.length, bank.count("compensate")], [1, 0])
+    assert.include(warnings[0], [...bank.keys.send][0]!)
+  })
+)
+
+class Bank extends Context.Service<Bank, Array<string>>()("Bank") {}
+
+test(
+  "the three callbacks can use services",
+  Effect.fnUntraced(function*() {
+    const log: Array<string> = []
+    const use = (callback: string) => Bank.useSync((calls) => calls.push(callback))
+    const charge = DgenWorkflow.compensable({
+      name: "charge",
+      send: () => Effect.andThen(use("send"), down),
+      find: () => Effect.as(use("find"), Option.void),
+      compensate: () => use("compensate"),
+      retry: Schedule.recurs(0)
+    })
+    yield* Effect.andThen(run(Effect.provideService(charge, Bank, log)), errorAfter("3 minutes"))
+    assert.deepStrictEqual(log, ["send", "find", "compensate"])
+  })
+)
+
+const lookupFailures = {
+  "a value that is no Option": Effect.succeed("receipt"),
+  "a wrong value": Effect.succeedSome(7)
+}
+const failures: Record<string, Answer> = { "an error": down, "a timeout": Effect.never }
+
+for (const [callback, all] of [["find", { ...failures, ...lookupFailures }], ["compensate", failures]] as const) {
+  for (const [failure, answer] of Object.entries(all)) {
+    test(
+      `${failure} of ${callback} is a problem, until a later try succeeds`,
+      Effect.fnUntraced(function*(bank) {
+        const healthy = bank[callback]
+        Object.assign(bank, { send: down, [callback]: answer })
+        yield* Effect.andThen(run(bank.charge({ retry: Schedule.recurs(0) })), TestClock.adjust("10 minutes"))
+        assert.include((yield* Admin.tenants.problems()).items[0]?.error, `the compensation of "charge"`)
+        bank[callback] = healthy
+        yield* errorAfter("6 minutes")
+        assert.match(bank.log.at(-1)!, /^compensate found receipt/)
+        assert.strictEqual(bank.keys.compensate.size, 1)
+      })
+    )
+  }
+}
+
+// --- the twelve hours ---
+
+for (const [when, first] of Object.entries({ "after a failure": down, "after a crash": Effect.never })) {
+  test(
+    `a request is not sent again ${when} and two days of downtime`,
+    Effect.fnUntraced(function*(bank) {
+      bank.send = inTurn(first, Effect.succeed("second receipt"))
+      yield* Effect.all([Effect.flatten(run(bank.charge())), TestClock.adjust("2 days"), deploy(bank.charge())])
+      assert.match(String(yield* errorAfter("3 minutes")), first === down ? /503.*12 hours/ : /crash.*12 hours/)
+      assert.deepStrictEqual(bank.log, ["send at 0", "find at 2882", "compensate found receipt at 2882"])
+    })
+  )
+}
+
+test(
+  "an endless schedule sends a request for twelve hours",
+  Effect.fnUntraced(function*(bank) {
+    bank.send = down
+    yield* run(bank.charge({ retry: Schedule.spaced("5 hours") }))
+    assert.instanceOf(yield* errorAfter("16 hours"), DgenWorkflow.NoAnswer)
+    assert.deepStrictEqual(bank.log.filter((line) => line.startsWith("send")), [
+      "send at 0",
+      "send at 300",
+      "send at 600"
+    ])
+  })
+)
+
+const untilExpired = Effect.fnUntraced(function*(duration: Duration.Input) {
+  assert.strictEqual((yield* after(duration)).status, "stopped")
+  const { error, remedy } = (yield* Admin.tenants.problems()).items[0]!
+  assert.match(error!, /is not tried again: .*more than 12 hours ago/)
+  assert.match(remedy, /^Ask the provider.*interrupt --unsafe.*Otherwise.*workflows resume/)
+  return error!
+})
+
+const refundOf = (answer: Answer) =>
+  Activity.make({ name: "refund", error: Schema.String, execute: Effect.asVoid(Effect.mapError(answer, String)) })
+
+const undoneBy = (undo: Body): Body =>
+  Effect.andThen(Workflow.withCompensation(Effect.void, () => Effect.asVoid(Effect.orDie(undo))), soldOut)
+
+const everyHour = Activity.retry({ name: "refund", schedule: Schedule.spaced("1 hour") })
+
+const repetitions: Record<string, (count: Answer) => Body> = {
+  "crashes": (count) => undoneBy(refundOf(Effect.andThen(count, Effect.die("unparsable")))),
+  "asks for a delay": (count) =>
+    undoneBy(refundOf(Effect.andThen(count, Effect.die(new Jobs.RetryAfter({ delay: "1 hour" }))))),
+  "fails under Activity.retry": (count) => undoneBy(everyHour(refundOf(Effect.andThen(count, down)))),
+  "fails inside another activity": (count) =>
+    undoneBy(Activity.make({ name: "outer", execute: Effect.orDie(everyHour(refundOf(Effect.andThen(count, down)))) })),
+  "crashes in the finalizer of a success": (count) =>
+    Workflow.addFinalizer(() => Effect.orDie(refundOf(Effect.andThen(count, Effect.die("unparsable")))))
+}
+
+for (const [failure, order] of Object.entries(repetitions)) {
+  test(
+    `a refund that ${failure} is repeated for twelve hours, and then waits for an operator`,
+    Effect.fnUntraced(function*() {
+      let latestHour = 0
+      yield* run(order(Effect.map(Clock.currentTimeMillis, (now) => latestHour = now / 3_600_000)))
+      yield* untilExpired("14 hours")
+      assert.closeTo(latestHour, 11.5, 0.501)
+    })
+  )
+}
+
+test(
+  "an activityTx of a compensation is repeated after two days",
+  Effect.fnUntraced(function*() {
+    const order = (execute: Effect.Effect<void>) => undoneBy(DgenWorkflow.activityTx({ name: "return", execute }))
+    yield* Effect.all([
+      Effect.flatten(run(order(Effect.die("bug")))),
+      TestClock.adjust("2 days"),
+      deploy(order(Effect.void))
+    ])
+    assert.strictEqual(yield* errorAfter("1 second"), "sold out")
+  })
+)
+
+/** Leaves a refund that a crash has abandoned, and starts a process after some downtime. */
+const refundAcross = Effect.fnUntraced(function*(bank: ReturnType<typeof makeBank>, ...downtime: Array<Answer>) {
+  const order = Effect.andThen(bank.charge(), soldOut)
+  bank.compensate = Effect.never
+  yield* Effect.flatten(run(order))
+  bank.compensate = Effect.void
+  yield* Effect.all(downtime)
+  return { order, stop: yield* deploy(order) }
+})
+
+test(
+  "a refund that a crash has abandoned is repeated after eleven hours of downtime",
+  Effect.fnUntraced(function*(bank) {
+    yield* Effect.andThen(refundAcross(bank, TestClock.adjust("11 hours")), errorAfter("1 second"))
+    assert.strictEqual(bank.count("compensate"), 2)
+  })
+)
+
+test(
+  "a refund is not repeated after two days of downtime, and can be given up",
+  Effect.fnUntraced(function*(bank) {
+    yield* refundAcross(bank, TestClock.adjust("2 days"))
+    const problem = yield* untilExpired("1 second")
+    for (const key of [...bank.keys.send, ...bank.keys.compensate]) assert.include(problem, key)
+    yield* Effect.andThen(interrupt(), untilExpired("1 hour"))
+    yield* Effect.andThen(interrupt(true), errorAfter("1 second"))
+    assert.strictEqual(bank.count("compensate"), 1)
+  })
+)
+
+test(
+  "resume repeats an expired refund with its key, for another twelve hours",
+  Effect.fnUntraced(function*(bank) {
+    const { order, stop } = yield* refundAcross(bank, TestClock.adjust("2 days"))
+    bank.compensate = Effect.never
+    // The second `resume` arrives during the repetition, and must not allow a further one.
+    yield* Effect.all([untilExpired("1 second"), resume, TestClock.adjust("1 second"), resume, stop])
+    bank.compensate = Effect.void
+    yield* Effect.all([TestClock.adjust("2 days"), deploy(order), untilExpired("1 second")])
+    assert.strictEqual(bank.count("compensate"), 2)
+    yield* Effect.andThen(resume, errorAfter("1 second"))
+    assert.deepStrictEqual([bank.count("compensate"), bank.keys.compensate.size], [3, 1])
+  })
+)
+
+test(
+  "a resume that precedes the problem does not allow a late repetition",
+  Effect.fnUntraced(function*(bank) {
+    yield* refundAcross(
+      bank,
+      TestClock.adjust("2 days"),
+      Effect.provideContext(resume, yield* Effect.context<Tenant.Tenant>())
+    )
+    yield* untilExpired("1 second")
+    assert.strictEqual(bank.count("compensate"), 1)
+  })
+)
