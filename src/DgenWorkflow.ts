@@ -770,7 +770,7 @@ export const activitySql = <
  * The key stays the same:
  *
  * - in every attempt and replay of this execution, and in a copy of the tenant
- * - after an operator's retry without the option `undone`
+ * - after an operator's retry
  * - if you remove the execution, and an automatic retry of the same job, or the same attempt of an activity, starts it
  *   again
  *
@@ -778,12 +778,9 @@ export const activitySql = <
  *
  * - in every other execution, even one with the same id in another tenant
  * - after a removal, if anything else starts the execution again
- * - through the option `undone` of an operator's retry
  * - in the next attempt of `Activity.retry`, if an earlier attempt has run compensations of its own
  *
- * The name is stored, and tools show it like that of a step, so keep secrets out of it.
- *
- * Effect's `Activity.idempotencyKey` is another key, which never changes: not between tenants, after a removal, or with `undone`.
+ * Effect's `Activity.idempotencyKey` is another key, which never changes: neither between tenants nor after a removal.
  *
  * **Example** (Billing the same invoice number in two tenants)
  *

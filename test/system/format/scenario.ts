@@ -287,11 +287,9 @@ const workflows = Effect.gen(function*() {
   }
   // The child runs only now, so that it does not race with the suspension of its parent.
   yield* Effect.andThen(Effect.provide(Layer.build(shipmentWorker), engine), settle)
-  // A retry stores the generations of its keys.
-  const { executionId } = yield* transact(DgenWorkflow.startTx(Payment, { n: 1 }))
+  yield* transact(DgenWorkflow.startTx(Payment, { n: 1 }))
   yield* Effect.andThen(Effect.provide(Layer.build(paymentWorker), engine), settle)
-  yield* transact(Admin.workflows.retry("Payment", executionId, { from: "charge", undone: ["charge"] }))
-  yield* Effect.andThen(settle, transact(DgenWorkflow.startTx(Booking, { n: 1 })))
+  yield* transact(DgenWorkflow.startTx(Booking, { n: 1 }))
   yield* transact(DgenWorkflow.startTx(Letter, { n: 3 }))
   yield* Effect.andThen(Effect.provide(Layer.build(bookingWorker), engine), settle)
   yield* transact(DgenWorkflow.startTx(Reminder, { n: 1 }))

@@ -40,7 +40,7 @@ const distance = (a: string, b: string): number => {
 }
 
 /** Returns the other names, closest to `wanted` first. Case is ignored. */
-export const sortByDistance = (wanted: string, names: ReadonlyArray<string>): ReadonlyArray<string> =>
+const sortByDistance = (wanted: string, names: ReadonlyArray<string>): ReadonlyArray<string> =>
   Array.from(new Set(names.slice(0, MAX_CANDIDATES)), (name) => ({ name, distance: distance(wanted, name) }))
     .filter(({ name }) => name !== wanted)
     .toSorted((a, b) => a.distance - b.distance)

@@ -10,12 +10,11 @@ import * as Schema from "effect/Schema"
  * - `status`: an execution was not retried, because it is neither failed nor stopped, or is stopped in its compensations or
  *   finalizers.
  * - `compensated`: an execution was not retried, because a compensation or a finalizer of `Workflow.addFinalizer` has
- *   run, and `from` or `undone` is not set, or because it would keep a step that has used an undone key. `retryAll`
- *   also refuses one that its `undone` does not fit.
+ *   begun. No option overrides that.
  * - `committed`: an execution was not retried, because that would repeat a committed `activityTx` or `activitySql`, and
  *   `force` is not set.
- * - `startedLater`: an execution was not retried, because it would keep a child or a queue's element that is unfinished,
- *   was interrupted or may have been undone, and `force` is not set.
+ * - `startedLater`: an execution was not retried, because it would keep a child or a queue's element that is unfinished
+ *   or was interrupted, and `force` is not set.
  * - `ambiguous`: an execution was not retried, because `from` is not set, and its history does not show which step has
  *   made it fail, or because `retryAll` would keep the step for which `stopAll` has stopped it.
  * - `eventsExpired`: a projection was not reset, because retention has deleted events that it has consumed.

@@ -16,15 +16,6 @@ const optional = <A>(flag: Flag.Flag<A>, metavar: string, description: string) =
 export const optionalString = (name: string, metavar: string, description: string) =>
   optional(Flag.String(name), metavar, description)
 
-/** Declares a flag that can be repeated. It is `undefined` if it is absent, and an empty value gives no names. */
-export const optionalNames = (name: string, description: string) =>
-  Flag.String(name).pipe(
-    Flag.withMetavar("NAMES"),
-    Flag.withDescription(description),
-    Flag.atLeast(0),
-    Flag.map((values) => values.length === 0 ? undefined : values.flatMap(Input.parseNames))
-  )
-
 export const optionalInt = (name: string, description: string) => optional(Flag.Int(name), "N", description)
 
 export const flag = (name: string, description: string) =>

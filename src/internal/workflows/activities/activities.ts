@@ -224,10 +224,10 @@ export const executeActivity = Effect.fnUntraced(function*(
   const { interrupted, workflow: annotated } = Context.get(context, WorkflowInstance)
   // A finalizer handles the errors of its activities itself, and an operator cannot retry from one of them.
   const workflow = finalizer === undefined ? annotated : withoutSuspension(annotated)
-  const body = Effect.flatMap(CurrentFrame, (inner) => {
+  const body = Effect.suspend(() => {
     const own = Object.assign(makeInstance(run), { interrupted, workflow })
     const outer = Context.get(context, CurrentKeyScope)!
-    const keys = new KeyScope(run, { name, number: attempt, call: inner!.call!, outer })
+    const keys = new KeyScope(run, { name, number: attempt, outer })
     let hasEncodedError = false
     const note = (cause: Cause.Cause<unknown>) => {
       hasEncodedError = Cause.hasFails(cause)

@@ -274,7 +274,7 @@ export const execute = Effect.fnUntraced(function*(
   const { call, run: { history, isFinalizing, loop } } = frame!
   if (!discard) noteAwaited(frame!, address)
   // An activity can have compensations of its own, which run before the function ends.
-  yield* startChild(frame!, address, start, isFinalizing || (yield* CurrentKeyScope)!.role !== "forward")
+  yield* startChild(frame!, address, start, isFinalizing || (yield* CurrentKeyScope)!.isCompensating)
   if (discard) return
   const path = ["child", address.workflow, id] as const
   yield* loop.wait(Layout.toEventKey(path), { kind: "signal", ...placeOf(call) })

@@ -128,8 +128,8 @@ export class EventLoop {
   readonly markedFirst = new Set<string>()
   /** Number of open waits of each kind. A wait that an earlier run has cancelled counts only under `cancelled`. */
   readonly counts = { signal: 0, timer: 0, call: 0, manual: 0, cancelled: 0 }
-  /** The key of the latest event that each activity has received. That of the function is under `undefined`. */
-  readonly latestKeys = new Map<string | undefined, string>()
+  /** The key of the latest event that the function has received. */
+  latestKey: string | undefined
   readonly #onChange: () => void
   readonly #tasks: Array<() => void> = []
   #ops = 0
@@ -364,8 +364,8 @@ export class EventLoop {
     const wait = this.#deliverable.first?.wait
     const { next, pending } = this.marks
     if (wait === undefined || (next !== undefined && next.id !== wait.id)) return false
-    if (wait.isOrdered || wait.within !== undefined) this.latestKeys.set(wait.within, wait.key)
     if (wait.isOrdered) {
+      this.latestKey = wait.key
       this.#current = pending.get(wait.id)!
       pending.delete(wait.id)
       this.#delivered.set(wait.key, this.#current)

@@ -11,8 +11,9 @@
  * - `deferred`: a _signal_ from outside, the end of a timer, or the result of a `DurableQueue` element. With `isOwn`,
  *   the execution has completed the deferred itself.
  * - `clock`: the deadline of a timer. `value`: an operation of the function, such as an offer to a queue.
- * - `patch`: the execution takes the new code of a `DgenWorkflow.patched`. `use`: it has derived an idempotency key.
- * - `compensation`: compensations begin here. `turn`: a _mark row_, which stores a list of marks.
+ * - `patch`: the execution takes the new code of a `DgenWorkflow.patched`.
+ * - `compensation`: compensations begin here, so no retry may discard anything.
+ * - `turn`: a _mark row_, which stores a list of marks.
  *
  * 1. The _cut_ is a place in the order of the marks. What precedes it is a prefix of the history, and so a history that a
  *    crash could have left. Received signals and the results of children are inputs, so they stay whatever their place.
@@ -128,7 +129,7 @@ const isTimer = (key: string): boolean => key.startsWith(`["deferred","${SLEEP_P
 const isQueueResult = (key: string): boolean => key.startsWith(`["deferred","${DURABLE_QUEUE_PREFIX}`)
 
 /** Returns whether an event is the end of something that can act on another system. */
-export const isWork = (key: string): boolean => {
+const isWork = (key: string): boolean => {
   const [kind, name] = Layout.fromEventKey(key)
   if (kind === "step") return !name.startsWith(BACKOFF_PREFIX) && !name.startsWith(SLEEP_PREFIX)
   return kind === "child" || isQueueResult(key)
@@ -150,7 +151,7 @@ export const listNames = ({ entries, stored }: Recorded): ReadonlyArray<string> 
 }
 
 /** Returns the key of the activity in which an event happened, or `undefined` for the workflow's function. */
-export const withinOf = ({ mark }: Event): string | undefined => typeof mark[2] === "string" ? mark[2] : undefined
+const withinOf = ({ mark }: Event): string | undefined => typeof mark[2] === "string" ? mark[2] : undefined
 
 const isCancellation = ({ mark }: Event): boolean => mark[1] === "cancelled"
 
@@ -160,16 +161,11 @@ const toDelivery = ({ events }: Recorded, index: number): number => {
   return index
 }
 
+/** Whether the compensations or finalizers of the function, or of one of its activities, have begun after a failure. */
 export const isCompensated = ({ events }: Recorded): boolean => events.some(({ key }) => kindOf(key) === "compensation")
 
 /** Whether the function has ended, so that only its compensations and finalizers are left. */
 export const hasEnded = ({ stored }: Recorded): boolean => new Marks(stored.map(({ mark }) => mark)).end !== undefined
-
-/** Returns the number of events that precede the end of the function. */
-const countUntilEnd = ({ events }: Recorded): number => {
-  const index = events.findIndex(({ key }) => key === Layout.COMPENSATION)
-  return index === -1 ? events.length : index
-}
 
 /** Returns the cut before the first attempt of a step and its inner steps, or `undefined` if no step has this name. */
 export const cutBefore = (history: Recorded, name: string): number | undefined => {
@@ -183,9 +179,9 @@ export const cutBefore = (history: Recorded, name: string): number | undefined =
   return listNames(history).includes(fitted) ? cutAtEnd(history) : undefined
 }
 
-/** Returns the cut that discards only what the end of the function has cancelled or compensated. */
+/** Returns the cut that discards only what the end of the function has cancelled. */
 export const cutAtEnd = (history: Recorded): number =>
-  history.events.slice(0, countUntilEnd(history)).findLastIndex((event) => !isCancellation(event)) + 1
+  history.events.findLastIndex((event) => !isCancellation(event)) + 1
 
 /** Returns whether the step of an event has failed, or was cancelled by a timer. */
 const hasFailedAt = (history: Recorded, index: number): boolean => {
@@ -212,7 +208,7 @@ export const findFailedStep = (
   let lastOpenedAt = -1
   const succeeded = new Set<string>()
   const cancelled = new Set<string>()
-  for (let index = countUntilEnd(history) - 1; index >= 0; index--) {
+  for (let index = events.length - 1; index >= 0; index--) {
     const { key, mark: [id, fact] } = events[index]!
     const name = nameOf(key)
     const entry = entries.get(key)
@@ -256,7 +252,7 @@ export interface RepeatedStep {
 
 type Write = (tx: Attempt) => Effect.Effect<unknown>
 
-/** Returns whether a cut discards the entry or the operation with a key. Signals, uses of keys and successes of children stay. */
+/** Returns whether a cut discards the entry or the operation with a key. Signals and successes of children stay. */
 export const isDiscardedBy = ({ entries, events }: Recorded, cut: number | undefined): (key: string) => boolean => {
   if (cut === undefined) return () => false
   const kept = new Set(events.slice(0, cut).map(({ key }) => key))
@@ -269,10 +265,18 @@ export const isDiscardedBy = ({ entries, events }: Recorded, cut: number | undef
     const entry = entries.get(key)
     // A clock that was set from outside stays, like a signal. Only such a clock has an `ordinal`.
     if (kind === "clock") return entry?.ordinal === undefined && !kept.has(Layout.toEventKey(["deferred", name]))
-    const isInput = kind === "deferred" ? !entry?.isOwn && !isQueueResult(key) : kind === "payload" || kind === "use"
+    const isInput = kind === "deferred" ? !entry?.isOwn && !isQueueResult(key) : kind === "payload"
     const isResult = (kind === "child" || isQueueResult(key)) && causeOf(entry) === undefined
     return !kept.has(key) && !isInput && !isResult
   }
+}
+
+/** Returns the names of the successful work that does not run again. */
+export const listKept = (history: Recorded, cut: number | undefined): ReadonlyArray<string> => {
+  const { entries, events } = history
+  const isDiscarded = isDiscardedBy(history, cut)
+  const isKept = (key: string) => isWork(key) && hasSucceeded(entries.get(key)) && !isDiscarded(key)
+  return [...new Set([...events.map(({ key }) => key), ...entries.keys()].filter(isKept).map((key) => nameOf(key)!))]
 }
 
 /** Returns the names of the signals that have arrived since the step `from` began, except those that a kept event has received. */
@@ -392,20 +396,6 @@ const toPages = (address: Layout.Address, history: Recorded, cut: number): Reado
   return Arr.chunksOf([...writes, truncate], Executions.PAGE_ROWS).map(
     (page) => (tx) => allReads(page.map((write) => write(tx)))
   )
-}
-
-/** Stores the states of the execution's idempotency keys. They commit with the retry, even if its cut is applied later. */
-export const writeKeys = (
-  tx: Attempt,
-  address: Layout.Address,
-  { entries }: Recorded,
-  keys: ReadonlyArray<Layout.KeyState>
-): void => {
-  const payload = entries.get(Layout.START)
-  if (payload === undefined || Equal.equals(payload.keys ?? [], keys)) return
-  const key = Layout.keyOf(tx, address, "history", ["payload"])
-  Chunks.clear(tx, key)
-  Layout.writeEntry(tx, key, { ...payload, keys })
 }
 
 /** Discards what follows the cut, if there is one, and queues the execution. With `isStart`, it waits like a new one. */

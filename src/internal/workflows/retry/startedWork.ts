@@ -1,7 +1,7 @@
 /**
  * Finds the children, other executions and elements of queues that an operator's retry keeps, although it repeats the
- * steps that started them. A repeated start finds the old child and its result, so a refunded charge could count as
- * paid, and the operator must be warned. `cut` is the number of events that the retry keeps, or `undefined` for all.
+ * steps that started them. A repeated start finds the old child, whose payload may no longer be
+ * right, so the operator must be warned. `cut` is the number of events that the retry keeps, or `undefined` for all.
  *
  * A `key` names an event of the history by its path: `["child", workflow, id]` for a child's result, `["deferred",
  * name]` for an element's result, and `["value", name]` for an operation, such as `execute/Order/<id>#1`.
@@ -11,7 +11,7 @@ import { DURABLE_QUEUE_PREFIX } from "../../base/platform/effectInternals.ts"
 import { allReads } from "../../base/runtime/eager.ts"
 import type { Attempt } from "../../store/transaction/attempt/attempt.ts"
 import * as Layout from "../storage/layout.ts"
-import { hasSucceeded, isCompensated, nameOf, type Recorded } from "./fromStep.ts"
+import { hasSucceeded, nameOf, type Recorded } from "./fromStep.ts"
 
 /** The name of an operation that starts work elsewhere. The groups are its kind, the workflow or the queue, and the id. */
 const START_OPERATION = new RegExp(`^(execute|offer(?=/${DURABLE_QUEUE_PREFIX}))/(.*)/(.*)#\\d+$`, "s")
@@ -54,8 +54,8 @@ const toStartedWork = ({ entries }: Recorded, key: string): StartedWork | undefi
 
 /**
  * Returns the work that was started at or after the step `from`. The cut lies before the end of that step, so a start can
- * precede the cut: that of `from` itself if it is a child, and one in a parallel branch. The latter cannot depend on the
- * result of `from`, so it counts only if a compensation may have undone it.
+ * precede the cut: that of `from` itself if it is a child. One in a parallel branch cannot depend on the result of `from`,
+ * so it does not count.
  */
 export const listStartedLater = (
   history: Recorded,
@@ -68,8 +68,7 @@ export const listStartedLater = (
   const all = [...keys].flatMap((key) => toStartedWork(history, key) ?? [])
   const isFrom = (key = "") => from !== undefined && key !== "" && nameOf(key) === Layout.fitToKey(from)
   const ownStarts = new Set(all.flatMap(({ result, starts }) => isFrom(result) ? starts : []))
-  const countsParallel = isCompensated(history)
-  const begin = stored.find(({ key }) => ownStarts.has(key) || (countsParallel && isFrom(key)))?.index ?? Infinity
+  const begin = stored.find(({ key }) => ownStarts.has(key))?.index ?? Infinity
   const earlier = new Set(events.slice(0, cut).filter(({ index }) => index < begin).map(({ key }) => key))
   return all.filter(({ starts }) => !starts.some((key) => earlier.has(key)))
 }

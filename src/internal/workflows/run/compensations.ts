@@ -29,7 +29,7 @@ export const describeUnanswered = ({ unanswered }: Run): ReadonlyArray<string> =
 
 /**
  * Returns the effect to run when the function or activity of `instance` has failed. It notes that the compensations
- * begin, so that an operator's retry must say what was undone. If they are an activity's own, its next attempt gets new
+ * begin, so that an operator's retry is refused from then on. If they are an activity's own, its next attempt gets new
  * idempotency keys. The finalizer is added last, so the note is durable before the compensations' first activity.
  */
 export const noteCompensations = (
@@ -39,7 +39,7 @@ export const noteCompensations = (
 ): Effect.Effect<void> => {
   const note = Effect.sync(() => {
     if (instance.abandoned) return
-    keys.role = "finalizer"
+    keys.isCompensating = true
     loop.note(keys.compensationNote)
     // This makes the driver commit the note before it starts another activity.
     loop.hasNewEvents = true

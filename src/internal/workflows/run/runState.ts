@@ -345,7 +345,7 @@ export class Run {
   /** Tells the event loop of a timer's deadline, or that the payload, a deferred or a child's result has arrived. */
   #onEntry(key: string, entry: Layout.Entry): void {
     const [kind, name] = Layout.fromEventKey(key)
-    if (kind === "step" || kind === "value" || kind === "patch" || kind === "use") return
+    if (kind === "step" || kind === "value" || kind === "patch") return
     if (kind === "clock") this.loop.setDeadline(Layout.toEventKey(["deferred", name]), entry.value as number)
     else if (entry.value !== undefined) this.loop.arrive(key, entry)
   }
@@ -376,7 +376,7 @@ export class Run {
       // The fiber is not the function's. For example, an activity uses a value that has captured the function's
       // context.
       if (!loop.fibers.has(fiber)) return services.outside(effect)
-      const latest = loop.latestKeys.get(undefined) ?? Layout.START
+      const latest = loop.latestKey ?? Layout.START
       const place = latest === Layout.START ? "" : `, after ${Layout.formatEvent(latest)}`
       const problem = `uses ${operation} outside an activity${place}. ${ACTIVITY_ADVICE}`
       // A stopped function can catch the interruption of its drop, and must not get to its operation that way.

@@ -143,7 +143,7 @@ export const digestOfServer = (packed: Uint8Array): Uint8Array => hash("sha256",
 
 /**
  * The position of an entry in the history. The first element selects one of the `History` tables below: `"value"` is
- * `OperationValues`, `"turn"` is `MarkRows`, and `"use"` is `KeyUses`.
+ * `OperationValues`, and `"turn"` is `MarkRows`.
  */
 export type Path =
   | readonly ["payload"]
@@ -151,7 +151,6 @@ export type Path =
   | readonly ["deferred" | "clock" | "value" | "patch", name: string]
   | readonly ["child", workflow: string, id: string]
   | readonly ["turn", number: number]
-  | readonly ["use", key: string, activity: string, attempt: number]
 
 export const PATH_KINDS: ReadonlyArray<Path[0]> = [
   "payload",
@@ -161,8 +160,7 @@ export const PATH_KINDS: ReadonlyArray<Path[0]> = [
   "value",
   "patch",
   "child",
-  "turn",
-  "use"
+  "turn"
 ]
 
 const KIND = [Key.oneOf("kind", PATH_KINDS)]
@@ -332,25 +330,6 @@ export interface Masked {
   readonly mask?: ReadonlyArray<unknown> | false
 }
 
-/** Where the function, or an attempt of an activity, has first derived a provider key. */
-export interface KeyUse {
-  /**
-   * Which code derived it: ordinary code (`forward`), a compensation's own code (`finalizer`), or an activity that a
-   * compensation has called (`compensation`).
-   */
-  readonly role: "forward" | "compensation" | "finalizer"
-  /** The event key of the latest event that the code had received. */
-  readonly after: string | null
-  /** The name of the `compensable` activity whose compensation has derived it. */
-  readonly undoes?: string
-}
-
-/**
- * The state of a provider key. `generation` counts how often retries have changed it. It is _spent_ if a compensation,
- * such as a refund, has used it successfully, and a retry has since discarded that compensation.
- */
-export type KeyState = readonly [name: string, generation: number, isSpent: boolean]
-
 /** A stored value with its times. The value is JSON, and is absent only for an unfinished child. */
 export interface Entry extends Masked, Origin {
   readonly at: number
@@ -361,8 +340,6 @@ export interface Entry extends Masked, Origin {
    * earlier or later execution with the same id.
    */
   readonly salt?: string
-  /** Only in the payload's entry: the provider keys that a retry has changed or found spent. */
-  readonly keys?: ReadonlyArray<KeyState>
   /** The number of signals that the execution had received before this one. It orders signals with the same time. */
   readonly ordinal?: number
   /** When a clock (a durable timer) has ended, and whether it fired or was cancelled. */
@@ -522,13 +499,6 @@ export const MarkRows = Table.make(History, "turn", {
   value: ENTRY,
   about:
     "The order and the times of the events that one commit has recorded, and the waits that were open or cancelled."
-})
-
-/** Each entry's value is a `KeyUse`. A retry reads them to decide which provider keys may change. */
-export const KeyUses = Table.make(History, "use", {
-  key: [Key.string("name of a key"), Key.string("activity"), Key.number("attempt")],
-  value: ENTRY,
-  about: "An attempt of an activity has derived an idempotency key. The function has the attempt 0."
 })
 
 export const OperationValues = Table.make(History, "value", {

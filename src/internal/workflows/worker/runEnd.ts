@@ -102,7 +102,7 @@ export const commitResult = Effect.fnUntraced(
     // An execution can fail although its function has not, as when strict mode refuses it or an operator gives it up.
     if (result._tag === "Failure" && run.functionExit?._tag !== "Failure") yield* interruptChildrenOfFailure(run)
     const hasDied = Exit.hasDies(Exits.fromStoredExit(result))
-    // After a compensation, the recorded steps may have been undone, so only an operator's retry may run the execution again.
+    // After a compensation, the recorded steps may have been undone, so the execution must not run again.
     const canRunAgain = !Context.get(workflow.annotations, Workflow.CaptureDefects) && hasDied && !hasCompensated(run)
     if (canRunAgain) discardDefects(run)
     run.stageMarks()

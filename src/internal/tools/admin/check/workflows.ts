@@ -89,7 +89,6 @@ export const WORKFLOW_RULES = [
     Layout.Protections,
     Layout.Patches,
     Layout.MarkRows,
-    Layout.KeyUses,
     Layout.OperationValues
   ].map((table: Layout.ExecutionTable | Layout.HistoryTable) =>
     rule(table as Layout.HistoryTable, (tx, row) => {

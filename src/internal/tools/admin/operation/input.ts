@@ -18,9 +18,9 @@ import { InvalidOption } from "./errors.ts"
 
 /**
  * How a value is written as text. An `element` is a tuple element, such as `7` or `["mail","de"]`. `keys` is a path
- * into a state: the last arguments of a command, or a JSON array in a URL. For `names`, see `parseNames`.
+ * into a state: the last arguments of a command, or a JSON array in a URL.
  */
-export type Syntax = "text" | "flag" | "integer" | "element" | "tuid" | "json" | "keys" | "names"
+export type Syntax = "text" | "flag" | "integer" | "element" | "tuid" | "json" | "keys"
 
 /** A field decodes a value to `A`. `In` is the type that a function of `Admin` accepts for it. */
 export interface Field<out A, out In = A> {
@@ -118,9 +118,6 @@ export const isOptional = (field: Field<unknown>): boolean => Result.isSuccess(f
 
 export const text = (description: string) => fromRule(Options.rule(Schema.String, "a string"), "text", description)
 
-export const names = (description: string) =>
-  fromRule(Options.rule(Schema.Array(Schema.String), "an array of strings"), "names", description)
-
 export const flag = (description: string) => optional(fromRule(Options.boolean, "flag", description), false)
 
 export const oneOf = <const Values extends ReadonlyArray<string>>(values: Values, description: string) =>
@@ -168,22 +165,11 @@ export const server = [["definition", definition], ["tuid", tuid]] as const
 
 export type Server = Decoded<ByName<typeof server>>
 
-const decodeJsonNames = Schema.decodeUnknownResult(Schema.fromJsonString(Schema.Array(Schema.String)))
-
-/** Parses names that are separated by commas, of which there may be none. A JSON array can have any names. */
-export const parseNames = (text: string): ReadonlyArray<string> =>
-  Result.getOrElse(
-    decodeJsonNames(text),
-    () => text.split(",").map((name) => name.trim()).filter((name) => name !== "")
-  )
-
 /** Parses text in a syntax. Packing and unpacking normalizes equivalent spellings, such as `0.5` and `double(0.5)`. */
 const parseText = (syntax: Syntax, text: string): Result.Result<unknown, string> => {
   switch (syntax) {
     case "text":
       return Result.succeed(text)
-    case "names":
-      return Result.succeed(parseNames(text))
     case "flag":
       if (text === "true") return Result.succeed(true)
       return Result.succeed(text === "false" ? false : text)

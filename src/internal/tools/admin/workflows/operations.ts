@@ -110,14 +110,21 @@ export interface WorkflowAdmin extends KeyAdmin<string> {
    * signals and the results of children are kept, except that `discardSignals` discards the later signals.
    * With `dryRun: true`, it only returns what would be repeated.
    *
-   * No idempotency key changes unless `undone` names one. After a compensation, both `from` and `undone` are required.
+   * A retry never changes an idempotency key.
    *
-   * Fails with `NameNotFound` for an unknown step, and with `InvalidOption` for an unknown key. Fails with `OperationRefused` for
-   * any other status, for an execution that is stopped in its compensations or finalizers or after an interrupt, or if a
-   * kept step has used an undone key. Without `force`, it is also refused if it would repeat a committed
-   * transaction, unless `from` is a step that has succeeded and no compensation has run. It also needs `force` to keep a child, a
-   * detached execution or a queue's element that was started at or after `from`, if that is unfinished or a compensation has run,
-   * and to keep any child that was interrupted, as by the failure of this execution.
+   * Fails with `NameNotFound` for an unknown step. Even with `force` or `dryRun`, it fails with `OperationRefused`:
+   *
+   * - for any other status, and after an interrupt
+   * - if compensations or finalizers of the execution, or of one of its activities, have begun. Such an execution is over.
+   *   Use `Workflow.SuspendOnFailure` to stop a failed execution before it compensates.
+   *
+   * Without `force`, it also fails with `OperationRefused` if it would:
+   *
+   * - repeat a committed transaction, unless `from` is a step that has succeeded
+   * - keep an unfinished child, detached execution or queue's element that was started at or after `from`
+   * - keep any child that was interrupted, as by the failure of this execution
+   *
+   * Without `from`, an execution that `stopAll` has stopped only continues, as after `resume`.
    */
   readonly retry: (
     workflow: string,
@@ -141,9 +148,6 @@ export interface WorkflowAdmin extends KeyAdmin<string> {
    * Retries the failed executions of a workflow, or those that started in a range of time, each in its own transaction.
    * It goes on after an execution that `retry` refuses, and repeats no committed transaction without `force`.
    * An execution that fails again meanwhile is not retried twice.
-   *
-   * One list in `undone` cannot fit all executions. So it also refuses one whose compensations have used more keys than
-   * `undone` has names, have undone a `compensable` request that it does not name, or were given up.
    */
   readonly retryAll: (
     workflow: string,

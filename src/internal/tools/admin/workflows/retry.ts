@@ -1,10 +1,13 @@
 /**
  * Implements `workflows retry` and `retry-all`, which run failed or stopped executions again from a step. A retry can
- * repeat a committed transaction, or count a refunded charge as paid. This module therefore makes a plan first, and
- * refuses a risky one until the operator decides with `from`, `undone` or `force`.
+ * repeat a committed transaction. This module therefore makes a plan first, and refuses a risky one until the operator
+ * decides with `from` or `force`.
  *
- * A _step_ is an activity, a sleep, a deferred or a child in the execution's history. A _key_ is an idempotency key
- * that the execution sends to another system, and a _signal_ is a deferred that was completed from outside.
+ * A retry never changes the idempotency keys that the execution sends to other systems. After a refund, a provider would
+ * ignore the repeated charge, and the order would ship unpaid. So an execution that has begun to compensate is refused.
+ *
+ * A _step_ is an activity, a sleep, a deferred or a child in the execution's history. A _signal_ is a deferred that was
+ * completed from outside.
  *
  * `cut` is the number of the history's events that the retry keeps, or `undefined` if it discards none.
  */
@@ -13,13 +16,11 @@ import * as Effect from "effect/Effect"
 import * as Struct from "effect/Struct"
 import { formatThrownMessage } from "../../../base/diagnostics/formatError.ts"
 import { OperationRefused } from "../../../base/diagnostics/operationRefused.ts"
-import { packValue } from "../../../base/encoding/codec.ts"
 import { CurrentTenant } from "../../../store/tenant/service.ts"
 import { transact } from "../../../store/transaction/retries/retryLoop.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { readParentLinks } from "../../../workflows/maintenance/removal.ts"
 import * as Retry from "../../../workflows/retry/fromStep.ts"
-import * as Keys from "../../../workflows/retry/retryKeys.ts"
 import * as Started from "../../../workflows/retry/startedWork.ts"
 import * as Layout from "../../../workflows/storage/layout.ts"
 import { readActivities } from "../../../workflows/worker/activityReports.ts"
@@ -34,39 +35,38 @@ import {
   formatNeedsForce,
   formatRepeated,
   formatStartedLater,
-  formatUndoing,
-  formatUnknownKey,
   RESTART_ADVICE,
   type RetryPlan,
   sentence
 } from "./retryPlan.ts"
 import { isStoppedFor } from "./stop.ts"
 
-/** Limits the list of changed keys. It is stored with the payload, and both must fit one page of a history read. */
-const MAX_KEY_STATE_BYTES = 1_000_000
-
 const REFUSALS = {
   status: "only a failed or stopped execution can be retried. `workflows stop-all` stops unfinished ones",
   cancelled: "it was interrupted before it failed. A retry would only send its requests again, and undo them",
   finalizing: "it is stopped in its compensations or finalizers, or on its way there after an interrupt. A retry " +
     "could leave its requests in effect. Follow the advice of `workflows get` until it has ended",
-  compensated: "its compensations or workflow finalizers have run. Ask the provider first: a key too many charges " +
-    "twice, and a key too few ships unpaid. With --undone NAMES, name the key of every request that was undone, by " +
-    "whatever means. That includes a compensable step that failed, if its compensation succeeded. With --from, begin " +
-    `at the earliest such step. If nothing was undone, pass --undone "" and the first step to do again. ` +
-    "In code, pass { from, undone }",
   ambiguous: "the function went on after its latest failed step, and ended with another error. " +
     "Name the step to start from with --from or { from }"
 }
-
-const keepsUndone = ({ key, step }: Keys.KeyPlan["keptUse"] & {}): string =>
-  `it would keep the result of ${printElement(step)}, which may have used the undone key ${printElement(key)}. ` +
-  "Name that step or an earlier one with --from or { from }"
 
 const REMOVAL_ADVICE = "First note the ids of its children and of theirs, which `workflows get` shows. " +
   "Then run `workflows remove` for each of them and for the execution, because a child that stays keeps its result. " +
   "In code, DgenWorkflow.removeTx also removes the children that no other execution shares. " +
   `In both cases, find detached executions with \`workflows list\`, and remove them too. ${RESTART_ADVICE}`
+
+/** Says why no option lets an execution be retried after a compensation, and what an operator can do instead. */
+const describeCompensated = ({ problem, status }: Layout.State): string =>
+  [
+    "its compensations or finalizers have begun, so this execution is over. --force does not override that.",
+    ...problem?.kind === "operator" ? ["`workflows resume` still lets it go on from where it was stopped."] : [],
+    ...status === "stopped" ? ["To end it, run `workflows interrupt`, and wait until it has finished."] : [],
+    "If its work is still needed, remove the execution and start it again.",
+    "A restart repeats every step, so whatever was not undone can happen twice.",
+    REMOVAL_ADVICE,
+    "If you want to repair and continue the executions of this workflow in future, annotate it with",
+    "Workflow.SuspendOnFailure, which stops a failed execution before it compensates. The execution is unchanged"
+  ].join(" ")
 
 /** The texts of what `force` overrides. The names of the steps go between the problem and the advice. */
 const RISKS = {
@@ -84,12 +84,8 @@ const RISKS = {
     reason: "startedLater",
     problem: "Children were interrupted, and would not run again",
     advice: "If their work is needed, do not force the retry, but remove the execution and start it again, " +
-      "which repeats all its steps. Remove those children too, or the new execution finds them interrupted."
-  },
-  undone: {
-    reason: "startedLater",
-    problem: "Children or elements of queues would not run again, although a compensation may have undone them",
-    advice: "If their charge was refunded, do not force the retry, but remove the execution and its children."
+      "which repeats all its steps. Remove those children too, or the new execution finds them interrupted. " +
+      REMOVAL_ADVICE
   },
   unfinished: {
     reason: "startedLater",
@@ -100,15 +96,11 @@ const RISKS = {
 
 const quote = (names: ReadonlyArray<string>) => names.map((name) => printElement(name))
 
-const listRisks = (names: Record<keyof typeof RISKS, ReadonlyArray<string>>) => {
-  const kinds = Struct.keys(RISKS).filter((kind) => names[kind].length > 0)
-  const lastRemoval = kinds.findLast((kind) => kind === "interrupted" || kind === "undone")
-  return kinds.map((kind) => {
+const listRisks = (names: Record<keyof typeof RISKS, ReadonlyArray<string>>) =>
+  Struct.keys(RISKS).filter((kind) => names[kind].length > 0).map((kind) => {
     const { advice, problem, reason } = RISKS[kind]
-    const text = sentence(problem, names[kind]) + advice
-    return { reason, text: kind === lastRemoval ? `${text} ${REMOVAL_ADVICE}` : text.trimEnd() }
+    return { reason, text: (sentence(problem, names[kind]) + advice).trimEnd() }
   })
-}
 
 const retryRefused = (
   address: Layout.Address,
@@ -130,21 +122,6 @@ export interface RetryOptions {
   /** The name of the first step to discard, with all its attempts. Defaults to the step that has failed. */
   readonly from?: string | undefined
   /**
-   * Every request that was undone, by whatever means, so that a provider acts on it again. That includes a `compensable`
-   * step that failed, if its compensation succeeded. Ask the provider first, and give the names that were passed to
-   * `DgenWorkflow.idempotencyKey`.
-   *
-   * These keys change, and no others:
-   *
-   * - the keys that you name
-   * - the keys that only the compensation of a named `compensable` activity has used
-   * - if you name any, also the keys that only discarded compensations have used, if they did so successfully
-   *
-   * After a compensation, `from` and this option are required, and the list may be empty. `from` cannot be later than
-   * the first use of a named key. A key cannot be named if the only run that derived it crashed before its next commit.
-   */
-  readonly undone?: ReadonlyArray<string> | undefined
-  /**
    * Also discards the signals that have arrived since the step `from` began, such as the approval of a wrong amount. The
    * execution waits for them again, with the same tokens. It requires `from`.
    */
@@ -154,23 +131,18 @@ export interface RetryOptions {
    *
    * - repeat a committed `activityTx` or `activitySql`
    * - keep an interrupted child
-   * - keep work of `startedLater` that is unfinished, or that a compensation may have undone
+   * - keep work of `startedLater` that is unfinished
    */
   readonly force?: boolean | undefined
-  /** Changes nothing, and returns what a retry would do. It needs no `force`, `from` or `undone`. */
+  /** Changes nothing, and returns what a retry would do. It needs no `force`. */
   readonly dryRun?: boolean | undefined
 }
 
 export const RETRY_OPTIONS = {
   from: Input.optional(Input.text("Name of the first step to run again (default: the step that has failed)")),
-  undone: Input.optional(
-    Input.names(
-      `Idempotency keys whose requests were undone, and which change: NAME,NAME, a JSON array, or "" for none`
-    )
-  ),
   discardSignals: Input.flag("Also discard the signals that have arrived since the step of --from began"),
   force: Input.flag(
-    "Retry even if a committed transaction is repeated, or an unfinished, interrupted or undone child is kept"
+    "Retry even if a committed transaction is repeated, or an unfinished or interrupted child is kept"
   ),
   dryRun: Input.flag("Only show what would be repeated")
 }
@@ -189,61 +161,6 @@ const listCommitted = (repeated: RetryPlan["repeated"], requested: string | unde
   repeated.some(({ hasSucceeded, name }) => hasSucceeded && name === requested)
     ? []
     : repeated.filter(({ isTransaction }) => isTransaction).map(({ name }) => name)
-
-/**
- * One list of undone keys cannot fit all executions. Returns why a bulk retry must leave this one out: it would keep
- * the key of a refunded charge, and ship unpaid.
- */
-const findMisfit = (
-  { keys, unnamed }: Pick<Keys.KeyPlan, "keys" | "unnamed">,
-  { undone }: RetryOptions,
-  givenUp: ReadonlyArray<string>
-): string | undefined => {
-  if (undone === undefined) return undefined
-  const spent = keys.flatMap(({ isSpent, name }) => isSpent ? [name] : [])
-  const problem = sentence("an operator has given up", givenUp) ||
-    sentence("its compensations have undone requests whose keys are not named", quote(unnamed)) ||
-    sentence(
-      "its compensations have used more keys than are named",
-      spent.length > new Set(undone).size ? quote(spent) : []
-    )
-  return problem === "" ? undefined : `${problem}Retry it by itself, with the keys that were undone for it. `
-}
-
-/** Returns why a plan needs a decision that the operator has not made. Each refusal lists all that `force` would override. */
-const findRefusal = (
-  plan: RetryPlan,
-  { force, from, undone }: RetryOptions,
-  keptUse: Keys.KeyPlan["keptUse"],
-  forceReason: OperationRefused["reason"] | undefined
-) => {
-  // Effect does not tell an engine what a compensation undoes.
-  const isUndecided = plan.isCompensated && (from === undefined || undone === undefined)
-  const why = isUndecided ? REFUSALS.compensated : keptUse && keepsUndone(keptUse)
-  if (why !== undefined) {
-    return { reason: "compensated" as const, sentences: `${why}. ${formatUndoing(plan)}${formatNeedsForce(plan)}` }
-  }
-  if (force || forceReason === undefined) return undefined
-  return { reason: forceReason, sentences: `it could lose or repeat work. ${formatNeedsForce(plan)}` }
-}
-
-/** Fails for an unknown name, because the misspelt key would stay the same, and a refunded order would count as paid. */
-const planKeys = Effect.fnUntraced(
-  function*(history: Retry.Recorded, cut: number | undefined, { undone }: RetryOptions) {
-    const named = new Set(undone?.map((name) => Layout.fitToKey(name) as string))
-    const plan = Keys.planKeys(history, cut, named)
-    const known = new Set(plan.keys.map(({ name }) => name))
-    const unknown = [...named].find((name) => !known.has(name))
-    if (unknown !== undefined) {
-      return yield* new InvalidOption({ option: "undone", problem: formatUnknownKey(unknown, [...known]) })
-    }
-    const states = Keys.toKeyStates(plan.keys)
-    if (packValue(states).length <= MAX_KEY_STATE_BYTES) return { ...plan, states }
-    const problem = "concerns keys whose names exceed 1 MB in total. " +
-      "You can remove the execution and start it from outside, but that repeats every step with new keys"
-    return yield* new InvalidOption({ option: "undone", problem })
-  }
-)
 
 /**
  * Whether a stopped execution has only its compensations and finalizers left. One that is being interrupted counts too,
@@ -269,16 +186,14 @@ const retryAs = Effect.fnUntraced(function*({ dryRun, id, workflow, ...options }
   if (options.stopped && !isStoppedByOperator) return yield* refuse("status", "`workflows stop-all` has not stopped it")
   const history = yield* Retry.readHistory(tx, address, state)
   // Without `from`, an execution that `stop-all` has stopped only continues. Nothing is discarded, so there is no risk.
-  const onlyContinues = isStoppedByOperator && options.from === undefined && options.undone === undefined
+  const onlyContinues = isStoppedByOperator && options.from === undefined
   if (!onlyContinues && isFinalizing(state, history)) return yield* refuse("status", REFUSALS.finalizing)
+  if (!onlyContinues && Retry.isCompensated(history)) return yield* refuse("compensated", describeCompensated(state))
   const result = yield* Layout.readEntry(tx, address, "result")
   const failed = options.from === undefined && !isStoppedByOperator ? Retry.findFailedStep(history, result) : undefined
-  const isCompensated = Retry.isCompensated(history)
   // No failed step explains the result, so only the function would run again. That can help after a defect, which a
   // deployment may have fixed, but a declared error would only be returned again.
-  if (failed?.isCause === false && Retry.hasError(result) && !isCompensated) {
-    return yield* refuse("ambiguous", REFUSALS.ambiguous)
-  }
+  if (failed?.isCause === false && Retry.hasError(result)) return yield* refuse("ambiguous", REFUSALS.ambiguous)
   // `SuspendOnFailure` has turned the error into a defect, so only the order of the steps shows its cause.
   const isSuspendedByFailure = state.status === "stopped" && state.problem === undefined
   const from = failed?.isCause || (isSuspendedByFailure && failed?.isLatest) ? failed.name : options.from
@@ -292,17 +207,15 @@ const retryAs = Effect.fnUntraced(function*({ dryRun, id, workflow, ...options }
   // `state.cut` is left by an earlier retry whose deletions are not finished. What it discards must stay discarded.
   const cut = state.cut === undefined ? chosen : Math.min(state.cut, chosen ?? Infinity)
   const isSeenByParent = (yield* readParentLinks(tx, address)).parents.some(({ hasCopy }) => hasCopy)
-  const { keptUse, keys, states, unnamed } = yield* planKeys(history, cut, options)
   const repeated = Retry.listRepeated(history, cut, lost)
-  const kept = Keys.listKept(history, cut)
+  const kept = Retry.listKept(history, cut)
   const started = Started.listStartedLater(history, from, cut)
   const risks = onlyContinues ? [] : listRisks({
     // A bulk retry also selects the executions that were stopped because of another activity.
     wrong: isBulk ? quote(kept.filter((name) => isStoppedFor(state, name))) : [],
     // Whoever chooses to name a successful step of one execution asks for finished work to be done again.
-    committed: quote(listCommitted(repeated, isBulk || isCompensated ? undefined : options.from)),
+    committed: quote(listCommitted(repeated, isBulk ? undefined : options.from)),
     interrupted: (yield* Started.listInterrupted(tx, history)).map((child) => `child ${Layout.formatAddress(child)}`),
-    undone: isCompensated ? quote(Started.namesOf(started)) : [],
     unfinished: quote(Started.namesOf(yield* Started.selectUnfinished(tx, history, started)))
   })
   const plan: RetryPlan = {
@@ -311,20 +224,15 @@ const retryAs = Effect.fnUntraced(function*({ dryRun, id, workflow, ...options }
     kept,
     startedLater: Started.namesOf(started),
     discardedSignals: options.discardSignals ? Retry.listLaterSignals(history, from!, cut) : [],
-    keys,
-    isCompensated,
-    compensations: Keys.listCompensations(history),
     isSeenByParent,
     needsForce: risks.map(({ text }) => text)
   }
   if (dryRun && !isBulk) return plan
-  const refusal = onlyContinues ? undefined : findRefusal(plan, options, keptUse, risks[0]?.reason)
-  if (refusal !== undefined) return yield* refuse(refusal.reason, `${refusal.sentences}The execution is unchanged`)
-  const givenUp = Layout.listGivenUp(history.entries.get(Layout.toEventKey(Layout.FAILED_FINALIZERS)), state)
-  const misfit = isBulk ? findMisfit({ keys, unnamed }, options, givenUp) : undefined
-  if (misfit !== undefined) return yield* refuse("compensated", `${misfit}The execution is unchanged`)
+  if (risks[0] !== undefined && !options.force) {
+    const why = `it could lose or repeat work. ${formatNeedsForce(plan)}The execution is unchanged`
+    return yield* refuse(risks[0].reason, why)
+  }
   if (dryRun) return plan
-  Retry.writeKeys(tx, address, history, states)
   Retry.discardSignals(tx, address, plan.discardedSignals)
   yield* Retry.retry(tx, address, state, history, cut, isBulk)
   return plan

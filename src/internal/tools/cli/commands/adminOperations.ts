@@ -76,7 +76,6 @@ export const commandWords = (name: string) => toKebabCase(name).split(".") as [n
 const toParameter = (name: string, field: Input.Field<unknown>, isArgument: boolean) => {
   const { description, syntax } = field
   if (syntax === "flag") return Arguments.flag(toKebabCase(name), description)
-  if (syntax === "names") return Arguments.optionalNames(toKebabCase(name), description)
   if (!isArgument && syntax !== "keys") {
     return Arguments.optionalString(toKebabCase(name), syntax === "integer" ? "N" : "VALUE", description)
   }

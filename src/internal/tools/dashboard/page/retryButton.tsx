@@ -1,6 +1,5 @@
 // The button that retries failed or stopped workflow executions. A retry repeats steps that have side effects, so its
-// dialog shows a dry run, and cannot be confirmed before that has succeeded. `undone` names the idempotency keys whose
-// requests were reversed, such as a refunded charge. The retry changes those keys, so that the provider acts again.
+// dialog shows a dry run, and cannot be confirmed before that has succeeded.
 import type { ComponentChildren } from "preact"
 import { useEffect, useState } from "preact/hooks"
 import type { MutationBody } from "../api/types.ts"
@@ -19,18 +18,13 @@ interface DryRun {
 
 const RetryForm = ({ body, set }: { readonly body: MutationBody<Retry>; readonly set: SetFields<Retry> }) => {
   const [from, setFrom] = useState("")
-  const [undone, setUndone] = useState("")
-  const [isNoneUndone, setNoneUndone] = useState(false)
   const [force, setForce] = useState(false)
   const [dryRun, setDryRun] = useState<DryRun>()
   const [progress, setProgress] = useState("")
   useEffect(() => {
     // The dry run of many executions takes long, and ends with its request.
     const controller = new AbortController()
-    // If compensations have run, the operator must say which requests they undid. An empty field is therefore sent as
-    // `undefined` (no answer), and only the checkbox sends `[]` (none).
-    const names = undone.trim() === "" ? undefined : undone
-    const fields = { from: from === "" ? undefined : from, undone: isNoneUndone ? [] : names, force }
+    const fields = { from: from === "" ? undefined : from, force }
     const show = (result: DryRun) => {
       if (controller.signal.aborted) return
       setDryRun(result)
@@ -41,12 +35,12 @@ const RetryForm = ({ body, set }: { readonly body: MutationBody<Retry>; readonly
         ({ message }) => show({ text: message, isRefused: false }),
         ({ message }: Error) => show({ text: message, isRefused: true })
       )
-    const timer = setTimeout(run, from === "" && undone === "" ? 0 : TYPING_MILLIS)
+    const timer = setTimeout(run, from === "" ? 0 : TYPING_MILLIS)
     return () => {
       controller.abort()
       clearTimeout(timer)
     }
-  }, [from, undone, isNoneUndone, force])
+  }, [from, force])
   const change = (update: () => void) => {
     set(undefined)
     setDryRun(undefined)
@@ -68,27 +62,10 @@ const RetryForm = ({ body, set }: { readonly body: MutationBody<Retry>; readonly
           }}
         />
       </label>
-      <label>
-        <span>Keys whose requests were undone, separated by commas</span>
-        <input
-          type="text"
-          class="mono"
-          placeholder="A provider acts on these again"
-          spellcheck={false}
-          disabled={isNoneUndone}
-          onInput={({ currentTarget: { value } }) => {
-            if (value !== undone) change(() => setUndone(value))
-          }}
-        />
-      </label>
-      <label class="check">
-        <input type="checkbox" onChange={({ currentTarget: { checked } }) => change(() => setNoneUndone(checked))} />
-        <span>No key changes, although compensations have run</span>
-      </label>
       <label class="check">
         <input type="checkbox" onChange={({ currentTarget: { checked } }) => change(() => setForce(checked))} />
         <span>
-          Force, even if a committed transaction is repeated, or an unfinished, interrupted or undone child is kept
+          Force, even if a committed transaction is repeated, or an unfinished or interrupted child is kept
         </span>
       </label>
       <p class={dryRun?.isRefused ? "dry-run problem" : "dry-run"} role="status" aria-label="Dry run" tabIndex={0}>
