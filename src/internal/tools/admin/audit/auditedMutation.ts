@@ -80,7 +80,7 @@ const formatInput = (mutation: Mutation, input: Readonly<Record<string, unknown>
     const value = input[name]
     const isOmitted = value === undefined || (syntax === "flag" && value === false)
     if (isPrivate || syntax === undefined || isOmitted) continue
-    const isElement = syntax === "tuid" || syntax === "element" || syntax === "names"
+    const isElement = syntax === "tuid" || syntax === "element"
     const text = isElement ? printElement(value as Tuple.Element) : value === null ? "null" : toText(value)
     texts[name] = sanitizeText(text, MAX_FIELD_CHARS)
   }

@@ -24,7 +24,7 @@ import { isPausedIn } from "../../../store/tenant/workGate.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { toQueueJob } from "../../../workflows/durableQueue/jobNames.ts"
-import { type Address, fitToKey, isFinished, Parents, type State } from "../../../workflows/storage/layout.ts"
+import { type Address, FAILED_FINALIZERS, fitToKey, isFinished, listGivenUp, Parents, readEntry, type State } from "../../../workflows/storage/layout.ts"
 import { isParentOf, jobScopeOf, jobTypeOf } from "../../../workflows/storage/stateMachine.ts"
 import { readActivities } from "../../../workflows/worker/activityReports.ts"
 import { displayKey, readObstacle } from "../concurrencyKeys/keyList.ts"
@@ -71,6 +71,11 @@ const UNCLAIMED_MILLIS = 10_000
 export interface ExecutionProblem {
   readonly kind: "noWorker" | "paused" | "retrying" | "stopped" | "blocked" | "noJob" | "queueElement"
   readonly message: string
+  /**
+   * The compensations and finalizers that have stopped the execution, such as `the compensation of "charge"`. An unsafe
+   * interrupt gives them up. The field is absent if there are none.
+   */
+  readonly failedFinalizers?: ReadonlyArray<string>
 }
 
 /**
@@ -128,6 +133,14 @@ export const STOP_REMEDIES = {
   operator: "Run it again from that step with `workflows retry --from`, or let it go on with `workflows resume`.",
   blocked: "Move that work into an activity, or end the execution with `workflows interrupt`."
 }
+
+/** Returns the names of the compensations and finalizers that an unsafe interrupt would give up now. */
+export const readFailedFinalizers = Effect.fnUntraced(function*(tx: Attempt, address: Address, state: State) {
+  if (state.status !== "stopped" && state.problem?.kind !== "finalizer") return []
+  const entry = yield* readEntry(tx, address, "history", FAILED_FINALIZERS)
+  const givenUp = listGivenUp(entry, state)
+  return Object.keys(entry?.value ?? {}).filter((name) => !givenUp.includes(name)).map((name) => sanitizeText(name))
+})
 
 const readQueueProblem = (tx: Attempt, { kind, name }: StepRow): Effect.Effect<ExecutionProblem | undefined> => {
   const job = kind === "deferred" ? toQueueJob(name) : undefined
@@ -202,7 +215,9 @@ const readProgress = Effect.fnUntraced(function*(
   if (isLeased && lacksWorker && !isFinished(state)) return noWorker
   if (state.problem !== undefined) {
     const { kind, message } = state.problem
-    return report(kind === "blocked" ? kind : "stopped", `${sanitizeText(message)}. ${STOP_REMEDIES[kind]}`)
+    const { problem } = report(kind === "blocked" ? kind : "stopped", `${sanitizeText(message)}. ${STOP_REMEDIES[kind]}`)
+    const failedFinalizers = yield* readFailedFinalizers(tx, address, state)
+    return { ...progress, problem: failedFinalizers.length === 0 ? problem : { ...problem, failedFinalizers } }
   }
   if (isFinished(state) || isLeased) return progress
   if (state.status === "stopped") {

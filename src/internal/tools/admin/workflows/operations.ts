@@ -30,7 +30,7 @@ import type { ListOptions } from "../operation/listOptions.ts"
 import * as Operation from "../operation/operation.ts"
 import { plural } from "../problems/problem.ts"
 import type { PageOptions } from "../servers/detail.ts"
-import { type ExecutionDetail, getExecution, listSteps } from "./detail.ts"
+import { type ExecutionDetail, getExecution, listSteps, readFailedFinalizers } from "./detail.ts"
 import * as List from "./list.ts"
 import * as Retry from "./retry.ts"
 import { formatPlan, RESTART_ADVICE, type RetryPlan } from "./retryPlan.ts"
@@ -247,6 +247,22 @@ const FINISHED = "it had already finished, so nothing was changed"
 
 const REMOVAL_WARNING = `If the execution is to repeat its work, remove its children too. ${RESTART_ADVICE}`
 
+/** An unsafe interrupt of a stopped execution can leave a refund unmade, so its question says what is given up. */
+const askToInterrupt = Effect.fnUntraced(function*({ id, unsafe, workflow }: Layout.Address & { readonly unsafe: boolean }) {
+  const tx = yield* CurrentAttempt
+  const address = { workflow, id }
+  const execution = Layout.formatAddress(address)
+  const state = unsafe ? yield* Layout.peekState(tx, address) : undefined
+  const names = state === undefined ? [] : yield* readFailedFinalizers(tx, address, state)
+  if (names.length > 0) {
+    return "What you give up is never tried again. Afterwards, ask the provider, and do any missing work by hand. " +
+      `For ${execution}, give up ${names.join(", and ")}?`
+  }
+  return state?.problem?.kind === "mismatch"
+    ? `The code does not fit the history, so some or all compensations may never run. Give up ${execution}?`
+    : `Interrupt ${execution}, and run its compensations?`
+})
+
 const EXECUTION_ROWS = {
   columns: (row: List.ExecutionRow) => ({
     WORKFLOW: row.workflow,
@@ -308,7 +324,7 @@ export const workflowOperations = {
           "Children are always interrupted safely"
       )
     },
-    confirm: (address) => `Interrupt ${Layout.formatAddress(address)}, and run its compensations?`,
+    confirm: askToInterrupt,
     run: ({ id, unsafe, workflow }) =>
       changeExisting(
         { workflow, id },

@@ -91,6 +91,7 @@ const Summary = ({ data }: { readonly data: ExecutionPage }) => (
 const Actions = ({ data }: { readonly data: ExecutionPage }) => {
   const { id, workflow } = data
   const isOpen = !isFinished(data)
+  const failedFinalizers = data.problem?.failedFinalizers
   const hasOpenParent = !data.parents.every(isFinished)
   return (
     <>
@@ -110,7 +111,7 @@ const Actions = ({ data }: { readonly data: ExecutionPage }) => {
         >
           {isOpen
             ? "It will run now. Recorded steps do not run again, and a wait that is not over continues."
-            : "It will run again. Recorded steps do not run again, although their compensations have run."}
+            : "It will run again. Recorded steps do not run again."}
         </MutationButton>
       )}
       {isOpen && !data.isInterrupting && (
@@ -125,7 +126,19 @@ const Actions = ({ data }: { readonly data: ExecutionPage }) => {
           end normally too, and run its compensations.
         </MutationButton>
       )}
-      {isOpen && (
+      {failedFinalizers && (
+        <MutationButton
+          large
+          tone="danger"
+          verb="Give up"
+          question="Give up what has stopped this execution?"
+          body={{ operation: "workflows.interrupt", workflow, id, unsafe: true }}
+        >
+          This gives up {failedFinalizers.join(", and ")}. What you give up is never tried again. Afterwards, ask the
+          provider, and do any missing work by hand.
+        </MutationButton>
+      )}
+      {isOpen && !failedFinalizers && (
         <MutationButton
           large
           tone="danger"
@@ -136,8 +149,7 @@ const Actions = ({ data }: { readonly data: ExecutionPage }) => {
           Activities in progress will be interrupted, and what they have done will not be compensated. A compensable
           activity is compensated, and first runs again unless the execution is stopped. Children are always interrupted
           safely, so their activities continue until you interrupt each child unsafely too. The execution will then run
-          its compensations. If the code does not fit its history, some or all of them may be missing. A compensation or
-          a finalizer that has stopped the execution is given up.
+          its compensations. If the code does not fit its history, some or all of them may be missing.
         </MutationButton>
       )}
       <MutationButton
