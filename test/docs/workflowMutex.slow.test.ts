@@ -81,13 +81,10 @@ test("a restart keeps the holder of the mutex, and the order of its waiters", fu
   assert.deepStrictEqual(log, turnsOf("c", "a", "b"))
 })
 
-test("a retry of a failed holder is refused, and runs without the mutex if it is forced", function*() {
-  const { App, log } = makeApp()
+test("a retry of a failed holder is refused even with force, because it would run without the mutex", function*() {
+  const { App } = makeApp()
   const id = yield* Task.executionId({ id: "fails" })
-  const retry = (force: boolean) =>
-    Tenant.transact(Admin.workflows.retry("Task", id, { from: "enter", undone: [], force }))
+  const retry = Tenant.transact(Admin.workflows.retry("Task", id, { from: "enter", force: true }))
   yield* Effect.provide(Effect.all([enqueue("fails", "b"), TestClock.adjust("12 seconds")]), App)
-  assert.strictEqual((yield* Effect.flip(retry(false)))._tag, "OperationRefused")
-  yield* Effect.provide(Effect.all([retry(true), finish]), App)
-  assert.deepStrictEqual(log.slice(2, 5), ["enter b", "enter fails", "leave b"])
+  assert.propertyVal(yield* Effect.flip(retry), "reason", "compensated")
 })

@@ -57,7 +57,7 @@ test("an activity that SuspendOnFailure stops does not count as compensated", fu
     Suspending.toLayer(() => step([], "order", Effect.andThen(Workflow.addFinalizer(() => Effect.void), declined)))
   )
   yield* Effect.all([start(), untilStatus("stopped")])
-  assert.isFalse((yield* retry({ dryRun: true })).isCompensated)
+  assert.strictEqual((yield* retry()).from, "order")
 })
 
 test("an interrupt during the last activity still applies in a replay of the compensations", function*() {

@@ -257,7 +257,7 @@ describe("the marks of a workflow's event loop", () => {
       run.settle()
       assert.deepStrictEqual(inner.pollUnsafe(), Exit.void)
     }
-    assert.deepStrictEqual([run.loop.hasNewEvents, run.loop.latestKeys.get("order")], [false, "approval"])
+    assert.isFalse(run.loop.hasNewEvents)
     assert.deepStrictEqual(run.loop.takeMarks(), [["order0", "awaited"], ["approval", "noted", "order"]])
   })
 
@@ -367,7 +367,7 @@ describe("a wait in a workflow's event loop", () => {
     // An operation that an activity stages names no activity.
     Effect.runFork(run.loop.wait("staged", { kind: "signal", isOrdered: false }))
     signal(run, "staged")
-    assert.strictEqual(run.loop.latestKeys.get(undefined), "approval")
+    assert.strictEqual(run.loop.latestKey, "approval")
   })
 
   it("is cancelled by a drop, after which nothing is noted", () => {

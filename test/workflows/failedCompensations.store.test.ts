@@ -314,7 +314,7 @@ workflowSuite("compensations that fail", (test) => {
       `a retry refuses an execution whose compensations are stopped ${cause}`,
       Effect.gen(function*() {
         yield* Effect.andThen(stop([]) as Effect.Effect<unknown>, untilProblem)
-        const retry = Admin.workflows.retry("Flow", "1", { from: "card", undone: [], force: true })
+        const retry = Admin.workflows.retry("Flow", "1", { from: "card", force: true })
         assert.include((yield* Effect.flip(Tenant.transact(retry))).message, "stopped in its compensations")
       })
     )

@@ -1,7 +1,7 @@
 /** Restores a SQLite database while a process has a suspended run of one of its executions in memory (rule W12). */
 import { assert, it } from "@effect/vitest"
 import { Effect, Layer, Logger } from "effect"
-import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
+import { DgenWorkflow } from "effect-dgen"
 import * as path from "node:path"
 import { backup, DatabaseSync } from "node:sqlite"
 import { temporaryFolder } from "../support/temporary.ts"
@@ -38,18 +38,4 @@ it.live("a caller that starts its execution again after a restore repeats its id
     yield* Effect.all([copy(live, saved), Flow.execute({ n: 2 })])
     assert.deepStrictEqual(keys, [keys[0]!, keys[0]!])
   }).pipe(Effect.provide(charging.pipe(Layer.provideMerge(engine(live)), Layer.provideMerge(Logger.layer([])))))
-})
-
-it.live("the same retry gives the same new keys after a restore", () => {
-  const keys: Array<string> = []
-  const send = Effect.map(DgenWorkflow.idempotencyKey("charge"), (key) => keys.push(key))
-  const failing = Flow.toLayer(() => step([], "charge", Effect.andThen(send, Effect.fail("down"))))
-  const fail = Effect.flip(Flow.execute({ n: 3 }))
-  return Effect.gen(function*() {
-    const retry = Tenant.transact(
-      Admin.workflows.retry("Flow", yield* Flow.executionId({ n: 3 }), { undone: ["charge"] })
-    )
-    yield* Effect.all([fail, copy(live, saved), retry, fail, copy(saved, live), retry, fail])
-    assert.deepStrictEqual(keys.map((key) => keys.indexOf(key)), [0, 1, 1])
-  }).pipe(Effect.provide(failing.pipe(Layer.provideMerge(engine(live)), Layer.provideMerge(Logger.layer([])))))
 })

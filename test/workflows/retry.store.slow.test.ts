@@ -16,7 +16,6 @@ import {
   detailOf,
   Flow,
   inOrder,
-  note,
   signal,
   start,
   startFlow,
@@ -83,9 +82,6 @@ workflowSuite("retry", (test) => {
         startedLater: [],
         needsForce: [],
         discardedSignals: [],
-        keys: [{ name: "charge", generation: 0, isChanged: false, isSpent: false }],
-        isCompensated: false,
-        compensations: [],
         isSeenByParent: false
       })
       assert.deepStrictEqual(yield* result(), DOWN)
@@ -173,39 +169,6 @@ workflowSuite("retry", (test) => {
       assert.deepStrictEqual([yield* result(), provider.log], ["charge", ["charge"]])
     })
   )
-
-  for (
-    const [kind, make] of Object.entries<(provider: ReturnType<typeof makeProvider>) => Body>({
-      "an activity": ({ charge, log }) => inOrder(undoable(log, "reserve"), charge),
-      "no activity": ({ charge, log }) =>
-        inOrder(Flow.withCompensation(step(log, "reserve"), () => Effect.asVoid(note(log, "undo"))), charge),
-      "an activity, inside another": ({ charge, log }) =>
-        step(log, "order", inOrder(undoable(log, "reserve"), charge) as Effect.Effect<string>)
-    })
-  ) {
-    test(
-      `after a compensation with ${kind}, a retry must name its step and the undone keys`,
-      Effect.gen(function*() {
-        const provider = makeProvider()
-        yield* failOnce(provider, make(provider))
-        assert.include(yield* Effect.flip(retry()) as Effect.Effect<object>, { reason: "compensated" })
-        assert.include(yield* retry({ dryRun: true }), { from: "charge", isCompensated: true })
-        provider.isUp = false
-        for (const options of [{ force: true }, { force: true, from: "reserve" }, { force: true, undone: [] }]) {
-          assert.include(yield* Effect.flip(retry(options)) as Effect.Effect<object>, { reason: "compensated" })
-        }
-        yield* Effect.all([retry({ from: "reserve", undone: [] }), result()])
-        assert.include(yield* Effect.flip(retry({ from: "charge" })) as Effect.Effect<object>, {
-          reason: "compensated"
-        })
-        provider.isUp = true
-        provider.log.length = 0
-        yield* retry({ from: "reserve", undone: [] })
-        assert.notStrictEqual(yield* result(), DOWN)
-        assert.deepStrictEqual(provider.log.filter((line) => line !== "order"), ["reserve", "charge"])
-      })
-    )
-  }
 
   test(
     "signals are kept, whether they came before the step, after it or after the failure",
@@ -321,7 +284,7 @@ workflowSuite("retry", (test) => {
         yield* Effect.all([start(), untilStatus("stopped")])
         provider.isUp = true
         log.length = 0
-        assert.include(yield* retry({ dryRun: true }), { from: "charge", isCompensated: false })
+        assert.include(yield* retry({ dryRun: true }), { from: "charge" })
         yield* retry({ from: "charge" })
         assert.deepStrictEqual([yield* Fiber.join(caller), log], ["charge", ["charge"]])
       })

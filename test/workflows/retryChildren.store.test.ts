@@ -7,10 +7,9 @@ import { DurableQueue } from "effect/workflow"
 import type { RetryOptions } from "../../src/internal/tools/admin/workflows/retry.ts"
 import { formatPlan } from "../../src/internal/tools/admin/workflows/retryPlan.ts"
 import { untilTrue } from "../support/until.ts"
-import { Child, concurrently, Flow, inOrder, note, start, untilStatus } from "./observe.ts"
-import { type Body, define, increment, startProcess, step, workflowSuite } from "./support.ts"
+import { Child, Flow, inOrder, note, start, untilStatus } from "./observe.ts"
+import { type Body, increment, startProcess, step, workflowSuite } from "./support.ts"
 
-const Middle = define("Middle")
 const Charges = DurableQueue.make({ name: "charges", payload: {}, idempotencyKey: () => "" })
 const QUEUE = "DurableQueue/charges"
 
@@ -25,23 +24,21 @@ const retry = (options: RetryOptions) =>
   Effect.flatMap(start(), (id) => Tenant.transact(Admin.workflows.retry("Flow", id, options)))
 
 /** Runs an order until its first shipment has failed. An `unfinished` charge has no worker. */
-const failOrder = Effect.fnUntraced(function*(pay: Body, charge: "refunded" | "unfinished" | "paid") {
+const failOrder = Effect.fnUntraced(function*(pay: Body, charge: "unfinished" | "paid") {
   const log: Array<string> = []
   let shipments = 0
   const charged = Effect.orDie(untilTrue(() => charge === "unfinished" || log.includes("charge")))
   const order = inOrder(
-    charge === "refunded" ? Flow.withCompensation(pay, () => Effect.asVoid(Effect.orDie(step(log, "refund")))) : pay,
+    pay,
     step([], "ship", Effect.andThen(charged, () => shipments++ === 0 ? Effect.fail("down") : Effect.void))
   )
   const workers = Layer.mergeAll(
-    Middle.toLayer(() => child),
     Child.toLayer(() => step(log, "charge")),
     DurableQueue.worker(Charges, () => Effect.asVoid(note(log, "charge")))
   )
   const layers = Layer.merge(Flow.toLayer(() => order), charge === "unfinished" ? Layer.empty : workers)
   yield* startProcess(Layer.provide(layers, Layer.provide(PersistedQueue.layer, DgenPersistence.layerPersistedQueue)))
   yield* Effect.flip(execute)
-  return log
 })
 
 const assertNeedsForce = Effect.fnUntraced(function*(options: RetryOptions, name: string) {
@@ -57,39 +54,24 @@ const assertNeedsForce = Effect.fnUntraced(function*(options: RetryOptions, name
 workflowSuite("retries that keep children", (test) => {
   const briefly = (work: Effect.Effect<string>) => Effect.as(Effect.timeoutOption(work, 500), "")
   const cases = [
-    ["refunded", "a child", inOrder(reserve, child), "reserve", "Child"],
-    ["refunded", "the child that it starts from", child, "Child", "Child"],
-    [
-      "refunded",
-      "the child that it starts from, which is awaited late",
-      inOrder(discarded, reserve, child),
-      "Child",
-      "Child"
-    ],
-    ["refunded", "a child beside its step", concurrently(step([], "slow", Effect.sleep(300)), child), "slow", "Child"],
-    ["refunded", "a child of an activity", step([], "pay", child), "pay", "Child"],
-    ["refunded", "a grandchild", inOrder(reserve, Middle.execute({ n: 1 })), "reserve", "Middle"],
-    ["refunded", "a detached execution", inOrder(reserve, detached), "reserve", "Child"],
-    ["refunded", "a detached execution of an activity", step([], "pay", detached), "pay", "Child"],
-    ["refunded", "a queue's element", inOrder(reserve, element), "reserve", QUEUE],
-    ["refunded", "an element of an activity", step([], "pay", element), "pay", QUEUE],
-    ["unfinished", "a discarded child", inOrder(reserve, discarded), "reserve", "Child"],
-    ["unfinished", "a child of an activity", step([], "pay", discarded), "pay", "Child"],
-    ["unfinished", "a detached execution", inOrder(reserve, detached), "reserve", "Child"],
-    ["unfinished", "a queue's element", inOrder(reserve, briefly(element)), "reserve", QUEUE],
-    ["unfinished", "an element of an activity", step([], "pay", briefly(element)), "pay", QUEUE]
+    ["a discarded child", inOrder(reserve, discarded), "reserve", "Child"],
+    ["a child of an activity", step([], "pay", discarded), "pay", "Child"],
+    ["a detached execution", inOrder(reserve, detached), "reserve", "Child"],
+    ["a detached execution of an activity", step([], "pay", detached), "pay", "Child"],
+    ["a queue's element", inOrder(reserve, briefly(element)), "reserve", QUEUE],
+    ["an element of an activity", step([], "pay", briefly(element)), "pay", QUEUE]
   ] as const
-  for (const [charge, place, pay, from, name] of cases) {
+  for (const [place, pay, from, name] of cases) {
     test(
-      `a retry needs force to keep the ${charge} charge of ${place}`,
-      Effect.andThen(failOrder(pay, charge), assertNeedsForce({ from, undone: [] }, name))
+      `a retry needs force to keep the unfinished charge of ${place}`,
+      Effect.andThen(failOrder(pay, "unfinished"), assertNeedsForce({ from }, name))
     )
   }
 
   const accepted = [
     ["paid", "later work that has finished", inOrder(reserve, discarded, element)],
     ["unfinished", "a detached execution of an earlier activity", inOrder(step([], "pay", detached), reserve)],
-    ["refunded", "earlier work", inOrder(child, element, reserve)],
+    ["paid", "earlier work", inOrder(child, element, reserve)],
     ["paid", "a child of an earlier activity", inOrder(step([], "pay", child), reserve)]
   ] as const
   for (const [charge, work, pay] of accepted) {
@@ -98,21 +80,19 @@ workflowSuite("retries that keep children", (test) => {
       Effect.gen(function*() {
         yield* failOrder(pay, charge)
         if (charge === "paid") yield* untilStatus("succeeded", 1, Child)
-        yield* retry({ from: "reserve", undone: [] })
+        yield* retry({ from: "reserve" })
         assert.strictEqual(yield* execute, "ship")
       })
     )
   }
 
   test(
-    "one refusal lists all that force overrides, and following its advice charges a refunded order again",
+    "one refusal lists all that force overrides",
     Effect.gen(function*() {
       const book = Effect.as(DgenWorkflow.activityTx({ name: "book", execute: Effect.asVoid(increment("a")) }), "")
-      const log = yield* failOrder(inOrder(reserve, book, Middle.execute({ n: 1 }), element), "refunded")
-      const { message } = yield* Effect.flip(retry({ from: "reserve", undone: [] }))
-      for (const part of [`"book"`, `"Middle"`, QUEUE, "removeTx", "from outside", "job"]) assert.include(message, part)
-      yield* Effect.andThen(Tenant.transact(DgenWorkflow.removeTx(Flow, "1")), execute)
-      assert.deepStrictEqual(log, ["charge", "charge", "refund", "charge", "charge"])
+      yield* failOrder(inOrder(reserve, book, discarded, briefly(element)), "unfinished")
+      const { refusals } = yield* Admin.workflows.retryAll("Flow", { from: "reserve" })
+      for (const part of [`"book"`, `"Child"`, QUEUE]) assert.include(refusals[0]!.message, part)
     })
   )
 })

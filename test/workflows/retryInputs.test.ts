@@ -1,17 +1,15 @@
-/** Tests what a retry or a resume keeps of the clocks, the elements of queues and the keys of an execution. */
+/** Tests what a retry or a resume keeps of the clocks and the elements of queues of an execution. */
 import { assert } from "@effect/vitest"
-import { Array, Effect, Latch, Layer, Schema } from "effect"
+import { Effect, Latch, Layer, Schema } from "effect"
 import { Admin, DgenPersistence, DgenWorkflow, Tenant } from "effect-dgen"
 import { PersistedQueue } from "effect/persistence"
 import { Activity, DurableClock, DurableDeferred, DurableQueue, Workflow, WorkflowEngine } from "effect/workflow"
-import { CHUNK_BYTES } from "../../src/internal/store/transaction/chunks.ts"
 import { untilTrue } from "../support/until.ts"
 import { atOnce } from "../support/within.ts"
-import { atFirst, failOnce, result, resume, retry, runUntilCrash, startControlled, test } from "./controlled.ts"
+import { atFirst, failOnce, result, resume, retry, startControlled, test } from "./controlled.ts"
 import {
   awaitGate,
   concurrently,
-  detailOf,
   finish,
   Flow,
   inOrder,
@@ -78,48 +76,6 @@ test("a retry needs force to repeat a transaction that has committed in its seco
   assert.include(refusals[0]!.message, "would write a second time")
 })
 
-/** An activity that adds its idempotency key to `keys`. */
-const request = (keys: Set<string>, name: string, then: Effect.Effect<void, string> = Effect.void) =>
-  step([], name, Effect.flatMap(DgenWorkflow.idempotencyKey(name), (key) => (keys.add(key), then)))
-
-test("the retry of an execution that stopAll has stopped cannot keep a step whose key is undone", function*() {
-  yield* startFlow(inOrder(request(new Set(), "charge"), awaitGate))
-  yield* Effect.all([start(), untilWaiting("gate"), Admin.workflows.stopAll("Flow", "charge")])
-  assert.include((yield* Effect.flip(retry({ undone: ["charge"] }))).message, "may have used the undone key")
-})
-
-test("after a refund, a retry must name known keys, and the next charge and refund then get new ones", function*() {
-  const [charges, refunds] = [new Set<string>(), new Set<string>()]
-  const charge = Flow.withCompensation(request(charges, "charge"), () => Effect.ignore(request(refunds, "refund")))
-  yield* Effect.all([startFlow(inOrder(charge, step([], "ship", Effect.fail("down")))), Effect.flip(result)])
-  for (const options of [{ from: "charge" }, { undone: [] }, { from: "charge", undone: ["typo"] }]) {
-    assert.include((yield* Effect.flip(retry(options))).message, "undone")
-  }
-  for (const [undone, count] of [[[], 1], [["charge"], 2], [[], 2], [["charge"], 3]] as const) {
-    yield* Effect.all([retry({ from: "charge", undone }), Effect.flip(result)])
-    assert.deepStrictEqual([charges.size, refunds.size], [count, count])
-  }
-})
-
-test("a key that the function derives after a lost run is stored before the next activity can crash", function*() {
-  const body = (crash: Effect.Effect<never>) =>
-    inOrder(step([], "quote"), DgenWorkflow.idempotencyKey("charge"), step([], "charge", crash))
-  yield* Effect.all([start(), runUntilCrash(body), runUntilCrash(body), Admin.workflows.stopAll("Flow", "quote")])
-  assert.deepStrictEqual((yield* retry({ dryRun: true })).keys.map(({ name }) => name), ["charge"])
-})
-
-test("a retry from a compensation that was given up runs only that compensation again", function*() {
-  const log: Array<string> = []
-  const refund = Effect.asVoid(Effect.orDie(step(log, "refund", failOnce())))
-  const charge = Flow.withCompensation(step(log, "charge"), () => refund)
-  yield* startFlow(inOrder(charge, undoable(log, "pack"), Effect.fail("declined")))
-  const giveUp = Tenant.transact(Admin.workflows.interrupt("Flow", "1", { unsafe: true }))
-  yield* Effect.all([start(), untilStatus("stopped"), giveUp, Effect.exit(result)])
-  yield* Effect.all([retry({ from: "refund", undone: [] })])
-  assert.strictEqual(yield* Effect.flip(result), "declined")
-  assert.deepStrictEqual(log, ["charge", "pack", "undo pack", "refund", "refund"])
-})
-
 test("under SuspendOnFailure, a retry does not go back to a timeout that the function has handled", function*() {
   const log: Array<string> = []
   const quote = Effect.orElseSucceed(Effect.timeout(step(log, "quote", Effect.never), 100), () => "list price")
@@ -144,16 +100,6 @@ test("a retry lists an activity that it repeats, although a cancelled call of it
   )
   const { kept, repeated } = yield* Effect.andThen(Effect.flip(result), retry({ from: "quote", dryRun: true }))
   assert.deepStrictEqual([kept, repeated.map(({ name }) => name)], [[], ["quote", "charge"]])
-})
-
-test("a changed key stays through retries that keep its step, and the key of another request never changes", function*() {
-  const [charges, tips] = [new Set<string>(), new Set<string>()]
-  yield* startFlow(inOrder(request(charges, "charge"), request(tips, "tip"), step([], "ship", Effect.fail("down"))))
-  yield* Effect.flip(result)
-  for (const options of [{ from: "charge", undone: ["charge"] }, {}, {}, { from: "charge", undone: ["charge"] }]) {
-    yield* Effect.andThen(retry(options), Effect.flip(result))
-  }
-  assert.deepStrictEqual([charges.size, tips.size], [3, 1])
 })
 
 test("a resume does not offer an element that has a result again, although its job is gone", function*() {
@@ -214,50 +160,6 @@ test("a retry keeps the payload of an execution that has started eagerly", funct
   const charge = step([], "charge", failOnce())
   yield* (yield* startControlled(Flow.toLayer(() => charge))).run(Effect.flip(result))
   assert.strictEqual(yield* Effect.andThen(retry(), result), "charge")
-})
-
-for (const ending of ["failed", "suspended"] as const) {
-  test(`a failed refund keeps its key after a retry that is ${ending} before it refunds`, function*() {
-    const refund = inOrder(DgenWorkflow.idempotencyKey("refund"), step([], "refund", Effect.fail("no answer")))
-    const charge = request(
-      new Set(),
-      "charge",
-      atFirst(Effect.void, ending === "failed" ? Effect.fail("down") : Effect.void)
-    )
-    const refundable = Flow.withCompensation(charge, () => Effect.ignore(refund))
-    yield* startFlow(inOrder(undoable([], "reserve"), refundable, step([], "ship", failOnce()), awaitGate))
-    yield* Effect.all([Effect.flip(result), retry({ from: "charge", undone: [] }), untilStatus(ending)])
-    yield* Admin.workflows.stopAll("Flow", "charge")
-    const { keys } = yield* retry({ from: "charge", undone: ["charge"], dryRun: true })
-    assert.deepStrictEqual(keys.map(({ isChanged, name }) => [name, isChanged]), [["charge", true], ["refund", false]])
-  })
-}
-
-test("a retry does not change the key of a compensation that it keeps", function*() {
-  const undo = inOrder(request(new Set(), "refund"), request(new Set(), "release"))
-  yield* startFlow(
-    inOrder(Flow.withCompensation(step([], "charge"), () => Effect.ignore(undo)), Effect.fail("declined"))
-  )
-  const { keys } = yield* Effect.andThen(Effect.flip(result), retry({ from: "release", undone: ["release"] }))
-  assert.deepStrictEqual(keys.map(({ isChanged, name }) => [name, isChanged]), [["refund", false], ["release", true]])
-})
-
-test("a payload stays readable when the keys that a retry changes add a chunk to it", function*() {
-  const Large = Workflow.make("Flow", {
-    payload: { text: Schema.String },
-    error: Schema.String,
-    idempotencyKey: () => "1"
-  })
-  const undone = Array.makeBy(100, (n) => `instalment ${n}`)
-  const charge = step(
-    [],
-    "charge",
-    Effect.andThen(Effect.forEach(undone, (name) => DgenWorkflow.idempotencyKey(name)), failOnce())
-  )
-  const execute = Large.execute({ text: "x".repeat(CHUNK_BYTES - 1_000) })
-  yield* Effect.all([startProcess(Large.toLayer(() => Effect.asVoid(charge))), Effect.flip(execute)])
-  yield* Effect.all([retry({ from: "charge", undone }), execute])
-  assert.propertyVal((yield* detailOf()).payload, "_tag", "Shown")
 })
 
 test("an element whose handler succeeds during a pause of the tenant is not processed again", function*() {

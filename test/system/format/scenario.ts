@@ -1,6 +1,6 @@
 /** A scenario that leaves a tenant with rows of every feature, while its process runs. It must run in a simulation, on virtual time. */
 import { type Duration, Effect, flow, Layer, Option, Redacted, Schedule, Schema } from "effect"
-import { Admin, Backend, DgenPersistence, DgenServer, DgenWorkflow, Jobs, Tenant, Transaction } from "effect-dgen"
+import { Backend, DgenPersistence, DgenServer, DgenWorkflow, Jobs, Tenant, Transaction } from "effect-dgen"
 import { StateError } from "effect-dgen/StateCodec"
 import { PersistedQueue } from "effect/persistence"
 import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workflow"

@@ -257,29 +257,25 @@ it.live("the documented recipe for wrong results charges the right amount, after
   }).pipe(application(filename, () => order))
 })
 
-it.live("the CLI takes the undone keys as a list, as repeated flags, or as an empty value", () => {
+it.live("the CLI names the refund that an unsafe interrupt gives up, and then refuses a retry", () => {
   const filename = path.join(temporaryFolder(), "app.db")
-  const requests = new Map<string, string>()
-  const request = (name: string) =>
-    step([], name, Effect.map(DgenWorkflow.idempotencyKey(name), (key) => requests.set(key, name)))
-  const charge = Flow.withCompensation(request("charge"), () => Effect.ignore(request("refund")))
-  const order = Effect.andThen(Effect.all([request("hold"), request("a,b"), charge]), Effect.fail("down"))
+  const cli = (command: string, ...flags: Array<string>) =>
+    cliFor(filename)("workflows", command, "Flow", "1", ...flags)
+  const refusalOf = (command: string, ...flags: Array<string>) =>
+    Effect.map(Effect.flip(cli(command, ...flags)), ({ message }) => message)
+  const refund = Effect.asVoid(Effect.orDie(step([], "refund", Effect.fail("closed"))))
+  const order = Effect.andThen(Flow.withCompensation(step([], "charge"), () => refund), Effect.fail("sold out"))
   return Effect.gen(function*() {
-    const id = yield* Flow.executionId({ n: 1 })
-    const retry = (...flags: Array<string>) =>
-      cliFor(filename)("workflows", "retry", "Flow", id, "--from", "hold", "--yes", ...flags)
-    const newRequests = Effect.fnUntraced(function*(...flags: Array<string>) {
-      const before = requests.size
-      yield* Effect.andThen(retry(...flags), Effect.flip(Flow.execute({ n: 1 })))
-      return [...requests.values()].slice(before)
-    })
-    yield* Effect.flip(Flow.execute({ n: 1 }))
-    assert.include((yield* Effect.flip(retry("--force"))).message, `pass --undone ""`)
-    assert.include((yield* Effect.flip(retry("--undone", "chrage"))).message, `Its keys are: "charge";`)
-    assert.include(yield* retry("--undone", "charge", "--dry-run"), `a provider acts again: "charge"; "refund".`)
-    assert.deepStrictEqual(yield* newRequests("--undone", ""), [])
-    assert.deepStrictEqual(yield* newRequests("--undone="), [])
-    assert.deepStrictEqual(yield* newRequests("--undone", "hold,charge"), ["hold", "charge", "refund"])
-    assert.deepStrictEqual(yield* newRequests("--undone", `["a,b"]`, "--undone", "charge"), ["a,b", "charge", "refund"])
+    yield* Flow.execute({ n: 1 }, { discard: true })
+    yield* until(cli("get"), (text) => /status +stopped/.test(text))
+    const question = yield* refusalOf("interrupt", "--unsafe")
+    assert.match(
+      question,
+      /never tried again.*ask the provider.*give up the compensation or finalizer that calls "refund"\?/
+    )
+    assert.notInclude(question, "run its compensations")
+    assert.notInclude(yield* refusalOf("interrupt"), "give up")
+    yield* Effect.andThen(cli("interrupt", "--unsafe", "--yes"), Effect.flip(Flow.execute({ n: 1 })))
+    assert.include(yield* refusalOf("retry", "--from", "charge", "--force", "--yes"), "this execution is over")
   }).pipe(application(filename, () => order))
 })

@@ -46,7 +46,7 @@ export const seedInvoices = Effect.fnUntraced(function*(provider: { readonly isU
   })
   const execute = Effect.suspend(() => provider.isUp ? Effect.void : Effect.fail("down"))
   const steps = Effect.all([
-    Activity.make({ name: "render", execute: Effect.asVoid(DgenWorkflow.idempotencyKey("print")) }),
+    Activity.make({ name: "render", execute: Effect.void }),
     DgenWorkflow.activityTx({ name: "book", execute: Effect.void }),
     Activity.retry(Activity.make({ name: "send", error: Schema.String, execute }), { times: 1 })
   ], { discard: true })

@@ -3,7 +3,7 @@ import { assert } from "@effect/vitest"
 import { Effect, Layer } from "effect"
 import { DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity } from "effect/workflow"
-import { define } from "../../workflows/support.ts"
+import { define, step } from "../../workflows/support.ts"
 import { browse, browserTest, openPage, useBrowser } from "./browser.ts"
 import { seedInvoices, seedOrder, seedPayments, untilStatus } from "./workflowFixture.ts"
 
@@ -190,10 +190,6 @@ browserTest(
       assert.isTrue(await dialog.getByRole("button", { name: "Retry" }).isDisabled())
       await dialog.getByLabel("From the step").fill("render")
       await dialog.getByText(`writes a second time: activity "book".`).waitFor()
-      await dialog.getByLabel("Keys whose requests were undone").fill("print")
-      await dialog.getByText(`a provider acts again: "print".`).waitFor()
-      await dialog.getByLabel("No key changes").check()
-      await dialog.getByText(`Keys that stay the same: "print".`).waitFor()
       await dialog.getByRole("button", { name: "Retry" }).click()
       await page.locator("dd").getByText("succeeded").waitFor()
     })
@@ -205,5 +201,32 @@ browserTest(
       await page.getByText("Retried 1 execution.").waitFor()
     })
     yield* untilStatus("Invoice", second!, "succeeded")
+  })
+)
+
+browserTest(
+  "the dialog names the refund that it gives up, and a retry is then refused",
+  Effect.gen(function*() {
+    const Sale = define("Sale")
+    const refund = Effect.asVoid(Effect.orDie(step([], "refund", Effect.fail("closed"))))
+    const sale = Effect.andThen(Sale.withCompensation(step([], "charge"), () => refund), Effect.fail("sold out"))
+    yield* Layer.build(Layer.provide(Sale.toLayer(() => sale), DgenWorkflow.layer()))
+    const { executionId: id } = yield* Tenant.transact(DgenWorkflow.startTx(Sale, { n: 1 }))
+    yield* untilStatus("Sale", id, "stopped")
+    const { navigate, page } = yield* openPage()
+    const dialog = page.getByRole("dialog")
+    yield* navigate(`execution?workflow=Sale&id=${id}`)
+    yield* browse(async () => {
+      await page.getByRole("button", { name: "Give up …" }).click()
+      await dialog.getByText(`This gives up the compensation or finalizer that calls "refund".`).waitFor()
+      await dialog.getByRole("button", { name: "Give up" }).click()
+      await page.getByRole("button", { name: "Give up …" }).waitFor({ state: "detached" })
+    })
+    yield* untilStatus("Sale", id, "failed")
+    yield* browse(async () => {
+      await page.getByRole("button", { name: "Retry …" }).click()
+      await dialog.getByText("this execution is over").waitFor()
+      assert.isTrue(await dialog.getByRole("button", { name: "Retry" }).isDisabled())
+    })
   })
 )

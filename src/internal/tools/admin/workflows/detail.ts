@@ -24,7 +24,16 @@ import { isPausedIn } from "../../../store/tenant/workGate.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { toQueueJob } from "../../../workflows/durableQueue/jobNames.ts"
-import { type Address, FAILED_FINALIZERS, fitToKey, isFinished, listGivenUp, Parents, readEntry, type State } from "../../../workflows/storage/layout.ts"
+import {
+  type Address,
+  FAILED_FINALIZERS,
+  fitToKey,
+  isFinished,
+  listGivenUp,
+  Parents,
+  readEntry,
+  type State
+} from "../../../workflows/storage/layout.ts"
 import { isParentOf, jobScopeOf, jobTypeOf } from "../../../workflows/storage/stateMachine.ts"
 import { readActivities } from "../../../workflows/worker/activityReports.ts"
 import { displayKey, readObstacle } from "../concurrencyKeys/keyList.ts"
@@ -215,7 +224,10 @@ const readProgress = Effect.fnUntraced(function*(
   if (isLeased && lacksWorker && !isFinished(state)) return noWorker
   if (state.problem !== undefined) {
     const { kind, message } = state.problem
-    const { problem } = report(kind === "blocked" ? kind : "stopped", `${sanitizeText(message)}. ${STOP_REMEDIES[kind]}`)
+    const { problem } = report(
+      kind === "blocked" ? kind : "stopped",
+      `${sanitizeText(message)}. ${STOP_REMEDIES[kind]}`
+    )
     const failedFinalizers = yield* readFailedFinalizers(tx, address, state)
     return { ...progress, problem: failedFinalizers.length === 0 ? problem : { ...problem, failedFinalizers } }
   }

@@ -248,20 +248,22 @@ const FINISHED = "it had already finished, so nothing was changed"
 const REMOVAL_WARNING = `If the execution is to repeat its work, remove its children too. ${RESTART_ADVICE}`
 
 /** An unsafe interrupt of a stopped execution can leave a refund unmade, so its question says what is given up. */
-const askToInterrupt = Effect.fnUntraced(function*({ id, unsafe, workflow }: Layout.Address & { readonly unsafe: boolean }) {
-  const tx = yield* CurrentAttempt
-  const address = { workflow, id }
-  const execution = Layout.formatAddress(address)
-  const state = unsafe ? yield* Layout.peekState(tx, address) : undefined
-  const names = state === undefined ? [] : yield* readFailedFinalizers(tx, address, state)
-  if (names.length > 0) {
-    return "What you give up is never tried again. Afterwards, ask the provider, and do any missing work by hand. " +
-      `For ${execution}, give up ${names.join(", and ")}?`
+const askToInterrupt = Effect.fnUntraced(
+  function*({ id, unsafe, workflow }: Layout.Address & { readonly unsafe: boolean }) {
+    const tx = yield* CurrentAttempt
+    const address = { workflow, id }
+    const execution = Layout.formatAddress(address)
+    const state = unsafe ? yield* Layout.peekState(tx, address) : undefined
+    const names = state === undefined ? [] : yield* readFailedFinalizers(tx, address, state)
+    if (names.length > 0) {
+      return "What you give up is never tried again. Afterwards, ask the provider, and do any missing work by hand. " +
+        `For ${execution}, give up ${names.join(", and ")}?`
+    }
+    return state?.problem?.kind === "mismatch"
+      ? `The code does not fit the history, so some or all compensations may never run. Give up ${execution}?`
+      : `Interrupt ${execution}, and run its compensations?`
   }
-  return state?.problem?.kind === "mismatch"
-    ? `The code does not fit the history, so some or all compensations may never run. Give up ${execution}?`
-    : `Interrupt ${execution}, and run its compensations?`
-})
+)
 
 const EXECUTION_ROWS = {
   columns: (row: List.ExecutionRow) => ({

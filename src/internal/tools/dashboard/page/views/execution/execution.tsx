@@ -134,8 +134,9 @@ const Actions = ({ data }: { readonly data: ExecutionPage }) => {
           question="Give up what has stopped this execution?"
           body={{ operation: "workflows.interrupt", workflow, id, unsafe: true }}
         >
-          This gives up {failedFinalizers.join(", and ")}. What you give up is never tried again. Afterwards, ask the
-          provider, and do any missing work by hand.
+          This gives up{" "}
+          {failedFinalizers.join(", and ")}. What you give up is never tried again. Afterwards, ask the provider, and do
+          any missing work by hand.
         </MutationButton>
       )}
       {isOpen && !failedFinalizers && (
