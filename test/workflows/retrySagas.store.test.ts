@@ -1,11 +1,17 @@
 /** Tests that an operator's retry cannot ship a refunded order unpaid, or charge twice (rule W15). */
 import { assert } from "@effect/vitest"
-import { Effect } from "effect"
+import { Effect, Option, Schedule, Schema } from "effect"
 import { Admin, DgenWorkflow, Tenant } from "effect-dgen"
 import { Activity, Workflow } from "effect/workflow"
+import { withAttempt } from "../../src/internal/store/transaction/service.ts"
+import { firstAttemptOf } from "../../src/internal/workflows/storage/firstAttempts.ts"
+import * as Layout from "../../src/internal/workflows/storage/layout.ts"
+import { untilTrue } from "../support/until.ts"
 import { failOnce, result, retry } from "./controlled.ts"
 import {
   awaitGate,
+  Child,
+  concurrently,
   detailOf,
   finish,
   Flow,
@@ -35,18 +41,20 @@ const keyedCharge = (log: Array<string>, keys: Set<string>): Body =>
 const interrupt = (unsafe = false) => Tenant.transact(Admin.workflows.interrupt("Flow", "1", { unsafe }))
 
 /** Asserts that no option lets `retry` or `retryAll` change the execution. Returns the message of the refusal. */
-const assertRefused = Effect.fnUntraced(function*(reason: Admin.OperationRefused["reason"], from: string, stopped = false) {
-  const before = yield* detailOf()
-  const { message } = yield* Effect.flip(retry({ from }))
-  for (const options of [{ from }, { from, force: true }, { from, force: true, dryRun: true }]) {
-    assert.deepInclude(yield* Effect.flip(retry(options)), { _tag: "OperationRefused", reason })
-    if (before.status === "stopped" && !stopped) continue
-    const { refusals, retried } = yield* Admin.workflows.retryAll("Flow", { ...options, stopped })
-    assert.deepStrictEqual([retried, refusals.map(({ message }) => message)], [0, [message]])
+const assertRefused = Effect.fnUntraced(
+  function*(reason: Admin.OperationRefused["reason"], from: string, stopped = false) {
+    const before = yield* detailOf()
+    const { message } = yield* Effect.flip(retry({ from }))
+    for (const options of [{ from }, { from, force: true }, { from, force: true, dryRun: true }]) {
+      assert.deepInclude(yield* Effect.flip(retry(options)), { _tag: "OperationRefused", reason })
+      if (before.status === "stopped" && !stopped) continue
+      const { refusals, retried } = yield* Admin.workflows.retryAll("Flow", { ...options, stopped })
+      assert.deepStrictEqual([retried, refusals.map(({ message }) => message)], [0, [message]])
+    }
+    assert.deepStrictEqual(yield* detailOf(), before)
+    return message
   }
-  assert.deepStrictEqual(yield* detailOf(), before)
-  return message
-})
+)
 
 workflowSuite("retries after a compensation", (test) => {
   const orders: Record<string, Body> = {
@@ -95,6 +103,15 @@ workflowSuite("retries after a compensation", (test) => {
   )
 
   test(
+    "an execution whose scoped finalizer was given up is refused",
+    Effect.gen(function*() {
+      yield* startFlow(inOrder(Effect.as(Effect.addFinalizer(() => Effect.die("bug")), ""), soldOut))
+      yield* Effect.all([start(), untilStatus("stopped"), interrupt(true), untilStatus("failed")])
+      assert.include(yield* assertRefused("status", "ship"), "this execution is over")
+    })
+  )
+
+  test(
     "a stopped execution whose activity has compensated an attempt is refused, but can go on",
     Effect.gen(function*() {
       const log: Array<string> = []
@@ -122,6 +139,181 @@ workflowSuite("retries after a compensation", (test) => {
       yield* startProcess(Suspending.toLayer(() => order))
       yield* Effect.all([start(), untilStatus("stopped"), retry({ from: "charge" }), result])
       assert.deepStrictEqual([log, keys.size], [["charge", "charge"], 1])
+    })
+  )
+})
+
+type Answer = "accepted" | "declined" | "lost" | "down" | "hanging"
+
+/**
+ * A provider that gives these answers first, and then accepts. A `lost` or `hanging` request takes effect. `sent` has the
+ * key of every attempt, and `charged` the keys that are in effect.
+ */
+const makeBank = (...answers: Array<Answer>) => {
+  const [sent, charged] = [[] as Array<string>, new Set<string>()]
+  const send = (key: string): Effect.Effect<string, string> => {
+    const answer = answers.shift() ?? "accepted"
+    sent.push(key)
+    if (answer !== "declined" && answer !== "down") charged.add(key)
+    if (answer === "hanging") return Effect.never
+    return answer === "accepted" ? Effect.succeed(key) : Effect.fail(answer)
+  }
+  const charge: Body = DgenWorkflow.compensable({
+    name: "charge",
+    success: Schema.String,
+    refusal: Schema.Literal("declined"),
+    send,
+    find: (key) => Effect.succeed(Option.liftPredicate(key, () => charged.has(key))),
+    compensate: (key) => Effect.sync(() => charged.delete(key)),
+    retry: Schedule.recurs(1),
+    settleTime: 10
+  }).pipe(Effect.mapError(String))
+  return { charge, charged, sent }
+}
+
+const quote = step([], "quote")
+
+const runUntilStopped = (order: Body) =>
+  Effect.all([startProcess(Suspending.toLayer(() => order)), start(), untilStatus("stopped")])
+
+/** Moves the first attempt of the request "charge" two days into the past. */
+const ageRequest = Effect.flatMap(
+  Flow.executionId({ n: 1 }),
+  (id) =>
+    Tenant.transact(withAttempt(Effect.fnUntraced(function*(tx) {
+      const address = { workflow: "Flow", id }
+      const key = Layout.keyOf(tx, address, "history", firstAttemptOf("charge"))
+      const entry = (yield* Layout.readEntryAt(tx, address, key))!
+      Layout.writeEntry(tx, key, { ...entry, at: entry.at - 2 * 86_400_000 })
+    })))
+)
+
+const cancel = Effect.andThen(interrupt(), untilStatus("interrupted"))
+
+workflowSuite("retries of compensable requests", (test) => {
+  test(
+    "a request that has succeeded is not discarded, but a retry from a later step keeps its compensation",
+    Effect.gen(function*() {
+      const { charge, charged, sent } = makeBank("lost")
+      yield* runUntilStopped(inOrder(quote, charge, step([], "ship", failOnce()), awaitGate))
+      for (const from of ["quote", "charge"]) {
+        assert.match(yield* assertRefused("request", from), /have succeeded: "charge".*workflows interrupt/)
+      }
+      yield* Effect.all([retry(), untilWaiting("gate"), Admin.workflows.stopAll("Flow", "quote")])
+      yield* Effect.andThen(assertRefused("request", "quote", true), cancel)
+      assert.deepStrictEqual([sent.length, charged.size], [2, 0])
+    })
+  )
+
+  test(
+    "a request that has succeeded in a parallel branch is not discarded with the failed step",
+    Effect.gen(function*() {
+      const { charge } = makeBank()
+      const ship = Activity.retry(soldOut, { schedule: Schedule.spaced(500), times: 1 })
+      yield* runUntilStopped(concurrently(ship, Effect.delay(charge, 100)))
+      assert.propertyVal(yield* Effect.flip(retry({ force: true })), "reason", "request")
+    })
+  )
+
+  test(
+    "a retry of a parent keeps the request of its child",
+    Effect.gen(function*() {
+      const { charge, charged, sent } = makeBank()
+      yield* startProcess(Child.toLayer(() => charge))
+      yield* runUntilStopped(inOrder(quote, Child.execute({ n: 1 }), step([], "ship", failOnce())))
+      assert.deepStrictEqual((yield* retry({ from: "quote" })).kept, ["Child"])
+      assert.deepStrictEqual([yield* result, sent.length, charged.size], ["ship", 1, 1])
+    })
+  )
+
+  test(
+    "a refused request is discarded without force, and its next refusal is final again",
+    Effect.gen(function*() {
+      const { charge, sent } = makeBank("declined", "declined")
+      yield* runUntilStopped(inOrder(quote, charge))
+      yield* Effect.all([retry({ from: "quote" }), untilStatus("stopped")])
+      assert.lengthOf(sent, 2)
+      yield* Effect.all([retry(), result])
+      assert.deepStrictEqual([sent.length, new Set(sent).size], [3, 1])
+    })
+  )
+
+  test(
+    "the plan names the key of a request without an answer, and the interrupt that it advises undoes the request",
+    Effect.gen(function*() {
+      const { charge, charged, sent } = makeBank("lost", "declined")
+      yield* runUntilStopped(inOrder(quote, charge))
+      const { needsForce } = yield* retry({ dryRun: true })
+      assert.match(
+        needsForce.join(),
+        RegExp(`"charge".*${sent[0]}.*Ask the provider.*has arrived.*workflows interrupt`)
+      )
+      for (const options of [{}, { from: "quote" }, { from: "charge" }]) {
+        assert.propertyVal(yield* Effect.flip(retry(options)), "reason", "request")
+      }
+      yield* cancel
+      assert.strictEqual(charged.size, 0)
+    })
+  )
+
+  test(
+    "a request that was in progress at a stop is discarded only with force, and is still undone afterwards",
+    Effect.gen(function*() {
+      const { charge, charged, sent } = makeBank("hanging", "declined", "declined")
+      yield* Effect.all([startFlow(inOrder(quote, charge)), start(), untilTrue(() => sent.length === 1)])
+      yield* Admin.workflows.stopAll("Flow", "quote")
+      assert.include(yield* Admin.workflows.retryAll("Flow", { stopped: true, from: "quote" }), { refused: 1 })
+      yield* retry({ from: "quote", force: true })
+      assert.include(yield* Effect.flip(result), "has no answer")
+      assert.strictEqual(charged.size, 0)
+    })
+  )
+
+  test(
+    "a retry from a step after a request without an answer needs no force, and keeps its compensation",
+    Effect.gen(function*() {
+      const { charge, charged, sent } = makeBank("lost", "down")
+      yield* runUntilStopped(inOrder(Effect.orElseSucceed(charge, () => ""), step([], "ship", failOnce()), awaitGate))
+      yield* Effect.all([retry(), untilWaiting("gate"), cancel])
+      assert.deepStrictEqual([sent.length, charged.size], [2, 0])
+    })
+  )
+
+  test(
+    "a request that a retry keeps in progress is not sent again after twelve hours",
+    Effect.gen(function*() {
+      const { charge, charged, sent } = makeBank("hanging")
+      const old = yield* startFlow(inOrder(quote, charge), { shutdownGrace: 0 })
+      yield* Effect.all([
+        start(),
+        untilTrue(() => sent.length === 1),
+        Admin.workflows.stopAll("Flow", "quote"),
+        old.stop
+      ])
+      yield* Effect.all([ageRequest, retry(), startFlow(inOrder(quote, charge))])
+      assert.include(yield* Effect.flip(result), "more than 12 hours ago")
+      assert.deepStrictEqual([sent.length, charged.size], [1, 0])
+    })
+  )
+
+  test(
+    "discarding a request without an answer needs force, and starts its twelve hours again",
+    Effect.gen(function*() {
+      const { charge, charged, sent } = makeBank("down", "down")
+      yield* Effect.andThen(runUntilStopped(charge), ageRequest)
+      assert.propertyVal(yield* Effect.flip(retry()), "reason", "request")
+      yield* Effect.all([retry({ force: true }), result])
+      assert.deepStrictEqual([sent.length, new Set(sent).size, charged.size], [3, 1, 1])
+    })
+  )
+
+  test(
+    "the activity of a finalizer does not count as a request",
+    Effect.gen(function*() {
+      const close = Effect.as(Effect.addFinalizer(() => Effect.ignore(step([], "close"))), "")
+      yield* Effect.all([startFlow(inOrder(quote, close, step([], "ship", failOnce()))), Effect.flip(result)])
+      yield* retry({ from: "quote" })
+      assert.strictEqual(yield* result, "ship")
     })
   )
 })

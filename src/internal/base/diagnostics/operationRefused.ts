@@ -11,6 +11,8 @@ import * as Schema from "effect/Schema"
  *   finalizers.
  * - `compensated`: an execution was not retried, because a compensation or a finalizer of `Workflow.addFinalizer` has
  *   begun. No option overrides that.
+ * - `request`: an execution was not retried, because that would discard a `compensable` request. Either the request has
+ *   succeeded, or it has no answer and `force` is not set.
  * - `committed`: an execution was not retried, because that would repeat a committed `activityTx` or `activitySql`, and
  *   `force` is not set.
  * - `startedLater`: an execution was not retried, because it would keep a child or a queue's element that is unfinished
@@ -32,6 +34,7 @@ export class OperationRefused
       "parent",
       "status",
       "compensated",
+      "request",
       "committed",
       "startedLater",
       "ambiguous",

@@ -154,10 +154,10 @@ const reliesOnKey = ({ annotations, name }: Activity.Any): boolean =>
   !Context.get(annotations, IsTransactional) && !name.startsWith(BACKOFF_PREFIX) && !name.startsWith(SLEEP_PREFIX)
 
 /** Stages the time of an activity's first attempt. Returns `false` if the history already has it. */
-const stageFirstAttempt = ({ history, now }: Run, name: string): boolean => {
+const stageFirstAttempt = ({ history, now }: Run, name: string, isRequest: boolean): boolean => {
   const path = firstAttemptOf(name)
   if (history.get(path) !== undefined) return false
-  history.put(path, { at: now, value: true })
+  history.put(path, { at: now, value: true, ...isRequest && { request: name } })
   return true
 }
 
@@ -288,7 +288,7 @@ export const executeActivity = Effect.fnUntraced(function*(
   )
   // Only the attempts of a `compensable` request are marked first.
   const isTimed = finalizer === undefined ? run.loop.markedFirst.has(toEventKey(path)) : reliesOnKey(activity)
-  const prepare = isTimed ? () => stageFirstAttempt(run, name) : undefined
+  const prepare = isTimed ? () => stageFirstAttempt(run, name, finalizer === undefined) : undefined
   const stored = run.calls.perform(frame.call, path, scheduled, prepare)
   const exit = Effect.flatMap(stored, (json) => decodeStored(subject, activity, json))
   return new Workflow.Complete({

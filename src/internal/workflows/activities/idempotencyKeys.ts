@@ -29,6 +29,13 @@ interface Attempt {
 export const toKey = (salt: string, compensatedAttempts: string, executionId: string, name: string): string =>
   deriveIdentity(`${salt}/${compensatedAttempts}`, executionId, name)
 
+/** The compensated attempts of a workflow's function, which has no earlier attempt. */
+const NO_ATTEMPT = "0"
+
+/** Returns the key that a workflow's function derives outside its activities, as for a `compensable` request. */
+export const toFunctionKey = (salt: string, executionId: string, name: string): string =>
+  toKey(salt, NO_ATTEMPT, executionId, name)
+
 /** Derives the keys of a workflow's function, or of one attempt of an activity. */
 export class KeyScope {
   /** Whether the scope's own compensations have begun, or a compensation has called its activity. */
@@ -51,12 +58,9 @@ export class KeyScope {
     return toKey(this.#run.salt, this.#compensatedAttempts(), this.#run.address.id, name)
   }
 
-  /**
-   * Lists the latest earlier attempt that has compensated, for this activity and each one around it, as in `0/2`. The
-   * list begins with 0 for the function, which has no earlier attempt.
-   */
+  /** Lists the latest earlier attempt that has compensated, for this activity and each one around it, as in `0/2`. */
   #compensatedAttempts(): string {
-    if (this.#attempt === undefined) return "0"
+    if (this.#attempt === undefined) return NO_ATTEMPT
     const { name, number, outer } = this.#attempt
     let earlier = number - 1
     while (earlier > 0 && !this.#run.loop.marks.noted.has(Layout.compensationOf(name, earlier))) earlier--

@@ -38,6 +38,7 @@ import { toQueueJob } from "../durableQueue/jobNames.ts"
 import { CUT, keyOfId, type Mark, Marks } from "../replay/marks.ts"
 import type { Lease } from "../run/lease.ts"
 import type { StoredExit } from "../storage/exits.ts"
+import { isFirstAttempt } from "../storage/firstAttempts.ts"
 import * as Layout from "../storage/layout.ts"
 import * as Executions from "../storage/stateMachine.ts"
 import { toStepName } from "../storage/stepNames.ts"
@@ -135,7 +136,7 @@ const isWork = (key: string): boolean => {
   return kind === "child" || isQueueResult(key)
 }
 
-const causeOf = (entry: Layout.Entry | undefined) =>
+export const causeOf = (entry: Layout.Entry | undefined) =>
   (entry?.value as Extract<StoredExit, { readonly _tag: "Failure" }> | undefined)?.cause
 
 export const hasSucceeded = (entry: Layout.Entry | undefined): boolean =>
@@ -263,6 +264,8 @@ export const isDiscardedBy = ({ entries, events }: Recorded, cut: number | undef
   return (key: string): boolean => {
     const [kind, name] = Layout.fromEventKey(key)
     const entry = entries.get(key)
+    // A retry must not silently give an activity more time to be repeated with a key that its provider may have forgotten.
+    if (isFirstAttempt(Layout.fromEventKey(key))) return false
     // A clock that was set from outside stays, like a signal. Only such a clock has an `ordinal`.
     if (kind === "clock") return entry?.ordinal === undefined && !kept.has(Layout.toEventKey(["deferred", name]))
     const isInput = kind === "deferred" ? !entry?.isOwn && !isQueueResult(key) : kind === "payload"

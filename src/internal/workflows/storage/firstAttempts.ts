@@ -14,8 +14,12 @@ import { type Entry, fitToKey, type Path } from "./layout.ts"
 /** The time after its first attempt for which an activity may be repeated. It is half of what providers usually allow. */
 const MAX_REPEAT_MILLIS = 12 * 3_600_000
 
+const PREFIX = "firstAttempt/"
+
 /** The entry's `at` is the time of the first attempt. */
-export const firstAttemptOf = (activity: string): Path => ["value", `firstAttempt/${fitToKey(activity) as string}`]
+export const firstAttemptOf = (activity: string): Path => ["value", `${PREFIX}${fitToKey(activity) as string}`]
+
+export const isFirstAttempt = ([kind, name]: Path): boolean => kind === "value" && name.startsWith(PREFIX)
 
 export const mayKeyHaveExpired = (firstAttempt: Entry | undefined, nowMillis: number): boolean =>
   firstAttempt !== undefined && nowMillis - firstAttempt.at > MAX_REPEAT_MILLIS

@@ -212,13 +212,8 @@ const State = Schema.Struct({
   revision: Schema.Int,
   /** The requested interrupt. A `"safe"` one waits for the activities in progress, and an `"unsafe"` one does not. */
   interrupt: Schema.Literals(["none", "safe", "unsafe"]),
-  /**
-   * The time of the first request for an interrupt, and its place among the signals (see `Entry.ordinal`). With
-   * `onlyGivesUp`, it was made to give up a compensation, and not to cancel the execution.
-   */
-  interruptedAt: Schema.optional(
-    Schema.Struct({ at: Schema.Finite, ordinal: Schema.Int, onlyGivesUp: Schema.optionalKey(Schema.Boolean) })
-  ),
+  /** The time of the first request for an interrupt, and its place among the signals (see `Entry.ordinal`). */
+  interruptedAt: Schema.optional(Schema.Struct({ at: Schema.Finite, ordinal: Schema.Int })),
   /** Number of unsafe interrupts that have found the execution stopped. */
   giveUps: Schema.optional(Schema.Int),
   /**
@@ -358,6 +353,8 @@ export interface Entry extends Masked, Origin {
    * discarded attempts that had no answer.
    */
   readonly isRetried?: boolean
+  /** Only on the entry of a first attempt, if it is that of a `compensable` request: the request's name. */
+  readonly request?: string
   /**
    * Only on the entry of a child, if the parent has failed or was interrupted before the child ended, and so no longer
    * needs it. It says whether that has interrupted the child.

@@ -364,18 +364,14 @@ export const interrupt = Effect.fnUntraced(function*(tx: Attempt, address: Addre
   const state = yield* readState(tx, address)
   const interrupt = state?.interrupt === "unsafe" ? "unsafe" : mode
   if (!isUnfinished(state)) return
-  const onlyGivesUp = mode === "unsafe" && state.problem?.kind === "finalizer"
-  const isStopped = state.status === "stopped" || onlyGivesUp
-  // A safe interrupt is a cancellation, which an operator's retry must not undo, also if it follows a give-up.
-  const followsGiveUp = mode === "safe" && state.interruptedAt?.onlyGivesUp === true
-  const earlier = followsGiveUp ? Struct.omit(state.interruptedAt!, ["onlyGivesUp"]) : state.interruptedAt
+  const isStopped = state.status === "stopped" || (mode === "unsafe" && state.problem?.kind === "finalizer")
   // The engine can stop an execution before it has delivered an earlier request.
-  if (state.interrupt === interrupt && !isStopped && !followsGiveUp) return
+  if (state.interrupt === interrupt && !isStopped) return
   // `isResumed` with an unsafe interrupt ends the execution even if its code does not fit (`isGivenUp`). That is only
   // meant for a stopped execution, so the flag of an earlier `resume` is cleared.
   const change: Partial<State> = {
     interrupt,
-    interruptedAt: earlier ?? { at: tx.timeMillis, ordinal, ...onlyGivesUp && { onlyGivesUp } },
+    interruptedAt: state.interruptedAt ?? { at: tx.timeMillis, ordinal },
     isResumed: mode === "unsafe" ? isStopped : state.isResumed,
     ...mode === "unsafe" && isStopped && { giveUps: (state.giveUps ?? 0) + 1, problem: undefined }
   }
@@ -612,10 +608,7 @@ export const finish = Effect.fnUntraced(function*(
     cachedRun: undefined,
     problem: undefined,
     mismatch: undefined,
-    isResumed: false,
-    // Otherwise an operator's retry of the failed execution would be interrupted at once.
-    ...status === "failed" && state.interruptedAt?.onlyGivesUp &&
-      { interrupt: "none" as const, interruptedAt: undefined }
+    isResumed: false
   } as const
   return writeState(tx, address, state, canRunAgain ? { ...ended, canRunAgain } : ended)
 })

@@ -117,10 +117,13 @@ export interface WorkflowAdmin extends KeyAdmin<string> {
    * - for any other status, and after an interrupt
    * - if compensations or finalizers of the execution, or of one of its activities, have begun. Such an execution is over.
    *   Use `Workflow.SuspendOnFailure` to stop a failed execution before it compensates.
+   * - if it would discard a `compensable` request that has succeeded
    *
    * Without `force`, it also fails with `OperationRefused` if it would:
    *
    * - repeat a committed transaction, unless `from` is a step that has succeeded
+   * - discard a `compensable` request that has no answer, even if that is the failed step. Ask the provider first. If the
+   *   request has arrived, interrupt the execution instead. A forced retry starts the request's twelve hours again.
    * - keep an unfinished child, detached execution or queue's element that was started at or after `from`
    * - keep any child that was interrupted, as by the failure of this execution
    *

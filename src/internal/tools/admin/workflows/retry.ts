@@ -20,6 +20,11 @@ import { CurrentTenant } from "../../../store/tenant/service.ts"
 import { transact } from "../../../store/transaction/retries/retryLoop.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { readParentLinks } from "../../../workflows/maintenance/removal.ts"
+import {
+  type DiscardedRequest,
+  listDiscardedRequests,
+  resetRequests
+} from "../../../workflows/retry/discardedRequests.ts"
 import * as Retry from "../../../workflows/retry/fromStep.ts"
 import * as Started from "../../../workflows/retry/startedWork.ts"
 import * as Layout from "../../../workflows/storage/layout.ts"
@@ -43,9 +48,11 @@ import { isStoppedFor } from "./stop.ts"
 
 const REFUSALS = {
   status: "only a failed or stopped execution can be retried. `workflows stop-all` stops unfinished ones",
-  cancelled: "it was interrupted before it failed. A retry would only send its requests again, and undo them",
-  finalizing: "it is stopped in its compensations or finalizers, or on its way there after an interrupt. A retry " +
-    "could leave its requests in effect. Follow the advice of `workflows get` until it has ended",
+  cancelled:
+    "it was interrupted before it failed, as when one of its finalizers is given up, so this execution is over",
+  finalizing: "it is stopped in its compensations or finalizers, or on its way there after an interrupt, so this " +
+    "execution is over. A retry could leave its requests in effect, and --force does not override that. " +
+    "Follow the advice of `workflows get` until it has ended",
   ambiguous: "the function went on after its latest failed step, and ended with another error. " +
     "Name the step to start from with --from or { from }"
 }
@@ -68,8 +75,20 @@ const describeCompensated = ({ problem, status }: Layout.State): string =>
     "Workflow.SuspendOnFailure, which stops a failed execution before it compensates. The execution is unchanged"
   ].join(" ")
 
+const describeSucceeded = (requests: ReadonlyArray<DiscardedRequest>): string =>
+  sentence("it would discard compensable requests that have succeeded", quote(requests.map(({ name }) => name))) +
+  "They could then stay in effect without a compensation, so --force does not override this. Name a step after them " +
+  "with --from or { from }, or run `workflows interrupt`, which undoes them. The execution is unchanged"
+
 /** The texts of what `force` overrides. The names of the steps go between the problem and the advice. */
 const RISKS = {
+  unanswered: {
+    reason: "request",
+    problem: "It would discard compensable requests that have no answer, and may have arrived",
+    advice:
+      "Ask the provider first. If a request has arrived, do not force the retry, but run `workflows interrupt`, " +
+      "which undoes the request. A forced retry can send it again for another 12 hours."
+  },
   wrong: {
     reason: "ambiguous",
     problem: "It would keep the results because of which the execution was stopped",
@@ -95,6 +114,8 @@ const RISKS = {
 } as const
 
 const quote = (names: ReadonlyArray<string>) => names.map((name) => printElement(name))
+
+const formatRequest = ({ key, name }: DiscardedRequest) => `${printElement(name)} with the idempotency key ${key}`
 
 const listRisks = (names: Record<keyof typeof RISKS, ReadonlyArray<string>>) =>
   Struct.keys(RISKS).filter((kind) => names[kind].length > 0).map((kind) => {
@@ -130,6 +151,8 @@ export interface RetryOptions {
    * Retries despite the risks that the plan lists in `needsForce`. The retry may then:
    *
    * - repeat a committed `activityTx` or `activitySql`
+   * - discard a `compensable` request that has no answer, and send it again for another twelve hours. Ask the provider
+   *   first. If the request has arrived, interrupt the execution instead.
    * - keep an interrupted child
    * - keep work of `startedLater` that is unfinished
    */
@@ -142,7 +165,8 @@ export const RETRY_OPTIONS = {
   from: Input.optional(Input.text("Name of the first step to run again (default: the step that has failed)")),
   discardSignals: Input.flag("Also discard the signals that have arrived since the step of --from began"),
   force: Input.flag(
-    "Retry even if a committed transaction is repeated, or an unfinished or interrupted child is kept"
+    "Retry even if that repeats a committed transaction, discards a request without an answer, " +
+      "or keeps an unfinished or interrupted child"
   ),
   dryRun: Input.flag("Only show what would be repeated")
 }
@@ -181,7 +205,6 @@ const retryAs = Effect.fnUntraced(function*({ dryRun, id, workflow, ...options }
   const state = yield* Effect.flatMap(List.requireExecution(tx, address, "conflict"), List.requireIntact)
   const refuse = (reason: OperationRefused["reason"], why: string) => retryRefused(address, state.status, reason, why)
   if (state.status !== "failed" && state.status !== "stopped") return yield* refuse("status", REFUSALS.status)
-  if (state.status === "failed" && state.interrupt !== "none") return yield* refuse("status", REFUSALS.cancelled)
   const isStoppedByOperator = state.problem?.kind === "operator"
   if (options.stopped && !isStoppedByOperator) return yield* refuse("status", "`workflows stop-all` has not stopped it")
   const history = yield* Retry.readHistory(tx, address, state)
@@ -189,6 +212,7 @@ const retryAs = Effect.fnUntraced(function*({ dryRun, id, workflow, ...options }
   const onlyContinues = isStoppedByOperator && options.from === undefined
   if (!onlyContinues && isFinalizing(state, history)) return yield* refuse("status", REFUSALS.finalizing)
   if (!onlyContinues && Retry.isCompensated(history)) return yield* refuse("compensated", describeCompensated(state))
+  if (state.status === "failed" && state.interrupt !== "none") return yield* refuse("status", REFUSALS.cancelled)
   const result = yield* Layout.readEntry(tx, address, "result")
   const failed = options.from === undefined && !isStoppedByOperator ? Retry.findFailedStep(history, result) : undefined
   // No failed step explains the result, so only the function would run again. That can help after a defect, which a
@@ -206,11 +230,15 @@ const retryAs = Effect.fnUntraced(function*({ dryRun, id, workflow, ...options }
   }
   // `state.cut` is left by an earlier retry whose deletions are not finished. What it discards must stay discarded.
   const cut = state.cut === undefined ? chosen : Math.min(state.cut, chosen ?? Infinity)
+  const requests = onlyContinues ? [] : listDiscardedRequests(address, history, cut)
+  const succeeded = requests.filter(({ outcome }) => outcome === "succeeded")
+  if (succeeded.length > 0) return yield* refuse("request", describeSucceeded(succeeded))
   const isSeenByParent = (yield* readParentLinks(tx, address)).parents.some(({ hasCopy }) => hasCopy)
   const repeated = Retry.listRepeated(history, cut, lost)
   const kept = Retry.listKept(history, cut)
   const started = Started.listStartedLater(history, from, cut)
   const risks = onlyContinues ? [] : listRisks({
+    unanswered: requests.filter(({ outcome }) => outcome === "unanswered").map(formatRequest),
     // A bulk retry also selects the executions that were stopped because of another activity.
     wrong: isBulk ? quote(kept.filter((name) => isStoppedFor(state, name))) : [],
     // Whoever chooses to name a successful step of one execution asks for finished work to be done again.
@@ -233,6 +261,7 @@ const retryAs = Effect.fnUntraced(function*({ dryRun, id, workflow, ...options }
     return yield* refuse(risks[0].reason, why)
   }
   if (dryRun) return plan
+  resetRequests(tx, address, requests)
   Retry.discardSignals(tx, address, plan.discardedSignals)
   yield* Retry.retry(tx, address, state, history, cut, isBulk)
   return plan

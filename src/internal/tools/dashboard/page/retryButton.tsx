@@ -65,7 +65,8 @@ const RetryForm = ({ body, set }: { readonly body: MutationBody<Retry>; readonly
       <label class="check">
         <input type="checkbox" onChange={({ currentTarget: { checked } }) => change(() => setForce(checked))} />
         <span>
-          Force, even if a committed transaction is repeated, or an unfinished or interrupted child is kept
+          Force, even if that repeats a committed transaction, discards a request without an answer, or keeps an
+          unfinished or interrupted child
         </span>
       </label>
       <p class={dryRun?.isRefused ? "dry-run problem" : "dry-run"} role="status" aria-label="Dry run" tabIndex={0}>
