@@ -1,6 +1,6 @@
 /** A scenario that leaves a tenant with rows of every feature, while its process runs. It must run in a simulation, on virtual time. */
 import { type Duration, Effect, flow, Layer, Option, Redacted, Schedule, Schema } from "effect"
-import { Admin, Backend, DgenPersistence, DgenServer, DgenWorkflow, Jobs, Tenant, Transaction } from "effect-dgen"
+import { Backend, DgenPersistence, DgenServer, DgenWorkflow, Jobs, Tenant, Transaction } from "effect-dgen"
 import { StateError } from "effect-dgen/StateCodec"
 import { PersistedQueue } from "effect/persistence"
 import { Activity, DurableClock, DurableDeferred, Workflow } from "effect/workflow"
@@ -287,11 +287,9 @@ const workflows = Effect.gen(function*() {
   }
   // The child runs only now, so that it does not race with the suspension of its parent.
   yield* Effect.andThen(Effect.provide(Layer.build(shipmentWorker), engine), settle)
-  // A retry stores the generations of its keys.
-  const { executionId } = yield* transact(DgenWorkflow.startTx(Payment, { n: 1 }))
+  yield* transact(DgenWorkflow.startTx(Payment, { n: 1 }))
   yield* Effect.andThen(Effect.provide(Layer.build(paymentWorker), engine), settle)
-  yield* transact(Admin.workflows.retry("Payment", executionId, { from: "charge", undone: ["charge"] }))
-  yield* Effect.andThen(settle, transact(DgenWorkflow.startTx(Booking, { n: 1 })))
+  yield* transact(DgenWorkflow.startTx(Booking, { n: 1 }))
   yield* transact(DgenWorkflow.startTx(Letter, { n: 3 }))
   yield* Effect.andThen(Effect.provide(Layer.build(bookingWorker), engine), settle)
   yield* transact(DgenWorkflow.startTx(Reminder, { n: 1 }))

@@ -154,10 +154,10 @@ const reliesOnKey = ({ annotations, name }: Activity.Any): boolean =>
   !Context.get(annotations, IsTransactional) && !name.startsWith(BACKOFF_PREFIX) && !name.startsWith(SLEEP_PREFIX)
 
 /** Stages the time of an activity's first attempt. Returns `false` if the history already has it. */
-const stageFirstAttempt = ({ history, now }: Run, name: string): boolean => {
+const stageFirstAttempt = ({ history, now }: Run, name: string, isRequest: boolean): boolean => {
   const path = firstAttemptOf(name)
   if (history.get(path) !== undefined) return false
-  history.put(path, { at: now, value: true })
+  history.put(path, { at: now, value: true, ...isRequest && { request: name } })
   return true
 }
 
@@ -246,10 +246,10 @@ export const executeActivity = Effect.fnUntraced(function*(
   const { interrupted, workflow: annotated } = Context.get(context, WorkflowInstance)
   // A finalizer handles the errors of its activities itself, and an operator cannot retry from one of them.
   const workflow = finalizer === undefined ? annotated : withoutSuspension(annotated)
-  const body = Effect.flatMap(CurrentFrame, (inner) => {
+  const body = Effect.suspend(() => {
     const own = Object.assign(makeInstance(run), { interrupted, workflow })
     const outer = Context.get(context, CurrentKeyScope)!
-    const keys = new KeyScope(run, { name, number: attempt, call: inner!.call!, outer })
+    const keys = new KeyScope(run, { name, number: attempt, outer })
     let hasEncodedError = false
     const note = (cause: Cause.Cause<unknown>) => {
       hasEncodedError = Cause.hasFails(cause)
@@ -288,7 +288,7 @@ export const executeActivity = Effect.fnUntraced(function*(
   )
   // Only the attempts of a `compensable` request are marked first.
   const isTimed = finalizer === undefined ? run.loop.markedFirst.has(toEventKey(path)) : reliesOnKey(activity)
-  const prepare = isTimed ? () => stageFirstAttempt(run, name) : undefined
+  const prepare = isTimed ? () => stageFirstAttempt(run, name, finalizer === undefined) : undefined
   const stored = run.calls.perform(frame.call, path, scheduled, prepare)
   const exit = Effect.flatMap(stored, (json) => decodeStored(subject, activity, json))
   return new Workflow.Complete({

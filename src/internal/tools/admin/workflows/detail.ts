@@ -24,7 +24,16 @@ import { isPausedIn } from "../../../store/tenant/workGate.ts"
 import type { Attempt } from "../../../store/transaction/attempt/attempt.ts"
 import { CurrentAttempt } from "../../../store/transaction/service.ts"
 import { toQueueJob } from "../../../workflows/durableQueue/jobNames.ts"
-import { type Address, fitToKey, isFinished, Parents, type State } from "../../../workflows/storage/layout.ts"
+import {
+  type Address,
+  FAILED_FINALIZERS,
+  fitToKey,
+  isFinished,
+  listGivenUp,
+  Parents,
+  readEntry,
+  type State
+} from "../../../workflows/storage/layout.ts"
 import { isParentOf, jobScopeOf, jobTypeOf } from "../../../workflows/storage/stateMachine.ts"
 import { readActivities } from "../../../workflows/worker/activityReports.ts"
 import { displayKey, readObstacle } from "../concurrencyKeys/keyList.ts"
@@ -71,6 +80,11 @@ const UNCLAIMED_MILLIS = 10_000
 export interface ExecutionProblem {
   readonly kind: "noWorker" | "paused" | "retrying" | "stopped" | "blocked" | "noJob" | "queueElement"
   readonly message: string
+  /**
+   * The compensations and finalizers that have stopped the execution, such as `the compensation of "charge"`. An unsafe
+   * interrupt gives them up. The field is absent if there are none.
+   */
+  readonly failedFinalizers?: ReadonlyArray<string>
 }
 
 /**
@@ -128,6 +142,14 @@ const STOP_REMEDIES = {
   operator: "Run it again from that step with `workflows retry --from`, or let it go on with `workflows resume`.",
   blocked: "Move that work into an activity, or end the execution with `workflows interrupt`."
 }
+
+/** Returns the names of the compensations and finalizers that an unsafe interrupt would give up now. */
+export const readFailedFinalizers = Effect.fnUntraced(function*(tx: Attempt, address: Address, state: State) {
+  if (state.status !== "stopped" && state.problem?.kind !== "finalizer") return []
+  const entry = yield* readEntry(tx, address, "history", FAILED_FINALIZERS)
+  const givenUp = listGivenUp(entry, state)
+  return Object.keys(entry?.value ?? {}).filter((name) => !givenUp.includes(name)).map((name) => sanitizeText(name))
+})
 
 const EXPIRY_REMEDY =
   "Ask the provider whether the compensation has arrived. If it has, give the compensation up with " +
@@ -210,7 +232,12 @@ const readProgress = Effect.fnUntraced(function*(
   if (isLeased && lacksWorker && !isFinished(state)) return noWorker
   if (state.problem !== undefined) {
     const { kind, message } = state.problem
-    return report(kind === "blocked" ? kind : "stopped", `${sanitizeText(message)}. ${remedyOf(state.problem)}`)
+    const { problem } = report(
+      kind === "blocked" ? kind : "stopped",
+      `${sanitizeText(message)}. ${remedyOf(state.problem)}`
+    )
+    const failedFinalizers = yield* readFailedFinalizers(tx, address, state)
+    return { ...progress, problem: failedFinalizers.length === 0 ? problem : { ...problem, failedFinalizers } }
   }
   if (isFinished(state) || isLeased) return progress
   if (state.status === "stopped") {

@@ -30,7 +30,7 @@ import type { ListOptions } from "../operation/listOptions.ts"
 import * as Operation from "../operation/operation.ts"
 import { plural } from "../problems/problem.ts"
 import type { PageOptions } from "../servers/detail.ts"
-import { type ExecutionDetail, getExecution, listSteps } from "./detail.ts"
+import { type ExecutionDetail, getExecution, listSteps, readFailedFinalizers } from "./detail.ts"
 import * as List from "./list.ts"
 import * as Retry from "./retry.ts"
 import { formatPlan, RESTART_ADVICE, type RetryPlan } from "./retryPlan.ts"
@@ -110,14 +110,24 @@ export interface WorkflowAdmin extends KeyAdmin<string> {
    * signals and the results of children are kept, except that `discardSignals` discards the later signals.
    * With `dryRun: true`, it only returns what would be repeated.
    *
-   * No idempotency key changes unless `undone` names one. After a compensation, both `from` and `undone` are required.
+   * A retry never changes an idempotency key.
    *
-   * Fails with `NameNotFound` for an unknown step, and with `InvalidOption` for an unknown key. Fails with `OperationRefused` for
-   * any other status, for an execution that is stopped in its compensations or finalizers or after an interrupt, or if a
-   * kept step has used an undone key. Without `force`, it is also refused if it would repeat a committed
-   * transaction, unless `from` is a step that has succeeded and no compensation has run. It also needs `force` to keep a child, a
-   * detached execution or a queue's element that was started at or after `from`, if that is unfinished or a compensation has run,
-   * and to keep any child that was interrupted, as by the failure of this execution.
+   * Fails with `NameNotFound` for an unknown step. Even with `force` or `dryRun`, it fails with `OperationRefused`:
+   *
+   * - for any other status, and after an interrupt
+   * - if compensations or finalizers of the execution, or of one of its activities, have begun. Such an execution is over.
+   *   Use `Workflow.SuspendOnFailure` to stop a failed execution before it compensates.
+   * - if it would discard a `compensable` request that has succeeded
+   *
+   * Without `force`, it also fails with `OperationRefused` if it would:
+   *
+   * - repeat a committed transaction, unless `from` is a step that has succeeded
+   * - discard a `compensable` request that has no answer, even if that is the failed step. Ask the provider first. If the
+   *   request has arrived, interrupt the execution instead. A forced retry starts the request's twelve hours again.
+   * - keep an unfinished child, detached execution or queue's element that was started at or after `from`
+   * - keep any child that was interrupted, as by the failure of this execution
+   *
+   * Without `from`, an execution that `stopAll` has stopped only continues, as after `resume`.
    */
   readonly retry: (
     workflow: string,
@@ -141,9 +151,6 @@ export interface WorkflowAdmin extends KeyAdmin<string> {
    * Retries the failed executions of a workflow, or those that started in a range of time, each in its own transaction.
    * It goes on after an execution that `retry` refuses, and repeats no committed transaction without `force`.
    * An execution that fails again meanwhile is not retried twice.
-   *
-   * One list in `undone` cannot fit all executions. So it also refuses one whose compensations have used more keys than
-   * `undone` has names, have undone a `compensable` request that it does not name, or were given up.
    */
   readonly retryAll: (
     workflow: string,
@@ -243,6 +250,24 @@ const FINISHED = "it had already finished, so nothing was changed"
 
 const REMOVAL_WARNING = `If the execution is to repeat its work, remove its children too. ${RESTART_ADVICE}`
 
+/** An unsafe interrupt of a stopped execution can leave a refund unmade, so its question says what is given up. */
+const askToInterrupt = Effect.fnUntraced(
+  function*({ id, unsafe, workflow }: Layout.Address & { readonly unsafe: boolean }) {
+    const tx = yield* CurrentAttempt
+    const address = { workflow, id }
+    const execution = Layout.formatAddress(address)
+    const state = unsafe ? yield* Layout.peekState(tx, address) : undefined
+    const names = state === undefined ? [] : yield* readFailedFinalizers(tx, address, state)
+    if (names.length > 0) {
+      return "What you give up is never tried again. Afterwards, ask the provider, and do any missing work by hand. " +
+        `For ${execution}, give up ${names.join(", and ")}?`
+    }
+    return state?.problem?.kind === "mismatch"
+      ? `The code does not fit the history, so some or all compensations may never run. Give up ${execution}?`
+      : `Interrupt ${execution}, and run its compensations?`
+  }
+)
+
 const EXECUTION_ROWS = {
   columns: (row: List.ExecutionRow) => ({
     WORKFLOW: row.workflow,
@@ -304,7 +329,7 @@ export const workflowOperations = {
           "Children are always interrupted safely"
       )
     },
-    confirm: (address) => `Interrupt ${Layout.formatAddress(address)}, and run its compensations?`,
+    confirm: askToInterrupt,
     run: ({ id, unsafe, workflow }) =>
       changeExisting(
         { workflow, id },
