@@ -56,10 +56,9 @@ it.effect("the first example releases only what it has reserved, so a stock of t
     for (const orderId of Array.makeBy(9, String)) {
       yield* Effect.andThen(
         order.Order.execute({ orderId }, { discard: true }) as Effect.Effect<string>,
-        DgenTest.awaitIdle()
+        TestClock.adjust("10 minutes")
       )
     }
-    yield* TestClock.adjust("10 minutes")
     const { items: [row] } = yield* Tenant.transact(Admin.workflows.types())
     assert.deepStrictEqual([row!.counts.suspended, row!.counts.failed, stock], [3, 6, 0])
   }).pipe(Effect.provide(Layer.provideMerge(order.OrderWorker as Layer.Layer<never>, App))))
