@@ -11,6 +11,7 @@
  * To secure the dashboard:
  *
  * - Provide an `authorize` function that authenticates the user, by an `HttpOnly` and `SameSite` cookie or by a header.
+ * - Admit only your own staff, and never customers. A user who may read sees the data of the whole tenant.
  * - Use TLS on any network that you do not control.
  * - Set `hosts` if `authorize` relies on the client's network address.
  * - Do not use cookies on a host name that untrusted servers share, because browsers send a cookie to every port of its
@@ -50,7 +51,10 @@ export type { Operation } from "./internal/tools/dashboard/api/types.ts"
  * @category models
  */
 export interface Options<E, R> {
-  /** Decides whether a request may run its operation, on any object of the tenant. A failure or defect is logged and denies the request. */
+  /**
+   * Decides whether a request is allowed, on any object of the tenant. It decides all reads together, and gets an
+   * `operation` only for a write. Only `true` allows the request. A failure or defect is logged and denies it.
+   */
   readonly authorize: (access: Access) => Effect.Effect<boolean, E, R>
   /**
    * Returns the name of the signed-in user for the audit trail, or `undefined` if there is none. It is called for each
@@ -83,6 +87,8 @@ export interface Options<E, R> {
  * services that `authorize` and `identify` use.
  *
  * **Example** (Authorizing by a header that a proxy sets)
+ *
+ * The proxy must replace these headers in every request, or a customer could send them.
  *
  * ```ts import.meta.vitest
  * import { Effect, Layer } from "effect"
@@ -155,9 +161,7 @@ export const layer = <E = never, R = never>(
  */
 export interface MiddlewareOptions<Request> extends Omit<Options<never, never>, "authorize" | "identify" | "path"> {
   /** Decides whether a request is allowed. Only `true` allows it. An exception is logged and denies it. */
-  readonly authorize: (
-    access: Omit<Access, "request"> & { readonly request: Request }
-  ) => boolean | PromiseLike<boolean>
+  readonly authorize: (access: Access<Request>) => boolean | PromiseLike<boolean>
   /** Returns the name of the signed-in user for the audit trail, as in `Options`. */
   readonly identify?: ((request: Request) => string | undefined | PromiseLike<string | undefined>) | undefined
   /** The path of the dashboard in the request's `url`, from which Express has removed the mount path. Default: `/`. */
@@ -170,6 +174,8 @@ export interface MiddlewareOptions<Request> extends Omit<Options<never, never>, 
  * 503 once the runtime is disposed of. Throws a `TypeError` if the runtime or `authorize` is missing.
  *
  * **Example** (In Node's HTTP server)
+ *
+ * A proxy must replace the header `x-role` in every request, or a customer could send it.
  *
  * ```ts import.meta.vitest
  * import { Dashboard } from "effect-dgen"
@@ -209,7 +215,7 @@ export const middleware = <Request extends IncomingMessage = IncomingMessage>(
     ...options,
     path,
     authorize: ({ isWrite, operation, request, tenant }) => {
-      const access = { operation, isWrite, tenant, request: nodeRequestOf(request) as Request }
+      const access = { operation, isWrite, tenant, request: nodeRequestOf(request) } as Access<Request>
       return runRule((guarded) => call(authorize, guarded), access)
     },
     identify: identify && ((request) => call(identify, nodeRequestOf(request) as Request))

@@ -2,7 +2,6 @@
 import { Effect, type Layer } from "effect"
 import { type Dashboard, DgenServer } from "effect-dgen"
 import { describe, expect, it } from "tstyche"
-import type { MutationOperation, QueryOperation } from "../../src/internal/tools/dashboard/api/types.ts"
 import { Counter, download, handlers, type HttpClient, init, mail, type Mailer, Other } from "./counter.ts"
 
 describe("annotations", () => {
@@ -48,7 +47,10 @@ describe("annotations", () => {
     expect<keyof Parameters<Dashboard.MiddlewareOptions<unknown>["authorize"]>[0]>().type.toBe<Fields>()
   })
 
-  it("Dashboard.Operation names exactly the operations that are declared", () => {
-    expect<Dashboard.Operation>().type.toBe<QueryOperation | MutationOperation>()
+  it("a rule of the dashboard gets the name of an operation only for a write", () => {
+    const access = {} as Dashboard.Access
+    if (access.isWrite) expect(access.operation).type.toBe<Dashboard.Operation>()
+    else expect(access.operation).type.toBe<undefined>()
+    expect<Extract<Dashboard.Operation, "page" | "jobs.list" | "servers.purge">>().type.toBe<never>()
   })
 })

@@ -16,12 +16,13 @@ import { commitWith, createsMarker, failWith, interceptCommits, setting } from "
 import { withClockOffset } from "../../support/setClock.ts"
 import { storeSuite } from "../../support/storeSuite.ts"
 import { Cart, cartHostLayer, cast, Letters, mountDashboard, MUTATION_HEADERS, until } from "../dashboard/support.ts"
+import type { MutationName } from "./auditCases.ts"
 
 const { transact } = Tenant
 
-const findMutation = (operation: Dashboard.Operation) => OPERATIONS.find(({ name }) => name === operation) as Mutation
+const findMutation = (operation: MutationName) => OPERATIONS.find(({ name }) => name === operation) as Mutation
 
-const mutate = (operation: Dashboard.Operation, fields: Readonly<Record<string, string>>) => {
+const mutate = (operation: MutationName, fields: Readonly<Record<string, string>>) => {
   const mutation = findMutation(operation)
   return Effect.flatMap(decodeNamed(mutation, fields), (input) => runMutation(mutation, input, { tool: "cli" }))
 }
@@ -55,7 +56,7 @@ const withOnlyCommits = Effect.fnUntraced(function*<A, E>(count: number, effect:
 /** Records a denial, and runs `meanwhile` between its reads and its commit. */
 const denyDuring = Effect.fnUntraced(function*(
   meanwhile: Effect.Effect<unknown, unknown, Tenant.Tenant>,
-  operation: Dashboard.Operation,
+  operation: MutationName,
   fields: Readonly<Record<string, string>>
 ) {
   const mutation = findMutation(operation)

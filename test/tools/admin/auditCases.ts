@@ -1,10 +1,12 @@
 /** A request that succeeds for each declared mutation. The requests run in this order, after `seed`. */
 import { Effect, Layer, Schema } from "effect"
 import { Admin, DgenServer, Tenant } from "effect-dgen"
-import type { MutationOperation } from "../../../src/internal/tools/dashboard/api/types.ts"
+import type { DeclaredOperation } from "../../../src/internal/tools/admin/allOperations.ts"
 import { orderDetail, seedIncident } from "../dashboard/incident.ts"
 import { Cart, cartHostLayer, Letters, paymentGateway, seedJobs, until } from "../dashboard/support.ts"
 import { seedInvoices, untilStatus } from "../dashboard/workflowFixture.ts"
+
+export type MutationName = Extract<DeclaredOperation, { readonly kind: "mutation" }>["name"]
 
 const { transact } = Tenant
 
@@ -69,7 +71,7 @@ const failingEvent = Effect.map(
   ({ lastError }) => ({ ...projection, cursor: lastError!.event!.cursor })
 )
 
-export const CASES: Record<MutationOperation, Fields | Effect.Effect<Fields, unknown, Tenant.Tenant>> = {
+export const CASES: Record<MutationName, Fields | Effect.Effect<Fields, unknown, Tenant.Tenant>> = {
   "deadLetters.requeue": deadLetter,
   "deadLetters.remove": deadLetter,
   "deadLetters.requeueAll": cart,

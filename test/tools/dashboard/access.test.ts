@@ -3,7 +3,6 @@ import { assert, describe } from "@effect/vitest"
 import { Effect } from "effect"
 import { BackendError } from "effect-dgen"
 import {
-  cast,
   exchangeToken,
   extractToken,
   httpRequest,
@@ -12,8 +11,7 @@ import {
   serve,
   serveAndSignIn,
   test,
-  type TestRequestOptions,
-  tuidParam
+  type TestRequestOptions
 } from "./support.ts"
 
 const pause = { operation: "tenants.pause" }
@@ -78,21 +76,6 @@ describe("access to the dashboard", () => {
       const { mutate, query } = yield* serveAndSignIn({ readOnly: true })
       const responses = [yield* query("about"), yield* query("about", { host: "evil.example" }), yield* mutate(pause)]
       assert.deepStrictEqual(responses.map(({ status }) => status), [200, 403, 403])
-    })
-  )
-
-  test(
-    "a server's page leaves out a list unless authorize returns true for its operation",
-    Effect.gen(function*() {
-      yield* cast("Add", "private")
-      for (const answer of [true, false, "yes"]) {
-        const fetchApp = yield* mountDashboard({
-          authorize: ({ operation }) => Effect.succeed(operation !== "servers.queue" || answer as boolean)
-        })
-        const response = yield* fetchApp(`/dgen/api/server?definition=Cart&tuid=${tuidParam("cart", 1)}`)
-        const { queue }: any = yield* Effect.promise(() => response.json())
-        assert.lengthOf(queue.items, answer === true ? 1 : 0)
-      }
     })
   )
 

@@ -22,7 +22,7 @@ const RULES_BY_OBJECT: Record<string, (access: any) => boolean | Promise<boolean
   "catches the error of its read": (access) => Result.getOrElse(Result.try(() => !access.tuid), () => true),
   "reads a field in a later task": (access) => setImmediate().then(() => !access.tuid).catch(() => true),
   "spreads its input": (access) => ({ ...access }).definition !== "Cart",
-  "collects the other fields": ({ operation, ...rest }) => operation === "page" || rest.definition !== "Cart",
+  "collects the other fields": ({ operation, ...rest }) => operation === undefined || rest.definition !== "Cart",
   "tests for a field with in": (access) => !("tuid" in access),
   "tests for an own field": (access) => !Object.hasOwn(access, "tuid")
 }
@@ -45,25 +45,38 @@ describe("dashboard authorization", () => {
   }
 
   test(
-    "one call of authorize admits an operation for all objects of the tenant, and for none of another",
+    "one call of authorize admits a read for all objects of the tenant, and for none of another",
     Effect.gen(function*() {
       yield* Effect.andThen(cast("Add", "private", ["cart", 1]), seedJobs())
       yield* Effect.provide(Effect.andThen(cast("Add", "", ["cart", 2]), seedJobs()), Tenant.layer(["shop", "other"]))
       const requests = [["jobs.list", LETTERS, 3], ["servers.list", "", 1], ["tenants.search", "text=cart", 1]] as const
-      for (const [allowed, params, count] of requests) {
-        const seen: Array<string> = []
-        const fetchApp = yield* mountDashboard({
-          authorize: ({ operation }) => Effect.succeed(seen.push(operation) > 0 && operation === allowed)
-        })
-        const response = yield* fetchApp(`/dgen/api/${allowed}?${params}`)
+      const fetchApp = yield* mountDashboard({ authorize: ({ isWrite }) => Effect.succeed(!isWrite) })
+      for (const [path, params, count] of requests) {
+        const response = yield* fetchApp(`/dgen/api/${path}?${params}`)
         const { items }: any = yield* Effect.promise(() => response.json())
-        assert.deepStrictEqual([items.length, seen], [count, [allowed]])
+        assert.lengthOf(items, count)
       }
     })
   )
 
   test(
-    "a large request body is read only if the requester is authorized to open the page",
+    "authorize cannot tell one read from another, and is asked once for each",
+    Effect.gen(function*() {
+      yield* Effect.andThen(cast("Add", "private", ["cart", 1]), seedJobs())
+      const seen: Array<unknown> = []
+      const fetchApp = yield* mountDashboard({
+        authorize: ({ isWrite, operation }) => Effect.succeed(seen.push([isWrite, operation]) > 0)
+      })
+      const reads = ["about", "overview", "problems", `server?${CART}`, `servers.get?${CART}`, `jobs.types`]
+      for (const path of ["", "app.js", ...reads.map((read) => `api/${read}`)]) {
+        assert.strictEqual((yield* fetchApp(`/dgen/${path}`)).status, 200, path)
+        assert.deepStrictEqual(seen.splice(0), [[false, undefined]], path)
+      }
+    })
+  )
+
+  test(
+    "a large request body is read only if the requester may read",
     Effect.gen(function*() {
       const fetchApp = yield* mountDashboard({
         authorize: ({ request }) => Effect.succeed(request.headers["x-user"] === "me")

@@ -39,20 +39,22 @@ test(
 )
 
 test(
-  "the lookup of an index key is a read with its own operation, and takes no key from a URL",
+  "the lookup of an index key is a read, and takes no key from a URL",
   Effect.gen(function*() {
     yield* Current.write("ada", "secret@")
     const fetchApp = yield* mountDashboard({
       readOnly: true,
-      authorize: ({ isWrite, operation, request }) => Effect.succeed(!isWrite && operation === request.headers["x-may"])
+      authorize: ({ isWrite, request }) => Effect.succeed(!isWrite && request.headers["x-role"] === "viewer")
     })
     const query = { definition: "User", index: "email", version: "1", key: "secret@" }
-    const find = (allowed: string, body: unknown = query) =>
-      fetchApp("/dgen/api/indexes.find", { method: "POST", headers: { ...MUTATION_HEADERS, "x-may": allowed }, body })
-    const found = yield* find("indexes.find")
+    const find = (role: string, body: unknown = query) =>
+      fetchApp("/dgen/api/indexes.find", { method: "POST", headers: { ...MUTATION_HEADERS, "x-role": role }, body })
+    const found = yield* find("viewer")
     assert.include(yield* Effect.promise(() => found.text()), "ada")
-    assert.strictEqual((yield* find("indexes.list")).status, 401)
-    for (const body of [null, 7, [], { ...query, key: {} }]) assert.strictEqual((yield* find("page", body)).status, 400)
+    assert.strictEqual((yield* find("customer")).status, 401)
+    for (const body of [null, 7, [], { ...query, key: {} }]) {
+      assert.strictEqual((yield* find("viewer", body)).status, 400)
+    }
     assert.strictEqual((yield* fetchApp(`/dgen/api/indexes.find?${new URLSearchParams(query)}`)).status, 404)
   })
 )

@@ -1,4 +1,4 @@
-/** Tests who may read and change what the pages for incidents show. */
+/** Tests what the pages for incidents show and change. */
 import { assert, describe } from "@effect/vitest"
 import { Effect } from "effect"
 import { type Dashboard, Tenant } from "effect-dgen"
@@ -20,45 +20,22 @@ const POISONED = { definition: "Order", tuid: "[\"poisoned\"]" }
 
 describe("the dashboard's API during an incident", () => {
   test(
-    "the problems on the overview need the operation tenants.problems",
-    Effect.gen(function*() {
-      const { query } = yield* mount(({ operation }) => operation !== "tenants.problems")
-      assert.strictEqual((yield* query("overview")).status, 200)
-      assert.strictEqual((yield* query("problems")).status, 401)
-    })
-  )
-
-  test(
-    "the page of a server omits each part whose operation is denied",
+    "the page of a server has its state and each of its lists",
     Effect.gen(function*() {
       yield* seedIncident
       yield* seedStuckCarts()
       yield* Tenant.transact(Order.castLaterTx("Charge", { cents: 1 }, { tuid: ["poisoned"], delay: "1 day" }))
-      let denied = ""
-      const { query } = yield* mount(({ operation }) => operation !== denied)
+      const { query } = yield* mount(({ isWrite }) => !isWrite)
       const { items: servers } = JSON.parse((yield* query("servers.list")).text)
-      const parts: ReadonlyArray<readonly [Dashboard.Operation, path: string, select: (json: any) => unknown]> = [
-        ["servers.timers", "server", ({ timers }) => timers.items[0]],
-        ["servers.events", "server", ({ events }) => events.items[0]],
-        ["servers.history", "server", ({ history }) => history.items[0]],
-        ["servers.durableActions", "server", ({ actions }) => actions.items[0]],
-        ["deadLetters.list", "server", ({ dead }) => dead.items[0]],
-        ["servers.queue", "server", ({ queue }) => queue.items[0]],
-        ["servers.state", "state", ({ entries }) => entries]
-      ]
-      for (const [operation, path, select] of parts) {
-        for (denied of ["", operation]) {
-          const responses = yield* Effect.forEach(
-            servers as Array<any>,
-            ({ definition, tuid }) => query(`${path}?definition=${definition}&tuid=${tuid.text}`)
-          )
-          assert.strictEqual(
-            responses.some(({ text }) => select(JSON.parse(text)) !== undefined),
-            denied === "",
-            operation
-          )
-        }
+      const pages = yield* Effect.forEach(
+        servers as Array<any>,
+        ({ definition, tuid }) =>
+          Effect.map(query(`server?definition=${definition}&tuid=${tuid.text}`), ({ text }) => JSON.parse(text))
+      )
+      for (const list of ["timers", "events", "history", "actions", "dead", "queue"]) {
+        assert.isTrue(pages.some((page) => page[list].items.length > 0), list)
       }
+      assert.isTrue(pages.some(({ server }) => server.state?._tag === "Shown"))
     })
   )
 
@@ -66,7 +43,7 @@ describe("the dashboard's API during an incident", () => {
     "a part of a state is redacted",
     Effect.gen(function*() {
       yield* seedIncident
-      const { query } = yield* mount(({ operation }) => operation === "page" || operation === "servers.state")
+      const { query } = yield* mount(({ isWrite }) => !isWrite)
       const part = (name: string, path: string) => query(`state?definition=Order&tuid=${tuidParam(name)}&path=${path}`)
       assert.include((yield* part("poisoned", "[\"customer\"]")).text, "Ada Lovelace")
       for (const path of ["[]", "[\"customer\"]", "[\"customer\",\"card\"]"]) {

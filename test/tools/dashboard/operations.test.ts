@@ -1,9 +1,11 @@
 /** Goes through all declared operations, so that a new one is covered without a change here. */
-import { assert, describe } from "@effect/vitest"
+import { assert, describe, it } from "@effect/vitest"
 import { Effect } from "effect"
+import type { Dashboard } from "effect-dgen"
 import { CurrentTenant } from "../../../src/internal/store/tenant/service.ts"
 import { OPERATIONS } from "../../../src/internal/tools/admin/allOperations.ts"
 import type * as Operation from "../../../src/internal/tools/admin/operation/operation.ts"
+import type { MutationName } from "../admin/auditCases.ts"
 import { mountDashboard, MUTATION_HEADERS, test } from "./support.ts"
 
 /** Sends a valid request, with `extra` added. Returns its status, and whether it began a transaction. */
@@ -28,7 +30,21 @@ const send = Effect.fnUntraced(function*(
 
 const refused = (status: number) => ({ status, isStoreUsed: false })
 
+/** The compiler requires each mutation that `Dashboard.Operation` does not name, and refuses any other. */
+const UNNAMED: Record<Exclude<MutationName, Dashboard.Operation> | Exclude<Dashboard.Operation, MutationName>, true> = {
+  "audit.erase": true,
+  "audit.setRetention": true,
+  "durableActions.remove": true,
+  "durableActions.requeue": true,
+  "servers.purge": true
+}
+
 describe("admin operations in the dashboard", () => {
+  it("Dashboard.Operation names exactly the mutations that have an endpoint", () => {
+    const withoutEndpoint = OPERATIONS.filter(({ hasNoEndpoint }) => hasNoEndpoint).map(({ name }) => name)
+    assert.sameMembers<string>(withoutEndpoint, Object.keys(UNNAMED))
+  })
+
   for (const operation of OPERATIONS) {
     if (operation.hasNoEndpoint) {
       test(

@@ -2,8 +2,8 @@
  * The dashboard's routes: static files, queries and mutations. The store is not read until a request has passed the
  * access policy, except to record that a signed-in user was denied a mutation.
  *
- * A request is parsed into a `Plan`: its operation, and a function that runs it. The application's `authorize` decides
- * on the operation.
+ * A request is parsed into a `Plan`, which runs it. The application's `authorize` decides all reads together, and each
+ * write by the name of its operation.
  */
 import * as Effect from "effect/Effect"
 import { identity } from "effect/Function"
@@ -14,7 +14,7 @@ import type { Tenant } from "../../../Tenant.ts"
 import { logError, logWarning } from "../../base/telemetry/logging.ts"
 import type { Failure } from "../admin/operation/operation.ts"
 import { type AccessPolicy, checkAccess, checkOrigin, DENIED, RequestError } from "./api/authorization.ts"
-import type { Params, Plan, RunContext } from "./api/endpoint.ts"
+import type { Params, Plan } from "./api/endpoint.ts"
 import { parseMutation } from "./api/operations.ts"
 import type { About } from "./api/types.ts"
 import * as Assets from "./assets.ts"
@@ -39,7 +39,7 @@ export interface DashboardSource {
   readonly lastStoreError: (waitedMillis: number) => Effect.Effect<string | undefined>
   /** Runs a step whose result is not sent, such as recording a denied mutation in the audit trail. */
   readonly runInTenant: <A>(effect: Effect.Effect<A, Failure, Tenant>) => Effect.Effect<A, RequestError>
-  readonly run: <A>(plan: Plan<A>, mayRun: RunContext["mayRun"]) => Effect.Effect<A, RequestError>
+  readonly run: <A>(plan: Plan<A>) => Effect.Effect<A, RequestError>
 }
 
 /**
@@ -92,36 +92,27 @@ const handleErrors = <A, B>(
 export const add = Effect.fnUntraced(
   function*(router: HttpRouter, policy: AccessPolicy, source: DashboardSource, mount: MountOptions) {
     const { base, session } = mount
-    const checkPage = (request: HttpServerRequest) =>
-      checkAccess(policy, { operation: "page", isWrite: false, tenant: source.tenant, request })
-
-    /** Fails unless the requester may run a plan. */
-    const authorize = (request: HttpServerRequest, { isWrite, onDenied = Effect.void, operation }: Plan<unknown>) => {
-      const access = { operation, isWrite, tenant: source.tenant, request }
-      // A failure to record the denial is ignored, so that a denied requester does not even learn that the store is
-      // down.
-      const record = () =>
-        policy.readOnly ? Effect.void : Effect.ignore(withQueryTimeout(source, source.runInTenant(onDenied)))
-      return Effect.as(Effect.tapError(checkAccess(policy, access), record), access)
-    }
+    const checkRead = (request: HttpServerRequest) =>
+      checkAccess(policy, { operation: undefined, isWrite: false, tenant: source.tenant, request })
 
     /** Parses a request, authorizes its plan, and runs that plan. */
     const authorized = Effect.fnUntraced(function*<A>(
       request: HttpServerRequest,
       parse: Effect.Effect<Plan<A>, RequestError>
     ) {
-      // A malformed request has no plan. Only a requester that may open the page receives the validation error.
-      const plan = yield* Effect.tapError(parse, (error) => error === DENIED ? Effect.void : checkPage(request))
-      const access = yield* authorize(request, plan)
-      const result = source.run(
-        plan,
-        (operation) =>
-          Effect.map(
-            policy.authorize({ ...access, operation, isWrite: false }),
-            (isAllowed) => isAllowed === true
-          )
-      )
-      return yield* plan.isWrite ? result : withQueryTimeout(source, result)
+      // A malformed request has no plan. Only a requester that may read receives the validation error.
+      const plan = yield* Effect.tapError(parse, (error) => error === DENIED ? Effect.void : checkRead(request))
+      const { mutation: operation, onDenied = Effect.void } = plan
+      if (operation === undefined) {
+        yield* checkRead(request)
+        return yield* withQueryTimeout(source, source.run(plan))
+      }
+      // A failure to record the denial is ignored, so that a denied requester does not even learn that the store is
+      // down.
+      const record = () =>
+        policy.readOnly ? Effect.void : Effect.ignore(withQueryTimeout(source, source.runInTenant(onDenied)))
+      yield* Effect.tapError(checkAccess(policy, { operation, isWrite: true, tenant: source.tenant, request }), record)
+      return yield* source.run(plan)
     })
 
     const api = (
@@ -135,20 +126,20 @@ export const add = Effect.fnUntraced(
           Responses.jsonError
         ))
 
-    yield* addPage(router, policy, mount, session === undefined ? checkPage : () => Effect.void)
+    yield* addPage(router, policy, mount, session === undefined ? checkRead : () => Effect.void)
 
     const about: About = { tenant: source.tenant, store: source.store, readOnly: policy.readOnly }
-    yield* api("GET", "about", (request) => Effect.as(checkPage(request), about))
+    yield* api("GET", "about", (request) => Effect.as(checkRead(request), about))
     for (const { isPrivate, parse, path } of QUERIES) {
       yield* api(isPrivate ? "POST" : "GET", path, (request) => {
-        const params = isPrivate ? readParams(request, checkPage(request)) : Effect.succeed(parseParams(request))
+        const params = isPrivate ? readParams(request, checkRead(request)) : Effect.succeed(parseParams(request))
         return authorized(request, Effect.flatMap(params, parse))
       })
     }
     yield* router.add("POST", `${base}/api/mutate` as "/", (request) =>
       Responses.withProgress((show) => {
         const mutation = Effect.gen(function*() {
-          const body = yield* readBody(request, checkPage(request))
+          const body = yield* readBody(request, checkRead(request))
           return yield* parseMutation(body, yield* policy.identify(request), show)
         })
         const result = Effect.andThen(checkOrigin(policy, request, "POST"), authorized(request, mutation))

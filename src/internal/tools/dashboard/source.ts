@@ -64,9 +64,9 @@ export const make = Effect.fnUntraced(function*(
     lastStoreError: (waitedMillis) =>
       Clock.clockWith((clock) => Effect.succeed(lastStoreError(tenant.backend, clock, waitedMillis))),
     runInTenant,
-    run: (plan, mayRun) => {
-      const result = runInTenant(plan.run({ ...context, mayRun }))
-      return plan.isWrite ? Effect.ensuring(result, samples.invalidate) : result
+    run: (plan) => {
+      const result = runInTenant(plan.run(context))
+      return plan.mutation === undefined ? result : Effect.ensuring(result, samples.invalidate)
     }
   }
 })

@@ -18,28 +18,29 @@ import type { Operator } from "../../admin/audit/auditedMutation.ts"
 import type { Operation } from "./types.ts"
 
 /**
- * The input of `authorize`. An admitted request receives the results of its operation for the whole tenant, except
- * redacted values. The dashboard is for operators and not for customers, because it also shows the processes and
- * the database sessions of the whole store.
+ * The input of `authorize`: the `request`, the path of the `tenant`, whether the request `isWrite`, and the `operation` of
+ * a write.
  *
- * It names no server, job or execution. A function that looks for such a field, as `tuid`, `job` or `workflow`, denies the
+ * A read has no `operation`, so `authorize` decides all reads together. A user who may read sees all data of the tenant
+ * except redacted values, and also the processes and the database sessions of the whole store. Admit only your own
+ * staff, and never customers.
+ *
+ * The input names no server, job or execution. A function that looks for such a field, as `tuid`, `job` or `workflow`, denies the
  * request, which is logged. So does one that lists or copies the fields, as `{ ...access }` does: read them by name.
  *
  * The operation of a write is known only once its body has been read. Before the dashboard reports a malformed
- * request, or reads more than 64 KiB of a body, it therefore calls `authorize` for the `page` operation.
+ * request, or reads more than 64 KiB of a body, it therefore calls `authorize` as for a read.
  *
  * @stability unstable
  * @since 0.1.0
  * @category models
  */
-export interface Access {
-  readonly operation: Operation
-  /** Whether the operation changes the store. */
-  readonly isWrite: boolean
-  /** The path of the tenant. */
-  readonly tenant: ReadonlyArray<string>
-  readonly request: HttpServerRequest
-}
+export type Access<Request = HttpServerRequest> =
+  & { readonly tenant: ReadonlyArray<string>; readonly request: Request }
+  & (
+    | { readonly isWrite: false; readonly operation: undefined }
+    | { readonly isWrite: true; readonly operation: Operation }
+  )
 
 /** The access rules of one dashboard. */
 export interface AccessPolicy {

@@ -1,9 +1,9 @@
 /**
  * The queries and mutations that a page of the dashboard declares.
  *
- * An endpoint parses a request exactly once, into a `Plan`: the operation that `authorize` receives, and the function that
- * runs it. Parsing has no access to the store, and the routes run a plan only after they have authorized it. Every
- * mutation counts as a write.
+ * An endpoint parses a request exactly once, into a `Plan`: the function that runs the request, and the name of its
+ * operation if it is a mutation. Parsing has no access to the store, and the routes run a plan only after they have
+ * authorized it.
  */
 import * as Effect from "effect/Effect"
 import * as Result from "effect/Result"
@@ -12,10 +12,10 @@ import * as Tuple from "../../../../Tuple.ts"
 import { validateTuid } from "../../../server/storage/tuid.ts"
 import { parseElement } from "../../admin/display/tupleSyntax.ts"
 import type { Failure } from "../../admin/operation/operation.ts"
-import { type Access, RequestError } from "./authorization.ts"
+import { RequestError } from "./authorization.ts"
 import type { CursorCipher } from "./cursors.ts"
 import type { Samples } from "./samples.ts"
-import type { QueryOperation } from "./types.ts"
+import type { Operation } from "./types.ts"
 
 /** What an operation receives once it is authorized. */
 export interface RunContext {
@@ -25,14 +25,14 @@ export interface RunContext {
   readonly samples: Samples
   /** Runs an effect until it ends or the dashboard stops, even if the request is closed before. */
   readonly outlastRequest: <A, E, R>(effect: Effect.Effect<A, E, R>) => Effect.Effect<A, E, R>
-  /** Returns whether the requester may also run another query, for a page that combines several. */
-  readonly mayRun: (operation: QueryOperation) => Effect.Effect<boolean>
 }
 
 type Run<A> = (context: RunContext) => Effect.Effect<A, Failure, Tenant>
 
 /** A parsed request. */
-export interface Plan<A> extends Pick<Access, "operation" | "isWrite"> {
+export interface Plan<A> {
+  /** The name of a write, which `authorize` receives. It is `undefined` for a read. */
+  readonly mutation: Operation | undefined
   readonly run: Run<A>
   /** Runs in place of `run` if `authorize` denies the operation. */
   readonly onDenied?: Effect.Effect<void, Failure, Tenant> | undefined
@@ -49,14 +49,10 @@ export interface Endpoint {
   readonly parse: (params: Params) => Effect.Effect<Plan<object>, RequestError>
 }
 
-/** Declares `GET api/<path>`. Several paths can share the `operation` that `authorize` receives. */
-export const query = (
-  path: string,
-  operation: QueryOperation,
-  parse: (params: Params) => Effect.Effect<Run<object>, RequestError>
-): Endpoint => ({
+/** Declares `GET api/<path>`. */
+export const query = (path: string, parse: (params: Params) => Effect.Effect<Run<object>, RequestError>): Endpoint => ({
   path,
-  parse: (params) => Effect.map(parse(params), (run) => ({ operation, isWrite: false, run }))
+  parse: (params) => Effect.map(parse(params), (run) => ({ mutation: undefined, run }))
 })
 
 export const badRequest = (message: string): RequestError => new RequestError({ status: 400, message })

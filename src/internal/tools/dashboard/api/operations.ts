@@ -1,7 +1,7 @@
 /**
  * Derives the dashboard's HTTP endpoints from the declarations of the admin operations, so that all of them are
- * authorized, redacted and audited by the same code. A request is parsed into a `Plan`: the name of its operation,
- * which the routes pass to the application's `authorize`, and the function that runs if it is allowed.
+ * authorized, redacted and audited by the same code. A request is parsed into a `Plan`: the name of a mutation, which the
+ * routes pass to the application's `authorize`, and the function that runs if the request is allowed.
  */
 import * as Clock from "effect/Clock"
 import * as Effect from "effect/Effect"
@@ -17,7 +17,6 @@ import * as Operation from "../../admin/operation/operation.ts"
 import { collect, runTransaction } from "../../admin/operation/scan.ts"
 import type { RequestError } from "./authorization.ts"
 import { badRequest, type Endpoint, type Plan, type RunContext } from "./endpoint.ts"
-import { refuseDenied, withholdDenied } from "./overlaps.ts"
 
 /** The bounds of the scan for one page. If it reaches one, the page is shorter than its limit and has a cursor. */
 const SCAN_BOUNDS = { scanLimit: 1_000, timeLimitMillis: 2_000 }
@@ -62,8 +61,7 @@ const toPlan = <A>(
   return Effect.mapBoth(Input.decodeNamed(operation, fields, isWrite), {
     onFailure: ({ message }) => badRequest(message),
     onSuccess: (input) => ({
-      operation: operation.name as never,
-      isWrite,
+      mutation: isWrite ? operation.name as never : undefined,
       run: Effect.fnUntraced(function*(context: RunContext) {
         const resolved = resolve === undefined ? input : yield* runTransaction(() => resolve(input))
         return yield* run({ ...resolved, values: context.values }, context)
@@ -77,11 +75,7 @@ const OFFERED = OPERATIONS.filter(({ hasNoEndpoint }) => hasNoEndpoint !== true)
 
 export const endpoints = OFFERED.filter((operation) => operation.kind !== "mutation").map((operation): Endpoint => {
   const respond = (input: unknown, context: RunContext) =>
-    refuseDenied(operation.name, input, context.mayRun).pipe(
-      Effect.andThen(read(operation, input, context)),
-      Effect.flatMap((result) => withholdDenied(operation.name, result, context.mayRun)),
-      Effect.zipWith(Clock.currentTimeMillis, (result, now) => ({ ...result, now }))
-    )
+    Effect.zipWith(read(operation, input, context), Clock.currentTimeMillis, (result, now) => ({ ...result, now }))
   const isPrivate = Object.values(Input.fieldsOf(operation)).some((field) => field.isPrivate)
   return { path: operation.name, isPrivate, parse: (params) => toPlan(operation, params, respond) }
 })

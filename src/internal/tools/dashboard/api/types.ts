@@ -10,15 +10,6 @@ import type * as Effect from "effect/Effect"
 import type { DeclaredOperation } from "../../admin/allOperations.ts"
 import type { Accepted } from "../../admin/operation/input.ts"
 
-/** The read operations. `page` loads the HTML page and its assets. */
-export type QueryOperation =
-  | "page"
-  | Exclude<DeclaredOperation, { readonly kind: "mutation" }>["name"]
-  | "overview"
-
-/** The operations that change the store. */
-export type MutationOperation = Extract<DeclaredOperation, { readonly kind: "mutation" }>["name"]
-
 /** A field is sent as text in its syntax, or as a JSON value. `null` clears a limit. */
 type Sent<In> =
   | string
@@ -34,48 +25,43 @@ type FieldsByMutation = {
 }
 
 /** The fields of a mutation. Each is optional, because a button and its form each supply some. */
-export type MutationFields<Name extends MutationOperation> = FieldsByMutation[Name]
+export type MutationFields<Name extends Operation> = FieldsByMutation[Name]
 
-export type MutationBody<Name extends MutationOperation = MutationOperation> = {
+export type MutationBody<Name extends Operation = Operation> = {
   readonly [Each in Name]: { readonly operation: Each } & MutationFields<Each>
 }[Name]
 
-type FieldName<Name extends MutationOperation> = Name extends unknown ? keyof MutationFields<Name> : never
+type FieldName<Name extends Operation> = Name extends unknown ? keyof MutationFields<Name> : never
 
 /** Refuses a field that the operation does not have. TypeScript does that only in an object literal, and not in a spread. */
-export type OnlyFieldsOf<Name extends MutationOperation, Given> =
+export type OnlyFieldsOf<Name extends Operation, Given> =
   & Given
   & {
     readonly [Unknown in Exclude<keyof Given, "operation" | FieldName<Name>>]: never
   }
 
-// The names are written out, so that the declarations of the operations are not public. A type test compares the two.
+// The names are written out, so that the declarations of the operations are not public. A test compares the two.
 /**
- * The operation of a request: a query or a mutation, named like its function in `Admin`. `page` loads the HTML page
- * itself.
+ * A write that the dashboard offers, named like its function in `Admin`. Reads have no names.
+ *
+ * Durable actions and the executions of workflows run as jobs, so the operations `jobs.*` also change them. For example,
+ * a user who may run `jobs.remove` can delete a durable action, and `jobs.pause` can pause a workflow.
  *
  * @stability unstable
  * @since 0.1.0
  * @category models
  */
 export type Operation =
-  | "page"
-  | "overview"
-  | `audit.${"erase" | "list" | "setRetention"}`
-  | `deadLetters.${"list" | "remove" | "removeAll" | "requeue" | "requeueAll"}`
-  | `durableActions.${"counts" | "list" | "remove" | "removeAll" | "requeue" | "requeueAll"}`
-  | `indexes.${"drop" | "find" | "list" | "problems"}`
-  | `jobs.${"get" | "getLimits" | "keys" | "list" | "pause" | "remove" | "removeAll"}`
-  | `jobs.${"requeue" | "requeueAll" | "resume" | "setLimits" | "types"}`
+  | `deadLetters.${"remove" | "removeAll" | "requeue" | "requeueAll"}`
+  | `durableActions.${"removeAll" | "requeueAll"}`
+  | "indexes.drop"
+  | `jobs.${"pause" | "remove" | "removeAll" | "requeue" | "requeueAll" | "resume" | "setLimits"}`
   | `messages.${"deadLetter" | "remove" | "retry"}`
-  | "processes.list"
-  | `projections.${"get" | "list" | "remove" | "reset" | "retry" | "skip"}`
-  | `schedules.${"list" | "pause" | "remove" | "reset" | "resume" | "run"}`
-  | `servers.${"cancelTimer" | "cast" | "durableActions" | "events" | "get" | "history" | "idempotencyKeys"}`
-  | `servers.${"kill" | "list" | "purge" | "queue" | "state" | "timers" | "unlock"}`
-  | `tenants.${"pause" | "problems" | "resume" | "search"}`
-  | `workflows.${"get" | "getLimits" | "interrupt" | "keys" | "list" | "remove" | "resume"}`
-  | `workflows.${"retry" | "retryAll" | "setLimits" | "startedBy" | "steps" | "stopAll" | "types"}`
+  | `projections.${"remove" | "reset" | "retry" | "skip"}`
+  | `schedules.${"pause" | "remove" | "reset" | "resume" | "run"}`
+  | `servers.${"cancelTimer" | "cast" | "kill" | "unlock"}`
+  | `tenants.${"pause" | "resume"}`
+  | `workflows.${"interrupt" | "remove" | "resume" | "retry" | "retryAll" | "setLimits" | "stopAll"}`
 
 /** A result of `Admin` as the page receives it: times have become numbers. */
 export type Json<A> = A extends DateTime.Utc ? number : A extends object ? { readonly [K in keyof A]: Json<A[K]> } : A

@@ -2,14 +2,14 @@
 // renders none, so a view does not have to check.
 import { type ComponentChildren, createContext } from "preact"
 import { useContext } from "preact/hooks"
-import type { MutationBody, MutationFields, MutationOperation, OnlyFieldsOf } from "../api/types.ts"
+import type { MutationBody, MutationFields, OnlyFieldsOf, Operation } from "../api/types.ts"
 import { Button } from "./components.tsx"
 import { confirmMutation } from "./confirmDialog.tsx"
 
 export const CanWrite = createContext(false)
 
 /** Passes the fields of a form to its dialog, which cannot be confirmed while they are `undefined`. */
-export type SetFields<Name extends MutationOperation> = <Given extends MutationFields<Name>>(
+export type SetFields<Name extends Operation> = <Given extends MutationFields<Name>>(
   fields: OnlyFieldsOf<Name, Given> | undefined
 ) => void
 

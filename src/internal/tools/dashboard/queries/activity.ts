@@ -37,8 +37,7 @@ const readPage = Effect.fnUntraced(function*(options: ActivityOptions) {
 })
 
 export const endpoints: ReadonlyArray<Endpoint> = [
-  // The series are part of the overview, so they need the same access.
-  query("activity", "overview", (params) => {
+  query("activity", (params) => {
     const range = RANGES.get(params["range"] ?? "day")
     return range === undefined
       ? Effect.fail(badRequest("\"range\" must be \"day\" or \"hour\"."))

@@ -36,5 +36,5 @@ const readPage = Effect.fnUntraced(function*({ cursor, definition, prefix, stuck
 })
 
 export const endpoints: ReadonlyArray<Endpoint> = [
-  query("servers", "servers.list", (params) => Effect.succeed((context) => readPage(params, context)))
+  query("servers", (params) => Effect.succeed((context) => readPage(params, context)))
 ]

@@ -44,7 +44,6 @@ const nodeToEntry = ({ count, key, kind, value }: StateItem): StateEntry => {
 export const endpoints: ReadonlyArray<Endpoint> = [
   query(
     "state",
-    "servers.state",
     Effect.fnUntraced(function*(params) {
       const { definition, tuid } = yield* parseAddress(params)
       const path = yield* Effect.mapError(

@@ -50,7 +50,7 @@ const Tiles = ({ data }: { readonly data: Data }) => {
   return (
     <ul class="tiles" aria-label="Summary">
       {hasOnlyOtherWork ? null : <ServerTiles data={data} />}
-      {data.shows.jobs && <JobTile data={data} />}
+      <JobTile data={data} />
       {data.workflows.length === 0 ? null : <WorkflowTile data={data} />}
     </ul>
   )

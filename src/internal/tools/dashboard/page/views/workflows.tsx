@@ -151,7 +151,7 @@ const TimeFilter = ({ filter, setEdited }: {
   </form>
 )
 
-/** The executions that a server has started. A viewer who may not list them sees no card. */
+/** The executions that a server has started. */
 export const StartedExecutions = ({ params }: { readonly params: Route["params"] }) => {
   const { definition, executions: cursor, tuid } = params
   const { data } = useOperation("workflows.startedBy", { definition, tuid, cursor, limit: 10 })
@@ -208,7 +208,7 @@ const PauseButton = ({ row: { isPaused, name } }: { readonly row: WorkflowRow })
   </MutationButton>
 )
 
-/** Lists the workflows with their numbers of executions. A viewer who may not list them sees no card. */
+/** Lists the workflows with their numbers of executions. */
 const Counts = ({ cursor, workflow }: Readonly<Record<"cursor" | "workflow", string | undefined>>) => {
   const { data } = useOperation("workflows.types", { cursor })
   const selected = data?.items.find(({ name }) => name === workflow)

@@ -56,13 +56,13 @@ export const Server = ({ route: { params } }: ViewProps) => {
       {manifest === undefined ? <p class="hint" role="note">{NO_MANIFEST_HINT}</p> : null}
       <Problems data={data} />
       <Summary data={data} />
-      {data.shows.history && <History data={data} params={params} />}
-      {data.shows.state && <State data={data} />}
-      {data.shows.queue && <Queue data={data} params={params} />}
-      {data.shows.dead && <DeadLetters data={data} params={params} />}
-      {data.shows.timers && <Timers data={data} params={params} />}
-      {data.shows.events && <Events data={data} />}
-      {data.shows.actions && <DurableActions data={data} params={params} />}
+      <History data={data} params={params} />
+      <State data={data} />
+      <Queue data={data} params={params} />
+      <DeadLetters data={data} params={params} />
+      <Timers data={data} params={params} />
+      <Events data={data} />
+      <DurableActions data={data} params={params} />
       <StartedExecutions params={params} />
     </Page>
   )
