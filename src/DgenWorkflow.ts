@@ -41,7 +41,7 @@ import { currentTraceContext } from "./internal/base/telemetry/traceContext.ts"
 import { ATTEMPT_RULES, genericModel } from "./internal/jobs/definition/model.ts"
 import * as JobLimits from "./internal/jobs/storage/limits.ts"
 import type { TransactionError } from "./internal/server/definition/errors/transactionError.ts"
-import { CurrentTenant } from "./internal/store/tenant/service.ts"
+import { CurrentTenant, type TenantRuntime } from "./internal/store/tenant/service.ts"
 import { oneAtATime } from "./internal/store/transaction/attempt/oneAtATime.ts"
 import { withAttempt } from "./internal/store/transaction/service.ts"
 import { traceToStore } from "./internal/store/transaction/strictMode.ts"
@@ -51,18 +51,18 @@ import { deriveKey } from "./internal/workflows/activities/idempotencyKeys.ts"
 import { commitSqlStep } from "./internal/workflows/activities/sqlActivities.ts"
 import { checkInterruptedId } from "./internal/workflows/client/deferredTokens.ts"
 import { makeEngine } from "./internal/workflows/client/engineService.ts"
+import { requireOwnTenant } from "./internal/workflows/client/ownTenant.ts"
+import {
+  type CompleteResult,
+  CurrentPromiseOperations,
+  type PromiseOperations
+} from "./internal/workflows/client/promiseOperations.ts"
 import { parseTarget } from "./internal/workflows/client/signalTarget.ts"
 import { removeWithChildren } from "./internal/workflows/maintenance/removal.ts"
 import * as FlowControl from "./internal/workflows/start/limitsAndOptions.ts"
 import { makePayload } from "./internal/workflows/start/payload.ts"
 import { chooseSaltTx, describeStart } from "./internal/workflows/start/salt.ts"
-import {
-  CurrentStartTx,
-  type ExecutionEnd,
-  type StartOptions,
-  type StartResult,
-  type StartTx
-} from "./internal/workflows/start/startTxTypes.ts"
+import type { ExecutionEnd, StartOptions, StartResult } from "./internal/workflows/start/startTxTypes.ts"
 import { executionEndSchema, resolveRecipient } from "./internal/workflows/storage/continuation.ts"
 import { computeExecutionId, keyOf } from "./internal/workflows/storage/executionKeys.ts"
 import * as Exits from "./internal/workflows/storage/exits.ts"
@@ -70,13 +70,13 @@ import { isUnfinished, readState } from "./internal/workflows/storage/layout.ts"
 import { encodePayload } from "./internal/workflows/storage/payloads.ts"
 import * as Executions from "./internal/workflows/storage/stateMachine.ts"
 import type { Halt, RateLimit, StoredLimits } from "./Jobs.ts"
-import type { Tenant } from "./Tenant.ts"
+import { type Tenant, transact } from "./Tenant.ts"
 import type { Transaction } from "./Transaction.ts"
 import type * as Tuple from "./Tuple.ts"
 
 export { OperationRefused } from "./internal/base/diagnostics/operationRefused.ts"
+export type { CompleteResult } from "./internal/workflows/client/promiseOperations.ts"
 export type { ExecutionEnd, StartResult } from "./internal/workflows/start/startTxTypes.ts"
-export type { CompleteResult } from "./internal/workflows/storage/stateMachine.ts"
 
 /**
  * The options of `layer`. They apply to the workflows that are registered with that layer.
@@ -204,8 +204,20 @@ export const layer = (options?: LayerOptions): Layer.Layer<WorkflowEngine, Backe
       }))
   ).pipe(
     Layer.provideMerge(Layer.effectContext(testClockCrypto)),
-    Layer.merge(Layer.succeed(CurrentStartTx, startTx as StartTx))
+    Layer.merge(Layer.effect(CurrentPromiseOperations, Effect.map(CurrentTenant, makePromiseOperations)))
   )
+
+const makePromiseOperations = (tenant: TenantRuntime): PromiseOperations => {
+  // A promise client has no types for the services of its schemas. Its runtime provides them.
+  const commit = <A, R>(effect: Effect.Effect<A, never, R>) =>
+    Effect.andThen(requireOwnTenant(tenant), transact(effect as Effect.Effect<A, never, Transaction>))
+  return {
+    start: (workflow, payload, options) => commit(startTx(workflow, payload, options)),
+    complete: (deferred, token, exit) => commit(completeTx(deferred, { token: token as DurableDeferred.Token, exit })),
+    exists: (workflow, id) =>
+      commit(withAttempt((tx) => Effect.map(readState(tx, { workflow, id }), (state) => state !== undefined)))
+  }
+}
 
 /**
  * The value of the annotation `Limits`. The limits apply across all processes, and have the names and ranges of the options of
@@ -578,7 +590,7 @@ export const completeTx = <Success extends Schema.Constraint, Error extends Sche
     & { readonly exit: Exit.Exit<Success["Type"], Error["Type"]> }
     & ({ readonly token: DurableDeferred.Token } | { readonly workflow: Workflow.Any; readonly key: string })
 ): Effect.Effect<
-  Executions.CompleteResult,
+  CompleteResult,
   never,
   Transaction | Success["EncodingServices"] | Error["EncodingServices"]
 > =>

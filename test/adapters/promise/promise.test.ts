@@ -219,6 +219,59 @@ describe("jobs and workflows", () => {
     expect(await counter.call("Get")).toBe(-1)
   })
 
+  it("poll, interrupt and resume reject with NameNotFound unless the execution exists", async () => {
+    const { dgen } = await start()
+    const review = dgen.workflow(Review)
+    const expectMissing = async (id: string) => {
+      for (
+        const error of await Promise.all([review.poll(id), review.interrupt(id), review.resume(id)].map(rejection))
+      ) {
+        expect(error).toMatchObject({ _tag: "NameNotFound", kind: "execution" })
+        expect([error.message.includes(id), DgenPromise.httpStatus(error)]).toEqual([true, 404])
+      }
+    }
+    const executionId = await review.executionId({ id: "a" })
+    await expectMissing(executionId)
+    // An early signal stores rows for the id, but no execution.
+    await review.succeed(Approval, { executionId, value: "yes" })
+    await expectMissing(executionId)
+    await review.execute({ id: "a" })
+    await Promise.all([review.interrupt(executionId), review.resume(executionId)])
+    await dgen.transact(DgenWorkflow.removeTx(Review, "a"))
+    await expectMissing(executionId)
+    for (const id of ["", "a", "\ud800", "x".repeat(200_000)]) {
+      const errors = await Promise.all([review.poll(id), review.resume(id)].map(rejection))
+      expect(errors.map(({ _tag }) => _tag)).toEqual(["NameNotFound", "NameNotFound"])
+    }
+    expect(await review.poll(await review.start({ id: "b" }, { delay: "1 day" }))).toBeUndefined()
+  })
+
+  it("succeed and fail say what became of the signal, and an early one reaches its execution", async () => {
+    const review = (await start()).dgen.workflow(Review)
+    const approve = (executionId: string) => review.succeed(Approval, { executionId, value: "yes" })
+    const refuse = (executionId: string) => review.fail(Approval, { executionId, error: new Unpaid() })
+    const early = await review.executionId({ id: "early" })
+    expect([await approve(early), await refuse(early)]).toEqual(["storedBeforeStart", "alreadyCompleted"])
+    expect(await review.execute({ id: "early" })).toBe("yes")
+    expect(await refuse(await review.start({ id: "waiting" }))).toBe("stored")
+    const ended = await review.start({ id: "ended" })
+    await review.interrupt(ended)
+    await rejection(review.execute({ id: "ended" }))
+    expect(await approve(ended)).toBe("afterEnd")
+  })
+
+  it("a promise client refuses to signal or start through the engine of another tenant", async () => {
+    const Engine = Layer.provide(DgenWorkflow.layer(), Tenant.layer(["first"]))
+    const dgen = await DgenPromise.make(
+      Layer.provide(Layer.merge(Engine, Tenant.layer(["second"])), MemoryBackend.layer)
+    )
+    onTestFinished(dgen.dispose)
+    const review = dgen.workflow(Review)
+    const executionId = await review.executionId({ id: "a" })
+    await expect(review.succeed(Approval, { executionId, value: "yes" })).rejects.toThrow("was built with the tenant")
+    await expect(review.start({ id: "a" }, { priority: 1 })).rejects.toThrow("was built with the tenant")
+  })
+
   it("a promise client starts, completes and interrupts workflow executions", async () => {
     const review = (await start()).dgen.workflow(Review)
     const executionId = await review.start({ id: "a" })
@@ -235,7 +288,6 @@ describe("jobs and workflows", () => {
     await review.succeed(Approval, { executionId, value: "yes" })
     expect(await review.execute({ id: "a" })).toBe("yes")
     expect(await review.poll(executionId)).toMatchObject({ _tag: "Complete", exit: { value: "yes" } })
-    expect(await review.poll("unknown")).toBeUndefined()
     const token = DurableDeferred.tokenFromExecutionId(Approval, {
       workflow: Review,
       executionId: await review.start({ id: "b" })

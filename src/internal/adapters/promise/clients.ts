@@ -19,17 +19,19 @@ import type * as Workflow from "effect/workflow/Workflow"
 import { WorkflowEngine } from "effect/workflow/WorkflowEngine"
 import type * as Jobs from "../../../Jobs.ts"
 import * as Tenant from "../../../Tenant.ts"
+import { formatElement } from "../../base/diagnostics/formatElement.ts"
 import { formatValue } from "../../base/diagnostics/formatValue.ts"
 import { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
+import { NameNotFound } from "../../base/diagnostics/nameNotFound.ts"
 import { findUnknownOption } from "../../base/options/unknownOptions.ts"
 import { isPlainObject } from "../../base/platform/realms.ts"
 import { CurrentWork, type RunningWork } from "../../base/scheduling/workClass.ts"
 import { getModel, requireOptions } from "../../jobs/definition/model.ts"
 import { type HasServerTypes, ProtocolTypeId } from "../../server/definition/protocol.ts"
 import type * as Erased from "../../server/definition/types/erased.ts"
-import { checkInterruptedId, parseToken } from "../../workflows/client/deferredTokens.ts"
+import { checkInterruptedId, isExecutionId, parseToken } from "../../workflows/client/deferredTokens.ts"
+import { CurrentPromiseOperations } from "../../workflows/client/promiseOperations.ts"
 import { makePayload } from "../../workflows/start/payload.ts"
-import { CurrentStartTx } from "../../workflows/start/startTxTypes.ts"
 import { type Bridge, inHandler } from "./bridge.ts"
 import { declaredStatus, withStatus } from "./statuses.ts"
 import type { HandlerContext, JobsClient, ServerClient, WorkflowClient } from "./types.ts"
@@ -162,6 +164,18 @@ export const makeJobsClient = (bridge: Bridge, type: any): JobsClient<any> => {
   }
 }
 
+const engineOperations = Effect.map(CurrentPromiseOperations, (operations) => {
+  if (operations !== undefined) return operations
+  throw new TypeError("DgenPromise.workflow: this operation needs the engine of DgenWorkflow.layer(), and not another")
+})
+
+/** Effect's own operations ignore an unknown id, so a route with a mistyped id would report success. */
+const requireExecution = Effect.fnUntraced(function*({ _tag }: Workflow.Any, id: string) {
+  const { exists } = yield* engineOperations
+  if (isExecutionId(id) && (yield* exists(_tag, id))) return
+  return yield* new NameNotFound({ kind: "execution", missing: formatElement(id) })
+})
+
 export const makeWorkflowClient = (
   { run }: Bridge,
   context: Context.Context<any> | undefined,
@@ -196,7 +210,8 @@ export const makeWorkflowClient = (
       checkOptions(options, "token", "executionId", how === "succeed" ? "value" : "error"),
       withStatus(parseToken(deferred, address, workflow._tag), () => 400)
     )
-    return run(Effect.andThen(checked, () => DurableDeferred.done(deferred, { token: address, exit })), options)
+    const signal = Effect.flatMap(engineOperations, (engine) => engine.complete(deferred, address, exit))
+    return run(Effect.andThen(checked, signal), options)
   }
   return {
     execute: withPayload((payload, options) =>
@@ -209,14 +224,20 @@ export const makeWorkflowClient = (
       const { signal: _, ...startOptions } = options ?? {}
       // Effect's `execute` has none of these options, but it can begin the run in the starting transaction.
       if (Record.isEmptyRecord(startOptions)) return yield* workflow.execute(payload, { discard: true })
-      const startTx = yield* CurrentStartTx
-      check(startTx !== undefined, "workflow().start", "DgenWorkflow.layer for its options", "another engine")
-      return (yield* Tenant.transact(startTx!(workflow, payload, startOptions))).executionId
+      return (yield* (yield* engineOperations).start(workflow, payload, startOptions)).executionId
     })),
     executionId: withPayload((payload) => workflow.executionId(payload)),
-    poll: withId((id) => Effect.map(workflow.poll(id), Option.getOrUndefined)),
-    interrupt: withId((id) => Effect.andThen(withStatus(checkInterruptedId(id), () => 400), workflow.interrupt(id))),
-    resume: withId((id) => workflow.resume(id)),
+    poll: withId(Effect.fnUntraced(function*(id) {
+      const result = Option.getOrUndefined(yield* workflow.poll(id))
+      if (result === undefined) yield* requireExecution(workflow, id)
+      return result
+    })),
+    interrupt: withId(Effect.fnUntraced(function*(id) {
+      yield* withStatus(checkInterruptedId(id), () => 400)
+      yield* requireExecution(workflow, id)
+      yield* workflow.interrupt(id)
+    })),
+    resume: withId((id) => Effect.andThen(requireExecution(workflow, id), workflow.resume(id))),
     succeed: complete("succeed"),
     fail: complete("fail")
   }

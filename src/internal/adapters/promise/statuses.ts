@@ -7,6 +7,7 @@ import * as Predicate from "effect/Predicate"
 import type * as Schema from "effect/Schema"
 import { isInstanceOf } from "../../base/diagnostics/formatValue.ts"
 import { InvalidOption } from "../../base/diagnostics/invalidOption.ts"
+import { NameNotFound } from "../../base/diagnostics/nameNotFound.ts"
 import { sharedWeakMap } from "../../base/platform/acrossCopies.ts"
 import { InvalidData, JobExists, JobNotFound, JobTooLarge } from "../../jobs/definition/errors.ts"
 import { type Protocol, ProtocolTypeId } from "../../server/definition/protocol.ts"
@@ -19,6 +20,7 @@ import { Interrupted } from "./bridge.ts"
 const OTHER_STATUSES: ReadonlyArray<readonly [new(...args: any) => unknown, number]> = [
   [InvalidData, 400],
   [JobNotFound, 404],
+  [NameNotFound, 404],
   [TenantNotFound, 404],
   [JobExists, 409],
   [JobTooLarge, 413],

@@ -8,6 +8,7 @@ import type { Job, JobType, NewJob, Parent, ParentResult, WorkerOptions } from "
 import type * as Tuple from "../../../Tuple.ts"
 import type { TimerOptions } from "../../server/definition/options.ts"
 import type * as Protocol from "../../server/definition/protocol.ts"
+import type { CompleteResult } from "../../workflows/client/promiseOperations.ts"
 import type { StartOptions } from "../../workflows/start/startTxTypes.ts"
 
 /**
@@ -169,6 +170,9 @@ export type DeferredAddress = { readonly token: string } | { readonly executionI
  * The client of a workflow. A payload that does not match its schema rejects with a `SchemaError`, whose message names the
  * workflow and the field.
  *
+ * `poll`, `interrupt` and `resume` reject with `Admin.NameNotFound` (status 404) if the workflow has no execution with the
+ * id, because it never started, has expired or was removed.
+ *
  * @stability unstable
  * @since 0.1.0
  * @category models
@@ -183,22 +187,29 @@ export interface WorkflowClient<Payload, Success, Error> {
   readonly start: (payload: Payload, options?: StartOptions<Success, Error> & Abortable) => Promise<string>
   /** Computes the id of the execution for a payload. */
   readonly executionId: (payload: Payload, options?: Abortable) => Promise<string>
-  /** Returns the result of an execution, or `undefined` if it is running or does not exist. */
+  /** Returns the result of an execution, or `undefined` while it is running. */
   readonly poll: (executionId: string, options?: Abortable) => Promise<Workflow.Result<Success, Error> | undefined>
-  /** Rejects with `InvalidOption` (status 400) if the string cannot be an execution's id, such as its key. */
+  /**
+   * Interrupts an execution, unless it has ended. Rejects with `InvalidOption` (status 400) if the string cannot be an
+   * execution's id, such as its key.
+   */
   readonly interrupt: (executionId: string, options?: Abortable) => Promise<void>
+  /** Runs a suspended execution again. */
   readonly resume: (executionId: string, options?: Abortable) => Promise<void>
   /**
-   * Completes a `DurableDeferred` with a value, for example in a webhook. Only the first completion counts. Rejects with
-   * `InvalidOption` (status 400) if the token is malformed, or names another deferred or another workflow.
+   * Completes a `DurableDeferred` with a value, for example in a webhook. Only the first completion counts. Returns what
+   * became of the signal, as `DgenWorkflow.completeTx` does. The execution need not exist yet: the result is then
+   * `"storedBeforeStart"`.
+   *
+   * Rejects with `InvalidOption` (status 400) if the token is malformed, or names another deferred or another workflow.
    */
   readonly succeed: <S extends Schema.Constraint, E extends Schema.Constraint>(
     deferred: DurableDeferred.DurableDeferred<S, E>,
     options: DeferredAddress & { readonly value: S["Type"] } & Abortable
-  ) => Promise<void>
-  /** Completes a `DurableDeferred` with an error. */
+  ) => Promise<CompleteResult>
+  /** Completes a `DurableDeferred` with an error. It returns and rejects as `succeed` does. */
   readonly fail: <S extends Schema.Constraint, E extends Schema.Constraint>(
     deferred: DurableDeferred.DurableDeferred<S, E>,
     options: DeferredAddress & { readonly error: E["Type"] } & Abortable
-  ) => Promise<void>
+  ) => Promise<CompleteResult>
 }

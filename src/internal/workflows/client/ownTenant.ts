@@ -6,18 +6,23 @@ import * as Effect from "effect/Effect"
 import * as WorkflowEngine from "effect/workflow/WorkflowEngine"
 import { RACE_PREFIX } from "../../base/platform/effectInternals.ts"
 import { refuseOtherTenant } from "../../store/tenant/otherTenant.ts"
+import type { TenantRuntime } from "../../store/tenant/service.ts"
 import { withFrame } from "../run/runState.ts"
 import type { Address } from "../storage/layout.ts"
 import { addressOf, type Engine, ownFrame } from "./recordedOperations.ts"
 
 type Service = WorkflowEngine.WorkflowEngine["Service"]
 
-export const onlyInOwnTenant = (engine: Engine, service: Service): Service => {
-  const check = refuseOtherTenant(
+/** Dies if the caller has another tenant than the engine's. */
+export const requireOwnTenant = (tenant: TenantRuntime): Effect.Effect<void> =>
+  refuseOtherTenant(
     "DgenWorkflow.layer",
-    engine.tenant,
+    tenant,
     "provide it together with its engine, as in Layer.provideMerge(DgenWorkflow.layer(), Tenant.layer(path))"
   )
+
+export const onlyInOwnTenant = (engine: Engine, service: Service): Service => {
+  const check = requireOwnTenant(engine.tenant)
   const checkUnlessOwnRun = (address: Address) =>
     withFrame((frame) => ownFrame(engine, frame, address) === undefined ? check : Effect.void)
   return {

@@ -1,9 +1,6 @@
 /** The types of `startTx`. They import no unstable module of Effect, so the stable promise clients can use them. */
 import type * as Duration from "effect/Duration"
-import type * as Effect from "effect/Effect"
-import { optionalReference } from "../../base/runtime/optionalReference.ts"
 import type { Continuation } from "../../jobs/definition/continuation.ts"
-import type { Transaction } from "../../store/transaction/service.ts"
 
 /**
  * The end of the execution `id`, whose workflow returns `A` or fails with `E`. `Died` has the messages of the defects, and takes
@@ -64,12 +61,3 @@ export interface StartResult {
   /** `false` if the execution already existed, finished or not. The options, including `onEnd`, then had no effect. */
   readonly started: boolean
 }
-
-export type StartTx = (
-  workflow: any,
-  payload: any,
-  options: StartOptions
-) => Effect.Effect<StartResult, never, Transaction>
-
-/** `DgenWorkflow.layer` provides `startTx`, so that a promise client does not load the engine into every application. */
-export const CurrentStartTx = optionalReference<StartTx>("workflows/CurrentStartTx")

@@ -55,6 +55,7 @@ import type { Attempt, ReadMode } from "../../store/transaction/attempt/attempt.
 import * as Chunks from "../../store/transaction/chunks.ts"
 import { readExistence, removeRow } from "../../store/transaction/reads/existence.ts"
 import { notifySubscribers } from "../../store/watches/keyWatcher.ts"
+import type { CompleteResult } from "../client/promiseOperations.ts"
 import { recordMetric } from "../metrics.ts"
 import type { Queueing } from "../start/limitsAndOptions.ts"
 import { sendEnd } from "./continuation.ts"
@@ -292,21 +293,6 @@ const addToInbox = (tx: Attempt, address: Address, state: State, path: Path, ord
   signal(tx, address, state)
   return state.status === "suspended" ? wake(tx, address, state) : Effect.void
 }
-
-/**
- * What `completeTx` has done with a signal:
- *
- * - `"stored"`: the execution has not ended, and gets the signal if it awaits the deferred. The signal can still lose a
- *   race, for example against a timeout.
- * - `"storedBeforeStart"`: the execution does not exist. It gets the signal if it starts within the engine's `retention`.
- * - `"alreadyCompleted"`: an earlier exit stays, whether or not the execution has ended.
- * - `"afterEnd"`: the execution has ended. A failed one gets the signal only if an operator retries it.
- *
- * @stability unstable
- * @since 0.1.0
- * @category models
- */
-export type CompleteResult = "stored" | "storedBeforeStart" | "alreadyCompleted" | "afterEnd"
 
 /**
  * Writes a deferred or a clock unless it exists, and wakes the execution. `entry` is the one that stays, or `undefined`
