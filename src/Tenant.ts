@@ -89,10 +89,13 @@ export const layer = (path: ReadonlyArray<string>): Layer.Layer<Tenant, BackendE
  *
  * - The whole layer is built afresh for each tenant, with the log annotation `tenant`. Provide the backend and other shared
  *   services to `makeMap`, and not inside the layer.
- * - The existing tenants open in the background. Creations and removals in other processes are followed within a
- *   minute, and a tenant that was removed and created again is reopened. While the store cannot be listed, nothing closes.
+ * - The existing tenants open in the background, eight at a time. If one takes more than ten seconds, the map also begins
+ *   the next. Every eight tenants that hang can therefore delay the others by ten seconds. A request opens its tenant at once.
+ * - Apart from those delays, creations and removals in other processes are followed within a minute. A tenant that was
+ *   removed and created again is reopened. While the store cannot be listed, nothing closes.
  * - Only `create` creates a tenant. As with `Tenant.layer`, an open tenant is created again if a restore loses its creation.
  * - A layer that fails, or is not built within a minute, is logged. It is tried again after 20 seconds, and by each request for it.
+ *   The map itself never fails for that, so give your process a readiness check that runs `ping` in one of its tenants.
  * - When the scope closes, all tenants shut down together: first their job and workflow workers, and then the rest.
  *
  * Every tenant costs memory and CPU time in every process, even while it is idle. Fails with `BackendError` and the reason

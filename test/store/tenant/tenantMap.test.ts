@@ -1,6 +1,6 @@
 /** Tests how `Tenant.makeMap` follows the store, fails and shuts down, in virtual time. */
 import { assert } from "@effect/vitest"
-import { Cause, Clock, Context, Effect, Exit, Fiber, Layer, Logger, References, Scope } from "effect"
+import { Cause, Clock, Context, Effect, Exit, Fiber, Layer, Logger, References, Scope, Semaphore } from "effect"
 import { Backend, BackendError, MemoryBackend, Tenant } from "effect-dgen"
 import type { StoreTimeline } from "../../../src/internal/backend/shared/timeline.ts"
 import { itVirtual } from "../../support/itVirtual.ts"
@@ -133,6 +133,22 @@ for (const read of ["list", "find"] as const) {
   })
 }
 
+test("on a slow machine, a map opens eight tenants at a time, and each only once", function*(log) {
+  const ids = Array.from({ length: 100 }, (_, index) => `${index}`)
+  yield* Effect.forEach(ids, create)
+  const cpu = yield* Semaphore.make(1)
+  const builds = { begun: 0, ended: 0, mostAtOnce: 0 }
+  // A build needs one second of a CPU that all builds share.
+  const build = Effect.gen(function*() {
+    builds.mostAtOnce = Math.max(builds.mostAtOnce, ++builds.begun - builds.ended)
+    for (let slice = 0; slice < 5; slice++) yield* Effect.andThen(cpu.withPermit(Effect.sleep(200)), Effect.yieldNow)
+    builds.ended++
+  })
+  yield* Tenant.makeMap(["customers"], () => Layer.effectDiscard(build))
+  yield* Effect.sleep("105 seconds")
+  assert.deepStrictEqual([builds, log], [{ begun: 100, ended: 100, mostAtOnce: 8 }, []])
+})
+
 const FAULTS = {
   fails: [() => Layer.effectDiscard(Effect.fail(new Error("no licence"))), "no licence"],
   throws: [() => assert.fail("a typo"), "a typo"],
@@ -149,11 +165,12 @@ for (const [fault, [broken, message]] of Object.entries(FAULTS)) {
       isRepaired || id === "working" ? Layer.effectDiscard(Effect.sync(() => built.push(id))) : broken()
     const built: Array<string> = []
     const customers = yield* Tenant.makeMap(["customers"], lookup)
-    yield* Effect.sleep("5 seconds")
+    // The first eight tenants delay the others only if they hang, and then by ten seconds.
+    yield* Effect.sleep(fault === "hangs" ? "11 seconds" : "1 second")
     assert.deepStrictEqual(built, ["working"])
     const request = yield* Effect.exit(Effect.provide(currentId, customers.get("broken 0")))
     assert.include(Exit.isFailure(request) && Cause.pretty(request.cause), message)
-    yield* Effect.sleep("5 seconds")
+    yield* Effect.sleep("15 seconds")
     const logged = log.filter(({ text }) => text.includes(message)).map(({ tenant }) => tenant)
     assert.includeMembers(logged, brokenIds.map((id) => `customers/${id}`))
     isRepaired = true

@@ -92,8 +92,11 @@ const PASS_INTERVAL_MILLIS = 20_000
 /** Number of tenants that a pass checks or opens at once, so that a start does not take all connections and the CPU. */
 const PASS_CONCURRENCY = 8
 
-/** Time after which a pass goes on without a tenant that is still opening. */
-const PASS_PATIENCE_MILLIS = 1_000
+/**
+ * Time after which a pass goes on without a tenant that is still opening. On a slow machine, a healthy tenant takes
+ * seconds. With less patience, ever more builds would share the CPU, until none of them ends within `OPEN_TIMEOUT_MILLIS`.
+ */
+const PASS_PATIENCE_MILLIS = 10_000
 
 const OPEN_TIMEOUT_MILLIS = 60_000
 
