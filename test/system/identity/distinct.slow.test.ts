@@ -1,7 +1,8 @@
 /** Different work never gives a provider the same key, and a retry of the same work always does. */
 import { assert, describe } from "@effect/vitest"
 import { Effect, Layer, Schema, Stream } from "effect"
-import { Admin, DgenServer, DgenWorkflow, Tenant } from "effect-dgen"
+import { Admin, Backend, DgenServer, DgenWorkflow, Tenant } from "effect-dgen"
+import { copy } from "../../../src/internal/tools/cli/maintenance/copy.ts"
 import { withClockOffset } from "../../support/setClock.ts"
 import {
   Charges,
@@ -80,6 +81,26 @@ describe("different work", () => {
           "1 day"
         )
       ], 2 * KINDS.length + 2)
+    }))
+
+  test("a copy of a tenant has the keys of its source for future occurrences of a schedule and a timer", () =>
+    Effect.gen(function*() {
+      const schedule = Charges.layerCron("daily", { cron: "0 0 * * *", data: "cron" })
+      const inTenant = (name: string) => Effect.provide(Tenant.layer([name]), { local: true })
+      yield* send("PlaceEvery", [{ kind: "action", item: "timer" }]).pipe(
+        Effect.andThen(work("30 seconds", schedule)),
+        inTenant("source")
+      )
+      const backend = yield* Backend.Backend
+      const at = (name: string) => ({ backend, name, path: [name] })
+      yield* copy(at("source"), at("target"), { restart: false, progress: () => Effect.void })
+      yield* Effect.sleep("1 day")
+      const [source, target] = yield* Effect.forEach(
+        ["source", "target"],
+        (name) => inTenant(name)(work("30 seconds", schedule))
+      )
+      assert.lengthOf(source!, 2)
+      assert.sameDeepMembers([...target!], [...source!])
     }))
 
   test("init creates different keys for a server that has terminated and is created again", () =>

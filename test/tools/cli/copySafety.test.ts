@@ -9,6 +9,7 @@ import { copy, type CopyProgress } from "../../../src/internal/tools/cli/mainten
 import { runTo } from "../../../src/internal/tools/cli/rootCommand.ts"
 import { skipUnless } from "../../support/skipUnless.ts"
 import { temporaryFolder } from "../../support/temporary.ts"
+import { run } from "./run.ts"
 
 const folder = temporaryFolder()
 let fileCount = 0
@@ -60,6 +61,20 @@ const afterFirstBatch = (effect: Effect.Effect<unknown>) => {
 const defaultOptions = { restart: false as const, progress: () => Effect.void }
 
 describe("effect-dgen copy", () => {
+  it.live("copy warns unless its source is paused, even with --quiet, and copies the pause", () =>
+    Effect.gen(function*() {
+      const store = yield* storeWith("app")
+      const notesOf = Effect.fnUntraced(function*(from: string, to: string) {
+        const notes: Array<string> = []
+        const args = ["copy", "--from", store.url, "--to", store.url, "--tenant", from, "--to-tenant", to, "--quiet"]
+        assert.include(yield* run(args, { write: (text) => notes.push(text) }), "copied and verified")
+        return notes.join("")
+      })
+      assert.match(yield* notesOf("app", "first"), /^warning: .*\["app"\] is not paused.*tenants pause/)
+      yield* run(["tenants", "pause", "--store", store.url, "--tenant", "app"], { write: () => {} })
+      assert.deepStrictEqual([yield* notesOf("app", "second"), yield* notesOf("second", "third")], ["", ""])
+    }))
+
   it.live("copy rejects an overlapping source and target, whichever path names the store", () =>
     Effect.gen(function*() {
       skipUnless("symbolic links")

@@ -40,7 +40,7 @@ const PAUSED = "the tenant is paused, and starts no work until `tenants resume`"
 
 const [OPEN, CLOSED] = [Effect.succeed(true), Effect.succeed(false)]
 
-const pauseKey = (tenant: Uint8Array): Uint8Array => Pause.in(tenant, []).prefix
+export const pauseKey = (tenant: Uint8Array): Uint8Array => Pause.in(tenant, []).prefix
 
 /** A damaged row counts as a pause too. */
 export const isPausedIn = (tx: Attempt): Effect.Effect<boolean> =>

@@ -10,7 +10,7 @@ import { localOperator } from "../../admin/audit/auditedMutation.ts"
 import { requireTenant } from "../../admin/tenants/list.ts"
 import * as Arguments from "../arguments.ts"
 import { failUsage } from "../errors.ts"
-import { copy, openSource } from "../maintenance/copy.ts"
+import { copy, isPaused, openSource } from "../maintenance/copy.ts"
 import * as Progress from "../maintenance/copyProgress.ts"
 import { vacuum } from "../maintenance/vacuum.ts"
 import {
@@ -22,7 +22,7 @@ import {
   selectedStore,
   type StoreSpec
 } from "../stores.ts"
-import { confirm, CurrentOutput, withProgress, write, writeJson, writeLine } from "../terminal/output.ts"
+import { confirm, CurrentOutput, withProgress, write, writeJson, writeLine, writeNote } from "../terminal/output.ts"
 
 const copyCommand = Command.make(
   "copy",
@@ -56,6 +56,12 @@ const copyCommand = Command.make(
         Effect.flatMap(openSource)
       )
       const target = yield* openEndpoint(to, toPath)
+      if (!(yield* isPaused(source))) {
+        yield* writeNote(
+          `warning: ${source.name} is not paused. If any process still uses it, pending jobs and timers will run in ` +
+            "both the source and the target. Run `tenants pause` on the source, and then copy it again with --restart"
+        )
+      }
       const output = yield* CurrentOutput
       const question = `Permanently delete all servers, jobs and keys of ${target.name}?`
       const asked = options.yes ? Effect.void : Effect.provideService(confirm(question), CurrentOutput, output)
@@ -68,7 +74,7 @@ const copyCommand = Command.make(
 ).pipe(
   Command.withDescription(
     "Copy a tenant to another store, and verify the row count and checksum. Reads every row four times. " +
-      "Stop all processes that use the tenant first. " +
+      "First stop the tenant's requests, and run `tenants pause` on the source. Afterwards, resume only the target. " +
       "To resume an interrupted copy, run it again without --restart"
   ),
   Command.withShortDescription("Copy a tenant to another store and verify it")

@@ -34,6 +34,7 @@ import { AuditRecord, AuditRecords, LAST_ROWS, numberAfter } from "../../../stor
 import { Probe } from "../../../store/processes/processTables.ts"
 import { INSTANCE_ID_BYTES } from "../../../store/table/limits.ts"
 import { copyKey } from "../../../store/tenant/layout.ts"
+import { pauseKey } from "../../../store/tenant/workGate.ts"
 import { AttemptCommitRequest } from "../../../store/transaction/attempt/commitRequest.ts"
 import type { Operator } from "../../admin/audit/auditedMutation.ts"
 import {
@@ -127,6 +128,10 @@ export const openSource = Effect.fnUntraced(function*(from: CopyEndpoint): Effec
   }
   return source
 })
+
+/** The checksums cannot detect a process that is idle during the copy. Only a pause keeps it from working afterwards. */
+export const isPaused = (source: OpenEndpoint): Effect.Effect<boolean, BackendError> =>
+  Effect.map(get(source, pauseKey(source.prefix)), (value) => value !== undefined)
 
 /**
  * Returns whether the source and target are in the same store and one path starts with the other.
