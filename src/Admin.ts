@@ -347,6 +347,8 @@ export const servers: {
   /**
    * Permanently deletes a server with its state, queue, dead letters, timers, idempotency records and events. Waiting calls
    * fail with `ServerKilled`. Runs its own transactions.
+   *
+   * On PostgreSQL, all commits of the tenant wait for about 2.4 seconds for each million idempotency keys of the server.
    */
   readonly kill: (
     definition: string,
@@ -894,8 +896,10 @@ export const tenants: {
    * keys and missing index entries.
    *
    * The check changes nothing and reads each server in one transaction, so it can run against a live application.
-   * `onProgress` is called after each transaction. It reports a server as `skipped` if that has more than 50,000 rows
-   * or 50 MB or, on SQLite, if another process keeps writing to it.
+   * `onProgress` is called after each transaction. It reports a server as `skipped` in two cases:
+   *
+   * - The server has more than 50,000 rows or 50 MB besides its state. Every check skips it for as long as it is that large.
+   * - On SQLite, another process keeps writing to the server.
    */
   readonly check: (
     options?: { readonly onProgress?: ((progress: UnstableShape<CheckProgress>) => void) | undefined }

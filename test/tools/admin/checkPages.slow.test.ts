@@ -5,6 +5,7 @@ import { Admin, DgenServer, Jobs, MemoryBackend, Tenant, Tuple } from "effect-dg
 import { JobChunks } from "../../../src/internal/jobs/storage/row.ts"
 import { withAttempt } from "../../../src/internal/store/transaction/service.ts"
 import { sizeOfRows } from "../../../src/internal/tools/admin/check/rows.ts"
+import { checkServer } from "../../../src/internal/tools/admin/check/server.ts"
 import { serverKeysFor } from "../../../src/internal/tools/admin/servers/list.ts"
 import { interceptedTenant, makeTests, overwrite } from "../../server/support.ts"
 
@@ -27,6 +28,20 @@ test(
     yield* Effect.forEach(sizes, (rows, id) => storeDamaged(id, rows, 1))
     const findings = yield* Stream.runCollect(Admin.tenants.check())
     assert.deepStrictEqual(findings.map(({ subject }) => subject), sizes.map((_, id) => `Cart [${id}]`))
+  })
+)
+
+test(
+  "the check says why it skips a server with more than 50,000 rows, and does not advise another try",
+  Effect.gen(function*() {
+    const address = { name: "Cart", tuid: [1] }
+    const { prefix } = yield* Tenant.transact(withAttempt((tx) => Effect.succeed(serverKeysFor(tx, address))))
+    const keys = Array.makeBy(51_000, (row) => Tuple.pack(["filler", row], prefix))
+    yield* overwrite(keys.map((key) => ({ op: "set" as const, key, value: Uint8Array.of(1) })))
+    const findings = yield* Tenant.transact(withAttempt((tx) => checkServer(tx, address)))
+    assert.deepStrictEqual(findings.map(({ kind }) => kind), ["skipped"])
+    assert.include(findings[0]!.problem, "more than 50,000 rows")
+    assert.notMatch(findings[0]!.problem, /again|later/)
   })
 )
 

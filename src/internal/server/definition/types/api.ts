@@ -270,6 +270,8 @@ export interface KillableClient<M, State, Event = never> extends Client<M, State
    * Deletes the server's state, queue, dead letters, lock, timers and index entries. Waiting calls fail with
    * `ServerKilled`. The next message creates the server again. For a very busy server this takes two commits, so call
    * it again after a crash.
+   *
+   * On PostgreSQL, all commits of the tenant wait for about 2.4 seconds for each million idempotency keys of the server.
    */
   readonly kill: Effect.Effect<void, BackendError>
 }
@@ -375,6 +377,8 @@ export interface Handle<M, State, Event = never, Tuid = Tuple.Tuple> extends Cli
    * calls, priority messages and info messages on a handle in any process. Only starting the server creates it again; a
    * later `cast` stays queued until then. For a very busy server this takes two commits, so call it again after a
    * crash.
+   *
+   * On PostgreSQL, all commits of the tenant wait for about 2.4 seconds for each million idempotency keys of the server.
    */
   readonly kill: Effect.Effect<void, BackendError>
 }

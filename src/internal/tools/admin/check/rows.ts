@@ -17,8 +17,8 @@ export const PAGE_BYTES = 4_000_000
 export const ROWS_PER_READ = 1_000
 
 /** Maximum number of rows, and of bytes, that are checked in one snapshot. */
-const MAX_ROWS = 50_000
-const MAX_BYTES = 50_000_000
+export const MAX_ROWS = 50_000
+export const MAX_BYTES = 50_000_000
 
 /** Maximum number of rows that are counted in one range. */
 export const MAX_COUNTED_ROWS = 100_000

@@ -38,7 +38,7 @@ import { serverKeysFor } from "../servers/list.ts"
 import { type CheckPage, type Finding, Findings } from "./finding.ts"
 import { checkIdempotencyRecords } from "./idempotency.ts"
 import { checkServerIndexes } from "./indexes.ts"
-import { readAllRows, sizeOfRows } from "./rows.ts"
+import { MAX_BYTES, MAX_ROWS, readAllRows, sizeOfRows } from "./rows.ts"
 import { hasKey } from "./rule.ts"
 import type { ServerSnapshot } from "./serverSnapshot.ts"
 import { checkTimers } from "./timers.ts"
@@ -86,7 +86,8 @@ export const checkServer = Effect.fnUntraced(function*(
   const keys = serverKeysFor(tx, address)
   const read = rows ? { rows, hasSkipped: false } : yield* readAllRows(tx, keys.prefix, Tuple.range([], keys.state))
   if (read === undefined) {
-    findings.add("skipped", "too many rows to check in one transaction")
+    const limits = `${MAX_ROWS.toLocaleString("en")} rows or ${MAX_BYTES / 1_000_000} MB`
+    findings.add("skipped", `not checked, because it has more than ${limits}. Every check skips a server of this size`)
     return findings.all
   }
   const storedUnder = (prefix: Uint8Array) => read.rows.filter(({ key }) => inSubtree(key, prefix))

@@ -121,7 +121,8 @@ const check = Command.make(
   })
 ).pipe(
   Command.withDescription(
-    "Check a tenant for inconsistent or corrupt data. Reads every row, while the application can keep running"
+    "Check a tenant for inconsistent or corrupt data. Reads every row, while the application can keep running. " +
+      "Skips a server with more than 50,000 rows or 50 MB besides its state"
   )
 )
 
