@@ -1,6 +1,6 @@
 /** Sends a customer's requests to the authorization rules of the pages: those of the dashboard, and that of the carts. */
 import { assert, it } from "@effect/vitest"
-import { Effect, Layer, Logger } from "effect"
+import { Effect, type Layer, Logger } from "effect"
 import { DgenTest } from "effect-dgen/testing"
 import { HttpEffect, HttpRouter, HttpServer } from "effect/http"
 import { cast, MUTATION_HEADERS, tuidParam } from "../tools/dashboard/support.ts"

@@ -1,6 +1,6 @@
 /** Runs the readiness check of docs/how-to/multi-tenancy.md, and "Moving one customer" of docs/operations/backups.md. */
 import { assert, it } from "@effect/vitest"
-import { Context, Effect, Layer, Logger } from "effect"
+import { type Context, Effect, Layer, Logger } from "effect"
 import { Admin, Backend, MemoryBackend, SqliteBackend, Tenant } from "effect-dgen"
 import { HttpRouter, HttpServerRequest } from "effect/http"
 import * as path from "node:path"
